@@ -22,7 +22,7 @@ use quipu_metadata::{Command, ShardRecord};
 use quipu_node::{Node, long_poll};
 use quipu_runtime::Deadline;
 use quipu_shard::Shard;
-use quipu_types::ReplicaId;
+use quipu_types::{MetadataVersion, ReplicaId};
 
 use step::{LeaderView, Step};
 
@@ -45,7 +45,7 @@ pub(crate) async fn run(local: Arc<Node>, shard: Shard) {
         let record = record.filter(|record| step::is_due(record, &members));
         let is_moving = record.is_some();
         if let Some(record) = record.filter(|_| shard.is_ready_leader()) {
-            advance(&local, &shard, record).await;
+            advance(&local, &shard, record, image.version).await;
         }
         let clock = &local.clock;
         // Poll rarely while nothing is moving, because a new image announces the next move.
@@ -55,8 +55,8 @@ pub(crate) async fn run(local: Arc<Node>, shard: Shard) {
     }
 }
 
-/// Takes the next step, if one can be taken.
-async fn advance(local: &Node, shard: &Shard, record: &ShardRecord) {
+/// Takes the next step, if one can be taken. `as_of` is the version of the image that has `record`.
+async fn advance(local: &Node, shard: &Shard, record: &ShardRecord, as_of: MetadataVersion) {
     let group = shard.group();
     // Capture the leadership before reading any state, so that a step based on state from an
     // earlier term is rejected.
@@ -97,7 +97,7 @@ async fn advance(local: &Node, shard: &Shard, record: &ShardRecord) {
         }
         Step::RemoveLearners(replicas) => group.remove_learners(leadership, replicas).await,
         Step::HandOver(successors) => return hand_over(shard, successors).await,
-        Step::Settle(replicas) => return settle(local, shard, leadership, replicas).await,
+        Step::Settle(replicas) => return settle(local, shard, leadership, replicas, as_of).await,
     };
     quipu_failpoint::hit("broker.replicas.step.after");
     match done {
@@ -137,6 +137,7 @@ async fn settle(
     shard: &Shard,
     leadership: Leadership,
     replicas: BTreeSet<ReplicaId>,
+    as_of: MetadataVersion,
 ) {
     let deadline = Deadline::after(&local.clock, SETTLE_WAIT);
     if !quipu_failpoint::is_planted("plant.members.deposed-settles")
@@ -145,7 +146,7 @@ async fn settle(
         tracing::info!(shard = %shard.id(), %error, "cannot confirm yet that a replica move is complete");
         return;
     }
-    let command = Command::SettleShard { shard: shard.id(), replicas };
+    let command = Command::SettleShard { shard: shard.id(), replicas, as_of: Some(as_of) };
     match local.metadata.propose(command, deadline).await {
         Ok(_) => tracing::info!(shard = %shard.id(), "the replicas of a shard have moved"),
         Err(error) => {

@@ -130,6 +130,10 @@ pub enum Command {
         shard: ShardId,
         /// The voters of the Raft group. It has no other members.
         replicas: BTreeSet<ReplicaId>,
+        /// The version of the image in which the leader read the shard's record. The command has no
+        /// effect if another move has started since. `None` only in entries of older builds.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        as_of: Option<MetadataVersion>,
     },
     /// Replaces the list of planned replica moves.
     PlanMoves(PlannedMoves),

@@ -93,6 +93,9 @@ pub struct ShardRecord {
     /// The previous replication factor, while it is being changed.
     #[serde(default, rename = "widened_from", skip_serializing_if = "Option::is_none")]
     pub class_before: Option<u8>,
+    /// The last image version before the latest move started. `None` if there has been no move.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moved_after: Option<MetadataVersion>,
 }
 
 impl ShardRecord {
@@ -100,7 +103,14 @@ impl ShardRecord {
     #[must_use]
     pub fn new(replicas: Vec<(ReplicaId, NodeId)>, class: u8) -> Self {
         let founding = replicas.clone();
-        Self { founding, replicas, class, leaving: Vec::new(), class_before: None }
+        Self {
+            founding,
+            replicas,
+            class,
+            leaving: Vec::new(),
+            class_before: None,
+            moved_after: None,
+        }
     }
 
     /// The shard's replica on a node, even if that replica is outgoing. If the node also has lost

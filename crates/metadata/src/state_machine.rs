@@ -115,8 +115,8 @@ pub fn apply(
         }
         Command::RebuildNode(request) => rebuild::rebuild(state, &request)?,
         Command::MoveReplicas(to) => moves::begin(state, &to)?,
-        Command::SettleShard { shard, replicas } => {
-            moves::settle(&mut state.image, shard, &replicas)?
+        Command::SettleShard { shard, replicas, as_of } => {
+            moves::settle(&mut state.image, shard, &replicas, as_of)?
         }
         Command::PlanMoves(planned) => moves::plan(&mut state.image, planned)?,
         Command::MovePartitions { topic, to } => {

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use quipu_types::{NodeId, ReplicaId, ShardId};
+use quipu_types::{MetadataVersion, NodeId, ReplicaId, ShardId};
 
 use super::{State, next_replica};
 use crate::command::Outcome;
@@ -43,6 +43,7 @@ pub(super) fn redirect(state: &mut State, to: &ReplicaMove) -> ShardRecord {
         record.class_before.get_or_insert(record.class);
     }
     record.class = class;
+    record.moved_after = Some(state.image.version);
     state.image.shards.insert(shard, record.clone());
     record
 }
@@ -52,11 +53,14 @@ pub(super) fn settle(
     image: &mut Image,
     shard: ShardId,
     replicas: &BTreeSet<ReplicaId>,
+    as_of: Option<MetadataVersion>,
 ) -> Result<Outcome, Refusal> {
     let record = image.shards.get_mut(&shard).ok_or(Refusal::UnknownShard { shard })?;
     let wanted: BTreeSet<ReplicaId> = record.replicas.iter().map(|(id, _)| *id).collect();
-    // If the sets differ, another move has started since, and the shard is not settled.
-    if wanted == *replicas {
+    // Equal sets are not enough. While the command was delayed, the shard may have moved away and
+    // started to move back, so that an outgoing replica is a voter now.
+    let is_outdated = as_of.zip(record.moved_after).is_some_and(|(read, moved)| read <= moved);
+    if wanted == *replicas && !is_outdated {
         record.leaving.clear();
         record.founding.clear();
         record.class_before = None;

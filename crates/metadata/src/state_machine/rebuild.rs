@@ -48,6 +48,7 @@ fn replace(state: &mut State, record: &mut ShardRecord, node: NodeId) {
     if let Some(place) = record.replicas.iter_mut().find(|(_, at)| *at == node) {
         let new: (ReplicaId, NodeId) = (next_replica(state), node);
         record.leaving.push(std::mem::replace(place, new));
+        record.moved_after = Some(state.image.version);
     }
     // The Raft group is initialized, because its quorum was confirmed.
     record.founding.clear();

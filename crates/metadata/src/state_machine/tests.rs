@@ -67,6 +67,11 @@ fn formed(nodes: u64) -> State {
     state
 }
 
+/// The command with which a leader that has the current image completes a move.
+fn settlement(state: &State, shard: ShardId, replicas: BTreeSet<ReplicaId>) -> Command {
+    Command::SettleShard { shard, replicas, as_of: Some(state.image.version) }
+}
+
 fn run(state: &mut State, command: Command) -> Result<Outcome, Refusal> {
     let version = MetadataVersion::new(state.image.version.get() + 1);
     apply(state, version, command)

@@ -88,7 +88,7 @@ impl Mover {
         self.count(shard, before, &after);
         if self.cluster_env.context.has(Plant::SettledUnseen) {
             let replicas = after.replicas.iter().map(|(replica, _)| *replica).collect();
-            let settled = Command::SettleShard { shard, replicas };
+            let settled = Command::SettleShard { shard, replicas, as_of: None };
             self.propose(&process, settled).await;
         }
         Some(after)

@@ -28,7 +28,26 @@ fn shard(state: &State) -> ShardRecord {
 
 fn settle(state: &mut State, replicas: &[ReplicaId]) -> Result<Outcome, Refusal> {
     let replicas: BTreeSet<ReplicaId> = replicas.iter().copied().collect();
-    run(state, Command::SettleShard { shard: ShardId::new(1), replicas })
+    run(state, settlement(state, ShardId::new(1), replicas))
+}
+
+#[test]
+fn a_delayed_settlement_of_an_earlier_move_removes_no_replica() {
+    let mut state = four();
+    let home: Vec<u64> = shard(&state).nodes().iter().map(|node| node.get()).collect();
+    let away = [home[0], home[1], 4];
+    run(&mut state, Command::MoveReplicas(to(1, &away))).expect("move");
+    let target: Vec<ReplicaId> = shard(&state).replicas.iter().map(|(id, _)| *id).collect();
+    let delayed = settlement(&state, ShardId::new(1), target.iter().copied().collect());
+    run(&mut state, delayed.clone()).expect("settle");
+    // The second move adds a replica, which may become a voter before the third move starts.
+    run(&mut state, Command::MoveReplicas(to(1, &home))).expect("move home");
+    run(&mut state, Command::MoveReplicas(to(1, &away))).expect("move away again");
+    let moving = shard(&state);
+    run(&mut state, delayed).expect("a duplicate is not an error");
+    assert!(moving.is_moving() && shard(&state) == moving, "{:?}", shard(&state));
+    settle(&mut state, &target).expect("settle");
+    assert!(!shard(&state).is_moving());
 }
 
 #[test]
@@ -128,7 +147,8 @@ fn a_node_leaves_when_others_can_take_its_replicas_and_never_comes_back() {
         let to = nodes.iter().map(|at| if *at == node(1) { node(4) } else { *at }).collect();
         run(&mut state, Command::MoveReplicas(ReplicaMove { shard: id, to })).expect("move");
         let replicas = state.image.shards[&id].replicas.iter().map(|(id, _)| *id).collect();
-        run(&mut state, Command::SettleShard { shard: id, replicas }).expect("settle");
+        let settled = settlement(&state, id, replicas);
+        run(&mut state, settled).expect("settle");
     }
     run(&mut state, Command::RemoveNode { node: node(1) }).expect("remove");
     run(&mut state, Command::RemoveNode { node: node(1) }).expect("again");
@@ -202,7 +222,8 @@ fn shrinking_a_cluster_lowers_the_replication_of_its_topics() {
                 "the majority is counted over the replicas from before the move: {record:?}"
             );
             let replicas = record.replicas.iter().map(|(id, _)| *id).collect();
-            run(&mut state, Command::SettleShard { shard: id, replicas }).expect("settle");
+            let settled = settlement(&state, id, replicas);
+            run(&mut state, settled).expect("settle");
             assert!(!state.image.shards[&id].is_moving());
         }
         let idle: Vec<ShardId> = state.image.shards_on(node(leaves)).map(|(id, _)| id).collect();
@@ -290,7 +311,8 @@ fn the_shard_of_consumer_groups_grows_with_the_cluster() {
     let record = state.image.shards[&groups].clone();
     assert!(record.is_moving() && record.leaving.is_empty() && record.class == 3, "{record:?}");
     let replicas = record.replicas.iter().map(|(id, _)| *id).collect();
-    run(&mut state, Command::SettleShard { shard: groups, replicas }).expect("settle");
+    let settled = settlement(&state, groups, replicas);
+    run(&mut state, settled).expect("settle");
     assert!(!state.image.shards[&groups].is_moving());
 
     // An existing topic with one replica can still get more partitions.

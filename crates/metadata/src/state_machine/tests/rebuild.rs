@@ -32,7 +32,7 @@ fn rebuild(state: &mut State, id: u64, start: u64) -> Result<ReplicaId, Refusal>
 fn settle(state: &mut State) {
     for shard in state.image.shards.keys().copied().collect::<Vec<_>>() {
         let replicas = state.image.shards[&shard].replicas.iter().map(|(id, _)| *id).collect();
-        run(state, Command::SettleShard { shard, replicas }).expect("settle");
+        run(state, settlement(state, shard, replicas)).expect("settle");
     }
 }
 
