@@ -62,6 +62,7 @@ mod shared;
 mod signals;
 #[cfg(feature = "sim")]
 pub mod sim;
+mod stall;
 mod tasks;
 mod trace;
 #[doc(hidden)]

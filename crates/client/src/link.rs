@@ -112,6 +112,8 @@ pub(crate) enum LinkEvent<A> {
         link: LinkId,
         error: Error,
         has_sent: bool,
+        /// Whether the server ended the stream without an error status.
+        is_orderly: bool,
     },
 }
 
@@ -227,14 +229,17 @@ async fn run<P: Protocol>(
 ) -> LinkEvent<P::Response> {
     let (channel, address) = match client.connect(link.node, P::CLASS).await {
         Ok(connected) => connected,
-        Err(error) => return LinkEvent::Down { link, error, has_sent: false },
+        Err(error) => return LinkEvent::Down { link, error, has_sent: false, is_orderly: false },
     };
-    let error = match P::open(channel, ReceiverStream::new(requests)).await {
+    let ended = match P::open(channel, ReceiverStream::new(requests)).await {
         Ok(responses) => pass_on::<P>(link, &address, responses, events).await,
-        Err(status) => Error::from_status(&status, P::ACTION, &address),
+        Err(status) => Err(Error::from_status(&status, P::ACTION, &address)),
     };
+    let is_orderly = ended.is_ok();
+    let orderly = || Error::stream_ended(P::ACTION, &address, "the server ended the stream");
+    let error = ended.err().unwrap_or_else(orderly);
     client.channels.forget(&address, P::CLASS);
-    LinkEvent::Down { link, error, has_sent: true }
+    LinkEvent::Down { link, error, has_sent: true, is_orderly }
 }
 
 async fn pass_on<P: Protocol>(
@@ -242,20 +247,18 @@ async fn pass_on<P: Protocol>(
     address: &str,
     mut responses: Streaming<P::Response>,
     events: &mpsc::Sender<LinkEvent<P::Response>>,
-) -> Error {
+) -> Result<(), Error> {
     let shared: Arc<str> = address.into();
     loop {
         match responses.message().await {
             Ok(Some(response)) => {
                 let event = LinkEvent::Response { link, address: shared.clone(), response };
                 if events.send(event).await.is_err() {
-                    return Error::Closed;
+                    return Err(Error::Closed);
                 }
             }
-            Ok(None) => {
-                return Error::stream_ended(P::ACTION, address, "the server ended the stream");
-            }
-            Err(status) => return Error::from_status(&status, P::ACTION, address),
+            Ok(None) => return Ok(()),
+            Err(status) => return Err(Error::from_status(&status, P::ACTION, address)),
         }
     }
 }

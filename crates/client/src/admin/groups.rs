@@ -144,8 +144,8 @@ impl Admin {
     /// partition, and the next offset to read.
     ///
     /// # Errors
-    /// `GROUP_NOT_EMPTY`, `INVALID_COMMIT`. If several partitions are rejected, the first one's
-    /// error is returned.
+    /// `GROUP_NOT_EMPTY`, `INVALID_COMMIT` (for example, an offset above the end of its partition).
+    /// If several partitions are rejected, the first one's error is returned.
     pub async fn commit_offsets<T: Into<String>>(
         &self,
         group: &str,
@@ -175,7 +175,8 @@ impl Admin {
 
     /// Sets positions manually. Each position consists of a topic, a partition, and the next offset
     /// to read. With `fence`, all members are removed first; they rejoin and continue from the new
-    /// positions. Without `fence`, the group must have no members.
+    /// positions. Without `fence`, the group must have no members. Unlike a commit, a reset may set
+    /// a position above the end of its partition.
     ///
     /// # Errors
     /// `GROUP_NOT_EMPTY`, `UNKNOWN_GROUP`, `INVALID_COMMIT`.

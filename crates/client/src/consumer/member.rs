@@ -19,6 +19,7 @@ use super::table::{NewlyAssigned, Table};
 use crate::clock::FOREVER;
 use crate::error::{AckError, ProcessingTimeout, TimeoutError};
 use crate::shared::Shared;
+use crate::stall::StallWarning;
 use crate::tasks::Task;
 use crate::{Effect, Error, Result};
 
@@ -87,6 +88,7 @@ pub(super) struct Member {
     is_stuck: bool,
     closing: Option<Closing>,
     next_tick: Instant,
+    stall: StallWarning,
     /// The fetcher task, which stops with this task.
     _fetching: Task,
 }
@@ -114,6 +116,7 @@ impl Member {
             is_stuck: false,
             closing: None,
             next_tick: now,
+            stall: StallWarning::default(),
             _fetching: fetching,
         };
         (member, Handle { commands, state: watched, joined: accepted })
@@ -156,6 +159,7 @@ impl Member {
         if now >= self.next_tick {
             self.next_tick = now + TICK;
             self.check_processing(now);
+            self.warn(now);
             self.check_joined(now)?;
         }
         self.release_revoked(now);
@@ -220,6 +224,17 @@ impl Member {
             self.drop_everything(&AckError::Expired);
             self.session.disconnect(now, "no heartbeat response within the session timeout");
             self.coordinator = None;
+        }
+    }
+
+    /// Warns if the coordinator has been unreachable for a long time.
+    fn warn(&mut self, now: Instant) {
+        let broken = self.session.broken().filter(|_| !self.is_stuck);
+        let (since, cause) = broken.unwrap_or_else(|| (now, Arc::default()));
+        let stalled = now.saturating_duration_since(since);
+        if self.stall.is_due(stalled) {
+            let (group, seconds) = (&self.config.group, stalled.as_secs());
+            tracing::warn!(%group, "could not reach the coordinator for {seconds} s; still retrying: {cause}");
         }
     }
 
@@ -292,6 +307,7 @@ impl Member {
         if self.closing.is_none() {
             self.config.notify_rebalance(super::Rebalance::Lost(lost));
         }
+        self.warn_if_still_member();
         self.state.send_replace(ConsumerState::Closed);
         if let Some((waits, _)) = self.joined.take() {
             // The caller may have stopped waiting.

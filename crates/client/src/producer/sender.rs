@@ -19,6 +19,7 @@ use super::inbox::Inbox;
 use crate::Error;
 use crate::link::{LinkEvent, LinkId};
 use crate::shared::Shared;
+use crate::stall::StallWarning;
 use crate::tasks::spawn_detached;
 
 mod answer;
@@ -46,11 +47,6 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// A stream is abandoned when it has been unresponsive for this long beyond the request timeout.
 const GRACE: Duration = Duration::from_secs(15);
 
-/// A warning is logged when nothing has been delivered for this long.
-const STALL_WARNING_DELAY: Duration = Duration::from_secs(5);
-/// Interval at which the warning about stalled delivery is repeated.
-const STALL_WARNING_INTERVAL: Duration = Duration::from_secs(30);
-
 /// Identifies a partition by topic id, so that a re-created topic has different keys.
 type Key = (TopicId, u32);
 
@@ -72,8 +68,7 @@ struct Sender {
     next_tick: Duration,
     /// The last time at which a batch was stored or nothing was outstanding.
     stored_at: Duration,
-    /// Earliest time of the next warning.
-    warn_at: Duration,
+    stall: StallWarning,
     next_request: u64,
     flushed_below: u64,
     events: mpsc::Receiver<LinkEvent<v1::ProduceResponse>>,
@@ -114,7 +109,7 @@ impl Sender {
             timers: BinaryHeap::new(),
             next_tick: Duration::ZERO,
             stored_at: Duration::ZERO,
-            warn_at: Duration::ZERO,
+            stall: StallWarning::default(),
             next_request: 0,
             flushed_below: 0,
             events,
@@ -193,16 +188,14 @@ impl Sender {
         }
     }
 
-    /// Warns about prolonged delivery failures. Retrying silently for minutes would hide a
-    /// permanent error.
+    /// Warns about prolonged delivery failures.
     fn warn(&mut self, now: Duration) {
         if self.inbox.is_settled() {
             self.stored_at = now;
         }
-        if now < self.stored_at + STALL_WARNING_DELAY || now < self.warn_at {
+        if !self.stall.is_due(now.saturating_sub(self.stored_at)) {
             return;
         }
-        self.warn_at = now + STALL_WARNING_INTERVAL;
         let failed = self.partitions.values().find_map(|partition| partition.last_error.clone());
         let cause = failed.or_else(|| self.client.last_connect_error());
         let cause =

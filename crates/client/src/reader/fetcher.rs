@@ -19,6 +19,7 @@ use super::{Config, OutOfRange};
 use crate::error::OffsetOutOfRange;
 use crate::link::{Fetch, LinkEvent, NodeLink};
 use crate::shared::Shared;
+use crate::stall::StallWarning;
 use crate::{Error, Result};
 
 mod answer;
@@ -59,6 +60,7 @@ pub(crate) struct Fetcher {
     partitions: BTreeMap<PartitionId, Partition>,
     nodes: HashMap<NodeId, Node>,
     next_tick: Duration,
+    stall: StallWarning,
     events: mpsc::Receiver<LinkEvent<v1::FetchResponse>>,
     event_sender: mpsc::Sender<LinkEvent<v1::FetchResponse>>,
     view_changes: watch::Receiver<u64>,
@@ -91,6 +93,7 @@ impl Fetcher {
             begun: Instant::now(),
             nodes: HashMap::new(),
             next_tick: Duration::ZERO,
+            stall: StallWarning::default(),
             events,
             event_sender,
         }
@@ -120,6 +123,7 @@ impl Fetcher {
                 self.next_tick = now + TICK;
                 self.check_unresponsive(now);
                 self.on_view();
+                self.warn(now);
                 self.give_up(now)?;
             }
             if self.plan.is_fixed() && self.partitions.values().all(Partition::is_done) {
@@ -282,6 +286,21 @@ impl Fetcher {
         node.unanswered.insert(node.next_request, (now, asked));
         node.link.send(request);
         Ok(())
+    }
+
+    /// Warns about the partition that has been unreadable for the longest time.
+    fn warn(&mut self, now: Duration) {
+        let failing = self.partitions.iter().filter_map(|(id, it)| Some((id, it, it.stall(now)?)));
+        let longest = failing.max_by_key(|(_, _, (stalled, _))| *stalled);
+        let stalled = longest.map_or(Duration::ZERO, |(_, _, (stalled, _))| stalled);
+        if self.stall.is_due(stalled)
+            && let Some((id, partition, (_, cause))) = longest
+        {
+            let (topic, index, seconds) = (&partition.topic, id.index, stalled.as_secs());
+            tracing::warn!(
+                "could not read {topic}/{index} for {seconds} s; still retrying: {cause}"
+            );
+        }
     }
 
     /// Fails the reader if a partition has been unreadable for too long.

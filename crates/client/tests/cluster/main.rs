@@ -12,3 +12,4 @@ mod growing;
 mod producing;
 mod reading;
 mod talking;
+mod warnings;

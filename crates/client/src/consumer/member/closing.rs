@@ -57,6 +57,29 @@ impl Member {
         })
     }
 
+    /// Handles the orderly end of the stream, with which the coordinator confirms a leave request.
+    pub(super) fn on_stream_finished(&mut self) {
+        if self.closing.as_ref().is_some_and(|closing| closing.left.is_some()) {
+            self.session.start_over();
+        }
+    }
+
+    /// Warns if the member has closed without leaving, because that delays the rest of the group.
+    /// A member with an instance id keeps its partitions in any case.
+    pub(super) fn warn_if_still_member(&self) {
+        if self.closing.is_none() || self.session.epoch() == 0 || !self.config.instance.is_empty() {
+            return;
+        }
+        let cause =
+            self.session.broken().map_or_else(|| "no response received".into(), |(_, why)| why);
+        tracing::warn!(
+            group = %self.config.group,
+            "could not leave the group; other members get this member's partitions only after \
+             its session timeout of {} s: {cause}",
+            self.config.session_timeout.as_secs()
+        );
+    }
+
     /// Advances the shutdown. Returns true when it is complete.
     pub(super) fn close(&mut self, now: Instant) -> bool {
         let Some(closing) = &self.closing else { return false };

@@ -18,6 +18,7 @@ use crate::error::NoPosition;
 use crate::position::{End, Start};
 use crate::reader::bounds::{RequestedRange, Search, since};
 use crate::shared::Shared;
+use crate::stall::StallWarning;
 use crate::{Error, Result, backoff, clock};
 
 /// The state of the topics when the subscription began.
@@ -156,6 +157,7 @@ pub(super) async fn look_up(
     coordinator: Option<NodeId>,
     mut taken: Vec<NewlyAssigned>,
 ) -> LookupResults {
+    let (begun, mut stall) = (tokio::time::Instant::now(), StallWarning::default());
     let mut attempts = 0;
     loop {
         attempts += 1;
@@ -171,7 +173,10 @@ pub(super) async fn look_up(
                     || error.is_not_found()
                     || error.code().is_none() =>
             {
-                tracing::debug!(group = %config.group, %error, "look up positions");
+                if stall.is_due(begun.elapsed()) {
+                    let (group, seconds) = (&config.group, begun.elapsed().as_secs());
+                    tracing::warn!(%group, "could not find the start positions for {seconds} s; still retrying: {error}");
+                }
                 tokio::time::sleep(backoff::pause(attempts, Duration::ZERO)).await;
             }
             Err(error) => {

@@ -279,7 +279,10 @@ impl Member {
                     }
                 }
             }
-            LinkEvent::Down { link, error, .. } if self.session.is_of(link) => {
+            LinkEvent::Down { link, error, is_orderly, .. } if self.session.is_of(link) => {
+                if is_orderly {
+                    self.on_stream_finished();
+                }
                 self.on_down(now, error)
             }
             // The event belongs to an abandoned stream.
@@ -309,7 +312,8 @@ impl Member {
     /// Handles the end of a stream. A server may report a rejection in the stream's final status.
     fn on_down(&mut self, now: Instant, error: Error) -> Result<()> {
         if self.closing.is_some() {
-            self.session.fail(now, Some(error), "left".into());
+            let why = error.to_string().into();
+            self.session.fail(now, Some(error), why);
             return Ok(());
         }
         if error.code().is_some() {

@@ -22,7 +22,7 @@ impl Sender {
             LinkEvent::Response { link, address, response } => {
                 self.on_response(link, &address, response)
             }
-            LinkEvent::Down { link, error, has_sent } => self.on_down(link, &error, has_sent),
+            LinkEvent::Down { link, error, has_sent, .. } => self.on_down(link, &error, has_sent),
         }
     }
 

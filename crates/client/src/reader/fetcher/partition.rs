@@ -98,6 +98,13 @@ impl Partition {
         self.last_error = Some(error);
     }
 
+    /// How long reading has been failing, and the last error. `None` if the last attempt succeeded
+    /// or the partition is no longer read.
+    pub(super) fn stall(&self, now: Duration) -> Option<(Duration, &Error)> {
+        let since = self.failing_since.filter(|_| !self.is_done())?;
+        Some((now.saturating_sub(since), self.last_error.as_ref()?))
+    }
+
     /// Fails once the partition has been unreadable for `patience`.
     pub(super) fn check(
         &self,

@@ -1,0 +1,81 @@
+//! Tests that a consumer logs why it makes no progress.
+
+use std::io::Write;
+use std::sync::{Mutex, Once};
+use std::time::Duration;
+
+use tracing_subscriber::filter::LevelFilter;
+
+use crate::fake::Cluster;
+
+/// The warnings of all tests in this process. Client tasks run on threads of their own, so the
+/// subscriber must be global.
+static LOG: Mutex<Vec<u8>> = Mutex::new(Vec::new());
+
+struct Capture;
+
+impl Write for Capture {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+        LOG.lock().unwrap().write(bytes)
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        Ok(())
+    }
+}
+
+fn capture() {
+    static INSTALLED: Once = Once::new();
+    INSTALLED.call_once(|| {
+        let log = tracing_subscriber::fmt().with_max_level(LevelFilter::WARN).with_ansi(false);
+        log.with_writer(|| Capture).init();
+    });
+}
+
+/// Whether one line of the log contains all of `parts`.
+fn is_logged(parts: &[&str]) -> bool {
+    let log = String::from_utf8_lossy(&LOG.lock().unwrap()).into_owned();
+    log.lines().any(|line| parts.iter().all(|part| line.contains(part)))
+}
+
+async fn until_logged(parts: &[&str]) {
+    let waiting = async {
+        while !is_logged(parts) {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    let waited = tokio::time::timeout(Duration::from_secs(60), waiting).await;
+    waited.unwrap_or_else(|_| panic!("no warning contains {parts:?}"));
+}
+
+#[tokio::test]
+async fn a_member_warns_only_if_its_leave_request_is_not_confirmed() {
+    capture();
+    for (group, is_refused) in [("leaves", false), ("cannot-leave", true)] {
+        let cluster = Cluster::start(1, 1).await;
+        let client = cluster.client().await;
+        let consumer = client.subscribe(["fees"]).group(group).join().await.unwrap();
+        cluster.until_stored(0, 0).await;
+        if is_refused {
+            cluster.lock().groups.coordinator = 2;
+        }
+        consumer.shutdown(Duration::from_secs(10)).await.unwrap();
+        let warning = ["could not leave the group", &format!("group={group}")];
+        assert_eq!(is_logged(&warning), is_refused, "{group}");
+    }
+}
+
+#[tokio::test]
+async fn a_consumer_warns_about_a_partition_without_leader_and_a_missing_coordinator() {
+    capture();
+    let cluster = Cluster::start(1, 8).await;
+    cluster.lock().groups.assigned = vec![7];
+    let client = cluster.client().await;
+    let _consumer = client.subscribe(["fees"]).group("stalled").join().await.unwrap();
+    cluster.until_stored(7, 0).await;
+    cluster.lead(&[None; 8]);
+    cluster.lock().groups.coordinator = 2;
+    cluster.break_join().await;
+    until_logged(&["could not read fees/7 for", "still retrying"]).await;
+    until_logged(&["could not reach the coordinator for", "group=stalled"]).await;
+}
