@@ -7,7 +7,7 @@ use quipu_coordinator::{Command, Group, GroupName, Member, MemberId};
 use quipu_runtime::Deadline;
 use quipu_types::{NodeId, Offset, PartitionId, ShardId, TimestampMs, TopicName, dead_letters};
 
-use crate::lag::{ReaderLag, reader_lags};
+use crate::lag::{ReaderLag, Source, reader_lags};
 use crate::offsets::{CommitPosition, checked};
 use crate::{Coordinator, GroupError};
 
@@ -128,7 +128,8 @@ impl Coordinator {
         let topics = positions.keys().map(|partition| partition.topic).collect::<Vec<_>>();
         let known = self.node.image_with_topics(topics.into_iter(), deadline).await;
         let asked = positions.iter().map(|(partition, position)| (*partition, *position)).collect();
-        let partition_lags = reader_lags(&self.node, &known, asked, deadline).await;
+        let partition_lags =
+            reader_lags(&self.node, &known, asked, Source::Nearest, deadline).await;
         let now = TimestampMs::new(self.node.clock.wall_ms());
         let partitions = positions.keys().map(|partition| {
             let topic = known.image.topic_by_id(&partition.topic).map(|topic| topic.name.clone());
@@ -164,7 +165,8 @@ impl Coordinator {
     }
 
     /// Sets positions manually. With `fence`, all members are removed first; they rejoin and
-    /// continue from the new positions. Dropping the future does not cancel the operation.
+    /// continue from the new positions. Unlike a commit, a reset may set a position above the end
+    /// of its partition. Dropping the future does not cancel the operation.
     ///
     /// # Errors
     /// `GROUP_NOT_EMPTY` without `fence` while there are members.

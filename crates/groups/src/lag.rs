@@ -47,13 +47,22 @@ impl ReaderLag {
 type LagRequest = Vec<(PartitionId, Option<Offset>)>;
 type Answer = Vec<(PartitionId, ReaderLag)>;
 
+/// The replica from which the state of a partition is read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Source {
+    /// This node's replica if it has one, otherwise the leader. A follower is normally at most one
+    /// heartbeat interval behind.
+    Nearest,
+    Leader,
+}
+
 /// Returns the state of partitions relative to the given positions. Partitions whose node does not
-/// respond are omitted. If this node has a replica of a partition, that replica is read instead of
-/// the leader, because a follower is at most one heartbeat interval behind.
+/// respond are omitted.
 pub(crate) async fn reader_lags(
     local: &Node,
     known: &Known,
     positions: LagRequest,
+    source: Source,
     deadline: Deadline,
 ) -> BTreeMap<PartitionId, ReaderLag> {
     let mut own = Vec::new();
@@ -61,6 +70,7 @@ pub(crate) async fn reader_lags(
     for (partition, position) in positions {
         let Ok(route) = known.route(partition.topic, partition.index) else { continue };
         let shard = local.shards.get(route.shard);
+        let shard = shard.filter(|shard| source == Source::Nearest || shard.is_ready_leader());
         match shard.and_then(|shard| shard.partition(partition)) {
             Some(handle) => own.push((handle, position)),
             None => {

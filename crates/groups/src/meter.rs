@@ -13,7 +13,7 @@ use quipu_types::dead_letters::{self, Settled};
 use quipu_types::{Offset, PartitionId, TimestampMs, TopicId};
 
 use crate::admin::positions;
-use crate::lag::{ReaderLag, reader_lags};
+use crate::lag::{ReaderLag, Source, reader_lags};
 use crate::session::Overdue;
 use crate::{Coordinator, LiveGroup, LiveGroups};
 
@@ -164,7 +164,8 @@ impl Meter {
             let asked = sample.positions.keys().map(|partition| partition.topic);
             let known = self.coordinator.node.image_with_topics(asked, deadline).await;
             let asked = sample.positions.iter().map(|(partition, at)| (*partition, *at)).collect();
-            let partition_lags = reader_lags(&self.coordinator.node, &known, asked, deadline).await;
+            let partition_lags =
+                reader_lags(&self.coordinator.node, &known, asked, Source::Nearest, deadline).await;
             let now = TimestampMs::new(self.coordinator.node.clock.wall_ms());
             let meter = self.groups.entry(name);
             let live = self.coordinator.live();

@@ -1,6 +1,7 @@
 //! Stores and reads the positions (committed offsets) of consumer groups.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use quipu_coordinator::{
     Command, CommittedOffset, Committer, GroupEpoch, NewOffset, Outcome, Refusal,
@@ -8,10 +9,17 @@ use quipu_coordinator::{
 use quipu_runtime::Deadline;
 use quipu_types::{LeaderEpoch, Offset, PartitionId, limits};
 
+use crate::lag::{Source, reader_lags};
 use crate::membership::member_id;
 use crate::session::CommitOrder;
 use crate::worker::{decode_outcome, encode_command};
 use crate::{Coordinator, GroupError};
+
+/// How long a leader may take to report the end of a partition.
+const END_WAIT: Duration = Duration::from_millis(500);
+/// How long a position must stay above the end before it is rejected. A leader that was just
+/// elected may not have applied all committed records yet.
+const END_GRACE: Duration = Duration::from_millis(250);
 
 /// Positions to store.
 #[derive(Clone, Debug)]
@@ -112,6 +120,10 @@ impl Coordinator {
         // Members commit only partitions that they own, and those always belong to existing topics.
         if member.is_none() {
             self.check_topics(&offsets, deadline).await?;
+            if self.check_ends(&offsets, deadline).await.is_err() {
+                tokio::time::sleep(END_GRACE).await;
+                self.check_ends(&offsets, deadline).await?;
+            }
         }
         // Track the commit order only for a known member with a valid epoch. The state machine
         // rejects all other commits anyway. Tracking unknown members would create sessions without
@@ -136,7 +148,7 @@ impl Coordinator {
         };
         let outcome = if quipu_failpoint::is_planted("plant.commit.before-replication") {
             // The planted bug does not wait for the outcome of the proposal.
-            drop(tokio::time::timeout(std::time::Duration::ZERO, proposed).await);
+            drop(tokio::time::timeout(Duration::ZERO, proposed).await);
             Outcome::Committed { refused: BTreeMap::new() }
         } else {
             decode_outcome(&proposed.await?)?
@@ -166,6 +178,29 @@ impl Coordinator {
             self.node.image_with_partitions(offsets.iter().map(|(id, _)| *id), deadline).await;
         for (partition, _) in offsets {
             known.route(partition.topic, partition.index)?;
+        }
+        Ok(())
+    }
+
+    /// Rejects positions above the end of their partition, because the group could not read from
+    /// them. A partition whose leader does not respond is not checked, so that it does not block
+    /// the commit.
+    async fn check_ends(
+        &self,
+        offsets: &[(PartitionId, NewOffset)],
+        deadline: Deadline,
+    ) -> Result<(), GroupError> {
+        let known =
+            self.node.image_with_partitions(offsets.iter().map(|(id, _)| *id), deadline).await;
+        let asked = offsets.iter().map(|(id, new)| (*id, Some(new.offset))).collect();
+        let deadline = deadline.earlier(Deadline::after(&self.node.clock, END_WAIT));
+        let found = reader_lags(&self.node, &known, asked, Source::Leader, deadline).await;
+        for (partition, NewOffset { offset, .. }) in offsets {
+            let end = found.get(partition).map(|found| found.progress.high_watermark());
+            if let Some(end) = end.filter(|end| offset > end) {
+                let reason = format!("offset {offset} is above the end of the partition, {end}");
+                return Err(GroupError::InvalidCommit { partition: *partition, reason });
+            }
         }
         Ok(())
     }

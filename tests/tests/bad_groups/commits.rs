@@ -93,7 +93,7 @@ async fn of_members(bench: &Bench, catalogue: &mut Catalogue, epoch: u64) {
         ),
         (
             "a non-member while there is a member",
-            committing(GROUP, None, fine()),
+            committing(GROUP, None, vec![bench.position(0, 0)]),
             (GroupNotEmpty, no_members).into(),
         ),
     ];
@@ -168,13 +168,13 @@ async fn of_two(bench: &Bench, catalogue: &mut Catalogue, one: &mut Seat) -> Res
     catalogue.case("the first member leaves", Want::Accepted, &one.leave().await);
     let want = (UnknownMember, "does not know member one: it expired");
     catalogue.case("after the first member left", want, &call::commit(bench, mine).await);
-    let alone = committing(GROUP, None, vec![bench.position(0, 10)]);
+    let alone = committing(GROUP, None, vec![bench.position(0, 0)]);
     catalogue.case(
         "a non-member after all members left",
         Want::Accepted,
         &call::commit(bench, alone).await,
     );
-    let stored = stores(bench, GROUP, &[(0, 10), (2, 8), (3, 8)]).await;
+    let stored = stores(bench, GROUP, &[(0, 0), (2, 8), (3, 8)]).await;
     catalogue.note("the accepted offsets are stored", stored);
     Ok(())
 }
@@ -200,12 +200,20 @@ async fn outside(bench: &Bench, catalogue: &mut Catalogue) {
             &reply,
         );
     }
+    // The partitions are empty, and the coordinator does not lead all of them.
+    for index in 0..PARTITIONS {
+        let words = format!("-{index}: offset 1 is above the end of the partition, 0");
+        let reply =
+            call::commit(bench, committing(ALONE, None, vec![bench.position(index, 1)])).await;
+        let what = format!("above the end of partition {index}, by a non-member");
+        catalogue.case(what, (InvalidCommit, words), &reply);
+    }
     let reply = call::describe(bench, ALONE).await;
     let want = (UnknownGroup, "there is no consumer group \"bad.commits.alone\"");
     catalogue.case("no rejected commit created the group", want, &reply);
     let metadata = "a".repeat(4096);
-    let fits = v1::CommitOffset { metadata, ..bench.position(0, 1) };
+    let fits = v1::CommitOffset { metadata, ..bench.position(0, 0) };
     let reply = call::commit(bench, committing(ALONE, None, vec![fits])).await;
     catalogue.case("4096 bytes of metadata", Want::Accepted, &reply);
-    catalogue.note("the accepted offset is stored", stores(bench, ALONE, &[(0, 1)]).await);
+    catalogue.note("the accepted offset is stored", stores(bench, ALONE, &[(0, 0)]).await);
 }

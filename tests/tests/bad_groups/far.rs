@@ -12,7 +12,7 @@ const FARTHEST: u64 = u64::MAX >> 1;
 pub(crate) async fn run(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> {
     catalogue.family("far");
     let offsets = (0..PARTITIONS).map(|partition| bench.position(partition, FARTHEST)).collect();
-    let reply = call::commit(bench, call::committing(GROUP, None, offsets)).await;
+    let reply = call::reset(bench, GROUP, offsets, false).await;
     catalogue.case("the largest offset in every partition", Want::Accepted, &reply);
     let reply = call::describe(bench, GROUP).await;
     catalogue.case("describe the group", Want::Accepted, &reply);

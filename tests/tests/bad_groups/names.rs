@@ -72,7 +72,7 @@ async fn everywhere(
     let want = Want::from((InvalidGroup, words));
     let reply = call::join(bench, joining(group, "one")).await;
     catalogue.case(format!("join {what}"), want.clone(), &reply);
-    let commit = call::committing(group, None, vec![bench.position(0, 1)]);
+    let commit = call::committing(group, None, vec![bench.position(0, 0)]);
     let reply = call::commit(bench, commit).await;
     catalogue.case(format!("commit in {what}"), want.clone(), &reply);
     let reply = call::fetch(bench, group, Vec::new()).await;

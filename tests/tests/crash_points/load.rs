@@ -63,8 +63,8 @@ impl Load {
         let commits = Arc::<Commits>::default();
         let stop = watch::Sender::new(false);
         let records = publish(client.clone(), Arc::clone(&ledger), stop.subscribe());
-        let positions =
-            commit(client.clone(), topic.to_owned(), Arc::clone(&commits), stop.subscribe());
+        let log = (topic.to_owned(), Arc::clone(&ledger));
+        let positions = commit(client.clone(), log, Arc::clone(&commits), stop.subscribe());
         let tasks = vec![tokio::spawn(records), tokio::spawn(positions)];
         Ok(Self { topic: topic.to_owned(), ledger, commits, stop, tasks })
     }
@@ -142,17 +142,19 @@ async fn publish(
 
 async fn commit(
     client: Client,
-    topic: String,
+    (topic, ledger): (String, Arc<Ledger>),
     commits: Arc<Commits>,
     mut stop: watch::Receiver<bool>,
 ) -> Result<()> {
     let mut pace = rhythm();
-    for position in 1.. {
+    loop {
         tokio::select! {
             biased;
             _ = stop.changed() => break,
             _ = pace.tick() => {}
         }
+        // An offset above the end of the partition would be rejected.
+        let position = u64::try_from(ledger.acked())?;
         commits.sent.store(position, Ordering::Release);
         // A commit with an unknown outcome is accounted for by `sent`.
         let place = [(topic.as_str(), 0, position)];

@@ -10,7 +10,7 @@ use crate::operator::quipu::Operator;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_third_of_three_nodes_leaves_once_the_operator_accepts_two_replicas() -> Result<()> {
     let mut field = Field::start(3).await?;
-    field.admin().commit_offsets("sms", [(TOPIC, 0, 3)]).await?;
+    field.admin().reset_offsets("sms", [(TOPIC, 0, 3)], false).await?;
     let operator = Operator::of(&field.cluster)?;
     let refused = operator.run(&["node", "decommission", "3", "--yes"]).await?;
     ensure!(refused.code != Some(0), "{refused:?}");
@@ -29,7 +29,7 @@ async fn the_third_of_three_nodes_leaves_once_the_operator_accepts_two_replicas(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_that_lost_its_third_node_goes_on_with_two_and_then_with_one() -> Result<()> {
     let mut field = Field::start(3).await?;
-    field.admin().commit_offsets("sms", [(TOPIC, 0, 3)]).await?;
+    field.admin().reset_offsets("sms", [(TOPIC, 0, 3)], false).await?;
     field.cluster.retire(3)?;
     let operator = Operator::of(&field.cluster)?;
     for (leaves, left) in [(3, &[1, 2][..]), (1, &[2])] {

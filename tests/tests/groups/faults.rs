@@ -98,7 +98,7 @@ async fn all_groups_are_listed_while_a_node_is_dead() -> Result<()> {
     // Create enough groups that every node coordinates some.
     for number in 0..8 {
         let group = format!("idle-{number}");
-        client.admin().commit_offsets(&group, [(TOPIC, 0, number)]).await?;
+        client.admin().commit_offsets(&group, [(TOPIC, 0, 0)]).await?;
         expected.insert(group, 0);
     }
     let node = coordinator(&client, GROUP).await?;

@@ -65,7 +65,7 @@ async fn a_position_above_the_end_follows_its_policy() -> Result<()> {
     let (_cluster, client) = cluster(TOPIC, 1).await?;
     write(&client, EACH, TimestampMs::new(now()?)).await?;
     for group in ["fails", "earliest", "latest"] {
-        client.admin().commit_offsets(group, [(TOPIC, 0, NOWHERE)]).await?;
+        client.admin().reset_offsets(group, [(TOPIC, 0, NOWHERE)], false).await?;
     }
 
     let fails = client.subscribe([TOPIC]).group("fails").on_above_end(OutOfRange::Fail);
