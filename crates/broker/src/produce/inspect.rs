@@ -1,8 +1,9 @@
 //! Inspects every batch before it is stored. A batch that cannot be decoded would permanently block
 //! every reader and every group at its offset.
 //!
-//! Small batches are inspected inline. Work that may take a millisecond runs on the blocking pool
-//! with limited concurrency, so that one client's decompression does not delay other clients.
+//! Small batches are inspected inline, because a handover to another thread costs more than their
+//! inspection. Large batches, and requests that expand to many times their size, run on the
+//! blocking pool with limited concurrency, so that one client does not delay other clients.
 
 use quipu_compression::{DecompressError, decompress};
 use quipu_node::Known;
@@ -14,9 +15,11 @@ use quipu_types::record::{Inspection, TimestampType, ValidatedBatch};
 use super::{ProduceEntry, ProduceError};
 use crate::Broker;
 
-/// Decompressed bytes per request that are inspected inline. This takes a fraction of a
-/// millisecond.
+/// The largest decompressed batch that is inspected inline, and the amount of work after which the
+/// task yields. This takes a fraction of a millisecond.
 const INLINE_BYTES: usize = 128 << 10;
+/// A request may spend `INLINE_BYTES` inline, plus this multiple of its own size.
+const INLINE_EXPANSION: usize = 4;
 /// The fixed cost of a batch, in bytes, for setting up its decoder.
 const BATCH_COST: usize = 1 << 10;
 /// Decompressed bytes after which a request lets other requests use the blocking pool.
@@ -46,7 +49,7 @@ impl Broker {
         };
         let mut found = Vec::with_capacity(entries.len());
         let mut uninspected: Vec<UninspectedBatch> = entries.iter().map(uninspected).collect();
-        inspect_inline(&uninspected, &mut found);
+        inspect_inline(&uninspected, &mut found).await;
         uninspected.drain(..found.len());
         while !uninspected.is_empty() {
             let turn = deadline.timeout(&self.node.clock, self.inner.inspecting.acquire()).await;
@@ -66,10 +69,16 @@ impl Broker {
 }
 
 /// Inspects batches inline from the start of the list, as many as fit into the inline budget.
-fn inspect_inline(uninspected: &[UninspectedBatch], found: &mut Vec<Inspected>) {
-    let mut room = INLINE_BYTES;
+async fn inspect_inline(uninspected: &[UninspectedBatch], found: &mut Vec<Inspected>) {
+    let sent: usize = uninspected.iter().map(|(batch, _)| batch.bytes().len()).sum();
+    let mut room = INLINE_BYTES + sent * INLINE_EXPANSION;
+    let mut since_yield = 0;
     for uninspected in uninspected {
-        let (inspected, cost) = inspect(uninspected, room);
+        if since_yield >= INLINE_BYTES {
+            tokio::task::yield_now().await;
+            since_yield = 0;
+        }
+        let (inspected, cost) = inspect(uninspected, room.min(INLINE_BYTES));
         // The batch exceeds only the inline budget. It may still be valid, so leave it to the
         // blocking pool.
         if matches!(inspected, Err(ProduceError::Decompress(DecompressError::TooLarge { .. }))) {
@@ -77,6 +86,7 @@ fn inspect_inline(uninspected: &[UninspectedBatch], found: &mut Vec<Inspected>) 
         }
         found.push(inspected);
         room = room.saturating_sub(cost);
+        since_yield += cost.max(BATCH_COST);
     }
 }
 
@@ -117,7 +127,7 @@ fn inspect((batch, timestamps): &UninspectedBatch, limit: usize) -> (Inspected, 
 pub(super) fn alone(batch: &ValidatedBatch, timestamps: TimestampType) -> Inspected {
     let uninspected = [(batch.clone(), timestamps)];
     let mut found = Vec::new();
-    inspect_inline(&uninspected, &mut found);
+    futures::FutureExt::now_or_never(inspect_inline(&uninspected, &mut found));
     found.pop().unwrap_or_else(|| inspect_on_pool(&uninspected).remove(0))
 }
 

@@ -85,15 +85,15 @@ fn a_gibibyte_in_a_few_bytes_costs_its_limit_and_is_refused() {
 #[test]
 fn small_batches_are_inspected_inline_and_large_ones_on_the_pool() {
     let uninspected = |batch: &ValidatedBatch| (batch.clone(), TimestampType::Create);
-    let looked_at = |uninspected: &[UninspectedBatch]| {
-        let mut found = Vec::new();
-        inspect_inline(uninspected, &mut found);
-        found.len()
-    };
+    let looked_at = |uninspected: &[UninspectedBatch]| inline(uninspected).0;
     let small = plain(10);
     let large = plain(10_000);
     assert_eq!(looked_at(&[uninspected(&small), uninspected(&large), uninspected(&small)]), 1);
-    assert!(looked_at(&vec![uninspected(&small); 10_000]) < 128);
+    let repetitive = plain(1_000).section();
+    let repetitive =
+        forged(1_000, Codec::Zstd, &compress(Codec::Zstd, &repetitive).expect("small"));
+    let count = looked_at(&vec![uninspected(&repetitive); 100]);
+    assert!((1..50).contains(&count), "{count} batches that expand a lot were inspected inline");
     let bomb = forged(1, Codec::Zstd, &bomb());
     assert_eq!(
         looked_at(&[uninspected(&bomb)]),
@@ -102,4 +102,24 @@ fn small_batches_are_inspected_inline_and_large_ones_on_the_pool() {
     );
     assert_eq!(inspect_on_pool(&vec![uninspected(&bomb); 10_000]).len(), 2);
     assert_eq!(inspect_on_pool(&[uninspected(&large), uninspected(&small)]).len(), 2);
+}
+
+#[test]
+fn inline_inspection_lets_other_tasks_run() {
+    let batch = plain(1_000);
+    let (count, polls) = inline(&vec![(batch.clone(), TimestampType::Create); 100]);
+    assert_eq!(count, 100);
+    assert!(100 * batch.bytes().len() / polls < 2 * INLINE_BYTES, "{polls} polls");
+}
+
+/// Returns the number of batches that are inspected inline, and the number of polls that it takes.
+fn inline(uninspected: &[UninspectedBatch]) -> (usize, usize) {
+    let (mut found, mut polls) = (Vec::new(), 1);
+    let mut inspecting = Box::pin(inspect_inline(uninspected, &mut found));
+    let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+    while inspecting.as_mut().poll(&mut context).is_pending() {
+        polls += 1;
+    }
+    drop(inspecting);
+    (found.len(), polls)
 }
