@@ -8,6 +8,7 @@
 //! - If two clocks disagree, the clock that is consistent with the previous trusted time is used.
 //! - Timestamps follow a backward jump of all clocks only after a minute. Records that were
 //!   backdated during a brief clock error would be deleted early once the clocks are correct again.
+//!   A jump of less than a minute counts as drift and is followed immediately.
 //! - A starting node adopts the time that the other nodes trust, or else the time that the node's
 //!   previous process recorded on disk.
 

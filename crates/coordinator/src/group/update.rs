@@ -44,12 +44,12 @@ impl Group {
         }
         for subscribed in subscriptions {
             if let Some(member) = self.members.get_mut(&subscribed.member) {
-                words.push(format!("member {} reads something else", subscribed.member));
+                words.push(format!("member {} changed its subscription", subscribed.member));
                 member.subscribe(subscribed, is_behind);
             }
         }
         if self.count(topics, now) && words.is_empty() {
-            words.push("topics have other partitions".to_owned());
+            words.push("the subscribed partitions changed".to_owned());
         }
         if !words.is_empty() {
             let since = || self.empty_since.unwrap_or_else(|| self.last_used(now));
@@ -101,13 +101,13 @@ impl Group {
         let member = self.members.get_mut(&leave.member)?;
         if is_kept {
             member.is_away = true;
-            return Some(format!("member {} is away for a while", leave.member));
+            return Some(format!("member {} left temporarily", leave.member));
         }
         self.members.remove(&leave.member);
         let why = match leave.reason {
             LeaveReason::Asked => "left",
-            LeaveReason::SessionExpired => "was silent for too long",
-            LeaveReason::ProcessingTimeout => "took too long for a record",
+            LeaveReason::SessionExpired => "exceeded its session timeout",
+            LeaveReason::ProcessingTimeout => "exceeded its processing timeout",
         };
         Some(format!("member {} {why}", leave.member))
     }
@@ -130,7 +130,7 @@ impl Group {
                 for member in self.target.values_mut().filter(|member| **member == holder) {
                     *member = id.clone();
                 }
-                format!("member {id} took the place of {holder}")
+                format!("member {id} replaced {holder}")
             }
             None => format!("member {id} joined"),
         };
