@@ -17,7 +17,7 @@ FLAG = re.compile(r"^\s+(?:-(?P<short>\w), )?--(?P<long>[a-z][a-z-]*)(?P<value>[
 POSITIONAL = re.compile(r"^  (?:<(?P<required>[A-Z_]+)>|\[(?P<optional>[A-Z_]+)\])", re.MULTILINE)
 SUBCOMMAND = re.compile(r"^  (?P<name>[a-z][a-z-]*)(?:  |$)", re.MULTILINE)
 VARIABLE = re.compile(r"\[env: ([A-Z_]+)=")
-SETTING = re.compile(r"^\| `(?P<key>[a-z.-]+)` \| (?P<kind>[^|]+) \| (?P<default>[^|]+) \|", re.MULTILINE)
+SETTING = re.compile(r"^\| `(?P<key>[a-z]+\.[a-z-]+)` \| (?P<kind>[^|]+) \| (?P<default>[^|]+) \|", re.MULTILINE)
 
 
 @dataclass

@@ -5,7 +5,7 @@ import re
 #: What the chart sets itself, by key or section.
 OWN = ("node.id", "node.data-dir", "node.rack", "cluster.bootstrap", "listeners.")
 SIZE = r"^[0-9]+(B|KiB|MiB|GiB|TiB)?$"
-DURATION = r"^[0-9]+(\.[0-9]+)?(ms|s|m|h|d|w)$"
+DURATION = r"^[0-9]+(\.[0-9]+)?(ms|s|m|h|d)$"
 
 
 def of_kind(kind: str) -> dict:

@@ -4,6 +4,7 @@
 mod canary;
 mod doctor;
 mod health;
+mod mistakes;
 pub(crate) mod quipu;
 mod rolling;
 mod service_manager;

@@ -34,7 +34,7 @@ pub(crate) fn run(global: &Global, args: &DoctorArgs) -> anyhow::Result<()> {
     if count == 0 {
         return Ok(());
     }
-    Err(Failure::with_code(FAILED, format!("{count} finding(s)")))
+    Err(Failure::with_code(FAILED, format!("{count} problem(s) need attention")))
 }
 
 async fn examine(global: &Global, args: &DoctorArgs) -> anyhow::Result<Vec<Finding>> {

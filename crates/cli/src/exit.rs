@@ -44,6 +44,9 @@ pub(crate) fn report(global: &Global, error: &anyhow::Error) -> ExitCode {
         return ExitCode::SUCCESS;
     }
     output::note(&global.hint(&format!("error: {error:#}")));
+    if matches!(error.downcast_ref(), Some(quipu_client::Error::Connect(_))) {
+        output::note("check --servers and `quipu context list`, or start a node with `quipu dev`");
+    }
     ExitCode::from(code_of(error))
 }
 

@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::args::{Format, Global, GroupVerb, ResetArgs};
 use crate::cluster::optional;
-use crate::exit::{Failure, NOT_FOUND};
+use crate::exit::{CONFLICT, Failure, NOT_FOUND};
 use crate::topic::confirm;
 use crate::{connect, output, start_point, top};
 
@@ -73,7 +73,9 @@ fn describe(global: &Global, group: &GroupDescription) -> anyhow::Result<()> {
         group.coordinator
     ));
     let changed = start_point::time(TimestampMs::new(group.changed_at_ms));
-    output::note(&format!("last change: {} ({changed})", group.last_change));
+    if !group.last_change.is_empty() {
+        output::note(&format!("last change: {} ({changed})", group.last_change));
+    }
     members(global, group)?;
     lag(global, group)
 }
@@ -216,7 +218,7 @@ struct Move {
 }
 
 async fn reset(global: &Global, client: &Client, args: ResetArgs) -> anyhow::Result<()> {
-    let to = start_point::start(&args.to)?;
+    let to = start_point::position("--to", &args.to)?;
     let admin = client.admin();
     let stored = match admin.fetch_offsets(&args.group).await {
         Ok(stored) => stored,
@@ -229,9 +231,14 @@ async fn reset(global: &Global, client: &Client, args: ResetArgs) -> anyhow::Res
         topics.dedup();
     }
     if topics.is_empty() {
-        let message =
-            format!("group {} has no positions: name the topics with --topic", args.group);
+        let message = format!(
+            "group {} has no positions in existing topics: name the topics with --topic",
+            args.group
+        );
         return Err(Failure::with_code(NOT_FOUND, message));
+    }
+    if !args.fence {
+        ensure_no_members(client, &args).await?;
     }
     let mut moves = Vec::new();
     for topic in topics {
@@ -255,6 +262,29 @@ async fn reset(global: &Global, client: &Client, args: ResetArgs) -> anyhow::Res
     Ok(())
 }
 
+/// Fails if the group has members, before the new positions are shown. A dry run only warns.
+async fn ensure_no_members(client: &Client, args: &ResetArgs) -> anyhow::Result<()> {
+    let members = match client.admin().describe_group(&args.group).await {
+        Ok(group) => group.summary.members,
+        Err(error) if error.is_not_found() => 0,
+        Err(error) => return Err(error.into()),
+    };
+    if members == 0 {
+        return Ok(());
+    }
+    let message = format!(
+        "{} consumer group {:?} has {members} member(s): stop them first, or pass --fence to make \
+         them rejoin at the new positions",
+        quipu_types::ErrorCode::GroupNotEmpty,
+        args.group
+    );
+    if !args.dry_run {
+        return Err(Failure::with_code(CONFLICT, message));
+    }
+    output::note(&format!("warning: {message}"));
+    Ok(())
+}
+
 /// The offset in each partition at which a reader would start for `to`.
 async fn positions(client: &Client, topic: &str, to: Start) -> anyhow::Result<BTreeMap<u32, u64>> {
     let found = async |to| client.reader(topic).from(to).find_starts().await;
@@ -268,7 +298,7 @@ async fn positions(client: &Client, topic: &str, to: Start) -> anyhow::Result<BT
         let position = offset.clamp(first, end);
         if position != offset {
             output::note(&format!(
-                "{topic}/{partition} has offsets {first} to {end}: {position} instead of {offset}"
+                "{topic}/{partition} has offsets {first} to {end}; using {position} instead of {offset}"
             ));
         }
         positions.insert(partition, position);
@@ -291,7 +321,8 @@ fn show(global: &Global, moves: &[Move]) -> anyhow::Result<()> {
 }
 
 fn name(partition: &GroupPartition) -> String {
-    format!("{}/{}", partition.topic, partition.partition)
+    let topic = if partition.topic.is_empty() { "(deleted topic)" } else { &partition.topic };
+    format!("{topic}/{}", partition.partition)
 }
 
 fn or_dash(text: &str) -> String {

@@ -80,7 +80,7 @@ fn add(dir: &Path, set: &[String]) -> anyhow::Result<()> {
     show(node);
     context::remember(&layout.context_name(), &layout.servers())?;
     wait_ready(&layout)?;
-    output::note("ready; new topics use it, existing partitions stay where they are");
+    output::note("ready; new topics use it, and existing replicas move at the next rebalance");
     Ok(())
 }
 

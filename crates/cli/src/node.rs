@@ -51,11 +51,9 @@ async fn remove(admin: &Admin, leave: NodeLeave, change: NodeChange) -> anyhow::
     let stays = |it: &&NodeDescription| it.node_id != node && it.state != "decommissioning";
     let others: Vec<&NodeDescription> = cluster.nodes.iter().filter(stays).collect();
     match others.len() {
-        1 => output::note(
-            "warning: only one node remains, so any data that its disk loses cannot be recovered",
-        ),
+        1 => output::note("warning: only one node would remain, so a disk failure would lose data"),
         2 => output::note(
-            "warning: only two nodes remain. Topics with two replicas accept writes only while \
+            "warning: only two nodes would remain. Topics with two replicas accept writes only while \
              both are running, and topics and nodes can be changed only while the node that votes \
              in the metadata group is running. With a third node, any one node may fail",
         ),

@@ -14,6 +14,9 @@ use crate::args::{Format, Global, PartitionVerb};
 use crate::exit::{Failure, NOT_FOUND};
 use crate::{connect, output, waiting};
 
+/// How long a node may take to describe its replica.
+const REPLICA_WAIT: std::time::Duration = std::time::Duration::from_secs(4);
+
 /// Runs the subcommand.
 pub(crate) fn run(global: &Global, verb: PartitionVerb) -> anyhow::Result<()> {
     connect::block_on(async {
@@ -114,13 +117,14 @@ async fn look(admin: &Admin, topic: &str, index: u32) -> anyhow::Result<Progress
         || Failure::with_code(NOT_FOUND, format!("topic {topic} has no partition {index}"));
     let partition = partition.ok_or_else(unknown)?;
     let asked = partition.replicas.iter().map(|node| async move {
-        (*node, admin.describe_replica(NodeId::new(*node), topic, index).await)
+        let asking = admin.describe_replica(NodeId::new(*node), topic, index);
+        let said = match tokio::time::timeout(REPLICA_WAIT, asking).await {
+            Ok(said) => said.map_err(|error| error.to_string()),
+            Err(_) => Err(format!("no response within {REPLICA_WAIT:?}; check that it is running")),
+        };
+        (*node, said)
     });
-    let said = join_all(asked).await.into_iter().map(|(node, said)| {
-        let said = said.map_err(|error| error.to_string());
-        (node, said)
-    });
-    Ok(progress(topic, &partition, said.collect()))
+    Ok(progress(topic, &partition, join_all(asked).await))
 }
 
 fn progress(

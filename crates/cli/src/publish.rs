@@ -14,7 +14,7 @@ use quipu_types::{Acks, ErrorCode};
 use serde_json::value::RawValue;
 
 use crate::args::{Format, Global, PubArgs};
-use crate::exit::{FAILED, Failure};
+use crate::exit::{FAILED, Failure, NOT_FOUND, code_of};
 use crate::{connect, output};
 
 mod account;
@@ -42,10 +42,17 @@ pub(crate) fn run(global: &Global, args: PubArgs) -> anyhow::Result<()> {
             None => None,
         };
         let producer = producer(&client, &args, one.is_some())?;
-        match one {
-            Some(record) => show(global, &producer.publish(record).await?)?,
-            None => many(global, &producer, &template, args.file.as_deref()).await?,
+        let published = match one {
+            Some(record) => match producer.publish(record).await {
+                Ok(stored) => show(global, &stored),
+                Err(error) => Err(error.into()),
+            },
+            None => many(global, &producer, &template, args.file.as_deref()).await,
+        };
+        if published.as_ref().is_err_and(|error| code_of(error) == NOT_FOUND) {
+            output::note("to create a missing topic, use `quipu topic create` or pass --create");
         }
+        published?;
         if args.acks == "none" {
             output::note("no node has confirmed anything (--acks none)");
         }

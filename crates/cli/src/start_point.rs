@@ -13,7 +13,12 @@ use crate::exit::Failure;
 /// # Errors
 /// If the text is not a valid start position.
 pub fn start(text: &str) -> anyhow::Result<Start> {
-    text.parse().map_err(|error: InvalidPosition| Failure::usage(format!("--from {text}: {error}")))
+    position("--from", text)
+}
+
+/// Like [`start`], for the value of any flag.
+pub(crate) fn position(flag: &str, text: &str) -> anyhow::Result<Start> {
+    text.parse().map_err(|error: InvalidPosition| Failure::usage(format!("{flag} {text}: {error}")))
 }
 
 /// Parses an end position, such as `never`, `end`, `42` or `@2026-01-01T00:00Z`.

@@ -100,11 +100,11 @@ fn print(global: &Global, args: SubArgs, start: Start, end: End) -> anyhow::Resu
         let client = connect::client(global).await?;
         let mut replay = client.replay(&args.topic).from(start).until(end);
         if !args.partitions.is_empty() {
-            replay = replay.partitions(args.partitions);
+            replay = replay.partitions(args.partitions.clone());
         }
         let mut records = replay.open().await?;
         let mut left = args.count.unwrap_or(u64::MAX);
-        let mut damages = 0;
+        let (mut damages, mut is_empty) = (0, true);
         let mut enough = pin!(stop_requested());
         while left > 0 {
             let record = tokio::select! {
@@ -112,6 +112,7 @@ fn print(global: &Global, args: SubArgs, start: Start, end: End) -> anyhow::Resu
                 () = &mut enough => None,
             };
             let Some(record) = record else { break };
+            is_empty = false;
             match record {
                 // The records after this batch can still be read.
                 Err(error @ Error::Undecodable(_)) => {
@@ -127,6 +128,16 @@ fn print(global: &Global, args: SubArgs, start: Start, end: End) -> anyhow::Resu
         if damages > 0 {
             let text = format!("not everything was printed: {damages} batches cannot be decoded");
             return Err(Failure::with_code(FAILED, text));
+        }
+        if let (true, Start::Offset(offset), End::Latest) = (is_empty, start, end) {
+            let ends = client.reader(&args.topic).from(Start::Latest).find_starts().await?;
+            let is_read =
+                |index: &u32| args.partitions.is_empty() || args.partitions.contains(index);
+            let ends = ends.into_iter().filter(|(index, _)| is_read(index));
+            if let Some(end) = ends.map(|(_, end)| end).max().filter(|end| offset > *end) {
+                let text = format!("--from {offset} is above the end {end} of {}", args.topic);
+                return Err(Failure::with_code(FAILED, text));
+            }
         }
         Ok(())
     })

@@ -79,8 +79,7 @@ pub struct TimeoutError {
     pub attempts: u32,
     /// Whether the operation may have taken effect.
     pub effect: Effect,
-    /// Why the last attempt failed.
-    #[source]
+    /// Why the last attempt failed. It is part of the message, and therefore not the error's source.
     pub last: Option<Error>,
 }
 
@@ -279,6 +278,8 @@ impl Error {
                     | ErrorCode::UnknownTopicId
                     | ErrorCode::UnknownPartition
                     | ErrorCode::UnknownGroup
+                    | ErrorCode::UnknownNode
+                    | ErrorCode::UnknownShard
             )
         })
     }

@@ -140,8 +140,8 @@ impl Shared {
         let error = match view.nodes.iter().find(is_advertised) {
             Some((node, _)) => error.with_hint(|| {
                 format!(
-                    "node {node} advertises this address; if clients cannot reach it, set the \
-                     node's advertised address"
+                    "node {node} advertises this address; check that the node is running, and \
+                     that clients can reach its listeners.client-advertise"
                 )
             }),
             None => error,

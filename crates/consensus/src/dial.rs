@@ -216,7 +216,7 @@ async fn welcomed(peers: &Peers, peer: &Peer, frames: &mut Frames) -> Result<Sta
     let welcome = match first.and_then(|message| message.body) {
         Some(Body::Welcome(welcome)) => welcome,
         Some(Body::Refused(why)) => return Err(End::RejectedBy(why)),
-        _ => return Err(End::Absent("the peer sent no welcome message".to_owned())),
+        _ => return Err(End::Absent("the connection handshake did not complete".to_owned())),
     };
     peer.set_rejected_by(None);
     let identity = wire::from_identity(&welcome);

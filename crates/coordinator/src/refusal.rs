@@ -23,7 +23,7 @@ pub enum Refusal {
     },
     /// The operation needs a group without members.
     #[error(
-        "consumer group {:?} has {members} members: stop them first, or fence them",
+        "consumer group {:?} has {members} member(s), so nothing was changed: stop them first",
         group.as_str()
     )]
     GroupNotEmpty {

@@ -335,7 +335,7 @@ fn too_few_nodes_message(node: NodeId, left: usize, topics: &[TopicName], total:
         more => format!(" and {more} more"),
     };
     format!(
-        "without node {node} the cluster has {left} node(s), and topics with more replicas: \
+        "removing node {node} would leave {left} node(s), but these topics have more replicas: \
          {named}{more}. Add a node first, or reduce them to {left} replica(s): `quipu node \
          decommission {node} --lower-replication` for all of them, `quipu topic set-replication \
          TOPIC {left}` for one"

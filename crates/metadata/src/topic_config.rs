@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use key::POLICY_KEYS;
 pub use key::{ConfigKey, KEYS, KeyDoc};
+pub use quantity::{parse_duration, print_duration};
 pub use setting::{InvalidConfig, Setting};
 
 /// The complete settings of a topic.
@@ -174,8 +175,8 @@ impl TopicConfig {
         let least = majority(replication);
         if !(least..=replication).contains(&self.min_insync) {
             let rule = format!(
-                "with replication {replication} use {}: every acknowledgement waits for a \
-                 majority, and min-insync can only raise that number",
+                "with replication {replication} use {}: at least a majority of the replicas, and \
+                 at most all of them",
                 range(least, replication)
             );
             return Err(self.refuse(ConfigKey::MinInsync, rule));

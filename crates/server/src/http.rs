@@ -49,7 +49,7 @@ pub(crate) async fn serve(
 ) -> anyhow::Result<()> {
     let listener = TcpListener::bind(address)
         .await
-        .with_context(|| format!("listen on listeners.metrics {address}"))?;
+        .with_context(|| format!("cannot listen on listeners.metrics {address}"))?;
     let upkeep = routes.metrics.clone();
     let mut app = Router::new();
     if quipu_failpoint::IS_BUILT_IN {

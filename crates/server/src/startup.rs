@@ -150,7 +150,7 @@ pub(crate) async fn start(
 async fn bind(config: &Config, key: &str, address: SocketAddr) -> anyhow::Result<TcpListener> {
     TcpListener::bind(address)
         .await
-        .with_context(|| format!("node {}: listen on {key} {address}", config.node.id))
+        .with_context(|| format!("node {}: cannot listen on {key} {address}", config.node.id))
 }
 
 /// Opens the data on disk. If votes or acknowledged entries may have been lost, the data is

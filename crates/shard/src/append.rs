@@ -64,7 +64,7 @@ pub enum AppendError {
     #[error("leadership was lost while the append was in flight")]
     LeadershipLost,
     /// Fewer replicas are alive than are required to store the batch. Not proposed.
-    #[error("{live} replicas are alive, {required} are required")]
+    #[error("only {live} replica(s) are alive, and {required} are required")]
     NotEnoughReplicas {
         /// The number of reachable replicas.
         live: usize,

@@ -59,7 +59,7 @@ async fn of_members(bench: &Bench, catalogue: &mut Catalogue, epoch: u64) {
     let gone = v1::CommitOffset { topic_id: nowhere(), ..bench.position(0, 1) };
     let none = "bad.commits.none";
     let no_group = format!("there is no consumer group \"{none}\"");
-    let no_members = "has 1 members: stop them first, or fence them";
+    let no_members = "has 1 member(s), so nothing was changed: stop them first";
     let long = "m".repeat(65);
     let cases: Vec<(&str, v1::CommitOffsetsRequest, Want)> = vec![
         (

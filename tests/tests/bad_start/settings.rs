@@ -136,7 +136,7 @@ pub(crate) const FILES: &[(&str, &str, &str)] = &[
     (
         "a heartbeat of 1 ms",
         "{base}[raft]\nheartbeat = \"1ms\"\n",
-        "{file}:5: raft.heartbeat = \"1ms\": out of bounds; expected a duration 20ms to 10000ms",
+        "{file}:5: raft.heartbeat = \"1ms\": out of bounds; expected a duration 20ms to 10s",
     ),
     (
         "a negative duration",
@@ -156,7 +156,7 @@ pub(crate) const FILES: &[(&str, &str, &str)] = &[
     (
         "a checkpoint interval of a day and a second",
         "{base}[storage]\ncheckpoint-interval = \"86401s\"\n",
-        "{file}:5: storage.checkpoint-interval = \"86401s\": out of bounds; expected a duration 100ms to 86400000ms",
+        "{file}:5: storage.checkpoint-interval = \"86401s\": out of bounds; expected a duration 100ms to 1d",
     ),
     // --- lists of nodes ---
     (

@@ -18,7 +18,7 @@ async fn the_third_of_three_nodes_leaves_once_the_operator_accepts_two_replicas(
     ensure!(refused.stderr.contains(TOPIC) && refused.stderr.contains(way), "{refused:?}");
     let lowered = ["node", "decommission", "3", "--lower-replication", "--yes"];
     let ended = operator.run(&lowered).await?.good()?;
-    ensure!(ended.stderr.contains("warning: only two nodes remain"), "{ended:?}");
+    ensure!(ended.stderr.contains("warning: only two nodes would remain"), "{ended:?}");
     field.is_removed(3).await?;
     field.cluster.retire(3)?;
     holds_on(&field, &[1, 2]).await?;

@@ -46,7 +46,7 @@ pub enum DlqVerb {
         #[command(flatten)]
         letters: DeadLetterArgs,
         /// Do not ask for confirmation.
-        #[arg(long)]
+        #[arg(long, short)]
         yes: bool,
     },
 }

@@ -13,13 +13,14 @@ pub enum TopicVerb {
         /// Name of the topic: 1 to 249 characters from A-Z a-z 0-9 . _ -
         name: String,
         /// Number of partitions. With more than one, events are ordered only per key.
-        #[arg(short, long, default_value_t = 1)]
+        #[arg(short, long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
         partitions: u32,
         /// Number of replicas of each partition. Default: 3, or the number of nodes if there are
         /// fewer.
-        #[arg(short, long, default_value_t = 0)]
+        #[arg(short, long, default_value_t = 0, hide_default_value = true)]
         replication: u32,
-        /// A setting of the topic; may be repeated.
+        /// A setting of the topic, such as retention-time=7d or cleanup-policy=compact; may be
+        /// repeated. `quipu config reference` lists them all.
         #[arg(short, long = "config", value_name = "KEY=VALUE")]
         config: Vec<String>,
         /// Validate the request without creating anything.
@@ -42,10 +43,11 @@ pub enum TopicVerb {
         /// Name of the topic.
         name: String,
         /// Do not ask for confirmation.
-        #[arg(long)]
+        #[arg(long, short)]
         yes: bool,
     },
     /// Changes settings of a topic.
+    #[command(after_help = "Example:\n  quipu topic alter fees --config retention-time=30d")]
     Alter {
         /// Name of the topic.
         name: String,
@@ -100,7 +102,7 @@ pub enum TopicVerb {
         #[arg(long)]
         before: Option<u64>,
         /// Do not ask for confirmation.
-        #[arg(long)]
+        #[arg(long, short)]
         yes: bool,
     },
 }

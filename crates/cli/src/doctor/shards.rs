@@ -102,7 +102,7 @@ pub(super) fn remedy_for_loss(views: &Views, nodes: &[u64]) -> String {
             "quipu recover (a node cannot be replaced while there is no quorum in {})",
             named("shard", &blocking)
         ),
-        [node] => format!("quipu node replace {node}"),
+        [node] => format!("quipu node replace {node} (add a new node first if none is spare)"),
         _ => "quipu node replace NODE".to_owned(),
     }
 }

@@ -88,7 +88,7 @@ fn a_timeout_says_what_was_awaited_how_often_and_the_last_cause() {
          QP2002 topic \"fees\" not found (reported by n2:9192) (effect: unknown)"
     );
     assert_eq!(error.code(), Some(ErrorCode::LeaderUnknown));
-    assert!(std::error::Error::source(&error).is_some_and(|source| source.source().is_none()));
+    assert!(std::error::Error::source(&error).is_none(), "the cause would be printed twice");
 }
 
 #[test]

@@ -46,20 +46,22 @@ pub struct ConnectError {
 
 impl fmt::Display for ConnectError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("no server responded; tried ")?;
+        f.write_str("no server responded: ")?;
         for (index, (address, error)) in self.attempts.iter().enumerate() {
             let separator = if index == 0 { "" } else { "; " };
-            write!(f, "{separator}{address} ({error})")?;
+            // A transport error names its address itself.
+            if let Error::Transport(error) = error {
+                write!(f, "{separator}{error}")?;
+            } else {
+                write!(f, "{separator}{address} ({error})")?;
+            }
         }
         Ok(())
     }
 }
 
-impl StdError for ConnectError {
-    fn source(&self) -> Option<&(dyn StdError + 'static)> {
-        self.attempts.last().map(|(_, error)| error as _)
-    }
-}
+/// The message contains all causes, so the error has no source.
+impl StdError for ConnectError {}
 
 impl Error {
     /// The error for a connection that could not be established. Nothing was sent.
@@ -91,11 +93,12 @@ impl Error {
             Code::Unimplemented | Code::Unauthenticated | Code::PermissionDenied
         );
         let effect = if is_certain { Effect::None } else { Effect::Unknown };
+        let hint = "this is probably not the client port of a Quipu node, 9192 by default";
         Self::Transport(Arc::new(TransportError {
             address: address.to_owned(),
             action,
             effect,
-            hint: None,
+            hint: (status.code() == Code::Unimplemented).then(|| hint.to_owned()),
             causes,
         }))
     }

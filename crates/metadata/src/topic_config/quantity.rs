@@ -9,7 +9,8 @@ const UNITS: [(&str, u64); 5] =
 
 /// Parses a duration such as `7d`, `1h30m` or `250ms` into milliseconds. Returns `None` if it is
 /// invalid.
-pub(super) fn parse_duration(text: &str) -> Option<u64> {
+#[must_use]
+pub fn parse_duration(text: &str) -> Option<u64> {
     let mut rest = text.trim();
     let mut total: u64 = 0;
     let mut last_scale = u64::MAX;
@@ -37,7 +38,8 @@ pub(super) fn parse_duration(text: &str) -> Option<u64> {
 }
 
 /// The shortest text that [`parse_duration`] reads back.
-pub(super) fn print_duration(ms: u64) -> String {
+#[must_use]
+pub fn print_duration(ms: u64) -> String {
     let whole = UNITS.iter().find(|(_, scale)| ms >= *scale && ms.is_multiple_of(*scale));
     match whole {
         Some((unit, scale)) => format!("{}{unit}", ms / scale),

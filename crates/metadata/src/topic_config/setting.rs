@@ -186,7 +186,7 @@ fn parse_replicas(value: &str) -> Result<u8, String> {
     let count: Option<u8> = value.trim().parse().ok();
     count
         .filter(|count| (1..=limits::REPLICATION_MAX).contains(count))
-        .ok_or_else(|| format!("write a number of replicas, 1 to {}", limits::REPLICATION_MAX))
+        .ok_or_else(|| format!("expected a number of replicas, 1 to {}", limits::REPLICATION_MAX))
 }
 
 fn parse_acks(value: &str) -> Result<Acks, String> {
@@ -194,7 +194,7 @@ fn parse_acks(value: &str) -> Result<Acks, String> {
         "none" => Ok(Acks::None),
         "leader" => Ok(Acks::Leader),
         "quorum" => Ok(Acks::Quorum),
-        _ => Err("write none, leader or quorum".to_owned()),
+        _ => Err("expected none, leader or quorum".to_owned()),
     }
 }
 
@@ -202,7 +202,7 @@ fn parse_timestamp_type(value: &str) -> Result<TimestampType, String> {
     match value.trim() {
         "create" => Ok(TimestampType::Create),
         "log-append" => Ok(TimestampType::LogAppend),
-        _ => Err("write create or log-append".to_owned()),
+        _ => Err("expected create or log-append".to_owned()),
     }
 }
 
@@ -213,30 +213,30 @@ fn parse_cleanup(value: &str) -> Result<Cleanup, String> {
         ["delete"] => Ok(Cleanup::Delete),
         ["compact"] => Ok(Cleanup::Compact),
         ["compact", "delete"] => Ok(Cleanup::CompactAndDelete),
-        _ => Err("write delete, compact or compact,delete".to_owned()),
+        _ => Err("expected delete, compact or compact,delete".to_owned()),
     }
 }
 
 fn parse_size(value: &str, bounds: &RangeInclusive<u64>) -> Result<u64, String> {
     let size: Option<ByteCount> = value.parse().ok();
-    let size = size.ok_or("write a size such as 512KiB, 64MiB or 1GiB")?.get();
+    let size = size.ok_or("expected a size such as 512KiB, 64MiB or 1GiB")?.get();
     if bounds.contains(&size) {
         return Ok(size);
     }
     let least = ByteCount::new(*bounds.start());
     Err(match *bounds.end() {
-        u64::MAX => format!("write {least} or more"),
-        most => format!("write {least} to {}", ByteCount::new(most)),
+        u64::MAX => format!("expected {least} or more"),
+        most => format!("expected {least} to {}", ByteCount::new(most)),
     })
 }
 
 fn parse_span(value: &str, bounds: &RangeInclusive<u64>) -> Result<u64, String> {
-    let ms = parse_duration(value).ok_or("write a duration such as 7d, 24h, 1h30m or 30s")?;
+    let ms = parse_duration(value).ok_or("expected a duration such as 7d, 24h, 1h30m or 30s")?;
     if bounds.contains(&ms) {
         return Ok(ms);
     }
     let (least, most) = (print_duration(*bounds.start()), print_duration(*bounds.end()));
-    Err(format!("write {least} to {most}"))
+    Err(format!("expected {least} to {most}"))
 }
 
 fn unless_unlimited(

@@ -48,96 +48,96 @@ fn what_is_refused_is_refused_with_key_value_and_rule() {
             "1",
             r#"there is no topic setting "": the settings are min-insync, min-acks, max-batch-bytes, timestamp-type, retention-time, retention-bytes, segment-bytes, segment-time, cleanup-policy, tombstone-retention, compaction-lag-min, compaction-lag-max"#,
         ),
-        ("min-insync", "0", r#"min-insync = "0": write a number of replicas, 1 to 7"#),
-        ("min-insync", "8", r#"min-insync = "8": write a number of replicas, 1 to 7"#),
-        ("min-insync", "two", r#"min-insync = "two": write a number of replicas, 1 to 7"#),
-        ("min-insync", "-1", r#"min-insync = "-1": write a number of replicas, 1 to 7"#),
-        ("min-insync", "", r#"min-insync = "": write a number of replicas, 1 to 7"#),
-        ("min-acks", "all", r#"min-acks = "all": write none, leader or quorum"#),
-        ("min-acks", "Quorum", r#"min-acks = "Quorum": write none, leader or quorum"#),
-        ("min-acks", "1", r#"min-acks = "1": write none, leader or quorum"#),
-        ("max-batch-bytes", "1023B", r#"max-batch-bytes = "1023B": write 1KiB to 8MiB"#),
-        ("max-batch-bytes", "9MiB", r#"max-batch-bytes = "9MiB": write 1KiB to 8MiB"#),
-        ("max-batch-bytes", "0", r#"max-batch-bytes = "0": write 1KiB to 8MiB"#),
+        ("min-insync", "0", r#"min-insync = "0": expected a number of replicas, 1 to 7"#),
+        ("min-insync", "8", r#"min-insync = "8": expected a number of replicas, 1 to 7"#),
+        ("min-insync", "two", r#"min-insync = "two": expected a number of replicas, 1 to 7"#),
+        ("min-insync", "-1", r#"min-insync = "-1": expected a number of replicas, 1 to 7"#),
+        ("min-insync", "", r#"min-insync = "": expected a number of replicas, 1 to 7"#),
+        ("min-acks", "all", r#"min-acks = "all": expected none, leader or quorum"#),
+        ("min-acks", "Quorum", r#"min-acks = "Quorum": expected none, leader or quorum"#),
+        ("min-acks", "1", r#"min-acks = "1": expected none, leader or quorum"#),
+        ("max-batch-bytes", "1023B", r#"max-batch-bytes = "1023B": expected 1KiB to 8MiB"#),
+        ("max-batch-bytes", "9MiB", r#"max-batch-bytes = "9MiB": expected 1KiB to 8MiB"#),
+        ("max-batch-bytes", "0", r#"max-batch-bytes = "0": expected 1KiB to 8MiB"#),
         (
             "max-batch-bytes",
             "1.5MiB",
-            r#"max-batch-bytes = "1.5MiB": write a size such as 512KiB, 64MiB or 1GiB"#,
+            r#"max-batch-bytes = "1.5MiB": expected a size such as 512KiB, 64MiB or 1GiB"#,
         ),
         (
             "max-batch-bytes",
             "-1",
-            r#"max-batch-bytes = "-1": write a size such as 512KiB, 64MiB or 1GiB"#,
+            r#"max-batch-bytes = "-1": expected a size such as 512KiB, 64MiB or 1GiB"#,
         ),
         (
             "max-batch-bytes",
             "unlimited",
-            r#"max-batch-bytes = "unlimited": write a size such as 512KiB, 64MiB or 1GiB"#,
+            r#"max-batch-bytes = "unlimited": expected a size such as 512KiB, 64MiB or 1GiB"#,
         ),
         (
             "timestamp-type",
             "CreateTime",
-            r#"timestamp-type = "CreateTime": write create or log-append"#,
+            r#"timestamp-type = "CreateTime": expected create or log-append"#,
         ),
         (
             "timestamp-type",
             "logappend",
-            r#"timestamp-type = "logappend": write create or log-append"#,
+            r#"timestamp-type = "logappend": expected create or log-append"#,
         ),
-        ("retention-time", "59s", r#"retention-time = "59s": write 1m to 36500d, or unlimited"#),
+        ("retention-time", "59s", r#"retention-time = "59s": expected 1m to 36500d, or unlimited"#),
         (
             "retention-time",
             "36501d",
-            r#"retention-time = "36501d": write 1m to 36500d, or unlimited"#,
+            r#"retention-time = "36501d": expected 1m to 36500d, or unlimited"#,
         ),
         (
             "retention-time",
             "604800000",
-            r#"retention-time = "604800000": write a duration such as 7d, 24h, 1h30m or 30s, or unlimited"#,
+            r#"retention-time = "604800000": expected a duration such as 7d, 24h, 1h30m or 30s, or unlimited"#,
         ),
         (
             "retention-time",
             "-1",
-            r#"retention-time = "-1": write a duration such as 7d, 24h, 1h30m or 30s, or unlimited"#,
+            r#"retention-time = "-1": expected a duration such as 7d, 24h, 1h30m or 30s, or unlimited"#,
         ),
         (
             "retention-time",
             "7 days",
-            r#"retention-time = "7 days": write a duration such as 7d, 24h, 1h30m or 30s, or unlimited"#,
+            r#"retention-time = "7 days": expected a duration such as 7d, 24h, 1h30m or 30s, or unlimited"#,
         ),
         (
             "retention-time",
             "forever",
-            r#"retention-time = "forever": write a duration such as 7d, 24h, 1h30m or 30s, or unlimited"#,
+            r#"retention-time = "forever": expected a duration such as 7d, 24h, 1h30m or 30s, or unlimited"#,
         ),
         (
             "retention-bytes",
             "1023KiB",
-            r#"retention-bytes = "1023KiB": write 1MiB or more, or unlimited"#,
+            r#"retention-bytes = "1023KiB": expected 1MiB or more, or unlimited"#,
         ),
         (
             "retention-bytes",
             "-1",
-            r#"retention-bytes = "-1": write a size such as 512KiB, 64MiB or 1GiB, or unlimited"#,
+            r#"retention-bytes = "-1": expected a size such as 512KiB, 64MiB or 1GiB, or unlimited"#,
         ),
         (
             "retention-bytes",
             "99999999999TiB",
-            r#"retention-bytes = "99999999999TiB": write a size such as 512KiB, 64MiB or 1GiB, or unlimited"#,
+            r#"retention-bytes = "99999999999TiB": expected a size such as 512KiB, 64MiB or 1GiB, or unlimited"#,
         ),
-        ("segment-bytes", "1023KiB", r#"segment-bytes = "1023KiB": write 1MiB to 1GiB"#),
-        ("segment-bytes", "2GiB", r#"segment-bytes = "2GiB": write 1MiB to 1GiB"#),
+        ("segment-bytes", "1023KiB", r#"segment-bytes = "1023KiB": expected 1MiB to 1GiB"#),
+        ("segment-bytes", "2GiB", r#"segment-bytes = "2GiB": expected 1MiB to 1GiB"#),
         (
             "segment-bytes",
             "big",
-            r#"segment-bytes = "big": write a size such as 512KiB, 64MiB or 1GiB"#,
+            r#"segment-bytes = "big": expected a size such as 512KiB, 64MiB or 1GiB"#,
         ),
-        ("segment-time", "9s", r#"segment-time = "9s": write 10s to 365d"#),
-        ("segment-time", "366d", r#"segment-time = "366d": write 10s to 365d"#),
+        ("segment-time", "9s", r#"segment-time = "9s": expected 10s to 365d"#),
+        ("segment-time", "366d", r#"segment-time = "366d": expected 10s to 365d"#),
         (
             "segment-time",
             "unlimited",
-            r#"segment-time = "unlimited": write a duration such as 7d, 24h, 1h30m or 30s"#,
+            r#"segment-time = "unlimited": expected a duration such as 7d, 24h, 1h30m or 30s"#,
         ),
     ];
     for (key, value, sentence) in cases {
@@ -187,8 +187,8 @@ fn min_insync_is_between_the_majority_and_all_replicas() {
     config.set(&Setting::MinInsync(1));
     assert_eq!(
         config.check(3).expect_err("below the majority").to_string(),
-        "min-insync = \"1\": with replication 3 use 2 to 3: every acknowledgement waits for a \
-         majority, and min-insync can only raise that number"
+        "min-insync = \"1\": with replication 3 use 2 to 3: at least a majority of the \
+         replicas, and at most all of them"
     );
 }
 
@@ -249,7 +249,7 @@ fn compaction_lag_min_cannot_exceed_compaction_lag_max() {
     let mut config = TopicConfig::default();
     config.set(&Setting::parse("compaction-lag-min", "8d").expect("valid"));
     let refused = config.check(3).expect_err("more than compaction-lag-max").to_string();
-    let expected = r#"compaction-lag-min = "8d": write at most compaction-lag-max, which is 7d"#;
+    let expected = r#"compaction-lag-min = "8d": expected at most compaction-lag-max, which is 7d"#;
     assert_eq!(refused, expected);
 }
 

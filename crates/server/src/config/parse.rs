@@ -292,6 +292,10 @@ impl Reader<'_> {
 
 fn parse_duration_ms(text: &str) -> Result<u64, String> {
     let bad = || "not a duration, for example 150ms, 30s or 5m".to_owned();
+    // The syntax of topic settings has days, which jiff's lacks.
+    if let Some(ms) = quipu_metadata::topic_config::parse_duration(text) {
+        return Ok(ms);
+    }
     let span: jiff::SignedDuration = text.trim().parse().map_err(|_| bad())?;
     u64::try_from(span.as_millis()).map_err(|_| bad())
 }
@@ -337,7 +341,8 @@ mod tests {
             ("journal.file-bytes=huge", "\"huge\" is not a size"),
             ("journal.flush=never", "not a duration"),
             ("journal.flush=0s", "expected \"always\" or a duration of 1ms to 60s"),
-            ("raft.heartbeat=1ms", "out of bounds; expected a duration 20ms to 10000ms"),
+            ("raft.heartbeat=1ms", "out of bounds; expected a duration 20ms to 10s"),
+            ("raft.heartbeat=1d", "out of bounds; expected a duration 20ms to 10s"),
             ("raft.heartbeat=soon", "not a duration"),
             ("listeners.client=localhost", "not ip:port"),
             ("listeners.client=0.0.0.0:9192", "cannot advertise the wildcard address 0.0.0.0:9192"),

@@ -1,5 +1,7 @@
 //! The table of settings.
 
+use quipu_metadata::topic_config::{KEYS, print_duration};
+
 /// The type of a setting's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -387,6 +389,14 @@ pub fn reference() -> String {
             format!("| `{}` | {} | {default} | {} |\n", setting.key, setting.kind, setting.doc);
         page.push_str(&line);
     }
+    page.push_str(
+        "\n## Topic settings\n\nSet these with `--config KEY=VALUE` in `quipu topic create` and \
+         `quipu topic alter`. `quipu topic describe` shows a topic's values, including the \
+         defaults.\n\n| Key | Value | Meaning |\n|---|---|---|\n",
+    );
+    for key in KEYS {
+        page.push_str(&format!("| `{}` | {} | {} |\n", key.name, key.values, key.doc));
+    }
     page
 }
 
@@ -398,7 +408,9 @@ impl std::fmt::Display for Kind {
             Self::Bytes { min, max } => {
                 write!(f, "size {} to {}", ByteCount::new(*min), ByteCount::new(*max))
             }
-            Self::Duration { min_ms, max_ms } => write!(f, "duration {min_ms}ms to {max_ms}ms"),
+            Self::Duration { min_ms, max_ms } => {
+                write!(f, "duration {} to {}", print_duration(*min_ms), print_duration(*max_ms))
+            }
             Self::Address => f.write_str("ip:port"),
             Self::Text => f.write_str("text"),
             Self::Peers => f.write_str("list of id@host:port"),
