@@ -61,7 +61,8 @@ impl Intruder {
         command: &'static [u8],
     ) -> Result<proto::ForwardReply, tonic::Status> {
         let (hello, command) = (Some(self.hello(sender)), Bytes::from_static(command));
-        let request = proto::ForwardRequest { hello, shard, command, timeout_ms: 3_000 };
+        let request =
+            proto::ForwardRequest { hello, shard, command, timeout_ms: 3_000, fence: None };
         self.client.forward(request).await.map(tonic::Response::into_inner)
     }
 

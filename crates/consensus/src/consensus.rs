@@ -20,6 +20,7 @@ use crate::dial::{self, ProbeResult};
 use crate::disk_space::{DiskSpace, DiskState};
 use crate::error::OpenRaftGroupError;
 use crate::failover;
+use crate::fence::Fences;
 use crate::group::{Parts, RaftGroup, supervise};
 use crate::identity::{AddressBook, HelloPolicy, PeerIdentity, PeerRequest};
 use crate::log_store::LogStore;
@@ -37,6 +38,7 @@ pub struct Consensus {
     peers: Arc<Peers>,
     groups: RwLock<BTreeMap<ShardId, RaftGroup>>,
     handlers: Handlers,
+    fences: Fences,
     tasks: TaskGroup,
     #[cfg(feature = "sim")]
     restores_leaders: AtomicBool,
@@ -65,6 +67,7 @@ impl Consensus {
             peers,
             groups: RwLock::default(),
             handlers: Handlers::default(),
+            fences: Fences::default(),
             tasks: tasks.clone(),
             #[cfg(feature = "sim")]
             restores_leaders: AtomicBool::new(false),

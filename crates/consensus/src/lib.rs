@@ -24,6 +24,7 @@ mod entry;
 mod error;
 mod exchange;
 mod failover;
+mod fence;
 mod frame;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;

@@ -162,10 +162,16 @@ impl PeerRpc for Service {
         let wait = Duration::from_millis(u64::from(request.timeout_ms));
         let deadline = Deadline::after(self.consensus.peer_table().clock(), wait);
         let shard = ShardId::new(request.shard);
-        let replied = self.consensus.propose_here(shard, request.command, deadline).await;
+        let from = request.fence.map(|fence| (sender.node, fence));
+        let replied = self.consensus.propose_here(shard, request.command, from, deadline).await;
         let result = match replied {
-            Ok(reply) => proto::forward_reply::Result::Reply(reply.0),
-            Err(error) => proto::forward_reply::Result::Failure(to_failure(&error)),
+            Ok(Ok(reply)) => proto::forward_reply::Result::Reply(reply.0),
+            Ok(Err(error)) => proto::forward_reply::Result::Failure(to_failure(&error)),
+            Err(accepted) => proto::forward_reply::Result::Failure(proto::ForwardFailure {
+                reason: proto::forward_failure::Reason::Fenced.into(),
+                fence: Some(accepted),
+                ..<_>::default()
+            }),
         };
         Ok(Response::new(proto::ForwardReply { result: Some(result) }))
     }

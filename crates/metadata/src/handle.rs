@@ -130,7 +130,8 @@ impl Metadata {
     }
 
     /// Forwards a change to the leader of the metadata group, retrying until the deadline. Retries
-    /// are safe because every command is harmless when applied twice.
+    /// are safe because every command is harmless when applied twice in a row, and a delayed attempt
+    /// is never applied after a later one.
     ///
     /// On return the local image reflects the outcome, unless the deadline passed first.
     ///

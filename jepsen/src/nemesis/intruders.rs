@@ -102,7 +102,7 @@ impl Intruder {
     /// Proposes a command.
     async fn forward(&mut self, sender: proto::Identity, shard: u32, command: &[u8]) -> bool {
         let (hello, command) = (Some(self.hello(sender)), Bytes::copy_from_slice(command));
-        let request = proto::ForwardRequest { hello, shard, command, timeout_ms: 500 };
+        let request = proto::ForwardRequest { hello, shard, command, timeout_ms: 500, fence: None };
         match self.client.forward(request).await {
             Ok(_) => true,
             Err(refused) => refused.code() == tonic::Code::FailedPrecondition,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quipu_proto::peer as proto;
 use quipu_runtime::Deadline;
-use quipu_types::{NodeId, ShardId};
+use quipu_types::{Effect, NodeId, ShardId};
 use tonic::{Code, Status};
 
 use super::Consensus;
@@ -13,6 +13,10 @@ use crate::error::{CallError, ProposeError};
 use crate::group::COMMAND_BYTES_MAX;
 use crate::state_machine::Reply;
 use crate::{transport, wire};
+
+/// How often a command is sent with the fence that the leader has asked for. The second attempt
+/// fails only if the term or this node's epoch has changed again.
+const FENCE_ATTEMPTS: usize = 3;
 
 impl Consensus {
     /// Calls a handler on another node, or on this one.
@@ -65,8 +69,9 @@ impl Consensus {
         self.peers.pace.admit_within(self.peers.clock(), bytes, wait_max).await
     }
 
-    /// Proposes a command on another node or on this one. Forwarded commands are not ordered
-    /// relative to each other.
+    /// Proposes a command on another node or on this one. Concurrent commands are not ordered
+    /// relative to each other. A command that failed with an unknown effect is never proposed after
+    /// a later command that this node sent to the same shard.
     ///
     /// # Errors
     /// As [`crate::RaftGroup::propose`]. A connection that breaks during the call yields
@@ -79,11 +84,35 @@ impl Consensus {
         deadline: Deadline,
     ) -> Result<Reply, ProposeError> {
         if node == self.peers.node() {
-            return self.propose_here(shard, command, deadline).await;
+            let proposed = self.propose_here(shard, command, None, deadline).await;
+            return proposed.expect("a command without a fence is not fenced");
         }
         if command.len() > COMMAND_BYTES_MAX {
             return Err(ProposeError::TooLarge { bytes: command.len(), max: COMMAND_BYTES_MAX });
         }
+        let mut term = self.leader_hint(shard).map_or(0, |hint| hint.term.get());
+        for _ in 0..FENCE_ATTEMPTS {
+            let fence = self.fences.current(term);
+            let sent = self.send_forward((node, shard), command.clone(), fence, deadline).await;
+            let reply = sent.inspect_err(|error| {
+                if error.effect() == Effect::Unknown {
+                    self.fences.abandon(fence);
+                }
+            })?;
+            let Some(accepted) = accepted_fence(&reply) else { return from_forwarded(reply) };
+            term = accepted.term;
+            self.fences.catch_up(accepted.epoch);
+        }
+        Err(ProposeError::NotLeader { leader: None })
+    }
+
+    async fn send_forward(
+        &self,
+        (node, shard): (NodeId, ShardId),
+        command: Bytes,
+        fence: proto::Fence,
+        deadline: Deadline,
+    ) -> Result<proto::ForwardReply, ProposeError> {
         let link = self.peers.peer(node).and_then(|peer| peer.link());
         let carrier = link.ok_or(ProposeError::NotLeader { leader: None })?.carrier();
         let clock = self.peers.clock();
@@ -93,32 +122,53 @@ impl Consensus {
             shard: shard.get(),
             command,
             timeout_ms,
+            fence: Some(fence),
         };
         let mut client = transport::client(carrier);
         let reply = deadline.timeout(clock, client.forward(self.peers.request(request))).await;
         match reply.map_err(|_| ProposeError::Deadline)? {
-            Ok(reply) => from_forwarded(reply.into_inner()),
+            Ok(reply) => Ok(reply.into_inner()),
             Err(status) if was_rejected(&status) => Err(ProposeError::NotLeader { leader: None }),
             Err(_) => Err(ProposeError::LeadershipLost),
         }
     }
 
-    /// Proposes on the local replica, if it is the leader.
+    /// Proposes on the local replica, if it is the leader. If the sender's fence is out of date,
+    /// returns the fence that would be accepted.
     pub(crate) async fn propose_here(
         &self,
         shard: ShardId,
         command: Bytes,
+        from: Option<(NodeId, proto::Fence)>,
         deadline: Deadline,
-    ) -> Result<Reply, ProposeError> {
-        match self.group(shard) {
-            Some(group) => group.propose_now(command, deadline).await,
-            None => {
-                let own = self.peers.node();
-                let hint = self.peers.hint(shard).map(|hint| hint.node);
-                Err(ProposeError::NotLeader { leader: hint.filter(|node| *node != own) })
+    ) -> Result<Result<Reply, ProposeError>, proto::Fence> {
+        let Some(group) = self.group(shard) else {
+            let own = self.peers.node();
+            let hint = self.peers.hint(shard).map(|hint| hint.node);
+            return Ok(Err(ProposeError::NotLeader { leader: hint.filter(|node| *node != own) }));
+        };
+        let leadership = match group.check_forwarded(&command) {
+            Ok(leadership) => leadership,
+            Err(error) => return Ok(Err(error)),
+        };
+        let propose = || group.propose(leadership, command, None);
+        let proposed = match from {
+            Some((sender, fence)) => {
+                self.fences.admit(sender, fence, leadership.term(), propose)?
             }
-        }
+            None => propose(),
+        };
+        Ok(match deadline.timeout(self.peers.clock(), proposed).await {
+            Ok(result) => result.map(|proposed| proposed.reply),
+            Err(_) => Err(ProposeError::Deadline),
+        })
     }
+}
+
+/// The fence that the leader accepts, if it rejected the request's fence.
+fn accepted_fence(reply: &proto::ForwardReply) -> Option<proto::Fence> {
+    let Some(proto::forward_reply::Result::Failure(failure)) = &reply.result else { return None };
+    failure.fence
 }
 
 /// Whether a call was rejected before it reached a handler.
@@ -143,6 +193,7 @@ fn from_forwarded(reply: proto::ForwardReply) -> Result<Reply, ProposeError> {
             ProposeError::TooLarge { bytes, max: COMMAND_BYTES_MAX }
         }
         Reason::InvalidCommand => ProposeError::Invalid { why: failure.why },
+        Reason::Fenced => ProposeError::NotLeader { leader: None },
         Reason::Deadline => ProposeError::Deadline,
         Reason::Stopped => ProposeError::Stopped,
         Reason::LeadershipLost | Reason::Unspecified => ProposeError::LeadershipLost,

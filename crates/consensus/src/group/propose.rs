@@ -117,14 +117,10 @@ impl RaftGroup {
         forward.leader_node.map(|place| place.node).filter(|node| *node != own)
     }
 
-    /// Proposes a forwarded command under the current leadership, with a deadline. The command is
-    /// decoded first, because a command that no replica can apply would stop the shard on all
-    /// nodes.
-    pub(crate) async fn propose_now(
-        &self,
-        command: Bytes,
-        deadline: Deadline,
-    ) -> Result<Reply, ProposeError> {
+    /// Checks a forwarded command, and returns the leadership under which to propose it. The
+    /// command is decoded first, because a command that no replica can apply would stop the shard
+    /// on all nodes.
+    pub(crate) fn check_forwarded(&self, command: &Bytes) -> Result<Leadership, ProposeError> {
         let Some(leadership) = self.leadership() else {
             return Err(ProposeError::NotLeader { leader: self.other_leader() });
         };
@@ -133,11 +129,7 @@ impl RaftGroup {
         }
         let checked = self.inner.machine.check_command(command.clone());
         checked.map_err(|invalid| ProposeError::Invalid { why: invalid.to_string() })?;
-        let proposed = self.propose(leadership, command, None);
-        match deadline.timeout(self.inner.peers.clock(), proposed).await {
-            Ok(result) => result.map(|proposed| proposed.reply),
-            Err(_) => Err(ProposeError::Deadline),
-        }
+        Ok(leadership)
     }
 
     /// Confirms with a quorum that this replica is the leader, and waits until everything committed

@@ -284,3 +284,31 @@ async fn throughput_is_printed() {
     let rate = f64::from(count) / took.as_secs_f64();
     println!("{count} entries of 1 KiB, {in_flight} in flight: {rate:.0}/s");
 }
+
+/// The leader remembers the epoch that the follower reached by giving up on a command.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_can_forward_after_a_timeout_and_after_a_restart() {
+    let mut cluster = Cluster::start(steady()).await;
+    cluster.write("first").await;
+    let number = cluster.leader().await;
+    let (leader, other) = (cluster.node(number).id(), number % 3 + 1);
+    let forward = async |cluster: &Cluster, wait| {
+        let deadline = Deadline::after(&Clock::system(), wait);
+        cluster
+            .node(other)
+            .consensus
+            .forward(leader, SHARD, Bytes::from_static(b"y"), deadline)
+            .await
+    };
+    let timed_out = async || {
+        let result = forward(&cluster, Duration::ZERO).await;
+        (result == Err(ProposeError::Deadline)).then_some(())
+    };
+    until_async("a command to time out", || timed_out()).await;
+    forward(&cluster, PATIENCE).await.unwrap();
+    cluster.kill(other);
+    cluster.start_node(other).await;
+    let is_connected = || cluster.node(other).consensus.is_alive(leader).then_some(());
+    until("the connection to the leader", is_connected).await;
+    forward(&cluster, PATIENCE).await.unwrap();
+}

@@ -1,0 +1,86 @@
+//! Keeps a forwarded command that was delayed from being proposed after its retry.
+//!
+//! A node that gets no reply sends the command again. The first copy may still arrive, even after
+//! later commands, and could then undo them. Each request therefore carries a fence: the term of
+//! the leader that it is meant for, and the sender's epoch, which increases whenever the sender
+//! gives up on a request. If the retry reaches the same leader in the same term, its higher epoch
+//! excludes the first copy. Otherwise the term does.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
+
+use quipu_proto::peer::Fence;
+use quipu_types::{NodeId, Term};
+
+/// Maximum number of senders on record. It is far above the size of a cluster, but a node that asks
+/// to join can claim any id.
+const SENDERS_MAX: usize = 4_096;
+
+/// The epoch of this node, and the highest epoch received from each other node.
+#[derive(Debug, Default)]
+pub(crate) struct Fences {
+    own: AtomicU64,
+    received: Mutex<BTreeMap<NodeId, u64>>,
+}
+
+impl Fences {
+    /// The fence for a request to the leader of `term`.
+    pub(crate) fn current(&self, term: u64) -> Fence {
+        Fence { term, epoch: self.own.load(Ordering::Relaxed) }
+    }
+
+    /// Records that a request with this fence got no reply, and may still be in flight.
+    pub(crate) fn abandon(&self, sent: Fence) {
+        self.catch_up(sent.epoch.saturating_add(1));
+    }
+
+    /// Adopts the epoch that a leader has on record for this node, for example after a restart.
+    pub(crate) fn catch_up(&self, epoch: u64) {
+        self.own.fetch_max(epoch, Ordering::Relaxed);
+    }
+
+    /// Calls `propose` if the fence is current for the leader of `term`. No other request is
+    /// admitted in the meantime. Otherwise returns the fence that would be accepted.
+    pub(crate) fn admit<T>(
+        &self,
+        sender: NodeId,
+        fence: Fence,
+        term: Term,
+        propose: impl FnOnce() -> T,
+    ) -> Result<T, Fence> {
+        let mut received = self.received.lock().unwrap_or_else(PoisonError::into_inner);
+        if received.len() >= SENDERS_MAX {
+            received.clear();
+        }
+        let highest = received.entry(sender).or_default();
+        *highest = fence.epoch.max(*highest);
+        let accepted = Fence { term: term.get(), epoch: *highest };
+        if fence == accepted { Ok(propose()) } else { Err(accepted) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn admit(leader: &Fences, sender: u64, fence: Fence, term: u64) -> Result<(), Fence> {
+        leader.admit(NodeId::new(sender), fence, Term::new(term), || ())
+    }
+
+    #[test]
+    fn a_delayed_command_is_rejected_once_its_retry_has_arrived() {
+        let (sender, leader) = (Fences::default(), Fences::default());
+        let delayed = sender.current(5);
+        sender.abandon(delayed);
+        assert_eq!(admit(&leader, 1, sender.current(5), 5), Ok(()));
+        assert!(admit(&leader, 1, delayed, 5).is_err());
+        assert_eq!(admit(&leader, 2, delayed, 5), Ok(()), "each sender has its own epoch");
+    }
+
+    #[test]
+    fn a_delayed_command_is_rejected_in_a_later_term() {
+        let delayed = Fences::default().current(5);
+        assert_eq!(admit(&Fences::default(), 1, delayed, 7), Err(Fence { term: 7, epoch: 0 }));
+    }
+}
