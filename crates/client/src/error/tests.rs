@@ -99,8 +99,7 @@ fn connect_errors_list_every_address_and_why() {
     let error =
         Error::Connect(Arc::new(ConnectError { attempts: vec![refused("a:1"), refused("b:2")] }));
     let text = error.to_string();
-    assert!(text.contains("a:1 (connect to a:1: refused)"), "{text}");
-    assert!(text.contains("b:2 (connect to b:2: refused)"), "{text}");
+    assert_eq!(text, "no server responded: connect to a:1: refused; connect to b:2: refused");
 }
 
 #[test]

@@ -123,7 +123,7 @@ impl Fetcher {
                 self.next_tick = now + TICK;
                 self.check_unresponsive(now);
                 self.on_view();
-                self.warn(now);
+                self.warn();
                 self.give_up(now)?;
             }
             if self.plan.is_fixed() && self.partitions.values().all(Partition::is_done) {
@@ -289,8 +289,8 @@ impl Fetcher {
     }
 
     /// Warns about the partition that has been unreadable for the longest time.
-    fn warn(&mut self, now: Duration) {
-        let failing = self.partitions.iter().filter_map(|(id, it)| Some((id, it, it.stall(now)?)));
+    fn warn(&mut self) {
+        let failing = self.partitions.iter().filter_map(|(id, it)| Some((id, it, it.stall()?)));
         let longest = failing.max_by_key(|(_, _, (stalled, _))| *stalled);
         let stalled = longest.map_or(Duration::ZERO, |(_, _, (stalled, _))| stalled);
         if self.stall.is_due(stalled)

@@ -35,6 +35,7 @@ pub(super) struct Partition {
     /// Attempts that failed since the last success.
     pub(super) failures: u32,
     failing_since: Option<Duration>,
+    last_failure_at: Duration,
     last_error: Option<Error>,
 }
 
@@ -54,6 +55,7 @@ impl Partition {
             not_before: Duration::ZERO,
             failures: 0,
             failing_since: None,
+            last_failure_at: Duration::ZERO,
             last_error: None,
         }
     }
@@ -95,14 +97,16 @@ impl Partition {
     pub(super) fn record_failure(&mut self, now: Duration, error: Error) {
         self.failures += 1;
         self.failing_since.get_or_insert(now);
+        self.last_failure_at = now;
         self.last_error = Some(error);
     }
 
     /// How long reading has been failing, and the last error. `None` if the last attempt succeeded
-    /// or the partition is no longer read.
-    pub(super) fn stall(&self, now: Duration) -> Option<(Duration, &Error)> {
+    /// or the partition is no longer read. The time after the last failure does not count, because
+    /// the next attempt may be a long poll, or may wait for the application.
+    pub(super) fn stall(&self) -> Option<(Duration, &Error)> {
         let since = self.failing_since.filter(|_| !self.is_done())?;
-        Some((now.saturating_sub(since), self.last_error.as_ref()?))
+        Some((self.last_failure_at.saturating_sub(since), self.last_error.as_ref()?))
     }
 
     /// Fails once the partition has been unreadable for `patience`.
