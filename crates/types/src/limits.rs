@@ -101,6 +101,17 @@ pub const SUBSCRIPTION_PATTERN_BYTES_MAX: usize = 4 << 10;
 pub const SUBSCRIPTION_COMPILED_BYTES_MAX: usize = 1 << 20;
 /// Maximum size of one consumer group command, which is replicated as one log entry in one message.
 pub const GROUP_COMMAND_BYTES_MAX: usize = 8 << 20;
+/// Maximum number of protocols (assignors) that a member of a classic group offers. Clients offer
+/// up to three, and a join compares them with those of every other member.
+pub const CLASSIC_PROTOCOLS_MAX: usize = 16;
+/// Maximum length of a protocol type or a protocol name in a classic group. It is enough for a Java
+/// class name.
+pub const CLASSIC_PROTOCOL_NAME_BYTES_MAX: usize = 255;
+/// Maximum memory of one classic group: its members, their subscriptions and their assignments. The
+/// group's leader receives all subscriptions in one response.
+pub const CLASSIC_GROUP_BYTES_MAX: usize = 64 << 20;
+/// Maximum memory of all classic groups that a node coordinates.
+pub const NODE_CLASSIC_GROUPS_BYTES_MAX: usize = 256 << 20;
 /// Number of coordinator slices, among which consumer groups are distributed. It is fixed when the
 /// cluster is formed.
 pub const COORDINATOR_SLICES: u32 = 16;

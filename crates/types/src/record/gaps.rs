@@ -66,6 +66,33 @@ impl ValidatedBatch {
         Ok(Some(Self::sealed(BatchHeader { attributes, ..*self.header() }, bytes)))
     }
 
+    /// Encodes the batch as Kafka's log cleaner would leave it: without gaps, with the same offset
+    /// range, and with a count of the remaining records. The result is for Kafka clients, and is
+    /// not a valid stored batch. `section` holds the decompressed records, and `compress` applies
+    /// the batch's codec.
+    ///
+    /// # Errors
+    /// The records cannot be decoded, or `compress` fails.
+    pub fn without_gaps<E: From<RecordError>>(
+        &self,
+        section: &[u8],
+        compress: impl FnOnce(&[u8]) -> Result<Bytes, E>,
+    ) -> Result<Bytes, E> {
+        let (mut kept, mut record_count) = (Vec::with_capacity(section.len()), 0);
+        let (mut position, mut index) = (0, 0);
+        while let Some((layout, end)) = next_layout(self.header(), section, position, index)? {
+            if !layout.is_gap {
+                kept.extend_from_slice(&section[position..end]);
+                record_count += 1;
+            }
+            (position, index) = (end, index + 1);
+        }
+        let mut bytes = BytesMut::zeroed(HEADER_BYTES);
+        bytes.extend_from_slice(&compress(&kept)?);
+        let attributes = self.header().attributes & !BATCH_HAS_GAPS;
+        Ok(seal(BatchHeader { attributes, record_count, ..*self.header() }, bytes).0)
+    }
+
     /// This batch without its records.
     fn emptied(&self) -> Self {
         let header = BatchHeader {
@@ -145,14 +172,20 @@ impl ValidatedBatch {
     }
 
     /// Builds a batch from encoded records and a header, recomputing the length and the checksum.
-    fn sealed(header: BatchHeader, mut bytes: BytesMut) -> Self {
-        let length = bytes.len() - BatchHeader::LENGTH_PREFIX_BYTES;
-        let batch_length = i32::try_from(length).expect("a gap is not larger than a record");
-        let mut header = BatchHeader { batch_length, ..header };
-        header.encode_into(&mut bytes);
-        header.crc = BatchHeader::seal_checksum(&mut bytes);
-        Self::built(bytes.freeze(), header)
+    fn sealed(header: BatchHeader, bytes: BytesMut) -> Self {
+        let (bytes, header) = seal(header, bytes);
+        Self::built(bytes, header)
     }
+}
+
+/// Writes the header in front of the records, with their length and checksum.
+fn seal(header: BatchHeader, mut bytes: BytesMut) -> (Bytes, BatchHeader) {
+    let length = bytes.len() - BatchHeader::LENGTH_PREFIX_BYTES;
+    let batch_length = i32::try_from(length).expect("a gap is not larger than a record");
+    let mut header = BatchHeader { batch_length, ..header };
+    header.encode_into(&mut bytes);
+    header.crc = BatchHeader::seal_checksum(&mut bytes);
+    (bytes.freeze(), header)
 }
 
 /// Appends a gap, which is the smallest possible record.

@@ -1,0 +1,57 @@
+//! The requests and responses, one file per API. Structures and fields have Kafka's names.
+//!
+//! Each field is documented with its declaration:
+//!
+//! | Declaration | Meaning |
+//! |---|---|
+//! | `first 4`, `last 10` | the first and the last version that has the field |
+//! | `null 1` | the first version that allows null; before it, `None` is written as empty |
+//! | `tag 0` | a tagged field (KIP-482), which is omitted if it has its default value |
+//! | `= -1` | the default, also used in versions that lack the field |
+//!
+//! Without a declared default, the default is zero, empty or `None`.
+//!
+//! Only the versions in [`ApiKey::versions`](crate::ApiKey::versions) are declared. Tagged fields
+//! that Quipu neither reads nor writes are not declared.
+
+mod api_versions;
+mod create_topics;
+mod delete_topics;
+mod describe_cluster;
+mod describe_configs;
+mod describe_groups;
+mod describe_log_dirs;
+mod fetch;
+mod find_coordinator;
+mod heartbeat;
+mod init_producer_id;
+mod join_group;
+mod leave_group;
+mod list_groups;
+mod list_offsets;
+mod metadata;
+mod offset_commit;
+mod offset_fetch;
+mod produce;
+mod sync_group;
+
+pub use api_versions::*;
+pub use create_topics::*;
+pub use delete_topics::*;
+pub use describe_cluster::*;
+pub use describe_configs::*;
+pub use describe_groups::*;
+pub use describe_log_dirs::*;
+pub use fetch::*;
+pub use find_coordinator::*;
+pub use heartbeat::*;
+pub use init_producer_id::*;
+pub use join_group::*;
+pub use leave_group::*;
+pub use list_groups::*;
+pub use list_offsets::*;
+pub use metadata::*;
+pub use offset_commit::*;
+pub use offset_fetch::*;
+pub use produce::*;
+pub use sync_group::*;

@@ -1,0 +1,182 @@
+//! The table of APIs: keys, versions, and the error codes that each API may return.
+//!
+//! The lowest versions are those of Kafka 4.0, and the highest are at most those of Kafka 3.9. Some
+//! clients infer the broker's release from them. A version is a promise of behaviour as well as a
+//! layout, so raise a maximum only together with a test of that behaviour.
+
+use std::ops::RangeInclusive;
+
+use crate::KafkaError;
+
+macro_rules! apis {
+    ($(
+        $api:ident = $key:literal, $label:literal,
+        versions $versions:expr, flexible $flexible:literal, errors [$($error:ident),* $(,)?];
+    )+) => {
+        /// An API that Quipu serves.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+        #[repr(i16)]
+        pub enum ApiKey {
+            $(#[doc = concat!("API key ", stringify!($key), ".")] $api = $key,)+
+        }
+
+        impl ApiKey {
+            /// All APIs, in ascending order of their keys.
+            pub const ALL: &[Self] = &[$(Self::$api),+];
+
+            /// Kafka's name, such as `ListOffsets`.
+            pub const fn name(self) -> &'static str {
+                match self { $(Self::$api => stringify!($api),)+ }
+            }
+
+            /// The name in metrics and spans, such as `kafka_list_offsets`.
+            pub const fn label(self) -> &'static str {
+                match self { $(Self::$api => $label,)+ }
+            }
+
+            /// The versions that are advertised and decoded.
+            pub const fn versions(self) -> RangeInclusive<i16> {
+                match self { $(Self::$api => $versions,)+ }
+            }
+
+            /// Whether `version` has varint lengths and tagged fields (KIP-482).
+            pub const fn is_flexible(self, version: i16) -> bool {
+                version >= match self { $(Self::$api => $flexible,)+ }
+            }
+
+            /// The only error codes that a response may contain, including `None`.
+            ///
+            /// Clients handle a fixed set of codes per API. The Java consumer throws any other code
+            /// to the application, even one that is retriable in another API.
+            pub const fn errors(self) -> &'static [KafkaError] {
+                match self {$(
+                    Self::$api => {
+                        &[KafkaError::UnknownServerError, KafkaError::None, $(KafkaError::$error),*]
+                    }
+                )+}
+            }
+        }
+    };
+}
+
+apis! {
+    // Versions 0 to 2 carry record formats that Quipu rejects. They are advertised because
+    // librdkafka up to 2.11.0 does not compress otherwise (KAFKA-18659).
+    Produce = 0, "kafka_produce", versions 0..=11, flexible 9, errors [
+        CorruptMessage, UnknownTopicOrPartition, NotLeaderOrFollower, RequestTimedOut,
+        MessageTooLarge, InvalidTopicException, NotEnoughReplicas, InvalidRequiredAcks,
+        TopicAuthorizationFailed, InvalidTimestamp, UnsupportedVersion, InvalidRequest,
+        OutOfOrderSequenceNumber, DuplicateSequenceNumber, InvalidProducerEpoch, KafkaStorageError,
+        UnknownProducerId, UnsupportedCompressionType, InvalidRecord,
+    ];
+    Fetch = 1, "kafka_fetch", versions 4..=17, flexible 12, errors [
+        OffsetOutOfRange, CorruptMessage, UnknownTopicOrPartition, NotLeaderOrFollower,
+        ReplicaNotAvailable, TopicAuthorizationFailed, KafkaStorageError, FetchSessionIdNotFound,
+        InvalidFetchSessionEpoch, FencedLeaderEpoch, UnknownLeaderEpoch, OffsetNotAvailable,
+        UnknownTopicId,
+    ];
+    // Version 7 promises the offset of the largest timestamp (KIP-734).
+    ListOffsets = 2, "kafka_list_offsets", versions 1..=6, flexible 6, errors [
+        UnknownTopicOrPartition, LeaderNotAvailable, NotLeaderOrFollower, ReplicaNotAvailable,
+        TopicAuthorizationFailed, UnsupportedVersion, InvalidRequest, KafkaStorageError,
+        FencedLeaderEpoch, UnknownLeaderEpoch, OffsetNotAvailable,
+    ];
+    Metadata = 3, "kafka_metadata", versions 0..=12, flexible 9, errors [
+        UnknownTopicOrPartition, LeaderNotAvailable, ReplicaNotAvailable, InvalidTopicException,
+        TopicAuthorizationFailed, InvalidPartitions, InvalidReplicationFactor, InvalidRequest,
+        UnknownTopicId,
+    ];
+    OffsetCommit = 8, "kafka_offset_commit", versions 2..=9, flexible 8, errors [
+        UnknownTopicOrPartition, RequestTimedOut, OffsetMetadataTooLarge, CoordinatorLoadInProgress,
+        CoordinatorNotAvailable, NotCoordinator, IllegalGeneration, InvalidGroupId, UnknownMemberId,
+        RebalanceInProgress, InvalidCommitOffsetSize, TopicAuthorizationFailed,
+        GroupAuthorizationFailed, GroupIdNotFound, FencedInstanceId,
+    ];
+    OffsetFetch = 9, "kafka_offset_fetch", versions 1..=9, flexible 6, errors [
+        UnknownTopicOrPartition, CoordinatorLoadInProgress, NotCoordinator, InvalidGroupId,
+        UnknownMemberId, TopicAuthorizationFailed, GroupAuthorizationFailed,
+    ];
+    FindCoordinator = 10, "kafka_find_coordinator", versions 0..=6, flexible 3, errors [
+        CoordinatorNotAvailable, InvalidGroupId, GroupAuthorizationFailed, InvalidRequest,
+        TransactionalIdAuthorizationFailed,
+    ];
+    // Version 5 promises static membership (KIP-345).
+    JoinGroup = 11, "kafka_join_group", versions 0..=4, flexible 6, errors [
+        CoordinatorLoadInProgress, CoordinatorNotAvailable, NotCoordinator,
+        InconsistentGroupProtocol, InvalidGroupId, UnknownMemberId, InvalidSessionTimeout,
+        RebalanceInProgress, GroupAuthorizationFailed, UnsupportedVersion, MemberIdRequired,
+        GroupMaxSizeReached, FencedInstanceId,
+    ];
+    Heartbeat = 12, "kafka_heartbeat", versions 0..=4, flexible 4, errors [
+        CoordinatorNotAvailable, NotCoordinator, IllegalGeneration, InvalidGroupId, UnknownMemberId,
+        RebalanceInProgress, GroupAuthorizationFailed, FencedInstanceId,
+    ];
+    LeaveGroup = 13, "kafka_leave_group", versions 0..=5, flexible 4, errors [
+        CoordinatorLoadInProgress, CoordinatorNotAvailable, NotCoordinator, InvalidGroupId,
+        UnknownMemberId, GroupAuthorizationFailed, FencedInstanceId,
+    ];
+    SyncGroup = 14, "kafka_sync_group", versions 0..=5, flexible 4, errors [
+        CoordinatorNotAvailable, NotCoordinator, IllegalGeneration, InconsistentGroupProtocol,
+        InvalidGroupId, UnknownMemberId, RebalanceInProgress, GroupAuthorizationFailed,
+        FencedInstanceId,
+    ];
+    DescribeGroups = 15, "kafka_describe_groups", versions 0..=5, flexible 5, errors [
+        CoordinatorLoadInProgress, CoordinatorNotAvailable, NotCoordinator, InvalidGroupId,
+        GroupAuthorizationFailed,
+    ];
+    ListGroups = 16, "kafka_list_groups", versions 0..=5, flexible 3, errors [
+        CoordinatorLoadInProgress, CoordinatorNotAvailable,
+    ];
+    ApiVersions = 18, "kafka_api_versions", versions 0..=4, flexible 3, errors [
+        UnsupportedVersion, InvalidRequest,
+    ];
+    CreateTopics = 19, "kafka_create_topics", versions 2..=7, flexible 5, errors [
+        RequestTimedOut, InvalidTopicException, TopicAuthorizationFailed,
+        ClusterAuthorizationFailed, TopicAlreadyExists, InvalidPartitions, InvalidReplicationFactor,
+        InvalidReplicaAssignment, InvalidConfig, InvalidRequest, PolicyViolation,
+    ];
+    DeleteTopics = 20, "kafka_delete_topics", versions 1..=6, flexible 4, errors [
+        UnknownTopicOrPartition, RequestTimedOut, InvalidTopicException, TopicAuthorizationFailed,
+        InvalidRequest, UnknownTopicId,
+    ];
+    InitProducerId = 22, "kafka_init_producer_id", versions 0..=5, flexible 2, errors [
+        CoordinatorLoadInProgress, CoordinatorNotAvailable, NotCoordinator,
+        ClusterAuthorizationFailed, InvalidRequest, InvalidProducerEpoch,
+        TransactionalIdAuthorizationFailed,
+    ];
+    DescribeConfigs = 32, "kafka_describe_configs", versions 1..=4, flexible 4, errors [
+        UnknownTopicOrPartition, RequestTimedOut, InvalidTopicException, TopicAuthorizationFailed,
+        ClusterAuthorizationFailed, InvalidRequest,
+    ];
+    DescribeLogDirs = 35, "kafka_describe_log_dirs", versions 1..=4, flexible 2, errors [
+        ClusterAuthorizationFailed, KafkaStorageError,
+    ];
+    // Without it, the Java client cannot ask for the permitted operations, and kafka-ui fails.
+    // Version 1 promises the addresses of controllers (KIP-919).
+    DescribeCluster = 60, "kafka_describe_cluster", versions 0..=0, flexible 0, errors [];
+}
+
+impl ApiKey {
+    /// The number on the wire.
+    pub const fn key(self) -> i16 {
+        self as i16
+    }
+
+    /// The API with the number `key`, if Quipu serves it.
+    pub fn from_key(key: i16) -> Option<Self> {
+        Self::ALL.iter().copied().find(|api| api.key() == key)
+    }
+
+    /// The largest request, in bytes, without the four bytes of its length.
+    pub const fn frame_bytes_max(self) -> usize {
+        if matches!(self, Self::Produce) {
+            // The largest batch that a topic can allow, and the rest of the request.
+            17 << 20
+        } else if matches!(self, Self::SyncGroup) {
+            // The assignments of all members of a group.
+            8 << 20
+        } else {
+            4 << 20
+        }
+    }
+}
