@@ -188,10 +188,8 @@ impl Broker {
                 topics.push(Ok(self.topic_view(&image, topic)));
             }
         } else {
-            // Look the names up concurrently, so that the missing ones share one request to the
-            // controller.
-            let found = filter.names.iter().map(|name| self.topic_named(name, deadline));
-            for (name, found) in filter.names.iter().zip(futures::future::join_all(found).await) {
+            let found = self.topics_named(filter.names.iter().map(String::as_str), deadline).await;
+            for (name, found) in filter.names.iter().zip(found) {
                 topics.push(match found {
                     Ok(topic) => {
                         budget.after(topic.partitions.len()).await;

@@ -55,6 +55,9 @@ pub struct FetchCommand {
     pub first: usize,
     /// The client's memory quota, to which the response is charged.
     pub share: FetchQuota,
+    /// Whether the response also lists the partitions that have nothing to report, so that it has
+    /// one entry per position, in order. Kafka clients require this.
+    pub lists_all: bool,
 }
 
 /// The position from which to read a partition.
@@ -128,7 +131,7 @@ impl Broker {
             fetch.survey();
             if fetch.has_work() {
                 let memory = &self.inner.fetch_memory;
-                let admitted = memory.admit(&command.share, &mut permit, fetch.bytes_left());
+                let admitted = memory.admit(&command.share, &mut permit, fetch.bytes_wanted());
                 let admitted = command.deadline.timeout(self.clock(), admitted).await;
                 let Ok(Some(Admitted { room, bytes_max })) = admitted else { break };
                 fetch.bytes_max = fetch.bytes_max.min(bytes_max);
@@ -293,6 +296,7 @@ pub(crate) struct Fetch<R> {
     bytes_max: usize,
     first: usize,
     is_cut_short: bool,
+    lists_all: bool,
 }
 
 impl<R: Readable> Fetch<R> {
@@ -304,6 +308,7 @@ impl<R: Readable> Fetch<R> {
             bytes_min: command.bytes_min.clamp(1, bytes_max.max(1)),
             bytes_max,
             is_cut_short: false,
+            lists_all: command.lists_all,
         }
     }
 
@@ -317,6 +322,14 @@ impl<R: Readable> Fetch<R> {
 
     fn bytes_left(&self) -> usize {
         self.bytes_max.saturating_sub(self.bytes())
+    }
+
+    /// The most that the next read can add, apart from an oversized first batch. Only partitions
+    /// with unread data count: Kafka's Java client allows 50 MiB per response, and a few fetches
+    /// would exhaust the memory if they reserved that much.
+    fn bytes_wanted(&self) -> usize {
+        let readable = self.readers().filter(|reader| reader.has_work());
+        readable.map(Reader::bytes_left).fold(0, usize::saturating_add).min(self.bytes_left())
     }
 
     /// Checks every partition's bounds without accessing its files.
@@ -367,7 +380,8 @@ impl<R: Readable> Fetch<R> {
     fn finish(self) -> Vec<FetchedPartition> {
         let answered = self.positions.into_iter().filter_map(|position| {
             let result = match position.state {
-                Ok(reader) => Ok(reader.finish()?),
+                Ok(reader) if self.lists_all || reader.has_news() => Ok(reader.finish()),
+                Ok(_) => return None,
                 Err(error) => Err(error),
             };
             Some(FetchedPartition { topic: position.topic, partition: position.partition, result })

@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use quipu_runtime::{Clock, Deadline};
-use quipu_types::{Effect, ErrorCode, ProducerEpoch, ProducerId, Retry};
+use quipu_types::{ClusterId, Effect, ErrorCode, ProducerEpoch, ProducerId, Retry};
 use tokio::sync::{Mutex, mpsc};
 
 use crate::Broker;
@@ -104,8 +104,19 @@ impl Broker {
         deadline: Deadline,
     ) -> Result<(ProducerId, ProducerEpoch), InitProducerError> {
         let id = self.inner.producer_ids.take(self.clock(), deadline).await?;
-        Ok((id, ProducerEpoch::new(0)))
+        let id = id.get().saturating_add(first_id(self.node.image().cluster));
+        Ok((ProducerId::new(id), ProducerEpoch::new(0)))
     }
+}
+
+/// The start of a cluster's range of ids, which is derived from its random id.
+///
+/// A Kafka producer keeps its id when the cluster at its address is replaced, as `quipu dev` is at
+/// each start. If the new cluster issued the same id, it would acknowledge the old producer's
+/// batches as duplicates without storing them.
+fn first_id(cluster: ClusterId) -> i64 {
+    let [.., a, b, c, d] = cluster.to_bytes();
+    i64::from(u32::from_be_bytes([a, b, c, d]) >> 2) << 32
 }
 
 #[cfg(test)]

@@ -58,6 +58,9 @@ pub struct ProduceEntry {
     pub partition: PartitionIndex,
     /// The validated batch.
     pub batch: ValidatedBatch,
+    /// If a record's timestamp exceeds the batch's `max_timestamp`, raise that field instead of
+    /// rejecting the batch. Kafka does so, and some of its producers rely on it.
+    pub corrects_max_timestamp: bool,
 }
 
 /// A command for which capacity has been reserved in the queues of its shards.

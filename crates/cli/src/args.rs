@@ -254,6 +254,9 @@ pub enum Command {
     },
     /// Prints the reference of metrics as Markdown.
     Metrics,
+    /// Prints the reference of the Kafka port as Markdown.
+    #[command(hide = true)]
+    KafkaReference,
     /// Prints a completion script.
     Completion {
         /// The shell to generate the script for.

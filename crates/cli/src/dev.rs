@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quipu_server::config::{Config, Layers};
+use quipu_server::Ready;
+use quipu_server::config::{Config, ConfigError, Layers};
 use uuid::Uuid;
 
 use crate::args::{DevArgs, Global};
@@ -12,19 +13,15 @@ use crate::{canary, context, failpoints, output};
 
 const SCRATCH_PREFIX: &str = "quipu-dev-";
 const ABANDONED_AFTER: Duration = Duration::from_secs(60);
+/// Defaults that differ from those of `quipu serve`. The environment and `--set` override them.
+const DEFAULTS: [&str; 3] =
+    ["listeners.kafka=127.0.0.1:9092", "kafka.create-topics=true", "kafka.group-initial-delay=0s"];
 
 /// Runs a node with temporary data until interrupted.
 pub(crate) fn run(global: &Global, args: &DevArgs) -> anyhow::Result<()> {
     failpoints::arm()?;
     let scratch = Scratch::new(args)?;
-    let data = format!("node.data-dir={}", scratch.dir.display());
-    let own =
-        [data.as_str(), "node.id=1", "cluster.form-after=0s", "log.filter=warn,openraft=error"];
-    let config = Layers::defaults()
-        .environment(std::env::vars())
-        .and_then(|layers| layers.flags(own))
-        .and_then(|layers| layers.flags(args.set.iter().map(String::as_str)))
-        .and_then(|layers| Config::from_layers(&layers))
+    let config = config(&scratch.dir, std::env::vars(), &args.set)
         .map_err(|error| Failure::with_code(USAGE, error.to_string()))?;
     let servers = config.listeners.client_advertise.clone();
     let metrics = config.listeners.metrics;
@@ -33,15 +30,17 @@ pub(crate) fn run(global: &Global, args: &DevArgs) -> anyhow::Result<()> {
     // If an environment variable selects another cluster, it is also set in the user's next
     // terminal. The suggested commands must then name the context explicitly.
     let is_elsewhere = global.servers.is_some() || global.context.is_some();
-    let ended = quipu_server::run(config, move |elapsed| {
+    let ended = quipu_server::run(config, move |Ready { elapsed, kafka }| {
         let offered = context::offer("dev", &servers);
         let quipu = match &offered {
             Ok(None) if !is_elsewhere => "quipu".to_owned(),
             Ok(_) => "quipu --context dev".to_owned(),
             Err(_) => format!("quipu --servers {servers}"),
         };
+        let kafka: String = kafka.iter().map(|address| format!("   kafka {address}")).collect();
         output::note(&format!(
-            "ready in {:.1}s   clients {servers}   metrics http://{metrics}/metrics   data: {kept}\n\
+            "ready in {:.1}s   clients {servers}{kafka}   metrics http://{metrics}/metrics   \
+             data: {kept}\n\
              try:  {quipu} pub fees '{{\"amount\":120}}' --create\n      {quipu} sub fees --from start",
             elapsed.as_secs_f64(),
         ));
@@ -59,6 +58,27 @@ pub(crate) fn run(global: &Global, args: &DevArgs) -> anyhow::Result<()> {
         output::note(&format!("the context was not removed: {error:#}"));
     }
     ended
+}
+
+/// The settings of a node with its data in `dir`, overridden by the environment and by `flags`.
+fn config(
+    dir: &Path,
+    variables: impl IntoIterator<Item = (String, String)>,
+    flags: &[String],
+) -> Result<Config, ConfigError> {
+    let data = format!("node.data-dir={}", dir.display());
+    let own =
+        [data.as_str(), "node.id=1", "cluster.form-after=0s", "log.filter=warn,openraft=error"];
+    let layers = Layers::defaults().with_defaults(DEFAULTS)?.environment(variables)?;
+    let layers = layers.flags(own)?.flags(flags.iter().map(String::as_str))?;
+    let mut config = Config::from_layers(&layers)?;
+    // A Kafka broker or another development node may already use the default port.
+    if layers.is_default("listeners.kafka")
+        && let Some(listener) = config.listeners.kafka.first_mut()
+    {
+        listener.may_change_port = listener.advertise.is_none();
+    }
+    Ok(config)
 }
 
 /// The data directory, removed at exit unless it is to be kept.
@@ -125,6 +145,21 @@ mod tests {
     use std::time::SystemTime;
 
     use super::*;
+
+    #[test]
+    fn the_kafka_port_may_change_only_if_the_user_did_not_choose_it() {
+        let kafka = |variables: &[(&str, &str)], flags: &[&str]| {
+            let variables = variables.iter().map(|&(name, value)| (name.into(), value.into()));
+            let flags: Vec<String> = flags.iter().map(|&flag| flag.to_owned()).collect();
+            let listeners = config(Path::new("data"), variables, &flags).unwrap().listeners;
+            listeners.kafka.first().map(|it| (it.address.port(), it.may_change_port))
+        };
+        assert_eq!(kafka(&[], &[]), Some((9092, true)));
+        assert_eq!(kafka(&[], &["listeners.kafka=127.0.0.1:9092"]), Some((9092, false)));
+        assert_eq!(kafka(&[], &["listeners.kafka-advertise=host:9092"]), Some((9092, false)));
+        assert_eq!(kafka(&[("QUIPU_LISTENERS__KAFKA", "127.0.0.1:7")], &[]), Some((7, false)));
+        assert_eq!(kafka(&[], &["listeners.kafka="]), None);
+    }
 
     #[test]
     fn only_what_a_killed_node_left_is_removed() {

@@ -75,6 +75,7 @@ pub fn run(invocation: Invocation) -> ExitCode {
         Command::Errors => errors::run(),
         Command::Manual { pages } => manual::run(pages.as_deref()),
         Command::Metrics => metrics::run(),
+        Command::KafkaReference => output::line(quipu_server::kafka_reference().trim_end()),
         Command::Completion { shell } => args::completion(shell),
     };
     match outcome {

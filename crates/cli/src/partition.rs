@@ -15,7 +15,7 @@ use crate::exit::{Failure, NOT_FOUND};
 use crate::{connect, output, waiting};
 
 /// How long a node may take to describe its replica.
-const REPLICA_WAIT: std::time::Duration = std::time::Duration::from_secs(4);
+const REPLICA_WAIT: Duration = Duration::from_secs(4);
 
 /// Runs the subcommand.
 pub(crate) fn run(global: &Global, verb: PartitionVerb) -> anyhow::Result<()> {

@@ -9,8 +9,8 @@ pub(crate) fn run(args: &ServeCommand) -> anyhow::Result<()> {
     config.raft.skipped_entries.extend(args.skip_entry.iter().copied());
     failpoints::arm()?;
     let with_canary = config.clone();
-    quipu_server::run(config, move |elapsed| {
-        tracing::info!(seconds = elapsed.as_secs_f64(), "ready");
+    quipu_server::run(config, move |ready| {
+        tracing::info!(seconds = ready.elapsed.as_secs_f64(), "ready");
         canary::start(&with_canary);
     })
 }

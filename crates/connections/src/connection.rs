@@ -7,13 +7,15 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use bytes::Buf;
 use quipu_runtime::Clock;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
 use tonic::transport::server::{Connected, TcpConnectInfo};
 
 use crate::connection_state::ResponsePermit;
 use crate::port::Registration;
+use crate::response_body::PIECE_BYTES_MAX;
 use crate::unread_responses::UnreadResponses;
 
 /// An incoming connection. Its I/O fails once its port has closed it.
@@ -74,6 +76,22 @@ impl Connection {
     #[must_use]
     pub fn into_parts(self) -> (TcpStream, ConnectionHandle) {
         (self.stream, self.visitor)
+    }
+
+    /// Writes a response of a protocol other than gRPC. The bytes count as unread until they are
+    /// written, so the port closes the connection if the client stops reading.
+    ///
+    /// Dropping the future may leave a part of the response written.
+    ///
+    /// # Errors
+    /// If the connection is broken, or the port has closed it.
+    pub async fn write_response(&mut self, mut response: impl Buf) -> Result<()> {
+        let handle = self.visitor.clone();
+        while response.has_remaining() {
+            let _unread = handle.unread().track(response.remaining(), handle.clock().monotonic());
+            self.write_all_buf(&mut (&mut response).take(PIECE_BYTES_MAX)).await?;
+        }
+        Ok(())
     }
 
     /// Records a disconnect by the client if the result indicates one.

@@ -16,7 +16,7 @@ use crate::connection_state::ResponsePermit;
 
 /// Maximum size of a piece. A piece that is not read in time closes its connection, so it must be
 /// small enough for a slow client.
-const PIECE_BYTES_MAX: usize = 1 << 20;
+pub(crate) const PIECE_BYTES_MAX: usize = 1 << 20;
 
 /// Encoding pauses while a connection has more than this many unread bytes. The limit fits several
 /// responses of the maximum size.

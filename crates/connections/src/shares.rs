@@ -37,6 +37,13 @@ impl Shares {
             metrics: alone(metrics),
         }
     }
+
+    /// The limits of each client port, if `ports` of them divide the clients' share equally.
+    #[must_use]
+    pub fn per_client_port(&self, ports: usize) -> Limits {
+        let connections = (self.client.connections / ports.max(1)).max(1);
+        Limits { connections, per_address: self.client.per_address.min(connections) }
+    }
 }
 
 #[cfg(test)]

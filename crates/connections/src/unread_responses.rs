@@ -75,6 +75,26 @@ impl UnreadResponses {
     pub(crate) fn remove(&self, age: usize) {
         self.pieces[age].fetch_sub(1, Ordering::Relaxed);
     }
+
+    /// Counts `bytes` as one piece that is unread from `now` until the guard is dropped.
+    pub(crate) fn track(&self, bytes: usize, now: Duration) -> UnreadGuard<'_> {
+        self.hold(bytes);
+        UnreadGuard { responses: self, bytes, age: self.add(now) }
+    }
+}
+
+/// See [`UnreadResponses::track`].
+pub(crate) struct UnreadGuard<'a> {
+    responses: &'a UnreadResponses,
+    bytes: usize,
+    age: usize,
+}
+
+impl Drop for UnreadGuard<'_> {
+    fn drop(&mut self) {
+        self.responses.remove(self.age);
+        self.responses.release(self.bytes);
+    }
 }
 
 #[cfg(test)]

@@ -6,6 +6,8 @@
 //! with its owner until the owner confirms its release. Two members therefore never own the same
 //! partition, and members whose partitions do not move are not interrupted.
 //!
+//! Groups of Kafka clients use another protocol, which is in [`classic`].
+//!
 //! - Must not know: time, randomness, tasks, sockets, patterns. The time and the resolved topics
 //!   arrive with the command, and the broker manages sessions.
 //! - Architecture invariants: the outcome of a command depends only on the commands before it; a
@@ -17,6 +19,7 @@
 
 mod assignor;
 mod by_topic;
+pub mod classic;
 mod command;
 mod group;
 mod groups;

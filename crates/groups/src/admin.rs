@@ -1,93 +1,40 @@
 //! Administrative operations on consumer groups.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use quipu_coordinator::{Command, Group, GroupName, Member, MemberId};
+use quipu_coordinator::classic::{self, consumer};
+use quipu_coordinator::{Command, Group, GroupName, GroupState, Member, MemberId};
 use quipu_runtime::Deadline;
-use quipu_types::{NodeId, Offset, PartitionId, ShardId, TimestampMs, TopicName, dead_letters};
+use quipu_types::{Offset, PartitionId, ShardId, TimestampMs, TopicName, dead_letters};
 
-use crate::lag::{ReaderLag, Source, reader_lags};
+use crate::classic::{Leadership, check_empty};
+use crate::description::{DescribedGroup, DescribedMember, DescribedPartition, GroupSummary};
+use crate::lag::{ReaderLag, reader_lags};
 use crate::offsets::{CommitPosition, checked};
 use crate::{Coordinator, GroupError};
-
-/// The summary of a group, as shown in listings.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct GroupSummary {
-    /// Its name.
-    pub name: GroupName,
-    /// "empty", "stable" or "reconciling".
-    pub state: &'static str,
-    /// How many members it has.
-    pub members: usize,
-    /// Its epoch.
-    pub epoch: u64,
-    /// How many positions are stored.
-    pub positions: usize,
-}
-
-/// The full description of a group.
-#[derive(Clone, Debug)]
-pub struct DescribedGroup {
-    /// The summary, as shown in listings.
-    pub summary: GroupSummary,
-    /// The node that coordinates it.
-    pub coordinator: NodeId,
-    /// The partition assignment strategy.
-    pub assignor: &'static str,
-    /// The cause of the last change.
-    pub last_change: String,
-    /// The time of the last change.
-    pub changed_at: TimestampMs,
-    /// Its members, in order.
-    pub members: Vec<DescribedMember>,
-    /// Every partition with an owner or a position, in order.
-    pub partitions: Vec<DescribedPartition>,
-}
-
-/// A member.
-#[derive(Clone, Debug)]
-pub struct DescribedMember {
-    /// The member's settings and subscription.
-    pub member: Member,
-    /// The partitions assigned to it.
-    pub assigned: Vec<PartitionId>,
-    /// The partitions that it must release.
-    pub revoking: Vec<PartitionId>,
-    /// Whether its stream is open.
-    pub is_connected: bool,
-    /// Time since its last heartbeat.
-    pub silent: Option<Duration>,
-    /// The time until its session expires if it sends no further heartbeat.
-    pub expires_in: Option<Duration>,
-}
-
-/// A partition of a group.
-#[derive(Clone, Debug)]
-pub struct DescribedPartition {
-    /// The partition.
-    pub partition: PartitionId,
-    /// Its topic's name, or `None` if the topic was deleted.
-    pub topic: Option<TopicName>,
-    /// The member that owns it.
-    pub owner: Option<MemberId>,
-    /// The stored position, and when it was stored.
-    pub committed: Option<(Offset, TimestampMs)>,
-    /// The partition's log start and high watermark.
-    pub bounds: Option<(Offset, Offset)>,
-    /// Number of unread records.
-    pub lag: Option<u64>,
-    /// Age of the oldest unread record. Unit: milliseconds.
-    pub lag_ms: Option<u64>,
-}
 
 pub(crate) fn summary(name: &GroupName, group: &Group) -> GroupSummary {
     GroupSummary {
         name: name.clone(),
         state: group.state().name(),
+        phase: group.state().into(),
+        protocol_type: consumer::PROTOCOL_TYPE.to_owned(),
         members: group.members().count(),
         epoch: group.epoch().get(),
         positions: group.offsets().count(),
+    }
+}
+
+/// The summary of a classic group, without its positions.
+fn classic_summary(name: &GroupName, group: &classic::Group) -> GroupSummary {
+    GroupSummary {
+        name: name.clone(),
+        state: GroupState::from(group.phase()).name(),
+        phase: group.phase(),
+        protocol_type: group.protocol_type().to_owned(),
+        members: group.member_count(),
+        epoch: u64::from(group.generation().get().unsigned_abs()),
+        positions: 0,
     }
 }
 
@@ -97,16 +44,22 @@ impl Coordinator {
     pub fn list_groups(&self) -> (Vec<GroupSummary>, Vec<ShardId>) {
         let mut led = self.node.shards.all();
         led.retain(quipu_shard::Shard::is_ready_leader);
-        let mut groups = Vec::new();
+        let mut groups: BTreeMap<GroupName, GroupSummary> = BTreeMap::new();
         for shard in &led {
             shard.groups().read(|table| {
                 let names = table.names();
                 let found = names.filter_map(|name| Some(summary(name, table.group(name)?)));
-                groups.extend(found);
+                groups.extend(found.map(|found| (found.name.clone(), found)));
             });
+            let leadership = Leadership::of(shard);
+            for name in self.classic.names(leadership) {
+                let found = self.classic.read((leadership, &name), |it| classic_summary(&name, it));
+                let Some(found) = found else { continue };
+                let positions = groups.get(&name).map_or(0, |stored| stored.positions);
+                groups.insert(name, GroupSummary { positions, ..found });
+            }
         }
-        groups.sort_by(|one, other| one.name.cmp(&other.name));
-        (groups, led.iter().map(quipu_shard::Shard::id).collect())
+        (groups.into_values().collect(), led.iter().map(quipu_shard::Shard::id).collect())
     }
 
     /// Describes a group in full. Dropping the future has no effect.
@@ -123,30 +76,51 @@ impl Coordinator {
         confirmed.map_err(GroupError::Unconfirmed)?;
         let group = shard.groups().read(|groups| groups.group(&name).cloned());
         let unknown = || quipu_coordinator::Refusal::UnknownGroup { group: name.clone() };
-        let group = group.ok_or_else(unknown)?;
-        let positions = positions(&group);
+        let classic = self.classic_view(&shard, &name);
+        // A classic group has no replicated state before its first offset commit.
+        let group = group.or_else(|| classic.is_some().then(Group::default)).ok_or_else(unknown)?;
+        let owners = match &classic {
+            Some(classic) => classic.owners(),
+            None => group.owners().map(|(id, owner)| (id, owner.member.clone())).collect(),
+        };
+        let owned = owners.keys().map(|partition| (*partition, None));
+        let positions: BTreeMap<_, _> = owned.chain(positions(&group)).collect();
         let topics = positions.keys().map(|partition| partition.topic).collect::<Vec<_>>();
         let known = self.node.image_with_topics(topics.into_iter(), deadline).await;
         let asked = positions.iter().map(|(partition, position)| (*partition, *position)).collect();
-        let partition_lags =
-            reader_lags(&self.node, &known, asked, Source::Nearest, deadline).await;
+        let partition_lags = reader_lags(&self.node, &known, asked, deadline).await;
         let now = TimestampMs::new(self.node.clock.wall_ms());
         let partitions = positions.keys().map(|partition| {
             let topic = known.image.topic_by_id(&partition.topic).map(|topic| topic.name.clone());
-            describe_partition(&group, *partition, partition_lags.get(partition), (topic, now))
+            let owner = owners.get(partition).cloned();
+            describe_partition(
+                &group,
+                (*partition, owner),
+                partition_lags.get(partition),
+                (topic, now),
+            )
         });
-        Ok(DescribedGroup {
+        let described = DescribedGroup {
             summary: summary(&name, &group),
             coordinator: self.node.id,
-            assignor: group.assignor().name(),
+            assignor: group.assignor().name().to_owned(),
             last_change: group.last_change().to_owned(),
             changed_at: group.changed_at(),
             members: group.members().map(|member| self.describe(&name, &group, member)).collect(),
             partitions: partitions.collect(),
+        };
+        Ok(match classic {
+            Some(classic) => classic.complete(described, now),
+            None => described,
         })
     }
 
-    fn describe(&self, name: &GroupName, group: &Group, member: &Member) -> DescribedMember {
+    pub(crate) fn describe(
+        &self,
+        name: &GroupName,
+        group: &Group,
+        member: &Member,
+    ) -> DescribedMember {
         let session = self.sessions.get(name, member.id());
         let now = self.node.clock.monotonic();
         let silent = session.map(|session| now.saturating_sub(session.heard));
@@ -155,7 +129,12 @@ impl Coordinator {
         let (assigned, revoking) =
             assignment.map(|found| (found.assigned, found.revoking)).unwrap_or_default();
         DescribedMember {
-            member: member.clone(),
+            id: member.id().clone(),
+            instance: member.instance().cloned(),
+            client: member.client().to_owned(),
+            host: member.host().to_owned(),
+            topics: member.topics().to_vec(),
+            patterns: member.patterns().to_vec(),
             assigned,
             revoking,
             is_connected: session.is_some_and(|session| session.stream.is_some()),
@@ -180,6 +159,13 @@ impl Coordinator {
         let (group, shard) = self.coordinated(group)?;
         let offsets = checked(positions)?;
         self.check_topics(&offsets, deadline).await?;
+        // A fenced member must not rejoin and read the old positions before the reset is applied.
+        let _block = self.classic.block_joins((Leadership::of(&shard), &group), |classic| {
+            if fence {
+                classic.fence(self.node.clock.monotonic());
+            }
+            check_empty(&group, classic)
+        })?;
         let command = Command::Reset { group, offsets, fence };
         self.propose_group(&shard, &command, deadline).await.map(drop)
     }
@@ -193,6 +179,8 @@ impl Coordinator {
             return Err(GroupError::Reserved { group: dead_letters::GROUP });
         }
         let (group, shard) = self.coordinated(group)?;
+        let key = (Leadership::of(&shard), &group);
+        let _block = self.classic.block_joins(key, |classic| check_empty(&group, classic))?;
         self.propose_group(&shard, &Command::Delete { group }, deadline).await.map(drop)
     }
 }
@@ -206,7 +194,7 @@ pub(crate) fn positions(group: &Group) -> BTreeMap<PartitionId, Option<Offset>> 
 
 fn describe_partition(
     group: &Group,
-    partition: PartitionId,
+    (partition, owner): (PartitionId, Option<MemberId>),
     reader_lag: Option<&ReaderLag>,
     (topic, now): (Option<TopicName>, TimestampMs),
 ) -> DescribedPartition {
@@ -215,7 +203,7 @@ fn describe_partition(
     DescribedPartition {
         partition,
         topic,
-        owner: group.owner(partition).map(|owner| owner.member.clone()),
+        owner,
         committed: committed.map(|committed| (committed.offset, committed.committed_at)),
         bounds: reader_lag
             .map(|found| (found.progress.log_start(), found.progress.high_watermark())),

@@ -8,8 +8,9 @@ use std::time::Duration;
 use quipu_coordinator::GroupName;
 use quipu_node::{Node, calls};
 use quipu_shard::Shard;
-use quipu_types::ShardId;
+use quipu_types::{NodeId, ShardId};
 
+use crate::classic::Table;
 use crate::patterns::Patterns;
 use crate::session::Sessions;
 use crate::worker::Inbox;
@@ -25,6 +26,7 @@ pub struct Coordinator {
     /// the topics exist.
     pub(crate) retention: Option<Duration>,
     pub(crate) sessions: Sessions,
+    pub(crate) classic: Table,
     pub(crate) patterns: Patterns,
     live: Arc<LiveGroups>,
     inboxes: Mutex<BTreeMap<ShardId, Inbox>>,
@@ -40,6 +42,7 @@ impl Coordinator {
             node: Arc::clone(node),
             retention,
             sessions: Sessions::default(),
+            classic: Table::default(),
             patterns: Patterns::default(),
             live: Arc::default(),
             inboxes: Mutex::default(),
@@ -51,6 +54,16 @@ impl Coordinator {
     #[must_use]
     pub fn live(&self) -> &Arc<LiveGroups> {
         &self.live
+    }
+
+    /// The node that coordinates a group, whether or not the group exists.
+    ///
+    /// # Errors
+    /// If the name is invalid, or the group's shard has no reachable leader.
+    pub fn find_coordinator(&self, group: &str) -> Result<NodeId, GroupError> {
+        let shard = self.node.image().coordinator_shard(GroupName::new(group)?.as_str());
+        let leader = self.node.leader_of(shard.ok_or(GroupError::NotFormed)?);
+        leader.ok_or(GroupError::NotCoordinator { leader: None })
     }
 
     pub(crate) fn inboxes(&self) -> MutexGuard<'_, BTreeMap<ShardId, Inbox>> {

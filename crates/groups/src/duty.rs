@@ -15,6 +15,7 @@ impl ShardDuty for Coordinator {
     fn start(self: Arc<Self>, shard: &Shard, tasks: &TaskGroup) {
         let (inbox, changes) = mpsc::channel(worker::CHANGES_MAX);
         self.inboxes().insert(shard.id(), inbox);
+        self.classic.open(shard.id());
         let work = worker::run(Arc::clone(&self), shard.clone(), changes);
         tasks.spawn("group-changes", OnExit::StopNode, work);
         let keep = keeper::run(Arc::clone(&self), shard.clone());
@@ -25,5 +26,6 @@ impl ShardDuty for Coordinator {
     /// Removes the state of a shard that this node no longer hosts.
     fn stop(&self, shard: ShardId) {
         self.inboxes().remove(&shard);
+        self.classic.close(shard);
     }
 }

@@ -1,7 +1,8 @@
 //! Errors of consumer group operations.
 
 use quipu_consensus::ReadIndexError;
-use quipu_coordinator::{InvalidGroupName, InvalidMemberId, Refusal};
+use quipu_coordinator::classic::Rejection;
+use quipu_coordinator::{GroupName, InvalidGroupName, InvalidMemberId, Refusal};
 use quipu_node::error::{
     OperationError, RETRY_LATER, RETRY_SOON, RouteError, not_leader_code, not_leader_fields,
     not_leader_retry,
@@ -89,6 +90,24 @@ pub enum GroupError {
     /// The group's state machine rejected the change.
     #[error(transparent)]
     Refused(#[from] Refusal),
+    /// A classic group rejected the request of a member.
+    #[error(transparent)]
+    Classic(#[from] Rejection),
+    /// Classic and native members cannot share a group.
+    #[error(
+        "the members of consumer group {:?} are {members} clients, and Kafka and Quipu clients \
+         cannot share a group: stop those members first, or use another group",
+        group.as_str()
+    )]
+    OtherProtocol {
+        /// The group.
+        group: GroupName,
+        /// The kind of its members: "Kafka" or "Quipu".
+        members: &'static str,
+    },
+    /// The node, or the share of one client host, has no memory left for classic groups.
+    #[error("the memory for the groups of Kafka clients is used up: retry when members have left")]
+    MemoryFull,
     /// Proposing the change failed or returned no result.
     #[error("change the group: {0}")]
     Control(ControlError),
@@ -139,9 +158,10 @@ impl From<ControlError> for GroupError {
 impl OperationError for GroupError {
     fn classify(&self) -> (ErrorCode, Effect, Retry) {
         match self {
-            Self::InvalidGroup(_) | Self::InvalidMember { .. } | Self::Reserved { .. } => {
-                (ErrorCode::InvalidGroup, Effect::None, Retry::Never)
-            }
+            Self::InvalidGroup(_)
+            | Self::InvalidMember { .. }
+            | Self::Reserved { .. }
+            | Self::OtherProtocol { .. } => (ErrorCode::InvalidGroup, Effect::None, Retry::Never),
             Self::InvalidSubscription(_) => {
                 (ErrorCode::InvalidSubscription, Effect::None, Retry::Never)
             }
@@ -158,6 +178,8 @@ impl OperationError for GroupError {
                 (ErrorCode::ControllerUnavailable, Effect::None, Retry::After(RETRY_LATER))
             }
             Self::Refused(refusal) => (refusal.code(), Effect::None, refusal.retry()),
+            Self::Classic(rejection) => (rejection.code(), Effect::None, Retry::Never),
+            Self::MemoryFull => (ErrorCode::Overloaded, Effect::None, Retry::After(RETRY_LATER)),
             Self::Control(error) => {
                 let code = match error {
                     ControlError::Deadline => ErrorCode::DeadlineExceeded,
@@ -193,6 +215,7 @@ impl OperationError for GroupError {
                 vec![("actual", actual.to_string()), ("limit", limit.to_string())]
             }
             Self::Reserved { group } => vec![("group", (*group).to_owned())],
+            Self::OtherProtocol { group, .. } => vec![("group", group.to_string())],
             Self::InvalidCommit { partition, .. } => vec![("partition", partition.to_string())],
             Self::NotCoordinator { leader } => not_leader_fields(*leader),
             Self::Route(error) => error.fields(),
@@ -204,6 +227,8 @@ impl OperationError for GroupError {
             | Self::InvalidSubscription(_)
             | Self::NotFormed
             | Self::Refused(_)
+            | Self::Classic(_)
+            | Self::MemoryFull
             | Self::Control(_)
             | Self::Unconfirmed(_) => Vec::new(),
         }

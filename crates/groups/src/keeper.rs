@@ -15,10 +15,11 @@ use quipu_runtime::Deadline;
 use quipu_shard::Shard;
 use quipu_types::{MetadataVersion, Term, TopicId, TopicName, dead_letters};
 
+use crate::classic::{Leadership, has_native_members};
 use crate::session::{Overdue, SessionLimits};
 use crate::subscription::resolve;
 use crate::worker::Change;
-use crate::{Coordinator, GroupError, meter};
+use crate::{Coordinator, GroupError};
 
 /// Interval between session checks.
 const TICK: Duration = Duration::from_millis(500);
@@ -60,6 +61,7 @@ struct LeaderState {
 impl Keeper {
     async fn tick(&mut self) {
         if !self.shard.is_ready_leader() {
+            self.coordinator.classic.clear(self.shard.id());
             if self.led.take().is_some() {
                 let ours = self.names();
                 self.coordinator.sessions.retain(|group| !ours.contains(group));
@@ -78,6 +80,8 @@ impl Keeper {
             let image = MetadataVersion::new(0);
             self.led = Some(LeaderState { term, since, ticked: now, swept: now, image });
         }
+        let is_native = |group: &GroupName| has_native_members(&self.shard, group);
+        self.coordinator.classic.expire(Leadership::of(&self.shard), now, is_new, is_native);
         self.expire(now, is_new).await;
         self.refresh().await;
         let Some(led) = &mut self.led else { return };
@@ -130,7 +134,7 @@ impl Keeper {
                 self.coordinator.change_group(&self.shard, &group, Change::Leave(leave)).await;
             match left {
                 Ok(()) => {
-                    meter::removed(why);
+                    why.count();
                     sessions.remove_silent(&group, &member, now);
                 }
                 // The member has rejoined in the meantime, and its new session continues.
@@ -204,6 +208,19 @@ impl Keeper {
         }
     }
 
+    /// Renews the groups that have classic members, because they look empty to the replicated state
+    /// and would expire if their members commit nothing. Returns whether all were renewed.
+    async fn keep_classic_groups(&self) -> bool {
+        let mut names = self.coordinator.classic.names(Leadership::of(&self.shard));
+        self.shard.groups().read(|groups| names.retain(|name| groups.group(name).is_some()));
+        let deadline = Deadline::after(&self.coordinator.node.clock, WAIT);
+        let renewals = names.into_iter().map(async |group| {
+            let command = Command::Commit { group, member: None, offsets: Vec::new() };
+            self.coordinator.propose_group(&self.shard, &command, deadline).await.is_ok()
+        });
+        join_all(renewals).await.into_iter().all(|is_renewed| is_renewed)
+    }
+
     /// Removes groups that have been unused for too long, and positions in deleted topics.
     async fn sweep(&self) {
         // Expire groups only if the clock is trusted. With a wrong clock, a group that was just
@@ -213,7 +230,8 @@ impl Keeper {
         let is_time_trusted =
             self.coordinator.node.is_clock_trusted() && self.led.as_ref().is_some_and(is_settled);
         // By default, positions are kept as long as their topics exist.
-        let retention = self.coordinator.retention.filter(|_| is_time_trusted);
+        let is_renewed = self.coordinator.retention.is_some() && self.keep_classic_groups().await;
+        let retention = self.coordinator.retention.filter(|_| is_time_trusted && is_renewed);
         let (topics, is_due): (BTreeSet<TopicId>, bool) = self.shard.groups().read(|groups| {
             let found = groups.names().filter_map(|name| groups.group(name));
             let mut topics = BTreeSet::new();

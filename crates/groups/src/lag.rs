@@ -47,22 +47,13 @@ impl ReaderLag {
 type LagRequest = Vec<(PartitionId, Option<Offset>)>;
 type Answer = Vec<(PartitionId, ReaderLag)>;
 
-/// The replica from which the state of a partition is read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Source {
-    /// This node's replica if it has one, otherwise the leader. A follower is normally at most one
-    /// heartbeat interval behind.
-    Nearest,
-    Leader,
-}
-
 /// Returns the state of partitions relative to the given positions. Partitions whose node does not
-/// respond are omitted.
+/// respond are omitted. If this node has a replica of a partition, that replica is read instead of
+/// the leader, because a follower is at most one heartbeat interval behind.
 pub(crate) async fn reader_lags(
     local: &Node,
     known: &Known,
     positions: LagRequest,
-    source: Source,
     deadline: Deadline,
 ) -> BTreeMap<PartitionId, ReaderLag> {
     let mut own = Vec::new();
@@ -70,7 +61,6 @@ pub(crate) async fn reader_lags(
     for (partition, position) in positions {
         let Ok(route) = known.route(partition.topic, partition.index) else { continue };
         let shard = local.shards.get(route.shard);
-        let shard = shard.filter(|shard| source == Source::Nearest || shard.is_ready_leader());
         match shard.and_then(|shard| shard.partition(partition)) {
             Some(handle) => own.push((handle, position)),
             None => {
@@ -92,6 +82,18 @@ pub(crate) async fn reader_lags(
         .map(|(node, request)| query_lags(local, node, request, deadline));
     let answers: Vec<_> = answers.buffer_unordered(REQUESTS_MAX).collect().await;
     found.into_iter().chain(answers.into_iter().flatten()).collect()
+}
+
+/// The high watermark of a partition, confirmed by a quorum. `None` if its leader does not respond.
+pub(crate) async fn confirmed_end(
+    local: &Node,
+    known: &Known,
+    partition: PartitionId,
+    deadline: Deadline,
+) -> Option<Offset> {
+    let leader = local.leader_of(known.route(partition.topic, partition.index).ok()?.shard)?;
+    let call = local.consensus.call(leader, calls::PARTITION_BOUNDS, partition.encode(), deadline);
+    Some(Progress::decode(call.await.ok()?)?.high_watermark())
 }
 
 async fn query_lags(local: &Node, node: NodeId, request: LagRequest, deadline: Deadline) -> Answer {

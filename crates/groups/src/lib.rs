@@ -6,13 +6,17 @@
 //! changes into commands (`worker`), one that handles timeouts (`keeper`), and one that measures
 //! lag (`meter`).
 //!
+//! The members of groups that use Kafka's classic protocol are not replicated; see [`classic`].
+//!
 //! - Must not know: sockets, protocols, how shards are opened.
 //! - Architecture invariant: a heartbeat is acknowledged only while a majority of the shard's
 //!   voters is reachable.
 //! - Start reading at [`Coordinator`], then [`Membership`].
 
 mod admin;
+pub mod classic;
 mod coordinator;
+mod description;
 mod duty;
 mod error;
 mod keeper;
@@ -26,8 +30,8 @@ mod session;
 mod subscription;
 mod worker;
 
-pub use admin::{DescribedGroup, DescribedMember, DescribedPartition, GroupSummary};
 pub use coordinator::Coordinator;
+pub use description::{DescribedGroup, DescribedMember, DescribedPartition, GroupSummary};
 pub use error::GroupError;
 pub use live::{LiveGroup, LiveGroups};
 pub use membership::{Heartbeat, Held, JoinCommand, Leaving, Membership, Subscription};

@@ -17,6 +17,7 @@ use quipu_shard::Shard;
 use quipu_types::{PartitionId, TopicId};
 use tokio::sync::watch;
 
+use crate::classic::Leadership;
 use crate::session::Session;
 use crate::subscription::TopicSelection;
 use crate::worker::Change;
@@ -247,6 +248,12 @@ impl Coordinator {
             session_timeout_ms: subscription.session_timeout_ms,
             processing_timeout_ms: subscription.processing_timeout_ms,
         };
+        let _block = self.classic.block_joins((Leadership::of(shard), group), |classic| {
+            match classic.member_count() {
+                0 => Ok(()),
+                _ => Err(GroupError::OtherProtocol { group: group.clone(), members: "Kafka" }),
+            }
+        })?;
         self.change_group(shard, group, Change::Join(join)).await
     }
 

@@ -13,7 +13,8 @@ use quipu_types::dead_letters::{self, Settled};
 use quipu_types::{Offset, PartitionId, TimestampMs, TopicId};
 
 use crate::admin::positions;
-use crate::lag::{ReaderLag, Source, reader_lags};
+use crate::classic::{ClassicView, Leadership};
+use crate::lag::{ReaderLag, reader_lags};
 use crate::session::Overdue;
 use crate::{Coordinator, LiveGroup, LiveGroups};
 
@@ -66,9 +67,11 @@ pub fn describe() {
     }
 }
 
-/// Counts a member that was removed.
-pub(crate) fn removed(why: Overdue) {
-    counter!(REMOVED, "reason" => why.name()).increment(1);
+impl Overdue {
+    /// Counts a member that was removed for this reason.
+    pub(crate) fn count(self) {
+        counter!(REMOVED, "reason" => self.name()).increment(1);
+    }
 }
 
 /// Measures a shard's groups while this node is the leader, until cancelled. Slow responses from
@@ -96,6 +99,7 @@ struct Meter {
 }
 
 /// The state of a group that one measurement needs.
+#[derive(Default)]
 struct Sample {
     members: usize,
     rebalances: u64,
@@ -164,8 +168,7 @@ impl Meter {
             let asked = sample.positions.keys().map(|partition| partition.topic);
             let known = self.coordinator.node.image_with_topics(asked, deadline).await;
             let asked = sample.positions.iter().map(|(partition, at)| (*partition, *at)).collect();
-            let partition_lags =
-                reader_lags(&self.coordinator.node, &known, asked, Source::Nearest, deadline).await;
+            let partition_lags = reader_lags(&self.coordinator.node, &known, asked, deadline).await;
             let now = TimestampMs::new(self.coordinator.node.clock.wall_ms());
             let meter = self.groups.entry(name);
             let live = self.coordinator.live();
@@ -186,7 +189,13 @@ impl Meter {
             let sample = groups.read(|groups| Some(Sample::of(&name, groups.group(&name)?)))?;
             Some((name, sample))
         });
-        samples.collect()
+        let mut samples: BTreeMap<GroupName, Sample> = samples.collect();
+        for name in self.coordinator.classic.names(Leadership::of(&self.shard)) {
+            if let Some(classic) = self.coordinator.classic_view(&self.shard, &name) {
+                samples.entry(name).or_default().add(&classic);
+            }
+        }
+        samples
     }
 }
 
@@ -201,6 +210,15 @@ impl Sample {
             rebalances: group.rebalances(),
             positions: positions(group),
             settled: settled.collect(),
+        }
+    }
+
+    /// Adds the classic members, which the replicated group does not know.
+    fn add(&mut self, classic: &ClassicView) {
+        self.members = classic.members.len();
+        self.rebalances += u64::from(classic.group.generation.get().unsigned_abs());
+        for partition in classic.owners().into_keys() {
+            self.positions.entry(partition).or_default();
         }
     }
 

@@ -9,17 +9,15 @@ use quipu_coordinator::{
 use quipu_runtime::Deadline;
 use quipu_types::{LeaderEpoch, Offset, PartitionId, limits};
 
-use crate::lag::{Source, reader_lags};
+use crate::classic::{Leadership, check_empty};
+use crate::lag::{confirmed_end, reader_lags};
 use crate::membership::member_id;
 use crate::session::CommitOrder;
 use crate::worker::{decode_outcome, encode_command};
 use crate::{Coordinator, GroupError};
 
-/// How long a leader may take to report the end of a partition.
-const END_WAIT: Duration = Duration::from_millis(500);
-/// How long a position must stay above the end before it is rejected. A leader that was just
-/// elected may not have applied all committed records yet.
-const END_GRACE: Duration = Duration::from_millis(250);
+/// How long the leaders may take to report the ends of partitions.
+const END_WAIT: Duration = Duration::from_secs(2);
 
 /// Positions to store.
 #[derive(Clone, Debug)]
@@ -59,7 +57,7 @@ pub struct StoredOffset {
 }
 
 impl CommitPosition {
-    fn check(&self) -> Result<NewOffset, GroupError> {
+    pub(crate) fn check(&self) -> Result<NewOffset, GroupError> {
         let invalid =
             |reason: String| GroupError::InvalidCommit { partition: self.partition, reason };
         // Other wire protocols use signed offsets. No real offset comes near this limit.
@@ -120,10 +118,7 @@ impl Coordinator {
         // Members commit only partitions that they own, and those always belong to existing topics.
         if member.is_none() {
             self.check_topics(&offsets, deadline).await?;
-            if self.check_ends(&offsets, deadline).await.is_err() {
-                tokio::time::sleep(END_GRACE).await;
-                self.check_ends(&offsets, deadline).await?;
-            }
+            self.check_ends(&offsets, deadline).await?;
         }
         // Track the commit order only for a known member with a valid epoch. The state machine
         // rejects all other commits anyway. Tracking unknown members would create sessions without
@@ -135,6 +130,7 @@ impl Coordinator {
             })
         };
         let ordered = member.clone().filter(|by| command.sequence != 0 && is_valid(by));
+        let is_member = member.is_some();
         let commit = encode_command(&Command::Commit { group: group.clone(), member, offsets })?;
         quipu_failpoint::hit("broker.commit.propose.before");
         let propose = || shard.change_groups(commit, deadline);
@@ -144,7 +140,10 @@ impl Coordinator {
                 let now = self.node.clock.monotonic();
                 self.sessions.commit_in_order((&group, &member), order, now, propose)?
             }
-            None => propose(),
+            None if is_member => propose(),
+            None => self.classic.update((Leadership::of(&shard), &group), |classic| {
+                check_empty(&group, classic).map(|()| propose())
+            })?,
         };
         let outcome = if quipu_failpoint::is_planted("plant.commit.before-replication") {
             // The planted bug does not wait for the outcome of the proposal.
@@ -192,14 +191,19 @@ impl Coordinator {
     ) -> Result<(), GroupError> {
         let known =
             self.node.image_with_partitions(offsets.iter().map(|(id, _)| *id), deadline).await;
-        let asked = offsets.iter().map(|(id, new)| (*id, Some(new.offset))).collect();
+        let offsets = offsets.iter().map(|(id, new)| (*id, new.offset));
+        let offsets: Vec<_> = offsets.filter(|(_, offset)| offset.get() > 0).collect();
+        let asked = offsets.iter().map(|(id, offset)| (*id, Some(*offset))).collect();
         let deadline = deadline.earlier(Deadline::after(&self.node.clock, END_WAIT));
-        let found = reader_lags(&self.node, &known, asked, Source::Leader, deadline).await;
-        for (partition, NewOffset { offset, .. }) in offsets {
-            let end = found.get(partition).map(|found| found.progress.high_watermark());
-            if let Some(end) = end.filter(|end| offset > end) {
+        let found = reader_lags(&self.node, &known, asked, deadline).await;
+        for (partition, offset) in offsets {
+            // This replica may be behind, so only a confirmed end causes a rejection.
+            if found.get(&partition).is_some_and(|it| offset > it.progress.high_watermark())
+                && let Some(end) = confirmed_end(&self.node, &known, partition, deadline).await
+                && offset > end
+            {
                 let reason = format!("offset {offset} is above the end of the partition, {end}");
-                return Err(GroupError::InvalidCommit { partition: *partition, reason });
+                return Err(GroupError::InvalidCommit { partition, reason });
             }
         }
         Ok(())

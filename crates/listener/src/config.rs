@@ -1,23 +1,6 @@
-//! Operator settings, and the fixed limits of the protocol.
+//! The fixed limits of the protocols.
 
 use std::time::Duration;
-
-use quipu_types::limits;
-
-/// Settings of the client listener.
-#[derive(Clone, Copy, Debug)]
-pub struct Config {
-    /// Limit on the bytes of requests held at a time, across all connections. When it is reached,
-    /// the node stops reading from connections. The default is 256 MiB, and the minimum is one
-    /// request of the maximum size.
-    pub request_memory_bytes: usize,
-}
-
-impl Default for Config {
-    fn default() -> Self {
-        Self { request_memory_bytes: limits::NODE_REQUEST_BYTES_MAX }
-    }
-}
 
 /// The HTTP/2 flow-control window of one stream, which is half of the maximum request size.
 pub(crate) const STREAM_WINDOW_BYTES: u32 = 8 << 20;

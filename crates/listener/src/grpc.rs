@@ -15,7 +15,6 @@ mod health;
 mod init_producer;
 mod join;
 mod list_offsets;
-mod memory;
 mod metadata;
 mod nodes;
 mod pipeline;

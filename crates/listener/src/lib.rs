@@ -1,4 +1,4 @@
-//! The client-facing front end, which translates gRPC requests into broker operations.
+//! The client-facing front ends, which translate gRPC and Kafka requests into broker operations.
 //!
 //! This crate validates requests at the protocol level (lengths, counts, enums). The broker checks
 //! everything that depends on topics and partitions. This is the last place where record bytes are
@@ -9,18 +9,20 @@
 //!   health.
 //! - Architecture invariants: the requests of a produce stream reach the broker in arrival order;
 //!   memory is reserved before a request is processed and released when its response is ready.
-//! - Start reading at [`grpc`].
+//! - Start reading at [`grpc`] or [`kafka`].
 
 #![recursion_limit = "256"]
 
-pub mod config;
+mod config;
 pub mod grpc;
+pub mod kafka;
+mod memory;
 mod metrics;
 mod spans;
 
-pub use config::Config;
 #[cfg(feature = "fuzz")]
 pub use grpc::fuzz;
 pub use grpc::{routes, serve};
+pub use memory::RequestMemory;
 pub use metrics::describe as describe_metrics;
 pub use spans::Spans;

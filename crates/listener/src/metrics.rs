@@ -3,11 +3,14 @@
 use metrics::{counter, gauge};
 
 use crate::grpc::refusal::Refusal;
+use crate::kafka::Closed;
 
 const STREAMS: &str = "quipu_listener_streams";
 const MEMORY: &str = "quipu_listener_request_memory_bytes";
 const MEMORY_RATIO: &str = "quipu_memory_permits_used_ratio";
 const MALFORMED: &str = "quipu_listener_refused_requests_total";
+const KAFKA_CLOSED: &str = "quipu_kafka_connections_closed_total";
+const KAFKA_REPAIRED: &str = "quipu_kafka_batches_repaired_total";
 
 /// Registers descriptions; call once after the recorder is installed.
 pub fn describe() {
@@ -28,6 +31,23 @@ pub fn describe() {
     for error in Refusal::CODES {
         counter!(MALFORMED, "error" => error.name()).increment(0);
     }
+    describe_counter!(
+        KAFKA_CLOSED,
+        Unit::Count,
+        format!(
+            "Kafka connections that did not end normally, by reason: {}.",
+            Closed::REASONS.join(", ")
+        )
+    );
+    for reason in Closed::REASONS {
+        counter!(KAFKA_CLOSED, "reason" => reason).increment(0);
+    }
+    describe_counter!(
+        KAFKA_REPAIRED,
+        Unit::Count,
+        "Batches from Kafka clients whose header was corrected before they were stored."
+    );
+    counter!(KAFKA_REPAIRED).increment(0);
 }
 
 /// Counts an open stream until dropped.
@@ -57,4 +77,14 @@ pub(crate) fn memory(bytes: usize, whole: usize) {
 /// Counts a request that was rejected as a whole.
 pub(crate) fn refused(error: &'static str) {
     counter!(MALFORMED, "error" => error).increment(1);
+}
+
+/// Counts a Kafka connection that did not end normally.
+pub(crate) fn kafka_closed(reason: &'static str) {
+    counter!(KAFKA_CLOSED, "reason" => reason).increment(1);
+}
+
+/// Counts a batch whose header was corrected.
+pub(crate) fn kafka_repaired() {
+    counter!(KAFKA_REPAIRED).increment(1);
 }

@@ -183,7 +183,7 @@ impl TopicConfig {
         }
         if self.compaction_lag_min_ms > self.compaction_lag_max_ms {
             let most = self.get(ConfigKey::CompactionLagMax).value();
-            let rule = format!("write at most compaction-lag-max, which is {most}");
+            let rule = format!("expected at most compaction-lag-max, which is {most}");
             return Err(self.refuse(ConfigKey::CompactionLagMin, rule));
         }
         Ok(())

@@ -13,6 +13,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quipu_listener::kafka::Address;
 use quipu_types::{LogIndex, NodeId, ShardId};
 
 pub use layers::{ConfigError, Layers, Origin, Resolved};
@@ -26,6 +27,8 @@ pub struct Config {
     pub cluster: ClusterConfig,
     /// `listeners.*`
     pub listeners: ListenersConfig,
+    /// `kafka.*`
+    pub kafka: KafkaConfig,
     /// `journal.*`
     pub journal: JournalConfig,
     /// `storage.*`
@@ -81,6 +84,31 @@ pub struct ListenersConfig {
     pub peer_advertise: String,
     /// Metrics and health (HTTP).
     pub metrics: SocketAddr,
+    /// The Kafka ports that are open: `listeners.kafka`, then `listeners.kafka-external`.
+    pub kafka: Vec<KafkaListener>,
+}
+
+/// A port for Kafka clients.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KafkaListener {
+    /// Its key in the section `listeners`, which is also its label in metrics.
+    pub name: &'static str,
+    /// The listen address.
+    pub address: SocketAddr,
+    /// The address advertised to its clients. `None` advertises the address that was bound.
+    pub advertise: Option<Address>,
+    /// Whether to listen on a free port if the port of `address` is in use. Only `quipu dev` sets
+    /// this, so it is not in the table of settings.
+    pub may_change_port: bool,
+}
+
+/// The behavior of the Kafka ports.
+#[derive(Clone, Debug)]
+pub struct KafkaConfig {
+    /// Whether a missing topic is created when a client first uses it.
+    pub creates_topics: bool,
+    /// How long an empty group waits for more members before its first assignment.
+    pub group_initial_delay: Duration,
 }
 
 /// The write-ahead log.

@@ -27,17 +27,29 @@ pub mod telemetry;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use quipu_listener::kafka::Address;
 use quipu_runtime::{Clock, Fatal, TaskGroup};
 
 use config::Config;
 use progress::StartProgress;
 
-/// Runs a node until a signal or a fatal error stops it. `on_ready` is called once, with the time
-/// since startup, when clients can be served.
+pub use quipu_listener::kafka::reference as kafka_reference;
+
+/// What a node reports when it can serve clients.
+#[derive(Clone, Debug)]
+pub struct Ready {
+    /// The time since startup.
+    pub elapsed: Duration,
+    /// The advertised addresses of its Kafka ports, in the order of the settings.
+    pub kafka: Vec<Address>,
+}
+
+/// Runs a node until a signal or a fatal error stops it. `on_ready` is called once, when clients
+/// can be served.
 ///
 /// # Errors
 /// The reason why the node could not start or continue.
-pub fn run(config: Config, on_ready: impl FnOnce(Duration) + Send + 'static) -> anyhow::Result<()> {
+pub fn run(config: Config, on_ready: impl FnOnce(Ready) + Send + 'static) -> anyhow::Result<()> {
     telemetry::start_logging(&config.log)?;
     if let Some(armed) = std::env::var_os(quipu_failpoint::VARIABLE) {
         tracing::warn!(?armed, "failpoints are armed: this node is for tests only");
@@ -54,10 +66,7 @@ pub fn run(config: Config, on_ready: impl FnOnce(Duration) + Send + 'static) -> 
     outcome
 }
 
-async fn node(
-    config: Config,
-    on_ready: impl FnOnce(Duration) + Send + 'static,
-) -> anyhow::Result<()> {
+async fn node(config: Config, on_ready: impl FnOnce(Ready) + Send + 'static) -> anyhow::Result<()> {
     let clock = Clock::system();
     let (fatal, mut reason) = Fatal::new();
     let tasks = TaskGroup::root("node", fatal);
@@ -80,7 +89,7 @@ async fn node(
             return shutdown::stop(node, &tasks).await;
         }
     }
-    on_ready(clock.monotonic());
+    on_ready(Ready { elapsed: clock.monotonic(), kafka: node.kafka.clone() });
     tokio::select! {
         reason = reason.wait() => bail!("{reason}"),
         name = signals.wait() => tracing::info!(signal = name, "stopping"),

@@ -1,5 +1,6 @@
 //! The startup sequence. Each step depends on the previous ones, and `shutdown` reverses the order.
 
+mod kafka;
 pub(crate) mod local;
 mod rebuild;
 
@@ -14,6 +15,8 @@ use quipu_consensus::{Consensus, PeerIdentity};
 use quipu_groups::Coordinator;
 use quipu_hosting::{Hosting, HostingEnv};
 use quipu_journal::Journal;
+use quipu_listener::RequestMemory;
+use quipu_listener::kafka::{Address, KafkaEnv};
 use quipu_metadata::bootstrap::Settings;
 use quipu_metadata::{Addresses, Bootstrap, Identity, Images};
 use quipu_node::NodeEnv;
@@ -49,6 +52,8 @@ pub struct Node {
     pub(crate) checkpointing: TaskGroup,
     /// The span exporter.
     pub(crate) spans: spans::Exporter,
+    /// The advertised addresses of the Kafka ports.
+    pub(crate) kafka: Vec<Address>,
 }
 
 impl Node {
@@ -76,10 +81,13 @@ pub(crate) async fn start(
     let shares = Shares::new(descriptors::raise(), config.limits.connections);
     http::serve((config.listeners.metrics, shares.metrics), routes, clock, tasks).await?;
     let listener = bind(config, "listeners.client", config.listeners.client).await?;
-    let client_port = Port::new(listener, "client", shares.client, clock);
+    let client_limits = shares.per_client_port(1 + config.listeners.kafka.len());
+    let client_port = Port::new(listener, "client", client_limits, clock);
+    let kafka_ports = kafka::bind(config, client_limits, clock).await?;
     let listener = bind(config, "listeners.peer", config.listeners.peer).await?;
     let peer_port = Port::new(listener, "peer", shares.peer, clock);
-    let ports = [client_port.state(), peer_port.state()];
+    let mut ports = vec![client_port.state(), peer_port.state()];
+    ports.extend(kafka_ports.iter().map(|(port, _)| port.state()));
 
     progress.enter("opening the data directory");
     let mut local = open(config, clock, tasks, progress).await?;
@@ -137,14 +145,17 @@ pub(crate) async fn start(
     checkpoint_metadata(&consensus, config.storage.checkpoint_interval, &checkpointing);
 
     let listeners = tasks.child("listeners");
-    let limits = quipu_listener::Config {
-        request_memory_bytes: usize::try_from(config.limits.request_memory_bytes)?,
-    };
+    let memory = RequestMemory::new(usize::try_from(config.limits.request_memory_bytes)?);
     broker.add_health_check(move || ports.iter().filter_map(PortState::problem).collect());
     let (requests, spans) = spans::start(&config.tracing, config.node.id)?;
-    quipu_listener::serve(client_port, broker.clone(), limits, requests, &listeners)?;
+    let kafka = kafka_ports.iter().map(|(_, config)| config.advertised.clone()).collect();
+    for (port, config) in kafka_ports {
+        let (broker, memory, spans) = (broker.clone(), memory.clone(), requests.clone());
+        quipu_listener::kafka::serve(port, KafkaEnv { broker, memory, spans, config }, &listeners);
+    }
+    quipu_listener::serve(client_port, broker.clone(), memory, requests, &listeners)?;
     progress.finish(broker.clone());
-    Ok(Node { broker, consensus, journal: local.journal, listeners, checkpointing, spans })
+    Ok(Node { broker, consensus, journal: local.journal, listeners, checkpointing, spans, kafka })
 }
 
 async fn bind(config: &Config, key: &str, address: SocketAddr) -> anyhow::Result<TcpListener> {

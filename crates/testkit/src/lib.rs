@@ -8,10 +8,12 @@
 
 mod cluster;
 pub mod dataset;
+mod dev;
 pub mod document;
 pub mod failpoints;
 mod fake_clock;
 mod image;
+mod kafka;
 mod ledger;
 pub mod metrics;
 mod network;
@@ -21,8 +23,10 @@ pub mod signal;
 mod until;
 
 pub use cluster::{Cluster, ClusterOptions};
+pub use dev::DevNode;
 pub use fake_clock::FakeClock;
 pub use image::Image;
+pub use kafka::KafkaConnection;
 pub use ledger::{Ledger, Verdict, read_all};
 pub use network::Network;
 pub use node::{NodeProcess, failpoints_of, quipu_binary};

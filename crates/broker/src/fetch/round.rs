@@ -78,6 +78,10 @@ impl<R: Readable> Reader<R> {
         self.bytes
     }
 
+    pub(super) fn bytes_left(&self) -> usize {
+        self.bytes_max.saturating_sub(self.bytes)
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.batches.is_empty()
     }
@@ -108,7 +112,7 @@ impl<R: Readable> Reader<R> {
     /// Continues reading up to `left` bytes. Only the first batch of the whole response may exceed
     /// this limit. Returns the number of bytes read.
     pub(super) fn read(&mut self, left: usize, is_first: bool) -> Result<usize, FetchError> {
-        let limit = left.min(self.bytes_max.saturating_sub(self.bytes));
+        let limit = left.min(self.bytes_left());
         if !self.has_work() {
             return Ok(0);
         }
@@ -139,10 +143,14 @@ impl<R: Readable> Reader<R> {
         Ok(read)
     }
 
-    /// This partition's part of the response, or `None` if there is nothing to report.
-    pub(super) fn finish(self) -> Option<FetchedBatches> {
-        let is_news = !self.batches.is_empty() || self.seen != self.first_seen;
-        is_news.then_some(FetchedBatches { progress: self.seen, batches: self.batches })
+    /// Whether batches were read or the partition's bounds changed during the fetch.
+    pub(super) fn has_news(&self) -> bool {
+        !self.batches.is_empty() || self.seen != self.first_seen
+    }
+
+    /// This partition's part of the response.
+    pub(super) fn finish(self) -> FetchedBatches {
+        FetchedBatches { progress: self.seen, batches: self.batches }
     }
 }
 

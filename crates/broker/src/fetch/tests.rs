@@ -78,6 +78,7 @@ fn fetch(bytes: (usize, usize), first: usize, positions: Vec<(Fake, u64)>) -> Fe
         deadline: Deadline::after(&clock, Duration::ZERO),
         first,
         share: FetchQuota::default(),
+        lists_all: false,
     };
     let positions = (0..).zip(positions).map(|(index, (fake, from))| Position {
         topic: TopicId::from_bytes([1; 16]),
@@ -234,6 +235,30 @@ fn the_high_watermark_of_a_response_covers_its_batches() {
     reader.survey().expect("the offset is the log start");
     sender.send_replace(bounds(0, 4));
     reader.read(1_000, true).expect("the read succeeds");
-    let fetched = reader.finish().expect("the response has batches");
+    let fetched = reader.finish();
     assert_eq!((fetched.batches.len(), fetched.progress), (4, bounds(0, 4)));
+}
+
+#[tokio::test]
+async fn a_full_response_lists_partitions_without_news_in_request_order() {
+    let ((idle, _a), (busy, _b)) = (partition(2, 10), partition(1, 10));
+    let mut fetch = fetch((1, 1 << 20), 1, vec![(idle.clone(), 2), (busy, 0), (idle, 2)]);
+    fetch.lists_all = true;
+    fetch.survey();
+    fetch.read();
+    assert_eq!(counts(fetch), [(0, 0), (1, 1), (2, 0)]);
+}
+
+#[tokio::test]
+async fn memory_is_reserved_only_for_partitions_with_unread_data() {
+    let (fake, _sender) = partition(2, 10);
+    let mut fetch = fetch((1, 3_000), 0, vec![(fake.clone(), 0); 5]);
+    for (unread, expected) in [(1, 1_000), (2, 2_000), (5, 3_000)] {
+        for (index, position) in fetch.positions.iter_mut().enumerate() {
+            let from = Offset::new(if index < unread { 0 } else { 2 });
+            position.state = Ok(Reader::new(ShardId::new(1), fake.clone(), from, 1_000));
+        }
+        fetch.survey();
+        assert_eq!(fetch.bytes_wanted(), expected, "{unread} partitions have data");
+    }
 }

@@ -11,7 +11,7 @@ use super::inspect::Inspected;
 /// timestamp to the leader's time if the settings require that.
 pub(super) fn batch(
     batch: ValidatedBatch,
-    inspected: Inspected,
+    mut inspected: Inspected,
     config: &TopicConfig,
     acks: Acks,
     now: TimestampMs,
@@ -28,6 +28,7 @@ pub(super) fn batch(
     if actual > limit {
         return Err(ProduceError::RecordTooLarge { actual, limit });
     }
+    let batch = inspected.as_mut().ok().and_then(|found| found.corrected.take()).unwrap_or(batch);
     let batch = match (batch.check_from_producer(now), config.timestamp_type) {
         // The leader's time replaces the producer's timestamps.
         (Ok(()) | Err(InvalidBatch::FutureTimestamp { .. }), TimestampType::LogAppend) => {

@@ -5,12 +5,16 @@
 //! inspection. Large batches, and requests that expand to many times their size, run on the
 //! blocking pool with limited concurrency, so that one client does not delay other clients.
 
+use bytes::{Bytes, BytesMut};
 use quipu_compression::{DecompressError, decompress};
 use quipu_node::Known;
 use quipu_runtime::{Deadline, run_blocking};
 use quipu_shard::AppendError;
+use quipu_types::TimestampMs;
 use quipu_types::limits::BATCH_PLAIN_BYTES_MAX;
-use quipu_types::record::{Inspection, TimestampType, ValidatedBatch};
+use quipu_types::record::{
+    BatchHeader, Inspection, RecordError, RecordsIter, TimestampType, ValidatedBatch,
+};
 
 use super::{ProduceEntry, ProduceError};
 use crate::Broker;
@@ -26,10 +30,24 @@ const BATCH_COST: usize = 1 << 10;
 const POOL_JOB_BYTES: usize = 16 << 20;
 
 /// The result of inspecting a batch.
-pub(super) type Inspected = Result<Inspection, ProduceError>;
+pub(super) type Inspected = Result<Findings, ProduceError>;
+
+/// What the inspection found in a batch whose records are valid.
+#[derive(Debug, Default)]
+pub(super) struct Findings {
+    /// The index of the first record without a key.
+    pub(super) first_without_key: Option<i32>,
+    /// The batch to store instead, if its `max_timestamp` was raised.
+    pub(super) corrected: Option<ValidatedBatch>,
+}
 
 /// A batch that is still to be inspected, and the type of timestamp with which it will be stored.
-type UninspectedBatch = (ValidatedBatch, TimestampType);
+#[derive(Clone)]
+struct UninspectedBatch {
+    batch: ValidatedBatch,
+    timestamps: TimestampType,
+    corrects_max_timestamp: bool,
+}
 
 impl Broker {
     /// Inspects the batches of a request, in order.
@@ -45,7 +63,11 @@ impl Broker {
         let uninspected = |entry: &ProduceEntry| {
             let route = known.route(entry.topic, entry.partition);
             let timestamps = route.map(|route| route.topic.config.timestamp_type);
-            (entry.batch.clone(), timestamps.unwrap_or(TimestampType::Create))
+            UninspectedBatch {
+                batch: entry.batch.clone(),
+                timestamps: timestamps.unwrap_or(TimestampType::Create),
+                corrects_max_timestamp: entry.corrects_max_timestamp,
+            }
         };
         let mut found = Vec::with_capacity(entries.len());
         let mut uninspected: Vec<UninspectedBatch> = entries.iter().map(uninspected).collect();
@@ -70,7 +92,7 @@ impl Broker {
 
 /// Inspects batches inline from the start of the list, as many as fit into the inline budget.
 async fn inspect_inline(uninspected: &[UninspectedBatch], found: &mut Vec<Inspected>) {
-    let sent: usize = uninspected.iter().map(|(batch, _)| batch.bytes().len()).sum();
+    let sent: usize = uninspected.iter().map(|it| it.batch.bytes().len()).sum();
     let mut room = INLINE_BYTES + sent * INLINE_EXPANSION;
     let mut since_yield = 0;
     for uninspected in uninspected {
@@ -107,14 +129,14 @@ fn inspect_on_pool(uninspected: &[UninspectedBatch]) -> Vec<Inspected> {
 
 /// Decompresses a batch to at most `limit` bytes and checks each record once. Also returns the cost
 /// of the work, in bytes.
-fn inspect((batch, timestamps): &UninspectedBatch, limit: usize) -> (Inspected, usize) {
+fn inspect(uninspected: &UninspectedBatch, limit: usize) -> (Inspected, usize) {
     // Behave like earlier releases, which accepted compressed batches without inspection.
     if quipu_failpoint::is_bent("bend.batches.unseen") {
-        return (Ok(Inspection { first_without_key: None }), 0);
+        return (Ok(Findings::default()), 0);
     }
-    match decompress(batch.codec(), &batch.section(), limit) {
+    match decompress(uninspected.batch.codec(), &uninspected.batch.section(), limit) {
         Ok(section) => {
-            let inspected = batch.inspect(&section, *timestamps).map_err(ProduceError::Record);
+            let inspected = check_records(uninspected, &section).map_err(ProduceError::Record);
             (inspected, section.len() + BATCH_COST)
         }
         // Charge the full limit, because decompression may have come close to it before it failed.
@@ -122,10 +144,43 @@ fn inspect((batch, timestamps): &UninspectedBatch, limit: usize) -> (Inspected, 
     }
 }
 
+/// Checks the records of a batch, given its decompressed `section`.
+fn check_records(uninspected: &UninspectedBatch, section: &Bytes) -> Result<Findings, RecordError> {
+    match uninspected.batch.inspect(section, uninspected.timestamps) {
+        Ok(Inspection { first_without_key }) => Ok(Findings { first_without_key, corrected: None }),
+        Err(RecordError::Timestamp { .. }) if uninspected.corrects_max_timestamp => {
+            correct_max_timestamp(&uninspected.batch, section)
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Checks the records without an upper bound on their timestamps, and copies the batch with the
+/// largest of them in its header.
+fn correct_max_timestamp(batch: &ValidatedBatch, section: &Bytes) -> Result<Findings, RecordError> {
+    let mut header = *batch.header();
+    let unbounded = BatchHeader { max_timestamp: TimestampMs::new(i64::MAX), ..header };
+    let mut first_without_key = None;
+    for (record, index) in RecordsIter::new(unbounded, section.clone()).zip(0..) {
+        let (_, record) = record?;
+        header.max_timestamp = header.max_timestamp.max(record.timestamp);
+        if record.key.is_none() {
+            first_without_key.get_or_insert(index);
+        }
+    }
+    let mut bytes = BytesMut::from(&batch.bytes()[..]);
+    header.encode_into(&mut bytes);
+    BatchHeader::seal_checksum(&mut bytes);
+    let corrected = ValidatedBatch::parse(bytes.freeze());
+    let corrected = corrected.expect("a higher max_timestamp keeps a header valid");
+    Ok(Findings { first_without_key, corrected: Some(corrected) })
+}
+
 /// Inspects a batch in the same way as a request with a single batch.
 #[cfg(test)]
 pub(super) fn alone(batch: &ValidatedBatch, timestamps: TimestampType) -> Inspected {
-    let uninspected = [(batch.clone(), timestamps)];
+    let uninspected =
+        [UninspectedBatch { batch: batch.clone(), timestamps, corrects_max_timestamp: false }];
     let mut found = Vec::new();
     futures::FutureExt::now_or_never(inspect_inline(&uninspected, &mut found));
     found.pop().unwrap_or_else(|| inspect_on_pool(&uninspected).remove(0))

@@ -88,6 +88,7 @@ async fn a_batch_for_an_unknown_partition_fails_later_and_delays_no_request() {
         topic: TopicId::from_bytes([7; 16]),
         partition: PartitionIndex::new(0),
         batch: builder.finish_plain(),
+        corrects_max_timestamp: false,
     };
     let deadline = Deadline::after(broker.clock(), Duration::from_secs(60));
     let begun = broker.clock().monotonic();

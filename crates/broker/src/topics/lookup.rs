@@ -88,4 +88,27 @@ impl Broker {
         }
         self.image().topic(&name).cloned().ok_or(LookupError::Unknown { name })
     }
+
+    /// Looks up topics by name, and returns one result per name, in order. If any of them is
+    /// unknown to this node, the controller is queried once for all of them.
+    pub async fn topics_named<'a>(
+        &self,
+        names: impl IntoIterator<Item = &'a str>,
+        deadline: Deadline,
+    ) -> Vec<Result<Arc<TopicRecord>, LookupError>> {
+        let names: Vec<_> = names.into_iter().map(TopicName::new).collect();
+        let image = self.image();
+        let is_confirmed = names.iter().flatten().all(|name| image.topic(name).is_some())
+            || self.node.confirm_image(deadline).await;
+        let image = self.image();
+        let found = names.into_iter().map(|name| {
+            let name = name?;
+            match image.topic(&name) {
+                Some(topic) => Ok(Arc::clone(topic)),
+                None if is_confirmed => Err(LookupError::Unknown { name }),
+                None => Err(LookupError::MetadataUnavailable),
+            }
+        });
+        found.collect()
+    }
 }

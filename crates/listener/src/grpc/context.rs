@@ -8,8 +8,8 @@ use quipu_runtime::{Deadline, TaskGroup};
 use quipu_types::TopicId;
 use tonic::Request;
 
-use super::memory::RequestMemory;
 use crate::config::{CALL_TIMEOUT_DEFAULT, CALL_TIMEOUT_MAX};
+use crate::memory::RequestMemory;
 use crate::spans::{CompletedRequest, Spans};
 
 /// The state that handlers need. It is shared by all connections.

@@ -131,6 +131,7 @@ fn command(
         // therefore rotates the partition that is read first, so that no partition is starved.
         first: usize::try_from(request.request_id).unwrap_or_default(),
         share,
+        lists_all: false,
     })
 }
 

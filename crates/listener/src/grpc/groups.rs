@@ -203,7 +203,7 @@ fn described(group: DescribedGroup) -> v1::DescribeGroupResponse {
     v1::DescribeGroupResponse {
         summary: Some(summary(&group.summary)),
         coordinator_node: group.coordinator.get(),
-        assignor: group.assignor.to_owned(),
+        assignor: group.assignor,
         last_change: group.last_change,
         changed_at_ms: group.changed_at.get(),
         members: group.members.into_iter().map(|it| member(it, &names)).collect(),
@@ -215,17 +215,16 @@ fn described(group: DescribedGroup) -> v1::DescribeGroupResponse {
 fn member(described: DescribedMember, names: &BTreeMap<TopicId, TopicName>) -> v1::GroupMember {
     let name =
         |topic: &TopicId| names.get(topic).map(|name| name.as_str().to_owned()).unwrap_or_default();
-    let DescribedMember { member, assigned, revoking, is_connected, silent, expires_in } =
-        described;
+    let DescribedMember { assigned, revoking, is_connected, silent, expires_in, .. } = described;
     let ms =
         |duration: std::time::Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     v1::GroupMember {
-        member_id: member.id().to_string(),
-        instance_id: member.instance().cloned().unwrap_or_default(),
-        client: member.client().to_owned(),
-        host: member.host().to_owned(),
-        topics: member.topics().iter().map(|name| name.as_str().to_owned()).collect(),
-        patterns: member.patterns().to_vec(),
+        member_id: described.id.to_string(),
+        instance_id: described.instance.unwrap_or_default(),
+        client: described.client,
+        host: described.host,
+        topics: described.topics.iter().map(|name| name.as_str().to_owned()).collect(),
+        patterns: described.patterns,
         assigned: by_topic(&assigned, name),
         revoking: by_topic(&revoking, name),
         is_connected,

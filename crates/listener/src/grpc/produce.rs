@@ -16,10 +16,10 @@ use quipu_types::{ErrorCode, Offset, TimestampMs, TopicId, limits};
 
 use super::call::guarded;
 use super::context::Context;
-use super::memory::RequestPermit;
 use super::pipeline::{PendingResponse, Pipeline};
 use super::refusal::Refusal;
 use super::{error_map, validate};
+use crate::memory::RequestPermit;
 use crate::spans::CompletedRequest;
 
 #[cfg(test)]
@@ -179,7 +179,8 @@ pub(super) fn check(
         let refused = parsed.as_ref().err().cloned().map(ProduceError::Invalid);
         slots.push(Slot { topic_id, partition, refused });
         if let Ok(batch) = parsed {
-            entries.push(ProduceEntry { topic, partition: validate::partition(partition), batch });
+            let partition = validate::partition(partition);
+            entries.push(ProduceEntry { topic, partition, batch, corrects_max_timestamp: false });
         }
     }
     Ok((slots, entries))

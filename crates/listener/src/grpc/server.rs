@@ -15,13 +15,13 @@ use tonic_health::server::HealthReporter;
 use super::context::Context;
 use super::groups::GroupsService;
 use super::health;
-use super::memory::RequestMemory;
 use super::services::{AdminService, ClusterService, LogService};
 use crate::config::{
-    ADMIN_MESSAGE_BYTES_MAX, CONNECTION_STREAMS_MAX, CONNECTION_WINDOW_BYTES, Config,
-    FRAME_BYTES_MAX, HEADER_LIST_BYTES_MAX, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT,
-    PENDING_RESETS_MAX, STREAM_WINDOW_BYTES,
+    ADMIN_MESSAGE_BYTES_MAX, CONNECTION_STREAMS_MAX, CONNECTION_WINDOW_BYTES, FRAME_BYTES_MAX,
+    HEADER_LIST_BYTES_MAX, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, PENDING_RESETS_MAX,
+    STREAM_WINDOW_BYTES,
 };
+use crate::memory::RequestMemory;
 use crate::spans::Spans;
 
 /// Why the listener cannot be started.
@@ -42,7 +42,7 @@ pub enum ServeError {
 pub fn serve(
     port: Port,
     broker: Broker,
-    config: Config,
+    memory: RequestMemory,
     spans: Spans,
     tasks: &TaskGroup,
 ) -> Result<(), ServeError> {
@@ -53,7 +53,7 @@ pub fn serve(
         .build_v1()?;
     let router = builder()
         .layer(ConnectionLayer::all())
-        .add_routes(routes(&broker, config, spans, &tasks))
+        .add_routes(routes(&broker, memory, spans, &tasks))
         .add_service(tonic_health::pb::health_server::HealthServer::new(
             tonic_health::server::HealthService::from_health_reporter(reporter.clone()),
         ))
@@ -72,13 +72,8 @@ pub fn serve(
 /// Builds the client services without binding them to a socket, so that a simulator can call them
 /// too. Streams run in `tasks`.
 #[must_use]
-pub fn routes(broker: &Broker, config: Config, spans: Spans, tasks: &TaskGroup) -> Routes {
-    let context = Context {
-        broker: broker.clone(),
-        memory: RequestMemory::new(config.request_memory_bytes),
-        spans,
-        tasks: tasks.child("streams"),
-    };
+pub fn routes(broker: &Broker, memory: RequestMemory, spans: Spans, tasks: &TaskGroup) -> Routes {
+    let context = Context { broker: broker.clone(), memory, spans, tasks: tasks.child("streams") };
     Routes::default()
         .add_service(WithMessages(
             LogServer::new(LogService(context.clone()))

@@ -97,6 +97,24 @@ const SEGMENT_MS: RangeInclusive<u64> = 10_000..=365 * DAY_MS;
 const COMPACTION_MS: RangeInclusive<u64> = 1_000..=36_500 * DAY_MS;
 const LAG_MIN_MS: RangeInclusive<u64> = 0..=36_500 * DAY_MS;
 
+impl ConfigKey {
+    /// The valid values of a size (in bytes) or a duration (in milliseconds). `None` for settings
+    /// of other types.
+    #[must_use]
+    pub const fn bounds(self) -> Option<RangeInclusive<u64>> {
+        match self {
+            Self::MaxBatchBytes => Some(MAX_BATCH_BYTES),
+            Self::RetentionTime => Some(RETENTION_MS),
+            Self::RetentionBytes => Some(RETENTION_BYTES),
+            Self::SegmentBytes => Some(SEGMENT_BYTES),
+            Self::SegmentTime => Some(SEGMENT_MS),
+            Self::TombstoneRetention | Self::CompactionLagMax => Some(COMPACTION_MS),
+            Self::CompactionLagMin => Some(LAG_MIN_MS),
+            Self::MinInsync | Self::MinAcks | Self::TimestampType | Self::CleanupPolicy => None,
+        }
+    }
+}
+
 impl Setting {
     /// Parses one setting as users write it.
     ///

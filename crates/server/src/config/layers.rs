@@ -209,18 +209,40 @@ impl Layers {
     ///
     /// # Errors
     /// Unknown keys, and flags without `=`.
-    pub fn flags<'a>(
+    pub fn flags<'a>(self, flags: impl IntoIterator<Item = &'a str>) -> Result<Self, ConfigError> {
+        self.pairs(flags, &Origin::Flag)
+    }
+
+    /// Overrides the current values with `key=value` pairs that count as defaults.
+    ///
+    /// # Errors
+    /// As [`Self::flags`].
+    pub fn with_defaults<'a>(
+        self,
+        defaults: impl IntoIterator<Item = &'a str>,
+    ) -> Result<Self, ConfigError> {
+        self.pairs(defaults, &Origin::Default)
+    }
+
+    /// Whether a setting has its value from the defaults.
+    #[must_use]
+    pub fn is_default(&self, key: &str) -> bool {
+        self.values.get(key).is_some_and(|value| value.origin == Origin::Default)
+    }
+
+    fn pairs<'a>(
         mut self,
         flags: impl IntoIterator<Item = &'a str>,
+        origin: &Origin,
     ) -> Result<Self, ConfigError> {
         for flag in flags {
             let (key, value) = flag.split_once('=').ok_or_else(|| ConfigError::Value {
-                origin: Origin::Flag,
+                origin: origin.clone(),
                 key: flag.to_owned(),
                 value: String::new(),
                 reason: "write --set section.key=value".to_owned(),
             })?;
-            self.set(key, value.to_owned(), Origin::Flag)?;
+            self.set(key, value.to_owned(), origin.clone())?;
         }
         Ok(self)
     }

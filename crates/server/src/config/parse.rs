@@ -11,8 +11,9 @@ use tracing_subscriber::EnvFilter;
 use super::layers::{ConfigError, Layers, Resolved};
 use super::setting::{Kind, find};
 use super::{
-    CanaryConfig, ClusterConfig, Config, JournalConfig, LimitsConfig, ListenersConfig, LogConfig,
-    LogFormat, NodeConfig, Quarantine, RaftConfig, StorageConfig, TracingConfig,
+    CanaryConfig, ClusterConfig, Config, JournalConfig, KafkaConfig, KafkaListener, LimitsConfig,
+    ListenersConfig, LogConfig, LogFormat, NodeConfig, Quarantine, RaftConfig, StorageConfig,
+    TracingConfig,
 };
 
 impl Config {
@@ -40,6 +41,10 @@ impl Config {
             node,
             cluster,
             listeners,
+            kafka: KafkaConfig {
+                creates_topics: reader.boolean("kafka.create-topics")?,
+                group_initial_delay: reader.duration("kafka.group-initial-delay")?,
+            },
             journal: JournalConfig {
                 file_bytes: reader.bytes("journal.file-bytes")?,
                 tail_bytes: reader.bytes("journal.tail-bytes")?,
@@ -108,6 +113,13 @@ impl Config {
                 self.node.id
             ));
         }
+        if let Some(kafka) = self.listeners.kafka.first().filter(|_| bootstrap.len() > 1) {
+            return contradiction(format!(
+                "listeners.{} requires a single-node cluster, but cluster.bootstrap lists {} nodes",
+                kafka.name,
+                bootstrap.len()
+            ));
+        }
         Ok(())
     }
 }
@@ -168,6 +180,10 @@ impl Reader<'_> {
         self.bounded(key, parse_duration_ms).map(Duration::from_millis)
     }
 
+    fn boolean(&self, key: &'static str) -> Result<bool, ConfigError> {
+        self.parse(key, |text| text.parse().map_err(|_| "expected true or false".to_owned()))
+    }
+
     fn text(&self, key: &'static str) -> Result<String, ConfigError> {
         Ok(self.layers.get(key)?.text.clone())
     }
@@ -217,10 +233,7 @@ impl Reader<'_> {
     ) -> Result<String, ConfigError> {
         self.parse(key, |text| match (text, own) {
             ("", Some(own)) => Ok(own.clone()),
-            ("", None) if listener.ip().is_unspecified() => Err(format!(
-                "cannot advertise the wildcard address {listener}: set the host:port that \
-                     others should connect to"
-            )),
+            ("", None) if listener.ip().is_unspecified() => Err(wildcard(listener)),
             ("", None) => Ok(listener.to_string()),
             (text, _) => check_host_port(text).map(|()| text.to_owned()),
         })
@@ -240,7 +253,29 @@ impl Reader<'_> {
             peer,
             peer_advertise: self.advertise("listeners.peer-advertise", own, peer)?,
             metrics: self.address("listeners.metrics")?,
+            kafka: self.kafka_listeners()?,
         })
+    }
+
+    fn kafka_listeners(&self) -> Result<Vec<KafkaListener>, ConfigError> {
+        let mut listeners = Vec::new();
+        for (key, advertise_key) in [
+            ("listeners.kafka", "listeners.kafka-advertise"),
+            ("listeners.kafka-external", "listeners.kafka-external-advertise"),
+        ] {
+            if self.text(key)?.is_empty() {
+                continue;
+            }
+            let address = self.address(key)?;
+            let advertise = self.parse(advertise_key, |text| match text {
+                "" if address.ip().is_unspecified() => Err(wildcard(address)),
+                "" => Ok(None),
+                text => text.parse().map(Some).map_err(|error| format!("{error}")),
+            })?;
+            let name = key.trim_start_matches("listeners.");
+            listeners.push(KafkaListener { name, address, advertise, may_change_port: false });
+        }
+        Ok(listeners)
     }
 
     fn peers(&self, key: &'static str) -> Result<Vec<(NodeId, String)>, ConfigError> {
@@ -300,6 +335,13 @@ fn parse_duration_ms(text: &str) -> Result<u64, String> {
     u64::try_from(span.as_millis()).map_err(|_| bad())
 }
 
+fn wildcard(listener: SocketAddr) -> String {
+    format!(
+        "cannot advertise the wildcard address {listener}: set the host:port that others should \
+         connect to"
+    )
+}
+
 fn check_host_port(text: &str) -> Result<(), String> {
     let fits = text
         .rsplit_once(':')
@@ -347,6 +389,9 @@ mod tests {
             ("listeners.client=localhost", "not ip:port"),
             ("listeners.client=0.0.0.0:9192", "cannot advertise the wildcard address 0.0.0.0:9192"),
             ("listeners.client-advertise=host", "\"host\" is not host:port"),
+            ("listeners.kafka=9092", "not ip:port"),
+            ("listeners.kafka=0.0.0.0:9092", "cannot advertise the wildcard address 0.0.0.0:9092"),
+            ("kafka.create-topics=yes", "expected true or false"),
             ("cluster.bootstrap=1", "\"1\" is not id@host:port"),
             ("cluster.bootstrap=x@h:1", "\"x\" in \"x@h:1\" is not a node id"),
             ("cluster.bootstrap=1@h:1,1@i:1", "node 1 is listed twice"),
@@ -363,6 +408,15 @@ mod tests {
             let refused = config(&[flag]).expect_err(flag).to_string();
             assert!(refused.contains(expected), "{flag}: {refused}");
         }
+    }
+
+    #[test]
+    fn only_a_single_node_opens_a_kafka_port() {
+        assert_eq!(config(&[]).unwrap().listeners.kafka, []);
+        let external = "listeners.kafka-external=127.0.0.1:9094";
+        assert_eq!(config(&[external]).unwrap().listeners.kafka[0].name, "kafka-external");
+        let refused = config(&[external, "cluster.bootstrap=1@a:1,2@b:1"]).unwrap_err().to_string();
+        assert!(refused.contains("requires a single-node cluster"), "{refused}");
     }
 
     #[test]

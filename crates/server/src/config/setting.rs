@@ -28,6 +28,8 @@ pub enum Kind {
     },
     /// `ip:port`.
     Address,
+    /// `ip:port`, or empty for none.
+    OptionalAddress,
     /// Any text.
     Text,
     /// A list of `node-id@host:port`.
@@ -146,6 +148,50 @@ pub const SETTINGS: &[Setting] = &[
         kind: Kind::Address,
         default: Some("127.0.0.1:9644"),
         doc: "Where /metrics and /health are served (HTTP).",
+    },
+    Setting {
+        key: "listeners.kafka",
+        kind: Kind::OptionalAddress,
+        default: Some(""),
+        doc: "Where Kafka clients connect. If empty, the port is closed; `quipu dev` uses \
+             127.0.0.1:9092, or a free port if that one is in use. Only a single-node cluster can \
+             open it. The client port and the Kafka ports divide limits.connections equally.",
+    },
+    Setting {
+        key: "listeners.kafka-advertise",
+        kind: Kind::Text,
+        default: Some(""),
+        doc: "The host:port advertised to the clients of listeners.kafka. If empty, the listener's \
+             own address is used, which must then not be a wildcard.",
+    },
+    Setting {
+        key: "listeners.kafka-external",
+        kind: Kind::OptionalAddress,
+        default: Some(""),
+        doc: "A second Kafka port, for clients that reach the node under another name, for example \
+             from outside a container network. If empty, the port is closed.",
+    },
+    Setting {
+        key: "listeners.kafka-external-advertise",
+        kind: Kind::Text,
+        default: Some(""),
+        doc: "The host:port advertised to the clients of listeners.kafka-external. If empty, the \
+             listener's own address is used, which must then not be a wildcard.",
+    },
+    Setting {
+        key: "kafka.create-topics",
+        kind: Kind::OneOf(&["true", "false"]),
+        default: Some("false"),
+        doc: "Whether a topic is created, with one partition, when a Kafka client first uses it \
+             and allows that. `quipu dev` sets it to true.",
+    },
+    Setting {
+        key: "kafka.group-initial-delay",
+        kind: Kind::Duration { min_ms: 0, max_ms: 300_000 },
+        default: Some("3s"),
+        doc: "How long an empty group of Kafka consumers waits for more members before it assigns \
+             partitions, so that consumers that start together cause one rebalance. `quipu dev` \
+             sets it to 0s.",
     },
     Setting {
         key: "journal.file-bytes",
@@ -412,6 +458,7 @@ impl std::fmt::Display for Kind {
                 write!(f, "duration {} to {}", print_duration(*min_ms), print_duration(*max_ms))
             }
             Self::Address => f.write_str("ip:port"),
+            Self::OptionalAddress => f.write_str("ip:port, or empty"),
             Self::Text => f.write_str("text"),
             Self::Peers => f.write_str("list of id@host:port"),
             Self::OneOf(words) => f.write_str(&words.join(", ")),

@@ -1,10 +1,13 @@
 use bytes::Bytes;
 use quipu_compression::compress;
+use quipu_metadata::TopicConfig;
+use quipu_types::limits::TIMESTAMP_AHEAD_MS_MAX;
 use quipu_types::record::{BatchBuilder, BatchHeader, Codec, HEADER_BYTES, Record};
-use quipu_types::{ErrorCode, TimestampMs};
+use quipu_types::{Acks, ErrorCode, TimestampMs};
 
 use super::*;
 use crate::error::OperationError;
+use crate::produce::check;
 
 const CODECS: [Codec; 4] = [Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd];
 
@@ -84,7 +87,6 @@ fn a_gibibyte_in_a_few_bytes_costs_its_limit_and_is_refused() {
 
 #[test]
 fn small_batches_are_inspected_inline_and_large_ones_on_the_pool() {
-    let uninspected = |batch: &ValidatedBatch| (batch.clone(), TimestampType::Create);
     let looked_at = |uninspected: &[UninspectedBatch]| inline(uninspected).0;
     let small = plain(10);
     let large = plain(10_000);
@@ -104,10 +106,68 @@ fn small_batches_are_inspected_inline_and_large_ones_on_the_pool() {
     assert_eq!(inspect_on_pool(&[uninspected(&large), uninspected(&small)]).len(), 2);
 }
 
+/// A batch with these timestamps, and a copy whose `max_timestamp` is that of the first record. Only
+/// the first record has a key.
+fn correct_and_understated(timestamps: &[i64], codec: Codec) -> (ValidatedBatch, ValidatedBatch) {
+    let mut builder = BatchBuilder::new(TimestampMs::new(timestamps[0]));
+    for (index, timestamp) in timestamps.iter().copied().map(TimestampMs::new).enumerate() {
+        let (key, value) = ((index == 0).then(Bytes::new), Some(Bytes::from(vec![0; 500])));
+        builder.push(&Record { timestamp, key, value, headers: Vec::new() }).expect("small");
+    }
+    let correct = quipu_compression::finish(builder, codec).expect("compressed");
+    assert_eq!(correct.codec(), codec);
+    let header = *correct.header();
+    let mut bytes = correct.bytes().to_vec();
+    BatchHeader { max_timestamp: header.base_timestamp, ..header }.encode_into(&mut bytes);
+    BatchHeader::seal_checksum(&mut bytes);
+    (correct, ValidatedBatch::parse(Bytes::from(bytes)).expect("the header alone is valid"))
+}
+
+fn with_correction(batch: &ValidatedBatch) -> Inspected {
+    let (batch, timestamps) = (batch.clone(), TimestampType::Create);
+    let uninspected = UninspectedBatch { batch, timestamps, corrects_max_timestamp: true };
+    inspect(&uninspected, BATCH_PLAIN_BYTES_MAX).0
+}
+
+fn checked_with_correction(batch: ValidatedBatch) -> Result<Bytes, ErrorCode> {
+    let (inspected, now) = (with_correction(&batch), TimestampMs::new(1_000));
+    let checked = check::batch(batch, inspected, &TopicConfig::default(), Acks::Quorum, now);
+    checked.map(|batch| batch.bytes().clone()).map_err(|error| error.code())
+}
+
+#[test]
+fn a_max_timestamp_that_is_too_low_is_corrected_only_on_request() {
+    for codec in CODECS.into_iter().chain([Codec::None]) {
+        let (correct, understated) = correct_and_understated(&[100, 300, 50, 200], codec);
+        assert_eq!(refused(&understated), ErrorCode::InvalidTimestamp, "{codec}");
+        assert_eq!(with_correction(&understated).unwrap().first_without_key, Some(1), "{codec}");
+        assert_eq!(checked_with_correction(understated), Ok(correct.bytes().clone()), "{codec}");
+        assert!(with_correction(&correct).unwrap().corrected.is_none(), "{codec}: no copy");
+    }
+}
+
+#[test]
+fn a_low_max_timestamp_does_not_hide_a_record_from_the_future() {
+    let future = 1_001 + TIMESTAMP_AHEAD_MS_MAX;
+    let (_, understated) = correct_and_understated(&[100, future], Codec::Lz4);
+    assert_eq!(checked_with_correction(understated), Err(ErrorCode::InvalidTimestamp));
+}
+
+#[test]
+fn the_correction_checks_the_records_after_the_first_high_timestamp() {
+    let (_, understated) = correct_and_understated(&[100, 300, 200], Codec::None);
+    let mut bytes = understated.bytes().to_vec();
+    // The header count of the last record becomes -1.
+    *bytes.last_mut().unwrap() = 1;
+    BatchHeader::seal_checksum(&mut bytes);
+    let damaged = ValidatedBatch::parse(Bytes::from(bytes)).unwrap();
+    assert_eq!(checked_with_correction(damaged), Err(ErrorCode::CorruptBatch));
+}
+
 #[test]
 fn inline_inspection_lets_other_tasks_run() {
     let batch = plain(1_000);
-    let (count, polls) = inline(&vec![(batch.clone(), TimestampType::Create); 100]);
+    let (count, polls) = inline(&vec![uninspected(&batch); 100]);
     assert_eq!(count, 100);
     assert!(100 * batch.bytes().len() / polls < 2 * INLINE_BYTES, "{polls} polls");
 }
@@ -122,4 +182,9 @@ fn inline(uninspected: &[UninspectedBatch]) -> (usize, usize) {
     }
     drop(inspecting);
     (found.len(), polls)
+}
+
+fn uninspected(batch: &ValidatedBatch) -> UninspectedBatch {
+    let (batch, timestamps) = (batch.clone(), TimestampType::Create);
+    UninspectedBatch { batch, timestamps, corrects_max_timestamp: false }
 }

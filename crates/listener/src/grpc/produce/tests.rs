@@ -67,7 +67,7 @@ fn a_wait_has_a_default_and_a_bound() {
 async fn results_are_in_the_order_of_the_request() {
     let damaged = Bytes::from_static(b"not a batch");
     let (slots, _) = check(vec![batch(16, damaged.clone()), batch(16, damaged)]).expect("fine");
-    let memory = super::super::memory::RequestMemory::new(0);
+    let memory = crate::RequestMemory::new(0);
     let taken =
         EnqueuedRequest { slots, futures: Vec::new(), records: 0, _permit: memory.take(1).await };
     let results = taken.settle().await;

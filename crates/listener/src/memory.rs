@@ -14,7 +14,7 @@ const UNIT: usize = 1 << 10;
 
 /// The memory available for requests, across all connections.
 #[derive(Clone, Debug)]
-pub(crate) struct RequestMemory {
+pub struct RequestMemory {
     semaphore: Arc<Semaphore>,
     units: usize,
     /// The connection whose requests reserve memory through this handle.
@@ -36,9 +36,16 @@ impl Drop for RequestPermit {
     }
 }
 
+impl Default for RequestMemory {
+    fn default() -> Self {
+        Self::new(limits::NODE_REQUEST_BYTES_MAX)
+    }
+}
+
 impl RequestMemory {
     /// Creates a budget of `bytes`, or of one maximum-size request if that is more.
-    pub(crate) fn new(bytes: usize) -> Self {
+    #[must_use]
+    pub fn new(bytes: usize) -> Self {
         let units = bytes.max(limits::GRPC_MESSAGE_BYTES_MAX).div_ceil(UNIT);
         let units = units.min(Semaphore::MAX_PERMITS);
         Self { semaphore: Arc::new(Semaphore::new(units)), units, connection: None }
@@ -68,6 +75,11 @@ impl RequestMemory {
         }
     }
 
+    /// The size of the budget.
+    pub(crate) const fn bytes(&self) -> usize {
+        self.units * UNIT
+    }
+
     /// Awaits `admission`. In the meantime, the waiting request's `bytes` count toward the limit of
     /// its connection.
     pub(crate) async fn wait_for<T>(&self, bytes: usize, admission: impl Future<Output = T>) -> T {
@@ -76,10 +88,7 @@ impl RequestMemory {
     }
 
     fn update_metrics(&self) {
-        metrics::memory(
-            (self.units - self.semaphore.available_permits()) * UNIT,
-            self.units * UNIT,
-        );
+        metrics::memory((self.units - self.semaphore.available_permits()) * UNIT, self.bytes());
     }
 }
 

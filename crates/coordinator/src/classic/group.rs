@@ -1,0 +1,244 @@
+//! One classic group: its members, their sessions, and its phase.
+
+mod join;
+mod sync;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::description::{Description, MemberDescription, Phase};
+use super::member::{FIXED_BYTES, Member, Status};
+use super::rejection::Rejection;
+use super::request::{Generation, Output, Removal};
+use crate::MemberId;
+
+/// A classic group.
+///
+/// Every `now` is a time on one monotonic clock. The caller calls [`Self::expire`] periodically,
+/// and [`Self::take_outputs`] after each input.
+#[derive(Clone, Debug, Default)]
+pub struct Group {
+    phase: Phase,
+    generation: Generation,
+    protocol_type: String,
+    protocol: String,
+    /// The leader of the current generation. `None` before the first generation.
+    leader: Option<MemberId>,
+    members: BTreeMap<MemberId, Member>,
+    /// The sum of [`Member::bytes`].
+    member_bytes: usize,
+    /// The ids that new members may join with, and when each reservation expires.
+    reserved: BTreeMap<MemberId, Duration>,
+    /// When members must have joined, if the group is preparing, or else must have synced.
+    deadline: Duration,
+    /// During the first rebalance, the time until which the group waits for further members.
+    delay_end: Option<Duration>,
+    last_change: String,
+    changed_at: Duration,
+    outputs: Vec<Output>,
+}
+
+impl Group {
+    /// Extends a member's session.
+    ///
+    /// # Errors
+    /// `UnknownMember`, `IllegalGeneration`, or `RebalanceInProgress` if the member must rejoin. In
+    /// the last case the session is still extended.
+    pub fn heartbeat(
+        &mut self,
+        now: Duration,
+        member: &MemberId,
+        generation: Generation,
+    ) -> Result<(), Rejection> {
+        self.touch(now, member, generation)?;
+        if self.phase == Phase::Preparing { Err(Rejection::RebalanceInProgress) } else { Ok(()) }
+    }
+
+    /// Checks that a member may commit positions, and extends its session. Members may commit while
+    /// the group is preparing, because they do so before they release their partitions.
+    ///
+    /// # Errors
+    /// `UnknownMember`, `IllegalGeneration`, or `RebalanceInProgress` if the generation has no
+    /// assignment yet.
+    pub fn check_commit(
+        &mut self,
+        now: Duration,
+        member: &MemberId,
+        generation: Generation,
+    ) -> Result<(), Rejection> {
+        self.touch(now, member, generation)?;
+        if self.phase == Phase::Completing { Err(Rejection::RebalanceInProgress) } else { Ok(()) }
+    }
+
+    /// Removes a member, or cancels the reservation of its id.
+    ///
+    /// # Errors
+    /// `UnknownMember`.
+    pub fn leave(&mut self, now: Duration, member: &MemberId) -> Result<(), Rejection> {
+        if self.members.contains_key(member) {
+            self.remove(now, vec![(member.clone(), Removal::Left)]);
+            return Ok(());
+        }
+        self.reserved.remove(member).map(drop).ok_or(Rejection::UnknownMember)
+    }
+
+    /// Removes all members. They find out with their next request, and join as new members.
+    pub fn fence(&mut self, now: Duration) {
+        self.remove(now, self.members.keys().map(|id| (id.clone(), Removal::Fenced)).collect());
+    }
+
+    /// Applies all timeouts that have passed.
+    pub fn expire(&mut self, now: Duration) {
+        self.reserved.retain(|_, expiry| now < *expiry);
+        let is_late = now >= self.deadline;
+        let removal = |member: &Member| match member.status {
+            _ if member.silent(now) >= member.session_timeout => Some(Removal::SessionExpired),
+            Status::Idle if is_late && self.phase == Phase::Preparing => Some(Removal::JoinOverdue),
+            Status::Joined if is_late => Some(Removal::SyncOverdue),
+            Status::Joining(_) | Status::Joined | Status::Syncing(_) | Status::Idle => None,
+        };
+        let overdue = self.members.iter().filter_map(|(id, it)| Some((id.clone(), removal(it)?)));
+        self.remove(now, overdue.collect());
+        self.complete_join(now);
+    }
+
+    /// Restarts the sessions and the rebalance timeout. The caller does this after it was paused
+    /// and could not receive requests.
+    pub fn restart_timers(&mut self, now: Duration) {
+        self.members.values_mut().for_each(|member| member.last_seen = now);
+        self.restart_deadline(now);
+    }
+
+    /// Returns the outputs of all inputs since the last call.
+    pub fn take_outputs(&mut self) -> Vec<Output> {
+        std::mem::take(&mut self.outputs)
+    }
+
+    /// Its phase.
+    #[must_use]
+    pub const fn phase(&self) -> Phase {
+        self.phase
+    }
+
+    /// Its generation.
+    #[must_use]
+    pub const fn generation(&self) -> Generation {
+        self.generation
+    }
+
+    /// The kind of group, such as `consumer`.
+    #[must_use]
+    pub fn protocol_type(&self) -> &str {
+        &self.protocol_type
+    }
+
+    /// The number of members.
+    #[must_use]
+    pub fn member_count(&self) -> usize {
+        self.members.len()
+    }
+
+    /// The memory that the group counts for. It is zero if the group has neither members nor
+    /// reserved ids, and the caller may then drop the group.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.member_bytes + self.reserved.len() * FIXED_BYTES
+    }
+
+    /// A copy of its state.
+    #[must_use]
+    pub fn describe(&self, now: Duration) -> Description {
+        let members = self.members.iter().map(|(id, member)| MemberDescription {
+            id: id.clone(),
+            client: member.client.clone(),
+            host: member.host.clone(),
+            metadata: member.metadata(&self.protocol).cloned().unwrap_or_default(),
+            assignment: member.assignment.clone(),
+            silent: member.silent(now),
+            session_timeout: member.session_timeout,
+        });
+        Description {
+            phase: self.phase,
+            generation: self.generation,
+            protocol_type: self.protocol_type.clone(),
+            protocol: self.protocol.clone(),
+            last_change: self.last_change.clone(),
+            unchanged_for: now.saturating_sub(self.changed_at),
+            members: members.collect(),
+        }
+    }
+
+    /// Checks that a request is from a member of the current generation, and extends its session.
+    fn touch(
+        &mut self,
+        now: Duration,
+        member: &MemberId,
+        generation: Generation,
+    ) -> Result<(), Rejection> {
+        let member = self.members.get_mut(member).ok_or(Rejection::UnknownMember)?;
+        if generation != self.generation {
+            return Err(Rejection::IllegalGeneration);
+        }
+        member.last_seen = now;
+        Ok(())
+    }
+
+    /// Checks that `freed` bytes may be replaced by `added` bytes. A change that does not grow the
+    /// group is always allowed, so that groups can still rebalance on a node that is full.
+    fn check_bytes(&self, freed: usize, added: usize, bytes_max: usize) -> Result<(), Rejection> {
+        if added > freed && self.bytes() + (added - freed) > bytes_max {
+            return Err(Rejection::TooLarge { limit: bytes_max });
+        }
+        Ok(())
+    }
+
+    /// Removes members, and starts one rebalance for all of them.
+    fn remove(&mut self, now: Duration, removals: Vec<(MemberId, Removal)>) {
+        let Some((last, why)) = removals.last() else { return };
+        let change = format!("member {last} {}", why.words());
+        for (id, why) in removals {
+            let member = self.members.remove(&id).expect("callers name members, each once");
+            self.member_bytes -= member.bytes();
+            self.outputs.extend(rejected(member.status, Rejection::UnknownMember));
+            self.outputs.push(Output::Removed(id, why));
+        }
+        self.rebalance(now, change);
+    }
+
+    /// Starts a rebalance after a change of the members, or continues the one in progress.
+    fn rebalance(&mut self, now: Duration, change: String) {
+        (self.last_change, self.changed_at) = (change, now);
+        if self.members.is_empty() {
+            (self.phase, self.delay_end) = (Phase::Empty, None);
+        } else if self.phase != Phase::Preparing {
+            self.phase = Phase::Preparing;
+            self.restart_deadline(now);
+            for member in self.members.values_mut() {
+                match member.status {
+                    Status::Syncing(_) => {
+                        self.outputs
+                            .extend(rejected(member.status, Rejection::RebalanceInProgress));
+                        (member.status, member.last_seen) = (Status::Idle, now);
+                    }
+                    Status::Joined => member.status = Status::Idle,
+                    Status::Joining(_) | Status::Idle => {}
+                }
+            }
+        }
+        self.complete_join(now);
+    }
+
+    fn restart_deadline(&mut self, now: Duration) {
+        let timeout = self.members.values().map(|member| member.rebalance_timeout).max();
+        self.deadline = now + timeout.unwrap_or_default();
+    }
+}
+
+/// Rejects the request that a member is waiting for, if there is one.
+fn rejected(status: Status, rejection: Rejection) -> Option<Output> {
+    match status {
+        Status::Joining(request) => Some(Output::Joined(request, Err(rejection))),
+        Status::Syncing(request) => Some(Output::Synced(request, Err(rejection))),
+        Status::Joined | Status::Idle => None,
+    }
+}

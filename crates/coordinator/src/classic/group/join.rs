@@ -1,0 +1,186 @@
+//! The first step of a rebalance: members join, and the group starts a generation.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use quipu_types::limits;
+
+use super::{Group, rejected};
+use crate::MemberId;
+use crate::classic::description::Phase;
+use crate::classic::member::{FIXED_BYTES, Member, Status};
+use crate::classic::rejection::Rejection;
+use crate::classic::request::{Identity, Join, Joined, Output, Protocol, RequestId};
+
+impl Group {
+    /// Accepts a join request. Its response is an [`Output::Joined`] of this or a later input. The
+    /// group does not grow beyond `bytes_max`.
+    ///
+    /// # Errors
+    /// The request was rejected and has no output. No member was changed.
+    pub fn join(
+        &mut self,
+        now: Duration,
+        request: RequestId,
+        join: Join,
+        bytes_max: usize,
+    ) -> Result<(), Rejection> {
+        join.check()?;
+        let id = self.identify(now, &join, bytes_max)?;
+        let (protocol_type, initial_delay) = (join.protocol_type.clone(), join.initial_delay);
+        let previous = self.store(&id, Member::new(join, now), bytes_max)?;
+        let is_unchanged = previous.as_ref().is_some_and(|previous| {
+            previous.protocols == self.members[&id].protocols && protocol_type == self.protocol_type
+        });
+        self.protocol_type = protocol_type;
+        // A member that sends a request on a new connection no longer reads the old one.
+        let status = previous.as_ref().map_or(Status::Idle, |previous| previous.status);
+        self.outputs.extend(rejected(status, Rejection::RebalanceInProgress));
+
+        // An unchanged member rejoins if it has lost the response. The leader also rejoins a stable
+        // group to request a new assignment, for example because a topic has more partitions.
+        let is_leader = self.leader.as_ref() == Some(&id);
+        match self.phase {
+            Phase::Completing if is_unchanged => self.repeat_joined(request, &id, Status::Joined),
+            Phase::Stable if is_unchanged && !is_leader => self.repeat_joined(request, &id, status),
+            Phase::Preparing if previous.is_some() => {
+                self.set_status(&id, Status::Joining(request));
+                self.complete_join(now);
+            }
+            Phase::Empty | Phase::Preparing | Phase::Completing | Phase::Stable => {
+                if self.phase == Phase::Empty || self.delay_end.is_some() {
+                    self.delay_end = Some(now + initial_delay);
+                }
+                self.set_status(&id, Status::Joining(request));
+                let verb = if previous.is_some() { "requested a rebalance" } else { "joined" };
+                self.rebalance(now, format!("member {id} {verb}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that the sender may be a member, and returns its id.
+    fn identify(
+        &mut self,
+        now: Duration,
+        join: &Join,
+        bytes_max: usize,
+    ) -> Result<MemberId, Rejection> {
+        let (Identity::Known(id) | Identity::New(id) | Identity::Reserve(id)) = &join.identity;
+        if !self.members.contains_key(id) && !self.reserved.contains_key(id) {
+            if matches!(join.identity, Identity::Known(_)) {
+                return Err(Rejection::UnknownMember);
+            }
+            let limit = limits::GROUP_MEMBERS_MAX;
+            if self.members.len() + self.reserved.len() >= limit {
+                return Err(Rejection::Full { limit });
+            }
+        }
+        self.check_protocols(id, join)?;
+        if matches!(join.identity, Identity::Reserve(_)) {
+            self.check_bytes(0, FIXED_BYTES, bytes_max)?;
+            self.reserved.insert(id.clone(), now + join.session_timeout);
+            return Err(Rejection::MemberIdRequired { member: id.clone() });
+        }
+        Ok(id.clone())
+    }
+
+    /// Checks that all members would still have a protocol in common.
+    fn check_protocols(&self, id: &MemberId, join: &Join) -> Result<(), Rejection> {
+        let others = || self.members.iter().filter(|(other, _)| *other != id).map(|(_, it)| it);
+        let is_common = |it: &Protocol| others().all(|other| other.metadata(&it.name).is_some());
+        let reason = if others().next().is_some() && join.protocol_type != self.protocol_type {
+            "the other members of the group have another protocol type"
+        } else if !join.protocols.iter().any(is_common) {
+            "the member supports no protocol that all other members of the group support"
+        } else {
+            return Ok(());
+        };
+        Err(Rejection::InconsistentProtocol { reason })
+    }
+
+    /// Adds or replaces a member, which keeps its assignment. Returns the replaced member.
+    fn store(
+        &mut self,
+        id: &MemberId,
+        mut member: Member,
+        bytes_max: usize,
+    ) -> Result<Option<Member>, Rejection> {
+        let previous = self.members.get(id);
+        member.assignment = previous.map(|it| it.assignment.clone()).unwrap_or_default();
+        let previous_bytes = previous.map_or(0, Member::bytes);
+        let reserved_bytes = if self.reserved.contains_key(id) { FIXED_BYTES } else { 0 };
+        self.check_bytes(previous_bytes + reserved_bytes, member.bytes(), bytes_max)?;
+        self.reserved.remove(id);
+        self.member_bytes = self.member_bytes - previous_bytes + member.bytes();
+        Ok(self.members.insert(id.clone(), member))
+    }
+
+    fn set_status(&mut self, id: &MemberId, status: Status) {
+        self.members.get_mut(id).expect("the member was stored").status = status;
+    }
+
+    fn repeat_joined(&mut self, request: RequestId, id: &MemberId, status: Status) {
+        self.set_status(id, status);
+        self.outputs.push(Output::Joined(request, Ok(self.joined(id))));
+    }
+
+    /// Starts the next generation if all members have joined and the initial delay is over.
+    pub(super) fn complete_join(&mut self, now: Duration) {
+        let is_delayed = self.delay_end.is_some_and(|end| now < end.min(self.deadline));
+        if self.phase != Phase::Preparing || is_delayed {
+            return;
+        }
+        let requests = self.members.iter().map(|(id, member)| match member.status {
+            Status::Joining(request) => Some((request, id)),
+            Status::Joined | Status::Syncing(_) | Status::Idle => None,
+        });
+        let Some(requests) = requests.collect::<Option<Vec<_>>>() else { return };
+        let (_, first) = requests.iter().min().expect("a preparing group has members");
+        // The leader stays, because it may have cached the previous assignment.
+        let leader = self.leader.take().filter(|leader| self.members.contains_key(leader));
+        let leader = leader.unwrap_or_else(|| (*first).clone());
+        self.protocol = self.elect_protocol(&self.members[&leader]);
+        self.leader = Some(leader);
+        self.generation = self.generation.next();
+        let joined = |(request, id)| Output::Joined(request, Ok(self.joined(id)));
+        let responses: Vec<Output> = requests.into_iter().map(joined).collect();
+        self.outputs.extend(responses);
+        for member in self.members.values_mut() {
+            (member.status, member.last_seen) = (Status::Joined, now);
+        }
+        (self.phase, self.delay_end) = (Phase::Completing, None);
+        self.restart_deadline(now);
+    }
+
+    /// Each member votes for its favorite among the protocols that all members support. The
+    /// leader's preference breaks a tie.
+    fn elect_protocol(&self, leader: &Member) -> String {
+        let is_common = |name: &&str| self.members.values().all(|it| it.metadata(name).is_some());
+        let candidates: Vec<&str> = names(leader).filter(is_common).collect();
+        let favorites = self.members.values().map(names);
+        let votes: Vec<&str> = favorites
+            .filter_map(|mut names| names.find(|name| candidates.contains(name)))
+            .collect();
+        let count = |candidate: &str| votes.iter().filter(|vote| **vote == candidate).count();
+        let elected = candidates.iter().min_by_key(|candidate| Reverse(count(candidate)));
+        (*elected.expect("every join checks that a common protocol remains")).to_owned()
+    }
+
+    /// The response to a member's join in the current generation.
+    fn joined(&self, id: &MemberId) -> Joined {
+        let leader = self.leader.clone().expect("every generation has a leader");
+        let metadata = |(id, member): (&MemberId, &Member)| {
+            (id.clone(), member.metadata(&self.protocol).cloned().unwrap_or_default())
+        };
+        let members =
+            if *id == leader { self.members.iter().map(metadata).collect() } else { Vec::new() };
+        let (generation, protocol) = (self.generation, self.protocol.clone());
+        Joined { member: id.clone(), generation, protocol, leader, members }
+    }
+}
+
+/// The names of a member's protocols, in order of preference.
+fn names(member: &Member) -> impl Iterator<Item = &str> {
+    member.protocols.iter().map(|protocol| protocol.name.as_str())
+}

@@ -1,0 +1,78 @@
+//! A member of a classic group.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::request::{Join, Protocol, RequestId};
+
+/// The memory that a member or a reserved id counts for, apart from its variable-length fields. It
+/// includes the fixed size of a group, because a group may have only one member.
+pub(super) const FIXED_BYTES: usize = 4 << 10;
+
+/// A member's progress in a rebalance.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Status {
+    /// Its join request waits for the other members.
+    Joining(RequestId),
+    /// It has joined the current generation and must send a sync request.
+    Joined,
+    /// Its sync request waits for the leader.
+    Syncing(RequestId),
+    /// It has its assignment or, while the group is preparing, has yet to rejoin.
+    Idle,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Member {
+    pub(super) client: String,
+    pub(super) host: String,
+    pub(super) session_timeout: Duration,
+    pub(super) rebalance_timeout: Duration,
+    pub(super) protocols: Vec<Protocol>,
+    pub(super) assignment: Bytes,
+    pub(super) status: Status,
+    /// The time of its last request, or of the last response that it waited for.
+    pub(super) last_seen: Duration,
+}
+
+impl Member {
+    pub(super) fn new(join: Join, now: Duration) -> Self {
+        // A slice of the request would keep the whole request in memory.
+        let copied = |Protocol { name, metadata }| Protocol {
+            name,
+            metadata: Bytes::copy_from_slice(&metadata),
+        };
+        Self {
+            client: join.client,
+            host: join.host,
+            session_timeout: join.session_timeout,
+            rebalance_timeout: join.rebalance_timeout,
+            protocols: join.protocols.into_iter().map(copied).collect(),
+            assignment: Bytes::new(),
+            status: Status::Idle,
+            last_seen: now,
+        }
+    }
+
+    /// The memory that it counts for.
+    pub(super) fn bytes(&self) -> usize {
+        let protocols = self.protocols.iter().map(|it| it.name.len() + it.metadata.len());
+        let texts = self.client.len() + self.host.len();
+        FIXED_BYTES + texts + protocols.sum::<usize>() + self.assignment.len()
+    }
+
+    /// Its metadata for a protocol, or `None` if it does not support that protocol.
+    pub(super) fn metadata(&self, protocol: &str) -> Option<&Bytes> {
+        self.protocols.iter().find(|it| it.name == protocol).map(|it| &it.metadata)
+    }
+
+    /// The time since its last request. A member that waits for a response cannot send heartbeats,
+    /// because they would be queued behind that request, so it does not count as silent.
+    pub(super) fn silent(&self, now: Duration) -> Duration {
+        match self.status {
+            Status::Joining(_) | Status::Syncing(_) => Duration::ZERO,
+            Status::Joined | Status::Idle => now.saturating_sub(self.last_seen),
+        }
+    }
+}

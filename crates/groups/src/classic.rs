@@ -1,0 +1,129 @@
+//! Groups whose members use Kafka's classic protocol.
+//!
+//! The members exist only in the memory of the coordinating node (`table`). If another node becomes
+//! the coordinator, they join again, which costs one rebalance. Positions are replicated like those
+//! of a native group. To the replicated state, a classic group therefore looks like an empty group
+//! that receives commits from outside.
+//!
+//! A group has either classic or native members, never both. An empty group accepts either kind and
+//! keeps its positions.
+
+mod offsets;
+mod table;
+mod view;
+
+use quipu_coordinator::{Group, GroupName, Refusal, classic};
+use quipu_shard::Shard;
+use quipu_types::dead_letters;
+
+use crate::{Coordinator, GroupError};
+
+pub use offsets::{ClassicCommit, ClassicPosition};
+pub use quipu_coordinator::MemberId;
+pub use quipu_coordinator::classic::{
+    Description, Generation, Identity, Join, Joined, MemberDescription, Phase, Protocol, Rejection,
+    SyncRequest, Synced,
+};
+pub(crate) use table::{Leadership, Table};
+pub(crate) use view::ClassicView;
+
+/// Parses the id that a client received when it joined.
+///
+/// # Errors
+/// `UnknownMember`, because the coordinator never assigns an invalid id.
+pub fn member_id(given: &str) -> Result<MemberId, GroupError> {
+    MemberId::new(given).map_err(|_| Rejection::UnknownMember.into())
+}
+
+impl Coordinator {
+    /// Joins a classic group, which is created if necessary. Resolves when the member belongs to a
+    /// generation, which can take as long as the group's rebalance timeout.
+    ///
+    /// If the future is dropped, the member stays in the group until its session expires.
+    ///
+    /// # Errors
+    /// A [`Rejection`], [`GroupError::OtherProtocol`] if the group has native members, or an error
+    /// if this node cannot coordinate the group at the moment.
+    pub async fn join_classic(&self, group: &str, join: Join) -> Result<Joined, GroupError> {
+        if group == dead_letters::GROUP {
+            return Err(GroupError::Reserved { group: dead_letters::GROUP });
+        }
+        let (group, shard) = self.coordinated_with_quorum(group)?;
+        let (leadership, now) = (Leadership::of(&shard), self.node.clock.monotonic());
+        let is_native = || has_native_members(&shard, &group);
+        self.classic.join((leadership, &group), now, join, is_native)?.await
+    }
+
+    /// Returns a member's assignment once the group's leader has sent it. Dropping the future does
+    /// not cancel the request.
+    ///
+    /// # Errors
+    /// A [`Rejection`], or an error if this node cannot coordinate the group at the moment.
+    pub async fn sync_classic(&self, group: &str, sync: SyncRequest) -> Result<Synced, GroupError> {
+        let (group, shard) = self.coordinated_with_quorum(group)?;
+        self.classic
+            .sync((Leadership::of(&shard), &group), self.node.clock.monotonic(), sync)?
+            .await
+    }
+
+    /// Extends the session of a classic group's member.
+    ///
+    /// # Errors
+    /// A [`Rejection`], or an error if this node cannot coordinate the group at the moment.
+    pub fn heartbeat_classic(
+        &self,
+        group: &str,
+        member: &str,
+        generation: Generation,
+    ) -> Result<(), GroupError> {
+        let (group, shard) = self.coordinated_with_quorum(group)?;
+        let (member, now) = (member_id(member)?, self.node.clock.monotonic());
+        self.classic.update((Leadership::of(&shard), &group), |group| {
+            Ok(group.heartbeat(now, &member, generation)?)
+        })
+    }
+
+    /// Removes members from a classic group. Returns one result per member, in order.
+    ///
+    /// # Errors
+    /// If this node does not coordinate the group.
+    pub fn leave_classic<'a>(
+        &self,
+        group: &str,
+        members: impl Iterator<Item = &'a str>,
+    ) -> Result<Vec<Result<(), GroupError>>, GroupError> {
+        let (group, shard) = self.coordinated(group)?;
+        let (leadership, now) = (Leadership::of(&shard), self.node.clock.monotonic());
+        let leave = |member| {
+            let member = member_id(member)?;
+            self.classic.update((leadership, &group), |group| Ok(group.leave(now, &member)?))
+        };
+        Ok(members.map(leave).collect())
+    }
+
+    /// The group's shard, if this node leads it and can reach a quorum. Without a quorum, another
+    /// node may already coordinate the group and assign the same partitions.
+    fn coordinated_with_quorum(&self, group: &str) -> Result<(GroupName, Shard), GroupError> {
+        let (group, shard) = self.coordinated(group)?;
+        if !self.node.consensus.has_majority(shard.group()) {
+            return Err(GroupError::NotCoordinator { leader: None });
+        }
+        Ok((group, shard))
+    }
+}
+
+/// Rejects an operation that needs an empty group if the group has classic members. The replicated
+/// state machine checks only for native members.
+pub(crate) fn check_empty(name: &GroupName, group: &classic::Group) -> Result<(), GroupError> {
+    match group.member_count() {
+        0 => Ok(()),
+        members => Err(Refusal::GroupNotEmpty { group: name.clone(), members }.into()),
+    }
+}
+
+/// Whether the replicated state of a group has members.
+pub(crate) fn has_native_members(shard: &Shard, group: &GroupName) -> bool {
+    shard
+        .groups()
+        .read(|groups| groups.group(group).into_iter().flat_map(Group::members).next().is_some())
+}

@@ -1,0 +1,153 @@
+//! Offset commits of Kafka clients.
+
+use std::collections::BTreeMap;
+
+use quipu_coordinator::classic::{Generation, Rejection};
+use quipu_coordinator::{Command, GroupName, NewOffset, Refusal};
+use quipu_node::Known;
+use quipu_node::error::RouteError;
+use quipu_runtime::Deadline;
+use quipu_shard::Shard;
+use quipu_types::{LeaderEpoch, PartitionId};
+
+use super::{Leadership, member_id};
+use crate::lag::reader_lags;
+use crate::offsets::CommitPosition;
+use crate::worker::{decode_outcome, encode_command};
+use crate::{Coordinator, GroupError};
+
+/// Kafka's numbers for the end and the start of a partition.
+const LATEST: i64 = -1;
+const EARLIEST: i64 = -2;
+
+/// Positions that a Kafka client stores.
+#[derive(Clone, Debug)]
+pub struct ClassicCommit {
+    /// The group.
+    pub group: String,
+    /// The committing member and its generation. `None` for a client that is not a member, which
+    /// may commit only while the group is empty. So may a former member, with generation −1.
+    pub member: Option<(String, Generation)>,
+    /// The positions. If a partition is listed twice, the later position is stored.
+    pub positions: Vec<ClassicPosition>,
+}
+
+/// One position.
+#[derive(Clone, Debug)]
+pub struct ClassicPosition {
+    /// The partition.
+    pub partition: PartitionId,
+    /// The next record to read.
+    ///
+    /// Kafka stores a negative offset, and clients then read it as "no position". kafkajs relies on
+    /// this to reset a position, with −2 for the start and −1 for the end. A stored position cannot
+    /// be removed here, so it is moved to the start or the end instead. In all other cases, a
+    /// negative offset changes nothing.
+    pub offset: i64,
+    /// Free-form text, which is stored unchanged.
+    pub metadata: String,
+}
+
+impl Coordinator {
+    /// Stores all valid positions in one command. Returns one result per position, in order. A
+    /// member may commit any partition, because the coordinator does not track owners.
+    ///
+    /// The member is checked and the command is queued in one step. A commit of an earlier
+    /// generation therefore never overwrites a commit of a later one.
+    ///
+    /// Dropping the future does not cancel the operation.
+    ///
+    /// # Errors
+    /// An error applies to the whole request. Nothing was stored, unless the error's `effect` is
+    /// unknown.
+    pub async fn commit_classic(
+        &self,
+        commit: ClassicCommit,
+        deadline: Deadline,
+    ) -> Result<Vec<Result<(), GroupError>>, GroupError> {
+        let (name, shard) = self.coordinated(&commit.group)?;
+        let member = match &commit.member {
+            Some((member, generation)) => Some((member_id(member)?, *generation)),
+            None => None,
+        };
+        let partitions = commit.positions.iter().map(|it| it.partition).collect::<Vec<_>>();
+        let known = self.node.image_with_partitions(partitions.into_iter(), deadline).await;
+        let bounds = self.reset_bounds((&shard, &name), &commit.positions, &known, deadline).await;
+        let mut offsets = BTreeMap::new();
+        let check = |position: ClassicPosition| {
+            let partition = position.partition;
+            known.route(partition.topic, partition.index)?;
+            offsets.extend(position.check(&bounds)?.map(|new| (partition, new)));
+            Ok(())
+        };
+        let results = commit.positions.into_iter().map(check).collect();
+
+        let offsets: Vec<_> = offsets.into_iter().collect();
+        let is_needed = !offsets.is_empty();
+        let command =
+            encode_command(&Command::Commit { group: name.clone(), member: None, offsets })?;
+        let now = self.node.clock.monotonic();
+        let proposed = self.classic.update((Leadership::of(&shard), &name), |group| {
+            match &member {
+                Some((_, generation)) if generation.get() < 0 && group.member_count() == 0 => {}
+                Some((member, generation)) => group.check_commit(now, member, *generation)?,
+                None if group.member_count() > 0 => return Err(Rejection::UnknownMember.into()),
+                None => {}
+            }
+            Ok(is_needed.then(|| shard.change_groups(command, deadline)))
+        })?;
+        let Some(proposed) = proposed else { return Ok(results) };
+        match decode_outcome(&proposed.await?) {
+            // The group has native members, and this client is not one of them.
+            Err(GroupError::Refused(Refusal::GroupNotEmpty { .. })) => {
+                Err(Rejection::UnknownMember.into())
+            }
+            outcome => outcome.map(|_| results),
+        }
+    }
+
+    /// The bounds of the partitions whose stored position is reset by a negative offset.
+    async fn reset_bounds(
+        &self,
+        (shard, name): (&Shard, &GroupName),
+        positions: &[ClassicPosition],
+        known: &Known,
+        deadline: Deadline,
+    ) -> Bounds {
+        let mut bounds: Bounds = shard.groups().read(|groups| {
+            let is_stored = |id| groups.group(name).is_some_and(|it| it.offset(id).is_some());
+            let resets = positions.iter().filter(|it| matches!(it.offset, EARLIEST | LATEST));
+            let resets = resets.filter(|it| is_stored(it.partition));
+            resets.map(|it| (it.partition, None)).collect()
+        });
+        if !bounds.is_empty() {
+            let asked = bounds.keys().map(|partition| (*partition, None)).collect();
+            for (partition, found) in reader_lags(&self.node, known, asked, deadline).await {
+                let (start, end) = (found.progress.log_start(), found.progress.high_watermark());
+                bounds.insert(partition, Some((start.get(), end.get())));
+            }
+        }
+        bounds
+    }
+}
+
+/// The log start and the high watermark of partitions. `None` if the partition's node did not
+/// respond.
+type Bounds = BTreeMap<PartitionId, Option<(u64, u64)>>;
+
+impl ClassicPosition {
+    /// The position to store, or `None` if there is nothing to store.
+    fn check(self, bounds: &Bounds) -> Result<Option<NewOffset>, GroupError> {
+        let Self { partition, offset, metadata } = self;
+        let offset = match (offset, bounds.get(&partition)) {
+            (0.., _) => offset.unsigned_abs(),
+            (EARLIEST, Some(Some((start, _)))) => *start,
+            (LATEST, Some(Some((_, end)))) => *end,
+            (_, Some(None)) => return Err(RouteError::NotReady.into()),
+            (_, None | Some(Some(_))) => return Ok(None),
+        };
+        // The Kafka port reports no leader epochs, so an epoch from a client has no meaning here.
+        let leader_epoch = LeaderEpoch::new(-1);
+        CommitPosition { partition, offset, leader_epoch, metadata }.check().map(Some)
+    }
+}

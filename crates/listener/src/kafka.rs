@@ -1,0 +1,41 @@
+//! The Kafka port, which serves unmodified Kafka clients. `docs/reference/kafka.md` lists its APIs.
+//!
+//! `server` accepts connections. `connection` reads one request with `frame`, passes it to
+//! `dispatch`, and writes the response before it reads the next request. Each API has one handler
+//! that validates the request, calls the broker and builds the response. `error_map` converts
+//! errors to Kafka's codes, and `config_map` converts topic settings.
+//!
+//! The port reports no leader epochs (KIP-320) and creates no fetch sessions (KIP-227). Clients
+//! then skip their check for truncated logs, which is safe because Quipu never truncates below the
+//! high watermark.
+
+mod address;
+mod api_versions;
+mod call;
+mod closed;
+mod config_map;
+mod connection;
+mod describe_configs;
+mod dispatch;
+mod env;
+mod error_map;
+mod fetch;
+mod frame;
+#[cfg(feature = "fuzz")]
+pub mod fuzz;
+mod groups;
+mod init_producer;
+mod list_offsets;
+mod log;
+mod log_dirs;
+mod metadata;
+mod produce;
+mod reference;
+mod server;
+mod topics;
+
+pub use address::{Address, InvalidAddress};
+pub(crate) use closed::Closed;
+pub use env::{Config, KafkaEnv};
+pub use reference::reference;
+pub use server::serve;

@@ -1,0 +1,115 @@
+//! The context of one request, and conversions that several handlers need.
+
+use std::collections::HashSet;
+use std::hash::Hash;
+use std::net::SocketAddr;
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use quipu_broker::{Broker, OperationError};
+use quipu_kafka_wire::{ApiKey, KafkaError, RequestHeader};
+use quipu_runtime::Deadline;
+use quipu_types::{Effect, ErrorCode, NodeId, Offset, PartitionIndex};
+
+use super::address::Address;
+use super::env::Config;
+use super::error_map::kafka_error;
+use crate::config::{CALL_TIMEOUT_DEFAULT, CALL_TIMEOUT_MAX};
+
+/// The context passed to every handler.
+#[derive(Debug)]
+pub(super) struct Call<'a> {
+    pub(super) broker: &'a Broker,
+    pub(super) config: &'a Config,
+    pub(super) api: ApiKey,
+    pub(super) version: i16,
+    /// The client's `client.id`; empty if it sent none.
+    pub(super) client_id: &'a str,
+    pub(super) peer: SocketAddr,
+    first_error: OnceLock<ErrorCode>,
+}
+
+/// The error of one entry in a response that has a field for the message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Failure {
+    pub(super) code: KafkaError,
+    pub(super) message: String,
+}
+
+impl<'a> Call<'a> {
+    pub(super) fn new(
+        broker: &'a Broker,
+        config: &'a Config,
+        header: &'a RequestHeader,
+        peer: SocketAddr,
+    ) -> Self {
+        let client_id = header.client_id.as_deref().unwrap_or_default();
+        let (api, version) = (header.api, header.version);
+        Self { broker, config, api, version, client_id, peer, first_error: OnceLock::new() }
+    }
+
+    /// The deadline of a request that asks for `timeout_ms`; 0 or less means the default.
+    pub(super) fn deadline(&self, timeout_ms: i32) -> Deadline {
+        let timeout = match u64::try_from(timeout_ms) {
+            Ok(0) | Err(_) => CALL_TIMEOUT_DEFAULT,
+            Ok(ms) => Duration::from_millis(ms).min(CALL_TIMEOUT_MAX),
+        };
+        Deadline::after(self.broker.clock(), timeout)
+    }
+
+    /// The Kafka address of a node. The metadata does not contain these addresses, so a node knows
+    /// only its own.
+    pub(super) fn address_of(&self, node: NodeId) -> Option<&Address> {
+        (node == self.broker.node()).then_some(&self.config.advertised)
+    }
+
+    /// Kafka's code for `error` in this API. The first error of a request is recorded for metrics.
+    pub(super) fn fail(&self, error: &impl OperationError) -> KafkaError {
+        self.record(error.code(), error.effect())
+    }
+
+    /// Like [`Self::fail`], for an error that had no effect.
+    pub(super) fn fail_with(&self, code: ErrorCode) -> KafkaError {
+        self.record(code, Effect::None)
+    }
+
+    /// Like [`Self::fail`], with the error's message.
+    pub(super) fn failure(&self, error: &impl OperationError) -> Failure {
+        Failure { code: self.fail(error), message: error.to_string() }
+    }
+
+    /// Like [`Self::fail_with`], with a message.
+    pub(super) fn reject(&self, code: ErrorCode, message: impl Into<String>) -> Failure {
+        Failure { code: self.fail_with(code), message: message.into() }
+    }
+
+    pub(super) fn first_error(&self) -> Option<ErrorCode> {
+        self.first_error.get().copied()
+    }
+
+    fn record(&self, code: ErrorCode, effect: Effect) -> KafkaError {
+        self.first_error.get_or_init(|| code);
+        kafka_error(self.api, self.version, code, effect)
+    }
+}
+
+/// A node's id on the wire. The setting `node.id` is at most one million.
+pub(super) fn broker_id(node: NodeId) -> i32 {
+    i32::try_from(node.get()).unwrap_or(i32::MAX)
+}
+
+/// A partition index from the wire. A negative index becomes one that no topic has.
+pub(super) const fn partition_index(index: i32) -> PartitionIndex {
+    PartitionIndex::new(index.cast_unsigned())
+}
+
+/// An offset on the wire.
+pub(super) fn wire_offset(offset: Offset) -> i64 {
+    i64::try_from(offset.get()).unwrap_or(i64::MAX)
+}
+
+/// The keys that occur more than once.
+pub(super) fn repeated<K: Clone + Eq + Hash>(keys: impl IntoIterator<Item = K>) -> HashSet<K> {
+    let mut seen = HashSet::new();
+    keys.into_iter().filter(|key| !seen.insert(key.clone())).collect()
+}

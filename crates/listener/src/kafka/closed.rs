@@ -1,0 +1,72 @@
+//! Why the node closes a Kafka connection.
+//!
+//! The protocol has no response for a request that cannot be decoded, so the node closes the
+//! connection, as Kafka does.
+
+use std::time::Duration;
+
+use quipu_kafka_wire::{ApiKey, DecodeError, FrameError, KafkaError};
+
+/// The reason why a connection ends.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Closed {
+    /// The client disconnected between requests, the node is stopping, or the port closed the
+    /// connection and has counted it.
+    #[error("the connection ended")]
+    Ended,
+    #[error("no request arrived for {} s", .0.as_secs())]
+    Idle(Duration),
+    #[error("the rest of a request did not arrive within {} s", .0.as_secs())]
+    TimedOut(Duration),
+    #[error("the connection ended in the middle of a request")]
+    Incomplete,
+    #[error(transparent)]
+    Frame(#[from] FrameError),
+    #[error(transparent)]
+    Decode(#[from] DecodeError),
+    #[error("the {} request has {actual} entries, but the limit is {limit}", api.name())]
+    TooManyEntries { api: ApiKey, actual: usize, limit: usize },
+    /// Closing is the only way to make such a producer refresh its metadata.
+    #[error("a Produce request with acks=0 failed with {code:?}: {message}")]
+    Unacknowledged { code: KafkaError, message: String },
+    #[error("the handler of a {} request panicked", .0.name())]
+    Panicked(ApiKey),
+}
+
+impl Closed {
+    /// All values of [`Self::reason`].
+    pub(crate) const REASONS: [&str; 10] = [
+        "idle",
+        "timeout",
+        "incomplete",
+        "http",
+        "tls",
+        "too-large",
+        "unsupported",
+        "malformed",
+        "produce-failed",
+        "panic",
+    ];
+
+    /// The label value in metrics; `None` for a normal end.
+    pub(super) const fn reason(&self) -> Option<&'static str> {
+        Some(match self {
+            Self::Ended => return None,
+            Self::Idle(_) => "idle",
+            Self::TimedOut(_) => "timeout",
+            Self::Incomplete => "incomplete",
+            Self::Frame(FrameError::Http) => "http",
+            Self::Frame(FrameError::Tls) => "tls",
+            Self::Frame(FrameError::TooLong { .. })
+            | Self::Decode(DecodeError::TooManyElements { .. })
+            | Self::TooManyEntries { .. } => "too-large",
+            Self::Frame(FrameError::UnknownApi { .. })
+            | Self::Decode(
+                DecodeError::UnknownApi { .. } | DecodeError::UnsupportedVersion { .. },
+            ) => "unsupported",
+            Self::Frame(FrameError::TooShort { .. }) | Self::Decode(_) => "malformed",
+            Self::Unacknowledged { .. } => "produce-failed",
+            Self::Panicked(_) => "panic",
+        })
+    }
+}

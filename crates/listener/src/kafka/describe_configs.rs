@@ -1,0 +1,105 @@
+//! DescribeConfigs: the settings of topics and of this node, under Kafka's names.
+
+use std::collections::HashSet;
+
+use quipu_broker::topics::YieldBudget;
+use quipu_kafka_wire::api::{
+    DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult,
+    DescribeConfigsResponse, DescribeConfigsResult, DescribeConfigsSynonym,
+};
+use quipu_types::ErrorCode;
+
+use super::call::{Call, Failure};
+use super::config_map::{self, Entry, NodeFacts};
+
+/// Kafka's resource types.
+const TOPIC: i8 = 2;
+const NODE: i8 = 4;
+
+/// Handles a request. A resource that is listed more than once is described once.
+pub(super) async fn handle(
+    call: &Call<'_>,
+    request: DescribeConfigsRequest,
+) -> DescribeConfigsResponse {
+    let mut resources = request.resources;
+    let mut seen = HashSet::new();
+    resources.retain(|it| seen.insert((it.resource_type, it.resource_name.clone())));
+    let names = resources.iter().filter(|it| it.resource_type == TOPIC);
+    let names: Vec<&str> = names.map(|it| it.resource_name.as_str()).collect();
+    let mut topics = call.broker.topics_named(names, call.deadline(0)).await.into_iter();
+    let image = call.broker.image();
+    let mut budget = YieldBudget::default();
+    let mut results = Vec::with_capacity(resources.len());
+    for resource in resources {
+        let entries = match resource.resource_type {
+            TOPIC => match topics.next().expect("one result per name") {
+                Ok(topic) => Ok(config_map::describe_topic(&image.explained(&topic)).collect()),
+                Err(error) => Err(call.failure(&error)),
+            },
+            NODE => node_entries(call, &resource.resource_name),
+            other => {
+                let message =
+                    format!("resource type {other} is not supported: use a topic or a broker");
+                Err(call.reject(ErrorCode::Malformed, message))
+            }
+        };
+        budget.after(entries.as_ref().map_or(1, Vec::len)).await;
+        results.push(result(resource, entries, request.include_synonyms));
+    }
+    DescribeConfigsResponse { results, ..Default::default() }
+}
+
+fn node_entries(call: &Call<'_>, name: &str) -> Result<Vec<Entry>, Failure> {
+    let node = call.broker.node();
+    // The empty name requests the settings that were changed for all nodes at run time.
+    if name.is_empty() {
+        return Ok(Vec::new());
+    }
+    if name != node.to_string() {
+        let message = format!("this is node {node}: send the request to the node that it names");
+        return Err(call.reject(ErrorCode::Malformed, message));
+    }
+    let replication = call.broker.image().default_replication();
+    Ok(config_map::describe_node(&NodeFacts { node, replication, config: call.config }))
+}
+
+fn result(
+    resource: DescribeConfigsResource,
+    entries: Result<Vec<Entry>, Failure>,
+    has_synonyms: bool,
+) -> DescribeConfigsResult {
+    let DescribeConfigsResource { resource_type, resource_name, configuration_keys } = resource;
+    let result = DescribeConfigsResult { resource_type, resource_name, ..Default::default() };
+    // Kafka treats an empty list like null.
+    let keys = configuration_keys.unwrap_or_default();
+    let is_requested = |entry: &Entry| keys.is_empty() || keys.iter().any(|key| key == entry.name);
+    match entries {
+        Ok(entries) => {
+            let entries = entries.into_iter().filter(is_requested);
+            let configs = entries.map(|entry| config(entry, has_synonyms)).collect();
+            DescribeConfigsResult { configs, ..result }
+        }
+        Err(Failure { code, message }) => {
+            DescribeConfigsResult { error_code: code, error_message: Some(message), ..result }
+        }
+    }
+}
+
+fn config(entry: Entry, has_synonyms: bool) -> DescribeConfigsResourceResult {
+    let (name, value, source) = (entry.name.to_owned(), Some(entry.value), entry.source as i8);
+    // The first synonym is always the effective value.
+    let synonym = has_synonyms.then(|| DescribeConfigsSynonym {
+        name: name.clone(),
+        value: value.clone(),
+        source,
+    });
+    DescribeConfigsResourceResult {
+        name,
+        value,
+        read_only: entry.is_read_only,
+        config_source: source,
+        synonyms: synonym.into_iter().collect(),
+        config_type: entry.kind as i8,
+        ..Default::default()
+    }
+}

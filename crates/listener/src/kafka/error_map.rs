@@ -1,0 +1,175 @@
+//! Converts Quipu's error codes to Kafka's.
+//!
+//! Clients handle a fixed set of codes per API, and the Java client throws any other code to the
+//! application. The same error therefore has different codes in different APIs.
+
+use quipu_kafka_wire::{ApiKey, KafkaError};
+use quipu_types::{Effect, ErrorCode};
+
+/// The code that reports an error in a response of `api`. It is always in [`ApiKey::errors`].
+pub(super) fn kafka_error(
+    api: ApiKey,
+    version: i16,
+    code: ErrorCode,
+    effect: Effect,
+) -> KafkaError {
+    // Producers treat most retriable codes as proof that the batch was not stored.
+    if api == ApiKey::Produce && effect == Effect::Unknown && code != ErrorCode::DuplicateSequence {
+        return KafkaError::RequestTimedOut;
+    }
+    let mut candidates = candidates(api, version, code).iter().copied();
+    candidates.find(|error| api.errors().contains(error)).unwrap_or(KafkaError::UnknownServerError)
+}
+
+/// The codes that describe an error, best first.
+fn candidates(api: ApiKey, version: i16, code: ErrorCode) -> &'static [KafkaError] {
+    use {ErrorCode as E, KafkaError as K};
+    let has_topic_ids = api != ApiKey::Fetch || version >= 13;
+    // Clients that use older versions do not know this code (KIP-112).
+    let has_storage_error = matches!(
+        (api, version),
+        (ApiKey::Produce, 4..) | (ApiKey::Fetch, 6..) | (ApiKey::ListOffsets, _)
+    );
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the enum is non-exhaustive")]
+    match code {
+        E::PartitionNotReady if api == ApiKey::ListOffsets => match version {
+            ..5 => &[K::LeaderNotAvailable],
+            5.. => &[K::OffsetNotAvailable],
+        },
+        E::LeadershipLost | E::DeadlineExceeded | E::Overloaded if api == ApiKey::Produce => {
+            &[K::RequestTimedOut]
+        }
+        E::NotEnoughReplicas if api == ApiKey::Produce => &[K::NotEnoughReplicas],
+        // Not `CorruptMessage`, which would stop a consumer while the segment is being repaired.
+        E::StorageFull | E::DataCorrupt if has_storage_error => &[K::KafkaStorageError],
+        E::NotLeader
+        | E::LeaderUnknown
+        | E::LeadershipLost
+        | E::PartitionNotReady
+        | E::ControllerUnavailable
+        | E::NotEnoughReplicas
+        | E::StorageFull
+        | E::DataCorrupt
+        | E::Overloaded
+        | E::DeadlineExceeded
+        | E::Stopping => retriable(api),
+        E::UnknownTopicId if has_topic_ids => &[K::UnknownTopicId, K::UnknownTopicOrPartition],
+        E::UnknownTopic | E::UnknownTopicId | E::UnknownPartition => &[K::UnknownTopicOrPartition],
+        E::InvalidTopicName | E::TopicProtected => {
+            &[K::InvalidTopicException, K::UnknownTopicOrPartition]
+        }
+        E::FencedEpoch => &[K::FencedLeaderEpoch],
+        E::UnknownEpoch => &[K::UnknownLeaderEpoch],
+        E::OffsetOutOfRange => &[K::OffsetOutOfRange],
+        E::RecordTooLarge => &[K::MessageTooLarge],
+        E::RequestTooLarge => &[K::MessageTooLarge, K::InvalidCommitOffsetSize, K::InvalidRequest],
+        E::InvalidTimestamp => &[K::InvalidTimestamp],
+        E::InvalidAcks => &[K::InvalidRequiredAcks],
+        E::CorruptBatch | E::KeyRequired => &[K::InvalidRecord],
+        E::UnsupportedCodec => &[K::UnsupportedCompressionType],
+        E::OutOfOrderSequence => &[K::OutOfOrderSequenceNumber],
+        E::DuplicateSequence => &[K::DuplicateSequenceNumber],
+        E::UnknownProducer => &[K::UnknownProducerId],
+        E::ProducerFenced => &[K::InvalidProducerEpoch],
+        E::TopicExists => &[K::TopicAlreadyExists],
+        E::InvalidPartitions => &[K::InvalidPartitions],
+        E::InvalidReplication => &[K::InvalidReplicationFactor],
+        E::InvalidPlacement => &[K::InvalidReplicaAssignment],
+        E::InvalidConfig => &[K::InvalidConfig],
+        E::InvalidGroup => &[K::InvalidGroupId],
+        E::UnknownGroup => &[K::GroupIdNotFound],
+        E::GroupNotEmpty => &[K::NonEmptyGroup],
+        E::GroupFull => &[K::GroupMaxSizeReached],
+        E::UnknownMember => &[K::UnknownMemberId],
+        E::StaleMemberEpoch => &[K::IllegalGeneration],
+        E::InstanceInUse => &[K::FencedInstanceId],
+        E::InvalidCommit => &[K::OffsetMetadataTooLarge],
+        // Codes below 2000 are the client's fault.
+        _ if code.number() < 2000 => &[K::InvalidRequest],
+        _ => &[],
+    }
+}
+
+/// The code after which a client of `api` refreshes its routing and retries.
+const fn retriable(api: ApiKey) -> &'static [KafkaError] {
+    use {ApiKey as A, KafkaError as K};
+    match api {
+        A::Produce | A::Fetch | A::ListOffsets => &[K::NotLeaderOrFollower],
+        A::Metadata => &[K::LeaderNotAvailable],
+        A::FindCoordinator => &[K::CoordinatorNotAvailable],
+        A::InitProducerId | A::ListGroups => &[K::CoordinatorLoadInProgress],
+        A::JoinGroup
+        | A::SyncGroup
+        | A::Heartbeat
+        | A::LeaveGroup
+        | A::OffsetCommit
+        | A::OffsetFetch
+        | A::DescribeGroups => &[K::NotCoordinator],
+        A::CreateTopics | A::DeleteTopics | A::DescribeConfigs => &[K::RequestTimedOut],
+        A::ApiVersions | A::DescribeLogDirs | A::DescribeCluster => &[],
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use {ApiKey as A, ErrorCode as E};
+
+    use super::*;
+
+    #[test]
+    fn errors_have_the_codes_that_clients_expect() {
+        for (api, version, error, expected) in [
+            (A::Produce, 11, E::NotLeader, 6),
+            (A::Produce, 11, E::Overloaded, 7),
+            (A::Produce, 11, E::NotEnoughReplicas, 19),
+            (A::Produce, 11, E::StorageFull, 56),
+            (A::Produce, 3, E::StorageFull, 6),
+            (A::Produce, 11, E::UnknownTopicId, 3),
+            (A::Fetch, 17, E::DeadlineExceeded, 6),
+            (A::Fetch, 17, E::DataCorrupt, 56),
+            (A::Fetch, 13, E::UnknownTopicId, 100),
+            (A::Fetch, 12, E::UnknownTopicId, 3),
+            (A::Fetch, 12, E::TopicProtected, 3),
+            (A::ListOffsets, 5, E::PartitionNotReady, 78),
+            (A::ListOffsets, 4, E::PartitionNotReady, 5),
+            (A::Metadata, 12, E::ControllerUnavailable, 5),
+            (A::Metadata, 12, E::TopicProtected, 17),
+            (A::FindCoordinator, 6, E::ControllerUnavailable, 15),
+            (A::InitProducerId, 5, E::ControllerUnavailable, 14),
+            (A::Heartbeat, 4, E::LeadershipLost, 16),
+            (A::OffsetCommit, 9, E::NotEnoughReplicas, 16),
+            (A::CreateTopics, 7, E::ControllerUnavailable, 7),
+            (A::CreateTopics, 7, E::Malformed, 42),
+            (A::CreateTopics, 7, E::Internal, -1),
+        ] {
+            let code = kafka_error(api, version, error, Effect::None).code();
+            assert_eq!(code, expected, "{error:?} in {api:?} version {version}");
+        }
+    }
+
+    #[test]
+    fn a_batch_that_may_be_stored_is_reported_as_a_timeout() {
+        for error in [E::LeadershipLost, E::Stopping, E::NotEnoughReplicas, E::Internal] {
+            let code = kafka_error(A::Produce, 11, error, Effect::Unknown);
+            assert_eq!(code, KafkaError::RequestTimedOut, "{error:?}");
+        }
+    }
+
+    #[test]
+    fn a_temporary_error_is_never_reported_as_an_unknown_server_error() {
+        let is_temporary = |error: &&E| {
+            (2000..4000).contains(&error.number())
+                && ![E::WrongNode, E::WrongCluster, E::FencedEpoch, E::UnknownEpoch].contains(error)
+        };
+        // The handlers of these APIs return no errors.
+        let apis = A::ALL
+            .iter()
+            .filter(|api| ![A::ApiVersions, A::DescribeLogDirs, A::DescribeCluster].contains(api));
+        for (api, version) in apis.flat_map(|api| api.versions().map(|version| (*api, version))) {
+            for error in E::ALL.iter().filter(is_temporary) {
+                let code = kafka_error(api, version, *error, Effect::None);
+                assert_ne!(code, KafkaError::UnknownServerError, "{error:?} in {api:?} {version}");
+            }
+        }
+    }
+}

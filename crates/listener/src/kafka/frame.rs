@@ -1,0 +1,230 @@
+//! Reads request frames, within limits on time and memory.
+//!
+//! Each connection may hold one frame of up to 64 KiB without a reservation, so heartbeats and most
+//! other requests never wait for memory. The rest of a larger frame is read only after memory has
+//! been reserved for all of it. Such frames are also charged to a quota of their IP address, so
+//! that a client that stops in the middle of its frames leaves most of the memory to other clients.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::{BufMut, Bytes};
+use quipu_kafka_wire::{ApiKey, DECODED_BYTES_MAX, EXPANSION_MAX, check_frame, frame_length};
+use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout;
+
+use super::closed::Closed;
+use crate::memory::{RequestMemory, RequestPermit};
+
+/// How long a connection may be without a request. It is Kafka's default, and clients close their
+/// idle connections a minute earlier.
+pub(super) const IDLE_WAIT: Duration = Duration::from_secs(600);
+/// How long the node waits for the start of a frame, and again for the rest of it. Time spent
+/// waiting for memory does not count.
+pub(super) const FRAME_WAIT: Duration = Duration::from_secs(30);
+/// The number of bytes of a frame that are read before memory is reserved.
+const START_BYTES_MAX: usize = 64 << 10;
+/// The large frames of one IP address may hold one part in this many of the request memory.
+const ADDRESS_PARTS: usize = 4;
+
+/// The quota of each IP address that has a connection.
+#[derive(Debug)]
+pub(super) struct AddressQuotas {
+    node: RequestMemory,
+    quotas: HashMap<IpAddr, Weak<Semaphore>>,
+}
+
+/// The memory for the frames of one connection.
+#[derive(Debug)]
+pub(super) struct FrameMemory {
+    node: RequestMemory,
+    /// One permit per byte.
+    address: Arc<Semaphore>,
+}
+
+/// The reservation for a large frame, released on drop.
+#[derive(Debug)]
+pub(super) struct FramePermit {
+    _node: RequestPermit,
+    _address: OwnedSemaphorePermit,
+}
+
+fn address_bytes_max(node: &RequestMemory) -> u32 {
+    u32::try_from(node.bytes() / ADDRESS_PARTS).unwrap_or(u32::MAX)
+}
+
+impl AddressQuotas {
+    pub(super) fn new(node: RequestMemory) -> Self {
+        Self { node, quotas: HashMap::new() }
+    }
+
+    /// The memory for a new connection from `address`.
+    pub(super) fn of(&mut self, address: IpAddr) -> FrameMemory {
+        let address = address.to_canonical();
+        let quota = self.quotas.get(&address).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let quota = Arc::new(Semaphore::new(address_bytes_max(&self.node) as usize));
+            self.quotas.retain(|_, quota| quota.strong_count() > 0);
+            self.quotas.insert(address, Arc::downgrade(&quota));
+            quota
+        });
+        FrameMemory { node: self.node.clone(), address: quota }
+    }
+}
+
+impl FrameMemory {
+    async fn reserve(&self, api: ApiKey, length: usize) -> Option<FramePermit> {
+        if length <= START_BYTES_MAX {
+            return None;
+        }
+        // A Produce request consists of batches, which stay in the frame. Other large requests are
+        // long lists, which grow when they are decoded.
+        let decoded = if api == ApiKey::Produce { 0 } else { length * EXPANSION_MAX };
+        let bytes = length + decoded.min(DECODED_BYTES_MAX);
+        let permits = u32::try_from(bytes).unwrap_or(u32::MAX).min(address_bytes_max(&self.node));
+        // The quota comes first, so that a frame that waits for it holds nothing that other
+        // addresses need.
+        let quota = Arc::clone(&self.address).acquire_many_owned(permits).await;
+        let quota = quota.expect("it is never closed");
+        Some(FramePermit { _node: self.node.take(bytes).await, _address: quota })
+    }
+}
+
+/// A frame whose length and API are valid, and whose first 64 KiB have been read.
+#[derive(Debug)]
+pub(super) struct StartedFrame {
+    api: ApiKey,
+    length: usize,
+    bytes: Vec<u8>,
+}
+
+/// Waits for the next request and reads its start.
+///
+/// Dropping the future loses the bytes read so far, so the connection must then be closed.
+pub(super) async fn start(
+    socket: &mut (impl AsyncBufRead + Unpin),
+) -> Result<StartedFrame, Closed> {
+    match timeout(IDLE_WAIT, socket.fill_buf()).await {
+        Err(_) => return Err(Closed::Idle(IDLE_WAIT)),
+        Ok(Ok([]) | Err(_)) => return Err(Closed::Ended),
+        Ok(Ok(_)) => {}
+    }
+    in_time(async {
+        let (mut prefix, mut key) = ([0; 4], [0; 2]);
+        socket.read_exact(&mut prefix).await.map_err(|_| Closed::Incomplete)?;
+        let length = frame_length(prefix)?;
+        socket.read_exact(&mut key).await.map_err(|_| Closed::Incomplete)?;
+        let mut frame = StartedFrame { api: check_frame(length, key)?, length, bytes: key.into() };
+        frame.fill(socket, length.min(START_BYTES_MAX)).await?;
+        Ok(frame)
+    })
+    .await
+}
+
+impl StartedFrame {
+    /// Waits for memory, and reads the rest. Returns the frame without its length.
+    pub(super) async fn finish(
+        mut self,
+        socket: &mut (impl AsyncBufRead + Unpin),
+        memory: &FrameMemory,
+    ) -> Result<(Bytes, Option<FramePermit>), Closed> {
+        let length = self.length;
+        let permit = memory.reserve(self.api, length).await;
+        in_time(self.fill(socket, length)).await?;
+        Ok((self.bytes.into(), permit))
+    }
+
+    /// Reads until the first `end` bytes of the frame have arrived.
+    async fn fill(
+        &mut self,
+        socket: &mut (impl AsyncBufRead + Unpin),
+        end: usize,
+    ) -> Result<(), Closed> {
+        self.bytes.reserve_exact(end - self.bytes.len());
+        while self.bytes.len() < end {
+            let missing = end - self.bytes.len();
+            if matches!(
+                socket.read_buf(&mut (&mut self.bytes).limit(missing)).await,
+                Ok(0) | Err(_)
+            ) {
+                return Err(Closed::Incomplete);
+            }
+        }
+        Ok(())
+    }
+}
+
+async fn in_time<T>(reading: impl Future<Output = Result<T, Closed>>) -> Result<T, Closed> {
+    timeout(FRAME_WAIT, reading).await.unwrap_or(Err(Closed::TimedOut(FRAME_WAIT)))
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+    use tokio::io::{AsyncWriteExt, BufReader, duplex};
+    use tokio::time::Instant;
+
+    use super::*;
+
+    fn memory() -> FrameMemory {
+        AddressQuotas::new(RequestMemory::default()).of([10, 0, 0, 1].into())
+    }
+
+    /// A Produce frame of `length` bytes, with its length.
+    fn frame(length: u32) -> Vec<u8> {
+        let body = (2..length).map(|at| at.to_le_bytes()[0]);
+        length.to_be_bytes().into_iter().chain([0, 0]).chain(body).collect()
+    }
+
+    #[tokio::test]
+    async fn frames_are_separated_however_the_bytes_arrive() {
+        let frames = [10, 65_536, 65_537, 300_000, 11].map(frame);
+        for chunk in [3, 1_000, 1 << 20] {
+            let (mut client, socket) = duplex(chunk);
+            let sent = frames.concat();
+            let reading = async {
+                let mut socket = BufReader::new(socket);
+                for expected in &frames {
+                    let started = start(&mut socket).await.unwrap();
+                    let (bytes, _) = started.finish(&mut socket, &memory()).await.unwrap();
+                    assert!(bytes == expected[4..], "a frame of {} bytes", expected.len());
+                }
+            };
+            tokio::join!(client.write_all(&sent), reading).0.unwrap();
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_client_is_closed_after_the_timeout_of_its_state() {
+        let whole = frame(100_000);
+        for (sent, wait, reason) in [
+            (0, IDLE_WAIT, "idle"),
+            (1, FRAME_WAIT, "timeout"),
+            (5_000, FRAME_WAIT, "timeout"),
+            (99_000, FRAME_WAIT, "timeout"),
+        ] {
+            let (mut client, socket) = duplex(whole.len());
+            client.write_all(&whole[..sent]).await.unwrap();
+            let (mut socket, begun) = (BufReader::new(socket), Instant::now());
+            let read = async { start(&mut socket).await?.finish(&mut socket, &memory()).await };
+            assert_eq!(read.await.unwrap_err().reason(), Some(reason), "{sent} bytes");
+            assert_eq!(begun.elapsed(), wait, "{sent} bytes");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_large_frames_of_one_address_leave_memory_for_all_other_requests() {
+        let mut quotas = AddressQuotas::new(RequestMemory::default());
+        let mut reserve = |host: u8, length: usize| {
+            quotas.of([10, 0, 0, host].into()).reserve(ApiKey::Produce, length).now_or_never()
+        };
+        let held: Vec<_> = (0..20).filter_map(|_| reserve(1, 16 << 20)).collect();
+        assert_eq!(held.len(), 4, "a quarter of 256 MiB");
+        assert!(reserve(1, START_BYTES_MAX).is_some(), "a small frame from the same address");
+        assert!(reserve(2, 16 << 20).is_some(), "a large frame from another address");
+        drop(held);
+        assert!(reserve(1, 16 << 20).is_some());
+    }
+}

@@ -1,0 +1,46 @@
+//! The requests on consumer groups. The group protocol itself is in [`quipu_groups::classic`].
+
+mod describe;
+mod find_coordinator;
+mod membership;
+mod offsets;
+
+use quipu_groups::GroupError;
+use quipu_groups::classic::Rejection;
+use quipu_kafka_wire::KafkaError;
+
+use super::call::Call;
+
+pub(super) use describe::{describe_groups, list_groups};
+pub(super) use find_coordinator::find_coordinator;
+pub(super) use membership::{heartbeat, join_group, leave_group, sync_group};
+pub(super) use offsets::{offset_commit, offset_fetch};
+
+/// The wire code of an error. Kafka distinguishes some errors more finely than Quipu's codes do.
+#[expect(clippy::wildcard_enum_match_arm, reason = "`error_map` covers all other errors")]
+fn error_code(call: &Call<'_>, error: &GroupError) -> KafkaError {
+    let specific = match error {
+        // These two are ordinary steps of a rebalance, and do not count as failed requests.
+        GroupError::Classic(Rejection::MemberIdRequired { .. }) => {
+            return KafkaError::MemberIdRequired;
+        }
+        GroupError::Classic(Rejection::RebalanceInProgress) => {
+            return KafkaError::RebalanceInProgress;
+        }
+        GroupError::Classic(Rejection::InvalidSessionTimeout { .. }) => {
+            Some(KafkaError::InvalidSessionTimeout)
+        }
+        GroupError::Classic(Rejection::InconsistentProtocol { .. })
+        | GroupError::OtherProtocol { .. } => Some(KafkaError::InconsistentGroupProtocol),
+        _ => None,
+    };
+    // Most group responses have no field for the message.
+    tracing::debug!(api = call.api.name(), client = call.client_id, %error, "rejected a request");
+    let general = call.fail(error);
+    specific.unwrap_or(general)
+}
+
+/// The wire code of a result.
+fn result_code(call: &Call<'_>, result: Result<(), GroupError>) -> KafkaError {
+    result.map_or_else(|error| error_code(call, &error), |()| KafkaError::None)
+}

@@ -1,0 +1,97 @@
+//! ListGroups and DescribeGroups. Native groups appear as classic groups of consumers, so that Kafka
+//! tools show their members and their lag.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use quipu_groups::classic::{Description, Phase};
+use quipu_kafka_wire::api::{
+    DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroup, DescribedGroupMember,
+    ListGroupsRequest, ListGroupsResponse, ListedGroup,
+};
+
+use super::error_code;
+use crate::kafka::call::Call;
+
+/// The type of every group (KIP-848). Tools choose their further requests by it.
+const GROUP_TYPE: &str = "classic";
+/// The state of a group that does not exist.
+const DEAD: &str = "Dead";
+
+pub(in crate::kafka) fn list_groups(
+    call: &Call<'_>,
+    request: ListGroupsRequest,
+) -> ListGroupsResponse {
+    let (states, types) = (Filter::new(&request.states_filter), Filter::new(&request.types_filter));
+    let (mut groups, _) = call.broker.groups().list_groups();
+    groups.retain(|group| types.accepts(GROUP_TYPE) && states.accepts(state(group.phase)));
+    let groups = groups.into_iter().map(|group| ListedGroup {
+        group_id: group.name.into(),
+        protocol_type: group.protocol_type,
+        group_state: state(group.phase).to_owned(),
+        group_type: GROUP_TYPE.to_owned(),
+    });
+    ListGroupsResponse { groups: groups.collect(), ..Default::default() }
+}
+
+/// A set of names that are compared without regard to case. An empty set accepts every name.
+struct Filter(BTreeSet<String>);
+
+impl Filter {
+    fn new(names: &[String]) -> Self {
+        Self(names.iter().map(|name| name.to_ascii_lowercase()).collect())
+    }
+
+    fn accepts(&self, name: &str) -> bool {
+        self.0.is_empty() || self.0.contains(&name.to_ascii_lowercase())
+    }
+}
+
+/// A group that is named twice is described once, so that a small request cannot multiply it.
+pub(in crate::kafka) fn describe_groups(
+    call: &Call<'_>,
+    request: DescribeGroupsRequest,
+) -> DescribeGroupsResponse {
+    let mut seen = BTreeSet::new();
+    let groups = request.groups.iter().filter(|name| seen.insert(*name)).map(|name| {
+        let group = match call.broker.groups().describe_as_classic(name) {
+            Ok(Some(group)) => described(group),
+            Ok(None) => DescribedGroup { group_state: DEAD.to_owned(), ..Default::default() },
+            Err(error) => {
+                DescribedGroup { error_code: error_code(call, &error), ..Default::default() }
+            }
+        };
+        DescribedGroup { group_id: name.clone(), ..group }
+    });
+    DescribeGroupsResponse { groups: groups.collect(), ..Default::default() }
+}
+
+fn described(group: Description) -> DescribedGroup {
+    // As in Kafka, only a stable group reports its protocol, subscriptions and assignments.
+    let is_stable = group.phase == Phase::Stable;
+    let if_stable = |bytes| if is_stable { bytes } else { Bytes::new() };
+    let members = group.members.into_iter().map(|member| DescribedGroupMember {
+        member_id: member.id.into(),
+        group_instance_id: None,
+        client_id: member.client,
+        client_host: member.host,
+        member_metadata: if_stable(member.metadata),
+        member_assignment: if_stable(member.assignment),
+    });
+    DescribedGroup {
+        group_state: state(group.phase).to_owned(),
+        protocol_type: group.protocol_type,
+        protocol_data: if is_stable { group.protocol } else { String::new() },
+        members: members.collect(),
+        ..Default::default()
+    }
+}
+
+const fn state(phase: Phase) -> &'static str {
+    match phase {
+        Phase::Empty => "Empty",
+        Phase::Preparing => "PreparingRebalance",
+        Phase::Completing => "CompletingRebalance",
+        Phase::Stable => "Stable",
+    }
+}

@@ -1,0 +1,173 @@
+//! JoinGroup, SyncGroup, Heartbeat and LeaveGroup.
+//!
+//! Static membership (KIP-345) starts with JoinGroup version 5, which is not offered. librdkafka
+//! still sends its instance id in the other requests, where it is ignored.
+
+use std::time::Duration;
+
+use quipu_groups::GroupError;
+use quipu_groups::classic::{
+    self, Generation, Identity, Join, Joined, MemberId, Protocol, Rejection, SyncRequest, Synced,
+};
+use quipu_kafka_wire::api::{
+    HeartbeatRequest, HeartbeatResponse, JoinGroupRequest, JoinGroupResponse,
+    JoinGroupResponseMember, LeaveGroupRequest, LeaveGroupResponse, MemberResponse,
+    SyncGroupRequest, SyncGroupResponse,
+};
+use quipu_runtime::Rng;
+use quipu_types::limits;
+
+use super::{error_code, result_code};
+use crate::kafka::call::Call;
+
+/// The first version of JoinGroup whose clients repeat the request with a new id (KIP-394).
+const JOIN_WITH_RESERVED_ID: i16 = 4;
+/// The first version of LeaveGroup with a list of members.
+const LEAVE_BATCHED: i16 = 3;
+/// The length of a generated id's suffix: a hyphen and 128 bits in hexadecimal.
+const ID_SUFFIX_BYTES: usize = 33;
+
+pub(in crate::kafka) async fn join_group(
+    call: &Call<'_>,
+    request: JoinGroupRequest,
+) -> JoinGroupResponse {
+    let given = request.member_id.clone();
+    match join(call, request).await {
+        Ok(joined) => {
+            let members = joined.members.into_iter().map(|(member, metadata)| {
+                JoinGroupResponseMember { member_id: member.into(), metadata }
+            });
+            JoinGroupResponse {
+                generation_id: joined.generation.get(),
+                protocol_name: joined.protocol,
+                leader: joined.leader.into(),
+                member_id: joined.member.into(),
+                members: members.collect(),
+                ..Default::default()
+            }
+        }
+        Err(error) => {
+            let error_code = error_code(call, &error);
+            let member_id =
+                if let GroupError::Classic(Rejection::MemberIdRequired { member }) = error {
+                    member.into()
+                } else {
+                    given
+                };
+            JoinGroupResponse { error_code, member_id, ..Default::default() }
+        }
+    }
+}
+
+async fn join(call: &Call<'_>, request: JoinGroupRequest) -> Result<Joined, GroupError> {
+    let generated = || generate_id(call.client_id, &mut Rng::from_entropy());
+    let identity = match request.member_id.as_str() {
+        "" if call.version >= JOIN_WITH_RESERVED_ID => Identity::Reserve(generated()),
+        "" => Identity::New(generated()),
+        given => Identity::Known(classic::member_id(given)?),
+    };
+    let positive = |ms: i32| u64::try_from(ms).ok().filter(|ms| *ms > 0).map(Duration::from_millis);
+    let session_timeout = positive(request.session_timeout_ms).unwrap_or_default();
+    let protocols = request.protocols.into_iter();
+    let join = Join {
+        identity,
+        client: call.client_id.to_owned(),
+        host: call.peer.ip().to_string(),
+        session_timeout,
+        // Version 0 has no rebalance timeout.
+        rebalance_timeout: positive(request.rebalance_timeout_ms).unwrap_or(session_timeout),
+        initial_delay: call.config.group_initial_delay,
+        protocol_type: request.protocol_type,
+        protocols: protocols.map(|it| Protocol { name: it.name, metadata: it.metadata }).collect(),
+    };
+    call.broker.groups().join_classic(&request.group_id, join).await
+}
+
+/// A new member id. It starts with the client id, so that operators recognize the member.
+fn generate_id(client_id: &str, rng: &mut Rng) -> MemberId {
+    let allowed = client_id.chars().filter(|it| it.is_ascii_alphanumeric() || "._-".contains(*it));
+    let prefix: String = allowed.take(limits::MEMBER_ID_BYTES_MAX - ID_SUFFIX_BYTES).collect();
+    let id = format!("{prefix}-{:016x}{:016x}", rng.next_u64(), rng.next_u64());
+    MemberId::new(&id).expect("the id has only allowed characters and is not too long")
+}
+
+pub(in crate::kafka) async fn sync_group(
+    call: &Call<'_>,
+    request: SyncGroupRequest,
+) -> SyncGroupResponse {
+    match sync(call, request).await {
+        Ok(Synced { protocol_type, protocol, assignment }) => SyncGroupResponse {
+            protocol_type: Some(protocol_type),
+            protocol_name: Some(protocol),
+            assignment,
+            ..Default::default()
+        },
+        Err(error) => {
+            SyncGroupResponse { error_code: error_code(call, &error), ..Default::default() }
+        }
+    }
+}
+
+async fn sync(call: &Call<'_>, request: SyncGroupRequest) -> Result<Synced, GroupError> {
+    let assignments = request.assignments.into_iter();
+    let assignments =
+        assignments.filter_map(|it| Some((MemberId::new(&it.member_id).ok()?, it.assignment)));
+    let sync = SyncRequest {
+        member: classic::member_id(&request.member_id)?,
+        generation: Generation::new(request.generation_id),
+        protocol_type: request.protocol_type,
+        protocol: request.protocol_name,
+        assignments: assignments.collect(),
+    };
+    call.broker.groups().sync_classic(&request.group_id, sync).await
+}
+
+pub(in crate::kafka) fn heartbeat(call: &Call<'_>, request: HeartbeatRequest) -> HeartbeatResponse {
+    let (groups, generation) = (call.broker.groups(), Generation::new(request.generation_id));
+    let result = groups.heartbeat_classic(&request.group_id, &request.member_id, generation);
+    HeartbeatResponse { error_code: result_code(call, result), ..Default::default() }
+}
+
+pub(in crate::kafka) fn leave_group(
+    call: &Call<'_>,
+    request: LeaveGroupRequest,
+) -> LeaveGroupResponse {
+    let (groups, group) = (call.broker.groups(), request.group_id.as_str());
+    if call.version < LEAVE_BATCHED {
+        let results = groups.leave_classic(group, std::iter::once(request.member_id.as_str()));
+        let result = results.and_then(|results| results.into_iter().collect());
+        return LeaveGroupResponse { error_code: result_code(call, result), ..Default::default() };
+    }
+    match groups.leave_classic(group, request.members.iter().map(|it| it.member_id.as_str())) {
+        Ok(results) => {
+            let members = request.members.into_iter().zip(results);
+            let members = members.map(|(member, result)| MemberResponse {
+                member_id: member.member_id,
+                group_instance_id: member.group_instance_id,
+                error_code: result_code(call, result),
+            });
+            LeaveGroupResponse { members: members.collect(), ..Default::default() }
+        }
+        Err(error) => {
+            LeaveGroupResponse { error_code: error_code(call, &error), ..Default::default() }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_client_id_gives_a_valid_and_new_member_id() {
+        let mut rng = Rng::seeded(1);
+        let long = "x".repeat(1_000);
+        for (client, prefix) in
+            [("sms-1", "sms-1"), ("", ""), ("é a/b\n", "ab"), (&long, &long[..31])]
+        {
+            let id = generate_id(client, &mut rng);
+            assert_eq!(id.as_str().rsplit_once('-').unwrap().0, prefix);
+            assert_ne!(id, generate_id(client, &mut rng));
+        }
+    }
+}

@@ -1,0 +1,209 @@
+//! OffsetCommit and OffsetFetch. Kafka names topics, and positions are stored by topic id.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quipu_broker::topics::LookupError;
+use quipu_groups::classic::{ClassicCommit, ClassicPosition, Generation};
+use quipu_groups::{GroupError, StoredOffset};
+use quipu_kafka_wire::KafkaError;
+use quipu_kafka_wire::api::{
+    OffsetCommitRequest, OffsetCommitResponse, OffsetCommitResponsePartition,
+    OffsetCommitResponseTopic, OffsetFetchRequest, OffsetFetchRequestTopic, OffsetFetchResponse,
+    OffsetFetchResponseGroup, OffsetFetchResponsePartition, OffsetFetchResponseTopic,
+};
+use quipu_runtime::Deadline;
+use quipu_types::{ErrorCode, PartitionId, TopicId};
+
+use super::{error_code, result_code};
+use crate::kafka::call::{Call, partition_index, wire_offset};
+
+/// The first version of OffsetFetch with an error code for the whole group.
+const FETCH_WITH_GROUP_ERROR: i16 = 2;
+/// The first version of OffsetFetch with a list of groups (KIP-709).
+const FETCH_BATCHED: i16 = 8;
+/// The offset of a partition without a position.
+const NO_OFFSET: i64 = -1;
+
+/// The requested partitions by topic name. A partition that is listed twice gets one response, so
+/// that a small request cannot multiply a position's metadata.
+type Requested = BTreeMap<String, BTreeSet<i32>>;
+
+pub(in crate::kafka) async fn offset_commit(
+    call: &Call<'_>,
+    request: OffsetCommitRequest,
+) -> OffsetCommitResponse {
+    let deadline = call.deadline(0);
+    let names = request.topics.iter().map(|topic| topic.name.as_str()).collect();
+    let ids = topic_ids(call, names, deadline).await;
+    // A partition that is passed to the coordinator has no error yet.
+    let (mut topics, mut positions) = (Vec::new(), Vec::new());
+    for (at, topic) in request.topics.into_iter().enumerate() {
+        let id = ids.as_ref().map(|ids| ids[at]);
+        let partitions = topic.partitions.into_iter().map(|given| {
+            let partition = id.map(|id| partition_id(id, given.partition_index));
+            let error_code = match partition {
+                Ok(Some(partition)) => {
+                    let metadata = given.committed_metadata.unwrap_or_default();
+                    let offset = given.committed_offset;
+                    positions.push(ClassicPosition { partition, offset, metadata });
+                    KafkaError::None
+                }
+                Ok(None) => call.fail_with(ErrorCode::UnknownTopic),
+                Err(code) => *code,
+            };
+            OffsetCommitResponsePartition { partition_index: given.partition_index, error_code }
+        });
+        topics
+            .push(OffsetCommitResponseTopic { name: topic.name, partitions: partitions.collect() });
+    }
+    let generation = request.generation_id_or_member_epoch;
+    let is_member = generation >= 0 || !request.member_id.is_empty();
+    let member = is_member.then(|| (request.member_id, Generation::new(generation)));
+    let commit = ClassicCommit { group: request.group_id, member, positions };
+    let committed = call.broker.groups().commit_classic(commit, deadline).await;
+    let partitions = topics.iter_mut().flat_map(|topic| &mut topic.partitions);
+    match committed {
+        Ok(results) => {
+            let passed = partitions.filter(|partition| partition.error_code == KafkaError::None);
+            passed.zip(results).for_each(|(it, result)| it.error_code = result_code(call, result));
+        }
+        Err(error) => {
+            let code = error_code(call, &error);
+            partitions.for_each(|partition| partition.error_code = code);
+        }
+    }
+    OffsetCommitResponse { topics, ..Default::default() }
+}
+
+pub(in crate::kafka) async fn offset_fetch(
+    call: &Call<'_>,
+    request: OffsetFetchRequest,
+) -> OffsetFetchResponse {
+    let deadline = call.deadline(0);
+    if call.version < FETCH_BATCHED {
+        let OffsetFetchResponseGroup { topics, error_code, .. } =
+            fetch_group(call, request.group_id, request.topics, deadline).await;
+        return OffsetFetchResponse { topics, error_code, ..Default::default() };
+    }
+    let (mut groups, mut seen) = (Vec::new(), BTreeSet::new());
+    for group in request.groups {
+        if seen.insert(group.group_id.clone()) {
+            groups.push(fetch_group(call, group.group_id, group.topics, deadline).await);
+        }
+    }
+    OffsetFetchResponse { groups, ..Default::default() }
+}
+
+/// The positions of a group in the given partitions, or all its positions.
+async fn fetch_group(
+    call: &Call<'_>,
+    group_id: String,
+    topics: Option<Vec<OffsetFetchRequestTopic>>,
+    deadline: Deadline,
+) -> OffsetFetchResponseGroup {
+    let requested = topics.map(|topics| {
+        let mut requested = Requested::new();
+        for topic in topics {
+            requested.entry(topic.name).or_default().extend(topic.partition_indexes);
+        }
+        requested
+    });
+    let fetched = match &requested {
+        Some(requested) => fetch_requested(call, &group_id, requested, deadline).await,
+        None => fetch_all(call, &group_id, deadline).await.map_err(|it| error_code(call, &it)),
+    };
+    match fetched {
+        Ok(topics) => OffsetFetchResponseGroup { group_id, topics, error_code: KafkaError::None },
+        Err(error_code) => {
+            let failed = requested.filter(|_| call.version < FETCH_WITH_GROUP_ERROR);
+            let topics = failed.into_iter().flatten().map(|(name, indexes)| {
+                let failed = |index| OffsetFetchResponsePartition {
+                    error_code,
+                    ..fetched_partition(index, None)
+                };
+                OffsetFetchResponseTopic {
+                    name,
+                    partitions: indexes.into_iter().map(failed).collect(),
+                }
+            });
+            OffsetFetchResponseGroup { group_id, topics: topics.collect(), error_code }
+        }
+    }
+}
+
+async fn fetch_requested(
+    call: &Call<'_>,
+    group: &str,
+    requested: &Requested,
+    deadline: Deadline,
+) -> Result<Vec<OffsetFetchResponseTopic>, KafkaError> {
+    let ids = topic_ids(call, requested.keys().map(String::as_str).collect(), deadline).await?;
+    let mut partitions = Vec::new();
+    for (indexes, id) in requested.values().zip(&ids) {
+        partitions.extend(indexes.iter().filter_map(|index| partition_id(*id, *index)));
+    }
+    let stored = call.broker.groups().fetch_offsets(group, Some(&partitions), deadline).await;
+    let stored = stored.map_err(|error| error_code(call, &error))?;
+    let mut stored: BTreeMap<_, _> = stored.into_iter().map(|it| (it.partition, it)).collect();
+    let topics = requested.iter().zip(ids).map(|((name, indexes), id)| {
+        let partitions = indexes.iter().map(|index| {
+            fetched_partition(*index, partition_id(id, *index).and_then(|it| stored.remove(&it)))
+        });
+        OffsetFetchResponseTopic { name: name.clone(), partitions: partitions.collect() }
+    });
+    Ok(topics.collect())
+}
+
+/// All positions of a group, except those in deleted topics.
+async fn fetch_all(
+    call: &Call<'_>,
+    group: &str,
+    deadline: Deadline,
+) -> Result<Vec<OffsetFetchResponseTopic>, GroupError> {
+    let stored = call.broker.groups().fetch_offsets(group, None, deadline).await?;
+    let image = call.broker.image();
+    let mut topics: BTreeMap<&str, Vec<OffsetFetchResponsePartition>> = BTreeMap::new();
+    for stored in stored {
+        let Some(topic) = image.topic_by_id(&stored.partition.topic) else { continue };
+        let Ok(index) = i32::try_from(stored.partition.index.get()) else { continue };
+        topics.entry(topic.name.as_str()).or_default().push(fetched_partition(index, Some(stored)));
+    }
+    let topics = topics.into_iter();
+    Ok(topics
+        .map(|(name, partitions)| OffsetFetchResponseTopic { name: name.into(), partitions })
+        .collect())
+}
+
+fn fetched_partition(index: i32, stored: Option<StoredOffset>) -> OffsetFetchResponsePartition {
+    let (committed_offset, metadata) = stored.map_or((NO_OFFSET, String::new()), |stored| {
+        (wire_offset(stored.committed.offset), stored.committed.metadata)
+    });
+    OffsetFetchResponsePartition {
+        partition_index: index,
+        committed_offset,
+        metadata: Some(metadata),
+        ..Default::default()
+    }
+}
+
+/// The id of each topic, or `None` if it does not exist.
+///
+/// # Errors
+/// If this node cannot confirm that a topic does not exist. Reporting no position instead would
+/// make a consumer reset its offset.
+async fn topic_ids(
+    call: &Call<'_>,
+    names: Vec<&str>,
+    deadline: Deadline,
+) -> Result<Vec<Option<TopicId>>, KafkaError> {
+    let topics = call.broker.topics_named(names, deadline).await;
+    let ids = topics.into_iter().map(|topic| match topic {
+        Err(error @ LookupError::MetadataUnavailable) => Err(call.fail(&error)),
+        topic => Ok(topic.ok().map(|topic| topic.id)),
+    });
+    ids.collect()
+}
+
+fn partition_id(topic: Option<TopicId>, index: i32) -> Option<PartitionId> {
+    Some(PartitionId::new(topic?, partition_index(index)))
+}

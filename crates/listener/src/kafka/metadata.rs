@@ -1,0 +1,155 @@
+//! Metadata: the nodes and the leaders of partitions. It also creates topics on first use.
+
+use std::collections::{HashMap, HashSet};
+
+use futures::future::join_all;
+use quipu_broker::cluster::{NodeView, PartitionView, TopicFilter, TopicMissing, TopicView};
+use quipu_broker::topics::{CreateTopic, CreateTopicError, LookupError, YieldBudget};
+use quipu_kafka_wire::KafkaError;
+use quipu_kafka_wire::api::{
+    DescribeClusterBroker, DescribeClusterResponse, MetadataRequest, MetadataRequestTopic,
+    MetadataResponse, MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
+};
+use quipu_types::{ErrorCode, NodeId, TopicId};
+
+use super::call::{Call, broker_id};
+
+/// Maximum number of topics that one request creates. The client retries for the others.
+pub(super) const CREATED_TOPICS_MAX: usize = 100;
+/// How long a request waits for the topics that it creates. The client retries after that.
+const CREATE_WAIT_MS: i32 = 1_000;
+
+/// Handles a request. A topic that is listed more than once is described once.
+pub(super) async fn handle(call: &Call<'_>, request: MetadataRequest) -> MetadataResponse {
+    let may_create = call.config.creates_topics && request.allow_auto_topic_creation;
+    let filter = filter(request.topics, call.version);
+    let mut metadata = call.broker.cluster_metadata(&filter, call.deadline(0)).await;
+    let created = if may_create { create(call, &metadata.topics).await } else { HashMap::new() };
+    if !created.is_empty() {
+        metadata = call.broker.cluster_metadata(&filter, call.deadline(0)).await;
+    }
+    let alive: Vec<NodeId> =
+        metadata.nodes.iter().filter(|node| node.is_alive).map(|node| node.node).collect();
+    let mut budget = YieldBudget::default();
+    let mut topics = Vec::with_capacity(metadata.topics.len());
+    for found in metadata.topics {
+        budget.after(found.as_ref().map_or(1, |topic| topic.partitions.len())).await;
+        topics.push(match found {
+            Ok(view) => topic(call, &view, &alive),
+            Err(TopicMissing::Name { name, error }) => {
+                let error_code = match (created.get(&name), &error) {
+                    (Some(Err(error)), _) => call.fail(error),
+                    (_, LookupError::Unknown { .. }) if may_create => {
+                        call.fail_with(ErrorCode::LeaderUnknown)
+                    }
+                    _ => call.fail(&error),
+                };
+                MetadataResponseTopic { error_code, name: Some(name), ..Default::default() }
+            }
+            Err(TopicMissing::Id { topic, error }) => MetadataResponseTopic {
+                error_code: call.fail(&error),
+                topic_id: topic.get(),
+                ..Default::default()
+            },
+        });
+    }
+    MetadataResponse {
+        brokers: metadata.nodes.into_iter().filter_map(|node| broker(call, node)).collect(),
+        cluster_id: Some(metadata.cluster.to_string()),
+        // Clients send administrative requests to the controller, and every node accepts them.
+        controller_id: broker_id(call.broker.node()),
+        topics,
+        ..Default::default()
+    }
+}
+
+/// Handles DescribeCluster, whose response is that of Metadata without topics.
+pub(super) async fn describe_cluster(call: &Call<'_>) -> DescribeClusterResponse {
+    let metadata = call.broker.cluster_metadata(&TopicFilter::default(), call.deadline(0)).await;
+    let brokers = metadata.nodes.into_iter().filter_map(|node| broker(call, node));
+    let brokers = brokers.map(|MetadataResponseBroker { node_id, host, port, rack }| {
+        DescribeClusterBroker { broker_id: node_id, host, port, rack }
+    });
+    DescribeClusterResponse {
+        cluster_id: metadata.cluster.to_string(),
+        controller_id: broker_id(call.broker.node()),
+        brokers: brokers.collect(),
+        ..Default::default()
+    }
+}
+
+fn filter(topics: Option<Vec<MetadataRequestTopic>>, version: i16) -> TopicFilter {
+    // Version 0 has no null, so an empty list requests all topics.
+    let Some(topics) = topics.filter(|topics| version > 0 || !topics.is_empty()) else {
+        return TopicFilter { is_all: true, ..TopicFilter::default() };
+    };
+    let mut filter = TopicFilter::default();
+    let (mut names, mut ids) = (HashSet::new(), HashSet::new());
+    for MetadataRequestTopic { topic_id, name } in &topics {
+        // The Java client sends an empty name together with an id.
+        match name.as_ref().filter(|_| topic_id.is_nil()) {
+            Some(name) if names.insert(name) => filter.names.push(name.clone()),
+            None if ids.insert(topic_id) => filter.ids.push(TopicId::new(*topic_id)),
+            Some(_) | None => {}
+        }
+    }
+    filter
+}
+
+/// Creates topics that do not exist, with default settings. Returns the result for each name.
+async fn create(
+    call: &Call<'_>,
+    topics: &[Result<TopicView, TopicMissing>],
+) -> HashMap<String, Result<(), CreateTopicError>> {
+    let deadline = call.deadline(CREATE_WAIT_MS);
+    let mut creations = Vec::new();
+    for topic in topics {
+        if let Err(TopicMissing::Name { name, error: LookupError::Unknown { .. } }) = topic
+            && creations.len() < CREATED_TOPICS_MAX
+        {
+            let topic = CreateTopic { name: name.clone(), ..CreateTopic::default() };
+            creations.push(async move {
+                let created = call.broker.create_topic(&topic, deadline).await;
+                (topic.name, created.map(drop))
+            });
+        }
+    }
+    join_all(creations).await.into_iter().collect()
+}
+
+fn broker(call: &Call<'_>, node: NodeView) -> Option<MetadataResponseBroker> {
+    let address = call.address_of(node.node)?;
+    Some(MetadataResponseBroker {
+        node_id: broker_id(node.node),
+        host: address.host.clone(),
+        port: i32::from(address.port),
+        rack: Some(node.rack).filter(|rack| !rack.is_empty()),
+    })
+}
+
+fn topic(call: &Call<'_>, view: &TopicView, alive: &[NodeId]) -> MetadataResponseTopic {
+    let partition = |(partition_index, partition): (i32, &PartitionView)| {
+        let replicas = |is_listed: &dyn Fn(&NodeId) -> bool| {
+            partition.replicas.iter().copied().filter(is_listed).map(broker_id).collect()
+        };
+        let leader = partition.leader.filter(|leader| call.address_of(*leader).is_some());
+        MetadataResponsePartition {
+            error_code: match leader {
+                Some(_) => KafkaError::None,
+                None => call.fail_with(ErrorCode::LeaderUnknown),
+            },
+            partition_index,
+            leader_id: leader.map_or(-1, broker_id),
+            replica_nodes: replicas(&|_| true),
+            isr_nodes: replicas(&|node| alive.contains(node)),
+            offline_replicas: replicas(&|node| !alive.contains(node)),
+            ..Default::default()
+        }
+    };
+    MetadataResponseTopic {
+        name: Some(view.topic.name.to_string()),
+        topic_id: view.topic.id.get(),
+        partitions: (0..).zip(&view.partitions).map(partition).collect(),
+        ..Default::default()
+    }
+}

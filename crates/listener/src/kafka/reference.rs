@@ -1,0 +1,136 @@
+//! Generates `docs/reference/kafka.md` from the tables that the port itself uses.
+
+use std::time::Duration;
+
+use quipu_broker::topics::TopicConfig;
+use quipu_kafka_wire::{ApiKey, KafkaError};
+use quipu_types::{ByteCount, NodeId, limits};
+
+use super::address::Address;
+use super::config_map::{self, Meaning, NodeFacts, TOPIC_SETTINGS};
+use super::env::Config;
+use super::frame::{FRAME_WAIT, IDLE_WAIT};
+use super::metadata::CREATED_TOPICS_MAX;
+
+const INTRODUCTION: &str = "# Kafka protocol
+
+`quipu dev` serves Kafka clients on 127.0.0.1:9092. A single node started with `quipu serve` does so \
+if `listeners.kafka` is set; see [Settings](config.md). Clusters of several nodes do not open the \
+port yet. The port has no TLS and no authentication.
+";
+
+const DIFFERENCES: &str = "## Differences from Kafka
+
+[Use Kafka clients](../how-to/kafka-clients.md#differences-from-kafka) lists the differences that \
+applications notice. In addition:
+
+- Produce versions 0 to 2 are advertised, because librdkafka up to 2.11.0 does not compress \
+otherwise, but they are rejected with error 35.
+- There are no fetch sessions and no leader epochs.
+- Only the numbers of partitions and replicas are taken from a replica assignment.
+- A group id has at most 255 bytes.
+";
+
+/// The reference page of the Kafka port, as Markdown.
+#[must_use]
+pub fn reference() -> String {
+    [INTRODUCTION, &apis(), &topic_settings(), &node_settings(), &limits(), DIFFERENCES, &errors()]
+        .join("\n")
+}
+
+fn apis() -> String {
+    let rows = ApiKey::ALL.iter().map(|api| {
+        let (min, max) = api.versions().into_inner();
+        let bytes_max = ByteCount::new(api.frame_bytes_max() as u64);
+        format!("| {} | {} | {min} to {max} | {bytes_max} |\n", api.key(), api.name())
+    });
+    format!(
+        "## APIs\n\n| Key | API | Versions | Largest request |\n|---|---|---|---|\n{}",
+        rows.collect::<String>()
+    )
+}
+
+fn topic_settings() -> String {
+    let defaults = TopicConfig::for_replication(1);
+    let (mut rows, mut ignored) = (String::new(), Vec::new());
+    for (name, _, meaning) in TOPIC_SETTINGS {
+        match meaning {
+            Meaning::Setting(key) => {
+                let default = config_map::to_kafka(&defaults.get(*key));
+                let bounds = key.bounds().map(|bounds| match bounds.into_inner() {
+                    (min, u64::MAX) => format!("{min} or more"),
+                    (min, max) => format!("{min} to {max}"),
+                });
+                let bounds = bounds.unwrap_or_default();
+                rows.push_str(&format!("| `{name}` | `{key}` | `{default}` | {bounds} |\n"));
+            }
+            Meaning::Disabled => {
+                rows.push_str(&format!("| `{name}` | | `false` | only `false` |\n"))
+            }
+            Meaning::Ignored(_) => ignored.push(format!("`{name}`")),
+        }
+    }
+    format!(
+        "## Topic settings\n\nCreateTopics and DescribeConfigs use Kafka's names and units. A value \
+         below the minimum is raised to it, and `min.insync.replicas` is raised to a majority of \
+         the replicas. A value above the maximum or an unknown name is rejected with error 40. For \
+         the two retention settings, -1 means unlimited.\n\n\
+         | Kafka | Quipu | Default | Bounds |\n|---|---|---|---|\n{rows}\n\
+         These settings are accepted but have no effect: {}.\n",
+        ignored.join(", ")
+    )
+}
+
+fn node_settings() -> String {
+    // Only the names are listed, so the values do not matter.
+    let config = Config {
+        advertised: Address { host: String::new(), port: 0 },
+        creates_topics: false,
+        group_initial_delay: Duration::ZERO,
+        data_dir: String::new(),
+    };
+    let facts = NodeFacts { node: NodeId::new(1), replication: 1, config: &config };
+    let entries = config_map::describe_node(&facts);
+    let names: Vec<String> = entries.iter().map(|entry| format!("`{}`", entry.name)).collect();
+    format!(
+        "## Broker settings\n\nDescribeConfigs reports these read-only settings for a broker: {}.\n",
+        names.join(", ")
+    )
+}
+
+fn limits() -> String {
+    format!(
+        "## Limits\n\nA connection handles one request at a time. A fetch waits for at most {} s \
+         and returns at most {}. One Metadata request creates at most {CREATED_TOPICS_MAX} \
+         topics.\n\n\
+         The node closes a connection, and counts that in `quipu_kafka_connections_closed_total`, \
+         if:\n\n\
+         - a request is malformed or too large, or has an unsupported API or version;\n\
+         - a request lists more than {} batches, groups, members, resources, or topics to \
+         create or delete;\n\
+         - a Produce request with `acks=0` fails;\n\
+         - the rest of a request does not arrive within {} s;\n\
+         - no request arrives for {} minutes.\n\n\
+         The limits of the client port also apply: see `quipu_connections_refused_total` in \
+         [Metrics](metrics.md).\n",
+        limits::FETCH_WAIT_MS_MAX / 1_000,
+        ByteCount::new(limits::FETCH_RESPONSE_BYTES_MAX as u64),
+        limits::REQUEST_PARTITIONS_MAX,
+        FRAME_WAIT.as_secs(),
+        IDLE_WAIT.as_secs() / 60,
+    )
+}
+
+fn errors() -> String {
+    let rows = ApiKey::ALL.iter().map(|api| {
+        let errors = api.errors().iter().filter(|error| error.code() > KafkaError::None.code());
+        let errors: Vec<String> =
+            errors.map(|error| format!("{} {error:?}", error.code())).collect();
+        format!("| {} | {} |\n", api.name(), errors.join(", "))
+    });
+    format!(
+        "## Error codes\n\nA response contains no codes other than these and -1 \
+         (UnknownServerError).\n\n| API | Codes |\n|---|---|\n{}",
+        rows.collect::<String>()
+    )
+}

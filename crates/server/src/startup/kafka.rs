@@ -1,0 +1,46 @@
+//! The Kafka ports. They are bound early, so that a port conflict fails the start immediately, and
+//! served last.
+
+use std::io::ErrorKind;
+use std::net::SocketAddr;
+
+use anyhow::Context;
+use quipu_connections::{Limits, Port};
+use quipu_listener::kafka::{self, Address};
+use quipu_runtime::Clock;
+use tokio::net::TcpListener;
+
+use crate::config::{Config, KafkaListener};
+
+/// Binds every configured Kafka port, and returns each with its settings.
+pub(super) async fn bind(
+    config: &Config,
+    limits: Limits,
+    clock: &Clock,
+) -> anyhow::Result<Vec<(Port, kafka::Config)>> {
+    let mut ports = Vec::new();
+    for listener in &config.listeners.kafka {
+        let KafkaListener { name, address, advertise, .. } = listener;
+        let socket = listen(listener).await.with_context(|| {
+            format!("node {}: cannot listen on listeners.{name} {address}", config.node.id)
+        })?;
+        let bound = Address::from(socket.local_addr()?);
+        let settings = kafka::Config {
+            advertised: advertise.clone().unwrap_or(bound),
+            creates_topics: config.kafka.creates_topics,
+            group_initial_delay: config.kafka.group_initial_delay,
+            data_dir: config.node.data_dir.display().to_string(),
+        };
+        ports.push((Port::new(socket, name, limits, clock), settings));
+    }
+    Ok(ports)
+}
+
+async fn listen(listener: &KafkaListener) -> std::io::Result<TcpListener> {
+    match TcpListener::bind(listener.address).await {
+        Err(error) if error.kind() == ErrorKind::AddrInUse && listener.may_change_port => {
+            TcpListener::bind(SocketAddr::new(listener.address.ip(), 0)).await
+        }
+        bound => bound,
+    }
+}

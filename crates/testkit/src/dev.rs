@@ -1,0 +1,104 @@
+//! A `quipu dev` process on free ports.
+
+use std::fs::File;
+use std::net::SocketAddr;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use quipu_client::Client;
+use quipu_runtime::free_ports;
+use tempfile::TempDir;
+
+use crate::{quipu_binary, until};
+
+/// Timeout for the node to become ready.
+const READY_WAIT: Duration = Duration::from_secs(60);
+
+/// A development node with an open Kafka port. Dropping it kills the process and deletes its data.
+#[derive(Debug)]
+pub struct DevNode {
+    child: Child,
+    /// The process's home directory, which contains `data/` and `log`.
+    home: TempDir,
+    client: SocketAddr,
+    kafka: SocketAddr,
+    metrics: SocketAddr,
+}
+
+impl DevNode {
+    /// Starts `quipu dev` with additional `key=value` settings, and waits until it is ready.
+    ///
+    /// # Errors
+    /// If no port is free, or the node does not become ready in time.
+    pub async fn start(settings: &[&str]) -> Result<Self> {
+        let home = tempfile::Builder::new().prefix("quipu-test-").tempdir()?;
+        let ports = free_ports(4)?;
+        let mut command = Command::new(quipu_binary()?);
+        command.arg("dev").arg("--keep").arg(home.path().join("data"));
+        for (name, address) in ["client", "kafka", "metrics", "peer"].iter().zip(&ports) {
+            command.args(["--set", &format!("listeners.{name}={address}")]);
+        }
+        // Smaller journal files are created faster.
+        for setting in ["journal.file-bytes=4MiB"].iter().chain(settings) {
+            command.args(["--set", setting]);
+        }
+        // The node must neither read the user's settings nor change the user's contexts.
+        command.env_clear().env("HOME", home.path());
+        let log = File::create(home.path().join("log"))?;
+        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+        let child = command.spawn().context("start quipu dev")?;
+        let node = Self { child, home, client: ports[0], kafka: ports[1], metrics: ports[2] };
+        until("quipu dev to be ready", READY_WAIT, async || {
+            let log = node.log();
+            log.contains("ready in").then_some(()).with_context(|| format!("its output is {log:?}"))
+        })
+        .await?;
+        Ok(node)
+    }
+
+    /// Where Quipu's own clients connect.
+    #[must_use]
+    pub const fn client_address(&self) -> SocketAddr {
+        self.client
+    }
+
+    /// Where Kafka clients connect.
+    #[must_use]
+    pub const fn kafka_address(&self) -> SocketAddr {
+        self.kafka
+    }
+
+    /// The address of the metrics and health endpoints.
+    #[must_use]
+    pub const fn metrics_address(&self) -> SocketAddr {
+        self.metrics
+    }
+
+    /// Connects Quipu's own client.
+    ///
+    /// # Errors
+    /// If the node does not respond.
+    pub async fn client(&self) -> Result<Client> {
+        Ok(Client::builder(&format!("quipu://{}", self.client)).service("test").connect().await?)
+    }
+
+    /// The process id.
+    #[must_use]
+    pub fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
+    /// The output of the process so far.
+    #[must_use]
+    pub fn log(&self) -> String {
+        std::fs::read_to_string(self.home.path().join("log")).unwrap_or_default()
+    }
+}
+
+impl Drop for DevNode {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
