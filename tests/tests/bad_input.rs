@@ -6,7 +6,7 @@
 //! failures of a run are reported together.
 
 mod acks;
-mod batch;
+pub(crate) mod batch;
 mod batches;
 mod bench;
 mod bodies;

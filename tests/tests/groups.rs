@@ -3,7 +3,7 @@
 
 mod absences;
 mod churn;
-mod crew;
+pub(crate) mod crew;
 mod fairness;
 mod faults;
 mod growth;

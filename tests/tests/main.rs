@@ -4,6 +4,7 @@
 mod availability;
 mod bad_groups;
 mod bad_input;
+mod bad_kafka;
 mod bad_start;
 mod catch_up;
 mod compaction;
@@ -16,6 +17,8 @@ mod elasticity;
 mod full_disk;
 mod groups;
 mod idle_connections;
+mod kafka_groups;
+mod kafka_port;
 mod lab;
 mod many_partitions;
 mod membership;

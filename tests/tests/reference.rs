@@ -17,6 +17,7 @@ async fn the_reference_pages_are_those_of_this_release() -> Result<()> {
         (&["manual"][..], include_str!("../../docs/reference/cli.md")),
         (&["config", "reference"][..], include_str!("../../docs/reference/config.md")),
         (&["metrics"][..], include_str!("../../docs/reference/metrics.md")),
+        (&["kafka-reference"][..], include_str!("../../docs/reference/kafka.md")),
     ] {
         let command = Command::new(quipu_testkit::quipu_binary()?).args(words).output().await;
         let printed = String::from_utf8(command?.stdout).context("text")?;

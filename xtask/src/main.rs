@@ -10,6 +10,7 @@ mod clones;
 mod demo;
 mod deploy;
 mod gate;
+mod kafka;
 mod links;
 mod packages;
 mod planted;
@@ -44,6 +45,7 @@ Usage: cargo xtask <verb>
   docs    write the generated reference pages and build the book
   tidy    check only the project rules
   chaos   build, inject faults into a cluster under load, and check the history; see --help
+  kafka   build, then run Kafka clients in Python, Node and Java against `quipu dev`; see --help
   bench   build and benchmark against other systems; see --help. micro: benchmarks inside a node
   planted enable each planted defect in turn and check that the suites detect it; --only NAME
   deploy  check charts, Compose files, units, images and packages; `pods` tests a pod's lifecycle
@@ -71,6 +73,7 @@ fn dispatch(verb: &str, rest: &[String]) -> Result<bool> {
     match verb {
         "demo" => demo::demo(rest)?,
         "chaos" => chaos::chaos(rest)?,
+        "kafka" => kafka::kafka(rest)?,
         "bench" => bench::bench(rest)?,
         "planted" => planted::planted(rest)?,
         "release" => release::release(rest)?,

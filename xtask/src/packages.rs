@@ -31,6 +31,19 @@ const PACKING: &[(&str, &[&str])] = &[
     ("xz-utils", &["/usr/bin/xz"]),
 ];
 
+/// The Kafka clients of the quick tests.
+const KAFKA_CLIENTS: &[(&str, &[&str])] = &[
+    ("kcat", &["/usr/bin/kcat"]),
+    ("python3-confluent-kafka", &["/usr/lib/python3/dist-packages/confluent_kafka"]),
+];
+
+/// Installs any missing Kafka clients. Without them, their suites are skipped and report that.
+pub(crate) fn install_kafka_clients() {
+    if let Err(error) = install_all(KAFKA_CLIENTS) {
+        say(&format!("some Kafka clients will not be tested: {error:#}"));
+    }
+}
+
 /// Installs any missing packaging tools.
 pub(crate) fn install_packing() -> Result<()> {
     install_all(PACKING)

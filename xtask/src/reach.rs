@@ -39,6 +39,9 @@ fn reached(files: &[&str], layers: &BTreeMap<String, BTreeSet<String>>) -> BTree
             ("docs", _) | ("README.md", None) => {
                 packages.extend(["tests", "crates/cli"].map(str::to_owned));
             }
+            ("examples", _) => {
+                packages.insert("tests".to_owned());
+            }
             ("proto", _) => {
                 crates.insert("proto");
             }

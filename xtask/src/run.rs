@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 
 use crate::{clones, rocksdb};
 
@@ -13,6 +13,9 @@ pub(crate) const DEBUG_FEATURES: &[&str] = &["--features", "quipu-cli/failpoints
 
 /// The cargo subcommands that compile.
 const COMPILING: &[&str] = &["build", "clippy", "doc", "run", "test"];
+
+/// The exit code with which a Python suite reports that it could not install its tools.
+const NOT_CHECKED: i32 = 3;
 
 /// The root of the checkout. It is read from cargo's environment at run time, because clones that
 /// share a target directory also share this program.
@@ -79,6 +82,25 @@ pub(crate) fn output(program: &str, words: &[&str]) -> Result<String> {
         command(program).args(words).output().with_context(|| format!("start {program}"))?;
     ensure!(output.status.success(), "{program} {} failed: {}", words.join(" "), output.status);
     Ok(String::from_utf8(output.stdout)?.trim_end().to_owned())
+}
+
+/// Runs a test suite written in Python against the debug build of `quipu`.
+pub(crate) fn python_suite(program: &str, words: &[String]) -> Result<()> {
+    say(&format!("python3 {program} {}", words.join(" ")));
+    let binary = target_dir().join("debug/quipu");
+    let mut suite = command("python3");
+    suite.arg(program).args(words).env("QUIPU_BIN", binary);
+    let status = suite.status().context("start python3")?;
+    match status.code() {
+        Some(0) => Ok(()),
+        Some(NOT_CHECKED) => {
+            say(&format!(
+                "{program} has NOT run all its checks: it cannot install the tools that it needs"
+            ));
+            Ok(())
+        }
+        _ => bail!("{program} failed: {status}"),
+    }
 }
 
 /// A command in the checkout, with the shared target directory.

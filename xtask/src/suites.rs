@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use crate::run::{self, DEBUG_FEATURES};
 use crate::times::{Figures, SuiteFigures, TestFigures};
-use crate::{deploy, gate};
+use crate::{deploy, gate, kafka};
 
 /// Builds the tests together with the binaries that the process-based tests start. A single build
 /// gives them the same dependencies and features, so nothing is compiled twice.
@@ -130,6 +130,9 @@ pub(crate) fn run_all(choice: &Choice) -> Result<()> {
                         &[("RUSTDOCFLAGS", "-D warnings -A rustdoc::private-intra-doc-links")],
                     )
                 }));
+            }
+            if choice.has("tests") {
+                ran.push(timed("Kafka clients", || kafka::check(is_all)));
             }
             if choice.has("deploy") {
                 ran.push(timed("deploy", || deploy::check(is_all)));

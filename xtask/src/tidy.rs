@@ -16,10 +16,14 @@ pub(crate) const GENERATED: &[(&str, &[&str])] = &[
     ("docs/reference/errors.md", &["errors"]),
     ("docs/reference/cli.md", &["manual"]),
     ("docs/reference/metrics.md", &["metrics"]),
+    ("docs/reference/kafka.md", &["kafka-reference"]),
 ];
 
 /// External packages, each with the only crate that may use it.
 const EXCLUSIVE_DEPENDENCIES: &[(&str, &str)] = &[("openraft", "consensus"), ("rocksdb", "kv")];
+
+/// External packages that only tests may use, each with the crate to use instead.
+const TEST_DEPENDENCIES: &[(&str, &str)] = &[("kafka-protocol", "kafka-wire")];
 
 /// Words that replicated state machines must not contain.
 const NOT_IN_STATE_MACHINES: &[&str] = &["HashMap", "SystemTime", "Instant::", "Clock", "Rng"];
@@ -112,6 +116,13 @@ fn check_exclusive_dependencies(manifests: &Manifests, breaches: &mut Vec<String
             .filter(|(name, dependencies)| name != door && dependencies.contains(*package));
         for (name, _) in others {
             breaches.push(format!("crates/{name} uses {package}: go through crates/{door}"));
+        }
+    }
+    for (package, instead) in TEST_DEPENDENCIES {
+        for (name, _) in manifests.iter().filter(|(_, uses)| uses.contains(*package)) {
+            breaches.push(format!(
+                "crates/{name} uses {package} outside its tests: use crates/{instead}"
+            ));
         }
     }
 }

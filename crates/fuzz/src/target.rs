@@ -99,6 +99,14 @@ targets! {
         t::raft_frames::run, t::raft_frames::seeds;
     "grpc_requests", "client requests, decoded up to the point where the broker gets them",
         t::grpc_requests::run, t::grpc_requests::seeds;
+    "kafka_request", "one request of the Kafka protocol",
+        t::kafka_request::run, t::kafka_request::seeds;
+    "kafka_records", "a batch from a Kafka producer, and the repair of its header",
+        t::kafka_records::run, t::kafka_records::seeds;
+    "kafka_connection", "frames of the Kafka protocol, however their bytes arrive",
+        t::kafka_connection::run, t::kafka_connection::seeds;
+    "classic_group", "requests of Kafka's classic group protocol, in any order",
+        t::classic_group::run, t::classic_group::seeds;
     "topic_requests", "topic requests, from decoding to the metadata state machine",
         t::topic_requests::run, t::topic_requests::seeds;
     "subscription", "names and patterns of a subscription",

@@ -2,6 +2,7 @@
 
 pub(crate) mod batch_run;
 pub(crate) mod bundle;
+pub(crate) mod classic_group;
 pub(crate) mod cli_args;
 pub(crate) mod cli_values;
 pub(crate) mod compaction;
@@ -14,6 +15,9 @@ pub(crate) mod identity_file;
 pub(crate) mod journal_damage;
 pub(crate) mod journal_files;
 mod journal_rig;
+pub(crate) mod kafka_connection;
+pub(crate) mod kafka_records;
+pub(crate) mod kafka_request;
 pub(crate) mod kv_key;
 pub(crate) mod metadata_commands;
 pub(crate) mod metadata_state;

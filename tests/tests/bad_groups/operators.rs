@@ -20,8 +20,12 @@ pub(crate) async fn run(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> 
     catalogue.family("operator");
     let joined = call::join(bench, joining(GROUP, "one")).await;
     let mut seat = joined.map_err(|refusal| anyhow!("join: {refusal}"))?;
-    let not_empty =
-        || (GroupNotEmpty, "consumer group \"bad.operators\" has 1 members: stop them first");
+    let not_empty = || {
+        (
+            GroupNotEmpty,
+            "consumer group \"bad.operators\" has 1 member(s), so nothing was changed: stop them first",
+        )
+    };
     let reply = call::reset(bench, GROUP, vec![bench.position(0, 1)], false).await;
     catalogue.case("reset with a member, without fence", not_empty(), &reply);
     let reply = call::delete(bench, GROUP).await;

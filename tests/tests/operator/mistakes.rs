@@ -17,7 +17,7 @@ async fn each_mistake_has_its_exit_code_and_names_its_cause_once() -> Result<()>
     let peer_port = format!("topic list --servers {}", cluster.nodes()[0].peer_address());
     for (command, code, text) in [
         ("topic create none -p 0", 2, "0 is not in 1.."),
-        ("topic delete missing -y", 3, "does not exist"),
+        ("topic delete missing -y", 3, "there is no topic missing"),
         ("pub missing 1", 3, "--create"),
         ("replay fees --from 9", 1, "--from 9 is above the end 1"),
         ("group reset sms --to=-1h", 2, "--to -1h"),

@@ -1,0 +1,195 @@
+//! One request of the Kafka protocol, without its length.
+
+use quipu_kafka_wire::api::*;
+use quipu_kafka_wire::{ApiRequest, Request, Uuid};
+
+use crate::input::shared;
+use crate::{Seed, Verdict, samples};
+
+pub(crate) fn run(input: &[u8]) -> Verdict {
+    let (header, request) = match Request::decode(shared(input)) {
+        Ok(decoded) => decoded,
+        Err(error) => {
+            assert!(!error.to_string().is_empty());
+            if let Some(response) = error.response() {
+                let decoded =
+                    ApiVersionsRequest::decode_response(0, response.into_bytes().slice(4..));
+                let (correlation_id, _) = decoded.expect("a response in version 0");
+                assert_eq!(correlation_id.to_be_bytes(), input[4..8]);
+            }
+            return Verdict::Refused;
+        }
+    };
+    assert!(header.api.versions().contains(&header.version));
+    let encoded = request.encode(&header).into_bytes().slice(4..);
+    assert!(encoded.len() <= input.len(), "the encoder writes the shortest form");
+    // The memory budget follows the size of the frame, so pad the frame to its original size.
+    let mut padded = encoded.to_vec();
+    padded.resize(input.len(), 0);
+    assert_eq!(Request::decode(padded.into()), Ok((header, request)));
+    Verdict::Accepted
+}
+
+/// The oldest and the newest version of each API.
+pub(crate) fn seeds() -> Vec<Seed> {
+    macro_rules! seeds {
+        ($($name:literal: $request:expr,)+) => {
+            vec![$(
+                (concat!("ok-", $name, "-oldest"), encoded(&$request, Iterator::min)),
+                (concat!("ok-", $name, "-newest"), encoded(&$request, Iterator::max)),
+            )+]
+        };
+    }
+    seeds! {
+        "produce": produce(),
+        "fetch": fetch(),
+        "list-offsets": list_offsets(),
+        "metadata": metadata(),
+        "offset-commit": offset_commit(),
+        "offset-fetch": offset_fetch(),
+        "find-coordinator": FindCoordinatorRequest {
+            key: group(),
+            key_type: 0,
+            coordinator_keys: vec![group()],
+        },
+        "join-group": join_group(),
+        "heartbeat": HeartbeatRequest { group_id: group(), ..Default::default() },
+        "leave-group": LeaveGroupRequest {
+            group_id: group(),
+            member_id: member(),
+            members: vec![MemberIdentity { member_id: member(), ..Default::default() }],
+        },
+        "sync-group": sync_group(),
+        "describe-groups": DescribeGroupsRequest { groups: vec![group()], ..Default::default() },
+        "list-groups": ListGroupsRequest {
+            states_filter: vec!["Stable".into()],
+            types_filter: vec!["classic".into()],
+        },
+        "api-versions": ApiVersionsRequest {
+            client_software_name: "librdkafka".into(),
+            client_software_version: "2.11.0".into(),
+        },
+        "create-topics": create_topics(),
+        "delete-topics": DeleteTopicsRequest {
+            topics: vec![DeleteTopicState { name: None, topic_id: topic_id() }],
+            topic_names: vec![topic()],
+            timeout_ms: 1_000,
+        },
+        "init-producer-id": InitProducerIdRequest::default(),
+        "describe-cluster": DescribeClusterRequest::default(),
+        "describe-configs": describe_configs(),
+        "describe-log-dirs": DescribeLogDirsRequest {
+            topics: Some(vec![DescribableLogDirTopic { topic: topic(), partitions: vec![0, 1] }]),
+        },
+    }
+}
+
+fn encoded<R: ApiRequest>(
+    request: &R,
+    select: fn(std::ops::RangeInclusive<i16>) -> Option<i16>,
+) -> Vec<u8> {
+    let version = select(R::API.versions()).expect("an API has a version");
+    request.encode(version, 7, Some("billing")).into_bytes()[4..].to_vec()
+}
+
+fn topic() -> String {
+    "fees".into()
+}
+
+fn topic_id() -> Uuid {
+    samples::topic().get()
+}
+
+fn group() -> String {
+    "sms".into()
+}
+
+fn member() -> String {
+    "billing-1".into()
+}
+
+fn produce() -> ProduceRequest {
+    let records = Some(samples::batch(2, b"value").bytes().clone());
+    let partition_data = vec![PartitionProduceData { index: 0, records }];
+    let topic_data = vec![TopicProduceData { name: topic(), partition_data }];
+    ProduceRequest { transactional_id: None, acks: -1, timeout_ms: 1_000, topic_data }
+}
+
+fn fetch() -> FetchRequest {
+    let partitions = vec![FetchPartition { partition_max_bytes: 1 << 20, ..Default::default() }];
+    let topics = vec![FetchTopic { topic: topic(), topic_id: topic_id(), partitions }];
+    let forgotten = ForgottenTopic { topic: topic(), topic_id: topic_id(), partitions: vec![1] };
+    FetchRequest { topics, forgotten_topics_data: vec![forgotten], ..Default::default() }
+}
+
+fn list_offsets() -> ListOffsetsRequest {
+    let partitions = vec![ListOffsetsPartition { timestamp: -1, ..Default::default() }];
+    let topics = vec![ListOffsetsTopic { name: topic(), partitions }];
+    ListOffsetsRequest { replica_id: -1, isolation_level: 0, topics }
+}
+
+fn metadata() -> MetadataRequest {
+    let by_name = MetadataRequestTopic { topic_id: Uuid::nil(), name: Some(topic()) };
+    let by_id = MetadataRequestTopic { topic_id: topic_id(), name: None };
+    MetadataRequest { topics: Some(vec![by_name, by_id]), ..Default::default() }
+}
+
+fn offset_commit() -> OffsetCommitRequest {
+    let partitions = vec![OffsetCommitRequestPartition {
+        committed_offset: 42,
+        committed_metadata: Some("note".into()),
+        ..Default::default()
+    }];
+    let topics = vec![OffsetCommitRequestTopic { name: topic(), partitions }];
+    OffsetCommitRequest { group_id: group(), topics, ..Default::default() }
+}
+
+fn offset_fetch() -> OffsetFetchRequest {
+    let topics = Some(vec![OffsetFetchRequestTopic { name: topic(), partition_indexes: vec![0] }]);
+    let of_group =
+        OffsetFetchRequestGroup { group_id: group(), topics: topics.clone(), ..Default::default() };
+    OffsetFetchRequest { group_id: group(), topics, groups: vec![of_group], require_stable: true }
+}
+
+fn join_group() -> JoinGroupRequest {
+    JoinGroupRequest {
+        group_id: group(),
+        session_timeout_ms: 45_000,
+        rebalance_timeout_ms: 300_000,
+        member_id: member(),
+        protocol_type: "consumer".into(),
+        protocols: vec![JoinGroupRequestProtocol { name: "range".into(), metadata: "fees".into() }],
+    }
+}
+
+fn sync_group() -> SyncGroupRequest {
+    let assignment = SyncGroupRequestAssignment { member_id: member(), assignment: "0".into() };
+    SyncGroupRequest {
+        group_id: group(),
+        member_id: member(),
+        protocol_name: Some("range".into()),
+        assignments: vec![assignment],
+        ..Default::default()
+    }
+}
+
+fn create_topics() -> CreateTopicsRequest {
+    let config = CreatableTopicConfig { name: "retention.ms".into(), value: Some("60000".into()) };
+    let topic = CreatableTopic {
+        name: topic(),
+        num_partitions: -1,
+        replication_factor: -1,
+        assignments: vec![CreatableReplicaAssignment { partition_index: 0, broker_ids: vec![1] }],
+        configs: vec![config],
+    };
+    CreateTopicsRequest { topics: vec![topic], ..Default::default() }
+}
+
+fn describe_configs() -> DescribeConfigsRequest {
+    let resource = DescribeConfigsResource {
+        resource_type: 2,
+        resource_name: topic(),
+        configuration_keys: Some(vec!["retention.ms".into()]),
+    };
+    DescribeConfigsRequest { resources: vec![resource], ..Default::default() }
+}

@@ -1,0 +1,90 @@
+"""Runs the Kafka section of the README and the programs in examples/."""
+
+import re
+import sqlite3
+from contextlib import closing
+
+import install
+from clients import Kcat, Program
+from node import ROOT, Node, assert_equal, until
+
+COURT_CASES = ROOT / "examples/court-cases"
+POLICY_UPDATES = ROOT / "examples/policy-updates"
+
+
+def readme_block(node: Node, language: str) -> str:
+    """The section's code block in a language, with the node's address instead of the default one."""
+    section = (ROOT / "README.md").read_text(encoding="utf-8").split("\n## From Kafka clients\n")[1]
+    (block,) = re.findall(f"^```{language}\n(.*?)^```", section.split("\n## ")[0], re.DOTALL | re.MULTILINE)
+    return block.replace("127.0.0.1:9092", node.servers)
+
+
+def the_readme_commands_print_what_is_shown(node: Node, _: Kcat) -> None:
+    start, *steps = (it.splitlines() for it in re.split(r"^\$ ", readme_block(node, "console"), flags=re.M)[1:])
+    assert start[0].startswith("quipu dev ") and len(steps) >= 3, (start, steps)
+    assert f"kafka {node.servers}" in node.process.read("err"), "quipu dev does not print its Kafka address"
+    for command, *shown in steps:
+        assert_equal(node.run(["bash", "-o", "pipefail", "-c", command]), shown)
+
+
+def the_readme_program_reads_its_event(node: Node, client: Program) -> None:
+    program = readme_block(node, "python")
+    assert_equal(node.run([*client.runtime, "-c", program]), ['permit-1 {"amount":120}'])
+    assert_equal(node.committed("mailer"), 1)
+
+
+def court_cases() -> list:
+    return install.python(COURT_CASES / "requirements.txt")
+
+
+def cases_filed_during_an_outage_are_evaluated_once(node: Node, python: list) -> None:
+    def file_case(case: str) -> None:
+        node.run([*python, COURT_CASES / "court_filing.py", case, "JUV-9"])
+
+    def cases(lines: list[str]) -> list[str]:
+        return [line.split(":")[0] for line in lines]
+
+    service = node.start([*python, COURT_CASES / "youth_eval.py"])
+    until("the service to report the missing topic", lambda: "not available" in service.read("err"))
+    file_case("CASE-123")
+    until("the first evaluation", lambda: node.committed("youth-eval") == 1)
+    assert_equal(cases(service.lines()), ["CASE-123"])
+
+    service.kill()
+    # Publish the first event again, as a duplicate.
+    (first,) = node.quipu("sub", "court.case.filed", "--from=start", "--count=1", "-o", "raw")
+    node.quipu("pub", "court.case.filed", first)
+    file_case("CASE-124")
+    service = node.start([*python, COURT_CASES / "youth_eval.py"])
+    until("the service to catch up", lambda: node.committed("youth-eval") == 3)
+    assert_equal(cases(service.lines()), ["CASE-124"])
+    with closing(sqlite3.connect(node.home / "evaluations.db")) as database:
+        stored = database.execute("SELECT case_id FROM evaluations ORDER BY case_id").fetchall()
+    assert_equal(stored, [("CASE-123",), ("CASE-124",)])
+
+
+def policy_updates() -> list:
+    return install.node(POLICY_UPDATES / "package.json")
+
+
+def every_service_gets_every_policy_update(node: Node, runtime: list) -> None:
+    def update(policy: str, title: str) -> None:
+        node.run([*runtime, POLICY_UPDATES / "eventPublisher.js", policy, title])
+
+    names = ("ui", "sync", "monitor")
+    services = {name: node.start([*runtime, POLICY_UPDATES / "eventSubscriber.js", name]) for name in names}
+    update("P-1", "Parking")
+    until("the first update", lambda: all(node.committed(name) == 1 for name in names))
+    assert_equal(services["sync"].lines(), ["pushed P-1: Parking"])
+
+    services["sync"].kill()
+    update("P-2", "")
+    update("P-3", "Permits")
+    services["sync"] = node.start([*runtime, POLICY_UPDATES / "eventSubscriber.js", "sync"])
+    until("all updates", lambda: all(node.committed(name) == 3 for name in names))
+    assert_equal(services["sync"].lines(), ["pushed P-3: Permits"])
+    for name in ("ui", "monitor"):
+        assert_equal(re.findall(r"P-\d", "\n".join(services[name].lines())), ["P-1", "P-2", "P-3"])
+    (letter,) = node.events("policy.updated.dlq")
+    assert_equal(letter["value"]["id"], "P-2")
+    assert_equal(dict(letter["headers"]), {"service": "sync", "error": "policy P-2 has no title"})

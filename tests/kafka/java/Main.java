@@ -1,0 +1,104 @@
+import java.io.BufferedReader;
+import java.io.InputStreamReader;
+import java.nio.charset.StandardCharsets;
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.Objects;
+import java.util.StringJoiner;
+import java.util.concurrent.Future;
+import org.apache.kafka.clients.admin.Admin;
+import org.apache.kafka.clients.consumer.KafkaConsumer;
+import org.apache.kafka.clients.producer.KafkaProducer;
+import org.apache.kafka.clients.producer.ProducerRecord;
+import org.apache.kafka.clients.producer.RecordMetadata;
+import org.apache.kafka.common.serialization.StringDeserializer;
+import org.apache.kafka.common.serialization.StringSerializer;
+
+/** The commands of ../clients.py, with kafka-clients. */
+public final class Main {
+    static final Duration POLL = Duration.ofMillis(200);
+
+    public static void main(String[] arguments) {
+        List<String> rest = List.of(arguments).subList(1, arguments.length);
+        try {
+            switch (arguments[0]) {
+                case "produce" -> produce(rest.get(0), rest.subList(1, rest.size()));
+                case "consume" -> consume(rest.get(0), rest.subList(1, rest.size()));
+                case "errors" -> BadInput.check();
+                case "console" -> WebConsole.check();
+                default -> throw new IllegalArgumentException("unknown command " + arguments[0]);
+            }
+        } catch (Exception | AssertionError error) {
+            error.printStackTrace();
+            System.exit(1);
+        }
+    }
+
+    static Admin admin() {
+        return Admin.create(withServers(Map.of()));
+    }
+
+    /** The producer is idempotent by default. */
+    static KafkaProducer<String, String> producer(Map<String, Object> settings) {
+        return new KafkaProducer<>(withServers(settings), new StringSerializer(), new StringSerializer());
+    }
+
+    static KafkaConsumer<String, String> consumer(Map<String, Object> settings) {
+        return new KafkaConsumer<>(withServers(settings), new StringDeserializer(), new StringDeserializer());
+    }
+
+    static void assertEqual(Object actual, Object expected) {
+        if (!Objects.equals(actual, expected)) {
+            throw new AssertionError("expected " + expected + ", but got " + actual);
+        }
+    }
+
+    private static Map<String, Object> withServers(Map<String, Object> settings) {
+        Map<String, Object> all = new HashMap<>(settings);
+        all.put("bootstrap.servers", System.getenv("KAFKA_SERVERS"));
+        return all;
+    }
+
+    private static void produce(String prefix, List<String> codecs) throws Exception {
+        var input = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
+        List<String[]> pairs = input.lines().map(line -> line.split("\t", -1)).toList();
+        for (String codec : codecs) {
+            try (var producer = producer(Map.of("compression.type", codec))) {
+                List<Future<RecordMetadata>> receipts = new ArrayList<>();
+                for (String[] pair : pairs) {
+                    String value = pair[1].isEmpty() ? null : pair[1];
+                    var record = new ProducerRecord<>(prefix + "-" + codec, pair[0], value);
+                    record.headers().add("origin", "kafka".getBytes(StandardCharsets.UTF_8));
+                    receipts.add(producer.send(record));
+                }
+                for (int index = 0; index < receipts.size(); index++) {
+                    assertEqual(receipts.get(index).get().offset(), (long) index);
+                }
+            }
+        }
+    }
+
+    private static void consume(String group, List<String> topics) {
+        var consumer = consumer(Map.of(
+                "group.id", group,
+                "auto.offset.reset", "earliest",
+                "session.timeout.ms", 6000,
+                "heartbeat.interval.ms", 500,
+                "auto.commit.interval.ms", 200));
+        consumer.subscribe(topics);
+        while (true) {
+            for (var record : consumer.poll(POLL)) {
+                var headers = new StringJoiner(",");
+                for (var header : record.headers()) {
+                    headers.add(header.key() + "=" + new String(header.value(), StandardCharsets.UTF_8));
+                }
+                System.out.printf("%s\t%d\t%d\t%d\t%s\t%s\t%s%n",
+                        record.topic(), record.partition(), record.offset(), record.timestamp(),
+                        record.key(), Objects.requireNonNullElse(record.value(), "NULL"), headers);
+            }
+        }
+    }
+}

@@ -1,0 +1,73 @@
+"""The commands of ../clients.py, with kafka-python."""
+
+import os
+import sys
+import time
+from contextlib import closing
+from unittest import TestCase
+
+from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, OffsetAndMetadata, TopicPartition
+from kafka import errors as kafka_errors
+
+SERVERS = {"bootstrap_servers": os.environ["KAFKA_SERVERS"]}
+
+
+def produce(prefix, *codecs):
+    pairs = [line.rstrip(b"\n").split(b"\t") for line in sys.stdin.buffer]
+    for codec in codecs:
+        # The producer is idempotent by default.
+        with closing(KafkaProducer(**SERVERS, compression_type=None if codec == "none" else codec)) as producer:
+            topic, headers = f"{prefix}-{codec}", [("origin", b"kafka")]
+            futures = [producer.send(topic, value or None, key, headers) for key, value in pairs]
+            assert [future.get().offset for future in futures] == list(range(len(pairs)))
+
+
+def consume(group, *topics):
+    timers = {"session_timeout_ms": 6000, "heartbeat_interval_ms": 500, "auto_commit_interval_ms": 100}
+    for record in KafkaConsumer(*topics, **SERVERS, **timers, group_id=group, auto_offset_reset="earliest"):
+        value = "NULL" if record.value is None else record.value.decode()
+        headers = ",".join(f"{name}={text.decode()}" for name, text in record.headers)
+        place = (record.topic, record.partition, record.offset)
+        print(*place, record.timestamp, record.key.decode(), value, headers, sep="\t")
+
+
+def errors():
+    raises = TestCase().assertRaises
+
+    with closing(KafkaAdminClient(**SERVERS)) as admin:
+        for error, name, options in [
+            (kafka_errors.TopicAlreadyExistsError, "small", {}),
+            (kafka_errors.InvalidTopicError, "a/b", {}),
+            (kafka_errors.InvalidPartitionsError, "new", {"num_partitions": 0}),
+            (kafka_errors.InvalidReplicationFactorError, "new", {"replication_factor": 3}),
+            (kafka_errors.InvalidConfigurationError, "new", {"configs": {"retention.mss": "1"}}),
+        ]:
+            raises(error, admin.create_topics, {name: options})
+        raises(kafka_errors.UnknownTopicOrPartitionError, admin.delete_topics, ["missing"])
+
+    for error, topic, record in [
+        (kafka_errors.MessageSizeTooLargeError, "small", {"value": bytes(100_000)}),
+        (kafka_errors.InvalidRecordError, "compacted", {}),
+        (kafka_errors.InvalidTimestampError, "small", {"timestamp_ms": int(time.time() + 7200) * 1000}),
+    ]:
+        with closing(KafkaProducer(**SERVERS)) as producer, raises(error):
+            producer.send(topic, **{"value": b"paid", **record}).get()
+
+    partition = TopicPartition("small", 0)
+    with closing(KafkaConsumer(**SERVERS, group_id="errors", auto_offset_reset="none")) as consumer:
+        consumer.assign([partition])
+        raises(kafka_errors.NoOffsetForPartitionError, next, consumer)
+    settings = {"group_id": "errors", "auto_offset_reset": "none", "enable_auto_commit": False}
+    with closing(KafkaConsumer(**SERVERS, **settings)) as consumer:
+        consumer.assign([partition])
+        long = {partition: OffsetAndMetadata(0, "x" * 5000, -1)}
+        raises(kafka_errors.OffsetMetadataTooLargeError, consumer.commit, long)
+        consumer.seek(partition, 99)
+        raises(kafka_errors.OffsetOutOfRangeError, next, consumer)
+    short = {"session_timeout_ms": 100, "heartbeat_interval_ms": 30}
+    with closing(KafkaConsumer("small", **SERVERS, **short, group_id="errors")) as consumer:
+        raises(kafka_errors.InvalidSessionTimeoutError, next, consumer)
+
+
+if __name__ == "__main__":
+    {"produce": produce, "consume": consume, "errors": errors}[sys.argv[1]](*sys.argv[2:])

@@ -1,0 +1,123 @@
+"""The tests that are the same for every client. clients.py describes the commands that they use."""
+
+import json
+import time
+from datetime import datetime
+
+from clients import CODECS, Kcat, Program
+from node import Node, Process, assert_equal, until
+
+Client = Program | Kcat
+
+# Keys and values. The values compress well, because producers skip compression that saves nothing.
+RECORDS = [(f"permit-{n}", f"Gebühr {n} " + "paid " * 200 + "€") for n in range(20)] + [("permit-0", None)]
+
+
+def publish(node: Node, topic: str, records: list[tuple], *options: str) -> None:
+    lines = "".join(json.dumps({"key": key, "value": value}) + "\n" for key, value in records)
+    node.quipu("pub", topic, "--key-field=key", "--value-field=value", *options, stdin=lines)
+
+
+def milliseconds(event: dict) -> int:
+    return round(datetime.fromisoformat(event["timestamp"].replace("Z", "+00:00")).timestamp() * 1000)
+
+
+def assert_compressed(node: Node, topic: str, codec: str) -> None:
+    batches = node.batches(topic)
+    # A batch that has only the tombstone is too small to compress.
+    assert_equal({CODECS[it.codec] for it in batches if it.codec or it.size > 200}, {codec})
+
+
+def quipu_reads_what_the_client_wrote(node: Node, client: Client) -> None:
+    """An idempotent producer writes to missing topics, and its batches are stored compressed."""
+    began = int(time.time() * 1000)
+    client.produce(node, "out", "".join(f"{key}\t{value or ''}\n" for key, value in RECORDS))
+    for codec in client.codecs:
+        topic = f"out-{codec}"
+        events = node.events(topic)
+        assert_equal([(it["key"], it["value"]) for it in events], RECORDS)
+        for event in events:
+            assert_equal(event["headers"], [["origin", "kafka"]])
+            assert began <= milliseconds(event) <= time.time() * 1000, event["timestamp"]
+        assert_compressed(node, topic, codec)
+        assert all(it.producer_id >= 0 for it in node.batches(topic)), "the producer was not idempotent"
+
+
+def the_client_reads_what_quipu_wrote(node: Node, client: Client) -> None:
+    """The client gets the same offsets, timestamps, keys, values and headers as `quipu sub`."""
+    topics = [f"in-{codec}" for codec in client.codecs]
+    expected = set()
+    for topic, codec in zip(topics, client.codecs):
+        publish(node, topic, RECORDS, "--create", f"--compression={codec}", "--header=origin=quipu")
+        assert_compressed(node, topic, codec)
+        for offset, (event, (key, value)) in enumerate(zip(node.events(topic), RECORDS, strict=True)):
+            headers = ",".join(f"{name}={text}" for name, text in event["headers"])
+            assert "origin=quipu" in headers, headers
+            expected.add(f"{topic}\t0\t{offset}\t{milliseconds(event)}\t{key}\t{value or 'NULL'}\t{headers}")
+    consumer = client.consume(node, "reader", topics)
+    until("all records", lambda: len(set(consumer.lines())) >= len(expected))
+    assert_equal(set(consumer.lines()) ^ expected, set())
+    until("the offset commits", lambda: node.committed("reader") == len(expected))
+
+
+def a_compacted_topic_has_only_the_newest_record_of_each_key(node: Node, client: Client) -> None:
+    """The first batch loses all its records, and the second some of them."""
+    settings = ["cleanup-policy=compact", "compaction-lag-max=1s"]
+    node.quipu("topic", "create", "newest", *(f"--config={it}" for it in settings))
+    for keys in ("ab", "abcbd"):
+        publish(node, "newest", [(key, "paid " * 200) for key in keys], "--compression=gzip")
+    until("the compaction", lambda: len(node.events("newest")) == 4)
+    consumer = client.consume(node, "newest", ["newest"])
+    until("the offset commit", lambda: node.committed("newest") == 7)
+    until("all records", lambda: len(consumer.lines()) >= 4)
+    fields = [line.split("\t") for line in consumer.lines()]
+    assert_equal([(it[2], it[4]) for it in fields], [("2", "a"), ("4", "c"), ("5", "b"), ("6", "d")])
+
+
+def a_member_takes_over_from_a_killed_member(node: Node, client: Client) -> None:
+    """Two members share a topic. After SIGKILL, the other continues at the committed offsets."""
+
+    def keys(member: Process) -> list[str]:
+        return [line.split("\t")[4] for line in member.lines()]
+
+    before, after = ([f"{name}-{n}" for n in range(40)] for name in ("before", "after"))
+    node.quipu("topic", "create", "shared", "--partitions=4")
+    victim, survivor = (client.consume(node, "pair", ["shared"]) for _ in range(2))
+    until("two members with partitions", lambda: len({it["owner"] for it in node.positions("pair")} - {None}) == 2)
+
+    publish(node, "shared", [(key, "paid") for key in before])
+    until("the first records", lambda: set(keys(victim) + keys(survivor)) == set(before))
+    until("their offset commits", lambda: node.committed("pair") == len(before))
+    assert keys(victim) and keys(survivor), "one member read all records"
+    assert_equal(sorted(keys(victim) + keys(survivor)), sorted(before))
+
+    count = len(keys(survivor))
+    victim.kill()
+    publish(node, "shared", [(key, "paid") for key in after])
+    until("the later records", lambda: set(keys(survivor)) >= set(after))
+    assert_equal(sorted(keys(survivor)[count:]), sorted(after))
+    until("their offset commits", lambda: node.committed("pair") == len(before + after))
+
+
+def bad_input_raises_the_documented_exceptions(node: Node, client: Program) -> None:
+    node.quipu("topic", "create", "small", "--config=max-batch-bytes=64KiB")
+    node.quipu("topic", "create", "compacted", "--config=cleanup-policy=compact")
+    node.run(client.command("errors"))
+    assert_equal(node.events("small") + node.events("compacted"), [])
+
+
+def web_consoles_get_topics_messages_and_lag(node: Node, client: Program) -> None:
+    # The consoles must also show a group of Quipu's own consumers.
+    publish(node, "native", RECORDS, "--create")
+    node.quipu("sub", "native", "--group=native", "--count=5")
+    node.run(client.command("console"))
+
+
+def kcat_lists_the_broker_and_the_partitions(node: Node, _: Kcat) -> None:
+    node.quipu("topic", "create", "listed", "--partitions=3")
+    metadata = json.loads("".join(node.run(["kcat", "-b", node.servers, "-L", "-J"])))
+    assert_equal(metadata["brokers"], [{"id": 1, "name": node.servers}])
+    (topic,) = (it for it in metadata["topics"] if it["topic"] == "listed")
+    replicas = [{"id": 1}]
+    expected = [{"partition": n, "leader": 1, "replicas": replicas, "isrs": replicas} for n in range(3)]
+    assert_equal(topic["partitions"], expected)

@@ -1,0 +1,7 @@
+//! Consumer groups on the Kafka port: rebalances, offset commits, and how these groups coexist with
+//! Quipu's own clients and commands.
+
+mod consumer;
+mod membership;
+mod native;
+mod offsets;

@@ -1,0 +1,22 @@
+//! Runs real Kafka clients against `quipu dev`. The programs and their runner are in `tests/kafka`.
+
+use anyhow::Result;
+
+use crate::{packages, run};
+
+/// Builds the `quipu` command and runs the suites named in `words`, or all suites.
+pub(crate) fn kafka(words: &[String]) -> Result<()> {
+    packages::install()?;
+    run::cargo(&[&["build", "--bin", "quipu"], run::DEBUG_FEATURES].concat())?;
+    suites(words)
+}
+
+/// Runs the suites with the existing binary. The quick set uses only clients that Debian packages.
+pub(crate) fn check(is_all: bool) -> Result<()> {
+    if is_all { suites(&[]) } else { suites(&["quick".to_owned()]) }
+}
+
+fn suites(words: &[String]) -> Result<()> {
+    packages::install_kafka_clients();
+    run::python_suite("tests/kafka/run.py", words)
+}
