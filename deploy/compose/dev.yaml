@@ -18,6 +18,12 @@ services:
       - --set=listeners.client=0.0.0.0:9192
       # The advertised client address. For clients in other containers, set QUIPU_HOST=quipu.
       - --set=listeners.client-advertise=${QUIPU_HOST:-localhost}:9192
+      # Kafka clients in other containers connect to quipu:19092, and those on this machine to
+      # 127.0.0.1:9092.
+      - --set=listeners.kafka=0.0.0.0:19092
+      - --set=listeners.kafka-advertise=quipu:19092
+      - --set=listeners.kafka-external=0.0.0.0:9092
+      - --set=listeners.kafka-external-advertise=127.0.0.1:9092
       - --set=listeners.metrics=0.0.0.0:9644
       - --set=journal.file-bytes=16MiB
     environment:
@@ -25,6 +31,7 @@ services:
       TMPDIR: /var/lib/quipu
       QUIPU_SERVERS: 127.0.0.1:9192
     ports:
+      - 127.0.0.1:9092:9092
       - 127.0.0.1:9192:9192
       - 127.0.0.1:9644:9644
     user: "10001:10001"

@@ -532,6 +532,12 @@ SECURITY = Dashboard(
                   width=12),
             graph("Rejected producer batches", [Query(rate("quipu_partition_refused_total", NODE, "reason"), "{{reason}}")],
                   "Batches of producers that are fenced, unknown or out of order, on every replica.", "ops", width=12),
+            graph("Closed Kafka connections", [
+                Query(rate("quipu_kafka_connections_closed_total", NODE, "reason"), "{{reason}}"),
+            ], "The Kafka protocol has no response for an invalid request, so the node closes the connection.", "ops",
+                  width=12),
+            graph("Repaired Kafka batches", [Query(rate("quipu_kafka_batches_repaired_total", NODE, "instance"), "{{instance}}")],
+                  "Batches whose header the node corrected. This is normal for KafkaJS producers.", "ops", width=12),
         ]),
         Row("Authentication and TLS", [
             Panel("", "text", about="", width=24, height=2,
