@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quipu_coordinator::classic::Phase;
 use quipu_coordinator::{GroupName, MemberId};
 use quipu_types::{NodeId, Offset, PartitionId, TimestampMs, TopicName};
 
