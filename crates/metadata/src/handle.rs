@@ -356,7 +356,9 @@ impl Metadata {
         Ok((state, outcome))
     }
 
-    /// Registers this node's start with the cluster.
+    /// Registers this node's start with the cluster. On success, the local image includes the
+    /// registration, and is therefore newer than any image that the node saw before it restarted.
+    /// With an older image, the node would open a former replica and delete its successor's data.
     ///
     /// # Errors
     /// A refusal is final: it means that the data directory is not the one that the cluster has on
@@ -366,8 +368,14 @@ impl Metadata {
         registration: NodeRegistration,
         deadline: Deadline,
     ) -> Result<(), MetadataError> {
-        let outcome = self.propose(Command::RegisterNode(registration), deadline).await?;
-        if outcome == Outcome::Registered { Ok(()) } else { Err(unexpected()) }
+        let (node, incarnation) = (registration.node, registration.incarnation);
+        if self.propose(Command::RegisterNode(registration), deadline).await? != Outcome::Registered
+        {
+            return Err(unexpected());
+        }
+        let is_applied =
+            self.image().nodes.get(&node).is_some_and(|it| it.incarnation >= incarnation);
+        if is_applied { Ok(()) } else { Err(MetadataError::Deadline) }
     }
 
     /// Allocates a block of producer ids that are never allocated again.

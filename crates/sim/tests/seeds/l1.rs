@@ -104,3 +104,12 @@ fn planted_faults_are_found() {
         .collect();
     assert!(missed.is_empty(), "not found within {SEEDS_TO_FIND} seeds: {missed:?}");
 }
+
+/// In this seed, a node's image is still old when its registration times out. A change of the
+/// timing can move that situation to another seed; wide ranges of seeds then cover it.
+#[test]
+fn a_restarted_node_opens_no_shard_with_an_old_image() {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quipu-sim"));
+    let output = command.args(["l1", "--seeds", "1", "--from", "4646"]).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+}
