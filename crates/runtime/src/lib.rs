@@ -11,6 +11,7 @@ mod blocking;
 mod clock;
 mod deadline;
 mod fatal;
+mod log_limiter;
 mod ports;
 mod rng;
 pub mod task_group;
@@ -19,6 +20,7 @@ pub use blocking::{BackgroundJob, JobLost, run_blocking, run_in_place, spawn_bac
 pub use clock::Clock;
 pub use deadline::{Deadline, DeadlinePassed};
 pub use fatal::{Fatal, FatalReceiver};
+pub use log_limiter::LogLimiter;
 pub use ports::free_ports;
 pub use rng::Rng;
 pub use task_group::{OnExit, TaskGroup};

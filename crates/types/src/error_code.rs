@@ -104,6 +104,11 @@ error_codes! {
     Stopping = 3005, "STOPPING", "The node is shutting down.";
     DataCorrupt = 3006, "DATA_CORRUPT", "Stored data failed its checksum; the error names the affected range, which is never \
          served.";
+    Unauthenticated = 4001, "UNAUTHENTICATED", "The token or client certificate is missing or invalid; the node's log has the reason.";
+    CredentialExpired = 4002, "CREDENTIAL_EXPIRED", "The token or certificate has expired or was revoked, or its user is disabled.";
+    Denied = 4003, "DENIED", "No rule allows the action, or a rule denies it; the error names the missing permission.";
+    InvalidAccess = 4004, "INVALID_ACCESS", "A rule or the name of a user or role is invalid, or a limit on them is reached.";
+    UnknownAccessEntry = 4005, "UNKNOWN_ACCESS_ENTRY", "No user, role or token has this name or id.";
     Internal = 9001, "INTERNAL", "An internal error, which is a bug; please report it with the node's log.";
 }
 

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 /// The oldest level this release reads and writes.
 pub const MIN_LEVEL: FormatLevel = FormatLevel::FIRST;
 /// The newest level this release reads and writes.
-pub const LEVEL: FormatLevel = FormatLevel::FIRST;
+pub const LEVEL: FormatLevel = FormatLevel::ACCESS;
 
 /// Identifies a set of formats. Persisted; never reuse a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -24,6 +24,8 @@ pub struct FormatLevel(u32);
 impl FormatLevel {
     /// The formats that existed when levels were introduced.
     pub const FIRST: Self = Self(1);
+    /// Adds users, roles, tokens and expelled nodes to the metadata.
+    pub const ACCESS: Self = Self(2);
 
     /// Wraps a level.
     #[must_use]

@@ -19,6 +19,7 @@ mod name;
 mod offset;
 mod raft;
 pub mod record;
+mod security;
 mod start_history;
 mod units;
 
@@ -32,5 +33,6 @@ pub use level::{FormatLevel, LEVEL, LevelRange, MIN_LEVEL};
 pub use name::{InvalidTopicName, TopicName};
 pub use offset::{Acks, LeaderEpoch, Offset, Progress};
 pub use raft::{EntryId, LogIndex, Term};
+pub use security::{Enforcement, Secret};
 pub use start_history::StartHistory;
 pub use units::{ByteCount, InvalidByteCount, TimestampMs};

@@ -1,0 +1,122 @@
+//! What a caller can be allowed to do.
+
+use std::fmt;
+use std::str::FromStr;
+
+use crate::InvalidAccess;
+
+/// An action on a topic, on a consumer group or on the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Action {
+    /// See a topic, its settings and its offsets. Every other action on the topic includes it.
+    Describe,
+    /// Append events to a topic.
+    Publish,
+    /// Read the events of a topic.
+    Subscribe,
+    /// Create a topic.
+    Create,
+    /// Change a topic's settings, or add partitions.
+    Alter,
+    /// Delete a topic or its events, also by shortening its retention.
+    Delete,
+    /// Be a member of a group, commit its positions and see it.
+    Join,
+    /// Set the positions of a group.
+    Reset,
+    /// Delete a group.
+    Forget,
+    /// See nodes, shards, policies and all groups.
+    Inspect,
+    /// Drain and remove nodes, move data, finalize upgrades. Includes `Inspect`.
+    Operate,
+    /// Manage users, roles and tokens. Includes every other action.
+    Govern,
+}
+
+impl Action {
+    /// The actions on topics.
+    pub const ON_TOPICS: [Self; 6] =
+        [Self::Describe, Self::Publish, Self::Subscribe, Self::Create, Self::Alter, Self::Delete];
+    const ON_GROUPS: [Self; 3] = [Self::Join, Self::Reset, Self::Forget];
+    const ON_CLUSTER: [Self; 3] = [Self::Inspect, Self::Operate, Self::Govern];
+
+    /// Every action.
+    pub fn all() -> impl Iterator<Item = Self> {
+        Self::ON_TOPICS.into_iter().chain(Self::ON_GROUPS).chain(Self::ON_CLUSTER)
+    }
+
+    /// The word in rules.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Describe => "describe",
+            Self::Publish => "publish",
+            Self::Subscribe => "subscribe",
+            Self::Create => "create",
+            Self::Alter => "alter",
+            Self::Delete => "delete",
+            Self::Join => "join",
+            Self::Reset => "reset",
+            Self::Forget => "forget",
+            Self::Inspect => "inspect",
+            Self::Operate => "operate",
+            Self::Govern => "govern",
+        }
+    }
+
+    pub(crate) fn is_on_topics(self) -> bool {
+        Self::ON_TOPICS.contains(&self)
+    }
+
+    /// Splits `action:name`. An action on the cluster has no name.
+    pub(crate) fn split(text: &str) -> Result<(Self, &str), String> {
+        let (word, name) =
+            text.split_once(':').map_or((text, None), |(word, name)| (word, Some(name)));
+        let Some(action) = Self::all().find(|action| action.name() == word) else {
+            let all: Vec<&str> = Self::all().map(Self::name).collect();
+            return Err(format!("the action is unknown; use one of {}", all.join(", ")));
+        };
+        match (Self::ON_CLUSTER.contains(&action), name) {
+            (true, None) => Ok((action, "")),
+            (true, Some(_)) => {
+                Err(format!("{word} applies to the cluster; write it without a name"))
+            }
+            (false, None | Some("")) => Err(format!("the name is missing; write {word}:NAME")),
+            (false, Some(name)) => Ok((action, name)),
+        }
+    }
+}
+
+/// An action on one name, written `publish:fees`, or on the cluster, written `inspect`.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Permission {
+    /// The action.
+    pub action: Action,
+    /// The topic or group. It is empty for an action on the cluster.
+    pub name: String,
+}
+
+impl FromStr for Permission {
+    type Err = InvalidAccess;
+
+    fn from_str(text: &str) -> Result<Self, InvalidAccess> {
+        let invalid = |why| InvalidAccess::Invalid(format!("{:?}: {why}", format!("{text:.300}")));
+        let (action, name) = Action::split(text).map_err(invalid)?;
+        Ok(Self { action, name: name.to_owned() })
+    }
+}
+
+impl fmt::Display for Permission {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.action.name())?;
+        if self.name.is_empty() {
+            return Ok(());
+        }
+        f.write_str(":")?;
+        // The name comes from a client, so it must not be able to forge a line in a log.
+        self.name.chars().try_for_each(|it| {
+            if it.is_control() { write!(f, "{}", it.escape_default()) } else { write!(f, "{it}") }
+        })
+    }
+}

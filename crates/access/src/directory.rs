@@ -1,0 +1,254 @@
+//! The replicated state of access control: roles, users and tokens.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::{Arc, LazyLock};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Grants, InvalidAccess, Principal, Rule, TokenId, TokenRecord};
+
+const USERS_MAX: usize = 10_000;
+const ROLES_MAX: usize = 1_000;
+/// Limits the rules of a role, the roles of a user, and the scopes of a token.
+const LIST_MAX: usize = 100;
+const TOKENS_MAX: usize = 20_000;
+/// Users may create their own tokens, so one user must not be able to fill the table.
+const USER_TOKENS_MAX: usize = 100;
+const ROLE_NAME_BYTES_MAX: usize = 128;
+
+/// The roles that every cluster has. They cannot be changed.
+pub static BUILT_IN_ROLES: LazyLock<BTreeMap<Arc<str>, Arc<Role>>> = LazyLock::new(|| {
+    let operator = ["operate", "create:*", "alter:*", "delete:*", "reset:*", "forget:*"];
+    BTreeMap::from([
+        ("admin".into(), Role::allowing(&["govern"])),
+        ("operator".into(), Role::allowing(&operator)),
+        ("viewer".into(), Role::allowing(&["inspect", "describe:*"])),
+        ("auditor".into(), Role::allowing(&["inspect", "describe:*", "subscribe:__audit"])),
+    ])
+});
+
+/// The rules of a node that acts as a client: its canary, and commands with `--local`.
+static NODE_ROLE: LazyLock<Arc<Role>> = LazyLock::new(|| {
+    Role::allowing(&["inspect", "create:quipu.*", "publish:quipu.*", "subscribe:quipu.*"])
+});
+
+/// A named set of rules.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Role {
+    /// What the role allows.
+    pub allow: Vec<Rule>,
+    /// What the role denies, even if another role allows it.
+    pub deny: Vec<Rule>,
+}
+
+impl Role {
+    fn allowing(rules: &[&str]) -> Arc<Self> {
+        let allow = Rule::parse_all(rules).expect("the built-in rules are valid");
+        Arc::new(Self { allow, deny: Vec::new() })
+    }
+}
+
+/// A user.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct User {
+    /// The names of its roles.
+    pub roles: BTreeSet<Arc<str>>,
+    /// Whether all its credentials are rejected.
+    pub is_disabled: bool,
+}
+
+/// Roles, users and tokens. Clones share the entries. Names of fields are persisted; never reuse
+/// one.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Directory {
+    /// The roles, without the built-in ones.
+    pub roles: BTreeMap<Arc<str>, Arc<Role>>,
+    /// The users.
+    pub users: BTreeMap<Principal, Arc<User>>,
+    /// The tokens. A revoked token is kept until its place is needed.
+    pub tokens: BTreeMap<TokenId, Arc<TokenRecord>>,
+}
+
+/// A change of the directory. Applying it twice in a row is the same as applying it once. Names of
+/// variants are persisted; never reuse one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Change {
+    /// Creates or replaces a role.
+    SetRole(Arc<str>, Role),
+    /// Deletes a role, and removes it from all users.
+    DeleteRole(Arc<str>),
+    /// Creates a user, or replaces its roles.
+    SetUser(Principal, BTreeSet<Arc<str>>),
+    /// Disables a user, or with `false` enables it.
+    SetDisabled(Principal, bool),
+    /// Deletes a user and revokes its tokens.
+    DeleteUser(Principal),
+    /// Adds a token.
+    AddToken(TokenId, TokenRecord),
+    /// Revokes a token.
+    RevokeToken(TokenId),
+}
+
+impl fmt::Display for Change {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::SetRole(name, _) => write!(f, "set role {name}"),
+            Self::DeleteRole(name) => write!(f, "delete role {name}"),
+            Self::SetUser(name, roles) => write!(f, "set user {name} to the roles {roles:?}"),
+            Self::SetDisabled(name, true) => write!(f, "disable user {name}"),
+            Self::SetDisabled(name, false) => write!(f, "enable user {name}"),
+            Self::DeleteUser(name) => write!(f, "delete user {name}"),
+            Self::AddToken(id, token) => write!(f, "create token {id} for {}", token.user),
+            Self::RevokeToken(id) => write!(f, "revoke token {id}"),
+        }
+    }
+}
+
+impl Directory {
+    /// Whether there is no role, user or token.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.roles.is_empty() && self.users.is_empty() && self.tokens.is_empty()
+    }
+
+    /// The rules of a principal, limited to `scopes` unless that is empty. An administrator from the
+    /// node's settings has the role `admin` and no other, so that no deny rule can lock it out.
+    #[must_use]
+    pub fn grants(&self, principal: &Principal, is_admin: bool, scopes: Arc<[Rule]>) -> Grants {
+        let role = |name: &str| {
+            let found =
+                self.roles.get_key_value(name).or_else(|| BUILT_IN_ROLES.get_key_value(name));
+            found.map(|(name, role)| (Arc::clone(name), Arc::clone(role)))
+        };
+        let roles = if is_admin {
+            role("admin").into_iter().collect()
+        } else if principal.is_node() {
+            vec![("node".into(), Arc::clone(&NODE_ROLE))]
+        } else {
+            let names = self.users.get(principal).into_iter().flat_map(|user| &user.roles);
+            names.filter_map(|name| role(name)).collect()
+        };
+        Grants { principal: principal.clone(), roles, scopes }
+    }
+
+    /// The directory after all changes.
+    ///
+    /// # Errors
+    /// Describes the first change that is invalid.
+    pub fn changed(&self, changes: Vec<Change>) -> Result<Self, InvalidAccess> {
+        let mut changed = self.clone();
+        changes.into_iter().try_for_each(|change| changed.apply(change))?;
+        Ok(changed)
+    }
+
+    fn apply(&mut self, change: Change) -> Result<(), InvalidAccess> {
+        match change {
+            Change::SetRole(name, role) => {
+                check_role_name(&name)?;
+                at_most(role.allow.len() + role.deny.len(), LIST_MAX, "rules in a role")?;
+                self.roles.insert(name, Arc::new(role));
+                at_most(self.roles.len(), ROLES_MAX, "roles")?;
+            }
+            Change::DeleteRole(name) => {
+                check_role_name(&name)?;
+                self.roles.remove(&name);
+                for user in self.users.values_mut().filter(|user| user.roles.contains(&name)) {
+                    Arc::make_mut(user).roles.remove(&name);
+                }
+            }
+            Change::SetUser(name, roles) => {
+                at_most(roles.len(), LIST_MAX, "roles of a user")?;
+                let exists =
+                    |role: &str| self.roles.contains_key(role) || BUILT_IN_ROLES.contains_key(role);
+                if let Some(role) = roles.iter().find(|role| !exists(role)) {
+                    return Err(InvalidAccess::unknown("role", role));
+                }
+                Arc::make_mut(self.users.entry(name).or_default()).roles = roles;
+                at_most(self.users.len(), USERS_MAX, "users")?;
+            }
+            Change::SetDisabled(name, is_disabled) => {
+                let user = self
+                    .users
+                    .get_mut(&name)
+                    .ok_or_else(|| InvalidAccess::unknown("user", &name))?;
+                Arc::make_mut(user).is_disabled = is_disabled;
+            }
+            Change::DeleteUser(name) => {
+                self.users.remove(&name);
+                for token in self.tokens.values_mut().filter(|token| token.user == name) {
+                    Arc::make_mut(token).is_revoked = true;
+                }
+            }
+            Change::AddToken(id, token) => self.add_token(id, token)?,
+            Change::RevokeToken(id) => {
+                let token =
+                    self.tokens.get_mut(&id).ok_or_else(|| InvalidAccess::unknown("token", &id))?;
+                Arc::make_mut(token).is_revoked = true;
+            }
+        }
+        Ok(())
+    }
+
+    fn add_token(&mut self, id: TokenId, token: TokenRecord) -> Result<(), InvalidAccess> {
+        if let Some(known) = self.tokens.get(&id) {
+            // This is a retry, unless two random ids are equal.
+            let taken = || InvalidAccess::Invalid("the token id is in use: retry".to_owned());
+            return (known.digest == token.digest).then_some(()).ok_or_else(taken);
+        }
+        if !self.users.contains_key(&token.user) {
+            return Err(InvalidAccess::unknown("user", &token.user));
+        }
+        at_most(token.scopes.len(), LIST_MAX, "scopes of a token")?;
+        self.make_space(
+            USER_TOKENS_MAX,
+            |other| other.user == token.user,
+            "tokens of a user that are not revoked",
+        )?;
+        self.make_space(TOKENS_MAX, |_| true, "tokens that are not revoked")?;
+        self.tokens.insert(id, Arc::new(token));
+        Ok(())
+    }
+
+    /// If `limit` tokens are counted, deletes the oldest of them that is revoked.
+    fn make_space(
+        &mut self,
+        limit: usize,
+        is_counted: impl Fn(&TokenRecord) -> bool,
+        what: &str,
+    ) -> Result<(), InvalidAccess> {
+        let counted = || self.tokens.iter().filter(|(_, token)| is_counted(token));
+        let count = counted().count();
+        let revoked = counted().filter(|(_, token)| token.is_revoked);
+        match revoked.min_by_key(|(_, token)| token.created_ms).map(|(id, _)| *id) {
+            Some(id) if count >= limit => drop(self.tokens.remove(&id)),
+            _ => at_most(count + 1, limit, what)?,
+        }
+        Ok(())
+    }
+}
+
+fn at_most(count: usize, limit: usize, what: &str) -> Result<(), InvalidAccess> {
+    if count <= limit {
+        return Ok(());
+    }
+    Err(InvalidAccess::Invalid(format!(
+        "there would be {count} {what}; at most {limit} are allowed"
+    )))
+}
+
+fn check_role_name(name: &str) -> Result<(), InvalidAccess> {
+    let is_allowed = |it: u8| it.is_ascii_alphanumeric() || b"._-".contains(&it);
+    let why = if BUILT_IN_ROLES.contains_key(name) {
+        "it is built in and cannot be changed; choose another name"
+    } else if name.is_empty() || name.len() > ROLE_NAME_BYTES_MAX || !name.bytes().all(is_allowed) {
+        "use 1 to 128 of A-Z a-z 0-9 . _ -"
+    } else {
+        return Ok(());
+    };
+    Err(InvalidAccess::Invalid(format!("role {:?}: {why}", format!("{name:.128}"))))
+}

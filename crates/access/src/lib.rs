@@ -1,0 +1,28 @@
+//! Access control as pure functions: principals, credentials, rules, and the decision whether a
+//! principal may perform an action.
+//!
+//! - Must not know: clocks, sockets, TLS, how the [`Directory`] is replicated.
+//! - Invariants: the same input gives the same verdict; a deny rule wins over every allow rule;
+//!   without a rule the verdict is "denied"; only the hash of a token's secret is stored.
+//! - Source: `docs/adr/2026-12-26-tls-and-access-control.md`.
+//! - Start reading at [`Grants::judge`].
+
+mod action;
+mod certificate_names;
+mod directory;
+mod error;
+mod grants;
+mod principal;
+mod rule;
+#[cfg(test)]
+mod tests;
+mod token;
+
+pub use action::{Action, Permission};
+pub use certificate_names::{CertificateNames, Names};
+pub use directory::{BUILT_IN_ROLES, Change, Directory, Role, User};
+pub use error::{AccessError, InvalidAccess};
+pub use grants::{Grants, Verdict};
+pub use principal::Principal;
+pub use rule::Rule;
+pub use token::{Digest, Token, TokenId, TokenRecord};

@@ -1,0 +1,220 @@
+use std::sync::Arc;
+
+use crate::*;
+
+fn user(name: &str) -> Principal {
+    Principal::user(name).unwrap()
+}
+
+fn directory(allow: &[&str], deny: &[&str]) -> Directory {
+    let role =
+        Role { allow: Rule::parse_all(allow).unwrap(), deny: Rule::parse_all(deny).unwrap() };
+    let changes =
+        vec![Change::SetRole("r".into(), role), Change::SetUser(user("fees"), ["r".into()].into())];
+    Directory::default().changed(changes).unwrap()
+}
+
+fn grants(allow: &[&str], deny: &[&str], scopes: &[&str]) -> Grants {
+    directory(allow, deny).grants(&user("fees"), false, Rule::parse_all(scopes).unwrap().into())
+}
+
+#[track_caller]
+fn assert_verdicts(grants: &Grants, allowed: &[&str], denied: &[&str]) {
+    for (texts, expected) in [(allowed, true), (denied, false)] {
+        for text in texts {
+            let Permission { action, name } = text.parse().unwrap();
+            assert_eq!(grants.judge(action, &name).is_allowed(), expected, "{text}");
+        }
+    }
+}
+
+fn token(number: u8, name: &str) -> (TokenId, Change) {
+    let (Token { id, digest }, _) = Token::generate(&[number; Token::RANDOM_BYTES]);
+    let (user, scopes, created_ms) = (user(name), Arc::default(), number.into());
+    let record =
+        TokenRecord { user, digest, scopes, created_ms, expires_ms: None, is_revoked: false };
+    (id, Change::AddToken(id, record))
+}
+
+#[test]
+fn without_a_rule_everything_is_denied() {
+    let grants = grants(&[], &[], &[]);
+    for action in Action::all() {
+        assert_eq!(
+            (grants.judge(action, "fees"), grants.judge(action, "")),
+            (Verdict::NoRule, Verdict::NoRule)
+        );
+        assert!(!grants.has_any(action));
+    }
+}
+
+#[test]
+fn a_name_matches_exactly_or_by_prefix_and_case_matters() {
+    assert_verdicts(
+        &grants(
+            &["publish:court.*", "publish:fees", "alter:*", r"join:a\*", "reset:caf\u{e9}"],
+            &[],
+            &[],
+        ),
+        &["publish:court.case", "publish:court.", "publish:fees", "join:a*", "reset:caf\u{e9}"],
+        &[
+            "publish:courthouse",
+            "publish:Fees",
+            "publish:fees2",
+            "alter:__audit",
+            "join:ab",
+            "reset:cafe\u{301}",
+        ],
+    );
+}
+
+#[test]
+fn a_deny_rule_wins_and_also_removes_what_comes_with_its_action() {
+    assert_verdicts(
+        &grants(&["subscribe:*"], &["subscribe:sealed"], &[]),
+        &["subscribe:a", "describe:a", "publish:a.dlq", "create:a.dlq", "join:fees"],
+        &[
+            "subscribe:sealed",
+            "describe:sealed",
+            "publish:sealed.dlq",
+            "publish:a",
+            "delete:a.dlq",
+            "join:sms",
+        ],
+    );
+    assert_verdicts(
+        &grants(&["govern"], &["delete:*"], &[]),
+        &["operate", "join:x"],
+        &["delete:a"],
+    );
+    assert_verdicts(&grants(&["operate"], &[], &[]), &["inspect"], &["govern", "describe:a"]);
+}
+
+#[test]
+fn placeholders_stand_for_the_caller_and_an_unknown_tenant_is_never_allowed() {
+    let allow = ["publish:{user}.*", "subscribe:{tenant}.*", "alter:*"];
+    assert_verdicts(
+        &grants(&allow, &["alter:{tenant}.x"], &[]),
+        &["publish:fees.a"],
+        &["publish:sms.a", "subscribe:.a", "subscribe:{tenant}.a", "alter:anything"],
+    );
+}
+
+#[test]
+fn scopes_limit_a_token_and_never_extend_it() {
+    assert_verdicts(
+        &grants(&["publish:*"], &[], &["publish:a", "describe:b", "subscribe:c"]),
+        &["publish:a", "describe:b"],
+        &["publish:b", "subscribe:c"],
+    );
+    let admin = Directory::default().grants(
+        &user("admin"),
+        true,
+        Rule::parse_all(&["inspect"]).unwrap().into(),
+    );
+    assert_verdicts(&admin, &["inspect"], &["govern"]);
+}
+
+#[test]
+fn a_prefix_is_allowed_only_if_every_name_under_it_is() {
+    let grants = grants(&["alter:a.*", "alter:b", "alter:c.*"], &["alter:c.d.e"], &[]);
+    for (prefix, expected) in
+        [("a.", true), ("a.x", true), ("a", false), ("b", false), ("c.", false), ("c.x", true)]
+    {
+        assert_eq!(grants.judge_prefix(Action::Alter, prefix).is_allowed(), expected, "{prefix}");
+    }
+}
+
+#[test]
+fn no_rule_applies_to_an_administrator() {
+    assert_verdicts(
+        &directory(&[], &["govern"]).grants(&user("fees"), true, Arc::default()),
+        &["govern"],
+        &[],
+    );
+}
+
+#[test]
+fn malformed_rules_and_names_are_rejected() {
+    for rule in [
+        "publish:a*b",
+        "publish",
+        "publish:",
+        "eat:a",
+        "govern:x",
+        "publish:a,b",
+        "join:{x}",
+        "join:a\\",
+        "join:a\n",
+    ] {
+        assert!(rule.parse::<Rule>().is_err(), "{rule}");
+    }
+    for name in
+        ["", "anonymous", "node/1", "rules/a", "a/b/c", "/a", "a/", "a b", "a*", &"a".repeat(256)]
+    {
+        assert!(Principal::user(name).is_err(), "{name}");
+    }
+}
+
+#[test]
+fn a_token_with_one_wrong_letter_is_not_a_token() {
+    let (token, text) = Token::generate(&[7; Token::RANDOM_BYTES]);
+    assert_eq!(Token::parse(text.expose()), Some(token));
+    for at in 0..text.expose().len() {
+        let mut wrong = text.expose().to_owned();
+        wrong.replace_range(at..=at, if &text.expose()[at..=at] == "1" { "2" } else { "1" });
+        assert_eq!(Token::parse(&wrong), None, "{wrong}");
+    }
+}
+
+#[test]
+fn deleting_a_user_revokes_its_tokens_and_a_retry_does_not_revive_them() {
+    let (id, add) = token(1, "fees");
+    let again = Change::SetUser(user("fees"), [].into());
+    let changes = vec![add.clone(), Change::DeleteUser(user("fees")), again, add];
+    let directory = directory(&[], &[]).changed(changes).unwrap();
+    assert!(directory.tokens[&id].is_revoked);
+    let stored = serde_json::to_string(&directory).unwrap();
+    assert_eq!(serde_json::from_str::<Directory>(&stored).unwrap(), directory);
+}
+
+#[test]
+fn a_revoked_token_makes_space_for_a_new_one() {
+    let full =
+        directory(&[], &[]).changed((0..100).map(|it| token(it, "fees").1).collect()).unwrap();
+    assert!(full.changed(vec![token(100, "fees").1]).is_err());
+    let changed =
+        full.changed(vec![Change::RevokeToken(token(5, "fees").0), token(100, "fees").1]).unwrap();
+    assert!(changed.tokens.len() == 100 && !changed.tokens.contains_key(&token(5, "fees").0));
+}
+
+#[test]
+fn a_name_from_an_external_ca_always_gets_a_prefix() {
+    let mappings =
+        CertificateNames::new("prod", "dns:([a-z]{1,3})\\.svc -> k8s/$1,cn:(.+) -> corp/$1")
+            .unwrap();
+    let of = |common_name, uri: &str, dns: &str| {
+        let names = Names { common_name, uris: &[uri.to_owned()], dns_names: &[dns.to_owned()] };
+        mappings.user(names).map(String::from)
+    };
+    assert_eq!(of(None, "spiffe://prod/user/fees", "").as_deref(), Some("fees"));
+    assert_eq!(of(Some("admin"), "", "").as_deref(), Some("corp/admin"));
+    assert_eq!(of(Some("admin"), "", "sms.svc").as_deref(), Some("k8s/sms"));
+    for uri in [
+        "spiffe://staging/user/fees",
+        "spiffe://prod/user/corp/ana",
+        "spiffe://prod/user/anonymous",
+    ] {
+        assert_eq!(of(None, uri, "sms.svc.example"), None, "{uri}");
+    }
+    assert_eq!(of(Some("a/b"), "", ""), None);
+    for list in [
+        "cn:(.+) -> $1",
+        "cn:(.+) -> node/$1",
+        "cn:(.+) -> $1/x",
+        "o:(.+) -> a/$1",
+        "cn:a)|(b -> a/b",
+    ] {
+        assert!(CertificateNames::new("prod", list).is_err(), "{list}");
+    }
+}

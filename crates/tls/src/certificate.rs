@@ -1,0 +1,105 @@
+//! The fields of an X.509 certificate that Quipu uses.
+
+use std::net::IpAddr;
+
+use jiff::Timestamp;
+use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
+
+/// The names, the validity period and the usages of a certificate. Parsing verifies nothing.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Certificate {
+    /// The subject, such as `CN=node 1`.
+    pub subject: String,
+    /// The subject of the CA that signed it.
+    pub issuer: String,
+    /// The subject's common name, if it has exactly one.
+    pub common_name: Option<String>,
+    /// The URIs among the subject alternative names.
+    pub uris: Vec<String>,
+    /// The DNS names among the subject alternative names.
+    pub dns_names: Vec<String>,
+    /// The IP addresses among the subject alternative names.
+    pub addresses: Vec<IpAddr>,
+    /// The start of the validity period.
+    pub not_before: Timestamp,
+    /// The end of the validity period.
+    pub not_after: Timestamp,
+    /// Whether a server may present it.
+    pub is_for_servers: bool,
+    /// Whether a client may present it.
+    pub is_for_clients: bool,
+    /// The serial number, big endian.
+    pub serial: Vec<u8>,
+}
+
+impl Certificate {
+    /// Parses a certificate in DER encoding. Returns `None` if it is malformed.
+    #[must_use]
+    pub fn parse(der: &[u8]) -> Option<Self> {
+        let (_, parsed) = X509Certificate::from_der(der).ok()?;
+        let time = |seconds| Timestamp::from_second(seconds).unwrap_or(Timestamp::MAX);
+        // A certificate without this extension may be used for any purpose (RFC 5280 §4.2.1.12).
+        let usages = parsed.extended_key_usage().ok()?.map(|extension| extension.value);
+        let common_names: Vec<_> = parsed.subject().iter_common_name().collect();
+        let mut certificate = Self {
+            subject: parsed.subject().to_string(),
+            issuer: parsed.issuer().to_string(),
+            common_name: match common_names[..] {
+                [only] => only.as_str().ok().map(str::to_owned),
+                _ => None,
+            },
+            not_before: time(parsed.validity().not_before.timestamp()),
+            not_after: time(parsed.validity().not_after.timestamp()),
+            is_for_servers: usages.is_none_or(|usages| usages.server_auth),
+            is_for_clients: usages.is_none_or(|usages| usages.client_auth),
+            serial: parsed.raw_serial().to_vec(),
+            ..Self::default()
+        };
+        let names = parsed.subject_alternative_name().ok()?;
+        for name in names.iter().flat_map(|extension| &extension.value.general_names) {
+            if let GeneralName::URI(uri) = name {
+                certificate.uris.push((*uri).to_owned());
+            } else if let GeneralName::DNSName(dns) = name {
+                certificate.dns_names.push((*dns).to_owned());
+            } else if let GeneralName::IPAddress(bytes) = name {
+                let v4 = <[u8; 4]>::try_from(*bytes).map(IpAddr::from);
+                certificate
+                    .addresses
+                    .extend(v4.or_else(|_| <[u8; 16]>::try_from(*bytes).map(IpAddr::from)));
+            }
+        }
+        Some(certificate)
+    }
+
+    /// The DNS names and IP addresses for which a server may present the certificate.
+    #[must_use]
+    pub fn hosts(&self) -> Vec<String> {
+        self.dns_names.iter().cloned().chain(self.addresses.iter().map(IpAddr::to_string)).collect()
+    }
+
+    /// Checks that `now` is within the validity period.
+    ///
+    /// # Errors
+    /// Both times, and what to do.
+    pub fn check_period(&self, now: Timestamp) -> Result<(), String> {
+        let Self { not_before, not_after, .. } = self;
+        if now < *not_before {
+            return Err(format!(
+                "the certificate is valid from {not_before}, but this machine's clock shows \
+                 {now:.0}: correct the clock, or wait"
+            ));
+        }
+        if now > *not_after {
+            return Err(format!(
+                "the certificate expired at {not_after}, and this machine's clock shows {now:.0}: \
+                 renew the certificate, or correct the clock"
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// A list of names for an error message.
+pub(crate) fn listed(names: &[String]) -> String {
+    if names.is_empty() { "no name".to_owned() } else { format!("{names:?}") }
+}

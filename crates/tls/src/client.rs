@@ -1,0 +1,108 @@
+//! TLS for clients.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, LazyLock};
+
+use arc_swap::ArcSwap;
+use rustls::pki_types::ServerName;
+use rustls::{ALL_VERSIONS, ClientConfig, RootCertStore};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+
+use crate::HTTP2;
+use crate::explain::HandshakeError;
+use crate::files::{FileError, Pem};
+use crate::stream::{Stream, buffered};
+use crate::verify::Trust;
+
+/// The PEM files of a client.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ClientFiles {
+    /// The CAs to trust. With `None`, the system's CAs are trusted.
+    pub ca: Option<PathBuf>,
+    /// Whether the system's CAs are trusted in addition to `ca`.
+    pub trusts_system: bool,
+    /// The client's certificate and its key.
+    pub certificate: Option<(PathBuf, PathBuf)>,
+}
+
+/// Opens TLS connections to the client ports of nodes.
+#[derive(Debug)]
+pub struct ClientTls {
+    files: ClientFiles,
+    /// From the last valid set of files.
+    current: ArcSwap<Configs>,
+}
+
+#[derive(Debug)]
+struct Configs {
+    remote: Arc<ClientConfig>,
+    loopback: Arc<ClientConfig>,
+}
+
+impl ClientTls {
+    /// Reads the files. Blocks.
+    ///
+    /// # Errors
+    /// Names the file that cannot be used.
+    pub fn load(files: ClientFiles) -> Result<Self, FileError> {
+        Ok(Self { current: ArcSwap::from_pointee(configs(&files)?), files })
+    }
+
+    /// Reads the files again, so that later connections use a renewed certificate. If the files are
+    /// not valid, as happens in the middle of a renewal, the previous ones stay in use. Blocks.
+    pub fn reload(&self) {
+        if let Ok(configs) = configs(&self.files) {
+            self.current.store(Arc::new(configs));
+        }
+    }
+
+    /// Runs the handshake on a socket that is connected to `host`. The certificate must name the
+    /// host, unless the socket is connected to a loopback address.
+    ///
+    /// # Errors
+    /// [`HandshakeError`].
+    pub async fn connect(
+        &self,
+        socket: TcpStream,
+        host: &str,
+    ) -> Result<Stream<TcpStream>, HandshakeError> {
+        let host = server_name(host).map_err(io::Error::other)?;
+        let Configs { remote, loopback } = &*self.current.load_full();
+        let is_loopback = socket.peer_addr()?.ip().to_canonical().is_loopback();
+        let connector = TlsConnector::from(Arc::clone(if is_loopback { loopback } else { remote }));
+        let connecting = connector.with_alpn(vec![HTTP2.to_vec()]).connect(host, buffered(socket));
+        Ok(Stream::encrypted(connecting.await?.into(), None))
+    }
+}
+
+/// Parses a DNS name or an IP address. An IPv6 address may be in brackets.
+pub(crate) fn server_name(host: &str) -> Result<ServerName<'static>, String> {
+    ServerName::try_from(host.trim_matches(['[', ']']).to_owned())
+        .map_err(|_| format!("{host:?} is not a DNS name or an IP address"))
+}
+
+fn configs(files: &ClientFiles) -> Result<Configs, FileError> {
+    static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        Arc::new(roots)
+    });
+    let roots = match &files.ca {
+        Some(ca) => {
+            let mut roots = Pem::read(ca)?.roots()?;
+            if files.trusts_system {
+                roots.extend(SYSTEM_ROOTS.roots.iter().cloned());
+            }
+            Arc::new(roots)
+        }
+        None => Arc::clone(&SYSTEM_ROOTS),
+    };
+    let own = files.certificate.as_ref();
+    let own = own.map(|(chain, key)| Pem::read(chain)?.with_key(&Pem::read(key)?)).transpose()?;
+    Ok(Configs {
+        remote: Trust::Host(Arc::clone(&roots)).config(ALL_VERSIONS, own.clone()),
+        loopback: Trust::AnyHost(roots).config(ALL_VERSIONS, own),
+    })
+}

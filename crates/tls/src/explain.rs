@@ -1,0 +1,71 @@
+//! Adds a remedy to the errors of rustls.
+
+use std::io;
+
+use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
+
+/// Why a TLS connection could not be established.
+#[derive(Debug, thiserror::Error)]
+pub enum HandshakeError {
+    /// The other side responded in plain text.
+    #[error("the other side does not use TLS")]
+    NotTls,
+    /// Any other failure, with a remedy if one is known.
+    #[error("TLS handshake: {0}")]
+    Failed(io::Error),
+}
+
+impl From<io::Error> for HandshakeError {
+    fn from(error: io::Error) -> Self {
+        match cause(&error) {
+            Some(Error::InvalidMessage(InvalidMessage::InvalidContentType)) => Self::NotTls,
+            _ => Self::Failed(explained(error)),
+        }
+    }
+}
+
+fn cause(error: &io::Error) -> Option<&Error> {
+    error.get_ref()?.downcast_ref()
+}
+
+/// The error with its remedy, if it has one.
+pub(crate) fn explained(error: io::Error) -> io::Error {
+    match cause(&error).and_then(remedy) {
+        Some(remedy) => io::Error::new(error.kind(), format!("{error} ({remedy})")),
+        None => error,
+    }
+}
+
+fn remedy(error: &Error) -> Option<&'static str> {
+    use {AlertDescription as Alert, CertificateError as Theirs};
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the enums are non-exhaustive")]
+    Some(match error {
+        Error::InvalidCertificate(Theirs::UnknownIssuer | Theirs::BadSignature) => {
+            "no trusted CA signed the other side's certificate: set the CA file to the CA that \
+             issued it, and check that the other side sends its intermediate certificates"
+        }
+        Error::InvalidCertificate(
+            Theirs::NotValidForName | Theirs::NotValidForNameContext { .. },
+        ) => {
+            "connect to a host that the certificate names, or issue it again with this host; a \
+             common name does not count"
+        }
+        Error::InvalidCertificate(
+            Theirs::ExpiredContext { .. } | Theirs::NotValidYetContext { .. },
+        ) => "renew the other side's certificate, or correct this machine's clock",
+        Error::AlertReceived(Alert::UnknownCA | Alert::DecryptError) => {
+            "the other side does not trust the CA of this side's certificate"
+        }
+        Error::AlertReceived(Alert::CertificateExpired) => {
+            "by the other side's clock, this side's certificate has expired or is not valid yet"
+        }
+        Error::AlertReceived(Alert::CertificateRevoked) => "this side's certificate is revoked",
+        Error::AlertReceived(Alert::CertificateRequired) => {
+            "the other side requires a client certificate"
+        }
+        Error::AlertReceived(Alert::UnsupportedCertificate) => {
+            "this side's certificate lacks the extended key usage for its role"
+        }
+        _ => return None,
+    })
+}

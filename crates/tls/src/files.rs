@@ -1,0 +1,148 @@
+//! Reads and parses the PEM files of certificates, keys and revocation lists.
+
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use rustls::RootCertStore;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
+use rustls::sign::CertifiedKey;
+
+use crate::certificate::Certificate;
+use crate::provider::provider;
+
+/// Size limit of a file. It is far above the size of a system's CA bundle.
+const FILE_BYTES_MAX: u64 = 16 << 20;
+
+/// The PEM files of one port.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Files {
+    /// The node's certificate, followed by any intermediate certificates.
+    pub certificate: PathBuf,
+    /// The certificate's private key, not encrypted.
+    pub key: PathBuf,
+    /// The CAs whose certificates are accepted from the other side.
+    pub ca: Option<PathBuf>,
+    /// Certificate revocation lists.
+    pub crl: Option<PathBuf>,
+}
+
+/// A file cannot be used.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}: {reason}", path.display())]
+pub struct FileError {
+    /// The file.
+    pub path: PathBuf,
+    /// What is wrong, and what to do.
+    pub reason: String,
+}
+
+/// A file and its contents. It has no `Debug`, because it may be a key.
+#[derive(PartialEq, Eq)]
+pub(crate) struct Pem {
+    path: PathBuf,
+    bytes: Vec<u8>,
+}
+
+impl Pem {
+    pub(crate) fn read(path: &Path) -> Result<Self, FileError> {
+        let mut pem = Self { path: path.to_owned(), bytes: Vec::new() };
+        let read = std::fs::File::open(path)
+            .and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut pem.bytes));
+        match read {
+            Ok(0) => Err(pem.error("the file is empty: copy it again")),
+            Ok(_) => Ok(pem),
+            Err(error) => Err(pem.error(format!(
+                "{error}: check the path, and that the user of this process may read the file"
+            ))),
+        }
+    }
+
+    pub(crate) fn error(&self, reason: impl Into<String>) -> FileError {
+        FileError { path: self.path.clone(), reason: reason.into() }
+    }
+
+    /// Rejects a key file that every user of the machine may read.
+    pub(crate) fn check_private(&self) -> Result<(), FileError> {
+        #[cfg(unix)]
+        {
+            use std::os::unix::fs::PermissionsExt;
+            let mode = std::fs::metadata(&self.path).map_or(0, |it| it.permissions().mode());
+            if mode & 0o004 != 0 {
+                return Err(self.error(format!(
+                    "every user may read this key (mode {:04o}): run `chmod 600 {}`, or in \
+                     Kubernetes set the volume's defaultMode to 0440",
+                    mode & 0o7777,
+                    self.path.display()
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// All objects of one type. The parser's errors are not shown, because they quote the file.
+    fn objects<T: PemObject>(&self, label: &str) -> Result<Vec<T>, FileError> {
+        match T::pem_slice_iter(&self.bytes).collect::<Result<Vec<T>, _>>() {
+            Ok(objects) if objects.is_empty() => {
+                Err(self.error(format!("the file has no PEM block \"-----BEGIN {label}-----\"")))
+            }
+            Ok(objects) => Ok(objects),
+            Err(_) => Err(self.error("a PEM block is damaged or incomplete: copy the file again")),
+        }
+    }
+
+    /// The parsed certificates, of which there is at least one.
+    pub(crate) fn certificates(&self) -> Result<Vec<Certificate>, FileError> {
+        let parse = |der: &CertificateDer<'_>| {
+            Certificate::parse(der).ok_or_else(|| self.error("a certificate is not valid X.509"))
+        };
+        self.objects("CERTIFICATE")?.iter().map(parse).collect()
+    }
+
+    pub(crate) fn roots(&self) -> Result<RootCertStore, FileError> {
+        let mut roots = RootCertStore::empty();
+        for certificate in self.objects("CERTIFICATE")? {
+            roots.add(certificate).map_err(|error| self.error(format!("not a CA: {error}")))?;
+        }
+        Ok(roots)
+    }
+
+    pub(crate) fn revocation_lists(
+        &self,
+    ) -> Result<Vec<CertificateRevocationListDer<'static>>, FileError> {
+        self.objects("X509 CRL")
+    }
+
+    /// This certificate chain with its private key.
+    pub(crate) fn with_key(&self, key: &Self) -> Result<Arc<CertifiedKey>, FileError> {
+        let chain = self.objects("CERTIFICATE")?;
+        let der = PrivateKeyDer::from_pem_slice(&key.bytes).map_err(|_| {
+            key.error(
+                "the file has no PEM block \"-----BEGIN PRIVATE KEY-----\"; if the key is \
+                 encrypted, decrypt it with `openssl pkey`",
+            )
+        })?;
+        CertifiedKey::from_der(chain, der, &provider()).map(Arc::new).map_err(|error| {
+            if let rustls::Error::InconsistentKeys(_) = error {
+                let certificate = self.path.display();
+                key.error(format!(
+                    "this key does not belong to the first certificate in {certificate}: use the \
+                     two files that were issued together"
+                ))
+            } else if let rustls::Error::InvalidCertificate(_) = error {
+                self.error(format!("{error}: issue an X.509 version 3 certificate"))
+            } else {
+                key.error(format!("{error}: use an ECDSA, Ed25519 or RSA (2048 bits or more) key"))
+            }
+        })
+    }
+}
+
+/// The certificates in a PEM file, of which there is at least one. Blocks.
+///
+/// # Errors
+/// If the file cannot be read or contains no valid certificate.
+pub fn read_certificates(path: &Path) -> Result<Vec<Certificate>, FileError> {
+    Pem::read(path)?.certificates()
+}

@@ -1,0 +1,353 @@
+//! TLS for one port of a node.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use jiff::Timestamp;
+use quipu_types::NodeId;
+use rustls::client::verify_server_name;
+use rustls::pki_types::{ServerName, UnixTime};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{
+    NoClientAuth, NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier,
+};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::version::TLS13;
+use rustls::{ALL_VERSIONS, ClientConfig, ServerConfig};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+use x509_parser::prelude::{CertificateRevocationList, FromDer};
+
+use crate::certificate::{Certificate, listed};
+use crate::client::server_name;
+use crate::explain::HandshakeError;
+use crate::files::{FileError, Files, Pem};
+use crate::names::{PeerNames, WrongName};
+use crate::provider::provider;
+use crate::stream::{Session, Stream, Verifier, buffered, close_after_reply};
+use crate::verify::Trust;
+use crate::{EXCHANGE, HTTP2};
+
+/// The kind of port, and what its certificate must be valid for.
+#[derive(Clone, Debug)]
+pub enum Usage {
+    /// The client port: TLS 1.2 and 1.3.
+    Clients {
+        /// The hosts that the node advertises to clients.
+        hosts: Vec<String>,
+        /// Whether a client without a certificate is rejected in the handshake.
+        requires_certificate: bool,
+    },
+    /// The links between nodes: TLS 1.3, with a certificate on both sides.
+    Peers {
+        /// This node.
+        node: NodeId,
+        /// The form of the nodes' names.
+        names: PeerNames,
+    },
+}
+
+/// Whether a port uses TLS.
+#[derive(Clone, Debug, Default)]
+pub enum Encryption {
+    /// Plain text only.
+    #[default]
+    Off,
+    /// Both TLS and plain text. The first byte of a connection tells them apart.
+    Accept(Arc<PortTls>),
+    /// TLS only.
+    Require(Arc<PortTls>),
+}
+
+impl Encryption {
+    /// The TLS configuration, unless TLS is off.
+    #[must_use]
+    pub const fn port(&self) -> Option<&Arc<PortTls>> {
+        match self {
+            Self::Off => None,
+            Self::Accept(port) | Self::Require(port) => Some(port),
+        }
+    }
+
+    /// Whether plain text is rejected.
+    #[must_use]
+    pub const fn is_required(&self) -> bool {
+        matches!(self, Self::Require(_))
+    }
+}
+
+/// The TLS configuration of a port. It is used both to accept and to dial, so that a reload cannot
+/// affect only one direction (KAFKA-13474).
+pub struct PortTls {
+    files: Files,
+    usage: Usage,
+    current: ArcSwap<Loaded>,
+    /// The verifier of `current`. Open connections watch it for revocations.
+    verifier: Arc<ArcSwap<Verifier>>,
+}
+
+#[derive(PartialEq, Eq)]
+struct Contents {
+    certificate: Pem,
+    key: Pem,
+    ca: Option<Pem>,
+    crl: Option<Pem>,
+}
+
+struct Loaded {
+    contents: Contents,
+    certificate: Certificate,
+    verifier: Verifier,
+    accepting: Arc<ServerConfig>,
+    dialing: Option<Arc<ClientConfig>>,
+}
+
+impl PortTls {
+    /// Reads the files and checks that they suit the port at the time `now`. Blocks.
+    ///
+    /// # Errors
+    /// Names the file, what is wrong with it, and the remedy.
+    pub fn load(files: Files, usage: Usage, now: Timestamp) -> Result<Self, FileError> {
+        let loaded = Contents::read(&files)?.load(&usage, now)?;
+        let verifier = Arc::new(ArcSwap::from_pointee(loaded.verifier.clone()));
+        Ok(Self { files, usage, current: ArcSwap::from_pointee(loaded), verifier })
+    }
+
+    /// Reads the files again, and uses them from now on if their contents changed. Returns whether
+    /// they changed. Blocks.
+    ///
+    /// # Errors
+    /// As [`Self::load`]. The previous files stay in use.
+    pub fn reload(&self, now: Timestamp) -> Result<bool, FileError> {
+        // Compare contents, not modification times: Kubernetes renews a file by changing a link.
+        let contents = Contents::read(&self.files)?;
+        if contents == self.current.load().contents {
+            return Ok(false);
+        }
+        let loaded = contents.load(&self.usage, now)?;
+        self.verifier.store(Arc::new(loaded.verifier.clone()));
+        self.current.store(Arc::new(loaded));
+        Ok(true)
+    }
+
+    /// The certificate in use.
+    #[must_use]
+    pub fn certificate(&self) -> Certificate {
+        self.current.load().certificate.clone()
+    }
+
+    /// When the last of the trusted CAs expires, if the port has any.
+    #[must_use]
+    pub fn ca_not_after(&self) -> Option<Timestamp> {
+        let certificates = self.current.load().contents.ca.as_ref()?.certificates().ok()?;
+        certificates.iter().map(|certificate| certificate.not_after).max()
+    }
+
+    /// When the first of the revocation lists is due for renewal. An overdue list is still applied,
+    /// because rejecting it would lock out every client.
+    #[must_use]
+    pub fn crl_next_update(&self) -> Option<Timestamp> {
+        let lists = self.current.load().contents.crl.as_ref()?.revocation_lists().ok()?;
+        let due = lists
+            .iter()
+            .filter_map(|der| CertificateRevocationList::from_der(der).ok()?.1.next_update());
+        Timestamp::from_second(due.map(|time| time.timestamp()).min()?).ok()
+    }
+
+    /// Runs the handshake on an accepted connection. The caller bounds the time that it may take.
+    ///
+    /// # Errors
+    /// [`HandshakeError`]. The other side has been sent an alert.
+    pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        socket: S,
+    ) -> Result<Stream<S>, HandshakeError> {
+        let acceptor = TlsAcceptor::from(Arc::clone(&self.current.load().accepting));
+        match acceptor.accept(buffered(socket)).into_fallible().await {
+            Ok(stream) => Ok(Stream::encrypted(stream.into(), Some(&self.verifier))),
+            Err((error, socket)) => {
+                close_after_reply(socket, &[]).await;
+                Err(error.into())
+            }
+        }
+    }
+
+    /// The node at the other end of a connection, or `None` if all nodes share a name.
+    ///
+    /// # Errors
+    /// If the other side's certificate is not that of a node of this cluster.
+    ///
+    /// # Panics
+    /// If the port's usage is not [`Usage::Peers`].
+    pub fn node_of(&self, session: &Session) -> Result<Option<NodeId>, WrongName> {
+        let Usage::Peers { names, .. } = &self.usage else {
+            panic!("only the peer port has peers")
+        };
+        let nameless = Certificate::default();
+        names.node(session.certificate.as_ref().unwrap_or(&nameless))
+    }
+
+    /// Runs the handshake with another node for an application protocol. The caller checks the name
+    /// in the node's certificate with [`Self::node_of`].
+    ///
+    /// # Errors
+    /// [`HandshakeError`].
+    ///
+    /// # Panics
+    /// If the port's usage is not [`Usage::Peers`].
+    pub async fn dial(
+        &self,
+        socket: TcpStream,
+        protocol: &[u8],
+    ) -> Result<Stream<TcpStream>, HandshakeError> {
+        let config = self.current.load().dialing.clone().expect("only the peer port dials");
+        let host = ServerName::from(socket.peer_addr()?.ip());
+        let connector = TlsConnector::from(config);
+        let stream = connector.with_alpn(vec![protocol.to_vec()]).connect(host, buffered(socket));
+        Ok(Stream::encrypted(stream.await?.into(), Some(&self.verifier)))
+    }
+}
+
+impl std::fmt::Debug for PortTls {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("PortTls").field("files", &self.files).finish_non_exhaustive()
+    }
+}
+
+impl Contents {
+    fn read(files: &Files) -> Result<Self, FileError> {
+        let (certificate, key) = (Pem::read(&files.certificate)?, Pem::read(&files.key)?);
+        key.check_private()?;
+        let ca = files.ca.as_deref().map(Pem::read).transpose()?;
+        Ok(Self { certificate, key, ca, crl: files.crl.as_deref().map(Pem::read).transpose()? })
+    }
+
+    fn load(self, usage: &Usage, now: Timestamp) -> Result<Loaded, FileError> {
+        let certificate = self.certificate.certificates()?.swap_remove(0);
+        let own = self.certificate.with_key(&self.key)?;
+        let is_optional = matches!(usage, Usage::Clients { requires_certificate: false, .. });
+        let verifier = self.verifier(is_optional)?;
+        let checked = certificate.check_period(now).and_then(|()| match usage {
+            Usage::Clients { hosts, .. } => check_for_clients(&certificate, &own, hosts),
+            Usage::Peers { node, names } => check_for_peers(&certificate, *node, names),
+        });
+        checked.map_err(|reason| self.certificate.error(reason))?;
+        let (versions, protocols, dialing): (&[_], &[&[u8]], _) = match (usage, &verifier) {
+            (Usage::Clients { requires_certificate: false, .. }, _)
+            | (Usage::Clients { .. }, Some(_)) => (ALL_VERSIONS, &[HTTP2], None),
+            (Usage::Peers { .. }, Some(verifier)) => {
+                self.check_chain(&**verifier, &own, now)?;
+                let trust = Trust::Peer(Arc::clone(verifier));
+                (
+                    &[&TLS13],
+                    &[EXCHANGE, HTTP2],
+                    Some(trust.config(&[&TLS13], Some(Arc::clone(&own)))),
+                )
+            }
+            (_, None) => {
+                return Err(self
+                    .certificate
+                    .error("the other side's certificates need a CA: set tls.ca"));
+            }
+        };
+        let mut accepting = ServerConfig::builder_with_provider(provider())
+            .with_protocol_versions(versions)
+            .expect("the provider supports TLS 1.2 and 1.3")
+            .with_client_cert_verifier(verifier.clone().unwrap_or_else(|| Arc::new(NoClientAuth)))
+            .with_cert_resolver(Arc::new(SingleCertAndKey::from(own)));
+        accepting.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
+        accepting.ignore_client_order = true;
+        accepting.session_storage = Arc::new(NoServerSessionStorage {});
+        accepting.send_tls13_tickets = 0;
+        Ok(Loaded {
+            contents: self,
+            certificate,
+            verifier,
+            accepting: Arc::new(accepting),
+            dialing,
+        })
+    }
+
+    fn verifier(&self, is_optional: bool) -> Result<Verifier, FileError> {
+        let Some(ca) = &self.ca else { return Ok(None) };
+        let lists = self.crl.as_ref().map(Pem::revocation_lists).transpose()?;
+        let builder =
+            WebPkiClientVerifier::builder_with_provider(Arc::new(ca.roots()?), provider())
+                .with_crls(lists.unwrap_or_default())
+                // Otherwise a CA without a list, such as a new one, would lock out all its clients.
+                .allow_unknown_revocation_status();
+        let builder = if is_optional { builder.allow_unauthenticated() } else { builder };
+        let invalid = |error| self.crl.as_ref().unwrap_or(ca).error(format!("{error}"));
+        builder.build().map(Some).map_err(invalid)
+    }
+
+    /// Checks that another node with the same CA file would accept this node's certificate.
+    fn check_chain(
+        &self,
+        verifier: &dyn ClientCertVerifier,
+        own: &CertifiedKey,
+        now: Timestamp,
+    ) -> Result<(), FileError> {
+        let now = UnixTime::since_unix_epoch(Duration::from_secs(now.as_second().unsigned_abs()));
+        verifier.verify_client_cert(&own.cert[0], &own.cert[1..], now).map(drop).map_err(|error| {
+            self.certificate.error(format!(
+                "other nodes would reject this certificate ({error}): check that the CA file \
+                 contains its CA, that any intermediate certificates follow it in this file, and \
+                 that it is not revoked"
+            ))
+        })
+    }
+}
+
+fn check_for_clients(
+    certificate: &Certificate,
+    own: &CertifiedKey,
+    hosts: &[String],
+) -> Result<(), String> {
+    if !certificate.is_for_servers {
+        return Err("the certificate lacks the usage \"server auth\": use a node's certificate, \
+                    from `quipu cert node`"
+            .to_owned());
+    }
+    let parsed = ParsedCertificate::try_from(&own.cert[0]).map_err(|error| error.to_string())?;
+    for host in hosts {
+        let name = server_name(host)?;
+        // Clients accept any name on a loopback address.
+        let is_loopback = host == "localhost"
+            || name.to_str().parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
+        if !is_loopback && verify_server_name(&parsed, &name).is_err() {
+            return Err(format!(
+                "clients connect to {host}, but the certificate is for {}: issue it again with \
+                 --host {host}, or correct listeners.client-advertise",
+                listed(&certificate.hosts())
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn check_for_peers(
+    certificate: &Certificate,
+    node: NodeId,
+    names: &PeerNames,
+) -> Result<(), String> {
+    if !certificate.is_for_clients {
+        return Err(
+            "the certificate lacks the usage \"client auth\", which a node needs to connect \
+                    to other nodes. Public CAs do not issue it: use a private CA, or set \
+                    tls.peer-certificate, tls.peer-key and tls.peer-ca"
+                .to_owned(),
+        );
+    }
+    match names.node(certificate) {
+        Ok(Some(named)) if named != node => Err(format!(
+            "the certificate is for node {named}, but this is node {node}: use the files from \
+             `quipu cert node {node}`"
+        )),
+        Ok(_) => Ok(()),
+        Err(wrong) => Err(format!("{wrong}: correct the setting, or issue the certificate again")),
+    }
+}

@@ -1,0 +1,203 @@
+//! A connection with or without TLS.
+
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use arc_swap::cache::Cache;
+use rustls::pki_types::UnixTime;
+use rustls::server::danger::ClientCertVerifier;
+use rustls::{CertificateError, Error};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, ReadBuf};
+use tokio_rustls::TlsStream;
+
+use crate::certificate::Certificate;
+use crate::explain::explained;
+
+/// rustls reads 4 KiB at a time, so without this buffer a record would take several system calls.
+const READ_BUFFER_BYTES: usize = 64 << 10;
+/// The most data that one write encrypts. rustls's default of 64 KiB splits most batches.
+const WRITE_BUFFER_BYTES: usize = 256 << 10;
+
+/// A port's current verifier of the other side's certificates, if it has a CA.
+pub(crate) type Verifier = Option<Arc<dyn ClientCertVerifier>>;
+
+/// What the handshake of a TLS connection established.
+#[derive(Clone, Debug, Default)]
+pub struct Session {
+    /// The application protocol (ALPN), or empty.
+    pub protocol: Vec<u8>,
+    /// The other side's verified certificate, if it presented one.
+    pub certificate: Option<Certificate>,
+}
+
+/// A connection. With TLS, written bytes may stay in a buffer until the stream is flushed.
+pub struct Stream<S>(Inner<S>);
+
+enum Inner<S> {
+    Plain(S),
+    Tls(Box<Encrypted<S>>),
+}
+
+struct Encrypted<S> {
+    stream: TlsStream<BufReader<S>>,
+    session: Arc<Session>,
+    revocations: Option<Revocations>,
+}
+
+/// Detects that a port has reloaded its files.
+struct Revocations {
+    current: Cache<Arc<ArcSwap<Verifier>>, Arc<Verifier>>,
+    checked: Arc<Verifier>,
+}
+
+pub(crate) fn buffered<S: AsyncRead>(socket: S) -> BufReader<S> {
+    BufReader::with_capacity(READ_BUFFER_BYTES, socket)
+}
+
+/// Sends a last reply, and waits up to a second for the other side to close the connection. Closing
+/// it with unread input would reset it, and the other side might never read the reply.
+pub async fn close_after_reply(mut socket: impl AsyncRead + AsyncWrite + Unpin, reply: &[u8]) {
+    let closing = async {
+        socket.write_all(reply).await?;
+        socket.shutdown().await?;
+        tokio::io::copy(&mut socket, &mut tokio::io::sink()).await
+    };
+    let _ = tokio::time::timeout(Duration::from_secs(1), closing).await;
+}
+
+impl<S: AsyncRead> Stream<S> {
+    /// A connection without TLS.
+    pub const fn plain(socket: S) -> Self {
+        Self(Inner::Plain(socket))
+    }
+
+    /// Wraps a completed handshake. With a `verifier`, reads fail once the other side's certificate
+    /// is revoked.
+    pub(crate) fn encrypted(
+        mut stream: TlsStream<BufReader<S>>,
+        verifier: Option<&Arc<ArcSwap<Verifier>>>,
+    ) -> Self {
+        match &mut stream {
+            TlsStream::Client(it) => it.get_mut().1.set_buffer_limit(Some(WRITE_BUFFER_BYTES)),
+            TlsStream::Server(it) => it.get_mut().1.set_buffer_limit(Some(WRITE_BUFFER_BYTES)),
+        }
+        let state = stream.get_ref().1;
+        let first = state.peer_certificates().and_then(<[_]>::first);
+        let session = Arc::new(Session {
+            protocol: state.alpn_protocol().unwrap_or_default().to_vec(),
+            // A certificate that cannot be parsed has no name, so it identifies no one.
+            certificate: first.map(|der| Certificate::parse(der).unwrap_or_default()),
+        });
+        // `checked` differs from the current verifier, so the first read checks again. The files
+        // may have been reloaded during the handshake.
+        let revocations = verifier
+            .map(|it| Revocations { current: Cache::new(Arc::clone(it)), checked: Arc::default() });
+        Self(Inner::Tls(Box::new(Encrypted { stream, session, revocations })))
+    }
+
+    /// The result of the handshake, or `None` without TLS.
+    #[must_use]
+    pub fn session(&self) -> Option<&Arc<Session>> {
+        match &self.0 {
+            Inner::Plain(_) => None,
+            Inner::Tls(encrypted) => Some(&encrypted.session),
+        }
+    }
+
+    /// The underlying connection.
+    #[must_use]
+    pub fn socket(&self) -> &S {
+        match &self.0 {
+            Inner::Plain(socket) => socket,
+            Inner::Tls(encrypted) => encrypted.stream.get_ref().0.get_ref(),
+        }
+    }
+}
+
+impl<S> Encrypted<S> {
+    /// Fails if a reloaded revocation list names the other side's certificate. A certificate that
+    /// has only expired, or whose CA was removed, keeps its connection.
+    fn check_revocation(&mut self) -> io::Result<()> {
+        let Some(Revocations { current, checked }) = &mut self.revocations else { return Ok(()) };
+        let current = current.load();
+        if Arc::ptr_eq(current, checked) {
+            return Ok(());
+        }
+        let chain = self.stream.get_ref().1.peer_certificates().unwrap_or_default();
+        if let (Some(verifier), [first, rest @ ..]) = (&**current, chain)
+            && let Err(error @ Error::InvalidCertificate(CertificateError::Revoked)) =
+                verifier.verify_client_cert(first, rest, UnixTime::now())
+        {
+            return Err(io::Error::new(io::ErrorKind::ConnectionAborted, error));
+        }
+        *checked = Arc::clone(current);
+        Ok(())
+    }
+}
+
+impl<S> std::fmt::Debug for Stream<S> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(if let Inner::Plain(_) = self.0 { "plain text" } else { "TLS" })
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        match &mut self.0 {
+            Inner::Plain(socket) => Pin::new(socket).poll_read(context, into),
+            Inner::Tls(encrypted) => {
+                encrypted.check_revocation()?;
+                // In TLS 1.3, a client learns from its first read that its certificate was rejected.
+                Pin::new(&mut encrypted.stream).poll_read(context, into).map_err(explained)
+            }
+        }
+    }
+}
+
+/// Calls a method of `AsyncWrite` on the plain or the encrypted stream.
+macro_rules! write_to {
+    ($stream:ident.$method:ident($($argument:expr),+)) => {
+        match &mut $stream.0 {
+            Inner::Plain(socket) => Pin::new(socket).$method($($argument),+),
+            Inner::Tls(encrypted) => Pin::new(&mut encrypted.stream).$method($($argument),+),
+        }
+    };
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Stream<S> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        write_to!(self.poll_write(context, bytes))
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        write_to!(self.poll_write_vectored(context, slices))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        write_to!(self.poll_flush(context))
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        write_to!(self.poll_shutdown(context))
+    }
+}

@@ -1,0 +1,114 @@
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::time::Duration;
+
+use jiff::{SignedDuration, Timestamp};
+use quipu_types::NodeId;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+
+use crate::issue::{Authority, Issued, Subject};
+use crate::*;
+
+const MONTH: Duration = Duration::from_secs(30 * 86_400);
+
+fn authority() -> (Issued, Authority) {
+    let ca = Authority::create("prod", Timestamp::now(), MONTH).unwrap();
+    let authority = Authority::open(&ca).unwrap();
+    (ca, authority)
+}
+
+fn write_node(dir: &Path, (ca, authority): &(Issued, Authority), node: u64) -> Files {
+    let subject = Subject::Node(Some(NodeId::new(node)), vec!["*.quipu.test".to_owned()]);
+    let issued = authority.issue(&subject, Timestamp::now(), MONTH).unwrap();
+    let write = |name: &str, text: &str| {
+        let path = dir.join(format!("{node}.{name}"));
+        std::fs::write(&path, text).unwrap();
+        std::fs::set_permissions(&path, PermissionsExt::from_mode(0o600)).unwrap();
+        path
+    };
+    let (certificate, key) = (write("crt", &issued.certificate), write("key", &issued.key));
+    Files { certificate, key, ca: Some(write("ca", &ca.certificate)), crl: None }
+}
+
+fn peers(node: u64, cluster: &str) -> Usage {
+    Usage::Peers { node: NodeId::new(node), names: PeerNames::of_cluster(cluster) }
+}
+
+#[test]
+fn a_certificate_that_does_not_suit_its_port_is_rejected_with_the_reason() {
+    let (dir, ca, now) = (tempfile::tempdir().unwrap(), authority(), Timestamp::now());
+    let files = write_node(dir.path(), &ca, 1);
+    let clients =
+        |host: &str| Usage::Clients { hosts: vec![host.to_owned()], requires_certificate: false };
+    let load = |usage, now| PortTls::load(files.clone(), usage, now);
+    assert!(load(peers(1, "prod"), now).is_ok() && load(clients("a.quipu.test"), now).is_ok());
+    for (usage, hours, reason) in [
+        (peers(2, "prod"), 0, "is for node 1, but this is node 2"),
+        (peers(1, "staging"), 0, "spiffe://staging/node/{node}"),
+        (peers(1, "prod"), -25, "is valid from"),
+        (peers(1, "prod"), 24 * 31, "expired at"),
+        (clients("10.0.0.1"), 0, "clients connect to 10.0.0.1"),
+    ] {
+        let error = load(usage, now + SignedDuration::from_hours(hours)).unwrap_err();
+        assert!(error.path == files.certificate && error.reason.contains(reason), "{error}");
+    }
+}
+
+#[test]
+fn a_reload_takes_a_certificate_only_together_with_its_key() {
+    let (dir, ca, now) = (tempfile::tempdir().unwrap(), authority(), Timestamp::now());
+    let files = write_node(dir.path(), &ca, 1);
+    let port = PortTls::load(files.clone(), peers(1, "prod"), now).unwrap();
+    let (first, old_key) = (port.certificate(), std::fs::read(&files.key).unwrap());
+    assert_eq!(port.reload(now), Ok(false));
+    write_node(dir.path(), &ca, 1);
+    let new_key = std::fs::read(&files.key).unwrap();
+    std::fs::write(&files.key, old_key).unwrap();
+    assert_eq!(port.reload(now).unwrap_err().path, files.key);
+    assert_eq!(port.certificate(), first);
+    std::fs::write(&files.key, new_key).unwrap();
+    assert_eq!(port.reload(now), Ok(true));
+    assert_ne!(port.certificate(), first);
+}
+
+#[test]
+fn a_node_name_has_one_spelling() {
+    let node = |form: &str, uri: &str| {
+        PeerNames::new(form)
+            .node(&Certificate { uris: vec![uri.to_owned()], ..<_>::default() })
+            .ok()
+    };
+    assert_eq!(node("x://a/{node}", "x://a/12"), Some(Some(NodeId::new(12))));
+    assert_eq!(node("x://a", "x://a"), Some(None));
+    for uri in ["x://a/012", "x://a/+1", "x://a/", "x://a/1/2", "x://b/1"] {
+        assert_eq!(node("x://a/{node}", uri), None, "{uri}");
+    }
+}
+
+#[tokio::test]
+async fn revoking_a_certificate_ends_its_open_connections() {
+    let (dir, ca, now) = (tempfile::tempdir().unwrap(), authority(), Timestamp::now());
+    let [one, two, three] = [1, 2, 3].map(|node| write_node(dir.path(), &ca, node));
+    let first = |files: &Files| read_certificates(&files.certificate).unwrap().remove(0);
+    let (crl, list) = (dir.path().join("crl"), ca.1.revoke(None, &first(&three), now).unwrap());
+    std::fs::write(&crl, &list).unwrap();
+    let server =
+        PortTls::load(Files { crl: Some(crl.clone()), ..one }, peers(1, "prod"), now).unwrap();
+    let client = PortTls::load(two.clone(), peers(2, "prod"), now).unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let socket = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    let accepting = server.accept(listener.accept().await.unwrap().0);
+    let (mut accepted, mut dialed) =
+        tokio::try_join!(accepting, client.dial(socket, EXCHANGE)).unwrap();
+    assert_eq!(accepted.session().unwrap().certificate, Some(first(&two)));
+    dialed.write_all(b"ab").await.unwrap();
+    dialed.flush().await.unwrap();
+    assert_eq!(accepted.read_u8().await.unwrap(), b'a');
+
+    std::fs::write(&crl, ca.1.revoke(Some(&list), &first(&two), now).unwrap()).unwrap();
+    assert_eq!(server.reload(now), Ok(true));
+    assert!(accepted.read_u8().await.unwrap_err().to_string().contains("Revoked"));
+    let earlier = PortTls::load(Files { crl: Some(crl), ..three }, peers(3, "prod"), now);
+    assert!(earlier.unwrap_err().reason.contains("Revoked"), "the list keeps its earlier entries");
+}
