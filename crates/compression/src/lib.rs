@@ -7,6 +7,8 @@
 //! - Invariant: decompression never produces more bytes than its limit, regardless of the size that
 //!   a stream declares. A decompression bomb therefore uses no more memory than the limit.
 
+use std::cell::Cell;
+
 use bytes::Bytes;
 use quipu_types::limits::DECOMPRESSED_BYTES_MAX;
 use quipu_types::record::{BatchBuilder, Codec, RecordsIter, ValidatedBatch};
@@ -60,6 +62,34 @@ pub fn decompress(
         Codec::Lz4 => lz4::decompress(stream, bytes_max),
         Codec::Zstd => zstd::decompress(stream, bytes_max),
     }
+}
+
+/// Like [`decompress`], but only lends the result to `read`. This is faster for LZ4, because each
+/// thread reuses one buffer.
+///
+/// # Errors
+/// As [`decompress`].
+pub fn with_decompressed<T>(
+    codec: Codec,
+    stream: &Bytes,
+    bytes_max: usize,
+    read: impl FnOnce(&[u8]) -> T,
+) -> Result<T, DecompressError> {
+    /// A larger buffer is freed after use.
+    const KEPT_BYTES_MAX: usize = 256 << 10;
+    thread_local!(static BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) });
+    if codec != Codec::Lz4 {
+        return decompress(codec, stream, bytes_max).map(|plain| read(&plain));
+    }
+    let bytes_max = bytes_max.min(DECOMPRESSED_BYTES_MAX);
+    let mut output = output::Output::reusing(BUFFER.take(), bytes_max);
+    let decompressed = lz4::decompress_into(stream, &mut output, bytes_max);
+    let (buffer, length) = output.into_buffer();
+    let result = decompressed.map(|()| read(&buffer[..length]));
+    if buffer.capacity() <= KEPT_BYTES_MAX {
+        BUFFER.set(buffer);
+    }
+    result
 }
 
 /// Finishes a batch with `codec`. The batch stays uncompressed if compression would not make it

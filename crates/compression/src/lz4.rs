@@ -31,13 +31,22 @@ pub(super) fn compress(plain: &[u8]) -> Result<Bytes, CompressError> {
 }
 
 pub(super) fn decompress(stream: &[u8], limit: usize) -> Result<Bytes, DecompressError> {
+    let mut output = Output::new(stream.len().saturating_mul(3), limit);
+    decompress_into(stream, &mut output, limit).map(|()| output.finish())
+}
+
+/// Like [`decompress`], into an empty output with the same limit.
+pub(super) fn decompress_into(
+    stream: &[u8],
+    output: &mut Output,
+    limit: usize,
+) -> Result<(), DecompressError> {
     let mut input = Input(stream);
     let frame = Frame::read(&mut input)?;
     if frame.content_bytes.is_some_and(|bytes| bytes > limit as u64) {
         return Err(DecompressError::TooLarge { codec: CODEC, limit });
     }
-    let mut output = Output::new(stream.len().saturating_mul(3), limit);
-    while frame.read_block(&mut input, &mut output, limit)? {}
+    while frame.read_block(&mut input, output, limit)? {}
     if frame.has_content_checksum {
         input.take(4)?;
     }
@@ -45,7 +54,7 @@ pub(super) fn decompress(stream: &[u8], limit: usize) -> Result<Bytes, Decompres
         return Err(corrupt("declared content size does not match the size of the blocks"));
     }
     match input.0.len() {
-        0 => Ok(output.finish()),
+        0 => Ok(()),
         trailing => Err(DecompressError::TrailingBytes { codec: CODEC, trailing }),
     }
 }

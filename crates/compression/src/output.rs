@@ -13,28 +13,42 @@ pub(super) struct Full;
 /// Grows like a vector, but never beyond its limit.
 #[derive(Debug)]
 pub(super) struct Output {
+    /// The output, followed by bytes that are initialized but not used.
     bytes: Vec<u8>,
+    length: usize,
     limit: usize,
 }
 
 impl Output {
     /// Creates an empty buffer with capacity for `expected` bytes, capped at the limit.
     pub(super) fn new(expected: usize, limit: usize) -> Self {
-        Self { bytes: Vec::with_capacity(expected.max(CAPACITY_MIN).min(limit)), limit }
+        Self::reusing(Vec::with_capacity(expected.max(CAPACITY_MIN).min(limit)), limit)
+    }
+
+    /// An empty output that overwrites `bytes`, and so need not allocate or zero them.
+    pub(super) const fn reusing(bytes: Vec<u8>, limit: usize) -> Self {
+        Self { bytes, length: 0, limit }
+    }
+
+    /// The buffer, and the length of the output at its start.
+    pub(super) fn into_buffer(self) -> (Vec<u8>, usize) {
+        (self.bytes, self.length)
     }
 
     pub(super) const fn len(&self) -> usize {
-        self.bytes.len()
+        self.length
     }
 
     /// Number of bytes that can still be added.
     pub(super) const fn room(&self) -> usize {
-        self.limit - self.bytes.len()
+        self.limit - self.length
     }
 
     pub(super) fn extend(&mut self, bytes: &[u8]) -> Result<(), Full> {
         self.reserve(bytes.len())?;
+        self.bytes.truncate(self.length);
         self.bytes.extend_from_slice(bytes);
+        self.length = self.bytes.len();
         Ok(())
     }
 
@@ -42,14 +56,17 @@ impl Output {
     /// drop the unused part.
     pub(super) fn grow(&mut self, length: usize) -> Result<(&[u8], &mut [u8]), Full> {
         self.reserve(length)?;
-        let start = self.bytes.len();
-        self.bytes.resize(start + length, 0);
-        let (before, fresh) = self.bytes.split_at_mut(start);
+        let start = self.length;
+        self.length += length;
+        if self.bytes.len() < self.length {
+            self.bytes.resize(self.length, 0);
+        }
+        let (before, fresh) = self.bytes[..self.length].split_at_mut(start);
         Ok((before, fresh))
     }
 
     pub(super) fn truncate(&mut self, length: usize) {
-        self.bytes.truncate(length);
+        self.length = self.length.min(length);
     }
 
     /// Doubles the capacity, up to the limit. A vector's default growth could reach twice the
@@ -58,7 +75,7 @@ impl Output {
         if more > self.room() {
             return Err(Full);
         }
-        let (needed, capacity) = (self.bytes.len() + more, self.bytes.capacity());
+        let (needed, capacity) = (self.length + more, self.bytes.capacity());
         if needed > capacity {
             let target = needed.max(capacity.saturating_mul(2)).min(self.limit);
             self.bytes.reserve_exact(target - self.bytes.len());
@@ -66,7 +83,8 @@ impl Output {
         Ok(())
     }
 
-    pub(super) fn finish(self) -> Bytes {
+    pub(super) fn finish(mut self) -> Bytes {
+        self.bytes.truncate(self.length);
         shrunk(self.bytes)
     }
 }

@@ -188,3 +188,19 @@ fn a_nested_stream_gives_no_records() {
         assert_eq!(error.code(), ErrorCode::CorruptBatch);
     }
 }
+
+#[test]
+fn a_reused_buffer_shows_nothing_of_the_previous_batch() {
+    for length in [100_000, 10, 70_000, 0, 300_000, 5] {
+        let plain: Vec<u8> =
+            (0..length).map(|at: usize| (at / 7 + length).to_le_bytes()[0]).collect();
+        let stream = compress(Codec::Lz4, &plain).unwrap();
+        assert_eq!(
+            with_decompressed(Codec::Lz4, &stream, length, |found| found == plain),
+            Ok(true)
+        );
+        if let Some(less) = length.checked_sub(1) {
+            assert!(with_decompressed(Codec::Lz4, &stream, less, |_| ()).is_err());
+        }
+    }
+}

@@ -44,12 +44,20 @@ macro_rules! bodies {
             /// # Errors
             /// The frame is not a request of a supported API and version.
             pub fn decode(frame: Bytes) -> Result<(RequestHeader, Self), DecodeError> {
+                Self::decode_prefix(frame).map(|(header, body, _)| (header, body))
+            }
+
+            /// Like [`Self::decode`], but also returns the number of bytes after the request.
+            ///
+            /// # Errors
+            /// As [`Self::decode`].
+            pub fn decode_prefix(frame: Bytes) -> Result<(RequestHeader, Self, usize), DecodeError> {
                 let mut reader = Reader::new(frame);
                 let header = RequestHeader::read(&mut reader)?;
                 let body = match header.api {
                     $(ApiKey::$api => Self::$api(Field::read(&mut reader)?),)+
                 };
-                Ok((header, body))
+                Ok((header, body, reader.remaining()))
             }
 
             /// The frame of this request, including its length.

@@ -58,6 +58,11 @@ impl Reader {
         Ok(bytes)
     }
 
+    /// The number of bytes that have not been read.
+    pub(crate) fn remaining(&self) -> usize {
+        self.input.len()
+    }
+
     fn varint(&mut self) -> Result<u32, DecodeError> {
         let mut value = 0_u64;
         for shift in [0, 7, 14, 21, 28] {

@@ -96,6 +96,7 @@ async fn what_a_newer_client_may_add_does_not_close_the_connection() -> Result<(
     kafka.write(&frame(18, 3, &[NULL_CLIENT_ID, unknown_tag, body, unknown_tag, b"rest"])).await?;
     let response = kafka.receive::<ApiVersionsRequest>(3, 7).await?;
     ensure!(response.api_keys.len() == ApiKey::ALL.len(), "{response:?}");
+    bench.shows("quipu_kafka_requests_with_trailing_bytes_total", &[], 1).await?;
     bench.finish().await
 }
 
