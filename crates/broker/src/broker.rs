@@ -7,13 +7,13 @@ use quipu_hosting::Hosting;
 use quipu_metadata::Image;
 use quipu_node::Node;
 use quipu_runtime::Clock;
-use quipu_types::NodeId;
+use quipu_types::{NodeId, TopicId, TopicName};
 use tokio::sync::Semaphore;
 
 use crate::fetch::FetchMemory;
 use crate::init_producer::ProducerIds;
 
-/// The entry point for all client operations. Cheap to clone.
+/// The operations of a node. Clients reach them through a [`Caller`](crate::Caller). Cheap to clone.
 #[derive(Clone)]
 pub struct Broker {
     pub(crate) node: Arc<Node>,
@@ -54,15 +54,27 @@ impl Broker {
         &self.node.clock
     }
 
+    /// The name of the topic with this id, for a caller that may already use the id.
+    #[must_use]
+    pub fn topic_name(&self, id: &TopicId) -> Option<TopicName> {
+        self.image().topic_by_id(id).map(|topic| topic.name.clone())
+    }
+
+    /// The replication factor of a topic that does not specify one.
+    #[must_use]
+    pub fn default_replication(&self) -> u8 {
+        self.image().default_replication()
+    }
+
     /// The metadata as this node knows it.
     #[must_use]
-    pub fn image(&self) -> Arc<Image> {
+    pub(crate) fn image(&self) -> Arc<Image> {
         self.node.image()
     }
 
     /// The operations on consumer groups.
     #[must_use]
-    pub fn groups(&self) -> &Arc<Coordinator> {
+    pub(crate) fn groups(&self) -> &Arc<Coordinator> {
         &self.inner.groups
     }
 }

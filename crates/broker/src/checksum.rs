@@ -75,7 +75,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`ChecksumError`]. `NoReplica` lists the nodes that can serve the request.
-    pub async fn partition_checksum(
+    pub(crate) async fn partition_checksum(
         &self,
         topic: &str,
         index: PartitionIndex,

@@ -174,7 +174,7 @@ impl Broker {
     ///
     /// If a topic is unknown to this node, the controller is queried before the topic is reported
     /// as missing.
-    pub async fn cluster_metadata(
+    pub(crate) async fn cluster_metadata(
         &self,
         filter: &TopicFilter,
         deadline: Deadline,
@@ -222,7 +222,7 @@ impl Broker {
 
     /// Describes the cluster, excluding its topics.
     #[must_use]
-    pub fn describe_cluster(&self) -> ClusterDescription {
+    pub(crate) fn describe_cluster(&self) -> ClusterDescription {
         let image = self.image();
         let data = image.shards.keys().filter(|shard| **shard != ShardId::METADATA).copied();
         let shards = std::iter::once(ShardId::METADATA).chain(data);

@@ -135,7 +135,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`DeleteRecordsError`]. The call is always safe to retry.
-    pub async fn delete_records(
+    pub(crate) async fn delete_records(
         &self,
         target: &DeleteRecordsTarget,
         deadline: Deadline,

@@ -74,7 +74,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`DescribeReplicaError`]. `NoReplica` lists the nodes that can serve the request.
-    pub async fn describe_replica(
+    pub(crate) async fn describe_replica(
         &self,
         topic: &str,
         index: PartitionIndex,

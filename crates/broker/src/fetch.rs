@@ -107,7 +107,7 @@ pub struct FetchedBatches {
 impl Broker {
     /// Returns the fetch memory quota of the client at the given address.
     #[must_use]
-    pub fn fetch_share(&self, client: SocketAddr) -> FetchQuota {
+    pub(crate) fn fetch_share(&self, client: SocketAddr) -> FetchQuota {
         self.inner.fetch_memory.share(client)
     }
 
@@ -115,7 +115,7 @@ impl Broker {
     /// changes, or the deadline passes.
     ///
     /// Errors are reported per partition. Dropping the future stops reading.
-    pub async fn fetch(&self, command: FetchCommand) -> Fetched {
+    pub(crate) async fn fetch(&self, command: FetchCommand) -> Fetched {
         let positions = command.positions.iter();
         let partitions = positions.map(|at| PartitionId::new(at.topic, at.partition));
         // Even a fetch that does not wait should be able to detect that its topic was deleted.

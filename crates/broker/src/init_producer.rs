@@ -99,7 +99,7 @@ impl Broker {
     ///
     /// # Errors
     /// No id is left, and the metadata group does not allocate new ones.
-    pub async fn init_producer(
+    pub(crate) async fn init_producer(
         &self,
         deadline: Deadline,
     ) -> Result<(ProducerId, ProducerEpoch), InitProducerError> {

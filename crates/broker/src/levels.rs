@@ -19,7 +19,7 @@ impl Broker {
     /// The newest level that any node supports, as far as this node knows. It is never below the
     /// finalized level.
     #[must_use]
-    pub fn newest_level(&self) -> FormatLevel {
+    pub(crate) fn newest_level(&self) -> FormatLevel {
         let image = self.image();
         let newest = image.nodes.values().map(|record| record.levels.max).max();
         newest.unwrap_or(image.level).max(image.level)
@@ -30,7 +30,7 @@ impl Broker {
     /// # Errors
     /// `LEVEL_UNSUPPORTED` lists the nodes that do not support the level. Nothing is changed in
     /// that case.
-    pub async fn finalize_level(
+    pub(crate) async fn finalize_level(
         &self,
         level: FormatLevel,
         deadline: Deadline,
@@ -43,7 +43,7 @@ impl Broker {
     ///
     /// # Errors
     /// As [`Self::finalize_level`].
-    pub fn preview_finalize_level(
+    pub(crate) fn preview_finalize_level(
         &self,
         level: FormatLevel,
     ) -> Result<FinalizedLevel, ClusterChangeError> {

@@ -2,24 +2,27 @@
 //!
 //! The broker finds the shard of a partition in the metadata image (this node's copy of the cluster
 //! metadata), runs the checks that depend on the topic, and passes the operation to the shard. Each
-//! operation has one error type. Operations on consumer groups are reached through
-//! [`Broker::groups`].
+//! operation has one error type. A front end gets a [`Caller`] from the [`Gate`], and reaches the
+//! operations only through that caller, which checks their permissions.
 //!
 //! - Must not know: sockets, gRPC, Kafka's wire format. It accepts and returns plain values.
 //! - Tasks: `producer-ids` (prefetches producer ids).
 //! - Architecture invariants: the batches of one request reach their shards in the order in which
 //!   the caller submitted them; a leader serves requests only after it has applied the first entry
 //!   of its term.
-//! - Start reading at [`Broker`], then [`produce`], then [`fetch`].
+//! - Start reading at [`Caller`], then [`produce`], then [`fetch`].
 
 mod broker;
+pub mod caller;
 pub mod checksum;
 pub mod cluster;
 pub mod delete_records;
+pub mod denials;
 pub mod describe_replica;
 #[cfg(test)]
 mod error_tests;
 pub mod fetch;
+mod gate;
 pub mod health;
 pub mod init_producer;
 pub mod levels;
@@ -34,6 +37,8 @@ pub mod topics;
 pub mod transfer;
 
 pub use broker::Broker;
+pub use caller::Caller;
+pub use gate::{AuthConfig, CLUSTER_NAME_DEFAULT, Gate, Presented, SecurityFinding};
 pub use metrics::describe as describe_metrics;
 pub use quipu_consensus::Full;
 pub use quipu_node::error::{self, OperationError, RouteError};

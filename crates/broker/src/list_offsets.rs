@@ -120,7 +120,7 @@ impl Broker {
     /// Looks up offsets. Returns one result per query, in order.
     ///
     /// "Latest" is linearizable: it covers every append that was acknowledged before the call.
-    pub async fn list_offsets(
+    pub(crate) async fn list_offsets(
         &self,
         queries: &[OffsetQuery],
         deadline: Deadline,

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use metrics::{counter, gauge, histogram};
+use quipu_access::Action;
 use quipu_consensus::Role;
 use quipu_groups::LiveGroups;
 use quipu_metadata::Image;
@@ -11,6 +12,8 @@ use quipu_node::metrics::OTHER;
 pub use quipu_shard::{Phase, PhaseMetric};
 use quipu_types::{ErrorCode, NodeId};
 
+const AUTH_FAILURES: &str = "quipu_auth_failures_total";
+const DENIED: &str = "quipu_authz_denied_total";
 const REQUESTS: &str = "quipu_requests_total";
 const REQUEST_SECONDS: &str = "quipu_request_duration_seconds";
 pub(crate) const LEADERLESS: &str = "quipu_cluster_leaderless_partitions";
@@ -42,6 +45,26 @@ const FAULTS: [ErrorCode; 8] = [
 /// Registers descriptions; call once after the recorder is installed.
 pub fn describe() {
     use metrics::{Unit, describe_counter, describe_gauge, describe_histogram};
+    describe_counter!(
+        AUTH_FAILURES,
+        Unit::Count,
+        "Requests that failed authentication, by mechanism (token, certificate, none) and reason: \
+         missing, malformed, unknown, expired, revoked, disabled, plain-text (a token without TLS), \
+         unconfirmed (the metadata group was unavailable)."
+    );
+    describe_counter!(
+        DENIED,
+        Unit::Count,
+        "Permissions that were denied, by operation, such as publish."
+    );
+    for (mechanism, reason) in
+        [("none", "missing"), ("token", "unknown"), ("certificate", "unknown")]
+    {
+        metrics::counter!(AUTH_FAILURES, "mechanism" => mechanism, "reason" => reason).increment(0);
+    }
+    for action in Action::all() {
+        metrics::counter!(DENIED, "operation" => action.name()).increment(0);
+    }
     describe_counter!(
         REQUESTS,
         Unit::Count,
@@ -170,6 +193,16 @@ pub(crate) fn set(gauges: &[(&'static str, usize)]) {
     for &(name, value) in gauges {
         gauge!(name).set(f64::from(u32::try_from(value).unwrap_or(u32::MAX)));
     }
+}
+
+/// Counts a request that failed authentication.
+pub(crate) fn auth_failed(mechanism: &'static str, reason: &'static str) {
+    metrics::counter!(AUTH_FAILURES, "mechanism" => mechanism, "reason" => reason).increment(1);
+}
+
+/// Counts a permission that was denied.
+pub(crate) fn denied(action: Action) {
+    metrics::counter!(DENIED, "operation" => action.name()).increment(1);
 }
 
 #[cfg(test)]

@@ -32,6 +32,9 @@ pub enum NodeChange {
     Decommission,
     /// Like `Decommission`, for a node that no longer responds.
     Replace,
+    /// Like `Replace`, for a node that responds but is no longer trusted. All other nodes close
+    /// their connections to it immediately.
+    Expel,
     /// Removes a live or dead node like `Decommission`. Topics that have more replicas than there
     /// are other nodes continue with fewer replicas.
     Shrink,
@@ -55,7 +58,9 @@ pub enum ClusterChangeError {
     #[error(transparent)]
     Metadata(#[from] MetadataError),
     /// The node to be replaced still responds.
-    #[error("node {node} still responds: to remove a live node from the cluster, decommission it")]
+    #[error(
+        "node {node} still responds: to remove a live node from the cluster, decommission it, or pass --force if it is compromised"
+    )]
     Alive {
         /// The node.
         node: NodeId,
@@ -115,7 +120,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`ClusterChangeError`]. A rejected request changes nothing.
-    pub async fn change_node(
+    pub(crate) async fn change_node(
         &self,
         node: NodeId,
         change: NodeChange,
@@ -152,6 +157,19 @@ impl Broker {
                 self.check_can_leave(node)?;
                 NodeState::Decommissioning
             }
+            NodeChange::Expel => {
+                let image = self.image();
+                let shards = image
+                    .shards_on(node)
+                    .map(|(shard, _)| shard)
+                    .filter(|shard| !image.is_idle(*shard));
+                self.check_majorities_without(
+                    &image,
+                    shards.chain([ShardId::METADATA]),
+                    Some(node),
+                )?;
+                return Ok(self.node.metadata.expel_node(node, deadline).await?);
+            }
             NodeChange::Shrink => {
                 self.check_can_leave(node)?;
                 self.node.metadata.propose(Command::Shrink { node }, deadline).await?;
@@ -184,7 +202,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`ClusterChangeError`]. A rejected request changes nothing.
-    pub async fn move_replicas(
+    pub(crate) async fn move_replicas(
         &self,
         shard: ShardId,
         to: Vec<NodeId>,
@@ -199,7 +217,7 @@ impl Broker {
 
     /// The moves that would balance replicas over the nodes, as far as this node knows.
     #[must_use]
-    pub fn preview_rebalance(&self) -> Vec<MoveView> {
+    pub(crate) fn preview_rebalance(&self) -> Vec<MoveView> {
         let image = self.image();
         let answers = |node| self.node.consensus.is_alive(node);
         let moves = balance::plan(&image, answers);
@@ -211,7 +229,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`ClusterChangeError`]. A rejected request changes nothing.
-    pub async fn rebalance(
+    pub(crate) async fn rebalance(
         &self,
         at_once: u32,
         deadline: Deadline,
@@ -235,7 +253,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`ClusterChangeError`].
-    pub async fn cancel_moves(
+    pub(crate) async fn cancel_moves(
         &self,
         deadline: Deadline,
     ) -> Result<Vec<MoveView>, ClusterChangeError> {
@@ -247,7 +265,7 @@ impl Broker {
 
     /// Moves that are planned but have not started yet.
     #[must_use]
-    pub fn planned_moves(&self) -> Vec<MoveView> {
+    pub(crate) fn planned_moves(&self) -> Vec<MoveView> {
         let image = self.image();
         image.planned.moves.iter().map(|planned| view(&image, planned)).collect()
     }

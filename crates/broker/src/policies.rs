@@ -72,7 +72,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`PolicyError`]. The call is always safe to retry.
-    pub async fn set_policy(
+    pub(crate) async fn set_policy(
         &self,
         request: &SetPolicy,
         deadline: Deadline,
@@ -95,7 +95,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`PolicyError`].
-    pub async fn delete_policy(
+    pub(crate) async fn delete_policy(
         &self,
         pattern: &str,
         is_validate_only: bool,
@@ -114,7 +114,7 @@ impl Broker {
 
     /// All policies, sorted by pattern, with the same freshness guarantee as
     /// [`Self::describe_topics`].
-    pub async fn policies(&self, deadline: Deadline) -> Vec<PolicyDescription> {
+    pub(crate) async fn policies(&self, deadline: Deadline) -> Vec<PolicyDescription> {
         self.node.confirm_for_reader(deadline).await;
         let image = self.image();
         let policies = image.policies.iter().map(|(pattern, settings)| Policy {

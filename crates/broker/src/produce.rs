@@ -64,7 +64,7 @@ pub struct ProduceEntry {
 }
 
 /// A command for which capacity has been reserved in the queues of its shards.
-pub struct Admitted {
+pub(crate) struct Admitted {
     command: ProduceCommand,
     known: Known,
     /// The inspection result of each batch.
@@ -101,7 +101,7 @@ impl Broker {
     ///
     /// # Errors
     /// `Overloaded`: the command's deadline passed first; nothing was appended.
-    pub async fn admit(&self, command: ProduceCommand) -> Result<Admitted, ProduceError> {
+    pub(crate) async fn admit(&self, command: ProduceCommand) -> Result<Admitted, ProduceError> {
         let deadline = command.deadline;
         let known = Known { image: self.image(), is_confirmed: false };
         let inspected = self.inspect(&command.entries, &known, deadline).await?;
@@ -129,7 +129,7 @@ impl Broker {
     /// # Errors
     /// The futures return [`ProduceError`].
     #[must_use = "the futures carry the acknowledgements"]
-    pub fn produce(&self, admitted: Admitted) -> Vec<ProduceFuture> {
+    pub(crate) fn produce(&self, admitted: Admitted) -> Vec<ProduceFuture> {
         let Admitted { command, known, inspected, mut room } = admitted;
         let ProduceCommand { acks, deadline, begun, entries } = command;
         let terms = ProduceParams { acks, deadline, begun };

@@ -77,7 +77,18 @@ impl Broker {
         image: &Image,
         shards: impl IntoIterator<Item = ShardId>,
     ) -> Result<(), LostMajority> {
-        let is_down = |node: &NodeId| !self.node.consensus.is_alive(*node);
+        self.check_majorities_without(image, shards, None)
+    }
+
+    /// Like [`Self::check_majorities`], but counts the node `without` as down.
+    pub(crate) fn check_majorities_without(
+        &self,
+        image: &Image,
+        shards: impl IntoIterator<Item = ShardId>,
+        without: Option<NodeId>,
+    ) -> Result<(), LostMajority> {
+        let is_down =
+            |node: &NodeId| without == Some(*node) || !self.node.consensus.is_alive(*node);
         let (mut lost, mut down) = (BTreeSet::new(), BTreeSet::new());
         for shard in shards {
             let voters = self.voters(image, shard);

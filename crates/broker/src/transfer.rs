@@ -114,7 +114,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`TransferLeaderError`]. The leader then stays the same, or an election chooses a new one.
-    pub async fn transfer_leader(
+    pub(crate) async fn transfer_leader(
         &self,
         shard: ShardId,
         node: NodeId,

@@ -8,6 +8,7 @@ mod group;
 mod local;
 mod node;
 mod recover;
+mod security;
 mod top;
 mod topic;
 
@@ -27,6 +28,9 @@ pub use group::{GroupVerb, ResetArgs};
 pub use local::{DevArgs, LocalNode, LocalVerb};
 pub use node::{DecommissionArgs, DrainArgs, HealthArgs, NodeLeave, NodeVerb};
 pub use recover::RecoverArgs;
+pub use security::{
+    AccessVerb, CaDir, CertVerb, Credentials, Deletion, IssueArgs, RoleVerb, TokenVerb, UserVerb,
+};
 pub use top::TopArgs;
 pub use topic::{PartitionVerb, PolicyVerb, ShardVerb, TopicVerb};
 
@@ -77,7 +81,7 @@ impl Invocation {
 /// Flags that apply to every subcommand.
 #[derive(Clone, Debug, Args)]
 pub struct Global {
-    /// Nodes to connect to, as host:port,host:port. Default: the current context, else
+    /// Nodes to connect to, as host:port,host:port, or quipus://host:port,… for TLS. Default: the current context, else
     /// 127.0.0.1:9192.
     #[arg(long, global = true, env = "QUIPU_SERVERS", value_name = "ADDRESSES")]
     pub servers: Option<String>,
@@ -90,6 +94,9 @@ pub struct Global {
     /// `--servers …` or `--context …`, if one was given on the command line.
     #[arg(skip)]
     typed: Option<String>,
+    /// TLS and login.
+    #[command(flatten)]
+    pub credentials: Credentials,
 }
 
 /// Subcommands that appear in hints and connect to a cluster.
@@ -177,7 +184,8 @@ pub enum Command {
     /// Shows dead letters (events that services failed to process) and sends them again.
     #[command(subcommand)]
     Dlq(DlqVerb),
-    /// Shows, upgrades and rebalances the cluster, and applies topics and policies from a file.
+    /// Shows, upgrades and rebalances the cluster, and applies topics, policies, roles and users from
+    /// a file.
     #[command(subcommand)]
     Cluster(ClusterVerb),
     /// Diagnoses a cluster, or the data directory of a stopped node, and suggests fixes. Exits with
@@ -240,9 +248,25 @@ pub enum Command {
     /// Checks and explains settings.
     #[command(subcommand)]
     Config(ConfigVerb),
-    /// Manages contexts. A context is a saved name for the addresses of a cluster.
+    /// Manages contexts. A context is a saved name for the addresses of a cluster and the
+    /// credentials for it.
     #[command(subcommand)]
     Context(ContextVerb),
+    /// Creates a CA, and issues, revokes and checks the certificates of nodes and users.
+    #[command(subcommand)]
+    Cert(CertVerb),
+    /// Manages roles. A role is a named set of rules that allow or deny actions.
+    #[command(subcommand)]
+    Role(RoleVerb),
+    /// Manages users and their roles.
+    #[command(subcommand)]
+    User(UserVerb),
+    /// Manages API tokens.
+    #[command(subcommand)]
+    Token(TokenVerb),
+    /// Shows who a client is, tests permissions, and lists what was denied.
+    #[command(subcommand)]
+    Access(AccessVerb),
     /// Prints the reference of error codes as Markdown.
     Errors,
     /// Prints the command reference as Markdown, or writes man pages.
@@ -320,6 +344,12 @@ pub enum ConfigVerb {
 #[derive(Debug, Subcommand)]
 pub enum ContextVerb {
     /// Saves a cluster as a context and makes it the current one.
+    ///
+    /// The flags for TLS and login are saved with it. If the cluster uses TLS and responds, its id is
+    /// saved too, and later commands refuse to work with another cluster at the same addresses.
+    #[command(
+        after_help = "Example:\n  quipu context add prod quipus://n1,n2,n3 --tls-ca ca.crt --token-file ana.token"
+    )]
     Add {
         /// Name of the context.
         name: String,

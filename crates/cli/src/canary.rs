@@ -17,7 +17,7 @@ use quipu_runtime::Clock;
 use quipu_server::config::Config;
 use tokio::time::MissedTickBehavior;
 
-use crate::node::local_address;
+use crate::connect::Target;
 use ledger::{Ledger, Observation, UNREAD_MAX};
 
 /// The canary's topic.
@@ -86,7 +86,7 @@ pub(crate) fn start(config: &Config) {
 
 fn start_thread(config: &Config) -> anyhow::Result<()> {
     let canary = Canary {
-        servers: local_address(config.listeners.client).to_string(),
+        target: Target::of_node(config)?,
         node: config.node.id,
         interval: config.canary.interval,
     };
@@ -100,7 +100,7 @@ fn start_thread(config: &Config) -> anyhow::Result<()> {
 }
 
 struct Canary {
-    servers: String,
+    target: Target,
     node: NodeId,
     interval: Duration,
 }
@@ -121,7 +121,7 @@ impl Canary {
 
     /// Publishes and reads until a non-retryable error occurs.
     async fn watch(&self, name: &str, ledger: &mut Ledger) -> anyhow::Result<()> {
-        let client = Client::builder(&self.servers).service("quipu-canary").connect().await?;
+        let client = self.target.builder("quipu-canary").connect().await?;
         let mut reader = open(&client).await?;
         // Use the partitions that exist now, because the reader does not read those that are added
         // later.

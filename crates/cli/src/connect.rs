@@ -1,14 +1,71 @@
 //! Connects to a cluster.
 
 use std::future::Future;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use quipu_client::{Client, NodeId};
+use quipu_client::{Client, ClientBuilder, NodeId, Security, TokenSource};
+use quipu_server::config::{Config, SecurityConfig};
 use tracing_subscriber::EnvFilter;
 
 use crate::args::Global;
 use crate::context;
+
+/// A cluster, and how to connect to it.
+#[derive(Clone, Debug)]
+pub(crate) struct Target {
+    /// Its nodes, in the form of `--servers`.
+    pub(crate) servers: String,
+    pub(crate) security: Security,
+    /// The id that it must have.
+    pub(crate) cluster_id: Option<String>,
+}
+
+impl Target {
+    /// The client port of the node with these settings, from the node's own machine. The client
+    /// logs in with the node's certificate, or with the admin token if clients cannot use that
+    /// certificate.
+    pub(crate) fn of_node(config: &Config) -> anyhow::Result<Self> {
+        let SecurityConfig { client, peer, admin_token, auth, .. } = &config.security;
+        let ca = client.as_ref().and_then(|port| port.files.ca.clone());
+        let own = peer.as_ref().map(|port| &port.files).filter(|_| ca.is_some());
+        let token = admin_token.as_ref().filter(|_| own.is_none_or(|files| files.ca != ca));
+        let token = token.map(|source| source.read()).transpose()?.map(TokenSource::Text);
+        let own = own.filter(|_| token.is_none());
+        let security = Security {
+            certificate: own.map(|files| files.certificate.clone()),
+            key: own.map(|files| files.key.clone()),
+            ca,
+            token,
+            is_insecure: auth.is_insecure,
+            trusts_system: true,
+            accepts_plain: !config.security.requires_tls(),
+        };
+        let scheme = if client.is_some() { "quipus" } else { "quipu" };
+        let servers = format!("{scheme}://{}", local_address(config.listeners.client));
+        Ok(Self { servers, security, cluster_id: None })
+    }
+
+    pub(crate) fn builder(&self, service: &str) -> ClientBuilder {
+        let builder =
+            Client::builder(&self.servers).service(service).security(self.security.clone());
+        match &self.cluster_id {
+            Some(id) => builder.cluster_id(id),
+            None => builder,
+        }
+    }
+}
+
+/// The address at which a listener is reachable from its own machine.
+fn local_address(listener: SocketAddr) -> SocketAddr {
+    let address: IpAddr = match listener.ip() {
+        named if !named.is_unspecified() => named,
+        IpAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
+        IpAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
+    };
+    SocketAddr::new(address, listener.port())
+}
 
 /// Runs the asynchronous part of a subcommand on a small runtime.
 ///
@@ -41,24 +98,24 @@ pub(crate) fn block_on<T>(part: impl Future<Output = anyhow::Result<T>>) -> anyh
 /// # Errors
 /// If no address responds. The error lists each address with the reason.
 pub(crate) async fn client(global: &Global) -> anyhow::Result<Client> {
-    to(&context::servers(global)?).await
+    to(&context::target(global)?).await
 }
 
-/// Connects to the cluster at these addresses.
+/// Connects to a cluster.
 ///
 /// # Errors
 /// As [`client`].
-pub(crate) async fn to(servers: &str) -> anyhow::Result<Client> {
-    Ok(Client::builder(servers).service("quipu-cli").connect().await?)
+pub(crate) async fn to(target: &Target) -> anyhow::Result<Client> {
+    Ok(target.builder("quipu-cli").connect().await?)
 }
 
-/// Checks that the cluster at `servers` reports itself as healthy, and that all of `nodes` see each
+/// Checks that a cluster reports itself as healthy, and that all of `nodes` see each
 /// other as alive.
 ///
 /// # Errors
 /// The cluster's problems, or the reason why it cannot be queried.
-pub(crate) async fn healthy(servers: &str, nodes: &[u64]) -> anyhow::Result<()> {
-    let client = to(servers).await?;
+pub(crate) async fn healthy(target: &Target, nodes: &[u64]) -> anyhow::Result<()> {
+    let client = to(target).await?;
     let removed = client.admin().describe_cluster().await?.removed_nodes;
     let nodes = || nodes.iter().copied().filter(|node| !removed.contains(node));
     for node in nodes() {
@@ -71,4 +128,18 @@ pub(crate) async fn healthy(servers: &str, nodes: &[u64]) -> anyhow::Result<()> 
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wildcard_listener_is_reached_on_loopback() {
+        for (listener, local) in
+            [("0.0.0.0:4", "127.0.0.1:4"), ("[::]:1", "[::1]:1"), ("127.0.0.9:4", "127.0.0.9:4")]
+        {
+            assert_eq!(local_address(listener.parse().unwrap()).to_string(), local);
+        }
+    }
 }

@@ -2,16 +2,21 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::Context as _;
+use quipu_client::{Bootstrap, Security, TokenSource};
 use serde::{Deserialize, Serialize};
 
-use crate::args::{ContextVerb, Format, Global};
+use crate::args::{ContextVerb, Credentials, Format, Global};
+use crate::connect::Target;
 use crate::exit::{Failure, NOT_FOUND};
 use crate::output;
 
 /// The address on which `dev` and a standalone `serve` listen.
 const DEFAULT_SERVERS: &str = "127.0.0.1:9192";
+/// How long `context add` waits for the cluster.
+const PROBE_WAIT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -22,16 +27,94 @@ struct Contexts {
     contexts: BTreeMap<String, Entry>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Entry {
+/// A context. It holds paths and commands, never a key or a token.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case")]
+pub(crate) struct Entry {
     servers: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cluster_id: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    credentials: Option<Credentials>,
+}
+
+impl Entry {
+    /// The context of a cluster on this machine. With credentials, it uses TLS.
+    pub(crate) fn local(servers: &str, credentials: Option<Credentials>) -> Self {
+        let scheme = if credentials.is_some() { "quipus://" } else { "" };
+        Self { servers: format!("{scheme}{servers}"), cluster_id: None, credentials }
+    }
+
+    /// The cluster, with the saved credentials only.
+    pub(crate) fn target(self) -> Target {
+        let security = security(self.credentials.unwrap_or_default());
+        Target { servers: self.servers, security, cluster_id: self.cluster_id }
+    }
+
+    /// Whether every one of these addresses is a node of this context.
+    fn has_all(&self, wanted: &Bootstrap) -> bool {
+        let has = |own: Bootstrap| wanted.addresses().iter().all(|it| own.addresses().contains(it));
+        wanted.uses_tls() != Some(false) && self.servers.parse().is_ok_and(has)
+    }
+}
+
+fn security(
+    Credentials { tls_ca, tls_cert, tls_key, token_file, token_command, insecure }: Credentials,
+) -> Security {
+    let token =
+        token_file.map(TokenSource::File).or_else(|| token_command.map(TokenSource::Command));
+    Security {
+        ca: tls_ca,
+        certificate: tls_cert,
+        key: tls_key,
+        token,
+        is_insecure: insecure,
+        ..Security::default()
+    }
+}
+
+/// The settings of `upper`, completed with those of `lower`. If `upper` has a certificate or a token,
+/// `lower` contributes neither, so that a command never runs as another user than intended.
+fn overlay(upper: Security, lower: Security) -> Security {
+    let (ca, is_insecure) =
+        (upper.ca.clone().or_else(|| lower.ca.clone()), upper.is_insecure || lower.is_insecure);
+    let has_login = upper.certificate.is_some() || upper.key.is_some() || upper.token.is_some();
+    Security { ca, is_insecure, ..if has_login { upper } else { lower } }
+}
+
+fn add(global: &Global, name: &str, servers: String) -> anyhow::Result<()> {
+    let mut credentials = global.credentials.clone();
+    let Credentials { tls_ca, tls_cert, tls_key, token_file, .. } = &mut credentials;
+    for path in [tls_ca, tls_cert, tls_key, token_file].into_iter().flatten() {
+        *path = std::path::absolute(&path)?;
+    }
+    let uses_tls = credentials.tls_ca.is_some() || servers.starts_with("quipus://");
+    let credentials = Some(credentials).filter(|it| *it != Credentials::default());
+    let mut entry = Entry { servers, cluster_id: None, credentials };
+    if uses_tls {
+        let builder = entry
+            .clone()
+            .target()
+            .builder("quipu-cli")
+            .connect_timeout(PROBE_WAIT)
+            .request_timeout(PROBE_WAIT);
+        match crate::connect::block_on(async { Ok(builder.connect().await) })? {
+            Ok(client) => entry.cluster_id = client.cluster_id(),
+            Err(error @ quipu_client::Error::Invalid(_)) => {
+                return Err(Failure::usage(error.to_string()));
+            }
+            Err(error) => {
+                output::note(&format!("saved, but the cluster cannot be used yet: {error}"))
+            }
+        }
+    }
+    remember(name, entry)
 }
 
 /// Runs the subcommand.
 pub(crate) fn run(global: &Global, verb: ContextVerb) -> anyhow::Result<()> {
     match verb {
-        ContextVerb::Add { name, servers } => remember(&name, &servers),
+        ContextVerb::Add { name, servers } => add(global, &name, servers),
         ContextVerb::Use { name } => {
             let mut contexts = load()?;
             if !contexts.contexts.contains_key(&name) {
@@ -51,9 +134,9 @@ pub(crate) fn run(global: &Global, verb: ContextVerb) -> anyhow::Result<()> {
 }
 
 /// Saves a cluster as a context and makes it the current one.
-pub(crate) fn remember(name: &str, servers: &str) -> anyhow::Result<()> {
+pub(crate) fn remember(name: &str, entry: Entry) -> anyhow::Result<()> {
     let mut contexts = load()?;
-    contexts.contexts.insert(name.to_owned(), Entry { servers: servers.to_owned() });
+    contexts.contexts.insert(name.to_owned(), entry);
     contexts.current = Some(name.to_owned());
     save(&contexts)
 }
@@ -61,9 +144,9 @@ pub(crate) fn remember(name: &str, servers: &str) -> anyhow::Result<()> {
 /// Saves a cluster as a context, and makes it the current one unless another context is already
 /// current. In that case the current context is kept and its name is returned, so that the user's
 /// other terminals and jobs do not switch clusters unexpectedly.
-pub(crate) fn offer(name: &str, servers: &str) -> anyhow::Result<Option<String>> {
+pub(crate) fn offer(name: &str, entry: Entry) -> anyhow::Result<Option<String>> {
     let mut contexts = load()?;
-    contexts.contexts.insert(name.to_owned(), Entry { servers: servers.to_owned() });
+    contexts.contexts.insert(name.to_owned(), entry);
     let other = contexts.current.clone().filter(|current| current != name);
     if other.is_none() {
         contexts.current = Some(name.to_owned());
@@ -80,18 +163,33 @@ pub(crate) fn forget(name: &str) -> anyhow::Result<()> {
     save(&contexts)
 }
 
-/// The nodes that commands connect to: from the flag or environment variable, else from the
-/// context, else the default address.
-pub(crate) fn servers(global: &Global) -> anyhow::Result<String> {
-    if let Some(servers) = &global.servers {
-        return Ok(servers.clone());
-    }
-    let contexts = load()?;
-    let Some(name) = global.context.as_ref().or(contexts.current.as_ref()) else {
-        return Ok(DEFAULT_SERVERS.to_owned());
+/// The cluster that commands connect to: from the flag or environment variable, else from the
+/// context, else the default address. Credentials come from the flags, else from the environment,
+/// else from the context. With `--servers`, those of the current context are used only if all the
+/// addresses are its nodes.
+pub(crate) fn target(global: &Global) -> anyhow::Result<Target> {
+    let selected = || {
+        let contexts = load()?;
+        let name = global.context.as_ref().or(contexts.current.as_ref());
+        name.map(|name| contexts.contexts.get(name).cloned().ok_or_else(|| unknown(name)))
+            .transpose()
     };
-    let entry = contexts.contexts.get(name).ok_or_else(|| unknown(name))?;
-    Ok(entry.servers.clone())
+    let entry = match &global.servers {
+        None => selected()?.unwrap_or_else(|| Entry::local(DEFAULT_SERVERS, None)),
+        Some(servers) => {
+            let is_same =
+                |entry: &Entry| servers.parse().is_ok_and(|wanted| entry.has_all(&wanted));
+            let saved = selected().ok().flatten().filter(is_same).unwrap_or_default();
+            let needs_scheme = saved.servers.starts_with("quipus://") && !servers.contains("://");
+            Entry {
+                servers: if needs_scheme { format!("quipus://{servers}") } else { servers.clone() },
+                ..saved
+            }
+        }
+    };
+    let saved = entry.target();
+    let given = overlay(security(global.credentials.clone()), Security::from_env());
+    Ok(Target { security: overlay(given, saved.security), ..saved })
 }
 
 fn unknown(name: &str) -> anyhow::Error {

@@ -8,6 +8,8 @@ use quipu_server::config::{Config, ConfigError, Layers};
 use uuid::Uuid;
 
 use crate::args::{DevArgs, Global};
+use crate::cert::Ca;
+use crate::context::Entry;
 use crate::exit::{Failure, USAGE};
 use crate::{canary, context, failpoints, output};
 
@@ -21,9 +23,19 @@ const DEFAULTS: [&str; 3] =
 pub(crate) fn run(global: &Global, args: &DevArgs) -> anyhow::Result<()> {
     failpoints::arm()?;
     let scratch = Scratch::new(args)?;
-    let config = config(&scratch.dir, std::env::vars(), &args.set)
+    // The certificates are next to the data directory, which must hold only the node's own files.
+    let certs =
+        Scratch { dir: scratch.dir.with_added_extension("certs"), is_kept: scratch.is_kept };
+    let ca = args.secure.then(|| Ca::local(&certs.dir)).transpose()?;
+    let mut flags = ca.as_ref().map_or_else(|| Ok(Vec::new()), |ca| ca.local_node(1))?;
+    flags.extend(args.secure.then(|| "listeners.kafka=".to_owned()));
+    flags.extend(args.set.iter().cloned());
+    let config = config(&scratch.dir, std::env::vars(), &flags)
         .map_err(|error| Failure::with_code(USAGE, error.to_string()))?;
     let servers = config.listeners.client_advertise.clone();
+    let entry = Entry::local(&servers, ca.map(|ca| ca.admin().credentials()));
+    let secure =
+        if args.secure { format!("   TLS: CA in {}", certs.dir.display()) } else { String::new() };
     let metrics = config.listeners.metrics;
     let kept = scratch.describe();
     let with_canary = config.clone();
@@ -31,7 +43,7 @@ pub(crate) fn run(global: &Global, args: &DevArgs) -> anyhow::Result<()> {
     // terminal. The suggested commands must then name the context explicitly.
     let is_elsewhere = global.servers.is_some() || global.context.is_some();
     let ended = quipu_server::run(config, move |Ready { elapsed, kafka }| {
-        let offered = context::offer("dev", &servers);
+        let offered = context::offer("dev", entry);
         let quipu = match &offered {
             Ok(None) if !is_elsewhere => "quipu".to_owned(),
             Ok(_) => "quipu --context dev".to_owned(),
@@ -40,7 +52,7 @@ pub(crate) fn run(global: &Global, args: &DevArgs) -> anyhow::Result<()> {
         let kafka: String = kafka.iter().map(|address| format!("   kafka {address}")).collect();
         output::note(&format!(
             "ready in {:.1}s   clients {servers}{kafka}   metrics http://{metrics}/metrics   \
-             data: {kept}\n\
+             data: {kept}{secure}\n\
              try:  {quipu} pub fees '{{\"amount\":120}}' --create\n      {quipu} sub fees --from start",
             elapsed.as_secs_f64(),
         ));
@@ -125,6 +137,7 @@ fn remove_abandoned(temporary: &Path) {
         });
         if is_ours && is_old && disk.lock(&lock).is_ok() {
             let _ = std::fs::remove_dir_all(entry.path());
+            let _ = std::fs::remove_dir_all(entry.path().with_added_extension("certs"));
         }
     }
 }

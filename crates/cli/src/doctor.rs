@@ -39,11 +39,11 @@ pub(crate) fn run(global: &Global, args: &DoctorArgs) -> anyhow::Result<()> {
 
 async fn examine(global: &Global, args: &DoctorArgs) -> anyhow::Result<Vec<Finding>> {
     let interval = start_point::duration(&args.interval).context("--interval")?;
-    let servers = context::servers(global)?;
-    let client = match connect(&servers).await {
+    let target = context::target(global)?;
+    let client = match connect(&target).await {
         Ok(client) => client,
         Err(error) if error.is_unavailable() => {
-            return Ok(vec![cluster::unreachable(&servers, &error)]);
+            return Ok(vec![cluster::unreachable(&target.servers, &error)]);
         }
         Err(error) => return Err(error.into()),
     };
@@ -54,13 +54,13 @@ async fn examine(global: &Global, args: &DoctorArgs) -> anyhow::Result<Vec<Findi
     match (first, second) {
         (Ok(first), Ok(second)) => Ok(cluster::findings(&first, &second)),
         (Err(error), _) | (_, Err(error)) if error.is_unavailable() => {
-            Ok(vec![cluster::unreachable(&servers, &error)])
+            Ok(vec![cluster::unreachable(&target.servers, &error)])
         }
         (Err(error), _) | (_, Err(error)) => Err(error.into()),
     }
 }
 
-async fn connect(servers: &str) -> quipu_client::Result<Client> {
-    let client = Client::builder(servers).service("quipu-doctor");
+async fn connect(target: &connect::Target) -> quipu_client::Result<Client> {
+    let client = target.builder("quipu-doctor");
     client.connect_timeout(views::NODE_WAIT).request_timeout(views::CLUSTER_WAIT).connect().await
 }

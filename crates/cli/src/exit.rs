@@ -21,6 +21,8 @@ pub const FAILED: u8 = 1;
 pub const USAGE: u8 = 2;
 /// A named object does not exist.
 pub const NOT_FOUND: u8 = 3;
+/// The credentials were rejected, or a permission is missing.
+pub const DENIED: u8 = 4;
 /// The cluster is unreachable or did not respond in time.
 pub const UNAVAILABLE: u8 = 5;
 /// The object to be created already exists, or an object changed concurrently.
@@ -43,7 +45,10 @@ pub(crate) fn report(global: &Global, error: &anyhow::Error) -> ExitCode {
     if error.is::<output::ReaderGone>() {
         return ExitCode::SUCCESS;
     }
-    output::note(&global.hint(&format!("error: {error:#}")));
+    // A failure without a message sets only the exit code.
+    if !error.downcast_ref().is_some_and(|failure: &Failure| failure.message.is_empty()) {
+        output::note(&global.hint(&format!("error: {error:#}")));
+    }
     if matches!(error.downcast_ref(), Some(quipu_client::Error::Connect(_))) {
         output::note("check --servers and `quipu context list`, or start a node with `quipu dev`");
     }
@@ -61,7 +66,9 @@ fn known_code(cause: &(dyn std::error::Error + 'static)) -> Option<u8> {
     }
     let redriven = cause.downcast_ref::<quipu_worker::RedriveError>().map(|failed| &failed.error);
     let error = cause.downcast_ref::<quipu_client::Error>().or(redriven)?;
-    Some(if error.is_not_found() {
+    Some(if error.is_denied() {
+        DENIED
+    } else if error.is_not_found() {
         NOT_FOUND
     } else if error.is_conflict() {
         CONFLICT

@@ -8,9 +8,11 @@
 //!   `serve` and `dev` start one.
 //! - Start reading at [`args`].
 
+mod access;
 pub mod args;
 mod bench;
 mod canary;
+mod cert;
 mod cluster;
 mod config;
 mod connect;
@@ -72,6 +74,11 @@ pub fn run(invocation: Invocation) -> ExitCode {
         Command::Journal(verb) => journal::run(&global, verb),
         Command::Config(verb) => config::run(&global, verb),
         Command::Context(verb) => context::run(&global, verb),
+        Command::Cert(verb) => cert::run(&global, verb),
+        Command::Role(verb) => access::role(&global, verb),
+        Command::User(verb) => access::user(&global, verb),
+        Command::Token(verb) => access::token(&global, verb),
+        Command::Access(verb) => access::access(&global, verb),
         Command::Errors => errors::run(),
         Command::Manual { pages } => manual::run(pages.as_deref()),
         Command::Metrics => metrics::run(),

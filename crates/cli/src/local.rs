@@ -23,7 +23,7 @@ const STOP_WAIT: Duration = Duration::from_secs(30);
 /// Runs the subcommand.
 pub(crate) fn run(global: &Global, verb: LocalVerb) -> anyhow::Result<()> {
     match verb {
-        LocalVerb::Up { nodes, dir, port, set } => up(nodes, &dir, port, &set),
+        LocalVerb::Up { nodes, dir, port, secure, set } => up(nodes, &dir, port, secure, &set),
         LocalVerb::Down { dir, purge } => down(&dir, purge),
         LocalVerb::Status { dir } => status(global, &dir),
         LocalVerb::Add { dir, set } => add(&dir, &set),
@@ -34,22 +34,42 @@ pub(crate) fn run(global: &Global, verb: LocalVerb) -> anyhow::Result<()> {
     }
 }
 
-fn up(nodes: u64, dir: &Path, port: Option<u16>, set: &[String]) -> anyhow::Result<()> {
+fn up(
+    nodes: u64,
+    dir: &Path,
+    port: Option<u16>,
+    is_secure: bool,
+    set: &[String],
+) -> anyhow::Result<()> {
     let layout = match Layout::load(dir)? {
         Some(layout) => {
             ensure_same_size(&layout, nodes, dir)?;
             ensure_same_port(&layout, port, dir)?;
+            if is_secure && !layout.is_secure {
+                let remove = command("down --purge", dir);
+                let message = format!(
+                    "{} holds a cluster without TLS: remove it with `{remove}`, or pass another --dir",
+                    dir.display()
+                );
+                return Err(Failure::with_code(CONFLICT, message));
+            }
             layout.configure(set)?;
             layout
         }
-        None => Layout::create(dir, nodes, port, set)?,
+        None => Layout::create(dir, nodes, port, is_secure, set)?,
     };
     for node in layout.nodes.iter().filter(|node| process::find(node).is_none()) {
         process::start(node)?;
     }
-    context::remember(&layout.context_name(), &layout.servers())?;
+    context::remember(&layout.context_name(), layout.context())?;
     wait_ready(&layout)?;
     layout.nodes.iter().for_each(show);
+    if layout.is_secure {
+        output::note(&format!(
+            "TLS and logins are required; the CA and the certificates are in {}",
+            layout.certs().display()
+        ));
+    }
     let stop = command("down", dir);
     output::note(&format!("ready; this cluster is the current context. Stop it: {stop}"));
     Ok(())
@@ -78,7 +98,7 @@ fn add(dir: &Path, set: &[String]) -> anyhow::Result<()> {
     let node = layout.add(set)?;
     process::start(node)?;
     show(node);
-    context::remember(&layout.context_name(), &layout.servers())?;
+    context::remember(&layout.context_name(), layout.context())?;
     wait_ready(&layout)?;
     output::note("ready; new topics use it, and existing replicas move at the next rebalance");
     Ok(())
@@ -126,7 +146,7 @@ fn wait_ready(layout: &Layout) -> anyhow::Result<()> {
                 node.log_tail()
             );
         }
-        match connect::block_on(connect::healthy(&layout.servers(), &nodes)) {
+        match connect::block_on(connect::healthy(&layout.context().target(), &nodes)) {
             Ok(()) => return Ok(()),
             Err(error) => last = format!("{error:#}"),
         }

@@ -2,9 +2,7 @@
 
 mod drain;
 mod health;
-mod local;
 
-pub(crate) use local::local_address;
 use quipu_client::{Admin, ClusterDescription, NodeChange, NodeDescription, NodeId};
 use serde::Serialize;
 
@@ -30,8 +28,9 @@ pub(crate) fn run(global: &Global, verb: NodeVerb) -> anyhow::Result<()> {
                     if lower_replication { NodeChange::Shrink } else { NodeChange::Decommission };
                 remove(&admin(global).await?, leave, change).await
             }
-            NodeVerb::Replace(leave) => {
-                remove(&admin(global).await?, leave, NodeChange::Replace).await
+            NodeVerb::Replace { leave, force } => {
+                let change = if force { NodeChange::Expel } else { NodeChange::Replace };
+                remove(&admin(global).await?, leave, change).await
             }
         }
     })

@@ -1,4 +1,5 @@
-//! Bootstrap addresses, at which a client first contacts a cluster: `quipu://host:port,host:port`.
+//! Bootstrap addresses, at which a client first contacts a cluster: `quipu://host:port,host:port`,
+//! or `quipus://…` for TLS.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,6 +11,7 @@ const PORT_DEFAULT: u16 = 9192;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bootstrap {
     addresses: Vec<String>,
+    uses_tls: Option<bool>,
 }
 
 /// The error for a text that is not a valid list of addresses.
@@ -26,6 +28,13 @@ impl Bootstrap {
     pub fn addresses(&self) -> &[String] {
         &self.addresses
     }
+
+    /// Whether the scheme is `quipus://` or `quipu://`. Without a scheme, a client uses TLS if it has
+    /// a CA or a certificate.
+    #[must_use]
+    pub const fn uses_tls(&self) -> Option<bool> {
+        self.uses_tls
+    }
 }
 
 impl FromStr for Bootstrap {
@@ -33,23 +42,25 @@ impl FromStr for Bootstrap {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let invalid = |reason: String| InvalidBootstrap { text: text.to_owned(), reason };
-        let list = match text.trim().split_once("://") {
-            Some(("quipu" | "http", list)) => list.trim_end_matches('/'),
+        let (uses_tls, list) = match text.trim().split_once("://") {
+            Some(("quipu" | "http", list)) => (Some(false), list.trim_end_matches('/')),
+            Some(("quipus" | "https", list)) => (Some(true), list.trim_end_matches('/')),
             Some((scheme, _)) => return Err(invalid(format!("scheme {scheme:?} is unknown"))),
-            None => text.trim(),
+            None => (None, text.trim()),
         };
         let addresses = list
             .split(',')
             .map(|item| address(item.trim()))
             .collect::<Result<Vec<_>, _>>()
             .map_err(invalid)?;
-        Ok(Self { addresses })
+        Ok(Self { addresses, uses_tls })
     }
 }
 
 impl fmt::Display for Bootstrap {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "quipu://{}", self.addresses.join(","))
+        let scheme = if self.uses_tls == Some(true) { "quipus" } else { "quipu" };
+        write!(f, "{scheme}://{}", self.addresses.join(","))
     }
 }
 

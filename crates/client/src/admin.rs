@@ -11,6 +11,7 @@ use crate::channels::{admin_service, cluster_service};
 use crate::shared::Shared;
 use crate::{Error, Result};
 
+pub(crate) mod access;
 mod add_partitions;
 mod describe;
 mod groups;
@@ -24,7 +25,8 @@ mod request;
 pub use add_partitions::GrownTopic;
 pub use describe::{
     ClusterDescription, ConfigEntry, NodeDescription, PartitionChecksum, PartitionDescription,
-    ReplicaDescription, ShardDescription, SnapshotReceipt, StorageFull, TopicDescription, Traffic,
+    ReplicaDescription, SecurityFinding, ShardDescription, SnapshotReceipt, StorageFull,
+    TopicDescription, Traffic,
 };
 pub use groups::{Group, GroupDescription, GroupMember, GroupOffset, GroupPartition};
 pub use levels::FinalizedLevel;

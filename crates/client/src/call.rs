@@ -62,9 +62,11 @@ answers! {
         PartitionChecksumResponse DescribeReplicaResponse TransferLeaderResponse ChangeNodeResponse MoveReplicasResponse
         RebalanceResponse InitProducerResponse CommitOffsetsResponse FetchOffsetsResponse
         ListGroupsResponse DescribeGroupResponse ResetOffsetsResponse DeleteGroupResponse
-        SetPolicyResponse DeletePolicyResponse FinalizeLevelResponse MovePartitionsResponse;
+        SetPolicyResponse DeletePolicyResponse FinalizeLevelResponse MovePartitionsResponse
+        ChangeAccessResponse CreateTokenResponse RevokeTokenResponse TestAccessResponse;
     plain: MetadataResponse DescribeTopicsResponse DescribeClusterResponse ListOffsetsResponse
-        DeleteRecordsResponse ListPoliciesResponse
+        DeleteRecordsResponse ListPoliciesResponse WhoAmIResponse ListAccessResponse
+        ListTokensResponse ListDenialsResponse
 }
 
 impl Shared {

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use quipu_proto::v1;
+use quipu_proto::v1::access_client::AccessClient;
 use quipu_proto::v1::admin_client::AdminClient;
 use quipu_proto::v1::cluster_client::ClusterClient;
 use quipu_proto::v1::groups_client::GroupsClient;
@@ -32,12 +33,17 @@ pub(crate) struct Channels {
     transport: Arc<dyn Transport>,
     open: Mutex<HashMap<(String, Class), Channel>>,
     /// The cluster id of the first node that responded. The client connects to no other cluster.
-    cluster: OnceLock<String>,
+    pub(crate) cluster: OnceLock<String>,
 }
 
 impl Channels {
-    pub(crate) fn new(connect_timeout: Duration, transport: Arc<dyn Transport>) -> Self {
-        Self { connect_timeout, transport, open: Mutex::default(), cluster: OnceLock::new() }
+    pub(crate) fn new(
+        connect_timeout: Duration,
+        transport: Arc<dyn Transport>,
+        cluster: Option<String>,
+    ) -> Self {
+        let cluster = cluster.map(OnceLock::from).unwrap_or_default();
+        Self { connect_timeout, transport, open: Mutex::default(), cluster }
     }
 
     /// Returns the connection to `address`, and opens it if necessary. The node must belong to this
@@ -116,4 +122,8 @@ pub(crate) fn admin_service(channel: Channel) -> AdminClient<Channel> {
 
 pub(crate) fn cluster_service(channel: Channel) -> ClusterClient<Channel> {
     with_limits!(ClusterClient::new(channel))
+}
+
+pub(crate) fn access_service(channel: Channel) -> AccessClient<Channel> {
+    with_limits!(AccessClient::new(channel))
 }

@@ -11,6 +11,7 @@ use crate::consumer::ConsumerBuilder;
 use crate::producer::{Producer, ProducerBuilder};
 use crate::reader::ReaderBuilder;
 use crate::record::{NewRecord, Receipt};
+use crate::security::{Protection, Security};
 use crate::shared::{Settings, Shared};
 use crate::transport::{Tcp, Transport};
 use crate::{Error, Result};
@@ -46,18 +47,24 @@ pub struct ClientBuilder {
     servers: String,
     service: String,
     settings: Settings,
+    /// `None` means the settings in the environment.
+    security: Option<Security>,
+    cluster_id: Option<String>,
     /// A custom transport. `None` means TCP.
     transport: Option<Arc<dyn Transport>>,
 }
 
 impl Client {
-    /// Creates a builder from bootstrap addresses: `quipu://host:port,host:port`. The default port
+    /// Creates a builder from bootstrap addresses: `quipu://host:port,host:port`, or `quipus://…`
+    /// for TLS. The default port
     /// is 9192. It is enough that one address responds, because the client discovers the other
     /// nodes from it.
     pub fn builder(servers: &str) -> ClientBuilder {
         ClientBuilder {
             servers: servers.to_owned(),
             service: "unnamed".to_owned(),
+            security: None,
+            cluster_id: None,
             transport: None,
             settings: Settings {
                 request_timeout: Duration::from_secs(30),
@@ -84,6 +91,12 @@ impl Client {
     #[must_use]
     pub fn service(&self) -> &str {
         &self.shared.service
+    }
+
+    /// The id of the cluster, once a node has reported it.
+    #[must_use]
+    pub fn cluster_id(&self) -> Option<String> {
+        self.shared.channels.cluster.get().cloned()
     }
 
     /// A producer with its own settings.
@@ -179,6 +192,17 @@ impl ClientBuilder {
         Self { settings: Settings { metadata_refresh: interval, ..self.settings }, ..self }
     }
 
+    /// Sets the TLS files and the token. Default: [`Security::from_env`].
+    pub fn security(self, security: Security) -> Self {
+        Self { security: Some(security), ..self }
+    }
+
+    /// Connects only to nodes of the cluster with this id. Default: the cluster of the first node
+    /// that responds.
+    pub fn cluster_id(self, id: impl Into<String>) -> Self {
+        Self { cluster_id: Some(id.into()), ..self }
+    }
+
     /// Connects through `transport` instead of TCP. For simulators.
     #[doc(hidden)]
     pub fn transport(self, transport: impl Transport + 'static) -> Self {
@@ -189,18 +213,34 @@ impl ClientBuilder {
     /// ms, the next one is tried concurrently.
     ///
     /// # Errors
-    /// `Error::Invalid` if the list of addresses cannot be parsed. [`Error::Connect`] lists every
-    /// address that was tried and why it failed.
+    /// `Error::Invalid` if the list of addresses cannot be parsed, or a TLS file or the token cannot
+    /// be read. `UNAUTHENTICATED` or `CREDENTIAL_EXPIRED` if a node rejects the credentials.
+    /// [`Error::Connect`] lists every address that was tried and why it failed.
     pub async fn connect(self) -> Result<Client> {
-        let bootstrap = Bootstrap::from_str(&self.servers)
-            .map_err(|error| Error::invalid(error.to_string()))?;
-        let user_agent = format!("quipu-client/{} ({})", env!("CARGO_PKG_VERSION"), self.service);
-        let connect_timeout = self.settings.connect_timeout;
-        let transport =
-            self.transport.unwrap_or_else(|| Arc::new(Tcp { connect_timeout, user_agent }));
-        let channels = Channels::new(connect_timeout, transport);
+        let (bootstrap, transport) = self.prepare().await?;
+        let channels = Channels::new(self.settings.connect_timeout, transport, self.cluster_id);
         let shared = Shared::new(self.service, self.settings, channels, &bootstrap);
         shared.first_contact().await?;
         Ok(Client::of(shared))
+    }
+
+    /// The addresses, and the transport that [`Self::connect`] would use. For calls of services that
+    /// this crate does not wrap.
+    #[doc(hidden)]
+    pub async fn prepare(&self) -> Result<(Bootstrap, Arc<dyn Transport>)> {
+        let bootstrap = Bootstrap::from_str(&self.servers)
+            .map_err(|error| Error::invalid(error.to_string()))?;
+        if let Some(transport) = &self.transport {
+            return Ok((bootstrap, Arc::clone(transport)));
+        }
+        let security = self.security.clone().unwrap_or_else(Security::from_env);
+        let protection =
+            Box::pin(Protection::new(security, &bootstrap)).await.map_err(Error::invalid)?;
+        let tcp = Tcp {
+            connect_timeout: self.settings.connect_timeout,
+            user_agent: format!("quipu-client/{} ({})", env!("CARGO_PKG_VERSION"), self.service),
+            protection: Arc::new(protection),
+        };
+        Ok((bootstrap, Arc::new(tcp)))
     }
 }

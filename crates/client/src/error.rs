@@ -268,6 +268,15 @@ impl Error {
         }
     }
 
+    /// Whether the cluster rejected the client's credentials, or the client lacks a permission. A
+    /// retry with the same credentials and rules fails again.
+    #[must_use]
+    pub fn is_denied(&self) -> bool {
+        use ErrorCode::{CredentialExpired, Denied, Unauthenticated};
+        self.retry() == Retry::Never
+            && matches!(self.code(), Some(Unauthenticated | CredentialExpired | Denied))
+    }
+
     /// Whether a named object does not exist.
     #[must_use]
     pub fn is_not_found(&self) -> bool {
@@ -280,6 +289,7 @@ impl Error {
                     | ErrorCode::UnknownGroup
                     | ErrorCode::UnknownNode
                     | ErrorCode::UnknownShard
+                    | ErrorCode::UnknownAccessEntry
             )
         })
     }

@@ -58,6 +58,7 @@ mod producer;
 mod reader;
 mod record;
 mod refresh;
+mod security;
 mod shared;
 mod signals;
 #[cfg(feature = "sim")]
@@ -69,11 +70,13 @@ mod trace;
 pub mod transport;
 
 pub use address::{Bootstrap, InvalidBootstrap};
+pub use admin::access::{AccessChange, Denial, Identity, NewToken, Role, Token, User, Verdict};
 pub use admin::{
     Admin, ClusterDescription, ConfigEntry, FinalizedLevel, Group, GroupDescription, GroupMember,
     GroupOffset, GroupPartition, GrownTopic, NewTopic, NodeChange, NodeDescription, OffsetAt,
     OffsetFound, PartitionChecksum, PartitionDescription, Policy, ReplicaDescription, ReplicaMove,
-    ShardDescription, SnapshotReceipt, StorageFull, TopicChange, TopicDescription, Traffic,
+    SecurityFinding, ShardDescription, SnapshotReceipt, StorageFull, TopicChange, TopicDescription,
+    Traffic,
 };
 pub use client::{Client, ClientBuilder};
 pub use consumer::{
@@ -90,9 +93,12 @@ pub use partitioner::partition_for_key;
 pub use position::{End, InvalidPosition, Start};
 pub use producer::{Delivery, Producer, ProducerBuilder, TryEnqueueError};
 pub use quipu_types::record::{Codec, RecordHeader};
-pub use quipu_types::{Acks, Effect, ErrorCode, NodeId, Retry, ShardId, TimestampMs, TopicId};
+pub use quipu_types::{
+    Acks, Effect, ErrorCode, NodeId, Retry, Secret, ShardId, TimestampMs, TopicId,
+};
 pub use reader::{OutOfRange, Reader, ReaderBuilder};
 pub use record::{NewRecord, Receipt, Record, TopicPartition};
+pub use security::{Security, TokenSource};
 pub use signals::stop_signal;
 pub use trace::{
     CORRELATION_ID, InvalidTraceParent, SpanContext, TRACEPARENT, TRACESTATE, TraceContext,
@@ -108,6 +114,8 @@ mod shown {
     mod readme {}
     #[doc = include_str!("../../../docs/how-to/dead-letters.md")]
     mod dead_letters {}
+    #[doc = include_str!("../../../docs/how-to/secure.md")]
+    mod secure {}
     #[doc = include_str!("../../../docs/monitoring.md")]
     mod monitoring {}
     #[doc = include_str!("../../../docs/tutorial.md")]

@@ -239,7 +239,8 @@ async fn run<P: Protocol>(
     let orderly = || Error::stream_ended(P::ACTION, &address, "the server ended the stream");
     let error = ended.err().unwrap_or_else(orderly);
     client.channels.forget(&address, P::CLASS);
-    LinkEvent::Down { link, error, has_sent: true, is_orderly }
+    // A node checks the credentials before it reads the first request.
+    LinkEvent::Down { link, has_sent: !error.is_denied(), error, is_orderly }
 }
 
 async fn pass_on<P: Protocol>(

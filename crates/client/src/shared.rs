@@ -61,6 +61,9 @@ impl Shared {
             .first_good()
             .await;
         let (address, answer) = first.map_err(|mut attempts| {
+            if let Some((_, rejected)) = attempts.iter().find(|(_, error)| error.is_denied()) {
+                return rejected.clone();
+            }
             // Report the addresses in the order in which they were configured. `attempts` is in
             // completion order, in which an address that hangs comes last.
             attempts

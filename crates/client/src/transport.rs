@@ -8,11 +8,15 @@ use std::{fmt, io};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use quipu_tls::Connector;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::Service;
+use tonic::codegen::http::header::AUTHORIZATION;
 use tonic::codegen::http::{Request, Response};
 use tonic::transport::Endpoint;
+
+use crate::security::Protection;
 
 /// Flow-control windows: hyper's defaults stall streams of batches on a fast network.
 const STREAM_WINDOW_BYTES: u32 = 8 << 20;
@@ -67,29 +71,45 @@ impl Service<Request<Body>> for Channel {
 pub(crate) struct Tcp {
     pub(crate) connect_timeout: Duration,
     pub(crate) user_agent: String,
+    pub(crate) protection: Arc<Protection>,
 }
 
 impl Tcp {
     async fn dial(self, address: String) -> Result<Channel, tonic::transport::Error> {
+        let Self { connect_timeout, user_agent, protection } = self;
+        let scheme = if protection.uses_tls() { "https" } else { "http" };
+        let origin = Endpoint::from_shared(format!("{scheme}://{address}"))?.uri().clone();
+        // The address is always `http`, so that tonic does not start a TLS handshake of its own.
         let endpoint = Endpoint::from_shared(format!("http://{address}"))?
-            .user_agent(self.user_agent)?
-            .connect_timeout(self.connect_timeout)
-            .tcp_nodelay(true)
-            .tcp_keepalive(Some(PING_INTERVAL))
+            .origin(origin)
+            .user_agent(user_agent)?
+            .connect_timeout(connect_timeout)
             .http2_keep_alive_interval(PING_INTERVAL)
             .keep_alive_timeout(PING_TIMEOUT)
             .keep_alive_while_idle(true)
             .max_frame_size(FRAME_BYTES_MAX)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-        let http2 = endpoint.connect().await?;
-        Ok(Channel::new(move |request| {
-            let mut http2 = http2.clone();
-            let calling = async move {
-                poll_fn(|context| http2.poll_ready(context)).await?;
-                http2.call(request).await
-            };
-            calling.map(|called| called.map_err(|error| Status::from_error(error.into()))).boxed()
+        let dialer = Arc::clone(&protection);
+        let connector = Connector::new(move || {
+            let (dialer, address) = (Arc::clone(&dialer), address.clone());
+            async move { dialer.connect(&address, connect_timeout).await }
+        });
+        let http2 = endpoint.connect_with_connector(connector).await?;
+        Ok(Channel::new(move |mut request| {
+            let (mut http2, protection) = (http2.clone(), Arc::clone(&protection));
+            Box::pin(async move {
+                if let Some(value) =
+                    protection.authorization().await.map_err(Status::unauthenticated)?
+                {
+                    request.headers_mut().insert(AUTHORIZATION, value);
+                }
+                let calling = async {
+                    poll_fn(|context| http2.poll_ready(context)).await?;
+                    http2.call(request).await
+                };
+                calling.await.map_err(|error| Status::from_error(error.into()))
+            })
         }))
     }
 }

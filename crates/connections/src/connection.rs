@@ -57,25 +57,20 @@ impl Connection {
         self.stream.peer_addr().unwrap_or(unknown)
     }
 
-    /// Reads the first bytes without consuming them.
-    ///
-    /// # Errors
-    /// When the connection is broken.
-    pub async fn peek(&self, into: &mut [u8]) -> Result<usize> {
-        self.stream.peek(into).await
+    /// Waits for the first byte without consuming it. Returns `None` if the connection ends first.
+    pub async fn first_byte(&self) -> Option<u8> {
+        let mut first = [0];
+        tokio::select! {
+            biased;
+            () = self.visitor.closed() => None,
+            peeked = self.stream.peek(&mut first) => matches!(peeked, Ok(1)).then_some(first[0]),
+        }
     }
 
     /// The handle to the remote end.
     #[must_use]
     pub fn visitor(&self) -> &ConnectionHandle {
         &self.visitor
-    }
-
-    /// Splits the connection for callers that read the socket directly. The connection counts
-    /// against the port's limits until the `ConnectionHandle` is dropped.
-    #[must_use]
-    pub fn into_parts(self) -> (TcpStream, ConnectionHandle) {
-        (self.stream, self.visitor)
     }
 
     /// Writes a response of a protocol other than gRPC. The bytes count as unread until they are
@@ -162,8 +157,12 @@ impl ConnectionHandle {
         self.registration.clock()
     }
 
-    /// Waits until the port closes the connection. Intended for callers that read the socket
-    /// directly. Only one task may wait.
+    /// Counts and logs a connection that did not start with a valid TLS handshake.
+    pub fn handshake_failed(&self, from: SocketAddr, why: &impl fmt::Display) {
+        self.registration.handshake_failed(from, why);
+    }
+
+    /// Waits until the port closes the connection. Only one task may wait.
     pub async fn closed(&self) {
         let shared_state = &self.registration.shared_state;
         std::future::poll_fn(|context| match shared_state.check(context) {

@@ -6,6 +6,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use quipu_tls::Session;
 use tonic::body::Body;
 use tonic::codegen::http::{HeaderMap, Request, Response};
 use tonic::codegen::{Service, StdError};
@@ -93,13 +94,17 @@ where
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
-        let Some(Origin { addresses, visitor }) = request.extensions_mut().remove() else {
+        let origin: Option<(Origin, Option<Arc<Session>>)> = request.extensions_mut().remove();
+        let Some((Origin { addresses, visitor }, session)) = origin else {
             let answering = self.inner.call(request);
             return Box::pin(async move { answering.await.map(|answer| answer.map(Body::new)) });
         };
         // tonic reads the client's address from this extension.
         request.extensions_mut().insert(addresses);
         request.extensions_mut().insert(visitor.clone());
+        if let Some(session) = session {
+            request.extensions_mut().insert(session);
+        }
         if (self.is_valid)(request.headers()) {
             visitor.mark_valid();
         }

@@ -12,6 +12,7 @@
 mod admission;
 mod connection;
 mod connection_state;
+mod handshake;
 mod layer;
 mod messages;
 mod metrics;
@@ -24,6 +25,7 @@ mod unread_responses;
 pub use admission::{FIRST_REQUEST_WAIT, Limits};
 pub use connection::{Connection, ConnectionHandle, Origin, QueuedRequestGuard};
 pub use connection_state::ResponsePermit;
+pub use handshake::refuse_http2;
 pub use layer::{ConnectionLayer, ConnectionService, mark_valid};
 pub use messages::{Messages, WithMessages};
 pub use metrics::describe as describe_metrics;

@@ -9,6 +9,7 @@ const CONNECTIONS: &str = "quipu_connections";
 const LIMIT: &str = "quipu_connections_limit";
 const REFUSED: &str = "quipu_connections_refused_total";
 const HELD: &str = "quipu_connections_held_bytes";
+const HANDSHAKES_FAILED: &str = "quipu_tls_handshake_failures_total";
 const PORTS: [&str; 3] = ["client", "peer", "metrics"];
 
 /// Registers descriptions; call once after the recorder is installed.
@@ -35,6 +36,12 @@ pub fn describe() {
          incomplete or waiting for memory), untaken (responses not yet written). Sampled every 10 \
          s."
     );
+    describe_counter!(
+        HANDSHAKES_FAILED,
+        Unit::Count,
+        "Incoming connections whose TLS handshake failed, or that did not match the port's TLS \
+         setting, by listener. The log has the reasons."
+    );
     for port in PORTS {
         PortMetrics::new(port, 0);
     }
@@ -52,6 +59,7 @@ pub(crate) struct PortMetrics {
 impl PortMetrics {
     pub(crate) fn new(name: &'static str, limit: usize) -> Self {
         gauge!(LIMIT, "listener" => name).set(number(limit));
+        counter!(HANDSHAKES_FAILED, "listener" => name).increment(0);
         for reason in Reason::REFUSALS {
             refused(name, reason).increment(0);
         }
@@ -80,6 +88,10 @@ impl PortMetrics {
         let bytes = |bytes: usize| number(bytes >> 10) * 1024.0;
         self.unfinished.set(bytes(unfinished));
         self.unread.set(bytes(unread));
+    }
+
+    pub(crate) fn handshake_failed(&self) {
+        counter!(HANDSHAKES_FAILED, "listener" => self.name).increment(1);
     }
 
     pub(crate) fn closed(&self, reason: Reason, count: usize) {

@@ -6,8 +6,9 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures::Stream;
-use quipu_runtime::Clock;
+use futures::{Stream, StreamExt};
+use quipu_runtime::{Clock, LogLimiter};
+use quipu_tls::Encryption;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
@@ -36,6 +37,7 @@ pub(crate) struct Registry {
     changed: Notify,
     clock: Clock,
     metrics: PortMetrics,
+    handshake_log: LogLimiter,
 }
 
 impl Port {
@@ -47,6 +49,7 @@ impl Port {
             changed: Notify::new(),
             clock: clock.clone(),
             metrics: PortMetrics::new(name, limits.connections),
+            handshake_log: LogLimiter::default(),
         };
         Self { listener, registry: Arc::new(registry) }
     }
@@ -65,12 +68,17 @@ impl Port {
         PortState { registry: Arc::clone(&self.registry) }
     }
 
-    /// The stream of incoming connections, for a gRPC server.
-    pub fn incoming(self) -> impl Stream<Item = io::Result<Connection>> + Send {
-        futures::stream::unfold(self, async |mut port| {
-            let connection = port.accept().await;
-            Some((Ok(connection), port))
-        })
+    /// The incoming connections after their handshakes, for a gRPC server. Handshakes run
+    /// concurrently, so a silent client delays no other client.
+    pub fn incoming(
+        self,
+        encryption: Encryption,
+    ) -> impl Stream<Item = io::Result<quipu_tls::Stream<Connection>>> + Send {
+        let accepted =
+            futures::stream::unfold(self, async |mut port| Some((port.accept().await, port)));
+        let started = accepted.map(move |connection| connection.start_http2(encryption.clone()));
+        // The port's limits bound the number of handshakes.
+        started.buffer_unordered(usize::MAX).filter_map(|stream| std::future::ready(stream.map(Ok)))
     }
 
     /// Returns the next connection to serve. Call it again immediately after it returns, because
@@ -200,6 +208,14 @@ pub(crate) struct Registration {
 impl Registration {
     pub(crate) fn clock(&self) -> &Clock {
         &self.registry.clock
+    }
+
+    pub(crate) fn handshake_failed(&self, from: SocketAddr, why: &impl fmt::Display) {
+        let Registry { metrics, handshake_log, clock, .. } = &*self.registry;
+        metrics.handshake_failed();
+        if let Some(suppressed) = handshake_log.admit(clock) {
+            tracing::warn!(port = metrics.name(), %from, %why, suppressed, "a connection was rejected");
+        }
     }
 
     /// Records the first valid request.

@@ -82,8 +82,10 @@ async fn serve_with(answer: usize, waits: bool) -> (std::net::SocketAddr, Arc<At
         .initial_stream_window_size(8 << 20)
         .initial_connection_window_size(32 << 20)
         .layer(ConnectionLayer::all());
-    let serving = server
-        .serve_with_incoming(Echo { answer, waits, made: Arc::clone(&made) }, port.incoming());
+    let serving = server.serve_with_incoming(
+        Echo { answer, waits, made: Arc::clone(&made) },
+        port.incoming(quipu_tls::Encryption::Off),
+    );
     start(async move { serving.await.unwrap() });
     (address, made)
 }

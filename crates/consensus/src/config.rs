@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::{SnapshotPolicy, StepDownPolicy};
+use quipu_tls::Encryption;
 use quipu_types::{LogIndex, ShardId};
 
 /// Consensus settings, which are the same on all nodes.
@@ -56,6 +57,8 @@ pub struct Config {
     /// a shard that stopped at such an entry. The setting must be the same on all nodes with a
     /// replica of the shard. Empty by default.
     pub skipped_entries: BTreeSet<(ShardId, LogIndex)>,
+    /// Whether the links between nodes use TLS. Off by default.
+    pub encryption: Encryption,
 }
 
 impl Default for Config {
@@ -76,6 +79,7 @@ impl Default for Config {
             journal_bytes_kept: 512 << 20,
             catch_up_rate: 100 << 20,
             skipped_entries: BTreeSet::new(),
+            encryption: Encryption::Off,
         }
     }
 }

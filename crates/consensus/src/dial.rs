@@ -115,6 +115,9 @@ async fn connection(peers: &Arc<Peers>, peer: &Arc<Peer>) -> End {
                 // The peer restarted, and this connection belongs to its previous process.
                 break;
             }
+            if peers.policy().is_expelled(peer.node()) {
+                break;
+            }
             peers.traffic().received.increment(frame_bytes(&frame));
             frame.messages.into_iter().filter_map(|message| message.body).for_each(|body| {
                 link.dispatch(body);
@@ -191,11 +194,11 @@ async fn open(peers: &Arc<Peers>, peer: &Arc<Peer>) -> Result<Opened, End> {
 }
 
 async fn open_at(peers: &Arc<Peers>, peer: &Arc<Peer>, address: String) -> Result<Opened, End> {
-    let carrier = peers.connect(address.clone()).await.map_err(End::Absent)?;
+    let carrier = peers.connect(peer.node(), address.clone()).await.map_err(End::Absent)?;
     let (link, outgoing) = Link::new(carrier.clone());
     let hello = message(Body::Hello(wire::to_hello(&peers.hello(peer.node()))));
     let outgoing = outgoing.frames(hello, peers.traffic().sent.clone());
-    let begun = exchange::begin((&address, carrier), outgoing, peers.config()).await;
+    let begun = exchange::begin((peer.node(), &address), carrier, outgoing, peers.config()).await;
     let Exchange { mut frames, mut sending } = begun.map_err(|refused| match refused {
         Refused::ByPeer(why) => End::RejectedBy(why),
         Refused::Absent(why) => End::Absent(why),
@@ -211,7 +214,9 @@ async fn open_at(peers: &Arc<Peers>, peer: &Arc<Peer>, address: String) -> Resul
 /// Reads the peer's welcome message, which is its response to this node's hello, and returns the
 /// peer's start id.
 async fn welcomed(peers: &Peers, peer: &Peer, frames: &mut Frames) -> Result<StartId, End> {
-    let first = frames.next(peers.config()).await;
+    // If the peer rejects this node's certificate, the first read fails with the reason.
+    let first =
+        frames.try_next(peers.config()).await.map_err(|error| End::Absent(error.to_string()))?;
     let first = first.and_then(|frame| frame.messages.into_iter().next());
     let welcome = match first.and_then(|message| message.body) {
         Some(Body::Welcome(welcome)) => welcome,
@@ -254,11 +259,17 @@ pub enum ProbeResult {
 /// Probes one of this node's own addresses to find out which process responds there.
 pub(crate) async fn probe_own_address(peers: &Arc<Peers>, address: String) -> ProbeResult {
     let config = peers.config();
-    let Ok(carrier) = peers.connect(address.clone()).await else { return ProbeResult::NoRival };
+    let Ok(carrier) = peers.connect(peers.node(), address.clone()).await else {
+        return ProbeResult::NoRival;
+    };
     let (_link, outgoing) = Link::new(carrier.clone());
     let hello = message(Body::Hello(wire::to_hello(&peers.hello(peers.node()))));
     let outgoing = outgoing.frames(hello, peers.traffic().sent.clone());
-    let begun = exchange::begin((&address, carrier), outgoing, config).await;
+    let beginning = exchange::begin((peers.node(), &address), carrier, outgoing, config);
+    // A suspended process accepts the connection, but does not complete a TLS handshake.
+    let Ok(begun) = tokio::time::timeout(config.connect_timeout * 2, beginning).await else {
+        return ProbeResult::Silent;
+    };
     let Ok(Exchange { mut frames, sending }) = begun else { return ProbeResult::NoRival };
     let answer = async {
         tokio::select! {

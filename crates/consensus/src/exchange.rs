@@ -8,14 +8,13 @@
 use futures::future::BoxFuture;
 use futures::{FutureExt, Stream};
 use quipu_proto::peer as proto;
-use tokio::io::AsyncWriteExt;
-use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use quipu_types::NodeId;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tonic::{Code, Streaming};
 
 use crate::config::Config;
 use crate::peer_channel::PeerChannel;
-use crate::transport;
+use crate::{secure, transport};
 
 pub(crate) mod codec;
 
@@ -28,7 +27,7 @@ pub(crate) const GREETING: &[u8; 8] = b"quipu x1";
 /// A stream of incoming frames.
 pub(crate) enum Frames {
     /// Over TCP.
-    Socket(Reader<OwnedReadHalf>),
+    Socket(Reader<Box<dyn AsyncRead + Send + Sync + Unpin>>),
     /// Over a gRPC call.
     Call(Streaming<proto::Frame>),
 }
@@ -37,6 +36,17 @@ impl Frames {
     /// Returns the next frame, or `None` if the stream has ended for any reason or has been silent
     /// for too long. Cancel-safe.
     pub(crate) async fn next(&mut self, config: &Config) -> Option<proto::Frame> {
+        self.try_next(config).await.unwrap_or_else(|error| {
+            tracing::debug!(%error, "a stream of frames ended");
+            None
+        })
+    }
+
+    /// Like [`Self::next`], but returns the error of a connection that failed.
+    pub(crate) async fn try_next(
+        &mut self,
+        config: &Config,
+    ) -> std::io::Result<Option<proto::Frame>> {
         let patience = match self {
             Self::Socket(_) => config.quiet_max(),
             // HTTP/2 detects a dead peer on its own.
@@ -44,14 +54,11 @@ impl Frames {
         };
         let next = async {
             match self {
-                Self::Socket(reader) => reader.next().await.unwrap_or_else(|error| {
-                    tracing::debug!(%error, "a stream of frames ended");
-                    None
-                }),
-                Self::Call(frames) => frames.message().await.ok().flatten(),
+                Self::Socket(reader) => reader.next().await,
+                Self::Call(frames) => Ok(frames.message().await.ok().flatten()),
             }
         };
-        tokio::time::timeout(patience, next).await.ok().flatten()
+        tokio::time::timeout(patience, next).await.unwrap_or(Ok(None))
     }
 }
 
@@ -72,7 +79,8 @@ pub(crate) enum Refused {
 
 /// Starts an exchange with the node at an address. The first frame must be a hello.
 pub(crate) async fn begin(
-    (address, carrier): (&str, PeerChannel),
+    (node, address): (NodeId, &str),
+    carrier: PeerChannel,
     outgoing: impl Stream<Item = proto::Frame> + Send + 'static,
     config: &Config,
 ) -> Result<Exchange, Refused> {
@@ -86,19 +94,20 @@ pub(crate) async fn begin(
         let frames = Frames::Call(frames.into_inner());
         return Ok(Exchange { frames, sending: std::future::pending().boxed() });
     }
-    let connected = tokio::time::timeout(config.connect_timeout, TcpStream::connect(address)).await;
-    let absent = |why: String| Refused::Absent(format!("connect to {address}: {why}"));
-    let stream = connected.map_err(|_| absent("timed out".to_owned()))?;
-    let stream = stream.map_err(|error| absent(error.to_string()))?;
-    stream.set_nodelay(true).map_err(|error| absent(error.to_string()))?;
-    let (source, mut target) = stream.into_split();
-    target.write_all(GREETING).await.map_err(|error| absent(error.to_string()))?;
+    let absent = |error: std::io::Error| Refused::Absent(format!("connect to {address}: {error}"));
+    let stream =
+        secure::connect((node, address), quipu_tls::EXCHANGE, config).await.map_err(absent)?;
+    let (source, mut target) = tokio::io::split(stream);
+    target.write_all(GREETING).await.map_err(absent)?;
     let sending = send(outgoing, target).boxed();
-    Ok(Exchange { frames: Frames::Socket(Reader::new(source)), sending })
+    Ok(Exchange { frames: Frames::Socket(Reader::new(Box::new(source))), sending })
 }
 
 /// Writes frames until the stream ends or the connection is lost.
-pub(crate) async fn send(frames: impl Stream<Item = proto::Frame>, target: OwnedWriteHalf) {
+pub(crate) async fn send(
+    frames: impl Stream<Item = proto::Frame>,
+    target: impl AsyncWrite + Unpin,
+) {
     let sent = codec::write(frames, target).await;
     if let Err(error) = sent {
         tracing::debug!(%error, "cannot send frames any more");

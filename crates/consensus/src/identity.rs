@@ -104,6 +104,12 @@ pub trait HelloPolicy: Send + Sync + 'static {
     /// A [`Rejection`], whose message is shown to the operator of the sending node.
     fn check(&self, own: &PeerIdentity, hello: &Hello) -> Result<(), Rejection>;
 
+    /// Whether an operator has expelled a node. The open connections to such a node are closed.
+    fn is_expelled(&self, node: NodeId) -> bool {
+        let _ = node;
+        false
+    }
+
     /// Whether the cluster's metadata records exactly this start of a process on the sender's data
     /// directory. If two processes claim to be the same node, the registered process wins.
     fn is_registered(&self, sender: &PeerIdentity) -> bool {

@@ -41,6 +41,7 @@ mod offline;
 mod peer_channel;
 mod peer_service;
 mod peers;
+mod secure;
 mod snapshot;
 mod state_machine;
 mod status;

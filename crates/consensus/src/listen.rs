@@ -3,11 +3,12 @@
 
 use std::sync::Arc;
 
-use quipu_connections::{Connection, ConnectionHandle, ConnectionLayer, Port};
+use quipu_connections::{Connection, ConnectionHandle, ConnectionLayer, Port, refuse_http2};
 use quipu_proto::peer as proto;
 use quipu_proto::peer::message::Body;
 use quipu_runtime::OnExit;
-use tokio::net::TcpStream;
+use quipu_tls::{EXCHANGE, FIRST_BYTE, Session, Stream, close_after_reply};
+use tokio::io::AsyncRead;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
@@ -16,7 +17,7 @@ use crate::consensus::Consensus;
 use crate::exchange::{Frames, GREETING, Reader, codec, send};
 use crate::link::message;
 use crate::peer_service::{self, HELLO_WAIT};
-use crate::transport;
+use crate::{secure, transport};
 
 /// Maximum number of accepted call connections that the gRPC server has not picked up yet.
 const ACCEPTED_MAX: usize = 16;
@@ -43,11 +44,9 @@ pub async fn serve_peers(
             let (consensus, calls) = (Arc::clone(&consensus), calls.clone());
             let tasks = consensus.peer_table().tasks().clone();
             tasks.spawn("incoming", OnExit::Log, async move {
-                if is_exchange(&connection).await {
-                    exchange(consensus, connection).await;
-                } else {
-                    // The send fails only when the node, and with it the server, is shutting down.
-                    let _ = calls.send(Ok::<_, std::io::Error>(connection)).await;
+                // The send fails only when the node, and with it the server, is shutting down.
+                if let Some(stream) = route(consensus, connection).await {
+                    let _ = calls.send(Ok::<_, std::io::Error>(stream)).await;
                 }
             });
         }
@@ -58,32 +57,52 @@ pub async fn serve_peers(
     }
 }
 
-/// Whether a connection is an exchange rather than a gRPC connection, judging by its first byte.
-/// The port closes connections that send nothing.
-async fn is_exchange(connection: &Connection) -> bool {
-    let mut first = [0];
-    let peeked = tokio::time::timeout(HELLO_WAIT, connection.peek(&mut first)).await;
-    matches!(peeked, Ok(Ok(1))) && first[0] == GREETING[0]
+/// Runs a connection's handshake, and serves it if it is an exchange. Returns it if it is for gRPC
+/// calls. The port closes connections that send nothing.
+async fn route(consensus: Arc<Consensus>, connection: Connection) -> Option<Stream<Connection>> {
+    let encryption = &consensus.peer_table().config().encryption;
+    let (from, handle) = (connection.peer_addr(), connection.visitor().clone());
+    let first = connection.first_byte().await?;
+    let stream = match (first == FIRST_BYTE, encryption.port()) {
+        (true, Some(tls)) => connection.encrypt(tls).await?,
+        (true, None) => {
+            handle.handshake_failed(
+                from,
+                &"the other side uses TLS, but this node has tls.peer = off",
+            );
+            close_after_reply(connection, b"tls.peer is off\n").await;
+            return None;
+        }
+        (false, _) => Stream::plain(connection),
+    };
+    let session = stream.session().cloned();
+    let certified = secure::certified_node(encryption, session.as_deref());
+    let certified = certified.inspect_err(|rejection| handle.handshake_failed(from, rejection));
+    if session.as_ref().map_or(first == GREETING[0], |session| session.protocol == EXCHANGE) {
+        // An exchange sends the rejection as its response to the hello.
+        Box::pin(exchange(&consensus, stream, session.as_deref(), &handle)).await;
+    } else if let Err(rejection) = certified {
+        refuse_http2(stream, &rejection.to_string()).await;
+    } else {
+        return Some(stream);
+    }
+    None
 }
 
 /// Serves one exchange initiated by a peer, from its hello to its end.
-async fn exchange(consensus: Arc<Consensus>, connection: Connection) {
-    let (stream, visitor) = connection.into_parts();
-    tokio::select! {
-        biased;
-        () = visitor.closed() => {}
-        () = exchange_with(consensus, stream, &visitor) => {}
-    }
-}
-
-async fn exchange_with(consensus: Arc<Consensus>, stream: TcpStream, visitor: &ConnectionHandle) {
-    let (source, target) = stream.into_split();
-    let mut reader = Reader::new(source);
+async fn exchange(
+    consensus: &Arc<Consensus>,
+    stream: Stream<Connection>,
+    session: Option<&Session>,
+    visitor: &ConnectionHandle,
+) {
+    let (source, target) = tokio::io::split(stream);
+    let mut reader = Reader::<Box<dyn AsyncRead + Send + Sync + Unpin>>::new(Box::new(source));
     let greeted = tokio::time::timeout(HELLO_WAIT, reader.expect(GREETING)).await;
     if !matches!(greeted, Ok(Ok(()))) {
         return;
     }
-    match peer_service::begin(&consensus, Frames::Socket(reader)).await {
+    match peer_service::begin(consensus, Frames::Socket(reader), session).await {
         Ok((incoming, answers)) => {
             visitor.mark_valid();
             tokio::select! {

@@ -6,8 +6,17 @@ use metrics::{
 };
 use quipu_types::{NodeId, ShardId};
 
+const PLAIN_FALLBACKS: &str = "quipu_tls_plain_fallbacks_total";
+
 /// Registers the metric descriptions. Called once per node.
 pub fn describe() {
+    metrics::describe_counter!(
+        PLAIN_FALLBACKS,
+        metrics::Unit::Count,
+        "Connections to peers that were opened in plain text, because the peer does not use TLS and \
+         tls.peer is accept."
+    );
+    metrics::counter!(PLAIN_FALLBACKS).increment(0);
     describe_counter!(
         "quipu_raft_leadership_changes_total",
         "New leaders that this replica has seen, by shard."
@@ -117,4 +126,9 @@ pub(crate) fn snapshot_bytes(direction: &'static str) -> Counter {
 /// The current rate limit for bulk transfers to other nodes, in bytes per second.
 pub(crate) fn catch_up_rate() -> Gauge {
     gauge!("quipu_catch_up_rate_bytes")
+}
+
+/// Counts a connection to a peer that fell back to plain text.
+pub(crate) fn plain_fallback() {
+    metrics::counter!(PLAIN_FALLBACKS).increment(1);
 }

@@ -6,6 +6,7 @@ use std::task::{Context, Poll};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use quipu_types::NodeId;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 use tonic::codegen::{Service, StdError};
@@ -19,9 +20,10 @@ pub type ResponseFuture = BoxFuture<'static, Result<Response<Body>, StdError>>;
 
 /// Opens connections to peers.
 pub trait Connector: Send + Sync + 'static {
-    /// Connects to the listener at an address, within [`Config::connect_timeout`].
+    /// Connects to the listener of `node` at an address, within [`Config::connect_timeout`].
     fn connect(
         &self,
+        node: NodeId,
         address: String,
         config: &Config,
     ) -> BoxFuture<'static, Result<PeerChannel, String>>;
@@ -34,11 +36,12 @@ pub(crate) struct Tcp;
 impl Connector for Tcp {
     fn connect(
         &self,
+        node: NodeId,
         address: String,
         config: &Config,
     ) -> BoxFuture<'static, Result<PeerChannel, String>> {
         let config = config.clone();
-        async move { transport::connect(&address, &config).map(PeerChannel::Http2) }.boxed()
+        async move { transport::connect(node, address, &config).map(PeerChannel::Http2) }.boxed()
     }
 }
 

@@ -9,10 +9,11 @@ use quipu_proto::peer as proto;
 use quipu_proto::peer::message::Body;
 use quipu_proto::peer::peer_server::{Peer as PeerRpc, PeerServer};
 use quipu_runtime::{Deadline, OnExit};
+use quipu_tls::Session;
 use quipu_types::{NodeId, ShardId, limits};
 use tokio::sync::Semaphore;
 use tokio_stream::StreamExt;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Extensions, Request, Response, Status, Streaming};
 
 use crate::config::Config;
 use crate::consensus::Consensus;
@@ -20,7 +21,7 @@ use crate::error::ProposeError;
 use crate::exchange::Frames;
 use crate::identity::{Hello, PeerIdentity, PeerRequest};
 use crate::link::message;
-use crate::wire;
+use crate::{secure, wire};
 
 mod incoming;
 mod receive_snapshot;
@@ -61,8 +62,8 @@ type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 impl Service {
     /// Validates a hello and returns it if the sender is accepted.
-    fn admit(&self, hello: Option<&proto::Hello>) -> Result<Hello, Status> {
-        admit(&self.consensus, hello)
+    fn admit(&self, hello: Option<&proto::Hello>, call: &Extensions) -> Result<Hello, Status> {
+        admit(&self.consensus, hello, session_of(call))
     }
 
     /// Rejects a request that the sender is not allowed to make.
@@ -76,11 +77,22 @@ impl Service {
     }
 }
 
-fn admit(consensus: &Consensus, hello: Option<&proto::Hello>) -> Result<Hello, Status> {
+fn session_of(call: &Extensions) -> Option<&Session> {
+    call.get::<Arc<Session>>().map(|session| &**session)
+}
+
+fn admit(
+    consensus: &Consensus,
+    hello: Option<&proto::Hello>,
+    session: Option<&Session>,
+) -> Result<Hello, Status> {
     let hello = wire::from_hello(hello).ok_or_else(|| {
         Status::invalid_argument("the hello is missing or has an unsupported version")
     })?;
-    let verdict = consensus.peer_table().check_hello(&hello);
+    let peers = consensus.peer_table();
+    // Check the certificate first, so that a false hello leaves no trace in the state of a real peer.
+    let verdict = secure::check_sender(&peers.config().encryption, session, hello.sender.node)
+        .and_then(|()| peers.check_hello(&hello));
     verdict.map_err(|rejection| Status::failed_precondition(rejection.to_string()))?;
     quipu_connections::mark_valid();
     Ok(hello)
@@ -94,10 +106,11 @@ fn admit(consensus: &Consensus, hello: Option<&proto::Hello>) -> Result<Hello, S
 pub(crate) async fn begin(
     consensus: &Arc<Consensus>,
     mut frames: Frames,
-) -> Result<(Incoming, impl Stream<Item = proto::Frame> + Send + 'static), Status> {
+    session: Option<&Session>,
+) -> Result<(Incoming, impl Stream<Item = proto::Frame> + Send + use<>), Status> {
     let peers = consensus.peer_table();
     let hello = first_hello(&mut frames, peers.config()).await?;
-    let sender = admit(consensus, Some(&hello))?.sender;
+    let sender = admit(consensus, Some(&hello), session)?.sender;
     let peer = peers
         .guest(sender.node)
         .ok_or_else(|| Status::internal("a node cannot be its own peer"))?;
@@ -126,8 +139,9 @@ impl PeerRpc for Service {
         &self,
         request: Request<Streaming<proto::Frame>>,
     ) -> Result<Response<Self::ExchangeStream>, Status> {
-        let frames = Frames::Call(request.into_inner());
-        let (incoming, answers) = begin(&self.consensus, frames).await?;
+        let (_, call, frames) = request.into_parts();
+        let (incoming, answers) =
+            begin(&self.consensus, Frames::Call(frames), session_of(&call)).await?;
         let tasks = self.consensus.peer_table().tasks();
         tasks.spawn("incoming", OnExit::Log, incoming.run());
         Ok(Response::new(Box::pin(answers.map(Ok))))
@@ -137,9 +151,9 @@ impl PeerRpc for Service {
         &self,
         request: Request<Streaming<proto::SnapshotPart>>,
     ) -> Result<Response<Self::InstallSnapshotStream>, Status> {
-        let mut parts = request.into_inner();
+        let (_, call, mut parts) = request.into_parts();
         let begin = receive_snapshot::begin(&mut parts).await?;
-        let sender = self.admit(begin.hello.as_ref())?.sender;
+        let sender = self.admit(begin.hello.as_ref(), &call)?.sender;
         let target = begin.target.unwrap_or_default();
         let leader = begin.leader.unwrap_or_default();
         let group = self.consensus.addressed_by(&sender, &target, &leader);
@@ -154,8 +168,8 @@ impl PeerRpc for Service {
         &self,
         request: Request<proto::ForwardRequest>,
     ) -> Result<Response<proto::ForwardReply>, Status> {
-        let request = request.into_inner();
-        let sender = self.admit(request.hello.as_ref())?.sender;
+        let (_, call, request) = request.into_parts();
+        let sender = self.admit(request.hello.as_ref(), &call)?.sender;
         let wanted =
             PeerRequest::Forward { shard: ShardId::new(request.shard), command: &request.command };
         self.check(&sender, wanted)?;
@@ -180,8 +194,8 @@ impl PeerRpc for Service {
         &self,
         request: Request<proto::CallRequest>,
     ) -> Result<Response<proto::CallReply>, Status> {
-        let request = request.into_inner();
-        let hello = self.admit(request.hello.as_ref())?;
+        let (_, call, request) = request.into_parts();
+        let hello = self.admit(request.hello.as_ref(), &call)?;
         self.check(&hello.sender, PeerRequest::Call { kind: request.kind })?;
         let handler = self.consensus.handlers().get(request.kind);
         let handler = handler.ok_or_else(|| Status::unimplemented("no handler of this kind"))?;

@@ -152,10 +152,11 @@ impl Peers {
     /// A new connection to the listener at `address`.
     pub(crate) fn connect(
         &self,
+        node: NodeId,
         address: String,
     ) -> impl Future<Output = Result<PeerChannel, String>> + Send + use<> {
         let connector = self.connector.read().unwrap_or_else(PoisonError::into_inner);
-        connector.connect(address, &self.config)
+        connector.connect(node, address, &self.config)
     }
 
     /// A node's addresses: first those in the address book, then the one that it advertised.

@@ -4,11 +4,13 @@
 use std::time::Duration;
 
 use quipu_proto::peer::peer_client::PeerClient;
-use quipu_types::limits;
+use quipu_tls::{Connector, HTTP2};
+use quipu_types::{NodeId, limits};
 use tonic::transport::{Channel, Endpoint, Server};
 
 use crate::config::Config;
 use crate::peer_channel::PeerChannel;
+use crate::secure;
 
 /// Large enough that a snapshot never waits for a window update on a fast network.
 const STREAM_WINDOW: u32 = 8 << 20;
@@ -41,11 +43,11 @@ pub(crate) fn server() -> Server {
 
 /// A connection for calls to a peer's listener. It is opened lazily by the first call, because the
 /// peer would close a connection that sends nothing.
-pub(crate) fn connect(address: &str, config: &Config) -> Result<Channel, String> {
+pub(crate) fn connect(node: NodeId, address: String, config: &Config) -> Result<Channel, String> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .map_err(|error| format!("address {address:?}: {error}"))?
-        .connect_timeout(config.connect_timeout)
-        .tcp_nodelay(true)
+        // The TLS handshake gets as much time as the TCP handshake.
+        .connect_timeout(config.connect_timeout * 2)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_frame_size(FRAME_MAX)
@@ -53,7 +55,11 @@ pub(crate) fn connect(address: &str, config: &Config) -> Result<Channel, String>
         .http2_keep_alive_interval(KEEPALIVE)
         .keep_alive_timeout(KEEPALIVE_TIMEOUT)
         .keep_alive_while_idle(true);
-    Ok(endpoint.connect_lazy())
+    let config = config.clone();
+    Ok(endpoint.connect_with_connector_lazy(Connector::new(move || {
+        let (address, config) = (address.clone(), config.clone());
+        async move { secure::connect((node, &address), HTTP2, &config).await }
+    })))
 }
 
 /// A client whose limits allow the largest message.

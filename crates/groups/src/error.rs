@@ -133,7 +133,8 @@ impl From<RouteError> for GroupError {
     fn from(error: RouteError) -> Self {
         match error {
             RouteError::NotLeader { leader } => Self::NotCoordinator { leader },
-            RouteError::UnknownTopicId { .. }
+            RouteError::Access(_)
+            | RouteError::UnknownTopicId { .. }
             | RouteError::UnknownPartition { .. }
             | RouteError::NotReady
             | RouteError::MetadataUnavailable

@@ -14,7 +14,7 @@ use quipu_metadata::Image;
 use quipu_node::error::RouteError;
 use quipu_runtime::Deadline;
 use quipu_shard::Shard;
-use quipu_types::{PartitionId, TopicId};
+use quipu_types::{PartitionId, TopicId, TopicName};
 use tokio::sync::watch;
 
 use crate::classic::Leadership;
@@ -255,6 +255,23 @@ impl Coordinator {
             }
         })?;
         self.change_group(shard, group, Change::Join(join)).await
+    }
+
+    /// The names of the topics that match any of the patterns.
+    ///
+    /// # Errors
+    /// `InvalidSubscription`, which identifies the invalid pattern.
+    pub async fn topics_matching(&self, patterns: &[String]) -> Result<Vec<TopicName>, GroupError> {
+        let image = self.node.image();
+        let matched = self.patterns.topics_throttled(patterns, &image, &self.node.clock).await?;
+        Ok(matched.iter().filter_map(|id| Some(image.topic_by_id(id)?.name.clone())).collect())
+    }
+
+    /// The host with which a member joined, if this node coordinates its group.
+    #[must_use]
+    pub fn host_of(&self, group: &str, member: &str) -> Option<String> {
+        let ((group, shard), member) = (self.coordinated(group).ok()?, MemberId::new(member).ok()?);
+        shard.groups().read(|groups| Some(groups.group(&group)?.member(&member)?.host().to_owned()))
     }
 
     /// Resolves a member's subscription to the topics that it currently matches.

@@ -39,12 +39,12 @@ type IncomingMove = FuturesUnordered<BoxFuture<'static, (PartitionId, Result<(),
 
 /// Registers the call handlers with which target shards fetch moving partitions from this node.
 pub(crate) fn serve(local: &Arc<Node>, damages: Arc<Damages>) {
-    local.on_call(calls::MOVING_PIECE, move |local, payload| {
+    local.on_partition_call(calls::MOVING_PIECE, move |local, payload| {
         piece::answer_piece(local, Arc::clone(&damages), payload)
     });
     // Allows only one file handover at a time.
     let turn = Arc::default();
-    local.on_call(calls::HAND_OVER, move |local, payload| {
+    local.on_partition_call(calls::HAND_OVER, move |local, payload| {
         hand_over::answer_hand_over(local, Arc::clone(&turn), payload)
     });
 }

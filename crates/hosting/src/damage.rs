@@ -114,10 +114,10 @@ impl Damages {
 /// only readers find corruption.
 pub(crate) fn start(local: &Arc<Node>, damages: &Arc<Damages>, interval: Duration) {
     let (for_ranges, for_logs) = (Arc::clone(damages), Arc::clone(damages));
-    local.on_call(calls::COPY_RANGE, move |local, payload| {
+    local.on_partition_call(calls::COPY_RANGE, move |local, payload| {
         repair::answer_copy(local, Arc::clone(&for_ranges), payload)
     });
-    local.on_call(calls::COPY_LOG, move |local, payload| {
+    local.on_partition_call(calls::COPY_LOG, move |local, payload| {
         copy_lease::answer_log(local, Arc::clone(&for_logs), payload)
     });
     local.tasks.spawn(

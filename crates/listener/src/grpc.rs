@@ -1,8 +1,9 @@
-//! The services of `proto/client.proto`, `proto/groups.proto` and `proto/admin.proto`.
+//! The services of `proto/client.proto`, `groups.proto`, `admin.proto` and `access.proto`.
 //!
 //! Each request has one function that validates it, calls the broker and builds the response.
 //! `error_map` is the only place that converts errors to wire messages.
 
+mod access;
 mod call;
 mod cluster;
 mod context;
@@ -15,6 +16,7 @@ mod health;
 mod init_producer;
 mod join;
 mod list_offsets;
+mod login;
 mod metadata;
 mod nodes;
 mod pipeline;

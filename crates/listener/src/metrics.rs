@@ -10,6 +10,7 @@ const MEMORY: &str = "quipu_listener_request_memory_bytes";
 const MEMORY_RATIO: &str = "quipu_memory_permits_used_ratio";
 const MALFORMED: &str = "quipu_listener_refused_requests_total";
 const KAFKA_CLOSED: &str = "quipu_kafka_connections_closed_total";
+const KAFKA_TRAILING: &str = "quipu_kafka_requests_with_trailing_bytes_total";
 const KAFKA_REPAIRED: &str = "quipu_kafka_batches_repaired_total";
 
 /// Registers descriptions; call once after the recorder is installed.
@@ -48,6 +49,13 @@ pub fn describe() {
         "Batches from Kafka clients whose header was corrected before they were stored."
     );
     counter!(KAFKA_REPAIRED).increment(0);
+    describe_counter!(
+        KAFKA_TRAILING,
+        Unit::Count,
+        "Kafka requests whose frame had bytes after the last field. The bytes are ignored, as Kafka \
+         ignores them."
+    );
+    counter!(KAFKA_TRAILING).increment(0);
 }
 
 /// Counts an open stream until dropped.
@@ -87,4 +95,9 @@ pub(crate) fn kafka_closed(reason: &'static str) {
 /// Counts a batch whose header was corrected.
 pub(crate) fn kafka_repaired() {
     counter!(KAFKA_REPAIRED).increment(1);
+}
+
+/// Counts a request whose frame is longer than its fields.
+pub(crate) fn kafka_trailing_bytes() {
+    counter!(KAFKA_TRAILING).increment(1);
 }

@@ -62,8 +62,7 @@ impl Spans {
         #[cfg(feature = "otel")]
         if let Some(tracer) = &self.tracer {
             let (topic, partition) = in_common(partitions);
-            let topic =
-                topic.and_then(|id| Some(broker.image().topic_by_id(&id)?.name.to_string()));
+            let topic = topic.and_then(|id| Some(broker.topic_name(&id)?.to_string()));
             let now = u64::try_from(broker.clock().wall_ms()).unwrap_or_default();
             let now = std::time::UNIX_EPOCH + Duration::from_millis(now);
             tracer.add(answered, topic, partition, now);

@@ -37,6 +37,6 @@ impl AddressBook for Addresses {
     }
 
     fn is_removed(&self, node: NodeId) -> bool {
-        self.images.image().removed.contains_key(&node)
+        self.images.image().is_shut_out(node)
     }
 }

@@ -35,7 +35,7 @@ impl Admission {
     }
 
     fn is_member(&self, node: NodeId) -> bool {
-        !self.images.image().removed.contains_key(&node) && self.known_directory(node).is_some()
+        !self.images.image().is_shut_out(node) && self.known_directory(node).is_some()
     }
 
     /// The directory id on record for a node: the registered one, or else the one it had when the
@@ -49,7 +49,7 @@ impl Admission {
 
     fn check_directory(&self, sender: &PeerIdentity) -> Result<(), Rejection> {
         let (node, given) = (sender.node, sender.directory);
-        if self.images.image().removed.contains_key(&node) {
+        if self.images.image().is_shut_out(node) {
             return Err(refused(&Refusal::NodeRemoved { node }));
         }
         match self.known_directory(node) {
@@ -120,6 +120,10 @@ impl HelloPolicy for Admission {
         }
         self.check_directory(&hello.sender)?;
         self.check_incarnation(&hello.sender)
+    }
+
+    fn is_expelled(&self, node: NodeId) -> bool {
+        self.images.image().expelled.contains(&node)
     }
 
     fn is_registered(&self, sender: &PeerIdentity) -> bool {

@@ -172,6 +172,13 @@ pub enum Command {
         /// The level.
         level: FormatLevel,
     },
+    /// Changes roles, users or tokens, all or nothing. Requires format level 2.
+    ChangeAccess(Vec<quipu_access::Change>),
+    /// Decommissions a node and rejects it as a peer from now on. Requires format level 2.
+    ExpelNode {
+        /// The node.
+        node: NodeId,
+    },
 }
 
 /// The information that a node registers at startup.
@@ -331,6 +338,8 @@ pub enum Outcome {
     PartitionsMoving(TopicRecord),
     /// The target shard now hosts the partition.
     PartitionArrived,
+    /// The roles, users and tokens were changed.
+    AccessChanged,
     /// The cluster is finalized at the level.
     LevelFinalized {
         /// The previous level.

@@ -22,6 +22,7 @@ use crate::replica::Images;
 use crate::state_machine::{self, State};
 use crate::topic_config::Setting;
 
+mod access;
 mod topics;
 
 /// Pause between attempts: much shorter than an election, much longer than a round trip.
@@ -314,6 +315,7 @@ impl Metadata {
             | Outcome::MovesPlanned
             | Outcome::PartitionsMoving(_)
             | Outcome::PartitionArrived
+            | Outcome::AccessChanged
             | Outcome::LevelFinalized { .. } => Err(unexpected()),
         }
     }

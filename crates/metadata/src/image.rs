@@ -40,6 +40,10 @@ pub struct Image {
     pub shards: BTreeMap<ShardId, ShardRecord>,
     /// Removed nodes and their directory ids. The id of a removed node is never reused.
     pub removed: BTreeMap<NodeId, DirectoryId>,
+    /// Nodes that are rejected as peers, even while they still have replicas.
+    pub expelled: BTreeSet<NodeId>,
+    /// Roles, users and tokens.
+    pub access: Arc<quipu_access::Directory>,
     /// Planned replica moves.
     pub planned: PlannedMoves,
     /// The shard of each coordinator slice. Consumer groups are hashed by name to a fixed number of
@@ -364,6 +368,12 @@ impl Image {
     #[must_use]
     pub fn is_formed(&self) -> bool {
         self.cluster != ClusterId::default()
+    }
+
+    /// Whether a node was removed or expelled, and so may never take part again.
+    #[must_use]
+    pub fn is_shut_out(&self, node: NodeId) -> bool {
+        self.removed.contains_key(&node) || self.expelled.contains(&node)
     }
 
     /// Nodes that may hold replicas.

@@ -1,8 +1,8 @@
 //! Decides which requests a peer may send after its handshake (the *hello*) was accepted. The
 //! functions are pure.
 //!
-//! Nodes do not have certificates yet, so any process can send a hello. An unregistered node is
-//! therefore limited to the requests that it needs to join.
+//! A certificate proves that the sender is a node, but not that it hosts a given shard, and without
+//! TLS any process can send a hello. An unregistered node is limited to the requests that it needs to join.
 
 use bytes::Bytes;
 use quipu_consensus::{PeerIdentity, PeerRequest, Rejection};
@@ -28,7 +28,7 @@ pub(crate) fn check(
     request: PeerRequest<'_>,
 ) -> Result<(), Rejection> {
     let node = sender.node;
-    if image.removed.contains_key(&node) {
+    if image.is_shut_out(node) {
         // The node was removed after its stream was opened.
         return Err(Rejection::WrongNode(Refusal::NodeRemoved { node }.to_string()));
     }

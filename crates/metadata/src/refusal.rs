@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use quipu_access::InvalidAccess;
 use quipu_types::{
     ClusterId, DirectoryId, ErrorCode, FormatLevel, Incarnation, LevelRange, MoveId, NodeId,
     PartitionIndex, Retry, ShardId, TopicId, TopicName, limits,
@@ -18,6 +19,20 @@ const SOON: Duration = Duration::from_millis(100);
 /// Why a command was rejected. Sent between nodes as JSON; the variant names are never persisted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum Refusal {
+    /// A change of roles, users or tokens is invalid.
+    #[error(transparent)]
+    Access(#[from] InvalidAccess),
+    /// The command is from a newer format level.
+    #[error(
+        "this requires format level {required}, but the cluster is at level {known}: upgrade all \
+         nodes, then run `quipu cluster upgrade finalize`"
+    )]
+    LevelRequired {
+        /// The level that introduced the command.
+        required: FormatLevel,
+        /// The finalized level.
+        known: FormatLevel,
+    },
     /// The name is taken.
     #[error("topic {name} already exists")]
     TopicExists {
@@ -361,6 +376,7 @@ impl Refusal {
     #[must_use]
     pub const fn code(&self) -> ErrorCode {
         match self {
+            Self::Access(invalid) => invalid.code(),
             Self::TopicExists { .. } => ErrorCode::TopicExists,
             Self::TopicIdTaken { .. } => ErrorCode::Internal,
             Self::UnknownTopic { .. } => ErrorCode::UnknownTopic,
@@ -390,6 +406,7 @@ impl Refusal {
             Self::UnknownPartition { .. } => ErrorCode::UnknownPartition,
             Self::UnknownShard { .. } => ErrorCode::UnknownShard,
             Self::LevelNotRead { .. }
+            | Self::LevelRequired { .. }
             | Self::LevelNotEverywhere { .. }
             | Self::LevelFalls { .. } => ErrorCode::LevelUnsupported,
         }
@@ -414,6 +431,7 @@ impl Refusal {
             | Self::InvalidConfig(_)
             | Self::UnknownPolicy { .. }
             | Self::TooManyPolicies
+            | Self::Access(_)
             | Self::InvalidBlock { .. }
             | Self::NodeIdTaken { .. }
             | Self::OldDirectory { .. }
@@ -428,6 +446,7 @@ impl Refusal {
             | Self::UnknownPartition { .. }
             | Self::MoveCalledOff { .. }
             | Self::LevelNotRead { .. }
+            | Self::LevelRequired { .. }
             | Self::LevelNotEverywhere { .. }
             | Self::LevelFalls { .. }
             | Self::InvalidPlacement { .. } => Retry::Never,
@@ -471,7 +490,7 @@ impl Refusal {
             Self::InvalidConfig(invalid) => config_fields(invalid),
             Self::UnknownPolicy { pattern } => vec![("pattern", pattern.to_string())],
             Self::TooManyPolicies => vec![("limit", POLICIES_MAX.to_string())],
-            Self::NotFormed => Vec::new(),
+            Self::NotFormed | Self::Access(_) => Vec::new(),
             Self::InvalidBlock { given, max } => {
                 vec![("limit", max.to_string()), ("actual", given.to_string())]
             }
@@ -538,7 +557,8 @@ impl Refusal {
                 let nodes: Vec<String> = behind.iter().map(|(node, _)| node.to_string()).collect();
                 vec![("actual", given.to_string()), ("nodes", nodes.join(","))]
             }
-            Self::LevelFalls { given, known } => {
+            Self::LevelFalls { given, known }
+            | Self::LevelRequired { known: given, required: known } => {
                 vec![("actual", given.to_string()), ("expected", known.to_string())]
             }
             Self::WrongCluster { known, given } => {

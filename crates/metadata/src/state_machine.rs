@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quipu_types::{
-    MetadataVersion, NodeId, ProducerId, ReplicaId, ShardId, TopicId, TopicName, limits,
+    FormatLevel, MetadataVersion, NodeId, ProducerId, ReplicaId, ShardId, TopicId, TopicName,
+    limits,
 };
 
 use crate::command::{Command, NewTopic, NodeRegistration, Outcome};
@@ -15,7 +16,7 @@ use crate::policy::{POLICIES_MAX, Policy};
 use crate::refusal::Refusal;
 use crate::topic_config::{ConfigKey, InvalidConfig, Setting, TopicConfig};
 
-mod levels;
+pub(crate) mod levels;
 mod moves;
 mod nodes;
 mod partition_moves;
@@ -128,6 +129,15 @@ pub fn apply(
         Command::SetReplication { topic, replication, rule } => {
             return partition_moves::replicate(state, version, (topic, replication), rule);
         }
+        Command::ChangeAccess(changes) => {
+            levels::require(&state.image, FormatLevel::ACCESS)?;
+            state.image.access = Arc::new(state.image.access.changed(changes)?);
+            Outcome::AccessChanged
+        }
+        Command::ExpelNode { node } => {
+            levels::require(&state.image, FormatLevel::ACCESS)?;
+            nodes::expel(state, node)?
+        }
         Command::FinalizeLevel { level } => {
             return levels::finalize(&mut state.image, version, level);
         }
@@ -142,7 +152,7 @@ fn find<'a>(image: &'a Image, name: &TopicName) -> Result<&'a Arc<TopicRecord>, 
 
 fn register(image: &mut Image, new: NodeRegistration) -> Result<Outcome, Refusal> {
     let node = new.node;
-    if image.removed.contains_key(&node) {
+    if image.is_shut_out(node) {
         return Err(Refusal::NodeRemoved { node });
     }
     check_directory(image, &new)?;

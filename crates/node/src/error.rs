@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use quipu_access::AccessError;
+use quipu_metadata::MetadataError;
 use quipu_types::{Effect, ErrorCode, NodeId, PartitionIndex, Retry, TopicId};
 
 /// Backoff before a retry, when the request is waiting for an election or for a partition to open.
@@ -33,6 +35,9 @@ pub trait OperationError: std::error::Error {
 /// A request could not be routed to a partition's leader. It had no effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RouteError {
+    /// The caller may not make the request.
+    #[error(transparent)]
+    Access(#[from] AccessError),
     /// No topic has the id; the metadata group confirmed it.
     #[error(
         "there is no topic with id {topic}: it was deleted, and may have been recreated under the \
@@ -98,9 +103,27 @@ pub fn not_leader_fields(leader: Option<NodeId>) -> Vec<(&'static str, String)> 
     leader.map(|node| ("leader", node.to_string())).into_iter().collect()
 }
 
+/// Implements [`OperationError`] for errors of lower crates, which have methods of the same names.
+macro_rules! operation_errors {
+    ($($error:ty),+) => {$(
+        impl OperationError for $error {
+            fn classify(&self) -> (ErrorCode, Effect, Retry) {
+                <$error>::classify(self)
+            }
+
+            fn fields(&self) -> Vec<(&'static str, String)> {
+                <$error>::fields(self)
+            }
+        }
+    )+};
+}
+
+operation_errors!(AccessError, MetadataError);
+
 impl OperationError for RouteError {
     fn classify(&self) -> (ErrorCode, Effect, Retry) {
         match self {
+            Self::Access(error) => error.classify(),
             Self::UnknownTopicId { .. } => (ErrorCode::UnknownTopicId, Effect::None, Retry::Never),
             Self::UnknownPartition { .. } => {
                 (ErrorCode::UnknownPartition, Effect::None, Retry::Never)
@@ -120,6 +143,7 @@ impl OperationError for RouteError {
 
     fn fields(&self) -> Vec<(&'static str, String)> {
         match self {
+            Self::Access(error) => error.fields(),
             Self::UnknownTopicId { topic } => vec![("topic_id", topic.to_string())],
             Self::UnknownPartition { index, partitions } => {
                 vec![("partition", index.to_string()), ("partitions", partitions.to_string())]

@@ -7,7 +7,7 @@ use quipu_consensus::Consensus;
 use quipu_metadata::{Image, Metadata};
 use quipu_runtime::{Clock, Deadline, TaskGroup};
 use quipu_shard::{Shard, Shards};
-use quipu_types::{NodeId, ShardId, TimestampMs};
+use quipu_types::{NodeId, PartitionId, ShardId, TimestampMs};
 
 use crate::freshness::Freshness;
 use crate::metrics::NodeMetrics;
@@ -96,10 +96,45 @@ impl Node {
         kind: u32,
         answer: impl Fn(Arc<Self>, Bytes) -> A + Send + Sync + 'static,
     ) {
+        self.on_checked_call(kind, |_, _, _| Ok(()), answer);
+    }
+
+    /// Like [`Self::on_call`], for a call that reads or moves the records of the partition at the
+    /// start of its payload. The caller must have a replica of the partition's current or next shard.
+    pub fn on_partition_call<A: Future<Output = Result<Bytes, String>> + Send + 'static>(
+        self: &Arc<Self>,
+        kind: u32,
+        answer: impl Fn(Arc<Self>, Bytes) -> A + Send + Sync + 'static,
+    ) {
+        let check = |image: &Image, from: NodeId, mut payload: Bytes| {
+            let partition =
+                PartitionId::take(&mut payload).ok_or("the payload names no partition")?;
+            let shards =
+                [image.shard_of(partition), image.move_of(partition).map(|moving| moving.to)];
+            let mut records = shards.iter().flatten().filter_map(|shard| image.shards.get(shard));
+            if records.any(|record| record.replica_on(from).is_some()) {
+                return Ok(());
+            }
+            Err(format!(
+                "node {from} has no replica of partition {partition}, as far as this node knows"
+            ))
+        };
+        self.on_checked_call(kind, check, answer);
+    }
+
+    fn on_checked_call<A: Future<Output = Result<Bytes, String>> + Send + 'static>(
+        self: &Arc<Self>,
+        kind: u32,
+        check: fn(&Image, NodeId, Bytes) -> Result<(), String>,
+        answer: impl Fn(Arc<Self>, Bytes) -> A + Send + Sync + 'static,
+    ) {
         let node = Arc::downgrade(self);
-        let handler = move |_from: NodeId, payload: Bytes| {
-            let answer = node.upgrade().map(|node| answer(node, payload));
-            async move { answer.ok_or("the node is shutting down")?.await }
+        let handler = move |from: NodeId, payload: Bytes| {
+            let node = node.upgrade().ok_or_else(|| "the node is shutting down".to_owned());
+            let answer = node.and_then(|node| {
+                check(&node.image(), from, payload.clone()).map(|()| answer(node, payload))
+            });
+            async move { answer?.await }
         };
         self.consensus.on_call(kind, Arc::new(handler));
     }

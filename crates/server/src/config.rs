@@ -6,6 +6,8 @@
 
 mod layers;
 mod parse;
+mod reader;
+mod security;
 pub mod setting;
 
 use std::collections::BTreeSet;
@@ -17,6 +19,7 @@ use quipu_listener::kafka::Address;
 use quipu_types::{LogIndex, NodeId, ShardId};
 
 pub use layers::{ConfigError, Layers, Origin, Resolved};
+pub use security::{PortConfig, SecretSource, SecurityConfig, check_cluster_name};
 
 /// The parsed and validated settings of a node. Built once at startup and passed down by value.
 #[derive(Clone, Debug)]
@@ -27,6 +30,8 @@ pub struct Config {
     pub cluster: ClusterConfig,
     /// `listeners.*`
     pub listeners: ListenersConfig,
+    /// `tls.*` and `auth.*`
+    pub security: SecurityConfig,
     /// `kafka.*`
     pub kafka: KafkaConfig,
     /// `journal.*`

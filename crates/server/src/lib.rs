@@ -17,6 +17,7 @@ mod progress;
 pub mod recover;
 mod reserve;
 mod saved_clock;
+pub mod security;
 mod service_manager;
 mod shutdown;
 mod signal;

@@ -31,6 +31,7 @@ use crate::http::{self, Routes};
 use crate::pages::Pages;
 use crate::progress::StartProgress;
 use crate::saved_clock::SavedClock;
+use crate::security::{self, Security};
 use crate::{descriptors, service_manager, spans, telemetry};
 use local::{Found, Local};
 use rebuild::Lost;
@@ -77,6 +78,9 @@ pub(crate) async fn start(
     progress: &StartProgress,
 ) -> anyhow::Result<Node> {
     let metrics = telemetry::start_metrics()?;
+    security::check_exposure(config)?;
+    let security = Security::load(config, clock)?;
+    security.watch(config, clock, tasks);
     let routes = Routes { metrics, pages: Pages::default(), progress: progress.clone() };
     let shares = Shares::new(descriptors::raise(), config.limits.connections);
     http::serve((config.listeners.metrics, shares.metrics), routes, clock, tasks).await?;
@@ -90,9 +94,9 @@ pub(crate) async fn start(
     ports.extend(kafka_ports.iter().map(|(port, _)| port.state()));
 
     progress.enter("opening the data directory");
-    let mut local = open(config, clock, tasks, progress).await?;
+    let mut local = open((config, &security), clock, tasks, progress).await?;
     progress.enter("joining the peers");
-    let consensus = consensus(config, clock, tasks, (&local.identity, &local.images));
+    let consensus = consensus((config, &security), clock, tasks, (&local.identity, &local.images));
     serve_peers(&consensus, peer_port, tasks);
     service_manager::up();
     let gauge = DiskGauge {
@@ -149,11 +153,12 @@ pub(crate) async fn start(
     broker.add_health_check(move || ports.iter().filter_map(PortState::problem).collect());
     let (requests, spans) = spans::start(&config.tracing, config.node.id)?;
     let kafka = kafka_ports.iter().map(|(_, config)| config.advertised.clone()).collect();
+    let gate = security.gate(config, &broker);
     for (port, config) in kafka_ports {
-        let (broker, memory, spans) = (broker.clone(), memory.clone(), requests.clone());
-        quipu_listener::kafka::serve(port, KafkaEnv { broker, memory, spans, config }, &listeners);
+        let (gate, memory, spans) = (gate.clone(), memory.clone(), requests.clone());
+        quipu_listener::kafka::serve(port, KafkaEnv { gate, memory, spans, config }, &listeners);
     }
-    quipu_listener::serve(client_port, broker.clone(), memory, requests, &listeners)?;
+    quipu_listener::serve((client_port, security.client), gate, memory, requests, &listeners)?;
     progress.finish(broker.clone());
     Ok(Node { broker, consensus, journal: local.journal, listeners, checkpointing, spans, kafka })
 }
@@ -167,7 +172,7 @@ async fn bind(config: &Config, key: &str, address: SocketAddr) -> anyhow::Result
 /// Opens the data on disk. If votes or acknowledged entries may have been lost, the data is
 /// quarantined, provided that the other nodes can rebuild this node's replicas.
 async fn open(
-    config: &Config,
+    (config, security): (&Config, &Security),
     clock: &Clock,
     tasks: &TaskGroup,
     progress: &StartProgress,
@@ -179,13 +184,14 @@ async fn open(
             Found::Lost(why) => (why, true),
             Found::TablesLost(why) => (why, false),
         };
-        let node = Lost { config, clock, tasks, identity: &identity, why: &why, has_tables };
+        let node =
+            Lost { config, security, clock, tasks, identity: &identity, why: &why, has_tables };
         node.rebuild(progress).await?;
     }
 }
 
 fn consensus(
-    config: &Config,
+    (config, security): (&Config, &Security),
     clock: &Clock,
     tasks: &TaskGroup,
     (identity, images): (&Identity, &Images),
@@ -199,6 +205,7 @@ fn consensus(
         journal_bytes_kept: config.storage.journal_bytes_kept,
         catch_up_rate: config.limits.catch_up_rate,
         skipped_entries: config.raft.skipped_entries.clone(),
+        encryption: security.peer.clone(),
         ..quipu_consensus::Config::default()
     };
     let addresses = Addresses::new(&config.cluster.bootstrap, images.clone());

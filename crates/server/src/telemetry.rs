@@ -68,6 +68,7 @@ pub fn describe() {
     metrics::describe_gauge!("quipu_build_info", "Version of the running binary; always 1.");
     process::describe();
     disk_gauge::describe();
+    crate::security::describe();
     quipu_journal::describe_metrics();
     quipu_segment::describe();
     quipu_partition::describe();

@@ -32,6 +32,8 @@ fn lay_out(
         // these.
         "storage.min-free=64MiB".to_owned(),
         "cluster.form-after=0s".to_owned(),
+        // Some tests give nodes addresses in network namespaces.
+        "listeners.insecure=true".to_owned(),
     ];
     flags.extend(settings.iter().cloned());
     NodeProcess::new(id, root.join(format!("node-{id}")), ports[0], ports[2], flags)

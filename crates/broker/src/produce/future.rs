@@ -42,7 +42,7 @@ impl std::fmt::Debug for Unknown {
 
 impl ProduceFuture {
     /// A future that fails immediately.
-    pub(super) fn refused(error: ProduceError) -> Self {
+    pub(crate) fn refused(error: ProduceError) -> Self {
         Self(State::Refused(Some(error)))
     }
 

@@ -6,7 +6,7 @@
 //! blocking pool with limited concurrency, so that one client does not delay other clients.
 
 use bytes::{Bytes, BytesMut};
-use quipu_compression::{DecompressError, decompress};
+use quipu_compression::{DecompressError, with_decompressed};
 use quipu_node::Known;
 use quipu_runtime::{Deadline, run_blocking};
 use quipu_shard::AppendError;
@@ -19,9 +19,11 @@ use quipu_types::record::{
 use super::{ProduceEntry, ProduceError};
 use crate::Broker;
 
-/// The largest decompressed batch that is inspected inline, and the amount of work after which the
-/// task yields. This takes a fraction of a millisecond.
+/// The largest decompressed batch that is inspected inline. This takes a fraction of a millisecond.
 const INLINE_BYTES: usize = 128 << 10;
+/// The amount of work after which the task yields. Each yield lets the shards propose what is already
+/// queued, so frequent yields cause more and smaller bundles.
+const YIELD_BYTES: usize = 1 << 20;
 /// A request may spend `INLINE_BYTES` inline, plus this multiple of its own size.
 const INLINE_EXPANSION: usize = 4;
 /// The fixed cost of a batch, in bytes, for setting up its decoder.
@@ -96,7 +98,7 @@ async fn inspect_inline(uninspected: &[UninspectedBatch], found: &mut Vec<Inspec
     let mut room = INLINE_BYTES + sent * INLINE_EXPANSION;
     let mut since_yield = 0;
     for uninspected in uninspected {
-        if since_yield >= INLINE_BYTES {
+        if since_yield >= YIELD_BYTES {
             tokio::task::yield_now().await;
             since_yield = 0;
         }
@@ -134,18 +136,21 @@ fn inspect(uninspected: &UninspectedBatch, limit: usize) -> (Inspected, usize) {
     if quipu_failpoint::is_bent("bend.batches.unseen") {
         return (Ok(Findings::default()), 0);
     }
-    match decompress(uninspected.batch.codec(), &uninspected.batch.section(), limit) {
-        Ok(section) => {
-            let inspected = check_records(uninspected, &section).map_err(ProduceError::Record);
-            (inspected, section.len() + BATCH_COST)
-        }
+    let check = |section: &[u8]| {
+        (
+            check_records(uninspected, section).map_err(ProduceError::Record),
+            section.len() + BATCH_COST,
+        )
+    };
+    match with_decompressed(uninspected.batch.codec(), &uninspected.batch.section(), limit, check) {
+        Ok(checked) => checked,
         // Charge the full limit, because decompression may have come close to it before it failed.
         Err(error) => (Err(ProduceError::Decompress(error)), limit),
     }
 }
 
 /// Checks the records of a batch, given its decompressed `section`.
-fn check_records(uninspected: &UninspectedBatch, section: &Bytes) -> Result<Findings, RecordError> {
+fn check_records(uninspected: &UninspectedBatch, section: &[u8]) -> Result<Findings, RecordError> {
     match uninspected.batch.inspect(section, uninspected.timestamps) {
         Ok(Inspection { first_without_key }) => Ok(Findings { first_without_key, corrected: None }),
         Err(RecordError::Timestamp { .. }) if uninspected.corrects_max_timestamp => {
@@ -157,11 +162,11 @@ fn check_records(uninspected: &UninspectedBatch, section: &Bytes) -> Result<Find
 
 /// Checks the records without an upper bound on their timestamps, and copies the batch with the
 /// largest of them in its header.
-fn correct_max_timestamp(batch: &ValidatedBatch, section: &Bytes) -> Result<Findings, RecordError> {
+fn correct_max_timestamp(batch: &ValidatedBatch, section: &[u8]) -> Result<Findings, RecordError> {
     let mut header = *batch.header();
     let unbounded = BatchHeader { max_timestamp: TimestampMs::new(i64::MAX), ..header };
     let mut first_without_key = None;
-    for (record, index) in RecordsIter::new(unbounded, section.clone()).zip(0..) {
+    for (record, index) in RecordsIter::new(unbounded, Bytes::copy_from_slice(section)).zip(0..) {
         let (_, record) = record?;
         header.max_timestamp = header.max_timestamp.max(record.timestamp);
         if record.key.is_none() {

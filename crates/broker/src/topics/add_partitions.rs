@@ -96,7 +96,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`AddPartitionsError`]; after `NotServed` the partitions exist.
-    pub async fn add_partitions(
+    pub(crate) async fn add_partitions(
         &self,
         request: &AddPartitions,
         deadline: Deadline,

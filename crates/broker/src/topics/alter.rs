@@ -62,7 +62,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`AlterTopicError`]. The call is always safe to retry.
-    pub async fn alter_topic(
+    pub(crate) async fn alter_topic(
         &self,
         request: &AlterTopic,
         deadline: Deadline,

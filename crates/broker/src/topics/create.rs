@@ -94,7 +94,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`CreateTopicError`]; after `NotServed` the topic exists.
-    pub async fn create_topic(
+    pub(crate) async fn create_topic(
         &self,
         request: &CreateTopic,
         deadline: Deadline,

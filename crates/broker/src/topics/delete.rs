@@ -43,7 +43,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`DeleteTopicError`].
-    pub async fn delete_topic(
+    pub(crate) async fn delete_topic(
         &self,
         name: &str,
         deadline: Deadline,

@@ -38,7 +38,7 @@ impl Broker {
     /// Describes the named topics in the given order, or all topics sorted by name. The result
     /// includes every change made before the call. If the metadata group is unavailable, the local
     /// image is used instead.
-    pub async fn describe_topics(
+    pub(crate) async fn describe_topics(
         &self,
         names: &[String],
         deadline: Deadline,

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use quipu_access::AccessError;
 use quipu_metadata::TopicRecord;
 use quipu_node::Route;
 use quipu_runtime::Deadline;
@@ -15,6 +16,9 @@ use crate::error::{OperationError, RETRY_LATER, RouteError};
 /// The reason why a topic name could not be resolved. The request had no effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LookupError {
+    /// The caller may not see the topic, which may or may not exist.
+    #[error(transparent)]
+    Access(#[from] AccessError),
     /// The topic name is invalid.
     #[error(transparent)]
     Invalid(#[from] InvalidTopicName),
@@ -41,6 +45,7 @@ pub(crate) fn name_code(error: &InvalidTopicName) -> ErrorCode {
 impl OperationError for LookupError {
     fn classify(&self) -> (ErrorCode, Effect, Retry) {
         match self {
+            Self::Access(error) => error.classify(),
             Self::Invalid(error) => (name_code(error), Effect::None, Retry::Never),
             Self::Unknown { .. } => (ErrorCode::UnknownTopic, Effect::None, Retry::Never),
             Self::MetadataUnavailable => {
@@ -51,6 +56,7 @@ impl OperationError for LookupError {
 
     fn fields(&self) -> Vec<(&'static str, String)> {
         match self {
+            Self::Access(error) => error.fields(),
             Self::Unknown { name } => vec![("topic", name.to_string())],
             Self::Invalid(_) | Self::MetadataUnavailable => Vec::new(),
         }
@@ -79,19 +85,12 @@ impl Broker {
         name: &str,
         deadline: Deadline,
     ) -> Result<Arc<TopicRecord>, LookupError> {
-        let name = TopicName::new(name)?;
-        if let Some(topic) = self.image().topic(&name) {
-            return Ok(Arc::clone(topic));
-        }
-        if !self.node.confirm_image(deadline).await {
-            return Err(LookupError::MetadataUnavailable);
-        }
-        self.image().topic(&name).cloned().ok_or(LookupError::Unknown { name })
+        self.topics_named([name], deadline).await.swap_remove(0)
     }
 
     /// Looks up topics by name, and returns one result per name, in order. If any of them is
     /// unknown to this node, the controller is queried once for all of them.
-    pub async fn topics_named<'a>(
+    pub(crate) async fn topics_named<'a>(
         &self,
         names: impl IntoIterator<Item = &'a str>,
         deadline: Deadline,

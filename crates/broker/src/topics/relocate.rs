@@ -68,7 +68,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`MovePartitionsError`]. The call is always safe to retry.
-    pub async fn move_partitions(
+    pub(crate) async fn move_partitions(
         &self,
         request: &MovePartitions,
         deadline: Deadline,

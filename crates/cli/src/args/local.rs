@@ -12,6 +12,10 @@ pub struct DevArgs {
     /// Keep the data in this directory instead of a temporary one.
     #[arg(long, value_name = "DIR")]
     pub keep: Option<PathBuf>,
+    /// Require TLS and logins. Creates a CA, the certificates and a context for the user admin. The
+    /// Kafka port is closed.
+    #[arg(long)]
+    pub secure: bool,
     /// A setting; may be repeated.
     #[arg(long = "set", value_name = "SECTION.KEY=VALUE")]
     pub set: Vec<String>,
@@ -32,6 +36,10 @@ pub enum LocalVerb {
         /// ports.
         #[arg(long, value_name = "PORT")]
         port: Option<u16>,
+        /// Require TLS and logins. Creates a CA and the certificates in DIR/certs, and the context
+        /// logs in as the user admin.
+        #[arg(long)]
+        secure: bool,
         /// A setting for every node; may be repeated.
         #[arg(long = "set", value_name = "SECTION.KEY=VALUE")]
         set: Vec<String>,

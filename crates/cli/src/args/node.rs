@@ -42,7 +42,15 @@ pub enum NodeVerb {
     Decommission(DecommissionArgs),
     /// Decommissions a node that is lost. Its replicas are rebuilt on other nodes.
     #[command(after_help = "Example:\n  quipu node replace 1 --yes")]
-    Replace(NodeLeave),
+    Replace {
+        /// Replace a node that still responds but is no longer trusted. All other nodes close their
+        /// connections to it immediately. This cannot be undone.
+        #[arg(long)]
+        force: bool,
+        /// The node.
+        #[command(flatten)]
+        leave: NodeLeave,
+    },
 }
 
 /// `quipu node health`.

@@ -1,4 +1,5 @@
-//! `quipu cluster export` and `quipu cluster apply`: a cluster's topics and policies as a file.
+//! `quipu cluster export` and `quipu cluster apply`: a cluster's topics, policies, roles and users
+//! as a file.
 
 use std::io::Read;
 use std::path::Path;
@@ -14,14 +15,21 @@ use crate::exit::{FAILED, Failure};
 use crate::output;
 use crate::topic::confirm;
 
-/// Exports the cluster's topics and policies.
+/// Exports the cluster's topology.
 pub(super) async fn export(
     global: &Global,
     admin: &Admin,
     args: &ExportArgs,
 ) -> anyhow::Result<()> {
     let (topics, policies) = (admin.list_topics().await?, admin.list_policies().await?);
-    let topology = Topology::of(&topics, &policies)?;
+    let mut topology = Topology::of(&topics, &policies)?;
+    match admin.list_access().await {
+        Ok((roles, users)) => topology = topology.with_access(roles, users),
+        Err(error) if error.is_denied() => {
+            output::note(&format!("roles and users are omitted: {error}"))
+        }
+        Err(error) => return Err(error.into()),
+    }
     let mut text = match global.output {
         Format::Json => serde_json::to_string_pretty(&topology)?,
         Format::Table | Format::Raw => topology.text()?,
@@ -192,6 +200,7 @@ async fn take(admin: &Admin, step: &Step) -> quipu_client::Result<()> {
                 None => Ok(()),
             }
         }
+        Step::Access(change) => admin.change_access(vec![change.clone()]).await,
         Step::DeleteTopic(name) => admin.delete_topic(name).await.map(drop),
         Step::DeletePolicy(pattern) => admin.delete_policy(pattern).await.map(drop),
     }

@@ -1,9 +1,11 @@
 //! Computes the changes that a topology file requires. The cluster validates each of them in a dry
 //! run.
 
+mod access;
+
 use std::collections::{BTreeMap, BTreeSet};
 
-use quipu_client::{Admin, NewTopic, Policy, TopicChange, TopicDescription};
+use quipu_client::{AccessChange, Admin, NewTopic, Policy, TopicChange, TopicDescription};
 use serde::Serialize;
 
 use super::topology::{PolicySpec, TopicSpec, Topology, own_settings};
@@ -65,12 +67,18 @@ pub(super) enum Step {
     },
     DeleteTopic(String),
     DeletePolicy(String),
+    Access(AccessChange),
 }
 
 impl Step {
     /// Whether the step deletes something.
     pub(super) const fn deletes(&self) -> bool {
-        matches!(self, Self::DeleteTopic(_) | Self::DeletePolicy(_))
+        matches!(
+            self,
+            Self::DeleteTopic(_)
+                | Self::DeletePolicy(_)
+                | Self::Access(AccessChange::DeleteRole(_) | AccessChange::DeleteUser(_))
+        )
     }
 }
 
@@ -111,6 +119,7 @@ pub(super) async fn plan(
             Some(present) => plan.compare_topic(admin, spec, present, is_pruned).await?,
         }
     }
+    Box::pin(plan.compare_access(admin, topology, is_pruned)).await?;
     let declared: BTreeSet<&str> = topology.topics.iter().map(|it| it.name.as_str()).collect();
     let kept: BTreeSet<&str> = topology.policies.iter().map(|it| it.pattern.as_str()).collect();
     let topics = topics.values().filter(|topic| !declared.contains(topic.name.as_str()));

@@ -1,9 +1,9 @@
-//! The topology file, which declares a cluster's topics and policies. This is the only module that
+//! The topology file, which declares a cluster's topics, policies, roles and users. This is the only module that
 //! uses YAML.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quipu_client::{Policy, TopicDescription};
+use quipu_client::{Policy, Role, TopicDescription, User};
 use serde::{Deserialize, Serialize};
 
 /// The only format version so far. A change that old readers would misread requires a new version.
@@ -11,7 +11,7 @@ pub(super) const API_VERSION: &str = "quipu/v1";
 /// Size limit, far above that of any handwritten file.
 const BYTES_MAX: usize = 16 << 20;
 
-/// Topics and policies.
+/// Topics, policies, roles and users.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(super) struct Topology {
@@ -23,6 +23,44 @@ pub(super) struct Topology {
     /// The policies, identified by pattern, in any order.
     #[serde(default)]
     pub(super) policies: Vec<PolicySpec>,
+    /// The roles other than the built-in ones. `None` if the file does not manage roles.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) roles: Option<Vec<RoleSpec>>,
+    /// The users. `None` if the file does not manage users. Tokens are never part of a file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) users: Option<Vec<UserSpec>>,
+}
+
+/// A role with all its rules.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct RoleSpec {
+    name: String,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    allow: Vec<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    deny: Vec<String>,
+}
+
+/// A user with all its roles. Applying a file never enables a user that was disabled.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct UserSpec {
+    name: String,
+    #[serde(default)]
+    pub(super) roles: Vec<String>,
+}
+
+impl From<RoleSpec> for Role {
+    fn from(RoleSpec { name, allow, deny }: RoleSpec) -> Self {
+        Self { name, allow, deny, is_built_in: false }
+    }
+}
+
+impl From<UserSpec> for User {
+    fn from(UserSpec { name, roles }: UserSpec) -> Self {
+        Self { name, roles, is_disabled: false }
+    }
 }
 
 /// A topic.
@@ -111,6 +149,8 @@ impl Topology {
         let topology: Self = serde_saphyr::from_str(text)?;
         once("topic", topology.topics.iter().map(|topic| &topic.name))?;
         once("policy", topology.policies.iter().map(|policy| &policy.pattern))?;
+        once("role", topology.roles.iter().flatten().map(|role| &role.name))?;
+        once("user", topology.users.iter().flatten().map(|user| &user.name))?;
         Ok(topology)
     }
 
@@ -138,7 +178,21 @@ impl Topology {
             .map(|it| PolicySpec { pattern: it.pattern.clone(), config: it.config.clone() })
             .collect();
         policies.sort_by(|a, b| a.pattern.cmp(&b.pattern));
-        Ok(Self { api_version: API_VERSION.to_owned(), topics, policies })
+        Ok(Self { api_version: API_VERSION.to_owned(), topics, policies, roles: None, users: None })
+    }
+
+    /// Adds the roles and users of a cluster, if it has any.
+    pub(super) fn with_access(self, roles: Vec<Role>, users: Vec<User>) -> Self {
+        let roles = roles.into_iter().filter(|role| !role.is_built_in);
+        let roles: Vec<_> =
+            roles.map(|Role { name, allow, deny, .. }| RoleSpec { name, allow, deny }).collect();
+        let users: Vec<_> =
+            users.into_iter().map(|User { name, roles, .. }| UserSpec { name, roles }).collect();
+        Self {
+            roles: Some(roles).filter(|it| !it.is_empty()),
+            users: Some(users).filter(|it| !it.is_empty()),
+            ..self
+        }
     }
 }
 
@@ -201,7 +255,13 @@ policies:
         let config = values.iter().map(|value| (format!("k-{value}"), (*value).to_owned()));
         let policy = PolicySpec { pattern: "*".to_owned(), config: config.collect() };
         let api_version = API_VERSION.to_owned();
-        let topology = Topology { api_version, topics: Vec::new(), policies: vec![policy] };
+        let topology = Topology {
+            roles: None,
+            users: None,
+            api_version,
+            topics: Vec::new(),
+            policies: vec![policy],
+        };
         let text = topology.text().expect("the topology can be serialized");
         assert_eq!(Topology::parse(&text).expect(&text), topology, "{text}");
     }

@@ -9,7 +9,9 @@ use quipu_runtime::free_ports;
 use serde::{Deserialize, Serialize};
 
 use super::process;
+use crate::cert::{Bundle, Ca};
 use crate::config;
+use crate::context::Entry;
 use crate::exit::{CONFLICT, Failure};
 
 /// A local cluster.
@@ -20,6 +22,9 @@ pub(super) struct Layout {
     pub(super) dir: PathBuf,
     /// Its nodes.
     pub(super) nodes: Vec<Node>,
+    /// Whether it requires TLS and logins.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_secure: bool,
 }
 
 /// A node of a local cluster.
@@ -107,6 +112,7 @@ impl Layout {
         dir: &Path,
         nodes: u64,
         port: Option<u16>,
+        is_secure: bool,
         set: &[String],
     ) -> anyhow::Result<Self> {
         let dir = std::path::absolute(dir)?;
@@ -116,7 +122,7 @@ impl Layout {
             .zip(ports.chunks(3))
             .map(|(id, ports)| Node::new(&dir, id, ports))
             .collect();
-        let layout = Self { dir, nodes };
+        let layout = Self { dir, nodes, is_secure };
         for node in &layout.nodes {
             layout.prepare(node, set)?;
         }
@@ -197,15 +203,27 @@ impl Layout {
             std::fs::remove_dir_all(&node.dir)
                 .with_context(|| format!("remove {}", node.dir.display()))?;
         }
+        if self.is_secure {
+            std::fs::remove_dir_all(self.certs()).context("remove the certificates")?;
+        }
         std::fs::remove_file(self.dir.join("cluster.json"))?;
         // Unrelated files are kept, and so is the directory that contains them.
         let _ = std::fs::remove_dir(&self.dir);
         Ok(())
     }
 
-    /// Every node's address, for clients.
-    pub(super) fn servers(&self) -> String {
-        self.nodes.iter().map(|node| node.client.to_string()).collect::<Vec<_>>().join(",")
+    /// The directory of its CA.
+    pub(super) fn certs(&self) -> PathBuf {
+        self.dir.join("certs")
+    }
+
+    /// Its context: every node's address, and the credentials of its admin.
+    pub(super) fn context(&self) -> Entry {
+        let servers: Vec<String> = self.nodes.iter().map(|node| node.client.to_string()).collect();
+        Entry::local(
+            &servers.join(","),
+            self.is_secure.then(|| Bundle::of_admin(&self.certs()).credentials()),
+        )
     }
 
     /// The name of its context.
@@ -243,6 +261,9 @@ impl Layout {
         put("listeners.metrics", node.metrics.to_string().into())?;
         if processors() < 2 * self.nodes.len() {
             put("cluster.shards-per-node", toml::Value::Integer(1))?;
+        }
+        if self.is_secure {
+            put_all(&mut root, &Ca::local(&self.certs())?.local_node(node.id)?)?;
         }
         put_all(&mut root, set)?;
         Ok(toml::to_string(&root)?)
@@ -306,7 +327,7 @@ mod tests {
     fn a_copied_directory_is_rejected_because_it_would_stop_the_original() {
         let home = tempfile::tempdir().unwrap();
         let (original, copy) = (home.path().join("a"), home.path().join("b"));
-        Layout::create(&original, 1, None, &[]).unwrap();
+        Layout::create(&original, 1, None, false, &[]).unwrap();
         std::fs::create_dir(&copy).unwrap();
         std::fs::copy(original.join("cluster.json"), copy.join("cluster.json")).unwrap();
         assert!(Layout::load(&original).unwrap().is_some());
@@ -317,13 +338,15 @@ mod tests {
     #[test]
     fn stopped_nodes_accept_only_valid_settings() {
         let home = tempfile::tempdir().unwrap();
-        let layout = Layout::create(home.path(), 1, None, &set("log.format=text")).unwrap();
+        let layout = Layout::create(home.path(), 1, None, false, &set("log.format=text")).unwrap();
         let text = || std::fs::read_to_string(layout.nodes[0].config()).unwrap();
         let before = text();
         assert!(layout.configure(&set("journal.flush=soon")).is_err());
         assert_eq!(text(), before, "an invalid setting changes nothing");
         layout.configure(&set("journal.flush=10ms")).unwrap();
         assert!(text().contains("10ms") && text().contains("format"), "{}", text());
-        assert!(Layout::create(&home.path().join("new"), 1, None, &set("no.such=1")).is_err());
+        assert!(
+            Layout::create(&home.path().join("new"), 1, None, false, &set("no.such=1")).is_err()
+        );
     }
 }

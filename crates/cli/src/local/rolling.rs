@@ -109,8 +109,8 @@ async fn admin(layout: &Layout, wait: Duration) -> anyhow::Result<Admin> {
         let start = command(&format!("up --nodes {}", layout.nodes.len()), &layout.dir);
         bail!("no node of {} is running: start them with `{start}`", layout.dir.display());
     }
-    let servers = layout.servers();
-    until("the cluster to respond", wait, async || Ok(connect::to(&servers).await?.admin())).await
+    let target = layout.context().target();
+    until("the cluster to respond", wait, async || Ok(connect::to(&target).await?.admin())).await
 }
 
 /// The error that tells the user where the restart stopped and how to resume.
@@ -133,7 +133,7 @@ fn stopped(
         quoted(&layout.dir.to_string_lossy()),
         quoted(&args.timeout),
         if args.nodes.is_empty() { "" } else { &flags },
-        layout.servers(),
+        layout.context().target().servers,
         id = node.id
     )
 }
@@ -324,7 +324,8 @@ mod tests {
     #[test]
     fn a_restart_resumes_where_the_previous_one_stopped() {
         let dir = tempfile::tempdir().expect("a temporary directory can be created");
-        let layout = Layout::create(dir.path(), 3, None, &[]).expect("the layout can be created");
+        let layout =
+            Layout::create(dir.path(), 3, None, false, &[]).expect("the layout can be created");
         let path = layout.dir.join(PROGRESS);
         assert_eq!(left(&layout, &[], false), [1, 2, 3]);
         note_done(&path, 1).expect("noted");

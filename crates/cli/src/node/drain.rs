@@ -8,10 +8,9 @@ use std::time::Duration;
 use anyhow::Context;
 use quipu_client::{Admin, ClusterDescription, NodeChange, NodeId};
 
-use super::local;
 use crate::args::{DrainArgs, Global};
 use crate::exit::{Failure, UNAVAILABLE};
-use crate::{connect, context, output, start_point, waiting};
+use crate::{config, connect, context, output, start_point, waiting};
 use left::RemainingLeaderships;
 
 /// Default duration of a drain, in case the operator forgets to end it.
@@ -23,7 +22,7 @@ const SPAN_UNTIL_RESTART: Duration = Duration::from_secs(15 * 60);
 /// The node to drain, and the servers to send the request to.
 struct Target {
     node: NodeId,
-    servers: String,
+    cluster: connect::Target,
     /// Whether the node is on this machine and receives the request itself.
     is_local: bool,
 }
@@ -55,10 +54,14 @@ fn change(args: &DrainArgs) -> anyhow::Result<NodeChange> {
 
 fn target(global: &Global, args: &DrainArgs) -> anyhow::Result<Target> {
     let Some(node) = args.node else {
-        let local = local::target(&args.settings)?;
-        return Ok(Target { node: local.node, servers: local.address, is_local: true });
+        let config = config::parse(&args.settings)?;
+        return Ok(Target {
+            node: config.node.id,
+            cluster: connect::Target::of_node(&config)?,
+            is_local: true,
+        });
     };
-    Ok(Target { node: NodeId::new(node), servers: context::servers(global)?, is_local: false })
+    Ok(Target { node: NodeId::new(node), cluster: context::target(global)?, is_local: false })
 }
 
 /// Drains the node and waits, and keeps `noted` updated with the remaining leaderships.
@@ -68,7 +71,7 @@ async fn drained(
     is_decision_enough: bool,
     noted: &RefCell<Option<RemainingLeaderships>>,
 ) -> anyhow::Result<()> {
-    let admin = connect::to(&target.servers).await?.admin();
+    let admin = connect::to(&target.cluster).await?.admin();
     let node = target.node.get();
     if target.is_local && !is_drain_useful(&admin, target.node).await? {
         return Ok(());

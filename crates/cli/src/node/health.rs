@@ -3,17 +3,16 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use quipu_client::Bootstrap;
+use quipu_client::transport::Transport;
 use serde::Serialize;
-use tonic::transport::Endpoint;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
-use super::local;
 use crate::args::{Format, Global, HealthArgs};
+use crate::connect::Target;
 use crate::exit::{Failure, UNAVAILABLE};
-use crate::{context, output, start_point};
+use crate::{config, context, output, start_point};
 
 /// The result for one node.
 #[derive(Debug, PartialEq, Eq, Serialize)]
@@ -27,12 +26,14 @@ struct Row {
 /// Runs the subcommand.
 pub(super) async fn run(global: &Global, args: HealthArgs) -> anyhow::Result<()> {
     let limit = start_point::duration(&args.timeout)?;
-    let addresses = if args.local {
-        vec![local::target(&args.settings)?.address]
+    let target = if args.local {
+        Target::of_node(&config::parse(&args.settings)?)?
     } else {
-        context::servers(global)?.parse::<Bootstrap>()?.addresses().to_vec()
+        context::target(global)?
     };
-    let rows = join_all(addresses.into_iter().map(|address| asked(address, limit))).await;
+    let (bootstrap, transport) = target.builder("quipu-cli").prepare().await?;
+    let addresses = bootstrap.addresses().iter().cloned();
+    let rows = join_all(addresses.map(|address| asked(&*transport, address, limit))).await;
     show(global, &rows)?;
     let silent = rows.iter().filter(|row| !row.is_serving).count();
     if silent == 0 {
@@ -42,8 +43,8 @@ pub(super) async fn run(global: &Global, args: HealthArgs) -> anyhow::Result<()>
     Err(Failure::with_code(UNAVAILABLE, message))
 }
 
-async fn asked(address: String, limit: Duration) -> Row {
-    let problem = match tokio::time::timeout(limit, status(&address)).await {
+async fn asked(transport: &dyn Transport, address: String, limit: Duration) -> Row {
+    let problem = match tokio::time::timeout(limit, status(transport, &address)).await {
         Ok(Ok(ServingStatus::Serving)) => None,
         Ok(Ok(_)) => Some("starting, or catching up".to_owned()),
         Ok(Err(error)) => Some(format!("{error:#}")),
@@ -53,8 +54,8 @@ async fn asked(address: String, limit: Duration) -> Row {
 }
 
 /// The standard gRPC health check, of the node as a whole.
-async fn status(address: &str) -> anyhow::Result<ServingStatus> {
-    let channel = Endpoint::from_shared(format!("http://{address}"))?.connect().await?;
+async fn status(transport: &dyn Transport, address: &str) -> anyhow::Result<ServingStatus> {
+    let channel = transport.connect(address).await?;
     let answer = HealthClient::new(channel).check(HealthCheckRequest::default()).await?;
     Ok(answer.into_inner().status())
 }

@@ -90,6 +90,19 @@ pub struct ClusterDescription {
     /// Bytes that clients produced to and fetched from the responding node. `None` if the node does
     /// not report this.
     pub traffic: Option<Traffic>,
+    /// The weaknesses of the responding node's security.
+    pub security: Vec<SecurityFinding>,
+}
+
+/// A weakness of a node's security settings or certificates.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct SecurityFinding {
+    /// What is wrong.
+    pub problem: String,
+    /// What to do.
+    pub advice: String,
+    /// Whether the operator has chosen this state with `listeners.insecure`.
+    pub is_accepted: bool,
 }
 
 /// Bytes of batches that clients sent to a node and read from it since it started.
@@ -294,6 +307,13 @@ impl ClusterDescription {
             planned_moves: cluster.planned_moves.into_iter().map(ReplicaMove::from_proto).collect(),
             removed_nodes: cluster.removed_nodes,
             format_level: cluster.format_level,
+            security: Vec::from_iter(cluster.security.into_iter().map(
+                |v1::SecurityFinding { problem, advice, is_accepted }| SecurityFinding {
+                    problem,
+                    advice,
+                    is_accepted,
+                },
+            )),
             wall_ms: cluster.wall_ms,
             storage_full: cluster.storage_full.map(|full| StorageFull {
                 free_bytes: full.free_bytes,

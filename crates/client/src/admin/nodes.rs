@@ -26,6 +26,9 @@ pub enum NodeChange {
     Decommission,
     /// Like `Decommission`, for a node that no longer responds.
     Replace,
+    /// Like `Replace`, for a node that responds but is no longer trusted. All other nodes close
+    /// their connections to it immediately. This cannot be undone.
+    Expel,
     /// Removes a live or dead node in order to shrink the cluster. If a topic has more replicas
     /// than there are remaining nodes, its replication is lowered to the number of those nodes.
     Shrink,
@@ -77,6 +80,7 @@ impl Admin {
             NodeChange::Activate => ("activate", Change::Activate(v1::Nothing {})),
             NodeChange::Decommission => ("decommission", Change::Decommission(v1::Nothing {})),
             NodeChange::Replace => ("replace", Change::Replace(v1::Nothing {})),
+            NodeChange::Expel => ("replace", Change::Expel(v1::Nothing {})),
             NodeChange::Shrink => ("decommission", Change::Shrink(v1::Nothing {})),
         };
         let call = repeatable(format!("{action} node {node}"));

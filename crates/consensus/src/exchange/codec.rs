@@ -41,6 +41,8 @@ pub(crate) async fn write(
     let mut frames = std::pin::pin!(frames);
     while let Some(frame) = frames.next().await {
         target.write_all_buf(&mut encode(frame)).await?;
+        // TLS keeps the end of a frame in its buffer if the socket is full.
+        target.flush().await?;
     }
     Ok(())
 }

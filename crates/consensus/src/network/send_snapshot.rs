@@ -40,7 +40,7 @@ pub(super) async fn send(
     offer: Offer,
 ) -> Result<RaftVote, String> {
     let address = peers.answering_address(node).ok_or("there is no connection to the node")?;
-    let carrier = peers.connect(address).await?;
+    let carrier = peers.connect(node, address).await?;
     let manifest = offer.source.manifest();
     let begin = Part::Begin(begin(peers, node, target, &offer, manifest.len()));
     let opening = std::iter::once(begin).chain(pieces(manifest).map(Part::Manifest));

@@ -81,6 +81,9 @@ impl Incoming {
                              another start");
                         break;
                     }
+                    if self.consensus.peer_table().policy().is_expelled(self.sender.node) {
+                        break;
+                    }
                     self.take(frame);
                 }
             }

@@ -162,6 +162,8 @@ fn is_within_limits(command: &Command) -> bool {
         | Command::RemoveNode { .. }
         | Command::RemoveShard { .. }
         | Command::RebuildNode(_)
+        | Command::ChangeAccess(_)
+        | Command::ExpelNode { .. }
         | Command::MoveReplicas(_)
         | Command::SettleShard { .. }
         | Command::PlanMoves(_)

@@ -11,7 +11,7 @@ use quipu_connections::ConnectionHandle;
 use quipu_proto::v1;
 use tonic::{Request, Response, Status};
 
-use super::context::Context;
+use super::context::{Context, Shared};
 use super::error_map;
 use super::refusal::Refusal;
 use crate::spans::CompletedRequest;
@@ -42,14 +42,17 @@ pub(super) trait Answer {
 /// such responses concurrently, and builds no new ones while the client is not reading the earlier
 /// responses.
 fn is_large_response(api: &str) -> bool {
-    const LISTS: [&str; 8] = [
+    const LISTS: [&str; 11] = [
         "describe_cluster",
         "describe_group",
         "describe_topics",
         "fetch_offsets",
+        "list_access",
+        "list_denials",
         "list_groups",
         "list_offsets",
         "list_policies",
+        "list_tokens",
         "metadata",
     ];
     LISTS.contains(&api)
@@ -58,7 +61,7 @@ fn is_large_response(api: &str) -> bool {
 /// Handles one call: reserves memory, runs the handler and records metrics.
 pub(super) async fn answer<Q, A, F>(
     api: &'static str,
-    context: &Context,
+    shared: &Shared,
     request: Request<Q>,
     handler: impl FnOnce(Context, Q) -> F,
 ) -> Result<Response<A>, Status>
@@ -67,7 +70,8 @@ where
     A: Answer,
     F: Future<Output = Result<A, Refusal>>,
 {
-    let begun = context.broker.clock().monotonic();
+    let context = shared.of(&request)?;
+    let begun = context.caller.clock().monotonic();
     let traceparent = request.metadata().get("traceparent").cloned();
     let connection = request.extensions().get::<ConnectionHandle>().cloned();
     let request = request.into_inner();
@@ -84,7 +88,7 @@ where
         Ok(answer) => answer.error().and_then(error_map::code_of),
         Err(refusal) => Some(refusal.code()),
     };
-    let took = context.broker.clock().monotonic().saturating_sub(begun);
+    let took = context.caller.clock().monotonic().saturating_sub(begun);
     let traceparent = traceparent.as_ref().and_then(|text| text.to_str().ok()).unwrap_or_default();
     context
         .answered(CompletedRequest { api, code, took, traceparent, records: None }, iter::empty());
@@ -128,10 +132,12 @@ answers! {
         AddPartitionsResponse PartitionChecksumResponse DescribeReplicaResponse TransferLeaderResponse ChangeNodeResponse
         MoveReplicasResponse RebalanceResponse FetchOffsetsResponse ListGroupsResponse
         DescribeGroupResponse ResetOffsetsResponse DeleteGroupResponse SetPolicyResponse
-        DeletePolicyResponse FinalizeLevelResponse MovePartitionsResponse;
+        DeletePolicyResponse FinalizeLevelResponse MovePartitionsResponse
+        ChangeAccessResponse CreateTokenResponse RevokeTokenResponse TestAccessResponse;
     parts: ListOffsetsResponse.answers DescribeTopicsResponse.topics DeleteRecordsResponse.results
         MetadataResponse.topics;
-    plain: DescribeClusterResponse ListPoliciesResponse
+    plain: DescribeClusterResponse ListPoliciesResponse WhoAmIResponse ListAccessResponse
+        ListTokensResponse ListDenialsResponse
 }
 
 #[cfg(test)]

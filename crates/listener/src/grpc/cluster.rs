@@ -1,9 +1,9 @@
 //! The requests of `quipu.v1.Cluster` that describe the cluster, transfer leadership or finalize a
 //! format level.
 
-use quipu_broker::Full;
 use quipu_broker::cluster::ShardView;
 use quipu_broker::describe_replica::{ReplicaView, Role};
+use quipu_broker::{Full, SecurityFinding};
 use quipu_proto::v1;
 use quipu_types::{FormatLevel, LogIndex, NodeId, ShardId};
 
@@ -16,7 +16,12 @@ pub(super) async fn describe(
     context: Context,
     _request: v1::DescribeClusterRequest,
 ) -> Result<v1::DescribeClusterResponse, Refusal> {
-    let cluster = context.broker.describe_cluster();
+    let (cluster, security) = context.caller.describe_cluster().await?;
+    let finding = |SecurityFinding { problem, advice, is_accepted }| v1::SecurityFinding {
+        problem,
+        advice,
+        is_accepted,
+    };
     Ok(v1::DescribeClusterResponse {
         cluster_id: cluster.cluster.to_string(),
         answering_node: cluster.answering.get(),
@@ -29,6 +34,7 @@ pub(super) async fn describe(
         problems: cluster.problems,
         planned_moves: cluster.planned.into_iter().map(nodes::replica_move).collect(),
         removed_nodes: cluster.removed.into_iter().map(NodeId::get).collect(),
+        security: security.into_iter().map(finding).collect(),
         format_level: cluster.level.get(),
         wall_ms: cluster.wall_ms,
         storage_full: cluster.full.map(|Full { free, required }| v1::StorageFull {
@@ -69,8 +75,8 @@ pub(super) async fn describe_replica(
 ) -> Result<v1::DescribeReplicaResponse, Refusal> {
     let index = validate::partition(request.partition);
     let deadline = context.deadline(0);
-    let node_id = context.broker.node().get();
-    Ok(match context.broker.describe_replica(&request.topic, index, deadline).await {
+    let node_id = context.caller.node().get();
+    Ok(match context.caller.describe_replica(&request.topic, index, deadline).await {
         Ok(view) => response(node_id, &view),
         Err(error) => v1::DescribeReplicaResponse {
             node_id,
@@ -121,8 +127,8 @@ pub(super) async fn partition_checksum(
 ) -> Result<v1::PartitionChecksumResponse, Refusal> {
     let index = validate::partition(request.partition);
     let deadline = context.deadline(0);
-    let read = context.broker.partition_checksum(&request.topic, index, deadline).await;
-    let node_id = context.broker.node().get();
+    let read = context.caller.partition_checksum(&request.topic, index, deadline).await;
+    let node_id = context.caller.node().get();
     Ok(match read {
         Ok((progress, crc32c)) => v1::PartitionChecksumResponse {
             node_id,
@@ -145,7 +151,7 @@ pub(super) async fn transfer_leader(
     request: v1::TransferLeaderRequest,
 ) -> Result<v1::TransferLeaderResponse, Refusal> {
     let (shard, node) = (ShardId::new(request.shard), NodeId::new(request.to_node));
-    let transferred = context.broker.transfer_leader(shard, node, context.deadline(0)).await;
+    let transferred = context.caller.transfer_leader(shard, node, context.deadline(0)).await;
     Ok(v1::TransferLeaderResponse {
         error: transferred.err().map(|error| error_map::error(&error)),
     })
@@ -157,16 +163,8 @@ pub(super) async fn finalize_level(
     request: v1::FinalizeLevelRequest,
 ) -> Result<v1::FinalizeLevelResponse, Refusal> {
     let deadline = context.deadline(request.timeout_ms);
-    let broker = &context.broker;
-    let level = match request.level {
-        0 => broker.newest_level(),
-        level => FormatLevel::new(level),
-    };
-    let finalized = if request.validate_only {
-        broker.preview_finalize_level(level)
-    } else {
-        broker.finalize_level(level, deadline).await
-    };
+    let level = (request.level != 0).then(|| FormatLevel::new(request.level));
+    let finalized = context.caller.finalize_level(level, request.validate_only, deadline).await;
     Ok(match finalized {
         Ok(finalized) => v1::FinalizeLevelResponse {
             level_before: finalized.before.get(),

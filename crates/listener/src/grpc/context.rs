@@ -2,32 +2,44 @@
 
 use std::time::Duration;
 
-use quipu_broker::{Broker, metrics};
+use quipu_broker::{Caller, metrics};
 use quipu_connections::ConnectionHandle;
 use quipu_runtime::{Deadline, TaskGroup};
 use quipu_types::TopicId;
-use tonic::Request;
+use tonic::{Request, Status};
 
 use crate::config::{CALL_TIMEOUT_DEFAULT, CALL_TIMEOUT_MAX};
 use crate::memory::RequestMemory;
 use crate::spans::{CompletedRequest, Spans};
 
-/// The state that handlers need. It is shared by all connections.
+/// The state that all connections share.
 #[derive(Clone, Debug)]
-pub(crate) struct Context {
-    pub(crate) broker: Broker,
+pub(crate) struct Shared {
     pub(crate) memory: RequestMemory,
     pub(crate) spans: Spans,
     pub(crate) tasks: TaskGroup,
 }
 
-impl Context {
-    /// The context for one request, tied to that request's connection.
-    pub(crate) fn of<T>(&self, request: &Request<T>) -> Self {
-        let connection = request.extensions().get::<ConnectionHandle>().cloned();
-        Self { memory: self.memory.of(connection), ..self.clone() }
-    }
+/// The state that the handler of one call needs.
+#[derive(Clone, Debug)]
+pub(crate) struct Context {
+    pub(crate) caller: Caller,
+    pub(crate) memory: RequestMemory,
+    pub(crate) spans: Spans,
+    pub(crate) tasks: TaskGroup,
+}
 
+impl Shared {
+    /// The context for one call, tied to its caller and its connection.
+    pub(crate) fn of<T>(&self, request: &Request<T>) -> Result<Context, Status> {
+        let caller = request.extensions().get::<Caller>().cloned();
+        let caller = caller.ok_or_else(|| Status::internal("the call was not authenticated"))?;
+        let memory = self.memory.of(request.extensions().get::<ConnectionHandle>().cloned());
+        Ok(Context { caller, memory, spans: self.spans.clone(), tasks: self.tasks.clone() })
+    }
+}
+
+impl Context {
     /// Records the metrics and spans of a completed request on the given partitions.
     pub(crate) fn answered(
         &self,
@@ -35,12 +47,12 @@ impl Context {
         partitions: impl Iterator<Item = (TopicId, u32)>,
     ) {
         metrics::request(answered.api, answered.code, answered.took);
-        self.spans.add(&self.broker, answered, partitions);
+        self.spans.add(self.caller.broker(), answered, partitions);
     }
 
     /// The deadline of a call whose request specifies `timeout_ms`; 0 means the default.
     pub(crate) fn deadline(&self, timeout_ms: u32) -> Deadline {
-        Deadline::after(self.broker.clock(), call_timeout(timeout_ms))
+        Deadline::after(self.caller.clock(), call_timeout(timeout_ms))
     }
 }
 

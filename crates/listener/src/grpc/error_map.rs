@@ -64,6 +64,7 @@ fn status_code(code: ErrorCode) -> Code {
         | E::InvalidCommit
         | E::InvalidPlacement
         | E::InvalidPolicy
+        | E::InvalidAccess
         | E::CorruptBatch
         | E::KeyRequired
         | E::UnsupportedCodec
@@ -75,9 +76,11 @@ fn status_code(code: ErrorCode) -> Code {
         | E::UnknownGroup
         | E::UnknownNode
         | E::UnknownPolicy
+        | E::UnknownAccessEntry
         | E::UnknownShard => Code::NotFound,
         E::TopicExists => Code::AlreadyExists,
-        E::TopicProtected => Code::PermissionDenied,
+        E::TopicProtected | E::Denied => Code::PermissionDenied,
+        E::Unauthenticated | E::CredentialExpired => Code::Unauthenticated,
         E::OutOfOrderSequence
         | E::ProducerFenced
         | E::UnknownProducer

@@ -55,7 +55,7 @@ impl Pipeline for FetchPipeline {
     const UNANSWERED_MAX: usize = STREAM_FETCHES_MAX;
 
     fn now(&self) -> Duration {
-        self.context.broker.clock().monotonic()
+        self.context.caller.clock().monotonic()
     }
 
     fn responded(&self, took: Duration) {
@@ -70,7 +70,7 @@ impl Pipeline for FetchPipeline {
             let bytes = request.encoded_len();
             let quota = context.memory.wait_for(bytes, share.admit_request(bytes)).await;
             let memory = (quota, context.memory.take(bytes).await);
-            queue.record(context.broker.clock().monotonic().saturating_sub(begun));
+            queue.record(context.caller.clock().monotonic().saturating_sub(begun));
             PendingResponse::new(async move {
                 let answer = settle(&context, share, request).await;
                 drop(memory);
@@ -82,9 +82,9 @@ impl Pipeline for FetchPipeline {
 
 async fn settle(context: &Context, share: FetchQuota, request: v1::FetchRequest) -> FetchAnswer {
     let request_id = request.request_id;
-    let begun = context.broker.clock().monotonic();
+    let begun = context.caller.clock().monotonic();
     let answered = match command(context, share, request) {
-        Ok(command) => guarded(API, context.broker.fetch(command)).await,
+        Ok(command) => guarded(API, context.caller.fetch(command)).await,
         Err(refusal) => Err(refusal),
     };
     let (response, permit) = match answered {
@@ -98,7 +98,7 @@ async fn settle(context: &Context, share: FetchQuota, request: v1::FetchRequest)
             (response, FetchPermit::default())
         }
     };
-    let took = context.broker.clock().monotonic().saturating_sub(begun);
+    let took = context.caller.clock().monotonic().saturating_sub(begun);
     let code = first_error(&response);
     let partitions = response.partitions.iter();
     let partitions =
@@ -126,7 +126,7 @@ fn command(
         positions,
         bytes_min: validate::bytes(request.min_bytes),
         bytes_max: whole_bytes_max(request.max_bytes),
-        deadline: Deadline::after(context.broker.clock(), wait),
+        deadline: Deadline::after(context.caller.clock(), wait),
         // Clients number their requests consecutively. Deriving `first` from the request id
         // therefore rotates the partition that is read first, so that no partition is starved.
         first: usize::try_from(request.request_id).unwrap_or_default(),

@@ -14,13 +14,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::call::{Answer, answer};
-use super::context::Context;
+use super::context::{Context, Shared};
 use super::refusal::Refusal;
 use super::{error_map, join, validate};
 
 /// The service.
 #[derive(Debug)]
-pub(super) struct GroupsService(pub(super) Context);
+pub(super) struct GroupsService(pub(super) Shared);
 
 impl Answer for v1::CommitOffsetsResponse {
     fn error(&self) -> Option<&v1::Error> {
@@ -37,7 +37,7 @@ impl v1::groups_server::Groups for GroupsService {
         &self,
         request: Request<Streaming<v1::JoinRequest>>,
     ) -> Result<Response<Self::JoinStream>, Status> {
-        Ok(Response::new(join::start(&self.0, request)))
+        Ok(Response::new(join::start(&self.0.of(&request)?, request)))
     }
 
     async fn commit_offsets(
@@ -92,7 +92,7 @@ async fn commit_offsets(
     let member = (!request.member_id.is_empty()).then_some((request.member_id, request.epoch));
     let command =
         CommitCommand { group: request.group, member, sequence: request.sequence, positions };
-    let committed = context.broker.groups().commit_offsets(command, deadline).await;
+    let committed = context.caller.commit_offsets(command, deadline).await;
     Ok(match committed {
         Ok(results) => {
             let results = request.offsets.into_iter().zip(results);
@@ -134,7 +134,7 @@ async fn fetch_offsets(
     let partitions = partitions(&request.partitions, "partitions", limits::REQUEST_PARTITIONS_MAX)?;
     let deadline = context.deadline(request.timeout_ms);
     let asked = (!request.partitions.is_empty()).then_some(partitions.as_slice());
-    let stored = context.broker.groups().fetch_offsets(&request.group, asked, deadline).await;
+    let stored = context.caller.fetch_offsets(&request.group, asked, deadline).await;
     Ok(match stored {
         Ok(stored) => {
             let offsets = stored.into_iter().map(stored_offset).collect();
@@ -163,7 +163,7 @@ async fn list_groups(
     context: Context,
     _: v1::ListGroupsRequest,
 ) -> Result<v1::ListGroupsResponse, Refusal> {
-    let (groups, shards) = context.broker.groups().list_groups();
+    let (groups, shards) = context.caller.list_groups();
     Ok(v1::ListGroupsResponse {
         groups: groups.iter().map(summary).collect(),
         shards: shards.into_iter().map(quipu_types::ShardId::get).collect(),
@@ -187,7 +187,7 @@ async fn describe_group(
     request: v1::DescribeGroupRequest,
 ) -> Result<v1::DescribeGroupResponse, Refusal> {
     let deadline = context.deadline(request.timeout_ms);
-    Ok(match context.broker.groups().describe_group(&request.group, deadline).await {
+    Ok(match context.caller.describe_group(&request.group, deadline).await {
         Ok(group) => described(group),
         Err(error) => v1::DescribeGroupResponse {
             error: Some(error_map::error(&error)),
@@ -256,7 +256,7 @@ async fn reset_offsets(
     let positions = positions(&request.offsets)?;
     let deadline = context.deadline(request.timeout_ms);
     let (group, fence) = (request.group, request.fence);
-    let reset = context.broker.groups().reset_offsets(&group, &positions, fence, deadline).await;
+    let reset = context.caller.reset_offsets(&group, &positions, fence, deadline).await;
     Ok(v1::ResetOffsetsResponse { error: reset.err().map(|error| error_map::error(&error)) })
 }
 
@@ -265,7 +265,7 @@ async fn delete_group(
     request: v1::DeleteGroupRequest,
 ) -> Result<v1::DeleteGroupResponse, Refusal> {
     let deadline = context.deadline(request.timeout_ms);
-    let deleted = context.broker.groups().delete_group(&request.group, deadline).await;
+    let deleted = context.caller.delete_group(&request.group, deadline).await;
     Ok(v1::DeleteGroupResponse { error: deleted.err().map(|error| error_map::error(&error)) })
 }
 

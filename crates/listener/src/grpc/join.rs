@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::iter;
 use std::net::SocketAddr;
 
+use quipu_broker::caller::Member;
 use quipu_connections::ConnectionHandle;
 use quipu_groups::{
-    Assignment, Assignor, GroupError, Heartbeat, Held, JoinCommand, Leaving, Membership,
-    Subscription, TopicSelection,
+    Assignment, Assignor, GroupError, Heartbeat, Held, JoinCommand, Leaving, Subscription,
+    TopicSelection,
 };
 use quipu_proto::v1;
 use quipu_runtime::OnExit;
@@ -76,13 +77,14 @@ impl MemberStream {
     async fn run(mut self, host: String) -> Result<(), End> {
         let first = tokio::select! {
             () = self.stopping.cancelled() => None,
+            error = self.context.caller.ended() => return Err(Refusal::from(error).into()),
             first = self.requests.message() => first.unwrap_or_default(),
         };
         let Some(first) = first else { return Ok(()) };
-        let begun = self.context.broker.clock().monotonic();
+        let begun = self.context.caller.clock().monotonic();
         let command = command(first, host)?;
-        let joined = self.context.broker.groups().join_group(command).await;
-        let took = self.context.broker.clock().monotonic().saturating_sub(begun);
+        let joined = self.context.caller.join_group(command).await;
+        let took = self.context.caller.clock().monotonic().saturating_sub(begun);
         let code = joined.as_ref().err().map(quipu_broker::OperationError::code);
         let answered = CompletedRequest { api: API, code, took, traceparent: "", records: None };
         self.context.answered(answered, iter::empty());
@@ -94,7 +96,7 @@ impl MemberStream {
         ended
     }
 
-    async fn serve(&mut self, membership: &mut Membership) -> Result<(), End> {
+    async fn serve(&mut self, membership: &mut Member) -> Result<(), End> {
         loop {
             // Assignment updates take priority over requests, so that the first response of a
             // stream is an assignment. Every response carries the epoch of the last assignment
@@ -105,12 +107,12 @@ impl MemberStream {
                 () = self.answers.closed() => return Ok(()),
                 assignment = membership.next_assignment() => {
                     let assignment = assignment?;
-                    let image = self.context.broker.image();
                     let name = |topic: &quipu_types::TopicId| {
-                        let found = image.topic_by_id(topic);
-                        found.map(|topic| topic.name.as_str().to_owned()).unwrap_or_default()
+                        let found = self.context.caller.broker().topic_name(topic);
+                        found.map(|name| name.to_string()).unwrap_or_default()
                     };
-                    self.send_response(membership, Some(message(&assignment, name))).await;
+                    let assignment = message(&assignment, name);
+                    self.send_response(membership, Some(assignment)).await;
                 }
                 request = self.requests.message() => {
                     let Ok(Some(request)) = request else { return Ok(()) };
@@ -124,7 +126,7 @@ impl MemberStream {
         }
     }
 
-    async fn send_response(&self, membership: &Membership, assignment: Option<v1::Assignment>) {
+    async fn send_response(&self, membership: &Member, assignment: Option<v1::Assignment>) {
         let interval = membership.heartbeat_interval().as_millis();
         let response = v1::JoinResponse {
             epoch: membership.epoch(),

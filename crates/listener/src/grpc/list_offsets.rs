@@ -16,7 +16,7 @@ pub(super) async fn handle(
 ) -> Result<v1::ListOffsetsResponse, Refusal> {
     let queries = queries(&request.queries)?;
     let deadline = context.deadline(request.timeout_ms);
-    let found = context.broker.list_offsets(&queries, deadline).await;
+    let found = context.caller.list_offsets(&queries, deadline).await;
     let answers = queries.iter().zip(found).map(|(query, found)| answer(query, found));
     Ok(v1::ListOffsetsResponse { answers: answers.collect() })
 }

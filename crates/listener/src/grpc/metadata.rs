@@ -18,7 +18,7 @@ pub(super) async fn handle(
     request: v1::MetadataRequest,
 ) -> Result<v1::MetadataResponse, Refusal> {
     let filter = filter(request)?;
-    let metadata = context.broker.cluster_metadata(&filter, context.deadline(0)).await;
+    let metadata = context.caller.cluster_metadata(&filter, context.deadline(0)).await;
     let mut yield_budget = YieldBudget::default();
     let mut topics = Vec::with_capacity(metadata.topics.len());
     for found in metadata.topics {

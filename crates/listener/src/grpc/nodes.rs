@@ -27,12 +27,13 @@ pub(super) async fn change(
         Some(Change::Activate(_)) => NodeChange::Activate,
         Some(Change::Decommission(_)) => NodeChange::Decommission,
         Some(Change::Replace(_)) => NodeChange::Replace,
+        Some(Change::Expel(_)) => NodeChange::Expel,
         Some(Change::Shrink(_)) => NodeChange::Shrink,
         None => return Err(Refusal::malformed("change", "no change is specified")),
     };
     let deadline = context.deadline(request.timeout_ms);
     let node = NodeId::new(request.node_id);
-    let changed = context.broker.change_node(node, change, deadline).await;
+    let changed = context.caller.change_node(node, change, deadline).await;
     Ok(v1::ChangeNodeResponse { error: changed.err().map(|error| error_map::error(&error)) })
 }
 
@@ -44,7 +45,7 @@ pub(super) async fn move_replicas(
     let deadline = context.deadline(request.timeout_ms);
     let shard = ShardId::new(request.shard);
     let to = request.to_nodes.into_iter().map(NodeId::new).collect();
-    let moved = context.broker.move_replicas(shard, to, deadline).await;
+    let moved = context.caller.move_replicas(shard, to, deadline).await;
     Ok(v1::MoveReplicasResponse { error: moved.err().map(|error| error_map::error(&error)) })
 }
 
@@ -54,12 +55,10 @@ pub(super) async fn rebalance(
     request: v1::RebalanceRequest,
 ) -> Result<v1::RebalanceResponse, Refusal> {
     let deadline = context.deadline(request.timeout_ms);
-    let broker = &context.broker;
-    let planned = match (request.cancel, request.validate_only) {
-        (true, true) => Ok(broker.planned_moves()),
-        (true, false) => broker.cancel_moves(deadline).await,
-        (false, true) => Ok(broker.preview_rebalance()),
-        (false, false) => broker.rebalance(request.at_once, deadline).await,
+    let planned = if request.cancel {
+        context.caller.cancel_moves(request.validate_only, deadline).await
+    } else {
+        context.caller.rebalance(request.at_once, request.validate_only, deadline).await
     };
     Ok(match planned {
         Ok(moves) => {

@@ -64,10 +64,15 @@ pub(crate) async fn run<P: Pipeline>(
     let mut settling: FuturesUnordered<BoxFuture<'static, P::Answer>> = FuturesUnordered::new();
     let mut settled: VecDeque<(Duration, Result<P::Answer, Status>)> = VecDeque::new();
     let mut has_ended = false;
+    let mut failure = None;
     loop {
         let unanswered = settling.len() + settled.len();
         let may_read = !has_ended && taking.is_none() && unanswered < P::UNANSWERED_MAX;
         if has_ended && taking.is_none() && unanswered == 0 {
+            // A status ends the call, so it must follow the responses.
+            if let Some(status) = failure {
+                let _ = stopping.run_until_cancelled(answers.send(Err(status))).await;
+            }
             break;
         }
         // Every arm is cancel-safe: reserving a channel slot, polling a future that is stored
@@ -93,7 +98,7 @@ pub(crate) async fn run<P: Pipeline>(
                 Some(Ok(request)) => taking = Some(pipeline.take(request)),
                 Some(Err(status)) => {
                     has_ended = true;
-                    settled.push_back((pipeline.now(), Err(status)));
+                    failure = Some(status);
                 }
                 None => has_ended = true,
             },

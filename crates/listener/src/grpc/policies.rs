@@ -18,7 +18,7 @@ pub(super) async fn set(
         settings: topics::config(request.config),
         is_validate_only: request.validate_only,
     };
-    Ok(match context.broker.set_policy(&set, deadline).await {
+    Ok(match context.caller.set_policy(&set, deadline).await {
         Ok(described) => v1::SetPolicyResponse { policy: Some(policy(&described)), error: None },
         Err(error) => v1::SetPolicyResponse { policy: None, error: Some(error_map::error(&error)) },
     })
@@ -31,7 +31,7 @@ pub(super) async fn delete(
 ) -> Result<v1::DeletePolicyResponse, Refusal> {
     let deadline = context.deadline(request.timeout_ms);
     let deleted =
-        context.broker.delete_policy(&request.pattern, request.validate_only, deadline).await;
+        context.caller.delete_policy(&request.pattern, request.validate_only, deadline).await;
     Ok(match deleted {
         Ok(described) => v1::DeletePolicyResponse { policy: Some(policy(&described)), error: None },
         Err(error) => {
@@ -45,7 +45,7 @@ pub(super) async fn list(
     context: Context,
     _: v1::ListPoliciesRequest,
 ) -> Result<v1::ListPoliciesResponse, Refusal> {
-    let policies = context.broker.policies(context.deadline(0)).await;
+    let policies = context.caller.policies(context.deadline(0)).await?;
     Ok(v1::ListPoliciesResponse { policies: policies.iter().map(policy).collect() })
 }
 

@@ -48,7 +48,7 @@ impl Pipeline for ProducePipeline {
     const UNANSWERED_MAX: usize = limits::CONNECTION_PRODUCE_IN_FLIGHT_MAX;
 
     fn now(&self) -> Duration {
-        self.context.broker.clock().monotonic()
+        self.context.caller.clock().monotonic()
     }
 
     fn responded(&self, took: Duration) {
@@ -63,7 +63,7 @@ impl Pipeline for ProducePipeline {
         Box::pin(async move {
             let request_id = request.request_id;
             let traceparent = traceparent(&request);
-            let begun = context.broker.clock().monotonic();
+            let begun = context.caller.clock().monotonic();
             let taken = guarded(API, take(&context, request, begun)).await.unwrap_or_else(Err);
             PendingResponse::new(async move {
                 let records = taken.as_ref().ok().map(|taken| taken.records);
@@ -75,7 +75,7 @@ impl Pipeline for ProducePipeline {
                     |refusal| refused(request_id, &refusal),
                     |results| v1::ProduceResponse { request_id, results, error: None },
                 );
-                let took = context.broker.clock().monotonic().saturating_sub(begun);
+                let took = context.caller.clock().monotonic().saturating_sub(begun);
                 let code = first_error(&response);
                 let traceparent = traceparent.as_str();
                 let partitions = response.results.iter();
@@ -136,10 +136,10 @@ async fn take(
     let counts = entries.iter().map(|entry| entry.batch.header().record_count.unsigned_abs());
     let records = counts.fold(0, u32::saturating_add);
     let permit = context.memory.take(bytes).await;
-    let deadline = Deadline::after(context.broker.clock(), timeout);
+    let deadline = Deadline::after(context.caller.clock(), timeout);
     let command = ProduceCommand { acks, deadline, begun, entries };
-    let futures = match context.broker.admit(command).await {
-        Ok(admitted) => context.broker.produce(admitted),
+    let futures = match context.caller.admit(command).await {
+        Ok(admitted) => context.caller.produce(admitted),
         Err(error) => {
             for slot in slots.iter_mut().filter(|slot| slot.refused.is_none()) {
                 slot.refused = Some(error.clone());

@@ -1,11 +1,15 @@
 //! Why a request is rejected as a whole, before it reaches the broker.
 
+use quipu_access::AccessError;
 use quipu_broker::OperationError;
 use quipu_types::{Effect, ErrorCode, Retry};
 
 /// A protocol-level error. The request was not executed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Refusal {
+    /// The caller may not make the request.
+    #[error(transparent)]
+    Access(#[from] AccessError),
     /// A field has an invalid value.
     #[error("{field}: {reason}")]
     Malformed {
@@ -53,6 +57,7 @@ impl Refusal {
 impl OperationError for Refusal {
     fn classify(&self) -> (ErrorCode, Effect, Retry) {
         match self {
+            Self::Access(error) => error.classify(),
             Self::Malformed { .. } => (ErrorCode::Malformed, Effect::None, Retry::Never),
             Self::TooLarge { .. } => (ErrorCode::RequestTooLarge, Effect::None, Retry::Never),
             Self::Acks { .. } => (ErrorCode::InvalidAcks, Effect::None, Retry::Never),
@@ -62,6 +67,7 @@ impl OperationError for Refusal {
 
     fn fields(&self) -> Vec<(&'static str, String)> {
         match self {
+            Self::Access(error) => error.fields(),
             Self::Malformed { field, .. } => vec![("field", field.clone())],
             Self::TooLarge { field, actual, limit } => vec![
                 ("field", field.clone()),

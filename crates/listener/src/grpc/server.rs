@@ -1,20 +1,24 @@
 //! The gRPC server: connection limits, services and shutdown.
 
-use quipu_broker::Broker;
+use quipu_broker::Gate;
 use quipu_connections::{ConnectionLayer, Port, WithMessages};
+use quipu_proto::v1::access_server::AccessServer;
 use quipu_proto::v1::admin_server::AdminServer;
 use quipu_proto::v1::cluster_server::ClusterServer;
 use quipu_proto::v1::groups_server::GroupsServer;
 use quipu_proto::v1::log_server::LogServer;
 use quipu_runtime::{OnExit, TaskGroup};
+use quipu_tls::Encryption;
 use quipu_types::limits;
 use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic_health::server::HealthReporter;
 
-use super::context::Context;
+use super::access::AccessService;
+use super::context::Shared;
 use super::groups::GroupsService;
 use super::health;
+use super::login::Authenticated;
 use super::services::{AdminService, ClusterService, LogService};
 use crate::config::{
     ADMIN_MESSAGE_BYTES_MAX, CONNECTION_STREAMS_MAX, CONNECTION_WINDOW_BYTES, FRAME_BYTES_MAX,
@@ -40,8 +44,8 @@ pub enum ServeError {
 /// # Errors
 /// [`ServeError`]: indicates a defect in the build.
 pub fn serve(
-    port: Port,
-    broker: Broker,
+    (port, encryption): (Port, Encryption),
+    gate: Gate,
     memory: RequestMemory,
     spans: Spans,
     tasks: &TaskGroup,
@@ -51,18 +55,22 @@ pub fn serve(
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(quipu_proto::DESCRIPTORS)
         .build_v1()?;
+    // If logins are required, only an authenticated call lifts the limits of a new connection.
+    let is_open = !gate.requires_login();
     let router = builder()
-        .layer(ConnectionLayer::all())
-        .add_routes(routes(&broker, memory, spans, &tasks))
+        .layer(ConnectionLayer::with_headers(move |_| is_open))
+        .add_routes(routes(&gate, memory, spans, &tasks))
         .add_service(tonic_health::pb::health_server::HealthServer::new(
             tonic_health::server::HealthService::from_health_reporter(reporter.clone()),
         ))
-        .add_service(reflection);
+        .add_service(Authenticated(gate.clone(), reflection));
     let token = tasks.token();
-    tasks.spawn("health", OnExit::StopNode, health::publish(broker, reporter));
+    tasks.spawn("health", OnExit::StopNode, health::publish(gate.broker().clone(), reporter));
     tasks.spawn_graceful("server", OnExit::StopNode, async move {
         let stopped = token.cancelled_owned();
-        if let Err(error) = router.serve_with_incoming_shutdown(port.incoming(), stopped).await {
+        if let Err(error) =
+            router.serve_with_incoming_shutdown(port.incoming(encryption), stopped).await
+        {
             tracing::error!(%error, "the client listener failed");
         }
     });
@@ -72,26 +80,23 @@ pub fn serve(
 /// Builds the client services without binding them to a socket, so that a simulator can call them
 /// too. Streams run in `tasks`.
 #[must_use]
-pub fn routes(broker: &Broker, memory: RequestMemory, spans: Spans, tasks: &TaskGroup) -> Routes {
-    let context = Context { broker: broker.clone(), memory, spans, tasks: tasks.child("streams") };
+pub fn routes(gate: &Gate, memory: RequestMemory, spans: Spans, tasks: &TaskGroup) -> Routes {
+    let shared = Shared { memory, spans, tasks: tasks.child("streams") };
+    let log = LogServer::new(LogService(shared.clone()))
+        .max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX);
+    let limit = ADMIN_MESSAGE_BYTES_MAX;
+    let admin = AdminServer::new(AdminService(shared.clone())).max_decoding_message_size(limit);
+    let groups = GroupsServer::new(GroupsService(shared.clone())).max_decoding_message_size(limit);
+    let cluster =
+        ClusterServer::new(ClusterService(shared.clone())).max_decoding_message_size(limit);
+    let access = AccessServer::new(AccessService(shared)).max_decoding_message_size(limit);
     Routes::default()
-        .add_service(WithMessages(
-            LogServer::new(LogService(context.clone()))
-                .max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX)
-                .max_encoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX),
-        ))
-        .add_service(
-            AdminServer::new(AdminService(context.clone()))
-                .max_decoding_message_size(ADMIN_MESSAGE_BYTES_MAX),
-        )
-        .add_service(
-            GroupsServer::new(GroupsService(context.clone()))
-                .max_decoding_message_size(ADMIN_MESSAGE_BYTES_MAX),
-        )
-        .add_service(
-            ClusterServer::new(ClusterService(context))
-                .max_decoding_message_size(ADMIN_MESSAGE_BYTES_MAX),
-        )
+        .add_service(Authenticated(gate.clone(), WithMessages(log)))
+        .add_service(Authenticated(gate.clone(), admin))
+        .add_service(Authenticated(gate.clone(), groups))
+        .add_service(Authenticated(gate.clone(), cluster))
+        .add_service(Authenticated(gate.clone(), access))
 }
 
 fn builder() -> Server {

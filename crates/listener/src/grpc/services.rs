@@ -1,6 +1,8 @@
 //! Implementations of the generated service traits. Each method delegates to the module for its
 //! request.
 
+use std::future::ready;
+
 use futures::StreamExt;
 use futures::stream;
 use quipu_connections::Messages;
@@ -11,25 +13,25 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::call::answer;
-use super::context::Context;
+use super::context::{Context, Shared};
 use super::fetch::{FetchAnswer, FetchPipeline};
 use super::pipeline::{self, Pipeline};
 use super::produce::ProducePipeline;
-use super::{cluster, init_producer, list_offsets, metadata, nodes, policies, topics};
+use super::{cluster, error_map, init_producer, list_offsets, metadata, nodes, policies, topics};
 use crate::config::STREAM_ANSWERS_MAX;
 use crate::metrics::StreamCount;
 
 /// `quipu.v1.Log`.
 #[derive(Debug)]
-pub(super) struct LogService(pub(super) Context);
+pub(super) struct LogService(pub(super) Shared);
 
 /// `quipu.v1.Admin`.
 #[derive(Debug)]
-pub(super) struct AdminService(pub(super) Context);
+pub(super) struct AdminService(pub(super) Shared);
 
 /// `quipu.v1.Cluster`.
 #[derive(Debug)]
-pub(super) struct ClusterService(pub(super) Context);
+pub(super) struct ClusterService(pub(super) Shared);
 
 /// Runs a stream in its own task, which ends with the stream.
 fn start<P: Pipeline>(
@@ -40,9 +42,14 @@ fn start<P: Pipeline>(
 ) -> ReceiverStream<Result<P::Answer, Status>> {
     let (answers, receiver) = mpsc::channel(STREAM_ANSWERS_MAX);
     let stopping = context.tasks.token();
+    let caller = context.caller.clone();
+    // When the credential ends, the stream responds to the requests that it has read, and then fails.
+    let ended = stream::once(async move { Err(error_map::status(&caller.ended().await)) }).boxed();
+    let requests = requests.map(Some).chain(stream::iter([None]));
+    let requests = stream::select(ended.map(Some), requests).take_while(|it| ready(it.is_some()));
     context.tasks.spawn_graceful(api, OnExit::Log, async move {
         let _count = StreamCount::new(api);
-        pipeline::run(pipeline, requests, answers, stopping).await;
+        pipeline::run(pipeline, requests.filter_map(ready), answers, stopping).await;
     });
     ReceiverStream::new(receiver)
 }
@@ -56,18 +63,19 @@ impl v1::log_server::Log for LogService {
         &self,
         request: Request<Streaming<v1::ProduceRequest>>,
     ) -> Result<Response<Self::ProduceStream>, Status> {
-        let pipeline = ProducePipeline::new(self.0.of(&request));
-        Ok(Response::new(start("produce", &self.0, pipeline, request.into_inner())))
+        let context = self.0.of(&request)?;
+        let pipeline = ProducePipeline::new(context.clone());
+        Ok(Response::new(start("produce", &context, pipeline, request.into_inner())))
     }
 
     async fn fetch(
         &self,
         request: Request<Streaming<v1::FetchRequest>>,
     ) -> Result<Response<Self::FetchStream>, Status> {
-        let client = request.remote_addr();
-        let share = client.map(|client| self.0.broker.fetch_share(client)).unwrap_or_default();
-        let pipeline = FetchPipeline::new(self.0.of(&request), share);
-        let answers = start("fetch", &self.0, pipeline, request.into_inner());
+        let (context, client) = (self.0.of(&request)?, request.remote_addr());
+        let share = client.map(|client| context.caller.fetch_share(client)).unwrap_or_default();
+        let pipeline = FetchPipeline::new(context.clone(), share);
+        let answers = start("fetch", &context, pipeline, request.into_inner());
         let answers =
             answers.map(|answer| answer.map(|FetchAnswer { response, permit }| (response, permit)));
         let mut response = Response::new(stream::empty());

@@ -29,7 +29,7 @@ pub(super) async fn create(
         config: config(request.config),
         is_validate_only: request.validate_only,
     };
-    Ok(match context.broker.create_topic(&create, deadline).await {
+    Ok(match context.caller.create_topic(&create, deadline).await {
         Ok(topic) => v1::CreateTopicResponse { topic: Some(description(&topic)), error: None },
         Err(error) => {
             v1::CreateTopicResponse { topic: None, error: Some(error_map::error(&error)) }
@@ -43,7 +43,7 @@ pub(super) async fn delete(
     request: v1::DeleteTopicRequest,
 ) -> Result<v1::DeleteTopicResponse, Refusal> {
     let deadline = context.deadline(request.timeout_ms);
-    Ok(match context.broker.delete_topic(&request.name, deadline).await {
+    Ok(match context.caller.delete_topic(&request.name, deadline).await {
         Ok(id) => {
             let topic_id = Bytes::copy_from_slice(&id.to_bytes());
             v1::DeleteTopicResponse { topic_id, error: None }
@@ -67,7 +67,7 @@ pub(super) async fn alter(
         reset: request.reset,
         is_validate_only: request.validate_only,
     };
-    Ok(match context.broker.alter_topic(&alter, deadline).await {
+    Ok(match context.caller.alter_topic(&alter, deadline).await {
         Ok(topic) => v1::AlterTopicResponse { topic: Some(description(&topic)), error: None },
         Err(error) => v1::AlterTopicResponse { topic: None, error: Some(error_map::error(&error)) },
     })
@@ -84,7 +84,7 @@ pub(super) async fn add_partitions(
         total: request.total,
         is_validate_only: request.validate_only,
     };
-    Ok(match context.broker.add_partitions(&add, deadline).await {
+    Ok(match context.caller.add_partitions(&add, deadline).await {
         Ok(grown) => v1::AddPartitionsResponse {
             topic: Some(description(&grown.topic)),
             partitions_before: grown.before,
@@ -122,7 +122,7 @@ pub(super) async fn move_partitions(
         Some(count) => Destination::Replication(u8::try_from(count).unwrap_or(u8::MAX)),
     };
     let asked = MovePartitions { name: request.name, to, is_validate_only: request.validate_only };
-    Ok(match context.broker.move_partitions(&asked, deadline).await {
+    Ok(match context.caller.move_partitions(&asked, deadline).await {
         Ok(topic) => v1::MovePartitionsResponse { topic: Some(description(&topic)), error: None },
         Err(error) => v1::MovePartitionsResponse {
             error: Some(error_map::error(&error)),
@@ -137,7 +137,7 @@ pub(super) async fn describe(
     request: v1::DescribeTopicsRequest,
 ) -> Result<v1::DescribeTopicsResponse, Refusal> {
     let names = validate::deduplicate(request.names, "names")?;
-    let described = context.broker.describe_topics(&names, context.deadline(0)).await;
+    let described = context.caller.describe_topics(&names, context.deadline(0)).await;
     let mut yield_budget = YieldBudget::default();
     let mut topics = Vec::with_capacity(described.len());
     for (name, topic) in described {
@@ -167,7 +167,7 @@ pub(super) async fn delete_records(
         before: target.before_offset.map(Offset::new),
     });
     let deletions = targets.map(async |target| {
-        let (log_start, error) = match context.broker.delete_records(&target, deadline).await {
+        let (log_start, error) = match context.caller.delete_records(&target, deadline).await {
             Ok(log_start) => (log_start.get(), None),
             Err(error) => (0, Some(error_map::error(&error))),
         };

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use quipu_broker::{Broker, OperationError};
+use quipu_broker::{Caller, OperationError};
 use quipu_kafka_wire::{ApiKey, KafkaError, RequestHeader};
 use quipu_runtime::Deadline;
 use quipu_types::{Effect, ErrorCode, NodeId, Offset, PartitionIndex};
@@ -19,7 +19,7 @@ use crate::config::{CALL_TIMEOUT_DEFAULT, CALL_TIMEOUT_MAX};
 /// The context passed to every handler.
 #[derive(Debug)]
 pub(super) struct Call<'a> {
-    pub(super) broker: &'a Broker,
+    pub(super) caller: &'a Caller,
     pub(super) config: &'a Config,
     pub(super) api: ApiKey,
     pub(super) version: i16,
@@ -38,14 +38,14 @@ pub(super) struct Failure {
 
 impl<'a> Call<'a> {
     pub(super) fn new(
-        broker: &'a Broker,
+        caller: &'a Caller,
         config: &'a Config,
         header: &'a RequestHeader,
         peer: SocketAddr,
     ) -> Self {
         let client_id = header.client_id.as_deref().unwrap_or_default();
         let (api, version) = (header.api, header.version);
-        Self { broker, config, api, version, client_id, peer, first_error: OnceLock::new() }
+        Self { caller, config, api, version, client_id, peer, first_error: OnceLock::new() }
     }
 
     /// The deadline of a request that asks for `timeout_ms`; 0 or less means the default.
@@ -54,13 +54,13 @@ impl<'a> Call<'a> {
             Ok(0) | Err(_) => CALL_TIMEOUT_DEFAULT,
             Ok(ms) => Duration::from_millis(ms).min(CALL_TIMEOUT_MAX),
         };
-        Deadline::after(self.broker.clock(), timeout)
+        Deadline::after(self.caller.clock(), timeout)
     }
 
     /// The Kafka address of a node. The metadata does not contain these addresses, so a node knows
     /// only its own.
     pub(super) fn address_of(&self, node: NodeId) -> Option<&Address> {
-        (node == self.broker.node()).then_some(&self.config.advertised)
+        (node == self.caller.node()).then_some(&self.config.advertised)
     }
 
     /// Kafka's code for `error` in this API. The first error of a request is recorded for metrics.

@@ -47,7 +47,7 @@ pub(super) async fn serve(
     };
     if let Some(reason) = closed.reason() {
         metrics::kafka_closed(reason);
-        log.closed(peer, &closed, env.broker.clock().monotonic());
+        log.closed(peer, &closed, env.gate.broker().clock().monotonic());
     }
 }
 
@@ -65,10 +65,13 @@ impl Client<'_> {
         // The port limits the bytes that it reads from a connection until this call.
         self.socket.get_ref().visitor().mark_valid();
         let (bytes, permit) = started.finish(&mut self.socket, &self.memory).await?;
-        let (header, request) = match Request::decode(bytes) {
+        let (header, request, trailing) = match Request::decode_prefix(bytes) {
             Ok(decoded) => decoded,
             Err(error) => return self.write(error.response().ok_or(error)?).await,
         };
+        if trailing > 0 {
+            metrics::kafka_trailing_bytes();
+        }
         // These requests can wait for minutes. The group coordinator has its own memory budget.
         let awaits_group = matches!(header.api, ApiKey::JoinGroup | ApiKey::SyncGroup);
         let _permit = permit.filter(|_| !awaits_group);

@@ -26,14 +26,15 @@ pub(super) async fn handle(
     resources.retain(|it| seen.insert((it.resource_type, it.resource_name.clone())));
     let names = resources.iter().filter(|it| it.resource_type == TOPIC);
     let names: Vec<&str> = names.map(|it| it.resource_name.as_str()).collect();
-    let mut topics = call.broker.topics_named(names, call.deadline(0)).await.into_iter();
-    let image = call.broker.image();
+    let mut topics = call.caller.topics_named(names, call.deadline(0)).await.into_iter();
     let mut budget = YieldBudget::default();
     let mut results = Vec::with_capacity(resources.len());
     for resource in resources {
         let entries = match resource.resource_type {
             TOPIC => match topics.next().expect("one result per name") {
-                Ok(topic) => Ok(config_map::describe_topic(&image.explained(&topic)).collect()),
+                Ok(topic) => {
+                    Ok(config_map::describe_topic(&call.caller.settings_of(&topic)).collect())
+                }
                 Err(error) => Err(call.failure(&error)),
             },
             NODE => node_entries(call, &resource.resource_name),
@@ -50,7 +51,7 @@ pub(super) async fn handle(
 }
 
 fn node_entries(call: &Call<'_>, name: &str) -> Result<Vec<Entry>, Failure> {
-    let node = call.broker.node();
+    let node = call.caller.node();
     // The empty name requests the settings that were changed for all nodes at run time.
     if name.is_empty() {
         return Ok(Vec::new());
@@ -59,7 +60,7 @@ fn node_entries(call: &Call<'_>, name: &str) -> Result<Vec<Entry>, Failure> {
         let message = format!("this is node {node}: send the request to the node that it names");
         return Err(call.reject(ErrorCode::Malformed, message));
     }
-    let replication = call.broker.image().default_replication();
+    let replication = call.caller.broker().default_replication();
     Ok(config_map::describe_node(&NodeFacts { node, replication, config: call.config }))
 }
 

@@ -6,7 +6,7 @@ use std::panic::AssertUnwindSafe;
 
 use futures::FutureExt;
 use quipu_broker::fetch::{FetchPermit, FetchQuota};
-use quipu_broker::metrics;
+use quipu_broker::{Caller, metrics};
 use quipu_kafka_wire::{Frame, Request, RequestHeader, Response};
 use quipu_types::{ErrorCode, limits};
 
@@ -26,6 +26,8 @@ pub(super) struct Session<'a> {
     env: &'a KafkaEnv,
     log: &'a ClientLog,
     peer: SocketAddr,
+    /// The Kafka port has no logins, so this is always anonymous.
+    caller: Caller,
     /// Created by the first Fetch request.
     fetch_quota: Option<FetchQuota>,
     rejections: Rejections,
@@ -33,7 +35,8 @@ pub(super) struct Session<'a> {
 
 impl<'a> Session<'a> {
     pub(super) fn new(env: &'a KafkaEnv, log: &'a ClientLog, peer: SocketAddr) -> Self {
-        Self { env, log, peer, fetch_quota: None, rejections: Rejections::default() }
+        let caller = env.gate.anonymous(Some(peer.ip().to_canonical()));
+        Self { env, log, peer, caller, fetch_quota: None, rejections: Rejections::default() }
     }
 
     /// Handles a request. Returns its response, if it has one, and a permit that must be held until
@@ -43,9 +46,10 @@ impl<'a> Session<'a> {
         header: &RequestHeader,
         request: Request,
     ) -> Result<Option<(Frame, FetchPermit)>, Closed> {
-        let KafkaEnv { broker, spans, config, .. } = self.env;
+        let KafkaEnv { gate, spans, config, .. } = self.env;
+        let (broker, caller) = (gate.broker(), self.caller.clone());
         let (api, begun) = (header.api.label(), broker.clock().monotonic());
-        let call = Call::new(broker, config, header, self.peer);
+        let call = Call::new(&caller, config, header, self.peer);
         let mut permit = FetchPermit::default();
         let handled = AssertUnwindSafe(self.route(&call, request, &mut permit)).catch_unwind();
         let response = handled.await.unwrap_or_else(|_| {
@@ -74,7 +78,7 @@ impl<'a> Session<'a> {
             }
             Request::Fetch(request) => {
                 let quota =
-                    self.fetch_quota.get_or_insert_with(|| call.broker.fetch_share(call.peer));
+                    self.fetch_quota.get_or_insert_with(|| call.caller.fetch_share(call.peer));
                 let response;
                 (response, *permit) = fetch::handle(call, quota, request).await;
                 response.into()

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quipu_broker::Broker;
+use quipu_broker::Gate;
 
 use super::address::Address;
 use crate::{RequestMemory, Spans};
@@ -25,7 +25,7 @@ pub struct Config {
 #[derive(Clone, Debug)]
 pub struct KafkaEnv {
     /// Executes the requests.
-    pub broker: Broker,
+    pub gate: Gate,
     /// The memory for requests, which all ports of the node share.
     pub memory: RequestMemory,
     /// The destination of request spans.

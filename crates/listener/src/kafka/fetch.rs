@@ -55,13 +55,13 @@ pub(super) async fn handle(
         positions: positions(&request.topics, &ids),
         bytes_min: bytes(request.min_bytes),
         bytes_max: bytes(request.max_bytes),
-        deadline: Deadline::after(call.broker.clock(), Duration::from_millis(wait_ms.into())),
+        deadline: Deadline::after(call.caller.clock(), Duration::from_millis(wait_ms.into())),
         // Kafka clients rotate their partitions themselves (KIP-74).
         first: 0,
         share: quota.clone(),
         lists_all: true,
     };
-    let Fetched { partitions, permit } = call.broker.fetch(command).await;
+    let Fetched { partitions, permit } = call.caller.fetch(command).await;
     let results =
         partitions.into_iter().map(|partition| partition.result.map_err(|error| call.fail(&error)));
     let mut results = without_gaps(call, results.collect()).await.into_iter();
@@ -91,7 +91,7 @@ async fn topic_ids(call: &Call<'_>, topics: &[FetchTopic]) -> Vec<Result<TopicId
         return topics.iter().map(|topic| Ok(TopicId::new(topic.topic_id))).collect();
     }
     let names: Vec<&str> = topics.iter().map(|topic| topic.topic.as_str()).collect();
-    let found = call.broker.topics_named(names, call.deadline(0)).await.into_iter();
+    let found = call.caller.topics_named(names, call.deadline(0)).await.into_iter();
     found.map(|topic| topic.map(|topic| topic.id).map_err(|error| call.fail(&error))).collect()
 }
 

@@ -14,7 +14,7 @@ pub(super) async fn handle(
     let issued = match request.transactional_id {
         Some(_) => Err(call.fail_with(ErrorCode::Malformed)),
         None => {
-            call.broker.init_producer(call.deadline(0)).await.map_err(|error| call.fail(&error))
+            call.caller.init_producer(call.deadline(0)).await.map_err(|error| call.fail(&error))
         }
     };
     match issued {

@@ -14,7 +14,7 @@ use super::call::{Call, partition_index, repeated, wire_offset};
 pub(super) async fn handle(call: &Call<'_>, request: ListOffsetsRequest) -> ListOffsetsResponse {
     let deadline = call.deadline(0);
     let names: Vec<&str> = request.topics.iter().map(|topic| topic.name.as_str()).collect();
-    let topics = call.broker.topics_named(names, deadline).await;
+    let topics = call.caller.topics_named(names, deadline).await;
     let mut queries = Vec::new();
     for (topic, found) in request.topics.iter().zip(topics) {
         let id = found.map(|topic| topic.id).map_err(|error| call.fail(&error));
@@ -27,7 +27,7 @@ pub(super) async fn handle(call: &Call<'_>, request: ListOffsetsRequest) -> List
         }
     }
     let valid: Vec<OffsetQuery> = queries.iter().flatten().copied().collect();
-    let mut found = call.broker.list_offsets(&valid, deadline).await.into_iter();
+    let mut found = call.caller.list_offsets(&valid, deadline).await.into_iter();
     let mut results = queries.into_iter().map(|query| {
         query?;
         found.next().expect("one result per query").map_err(|error| call.fail(&error))

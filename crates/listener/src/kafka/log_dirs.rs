@@ -16,7 +16,7 @@ pub(super) async fn handle(
 ) -> DescribeLogDirsResponse {
     let requested = request.topics.map(by_name);
     let mut topics = Vec::new();
-    for (name, topic) in call.broker.describe_topics(&[], call.deadline(0)).await {
+    for (name, topic) in call.caller.describe_topics(&[], call.deadline(0)).await {
         let Ok(topic) = topic else { continue };
         let listed = requested.as_ref().map(|requested| requested.get(&name));
         let partitions = (0..).zip(&topic.partitions).filter_map(|(partition_index, partition)| {

@@ -3,6 +3,7 @@
 use std::collections::{HashMap, HashSet};
 
 use futures::future::join_all;
+use quipu_broker::caller::Guarded;
 use quipu_broker::cluster::{NodeView, PartitionView, TopicFilter, TopicMissing, TopicView};
 use quipu_broker::topics::{CreateTopic, CreateTopicError, LookupError, YieldBudget};
 use quipu_kafka_wire::KafkaError;
@@ -23,10 +24,10 @@ const CREATE_WAIT_MS: i32 = 1_000;
 pub(super) async fn handle(call: &Call<'_>, request: MetadataRequest) -> MetadataResponse {
     let may_create = call.config.creates_topics && request.allow_auto_topic_creation;
     let filter = filter(request.topics, call.version);
-    let mut metadata = call.broker.cluster_metadata(&filter, call.deadline(0)).await;
+    let mut metadata = call.caller.cluster_metadata(&filter, call.deadline(0)).await;
     let created = if may_create { create(call, &metadata.topics).await } else { HashMap::new() };
     if !created.is_empty() {
-        metadata = call.broker.cluster_metadata(&filter, call.deadline(0)).await;
+        metadata = call.caller.cluster_metadata(&filter, call.deadline(0)).await;
     }
     let alive: Vec<NodeId> =
         metadata.nodes.iter().filter(|node| node.is_alive).map(|node| node.node).collect();
@@ -57,7 +58,7 @@ pub(super) async fn handle(call: &Call<'_>, request: MetadataRequest) -> Metadat
         brokers: metadata.nodes.into_iter().filter_map(|node| broker(call, node)).collect(),
         cluster_id: Some(metadata.cluster.to_string()),
         // Clients send administrative requests to the controller, and every node accepts them.
-        controller_id: broker_id(call.broker.node()),
+        controller_id: broker_id(call.caller.node()),
         topics,
         ..Default::default()
     }
@@ -65,14 +66,14 @@ pub(super) async fn handle(call: &Call<'_>, request: MetadataRequest) -> Metadat
 
 /// Handles DescribeCluster, whose response is that of Metadata without topics.
 pub(super) async fn describe_cluster(call: &Call<'_>) -> DescribeClusterResponse {
-    let metadata = call.broker.cluster_metadata(&TopicFilter::default(), call.deadline(0)).await;
+    let metadata = call.caller.cluster_metadata(&TopicFilter::default(), call.deadline(0)).await;
     let brokers = metadata.nodes.into_iter().filter_map(|node| broker(call, node));
     let brokers = brokers.map(|MetadataResponseBroker { node_id, host, port, rack }| {
         DescribeClusterBroker { broker_id: node_id, host, port, rack }
     });
     DescribeClusterResponse {
         cluster_id: metadata.cluster.to_string(),
-        controller_id: broker_id(call.broker.node()),
+        controller_id: broker_id(call.caller.node()),
         brokers: brokers.collect(),
         ..Default::default()
     }
@@ -100,7 +101,7 @@ fn filter(topics: Option<Vec<MetadataRequestTopic>>, version: i16) -> TopicFilte
 async fn create(
     call: &Call<'_>,
     topics: &[Result<TopicView, TopicMissing>],
-) -> HashMap<String, Result<(), CreateTopicError>> {
+) -> HashMap<String, Result<(), Guarded<CreateTopicError>>> {
     let deadline = call.deadline(CREATE_WAIT_MS);
     let mut creations = Vec::new();
     for topic in topics {
@@ -109,7 +110,7 @@ async fn create(
         {
             let topic = CreateTopic { name: name.clone(), ..CreateTopic::default() };
             creations.push(async move {
-                let created = call.broker.create_topic(&topic, deadline).await;
+                let created = call.caller.create_topic(&topic, deadline).await;
                 (topic.name, created.map(drop))
             });
         }

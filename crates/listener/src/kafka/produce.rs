@@ -30,7 +30,7 @@ pub(super) async fn handle(
     rejections: &mut Rejections,
     request: ProduceRequest,
 ) -> Result<Option<ProduceResponse>, Closed> {
-    let begun = call.broker.clock().monotonic();
+    let begun = call.caller.clock().monotonic();
     let deadline = call.deadline(request.timeout_ms);
     let (mut responses, entries) = check(call, &request, deadline).await;
     // Not `Acks::Leader` for `acks=1`, because the response must contain the offset, which is
@@ -76,7 +76,7 @@ async fn check(
     deadline: Deadline,
 ) -> (Vec<TopicProduceResponse>, Vec<ProduceEntry>) {
     let names: Vec<&str> = request.topic_data.iter().map(|topic| topic.name.as_str()).collect();
-    let topics = call.broker.topics_named(names, deadline).await;
+    let topics = call.caller.topics_named(names, deadline).await;
     let mut entries = Vec::new();
     let responses = request.topic_data.iter().zip(topics).map(|(data, topic)| {
         let topic = check_request(call, request.acks)
@@ -126,8 +126,8 @@ async fn append(
     begun: Duration,
 ) -> Vec<Result<Produced, ProduceError>> {
     let count = entries.len();
-    match call.broker.admit(ProduceCommand { acks, deadline, begun, entries }).await {
-        Ok(admitted) => join_all(call.broker.produce(admitted)).await,
+    match call.caller.admit(ProduceCommand { acks, deadline, begun, entries }).await {
+        Ok(admitted) => join_all(call.caller.produce(admitted)).await,
         Err(error) => vec![Err(error); count],
     }
 }

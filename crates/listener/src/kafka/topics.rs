@@ -54,7 +54,7 @@ async fn create_one(
 ) -> Result<TopicDescription, Failure> {
     let topic = topic?;
     check_deadline(call, deadline)?;
-    call.broker.create_topic(&topic, deadline).await.map_err(|error| call.failure(&error))
+    call.caller.create_topic(&topic, deadline).await.map_err(|error| call.failure(&error))
 }
 
 fn new_topic(
@@ -67,7 +67,7 @@ fn new_topic(
         let message = format!("{partitions} partitions are not valid: use 1 or more, or -1");
         call.reject(ErrorCode::InvalidPartitions, message)
     })?;
-    let default = call.broker.image().default_replication();
+    let default = call.caller.broker().default_replication();
     let replication = positive(replication, default.into()).ok_or_else(|| {
         let message =
             format!("replication factor {replication} is not valid: use 1 or more, or -1");
@@ -164,13 +164,13 @@ async fn delete_one(
             return Err(call.reject(ErrorCode::Malformed, "set either the topic's name or its id"));
         }
     };
-    let deleted = call.broker.delete_topic(&name, deadline).await;
+    let deleted = call.caller.delete_topic(&name, deadline).await;
     deleted.map(|id| (name, id)).map_err(|error| call.failure(&error))
 }
 
 async fn name_of(call: &Call<'_>, id: TopicId, deadline: Deadline) -> Result<String, Failure> {
     let filter = TopicFilter { ids: vec![id], ..TopicFilter::default() };
-    let mut metadata = call.broker.cluster_metadata(&filter, deadline).await;
+    let mut metadata = call.caller.cluster_metadata(&filter, deadline).await;
     match metadata.topics.pop().expect("one result per id") {
         Ok(view) => Ok(view.topic.name.to_string()),
         Err(TopicMissing::Id { error, .. }) => Err(call.failure(&error)),
@@ -180,7 +180,7 @@ async fn name_of(call: &Call<'_>, id: TopicId, deadline: Deadline) -> Result<Str
 
 /// Prevents a long request from starting more changes after its client has stopped waiting.
 fn check_deadline(call: &Call<'_>, deadline: Deadline) -> Result<(), Failure> {
-    if deadline.is_past(call.broker.clock()) {
+    if deadline.is_past(call.caller.clock()) {
         let message = "the request timed out before this topic was processed";
         return Err(call.reject(ErrorCode::DeadlineExceeded, message));
     }

@@ -1,10 +1,11 @@
 //! Encodes the metadata as table rows, and as one document for snapshots. It uses JSON because the
 //! data is small and JSON is readable when troubleshooting. The tables have their own checksums.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quipu_access::Directory;
 use quipu_consensus::AppliedState;
 use quipu_types::{ClusterId, DirectoryId, EntryId, FormatLevel, MetadataVersion, NodeId, ShardId};
 use serde::{Deserialize, Serialize};
@@ -42,6 +43,11 @@ struct Core {
     /// Omitted while empty, so that a release without policies can read the row.
     #[serde(default, skip_serializing_if = "Policies::is_empty")]
     policies: Policies,
+    /// These two are empty, and omitted, below format level 2.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    expelled: BTreeSet<NodeId>,
+    #[serde(default, skip_serializing_if = "Directory::is_empty")]
+    access: Arc<Directory>,
     next_shard: u32,
     next_replica: u64,
     next_producer: i64,
@@ -65,6 +71,8 @@ impl Core {
             removed: image.removed.clone(),
             planned: image.planned.clone(),
             policies: Policies::clone(&image.policies),
+            expelled: image.expelled.clone(),
+            access: Arc::clone(&image.access),
             next_shard: state.next_shard,
             next_replica: state.next_replica,
             next_producer: state.next_producer,
@@ -87,6 +95,8 @@ impl Core {
         image.level = self.level;
         image.slices = self.slices;
         image.policies = Arc::new(self.policies);
+        image.expelled = self.expelled;
+        image.access = self.access;
         image.founders = self.founders;
         image.nodes = self.nodes;
         image.removed = self.removed;

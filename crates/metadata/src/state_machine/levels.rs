@@ -14,6 +14,14 @@ pub(super) fn check(image: &Image, new: &NodeRegistration) -> Result<(), Refusal
     Err(Refusal::LevelNotRead { node: new.node, known: image.level, levels: new.levels })
 }
 
+/// Checks that the cluster is finalized at the level that introduced a command.
+pub(crate) fn require(image: &Image, required: FormatLevel) -> Result<(), Refusal> {
+    if image.level >= required {
+        return Ok(());
+    }
+    Err(Refusal::LevelRequired { required, known: image.level })
+}
+
 /// Allows nodes to write the formats of a level. For a node that is down, the levels of its last
 /// registration count, because it may restart with the same release.
 pub(super) fn finalize(

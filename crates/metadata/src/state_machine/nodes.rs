@@ -17,6 +17,9 @@ pub(super) fn set_state(
     to: NodeState,
 ) -> Result<Outcome, Refusal> {
     check_known(&state.image, node)?;
+    if to != NodeState::Decommissioning && state.image.expelled.contains(&node) {
+        return Err(Refusal::NodeRemoved { node });
+    }
     if to == NodeState::Decommissioning {
         let left = others(&state.image, node);
         let wide = wider_than(&state.image, left.len());
@@ -47,6 +50,13 @@ pub(super) fn shrink(state: &mut State, node: NodeId) -> Result<Outcome, Refusal
         }
     }
     set_state(state, node, NodeState::Decommissioning)
+}
+
+/// Decommissions a node that is no longer trusted. Unlike a decommissioning, this cannot be undone.
+pub(super) fn expel(state: &mut State, node: NodeId) -> Result<Outcome, Refusal> {
+    let outcome = set_state(state, node, NodeState::Decommissioning)?;
+    state.image.expelled.insert(node);
+    Ok(outcome)
 }
 
 /// Permanently removes a node that hosts no replica.

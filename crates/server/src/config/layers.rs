@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::setting::{SETTINGS, Setting, find, nearest};
+use super::setting::{Kind, SETTINGS, Setting, find, nearest};
 
 /// Where a value was set.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -261,6 +261,18 @@ impl Layers {
 
     fn set(&mut self, key: &str, text: String, origin: Origin) -> Result<(), ConfigError> {
         let setting = find(key).ok_or_else(|| unknown(key, origin.clone()))?;
+        let is_reference = text.is_empty() || text.starts_with("file:") || text.starts_with("env:");
+        if setting.kind == Kind::Secret && !is_reference {
+            // The value is probably the secret itself, so it must not be stored or shown.
+            let reason = "write file:PATH or env:NAME; the secret itself would be visible in \
+                          process lists and in `quipu config show`";
+            return Err(ConfigError::Value {
+                origin,
+                key: key.to_owned(),
+                value: "…".to_owned(),
+                reason: reason.to_owned(),
+            });
+        }
         self.values.insert(setting.key, Resolved { text, origin });
         Ok(())
     }

@@ -5,15 +5,15 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use quipu_connections::Limits;
-use quipu_types::{ByteCount, NodeId};
+use quipu_types::NodeId;
 use tracing_subscriber::EnvFilter;
 
-use super::layers::{ConfigError, Layers, Resolved};
-use super::setting::{Kind, find};
+use super::layers::{ConfigError, Layers};
+use super::reader::{Reader, parse_duration_ms};
 use super::{
     CanaryConfig, ClusterConfig, Config, JournalConfig, KafkaConfig, KafkaListener, LimitsConfig,
-    ListenersConfig, LogConfig, LogFormat, NodeConfig, Quarantine, RaftConfig, StorageConfig,
-    TracingConfig,
+    ListenersConfig, LogConfig, LogFormat, NodeConfig, Quarantine, RaftConfig, SecurityConfig,
+    StorageConfig, TracingConfig,
 };
 
 impl Config {
@@ -41,6 +41,7 @@ impl Config {
             node,
             cluster,
             listeners,
+            security: SecurityConfig::parse(&reader)?,
             kafka: KafkaConfig {
                 creates_topics: reader.boolean("kafka.create-topics")?,
                 group_initial_delay: reader.duration("kafka.group-initial-delay")?,
@@ -120,74 +121,19 @@ impl Config {
                 bootstrap.len()
             ));
         }
+        let is_closed = self.security.requires_tls() || self.security.requires_login();
+        if let Some(kafka) = self.listeners.kafka.first().filter(|_| is_closed) {
+            return contradiction(format!(
+                "listeners.{} has no TLS and no logins yet, but tls.client or auth.client is \
+                 require: close the Kafka port",
+                kafka.name
+            ));
+        }
         Ok(())
     }
 }
 
-struct Reader<'a> {
-    layers: &'a Layers,
-}
-
 impl Reader<'_> {
-    fn parse<T>(
-        &self,
-        key: &'static str,
-        parse: impl FnOnce(&str) -> Result<T, String>,
-    ) -> Result<T, ConfigError> {
-        let Resolved { text, origin } = self.layers.get(key)?;
-        parse(text).map_err(|reason| ConfigError::Value {
-            origin: origin.clone(),
-            key: key.to_owned(),
-            value: text.clone(),
-            reason,
-        })
-    }
-
-    fn bounded(
-        &self,
-        key: &'static str,
-        parse: impl FnOnce(&str) -> Result<u64, String>,
-    ) -> Result<u64, ConfigError> {
-        let kind = find(key).expect("the key is in the table of settings").kind;
-        let (Kind::Number { min, max }
-        | Kind::Bytes { min, max }
-        | Kind::Duration { min_ms: min, max_ms: max }) = kind
-        else {
-            unreachable!("{key} has no bounds");
-        };
-        self.parse(key, |text| {
-            let value = parse(text)?;
-            let fits = (min..=max).contains(&value);
-            fits.then_some(value).ok_or_else(|| format!("out of bounds; expected a {kind}"))
-        })
-    }
-
-    fn number(&self, key: &'static str) -> Result<u64, ConfigError> {
-        self.bounded(key, |text| text.trim().parse().map_err(|_| "not a whole number".to_owned()))
-    }
-
-    fn count(&self, key: &'static str) -> Result<usize, ConfigError> {
-        Ok(usize::try_from(self.number(key)?).expect("the setting's bounds were checked"))
-    }
-
-    fn bytes(&self, key: &'static str) -> Result<u64, ConfigError> {
-        self.bounded(key, |text| {
-            text.parse::<ByteCount>().map(ByteCount::get).map_err(|error| error.to_string())
-        })
-    }
-
-    fn duration(&self, key: &'static str) -> Result<Duration, ConfigError> {
-        self.bounded(key, parse_duration_ms).map(Duration::from_millis)
-    }
-
-    fn boolean(&self, key: &'static str) -> Result<bool, ConfigError> {
-        self.parse(key, |text| text.parse().map_err(|_| "expected true or false".to_owned()))
-    }
-
-    fn text(&self, key: &'static str) -> Result<String, ConfigError> {
-        Ok(self.layers.get(key)?.text.clone())
-    }
-
     fn log_filter(&self, key: &'static str) -> Result<String, ConfigError> {
         self.parse(key, |text| match EnvFilter::try_new(text) {
             Ok(_) => Ok(text.to_owned()),
@@ -323,16 +269,6 @@ impl Reader<'_> {
             _ => Err("expected auto or refuse".to_owned()),
         })
     }
-}
-
-fn parse_duration_ms(text: &str) -> Result<u64, String> {
-    let bad = || "not a duration, for example 150ms, 30s or 5m".to_owned();
-    // The syntax of topic settings has days, which jiff's lacks.
-    if let Some(ms) = quipu_metadata::topic_config::parse_duration(text) {
-        return Ok(ms);
-    }
-    let span: jiff::SignedDuration = text.trim().parse().map_err(|_| bad())?;
-    u64::try_from(span.as_millis()).map_err(|_| bad())
 }
 
 fn wildcard(listener: SocketAddr) -> String {

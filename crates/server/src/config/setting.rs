@@ -32,6 +32,8 @@ pub enum Kind {
     OptionalAddress,
     /// Any text.
     Text,
+    /// `file:PATH` or `env:NAME`, or empty for none.
+    Secret,
     /// A list of `node-id@host:port`.
     Peers,
     /// One of these words.
@@ -53,6 +55,7 @@ pub struct Setting {
     pub doc: &'static str,
 }
 
+const ENFORCEMENT: Kind = Kind::OneOf(&["auto", "off", "accept", "require"]);
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
 
@@ -85,6 +88,14 @@ pub const SETTINGS: &[Setting] = &[
         default: Some("2"),
         doc: "Number of runtime worker threads, in addition to the journal's own thread. Two suit \
              a small machine; on a dedicated machine, use the number of cores.",
+    },
+    Setting {
+        key: "cluster.name",
+        kind: Kind::Text,
+        default: Some("quipu"),
+        doc: "The name in the certificates of nodes and users, as given to `quipu cert init`. \
+             Give each cluster its own name, so that a certificate of one is not valid in \
+             another.",
     },
     Setting {
         key: "cluster.bootstrap",
@@ -177,6 +188,129 @@ pub const SETTINGS: &[Setting] = &[
         default: Some(""),
         doc: "The host:port advertised to the clients of listeners.kafka-external. If empty, the \
              listener's own address is used, which must then not be a wildcard.",
+    },
+    Setting {
+        key: "listeners.insecure",
+        kind: Kind::OneOf(&["true", "false"]),
+        default: Some("false"),
+        doc: "Allows a new node to listen beyond loopback without requiring TLS and logins, and \
+             accepts tokens without TLS. Use it only if the network itself is protected.",
+    },
+    Setting {
+        key: "tls.certificate",
+        kind: Kind::Text,
+        default: Some(""),
+        doc: "PEM file with the node's certificate, followed by any intermediate certificates. \
+             Setting it turns on TLS and logins on all ports, unless the three settings that \
+             default to auto are changed.",
+    },
+    Setting {
+        key: "tls.key",
+        kind: Kind::Text,
+        default: Some(""),
+        doc: "PEM file with the certificate's private key. It must not be readable by every \
+             user.",
+    },
+    Setting {
+        key: "tls.ca",
+        kind: Kind::Text,
+        default: Some(""),
+        doc: "PEM file with the CAs of client certificates and of other nodes. Every CA in it \
+             can issue a certificate for admin.",
+    },
+    Setting {
+        key: "tls.crl",
+        kind: Kind::Text,
+        default: Some(""),
+        doc: "PEM file with certificate revocation lists, one per CA. Open connections of a \
+             revoked certificate are closed. An overdue list is still applied, and a CA without \
+             a list is accepted.",
+    },
+    Setting {
+        key: "tls.client",
+        kind: ENFORCEMENT,
+        default: Some("auto"),
+        doc: "TLS on the client port. accept serves both TLS and plain text, for securing a \
+             running cluster. auto is require if tls.certificate is set, and otherwise off.",
+    },
+    Setting {
+        key: "tls.peer",
+        kind: ENFORCEMENT,
+        default: Some("auto"),
+        doc: "TLS between nodes. With accept, the node serves both, and connects in plain text \
+             to nodes without TLS. auto follows tls.client, or is require if only tls.peer- \
+             certificate is set.",
+    },
+    Setting {
+        key: "tls.peer-certificate",
+        kind: Kind::Text,
+        default: Some(""),
+        doc: "The certificate for the links between nodes, if it differs from tls.certificate. \
+             It needs the usage client auth, which public CAs do not issue.",
+    },
+    Setting {
+        key: "tls.peer-key",
+        kind: Kind::Text,
+        default: Some(""),
+        doc: "The key of tls.peer-certificate.",
+    },
+    Setting {
+        key: "tls.peer-ca",
+        kind: Kind::Text,
+        default: Some(""),
+        doc: "The CAs of the nodes' certificates, if they differ from tls.ca.",
+    },
+    Setting {
+        key: "tls.peer-names",
+        kind: Kind::Text,
+        default: Some(""),
+        doc: "The URI or DNS name in a node's certificate, where {node} stands for its id. If \
+             empty, spiffe://CLUSTER/node/{node} with the value of cluster.name. Without \
+             {node}, all nodes share a name, and any of them can act as any other.",
+    },
+    Setting {
+        key: "tls.reload-interval",
+        kind: Kind::Duration { min_ms: 100, max_ms: 86_400_000 },
+        default: Some("10s"),
+        doc: "Interval between checks of the TLS files. Changed files are used for new \
+             connections if they are valid together.",
+    },
+    Setting {
+        key: "auth.client",
+        kind: ENFORCEMENT,
+        default: Some("auto"),
+        doc: "Logins and access rules. With off, every client may do everything. accept rejects \
+             wrong credentials but denies nothing; `quipu access denied` lists what require \
+             would deny. auto follows tls.client.",
+    },
+    Setting {
+        key: "auth.client-certificate",
+        kind: Kind::OneOf(&["optional", "required"]),
+        default: Some("optional"),
+        doc: "Whether every client must present a certificate, even one that logs in with a \
+             token.",
+    },
+    Setting {
+        key: "auth.admins",
+        kind: Kind::Text,
+        default: Some("admin"),
+        doc: "The users that may do everything. No rule applies to them, so no rule can lock \
+             them out.",
+    },
+    Setting {
+        key: "auth.admin-token",
+        kind: Kind::Secret,
+        default: Some(""),
+        doc: "A token of at least 32 characters that logs in as admin, for clusters without \
+             client certificates. It works even while the metadata group is down.",
+    },
+    Setting {
+        key: "auth.certificate-names",
+        kind: Kind::Text,
+        default: Some(""),
+        doc: "Maps the certificates of an external CA to users, as [\"cn:(.+) -> corp/$1\", …]. \
+             A mapping starts with cn:, uri: or dns:, and its regular expression must match the \
+             whole name. The result must have a prefix. The first match counts.",
     },
     Setting {
         key: "kafka.create-topics",
@@ -460,6 +594,7 @@ impl std::fmt::Display for Kind {
             Self::Address => f.write_str("ip:port"),
             Self::OptionalAddress => f.write_str("ip:port, or empty"),
             Self::Text => f.write_str("text"),
+            Self::Secret => f.write_str("file:PATH or env:NAME"),
             Self::Peers => f.write_str("list of id@host:port"),
             Self::OneOf(words) => f.write_str(&words.join(", ")),
             Self::Flush => f.write_str("always, or a duration"),

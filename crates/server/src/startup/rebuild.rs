@@ -10,10 +10,12 @@ use quipu_types::{ByteCount, ReplicaId};
 
 use crate::config::{Config, Quarantine};
 use crate::progress::StartProgress;
+use crate::security::Security;
 
 /// A node that lost its Raft state, and the reason. The node has opened nothing but its identity.
 pub(super) struct Lost<'a> {
     pub(super) config: &'a Config,
+    pub(super) security: &'a Security,
     pub(super) clock: &'a Clock,
     pub(super) tasks: &'a TaskGroup,
     pub(super) identity: &'a Identity,
@@ -51,7 +53,12 @@ impl Lost<'_> {
 
     async fn request_replicas(&self, tasks: &TaskGroup) -> anyhow::Result<ReplicaId> {
         let images = Images::default();
-        let consensus = super::consensus(self.config, self.clock, tasks, (self.identity, &images));
+        let consensus = super::consensus(
+            (self.config, self.security),
+            self.clock,
+            tasks,
+            (self.identity, &images),
+        );
         let bootstrap = &self.config.cluster.bootstrap;
         let identity = self.identity.clone();
         let client = RebuildClient::new(identity, consensus.clone(), self.clock.clone(), bootstrap);

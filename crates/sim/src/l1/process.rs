@@ -209,8 +209,12 @@ impl Process {
             duties: vec![groups.clone()],
         };
         let broker = Broker::start(Arc::clone(&node), Hosting::start(&node, env), groups);
-        let routes =
-            quipu_listener::routes(&broker, Default::default(), Default::default(), &self.tasks);
+        let routes = quipu_listener::routes(
+            &quipu_broker::Gate::new(broker.clone(), Default::default(), Vec::new),
+            Default::default(),
+            Default::default(),
+            &self.tasks,
+        );
         let _ = self.routes.set(routes.prepare());
         let mut count = self.count.subscribe();
         let all = self.cluster_env.shards().count();

@@ -182,6 +182,9 @@ impl Sender {
             partition.queue.stream_lost(link, effect);
             partition.last_error = Some(error.clone());
             self.ready.push_back(key);
+            if error.is_denied() {
+                self.refuse_all(key, |effect| with_effect(error.clone(), effect));
+            }
         }
         for partition in self.partitions.values_mut() {
             if partition.leader == Some(link.node) {

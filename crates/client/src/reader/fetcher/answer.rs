@@ -33,6 +33,7 @@ impl Fetcher {
             LinkEvent::Response { link, address, response } => {
                 self.on_response(link, &address, response, output)
             }
+            LinkEvent::Down { error, .. } if error.is_denied() => Err(error),
             LinkEvent::Down { link, error, .. } => {
                 self.on_down(link, &error);
                 Ok(())

@@ -23,7 +23,7 @@ pub(in crate::kafka) fn list_groups(
     request: ListGroupsRequest,
 ) -> ListGroupsResponse {
     let (states, types) = (Filter::new(&request.states_filter), Filter::new(&request.types_filter));
-    let (mut groups, _) = call.broker.groups().list_groups();
+    let (mut groups, _) = call.caller.list_groups();
     groups.retain(|group| types.accepts(GROUP_TYPE) && states.accepts(state(group.phase)));
     let groups = groups.into_iter().map(|group| ListedGroup {
         group_id: group.name.into(),
@@ -54,7 +54,7 @@ pub(in crate::kafka) fn describe_groups(
 ) -> DescribeGroupsResponse {
     let mut seen = BTreeSet::new();
     let groups = request.groups.iter().filter(|name| seen.insert(*name)).map(|name| {
-        let group = match call.broker.groups().describe_as_classic(name) {
+        let group = match call.caller.describe_as_classic(name) {
             Ok(Some(group)) => described(group),
             Ok(None) => DescribedGroup { group_state: DEAD.to_owned(), ..Default::default() },
             Err(error) => {

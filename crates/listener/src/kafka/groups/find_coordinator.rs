@@ -49,7 +49,7 @@ fn find(call: &Call<'_>, key_type: i8, key: String) -> Coordinator {
 }
 
 fn of_group(call: &Call<'_>, group: &str) -> Result<Coordinator, GroupError> {
-    let node = call.broker.groups().find_coordinator(group)?;
+    let node = call.caller.find_coordinator(group)?;
     let address = call.address_of(node).ok_or(GroupError::NotCoordinator { leader: Some(node) })?;
     Ok(Coordinator {
         node_id: broker_id(node),

@@ -80,7 +80,7 @@ async fn join(call: &Call<'_>, request: JoinGroupRequest) -> Result<Joined, Grou
         protocol_type: request.protocol_type,
         protocols: protocols.map(|it| Protocol { name: it.name, metadata: it.metadata }).collect(),
     };
-    call.broker.groups().join_classic(&request.group_id, join).await
+    call.caller.join_classic(&request.group_id, join).await
 }
 
 /// A new member id. It starts with the client id, so that operators recognize the member.
@@ -119,11 +119,11 @@ async fn sync(call: &Call<'_>, request: SyncGroupRequest) -> Result<Synced, Grou
         protocol: request.protocol_name,
         assignments: assignments.collect(),
     };
-    call.broker.groups().sync_classic(&request.group_id, sync).await
+    call.caller.sync_classic(&request.group_id, sync).await
 }
 
 pub(in crate::kafka) fn heartbeat(call: &Call<'_>, request: HeartbeatRequest) -> HeartbeatResponse {
-    let (groups, generation) = (call.broker.groups(), Generation::new(request.generation_id));
+    let (groups, generation) = (call.caller, Generation::new(request.generation_id));
     let result = groups.heartbeat_classic(&request.group_id, &request.member_id, generation);
     HeartbeatResponse { error_code: result_code(call, result), ..Default::default() }
 }
@@ -132,7 +132,7 @@ pub(in crate::kafka) fn leave_group(
     call: &Call<'_>,
     request: LeaveGroupRequest,
 ) -> LeaveGroupResponse {
-    let (groups, group) = (call.broker.groups(), request.group_id.as_str());
+    let (groups, group) = (call.caller, request.group_id.as_str());
     if call.version < LEAVE_BATCHED {
         let results = groups.leave_classic(group, std::iter::once(request.member_id.as_str()));
         let result = results.and_then(|results| results.into_iter().collect());

@@ -60,7 +60,7 @@ pub(in crate::kafka) async fn offset_commit(
     let is_member = generation >= 0 || !request.member_id.is_empty();
     let member = is_member.then(|| (request.member_id, Generation::new(generation)));
     let commit = ClassicCommit { group: request.group_id, member, positions };
-    let committed = call.broker.groups().commit_classic(commit, deadline).await;
+    let committed = call.caller.commit_classic(commit, deadline).await;
     let partitions = topics.iter_mut().flat_map(|topic| &mut topic.partitions);
     match committed {
         Ok(results) => {
@@ -142,7 +142,7 @@ async fn fetch_requested(
     for (indexes, id) in requested.values().zip(&ids) {
         partitions.extend(indexes.iter().filter_map(|index| partition_id(*id, *index)));
     }
-    let stored = call.broker.groups().fetch_offsets(group, Some(&partitions), deadline).await;
+    let stored = call.caller.fetch_offsets(group, Some(&partitions), deadline).await;
     let stored = stored.map_err(|error| error_code(call, &error))?;
     let mut stored: BTreeMap<_, _> = stored.into_iter().map(|it| (it.partition, it)).collect();
     let topics = requested.iter().zip(ids).map(|((name, indexes), id)| {
@@ -160,18 +160,17 @@ async fn fetch_all(
     group: &str,
     deadline: Deadline,
 ) -> Result<Vec<OffsetFetchResponseTopic>, GroupError> {
-    let stored = call.broker.groups().fetch_offsets(group, None, deadline).await?;
-    let image = call.broker.image();
-    let mut topics: BTreeMap<&str, Vec<OffsetFetchResponsePartition>> = BTreeMap::new();
+    let stored = call.caller.fetch_offsets(group, None, deadline).await?;
+    let mut topics: BTreeMap<_, Vec<OffsetFetchResponsePartition>> = BTreeMap::new();
     for stored in stored {
-        let Some(topic) = image.topic_by_id(&stored.partition.topic) else { continue };
+        let Some(topic) = call.caller.broker().topic_name(&stored.partition.topic) else {
+            continue;
+        };
         let Ok(index) = i32::try_from(stored.partition.index.get()) else { continue };
-        topics.entry(topic.name.as_str()).or_default().push(fetched_partition(index, Some(stored)));
+        topics.entry(topic.to_string()).or_default().push(fetched_partition(index, Some(stored)));
     }
     let topics = topics.into_iter();
-    Ok(topics
-        .map(|(name, partitions)| OffsetFetchResponseTopic { name: name.into(), partitions })
-        .collect())
+    Ok(topics.map(|(name, partitions)| OffsetFetchResponseTopic { name, partitions }).collect())
 }
 
 fn fetched_partition(index: i32, stored: Option<StoredOffset>) -> OffsetFetchResponsePartition {
@@ -196,7 +195,7 @@ async fn topic_ids(
     names: Vec<&str>,
     deadline: Deadline,
 ) -> Result<Vec<Option<TopicId>>, KafkaError> {
-    let topics = call.broker.topics_named(names, deadline).await;
+    let topics = call.caller.topics_named(names, deadline).await;
     let ids = topics.into_iter().map(|topic| match topic {
         Err(error @ LookupError::MetadataUnavailable) => Err(call.fail(&error)),
         topic => Ok(topic.ok().map(|topic| topic.id)),

@@ -50,6 +50,7 @@ impl SimConnector {
 impl Connector for SimConnector {
     fn connect(
         &self,
+        _: NodeId,
         address: String,
         config: &Config,
     ) -> BoxFuture<'static, Result<PeerChannel, String>> {

@@ -1,0 +1,382 @@
+//! Authorization. The operations of [`Broker`] are private to this crate. Front ends call them
+//! through a [`Caller`], whose methods check a permission first, so no front end can omit the check.
+//!
+//! The permissions are listed in `docs/reference/access.md`. They are checked against the current
+//! metadata for every request, so a change of a role or a token needs no invalidation.
+
+mod access;
+mod cluster;
+mod groups;
+mod records;
+mod topics;
+
+use std::fmt;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use quipu_access::{AccessError, Action, Grants, Permission, Principal, TokenId, Verdict};
+use quipu_metadata::Image;
+use quipu_node::Known;
+use quipu_runtime::{Clock, Deadline};
+use quipu_types::{Effect, Enforcement, ErrorCode, NodeId, Retry, TopicId};
+
+use crate::denials::Denial;
+use crate::error::{OperationError, RouteError};
+use crate::fetch::FetchQuota;
+use crate::gate::{CONFIRM_WAIT, Gate};
+use crate::{Broker, metrics};
+
+pub use access::{AccessChangeError, Identity, NewToken};
+pub use groups::Member;
+pub use records::Admitted;
+
+/// How a caller was authenticated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Credential {
+    /// It was not.
+    None,
+    /// By `auth.admin-token`.
+    AdminToken,
+    /// By a client certificate.
+    Certificate,
+    /// By an API token.
+    Token(TokenId),
+}
+
+impl fmt::Display for Credential {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::None => f.write_str("none"),
+            Self::AdminToken => f.write_str("auth.admin-token"),
+            Self::Certificate => f.write_str("certificate"),
+            Self::Token(id) => write!(f, "token {id}"),
+        }
+    }
+}
+
+/// The result of checking a credential.
+#[derive(Clone, Debug)]
+pub(crate) struct Login {
+    pub(crate) principal: Principal,
+    pub(crate) credential: Credential,
+    /// In milliseconds since 1970.
+    pub(crate) expires_ms: Option<i64>,
+}
+
+/// The sender of a request or a stream, with the operations that it may attempt. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Caller {
+    gate: Gate,
+    login: Login,
+    address: Option<IpAddr>,
+    /// When the credential expires. This uses the monotonic clock, so that setting the wall clock
+    /// back does not extend an open stream.
+    ends: Option<Deadline>,
+}
+
+/// The error of an operation that needs a permission.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Guarded<E> {
+    /// The operation was not attempted.
+    #[error(transparent)]
+    Access(#[from] AccessError),
+    /// The operation failed.
+    #[error(transparent)]
+    Failed(E),
+}
+
+impl<E: OperationError> OperationError for Guarded<E> {
+    fn classify(&self) -> (ErrorCode, Effect, Retry) {
+        match self {
+            Self::Access(error) => error.classify(),
+            Self::Failed(error) => error.classify(),
+        }
+    }
+
+    fn fields(&self) -> Vec<(&'static str, String)> {
+        match self {
+            Self::Access(error) => error.fields(),
+            Self::Failed(error) => error.fields(),
+        }
+    }
+}
+
+/// A caller's rights as of one image.
+struct Rights<'a> {
+    caller: &'a Caller,
+    known: Known,
+    /// `None` if access control is off.
+    grants: Option<Grants>,
+}
+
+impl Caller {
+    pub(crate) fn new(gate: Gate, login: Login, address: Option<IpAddr>) -> Self {
+        let node = &gate.broker().node;
+        let ends = login.expires_ms.map(|expires_ms| {
+            let left = expires_ms.saturating_sub(node.cluster_time().get());
+            Deadline::after(&node.clock, Duration::from_millis(left.try_into().unwrap_or(0)))
+        });
+        Self { gate, login, address, ends }
+    }
+
+    /// The caller's name.
+    #[must_use]
+    pub const fn principal(&self) -> &Principal {
+        &self.login.principal
+    }
+
+    /// How the caller was authenticated.
+    #[must_use]
+    pub const fn credential(&self) -> Credential {
+        self.login.credential
+    }
+
+    /// The broker, for what needs no permission.
+    #[must_use]
+    pub fn broker(&self) -> &Broker {
+        self.gate.broker()
+    }
+
+    /// The broker's clock.
+    #[must_use]
+    pub fn clock(&self) -> &Clock {
+        self.broker().clock()
+    }
+
+    /// This node.
+    #[must_use]
+    pub fn node(&self) -> NodeId {
+        self.broker().node()
+    }
+
+    /// The fetch memory quota of the client at an address.
+    #[must_use]
+    pub fn fetch_share(&self, client: SocketAddr) -> FetchQuota {
+        self.broker().fetch_share(client)
+    }
+
+    /// Waits until the credential expires or is revoked, or its user is disabled. Cancel-safe.
+    pub async fn ended(&self) -> AccessError {
+        self.lost(|_| Ok(())).await
+    }
+
+    /// Why the credential is no longer valid, as a label for metrics.
+    pub(crate) fn why_ended(&self, image: &Image) -> Option<&'static str> {
+        let access = &image.access;
+        let is_revoked = |id| access.tokens.get(&id).is_none_or(|token| token.is_revoked);
+        if self.ends.is_some_and(|ends| ends.is_past(self.clock())) {
+            Some("expired")
+        } else if matches!(self.credential(), Credential::Token(id) if is_revoked(id)) {
+            Some("revoked")
+        } else if !self.is_admin()
+            && access.users.get(self.principal()).is_some_and(|user| user.is_disabled)
+        {
+            Some("disabled")
+        } else {
+            None
+        }
+    }
+
+    fn enforcement(&self) -> Enforcement {
+        self.gate.0.config.enforcement
+    }
+
+    fn is_admin(&self) -> bool {
+        self.credential() == Credential::AdminToken
+            || self.gate.0.config.admins.contains(self.principal())
+    }
+
+    /// The caller's rights according to this node's image.
+    fn rights(&self) -> Result<Rights<'_>, AccessError> {
+        let known = Known { image: self.broker().image(), is_confirmed: false };
+        if self.enforcement() == Enforcement::Off {
+            return Ok(Rights { caller: self, known, grants: None });
+        }
+        if self.why_ended(&known.image).is_some() {
+            return Err(AccessError::Ended);
+        }
+        let access = &known.image.access;
+        let token = if let Credential::Token(id) = self.credential() {
+            access.tokens.get(&id)
+        } else {
+            None
+        };
+        let scopes = token.map(|token| Arc::clone(&token.scopes)).unwrap_or_default();
+        let grants = Some(access.grants(self.principal(), self.is_admin(), scopes));
+        Ok(Rights { caller: self, known, grants })
+    }
+
+    /// The caller's rights. If they do not suffice, the image is first brought up to date, because
+    /// a rule may have been added a moment ago through another node.
+    async fn rights_for(
+        &self,
+        suffice: impl Fn(&Rights<'_>) -> bool,
+    ) -> Result<Rights<'_>, AccessError> {
+        let rights = self.rights()?;
+        if !rights.is_enforced() || suffice(&rights) {
+            return Ok(rights);
+        }
+        let deadline = Deadline::after(self.clock(), CONFIRM_WAIT);
+        let is_confirmed = self.broker().node.confirm_image(deadline).await;
+        let mut rights = self.rights()?;
+        rights.known.is_confirmed = is_confirmed;
+        Ok(rights)
+    }
+
+    /// Checks one permission. The name is empty for an action on the cluster.
+    async fn require(&self, action: Action, name: &str) -> Result<(), AccessError> {
+        self.rights_for(|rights| rights.allow(action, name)).await?.check(action, name)
+    }
+
+    /// Checks a permission, and runs the operation only if it is granted.
+    fn guard<T, E>(
+        &self,
+        action: Action,
+        name: &str,
+        operation: impl Future<Output = Result<T, E>>,
+    ) -> impl Future<Output = Result<T, Guarded<E>>> {
+        // Boxed, because the future would otherwise have space for the large operation twice.
+        let operation = Box::pin(operation);
+        async move {
+            self.require(action, name).await?;
+            operation.await.map_err(Guarded::Failed)
+        }
+    }
+
+    /// Checks an action on each of the topics with these ids. Returns one result per id.
+    async fn check_topics(
+        &self,
+        action: Action,
+        ids: impl Iterator<Item = TopicId> + Clone,
+    ) -> Vec<Result<(), RouteError>> {
+        let suffice = |rights: &Rights<'_>| rights.allow_topics(action, ids.clone());
+        let rights = self.rights_for(suffice).await;
+        // A request lists the partitions of a topic together, so each topic is judged once.
+        let mut last: Option<(TopicId, Result<(), RouteError>)> = None;
+        let check = |id| match (&rights, &last) {
+            (Err(error), _) => Err(error.clone().into()),
+            (_, Some((same, result))) if *same == id => result.clone(),
+            (Ok(rights), _) => last.insert((id, rights.check_topic(action, id))).1.clone(),
+        };
+        ids.map(check).collect()
+    }
+
+    /// Waits until the credential ends, or `check` fails after a change of the rules. Cancel-safe.
+    async fn lost(&self, check: impl Fn(&Rights<'_>) -> Result<(), AccessError>) -> AccessError {
+        if self.credential() == Credential::None {
+            return std::future::pending().await;
+        }
+        let mut images = self.broker().node.metadata.watch();
+        let watching = async {
+            loop {
+                let checked = Arc::clone(&images.borrow_and_update().access);
+                if let Err(error) = self.rights().and_then(|rights| check(&rights)) {
+                    return error;
+                }
+                if images.wait_for(|image| !Arc::ptr_eq(&image.access, &checked)).await.is_err() {
+                    return std::future::pending().await;
+                }
+            }
+        };
+        match self.ends {
+            Some(ends) => ends.timeout(self.clock(), watching).await.unwrap_or(AccessError::Ended),
+            None => watching.await,
+        }
+    }
+}
+
+impl Rights<'_> {
+    fn is_enforced(&self) -> bool {
+        self.caller.enforcement() == Enforcement::Require
+    }
+
+    /// Whether a check would pass. Use it to filter lists; it records nothing.
+    fn allow(&self, action: Action, name: &str) -> bool {
+        self.holds(|grants| grants.judge(action, name).is_allowed())
+    }
+
+    fn holds(&self, test: impl FnOnce(&Grants) -> bool) -> bool {
+        self.grants.as_ref().filter(|_| self.is_enforced()).is_none_or(test)
+    }
+
+    /// Whether all these topics are known and the action is allowed on them.
+    fn allow_topics(&self, action: Action, mut ids: impl Iterator<Item = TopicId>) -> bool {
+        let mut last = None;
+        let allow = |id| self.name_of(id).is_some_and(|name| self.allow(action, name));
+        !self.is_enforced() || ids.all(|id| last.replace(id) == Some(id) || allow(id))
+    }
+
+    fn name_of(&self, id: TopicId) -> Option<&str> {
+        self.known.image.topic_by_id(&id).map(|topic| topic.name.as_str())
+    }
+
+    fn check(&self, action: Action, name: &str) -> Result<(), AccessError> {
+        self.check_with(action, name, |grants| grants.judge(action, name))
+    }
+
+    /// An unknown id fails here, because the operation could find the topic in a later image.
+    fn check_topic(&self, action: Action, id: TopicId) -> Result<(), RouteError> {
+        match self.name_of(id) {
+            Some(name) => Ok(self.check(action, name)?),
+            None if self.is_enforced() => Err(self.known.missing(id)),
+            None => Ok(()),
+        }
+    }
+
+    /// Records a verdict that denies a permission, and returns it as an error if it is enforced.
+    fn check_with(
+        &self,
+        action: Action,
+        name: &str,
+        judge: impl FnOnce(&Grants) -> Verdict<'_>,
+    ) -> Result<(), AccessError> {
+        let Some(grants) = &self.grants else { return Ok(()) };
+        let verdict = judge(grants);
+        if verdict.is_allowed() {
+            return Ok(());
+        }
+        let Caller { gate, login, address, .. } = self.caller;
+        // The name may be as long as the request, and one error is built per partition.
+        let permission = Permission { action, name: format!("{name:.300}") };
+        let denial = Denial {
+            principal: login.principal.clone(),
+            address: *address,
+            permission: permission.clone(),
+        };
+        gate.0.denials.record(denial, self.caller.clock().wall_ms());
+        if !self.is_enforced() {
+            return Ok(());
+        }
+        metrics::denied(action);
+        Err(grants.denial(verdict, permission))
+    }
+
+    /// Checks that the action is allowed on at least one name.
+    fn check_any(&self, action: Action) -> Result<(), AccessError> {
+        if self.grants.as_ref().is_none_or(|grants| grants.has_any(action)) {
+            return Ok(());
+        }
+        self.check_with(action, "(any topic)", |_| Verdict::NoRule)
+    }
+}
+
+/// The items whose check passed.
+fn passed<T, E>(items: impl IntoIterator<Item = T>, checks: &[Result<(), E>]) -> Vec<T> {
+    items.into_iter().zip(checks).filter(|(_, check)| check.is_ok()).map(|(item, _)| item).collect()
+}
+
+/// One result per check: the next of `results` if the check passed, or else `refused` of the
+/// check's index and error.
+fn merged<T, E>(
+    checks: Vec<Result<(), E>>,
+    results: Vec<T>,
+    refused: impl Fn(usize, E) -> T,
+) -> Vec<T> {
+    let mut results = results.into_iter();
+    let merge = |(at, check): (usize, Result<(), E>)| match check {
+        Ok(()) => results.next().expect("there is one result for each item that passed"),
+        Err(error) => refused(at, error),
+    };
+    checks.into_iter().enumerate().map(merge).collect()
+}

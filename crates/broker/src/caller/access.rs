@@ -1,0 +1,252 @@
+//! Manages roles, users and tokens. This needs `govern`, except for a user's own tokens.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quipu_access::Action::Govern;
+use quipu_access::{
+    AccessError, Change, Directory, InvalidAccess, Permission, Principal, Rule, Token, TokenId,
+    TokenRecord,
+};
+use quipu_metadata::{MetadataError, Refusal};
+use quipu_runtime::Deadline;
+use quipu_types::{Enforcement, Secret};
+
+use super::{Caller, Credential, Guarded};
+use crate::denials::{Denial, Occurrences};
+
+/// Why roles, users or tokens were not changed.
+pub type AccessChangeError = Guarded<MetadataError>;
+
+impl From<InvalidAccess> for AccessChangeError {
+    fn from(invalid: InvalidAccess) -> Self {
+        Self::Failed(Refusal::Access(invalid).into())
+    }
+}
+
+/// A caller as this node sees it.
+#[derive(Clone, Debug)]
+pub struct Identity {
+    /// Its name.
+    pub principal: Principal,
+    /// How it was authenticated.
+    pub credential: Credential,
+    /// When its credential expires, in milliseconds since 1970.
+    pub expires_ms: Option<i64>,
+    /// Its roles.
+    pub roles: Vec<String>,
+    /// The node's `auth.client`.
+    pub enforcement: Enforcement,
+}
+
+/// A token to create.
+#[derive(Clone, Debug)]
+pub struct NewToken {
+    /// Its user, or `None` for the caller.
+    pub user: Option<Principal>,
+    /// If not empty, the token allows only what these rules include.
+    pub scopes: Vec<Rule>,
+    /// How long it is valid, or `None` if it does not expire.
+    pub lasts: Option<Duration>,
+}
+
+impl Caller {
+    /// Describes the caller.
+    ///
+    /// # Errors
+    /// If its credential has just ended.
+    pub async fn identity(&self, deadline: Deadline) -> Result<Identity, AccessError> {
+        self.current_directory(deadline).await;
+        let grants = self.rights()?.grants;
+        Ok(Identity {
+            principal: self.principal().clone(),
+            credential: self.credential(),
+            expires_ms: self.login.expires_ms,
+            roles: grants.iter().flat_map(|grants| grants.roles()).map(str::to_owned).collect(),
+            enforcement: self.enforcement(),
+        })
+    }
+
+    /// The roles and users.
+    ///
+    /// # Errors
+    /// If the permission is missing.
+    pub async fn directory(&self, deadline: Deadline) -> Result<Arc<Directory>, AccessError> {
+        self.require(Govern, "").await?;
+        Ok(self.current_directory(deadline).await)
+    }
+
+    /// Applies all changes or none. Dropping the future does not cancel them.
+    ///
+    /// # Errors
+    /// Describes the first invalid change.
+    pub async fn change_access(
+        &self,
+        changes: Vec<Change>,
+        is_validate_only: bool,
+        deadline: Deadline,
+    ) -> Result<(), AccessChangeError> {
+        let directory = self.directory(deadline).await?;
+        // The metadata group accepts the deletion of what does not exist, so that it can be retried.
+        for change in &changes {
+            if let Change::DeleteRole(name) = change
+                && !directory.roles.contains_key(name)
+                && !quipu_access::BUILT_IN_ROLES.contains_key(name)
+            {
+                return Err(InvalidAccess::unknown("role", name).into());
+            } else if let Change::DeleteUser(name) = change
+                && !directory.users.contains_key(name)
+            {
+                return Err(InvalidAccess::unknown("user", name).into());
+            }
+        }
+        self.propose(changes, is_validate_only, deadline).await
+    }
+
+    /// Creates a token and returns its text, which is stored nowhere.
+    ///
+    /// A user may create its own tokens if it presents a certificate, and they expire no later than
+    /// that certificate. A token cannot create another one without `govern`, because the new token
+    /// would survive the revocation of the first.
+    ///
+    /// # Errors
+    /// If the user does not exist, or has too many tokens.
+    pub async fn create_token(
+        &self,
+        NewToken { user, scopes, lasts }: NewToken,
+        deadline: Deadline,
+    ) -> Result<(TokenId, Arc<TokenRecord>, Secret), AccessChangeError> {
+        self.current_directory(deadline).await;
+        let user = user.unwrap_or_else(|| self.principal().clone());
+        let created_ms = self.broker().node.cluster_time().get();
+        let end = |lasts: Duration| {
+            created_ms.saturating_add(lasts.as_millis().try_into().unwrap_or(i64::MAX))
+        };
+        let mut expires_ms = lasts.map(end);
+        let rights = self.rights()?;
+        if !rights.allow(Govern, "")
+            && user == *self.principal()
+            && self.credential() == Credential::Certificate
+        {
+            expires_ms = expires_ms.into_iter().chain(self.login.expires_ms).min();
+        } else {
+            rights.check(Govern, "")?;
+        }
+        // Nodes and anonymous callers are not users.
+        let user = Principal::user(user.as_str())?;
+        let mut random = [0; Token::RANDOM_BYTES];
+        getrandom::fill(&mut random).expect("the operating system provides random bytes");
+        let (Token { id, digest }, text) = Token::generate(&random);
+        let record = TokenRecord {
+            user,
+            digest,
+            scopes: scopes.into(),
+            created_ms,
+            expires_ms,
+            is_revoked: false,
+        };
+        self.propose(vec![Change::AddToken(id, record.clone())], false, deadline).await?;
+        Ok((id, Arc::new(record), text))
+    }
+
+    /// The caller's tokens, or with `govern` all tokens.
+    ///
+    /// # Errors
+    /// If the caller's credential has just ended.
+    pub async fn tokens(
+        &self,
+        deadline: Deadline,
+    ) -> Result<Vec<(TokenId, Arc<TokenRecord>)>, AccessError> {
+        let directory = self.current_directory(deadline).await;
+        let sees_all = self.rights()?.allow(Govern, "");
+        let visible = directory
+            .tokens
+            .iter()
+            .filter(|(_, token)| sees_all || token.user == *self.principal());
+        Ok(visible.map(|(id, token)| (*id, Arc::clone(token))).collect())
+    }
+
+    /// Revokes a token. Without `govern`, a token may revoke only itself, and a certificate the
+    /// tokens of its user.
+    ///
+    /// # Errors
+    /// If there is no such token.
+    pub async fn revoke_token(
+        &self,
+        id: TokenId,
+        deadline: Deadline,
+    ) -> Result<(), AccessChangeError> {
+        let directory = self.current_directory(deadline).await;
+        let is_own = directory.tokens.get(&id).is_some_and(|token| token.user == *self.principal());
+        if !(is_own
+            && [Credential::Certificate, Credential::Token(id)].contains(&self.credential()))
+        {
+            self.rights()?.check(Govern, "")?;
+        }
+        self.propose(vec![Change::RevokeToken(id)], false, deadline).await
+    }
+
+    /// Whether the rules give a permission to a user, and why. With `None`, tests the caller with
+    /// its credential, which needs no permission.
+    ///
+    /// # Errors
+    /// If the permission to test other users is missing.
+    pub async fn test_access(
+        &self,
+        user: Option<Principal>,
+        permission: &Permission,
+        deadline: Deadline,
+    ) -> Result<(bool, String), AccessError> {
+        let directory = self.current_directory(deadline).await;
+        let rights = self.rights()?;
+        let grants = match (user, &rights.grants) {
+            (None, Some(own)) => own.clone(),
+            (user, _) => {
+                rights.check(Govern, "")?;
+                let user = user.unwrap_or_else(Principal::anonymous);
+                let is_admin = self.gate.0.config.admins.contains(&user);
+                if !is_admin && directory.users.get(&user).is_some_and(|user| user.is_disabled) {
+                    return Ok((false, format!("user {user} is disabled")));
+                }
+                directory.grants(&user, is_admin, Arc::default())
+            }
+        };
+        let verdict = grants.judge(permission.action, &permission.name);
+        Ok((verdict.is_allowed(), grants.explain(verdict, permission)))
+    }
+
+    /// What this node has denied since it started, or with `auth.client = accept` would have denied.
+    ///
+    /// # Errors
+    /// If the permission is missing.
+    pub async fn denials(&self) -> Result<Vec<(Denial, Occurrences)>, AccessError> {
+        self.require(Govern, "").await?;
+        Ok(self.gate.0.denials.list())
+    }
+
+    /// The directory with every change made before the call, unless the metadata group is
+    /// unavailable.
+    async fn current_directory(&self, deadline: Deadline) -> Arc<Directory> {
+        self.broker().node.confirm_for_reader(deadline).await;
+        Arc::clone(&self.broker().image().access)
+    }
+
+    async fn propose(
+        &self,
+        changes: Vec<Change>,
+        is_validate_only: bool,
+        deadline: Deadline,
+    ) -> Result<(), AccessChangeError> {
+        let (metadata, by) = (&self.broker().node.metadata, self.principal());
+        if is_validate_only {
+            return metadata.preview_access(changes).map_err(Guarded::Failed);
+        }
+        let described = format!(
+            "{:.2000}",
+            changes.iter().map(Change::to_string).collect::<Vec<_>>().join("; ")
+        );
+        metadata.change_access(changes, deadline).await.map_err(Guarded::Failed)?;
+        tracing::info!(%by, changes = described, "access was changed");
+        Ok(())
+    }
+}

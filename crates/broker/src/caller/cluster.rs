@@ -1,0 +1,164 @@
+//! The permissions for nodes and shards: `inspect` to read, `operate` to change. Dropping a future
+//! does not cancel a change.
+
+use quipu_access::AccessError;
+use quipu_access::Action::{Inspect, Operate};
+use quipu_runtime::Deadline;
+use quipu_types::{FormatLevel, NodeId, PartitionIndex, Progress, ShardId};
+
+use super::{Caller, Guarded};
+use crate::checksum::ChecksumError;
+use crate::cluster::ClusterDescription;
+use crate::describe_replica::{DescribeReplicaError, ReplicaView};
+use crate::gate::SecurityFinding;
+use crate::levels::FinalizedLevel;
+use crate::nodes::{ClusterChangeError, MoveView, NodeChange};
+use crate::topics::{MovePartitions, MovePartitionsError, TopicDescription};
+use crate::transfer::TransferLeaderError;
+
+type Changed<T> = Result<T, Guarded<ClusterChangeError>>;
+
+impl Caller {
+    /// Describes the cluster without its topics, and the weaknesses of this node's security.
+    ///
+    /// # Errors
+    /// If the permission is missing.
+    pub async fn describe_cluster(
+        &self,
+    ) -> Result<(ClusterDescription, Vec<SecurityFinding>), AccessError> {
+        self.require(Inspect, "").await?;
+        Ok((self.broker().describe_cluster(), (self.gate.0.findings)()))
+    }
+
+    /// Describes this node's replica of a partition.
+    ///
+    /// # Errors
+    /// [`DescribeReplicaError`].
+    pub async fn describe_replica(
+        &self,
+        topic: &str,
+        index: PartitionIndex,
+        deadline: Deadline,
+    ) -> Result<ReplicaView, Guarded<DescribeReplicaError>> {
+        self.guard(Inspect, "", self.broker().describe_replica(topic, index, deadline)).await
+    }
+
+    /// The bounds and the checksum of this node's replica of a partition.
+    ///
+    /// # Errors
+    /// [`ChecksumError`].
+    pub async fn partition_checksum(
+        &self,
+        topic: &str,
+        index: PartitionIndex,
+        deadline: Deadline,
+    ) -> Result<(Progress, u32), Guarded<ChecksumError>> {
+        self.guard(Inspect, "", self.broker().partition_checksum(topic, index, deadline)).await
+    }
+
+    /// Transfers the leadership of a shard to a node.
+    ///
+    /// # Errors
+    /// [`TransferLeaderError`].
+    pub async fn transfer_leader(
+        &self,
+        shard: ShardId,
+        node: NodeId,
+        deadline: Deadline,
+    ) -> Result<(), Guarded<TransferLeaderError>> {
+        self.guard(Operate, "", self.broker().transfer_leader(shard, node, deadline)).await
+    }
+
+    /// Starts moving partitions to other shards.
+    ///
+    /// # Errors
+    /// [`MovePartitionsError`]. The call is always safe to retry.
+    pub async fn move_partitions(
+        &self,
+        request: &MovePartitions,
+        deadline: Deadline,
+    ) -> Result<TopicDescription, Guarded<MovePartitionsError>> {
+        self.guard(Operate, "", self.broker().move_partitions(request, deadline)).await
+    }
+
+    /// Changes a node's state. A node needs no permission to drain itself.
+    ///
+    /// # Errors
+    /// [`ClusterChangeError`]. A rejected request changes nothing.
+    pub async fn change_node(
+        &self,
+        node: NodeId,
+        change: NodeChange,
+        deadline: Deadline,
+    ) -> Changed<()> {
+        let is_drain = matches!(change, NodeChange::Drain(_) | NodeChange::DrainUntilRestart(_));
+        let action = if is_drain && self.principal().may_be(node) { Inspect } else { Operate };
+        self.guard(action, "", self.broker().change_node(node, change, deadline)).await
+    }
+
+    /// Starts moving the replicas of a shard.
+    ///
+    /// # Errors
+    /// [`ClusterChangeError`]. A rejected request changes nothing.
+    pub async fn move_replicas(
+        &self,
+        shard: ShardId,
+        to: Vec<NodeId>,
+        deadline: Deadline,
+    ) -> Changed<()> {
+        self.guard(Operate, "", self.broker().move_replicas(shard, to, deadline)).await
+    }
+
+    /// Plans the moves that balance replicas over the nodes, with at most `at_once` of them in
+    /// progress, and returns them.
+    ///
+    /// # Errors
+    /// [`ClusterChangeError`]. A rejected request changes nothing.
+    pub async fn rebalance(
+        &self,
+        at_once: u32,
+        is_validate_only: bool,
+        deadline: Deadline,
+    ) -> Changed<Vec<MoveView>> {
+        self.require(Operate, "").await?;
+        if is_validate_only {
+            return Ok(self.broker().preview_rebalance());
+        }
+        self.broker().rebalance(at_once, deadline).await.map_err(Guarded::Failed)
+    }
+
+    /// Cancels the planned moves that have not started, and returns them.
+    ///
+    /// # Errors
+    /// [`ClusterChangeError`].
+    pub async fn cancel_moves(
+        &self,
+        is_validate_only: bool,
+        deadline: Deadline,
+    ) -> Changed<Vec<MoveView>> {
+        self.require(Operate, "").await?;
+        if is_validate_only {
+            return Ok(self.broker().planned_moves());
+        }
+        self.broker().cancel_moves(deadline).await.map_err(Guarded::Failed)
+    }
+
+    /// Lets nodes write the formats of a level. `None` means the newest level of any node.
+    ///
+    /// # Errors
+    /// `LEVEL_UNSUPPORTED` lists the nodes that do not support the level.
+    pub async fn finalize_level(
+        &self,
+        level: Option<FormatLevel>,
+        is_validate_only: bool,
+        deadline: Deadline,
+    ) -> Changed<FinalizedLevel> {
+        self.require(Operate, "").await?;
+        let broker = self.broker();
+        let level = level.unwrap_or_else(|| broker.newest_level());
+        if is_validate_only {
+            return broker.preview_finalize_level(level).map_err(Guarded::Failed);
+        }
+        broker.finalize_level(level, deadline).await.map_err(Guarded::Failed)
+    }
+}

@@ -1,0 +1,358 @@
+//! The permissions for consumer groups. [`Coordinator`] documents the operations and their errors.
+
+use std::time::Duration;
+
+use quipu_access::{AccessError, Action, Permission};
+use quipu_groups::classic::{
+    ClassicCommit, Description, Generation, Join, Joined, SyncRequest, Synced,
+};
+use quipu_groups::{
+    Assignment, CommitCommand, CommitPosition, Coordinator, DescribedGroup, GroupError,
+    GroupSummary, Heartbeat, JoinCommand, Membership, Refusal, StoredOffset, TopicSelection,
+};
+use quipu_runtime::Deadline;
+use quipu_types::{MetadataVersion, NodeId, PartitionId, ShardId, TopicId, dead_letters};
+
+use super::{Caller, Credential, Rights};
+use crate::error::RouteError;
+
+type Result<T, E = GroupError> = std::result::Result<T, E>;
+
+fn refused(error: AccessError) -> GroupError {
+    RouteError::from(error).into()
+}
+
+/// A member's connection to its group, which ends when the member loses a permission.
+#[derive(Debug)]
+pub struct Member {
+    caller: Caller,
+    membership: Membership,
+    group: String,
+    /// The subscription as the client sent it.
+    wanted: TopicSelection,
+    /// The image in which `wanted` was last limited to the allowed topics.
+    limited_at: MetadataVersion,
+}
+
+impl Rights<'_> {
+    fn may_see(&self, group: &str) -> bool {
+        self.allow(Action::Join, group) || self.allow(Action::Inspect, "")
+    }
+
+    fn check_sees(&self, group: &str) -> Result<(), AccessError> {
+        let inspects =
+            self.grants.as_ref().is_some_and(|it| it.judge(Action::Inspect, "").is_allowed());
+        if inspects { Ok(()) } else { self.check(Action::Join, group) }
+    }
+
+    /// Whether the rules allow reading all these topics, even if they are not enforced yet.
+    fn reads_all(&self, topics: &[TopicId]) -> bool {
+        let Some(grants) = &self.grants else { return true };
+        let reads = |name| grants.judge(Action::Subscribe, name).is_allowed();
+        topics.iter().all(|id| self.name_of(*id).is_some_and(reads))
+    }
+
+    fn check_member(&self, group: &str, wanted: &TopicSelection) -> Result<(), AccessError> {
+        self.check(Action::Join, group)?;
+        wanted.topics.iter().try_for_each(|topic| self.check(Action::Subscribe, topic.as_str()))
+    }
+}
+
+impl Caller {
+    fn groups(&self) -> &std::sync::Arc<Coordinator> {
+        self.broker().groups()
+    }
+
+    /// Joins a group, or resumes a member of the same principal. Needs `join`, and `subscribe` on
+    /// each named topic. A pattern matches only the topics that the caller may read.
+    pub async fn join_group(&self, mut command: JoinCommand) -> Result<Member> {
+        let (group, wanted) = (command.group.clone(), command.subscription.wanted.clone());
+        let limited_at = self.broker().image().version;
+        command.subscription.wanted = self.allowed_selection(&group, &wanted).await?;
+        self.check_owner(&group, &command.member)?;
+        if self.credential() != Credential::None {
+            command.subscription.host =
+                format!("{}@{}", self.principal(), command.subscription.host);
+        }
+        let membership = self.groups().join_group(command).await?;
+        Ok(Member { caller: self.clone(), membership, group, wanted, limited_at })
+    }
+
+    /// Stores positions. Needs `join`, and `subscribe` on each topic. The group that tracks dead
+    /// letters needs `subscribe` alone.
+    pub async fn commit_offsets(
+        &self,
+        command: CommitCommand,
+        deadline: Deadline,
+    ) -> Result<Vec<Result<(), Refusal>>> {
+        let topics: Vec<_> = command.positions.iter().map(|it| it.partition.topic).collect();
+        if command.group != dead_letters::GROUP || topics.is_empty() {
+            self.require(Action::Join, &command.group).await.map_err(refused)?;
+        } else if command.positions.iter().all(|it| it.offset == 0 && it.metadata.is_empty())
+            && !self.rights().is_ok_and(|rights| rights.reads_all(&topics))
+        {
+            return self.register_dead_letters(command, topics, deadline).await;
+        }
+        if let Some((member, _)) = &command.member {
+            self.check_owner(&command.group, member)?;
+        }
+        for check in self.check_topics(Action::Subscribe, topics.into_iter()).await {
+            // A member commits only what it owns, and may do so for a topic that was just deleted.
+            if command.member.is_none() || matches!(check, Err(RouteError::Access(_))) {
+                check?;
+            }
+        }
+        self.groups().commit_offsets(command, deadline).await
+    }
+
+    /// Marks partitions as holding dead letters, which is done by storing the position 0. A worker
+    /// may do this for a topic that it writes but may not read. It cannot change a stored position.
+    async fn register_dead_letters(
+        &self,
+        mut command: CommitCommand,
+        topics: Vec<TopicId>,
+        deadline: Deadline,
+    ) -> Result<Vec<Result<(), Refusal>>> {
+        let results = vec![Ok(()); topics.len()];
+        self.require_topics(Action::Publish, topics).await?;
+        let stored = self.groups().fetch_offsets(&command.group, None, deadline).await?;
+        command.positions.retain(|new| stored.iter().all(|old| old.partition != new.partition));
+        if !command.positions.is_empty() {
+            self.groups().commit_offsets(command, deadline).await?;
+        }
+        Ok(results)
+    }
+
+    /// Reads stored positions. Needs `join` or `inspect`. Any caller may read the positions of the
+    /// group that tracks dead letters, in the topics that it may see.
+    pub async fn fetch_offsets(
+        &self,
+        group: &str,
+        partitions: Option<&[PartitionId]>,
+        deadline: Deadline,
+    ) -> Result<Vec<StoredOffset>> {
+        if group != dead_letters::GROUP {
+            self.require_to_see(group).await?;
+            return self.groups().fetch_offsets(group, partitions, deadline).await;
+        }
+        let mut stored = self.groups().fetch_offsets(group, partitions, deadline).await?;
+        let is_known = |rights: &Rights<'_>| {
+            stored.iter().all(|it| rights.name_of(it.partition.topic).is_some())
+        };
+        let rights = self.rights_for(is_known).await.map_err(refused)?;
+        stored.retain(|it| {
+            rights.allow_topics(Action::Describe, std::iter::once(it.partition.topic))
+        });
+        Ok(stored)
+    }
+
+    /// The groups that this node coordinates and the caller may see, and the shards that it leads.
+    #[must_use]
+    pub fn list_groups(&self) -> (Vec<GroupSummary>, Vec<ShardId>) {
+        let ((mut groups, shards), rights) = (self.groups().list_groups(), self.rights());
+        groups.retain(|group| {
+            rights.as_ref().is_ok_and(|rights| rights.may_see(group.name.as_str()))
+        });
+        (groups, shards)
+    }
+
+    /// Describes a group. Needs `join` or `inspect`.
+    pub async fn describe_group(&self, group: &str, deadline: Deadline) -> Result<DescribedGroup> {
+        self.require_to_see(group).await?;
+        self.groups().describe_group(group, deadline).await
+    }
+
+    /// Sets positions manually. Needs `reset`, and `subscribe` on each topic.
+    pub async fn reset_offsets(
+        &self,
+        group: &str,
+        positions: &[CommitPosition],
+        fence: bool,
+        deadline: Deadline,
+    ) -> Result<()> {
+        self.require(Action::Reset, group).await.map_err(refused)?;
+        self.require_topics(
+            Action::Subscribe,
+            positions.iter().map(|it| it.partition.topic).collect(),
+        )
+        .await?;
+        self.groups().reset_offsets(group, positions, fence, deadline).await
+    }
+
+    /// Deletes a group and its positions. Needs `forget`.
+    pub async fn delete_group(&self, group: &str, deadline: Deadline) -> Result<()> {
+        self.require(Action::Forget, group).await.map_err(refused)?;
+        self.groups().delete_group(group, deadline).await
+    }
+
+    /// The node that coordinates a group. Needs `join` or `inspect`.
+    pub fn find_coordinator(&self, group: &str) -> Result<NodeId> {
+        self.rights().and_then(|rights| rights.check_sees(group)).map_err(refused)?;
+        self.groups().find_coordinator(group)
+    }
+
+    /// Describes a group in the terms of Kafka's classic protocol. Needs `join` or `inspect`.
+    pub fn describe_as_classic(&self, group: &str) -> Result<Option<Description>> {
+        self.rights().and_then(|rights| rights.check_sees(group)).map_err(refused)?;
+        self.groups().describe_as_classic(group)
+    }
+
+    /// Kafka's `JoinGroup`. Needs `join`.
+    pub async fn join_classic(&self, group: &str, join: Join) -> Result<Joined> {
+        self.require(Action::Join, group).await.map_err(refused)?;
+        self.groups().join_classic(group, join).await
+    }
+
+    /// Kafka's `SyncGroup`. Needs `join`.
+    pub async fn sync_classic(&self, group: &str, sync: SyncRequest) -> Result<Synced> {
+        self.check_joins(group)?;
+        self.groups().sync_classic(group, sync).await
+    }
+
+    /// Kafka's `Heartbeat`. Needs `join`.
+    pub fn heartbeat_classic(
+        &self,
+        group: &str,
+        member: &str,
+        generation: Generation,
+    ) -> Result<()> {
+        self.check_joins(group)?;
+        self.groups().heartbeat_classic(group, member, generation)
+    }
+
+    /// Kafka's `LeaveGroup`, with one result per member. Needs `join`.
+    pub fn leave_classic<'a>(
+        &self,
+        group: &str,
+        members: impl Iterator<Item = &'a str>,
+    ) -> Result<Vec<Result<()>>> {
+        self.check_joins(group)?;
+        self.groups().leave_classic(group, members)
+    }
+
+    /// Kafka's `OffsetCommit`, with one result per position. Needs `join`, and `subscribe` on each
+    /// topic.
+    pub async fn commit_classic(
+        &self,
+        commit: ClassicCommit,
+        deadline: Deadline,
+    ) -> Result<Vec<Result<()>>> {
+        self.check_joins(&commit.group)?;
+        self.require_topics(
+            Action::Subscribe,
+            commit.positions.iter().map(|it| it.partition.topic).collect(),
+        )
+        .await?;
+        self.groups().commit_classic(commit, deadline).await
+    }
+
+    fn check_joins(&self, group: &str) -> Result<()> {
+        self.rights().and_then(|rights| rights.check(Action::Join, group)).map_err(refused)
+    }
+
+    async fn require_to_see(&self, group: &str) -> Result<()> {
+        let rights = self.rights_for(|rights| rights.may_see(group)).await;
+        rights.and_then(|rights| rights.check_sees(group)).map_err(refused)
+    }
+
+    async fn require_topics(&self, action: Action, topics: Vec<TopicId>) -> Result<()> {
+        Ok(self
+            .check_topics(action, topics.into_iter())
+            .await
+            .into_iter()
+            .collect::<Result<(), _>>()?)
+    }
+
+    /// Checks that a member does not belong to another principal. The host of an authenticated
+    /// member is stored as `principal@address` (`docs/formats/groups.md`).
+    fn check_owner(&self, group: &str, member: &str) -> Result<()> {
+        let host =
+            self.gate.requires_login().then(|| self.groups().host_of(group, member)).flatten();
+        match host.as_deref().and_then(|host| host.rsplit_once('@')) {
+            Some((owner, _)) if owner != self.principal().as_str() => {
+                Err(refused(AccessError::Denied {
+                    principal: self.principal().clone(),
+                    permission: Permission { action: Action::Join, name: group.to_owned() }.into(),
+                    reason: format!("member {member} of the group belongs to another principal"),
+                }))
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Checks a subscription. Unless the caller may read all topics, its patterns are replaced by
+    /// the names of the allowed topics that they match.
+    async fn allowed_selection(
+        &self,
+        group: &str,
+        wanted: &TopicSelection,
+    ) -> Result<TopicSelection> {
+        let suffice = |rights: &Rights<'_>| {
+            rights.allow(Action::Join, group)
+                && wanted.topics.iter().all(|topic| rights.allow(Action::Subscribe, topic.as_str()))
+        };
+        let rights = self.rights_for(suffice).await.map_err(refused)?;
+        rights.check_member(group, wanted).map_err(refused)?;
+        if wanted.patterns.is_empty()
+            || rights.holds(|it| it.judge_prefix(Action::Subscribe, "").is_allowed())
+        {
+            return Ok(wanted.clone());
+        }
+        let mut topics = self.groups().topics_matching(&wanted.patterns).await?;
+        topics.retain(|topic| rights.allow(Action::Subscribe, topic.as_str()));
+        topics.extend(wanted.topics.iter().cloned());
+        topics.sort();
+        topics.dedup();
+        Ok(TopicSelection { topics, patterns: Vec::new() })
+    }
+}
+
+impl Member {
+    /// Handles a heartbeat. Returns false if the member has left.
+    ///
+    /// # Errors
+    /// Any error ends the stream.
+    pub async fn beat(&mut self, mut beat: Heartbeat) -> Result<bool> {
+        let version = self.caller.broker().image().version;
+        let may_match_others = self.caller.gate.requires_login()
+            && !self.wanted.patterns.is_empty()
+            && version != self.limited_at;
+        if beat.leaving.is_none() && (beat.wanted.is_some() || may_match_others) {
+            let wanted = beat.wanted.take().unwrap_or_else(|| self.wanted.clone());
+            beat.wanted = Some(self.caller.allowed_selection(&self.group, &wanted).await?);
+            (self.wanted, self.limited_at) = (wanted, version);
+        }
+        self.membership.beat(beat).await
+    }
+
+    /// Returns the member's assignment as soon as it changes. Cancel-safe.
+    ///
+    /// # Errors
+    /// The member is no longer in the group, has lost a permission, or this node no longer
+    /// coordinates the group.
+    pub async fn next_assignment(&mut self) -> Result<Assignment> {
+        let Self { caller, membership, group, wanted, .. } = self;
+        tokio::select! {
+            biased;
+            error = caller.lost(|rights| rights.check_member(group, wanted)) => Err(refused(error)),
+            assignment = membership.next_assignment() => assignment,
+        }
+    }
+
+    /// The interval at which the member must send heartbeats.
+    #[must_use]
+    pub fn heartbeat_interval(&self) -> Duration {
+        self.membership.heartbeat_interval()
+    }
+
+    /// The epoch that was last sent to the member.
+    #[must_use]
+    pub fn epoch(&self) -> u64 {
+        self.membership.epoch()
+    }
+
+    /// Ends the stream because the client closed the connection.
+    pub fn client_left(self) {
+        self.membership.client_left();
+    }
+}

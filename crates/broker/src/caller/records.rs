@@ -1,0 +1,128 @@
+//! The permissions for writing and reading records.
+
+use std::time::Duration;
+
+use quipu_access::{AccessError, Action};
+use quipu_runtime::Deadline;
+use quipu_types::{ProducerEpoch, ProducerId};
+
+use super::{Caller, Guarded, Rights, merged, passed};
+use crate::error::RouteError;
+use crate::fetch::{FetchCommand, FetchPosition, Fetched, FetchedPartition};
+use crate::init_producer::InitProducerError;
+use crate::list_offsets::{FoundOffset, ListOffsetsError, OffsetQuery};
+use crate::produce::{self, ProduceCommand, ProduceError, ProduceFuture};
+
+/// A command whose allowed batches have been inspected and have capacity in their shards' queues.
+pub struct Admitted {
+    allowed: produce::Admitted,
+    checks: Vec<Result<(), RouteError>>,
+}
+
+impl Caller {
+    /// Inspects the batches for whose topics the caller has `publish`, and waits until their shards
+    /// have capacity. Dropping the future appends nothing.
+    ///
+    /// # Errors
+    /// `Overloaded`: the command's deadline passed first; nothing was appended.
+    pub async fn admit(&self, command: ProduceCommand) -> Result<Admitted, ProduceError> {
+        let topics: Vec<_> = command.entries.iter().map(|entry| entry.topic).collect();
+        let checks = self.check_topics(Action::Publish, topics.into_iter()).await;
+        let command = ProduceCommand { entries: passed(command.entries, &checks), ..command };
+        Ok(Admitted { allowed: self.broker().admit(command).await?, checks })
+    }
+
+    /// Queues the admitted batches in order. Returns one future per batch of the command, including
+    /// the denied ones. Dropping a future does not cancel its append.
+    #[must_use = "the futures carry the acknowledgements"]
+    pub fn produce(&self, Admitted { allowed, checks }: Admitted) -> Vec<ProduceFuture> {
+        merged(checks, self.broker().produce(allowed), |_, error| {
+            ProduceFuture::refused(error.into())
+        })
+    }
+
+    /// Issues a new producer id. Needs `publish` on any topic.
+    ///
+    /// # Errors
+    /// If no id is left and the metadata group does not allocate new ones.
+    pub async fn init_producer(
+        &self,
+        deadline: Deadline,
+    ) -> Result<(ProducerId, ProducerEpoch), Guarded<InitProducerError>> {
+        let suffice = |rights: &Rights<'_>| rights.holds(|grants| grants.has_any(Action::Publish));
+        self.rights_for(suffice).await?.check_any(Action::Publish)?;
+        self.broker().init_producer(deadline).await.map_err(Guarded::Failed)
+    }
+
+    /// Reads batches, and waits for them until the command's deadline. Each position needs
+    /// `subscribe`. If the caller loses that permission while the fetch waits, the fetch ends
+    /// immediately and returns no record of that topic.
+    ///
+    /// Errors are reported per partition. Dropping the future stops reading.
+    pub async fn fetch(&self, command: FetchCommand) -> Fetched {
+        loop {
+            let topics: Vec<_> = command.positions.iter().map(|at| at.topic).collect();
+            let checks = self.check_topics(Action::Subscribe, topics.iter().copied()).await;
+            let topics = passed(topics, &checks);
+            let mut allowed = command.clone();
+            if topics.len() < checks.len() {
+                allowed.positions = passed(allowed.positions, &checks);
+                allowed.deadline = Deadline::after(self.clock(), Duration::ZERO);
+            }
+            // A topic that was deleted has no name. The fetch reports that itself.
+            let still_allowed = |rights: &Rights<'_>| {
+                let mut last = None;
+                let topics = topics.iter().filter(|id| last.replace(**id) != Some(**id));
+                let mut names = topics.filter_map(|id| rights.name_of(*id));
+                // The error is not shown: the next round reports each position.
+                names
+                    .all(|name| rights.allow(Action::Subscribe, name))
+                    .then_some(())
+                    .ok_or(AccessError::Ended)
+            };
+            let fetched = tokio::select! {
+                biased;
+                fetched = self.broker().fetch(allowed) => fetched,
+                _ = self.lost(still_allowed), if !topics.is_empty() => continue,
+            };
+            if topics.is_empty() || self.rights().and_then(|rights| still_allowed(&rights)).is_ok()
+            {
+                return with_refused(fetched, &command, checks);
+            }
+        }
+    }
+
+    /// Looks up offsets. Each query needs `describe`. Returns one result per query, in order.
+    /// "Latest" covers every append that was acknowledged before the call.
+    pub async fn list_offsets(
+        &self,
+        queries: &[OffsetQuery],
+        deadline: Deadline,
+    ) -> Vec<Result<FoundOffset, ListOffsetsError>> {
+        let topics: Vec<_> = queries.iter().map(|query| query.topic).collect();
+        let checks = self.check_topics(Action::Describe, topics.into_iter()).await;
+        let found =
+            self.broker().list_offsets(&passed(queries.iter().copied(), &checks), deadline).await;
+        merged(checks, found, |_, error| Err(error.into()))
+    }
+}
+
+/// Adds the positions that were not read to the result of a fetch.
+fn with_refused(
+    mut fetched: Fetched,
+    command: &FetchCommand,
+    checks: Vec<Result<(), RouteError>>,
+) -> Fetched {
+    let refused = |at: usize, error: RouteError| {
+        let FetchPosition { topic, partition, .. } = command.positions[at];
+        FetchedPartition { topic, partition, result: Err(error.into()) }
+    };
+    if command.lists_all {
+        fetched.partitions = merged(checks, fetched.partitions, refused);
+    } else {
+        let errors =
+            checks.into_iter().enumerate().filter_map(|(at, check)| Some((at, check.err()?)));
+        fetched.partitions.extend(errors.map(|(at, error)| refused(at, error)));
+    }
+    fetched
+}

@@ -1,0 +1,261 @@
+//! The permissions for topics and policies. A name is judged before it is looked up, so a caller
+//! cannot find out whether a topic that it may not see exists (KAFKA-3396).
+
+use std::sync::Arc;
+
+use quipu_access::{AccessError, Action};
+use quipu_metadata::{Origin, Setting, TopicConfig, TopicRecord};
+use quipu_runtime::Deadline;
+use quipu_types::{Offset, TopicId};
+
+use super::{Caller, Guarded, Rights, merged, passed};
+use crate::cluster::{ClusterMetadata, TopicFilter, TopicMissing};
+use crate::delete_records::{DeleteRecordsError, DeleteRecordsTarget};
+use crate::policies::{PolicyDescription, PolicyError, SetPolicy};
+use crate::topics::{
+    AddPartitions, AddPartitionsError, AlterTopic, AlterTopicError, CreateTopic, CreateTopicError,
+    DeleteTopicError, GrownTopic, LookupError, TopicDescription,
+};
+
+impl Caller {
+    /// Creates a topic, and returns once every partition has a serving leader. Needs `create`.
+    ///
+    /// # Errors
+    /// After `NotServed`, and after the future was dropped, the topic may exist.
+    pub async fn create_topic(
+        &self,
+        request: &CreateTopic,
+        deadline: Deadline,
+    ) -> Result<TopicDescription, Guarded<CreateTopicError>> {
+        self.guard(Action::Create, &request.name, self.broker().create_topic(request, deadline))
+            .await
+    }
+
+    /// Deletes a topic. Needs `delete`. Dropping the future does not cancel the deletion.
+    ///
+    /// # Errors
+    /// [`DeleteTopicError`].
+    pub async fn delete_topic(
+        &self,
+        name: &str,
+        deadline: Deadline,
+    ) -> Result<TopicId, Guarded<DeleteTopicError>> {
+        self.guard(Action::Delete, name, self.broker().delete_topic(name, deadline)).await
+    }
+
+    /// Advances the log start of a partition and returns it. Needs `delete`.
+    ///
+    /// # Errors
+    /// [`DeleteRecordsError`]. The call is always safe to retry.
+    pub async fn delete_records(
+        &self,
+        target: &DeleteRecordsTarget,
+        deadline: Deadline,
+    ) -> Result<Offset, Guarded<DeleteRecordsError>> {
+        self.guard(Action::Delete, &target.topic, self.broker().delete_records(target, deadline))
+            .await
+    }
+
+    /// Adds partitions, and returns once each has a serving leader. Needs `alter`.
+    ///
+    /// # Errors
+    /// After `NotServed`, and after the future was dropped, the partitions may exist.
+    pub async fn add_partitions(
+        &self,
+        request: &AddPartitions,
+        deadline: Deadline,
+    ) -> Result<GrownTopic, Guarded<AddPartitionsError>> {
+        self.guard(Action::Alter, &request.name, self.broker().add_partitions(request, deadline))
+            .await
+    }
+
+    /// Changes a topic's settings. Needs `alter`, and also `delete` if events would be deleted
+    /// sooner.
+    ///
+    /// # Errors
+    /// [`AlterTopicError`]. The call is always safe to retry.
+    pub async fn alter_topic(
+        &self,
+        request: &AlterTopic,
+        deadline: Deadline,
+    ) -> Result<TopicDescription, Guarded<AlterTopicError>> {
+        let (broker, name) = (self.broker(), request.name.as_str());
+        self.require(Action::Alter, name).await?;
+        let rights = self.rights_for(|rights| rights.allow(Action::Delete, name)).await?;
+        if rights
+            .grants
+            .as_ref()
+            .is_some_and(|grants| !grants.judge(Action::Delete, name).is_allowed())
+        {
+            let dry_run = AlterTopic { is_validate_only: true, ..request.clone() };
+            let after =
+                broker.alter_topic(&dry_run, deadline).await.map_err(Guarded::Failed)?.topic;
+            let image = broker.image();
+            let before = image.topic(&after.name).map(|before| image.effective(before));
+            if before.is_none_or(|before| deletes_sooner(&before, &image.effective(&after))) {
+                rights.check(Action::Delete, name)?;
+            }
+        }
+        broker.alter_topic(request, deadline).await.map_err(Guarded::Failed)
+    }
+
+    /// Looks up topics by name, and returns one result per name, in order. Each needs `describe`.
+    pub async fn topics_named(
+        &self,
+        names: Vec<&str>,
+        deadline: Deadline,
+    ) -> Vec<Result<Arc<TopicRecord>, LookupError>> {
+        let checks = self.check_names(&names).await;
+        let found = self.broker().topics_named(passed(names, &checks), deadline).await;
+        merged(checks, found, |_, error| Err(error.into()))
+    }
+
+    /// The effective settings of a topic that the caller has looked up, each with its origin.
+    #[must_use]
+    pub fn settings_of(&self, topic: &TopicRecord) -> Vec<(Setting, Origin)> {
+        self.broker().image().explained(topic)
+    }
+
+    /// Describes the named topics in order, each of which needs `describe`. Without names, describes
+    /// all topics that the caller may see. The result includes every change made before the call,
+    /// unless the metadata group is unavailable.
+    pub async fn describe_topics(
+        &self,
+        names: &[String],
+        deadline: Deadline,
+    ) -> Vec<(String, Result<TopicDescription, LookupError>)> {
+        if names.is_empty() {
+            let mut all = self.broker().describe_topics(&[], deadline).await;
+            let rights = self.rights();
+            all.retain(|(name, _)| {
+                rights.as_ref().is_ok_and(|it| it.allow(Action::Describe, name))
+            });
+            return all;
+        }
+        let checks = self.check_names(names).await;
+        let allowed = passed(names.iter().cloned(), &checks);
+        // An empty list would select all topics.
+        let found = match allowed[..] {
+            [] => Vec::new(),
+            _ => self.broker().describe_topics(&allowed, deadline).await,
+        };
+        merged(checks, found, |at, error| (names[at].clone(), Err(error.into())))
+    }
+
+    /// Returns the nodes, and the leaders of the selected topics. Each topic needs `describe`; a
+    /// request for all topics returns those that the caller may see.
+    pub async fn cluster_metadata(
+        &self,
+        filter: &TopicFilter,
+        deadline: Deadline,
+    ) -> ClusterMetadata {
+        if filter.is_all {
+            let mut metadata = self.broker().cluster_metadata(filter, deadline).await;
+            let rights = self.rights();
+            metadata.topics.retain(|found| match (&rights, found) {
+                (Ok(rights), Ok(view)) => rights.allow(Action::Describe, view.topic.name.as_str()),
+                _ => false,
+            });
+            return metadata;
+        }
+        let by_name = self.check_names(&filter.names).await;
+        let by_id = self.check_topics(Action::Describe, filter.ids.clone().into_iter()).await;
+        let names = passed(filter.names.iter().cloned(), &by_name);
+        let allowed =
+            TopicFilter { names, ids: passed(filter.ids.iter().copied(), &by_id), is_all: false };
+        let mut metadata = self.broker().cluster_metadata(&allowed, deadline).await;
+        let with_ids = metadata.topics.split_off(allowed.names.len());
+        metadata.topics = merged(by_name, metadata.topics, |at, error| {
+            Err(TopicMissing::Name { name: filter.names[at].clone(), error: error.into() })
+        });
+        let refused = |at: usize, error| Err(TopicMissing::Id { topic: filter.ids[at], error });
+        metadata.topics.extend(merged(by_id, with_ids, refused));
+        metadata
+    }
+
+    /// Creates or replaces a policy. Needs `alter` and `delete` on every name that the pattern can
+    /// match.
+    ///
+    /// # Errors
+    /// [`PolicyError`]. The call is always safe to retry.
+    pub async fn set_policy(
+        &self,
+        request: &SetPolicy,
+        deadline: Deadline,
+    ) -> Result<PolicyDescription, Guarded<PolicyError>> {
+        self.require_for_policy(&request.pattern).await?;
+        self.broker().set_policy(request, deadline).await.map_err(Guarded::Failed)
+    }
+
+    /// Removes the policy of a pattern. Needs the same as [`Self::set_policy`].
+    ///
+    /// # Errors
+    /// [`PolicyError`].
+    pub async fn delete_policy(
+        &self,
+        pattern: &str,
+        is_validate_only: bool,
+        deadline: Deadline,
+    ) -> Result<PolicyDescription, Guarded<PolicyError>> {
+        self.require_for_policy(pattern).await?;
+        self.broker()
+            .delete_policy(pattern, is_validate_only, deadline)
+            .await
+            .map_err(Guarded::Failed)
+    }
+
+    /// All policies, sorted by pattern. Needs `inspect`.
+    ///
+    /// # Errors
+    /// If the permission is missing.
+    pub async fn policies(
+        &self,
+        deadline: Deadline,
+    ) -> Result<Vec<PolicyDescription>, AccessError> {
+        self.require(Action::Inspect, "").await?;
+        Ok(self.broker().policies(deadline).await)
+    }
+
+    async fn check_names(&self, names: &[impl AsRef<str>]) -> Vec<Result<(), AccessError>> {
+        let suffice = |rights: &Rights<'_>| {
+            names.iter().all(|it| rights.allow(Action::Describe, it.as_ref()))
+        };
+        let rights = self.rights_for(suffice).await;
+        let check =
+            |name: &str| rights.as_ref().map_err(Clone::clone)?.check(Action::Describe, name);
+        names.iter().map(|name| check(name.as_ref())).collect()
+    }
+
+    /// A policy sets retention, so any change of it may delete events.
+    async fn require_for_policy(&self, pattern: &str) -> Result<(), AccessError> {
+        for action in [Action::Alter, Action::Delete] {
+            let Some((prefix, _)) = pattern.split_once('*') else {
+                self.require(action, pattern).await?;
+                continue;
+            };
+            let suffice = |rights: &Rights<'_>| {
+                rights.holds(|it| it.judge_prefix(action, prefix).is_allowed())
+            };
+            let rights = self.rights_for(suffice).await?;
+            rights
+                .check_with(action, &format!("{prefix}*"), |it| it.judge_prefix(action, prefix))?;
+        }
+        Ok(())
+    }
+}
+
+/// Whether a change of settings makes retention or compaction delete any event sooner.
+fn deletes_sooner(before: &TopicConfig, after: &TopicConfig) -> bool {
+    let kept = |config: &TopicConfig| {
+        let retained = |limit: Option<u64>| limit.filter(|_| config.cleanup.is_deleted());
+        let compacted = |ms: u64| config.cleanup.is_compacted().then_some(ms);
+        [
+            retained(config.retention_ms),
+            retained(config.retention_bytes),
+            compacted(config.compaction_lag_min_ms),
+            compacted(config.tombstone_ms),
+        ]
+        .map(|limit| limit.unwrap_or(u64::MAX))
+    };
+    kept(after).into_iter().zip(kept(before)).any(|(after, before)| after < before)
+}

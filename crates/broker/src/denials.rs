@@ -1,0 +1,91 @@
+//! The recent denials of a node, for `quipu access denied`.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use quipu_access::{Permission, Principal};
+
+/// Maximum number of entries.
+const ENTRIES_MAX: usize = 1_000;
+/// A name is cut to this many characters, because a client chooses it.
+const NAME_CHARS_MAX: usize = 300;
+
+/// What was denied, or would be if logins were required.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Denial {
+    /// The caller.
+    pub principal: Principal,
+    /// Its address.
+    pub address: Option<IpAddr>,
+    /// The permission that it lacks.
+    pub permission: Permission,
+}
+
+/// How often a denial happened.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Occurrences {
+    /// The number of denied checks.
+    pub count: u64,
+    /// The time of the last one, in milliseconds since 1970.
+    pub last_ms: i64,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Denials(Mutex<BTreeMap<Denial, Occurrences>>);
+
+impl Denials {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Denial, Occurrences>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records a denial. If the table is full, the caller with the most entries loses its older
+    /// half, so that one client cannot hide the others.
+    pub(crate) fn record(&self, mut denial: Denial, now_ms: i64) {
+        denial.permission.name = format!("{:.NAME_CHARS_MAX$}", denial.permission.name);
+        let mut entries = self.lock();
+        if entries.len() >= ENTRIES_MAX && !entries.contains_key(&denial) {
+            let mut callers: BTreeMap<_, Vec<_>> = BTreeMap::new();
+            for (known, seen) in &*entries {
+                callers
+                    .entry((&known.principal, known.address))
+                    .or_default()
+                    .push((seen.last_ms, known));
+            }
+            let mut most = callers.into_values().max_by_key(Vec::len).unwrap_or_default();
+            most.sort_unstable();
+            let older = most.iter().take(most.len().div_ceil(2));
+            for old in older.map(|(_, old)| Denial::clone(old)).collect::<Vec<_>>() {
+                entries.remove(&old);
+            }
+        }
+        let seen = entries.entry(denial).or_default();
+        *seen = Occurrences { count: seen.count + 1, last_ms: now_ms };
+    }
+
+    pub(crate) fn list(&self) -> Vec<(Denial, Occurrences)> {
+        self.lock().clone().into_iter().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_access::Action;
+
+    use super::*;
+
+    #[test]
+    fn a_client_that_fills_the_table_displaces_only_its_own_entries() {
+        let denial = |user: &str, name: String| Denial {
+            principal: Principal::user(user).unwrap(),
+            address: None,
+            permission: Permission { action: Action::Publish, name },
+        };
+        let denials = Denials::default();
+        denials.record(denial("sms", "fees".to_owned()), 0);
+        (1..5_000).for_each(|at| denials.record(denial("noisy", at.to_string()), at));
+        let listed = denials.list();
+        assert!(listed.len() <= ENTRIES_MAX);
+        assert!(listed.iter().any(|(it, _)| *it == denial("sms", "fees".to_owned())));
+    }
+}

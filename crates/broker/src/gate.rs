@@ -1,0 +1,239 @@
+//! Authentication: turns the credentials of a request into a [`Caller`].
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quipu_access::{AccessError, CertificateNames, Digest, Names, Principal, Token};
+use quipu_runtime::{Deadline, LogLimiter};
+use quipu_tls::{Certificate, PeerNames};
+use quipu_types::Enforcement;
+
+use crate::caller::{Caller, Credential, Login};
+use crate::denials::Denials;
+use crate::{Broker, metrics};
+
+/// The default of `cluster.name`.
+pub const CLUSTER_NAME_DEFAULT: &str = "quipu";
+/// The principal of the token in the node's settings.
+const ADMIN: &str = "admin";
+/// How long a request waits for current metadata before it is rejected.
+pub(crate) const CONFIRM_WAIT: Duration = Duration::from_secs(1);
+
+/// The `auth.*` settings of a node. The default admits every client with all rights.
+#[derive(Clone, Debug)]
+pub struct AuthConfig {
+    /// With `Accept`, wrong credentials are rejected, but nothing is denied.
+    pub enforcement: Enforcement,
+    /// The principals that may do everything, whatever the rules say.
+    pub admins: BTreeSet<Principal>,
+    /// The hash of a token that authenticates `admin` without the metadata group.
+    pub admin_token: Option<Digest>,
+    /// Maps client certificates to users.
+    pub user_names: CertificateNames,
+    /// Recognizes the certificates of nodes.
+    pub node_names: PeerNames,
+    /// Whether tokens are accepted without TLS from other machines.
+    pub is_insecure: bool,
+}
+
+impl Default for AuthConfig {
+    fn default() -> Self {
+        Self {
+            enforcement: Enforcement::Off,
+            admins: BTreeSet::new(),
+            admin_token: None,
+            user_names: CertificateNames::new(CLUSTER_NAME_DEFAULT, "").expect("the list is empty"),
+            node_names: PeerNames::of_cluster(CLUSTER_NAME_DEFAULT),
+            is_insecure: false,
+        }
+    }
+}
+
+/// What a client presented with a request. It has no `Debug`, because it may contain a token.
+#[derive(Clone, Copy, Default)]
+pub struct Presented<'a> {
+    /// The token, or the reason why the protocol could not extract one from what the client sent.
+    pub token: Option<Result<&'a str, &'static str>>,
+    /// The client certificate, which the handshake has verified.
+    pub certificate: Option<&'a Certificate>,
+    /// Whether the connection uses TLS.
+    pub is_encrypted: bool,
+    /// The client's address.
+    pub address: Option<IpAddr>,
+}
+
+/// A weakness of a node's security settings or certificates.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SecurityFinding {
+    /// What is wrong.
+    pub problem: String,
+    /// What to do.
+    pub advice: String,
+    /// Whether the operator has chosen this state with `listeners.insecure`.
+    pub is_accepted: bool,
+}
+
+/// Authenticates requests. Front ends can reach the broker's operations only through the
+/// [`Caller`] that it returns. Cheap to clone.
+#[derive(Clone)]
+pub struct Gate(pub(crate) Arc<GateState>);
+
+pub(crate) struct GateState {
+    pub(crate) broker: Broker,
+    pub(crate) config: AuthConfig,
+    pub(crate) denials: Denials,
+    pub(crate) findings: Box<dyn Fn() -> Vec<SecurityFinding> + Send + Sync>,
+    failure_log: LogLimiter,
+}
+
+/// A failed login: the label `reason` of its metric, the text for the log, and the client's error.
+struct Failure(&'static str, String, AccessError);
+
+fn invalid(reason: &'static str, text: impl Into<String>) -> Failure {
+    Failure(reason, text.into(), AccessError::Unauthenticated)
+}
+
+impl Gate {
+    /// Creates the gate of a node. `findings` is called for each description of the cluster.
+    pub fn new(
+        broker: Broker,
+        config: AuthConfig,
+        findings: impl Fn() -> Vec<SecurityFinding> + Send + Sync + 'static,
+    ) -> Self {
+        let (denials, failure_log) = (Denials::default(), LogLimiter::default());
+        Self(Arc::new(GateState {
+            broker,
+            config,
+            denials,
+            findings: Box::new(findings),
+            failure_log,
+        }))
+    }
+
+    /// The broker, for its clock and its health.
+    #[must_use]
+    pub fn broker(&self) -> &Broker {
+        &self.0.broker
+    }
+
+    /// Whether a request without credentials is rejected.
+    #[must_use]
+    pub fn requires_login(&self) -> bool {
+        self.0.config.enforcement == Enforcement::Require
+    }
+
+    /// The caller for a protocol that has no credentials. It has no rights if logins are required.
+    #[must_use]
+    pub fn anonymous(&self, address: Option<IpAddr>) -> Caller {
+        let login = Login {
+            principal: Principal::anonymous(),
+            credential: Credential::None,
+            expires_ms: None,
+        };
+        Caller::new(self.clone(), login, address)
+    }
+
+    /// Identifies the sender of a request. If it presents a token, the token alone decides: a wrong
+    /// token is never replaced by a valid certificate.
+    ///
+    /// # Errors
+    /// `UNAUTHENTICATED` or `CREDENTIAL_EXPIRED`. The reason is counted and logged, but not returned.
+    pub async fn authenticate(&self, presented: Presented<'_>) -> Result<Caller, AccessError> {
+        let Presented { token, certificate, address, .. } = presented;
+        let (mechanism, login) = match (self.0.config.enforcement, token, certificate) {
+            (Enforcement::Off, ..) | (Enforcement::Accept, None, None) => {
+                return Ok(self.anonymous(address));
+            }
+            (_, Some(token), _) => ("token", self.token_login(token, presented).await),
+            (_, None, Some(certificate)) => ("certificate", self.certificate_login(certificate)),
+            (_, None, None) => {
+                ("none", Err(invalid("missing", "no token and no client certificate")))
+            }
+        };
+        let caller = login.and_then(|login| self.if_current(login, address));
+        caller.map_err(|Failure(reason, why, error)| {
+            metrics::auth_failed(mechanism, reason);
+            if let Some(suppressed) = self.0.failure_log.admit(self.broker().clock()) {
+                tracing::warn!(?address, mechanism, why, suppressed, "a client failed to log in");
+            }
+            error
+        })
+    }
+
+    async fn token_login(
+        &self,
+        text: Result<&str, &'static str>,
+        Presented { is_encrypted, address, .. }: Presented<'_>,
+    ) -> Result<Login, Failure> {
+        let GateState { broker, config, .. } = &*self.0;
+        let text = text.map_err(|why| invalid("malformed", why))?;
+        if !(is_encrypted || config.is_insecure || address.is_some_and(|it| it.is_loopback())) {
+            return Err(invalid("plain-text", "a token was sent without TLS: revoke it"));
+        }
+        if config.admin_token.as_ref().is_some_and(|digest| *digest == Digest::of(text)) {
+            let principal = Principal::user(ADMIN).expect("the name is valid");
+            return Ok(Login { principal, credential: Credential::AdminToken, expires_ms: None });
+        }
+        let malformed = || invalid("malformed", "the token is incomplete or mistyped");
+        let Token { id, digest } = Token::parse(text).ok_or_else(malformed)?;
+        // The token may have been created a moment ago through another node.
+        if !broker.image().access.tokens.contains_key(&id)
+            && !broker.node.confirm_image(Deadline::after(broker.clock(), CONFIRM_WAIT)).await
+        {
+            return Err(Failure(
+                "unconfirmed",
+                format!("token {id} is not known here"),
+                AccessError::Unconfirmed,
+            ));
+        }
+        let image = broker.image();
+        let record = image.access.tokens.get(&id).filter(|record| record.digest == digest);
+        let record = record.ok_or_else(|| {
+            invalid("unknown", format!("this cluster has no token {id} with this secret"))
+        })?;
+        Ok(Login {
+            principal: record.user.clone(),
+            credential: Credential::Token(id),
+            expires_ms: record.expires_ms,
+        })
+    }
+
+    fn certificate_login(&self, certificate: &Certificate) -> Result<Login, Failure> {
+        let AuthConfig { user_names, node_names, .. } = &self.0.config;
+        let Certificate { common_name, uris, dns_names, subject, not_after, .. } = certificate;
+        let names = Names { common_name: common_name.as_deref(), uris, dns_names };
+        let principal = user_names
+            .user(names)
+            .or_else(|| node_names.node(certificate).ok().map(Principal::node));
+        let principal = principal.ok_or_else(|| {
+            let why = format!(
+                "the certificate {subject:?} with URIs {uris:?} names no user: check cluster.name \
+                 and auth.certificate-names"
+            );
+            invalid("unknown", why)
+        })?;
+        Ok(Login {
+            principal,
+            credential: Credential::Certificate,
+            expires_ms: Some(not_after.as_millisecond()),
+        })
+    }
+
+    fn if_current(&self, login: Login, address: Option<IpAddr>) -> Result<Caller, Failure> {
+        let caller = Caller::new(self.clone(), login, address);
+        let Some(reason) = caller.why_ended(&self.broker().image()) else { return Ok(caller) };
+        let (principal, credential) = (caller.principal(), caller.credential());
+        // A certificate is presented once per connection, so the client may already have a newer one.
+        let may_be_renewed = credential == Credential::Certificate && reason == "expired";
+        let error = if may_be_renewed { AccessError::Ended } else { AccessError::Expired };
+        Err(Failure(reason, format!("{credential} of {principal}: {reason}"), error))
+    }
+}
+
+impl std::fmt::Debug for Gate {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Gate").field("config", &self.0.config).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,252 @@
+//! `quipu role`, `quipu user`, `quipu token` and `quipu access`.
+
+use anyhow::Context;
+use quipu_client::{AccessChange, Admin, NewToken, Role, TimestampMs, Token, User};
+use serde::Serialize;
+
+use crate::args::{AccessVerb, Deletion, Format, Global, RoleVerb, TokenVerb, UserVerb};
+use crate::doctor::views::wall_ms;
+use crate::exit::{DENIED, Failure};
+use crate::topic::confirm;
+use crate::{connect, output, start_point};
+
+/// Runs `quipu role`.
+pub(crate) fn role(global: &Global, verb: RoleVerb) -> anyhow::Result<()> {
+    with_admin(global, async |admin| match verb {
+        RoleVerb::Set { name, allow, deny } => {
+            let done =
+                format!("role {name} has {} allow and {} deny rules", allow.len(), deny.len());
+            change(
+                admin,
+                AccessChange::SetRole(Role { name, allow, deny, is_built_in: false }),
+                &done,
+            )
+            .await
+        }
+        RoleVerb::List => list(
+            global,
+            &admin.list_access().await?.0,
+            &["role", "allow", "deny", "built in"],
+            |role| {
+                vec![
+                    role.name.clone(),
+                    role.allow.join(" "),
+                    role.deny.join(" "),
+                    yes(role.is_built_in),
+                ]
+            },
+        ),
+        RoleVerb::Delete(Deletion { name, yes }) => {
+            confirm(&name, yes, "removes the role's allow and deny rules from all users")?;
+            let done = format!("role {name} is deleted");
+            change(admin, AccessChange::DeleteRole(name), &done).await
+        }
+    })
+}
+
+/// Runs `quipu user`.
+pub(crate) fn user(global: &Global, verb: UserVerb) -> anyhow::Result<()> {
+    with_admin(global, async |admin| {
+        let (done, requested) = match verb {
+            UserVerb::Set { name, role: roles } => {
+                let listed = if roles.is_empty() {
+                    "no role".to_owned()
+                } else {
+                    format!("the roles {}", roles.join(", "))
+                };
+                (
+                    format!("user {name} has {listed}"),
+                    AccessChange::SetUser(User { name, roles, is_disabled: false }),
+                )
+            }
+            UserVerb::List => {
+                return list(
+                    global,
+                    &admin.list_access().await?.1,
+                    &["user", "roles", "disabled"],
+                    |user| vec![user.name.clone(), user.roles.join(" "), yes(user.is_disabled)],
+                );
+            }
+            UserVerb::Disable { name } => {
+                (format!("user {name} is disabled"), AccessChange::DisableUser(name))
+            }
+            UserVerb::Enable { name } => {
+                (format!("user {name} is enabled"), AccessChange::EnableUser(name))
+            }
+            UserVerb::Delete(Deletion { name, yes }) => {
+                confirm(&name, yes, "deletes the user and revokes its tokens")?;
+                (format!("user {name} is deleted"), AccessChange::DeleteUser(name))
+            }
+        };
+        change(admin, requested, &done).await
+    })
+}
+
+/// Runs `quipu token`.
+pub(crate) fn token(global: &Global, verb: TokenVerb) -> anyhow::Result<()> {
+    with_admin(global, async |admin| match verb {
+        TokenVerb::Create { user, expires, scope } => {
+            let lasts =
+                expires.as_deref().map(start_point::duration).transpose().context("--expires")?;
+            let (token, secret) =
+                admin.create_token(NewToken { user, scopes: scope, lasts }).await?;
+            if global.output == Format::Json {
+                let mut document = serde_json::to_value(&token)?;
+                document["token"] = secret.expose().into();
+                return output::json(&document);
+            }
+            let Token { id, user, expires_ms, .. } = token;
+            output::note(&format!(
+                "token {id} for {user}, expires: {}. It cannot be shown again.",
+                expiry(expires_ms)
+            ));
+            output::line(secret.expose())
+        }
+        TokenVerb::List => {
+            let header = ["id", "user", "state", "created", "expires", "scopes"];
+            list(global, &admin.list_tokens().await?, &header, |token| {
+                let is_expired = token.expires_ms.is_some_and(|end| end <= wall_ms());
+                let state = if token.is_revoked {
+                    "revoked"
+                } else if is_expired {
+                    "expired"
+                } else {
+                    "valid"
+                };
+                let (created, expires) = (time(token.created_ms), expiry(token.expires_ms));
+                vec![
+                    token.id.clone(),
+                    token.user.clone(),
+                    state.to_owned(),
+                    created,
+                    expires,
+                    token.scopes.join(" "),
+                ]
+            })
+        }
+        TokenVerb::Revoke { id } => {
+            // Accept a whole token too, such as one that was found in a repository.
+            let id = id.strip_prefix("qt_").and_then(|rest| rest.split('_').next()).unwrap_or(&id);
+            admin.revoke_token(id).await?;
+            output::note(&format!("token {id} is revoked"));
+            Ok(())
+        }
+    })
+}
+
+/// Runs `quipu access`.
+pub(crate) fn access(global: &Global, verb: AccessVerb) -> anyhow::Result<()> {
+    with_admin(global, async |admin| match verb {
+        AccessVerb::Whoami => {
+            let me = admin.who_am_i().await?;
+            if global.output == Format::Json {
+                return output::json(&me);
+            }
+            list(
+                global,
+                &[me],
+                &["principal", "credential", "expires", "roles", "auth.client"],
+                |me| {
+                    let (expires, roles) = (expiry(me.expires_ms), me.roles.join(" "));
+                    vec![
+                        me.principal.clone(),
+                        me.credential.clone(),
+                        expires,
+                        roles,
+                        me.enforcement.clone(),
+                    ]
+                },
+            )
+        }
+        AccessVerb::Test { permission, user } => {
+            let verdict = admin.test_access(user.as_deref(), &permission).await?;
+            let word = if verdict.is_allowed { "allowed" } else { "denied" };
+            match global.output {
+                Format::Json => output::json(&verdict)?,
+                Format::Raw => output::line(word)?,
+                Format::Table => output::line(&format!("{word}: {}", verdict.reason))?,
+            }
+            warn_if_open(admin).await;
+            if verdict.is_allowed { Ok(()) } else { Err(Failure::with_code(DENIED, "")) }
+        }
+        AccessVerb::Denied { since } => {
+            let since =
+                since.as_deref().map(start_point::duration).transpose().context("--since")?;
+            let since_ms =
+                since.map_or(i64::MAX, |since| since.as_millis().try_into().unwrap_or(i64::MAX));
+            let mut denials = admin.list_denials().await?;
+            denials.retain(|denial| wall_ms().saturating_sub(denial.last_ms) <= since_ms);
+            denials
+                .sort_by(|a, b| (&a.principal, &a.permission).cmp(&(&b.principal, &b.permission)));
+            warn_if_open(admin).await;
+            list(
+                global,
+                &denials,
+                &["principal", "permission", "address", "node", "count", "last"],
+                |it| {
+                    let (node, count) = (it.node.to_string(), it.count.to_string());
+                    vec![
+                        it.principal.clone(),
+                        it.permission.clone(),
+                        it.address.clone(),
+                        node,
+                        count,
+                        time(it.last_ms),
+                    ]
+                },
+            )
+        }
+    })
+}
+
+fn with_admin(
+    global: &Global,
+    run: impl AsyncFnOnce(&Admin) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    connect::block_on(async { Box::pin(run(&connect::client(global).await?.admin())).await })
+}
+
+async fn change(admin: &Admin, change: AccessChange, done: &str) -> anyhow::Result<()> {
+    admin.change_access(vec![change]).await?;
+    output::note(done);
+    warn_if_open(admin).await;
+    Ok(())
+}
+
+/// Points out that rules have no effect, so that a user does not rely on them.
+async fn warn_if_open(admin: &Admin) {
+    if let Ok(me) = admin.who_am_i().await
+        && me.enforcement != "require"
+    {
+        output::note(&format!(
+            "note: rules are not enforced, because auth.client is {}",
+            me.enforcement
+        ));
+    }
+}
+
+/// Prints items as JSON, as their first column, or as a table.
+pub(crate) fn list<T: Serialize>(
+    global: &Global,
+    items: &[T],
+    header: &[&str],
+    row: impl Fn(&T) -> Vec<String>,
+) -> anyhow::Result<()> {
+    match global.output {
+        Format::Json => output::json(&items),
+        Format::Raw => items.iter().try_for_each(|item| output::line(&row(item)[0])),
+        Format::Table => output::table(header, items.iter().map(row)),
+    }
+}
+
+fn yes(is_true: bool) -> String {
+    if is_true { "yes" } else { "" }.to_owned()
+}
+
+fn time(ms: i64) -> String {
+    start_point::time(TimestampMs::new(ms))
+}
+
+fn expiry(ms: Option<i64>) -> String {
+    ms.map_or_else(|| "never".to_owned(), time)
+}

@@ -1,0 +1,297 @@
+//! Roles, users and tokens. Field names are those of the CLI's JSON.
+
+use std::time::Duration;
+
+use quipu_proto::v1;
+use quipu_proto::v1::access_change::Change;
+use quipu_types::Secret;
+use serde::Serialize;
+
+use super::{Admin, changing, reading};
+use crate::call::Target;
+use crate::channels::access_service;
+use crate::{Error, Result, refresh};
+
+/// The caller as a node sees it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Identity {
+    /// Its name.
+    pub principal: String,
+    /// `certificate`, `token ID`, `auth.admin-token` or `none`.
+    pub credential: String,
+    /// When the credential expires, in milliseconds since 1970.
+    pub expires_ms: Option<i64>,
+    /// Its roles.
+    pub roles: Vec<String>,
+    /// The node's `auth.client`: `off`, `accept` or `require`.
+    pub enforcement: String,
+}
+
+/// A named set of rules, such as `publish:court.*`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Role {
+    /// Its name.
+    pub name: String,
+    /// What it allows.
+    pub allow: Vec<String>,
+    /// What it denies, even if another role allows it.
+    pub deny: Vec<String>,
+    /// Whether every cluster has it. Ignored in requests.
+    pub is_built_in: bool,
+}
+
+/// A user.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct User {
+    /// Its name.
+    pub name: String,
+    /// The names of its roles.
+    pub roles: Vec<String>,
+    /// Whether its credentials are rejected. Ignored in requests.
+    pub is_disabled: bool,
+}
+
+/// A change of roles or users.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AccessChange {
+    /// Creates or replaces a role.
+    SetRole(Role),
+    /// Deletes a role, and removes it from all users.
+    DeleteRole(String),
+    /// Creates a user, or replaces its roles.
+    SetUser(User),
+    /// Deletes a user and revokes its tokens.
+    DeleteUser(String),
+    /// Rejects all credentials of a user, and ends its streams.
+    DisableUser(String),
+    /// Accepts the credentials of a disabled user again.
+    EnableUser(String),
+}
+
+/// An API token, without its secret.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Token {
+    /// The 16 hexadecimal digits after `qt_`.
+    pub id: String,
+    /// Its user.
+    pub user: String,
+    /// If not empty, the token allows only what these rules include.
+    pub scopes: Vec<String>,
+    /// When it was created, in milliseconds since 1970.
+    pub created_ms: i64,
+    /// When it expires, in milliseconds since 1970.
+    pub expires_ms: Option<i64>,
+    /// Whether it was revoked.
+    pub is_revoked: bool,
+}
+
+/// A token to create.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NewToken {
+    /// Its user, or `None` for the caller.
+    pub user: Option<String>,
+    /// If not empty, the token allows only what these rules include.
+    pub scopes: Vec<String>,
+    /// How long it is valid, or `None` if it does not expire.
+    pub lasts: Option<Duration>,
+}
+
+/// Whether the rules give a permission, and why.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Verdict {
+    /// Whether they do.
+    pub is_allowed: bool,
+    /// The deciding rule, or the roles that lack one.
+    pub reason: String,
+}
+
+/// What a node has denied, or with `auth.client = accept` would have denied.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Denial {
+    /// The node.
+    pub node: u64,
+    /// The caller.
+    pub principal: String,
+    /// Its IP address.
+    pub address: String,
+    /// What it lacks.
+    pub permission: String,
+    /// How often this happened.
+    pub count: u64,
+    /// When it last happened, in milliseconds since 1970.
+    pub last_ms: i64,
+}
+
+impl From<v1::Token> for Token {
+    fn from(v1::Token { id, user, scopes, created_ms, expires_ms, is_revoked }: v1::Token) -> Self {
+        Self { id, user, scopes, created_ms, expires_ms, is_revoked }
+    }
+}
+
+impl From<AccessChange> for v1::AccessChange {
+    fn from(change: AccessChange) -> Self {
+        let change = match change {
+            AccessChange::SetRole(Role { name, allow, deny, is_built_in }) => {
+                Change::SetRole(v1::Role { name, allow, deny, is_built_in })
+            }
+            AccessChange::DeleteRole(name) => Change::DeleteRole(name),
+            AccessChange::SetUser(User { name, roles, is_disabled }) => {
+                Change::SetUser(v1::User { name, roles, is_disabled })
+            }
+            AccessChange::DeleteUser(name) => Change::DeleteUser(name),
+            AccessChange::DisableUser(name) => Change::DisableUser(name),
+            AccessChange::EnableUser(name) => Change::EnableUser(name),
+        };
+        Self { change: Some(change) }
+    }
+}
+
+/// Makes a call of the `Access` service and returns its response.
+macro_rules! call {
+    ($admin:ident, $call:expr, $method:ident($request:expr)) => {
+        $admin
+            .shared
+            .call(&$call, $request, |channel, request| async move {
+                access_service(channel).$method(request).await
+            })
+            .await?
+            .0
+    };
+}
+
+impl Admin {
+    /// Describes this client as the cluster sees it.
+    ///
+    /// # Errors
+    /// `UNAUTHENTICATED`, `CREDENTIAL_EXPIRED`.
+    pub async fn who_am_i(&self) -> Result<Identity> {
+        let v1::WhoAmIResponse { principal, credential, expires_ms, roles, enforcement } = call!(
+            self,
+            reading("identify the client", Target::Any),
+            who_am_i(v1::WhoAmIRequest {})
+        );
+        Ok(Identity { principal, credential, expires_ms, roles, enforcement })
+    }
+
+    /// All roles, the built-in ones first, and all users.
+    ///
+    /// # Errors
+    /// `DENIED` without `govern`.
+    pub async fn list_access(&self) -> Result<(Vec<Role>, Vec<User>)> {
+        let listed = call!(
+            self,
+            reading("list roles and users", Target::Any),
+            list_access(v1::ListAccessRequest {})
+        );
+        let role =
+            |v1::Role { name, allow, deny, is_built_in }| Role { name, allow, deny, is_built_in };
+        let user = |v1::User { name, roles, is_disabled }| User { name, roles, is_disabled };
+        Ok((
+            listed.roles.into_iter().map(role).collect(),
+            listed.users.into_iter().map(user).collect(),
+        ))
+    }
+
+    /// Applies all changes, in order, or none. They affect open streams within a second.
+    ///
+    /// # Errors
+    /// `DENIED` without `govern`; `INVALID_ACCESS`, `UNKNOWN_ACCESS_ENTRY`; `LEVEL_UNSUPPORTED` if
+    /// an upgrade from format level 1 is not finalized.
+    pub async fn change_access(&self, changes: Vec<AccessChange>) -> Result<()> {
+        self.send_access(changes, false).await
+    }
+
+    /// Validates changes without applying them.
+    ///
+    /// # Errors
+    /// As [`Self::change_access`].
+    pub async fn preview_change_access(&self, changes: Vec<AccessChange>) -> Result<()> {
+        self.send_access(changes, true).await
+    }
+
+    async fn send_access(&self, changes: Vec<AccessChange>, validate_only: bool) -> Result<()> {
+        let request = v1::ChangeAccessRequest {
+            changes: changes.into_iter().map(Into::into).collect(),
+            validate_only,
+        };
+        call!(self, changing("change roles or users".to_owned()), change_access(request));
+        Ok(())
+    }
+
+    /// Creates a token, and returns it with its text. The cluster stores only a hash of the text.
+    ///
+    /// # Errors
+    /// `DENIED` without `govern`, unless a user with a certificate creates its own token;
+    /// `UNKNOWN_ACCESS_ENTRY` if the user does not exist.
+    pub async fn create_token(
+        &self,
+        NewToken { user, scopes, lasts }: NewToken,
+    ) -> Result<(Token, Secret)> {
+        let lasts_ms = lasts.map(|lasts| u64::try_from(lasts.as_millis()).unwrap_or(u64::MAX));
+        let request = v1::CreateTokenRequest { user: user.unwrap_or_default(), scopes, lasts_ms };
+        let created = call!(self, changing("create a token".to_owned()), create_token(request));
+        let token = created.token.ok_or_else(|| Error::invalid("the response has no token"))?;
+        Ok((token.into(), Secret::new(created.secret)))
+    }
+
+    /// The caller's tokens, or with `govern` all tokens.
+    ///
+    /// # Errors
+    /// If no server responds.
+    pub async fn list_tokens(&self) -> Result<Vec<Token>> {
+        let listed =
+            call!(self, reading("list tokens", Target::Any), list_tokens(v1::ListTokensRequest {}));
+        Ok(listed.tokens.into_iter().map(Token::from).collect())
+    }
+
+    /// Revokes the token with this id, which ends its streams within a second.
+    ///
+    /// # Errors
+    /// `DENIED`, `UNKNOWN_ACCESS_ENTRY`.
+    pub async fn revoke_token(&self, id: &str) -> Result<()> {
+        let request = v1::RevokeTokenRequest { id: id.to_owned() };
+        call!(self, changing("revoke a token".to_owned()), revoke_token(request));
+        Ok(())
+    }
+
+    /// Whether the rules give a permission such as `publish:fees` to a user, or with `None` to this
+    /// client.
+    ///
+    /// # Errors
+    /// `DENIED` for another user without `govern`; `INVALID_ACCESS`.
+    pub async fn test_access(&self, user: Option<&str>, permission: &str) -> Result<Verdict> {
+        let request = v1::TestAccessRequest {
+            user: user.unwrap_or_default().to_owned(),
+            permission: permission.to_owned(),
+        };
+        let tested = call!(self, reading("test a permission", Target::Any), test_access(request));
+        Ok(Verdict { is_allowed: tested.is_allowed, reason: tested.reason })
+    }
+
+    /// What the live nodes have denied since they started.
+    ///
+    /// # Errors
+    /// `DENIED` without `govern`; an error if a live node does not respond.
+    pub async fn list_denials(&self) -> Result<Vec<Denial>> {
+        refresh::refresh(&self.shared).await?;
+        let nodes: Vec<_> = self.shared.view.load().live_nodes().collect();
+        let mut denials = Vec::new();
+        for node in nodes {
+            let listed = call!(
+                self,
+                reading("list denials", Target::Only(node)),
+                list_denials(v1::ListDenialsRequest {})
+            );
+            let denial = |v1::Denial { principal, address, permission, count, last_ms }| Denial {
+                node: node.get(),
+                principal,
+                address,
+                permission,
+                count,
+                last_ms,
+            };
+            denials.extend(listed.denials.into_iter().map(denial));
+        }
+        Ok(denials)
+    }
+}

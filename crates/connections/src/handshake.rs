@@ -1,0 +1,51 @@
+//! The start of a connection: TLS or plain text.
+//!
+//! A connection counts as opening during its handshake, so the port's limits bound the number of
+//! concurrent handshakes, their duration and the bytes that they read.
+
+use quipu_tls::{Encryption, FIRST_BYTE, PortTls, Stream, close_after_reply};
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use crate::connection::Connection;
+
+const TLS_REQUIRED: &str =
+    "this port requires TLS: connect with quipus:// and the CA of the cluster";
+/// An empty SETTINGS frame, which must be a server's first frame (RFC 9113 §3.4).
+const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+/// The rest of a GOAWAY frame's header, last stream 0, and the error INADEQUATE_SECURITY (§6.8).
+const GOAWAY: [u8; 14] = [7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xC];
+
+impl Connection {
+    /// Runs the TLS handshake. If it fails, the failure is counted and logged, and the connection is
+    /// closed.
+    pub async fn encrypt(self, tls: &PortTls) -> Option<Stream<Self>> {
+        let (from, handle) = (self.peer_addr(), self.visitor().clone());
+        let accepted = Box::pin(tls.accept(self)).await;
+        accepted.inspect_err(|error| handle.handshake_failed(from, error)).ok()
+    }
+
+    /// Prepares a connection for HTTP/2, with or without TLS. Returns `None` if it was closed.
+    pub(crate) async fn start_http2(self, encryption: Encryption) -> Option<Stream<Self>> {
+        let Some(tls) = encryption.port() else { return Some(Stream::plain(self)) };
+        // A connection that ends before its first byte is a load balancer's probe, and not a failure.
+        if self.first_byte().await? == FIRST_BYTE {
+            return self.encrypt(tls).await;
+        }
+        if encryption.is_required() {
+            self.visitor().handshake_failed(
+                self.peer_addr(),
+                &"the client sent plain text, but tls.client is require",
+            );
+            refuse_http2(self, TLS_REQUIRED).await;
+            return None;
+        }
+        Some(Stream::plain(self))
+    }
+}
+
+/// Closes a connection with an HTTP/2 error that gRPC clients show with its reason.
+pub async fn refuse_http2(connection: impl AsyncRead + AsyncWrite + Unpin, reason: &str) {
+    let reason = &reason.as_bytes()[..reason.len().min(1_000)];
+    let length = u32::try_from(8 + reason.len()).expect("the reason was shortened").to_be_bytes();
+    close_after_reply(connection, &[&SETTINGS[..], &length[1..], &GOAWAY, reason].concat()).await;
+}

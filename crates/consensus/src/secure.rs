@@ -1,0 +1,88 @@
+//! TLS between nodes: dialing, and which node a certificate allows a connection to speak for.
+
+use std::io;
+
+use quipu_tls::{Encryption, HandshakeError, Session, Stream};
+use quipu_types::NodeId;
+use quipu_types::marker::rejection::WRONG_ADDRESS;
+use tokio::net::TcpStream;
+
+use crate::config::Config;
+use crate::identity::Rejection;
+use crate::metrics;
+
+/// Checks that a connection may come from a node. Returns the node that its certificate names, or
+/// `None` if the connection may claim to be any node.
+pub(crate) fn certified_node(
+    encryption: &Encryption,
+    session: Option<&Session>,
+) -> Result<Option<NodeId>, Rejection> {
+    match (encryption.port(), session) {
+        (Some(port), Some(session)) => port.node_of(session).map_err(|wrong| {
+            let rejection = if wrong.is_of_other_cluster {
+                Rejection::WrongCluster
+            } else {
+                Rejection::WrongNode
+            };
+            rejection(wrong.to_string())
+        }),
+        _ if encryption.is_required() => Err(Rejection::NotAllowed(
+            "the receiver has tls.peer = require, but the sender connected without TLS: give the \
+             sender a certificate, and set its tls.peer to accept or require"
+                .to_owned(),
+        )),
+        _ => Ok(None),
+    }
+}
+
+/// Checks that a connection may speak for the node that it claims to be.
+pub(crate) fn check_sender(
+    encryption: &Encryption,
+    session: Option<&Session>,
+    claimed: NodeId,
+) -> Result<(), Rejection> {
+    match certified_node(encryption, session)? {
+        Some(node) if node != claimed => Err(Rejection::WrongNode(format!(
+            "the certificate is for node {node}, not for node {claimed}"
+        ))),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Connects to `node` at an address, for an application protocol.
+///
+/// With `tls.peer = accept`, it connects again in plain text if the node responds without TLS. No
+/// other failure leads to plain text.
+pub(crate) async fn connect(
+    (node, address): (NodeId, &str),
+    protocol: &[u8],
+    config: &Config,
+) -> io::Result<Stream<TcpStream>> {
+    let socket = tcp(address, config).await?;
+    let Some(port) = config.encryption.port() else { return Ok(Stream::plain(socket)) };
+    match Box::pin(port.dial(socket, protocol)).await {
+        Ok(stream) => {
+            let checked = check_sender(&config.encryption, stream.session().map(|it| &**it), node);
+            checked
+                .map_err(|rejection| io::Error::other(format!("{rejection}: {WRONG_ADDRESS}")))?;
+            Ok(stream)
+        }
+        Err(HandshakeError::NotTls) if config.encryption.is_required() => Err(io::Error::other(
+            "that node does not use TLS, but this node has tls.peer = require: give it a \
+             certificate, and set its tls.peer to accept or require",
+        )),
+        Err(HandshakeError::NotTls) => {
+            metrics::plain_fallback();
+            tracing::warn!(%node, address, "the peer does not use TLS: connecting in plain text (tls.peer = accept)");
+            tcp(address, config).await.map(Stream::plain)
+        }
+        Err(failed @ HandshakeError::Failed(_)) => Err(io::Error::other(failed.to_string())),
+    }
+}
+
+async fn tcp(address: &str, config: &Config) -> io::Result<TcpStream> {
+    let connected = tokio::time::timeout(config.connect_timeout, TcpStream::connect(address)).await;
+    let socket = connected.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
+    socket.set_nodelay(true)?;
+    Ok(socket)
+}

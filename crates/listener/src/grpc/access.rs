@@ -1,0 +1,234 @@
+//! `quipu.v1.Access`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quipu_access::{
+    BUILT_IN_ROLES, Change, InvalidAccess, Principal, Role, Rule, TokenId, TokenRecord,
+};
+use quipu_broker::caller::{AccessChangeError, NewToken};
+use quipu_proto::v1;
+use quipu_proto::v1::access_change::Change as Wire;
+use tonic::{Request, Response, Status};
+
+use super::call::answer;
+use super::context::{Context, Shared};
+use super::error_map;
+use super::refusal::Refusal;
+
+/// The service.
+#[derive(Debug)]
+pub(super) struct AccessService(pub(super) Shared);
+
+type Answered<T> = Result<Response<T>, Status>;
+
+#[tonic::async_trait]
+impl v1::access_server::Access for AccessService {
+    async fn who_am_i(&self, request: Request<v1::WhoAmIRequest>) -> Answered<v1::WhoAmIResponse> {
+        answer("who_am_i", &self.0, request, who_am_i).await
+    }
+
+    async fn list_access(
+        &self,
+        request: Request<v1::ListAccessRequest>,
+    ) -> Answered<v1::ListAccessResponse> {
+        answer("list_access", &self.0, request, list_access).await
+    }
+
+    async fn change_access(
+        &self,
+        request: Request<v1::ChangeAccessRequest>,
+    ) -> Answered<v1::ChangeAccessResponse> {
+        answer("change_access", &self.0, request, change_access).await
+    }
+
+    async fn create_token(
+        &self,
+        request: Request<v1::CreateTokenRequest>,
+    ) -> Answered<v1::CreateTokenResponse> {
+        answer("create_token", &self.0, request, create_token).await
+    }
+
+    async fn list_tokens(
+        &self,
+        request: Request<v1::ListTokensRequest>,
+    ) -> Answered<v1::ListTokensResponse> {
+        answer("list_tokens", &self.0, request, list_tokens).await
+    }
+
+    async fn revoke_token(
+        &self,
+        request: Request<v1::RevokeTokenRequest>,
+    ) -> Answered<v1::RevokeTokenResponse> {
+        answer("revoke_token", &self.0, request, revoke_token).await
+    }
+
+    async fn test_access(
+        &self,
+        request: Request<v1::TestAccessRequest>,
+    ) -> Answered<v1::TestAccessResponse> {
+        answer("test_access", &self.0, request, test_access).await
+    }
+
+    async fn list_denials(
+        &self,
+        request: Request<v1::ListDenialsRequest>,
+    ) -> Answered<v1::ListDenialsResponse> {
+        answer("list_denials", &self.0, request, list_denials).await
+    }
+}
+
+async fn who_am_i(context: Context, _: v1::WhoAmIRequest) -> Result<v1::WhoAmIResponse, Refusal> {
+    let identity = context.caller.identity(context.deadline(0)).await?;
+    Ok(v1::WhoAmIResponse {
+        principal: identity.principal.into(),
+        credential: identity.credential.to_string(),
+        expires_ms: identity.expires_ms,
+        roles: identity.roles,
+        enforcement: identity.enforcement.to_string(),
+    })
+}
+
+async fn list_access(
+    context: Context,
+    _: v1::ListAccessRequest,
+) -> Result<v1::ListAccessResponse, Refusal> {
+    let directory = context.caller.directory(context.deadline(0)).await?;
+    let roles = BUILT_IN_ROLES.iter().chain(&directory.roles).map(|(name, role)| v1::Role {
+        name: name.to_string(),
+        allow: texts(&role.allow),
+        deny: texts(&role.deny),
+        is_built_in: BUILT_IN_ROLES.contains_key(name),
+    });
+    let users = directory.users.iter().map(|(name, user)| v1::User {
+        name: name.to_string(),
+        roles: texts(&user.roles),
+        is_disabled: user.is_disabled,
+    });
+    Ok(v1::ListAccessResponse { roles: roles.collect(), users: users.collect() })
+}
+
+async fn change_access(
+    context: Context,
+    request: v1::ChangeAccessRequest,
+) -> Result<v1::ChangeAccessResponse, Refusal> {
+    let changing = async {
+        let changes = request.changes.into_iter().map(change).collect::<Result<_, _>>()?;
+        context.caller.change_access(changes, request.validate_only, context.deadline(0)).await
+    };
+    Ok(v1::ChangeAccessResponse {
+        error: changing.await.err().map(|error| error_map::error(&error)),
+    })
+}
+
+fn change(change: v1::AccessChange) -> Result<Change, InvalidAccess> {
+    Ok(match change.change {
+        Some(Wire::SetRole(v1::Role { name, allow, deny, .. })) => Change::SetRole(
+            name.into(),
+            Role { allow: Rule::parse_all(&allow)?, deny: Rule::parse_all(&deny)? },
+        ),
+        Some(Wire::DeleteRole(name)) => Change::DeleteRole(name.into()),
+        Some(Wire::SetUser(v1::User { name, roles, .. })) => {
+            Change::SetUser(Principal::user(&name)?, roles.into_iter().map(Arc::from).collect())
+        }
+        Some(Wire::DeleteUser(name)) => Change::DeleteUser(Principal::user(&name)?),
+        Some(Wire::DisableUser(name)) => Change::SetDisabled(Principal::user(&name)?, true),
+        Some(Wire::EnableUser(name)) => Change::SetDisabled(Principal::user(&name)?, false),
+        None => {
+            return Err(InvalidAccess::Invalid(
+                "a change is empty or from a newer release".to_owned(),
+            ));
+        }
+    })
+}
+
+async fn create_token(
+    context: Context,
+    request: v1::CreateTokenRequest,
+) -> Result<v1::CreateTokenResponse, Refusal> {
+    let creating = async {
+        let (user, scopes) = (optional_user(&request.user)?, Rule::parse_all(&request.scopes)?);
+        let new = NewToken { user, scopes, lasts: request.lasts_ms.map(Duration::from_millis) };
+        context.caller.create_token(new, context.deadline(0)).await
+    };
+    Ok(match creating.await {
+        Ok((id, record, secret)) => v1::CreateTokenResponse {
+            token: Some(token((id, record))),
+            secret: secret.expose().to_owned(),
+            error: None,
+        },
+        Err(error) => {
+            v1::CreateTokenResponse { error: Some(error_map::error(&error)), ..<_>::default() }
+        }
+    })
+}
+
+async fn list_tokens(
+    context: Context,
+    _: v1::ListTokensRequest,
+) -> Result<v1::ListTokensResponse, Refusal> {
+    let tokens = context.caller.tokens(context.deadline(0)).await?;
+    Ok(v1::ListTokensResponse { tokens: tokens.into_iter().map(token).collect() })
+}
+
+async fn revoke_token(
+    context: Context,
+    request: v1::RevokeTokenRequest,
+) -> Result<v1::RevokeTokenResponse, Refusal> {
+    let revoking =
+        async { context.caller.revoke_token(request.id.parse()?, context.deadline(0)).await };
+    Ok(v1::RevokeTokenResponse {
+        error: revoking.await.err().map(|error| error_map::error(&error)),
+    })
+}
+
+async fn test_access(
+    context: Context,
+    request: v1::TestAccessRequest,
+) -> Result<v1::TestAccessResponse, Refusal> {
+    let testing = async {
+        let (user, permission) = (optional_user(&request.user)?, request.permission.parse()?);
+        Ok::<_, AccessChangeError>(
+            context.caller.test_access(user, &permission, context.deadline(0)).await?,
+        )
+    };
+    Ok(match testing.await {
+        Ok((is_allowed, reason)) => v1::TestAccessResponse { is_allowed, reason, error: None },
+        Err(error) => {
+            v1::TestAccessResponse { error: Some(error_map::error(&error)), ..<_>::default() }
+        }
+    })
+}
+
+async fn list_denials(
+    context: Context,
+    _: v1::ListDenialsRequest,
+) -> Result<v1::ListDenialsResponse, Refusal> {
+    let denials = context.caller.denials().await?.into_iter().map(|(denial, seen)| v1::Denial {
+        principal: denial.principal.into(),
+        address: denial.address.map(|address| address.to_string()).unwrap_or_default(),
+        permission: denial.permission.to_string(),
+        count: seen.count,
+        last_ms: seen.last_ms,
+    });
+    Ok(v1::ListDenialsResponse { denials: denials.collect() })
+}
+
+fn optional_user(name: &str) -> Result<Option<Principal>, InvalidAccess> {
+    (!name.is_empty()).then(|| Principal::user(name)).transpose()
+}
+
+fn token((id, record): (TokenId, Arc<TokenRecord>)) -> v1::Token {
+    v1::Token {
+        id: id.into(),
+        user: record.user.to_string(),
+        scopes: texts(&*record.scopes),
+        created_ms: record.created_ms,
+        expires_ms: record.expires_ms,
+        is_revoked: record.is_revoked,
+    }
+}
+
+fn texts(items: impl IntoIterator<Item = impl ToString>) -> Vec<String> {
+    items.into_iter().map(|item| item.to_string()).collect()
+}

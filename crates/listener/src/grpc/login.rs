@@ -1,0 +1,86 @@
+//! Authenticates every call from its headers, before its body is read.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use futures::future::BoxFuture;
+use quipu_broker::{Gate, Presented};
+use quipu_tls::Session;
+use tonic::body::Body;
+use tonic::codegen::Service;
+use tonic::codegen::http::header::{AUTHORIZATION, Entry};
+use tonic::codegen::http::{HeaderValue, Request, Response};
+use tonic::server::NamedService;
+use tonic::transport::server::TcpConnectInfo;
+
+use super::error_map;
+
+/// Wraps a service, and puts the `Caller` into the extensions of each request.
+#[derive(Clone, Debug)]
+pub(super) struct Authenticated<S>(pub(super) Gate, pub(super) S);
+
+impl<S: NamedService> NamedService for Authenticated<S> {
+    const NAME: &'static str = S::NAME;
+}
+
+impl<S> Service<Request<Body>> for Authenticated<S>
+where
+    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>
+        + Clone
+        + Send
+        + 'static,
+    S::Future: Send,
+{
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+
+    /// The generated services are always ready.
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        let Self(gate, mut service) = self.clone();
+        let (mut head, body) = request.into_parts();
+        Box::pin(async move {
+            // The header is removed, so that nothing can log it later.
+            let values: Vec<HeaderValue> = match head.headers.entry(AUTHORIZATION) {
+                Entry::Occupied(entry) => entry.remove_entry_mult().1.collect(),
+                Entry::Vacant(_) => Vec::new(),
+            };
+            let session = head.extensions.get::<Arc<Session>>();
+            let address =
+                head.extensions.get::<TcpConnectInfo>().and_then(TcpConnectInfo::remote_addr);
+            let presented = Presented {
+                token: token(&values),
+                certificate: session.and_then(|session| session.certificate.as_ref()),
+                is_encrypted: session.is_some(),
+                address: address.map(|address| address.ip().to_canonical()),
+            };
+            match gate.authenticate(presented).await {
+                Ok(caller) => {
+                    quipu_connections::mark_valid();
+                    head.extensions.insert(caller);
+                    service.call(Request::from_parts(head, body)).await
+                }
+                Err(error) => Ok(error_map::status(&error).into_http()),
+            }
+        })
+    }
+}
+
+/// The token in the `authorization` headers (RFC 6750 §2.1).
+fn token(values: &[HeaderValue]) -> Option<Result<&str, &'static str>> {
+    let [value] = values else {
+        return (!values.is_empty()).then_some(Err("there are several authorization headers"));
+    };
+    let parts = value.to_str().ok().and_then(|text| text.split_once(' '));
+    let bearer = parts.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
+    Some(
+        bearer
+            .map(|(_, token)| token.trim())
+            .ok_or("the authorization header is not \"Bearer TOKEN\""),
+    )
+}

@@ -1,0 +1,265 @@
+//! A node's security at run time: loads and reloads the TLS files, refuses to start an unprotected
+//! node by accident, and reports weaknesses to `quipu doctor`.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use anyhow::{Context, bail};
+use jiff::{SignedDuration, Timestamp};
+use metrics::{counter, gauge};
+use quipu_access::Digest;
+use quipu_broker::{AuthConfig, Broker, Gate, SecurityFinding};
+use quipu_runtime::{Clock, OnExit, TaskGroup, run_blocking};
+use quipu_tls::{Encryption, FileError, PortTls, Usage};
+use quipu_types::Enforcement;
+
+use crate::config::{Config, PortConfig};
+
+const NOT_AFTER: &str = "quipu_tls_cert_not_after_seconds";
+const CRL_NEXT_UPDATE: &str = "quipu_tls_crl_next_update_seconds";
+const RELOADS: &str = "quipu_tls_reloads_total";
+/// `quipu doctor` reports a certificate this long before it expires.
+const EXPIRY_WARNING: SignedDuration = SignedDuration::from_hours(30 * 24);
+const GUIDE: &str = "docs/how-to/secure.md";
+
+pub(crate) fn describe() {
+    use metrics::{Unit, describe_counter, describe_gauge};
+    describe_gauge!(
+        NOT_AFTER,
+        Unit::Seconds,
+        "When a certificate expires, since 1970, by listener: client, peer, client-ca, peer-ca. \
+         Present only with TLS."
+    );
+    describe_gauge!(
+        CRL_NEXT_UPDATE,
+        Unit::Seconds,
+        "When tls.crl is due for renewal, since 1970, by listener. An overdue list is still applied."
+    );
+    describe_counter!(
+        RELOADS,
+        Unit::Count,
+        "Checks that found changed TLS files, by listener and result: ok, failed (the previous \
+         files stay in use)."
+    );
+}
+
+/// The loaded security settings of a node. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Security {
+    /// TLS on the client port.
+    pub client: Encryption,
+    /// TLS between nodes.
+    pub peer: Encryption,
+    auth: AuthConfig,
+    ports: Vec<Arc<Watched>>,
+}
+
+/// A port whose files are checked for changes.
+#[derive(Debug)]
+struct Watched {
+    name: &'static str,
+    tls: Arc<PortTls>,
+    /// Why the files on disk are not in use.
+    rejected: Mutex<Option<FileError>>,
+}
+
+fn now(clock: &Clock) -> Timestamp {
+    Timestamp::from_millisecond(clock.wall_ms()).unwrap_or(Timestamp::MAX)
+}
+
+impl Security {
+    /// Reads and checks the node's certificates and its admin token. Blocks.
+    ///
+    /// # Errors
+    /// Names the file, what is wrong with it, and the remedy.
+    pub fn load(config: &Config, clock: &Clock) -> anyhow::Result<Self> {
+        let (settings, mut ports) = (&config.security, Vec::new());
+        let mut load = |name, port: &Option<PortConfig>, usage| {
+            let Some(PortConfig { is_required, files }) = port else {
+                return anyhow::Ok(Encryption::Off);
+            };
+            let loaded = PortTls::load(files.clone(), usage, now(clock));
+            let tls = Arc::new(loaded.with_context(|| format!("TLS on the {name} port"))?);
+            ports.push(Arc::new(Watched {
+                name,
+                tls: Arc::clone(&tls),
+                rejected: Mutex::default(),
+            }));
+            Ok(if *is_required { Encryption::Require(tls) } else { Encryption::Accept(tls) })
+        };
+        let advertised = config.listeners.client_advertise.rsplit_once(':');
+        let hosts = advertised.map(|(host, _)| host.to_owned()).into_iter().collect();
+        let usage = Usage::Clients { hosts, requires_certificate: settings.requires_certificate };
+        let client = load("client", &settings.client, usage)?;
+        let usage = Usage::Peers { node: config.node.id, names: settings.auth.node_names.clone() };
+        let peer = load("peer", &settings.peer, usage)?;
+        let token = settings.admin_token.as_ref().map(|source| source.read()).transpose()?;
+        let admin_token = token.map(|token| Digest::of(token.expose()));
+        Ok(Self { client, peer, auth: AuthConfig { admin_token, ..settings.auth.clone() }, ports })
+    }
+
+    /// Starts the task that reloads changed files.
+    pub(crate) fn watch(&self, config: &Config, clock: &Clock, tasks: &TaskGroup) {
+        for port in &self.ports {
+            port.show();
+            let (port, clock, interval) =
+                (Arc::clone(port), clock.clone(), config.security.reload_interval);
+            tasks.spawn(&format!("tls-{}", port.name), OnExit::StopNode, async move {
+                loop {
+                    tokio::time::sleep(interval).await;
+                    let (port, now) = (Arc::clone(&port), now(&clock));
+                    let _ = run_blocking(move || port.reload(now)).await;
+                }
+            });
+        }
+    }
+
+    /// The gate through which clients reach the broker.
+    pub(crate) fn gate(&self, config: &Config, broker: &Broker) -> Gate {
+        let (of_settings, ports, clock) =
+            (findings(config), self.ports.clone(), broker.clock().clone());
+        Gate::new(broker.clone(), self.auth.clone(), move || {
+            let of_files = ports.iter().flat_map(|port| port.findings(now(&clock)));
+            of_settings.iter().cloned().chain(of_files).collect()
+        })
+    }
+}
+
+impl Watched {
+    fn reload(&self, now: Timestamp) {
+        let (listener, result) = (self.name, self.tls.reload(now));
+        let mut rejected = self.rejected.lock().unwrap_or_else(PoisonError::into_inner);
+        match &result {
+            Ok(false) => {}
+            Ok(true) => {
+                counter!(RELOADS, "listener" => listener, "result" => "ok").increment(1);
+                let expires = self.tls.certificate().not_after;
+                tracing::info!(listener, %expires, "reloaded the TLS files");
+                self.show();
+            }
+            Err(error) => {
+                counter!(RELOADS, "listener" => listener, "result" => "failed").increment(1);
+                // The reason may contain the current time, so compare only the file.
+                if rejected.as_ref().is_none_or(|before| before.path != error.path) {
+                    tracing::warn!(listener, %error, "cannot reload the TLS files; the previous ones stay in use");
+                }
+            }
+        }
+        *rejected = result.err();
+    }
+
+    fn show(&self) {
+        let (name, seconds) = (self.name, |time: Timestamp| time.as_duration().as_secs_f64());
+        gauge!(NOT_AFTER, "listener" => name).set(seconds(self.tls.certificate().not_after));
+        if let Some(time) = self.tls.ca_not_after() {
+            gauge!(NOT_AFTER, "listener" => format!("{name}-ca")).set(seconds(time));
+        }
+        if let Some(time) = self.tls.crl_next_update() {
+            gauge!(CRL_NEXT_UPDATE, "listener" => name).set(seconds(time));
+        }
+        for result in ["ok", "failed"] {
+            counter!(RELOADS, "listener" => name, "result" => result).increment(0);
+        }
+    }
+
+    fn findings(&self, now: Timestamp) -> Vec<SecurityFinding> {
+        let name = self.name;
+        let rejected = self.rejected.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut findings = Vec::from_iter(rejected.map(|error| {
+            warning(
+                format!("the {name} port still uses its previous TLS files: {error}"),
+                "fix the file before the node restarts, because it would not start",
+            )
+        }));
+        let certificate = self.tls.certificate();
+        // A short-lived certificate is renewed automatically, after two thirds of its lifetime.
+        let lead =
+            EXPIRY_WARNING.min(certificate.not_after.duration_since(certificate.not_before) / 4);
+        if certificate.not_after.duration_since(now) < lead {
+            findings.push(warning(
+                format!(
+                    "the certificate of the {name} port is valid only until {}",
+                    certificate.not_after
+                ),
+                "issue a new one and replace the files; the node reloads them without a restart",
+            ));
+        }
+        if let Some(end) =
+            self.tls.ca_not_after().filter(|end| end.duration_since(now) < EXPIRY_WARNING)
+        {
+            let problem = format!("the CA of the {name} port is valid only until {end}");
+            findings.push(warning(problem, &format!("change the CA: {GUIDE}")));
+        }
+        findings
+    }
+}
+
+fn warning(problem: String, advice: &str) -> SecurityFinding {
+    SecurityFinding { problem, advice: advice.to_owned(), is_accepted: false }
+}
+
+/// The listeners that other machines can use without TLS or without logging in.
+fn unprotected(config: &Config) -> Option<String> {
+    let (listeners, security) = (&config.listeners, &config.security);
+    let ports = [
+        ("client", listeners.client, security.requires_tls() && security.requires_login()),
+        ("peer", listeners.peer, security.peer.as_ref().is_some_and(|port| port.is_required)),
+    ];
+    let kafka = listeners.kafka.iter().map(|port| (port.name, port.address, false));
+    let is_open = |(_, address, is_protected): &(_, SocketAddr, bool)| {
+        !is_protected && !address.ip().to_canonical().is_loopback()
+    };
+    let open = ports.into_iter().chain(kafka).filter(is_open);
+    let open: Vec<String> =
+        open.map(|(name, address, _)| format!("listeners.{name} ({address})")).collect();
+    (!open.is_empty()).then(|| {
+        format!("other machines can use {} without TLS or without logging in", open.join(" and "))
+    })
+}
+
+/// The weaknesses of a node's settings.
+fn findings(config: &Config) -> Vec<SecurityFinding> {
+    let security = &config.security;
+    let accepts = |port: &Option<PortConfig>| port.as_ref().is_some_and(|port| !port.is_required);
+    let settings = [
+        ("tls.client", accepts(&security.client)),
+        ("tls.peer", accepts(&security.peer)),
+        ("auth.client", security.auth.enforcement == Enforcement::Accept),
+    ];
+    let accepting: Vec<&str> =
+        settings.iter().filter(|(_, accepts)| *accepts).map(|(key, _)| *key).collect();
+    if !accepting.is_empty() {
+        return vec![warning(
+            format!("{} = accept, which does not keep out an attacker", accepting.join(", ")),
+            "once all nodes and clients have credentials and `quipu access denied` shows nothing \
+             new, set require and restart the nodes one at a time",
+        )];
+    }
+    Vec::from_iter(unprotected(config).map(|problem| SecurityFinding {
+        problem,
+        advice: format!(
+            "any client that reaches such a port can read and delete all data: see {GUIDE}"
+        ),
+        is_accepted: security.auth.is_insecure,
+    }))
+}
+
+/// Refuses to create an unprotected node, unless the operator has accepted the risk. A node that
+/// already has data only logs a warning, so that an upgrade locks no client out.
+pub(crate) fn check_exposure(config: &Config) -> anyhow::Result<()> {
+    let Some(problem) = unprotected(config).filter(|_| !config.security.auth.is_insecure) else {
+        return Ok(());
+    };
+    if config.node.data_dir.join("VERSION").exists() {
+        tracing::warn!("{problem}: see {GUIDE}, or accept the risk with listeners.insecure = true");
+        return Ok(());
+    }
+    let (node, advertised) = (config.node.id, &config.listeners.client_advertise);
+    let host = advertised.rsplit_once(':').map_or(advertised.as_str(), |(host, _)| host);
+    bail!(
+        "{problem}, and so could read and delete all data. Create certificates:\n  \
+         quipu cert init\n  quipu cert node {node} --host {host}\n\
+         then set tls.certificate, tls.key and tls.ca ({GUIDE}). If the network itself is \
+         protected, accept the risk with listeners.insecure = true"
+    )
+}
