@@ -2,8 +2,11 @@
 # read-only root; data is in /var/lib/quipu, settings in /etc/quipu or the environment.
 #
 #     docker build --file deploy/Dockerfile --tag quipu:0.1.0 .
-#     docker run --rm --publish 9192:9192 quipu:0.1.0 dev --set listeners.client=0.0.0.0:9192 \
-#         --set listeners.client-advertise=localhost:9192
+#     docker run --rm --publish 127.0.0.1:9192:9192 quipu:0.1.0 dev --set listeners.insecure=true \
+#         --set listeners.client=0.0.0.0:9192 --set listeners.client-advertise=localhost:9192
+#
+# That node has no TLS and no logins. The default command, `serve`, needs settings and, to listen
+# beyond loopback, certificates: see compose/cluster.yaml.
 
 FROM rust:1.95-bookworm AS build
 # RocksDB's bindings are generated with libclang; the allocator is built with make. The versions are Debian's.

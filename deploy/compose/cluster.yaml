@@ -1,26 +1,34 @@
-# A three-node cluster with persistent data on one machine.
+# A three-node cluster with persistent data, TLS and logins on one machine.
 #
 #     docker compose -f deploy/compose/cluster.yaml up --build --detach --wait
 #     docker compose -f deploy/compose/cluster.yaml run --rm cli cluster health
 #     docker compose -f deploy/compose/cluster.yaml kill quipu-1          # no data is lost
 #     docker compose -f deploy/compose/cluster.yaml down --volumes        # also deletes the data
 #
-# Clients on this machine connect to quipu://localhost:9192,localhost:9193,localhost:9194. A node advertises
-# only one client address. For clients in other containers or on other machines, set PUBLISH=0.0.0.0 and
-# QUIPU_HOST=<name of this machine> at every start. Any client that can reach the ports has full access.
+# The service cli logs in as admin. To do the same with a quipu command on this machine:
+#
+#     docker compose -f deploy/compose/cluster.yaml cp ca:/var/lib/quipu/user-admin admin
+#     quipu context add compose quipus://localhost:9192,localhost:9193,localhost:9194 \
+#         --tls-ca admin/ca.crt --tls-cert admin/tls.crt --tls-key admin/tls.key
+#
+# A node advertises only one client address. For clients in other containers or on other machines,
+# set PUBLISH=0.0.0.0 and QUIPU_HOST=<name of this machine> at every start.
 name: quipu
 
-x-node: &node
+x-quipu: &quipu
   image: quipu:${QUIPU_VERSION:-0.1.0}
   build:
     context: ../..
     dockerfile: deploy/Dockerfile
-  command: [serve]
   user: "10001:10001"
   read_only: true
   tmpfs: [/tmp]
   cap_drop: [ALL]
   security_opt: [no-new-privileges:true]
+
+x-node: &node
+  <<: *quipu
+  command: [serve]
   restart: unless-stopped
   # Time to transfer leaderships and flush the journal.
   stop_grace_period: 90s
@@ -32,23 +40,60 @@ x-settings: &settings
   QUIPU_NODE__DATA_DIR: /var/lib/quipu/data
   QUIPU_LISTENERS__PEER: 0.0.0.0:9292
   QUIPU_LISTENERS__METRICS: 0.0.0.0:9644
+  QUIPU_TLS__CERTIFICATE: /var/lib/quipu/tls/tls.crt
+  QUIPU_TLS__KEY: /var/lib/quipu/tls/tls.key
+  QUIPU_TLS__CA: /var/lib/quipu/tls/ca.crt
+
+# Issues a node's certificate into its volume at every start, so that a node never has the CA's key.
+x-certificate: &certificate
+  <<: *quipu
+  network_mode: none
+  depends_on:
+    ca: {condition: service_completed_successfully}
 
 x-health: &health
   # Checks only this node, so that problems on other nodes do not mark it unhealthy.
-  test: [CMD, /usr/bin/quipu, node, health]
+  test: [CMD, /usr/bin/quipu, node, health, --local]
   interval: 5s
   timeout: 5s
   start_period: 30s
 
 services:
+  # Creates the CA and the certificate of admin, once. A new volume takes its owner from the image's
+  # directory, so each volume is written at /var/lib/quipu.
+  ca:
+    <<: *quipu
+    network_mode: none
+    command: [cert, init, --dir=/var/lib/quipu, --if-not-exists]
+    volumes: [ca:/var/lib/quipu]
+
+  certificate-1:
+    <<: *certificate
+    command: [cert, node, "1", "--host=${QUIPU_HOST:-localhost}", --dir=/ca,
+      --out=/var/lib/quipu/tls, --renew]
+    volumes: [ca:/ca:ro, data-1:/var/lib/quipu]
+
+  certificate-2:
+    <<: *certificate
+    command: [cert, node, "2", "--host=${QUIPU_HOST:-localhost}", --dir=/ca,
+      --out=/var/lib/quipu/tls, --renew]
+    volumes: [ca:/ca:ro, data-2:/var/lib/quipu]
+
+  certificate-3:
+    <<: *certificate
+    command: [cert, node, "3", "--host=${QUIPU_HOST:-localhost}", --dir=/ca,
+      --out=/var/lib/quipu/tls, --renew]
+    volumes: [ca:/ca:ro, data-3:/var/lib/quipu]
+
   quipu-1:
     <<: *node
+    depends_on:
+      certificate-1: {condition: service_completed_successfully}
     environment:
       <<: *settings
       QUIPU_NODE__ID: "1"
       QUIPU_LISTENERS__CLIENT: 0.0.0.0:9192
       QUIPU_LISTENERS__CLIENT_ADVERTISE: ${QUIPU_HOST:-localhost}:9192
-      QUIPU_SERVERS: 127.0.0.1:9192
     ports:
       - ${PUBLISH:-127.0.0.1}:9192:9192
       - 127.0.0.1:9644:9644
@@ -57,12 +102,13 @@ services:
 
   quipu-2:
     <<: *node
+    depends_on:
+      certificate-2: {condition: service_completed_successfully}
     environment:
       <<: *settings
       QUIPU_NODE__ID: "2"
       QUIPU_LISTENERS__CLIENT: 0.0.0.0:9193
       QUIPU_LISTENERS__CLIENT_ADVERTISE: ${QUIPU_HOST:-localhost}:9193
-      QUIPU_SERVERS: 127.0.0.1:9193
     ports:
       - ${PUBLISH:-127.0.0.1}:9193:9193
       - 127.0.0.1:9645:9644
@@ -71,12 +117,13 @@ services:
 
   quipu-3:
     <<: *node
+    depends_on:
+      certificate-3: {condition: service_completed_successfully}
     environment:
       <<: *settings
       QUIPU_NODE__ID: "3"
       QUIPU_LISTENERS__CLIENT: 0.0.0.0:9194
       QUIPU_LISTENERS__CLIENT_ADVERTISE: ${QUIPU_HOST:-localhost}:9194
-      QUIPU_SERVERS: 127.0.0.1:9194
     ports:
       - ${PUBLISH:-127.0.0.1}:9194:9194
       - 127.0.0.1:9646:9644
@@ -91,6 +138,10 @@ services:
     command: [node, list]
     environment:
       QUIPU_SERVERS: localhost:9192,localhost:9193,localhost:9194
+      QUIPU_TLS_CA: /ca/user-admin/ca.crt
+      QUIPU_TLS_CERT: /ca/user-admin/tls.crt
+      QUIPU_TLS_KEY: /ca/user-admin/tls.key
+    volumes: [ca:/ca:ro]
     user: "10001:10001"
     read_only: true
     tmpfs: [/tmp, /var/lib/quipu]
@@ -98,6 +149,7 @@ services:
     security_opt: [no-new-privileges:true]
 
 volumes:
+  ca: {}
   data-1: {}
   data-2: {}
   data-3: {}

@@ -15,6 +15,8 @@ services:
       dockerfile: deploy/Dockerfile
     command:
       - dev
+      # No TLS and no logins. cluster.yaml has both.
+      - --set=listeners.insecure=true
       - --set=listeners.client=0.0.0.0:9192
       # The advertised client address. For clients in other containers, set QUIPU_HOST=quipu.
       - --set=listeners.client-advertise=${QUIPU_HOST:-localhost}:9192

@@ -541,17 +541,26 @@ SECURITY = Dashboard(
         ]),
         Row("Authentication and TLS", [
             Panel("", "text", about="", width=24, height=2,
-                  text="For nodes with authentication and TLS. Without these features, the panels "
-                       "are empty."),
+                  text="Without TLS, the panels about certificates are empty."),
             graph("Failed logins", [
                 Query(rate("quipu_auth_failures_total", NODE, "mechanism, reason"), "{{mechanism}} {{reason}}"),
             ], "By mechanism and reason.", "ops", runbooks=["AuthFailures"]),
             graph("Denied operations", [Query(rate("quipu_authz_denied_total", NODE, "operation"), "{{operation}}")],
-                  "Operations that an access rule denied.", "ops"),
+                  "Operations that the access rules denied. `quipu access denied` names the users.", "ops"),
+            graph("Failed TLS handshakes", [
+                Query(rate("quipu_tls_handshake_failures_total", NODE, "listener"), "{{listener}}"),
+            ], "Incoming connections that were rejected. The node's log has the reasons.", "ops"),
             graph("Certificates", [
                 Query(f"(min by (instance, listener) (quipu_tls_cert_not_after_seconds{{{NODE}}}) - time()) / 86400",
                       "{{instance}} {{listener}}"),
             ], "Days until expiry.", "d", thresholds=[(None, RED), (14, GREEN)], line=True, runbooks=["CertExpiry"]),
+            graph("Certificate reloads", [
+                Query(rate("quipu_tls_reloads_total", NODE, "instance, result"), "{{instance}} {{result}}"),
+            ], "While reloads fail, the node uses its previous files, and would not start again.", "ops",
+                  runbooks=["CertExpiry"]),
+            graph("Peer connections in plain text", [
+                Query(rate("quipu_tls_plain_fallbacks_total", NODE, "instance"), "{{instance}}"),
+            ], "With tls.peer = accept, connections to nodes without TLS. Must be zero before you set require.", "ops"),
         ]),
     ],
 )

@@ -11,12 +11,19 @@ import yaml
 from runner import DEPLOY
 
 CHART = DEPLOY / "helm/quipu"
+TESTS = DEPLOY / "helm/tests"
 RELEASE = "quipu"
 NAMESPACE = "events"
+SECURE = {"tls": {"source": "cert-manager"}}
 
 
 class Refused(Exception):
     """The chart rejected the values."""
+
+
+def cases() -> dict[str, dict]:
+    """Sets of values by name."""
+    return {path.stem: yaml.safe_load(path.read_text()) for path in sorted((TESTS / "cases").glob("*.yaml"))}
 
 
 def load(path: Path = CHART) -> helm_python.Chart:
@@ -25,7 +32,12 @@ def load(path: Path = CHART) -> helm_python.Chart:
 
 
 def render(values: dict, path: Path = CHART, cluster: "helm_python.Config | None" = None, is_upgrade: bool = False) -> dict[str, str]:
-    """The manifests by template. If a cluster is given, `lookup` queries it."""
+    """The manifests by template. If a cluster is given, `lookup` queries it.
+
+    Values that choose neither TLS nor `insecure` get certificates from cert-manager.
+    """
+    if not {"tls", "insecure"} & set(values):
+        values = {**values, **SECURE}
     with load(path) as chart:
         try:
             chart.validate_schema(values)

@@ -5,8 +5,9 @@ import json
 import re
 import shutil
 import subprocess
-import sys
+import tempfile
 import time
+from contextlib import ExitStack
 from pathlib import Path
 
 import check_jsonschema
@@ -131,10 +132,17 @@ def problems(project: dict, context: Context) -> list[str]:
         if settings["listeners.client-advertise"] in told:
             wrong.append(f"{name}: clients are told to dial {settings['listeners.client-advertise']}, another's address")
         told.add(settings["listeners.client-advertise"])
-        if env.get("QUIPU_SERVERS") != f"127.0.0.1:{settings['listeners.client'].rsplit(':', 1)[1]}":
+        if settings["listeners.insecure"] != str(verb == "dev").lower():
+            wrong.append(f"{name}: listeners.insecure is {settings['listeners.insecure']}")
+        if "--local" not in (health or []) and env.get("QUIPU_SERVERS") != f"127.0.0.1:{settings['listeners.client'].rsplit(':', 1)[1]}":
             wrong.append(f"{name}: the command in it asks {env.get('QUIPU_SERVERS')}, not the node itself")
         if verb == "dev":
             continue
+        issuer = next(iter(service.get("depends_on", {})), "")
+        if service.get("volumes", [""])[0] not in project["services"].get(issuer, {}).get("volumes", []):
+            wrong.append(f"{name}: does not wait for its certificate")
+        if any(mount(text)[0] == "ca" for text in service.get("volumes", [])):
+            wrong.append(f"{name}: can read the key of the CA")
         lists.add(settings["cluster.bootstrap"])
         own = f"{settings['node.id']}@{name}:{settings['listeners.peer'].rsplit(':', 1)[1]}"
         if own not in settings["cluster.bootstrap"].split(","):
@@ -196,7 +204,10 @@ BREAKAGES = [
     (lambda it: [service(it, f"quipu-{n}")["environment"].update(QUIPU_CLUSTER__BOOTSTRAP="1@quipu-1:9292,2@quipu-2:9292,3@quipu-4:9292") for n in (1, 2)], "3@quipu-4:9292 is no service"),
     (lambda it: service(it, "quipu-3")["environment"].update(QUIPU_NODE__DATA_DIR="/data"), "/data is in no volume"),
     (lambda it: service(it, "quipu-3")["environment"].update(QUIPU_STORAGE__MIN_FREE="much"), "would not start"),
-    (lambda it: service(it, "quipu-3")["environment"].update(QUIPU_SERVERS="127.0.0.1:9192"), "not the node itself"),
+    (lambda it: service(it, "quipu-3")["healthcheck"].update(test=["CMD", "/usr/bin/quipu", "node", "health"]), "not the node itself"),
+    (lambda it: service(it, "quipu-3")["environment"].update(QUIPU_LISTENERS__INSECURE="true"), "listeners.insecure is true"),
+    (lambda it: service(it, "quipu-3").update(depends_on=service(it, "quipu-2")["depends_on"]), "does not wait for its certificate"),
+    (lambda it: service(it, "quipu-3")["volumes"].append("ca:/ca:ro"), "can read the key of the CA"),
     (lambda it: service(it, "quipu-3").update(volumes=["data-4:/var/lib/quipu"]), "no volume data-4"),
     (lambda it: service(it, "quipu-3").update(read_only=False), "may do more than it needs"),
     (lambda it: service(it, "quipu-3").update(user="root"), "runs as root"),
@@ -256,3 +267,53 @@ def check_dev_serves(context: Context) -> None:
             time.sleep(0.1)
         answer = node.quipu("pub", "fees", "120", "--create")
         ensure(answer.returncode == 0, answer.stderr)
+
+
+def check_cluster_serves(context: Context) -> None:
+    """cluster.yaml creates certificates, also at a second start; its nodes become healthy, serve cli and reject a client without a login"""
+    project = stack(["cluster"])
+    services, nodes = project["services"], ("quipu-1", "quipu-2", "quipu-3")
+    free = iter(live_node.free_ports(9))
+    ports = {str(port): next(free) for port in (9192, 9193, 9194)}
+    peers = {name: f"127.0.0.1:{next(free)}" for name in nodes}
+    with tempfile.TemporaryDirectory(prefix="quipu-compose-") as name, ExitStack() as running:
+        directory = Path(name)
+
+        def local(name: str, text: str) -> str:
+            """Replaces the paths and addresses of a container with those of this machine."""
+            volumes = {target: directory / source for source, target in map(mount, services[name]["volumes"])}
+            text = re.sub(f"(?:^|(?<==))({'|'.join(volumes)})(?=/|$)", lambda it: str(volumes[it[1]]), text)
+            text = re.sub(r"(quipu-\d):9292|:(919\d)\b", lambda it: peers[it[1]] if it[1] else f":{ports[it[2]]}", text)
+            return text.replace("0.0.0.0", "127.0.0.1")
+
+        def environment(name: str) -> dict[str, str]:
+            env = {key: local(name, value) for key, value in services[name].get("environment", {}).items()}
+            return env | ({"QUIPU_LISTENERS__PEER": peers[name], "QUIPU_LISTENERS__METRICS": "127.0.0.1:0"} if name in nodes else {})
+
+        def run(name: str, words: list[str]) -> subprocess.CompletedProcess:
+            return context.product.run(*(local(name, word) for word in words), env=environment(name))
+
+        authorities = set()
+        for _ in range(2):
+            for name in ("ca", *(issuer for node in nodes for issuer in services[node]["depends_on"])):
+                done = run(name, services[name]["command"])
+                ensure(done.returncode == 0, f"{name}: {done.stderr}")
+            authorities.add((directory / "ca/ca.crt").read_text())
+        ensure(len(authorities) == 1, "the second start replaced the CA")
+        log = running.enter_context(open(directory / "log", "ab"))
+        small = {"QUIPU_CLUSTER__SHARDS_PER_NODE": "1", "QUIPU_STORAGE__MIN_FREE": "64MiB", "QUIPU_JOURNAL__FILE_BYTES": "4MiB"}
+        for name in nodes:
+            process = subprocess.Popen([context.product.binary, *services[name]["command"]], env=environment(name) | small, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+            running.callback(process.wait)
+            running.callback(process.kill)
+        deadline = time.monotonic() + live_node.READY_WAIT
+        for name in nodes:
+            while (asked := run(name, services[name]["healthcheck"]["test"][2:])).returncode != 0:
+                ensure(time.monotonic() < deadline, f"{name}: {asked.stdout}{asked.stderr}{(directory / 'log').read_text()[-2000:]}")
+                time.sleep(0.1)
+        for words in (services["cli"]["command"], ["pub", "fees", "120", "--create"]):
+            answer = run("cli", words)
+            ensure(answer.returncode == 0, f"{words}: {answer.stderr}")
+        env = environment("cli")
+        anonymous = context.product.run("topic", "list", env={key: env[key] for key in ("QUIPU_SERVERS", "QUIPU_TLS_CA")})
+        ensure(anonymous.returncode == 4, f"without a login: {anonymous.returncode} {anonymous.stderr}")

@@ -52,6 +52,9 @@ class Container:
         script.append('mount --bind -o remount,bind,ro,nosuid "$root"')
         script.append('mount --rbind /proc "$root/proc"; mount --rbind /dev "$root/dev"')
         for place, (source, is_writable) in self.mounts.items():
+            # A container engine creates the mount points that the image lacks.
+            if source.is_dir():
+                (self.root / place.lstrip("/")).mkdir(parents=True, exist_ok=True)
             script.append(f'mount --bind "{source}" "$root{place}"')
             if not is_writable:
                 script.append(f'mount --bind -o remount,bind,ro "$root{place}"')

@@ -13,25 +13,21 @@ import kubernetes_validate
 import yaml
 
 import api_server
+import cert_manager
 import chart
 import crds
 import invariants
-import live_node
 import readme
 import settings_schema
-from chart import CHART, NAMESPACE, RELEASE, Refused
+from chart import CHART, NAMESPACE, RELEASE, TESTS, Refused, cases
+# The runner finds checks by their names in this module.
+from helm_live import check_cert_manager, check_certificates_fit, check_own_secrets, check_probes_answer
 from runner import DEPLOY, ROOT, Context, Skipped, compare, ensure
 
-TESTS = DEPLOY / "helm/tests"
 FIXTURES = DEPLOY / "tests/fixtures"
 KUBERNETES = ("1.28", "1.33", "1.37")
 #: The first Kubernetes version that supports each kind.
 SINCE = {"ValidatingAdmissionPolicy": "1.30", "ValidatingAdmissionPolicyBinding": "1.30"}
-
-
-def cases() -> dict[str, dict]:
-    """Sets of values by name."""
-    return {path.stem: yaml.safe_load(path.read_text()) for path in sorted((TESTS / "cases").glob("*.yaml"))}
 
 
 def rendered(values: dict) -> dict[str, str]:
@@ -52,7 +48,7 @@ def refused(values: dict, **options) -> str:
 
 def check_lint(context: Context) -> None:
     """the chart passes `helm lint --strict`"""
-    report = helm_python.lint(str(CHART), strict=True, kube_version="v1.33.0")
+    report = helm_python.lint(str(CHART), chart.SECURE, strict=True, kube_version="v1.33.0")
     # Info (1): a recommendation, such as an icon.
     found = [it for it in report["messages"] if it["severity"] > 1]
     ensure(not found and not report["errors"], json.dumps(report, indent=2))
@@ -82,6 +78,8 @@ def check_kubernetes(context: Context) -> None:
     count = 0
     for name, values in cases().items():
         for document in chart.documents(rendered(values)):
+            if document["kind"] in cert_manager.KINDS:
+                continue
             if document["kind"] in crds.SCHEMAS:
                 found = crds.problems(document)
                 ensure(not found, f"{name}: {found}")
@@ -133,6 +131,11 @@ def node(documents: list[dict]) -> dict:
 def stateful_set(documents: list[dict]) -> dict:
     """The StatefulSet of the nodes."""
     return invariants.of_kind(documents, "StatefulSet")[0]
+
+
+def secret(documents: list[dict]) -> dict:
+    """The volume with the nodes' certificate."""
+    return next(it["secret"] for it in stateful_set(documents)["spec"]["template"]["spec"]["volumes"] if it["name"] == "tls")
 
 
 def config_map(documents: list[dict]) -> dict:
@@ -191,6 +194,12 @@ BREAKAGES = [
     ("no tag", lambda it: node(it).update(image="registry:5000/quipu"), "is not the same tomorrow"),
     ("mount", lambda it: node(it)["volumeMounts"].append({"name": "mor", "mountPath": "/more"}), "mounts volume mor"),
     ("config map", lambda it: stateful_set(it)["spec"]["template"]["spec"]["volumes"][0]["configMap"].update(name="quip"), "config map quip is not rendered"),
+    ("key for all users", lambda it: secret(it).pop("defaultMode"), "needs mode 0440 and an fsGroup"),
+    ("key of the CA", lambda it: secret(it).update(secretName="quipu-ca"), "secret quipu-ca is not that of a node or a user"),
+    ("subPath", lambda it: node(it)["volumeMounts"][-1].update(subPath="tls.key"), "never receives a renewal"),
+    ("hook without a login", lambda it: invariants.of_kind(it, "Job")[0]["spec"]["template"]["spec"]["containers"][0]["volumeMounts"].pop(), "QUIPU_TLS_KEY is in no mounted secret"),
+    ("path of the key", lambda it: edit(it, "quipu-tls/tls.key", "quipu/tls.key"), "tls.key is in no mounted secret"),
+    ("issuer", lambda it: invariants.of_kind(it, "Issuer")[1]["metadata"].update(name="other"), "issuer quipu-ca is not rendered"),
     ("name twice", lambda it: it.append(copy.deepcopy(it[0])), "is rendered twice"),
     ("namespace", lambda it: it[0]["metadata"].pop("namespace"), "a namespace is missing"),
     ("policy's port", lambda it: invariants.of_kind(it, "NetworkPolicy")[0]["spec"]["ingress"][1]["ports"][0].update(port="grpc"), "no container has a port 'grpc'"),
@@ -243,8 +252,16 @@ REFUSED = [
     ({"scaleDown": {"from": 5}, "removedNodes": [5]}, "quipu-4 would be stopped, and node 4 holds data"),
     ({"scaleDown": {"from": 4}, "nodeIds": {"4": 104}, "removedNodes": [4]}, "node 104 holds data"),
     ({"scaleDown": {"mode": "force"}}, "/scaleDown/mode"),
-    ({"tls": {"enabled": True}}, "this release has no TLS"),
-    ({"auth": {"enabled": True}}, "this release has no authentication"),
+    ({"tls": {}}, "choose how the cluster is secured: --set tls.source=cert-manager"),
+    ({"tls": {"source": "vault"}}, "/tls/source"),
+    ({"tls": {"source": "secret"}, "insecure": True}, "contradict each other"),
+    ({"tls": {"source": "secret", "adminSecret": "quipu-tls"}}, "need a Secret each"),
+    ({"tls": {"source": "cert-manager", "certManager": {"issuerRef": {"kind": "Issuer"}}}}, "missing property 'name'"),
+    ({"tls": {"source": "cert-manager", "certManager": {"duration": "90d"}}}, "/tls/certManager/duration"),
+    ({"config": {"tls": {"key": "/key"}}}, "'key' not allowed"),
+    ({"config": {"tls": {"client": "accept"}}, "insecure": True}, "config.tls has no effect"),
+    ({"config": {"auth": {"client": "accept"}}}, "leaves the cluster open"),
+    ({"config": {"auth": {"admin-token": "secret"}}}, "/config/auth/admin-token"),
     ({"listeners": {"client": {"port": 9292}}}, "need a port each"),
     ({"listeners": {"bindAddress": "localhost"}}, "/listeners/bindAddress"),
     ({"listeners": {"kafka": {"port": 9092}}}, "'kafka' not allowed"),
@@ -431,30 +448,6 @@ def check_package(context: Context) -> None:
         odd = [name for name in names if name.startswith(("tests/", "cases/", "golden/")) or name.endswith((".py", "~"))]
         ensure(not odd, f"{odd} are in the package")
         ensure(chart.render({}, Path(archive)) == chart.render({}), "it renders the same")
-
-
-def check_probes_answer(context: Context) -> None:
-    """a node with the rendered settings responds to every probe and the scrape, and accepts the rendered topics"""
-    values = {"replicas": 1, "config": {"cluster": {"shards-per-node": 1}, "storage": {"min-free": "64MiB"}}, "topology": copy.deepcopy(cases()["everything"]["topology"]), "monitoring": {"serviceMonitor": {"enabled": True}}}
-    values["topology"]["topics"][0].update(replication=1, config={"retention-time": "90d", "min-insync": "1"})
-    documents = chart.documents(chart.render(values))
-    container = node(documents)
-    paths = [container[probe]["httpGet"]["path"] for probe in ("startupProbe", "livenessProbe", "readinessProbe")]
-    paths += [it["path"] for it in invariants.of_kind(documents, "ServiceMonitor")[0]["spec"]["endpoints"]]
-    topology = next(it for it in invariants.of_kind(documents, "ConfigMap") if "topology.yaml" in it["data"])["data"]["topology.yaml"]
-    with live_node.running(context.product, config_map(documents)["quipu-1.toml"]) as running:
-        for path in paths:
-            status, body = running.get(path)
-            ensure(status == 200, f"{path}: {status} {body}")
-        ensure(running.get("/health/redy")[0] == 404, "a path that is not there is not answered")
-        status, body = running.get("/metrics")
-        ensure("quipu_build_info" in body, "metrics are ours")
-        file = running.directory / "topology.yaml"
-        file.write_text(topology)
-        for words, expected in ((["--dry-run"], "fees"), (["--yes"], "fees"), (["--dry-run"], "")):
-            answer = running.quipu("cluster", "apply", "--file", str(file), *words)
-            ensure(answer.returncode == 0 and expected in answer.stdout + answer.stderr, f"{answer.stdout}{answer.stderr}")
-        ensure(running.quipu("cluster", "health").returncode == 0, "`helm test` asks this")
 
 
 def check_pending(context: Context) -> None:

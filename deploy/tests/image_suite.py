@@ -169,6 +169,8 @@ def check_runs(context: Context) -> None:
         }
         refused = box.run(["/usr/bin/quipu", "serve"], {**env, "QUIPU_NODE__DATA_DIR": "/data"})
         ensure(refused.returncode == 1 and "Read-only file system" in refused.stderr, f"the root is to be read-only: {refused.stderr[-300:]}")
+        refused = box.run(["/usr/bin/quipu", "serve"], {**env, "QUIPU_LISTENERS__CLIENT": f"0.0.0.0:{client}"})
+        ensure(refused.returncode != 0 and "quipu cert init" in refused.stderr, f"an open port without TLS: {refused.stderr[-300:]}")
         node = box.start(["/usr/bin/quipu", "serve"], env, directory / "log")
         try:
             begun, status = time.monotonic(), 0

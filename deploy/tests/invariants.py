@@ -12,6 +12,8 @@ CLUSTER_WIDE = {"ValidatingAdmissionPolicy", "ValidatingAdmissionPolicyBinding"}
 #: Labels that change between releases and must not appear in immutable fields.
 VERSIONED = ("app.kubernetes.io/version", "helm.sh/chart")
 PROGRAM = "/usr/bin/quipu"
+#: The variables with which a command logs in.
+LOGIN = ("QUIPU_TLS_CA", "QUIPU_TLS_CERT", "QUIPU_TLS_KEY")
 REFERENCE = re.compile(r"\$\(([A-Za-z_][A-Za-z0-9_]*)\)")
 LABEL = re.compile(r"^metadata\.labels\['([^']+)'\]$")
 
@@ -100,6 +102,7 @@ class Inspection:
         self.security()
         self.images()
         self.volumes()
+        self.secrets()
         self.network_policies()
         self.monitors()
         for stateful_set in of_kind(self.documents, "StatefulSet"):
@@ -242,6 +245,30 @@ class Inspection:
                 if source and source not in maps:
                     self.note(f"{name_of(owner)}: config map {source} is not rendered")
 
+    def secrets(self) -> None:
+        issued = {it["spec"]["secretName"]: it["spec"] for it in of_kind(self.documents, "Certificate")}
+        issuers = {it["metadata"]["name"] for it in of_kind(self.documents, "Issuer")}
+        for spec in issued.values():
+            if issuers and spec["issuerRef"]["name"] not in issuers:
+                self.note(f"issuer {spec['issuerRef']['name']} is not rendered")
+        pods = [(owner, spec, {it["name"]: it["secret"] for it in spec.get("volumes", []) if "secret" in it}) for owner, _, spec in pod_specs(self.documents)]
+        is_secure = any(volumes for _, _, volumes in pods)
+        for owner, spec, volumes in pods:
+            for secret in volumes.values():
+                name = secret["secretName"]
+                if secret.get("defaultMode") != 0o440 or not spec["securityContext"].get("fsGroup"):
+                    self.note(f"{name_of(owner)}: secret {name} needs mode 0440 and an fsGroup")
+                if issued and (name not in issued or issued[name].get("isCA")):
+                    self.note(f"{name_of(owner)}: secret {name} is not that of a node or a user")
+            for container in (it for it in containers_of(spec) if it.get("command") == [PROGRAM]):
+                mounts = [it for it in container.get("volumeMounts", []) if it["name"] in volumes]
+                if any("subPath" in it for it in mounts):
+                    self.note(f"{name_of(owner)}: a subPath never receives a renewal")
+                env = {it["name"]: it.get("value", "") for it in container.get("env", [])}
+                for variable in LOGIN if is_secure else ():
+                    if not any(env.get(variable, "").startswith(it["mountPath"] + "/") for it in mounts):
+                        self.note(f"{name_of(owner)}, container {container['name']}: {variable} is in no mounted secret")
+
     def network_policies(self) -> None:
         names = {
             port["name"]
@@ -297,6 +324,11 @@ class Inspection:
                     self.note(f"pod {pod}: listens for {name} at {settings[f'listeners.{name}']}, the container's port is {ports.get(name)}")
                 if not settings[f"listeners.{name}"].startswith(("0.0.0.0:", "[::]:")):
                     self.note(f"pod {pod}: others do not reach listeners.{name} {settings[f'listeners.{name}']}")
+            secrets = {it["name"] for it in spec["volumes"] if "secret" in it}
+            folders = tuple(it["mountPath"] + "/" for it in container["volumeMounts"] if it["name"] in secrets)
+            for key in ("tls.certificate", "tls.key", "tls.ca"):
+                if (secrets or settings["listeners.insecure"] != "true") and not settings[key].startswith(folders):
+                    self.note(f"pod {pod}: {key} is in no mounted secret")
             mounts = [it["mountPath"] for it in container["volumeMounts"] if it["name"] == "data"]
             if not any(settings["node.data-dir"].startswith(mount + "/") for mount in mounts):
                 self.note(f"pod {pod}: {settings['node.data-dir']} is not in a folder of the volume at {mounts}")

@@ -44,9 +44,9 @@ class Running:
         except OSError as error:
             return 0, str(error)
 
-    def quipu(self, *words: str) -> subprocess.CompletedProcess:
+    def quipu(self, *words: str, env: dict[str, str] | None = None) -> subprocess.CompletedProcess:
         """Runs a quipu command against the node."""
-        return self.product.run(*words, env={"QUIPU_SERVERS": f"127.0.0.1:{self.client}"})
+        return self.product.run(*words, env={**(env or {}), "QUIPU_SERVERS": f"127.0.0.1:{self.client}"})
 
 
 @contextmanager

@@ -163,7 +163,7 @@ def check_lintian(context: Context) -> None:
 def settings_of(client: int, peer: int, metrics: int) -> str:
     """The package's settings, filled in as an operator would."""
     text = (DEPLOY / "deb/quipu.toml").read_text()
-    text = text.replace("# id = 1", "id = 1")
+    text = re.sub(r"^# (?=(id|certificate|key|ca) = )", "", text, flags=re.MULTILINE)
     places = f'client = "127.0.0.1:{client}"\npeer = "127.0.0.1:{peer}"\nmetrics = "127.0.0.1:{metrics}"\n'
     return text.replace("[listeners]\n", f"[listeners]\n{places}")
 
@@ -203,7 +203,11 @@ def check_life(context: Context) -> None:
         ensure(copy.good("ls /var/lib/quipu") == "", "refused, it has left something behind")
 
         copy.write("/etc/quipu/quipu.toml", settings_of(client, peer, metrics))
-        servers = f"QUIPU_SERVERS=127.0.0.1:{client} HOME=/tmp"
+        ensure(copy.good("stat -c '%U %G %a' /etc/quipu/tls") == "root quipu 750", "the directory for certificates")
+        (installs,) = re.findall(r"^# +(install .*)$", settings_of(client, peer, metrics), re.MULTILINE)
+        copy.good(f"cd /tmp && quipu cert init && quipu cert node 1 && {installs}")
+        admin = "/tmp/certs/user-admin"
+        servers = f"QUIPU_SERVERS=127.0.0.1:{client} HOME=/tmp QUIPU_TLS_CA={admin}/ca.crt QUIPU_TLS_CERT={admin}/tls.crt QUIPU_TLS_KEY={admin}/tls.key"
         copy.good("systemctl start quipu.service || { cat /run/quipu-test/log; false; }")
         ensure(copy.good("ps -o user= -p $(cat /run/quipu-test/pid)") == "quipu", "it runs as another user")
         ensure(copy.good(f"{servers} quipu pub fees one --create") == "published fees/0@0", "not published")
@@ -216,7 +220,10 @@ def check_life(context: Context) -> None:
         copy.good("cp /etc/quipu/quipu.toml /tmp/good && echo 'nonsense = 1' >> /etc/quipu/quipu.toml")
         said = install(copy, new)
         ensure("not restarted" in said and copy.good("cat /run/quipu-test/pid") == before, f"it is restarted into settings that are none: {said}")
-        copy.good("cp /tmp/good /etc/quipu/quipu.toml")
+        copy.good("cp /tmp/good /etc/quipu/quipu.toml && chown root /etc/quipu/tls/tls.key")
+        said = install(copy, new)
+        ensure("cannot use its TLS files" in said and copy.good("cat /run/quipu-test/pid") == before, f"it is restarted with a key that it cannot read: {said}")
+        copy.good("chown quipu /etc/quipu/tls/tls.key")
         install(copy, old)
         before = copy.good("cat /run/quipu-test/pid")
 
@@ -235,7 +242,7 @@ def check_life(context: Context) -> None:
         ensure(copy.run("systemctl is-active quipu.service")[0] != 0, "it runs")
         code, _ = copy.run("test -e /usr/bin/quipu")
         ensure(code != 0, "the program is still there")
-        copy.good("test -e /etc/quipu/quipu.toml && test -d /var/lib/quipu/journal")
+        copy.good("test -e /etc/quipu/quipu.toml && test -e /etc/quipu/tls/tls.key && test -d /var/lib/quipu/journal")
         install(copy, new)
         ensure("start" not in copy.good(asked).split(), "what was stopped by hand is started")
         copy.good("systemctl start quipu.service")

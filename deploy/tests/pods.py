@@ -20,6 +20,7 @@ import urllib.request
 from contextlib import contextmanager
 from pathlib import Path
 
+import cert_manager
 import chart
 import container
 import invariants
@@ -125,6 +126,7 @@ class Pod:
             "/etc/quipu": (self.files, False),
             "/var/lib/quipu": (kube.volume(ordinal), True),
             "/tmp": (kube.scratch, True),
+            **kube.secret_mounts(self.template["spec"], self.container),
         }
         self.box = container.Container(kube.root, mounts, self.network)
         self.log = kube.directory / f"{self.name}.log"
@@ -199,6 +201,7 @@ class Kube:
         #: The last action and its time, to explain a gap in delivery.
         self.done, self.done_at = "", 0.0
         self.values = {"config": SMALL, "minReadySeconds": 1}
+        self.secrets = cert_manager.Secrets(directory / "secrets", container.USER)
         self.fabric = Fabric(directory)
         self.upgrade(values)
 
@@ -210,11 +213,17 @@ class Kube:
         ensure(not wrong, f"{wrong}")
         for job in invariants.of_kind(documents, "Job"):
             if job["metadata"]["annotations"]["helm.sh/hook"] == "pre-upgrade":
-                for step in invariants.containers_of(job["spec"]["template"]["spec"]):
-                    done = self.command(step["args"], environment=invariants.environment(step, "hook", {}), timeout=WAIT)
+                spec = job["spec"]["template"]["spec"]
+                for step in invariants.containers_of(spec):
+                    done = self.application(spec, step).run([*step["command"], *step["args"]], invariants.environment(step, "hook", {}), WAIT)
                     ensure(done.returncode == 0, f"hook {step['args']}: {done.stderr}")
         self.documents = documents
+        self.secrets.issue(documents)
         return documents
+
+    def secret_mounts(self, spec: dict, of: dict) -> dict[str, tuple[Path, bool]]:
+        """The Secrets of a container, read-only."""
+        return {place: (source, False) for place, source in self.secrets.mounts(spec, of).items()}
 
     @property
     def stateful_set(self) -> dict:
@@ -280,14 +289,24 @@ class Kube:
 
         self.until("pods to be ready", look)
 
-    def command(self, words: list[str], environment: dict[str, str] | None = None, timeout: float = 60) -> subprocess.CompletedProcess:
-        """Runs a quipu command in the pod network, as a hook or an application does."""
-        env = environment or {"QUIPU_SERVERS": ",".join(f"{pod.host}:9192" for pod in self.pods.values()), "HOME": "/tmp"}
-        return self.application().run([invariants.PROGRAM, *words], env, timeout)
+    def command(self, words: list[str], timeout: float = 60) -> subprocess.CompletedProcess:
+        """Runs a quipu command in the pod network, as an application does."""
+        return self.application().run([invariants.PROGRAM, *words], self.environment(), timeout)
 
-    def application(self) -> container.Container:
-        """A pod that does not belong to the release."""
-        return container.Container(self.root, {"/etc/hosts": (self.fabric.hosts_file, False), "/tmp": (self.scratch, True)}, self.fabric.name)
+    @property
+    def test_pod(self) -> dict:
+        """The pod of `helm test`. Applications use its credentials."""
+        return invariants.of_kind(self.documents, "Pod")[0]["spec"]
+
+    def environment(self) -> dict[str, str]:
+        """The variables of an application, with the addresses of all current pods."""
+        servers = ",".join(f"{pod.host}:9192" for pod in self.pods.values())
+        return {**invariants.environment(self.test_pod["containers"][0], "application", {}), "QUIPU_SERVERS": servers}
+
+    def application(self, spec: dict | None = None, of: dict | None = None) -> container.Container:
+        """A container of a hook, or by default one that does not belong to the release."""
+        secrets = self.secret_mounts(spec or self.test_pod, of or self.test_pod["containers"][0])
+        return container.Container(self.root, {"/etc/hosts": (self.fabric.hosts_file, False), "/tmp": (self.scratch, True), **secrets}, self.fabric.name)
 
     def cluster(self) -> dict:
         """The cluster as a node describes it."""
@@ -379,7 +398,7 @@ class Load:
 
     def run(self, *words: str) -> subprocess.Popen:
         """Starts an application with the addresses of all current pods."""
-        env = {"QUIPU_SERVERS": ",".join(f"{pod.host}:9192" for pod in self.kube.pods.values()), "HOME": "/tmp", "PATH": "/usr/sbin:/usr/bin:/sbin:/bin"}
+        env = {**self.kube.environment(), "PATH": "/usr/sbin:/usr/bin:/sbin:/bin"}
         command = self.kube.application().command([invariants.PROGRAM, *words])
         return subprocess.Popen(command, env=env, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
 

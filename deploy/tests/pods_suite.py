@@ -1,10 +1,12 @@
 """Tests the pod life cycle by running the rendered chart as processes under load."""
 
 import json
+import re
 import time
 from contextlib import contextmanager
 
 import chart
+import invariants
 import pods
 from chart import Refused
 from pods import Load, release
@@ -60,8 +62,8 @@ def check_first_start(context: Context) -> None:
 
 
 def check_single(context: Context) -> None:
-    """one node alone, and two more that join it"""
-    with release(context.product, {"replicas": 1}) as kube:
+    """with insecure=true: one node alone, and two more that join it"""
+    with release(context.product, {"replicas": 1, "insecure": True}) as kube:
         kube.start(1)
         kube.ready()
         kube.whole(1)
@@ -73,16 +75,49 @@ def check_single(context: Context) -> None:
             load.goes_on()
 
 
+def renew(kube: pods.Kube) -> None:
+    """Renews the Secrets, and waits until both ports of every pod have loaded them without a restart."""
+    kube.secrets.issue(kube.documents, is_renewal=True)
+
+    def reloaded() -> None:
+        for pod in kube.pods.values():
+            counts = re.findall(r'^quipu_tls_reloads_total{.*result="ok".*} (\d+)$', pod.get("/metrics")[1], re.MULTILINE)
+            ensure(counts == ["1", "1"] and pod.starts == 1, f"{pod.name}: reloads {counts}, starts {pod.starts}")
+
+    kube.until("every pod to reload its certificate", reloaded)
+
+
 def check_rolling_update(context: Context) -> None:
-    """two rolling updates of all pods cause no error for a client that retries"""
-    with three(context) as kube, under_load(kube) as load:
+    """two renewals of the certificates and two rolling updates of all pods cause no error for a client that retries"""
+    with three(context, {"config": {**pods.SMALL, "tls": {"reload-interval": "200ms"}}}) as kube, under_load(kube) as load:
         for _ in range(2):
+            renew(kube)
             for ordinal in (3, 2, 1):
                 kube.stop(ordinal)
                 kube.start(ordinal)
                 kube.ready()
                 load.goes_on()
         kube.whole(1, 2, 3)
+
+
+def check_secure_later(context: Context) -> None:
+    """a release with insecure=true gets TLS and logins by the two upgrades in README.md"""
+    with three(context, {"insecure": True, "minReadySeconds": 0}) as kube:
+        sent = kube.command(["pub", "fees", "120", "--create"])
+        ensure(sent.returncode == 0, sent.stderr)
+        for mode in ("accept", "require"):
+            plain = kube.application().run([invariants.PROGRAM, "topic", "list"], {"QUIPU_SERVERS": kube.environment()["QUIPU_SERVERS"]})
+            ensure(plain.returncode == 0, f"before {mode}: {plain.stderr}")
+            kube.upgrade({**chart.SECURE, "insecure": mode == "accept", "config": {**pods.SMALL, "tls": {"client": mode}}})
+            for ordinal in (3, 2, 1):
+                kube.stop(ordinal)
+                kube.start(ordinal)
+                kube.ready()
+        kube.whole(1, 2, 3)
+        read = kube.command(["sub", "fees", "--from", "start", "-n", "1", "-o", "raw"])
+        ensure(read.stdout.strip() == "120", read.stdout + read.stderr)
+        plain = kube.application().run([invariants.PROGRAM, "topic", "list"], {"QUIPU_SERVERS": kube.environment()["QUIPU_SERVERS"]})
+        ensure(plain.returncode != 0 and "TLS" in plain.stderr, f"plain text is not rejected: {plain.stderr}")
 
 
 def replica_state(kube: pods.Kube, partition: str) -> str:

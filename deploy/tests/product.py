@@ -16,7 +16,7 @@ import yaml
 FLAG = re.compile(r"^\s+(?:-(?P<short>\w), )?--(?P<long>[a-z][a-z-]*)(?P<value>[ =]<[^>]+>)?", re.MULTILINE)
 POSITIONAL = re.compile(r"^  (?:<(?P<required>[A-Z_]+)>|\[(?P<optional>[A-Z_]+)\])", re.MULTILINE)
 SUBCOMMAND = re.compile(r"^  (?P<name>[a-z][a-z-]*)(?:  |$)", re.MULTILINE)
-VARIABLE = re.compile(r"\[env: ([A-Z_]+)=")
+VARIABLE = re.compile(r"(?:\[env: |\$)(QUIPU_[A-Z_]+)")
 SETTING = re.compile(r"^\| `(?P<key>[a-z]+\.[a-z-]+)` \| (?P<kind>[^|]+) \| (?P<default>[^|]+) \|", re.MULTILINE)
 
 

@@ -8,7 +8,7 @@ renders as real processes in network namespaces, which takes two minutes.
 
 The checks compare with the sources in this checkout and with the `quipu` binary in QUIPU_BIN, or in
 ~/.cache/quipu/target/debug by default. Python packages are installed once, in a virtual environment
-under ~/.cache/quipu/venv.
+under ~/.cache/quipu/venv, and cert-manager's CRDs once, as a Go module.
 """
 
 import argparse

@@ -45,7 +45,7 @@ scaleDown:
   admissionPolicy: false
 
 # -- Node settings by section and key, as in docs/reference/config.md: `{storage: {min-free: 2GiB}}`.
-# Settings that the chart manages (IDs, addresses, directories) are rejected.
+# Settings that the chart manages (IDs, addresses, directories, certificates) are rejected.
 config: {}
 
 rack:
@@ -218,6 +218,10 @@ topology:
   topics: []
   # -- Policies to create: `{pattern, config}`.
   policies: []
+  # -- Roles to create: `{name, allow, deny}`.
+  roles: []
+  # -- Users to create: `{name, roles}`.
+  users: []
   # -- Timeout of the topology hook.
   timeoutSeconds: 600
 
@@ -252,11 +256,24 @@ monitoring:
     annotations: {}
 
 tls:
-  # -- Reserved. This release has no TLS, and `true` is rejected.
-  enabled: false
-auth:
-  # -- Reserved. This release has no authentication, and `true` is rejected.
-  enabled: false
+  # -- Where the certificates come from: `cert-manager`, or `secret` for Secrets that you create.
+  # Turns on TLS and logins. Required unless `insecure` is set.
+  source: ""
+  # -- Secret with the nodes' `tls.crt`, `tls.key` and `ca.crt`. Defaults to `<full name>-tls`.
+  nodeSecret: ""
+  # -- Secret with the same three files for the user `admin`. Defaults to `<full name>-admin`.
+  adminSecret: ""
+  certManager:
+    # -- An existing issuer: `{name, kind, group}`. It must issue URI names and client certificates,
+    # and provide `ca.crt`. If empty, the chart creates a CA for this release.
+    issuerRef: {}
+    # -- Lifetime of the certificates. cert-manager renews them after two thirds of it. Below 42
+    # days, the alert CertExpiry fires before each renewal.
+    duration: 2160h
+    # -- Additional DNS names and IP addresses of the nodes' certificate, such as a load balancer's.
+    extraHosts: []
+# -- Does not require TLS and logins: any client that reaches a pod can read and delete all data.
+insecure: false
 
 podTemplate:
   # -- Labels of the pods.

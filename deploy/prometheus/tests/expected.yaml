@@ -8,9 +8,6 @@ sometimes: {}
 # Metrics of features that this release lacks; standin.py simulates them. When the code exports one,
 # remove it here and in standin.py.
 not_yet:
-  quipu_tls_cert_not_after_seconds: no listener speaks TLS
-  quipu_auth_failures_total: no listener authenticates clients
-  quipu_authz_denied_total: there is no authorization
   quipu_workflow_instances: no workflows
   quipu_workflow_step_seconds: no workflows
   quipu_workflow_compensations_total: no workflows

@@ -1,5 +1,5 @@
-"""A three-node cluster under load and a Prometheus that scrapes it, on loopback, in a temporary
-directory.
+"""A three-node cluster with TLS under load and a Prometheus that scrapes it, on loopback, in a
+temporary directory.
 
 The workload: a steady load on court.case.filed with a group that keeps up; a group that read part of
 fees and left, which gives a constant lag; manually deleted records in audit, and a group that read
@@ -91,7 +91,7 @@ class Lab:
         # this machine's disk is nearly full.
         self.run("local", "up", "--nodes", 3, "--port", self.port, "--dir", self.dir / "cluster",
                  "--set", "storage.checkpoint-interval=5s", "--set", "storage.min-free=64MiB",
-                 "--set", "canary.interval=1s")
+                 "--set", "canary.interval=1s", "--secure")
 
     def _load(self):
         for topic, partitions, *settings in [
@@ -107,8 +107,11 @@ class Lab:
         self.run("pub", "audit", input=lines)
         self.run("topic", "trim", "audit", "--partition", 0, "--before", 100, "--yes")
         self.run("sub", "audit", "--group", "auditors", "--from", "start", "-n", 300)
+        admin = self.dir / "cluster/certs/user-admin"
+        files = {"QUIPU_TLS_CA": "ca.crt", "QUIPU_TLS_CERT": "tls.crt", "QUIPU_TLS_KEY": "tls.key"}
+        self.environment |= {name: str(admin / file) for name, file in files.items()}
         program, servers = Path(self.quipu).parent / "orders-service", ",".join(self.nodes("client"))
-        self.service = self.start([program, f"quipu://{servers}", self.port + 82], "orders.log",
+        self.service = self.start([program, f"quipus://{servers}", self.port + 82], "orders.log",
                                   stdin=subprocess.PIPE, text=True)
         self.stand_in = StandIn(self.port + 84, self.nodes()[0])
 

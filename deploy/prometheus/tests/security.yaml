@@ -64,9 +64,9 @@ tests:
   - name: 'AuthFailures: two a second, over the nodes'
     interval: 1m
     input_series:
-      - series: 'quipu_auth_failures_total{cluster="a",job="quipu",instance="quipu-1",mechanism="scram",reason="password"}'
+      - series: 'quipu_auth_failures_total{cluster="a",job="quipu",instance="quipu-1",mechanism="token",reason="revoked"}'
         values: '0+60x20'
-      - series: 'quipu_auth_failures_total{cluster="a",job="quipu",instance="quipu-2",mechanism="scram",reason="password"}'
+      - series: 'quipu_auth_failures_total{cluster="a",job="quipu",instance="quipu-2",mechanism="token",reason="revoked"}'
         values: '0+60x20'
     alert_rule_test:
       - alertname: AuthFailures
@@ -79,16 +79,16 @@ tests:
               component: quipu
               severity: warning
               cluster: a
-              mechanism: scram
+              mechanism: token
             exp_annotations:
-              summary: '2 logins per second are failing (scram)'
-              description: 'More than one scram login per second has failed for five minutes. The cause may be a service with an outdated password, or an attacker.'
+              summary: '2 logins per second are failing (token)'
+              description: 'More than one token login per second has failed for five minutes. The cause may be a service with an expired or revoked credential, or an attacker.'
               runbook_url: https://quipu.example/docs/runbooks/AuthFailures.md
 
   - name: 'AuthFailures: one a minute'
     interval: 1m
     input_series:
-      - series: 'quipu_auth_failures_total{cluster="a",job="quipu",instance="quipu-1",mechanism="scram",reason="password"}'
+      - series: 'quipu_auth_failures_total{cluster="a",job="quipu",instance="quipu-1",mechanism="token",reason="revoked"}'
         values: '0+1x20'
     alert_rule_test:
       - alertname: AuthFailures

@@ -7,12 +7,6 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 # {node} is the address under which Prometheus knows a node.
 PLANNED = """\
-# TYPE quipu_tls_cert_not_after_seconds gauge
-quipu_tls_cert_not_after_seconds{{job="quipu",instance="{node}",listener="client"}} {month}
-# TYPE quipu_auth_failures_total counter
-quipu_auth_failures_total{{job="quipu",instance="{node}",mechanism="scram",reason="password"}} 3
-# TYPE quipu_authz_denied_total counter
-quipu_authz_denied_total{{job="quipu",instance="{node}",operation="write"}} 1
 # TYPE quipu_workflow_instances gauge
 quipu_workflow_instances{{job="quipu",instance="{node}",workflow="admission",state="running"}} 4
 # TYPE quipu_workflow_step_seconds histogram
@@ -50,4 +44,4 @@ class StandIn:
 
     def page(self):
         seconds = int(time.time() - self.begun)
-        return PLANNED.format(node=self.node, month=int(self.begun) + 30 * 86400, tick=seconds)
+        return PLANNED.format(node=self.node, tick=seconds)

@@ -480,7 +480,7 @@ groups:
           component: quipu
         annotations:
           summary: '{{ $value | humanize }} logins per second are failing ({{ $labels.mechanism }})'
-          description: 'More than one {{ $labels.mechanism }} login per second has failed for five minutes. The cause may be a service with an outdated password, or an attacker.'
+          description: 'More than one {{ $labels.mechanism }} login per second has failed for five minutes. The cause may be a service with an expired or revoked credential, or an attacker.'
           runbook_url: https://quipu.example/docs/runbooks/AuthFailures.md
 
   # For services with workflows. Otherwise these series do not exist.

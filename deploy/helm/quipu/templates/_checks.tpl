@@ -3,11 +3,22 @@
 {{- $root := . -}}
 {{- $replicas := int .Values.replicas -}}
 
-{{- if .Values.tls.enabled -}}
-{{- fail "tls.enabled: this release has no TLS; keep the ports inside a trusted network (networkPolicy.enabled=true), or use a service mesh" -}}
+{{- if not (or .Values.tls.source .Values.insecure) -}}
+{{- fail "choose how the cluster is secured: --set tls.source=cert-manager if cert-manager is installed; --set tls.source=secret for certificates from `quipu cert` (see Security in the chart's README.md); or --set insecure=true, which lets any client that reaches a pod read and delete all data" -}}
 {{- end -}}
-{{- if .Values.auth.enabled -}}
-{{- fail "auth.enabled: this release has no authentication; keep the ports inside a trusted network (networkPolicy.enabled=true)" -}}
+{{- $modes := list (dig "tls" "client" "" .Values.config) (dig "tls" "peer" "" .Values.config) (dig "auth" "client" "" .Values.config) -}}
+{{- $isOpen := or (has "accept" $modes) (has "off" $modes) -}}
+{{- if and .Values.tls.source .Values.insecure (not $isOpen) -}}
+{{- fail "insecure and tls.source contradict each other: set insecure=false to require TLS and logins, or config.tls.client=accept while you secure a running cluster" -}}
+{{- end -}}
+{{- if and $isOpen (not .Values.insecure) -}}
+{{- fail "config: accept or off in tls.client, tls.peer or auth.client leaves the cluster open: set require, or keep insecure=true" -}}
+{{- end -}}
+{{- if and .Values.config.tls (not .Values.tls.source) -}}
+{{- fail "config.tls has no effect without certificates: set tls.source" -}}
+{{- end -}}
+{{- if eq (include "quipu.nodeSecret" .) (include "quipu.adminSecret" .) -}}
+{{- fail "tls.nodeSecret and tls.adminSecret need a Secret each: the certificate of the nodes is not that of the user admin" -}}
 {{- end -}}
 {{- if eq $replicas 2 -}}
 {{- fail "replicas: 2 nodes cannot tolerate a failure: use 1, or at least 3" -}}
@@ -68,7 +79,7 @@
 {{- fail "terminationGracePeriodSeconds must be more than drain.timeoutSeconds: the node stops after it was drained" -}}
 {{- end -}}
 {{- range .Values.extraEnv -}}
-{{- if has .name (list "POD_NAME" "QUIPU_CONFIG" "QUIPU_SERVERS" "QUIPU_NODE__ID" "QUIPU_NODE__DATA_DIR" "QUIPU_CLUSTER__BOOTSTRAP") -}}
+{{- if has .name (list "POD_NAME" "QUIPU_CONFIG" "QUIPU_SERVERS" "QUIPU_TLS_CA" "QUIPU_TLS_CERT" "QUIPU_TLS_KEY" "QUIPU_NODE__ID" "QUIPU_NODE__DATA_DIR" "QUIPU_CLUSTER__BOOTSTRAP") -}}
 {{- fail (printf "extraEnv: %s is set by the chart" .name) -}}
 {{- end -}}
 {{- end -}}

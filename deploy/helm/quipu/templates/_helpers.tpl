@@ -111,7 +111,7 @@ helm.sh/chart: {{ printf "%s-%s" $root.Chart.Name $root.Chart.Version | replace 
 {{/* The settings that are common to all nodes, by section. */}}
 {{- define "quipu.sections" -}}
 {{- range $section, $keys := .Values.config }}
-{{- if not (has $section (list "node" "cluster" "listeners")) }}
+{{- if not (has $section (list "node" "cluster" "listeners" "tls")) }}
 
 [{{ $section }}]
 {{- range $key, $value := $keys }}
@@ -157,6 +157,20 @@ client-advertise = "{{ include "quipu.podHost" . }}:{{ int $values.listeners.cli
 {{- end }}
 peer = "{{ include "quipu.bind" (list $root $values.listeners.peer.port) }}"
 metrics = "{{ include "quipu.bind" (list $root $values.listeners.metrics.port) }}"
+{{- if $values.insecure }}
+insecure = true
+{{- end }}
+{{- if $values.tls.source }}
+
+[tls]
+certificate = "/etc/quipu-tls/tls.crt"
+key = "/etc/quipu-tls/tls.key"
+ca = "/etc/quipu-tls/ca.crt"
+peer-names = "{{ include "quipu.trustDomain" $root }}/node"
+{{- range $key, $value := $values.config.tls }}
+{{ $key }} = {{ include "quipu.toml" $value }}
+{{- end }}
+{{- end }}
 {{- include "quipu.sections" $root }}
 {{ end -}}
 
@@ -178,6 +192,9 @@ metrics = "{{ include "quipu.bind" (list $root $values.listeners.metrics.port) }
       value: {{ include "quipu.podServers" .root }}
     - name: HOME
       value: /tmp
+    {{- if .root.Values.tls.source }}
+    {{- include "quipu.adminEnv" . | nindent 4 }}
+    {{- end }}
   securityContext:
     {{- toYaml .root.Values.securityContext | nindent 4 }}
   resources:
@@ -186,9 +203,14 @@ metrics = "{{ include "quipu.bind" (list $root $values.listeners.metrics.port) }
       memory: 32Mi
     limits:
       memory: 128Mi
-  {{- with .mounts }}
+  {{- if or .mounts .root.Values.tls.source }}
   volumeMounts:
+    {{- with .mounts }}
     {{- toYaml . | nindent 4 }}
+    {{- end }}
+    {{- if .root.Values.tls.source }}
+    {{- include "quipu.secretMount" "admin" | nindent 4 }}
+    {{- end }}
   {{- end }}
 {{- end -}}
 

@@ -32,4 +32,8 @@ spec:
       containers:
         {{- $last := last $ids | int64 }}
         {{- include "quipu.commandContainer" (dict "root" $ "name" (printf "node-%d" $last) "args" (list "node" "decommission" (toString $last) "--yes")) | nindent 8 }}
+      {{- if $.Values.tls.source }}
+      volumes:
+        {{- include "quipu.adminVolume" $ | nindent 8 }}
+      {{- end }}
 {{- end }}

@@ -15,11 +15,11 @@ spec:
     - name: client
       port: {{ int .Values.listeners.client.port }}
       targetPort: client
-      appProtocol: kubernetes.io/h2c
+      appProtocol: {{ include "quipu.appProtocol" $ }}
     - name: peer
       port: {{ int .Values.listeners.peer.port }}
       targetPort: peer
-      appProtocol: kubernetes.io/h2c
+      appProtocol: {{ include "quipu.appProtocol" $ }}
     - name: metrics
       port: {{ int .Values.listeners.metrics.port }}
       targetPort: metrics
@@ -45,7 +45,7 @@ spec:
     - name: client
       port: {{ int .Values.listeners.client.port }}
       targetPort: client
-      appProtocol: kubernetes.io/h2c
+      appProtocol: {{ include "quipu.appProtocol" $ }}
       {{- if not (kindIs "invalid" .Values.service.nodePort) }}
       nodePort: {{ int .Values.service.nodePort }}
       {{- end }}
@@ -74,7 +74,7 @@ spec:
       # Must match the port of the advertised address.
       port: {{ index $.Values.external.addresses (sub $ordinal 1 | int) | splitList ":" | last | int }}
       targetPort: client
-      appProtocol: kubernetes.io/h2c
+      appProtocol: {{ include "quipu.appProtocol" $ }}
       {{- if eq $.Values.external.type "NodePort" }}
       nodePort: {{ index $.Values.external.nodePorts (sub $ordinal 1 | int) | int }}
       {{- end }}

@@ -100,6 +100,9 @@ spec:
               value: $(POD_NAME).{{ include "quipu.headless" . }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}:{{ int .Values.listeners.client.port }}
             - name: HOME
               value: /tmp
+            {{- if .Values.tls.source }}
+            {{- include "quipu.adminEnv" . | nindent 12 }}
+            {{- end }}
             {{- if and .Values.rack.podLabel (not .Values.rack.byOrdinal) }}
             - name: QUIPU_NODE__RACK
               valueFrom:
@@ -156,6 +159,10 @@ spec:
               readOnly: true
             - name: tmp
               mountPath: /tmp
+            {{- if .Values.tls.source }}
+            {{- include "quipu.secretMount" "tls" | nindent 12 }}
+            {{- include "quipu.secretMount" "admin" | nindent 12 }}
+            {{- end }}
             {{- with .Values.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -169,6 +176,10 @@ spec:
         - name: tmp
           emptyDir:
             sizeLimit: 16Mi
+        {{- if .Values.tls.source }}
+        {{- include "quipu.secretVolume" (list "tls" (include "quipu.nodeSecret" .)) | nindent 8 }}
+        {{- include "quipu.adminVolume" . | nindent 8 }}
+        {{- end }}
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}

@@ -1,4 +1,4 @@
-{{- if or .Values.topology.topics .Values.topology.policies }}
+{{- if or .Values.topology.topics .Values.topology.policies .Values.topology.roles .Values.topology.users }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -13,6 +13,14 @@ data:
       {{- toYaml .Values.topology.topics | nindent 6 }}
     policies:
       {{- toYaml .Values.topology.policies | nindent 6 }}
+    {{- with .Values.topology.roles }}
+    roles:
+      {{- toYaml . | nindent 6 }}
+    {{- end }}
+    {{- with .Values.topology.users }}
+    users:
+      {{- toYaml . | nindent 6 }}
+    {{- end }}
 ---
 apiVersion: batch/v1
 kind: Job
@@ -43,4 +51,7 @@ spec:
         - name: topology
           configMap:
             name: {{ include "quipu.fullname" . }}-topology
+        {{- if .Values.tls.source }}
+        {{- include "quipu.adminVolume" . | nindent 8 }}
+        {{- end }}
 {{- end }}

@@ -1,2 +1,3 @@
-# Nothing set.
-{}
+# Only the required value.
+tls:
+  source: cert-manager

@@ -10,6 +10,7 @@ config:
   node:
     worker-threads: 4
   cluster:
+    name: prod
     shards-per-node: 8
     rebalance-after: 10m
   journal:
@@ -19,6 +20,10 @@ config:
     journal-entries-kept: 1000000
   limits:
     request-memory: 512MiB
+  tls:
+    reload-interval: 30s
+  auth:
+    client-certificate: required
   log:
     filter: info,quipu_consensus=debug
 listeners:
@@ -63,6 +68,10 @@ topology:
     - {name: audit}
   policies:
     - {pattern: "court.*", config: {retention-time: 30d}}
+  roles:
+    - {name: clerk, allow: ["publish:fees"]}
+  users:
+    - {name: ana, roles: [clerk]}
 monitoring:
   serviceMonitor:
     enabled: true
@@ -99,3 +108,9 @@ extraObjects:
       namespace: '{{ .Release.Namespace }}'
     data:
       servers: '{{ include "quipu.servers" . }}'
+tls:
+  source: cert-manager
+  certManager:
+    issuerRef: {name: internal, kind: ClusterIssuer}
+    duration: 4320h
+    extraHosts: [events.example.org, 192.0.2.7, "2001:db8::7"]

@@ -11,3 +11,5 @@ service:
   nodePort: 31191
 rack:
   podLabel: ""
+tls:
+  source: cert-manager

@@ -15,3 +15,7 @@ storage:
   className: local-ssd
   annotations:
     team: events
+tls:
+  source: secret
+  nodeSecret: log-nodes
+  adminSecret: log-operator

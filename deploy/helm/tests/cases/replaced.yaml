@@ -2,3 +2,4 @@
 replicas: 4
 nodeIds: {"2": 102, "4": 104}
 removedNodes: [2, 4]
+insecure: true

@@ -4,3 +4,5 @@ removedNodes: [5]
 scaleDown:
   mode: decommission
   from: 6
+tls:
+  source: secret

@@ -9,3 +9,4 @@ resources:
   requests:
     cpu: 100m
     memory: 256Mi
+insecure: true

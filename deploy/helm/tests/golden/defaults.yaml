@@ -12,13 +12,148 @@ Create a topic, write, read:
   kubectl -n events exec quipu-1 -- quipu sub fees --from start -n 1
 
 Clients inside Kubernetes connect to:
-  quipu://quipu.events.svc.cluster.local:9192
+  quipus://quipu.events.svc.cluster.local:9192
 
 Metrics and health of a node:
   kubectl -n events port-forward quipu-1 9644
   curl http://127.0.0.1:9644/health/cluster
 
-There is no TLS and no authentication in this release: any client that can reach port 9192 has full access. Set networkPolicy.enabled=true to restrict access.
+Commands in the pods log in as admin. To log in as admin elsewhere, copy its certificate:
+  (umask 077; mkdir -p admin; for file in ca.crt tls.crt tls.key; do
+    kubectl -n events get secret quipu-admin -o go-template="{{index .data \"$file\" | base64decode}}" > admin/$file
+  done)
+  quipu context add quipu quipus://quipu.events.svc.cluster.local:9192 --tls-ca admin/ca.crt --tls-cert admin/tls.crt --tls-key admin/tls.key
+cert-manager renews the Secret but not your copy, which expires within 2160h.
+
+An application needs ca.crt, a role and a token:
+  kubectl -n events exec quipu-1 -- quipu role set fees --allow publish:fees
+  kubectl -n events exec quipu-1 -- quipu user set fees-service --role fees
+  kubectl -n events exec quipu-1 -- quipu token create --for fees-service
+
+# certificates.yaml
+apiVersion: cert-manager.io/v1
+kind: Issuer
+metadata:
+  name: quipu-self-signed
+  namespace: events
+  labels:
+    app.kubernetes.io/name: quipu
+    app.kubernetes.io/instance: quipu
+    app.kubernetes.io/component: tls
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: quipu
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: quipu-0.1.0
+spec:
+  selfSigned: {}
+---
+apiVersion: cert-manager.io/v1
+kind: Certificate
+metadata:
+  name: quipu-ca
+  namespace: events
+  labels:
+    app.kubernetes.io/name: quipu
+    app.kubernetes.io/instance: quipu
+    app.kubernetes.io/component: tls
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: quipu
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: quipu-0.1.0
+spec:
+  isCA: true
+  commonName: quipu CA
+  secretName: quipu-ca
+  duration: 87600h
+  privateKey:
+    algorithm: ECDSA
+    size: 256
+    # With a new key, renewed and older certificates would not trust each other.
+    rotationPolicy: Never
+  issuerRef:
+    kind: Issuer
+    name: quipu-self-signed
+---
+apiVersion: cert-manager.io/v1
+kind: Issuer
+metadata:
+  name: quipu-ca
+  namespace: events
+  labels:
+    app.kubernetes.io/name: quipu
+    app.kubernetes.io/instance: quipu
+    app.kubernetes.io/component: tls
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: quipu
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: quipu-0.1.0
+spec:
+  ca:
+    secretName: quipu-ca
+---
+# All pods share this certificate, because a StatefulSet mounts the same Secret into each of them.
+apiVersion: cert-manager.io/v1
+kind: Certificate
+metadata:
+  name: quipu-nodes
+  namespace: events
+  labels:
+    app.kubernetes.io/name: quipu
+    app.kubernetes.io/instance: quipu
+    app.kubernetes.io/component: tls
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: quipu
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: quipu-0.1.0
+spec:
+  secretName: quipu-tls
+  commonName: quipu
+  uris:
+    - spiffe://quipu/node
+  dnsNames:
+    - '*.quipu-headless.events.svc.cluster.local'
+    - quipu.events.svc.cluster.local
+    - quipu.events.svc
+    - quipu.events
+    - quipu
+  # A node is also a client of the other nodes.
+  usages: [digital signature, server auth, client auth]
+  duration: 2160h
+  privateKey:
+    algorithm: ECDSA
+    size: 256
+    rotationPolicy: Always
+  issuerRef:
+    kind: Issuer
+    name: quipu-ca
+---
+apiVersion: cert-manager.io/v1
+kind: Certificate
+metadata:
+  name: quipu-admin
+  namespace: events
+  labels:
+    app.kubernetes.io/name: quipu
+    app.kubernetes.io/instance: quipu
+    app.kubernetes.io/component: tls
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: quipu
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: quipu-0.1.0
+spec:
+  secretName: quipu-admin
+  commonName: admin
+  uris:
+    - spiffe://quipu/user/admin
+  usages: [digital signature, client auth]
+  duration: 2160h
+  privateKey:
+    algorithm: ECDSA
+    size: 256
+    rotationPolicy: Always
+  issuerRef:
+    kind: Issuer
+    name: quipu-ca
 
 # configmap.yaml
 apiVersion: v1
@@ -54,6 +189,12 @@ data:
     peer = "0.0.0.0:9292"
     metrics = "0.0.0.0:9644"
     
+    [tls]
+    certificate = "/etc/quipu-tls/tls.crt"
+    key = "/etc/quipu-tls/tls.key"
+    ca = "/etc/quipu-tls/ca.crt"
+    peer-names = "spiffe://quipu/node"
+    
   quipu-2.toml: |
     [node]
     id = 2
@@ -73,6 +214,12 @@ data:
     peer = "0.0.0.0:9292"
     metrics = "0.0.0.0:9644"
     
+    [tls]
+    certificate = "/etc/quipu-tls/tls.crt"
+    key = "/etc/quipu-tls/tls.key"
+    ca = "/etc/quipu-tls/ca.crt"
+    peer-names = "spiffe://quipu/node"
+    
   quipu-3.toml: |
     [node]
     id = 3
@@ -91,6 +238,12 @@ data:
     client-advertise = "quipu-3.quipu-headless.events.svc.cluster.local:9192"
     peer = "0.0.0.0:9292"
     metrics = "0.0.0.0:9644"
+    
+    [tls]
+    certificate = "/etc/quipu-tls/tls.crt"
+    key = "/etc/quipu-tls/tls.key"
+    ca = "/etc/quipu-tls/ca.crt"
+    peer-names = "spiffe://quipu/node"
 
 # pdb.yaml
 apiVersion: policy/v1
@@ -157,11 +310,11 @@ spec:
     - name: client
       port: 9192
       targetPort: client
-      appProtocol: kubernetes.io/h2c
+      appProtocol: tls
     - name: peer
       port: 9292
       targetPort: peer
-      appProtocol: kubernetes.io/h2c
+      appProtocol: tls
     - name: metrics
       port: 9644
       targetPort: metrics
@@ -191,7 +344,7 @@ spec:
     - name: client
       port: 9192
       targetPort: client
-      appProtocol: kubernetes.io/h2c
+      appProtocol: tls
 
 # statefulset.yaml
 apiVersion: apps/v1
@@ -291,6 +444,12 @@ spec:
               value: $(POD_NAME).quipu-headless.events.svc.cluster.local:9192
             - name: HOME
               value: /tmp
+            - name: QUIPU_TLS_CA
+              value: /etc/quipu-admin/ca.crt
+            - name: QUIPU_TLS_CERT
+              value: /etc/quipu-admin/tls.crt
+            - name: QUIPU_TLS_KEY
+              value: /etc/quipu-admin/tls.key
             - name: QUIPU_NODE__RACK
               valueFrom:
                 fieldRef:
@@ -354,6 +513,12 @@ spec:
               readOnly: true
             - name: tmp
               mountPath: /tmp
+            - name: tls
+              mountPath: /etc/quipu-tls
+              readOnly: true
+            - name: admin
+              mountPath: /etc/quipu-admin
+              readOnly: true
       volumes:
         - name: config
           configMap:
@@ -361,6 +526,14 @@ spec:
         - name: tmp
           emptyDir:
             sizeLimit: 16Mi
+        - name: tls
+          secret:
+            secretName: quipu-tls
+            defaultMode: 0440
+        - name: admin
+          secret:
+            secretName: quipu-admin
+            defaultMode: 0440
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim
@@ -419,6 +592,12 @@ spec:
           value: quipu-1.quipu-headless.events.svc.cluster.local:9192,quipu-2.quipu-headless.events.svc.cluster.local:9192,quipu-3.quipu-headless.events.svc.cluster.local:9192
         - name: HOME
           value: /tmp
+        - name: QUIPU_TLS_CA
+          value: /etc/quipu-admin/ca.crt
+        - name: QUIPU_TLS_CERT
+          value: /etc/quipu-admin/tls.crt
+        - name: QUIPU_TLS_KEY
+          value: /etc/quipu-admin/tls.key
       securityContext:
         allowPrivilegeEscalation: false
         capabilities:
@@ -431,4 +610,13 @@ spec:
           memory: 32Mi
         limits:
           memory: 128Mi
+      volumeMounts:
+        - name: admin
+          mountPath: /etc/quipu-admin
+          readOnly: true
+  volumes:
+    - name: admin
+      secret:
+        secretName: quipu-admin
+        defaultMode: 0440
 

@@ -12,13 +12,23 @@ Create a topic, write, read:
   kubectl -n events exec quipu-events-1 -- quipu sub fees --from start -n 1
 
 Clients inside Kubernetes connect to:
-  quipu://quipu-events.events.svc.k8s.example.org:19192
+  quipus://quipu-events.events.svc.k8s.example.org:19192
 
 Metrics and health of a node:
   kubectl -n events port-forward quipu-events-1 19644
   curl http://127.0.0.1:19644/health/cluster
 
-There is no TLS and no authentication in this release: any client that can reach port 19192 has full access.
+Commands in the pods log in as admin. To log in as admin elsewhere, copy its certificate:
+  (umask 077; mkdir -p admin; for file in ca.crt tls.crt tls.key; do
+    kubectl -n events get secret quipu-events-admin -o go-template="{{index .data \"$file\" | base64decode}}" > admin/$file
+  done)
+  quipu context add quipu-events quipus://quipu-events.events.svc.k8s.example.org:19192 --tls-ca admin/ca.crt --tls-cert admin/tls.crt --tls-key admin/tls.key
+cert-manager renews the Secret but not your copy, which expires within 4320h.
+
+An application needs ca.crt, a role and a token:
+  kubectl -n events exec quipu-events-1 -- quipu role set fees --allow publish:fees
+  kubectl -n events exec quipu-events-1 -- quipu user set fees-service --role fees
+  kubectl -n events exec quipu-events-1 -- quipu token create --for fees-service
 
 # admissionpolicy.yaml
 apiVersion: admissionregistration.k8s.io/v1
@@ -80,6 +90,77 @@ spec:
       matchLabels:
         kubernetes.io/metadata.name: events
 
+# certificates.yaml
+# All pods share this certificate, because a StatefulSet mounts the same Secret into each of them.
+apiVersion: cert-manager.io/v1
+kind: Certificate
+metadata:
+  name: quipu-events-nodes
+  namespace: events
+  labels:
+    app.kubernetes.io/name: events
+    app.kubernetes.io/instance: quipu
+    app.kubernetes.io/component: tls
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: quipu
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: quipu-0.1.0
+    cost-centre: "42"
+spec:
+  secretName: quipu-events-tls
+  commonName: quipu-events
+  uris:
+    - spiffe://prod/node
+  dnsNames:
+    - '*.quipu-events-headless.events.svc.k8s.example.org'
+    - quipu-events.events.svc.k8s.example.org
+    - quipu-events.events.svc
+    - quipu-events.events
+    - quipu-events
+    - events.example.org
+  ipAddresses:
+    - 192.0.2.7
+    - 2001:db8::7
+  # A node is also a client of the other nodes.
+  usages: [digital signature, server auth, client auth]
+  duration: 4320h
+  privateKey:
+    algorithm: ECDSA
+    size: 256
+    rotationPolicy: Always
+  issuerRef:
+    kind: ClusterIssuer
+    name: internal
+---
+apiVersion: cert-manager.io/v1
+kind: Certificate
+metadata:
+  name: quipu-events-admin
+  namespace: events
+  labels:
+    app.kubernetes.io/name: events
+    app.kubernetes.io/instance: quipu
+    app.kubernetes.io/component: tls
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: quipu
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: quipu-0.1.0
+    cost-centre: "42"
+spec:
+  secretName: quipu-events-admin
+  commonName: admin
+  uris:
+    - spiffe://prod/user/admin
+  usages: [digital signature, client auth]
+  duration: 4320h
+  privateKey:
+    algorithm: ECDSA
+    size: 256
+    rotationPolicy: Always
+  issuerRef:
+    kind: ClusterIssuer
+    name: internal
+
 # configmap.yaml
 apiVersion: v1
 kind: ConfigMap
@@ -109,6 +190,7 @@ data:
       "2@quipu-events-2.quipu-events-headless.events.svc.k8s.example.org:19292",
       "3@quipu-events-3.quipu-events-headless.events.svc.k8s.example.org:19292",
     ]
+    name = "prod"
     rebalance-after = "10m"
     shards-per-node = "8"
     
@@ -117,6 +199,16 @@ data:
     client-advertise = "quipu-events-1.quipu-events-headless.events.svc.k8s.example.org:19192"
     peer = "0.0.0.0:19292"
     metrics = "0.0.0.0:19644"
+    
+    [tls]
+    certificate = "/etc/quipu-tls/tls.crt"
+    key = "/etc/quipu-tls/tls.key"
+    ca = "/etc/quipu-tls/ca.crt"
+    peer-names = "spiffe://prod/node"
+    reload-interval = "30s"
+    
+    [auth]
+    client-certificate = "required"
     
     [journal]
     file-bytes = "128MiB"
@@ -144,6 +236,7 @@ data:
       "2@quipu-events-2.quipu-events-headless.events.svc.k8s.example.org:19292",
       "3@quipu-events-3.quipu-events-headless.events.svc.k8s.example.org:19292",
     ]
+    name = "prod"
     rebalance-after = "10m"
     shards-per-node = "8"
     
@@ -152,6 +245,16 @@ data:
     client-advertise = "quipu-events-2.quipu-events-headless.events.svc.k8s.example.org:19192"
     peer = "0.0.0.0:19292"
     metrics = "0.0.0.0:19644"
+    
+    [tls]
+    certificate = "/etc/quipu-tls/tls.crt"
+    key = "/etc/quipu-tls/tls.key"
+    ca = "/etc/quipu-tls/ca.crt"
+    peer-names = "spiffe://prod/node"
+    reload-interval = "30s"
+    
+    [auth]
+    client-certificate = "required"
     
     [journal]
     file-bytes = "128MiB"
@@ -179,6 +282,7 @@ data:
       "2@quipu-events-2.quipu-events-headless.events.svc.k8s.example.org:19292",
       "3@quipu-events-3.quipu-events-headless.events.svc.k8s.example.org:19292",
     ]
+    name = "prod"
     rebalance-after = "10m"
     shards-per-node = "8"
     
@@ -187,6 +291,16 @@ data:
     client-advertise = "quipu-events-3.quipu-events-headless.events.svc.k8s.example.org:19192"
     peer = "0.0.0.0:19292"
     metrics = "0.0.0.0:19644"
+    
+    [tls]
+    certificate = "/etc/quipu-tls/tls.crt"
+    key = "/etc/quipu-tls/tls.key"
+    ca = "/etc/quipu-tls/ca.crt"
+    peer-names = "spiffe://prod/node"
+    reload-interval = "30s"
+    
+    [auth]
+    client-certificate = "required"
     
     [journal]
     file-bytes = "128MiB"
@@ -423,11 +537,11 @@ spec:
     - name: client
       port: 19192
       targetPort: client
-      appProtocol: kubernetes.io/h2c
+      appProtocol: tls
     - name: peer
       port: 19292
       targetPort: peer
-      appProtocol: kubernetes.io/h2c
+      appProtocol: tls
     - name: metrics
       port: 19644
       targetPort: metrics
@@ -460,7 +574,7 @@ spec:
     - name: client
       port: 19192
       targetPort: client
-      appProtocol: kubernetes.io/h2c
+      appProtocol: tls
 
 # statefulset.yaml
 apiVersion: apps/v1
@@ -511,7 +625,7 @@ spec:
         cost-centre: "42"
         team: events
       annotations:
-        checksum/config: c9b7662e971182658882803fcb925f99f3bce803fad7f0f5c437ece34a71201e
+        checksum/config: b9050b3e49ee67046238b2ba6b92bee12fc7e0843624a8294e473b880577c152
         kubectl.kubernetes.io/default-container: quipu
         example.org/owner: events
     spec:
@@ -573,6 +687,12 @@ spec:
               value: $(POD_NAME).quipu-events-headless.events.svc.k8s.example.org:19192
             - name: HOME
               value: /tmp
+            - name: QUIPU_TLS_CA
+              value: /etc/quipu-admin/ca.crt
+            - name: QUIPU_TLS_CERT
+              value: /etc/quipu-admin/tls.crt
+            - name: QUIPU_TLS_KEY
+              value: /etc/quipu-admin/tls.key
             - name: QUIPU_NODE__RACK
               valueFrom:
                 fieldRef:
@@ -638,6 +758,12 @@ spec:
               readOnly: true
             - name: tmp
               mountPath: /tmp
+            - name: tls
+              mountPath: /etc/quipu-tls
+              readOnly: true
+            - name: admin
+              mountPath: /etc/quipu-admin
+              readOnly: true
             - mountPath: /more
               name: more
         - image: registry.example.org/logger:3.1
@@ -652,6 +778,14 @@ spec:
         - name: tmp
           emptyDir:
             sizeLimit: 16Mi
+        - name: tls
+          secret:
+            secretName: quipu-events-tls
+            defaultMode: 0440
+        - name: admin
+          secret:
+            secretName: quipu-events-admin
+            defaultMode: 0440
         - emptyDir: {}
           name: more
   volumeClaimTemplates:
@@ -722,6 +856,12 @@ spec:
           value: quipu-events-1.quipu-events-headless.events.svc.k8s.example.org:19192,quipu-events-2.quipu-events-headless.events.svc.k8s.example.org:19192,quipu-events-3.quipu-events-headless.events.svc.k8s.example.org:19192
         - name: HOME
           value: /tmp
+        - name: QUIPU_TLS_CA
+          value: /etc/quipu-admin/ca.crt
+        - name: QUIPU_TLS_CERT
+          value: /etc/quipu-admin/tls.crt
+        - name: QUIPU_TLS_KEY
+          value: /etc/quipu-admin/tls.key
       securityContext:
         allowPrivilegeEscalation: false
         capabilities:
@@ -734,6 +874,15 @@ spec:
           memory: 32Mi
         limits:
           memory: 128Mi
+      volumeMounts:
+        - name: admin
+          mountPath: /etc/quipu-admin
+          readOnly: true
+  volumes:
+    - name: admin
+      secret:
+        secretName: quipu-events-admin
+        defaultMode: 0440
 
 # topology.yaml
 apiVersion: v1
@@ -765,6 +914,14 @@ data:
       - config:
           retention-time: 30d
         pattern: court.*
+    roles:
+      - allow:
+        - publish:fees
+        name: clerk
+    users:
+      - name: ana
+        roles:
+        - clerk
 ---
 apiVersion: batch/v1
 kind: Job
@@ -831,6 +988,12 @@ spec:
               value: quipu-events-1.quipu-events-headless.events.svc.k8s.example.org:19192,quipu-events-2.quipu-events-headless.events.svc.k8s.example.org:19192,quipu-events-3.quipu-events-headless.events.svc.k8s.example.org:19192
             - name: HOME
               value: /tmp
+            - name: QUIPU_TLS_CA
+              value: /etc/quipu-admin/ca.crt
+            - name: QUIPU_TLS_CERT
+              value: /etc/quipu-admin/tls.crt
+            - name: QUIPU_TLS_KEY
+              value: /etc/quipu-admin/tls.key
           securityContext:
             allowPrivilegeEscalation: false
             capabilities:
@@ -847,8 +1010,15 @@ spec:
             - mountPath: /etc/quipu-topology
               name: topology
               readOnly: true
+            - name: admin
+              mountPath: /etc/quipu-admin
+              readOnly: true
       volumes:
         - name: topology
           configMap:
             name: quipu-events-topology
+        - name: admin
+          secret:
+            secretName: quipu-events-admin
+            defaultMode: 0440
 

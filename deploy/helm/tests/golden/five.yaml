@@ -12,13 +12,24 @@ Create a topic, write, read:
   kubectl -n events exec quipu-log-1 -- quipu sub fees --from start -n 1
 
 Clients inside Kubernetes connect to:
-  quipu://quipu-log.events.svc.cluster.local:9192
+  quipus://quipu-log.events.svc.cluster.local:9192
 
 Metrics and health of a node:
   kubectl -n events port-forward quipu-log-1 9644
   curl http://127.0.0.1:9644/health/cluster
 
-There is no TLS and no authentication in this release: any client that can reach port 9192 has full access. Set networkPolicy.enabled=true to restrict access.
+The pods start once the Secrets log-nodes and log-operator exist, each with ca.crt, tls.crt and tls.key.
+
+Commands in the pods log in as admin. To log in as admin elsewhere, copy its certificate:
+  (umask 077; mkdir -p admin; for file in ca.crt tls.crt tls.key; do
+    kubectl -n events get secret log-operator -o go-template="{{index .data \"$file\" | base64decode}}" > admin/$file
+  done)
+  quipu context add quipu-log quipus://quipu-log.events.svc.cluster.local:9192 --tls-ca admin/ca.crt --tls-cert admin/tls.crt --tls-key admin/tls.key
+
+An application needs ca.crt, a role and a token:
+  kubectl -n events exec quipu-log-1 -- quipu role set fees --allow publish:fees
+  kubectl -n events exec quipu-log-1 -- quipu user set fees-service --role fees
+  kubectl -n events exec quipu-log-1 -- quipu token create --for fees-service
 
 # configmap.yaml
 apiVersion: v1
@@ -57,6 +68,12 @@ data:
     peer = "[::]:9292"
     metrics = "[::]:9644"
     
+    [tls]
+    certificate = "/etc/quipu-tls/tls.crt"
+    key = "/etc/quipu-tls/tls.key"
+    ca = "/etc/quipu-tls/ca.crt"
+    peer-names = "spiffe://quipu/node"
+    
   quipu-log-2.toml: |
     [node]
     id = 2
@@ -78,6 +95,12 @@ data:
     client-advertise = "quipu-log-2.quipu-log-headless.events.svc.cluster.local:9192"
     peer = "[::]:9292"
     metrics = "[::]:9644"
+    
+    [tls]
+    certificate = "/etc/quipu-tls/tls.crt"
+    key = "/etc/quipu-tls/tls.key"
+    ca = "/etc/quipu-tls/ca.crt"
+    peer-names = "spiffe://quipu/node"
     
   quipu-log-3.toml: |
     [node]
@@ -101,6 +124,12 @@ data:
     peer = "[::]:9292"
     metrics = "[::]:9644"
     
+    [tls]
+    certificate = "/etc/quipu-tls/tls.crt"
+    key = "/etc/quipu-tls/tls.key"
+    ca = "/etc/quipu-tls/ca.crt"
+    peer-names = "spiffe://quipu/node"
+    
   quipu-log-4.toml: |
     [node]
     id = 4
@@ -123,6 +152,12 @@ data:
     peer = "[::]:9292"
     metrics = "[::]:9644"
     
+    [tls]
+    certificate = "/etc/quipu-tls/tls.crt"
+    key = "/etc/quipu-tls/tls.key"
+    ca = "/etc/quipu-tls/ca.crt"
+    peer-names = "spiffe://quipu/node"
+    
   quipu-log-5.toml: |
     [node]
     id = 5
@@ -144,6 +179,12 @@ data:
     client-advertise = "quipu-log-5.quipu-log-headless.events.svc.cluster.local:9192"
     peer = "[::]:9292"
     metrics = "[::]:9644"
+    
+    [tls]
+    certificate = "/etc/quipu-tls/tls.crt"
+    key = "/etc/quipu-tls/tls.key"
+    ca = "/etc/quipu-tls/ca.crt"
+    peer-names = "spiffe://quipu/node"
 
 # pdb.yaml
 apiVersion: policy/v1
@@ -210,11 +251,11 @@ spec:
     - name: client
       port: 9192
       targetPort: client
-      appProtocol: kubernetes.io/h2c
+      appProtocol: tls
     - name: peer
       port: 9292
       targetPort: peer
-      appProtocol: kubernetes.io/h2c
+      appProtocol: tls
     - name: metrics
       port: 9644
       targetPort: metrics
@@ -244,7 +285,7 @@ spec:
     - name: client
       port: 9192
       targetPort: client
-      appProtocol: kubernetes.io/h2c
+      appProtocol: tls
 
 # statefulset.yaml
 apiVersion: apps/v1
@@ -344,6 +385,12 @@ spec:
               value: $(POD_NAME).quipu-log-headless.events.svc.cluster.local:9192
             - name: HOME
               value: /tmp
+            - name: QUIPU_TLS_CA
+              value: /etc/quipu-admin/ca.crt
+            - name: QUIPU_TLS_CERT
+              value: /etc/quipu-admin/tls.crt
+            - name: QUIPU_TLS_KEY
+              value: /etc/quipu-admin/tls.key
           ports:
             - name: client
               containerPort: 9192
@@ -403,6 +450,12 @@ spec:
               readOnly: true
             - name: tmp
               mountPath: /tmp
+            - name: tls
+              mountPath: /etc/quipu-tls
+              readOnly: true
+            - name: admin
+              mountPath: /etc/quipu-admin
+              readOnly: true
       volumes:
         - name: config
           configMap:
@@ -410,6 +463,14 @@ spec:
         - name: tmp
           emptyDir:
             sizeLimit: 16Mi
+        - name: tls
+          secret:
+            secretName: log-nodes
+            defaultMode: 0440
+        - name: admin
+          secret:
+            secretName: log-operator
+            defaultMode: 0440
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim
@@ -471,6 +532,12 @@ spec:
           value: quipu-log-1.quipu-log-headless.events.svc.cluster.local:9192,quipu-log-2.quipu-log-headless.events.svc.cluster.local:9192,quipu-log-3.quipu-log-headless.events.svc.cluster.local:9192,quipu-log-4.quipu-log-headless.events.svc.cluster.local:9192,quipu-log-5.quipu-log-headless.events.svc.cluster.local:9192
         - name: HOME
           value: /tmp
+        - name: QUIPU_TLS_CA
+          value: /etc/quipu-admin/ca.crt
+        - name: QUIPU_TLS_CERT
+          value: /etc/quipu-admin/tls.crt
+        - name: QUIPU_TLS_KEY
+          value: /etc/quipu-admin/tls.key
       securityContext:
         allowPrivilegeEscalation: false
         capabilities:
@@ -483,4 +550,13 @@ spec:
           memory: 32Mi
         limits:
           memory: 128Mi
+      volumeMounts:
+        - name: admin
+          mountPath: /etc/quipu-admin
+          readOnly: true
+  volumes:
+    - name: admin
+      secret:
+        secretName: log-operator
+        defaultMode: 0440
 

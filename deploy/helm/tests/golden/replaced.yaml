@@ -18,7 +18,7 @@ Metrics and health of a node:
   kubectl -n events port-forward quipu-1 9644
   curl http://127.0.0.1:9644/health/cluster
 
-There is no TLS and no authentication in this release: any client that can reach port 9192 has full access. Set networkPolicy.enabled=true to restrict access.
+insecure=true: TLS and logins are not required. Any client that can reach port 9192 or 9292 has full access. Set networkPolicy.enabled=true to restrict access.
 
 # configmap.yaml
 apiVersion: v1
@@ -54,6 +54,7 @@ data:
     client-advertise = "quipu-1.quipu-headless.events.svc.cluster.local:9192"
     peer = "0.0.0.0:9292"
     metrics = "0.0.0.0:9644"
+    insecure = true
     
   quipu-2.toml: |
     [node]
@@ -74,6 +75,7 @@ data:
     client-advertise = "quipu-2.quipu-headless.events.svc.cluster.local:9192"
     peer = "0.0.0.0:9292"
     metrics = "0.0.0.0:9644"
+    insecure = true
     
   quipu-3.toml: |
     [node]
@@ -94,6 +96,7 @@ data:
     client-advertise = "quipu-3.quipu-headless.events.svc.cluster.local:9192"
     peer = "0.0.0.0:9292"
     metrics = "0.0.0.0:9644"
+    insecure = true
     
   quipu-4.toml: |
     [node]
@@ -114,6 +117,7 @@ data:
     client-advertise = "quipu-4.quipu-headless.events.svc.cluster.local:9192"
     peer = "0.0.0.0:9292"
     metrics = "0.0.0.0:9644"
+    insecure = true
 
 # pdb.yaml
 apiVersion: policy/v1

@@ -12,13 +12,24 @@ Create a topic, write, read:
   kubectl -n events exec quipu-1 -- quipu sub fees --from start -n 1
 
 Clients inside Kubernetes connect to:
-  quipu://quipu.events.svc.cluster.local:9192
+  quipus://quipu.events.svc.cluster.local:9192
 
 Metrics and health of a node:
   kubectl -n events port-forward quipu-1 9644
   curl http://127.0.0.1:9644/health/cluster
 
-There is no TLS and no authentication in this release: any client that can reach port 9192 has full access. Set networkPolicy.enabled=true to restrict access.
+The pods start once the Secrets quipu-tls and quipu-admin exist, each with ca.crt, tls.crt and tls.key.
+
+Commands in the pods log in as admin. To log in as admin elsewhere, copy its certificate:
+  (umask 077; mkdir -p admin; for file in ca.crt tls.crt tls.key; do
+    kubectl -n events get secret quipu-admin -o go-template="{{index .data \"$file\" | base64decode}}" > admin/$file
+  done)
+  quipu context add quipu quipus://quipu.events.svc.cluster.local:9192 --tls-ca admin/ca.crt --tls-cert admin/tls.crt --tls-key admin/tls.key
+
+An application needs ca.crt, a role and a token:
+  kubectl -n events exec quipu-1 -- quipu role set fees --allow publish:fees
+  kubectl -n events exec quipu-1 -- quipu user set fees-service --role fees
+  kubectl -n events exec quipu-1 -- quipu token create --for fees-service
 
 This upgrade decommissioned nodes. Keep their IDs in removedNodes permanently:
   removedNodes: [5,6,4]
@@ -60,6 +71,12 @@ data:
     peer = "0.0.0.0:9292"
     metrics = "0.0.0.0:9644"
     
+    [tls]
+    certificate = "/etc/quipu-tls/tls.crt"
+    key = "/etc/quipu-tls/tls.key"
+    ca = "/etc/quipu-tls/ca.crt"
+    peer-names = "spiffe://quipu/node"
+    
   quipu-2.toml: |
     [node]
     id = 2
@@ -79,6 +96,12 @@ data:
     peer = "0.0.0.0:9292"
     metrics = "0.0.0.0:9644"
     
+    [tls]
+    certificate = "/etc/quipu-tls/tls.crt"
+    key = "/etc/quipu-tls/tls.key"
+    ca = "/etc/quipu-tls/ca.crt"
+    peer-names = "spiffe://quipu/node"
+    
   quipu-3.toml: |
     [node]
     id = 3
@@ -97,6 +120,12 @@ data:
     client-advertise = "quipu-3.quipu-headless.events.svc.cluster.local:9192"
     peer = "0.0.0.0:9292"
     metrics = "0.0.0.0:9644"
+    
+    [tls]
+    certificate = "/etc/quipu-tls/tls.crt"
+    key = "/etc/quipu-tls/tls.key"
+    ca = "/etc/quipu-tls/ca.crt"
+    peer-names = "spiffe://quipu/node"
 
 # decommission.yaml
 apiVersion: batch/v1
@@ -155,6 +184,12 @@ spec:
               value: quipu-1.quipu-headless.events.svc.cluster.local:9192,quipu-2.quipu-headless.events.svc.cluster.local:9192,quipu-3.quipu-headless.events.svc.cluster.local:9192
             - name: HOME
               value: /tmp
+            - name: QUIPU_TLS_CA
+              value: /etc/quipu-admin/ca.crt
+            - name: QUIPU_TLS_CERT
+              value: /etc/quipu-admin/tls.crt
+            - name: QUIPU_TLS_KEY
+              value: /etc/quipu-admin/tls.key
           securityContext:
             allowPrivilegeEscalation: false
             capabilities:
@@ -167,6 +202,10 @@ spec:
               memory: 32Mi
             limits:
               memory: 128Mi
+          volumeMounts:
+            - name: admin
+              mountPath: /etc/quipu-admin
+              readOnly: true
       containers:
         - name: node-4
           image: quipu:0.1.0
@@ -178,6 +217,12 @@ spec:
               value: quipu-1.quipu-headless.events.svc.cluster.local:9192,quipu-2.quipu-headless.events.svc.cluster.local:9192,quipu-3.quipu-headless.events.svc.cluster.local:9192
             - name: HOME
               value: /tmp
+            - name: QUIPU_TLS_CA
+              value: /etc/quipu-admin/ca.crt
+            - name: QUIPU_TLS_CERT
+              value: /etc/quipu-admin/tls.crt
+            - name: QUIPU_TLS_KEY
+              value: /etc/quipu-admin/tls.key
           securityContext:
             allowPrivilegeEscalation: false
             capabilities:
@@ -190,6 +235,15 @@ spec:
               memory: 32Mi
             limits:
               memory: 128Mi
+          volumeMounts:
+            - name: admin
+              mountPath: /etc/quipu-admin
+              readOnly: true
+      volumes:
+        - name: admin
+          secret:
+            secretName: quipu-admin
+            defaultMode: 0440
 
 # pdb.yaml
 apiVersion: policy/v1
@@ -256,11 +310,11 @@ spec:
     - name: client
       port: 9192
       targetPort: client
-      appProtocol: kubernetes.io/h2c
+      appProtocol: tls
     - name: peer
       port: 9292
       targetPort: peer
-      appProtocol: kubernetes.io/h2c
+      appProtocol: tls
     - name: metrics
       port: 9644
       targetPort: metrics
@@ -290,7 +344,7 @@ spec:
     - name: client
       port: 9192
       targetPort: client
-      appProtocol: kubernetes.io/h2c
+      appProtocol: tls
 
 # statefulset.yaml
 apiVersion: apps/v1
@@ -390,6 +444,12 @@ spec:
               value: $(POD_NAME).quipu-headless.events.svc.cluster.local:9192
             - name: HOME
               value: /tmp
+            - name: QUIPU_TLS_CA
+              value: /etc/quipu-admin/ca.crt
+            - name: QUIPU_TLS_CERT
+              value: /etc/quipu-admin/tls.crt
+            - name: QUIPU_TLS_KEY
+              value: /etc/quipu-admin/tls.key
             - name: QUIPU_NODE__RACK
               valueFrom:
                 fieldRef:
@@ -453,6 +513,12 @@ spec:
               readOnly: true
             - name: tmp
               mountPath: /tmp
+            - name: tls
+              mountPath: /etc/quipu-tls
+              readOnly: true
+            - name: admin
+              mountPath: /etc/quipu-admin
+              readOnly: true
       volumes:
         - name: config
           configMap:
@@ -460,6 +526,14 @@ spec:
         - name: tmp
           emptyDir:
             sizeLimit: 16Mi
+        - name: tls
+          secret:
+            secretName: quipu-tls
+            defaultMode: 0440
+        - name: admin
+          secret:
+            secretName: quipu-admin
+            defaultMode: 0440
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim
@@ -518,6 +592,12 @@ spec:
           value: quipu-1.quipu-headless.events.svc.cluster.local:9192,quipu-2.quipu-headless.events.svc.cluster.local:9192,quipu-3.quipu-headless.events.svc.cluster.local:9192
         - name: HOME
           value: /tmp
+        - name: QUIPU_TLS_CA
+          value: /etc/quipu-admin/ca.crt
+        - name: QUIPU_TLS_CERT
+          value: /etc/quipu-admin/tls.crt
+        - name: QUIPU_TLS_KEY
+          value: /etc/quipu-admin/tls.key
       securityContext:
         allowPrivilegeEscalation: false
         capabilities:
@@ -530,4 +610,13 @@ spec:
           memory: 32Mi
         limits:
           memory: 128Mi
+      volumeMounts:
+        - name: admin
+          mountPath: /etc/quipu-admin
+          readOnly: true
+  volumes:
+    - name: admin
+      secret:
+        secretName: quipu-admin
+        defaultMode: 0440
 

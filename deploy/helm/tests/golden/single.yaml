@@ -18,7 +18,7 @@ Metrics and health of a node:
   kubectl -n events port-forward quipu-1 9644
   curl http://127.0.0.1:9644/health/cluster
 
-There is no TLS and no authentication in this release: any client that can reach port 9192 has full access. Set networkPolicy.enabled=true to restrict access.
+insecure=true: TLS and logins are not required. Any client that can reach port 9192 or 9292 has full access. Set networkPolicy.enabled=true to restrict access.
 
 With one node, events are stored on a single disk and are unavailable while the pod is down. Use three nodes for replication.
 
@@ -53,6 +53,7 @@ data:
     client-advertise = "quipu-1.quipu-headless.events.svc.cluster.local:9192"
     peer = "0.0.0.0:9292"
     metrics = "0.0.0.0:9644"
+    insecure = true
 
 # serviceaccount.yaml
 apiVersion: v1

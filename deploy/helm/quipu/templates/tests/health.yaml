@@ -14,3 +14,7 @@ spec:
   restartPolicy: Never
   containers:
     {{- include "quipu.commandContainer" (dict "root" . "name" "health" "args" (list "cluster" "health")) | nindent 4 }}
+  {{- if .Values.tls.source }}
+  volumes:
+    {{- include "quipu.adminVolume" . | nindent 4 }}
+  {{- end }}
