@@ -1,6 +1,6 @@
 //! Installs required system packages. The build needs libclang to generate RocksDB's bindings, a
-//! C++ compiler, and make for the allocator. The chaos suite needs network and file system tools. A
-//! release needs Debian's packaging tools.
+//! C++ compiler, and make for the allocator. The tests of TLS need the `openssl` command. The chaos
+//! suite needs network and file system tools. A release needs Debian's packaging tools.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -15,6 +15,7 @@ const PACKAGES: &[(&str, &[&str])] = &[
     ("libclang-dev", &["/usr/lib/llvm-*/lib/libclang.so", "/usr/lib/llvm-*/lib/libclang.so.1"]),
     ("g++", &["/usr/bin/g++"]),
     ("make", &["/usr/bin/make"]),
+    ("openssl", &["/usr/bin/openssl"]),
 ];
 
 /// The packages that the chaos suite uses to create networks and inject faults.

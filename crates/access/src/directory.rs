@@ -69,7 +69,7 @@ pub struct Directory {
     pub roles: BTreeMap<Arc<str>, Arc<Role>>,
     /// The users.
     pub users: BTreeMap<Principal, Arc<User>>,
-    /// The tokens. A revoked token is kept until its place is needed.
+    /// The tokens. A revoked or expired token is kept until its place is needed.
     pub tokens: BTreeMap<TokenId, Arc<TokenRecord>>,
 }
 
@@ -205,26 +205,28 @@ impl Directory {
         }
         at_most(token.scopes.len(), LIST_MAX, "scopes of a token")?;
         self.make_space(
-            USER_TOKENS_MAX,
+            (USER_TOKENS_MAX, token.created_ms),
             |other| other.user == token.user,
-            "tokens of a user that are not revoked",
+            "valid tokens of a user",
         )?;
-        self.make_space(TOKENS_MAX, |_| true, "tokens that are not revoked")?;
+        self.make_space((TOKENS_MAX, token.created_ms), |_| true, "valid tokens")?;
         self.tokens.insert(id, Arc::new(token));
         Ok(())
     }
 
-    /// If `limit` tokens are counted, deletes the oldest of them that is revoked.
+    /// If `limit` tokens are counted, deletes the oldest of them that is revoked or has expired.
     fn make_space(
         &mut self,
-        limit: usize,
+        (limit, now_ms): (usize, i64),
         is_counted: impl Fn(&TokenRecord) -> bool,
         what: &str,
     ) -> Result<(), InvalidAccess> {
         let counted = || self.tokens.iter().filter(|(_, token)| is_counted(token));
         let count = counted().count();
-        let revoked = counted().filter(|(_, token)| token.is_revoked);
-        match revoked.min_by_key(|(_, token)| token.created_ms).map(|(id, _)| *id) {
+        let ended = counted().filter(|(_, token)| {
+            token.is_revoked || token.expires_ms.is_some_and(|end| end <= now_ms)
+        });
+        match ended.min_by_key(|(_, token)| token.created_ms).map(|(id, _)| *id) {
             Some(id) if count >= limit => drop(self.tokens.remove(&id)),
             _ => at_most(count + 1, limit, what)?,
         }

@@ -83,7 +83,14 @@ impl Grants {
             Verdict::NoRule => {
                 let roles = self.roles().collect::<Vec<_>>().join(", ");
                 let roles = if roles.is_empty() { "none" } else { &roles };
-                format!("no rule of {principal} allows {permission} (roles: {roles})")
+                // Clients look a topic up before they use it, so this is the first denial they see.
+                let hint = match permission {
+                    Permission { action: Action::Describe, name } => {
+                        format!("; publish:{name} and subscribe:{name} each include it")
+                    }
+                    Permission { .. } => String::new(),
+                };
+                format!("no rule of {principal} allows {permission} (roles: {roles}){hint}")
             }
             Verdict::OutOfScope => {
                 format!("the scopes of this token of {principal} do not include {permission}")
@@ -108,6 +115,14 @@ impl Grants {
         }
         let includes = |rule| self.includes(rule, action, target);
         match self.allow_rules().find(|(rule, _)| includes(rule)) {
+            None if action == Action::Describe => {
+                // Name the deny rule that removed the action with which `describe` would come.
+                let mut covering = self.allow_rules().filter(|(rule, _)| {
+                    rule.action.is_on_topics() && rule.covers(&self.principal, target)
+                });
+                let denial = covering.find_map(|(rule, _)| self.denial_of(rule.action, target));
+                denial.map_or(Verdict::NoRule, |(rule, role)| Verdict::Denied(rule, role))
+            }
             None => Verdict::NoRule,
             Some(_) if !self.scopes.is_empty() && !self.scopes.iter().any(includes) => {
                 Verdict::OutOfScope
@@ -121,11 +136,18 @@ impl Grants {
     }
 
     fn denial_of(&self, action: Action, target: Target<'_>) -> Option<(&Rule, &str)> {
-        let rules =
+        let mut rules =
             self.roles.iter().flat_map(|(name, role)| role.deny.iter().map(|rule| (rule, &**name)));
-        rules
-            .into_iter()
-            .find(|(rule, _)| rule.action == action && rule.touches(&self.principal, target))
+        let direct =
+            rules.find(|(rule, _)| rule.action == action && rule.touches(&self.principal, target));
+        // Dead letters are copies of events, so a deny rule on reading a topic covers them too.
+        direct.or_else(|| match (action, target) {
+            (Action::Subscribe, Target::Name(name)) if name.ends_with(DEAD_LETTERS) => {
+                let source = name.trim_end_matches(DEAD_LETTERS);
+                self.denial_of(action, Target::Name(source))
+            }
+            _ => None,
+        })
     }
 
     /// Whether an allow rule includes an action, directly or because the action comes with the

@@ -76,6 +76,7 @@ fn a_deny_rule_wins_and_also_removes_what_comes_with_its_action() {
         &[
             "subscribe:sealed",
             "describe:sealed",
+            "subscribe:sealed.dlq",
             "publish:sealed.dlq",
             "publish:a",
             "delete:a.dlq",
@@ -186,6 +187,17 @@ fn a_revoked_token_makes_space_for_a_new_one() {
     let changed =
         full.changed(vec![Change::RevokeToken(token(5, "fees").0), token(100, "fees").1]).unwrap();
     assert!(changed.tokens.len() == 100 && !changed.tokens.contains_key(&token(5, "fees").0));
+}
+
+#[test]
+fn an_expired_token_makes_space_for_a_new_one() {
+    let expiring = |number| {
+        let Change::AddToken(id, record) = token(number, "fees").1 else { unreachable!() };
+        Change::AddToken(id, TokenRecord { expires_ms: Some(150), ..record })
+    };
+    let full = directory(&[], &[]).changed((0..100).map(expiring).collect()).unwrap();
+    assert!(full.changed(vec![token(149, "fees").1]).is_err());
+    assert_eq!(full.changed(vec![token(150, "fees").1]).unwrap().tokens.len(), 100);
 }
 
 #[test]

@@ -173,6 +173,10 @@ impl Caller {
             && access.users.get(self.principal()).is_some_and(|user| user.is_disabled)
         {
             Some("disabled")
+        } else if self.principal().is_node()
+            && image.expelled.iter().any(|node| *self.principal() == Principal::node(Some(*node)))
+        {
+            Some("revoked")
         } else {
             None
         }
@@ -270,11 +274,17 @@ impl Caller {
         let mut images = self.broker().node.metadata.watch();
         let watching = async {
             loop {
-                let checked = Arc::clone(&images.borrow_and_update().access);
+                let (access, expelled) = {
+                    let image = images.borrow_and_update();
+                    (Arc::clone(&image.access), image.expelled.len())
+                };
                 if let Err(error) = self.rights().and_then(|rights| check(&rights)) {
                     return error;
                 }
-                if images.wait_for(|image| !Arc::ptr_eq(&image.access, &checked)).await.is_err() {
+                let has_changed = |image: &Arc<Image>| {
+                    !Arc::ptr_eq(&image.access, &access) || image.expelled.len() != expelled
+                };
+                if images.wait_for(has_changed).await.is_err() {
                     return std::future::pending().await;
                 }
             }
@@ -291,9 +301,16 @@ impl Rights<'_> {
         self.caller.enforcement() == Enforcement::Require
     }
 
+    /// `govern` is enforced even with `accept`. Otherwise anyone could create a token that is valid
+    /// after the change to `require`.
+    fn enforces(&self, action: Action) -> bool {
+        self.is_enforced() || action == Action::Govern
+    }
+
     /// Whether a check would pass. Use it to filter lists; it records nothing.
     fn allow(&self, action: Action, name: &str) -> bool {
-        self.holds(|grants| grants.judge(action, name).is_allowed())
+        let grants = self.grants.as_ref().filter(|_| self.enforces(action));
+        grants.is_none_or(|grants| grants.judge(action, name).is_allowed())
     }
 
     fn holds(&self, test: impl FnOnce(&Grants) -> bool) -> bool {
@@ -345,7 +362,7 @@ impl Rights<'_> {
             permission: permission.clone(),
         };
         gate.0.denials.record(denial, self.caller.clock().wall_ms());
-        if !self.is_enforced() {
+        if !self.enforces(action) {
             return Ok(());
         }
         metrics::denied(action);

@@ -24,7 +24,7 @@ pub(crate) const CONFIRM_WAIT: Duration = Duration::from_secs(1);
 /// The `auth.*` settings of a node. The default admits every client with all rights.
 #[derive(Clone, Debug)]
 pub struct AuthConfig {
-    /// With `Accept`, wrong credentials are rejected, but nothing is denied.
+    /// With `Accept`, wrong credentials are rejected, but only `govern` is denied.
     pub enforcement: Enforcement,
     /// The principals that may do everything, whatever the rules say.
     pub admins: BTreeSet<Principal>,
@@ -156,7 +156,8 @@ impl Gate {
         caller.map_err(|Failure(reason, why, error)| {
             metrics::auth_failed(mechanism, reason);
             if let Some(suppressed) = self.0.failure_log.admit(self.broker().clock()) {
-                tracing::warn!(?address, mechanism, why, suppressed, "a client failed to log in");
+                let address = address.map(tracing::field::display);
+                tracing::warn!(address, mechanism, why, suppressed, "a client failed to log in");
             }
             error
         })
@@ -204,9 +205,9 @@ impl Gate {
         let AuthConfig { user_names, node_names, .. } = &self.0.config;
         let Certificate { common_name, uris, dns_names, subject, not_after, .. } = certificate;
         let names = Names { common_name: common_name.as_deref(), uris, dns_names };
-        let principal = user_names
-            .user(names)
-            .or_else(|| node_names.node(certificate).ok().map(Principal::node));
+        // A mapping of users may also match the certificates of nodes.
+        let node = node_names.node(certificate).ok().map(Principal::node);
+        let principal = node.or_else(|| user_names.user(names));
         let principal = principal.ok_or_else(|| {
             let why = format!(
                 "the certificate {subject:?} with URIs {uris:?} names no user: check cluster.name \

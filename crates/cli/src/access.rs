@@ -2,12 +2,12 @@
 
 use anyhow::Context;
 use quipu_client::{AccessChange, Admin, NewToken, Role, TimestampMs, Token, User};
-use serde::Serialize;
 
 use crate::args::{AccessVerb, Deletion, Format, Global, RoleVerb, TokenVerb, UserVerb};
+use crate::confirm::confirm;
 use crate::doctor::views::wall_ms;
 use crate::exit::{DENIED, Failure};
-use crate::topic::confirm;
+use crate::output::list;
 use crate::{connect, output, start_point};
 
 /// Runs `quipu role`.
@@ -54,10 +54,17 @@ pub(crate) fn user(global: &Global, verb: UserVerb) -> anyhow::Result<()> {
                 } else {
                     format!("the roles {}", roles.join(", "))
                 };
-                (
-                    format!("user {name} has {listed}"),
-                    AccessChange::SetUser(User { name, roles, is_disabled: false }),
-                )
+                let user = User { name: name.clone(), roles, is_disabled: false };
+                let lacks_admin = !user.roles.iter().any(|role| role == "admin");
+                change(admin, AccessChange::SetUser(user), &format!("user {name} has {listed}"))
+                    .await?;
+                let verdict = admin.test_access(Some(&name), "govern").await;
+                if lacks_admin && verdict.is_ok_and(|it| it.reason.contains("of role admin ")) {
+                    output::note(&format!(
+                        "{name} may still do everything, because it is in auth.admins"
+                    ));
+                }
+                return Ok(());
             }
             UserVerb::List => {
                 return list(
@@ -222,20 +229,6 @@ async fn warn_if_open(admin: &Admin) {
             "note: rules are not enforced, because auth.client is {}",
             me.enforcement
         ));
-    }
-}
-
-/// Prints items as JSON, as their first column, or as a table.
-pub(crate) fn list<T: Serialize>(
-    global: &Global,
-    items: &[T],
-    header: &[&str],
-    row: impl Fn(&T) -> Vec<String>,
-) -> anyhow::Result<()> {
-    match global.output {
-        Format::Json => output::json(&items),
-        Format::Raw => items.iter().try_for_each(|item| output::line(&row(item)[0])),
-        Format::Table => output::table(header, items.iter().map(row)),
     }
 }
 

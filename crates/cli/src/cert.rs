@@ -22,7 +22,7 @@ use serde::Serialize;
 
 use crate::args::{CaDir, CertVerb, Credentials, Global, IssueArgs, quoted};
 use crate::exit::{CONFLICT, Failure, NOT_FOUND};
-use crate::{access, config, output, start_point};
+use crate::{config, output, start_point};
 
 const CA_LASTS: Duration = Duration::from_secs(3_650 * 86_400);
 /// Long, because an expired certificate is the most common cause of outages with TLS.
@@ -32,7 +32,11 @@ const ADMIN: &str = "admin";
 /// Runs the subcommand.
 pub(crate) fn run(global: &Global, verb: CertVerb) -> anyhow::Result<()> {
     match verb {
-        CertVerb::Init { ca: CaDir { dir }, name } => {
+        CertVerb::Init { ca: CaDir { dir }, name, if_not_exists } => {
+            if if_not_exists && Ca::open(&dir).is_ok_and(|ca| ca.authority.cluster() == name) {
+                output::note(&format!("kept the CA in {}", dir.display()));
+                return Ok(());
+            }
             let admin = Ca::create(&dir, &name)?.admin().flags();
             output::note(&format!(
                 "created the CA of cluster {name} in {0}. Keep {0}/ca.key secret, and do not copy it \
@@ -67,12 +71,14 @@ pub(crate) fn run(global: &Global, verb: CertVerb) -> anyhow::Result<()> {
                 ));
             }
             let (_, bundle) = issue_into(&issue, &Subject::User(name.clone()))?;
-            output::note(&format!(
-                "wrote {}\ngive it rights:  quipu user set {} --role ROLE\nuse it:          quipu access whoami {}",
-                bundle.0.display(),
-                quoted(&name),
-                bundle.flags()
-            ));
+            output::note(&format!("wrote {}", bundle.0.display()));
+            if name != ADMIN && !issue.renew {
+                output::note(&format!(
+                    "give it rights:  quipu user set {} --role ROLE",
+                    quoted(&name)
+                ));
+            }
+            output::note(&format!("use it:          quipu access whoami {}", bundle.flags()));
             Ok(())
         }
         CertVerb::Revoke { file, ca: CaDir { dir } } => Ca::open(&dir)?.revoke(&file),
@@ -90,6 +96,12 @@ fn issue_into(args: &IssueArgs, subject: &Subject) -> anyhow::Result<(Ca, Bundle
             format!("{} exists: pass --renew to replace it", bundle.certificate().display());
         return Err(Failure::with_code(CONFLICT, message));
     }
+    let subject = match subject {
+        Subject::Node(node, hosts) if hosts.is_empty() && bundle.certificate().exists() => {
+            &Subject::Node(*node, read_certificates(&bundle.certificate())?[0].hosts())
+        }
+        Subject::Node(..) | Subject::User(_) => subject,
+    };
     ca.issue(subject, lasts, &bundle)?;
     Ok((ca, bundle))
 }
@@ -126,7 +138,7 @@ impl Ca {
     fn open(dir: &Path) -> anyhow::Result<Self> {
         if !dir.join("ca.crt").exists() {
             let message = format!(
-                "no CA in {}: pass --dir, or create one with `quipu cert init`",
+                "no CA in {}: pass --dir, or for a new cluster create one with `quipu cert init`",
                 dir.display()
             );
             return Err(Failure::with_code(NOT_FOUND, message));
@@ -185,7 +197,7 @@ impl Ca {
         write(&path, &revoked.with_context(|| file.display().to_string())?, 0o644)?;
         output::note(&format!(
             "added {} to {}. The certificate works until you copy that list to every node, to the \
-             path in tls.crl",
+             path in tls.crl. Tokens that were created with it stay valid: see `quipu token list`",
             certificate.subject,
             path.display()
         ));
@@ -267,7 +279,7 @@ fn show(global: &Global, file: &Path) -> anyhow::Result<()> {
         issuer: it.issuer,
     });
     let header = ["subject", "uris", "hosts", "usages", "valid from", "valid until", "issuer"];
-    access::list(global, &shown.collect::<Vec<_>>(), &header, |it| {
+    output::list(global, &shown.collect::<Vec<_>>(), &header, |it| {
         let lists = [it.uris.join(" "), it.hosts.join(" "), it.usages.join(" ")];
         [&it.subject]
             .into_iter()

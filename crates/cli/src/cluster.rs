@@ -8,7 +8,7 @@ mod topology;
 mod upgrade;
 
 use crate::args::{ClusterVerb, Format, Global};
-use crate::topic::confirm;
+use crate::confirm::confirm;
 use crate::{connect, local, output, waiting};
 use quipu_client::{Admin, ClusterDescription, ReplicaMove};
 

@@ -2,11 +2,13 @@
 
 use std::future::Future;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use quipu_client::{Client, ClientBuilder, NodeId, Security, TokenSource};
 use quipu_server::config::{Config, SecurityConfig};
+use quipu_tls::read_certificates;
 use tracing_subscriber::EnvFilter;
 
 use crate::args::Global;
@@ -29,7 +31,8 @@ impl Target {
     pub(crate) fn of_node(config: &Config) -> anyhow::Result<Self> {
         let SecurityConfig { client, peer, admin_token, auth, .. } = &config.security;
         let ca = client.as_ref().and_then(|port| port.files.ca.clone());
-        let own = peer.as_ref().map(|port| &port.files).filter(|_| ca.is_some());
+        let own = peer.as_ref().map(|port| &port.files);
+        let own = own.filter(|own| ca.as_ref().is_some_and(|ca| has_issued(ca, &own.certificate)));
         let token = admin_token.as_ref().filter(|_| own.is_none_or(|files| files.ca != ca));
         let token = token.map(|source| source.read()).transpose()?.map(TokenSource::Text);
         let own = own.filter(|_| token.is_none());
@@ -42,8 +45,13 @@ impl Target {
             trusts_system: true,
             accepts_plain: !config.security.requires_tls(),
         };
-        let scheme = if client.is_some() { "quipus" } else { "quipu" };
-        let servers = format!("{scheme}://{}", local_address(config.listeners.client));
+        let local = local_address(config.listeners.client);
+        let servers = match client {
+            None => format!("quipu://{local}"),
+            Some(_) if local.ip().is_loopback() => format!("quipus://{local}"),
+            // The certificate need not name the address of the listener.
+            Some(_) => format!("quipus://{}", config.listeners.client_advertise),
+        };
         Ok(Self { servers, security, cluster_id: None })
     }
 
@@ -57,6 +65,13 @@ impl Target {
     }
 }
 
+/// Whether a CA file names the issuer of a certificate chain. A port rejects the handshake of a client
+/// with any other certificate, even for calls that need no login.
+fn has_issued(ca: &Path, chain: &Path) -> bool {
+    let [cas, chain] = [ca, chain].map(|file| read_certificates(file).unwrap_or_default());
+    chain.iter().any(|link| cas.iter().any(|ca| ca.subject == link.issuer))
+}
+
 /// The address at which a listener is reachable from its own machine.
 fn local_address(listener: SocketAddr) -> SocketAddr {
     let address: IpAddr = match listener.ip() {
@@ -67,6 +82,10 @@ fn local_address(listener: SocketAddr) -> SocketAddr {
     SocketAddr::new(address, listener.port())
 }
 
+/// The client's warnings about long waits. The commands report skipped records themselves.
+const SHOWN_WARNINGS: &str = "quipu_client::producer=warn,quipu_client::consumer::member=warn,\
+    quipu_client::reader::fetcher=warn,quipu_client::reader::fetcher::answer=off";
+
 /// Runs the asynchronous part of a subcommand on a small runtime.
 ///
 /// # Errors
@@ -76,7 +95,7 @@ pub(crate) fn block_on<T>(part: impl Future<Output = anyhow::Result<T>>) -> anyh
     // not use this subscriber; it writes to the node's log.
     let filter = EnvFilter::try_from_default_env();
     let told = tracing_subscriber::fmt()
-        .with_env_filter(filter.unwrap_or_else(|_| EnvFilter::new("quipu_client::producer=warn")))
+        .with_env_filter(filter.unwrap_or_else(|_| EnvFilter::new(SHOWN_WARNINGS)))
         .with_writer(std::io::stderr)
         .log_internal_errors(false)
         .without_time()

@@ -8,9 +8,9 @@ use quipu_worker::{Audience, DeadLetter, DeadLetters, RedriveError};
 
 use crate::args::{DeadLetterArgs, DlqVerb, Format, Global};
 use crate::cluster::optional;
+use crate::confirm::confirm;
 use crate::exit::Failure;
 use crate::subscribe::{self, Document};
-use crate::topic::confirm;
 use crate::{connect, output, start_point};
 
 mod readers;

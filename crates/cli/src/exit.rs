@@ -49,8 +49,12 @@ pub(crate) fn report(global: &Global, error: &anyhow::Error) -> ExitCode {
     if !error.downcast_ref().is_some_and(|failure: &Failure| failure.message.is_empty()) {
         output::note(&global.hint(&format!("error: {error:#}")));
     }
-    if matches!(error.downcast_ref(), Some(quipu_client::Error::Connect(_))) {
-        output::note("check --servers and `quipu context list`, or start a node with `quipu dev`");
+    if let Some(quipu_client::Error::Connect(failed)) = error.downcast_ref() {
+        output::note(if failed.is_about_tls() {
+            "check --servers, --tls-ca and --tls-cert, or their values in `quipu context list`"
+        } else {
+            "check --servers and `quipu context list`, or start a node with `quipu dev`"
+        });
     }
     ExitCode::from(code_of(error))
 }

@@ -9,8 +9,8 @@ use serde::Serialize;
 
 use crate::args::{Format, Global, GroupVerb, ResetArgs};
 use crate::cluster::optional;
+use crate::confirm::confirm;
 use crate::exit::{CONFLICT, Failure, NOT_FOUND};
-use crate::topic::confirm;
 use crate::{connect, output, start_point, top};
 
 /// Runs the subcommand.

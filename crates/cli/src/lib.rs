@@ -15,6 +15,7 @@ mod canary;
 mod cert;
 mod cluster;
 mod config;
+mod confirm;
 mod connect;
 mod context;
 mod dev;

@@ -7,7 +7,7 @@ use quipu_client::{Admin, ClusterDescription, NodeChange, NodeDescription, NodeI
 use serde::Serialize;
 
 use crate::args::{DecommissionArgs, Format, Global, NodeLeave, NodeVerb};
-use crate::topic::confirm;
+use crate::confirm::confirm;
 use crate::{connect, output, waiting};
 
 /// Runs the subcommand.
@@ -59,7 +59,15 @@ async fn remove(admin: &Admin, leave: NodeLeave, change: NodeChange) -> anyhow::
         _ => {}
     }
     confirm(&node.to_string(), yes, "removes the node from the cluster permanently")?;
-    admin.change_node(NodeId::new(node), change).await?;
+    let is_untrusted = matches!(change, NodeChange::Expel);
+    admin.change_node(NodeId::new(node), change).await.inspect_err(|_| {
+        if is_untrusted {
+            output::note(
+                "the node was not expelled. To cut it off now, run `quipu cert revoke` on its \
+                 certificate and copy the list to every node",
+            );
+        }
+    })?;
     let alive = others.iter().filter(|other| other.is_alive);
     let others: Vec<NodeId> = alive.map(|other| NodeId::new(other.node_id)).collect();
     if no_wait { Ok(()) } else { waiting::for_removal(admin, node, &others).await }

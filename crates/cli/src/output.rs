@@ -8,12 +8,28 @@ use serde::Serialize;
 use tokio::io::Interest;
 use tokio::net::unix::pipe::Sender;
 
+use crate::args::{Format, Global};
+
 /// Prints a line of data.
 ///
 /// # Errors
 /// If standard output has been closed.
 pub(crate) fn line(text: &str) -> anyhow::Result<()> {
     written(writeln!(std::io::stdout().lock(), "{text}"))
+}
+
+/// Prints items as JSON, as their first column, or as a table.
+pub(crate) fn list<T: Serialize>(
+    global: &Global,
+    items: &[T],
+    header: &[&str],
+    row: impl Fn(&T) -> Vec<String>,
+) -> anyhow::Result<()> {
+    match global.output {
+        Format::Json => json(&items),
+        Format::Raw => items.iter().try_for_each(|item| line(&row(item)[0])),
+        Format::Table => table(header, items.iter().map(row)),
+    }
 }
 
 /// The reader of standard output closed it, as `head` does once it has read enough.

@@ -3,7 +3,8 @@
 use quipu_client::Policy;
 
 use crate::args::{Format, Global, PolicyVerb};
-use crate::topic::{confirm, pairs};
+use crate::confirm::confirm;
+use crate::topic::pairs;
 use crate::{connect, output};
 
 /// Runs the subcommand.

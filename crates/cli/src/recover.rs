@@ -11,8 +11,8 @@ use quipu_types::limits::DECOMPRESSED_BYTES_MAX;
 use quipu_types::{LogIndex, NodeId};
 
 use crate::args::{Format, Global, RecoverArgs};
+use crate::confirm::confirm;
 use crate::subscribe::Document;
-use crate::topic::confirm;
 use crate::{failpoints, output};
 
 /// Maximum number of rows for partitions that lost events. `-o json` lists all of them.

@@ -30,14 +30,13 @@ pub fn end(text: &str) -> anyhow::Result<End> {
         .map_err(|error: InvalidPosition| Failure::usage(format!("--until {text}: {error}")))
 }
 
-/// Parses a duration, such as `30s` or `2m`.
+/// Parses a duration, such as `30s`, `2m` or `90d`.
 ///
 /// # Errors
 /// If the text is not a valid duration, or is negative.
 pub fn duration(text: &str) -> anyhow::Result<Duration> {
-    let parsed: Option<jiff::SignedDuration> = text.parse().ok();
+    let parsed = quipu_server::config::parse_duration(text);
     parsed
-        .and_then(|duration| Duration::try_from(duration).ok())
         .ok_or_else(|| Failure::usage(format!("{text:?} is not a duration, for example 30s or 2m")))
 }
 

@@ -1,7 +1,6 @@
 //! `quipu topic`: creates, shows, changes and deletes topics.
 
 use std::collections::BTreeMap;
-use std::io::{BufRead, IsTerminal};
 
 use quipu_client::{Admin, GrownTopic, NewTopic, TopicChange, TopicDescription};
 use quipu_types::ErrorCode;
@@ -9,6 +8,7 @@ use serde::Serialize;
 
 use crate::args::{Format, Global, TopicVerb};
 use crate::cluster::{join, optional};
+use crate::confirm::confirm;
 use crate::exit::Failure;
 use crate::{connect, output, waiting};
 
@@ -202,21 +202,4 @@ pub(crate) fn pairs(flags: &[String]) -> anyhow::Result<BTreeMap<String, String>
             Ok((key.to_owned(), value.to_owned()))
         })
         .collect()
-}
-
-/// Asks the user to type the name before a destructive operation.
-pub(crate) fn confirm(name: &str, yes: bool, what: &str) -> anyhow::Result<()> {
-    if yes {
-        return Ok(());
-    }
-    if !std::io::stdin().is_terminal() {
-        return Err(Failure::usage(format!("this {what}: pass --yes")));
-    }
-    output::note(&format!("this {what}. Type {name} to continue:"));
-    let mut answer = String::new();
-    std::io::stdin().lock().read_line(&mut answer)?;
-    if answer.trim() == name {
-        return Ok(());
-    }
-    Err(Failure::usage("not confirmed; nothing was changed"))
 }

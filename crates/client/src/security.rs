@@ -1,7 +1,7 @@
 //! How a client protects its connections and proves who it is.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
@@ -160,22 +160,20 @@ impl Protection {
 
     /// The value of the `authorization` header, if the client has a token.
     pub(crate) async fn authorization(&self) -> Result<Option<HeaderValue>, String> {
-        let token =
-            match &self.settings.token {
-                None => return Ok(None),
-                Some(TokenSource::Text(token)) => token.clone(),
-                Some(TokenSource::File(path)) => {
-                    let read = tokio::fs::read_to_string(path).await;
-                    Secret::new(read.map_err(|error| {
-                        format!("read the token file {}: {error}", path.display())
-                    })?)
-                }
-                Some(TokenSource::Command(command)) => self.run(command).await?,
-            };
-        let token = token.expose().trim();
+        let (token, source) = match &self.settings.token {
+            None => return Ok(None),
+            Some(TokenSource::Text(token)) => (token.clone(), "the token".into()),
+            Some(TokenSource::File(path)) => (read_token(path).await?, path.to_string_lossy()),
+            Some(TokenSource::Command(command)) => {
+                (self.run(command).await?, "the output of the token command".into())
+            }
+        };
+        let token = token.expose().trim_start_matches('\u{feff}').trim();
         let value =
             HeaderValue::try_from(format!("Bearer {token}")).ok().filter(|_| !token.is_empty());
-        let mut value = value.ok_or("the token is empty or has more than one line")?;
+        let mut value = value.ok_or_else(|| {
+            format!("{source} is empty or has more than one line: use the output of `quipu token create`")
+        })?;
         value.set_sensitive(true);
         Ok(Some(value))
     }
@@ -197,4 +195,15 @@ impl Protection {
         let token = Secret::new(String::from_utf8_lossy(&output.stdout));
         Ok(kept.insert((Instant::now(), token)).1.clone())
     }
+}
+
+async fn read_token(path: &Path) -> Result<Secret, String> {
+    tokio::fs::read_to_string(path).await.map(Secret::new).map_err(|error| {
+        // The path is not shown if it looks like a token, because errors end up in logs.
+        if path.to_string_lossy().starts_with("qt_") {
+            return "the path of the token file is itself a token: set QUIPU_TOKEN instead"
+                .to_owned();
+        }
+        format!("read the token file {}: {error}", path.display())
+    })
 }

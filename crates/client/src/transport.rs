@@ -1,5 +1,6 @@
 //! How gRPC calls reach a node: HTTP/2 over TCP, or the network of a simulator.
 
+use std::error::Error as _;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -74,6 +75,11 @@ pub(crate) struct Tcp {
     pub(crate) protection: Arc<Protection>,
 }
 
+fn is_connect_error(error: &tonic::transport::Error) -> bool {
+    let mut causes = std::iter::successors(error.source(), |cause| (*cause).source());
+    causes.any(<dyn std::error::Error>::is::<tonic::ConnectError>)
+}
+
 impl Tcp {
     async fn dial(self, address: String) -> Result<Channel, tonic::transport::Error> {
         let Self { connect_timeout, user_agent, protection } = self;
@@ -95,9 +101,11 @@ impl Tcp {
             let (dialer, address) = (Arc::clone(&dialer), address.clone());
             async move { dialer.connect(&address, connect_timeout).await }
         });
+        let rejection = connector.rejection();
         let http2 = endpoint.connect_with_connector(connector).await?;
         Ok(Channel::new(move |mut request| {
-            let (mut http2, protection) = (http2.clone(), Arc::clone(&protection));
+            let (mut http2, protection, rejection) =
+                (http2.clone(), Arc::clone(&protection), rejection.clone());
             Box::pin(async move {
                 if let Some(value) =
                     protection.authorization().await.map_err(Status::unauthenticated)?
@@ -108,7 +116,11 @@ impl Tcp {
                     poll_fn(|context| http2.poll_ready(context)).await?;
                     http2.call(request).await
                 };
-                calling.await.map_err(|error| Status::from_error(error.into()))
+                calling.await.map_err(|error| match rejection.reason() {
+                    // Without a connection, the error already has the reason.
+                    Some(reason) if !is_connect_error(&error) => Status::unavailable(reason),
+                    _ => Status::from_error(error.into()),
+                })
             })
         }))
     }

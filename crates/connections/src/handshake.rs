@@ -3,13 +3,17 @@
 //! A connection counts as opening during its handshake, so the port's limits bound the number of
 //! concurrent handshakes, their duration and the bytes that they read.
 
-use quipu_tls::{Encryption, FIRST_BYTE, PortTls, Stream, close_after_reply};
-use tokio::io::{AsyncRead, AsyncWrite};
+use std::time::Duration;
+
+use quipu_tls::{Encryption, FIRST_BYTE, HandshakeError, PortTls, Stream, close_after_reply};
+use tokio::io::{self, AsyncRead, AsyncReadExt, AsyncWrite};
 
 use crate::connection::Connection;
 
 const TLS_REQUIRED: &str =
     "this port requires TLS: connect with quipus:// and the CA of the cluster";
+const REQUEST_WAIT: Duration = Duration::from_millis(500);
+const PREFACE_BYTES: u64 = 24;
 /// An empty SETTINGS frame, which must be a server's first frame (RFC 9113 §3.4).
 const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
 /// The rest of a GOAWAY frame's header, last stream 0, and the error INADEQUATE_SECURITY (§6.8).
@@ -21,7 +25,16 @@ impl Connection {
     pub async fn encrypt(self, tls: &PortTls) -> Option<Stream<Self>> {
         let (from, handle) = (self.peer_addr(), self.visitor().clone());
         let accepted = Box::pin(tls.accept(self)).await;
-        accepted.inspect_err(|error| handle.handshake_failed(from, error)).ok()
+        // A client that tries several nodes abandons its other handshakes once one has succeeded.
+        let is_abandoned = |error: &HandshakeError| {
+            use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+            matches!(error, HandshakeError::Failed(error)
+                if matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe))
+        };
+        if let Some(error) = accepted.as_ref().err().filter(|error| !is_abandoned(error)) {
+            handle.handshake_failed(from, error);
+        }
+        accepted.ok()
     }
 
     /// Prepares a connection for HTTP/2, with or without TLS. Returns `None` if it was closed.
@@ -44,8 +57,22 @@ impl Connection {
 }
 
 /// Closes a connection with an HTTP/2 error that gRPC clients show with its reason.
-pub async fn refuse_http2(connection: impl AsyncRead + AsyncWrite + Unpin, reason: &str) {
+pub async fn refuse_http2(mut connection: impl AsyncRead + AsyncWrite + Unpin, reason: &str) {
+    // A client shows the reason only for a request that it has already sent.
+    let _ = tokio::time::timeout(REQUEST_WAIT, skip_to_request(&mut connection)).await;
     let reason = &reason.as_bytes()[..reason.len().min(1_000)];
     let length = u32::try_from(8 + reason.len()).expect("the reason was shortened").to_be_bytes();
     close_after_reply(connection, &[&SETTINGS[..], &length[1..], &GOAWAY, reason].concat()).await;
+}
+
+/// Reads the client's preface and its frames, up to the start of its first HEADERS frame.
+async fn skip_to_request(connection: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
+    const HEADERS: u8 = 1;
+    let (mut unread, mut header) = (PREFACE_BYTES, [0; 9]);
+    while header[3] != HEADERS {
+        io::copy(&mut (&mut *connection).take(unread), &mut io::sink()).await?;
+        connection.read_exact(&mut header).await?;
+        unread = u32::from_be_bytes([0, header[0], header[1], header[2]]).into();
+    }
+    Ok(())
 }

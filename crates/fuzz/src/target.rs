@@ -119,6 +119,8 @@ targets! {
         t::identity_file::run, t::identity_file::seeds;
     "config_toml", "configuration files",
         t::config_toml::run, t::config_toml::seeds;
+    "access_texts", "tokens, access rules, certificates and the mapping of their names",
+        t::access_texts::run, t::access_texts::seeds;
     "cli_values", "sizes, durations, positions and addresses as people write them",
         t::cli_values::run, t::cli_values::seeds;
     "cli_args", "command lines",

@@ -1,5 +1,6 @@
 //! One file per target, with its checks and its valid inputs.
 
+pub(crate) mod access_texts;
 pub(crate) mod batch_run;
 pub(crate) mod bundle;
 pub(crate) mod classic_group;

@@ -61,6 +61,7 @@ mutations! {
     metadata_state: 1_500,
     identity_file: 3_000,
     config_toml: 3_000,
+    access_texts: 2_000,
     cli_values: 6_000,
     cli_args: 1_000,
 }

@@ -1,7 +1,7 @@
 //! The operator's settings, with the origin of every value. Flags override the environment, which
 //! overrides the file.
 //!
-//! One table ([`setting::SETTINGS`]) lists each key with its default, bounds and rationale.
+//! One table ([`setting::all`]) lists each key with its default, bounds and rationale.
 //! Parsing, error messages, `config check` and the reference page all use it.
 
 mod layers;
@@ -19,6 +19,7 @@ use quipu_listener::kafka::Address;
 use quipu_types::{LogIndex, NodeId, ShardId};
 
 pub use layers::{ConfigError, Layers, Origin, Resolved};
+pub use reader::parse_duration;
 pub use security::{PortConfig, SecretSource, SecurityConfig, check_cluster_name};
 
 /// The parsed and validated settings of a node. Built once at startup and passed down by value.

@@ -1,6 +1,7 @@
 //! A node's security at run time: loads and reloads the TLS files, refuses to start an unprotected
 //! node by accident, and reports weaknesses to `quipu doctor`.
 
+use std::fs::File;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -20,6 +21,8 @@ const CRL_NEXT_UPDATE: &str = "quipu_tls_crl_next_update_seconds";
 const RELOADS: &str = "quipu_tls_reloads_total";
 /// `quipu doctor` reports a certificate this long before it expires.
 const EXPIRY_WARNING: SignedDuration = SignedDuration::from_hours(30 * 24);
+/// An empty file in the data directory. See [`note_checked`].
+const CHECKED: &str = "EXPOSURE-CHECKED";
 const GUIDE: &str = "docs/how-to/secure.md";
 
 pub(crate) fn describe() {
@@ -100,18 +103,25 @@ impl Security {
 
     /// Starts the task that reloads changed files.
     pub(crate) fn watch(&self, config: &Config, clock: &Clock, tasks: &TaskGroup) {
-        for port in &self.ports {
-            port.show();
-            let (port, clock, interval) =
-                (Arc::clone(port), clock.clone(), config.security.reload_interval);
-            tasks.spawn(&format!("tls-{}", port.name), OnExit::StopNode, async move {
-                loop {
-                    tokio::time::sleep(interval).await;
-                    let (port, now) = (Arc::clone(&port), now(&clock));
-                    let _ = run_blocking(move || port.reload(now)).await;
-                }
-            });
+        if self.ports.is_empty() {
+            return;
         }
+        self.ports.iter().for_each(|port| port.show());
+        let (ports, clock, interval) =
+            (self.ports.clone(), clock.clone(), config.security.reload_interval);
+        tasks.spawn("tls-reload", OnExit::StopNode, async move {
+            loop {
+                tokio::time::sleep(interval).await;
+                let (ports, now) = (ports.clone(), now(&clock));
+                let _ = run_blocking(move || {
+                    let tls: Vec<&PortTls> = ports.iter().map(|port| &*port.tls).collect();
+                    for (port, result) in ports.iter().zip(PortTls::reload(&tls, now)) {
+                        port.record_reload(result);
+                    }
+                })
+                .await;
+            }
+        });
     }
 
     /// The gate through which clients reach the broker.
@@ -126,8 +136,8 @@ impl Security {
 }
 
 impl Watched {
-    fn reload(&self, now: Timestamp) {
-        let (listener, result) = (self.name, self.tls.reload(now));
+    fn record_reload(&self, result: Result<bool, FileError>) {
+        let listener = self.name;
         let mut rejected = self.rejected.lock().unwrap_or_else(PoisonError::into_inner);
         match &result {
             Ok(false) => {}
@@ -188,7 +198,12 @@ impl Watched {
             self.tls.ca_not_after().filter(|end| end.duration_since(now) < EXPIRY_WARNING)
         {
             let problem = format!("the CA of the {name} port is valid only until {end}");
-            findings.push(warning(problem, &format!("change the CA: {GUIDE}")));
+            findings.push(warning(problem, "change the CA: docs/how-to/certificates.md"));
+        }
+        if let Some(due) = self.tls.crl_next_update().filter(|due| *due < now) {
+            let problem =
+                format!("the revocation list of the {name} port was due for renewal at {due}");
+            findings.push(warning(problem, "copy the CA's current list to the path in tls.crl"));
         }
         findings
     }
@@ -244,15 +259,36 @@ fn findings(config: &Config) -> Vec<SecurityFinding> {
     }))
 }
 
-/// Refuses to create an unprotected node, unless the operator has accepted the risk. A node that
-/// already has data only logs a warning, so that an upgrade locks no client out.
-pub(crate) fn check_exposure(config: &Config) -> anyhow::Result<()> {
-    let Some(problem) = unprotected(config).filter(|_| !config.security.auth.is_insecure) else {
+/// The listeners that are unprotected although the operator has not accepted the risk.
+fn exposure(config: &Config) -> Option<String> {
+    unprotected(config).filter(|_| !config.security.auth.is_insecure)
+}
+
+/// Records in the data directory that the node has passed [`check_exposure`]. Blocks.
+pub(crate) fn note_checked(config: &Config) -> anyhow::Result<()> {
+    let (dir, marker) = (&config.node.data_dir, config.node.data_dir.join(CHECKED));
+    if exposure(config).is_some() || marker.exists() {
         return Ok(());
-    };
-    if config.node.data_dir.join("VERSION").exists() {
+    }
+    let created = File::create(&marker).and_then(|_| File::open(dir)?.sync_all());
+    created.with_context(|| format!("create {}", marker.display()))
+}
+
+/// Refuses to start an unprotected node, unless the operator has accepted the risk. A node that was
+/// already unprotected under a release without TLS only logs a warning, so that the upgrade locks no
+/// client out.
+pub(crate) fn check_exposure(config: &Config) -> anyhow::Result<()> {
+    let Some(problem) = exposure(config) else { return Ok(()) };
+    let has = |file| config.node.data_dir.join(file).exists();
+    if has("VERSION") && !has(CHECKED) {
         tracing::warn!("{problem}: see {GUIDE}, or accept the risk with listeners.insecure = true");
         return Ok(());
+    }
+    if config.listeners.kafka.iter().any(|port| !port.address.ip().to_canonical().is_loopback()) {
+        bail!(
+            "{problem}, and so could read and delete all data. The Kafka port has neither TLS nor \
+             logins: keep it on loopback, or accept the risk with listeners.insecure = true"
+        );
     }
     let (node, advertised) = (config.node.id, &config.listeners.client_advertise);
     let host = advertised.rsplit_once(':').map_or(advertised.as_str(), |(host, _)| host);

@@ -23,7 +23,7 @@ use quipu_node::NodeEnv;
 use quipu_runtime::{Clock, OnExit, TaskGroup};
 use quipu_shard::{CheckpointConfig, Shards, spawn_checkpointer};
 use quipu_types::ShardId;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 
 use crate::config::Config;
 use crate::disk_gauge::DiskGauge;
@@ -84,17 +84,18 @@ pub(crate) async fn start(
     let routes = Routes { metrics, pages: Pages::default(), progress: progress.clone() };
     let shares = Shares::new(descriptors::raise(), config.limits.connections);
     http::serve((config.listeners.metrics, shares.metrics), routes, clock, tasks).await?;
-    let listener = bind(config, "listeners.client", config.listeners.client).await?;
+    let listener = bind(config, "listeners.client", config.listeners.client)?;
     let client_limits = shares.per_client_port(1 + config.listeners.kafka.len());
     let client_port = Port::new(listener, "client", client_limits, clock);
-    let kafka_ports = kafka::bind(config, client_limits, clock).await?;
-    let listener = bind(config, "listeners.peer", config.listeners.peer).await?;
+    let kafka_ports = kafka::bind(config, client_limits, clock)?;
+    let listener = bind(config, "listeners.peer", config.listeners.peer)?;
     let peer_port = Port::new(listener, "peer", shares.peer, clock);
     let mut ports = vec![client_port.state(), peer_port.state()];
     ports.extend(kafka_ports.iter().map(|(port, _)| port.state()));
 
     progress.enter("opening the data directory");
     let mut local = open((config, &security), clock, tasks, progress).await?;
+    security::note_checked(config)?;
     progress.enter("joining the peers");
     let consensus = consensus((config, &security), clock, tasks, (&local.identity, &local.images));
     serve_peers(&consensus, peer_port, tasks);
@@ -163,10 +164,18 @@ pub(crate) async fn start(
     Ok(Node { broker, consensus, journal: local.journal, listeners, checkpointing, spans, kafka })
 }
 
-async fn bind(config: &Config, key: &str, address: SocketAddr) -> anyhow::Result<TcpListener> {
-    TcpListener::bind(address)
-        .await
+fn bind(config: &Config, key: &str, address: SocketAddr) -> anyhow::Result<TcpListener> {
+    listen(address)
         .with_context(|| format!("node {}: cannot listen on {key} {address}", config.node.id))
+}
+
+/// With the usual backlog of 128, the kernel drops connections when many clients reconnect at once.
+fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
+    const BACKLOG: u32 = 4_096;
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
 }
 
 /// Opens the data on disk. If votes or acknowledged entries may have been lost, the data is

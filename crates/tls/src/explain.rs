@@ -36,6 +36,18 @@ pub(crate) fn explained(error: io::Error) -> io::Error {
     }
 }
 
+/// Why a certificate is rejected whatever CAs are trusted, and the remedy.
+pub(crate) fn unusable(error: &Error) -> Option<&'static str> {
+    let Error::InvalidCertificate(error) = error else { return None };
+    if let CertificateError::UnsupportedSignatureAlgorithmContext { .. } = error {
+        return Some("it is signed with an unsupported algorithm: issue it again with SHA-256");
+    }
+    // rustls has no variant for this error.
+    format!("{error:?}").contains("CaUsedAsEndEntity").then_some(
+        "it is the certificate of a CA (CA:TRUE): use a certificate that this CA has signed",
+    )
+}
+
 fn remedy(error: &Error) -> Option<&'static str> {
     use {AlertDescription as Alert, CertificateError as Theirs};
     #[expect(clippy::wildcard_enum_match_arm, reason = "the enums are non-exhaustive")]
@@ -54,7 +66,8 @@ fn remedy(error: &Error) -> Option<&'static str> {
             Theirs::ExpiredContext { .. } | Theirs::NotValidYetContext { .. },
         ) => "renew the other side's certificate, or correct this machine's clock",
         Error::AlertReceived(Alert::UnknownCA | Alert::DecryptError) => {
-            "the other side does not trust the CA of this side's certificate"
+            "the other side does not trust the CA of this side's certificate, or the certificate's \
+             file lacks an intermediate certificate"
         }
         Error::AlertReceived(Alert::CertificateExpired) => {
             "by the other side's clock, this side's certificate has expired or is not valid yet"
@@ -66,6 +79,6 @@ fn remedy(error: &Error) -> Option<&'static str> {
         Error::AlertReceived(Alert::UnsupportedCertificate) => {
             "this side's certificate lacks the extended key usage for its role"
         }
-        _ => return None,
+        _ => return unusable(error),
     })
 }

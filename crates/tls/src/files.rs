@@ -8,6 +8,7 @@ use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
+use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
 use crate::certificate::Certificate;
 use crate::provider::provider;
@@ -45,6 +46,14 @@ pub(crate) struct Pem {
     bytes: Vec<u8>,
 }
 
+/// Removes what editors and `cat` do to PEM files, and the parser would silently skip: byte order
+/// marks, indentation, and a missing line break between two blocks.
+fn tidied(bytes: &[u8]) -> Vec<u8> {
+    let text = String::from_utf8_lossy(bytes).replace('\u{feff}', "");
+    let text = text.replace("-----BEGIN ", "\n-----BEGIN ");
+    text.lines().map(str::trim).collect::<Vec<_>>().join("\n").into_bytes()
+}
+
 impl Pem {
     pub(crate) fn read(path: &Path) -> Result<Self, FileError> {
         let mut pem = Self { path: path.to_owned(), bytes: Vec::new() };
@@ -52,7 +61,7 @@ impl Pem {
             .and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut pem.bytes));
         match read {
             Ok(0) => Err(pem.error("the file is empty: copy it again")),
-            Ok(_) => Ok(pem),
+            Ok(_) => Ok(Self { bytes: tidied(&pem.bytes), ..pem }),
             Err(error) => Err(pem.error(format!(
                 "{error}: check the path, and that the user of this process may read the file"
             ))),
@@ -84,12 +93,22 @@ impl Pem {
     /// All objects of one type. The parser's errors are not shown, because they quote the file.
     fn objects<T: PemObject>(&self, label: &str) -> Result<Vec<T>, FileError> {
         match T::pem_slice_iter(&self.bytes).collect::<Result<Vec<T>, _>>() {
-            Ok(objects) if objects.is_empty() => {
-                Err(self.error(format!("the file has no PEM block \"-----BEGIN {label}-----\"")))
-            }
+            Ok(objects) if objects.is_empty() => Err(self.no_block(label)),
             Ok(objects) => Ok(objects),
             Err(_) => Err(self.error("a PEM block is damaged or incomplete: copy the file again")),
         }
+    }
+
+    fn no_block(&self, label: &str) -> FileError {
+        let contains = |text| String::from_utf8_lossy(&self.bytes).contains(text);
+        let remedy = if contains("ENCRYPTED") {
+            "if the key is encrypted, decrypt it with `openssl pkey`"
+        } else if contains("-----BEGIN ") {
+            "it has another kind of block, so check that certificate and key are not swapped"
+        } else {
+            "convert DER or PKCS#12 with openssl, and decode base64 or UTF-16"
+        };
+        self.error(format!("the file has no PEM block \"-----BEGIN {label}-----\": {remedy}"))
     }
 
     /// The parsed certificates, of which there is at least one.
@@ -114,21 +133,32 @@ impl Pem {
         self.objects("X509 CRL")
     }
 
+    /// Rejects a revocation list whose number is below that of the same CA's list in `other`, because
+    /// it would undo revocations.
+    pub(crate) fn check_not_older(&self, other: &Self) -> Result<(), FileError> {
+        let numbered = |der: &CertificateRevocationListDer<'_>| {
+            let (_, list) = CertificateRevocationList::from_der(der).ok()?;
+            Some((list.issuer().as_raw().to_vec(), list.crl_number()?.clone()))
+        };
+        let known: Vec<_> = other.revocation_lists()?.iter().filter_map(numbered).collect();
+        let mut lists = self.revocation_lists()?.into_iter().filter_map(|der| numbered(&der));
+        if lists.any(|(ca, number)| known.iter().any(|it| it.0 == ca && it.1 > number)) {
+            return Err(self.error("this list is older than the one in use: copy the latest list"));
+        }
+        Ok(())
+    }
+
     /// This certificate chain with its private key.
     pub(crate) fn with_key(&self, key: &Self) -> Result<Arc<CertifiedKey>, FileError> {
         let chain = self.objects("CERTIFICATE")?;
-        let der = PrivateKeyDer::from_pem_slice(&key.bytes).map_err(|_| {
-            key.error(
-                "the file has no PEM block \"-----BEGIN PRIVATE KEY-----\"; if the key is \
-                 encrypted, decrypt it with `openssl pkey`",
-            )
-        })?;
+        let der =
+            PrivateKeyDer::from_pem_slice(&key.bytes).map_err(|_| key.no_block("PRIVATE KEY"))?;
         CertifiedKey::from_der(chain, der, &provider()).map(Arc::new).map_err(|error| {
             if let rustls::Error::InconsistentKeys(_) = error {
                 let certificate = self.path.display();
                 key.error(format!(
                     "this key does not belong to the first certificate in {certificate}: use the \
-                     two files that were issued together"
+                     two files that were issued together, and put any intermediate certificates last"
                 ))
             } else if let rustls::Error::InvalidCertificate(_) = error {
                 self.error(format!("{error}: issue an X.509 version 3 certificate"))

@@ -15,7 +15,7 @@ use tonic::codegen::Service;
 use tonic::transport::Uri;
 use tonic::transport::server::Connected;
 
-use crate::stream::{Session, Stream};
+use crate::stream::{Rejection, Session, Stream};
 
 /// Idle time after which the kernel probes whether the other side is still there.
 const KEEPALIVE: Duration = Duration::from_secs(10);
@@ -24,7 +24,7 @@ type Dialing = Pin<Box<dyn Future<Output = io::Result<TokioIo<Stream<TcpStream>>
 
 /// Opens the connections of a tonic channel. The channel's address must start with `http://`, even
 /// with TLS.
-pub struct Connector(Box<dyn Fn() -> Dialing + Send + Sync>);
+pub struct Connector(Box<dyn Fn() -> Dialing + Send + Sync>, Rejection);
 
 impl Connector {
     /// A connector that calls `dial` for the first connection and for each reconnection.
@@ -32,10 +32,19 @@ impl Connector {
     where
         F: Future<Output = io::Result<Stream<TcpStream>>> + Send + 'static,
     {
-        Self(Box::new(move || {
-            let dialing = dial();
-            Box::pin(async move { dialing.await.map(TokioIo::new) })
-        }))
+        let rejection = Rejection::default();
+        let shared = rejection.clone();
+        let connect = move || -> Dialing {
+            let (dialing, rejection) = (dial(), shared.clone());
+            Box::pin(async move { Ok(TokioIo::new(dialing.await?.reporting_to(rejection))) })
+        };
+        Self(Box::new(connect), rejection)
+    }
+
+    /// A handle that explains calls that fail because the connection was rejected.
+    #[must_use]
+    pub fn rejection(&self) -> Rejection {
+        self.1.clone()
     }
 }
 

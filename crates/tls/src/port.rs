@@ -23,7 +23,7 @@ use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
 use crate::certificate::{Certificate, listed};
 use crate::client::server_name;
-use crate::explain::HandshakeError;
+use crate::explain::{HandshakeError, unusable};
 use crate::files::{FileError, Files, Pem};
 use crate::names::{PeerNames, WrongName};
 use crate::provider::provider;
@@ -116,21 +116,41 @@ impl PortTls {
         Ok(Self { files, usage, current: ArcSwap::from_pointee(loaded), verifier })
     }
 
-    /// Reads the files again, and uses them from now on if their contents changed. Returns whether
-    /// they changed. Blocks.
-    ///
-    /// # Errors
-    /// As [`Self::load`]. The previous files stay in use.
-    pub fn reload(&self, now: Timestamp) -> Result<bool, FileError> {
+    /// Reads the files of a node's ports again, and uses those that changed from now on. Returns for
+    /// each port whether they changed, or why the previous files stay in use. Ports that share a
+    /// certificate or a CA file change together, so that no port uses a file that another has
+    /// rejected. Blocks.
+    #[must_use]
+    pub fn reload(ports: &[&Self], now: Timestamp) -> Vec<Result<bool, FileError>> {
+        let read: Vec<_> = ports.iter().map(|port| port.read_changes(now)).collect();
+        let rejected: Vec<(&Files, FileError)> = (ports.iter().zip(&read))
+            .filter_map(|(port, read)| Some((&port.files, read.as_ref().err()?.clone())))
+            .collect();
+        let switch = |(port, read): (&&Self, Result<Option<Loaded>, FileError>)| {
+            let Some(loaded) = read? else { return Ok(false) };
+            let Files { certificate, ca, .. } = &port.files;
+            let is_shared = |other: &Files| other.certificate == *certificate || other.ca == *ca;
+            if let Some((_, error)) = rejected.iter().find(|(other, _)| is_shared(other)) {
+                return Err(error.clone());
+            }
+            port.verifier.store(Arc::new(loaded.verifier.clone()));
+            port.current.store(Arc::new(loaded));
+            Ok(true)
+        };
+        ports.iter().zip(read).map(switch).collect()
+    }
+
+    fn read_changes(&self, now: Timestamp) -> Result<Option<Loaded>, FileError> {
         // Compare contents, not modification times: Kubernetes renews a file by changing a link.
         let contents = Contents::read(&self.files)?;
-        if contents == self.current.load().contents {
-            return Ok(false);
+        let current = self.current.load();
+        if contents == current.contents {
+            return Ok(None);
         }
-        let loaded = contents.load(&self.usage, now)?;
-        self.verifier.store(Arc::new(loaded.verifier.clone()));
-        self.current.store(Arc::new(loaded));
-        Ok(true)
+        if let (Some(new), Some(old)) = (&contents.crl, &current.contents.crl) {
+            new.check_not_older(old)?;
+        }
+        contents.load(&self.usage, now).map(Some)
     }
 
     /// The certificate in use.
@@ -293,11 +313,14 @@ impl Contents {
     ) -> Result<(), FileError> {
         let now = UnixTime::since_unix_epoch(Duration::from_secs(now.as_second().unsigned_abs()));
         verifier.verify_client_cert(&own.cert[0], &own.cert[1..], now).map(drop).map_err(|error| {
-            self.certificate.error(format!(
-                "other nodes would reject this certificate ({error}): check that the CA file \
-                 contains its CA, that any intermediate certificates follow it in this file, and \
-                 that it is not revoked"
-            ))
+            self.certificate.error(match unusable(&error) {
+                Some(why) => format!("other nodes would reject this certificate: {why}"),
+                None => format!(
+                    "other nodes would reject this certificate ({error}): check that the CA file \
+                     contains its CA, that any intermediate certificates follow it in this file, \
+                     and that it is not revoked"
+                ),
+            })
         })
     }
 }

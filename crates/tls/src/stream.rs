@@ -3,14 +3,15 @@
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
 use arc_swap::cache::Cache;
+use arc_swap::{ArcSwap, ArcSwapOption};
+use rustls::CertificateError::{BadSignature, Revoked, UnknownIssuer};
+use rustls::Error;
 use rustls::pki_types::UnixTime;
 use rustls::server::danger::ClientCertVerifier;
-use rustls::{CertificateError, Error};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, ReadBuf};
 use tokio_rustls::TlsStream;
 
@@ -46,6 +47,21 @@ struct Encrypted<S> {
     stream: TlsStream<BufReader<S>>,
     session: Arc<Session>,
     revocations: Option<Revocations>,
+    /// Receives the result of the first read.
+    rejection: Option<Rejection>,
+}
+
+/// Why the other side rejected the latest connection after the handshake. In TLS 1.3, a client
+/// learns from its first read that its certificate was rejected, and hyper may drop that error.
+#[derive(Clone, Debug, Default)]
+pub struct Rejection(Arc<ArcSwapOption<String>>);
+
+impl Rejection {
+    /// The reason, unless the latest connection was accepted.
+    #[must_use]
+    pub fn reason(&self) -> Option<String> {
+        self.0.load().as_deref().cloned()
+    }
 }
 
 /// Detects that a port has reloaded its files.
@@ -76,7 +92,7 @@ impl<S: AsyncRead> Stream<S> {
     }
 
     /// Wraps a completed handshake. With a `verifier`, reads fail once the other side's certificate
-    /// is revoked.
+    /// is revoked or its CA is removed.
     pub(crate) fn encrypted(
         mut stream: TlsStream<BufReader<S>>,
         verifier: Option<&Arc<ArcSwap<Verifier>>>,
@@ -96,7 +112,14 @@ impl<S: AsyncRead> Stream<S> {
         // may have been reloaded during the handshake.
         let revocations = verifier
             .map(|it| Revocations { current: Cache::new(Arc::clone(it)), checked: Arc::default() });
-        Self(Inner::Tls(Box::new(Encrypted { stream, session, revocations })))
+        Self(Inner::Tls(Box::new(Encrypted { stream, session, revocations, rejection: None })))
+    }
+
+    pub(crate) fn reporting_to(mut self, rejection: Rejection) -> Self {
+        if let Inner::Tls(encrypted) = &mut self.0 {
+            encrypted.rejection = Some(rejection);
+        }
+        self
     }
 
     /// The result of the handshake, or `None` without TLS.
@@ -119,8 +142,8 @@ impl<S: AsyncRead> Stream<S> {
 }
 
 impl<S> Encrypted<S> {
-    /// Fails if a reloaded revocation list names the other side's certificate. A certificate that
-    /// has only expired, or whose CA was removed, keeps its connection.
+    /// Fails if the other side's certificate has been revoked, or its CA has been removed. A
+    /// certificate that has only expired keeps its connection.
     fn check_revocation(&mut self) -> io::Result<()> {
         let Some(Revocations { current, checked }) = &mut self.revocations else { return Ok(()) };
         let current = current.load();
@@ -129,7 +152,7 @@ impl<S> Encrypted<S> {
         }
         let chain = self.stream.get_ref().1.peer_certificates().unwrap_or_default();
         if let (Some(verifier), [first, rest @ ..]) = (&**current, chain)
-            && let Err(error @ Error::InvalidCertificate(CertificateError::Revoked)) =
+            && let Err(error @ Error::InvalidCertificate(Revoked | UnknownIssuer | BadSignature)) =
                 verifier.verify_client_cert(first, rest, UnixTime::now())
         {
             return Err(io::Error::new(io::ErrorKind::ConnectionAborted, error));
@@ -155,8 +178,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<S> {
             Inner::Plain(socket) => Pin::new(socket).poll_read(context, into),
             Inner::Tls(encrypted) => {
                 encrypted.check_revocation()?;
-                // In TLS 1.3, a client learns from its first read that its certificate was rejected.
-                Pin::new(&mut encrypted.stream).poll_read(context, into).map_err(explained)
+                let read = ready!(Pin::new(&mut encrypted.stream).poll_read(context, into));
+                let read = read.map_err(explained);
+                if let Some(Rejection(reason)) = encrypted.rejection.take() {
+                    let error = read.as_ref().err();
+                    reason.store(error.map(|error| format!("TLS handshake: {error}").into()));
+                }
+                Poll::Ready(read)
             }
         }
     }

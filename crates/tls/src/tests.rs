@@ -61,15 +61,44 @@ fn a_reload_takes_a_certificate_only_together_with_its_key() {
     let files = write_node(dir.path(), &ca, 1);
     let port = PortTls::load(files.clone(), peers(1, "prod"), now).unwrap();
     let (first, old_key) = (port.certificate(), std::fs::read(&files.key).unwrap());
-    assert_eq!(port.reload(now), Ok(false));
+    assert_eq!(reload(&port, now), Ok(false));
     write_node(dir.path(), &ca, 1);
     let new_key = std::fs::read(&files.key).unwrap();
     std::fs::write(&files.key, old_key).unwrap();
-    assert_eq!(port.reload(now).unwrap_err().path, files.key);
+    assert_eq!(reload(&port, now).unwrap_err().path, files.key);
     assert_eq!(port.certificate(), first);
     std::fs::write(&files.key, new_key).unwrap();
-    assert_eq!(port.reload(now), Ok(true));
+    assert_eq!(reload(&port, now), Ok(true));
     assert_ne!(port.certificate(), first);
+}
+
+fn reload(port: &PortTls, now: Timestamp) -> Result<bool, FileError> {
+    PortTls::reload(&[port], now).remove(0)
+}
+
+#[test]
+fn ports_that_share_files_reload_them_together_or_not_at_all() {
+    let (dir, ca, now) = (tempfile::tempdir().unwrap(), authority(), Timestamp::now());
+    let [one, two] = [1, 2].map(|node| write_node(dir.path(), &ca, node));
+    let clients = Usage::Clients { hosts: Vec::new(), requires_certificate: false };
+    let client = PortTls::load(one.clone(), clients, now).unwrap();
+    let peer = PortTls::load(one.clone(), peers(1, "prod"), now).unwrap();
+    let before = client.certificate();
+    std::fs::copy(&two.certificate, &one.certificate).unwrap();
+    std::fs::copy(&two.key, &one.key).unwrap();
+    assert!(PortTls::reload(&[&client, &peer], now).iter().all(Result::is_err));
+    assert_eq!(client.certificate(), before);
+    assert_eq!(reload(&client, now), Ok(true), "alone, the client port accepts these files");
+}
+
+#[test]
+fn no_certificate_is_skipped_because_of_what_an_editor_did_to_the_file() {
+    let (dir, ca) = (tempfile::tempdir().unwrap(), authority());
+    let path = write_node(dir.path(), &ca, 1).certificate;
+    let pem = std::fs::read_to_string(&path).unwrap();
+    let indented = pem.replace('\n', "\r\n  ");
+    std::fs::write(&path, format!("\u{feff}{pem}\u{feff}{}{pem}  {indented}", pem.trim())).unwrap();
+    assert_eq!(read_certificates(&path).unwrap().len(), 4);
 }
 
 #[test]
@@ -107,8 +136,10 @@ async fn revoking_a_certificate_ends_its_open_connections() {
     assert_eq!(accepted.read_u8().await.unwrap(), b'a');
 
     std::fs::write(&crl, ca.1.revoke(Some(&list), &first(&two), now).unwrap()).unwrap();
-    assert_eq!(server.reload(now), Ok(true));
+    assert_eq!(reload(&server, now), Ok(true));
     assert!(accepted.read_u8().await.unwrap_err().to_string().contains("Revoked"));
-    let earlier = PortTls::load(Files { crl: Some(crl), ..three }, peers(3, "prod"), now);
+    let earlier = PortTls::load(Files { crl: Some(crl.clone()), ..three }, peers(3, "prod"), now);
     assert!(earlier.unwrap_err().reason.contains("Revoked"), "the list keeps its earlier entries");
+    std::fs::write(&crl, &list).unwrap();
+    assert!(reload(&server, now).unwrap_err().reason.contains("older"));
 }

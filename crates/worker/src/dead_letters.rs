@@ -169,7 +169,8 @@ impl DeadLetters {
     /// # Errors
     /// Before anything is sent: `UNKNOWN_GROUP` if the group does not exist or does not read the
     /// topic, because the events would not be handled. [`Error::Invalid`] for a dead letter whose
-    /// source topic is unknown or compacted, unless `audience` names a topic.
+    /// source topic is unknown or compacted, or that is in `T.dlq` but did not come from the topic
+    /// `T`, unless `audience` names a topic.
     ///
     /// A dead letter that could not be sent stays open, and the dead letters that were sent are
     /// settled. If settling fails, some dead letters may have been sent but still be open.
@@ -182,12 +183,39 @@ impl DeadLetters {
         let none = |error| RedriveError { settled: 0, error };
         let events = letters.iter().map(|letter| letter.event(audience));
         let events = events.collect::<Result<Vec<_>>>().map_err(none)?;
+        self.check_sources(letters, audience).await.map_err(none)?;
         self.check_compacted(letters, audience).await.map_err(none)?;
         self.check_readers(letters, audience).await.map_err(none)?;
         self.with_settled(&letters.iter().collect::<Vec<_>>()).await.map_err(none)?;
         let (sent, failed) = self.send(letters, events).await.map_err(none)?;
         self.settle(&sent).await.map_err(none)?;
         failed.map_or(Ok(()), |error| Err(RedriveError { settled: sent.len(), error }))
+    }
+
+    /// Every consumer of a topic `T` may write to `T.dlq`. It must not be able to reach another topic
+    /// by naming that topic as the source of a dead letter.
+    async fn check_sources(&self, letters: &[DeadLetter], audience: Audience<'_>) -> Result<()> {
+        let mut shared = BTreeSet::new();
+        for letter in letters.iter().filter(|_| !matches!(audience, Audience::Topic(_))) {
+            let Record { topic, partition, offset, .. } = &letter.record;
+            let owner = topic.strip_suffix(".dlq").zip(letter.topic.as_deref());
+            let Some((owner, source)) = owner else { continue };
+            if owner == source || !shared.insert(owner) {
+                continue;
+            }
+            match self.client.admin().describe_topic(owner).await {
+                Err(error) if error.is_not_found() => {}
+                Err(error) => return Err(error),
+                Ok(_) => {
+                    return Err(Error::invalid(format!(
+                        "{topic}/{partition}@{offset} names {source} as its source, but any \
+                         consumer of {owner} could have written it: check the event, and then \
+                         specify a topic or discard it"
+                    )));
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Publishes the events of dead letters. Returns the dead letters whose events are stored, and

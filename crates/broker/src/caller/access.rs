@@ -98,6 +98,14 @@ impl Caller {
                 && !directory.users.contains_key(name)
             {
                 return Err(InvalidAccess::unknown("user", name).into());
+            } else if let Change::SetDisabled(name, true) = change
+                && self.gate.0.config.admins.contains(name)
+            {
+                return Err(InvalidAccess::Invalid(format!(
+                    "{name} is in auth.admins and cannot be disabled: revoke its certificate with \
+                     `quipu cert revoke`, or remove it from that setting on every node"
+                ))
+                .into());
             }
         }
         self.propose(changes, is_validate_only, deadline).await
@@ -116,7 +124,7 @@ impl Caller {
         NewToken { user, scopes, lasts }: NewToken,
         deadline: Deadline,
     ) -> Result<(TokenId, Arc<TokenRecord>, Secret), AccessChangeError> {
-        self.current_directory(deadline).await;
+        let directory = self.current_directory(deadline).await;
         let user = user.unwrap_or_else(|| self.principal().clone());
         let created_ms = self.broker().node.cluster_time().get();
         let end = |lasts: Duration| {
@@ -134,6 +142,11 @@ impl Caller {
         }
         // Nodes and anonymous callers are not users.
         let user = Principal::user(user.as_str())?;
+        // The admins in the settings are users even if they were never created.
+        let is_implied =
+            self.gate.0.config.admins.contains(&user) && !directory.users.contains_key(&user);
+        let mut changes =
+            Vec::from_iter(is_implied.then(|| Change::SetUser(user.clone(), [].into())));
         let mut random = [0; Token::RANDOM_BYTES];
         getrandom::fill(&mut random).expect("the operating system provides random bytes");
         let (Token { id, digest }, text) = Token::generate(&random);
@@ -145,7 +158,8 @@ impl Caller {
             expires_ms,
             is_revoked: false,
         };
-        self.propose(vec![Change::AddToken(id, record.clone())], false, deadline).await?;
+        changes.push(Change::AddToken(id, record.clone()));
+        self.propose(changes, false, deadline).await?;
         Ok((id, Arc::new(record), text))
     }
 

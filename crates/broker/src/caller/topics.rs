@@ -244,18 +244,18 @@ impl Caller {
     }
 }
 
-/// Whether a change of settings makes retention or compaction delete any event sooner.
+/// Whether a change of settings lowers a limit of retention or compaction, or turns one of them on.
+/// A limit counts even while it is not in effect, because a concurrent request could turn it on.
 fn deletes_sooner(before: &TopicConfig, after: &TopicConfig) -> bool {
     let kept = |config: &TopicConfig| {
-        let retained = |limit: Option<u64>| limit.filter(|_| config.cleanup.is_deleted());
-        let compacted = |ms: u64| config.cleanup.is_compacted().then_some(ms);
         [
-            retained(config.retention_ms),
-            retained(config.retention_bytes),
-            compacted(config.compaction_lag_min_ms),
-            compacted(config.tombstone_ms),
+            config.retention_ms.unwrap_or(u64::MAX),
+            config.retention_bytes.unwrap_or(u64::MAX),
+            config.compaction_lag_min_ms,
+            config.tombstone_ms,
+            u64::from(!config.cleanup.is_deleted()),
+            u64::from(!config.cleanup.is_compacted()),
         ]
-        .map(|limit| limit.unwrap_or(u64::MAX))
     };
     kept(after).into_iter().zip(kept(before)).any(|(after, before)| after < before)
 }

@@ -78,6 +78,9 @@ pub enum CertVerb {
         /// The name of the cluster. Set cluster.name on its nodes to the same value.
         #[arg(long, default_value = "quipu")]
         name: String,
+        /// Succeed if the directory already has the CA of this cluster.
+        #[arg(long)]
+        if_not_exists: bool,
     },
     /// Issues the certificate of a node, into DIR/node-ID.
     #[command(after_help = "Examples:\n  quipu cert node 2 --host quipu-2 --host 10.0.0.2\n  \
@@ -90,7 +93,7 @@ pub enum CertVerb {
         #[arg(long)]
         shared: bool,
         /// A DNS name or IP address under which clients reach the node; may be repeated. localhost
-        /// is always included.
+        /// is always included. Default with --renew: the hosts of the old certificate.
         #[arg(long)]
         host: Vec<String>,
         /// Where and for how long.

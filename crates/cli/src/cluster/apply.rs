@@ -11,9 +11,9 @@ use serde::Serialize;
 use super::plan::{Change, Plan, Planned, Refused, Step, plan};
 use super::topology::Topology;
 use crate::args::{ApplyArgs, ExportArgs, Format, Global};
+use crate::confirm::confirm;
 use crate::exit::{FAILED, Failure};
 use crate::output;
-use crate::topic::confirm;
 
 /// Exports the cluster's topology.
 pub(super) async fn export(
@@ -23,7 +23,9 @@ pub(super) async fn export(
 ) -> anyhow::Result<()> {
     let (topics, policies) = (admin.list_topics().await?, admin.list_policies().await?);
     let mut topology = Topology::of(&topics, &policies)?;
-    match admin.list_access().await {
+    // A release without format level 2 has no such method.
+    let is_older = admin.describe_cluster().await.is_ok_and(|cluster| cluster.format_level < 2);
+    match if is_older { Ok((Vec::new(), Vec::new())) } else { admin.list_access().await } {
         Ok((roles, users)) => topology = topology.with_access(roles, users),
         Err(error) if error.is_denied() => {
             output::note(&format!("roles and users are omitted: {error}"))

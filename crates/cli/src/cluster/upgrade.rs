@@ -4,8 +4,8 @@ use quipu_client::{Admin, ClusterDescription};
 use serde::Serialize;
 
 use crate::args::{FinalizeArgs, Format, Global, UpgradeVerb};
+use crate::confirm::confirm;
 use crate::output;
-use crate::topic::confirm;
 
 /// Runs the subcommand.
 pub(super) async fn run(global: &Global, admin: &Admin, verb: UpgradeVerb) -> anyhow::Result<()> {

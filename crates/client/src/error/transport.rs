@@ -44,9 +44,21 @@ pub struct ConnectError {
     pub attempts: Vec<(String, Error)>,
 }
 
+impl ConnectError {
+    /// Whether a server responded, but the TLS settings of client and server do not match.
+    #[must_use]
+    pub fn is_about_tls(&self) -> bool {
+        self.attempts.iter().any(|(_, error)| error.to_string().contains("TLS"))
+    }
+}
+
 impl fmt::Display for ConnectError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("no server responded: ")?;
+        f.write_str(if self.is_about_tls() {
+            "cannot connect: "
+        } else {
+            "no server responded: "
+        })?;
         for (index, (address, error)) in self.attempts.iter().enumerate() {
             let separator = if index == 0 { "" } else { "; " };
             // A transport error names its address itself.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quipu_access::{Change, Principal};
 use quipu_consensus::{AppliedState, Payload, SnapshotCursor, SnapshotSource, StateMachine};
 use quipu_kv::{SimTables, Store};
 use quipu_metadata::placement::Rule;
@@ -237,6 +238,13 @@ pub(super) fn later() -> Vec<Command> {
     ]
 }
 
+/// The commands of format level 2.
+fn access() -> Vec<Command> {
+    let user = Principal::user("fees").expect("valid");
+    let changes = vec![Change::SetUser(user.clone(), [].into()), Change::SetDisabled(user, true)];
+    vec![Command::ChangeAccess(changes), Command::ExpelNode { node: NodeId::new(3) }]
+}
+
 pub(super) fn lines(commands: &[Command]) -> Vec<u8> {
     let lines: Vec<Bytes> = commands.iter().map(Command::encode).collect();
     lines.join(&b'\n')
@@ -249,5 +257,6 @@ pub(crate) fn seeds() -> Vec<Seed> {
         ("ok-topic", lines(&later()[..3])),
         ("ok-later", lines(&later())),
         ("ok-life", lines(&life)),
+        ("ok-access", lines(&access())),
     ]
 }

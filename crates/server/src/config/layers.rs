@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::setting::{Kind, SETTINGS, Setting, find, nearest};
+use super::setting::{Kind, Setting, all, find, nearest};
 
 /// Where a value was set.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -131,8 +131,7 @@ impl Layers {
     /// The defaults alone.
     #[must_use]
     pub fn defaults() -> Self {
-        let values = SETTINGS
-            .iter()
+        let values = all()
             .filter_map(|setting| {
                 let text = setting.default?.to_owned();
                 Some((setting.key, Resolved { text, origin: Origin::Default }))
@@ -249,7 +248,7 @@ impl Layers {
 
     /// Every setting that has a value, in the order of the reference page.
     pub fn iter(&self) -> impl Iterator<Item = (&'static Setting, &Resolved)> {
-        SETTINGS.iter().filter_map(|setting| Some((setting, self.values.get(setting.key)?)))
+        all().filter_map(|setting| Some((setting, self.values.get(setting.key)?)))
     }
 
     pub(super) fn get(&self, key: &'static str) -> Result<&Resolved, ConfigError> {

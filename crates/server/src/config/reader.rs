@@ -80,12 +80,15 @@ impl Reader<'_> {
     }
 }
 
-pub(super) fn parse_duration_ms(text: &str) -> Result<u64, String> {
-    let bad = || "not a duration, for example 150ms, 30s or 5m".to_owned();
+/// Parses a duration such as `150ms`, `1.5s` or `90d`. Returns `None` if it is invalid or negative.
+#[must_use]
+pub fn parse_duration(text: &str) -> Option<Duration> {
     // The syntax of topic settings has days, which jiff's lacks.
-    if let Some(ms) = quipu_metadata::topic_config::parse_duration(text) {
-        return Ok(ms);
-    }
-    let span: jiff::SignedDuration = text.trim().parse().map_err(|_| bad())?;
-    u64::try_from(span.as_millis()).map_err(|_| bad())
+    let whole = quipu_metadata::topic_config::parse_duration(text).map(Duration::from_millis);
+    whole.or_else(|| text.trim().parse::<jiff::SignedDuration>().ok()?.try_into().ok())
+}
+
+pub(super) fn parse_duration_ms(text: &str) -> Result<u64, String> {
+    let ms = parse_duration(text).and_then(|duration| duration.as_millis().try_into().ok());
+    ms.ok_or_else(|| "not a duration, for example 150ms, 30s or 5m".to_owned())
 }

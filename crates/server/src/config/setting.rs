@@ -2,6 +2,8 @@
 
 use quipu_metadata::topic_config::{KEYS, print_duration};
 
+mod security;
+
 /// The type of a setting's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -55,12 +57,15 @@ pub struct Setting {
     pub doc: &'static str,
 }
 
-const ENFORCEMENT: Kind = Kind::OneOf(&["auto", "off", "accept", "require"]);
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
 
 /// Every setting, in the order of the reference page.
-pub const SETTINGS: &[Setting] = &[
+pub fn all() -> impl Iterator<Item = &'static Setting> {
+    SETTINGS.iter().chain(security::SETTINGS)
+}
+
+const SETTINGS: &[Setting] = &[
     Setting {
         key: "node.id",
         kind: Kind::Number { min: 1, max: 1_000_000 },
@@ -195,122 +200,6 @@ pub const SETTINGS: &[Setting] = &[
         default: Some("false"),
         doc: "Allows a new node to listen beyond loopback without requiring TLS and logins, and \
              accepts tokens without TLS. Use it only if the network itself is protected.",
-    },
-    Setting {
-        key: "tls.certificate",
-        kind: Kind::Text,
-        default: Some(""),
-        doc: "PEM file with the node's certificate, followed by any intermediate certificates. \
-             Setting it turns on TLS and logins on all ports, unless the three settings that \
-             default to auto are changed.",
-    },
-    Setting {
-        key: "tls.key",
-        kind: Kind::Text,
-        default: Some(""),
-        doc: "PEM file with the certificate's private key. It must not be readable by every \
-             user.",
-    },
-    Setting {
-        key: "tls.ca",
-        kind: Kind::Text,
-        default: Some(""),
-        doc: "PEM file with the CAs of client certificates and of other nodes. Every CA in it \
-             can issue a certificate for admin.",
-    },
-    Setting {
-        key: "tls.crl",
-        kind: Kind::Text,
-        default: Some(""),
-        doc: "PEM file with certificate revocation lists, one per CA. Open connections of a \
-             revoked certificate are closed. An overdue list is still applied, and a CA without \
-             a list is accepted.",
-    },
-    Setting {
-        key: "tls.client",
-        kind: ENFORCEMENT,
-        default: Some("auto"),
-        doc: "TLS on the client port. accept serves both TLS and plain text, for securing a \
-             running cluster. auto is require if tls.certificate is set, and otherwise off.",
-    },
-    Setting {
-        key: "tls.peer",
-        kind: ENFORCEMENT,
-        default: Some("auto"),
-        doc: "TLS between nodes. With accept, the node serves both, and connects in plain text \
-             to nodes without TLS. auto follows tls.client, or is require if only tls.peer- \
-             certificate is set.",
-    },
-    Setting {
-        key: "tls.peer-certificate",
-        kind: Kind::Text,
-        default: Some(""),
-        doc: "The certificate for the links between nodes, if it differs from tls.certificate. \
-             It needs the usage client auth, which public CAs do not issue.",
-    },
-    Setting {
-        key: "tls.peer-key",
-        kind: Kind::Text,
-        default: Some(""),
-        doc: "The key of tls.peer-certificate.",
-    },
-    Setting {
-        key: "tls.peer-ca",
-        kind: Kind::Text,
-        default: Some(""),
-        doc: "The CAs of the nodes' certificates, if they differ from tls.ca.",
-    },
-    Setting {
-        key: "tls.peer-names",
-        kind: Kind::Text,
-        default: Some(""),
-        doc: "The URI or DNS name in a node's certificate, where {node} stands for its id. If \
-             empty, spiffe://CLUSTER/node/{node} with the value of cluster.name. Without \
-             {node}, all nodes share a name, and any of them can act as any other.",
-    },
-    Setting {
-        key: "tls.reload-interval",
-        kind: Kind::Duration { min_ms: 100, max_ms: 86_400_000 },
-        default: Some("10s"),
-        doc: "Interval between checks of the TLS files. Changed files are used for new \
-             connections if they are valid together.",
-    },
-    Setting {
-        key: "auth.client",
-        kind: ENFORCEMENT,
-        default: Some("auto"),
-        doc: "Logins and access rules. With off, every client may do everything. accept rejects \
-             wrong credentials but denies nothing; `quipu access denied` lists what require \
-             would deny. auto follows tls.client.",
-    },
-    Setting {
-        key: "auth.client-certificate",
-        kind: Kind::OneOf(&["optional", "required"]),
-        default: Some("optional"),
-        doc: "Whether every client must present a certificate, even one that logs in with a \
-             token.",
-    },
-    Setting {
-        key: "auth.admins",
-        kind: Kind::Text,
-        default: Some("admin"),
-        doc: "The users that may do everything. No rule applies to them, so no rule can lock \
-             them out.",
-    },
-    Setting {
-        key: "auth.admin-token",
-        kind: Kind::Secret,
-        default: Some(""),
-        doc: "A token of at least 32 characters that logs in as admin, for clusters without \
-             client certificates. It works even while the metadata group is down.",
-    },
-    Setting {
-        key: "auth.certificate-names",
-        kind: Kind::Text,
-        default: Some(""),
-        doc: "Maps the certificates of an external CA to users, as [\"cn:(.+) -> corp/$1\", …]. \
-             A mapping starts with cn:, uri: or dns:, and its regular expression must match the \
-             whole name. The result must have a prefix. The first match counts.",
     },
     Setting {
         key: "kafka.create-topics",
@@ -521,14 +410,13 @@ pub const SETTINGS: &[Setting] = &[
 /// The setting of a key.
 #[must_use]
 pub fn find(key: &str) -> Option<&'static Setting> {
-    SETTINGS.iter().find(|setting| setting.key == key)
+    all().find(|setting| setting.key == key)
 }
 
 /// The key that looks most like `key`, if any is close.
 #[must_use]
 pub fn nearest(key: &str) -> Option<&'static str> {
-    SETTINGS
-        .iter()
+    all()
         .map(|setting| (edit_distance(key, setting.key), setting.key))
         .filter(|(distance, _)| *distance <= 1 + key.len() / 4)
         .min()
@@ -559,7 +447,7 @@ pub fn reference() -> String {
          `--set section.key=…` on the command line. All take effect at start.\n\n\
          | Key | Value | Default | Meaning |\n|---|---|---|---|\n",
     );
-    for setting in SETTINGS {
+    for setting in all() {
         let default = match setting.default {
             None => "required".to_owned(),
             Some("") => "empty".to_owned(),
@@ -616,7 +504,7 @@ mod tests {
     #[test]
     fn every_setting_has_a_line_in_the_reference() {
         let page = reference();
-        for setting in SETTINGS {
+        for setting in all() {
             assert!(page.contains(&format!("| `{}` |", setting.key)), "{}", setting.key);
         }
     }

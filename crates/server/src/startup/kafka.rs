@@ -13,7 +13,7 @@ use tokio::net::TcpListener;
 use crate::config::{Config, KafkaListener};
 
 /// Binds every configured Kafka port, and returns each with its settings.
-pub(super) async fn bind(
+pub(super) fn bind(
     config: &Config,
     limits: Limits,
     clock: &Clock,
@@ -21,7 +21,7 @@ pub(super) async fn bind(
     let mut ports = Vec::new();
     for listener in &config.listeners.kafka {
         let KafkaListener { name, address, advertise, .. } = listener;
-        let socket = listen(listener).await.with_context(|| {
+        let socket = listen(listener).with_context(|| {
             format!("node {}: cannot listen on listeners.{name} {address}", config.node.id)
         })?;
         let bound = Address::from(socket.local_addr()?);
@@ -36,10 +36,10 @@ pub(super) async fn bind(
     Ok(ports)
 }
 
-async fn listen(listener: &KafkaListener) -> std::io::Result<TcpListener> {
-    match TcpListener::bind(listener.address).await {
+fn listen(listener: &KafkaListener) -> std::io::Result<TcpListener> {
+    match super::listen(listener.address) {
         Err(error) if error.kind() == ErrorKind::AddrInUse && listener.may_change_port => {
-            TcpListener::bind(SocketAddr::new(listener.address.ip(), 0)).await
+            super::listen(SocketAddr::new(listener.address.ip(), 0))
         }
         bound => bound,
     }

@@ -72,3 +72,26 @@ fn a_node_without_the_clusters_level_does_not_register() {
     assert_eq!(state, before, "a refusal changes nothing");
     run(&mut state, starts_with(2, 2, 4)).expect("the release after next");
 }
+
+#[test]
+fn commands_of_level_2_are_refused_until_it_is_finalized() {
+    let mut state = formed(4);
+    let role = quipu_access::Change::SetRole("fees".into(), quipu_access::Role::default());
+    let commands = [Command::ChangeAccess(vec![role]), Command::ExpelNode { node: NodeId::new(4) }];
+    let before = state.clone();
+    for command in commands.clone() {
+        let required = Refusal::LevelRequired { required: level(2), known: level(1) };
+        assert_eq!(run(&mut state, command), Err(required));
+    }
+    assert_eq!(state, before, "a refusal changes nothing");
+    for node in 1..=4 {
+        run(&mut state, starts_with(node, 1, 2)).expect("register");
+    }
+    run(&mut state, finalize(2)).expect("every node supports level 2");
+    for command in commands {
+        run(&mut state, command).expect("the level is finalized");
+    }
+    assert!(state.image.access.roles.contains_key("fees"));
+    let refused = run(&mut state, starts_with(4, 1, 2));
+    assert_eq!(refused, Err(Refusal::NodeRemoved { node: NodeId::new(4) }));
+}

@@ -1,0 +1,23 @@
+//! Confirmation of destructive operations.
+
+use std::io::{BufRead, IsTerminal};
+
+use crate::exit::Failure;
+use crate::output;
+
+/// Asks the user to type the name before a destructive operation.
+pub(crate) fn confirm(name: &str, yes: bool, what: &str) -> anyhow::Result<()> {
+    if yes {
+        return Ok(());
+    }
+    if !std::io::stdin().is_terminal() {
+        return Err(Failure::usage(format!("this {what}: pass --yes")));
+    }
+    output::note(&format!("this {what}. Type {name} to continue:"));
+    let mut answer = String::new();
+    std::io::stdin().lock().read_line(&mut answer)?;
+    if answer.trim() == name {
+        return Ok(());
+    }
+    Err(Failure::usage("not confirmed; nothing was changed"))
+}
