@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use quipu_client::Client;
+use quipu_client::{Client, ErrorCode};
 
 use crate::checker::{Checker, Report, Verdict};
 use crate::cluster::{Cluster, FaultEquipment, Lab};
@@ -49,6 +49,8 @@ pub struct Options {
     pub lean: bool,
     /// Maximum number of appends per second, across all producers.
     pub rate: u32,
+    /// Requires TLS and logins on all links.
+    pub tls: bool,
 }
 
 /// The result of a run.
@@ -67,7 +69,7 @@ pub struct Outcome {
     /// Measurements of each fault's impact.
     pub figures: Figures,
     /// Descriptions of node behaviour that no fault explains: a node exited, or kept running when
-    /// it should have exited.
+    /// it should have exited. With TLS, also a failed rotation or a denied call.
     pub deaths: Vec<String>,
     /// Descriptions of node exits and refusals that a fault explains.
     pub notes: Vec<String>,
@@ -104,11 +106,17 @@ pub async fn run(options: &Options) -> Result<Outcome> {
     let lab = options.lab.clone();
     let gear = gear(&kinds, &state);
     let mut cluster = Cluster::lay_out(&dir, options.nodes, lab, gear, &state)?;
+    if options.tls {
+        cluster.secure(&dir.join("certs"))?;
+    }
     say(&format!("{}: {} faults planned", name(options), plan.steps().len()));
     say(&format!("initial state: {state}"));
     let services = state.has_services().then(|| Services::start(&recorder, &cluster, &dir));
     let services = services.transpose()?;
     state.reach(&mut cluster, options.seed).await?;
+    if options.tls {
+        workload::grant(&cluster).await?;
+    }
     let remarks = load(&mut cluster, &plan, &recorder, services, options).await?;
     drop(recorder);
     let written = tokio::task::spawn_blocking(move || recording.finish());
@@ -128,13 +136,14 @@ pub async fn run(options: &Options) -> Result<Outcome> {
 
 fn name(options: &Options) -> String {
     let kinds: Vec<&str> = options.kinds.iter().map(|kind| kind.name()).collect();
-    format!("seed {} with {}", options.seed, kinds.join(", "))
+    let tls = if options.tls { " over TLS" } else { "" };
+    format!("seed {}{tls} with {}", options.seed, kinds.join(", "))
 }
 
 /// The initial state that the seed selects, without the parts that this machine does not support.
 fn initial_state(options: &Options) -> InitialState {
     let state = InitialState::draw(options.seed, options.nodes, &options.conditions);
-    match state.has_wrong_clocks().then(FaultEquipment::clocks_obstacle).flatten() {
+    match state.has_wrong_clocks().then(|| clocks_obstacle(options)).flatten() {
         None => state,
         Some(why) => {
             say(&format!("SKIPPED, clocks that are wrong from the start: {why}"));
@@ -143,10 +152,16 @@ fn initial_state(options: &Options) -> InitialState {
     }
 }
 
+/// Returns the reason why the clocks must be correct in this run, if any.
+fn clocks_obstacle(options: &Options) -> Option<String> {
+    let of_tls = options.tls.then(|| "with --tls, they would make certificates invalid".to_owned());
+    of_tls.or_else(FaultEquipment::clocks_obstacle)
+}
+
 /// Returns the faults that this machine supports, and prints the faults that are skipped.
 fn possible(options: &Options, state: &InitialState) -> Vec<Kind> {
     let wants_clocks = options.kinds.iter().any(|kind| kind.needs() == Needs::Clocks);
-    let clocks_obstacle = wants_clocks.then(FaultEquipment::clocks_obstacle).flatten();
+    let clocks_obstacle = wants_clocks.then(|| clocks_obstacle(options)).flatten();
     if let Some(why) = &clocks_obstacle {
         say(&format!("clock faults are unavailable: {why}"));
     }
@@ -157,12 +172,13 @@ fn possible(options: &Options, state: &InitialState) -> Vec<Kind> {
             Needs::Iptables => options.lab.is_some() && Lab::has_iptables(),
             Needs::Layers => options.lab.is_some() && FaultEquipment::layers_obstacle().is_none(),
             Needs::Clocks => clocks_obstacle.is_none(),
+            Needs::Tls => options.tls,
             Needs::Services => state.has_services(),
             Needs::Remote => state.has_services() && options.lab.is_some(),
         };
         // Corruption is detected within 20 s only if checkpoints are frequent.
         let is_seen = !state.has_default_settings() || kind.family() != "rot";
-        has && kind.fits(options.nodes) && is_seen
+        has && kind.fits(options.nodes) && is_seen && (!options.tls || kind.fits_tls())
     };
     let (possible, left_out): (Vec<Kind>, Vec<Kind>) = options.kinds.iter().partition(|it| can(it));
     if !left_out.is_empty() {
@@ -247,13 +263,31 @@ fn judge(
     let report = Checker::check(Reader::open(history)?)?;
     let figures = Figures::read(Reader::open(history)?)?;
     let (seed, seconds) = (options.seed, options.time.as_secs());
-    let Remarks { deaths, notes } = remarks;
+    let Remarks { mut deaths, notes } = remarks;
+    if options.tls {
+        deaths.extend(first_denial(history)?);
+    }
     let outcome = Outcome { dir, seed, seconds, initial_state, report, figures, deaths, notes };
     let dir = &outcome.dir;
     std::fs::write(dir.join("results.json"), serde_json::to_vec_pretty(&outcome)?)?;
     let page = page::render(&page::Course::read(Reader::open(history)?)?, &outcome);
     std::fs::write(dir.join("report.html"), page)?;
     Ok(outcome)
+}
+
+/// Describes the first call that was denied. The workload always has valid credentials and the
+/// rights that it needs, even on a node that has just started.
+fn first_denial(history: &Path) -> Result<Option<String>> {
+    let codes = [ErrorCode::Unauthenticated, ErrorCode::CredentialExpired, ErrorCode::Denied];
+    for line in Reader::open(history)? {
+        let (number, line) = line?;
+        if let Event::Fail { error, .. } | Event::Info { error, .. } = line.event
+            && codes.iter().any(|code| code.name() == error.code)
+        {
+            return Ok(Some(format!("a call failed with {} in line {number}", error.code)));
+        }
+    }
+    Ok(None)
 }
 
 #[cfg(test)]
@@ -272,6 +306,7 @@ mod tests {
             keep: false,
             lean: false,
             rate: 1_000,
+            tls: false,
         }
     }
 
@@ -282,6 +317,17 @@ mod tests {
         assert!(possible.contains(&Kind::KillLeader) && possible.contains(&Kind::Rolling));
         let is_of_processes = |kind: &Kind| matches!(kind.needs(), Needs::Nothing | Needs::Clocks);
         assert!(possible.iter().all(is_of_processes), "{possible:?}");
+    }
+
+    #[test]
+    fn rotation_needs_tls_and_tls_needs_correct_clocks() {
+        let plain = options("rotate,kill-one", 60);
+        let usual = InitialState::draw(1, 3, &Conditions::Exactly(Vec::new()));
+        assert_eq!(possible(&plain, &usual), [Kind::KillOne]);
+        let conditions = Conditions::parse("wrong-clocks").unwrap();
+        let tls = Options { tls: true, conditions, ..options("rotate,clock,ports,unread", 60) };
+        assert_eq!(possible(&tls, &usual), [Kind::Strangers, Kind::Rotate]);
+        assert!(!initial_state(&tls).has_wrong_clocks());
     }
 
     #[test]

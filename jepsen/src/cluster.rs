@@ -1,11 +1,13 @@
 //! A cluster of real processes, each in its own network namespace if the machine supports it.
 
+mod certificates;
 mod command;
 mod disk;
 mod lab;
 mod layer;
 mod node;
 mod packets;
+mod servers;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
@@ -17,6 +19,8 @@ use quipu_client::{Client, NodeId};
 use quipu_testkit::{FakeClock, until};
 
 use crate::initial_state::InitialState;
+pub(crate) use certificates::LOAD_USER;
+use certificates::{Certificates, OPERATOR};
 use disk::Disk;
 pub(crate) use lab::GUEST;
 pub use lab::{CLIENTS, Lab};
@@ -24,6 +28,7 @@ use layer::Layer;
 pub(crate) use layer::{Class, Loss, Operation, Trouble};
 pub(crate) use node::{FileLimit, Node, Ports};
 pub(crate) use packets::{Packets, Treatment};
+pub(crate) use servers::Servers;
 
 /// A fragment of the problem message with which a node reports clients that do not read their
 /// responses.
@@ -76,6 +81,8 @@ pub struct Cluster {
     // Declared before `lab`, so that the processes are dropped first.
     nodes: Vec<Node>,
     lab: Option<Lab>,
+    /// Present if the nodes require TLS and logins.
+    certificates: Option<Certificates>,
 }
 
 impl Cluster {
@@ -119,13 +126,32 @@ impl Cluster {
                 before: lab.as_ref().map(|lab| lab.at(id)).unwrap_or_default(),
                 program: program.clone(),
                 settings: if state.has_default_settings() { Vec::new() } else { SETTINGS.to_vec() },
+                security: vec!["listeners.insecure=true".to_owned()],
                 clock,
                 files_max: None,
                 child: None,
                 ended: None,
             })
         });
-        Ok(Self { nodes: nodes.collect::<Result<Vec<Node>>>()?, lab })
+        Ok(Self { nodes: nodes.collect::<Result<Vec<Node>>>()?, lab, certificates: None })
+    }
+
+    /// Creates certificates in a directory, and makes the nodes require TLS and logins. No node may
+    /// be running.
+    pub(crate) fn secure(&mut self, dir: &Path) -> Result<()> {
+        // A copy of a node uses the node's certificate at another address.
+        let of_copy = IpAddr::from(lab::address(GUEST)?);
+        let hosts = self.nodes.iter().map(|node| (node.id, vec![node.ports.client.ip(), of_copy]));
+        let certificates = Certificates::create(dir, hosts.collect())?;
+        for node in &mut self.nodes {
+            node.security = certificates.settings(node.id);
+        }
+        self.certificates = Some(certificates);
+        Ok(())
+    }
+
+    pub(crate) fn certificates(&mut self) -> Result<&mut Certificates> {
+        self.certificates.as_mut().context("the cluster does not use TLS")
     }
 
     /// Prepares a second process with its own addresses and a copy of a node's current disk,
@@ -154,6 +180,7 @@ impl Cluster {
             before: self.lab.as_ref().map(|lab| lab.at(GUEST)).unwrap_or_default(),
             program: node.program.clone(),
             settings: node.settings.clone(),
+            security: node.security.clone(),
             clock: None,
             files_max: None,
             child: None,
@@ -192,10 +219,21 @@ impl Cluster {
         self.nodes.iter().map(|node| (node.id(), node.ports.client)).collect()
     }
 
-    /// The URL that clients connect to.
-    #[must_use]
-    pub fn url(&self) -> String {
-        url(self.nodes.iter())
+    /// How to connect with all rights.
+    pub(crate) fn operator(&self) -> Servers {
+        self.servers(self.nodes.iter(), OPERATOR)
+    }
+
+    /// How to connect with the rights of the workload.
+    pub(crate) fn load_user(&self) -> Servers {
+        self.servers(self.nodes.iter(), LOAD_USER)
+    }
+
+    fn servers<'a>(&self, nodes: impl Iterator<Item = &'a Node>, user: &str) -> Servers {
+        let all: Vec<String> = nodes.map(|node| node.ports.client.to_string()).collect();
+        let user = self.certificates.as_ref().map(|certificates| certificates.user(user));
+        let scheme = if user.is_some() { "quipus" } else { "quipu" };
+        Servers { url: format!("{scheme}://{}", all.join(",")), user }
     }
 
     /// Kills all processes and deletes their data. Logs are kept.
@@ -239,10 +277,10 @@ impl Cluster {
     /// Returns the problems that remain at the timeout, with the last lines of the logs.
     pub async fn wait_ready(&mut self) -> Result<Client> {
         let started = || self.nodes.iter().filter(|node| node.runs());
-        let url = url(started());
+        let servers = self.servers(started(), OPERATOR);
         let ids: Vec<u64> = started().map(Node::id).collect();
         let ready = until("a healthy cluster", READY_WAIT, || async {
-            let client = connect(&url).await?;
+            let client = servers.connect().await?;
             for id in &ids {
                 let seen = client.admin().describe_cluster_at(NodeId::new(*id)).await?;
                 // Ignore problems that the suite causes deliberately: skewed clocks and clients
@@ -263,25 +301,6 @@ impl Cluster {
         let all = self.nodes.iter().map(|node| format!("node {}: {}", node.id(), node.log_tail()));
         all.collect::<Vec<_>>().join("\n")
     }
-}
-
-/// Connects a client. Its timeouts are long enough for one request, but too short to outlast a
-/// fault.
-///
-/// # Errors
-/// If no node responds.
-pub(crate) async fn connect(url: &str) -> Result<Client> {
-    let client = Client::builder(url)
-        .service("chaos")
-        .connect_timeout(Duration::from_secs(2))
-        .request_timeout(Duration::from_secs(10))
-        .metadata_refresh(Duration::from_secs(2));
-    Ok(client.connect().await?)
-}
-
-fn url<'a>(nodes: impl Iterator<Item = &'a Node>) -> String {
-    let all: Vec<String> = nodes.map(|node| node.ports.client.to_string()).collect();
-    format!("quipu://{}", all.join(","))
 }
 
 /// Assigns listen addresses to the nodes.

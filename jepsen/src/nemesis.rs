@@ -32,6 +32,7 @@ mod restarts;
 mod restored;
 mod rolling;
 mod rot;
+mod rotate;
 mod slow;
 mod slow_disk;
 mod strangers;
@@ -142,12 +143,13 @@ impl<'a> Nemesis<'a> {
     }
 
     async fn begin(&mut self, step: Step, begun: Instant, cluster: &mut Cluster) {
-        let out = self.out();
+        let (out, impaired) = (self.out(), &self.impaired());
         let leads = self.leads.borrow().clone();
         let mut fault = step.kind.fault();
         let rng = Rng::seeded(step.seed);
         let (services, remarks) = (self.services, &mut self.remarks);
-        let mut world = World { cluster, leads: &leads, out: &out, services, rng, remarks };
+        let mut world =
+            World { cluster, leads: &leads, out: &out, impaired, services, rng, remarks };
         let hit = match fault.start(&mut world).await {
             Ok(hit) => hit,
             Err(error) => {
@@ -163,9 +165,11 @@ impl<'a> Nemesis<'a> {
     async fn end(&mut self, place: usize, cluster: &mut Cluster) -> Result<()> {
         let Active { step, mut fault, hit } = self.active.swap_remove(place);
         let (out, leads) = (self.out(), self.leads.borrow().clone());
+        let impaired = &self.impaired();
         let rng = Rng::seeded(step.seed);
         let (services, remarks) = (self.services, &mut self.remarks);
-        let mut world = World { cluster, leads: &leads, out: &out, services, rng, remarks };
+        let mut world =
+            World { cluster, leads: &leads, out: &out, impaired, services, rng, remarks };
         fault.heal(&mut world).await?;
         self.note((step.kind, Stage::Healed), &hit, &leads, cluster);
         if matches!(step.kind, Kind::Strangers | Kind::Intruders) {
@@ -185,6 +189,15 @@ impl<'a> Nemesis<'a> {
     /// The nodes that active faults have taken out of service.
     fn out(&self) -> BTreeSet<u64> {
         self.active.iter().flat_map(|active| active.hit.out.iter().copied()).collect()
+    }
+
+    /// The nodes that a fault other than a partition between nodes affects, or may still terminate.
+    fn impaired(&self) -> BTreeSet<u64> {
+        let impairs = |kind: Kind| kind.family() != "partition" || kind == Kind::Clients;
+        let active = self.active.iter().filter(|it| impairs(it.step.kind)).map(|it| &it.hit);
+        let lately = self.lately.iter().filter(|(ended, _)| ended.elapsed() < AFTERMATH);
+        let hits = active.chain(lately.map(|(_, hit)| hit));
+        hits.flat_map(|hit| hit.nodes.iter().chain(&hit.out).copied()).collect()
     }
 
     fn note(&self, (kind, stage): (Kind, Stage), hit: &Hit, leads: &Leads, cluster: &Cluster) {

@@ -20,7 +20,7 @@ use quipu_worker::DeadLetters;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::cluster::{Cluster, GUEST, connect};
+use crate::cluster::{Cluster, GUEST, Servers};
 use crate::history::{Event, Note, Partition, Recorder, ServiceSeen, Session};
 use crate::say::say;
 
@@ -98,21 +98,26 @@ pub(crate) struct Services {
 impl Services {
     /// Starts the services. The cluster does not need to be running yet.
     pub(crate) fn start(recorder: &Recorder, cluster: &Cluster, dir: &Path) -> Result<Self> {
-        let program = program()?;
+        let (program, servers) = (program()?, cluster.operator());
         let mut processes = Vec::new();
         for (place, habit) in (0..).zip(HABITS) {
             for second in [0, 1] {
                 let lab = cluster.lab().filter(|_| second > 0);
                 let mut words = lab.map(|lab| lab.at(GUEST)).unwrap_or_default();
-                words.extend([&*program, habit.name, &cluster.url()].map(str::to_owned));
+                words.extend([&*program, habit.name, &servers.url].map(str::to_owned));
                 let log = dir.join(format!("service-{}-{}.log", habit.name, second + 1));
                 let lives = (2 * place + second) * LIVES_MAX;
-                processes.push(Process::new(habit, words, log, (recorder, lives))?);
+                processes.push(Process::new(
+                    habit,
+                    (words, servers.variables()),
+                    log,
+                    (recorder, lives),
+                )?);
             }
         }
         let processes = Arc::new(Mutex::new(processes));
         let mut watching = JoinSet::new();
-        watching.spawn(watch(processes.clone(), recorder.clone(), cluster.url()));
+        watching.spawn(watch(processes.clone(), recorder.clone(), servers));
         Ok(Self { recorder: recorder.clone(), processes, _watching: watching })
     }
 
@@ -203,13 +208,13 @@ fn lock(processes: &Mutex<Vec<Process>>) -> MutexGuard<'_, Vec<Process>> {
 }
 
 /// Records the services' output, and sends SIGTERM to one process after another.
-async fn watch(processes: Arc<Mutex<Vec<Process>>>, recorder: Recorder, url: String) {
+async fn watch(processes: Arc<Mutex<Vec<Process>>>, recorder: Recorder, servers: Servers) {
     let mut client = None;
     loop {
         tokio::time::sleep(PACE).await;
         // Fetch the offsets before reading the output, so that the events that led to an offset are
         // recorded before it.
-        let asked = tokio::time::timeout(ASK_WAIT, positions(&mut client, &url)).await;
+        let asked = tokio::time::timeout(ASK_WAIT, positions(&mut client, &servers)).await;
         let mut processes = lock(&processes);
         for (place, process) in (0..).zip(processes.iter_mut()) {
             let is_old = process.started.elapsed() > LIFE + place * LIFE_MORE;
@@ -226,9 +231,9 @@ async fn watch(processes: Arc<Mutex<Vec<Process>>>, recorder: Recorder, url: Str
 
 /// Fetches the committed offsets of all groups. The result is empty while the cluster does not
 /// respond.
-async fn positions(client: &mut Option<Client>, url: &str) -> Vec<(&'static str, Note)> {
+async fn positions(client: &mut Option<Client>, servers: &Servers) -> Vec<(&'static str, Note)> {
     if client.is_none() {
-        *client = connect(url).await.ok();
+        *client = servers.connect().await.ok();
     }
     let mut found = Vec::new();
     let Some(client) = client else { return found };
@@ -250,6 +255,8 @@ struct Process {
     habit: Habit,
     /// The program and all its arguments except the last.
     words: Vec<String>,
+    /// The environment variables with its credentials.
+    variables: Vec<(&'static str, PathBuf)>,
     path: PathBuf,
     log: BufReader<File>,
     /// The part of the current line that has been read so far.
@@ -267,7 +274,7 @@ struct Process {
 impl Process {
     fn new(
         habit: Habit,
-        words: Vec<String>,
+        (words, variables): (Vec<String>, Vec<(&'static str, PathBuf)>),
         path: PathBuf,
         (recorder, life): (&Recorder, u64),
     ) -> Result<Self> {
@@ -275,6 +282,7 @@ impl Process {
         let mut process = Self {
             habit,
             words,
+            variables,
             log: BufReader::new(File::open(&path)?),
             path,
             line: Vec::new(),
@@ -297,6 +305,7 @@ impl Process {
         let (program, words) = self.words.split_first().context("the command line is empty")?;
         let mut command = Command::new(program);
         command.args(words).arg((self.life * EVENTS_MAX).to_string());
+        command.envs(self.variables.iter().cloned());
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         self.child = Some(command.spawn().with_context(|| program.clone())?);
         self.life += 1;

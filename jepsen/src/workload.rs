@@ -4,6 +4,7 @@
 //! The recorder blocks if its file is slower than the load. Its writer has a dedicated thread, so a
 //! runtime worker that blocks on it only delays the load briefly.
 
+mod access;
 mod admin;
 mod appender;
 mod fetcher;
@@ -27,10 +28,11 @@ use quipu_runtime::Rng;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::cluster::{Cluster, connect};
+use crate::cluster::{Cluster, Servers};
 use crate::history::{Event, Recorder};
 use crate::nemesis::Leads;
 use crate::say::say;
+pub(crate) use access::grant;
 use admin::Admin;
 use appender::Appender;
 use fetcher::Fetcher;
@@ -88,8 +90,8 @@ impl Workload {
         seed: u64,
         rate: u32,
     ) -> Result<Self> {
-        let url = cluster.url();
-        let client = connect(&url).await?;
+        let servers = cluster.load_user();
+        let client = servers.connect().await?;
         for topic in TOPICS.iter().filter(|topic| topic.is_aging()) {
             recorder.observe(None, Event::Topic(topic.retention()));
         }
@@ -100,10 +102,10 @@ impl Workload {
         let mut load = Self { tasks, members, stop, leads, acked };
         load.tasks.spawn(observer.run(stopped.clone()));
         load.tasks.spawn(print_progress(load.acked.clone(), stopped.clone()));
-        load.append(recorder, (&url, rate), &stopped).await?;
+        load.append(recorder, (&servers, rate), &stopped).await?;
         load.read(recorder, cluster, (&client, seed), &stopped)?;
         let (grants, recorder) = (Arc::default(), recorder.clone());
-        let crew = Crew { url, recorder, stop: stopped, grants };
+        let crew = Crew { servers, recorder, stop: stopped, grants };
         for number in 0..MEMBERS {
             load.members
                 .push(crew.spawn_member_slot(seed.wrapping_mul(MEMBERS).wrapping_add(number))?);
@@ -114,11 +116,11 @@ impl Workload {
     async fn append(
         &mut self,
         recorder: &Recorder,
-        (url, rate): (&str, u32),
+        (servers, rate): (&Servers, u32),
         stopped: &watch::Receiver<bool>,
     ) -> Result<()> {
         let numbers = Arc::new(AtomicU64::new(1));
-        let client = connect(url).await?;
+        let client = servers.connect().await?;
         for topic in TOPICS {
             let count = if topic == EVENTS { APPENDERS } else { 1 };
             for place in WorkloadPartition::all_of(topic).flat_map(|place| vec![place; count]) {
@@ -144,13 +146,12 @@ impl Workload {
         stopped: &watch::Receiver<bool>,
     ) -> Result<()> {
         let mut rng = Rng::seeded(seed);
-        let addresses = cluster.addresses();
         for _ in 0..FETCHERS {
-            let (session, raw) = (recorder.session(None), RawClient::new(&addresses)?);
+            let (session, raw) = (recorder.session(None), RawClient::new(cluster)?);
             let rng = Rng::seeded(rng.next_u64());
             self.tasks.spawn(Fetcher { session, rng, raw }.run(stopped.clone()));
         }
-        let (session, raw) = (recorder.session(None), RawClient::new(&addresses)?);
+        let (session, raw) = (recorder.session(None), RawClient::new(cluster)?);
         let admin = Admin { session, rng, raw, client: client.clone(), starts: BTreeMap::new() };
         self.tasks.spawn(admin.run(stopped.clone()));
         Ok(())
@@ -203,6 +204,6 @@ fn pace(topic: Topic, rate: u32) -> Duration {
 
 /// Reads everything once more and compares the replicas.
 pub(crate) async fn finish(recorder: &Recorder, cluster: &Cluster, client: &Client) -> Result<()> {
-    last_reads::read_all(recorder, &mut RawClient::new(&cluster.addresses())?).await?;
+    last_reads::read_all(recorder, &mut RawClient::new(cluster)?).await?;
     last_reads::compare(recorder, client).await
 }

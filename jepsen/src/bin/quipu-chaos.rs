@@ -72,6 +72,10 @@ struct Invocation {
     /// Runs on loopback without a separate network and disk per node, even as root.
     #[arg(long)]
     loopback: bool,
+    /// Requires TLS and logins on all links, and enables the fault rotate. Excludes wrong clocks,
+    /// which make certificates invalid, and the faults intruders and unread, which use plain text.
+    #[arg(long)]
+    tls: bool,
     /// Removes networks that an interrupted run left behind and exits.
     #[arg(long)]
     clean: bool,
@@ -117,6 +121,7 @@ impl Invocation {
             keep: self.keep,
             lean: self.lean,
             rate: self.rate,
+            tls: self.tls,
         };
         (0..runs).map(run).collect()
     }

@@ -36,6 +36,8 @@ pub(crate) struct Node {
     pub(super) before: Vec<String>,
     pub(super) program: PathBuf,
     pub(super) settings: Vec<&'static str>,
+    /// The settings for TLS, or the setting that allows the node to run without it.
+    pub(super) security: Vec<String>,
     /// Present if the node's wall clock can be skewed.
     pub(super) clock: Option<FakeClock>,
     /// The limit of open files for the next process. `None` inherits the suite's limit.
@@ -104,8 +106,8 @@ impl Node {
         let mut command = self.command()?;
         command.arg("serve");
         command.args(["--set", &format!("node.data-dir={}", data.display())]);
-        for setting in self.own_settings() {
-            command.args(["--set", &setting]);
+        for setting in self.own_settings().iter().chain(&self.security) {
+            command.args(["--set", setting]);
         }
         for setting in &self.settings {
             command.args(["--set", setting]);

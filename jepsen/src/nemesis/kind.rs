@@ -21,6 +21,8 @@ pub enum Needs {
     Clocks,
     /// A network per node, and a disk that can lose writes and return errors.
     Layers,
+    /// Nodes that use TLS.
+    Tls,
 }
 
 /// A kind of fault.
@@ -143,10 +145,12 @@ pub enum Kind {
     Asleep,
     /// Packets of clients are dropped.
     Vanished,
+    /// Certificates are renewed, sometimes by a new CA.
+    Rotate,
 }
 
 /// All faults, each with its name, family and requirements.
-const ALL: [(Kind, &str, &str, Needs); 56] = [
+const ALL: [(Kind, &str, &str, Needs); 57] = [
     (Kind::KillOne, "kill-one", "kill", Needs::Nothing),
     (Kind::KillLeader, "kill-leader", "kill", Needs::Nothing),
     (Kind::KillAll, "kill-all", "kill", Needs::Nothing),
@@ -203,6 +207,7 @@ const ALL: [(Kind, &str, &str, Needs); 56] = [
     (Kind::Unread, "unread", "idle-clients", Needs::Nothing),
     (Kind::Asleep, "asleep", "idle-clients", Needs::Services),
     (Kind::Vanished, "vanished", "idle-clients", Needs::Remote),
+    (Kind::Rotate, "rotate", "certificates", Needs::Tls),
 ];
 
 /// The error for a name that is neither a fault nor a family.
@@ -267,6 +272,13 @@ impl Kind {
     #[must_use]
     pub fn fits(self, nodes: u64) -> bool {
         self != Self::Ring || nodes >= 5
+    }
+
+    /// Whether the fault can be used with TLS. A wrong clock makes certificates invalid, and the
+    /// clients of `intruders` and `unread` use plain text, so they would be rejected immediately.
+    #[must_use]
+    pub fn fits_tls(self) -> bool {
+        self.needs() != Needs::Clocks && !matches!(self, Self::Intruders | Self::Unread)
     }
 
     /// Whether the fault targets a leader.

@@ -9,7 +9,6 @@ use quipu_client::{Admin, NodeChange, NodeId, ShardDescription, ShardId};
 use quipu_testkit::until;
 
 use super::{Fault, Hit, World};
-use crate::cluster::connect;
 
 /// Maximum duration of a drain, in case the node is never reactivated.
 const DRAIN_DURATION: Duration = Duration::from_secs(120);
@@ -21,7 +20,7 @@ const LEAVE_WAIT: Duration = Duration::from_secs(10);
 const BACK_MS: u64 = 300;
 
 async fn admin(world: &World<'_>) -> Result<Admin> {
-    Ok(connect(&world.cluster.url()).await?.admin())
+    Ok(world.cluster.operator().connect().await?.admin())
 }
 
 /// Drains a node of its leaderships. Healing reactivates it.

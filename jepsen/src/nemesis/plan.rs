@@ -158,7 +158,8 @@ mod tests {
 
     #[test]
     fn every_fault_has_its_turn_and_some_overlap() {
-        let plan = Plan::draw(1, Duration::from_secs(1800), &all());
+        // Several turns each, because a cluster-wide fault is dropped if it would overlap.
+        let plan = Plan::draw(1, Duration::from_secs(3600), &all());
         for kind in all() {
             assert!(plan.steps().iter().any(|step| step.kind == kind), "{kind} is never scheduled");
         }

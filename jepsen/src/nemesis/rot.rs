@@ -16,7 +16,6 @@ use quipu_testkit::until;
 
 use super::kill::{kill_at_once, start_again};
 use super::{Fault, Hit, World};
-use crate::cluster::connect;
 use damage::Damage;
 
 /// How long a node may take to check its files.
@@ -159,7 +158,7 @@ impl Fault for Rot {
 /// Makes a running node read all its partitions, and returns the errors for the partitions that it
 /// cannot read. A node that reports no error for a damaged segment would serve that segment.
 async fn probe(node: u64, world: &World<'_>) -> Result<Vec<String>> {
-    let client = connect(&world.cluster.url()).await?;
+    let client = world.cluster.operator().connect().await?;
     let (admin, id, mut reported) = (client.admin(), NodeId::new(node), Vec::new());
     for topic in admin.list_topics().await? {
         for partition in topic.partitions.iter().filter(|it| it.replicas.contains(&node)) {

@@ -13,7 +13,7 @@ use tokio::process::{Child, Command};
 use tonic::transport::Endpoint;
 
 use super::{Fault, Hit, World};
-use crate::cluster::{NOT_TAKEN, connect};
+use crate::cluster::NOT_TAKEN;
 use crate::neglect::first_partition;
 use crate::services;
 
@@ -102,7 +102,7 @@ impl Fault for Unread {
             let Some(Before { node, count, not_taken, memory }) = self.hit else {
                 return Ok(());
             };
-            let (url, from) = (world.cluster.url(), world.cluster.strangers_address());
+            let (servers, from) = (world.cluster.operator(), world.cluster.strangers_address());
             let process = world.cluster.node(node)?;
             let page = process.ports().metrics;
             let ended = until(
@@ -117,7 +117,7 @@ impl Fault for Unread {
                         metrics::at(page, CLOSED, &[REASON]).await? > not_taken,
                         "no connection was closed because of unread responses"
                     );
-                    let admin = connect(&url).await?.admin();
+                    let admin = servers.connect().await?.admin();
                     let problems = admin.describe_cluster_at(NodeId::new(node)).await?.problems;
                     ensure!(problems.iter().any(|it| it.contains(NOT_TAKEN)), "{problems:?}");
                     Ok(())

@@ -19,6 +19,9 @@ pub(crate) struct World<'a> {
     pub(super) leads: &'a BTreeMap<u64, usize>,
     /// The nodes that another fault has taken out of service.
     pub(super) out: &'a BTreeSet<u64>,
+    /// The nodes that another fault may keep from running, from reading files, or from responding
+    /// to clients.
+    pub(super) impaired: &'a BTreeSet<u64>,
     /// The services that run alongside the load, if any.
     pub(super) services: Option<&'a Services>,
     /// The source of randomness.

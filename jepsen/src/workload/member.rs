@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use super::payload;
 use super::place::{EVENTS, WorkloadPartition};
 use super::refusal::{of_client, unclear};
-use crate::cluster::connect;
+use crate::cluster::Servers;
 use crate::history::{
     Batch, Call, Event, Membership, Outcome, Owned, Partition, Polled, Recorder, Session, Starts,
 };
@@ -47,7 +47,7 @@ pub(super) const fn epoch(of_group: u64) -> u64 {
 /// The state that all members of a run share.
 #[derive(Clone, Debug)]
 pub(super) struct Crew {
-    pub(super) url: String,
+    pub(super) servers: Servers,
     pub(super) recorder: Recorder,
     pub(super) stop: watch::Receiver<bool>,
     /// Counts grants.
@@ -86,7 +86,7 @@ impl Crew {
         tokio::pin!(end);
         let consumer = tokio::select! {
             () = &mut end => None,
-            consumer = member.join(&self.url) => consumer,
+            consumer = member.join(&self.servers) => consumer,
         };
         let Some(mut consumer) = consumer else { return };
         tokio::select! {
@@ -122,8 +122,8 @@ impl Member {
         Membership { group: GROUP.to_owned(), member: self.name.clone(), epoch }
     }
 
-    async fn join(&self, url: &str) -> Option<Consumer> {
-        let client = connect(url).await.ok()?;
+    async fn join(&self, servers: &Servers) -> Option<Consumer> {
+        let client = servers.connect().await.ok()?;
         let told = self.clone();
         let builder = client
             .subscribe([EVENTS.name])

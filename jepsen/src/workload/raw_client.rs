@@ -2,7 +2,6 @@
 //! unmodified.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -14,11 +13,12 @@ use quipu_proto::v1::log_client::LogClient;
 use quipu_types::limits::DECOMPRESSED_BYTES_MAX;
 use quipu_types::record::ValidatedBatch;
 use tokio::sync::oneshot;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
 use super::payload;
 use super::place::{TOPICS, WorkloadPartition};
 use super::refusal::{of_wire, unclear};
+use crate::cluster::Cluster;
 use crate::history::{Batch, Failure, Polled, Stamp, Value};
 
 /// Timeout for one call.
@@ -38,19 +38,11 @@ pub(super) struct RawClient {
 
 impl RawClient {
     /// Creates the channels. They connect lazily on first use.
-    pub(super) fn new(addresses: &BTreeMap<u64, SocketAddr>) -> Result<Self> {
-        let connect = |(id, address): (&u64, &SocketAddr)| {
-            let endpoint = Endpoint::from_shared(format!("http://{address}"))?;
-            let endpoint = endpoint.connect_timeout(Duration::from_secs(1)).tcp_nodelay(true);
-            // Use keepalives to abandon a connection that a network partition has cut, instead of
-            // waiting on it.
-            let endpoint = endpoint
-                .http2_keep_alive_interval(Duration::from_secs(1))
-                .keep_alive_timeout(Duration::from_secs(2))
-                .keep_alive_while_idle(true);
-            Ok((*id, endpoint.connect_lazy()))
-        };
-        let nodes = addresses.iter().map(connect).collect::<Result<_>>()?;
+    pub(super) fn new(cluster: &Cluster) -> Result<Self> {
+        let (servers, mut nodes) = (cluster.load_user(), BTreeMap::new());
+        for (id, address) in cluster.addresses() {
+            nodes.insert(id, servers.channel(address)?);
+        }
         Ok(Self { nodes, ids: BTreeMap::new(), leaders: BTreeMap::new() })
     }
 

@@ -5,6 +5,7 @@ mod clean;
 mod families;
 mod planted;
 mod smoke;
+mod tls;
 
 use std::process::Command;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -5,8 +5,8 @@ use super::super::rot::{Rot, Target};
 use super::super::{
     Fault, asleep, clients, clock, clock_at_start, copied, disk_error, disk_full, duplicate,
     intruders, kill, limits, loss, lost_writes, membership, memory, new_addresses, packets,
-    part_kill, partition, pause, power, restarts, restored, rolling, slow, slow_disk, strangers,
-    swapped, unread, wiped,
+    part_kill, partition, pause, power, restarts, restored, rolling, rotate, slow, slow_disk,
+    strangers, swapped, unread, wiped,
 };
 use super::Kind;
 use crate::cluster::{Operation, Treatment};
@@ -71,6 +71,7 @@ impl Kind {
             Self::Unread => Box::new(unread::Unread::default()),
             Self::Asleep => Box::new(asleep::Asleep::stopped()),
             Self::Vanished => Box::new(asleep::Asleep::vanished()),
+            Self::Rotate => Box::new(rotate::Rotate::default()),
         }
     }
 }

@@ -32,7 +32,8 @@ type Acknowledged =
 type Outcome = Result<(), quipu_client::Error>;
 
 async fn connect(plan: &Plan) -> Result<Client> {
-    let url = format!("quipu://{}", plan.servers.join(","));
+    // Without a scheme, the client uses TLS if `QUIPU_TLS_CA` or `QUIPU_TLS_CERT` is set.
+    let url = plan.servers.join(",");
     let builder = Client::builder(&url).service("load").request_timeout(CREATE_WAIT);
     Ok(builder.connect().await?)
 }
