@@ -4,8 +4,10 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use quipu_client::{End, NewRecord, NewTopic, Start};
+use quipu_client::{Client, End, NewRecord, NewTopic, Start};
 use quipu_testkit::{Cluster, ClusterOptions};
+
+use crate::security::secured::Secured;
 
 const TOPIC: &str = "FeeUpdated";
 
@@ -17,7 +19,16 @@ fn fee(amount: u32) -> NewRecord {
 async fn earliest_shows_three_and_latest_only_what_is_new() -> Result<()> {
     let cluster =
         Cluster::start_with(ClusterOptions { nodes: 1, ..ClusterOptions::default() }).await?;
-    let client = cluster.client().await?;
+    follow_lab(&cluster.client().await?).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_lab_works_with_tls_and_logins() -> Result<()> {
+    let secured = Secured::start(1, &[]).await?;
+    follow_lab(&secured.admin_client().await?).await
+}
+
+async fn follow_lab(client: &Client) -> Result<()> {
     client.admin().create_topic(NewTopic::new(TOPIC)).await?;
     let producer = client.producer().build()?;
     for amount in [120, 125, 135] {

@@ -30,6 +30,7 @@ mod recover;
 mod reference;
 mod restarts;
 mod retention;
+mod security;
 mod strangers;
 mod trace;
 mod tutorial;

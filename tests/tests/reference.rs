@@ -39,9 +39,15 @@ async fn a_closed_output_pipe_is_not_an_error() -> Result<()> {
 
 const WAIT: Duration = Duration::from_secs(30);
 
-/// Prefixes of metrics that a node exports only after events that this test does not trigger.
-const LATER: &[&str] =
-    &["quipu_raft_follower_lag_entries", "quipu_peer_connected", "quipu_dlq_messages"];
+/// Metrics that a node exports only with TLS, or after events that this test does not trigger.
+const LATER: &[&str] = &[
+    "quipu_raft_follower_lag_entries",
+    "quipu_peer_connected",
+    "quipu_dlq_messages",
+    "quipu_tls_cert_not_after_seconds",
+    "quipu_tls_crl_next_update_seconds",
+    "quipu_tls_reloads_total",
+];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_page_of_metrics_has_what_a_node_exports_and_nothing_else() -> Result<()> {

@@ -15,6 +15,9 @@ use quipu_testkit::{Cluster, metrics, read_all, until};
 use tonic::Code;
 use tonic::transport::Channel;
 
+use crate::security::secured::Secured;
+use crate::security::tls::peer_port::caller;
+
 const TOPIC: &str = "permits";
 const WAIT: Duration = Duration::from_secs(60);
 /// Ids of nonexistent nodes.
@@ -200,5 +203,47 @@ async fn strangers_on_the_peer_port_end_no_node_and_leave_nothing_behind() -> Re
     })
     .await?;
     cluster.end();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_certificate_of_a_node_without_replicas_harms_no_shard() -> Result<()> {
+    let mut secured = Secured::start(3, &[]).await?;
+    let client = secured.admin_client().await?;
+    client.admin().create_topic(NewTopic::new(TOPIC).partitions(6)).await?;
+    secured.operator.run(&["cert", "node", "4"]).await?.good()?;
+    secured.cluster.add_node()?;
+    secured.cluster.node(4).kill()?;
+    secured.configure_tls(4);
+    secured.cluster.node(4).start()?;
+    until("node 4 to register", WAIT, async || {
+        ensure!(client.admin().describe_cluster().await?.nodes.len() == 4, "it is not listed");
+        Ok(())
+    })
+    .await?;
+    let reach = |secured: &Secured, at: usize, bundle| {
+        let node = &secured.cluster.nodes()[at];
+        anyhow::Ok(Intruder {
+            client: caller(secured, node.peer_address(), bundle)?,
+            receiver: node.id(),
+        })
+    };
+    secured.operator.run(&["cert", "node", "999"]).await?.good()?;
+    let (fourth, _) = reach(&secured, 3, "node-999")?.exchange(stranger(999), None).await?;
+    let (first, _) = reach(&secured, 0, "node-999")?.exchange(stranger(999), None).await?;
+    secured.cluster.node(4).kill()?;
+
+    for at in 0..3 {
+        let mut intruder = reach(&secured, at, "node-4")?;
+        is_validated(&mut intruder, &fourth).await?;
+        let posing = intruder.forward(first.clone(), 0, b"junk").await;
+        let refused = posing.err().context("node 4 was accepted as node 1")?;
+        ensure!(refused.message().starts_with("WRONG_NODE"), "{refused}");
+    }
+    for partition in 0..6 {
+        client.publish(NewRecord::new(TOPIC, "a permit").partition(partition)).await?;
+    }
+    ensure!((1..=3).all(|node| !secured.cluster.node(node).has_died()), "a node has stopped");
+    secured.cluster.end();
     Ok(())
 }

@@ -44,8 +44,8 @@ impl Reader {
     /// node has died or returned is retried, because elections and connections take time.
     async fn follow(&mut self, shown: &Shown) -> Result<()> {
         let command = shown.command.split('#').next().unwrap_or_default().trim();
-        if command == "quipu dev" {
-            return self.start_node().await;
+        if command.starts_with("quipu dev") {
+            return self.start_node(command).await;
         }
         let reader = &*self;
         if command == "quipu cluster health" {
@@ -78,9 +78,9 @@ impl Reader {
 
     /// Starts `quipu dev` in the background, as if in another terminal. It uses free ports, because
     /// other tests use the default ones.
-    async fn start_node(&mut self) -> Result<()> {
+    async fn start_node(&mut self, command: &str) -> Result<()> {
         let ports = free_ports(3)?;
-        let mut node = self.shell("exec quipu dev 2>node.log")?;
+        let mut node = self.shell(&format!("exec {command} 2>node.log"))?;
         for (name, place) in ["CLIENT", "PEER", "METRICS"].iter().zip(ports) {
             node.env(format!("QUIPU_LISTENERS__{name}"), place.to_string());
         }
@@ -144,4 +144,23 @@ async fn the_tutorial_does_what_it_says() -> Result<()> {
 #[tokio::test]
 async fn the_readme_does_what_it_says() -> Result<()> {
     follow("README.md", Some("## Try it\n"), 9).await
+}
+
+#[tokio::test]
+async fn the_readme_and_the_guide_to_access_work_with_tls_and_logins() -> Result<()> {
+    let mut readme = commands("README.md", Some("## Try it\n"))?;
+    for shown in &mut readme {
+        for start in ["quipu dev", "quipu local up"] {
+            shown.command = shown.command.replace(start, &format!("{start} --secure"));
+        }
+    }
+    let access = commands("docs/how-to/secure.md", Some("## Give a service access\n"))?;
+    // The later commands have placeholders.
+    let access = access.iter().take_while(|shown| !shown.command.starts_with("quipu access"));
+    let stop = readme.pop().context("the README has no commands")?;
+    let mut reader = Reader::new()?;
+    for shown in readme.iter().chain(access).chain([&stop]) {
+        reader.follow(shown).await.with_context(|| shown.command.clone())?;
+    }
+    Ok(())
 }

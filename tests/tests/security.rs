@@ -1,0 +1,5 @@
+//! TLS, logins and access control. `tests/FAULTS.md` lists the cases that each test covers.
+
+mod access;
+pub(crate) mod secured;
+pub(crate) mod tls;

@@ -1,0 +1,179 @@
+//! The methods of the client port, and valid requests for partition 0 of a topic.
+
+use std::fmt::Debug;
+
+use bytes::Bytes;
+use prost::Message;
+use quipu_proto::v1;
+use quipu_types::TimestampMs;
+use quipu_types::record::{BatchBuilder, Record};
+
+use super::{now_ms, texts};
+
+/// The request of a method.
+pub(super) trait Call: Message {
+    const PATH: &'static str;
+    type Answer: Message + Default + Debug + 'static;
+
+    /// The error of the whole request, or else the first error of an item.
+    fn error(answer: &Self::Answer) -> Option<v1::Error>;
+}
+
+/// Each line has a method, its request, its response, and the fields that may hold an error.
+macro_rules! calls {
+    ($($path:literal $request:ident $answer:ident [$($own:ident)?] [$($items:ident)?])+) => {
+        $(impl Call for v1::$request {
+            const PATH: &'static str = concat!("/quipu.v1.", $path);
+            type Answer = v1::$answer;
+
+            fn error(_answer: &v1::$answer) -> Option<v1::Error> {
+                let errors: &[Option<&v1::Error>] = &[
+                    $(_answer.$own.as_ref(),)?
+                    $(_answer.$items.iter().find_map(|item| item.error.as_ref()),)?
+                ];
+                errors.iter().find_map(|error| error.cloned())
+            }
+        })+
+    };
+}
+
+calls! {
+    "Log/Produce" ProduceRequest ProduceResponse [error] [results]
+    "Log/Fetch" FetchRequest FetchResponse [error] [partitions]
+    "Log/ListOffsets" ListOffsetsRequest ListOffsetsResponse [] [answers]
+    "Log/InitProducer" InitProducerRequest InitProducerResponse [error] []
+    "Groups/Join" JoinRequest JoinResponse [error] []
+    "Groups/CommitOffsets" CommitOffsetsRequest CommitOffsetsResponse [error] [results]
+    "Groups/FetchOffsets" FetchOffsetsRequest FetchOffsetsResponse [error] []
+    "Groups/ListGroups" ListGroupsRequest ListGroupsResponse [error] []
+    "Groups/DescribeGroup" DescribeGroupRequest DescribeGroupResponse [error] []
+    "Groups/ResetOffsets" ResetOffsetsRequest ResetOffsetsResponse [error] []
+    "Groups/DeleteGroup" DeleteGroupRequest DeleteGroupResponse [error] []
+    "Admin/CreateTopic" CreateTopicRequest CreateTopicResponse [error] []
+    "Admin/DeleteTopic" DeleteTopicRequest DeleteTopicResponse [error] []
+    "Admin/AlterTopic" AlterTopicRequest AlterTopicResponse [error] []
+    "Admin/AddPartitions" AddPartitionsRequest AddPartitionsResponse [error] []
+    "Admin/MovePartitions" MovePartitionsRequest MovePartitionsResponse [error] []
+    "Admin/DescribeTopics" DescribeTopicsRequest DescribeTopicsResponse [] [topics]
+    "Admin/DeleteRecords" DeleteRecordsRequest DeleteRecordsResponse [] [results]
+    "Admin/SetPolicy" SetPolicyRequest SetPolicyResponse [error] []
+    "Admin/DeletePolicy" DeletePolicyRequest DeletePolicyResponse [error] []
+    "Admin/ListPolicies" ListPoliciesRequest ListPoliciesResponse [] []
+    "Cluster/Metadata" MetadataRequest MetadataResponse [] [topics]
+    "Cluster/Describe" DescribeClusterRequest DescribeClusterResponse [] []
+    "Cluster/PartitionChecksum" PartitionChecksumRequest PartitionChecksumResponse [error] []
+    "Cluster/DescribeReplica" DescribeReplicaRequest DescribeReplicaResponse [error] []
+    "Cluster/TransferLeader" TransferLeaderRequest TransferLeaderResponse [error] []
+    "Cluster/ChangeNode" ChangeNodeRequest ChangeNodeResponse [error] []
+    "Cluster/MoveReplicas" MoveReplicasRequest MoveReplicasResponse [error] []
+    "Cluster/Rebalance" RebalanceRequest RebalanceResponse [error] []
+    "Cluster/FinalizeLevel" FinalizeLevelRequest FinalizeLevelResponse [error] []
+    "Access/WhoAmI" WhoAmIRequest WhoAmIResponse [] []
+    "Access/ListAccess" ListAccessRequest ListAccessResponse [] []
+    "Access/ChangeAccess" ChangeAccessRequest ChangeAccessResponse [error] []
+    "Access/CreateToken" CreateTokenRequest CreateTokenResponse [error] []
+    "Access/ListTokens" ListTokensRequest ListTokensResponse [] []
+    "Access/RevokeToken" RevokeTokenRequest RevokeTokenResponse [error] []
+    "Access/TestAccess" TestAccessRequest TestAccessResponse [error] []
+    "Access/ListDenials" ListDenialsRequest ListDenialsResponse [] []
+}
+
+pub(super) const WHO_AM_I: v1::WhoAmIRequest = v1::WhoAmIRequest {};
+
+/// A record batch with one event.
+pub(super) fn batch() -> Bytes {
+    let timestamp = TimestampMs::new(now_ms());
+    let mut builder = BatchBuilder::new(timestamp);
+    let record = Record { timestamp, value: Some("sent".into()), ..Record::default() };
+    builder.push(&record).expect("a small record fits");
+    Bytes::copy_from_slice(builder.finish_plain().bytes())
+}
+
+/// Appends one event to each topic.
+pub(super) fn produce(topics: &[&Bytes]) -> v1::ProduceRequest {
+    let to =
+        |id: &&Bytes| v1::ProduceBatch { topic_id: (*id).clone(), partition: 0, records: batch() };
+    v1::ProduceRequest { batches: topics.iter().map(to).collect(), ..<_>::default() }
+}
+
+/// A fetch that waits for 30 s if there is nothing at `offset`.
+pub(super) fn fetch(topic: &Bytes, offset: u64) -> v1::FetchRequest {
+    let position = v1::FetchPosition { topic_id: topic.clone(), offset, ..<_>::default() };
+    v1::FetchRequest { max_wait_ms: 30_000, positions: vec![position], ..<_>::default() }
+}
+
+/// Joins a group as the member `m1`.
+pub(super) fn join(group: &str, topic: &str) -> v1::JoinRequest {
+    let subscription = Some(v1::Subscription { topics: texts(&[topic]), ..<_>::default() });
+    v1::JoinRequest { group: group.into(), member_id: "m1".into(), subscription, ..<_>::default() }
+}
+
+/// Commits an offset without being a member.
+pub(super) fn commit(group: &str, topic: &Bytes, offset: u64) -> v1::CommitOffsetsRequest {
+    let topic_id = topic.clone();
+    let offsets = vec![v1::CommitOffset { topic_id, offset, leader_epoch: -1, ..<_>::default() }];
+    v1::CommitOffsetsRequest { group: group.into(), offsets, ..<_>::default() }
+}
+
+pub(super) fn offsets(group: &str) -> v1::FetchOffsetsRequest {
+    v1::FetchOffsetsRequest { group: group.into(), ..<_>::default() }
+}
+
+pub(super) fn describe_group(group: &str) -> v1::DescribeGroupRequest {
+    v1::DescribeGroupRequest { group: group.into(), timeout_ms: 0 }
+}
+
+pub(super) fn create(topic: &str) -> v1::CreateTopicRequest {
+    v1::CreateTopicRequest { name: topic.into(), partitions: 1, ..<_>::default() }
+}
+
+pub(super) fn delete(topic: &str) -> v1::DeleteTopicRequest {
+    v1::DeleteTopicRequest { name: topic.into(), timeout_ms: 0 }
+}
+
+pub(super) fn alter(topic: &str, key: &str, value: &str) -> v1::AlterTopicRequest {
+    let set = [(key.to_owned(), value.to_owned())].into();
+    v1::AlterTopicRequest { name: topic.into(), set, ..<_>::default() }
+}
+
+pub(super) fn grow(topic: &str) -> v1::AddPartitionsRequest {
+    v1::AddPartitionsRequest { name: topic.into(), total: 2, ..<_>::default() }
+}
+
+/// Deletes all events.
+pub(super) fn trim(topic: &str) -> v1::DeleteRecordsRequest {
+    let target = v1::DeleteRecordsTarget { topic: topic.into(), ..<_>::default() };
+    v1::DeleteRecordsRequest { targets: vec![target], timeout_ms: 0 }
+}
+
+/// Without names, describes all topics.
+pub(super) fn describe(topics: &[&str]) -> v1::DescribeTopicsRequest {
+    v1::DescribeTopicsRequest { names: texts(topics) }
+}
+
+pub(super) fn metadata(topic: &str) -> v1::MetadataRequest {
+    v1::MetadataRequest { names: texts(&[topic]), ..<_>::default() }
+}
+
+pub(super) fn all_metadata() -> v1::MetadataRequest {
+    v1::MetadataRequest { all_topics: true, ..<_>::default() }
+}
+
+pub(super) fn policy(pattern: &str) -> v1::SetPolicyRequest {
+    let config = [("retention-time".to_owned(), "30d".to_owned())].into();
+    v1::SetPolicyRequest { pattern: pattern.into(), config, ..<_>::default() }
+}
+
+pub(super) fn change(changes: Vec<quipu_client::AccessChange>) -> v1::ChangeAccessRequest {
+    let changes = changes.into_iter().map(Into::into).collect();
+    v1::ChangeAccessRequest { changes, validate_only: false }
+}
+
+/// With an empty name, the token is for the caller.
+pub(super) fn new_token(user: &str) -> v1::CreateTokenRequest {
+    v1::CreateTokenRequest { user: user.into(), ..<_>::default() }
+}
+
+pub(super) fn revoke(id: &str) -> v1::RevokeTokenRequest {
+    v1::RevokeTokenRequest { id: id.into() }
+}

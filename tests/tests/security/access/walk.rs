@@ -1,0 +1,237 @@
+//! Calls every method in the protobuf descriptors, so that a new method cannot go unchecked.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
+use prost::Message;
+use prost_types::FileDescriptorSet;
+use quipu_proto::v1;
+use tonic::Code;
+
+use super::connection::{Connection, DENIED, Reply, UNAUTHENTICATED, decoded, denied, refused};
+use super::requests::{self, Call};
+use super::{EVENT, Site, token_id, user};
+
+const TOPIC: &str = "fees";
+const GROUP: &str = "billing";
+const POLICY: &str = "court.*";
+const CALLER: &str = "newcomer";
+const OTHER: &str = "colleague";
+const HEALTH: &str = "/grpc.health.v1.Health/Check";
+const REFLECTION: &str = "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo";
+/// The reflection request `list_services`.
+const LIST_SERVICES: [u8; 2] = [0x3a, 0];
+
+/// A valid request.
+struct Probe {
+    path: &'static str,
+    request: Vec<u8>,
+    /// The rules that it needs, in the order in which they are checked.
+    needs: &'static [&'static str],
+    /// Decodes a response, and tells whether a user without rules may get it.
+    is_harmless: Box<dyn Fn(Bytes) -> Reply<bool>>,
+}
+
+/// A request that is denied without these rules.
+fn guarded<C: Call>(needs: &'static [&'static str], request: C) -> Probe {
+    Probe { needs, ..open(request, |_| false) }
+}
+
+/// A request that needs only a login.
+fn open<C: Call>(request: C, is_harmless: impl Fn(C::Answer) -> bool + 'static) -> Probe {
+    let decode: fn(Bytes) -> Reply<C::Answer> = decoded::<C>;
+    let is_harmless = Box::new(move |bytes| decode(bytes).map(&is_harmless));
+    Probe { path: C::PATH, request: request.encode_to_vec(), needs: &[], is_harmless }
+}
+
+fn of_records_and_groups(id: &Bytes) -> Vec<Probe> {
+    let at = Some(v1::offset_query::At::Latest(v1::Latest {}));
+    let queries = vec![v1::OffsetQuery { topic_id: id.clone(), partition: 0, at }];
+    let offsets = requests::commit(GROUP, id, 0).offsets;
+    let reset = v1::ResetOffsetsRequest { group: GROUP.into(), offsets, ..<_>::default() };
+    vec![
+        guarded(&["publish:fees"], requests::produce(&[id])),
+        guarded(&["subscribe:fees"], requests::fetch(id, 0)),
+        guarded(&["describe:fees"], v1::ListOffsetsRequest { queries, timeout_ms: 0 }),
+        guarded(&["publish:fees"], v1::InitProducerRequest {}),
+        guarded(&["join:billing", "subscribe:fees"], requests::commit(GROUP, id, 0)),
+        guarded(&["join:billing"], requests::offsets(GROUP)),
+        open(requests::offsets("quipu.dlq"), |it| it.offsets.is_empty()),
+        open(v1::ListGroupsRequest {}, |it| it.groups.is_empty()),
+        guarded(&["join:billing"], requests::describe_group(GROUP)),
+        guarded(&["reset:billing", "subscribe:fees"], reset),
+        guarded(&["forget:billing"], v1::DeleteGroupRequest { group: GROUP.into(), timeout_ms: 0 }),
+        guarded(&["join:billing", "subscribe:fees"], requests::join(GROUP, TOPIC)),
+    ]
+}
+
+fn of_access(others_token: &str) -> Vec<Probe> {
+    let test =
+        |user: &str| v1::TestAccessRequest { user: user.into(), permission: "inspect".into() };
+    vec![
+        open(requests::WHO_AM_I, |it| it.principal == CALLER && it.roles.is_empty()),
+        guarded(&["govern"], v1::ListAccessRequest {}),
+        guarded(&["govern"], requests::change(vec![user(OTHER, &["admin"])])),
+        guarded(&["govern"], requests::new_token(OTHER)),
+        open(v1::ListTokensRequest {}, |it| it.tokens.iter().all(|token| token.user == CALLER)),
+        guarded(&["govern"], requests::revoke(others_token)),
+        guarded(&["govern"], test(OTHER)),
+        open(test(""), |it| !it.is_allowed),
+        guarded(&["govern"], v1::ListDenialsRequest {}),
+    ]
+}
+
+/// The requests that delete the topic and drain the node come last.
+fn of_topics_and_cluster(id: &Bytes) -> Vec<Probe> {
+    let (name, to_nodes) = (|| TOPIC.to_owned(), vec![1]);
+    let by_id = v1::MetadataRequest { topic_ids: vec![id.clone()], ..<_>::default() };
+    let no_policy = v1::DeletePolicyRequest { pattern: POLICY.into(), ..<_>::default() };
+    let moved = v1::MovePartitionsRequest { name: name(), replication: Some(1), ..<_>::default() };
+    let change = Some(v1::change_node_request::Change::DrainForMs(600_000));
+    vec![
+        guarded(&["describe:fees"], requests::describe(&[TOPIC])),
+        open(requests::describe(&[]), |it| it.topics.is_empty()),
+        guarded(&["describe:fees"], requests::metadata(TOPIC)),
+        guarded(&["describe:fees"], by_id),
+        open(requests::all_metadata(), |it| it.topics.is_empty()),
+        guarded(&["create:fines"], requests::create("fines")),
+        guarded(&["alter:fees"], requests::alter(TOPIC, "max-batch-bytes", "512KiB")),
+        guarded(&["alter:fees", "delete:fees"], requests::alter(TOPIC, "retention-time", "400d")),
+        guarded(&["alter:fees"], requests::grow(TOPIC)),
+        guarded(&["alter:fee*", "delete:fee*"], requests::policy("fee*")),
+        guarded(&["alter:court.*", "delete:court.*"], no_policy),
+        guarded(&["inspect"], v1::ListPoliciesRequest {}),
+        guarded(&["inspect"], v1::DescribeClusterRequest {}),
+        guarded(&["inspect"], v1::PartitionChecksumRequest { topic: name(), partition: 0 }),
+        guarded(&["inspect"], v1::DescribeReplicaRequest { topic: name(), partition: 0 }),
+        guarded(&["operate"], moved),
+        guarded(&["operate"], v1::TransferLeaderRequest { shard: 1, to_node: 1 }),
+        guarded(&["operate"], v1::MoveReplicasRequest { shard: 1, to_nodes, timeout_ms: 0 }),
+        guarded(&["operate"], v1::RebalanceRequest::default()),
+        guarded(&["operate"], v1::RebalanceRequest { cancel: true, ..<_>::default() }),
+        guarded(&["operate"], v1::FinalizeLevelRequest::default()),
+        guarded(&["delete:fees"], requests::trim(TOPIC)),
+        guarded(&["delete:fees"], requests::delete(TOPIC)),
+        guarded(&["operate"], v1::ChangeNodeRequest { node_id: 1, change, ..<_>::default() }),
+    ]
+}
+
+/// The paths of all methods in `proto/`.
+fn methods() -> Result<BTreeSet<String>> {
+    let mut paths = BTreeSet::new();
+    for file in FileDescriptorSet::decode(quipu_proto::DESCRIPTORS)?.file {
+        for service in &file.service {
+            let path = |name| format!("/{}.{}/{name}", file.package(), service.name());
+            paths.extend(service.method.iter().map(|method| path(method.name())));
+        }
+    }
+    Ok(paths)
+}
+
+impl Probe {
+    async fn send(&self, caller: &Connection) -> Reply<bool> {
+        caller.call_raw(self.path, self.request.clone()).await.and_then(&self.is_harmless)
+    }
+
+    /// Checks the response to a caller that lacks this rule.
+    fn is_denied(&self, reply: Reply<bool>, rule: &str) -> Result<()> {
+        let is_for_any_topic = self.path == v1::InitProducerRequest::PATH;
+        denied(reply, if is_for_any_topic { "publish:(any topic)" } else { rule })?;
+        Ok(())
+    }
+
+    async fn check_without_rules(&self, caller: &Connection) -> Result<()> {
+        let response = caller.call_raw(self.path, self.request.clone()).await;
+        let text = String::from_utf8_lossy(response.as_deref().unwrap_or_default()).into_owned();
+        ensure!(!text.contains(EVENT), "the response has an event: {text:?}");
+        let reply = response.and_then(&self.is_harmless);
+        match self.needs.first() {
+            Some(rule) => self.is_denied(reply, rule),
+            None => reply?.then_some(()).with_context(|| format!("it reveals {text:?}")),
+        }
+    }
+
+    /// Checks that each rule is necessary, and that together they suffice. That also shows that the
+    /// request was valid when it was denied.
+    async fn check_with_rules(&self, site: &Site, caller: &Connection) -> Result<()> {
+        if let [first, second] = *self.needs {
+            for (held, missing) in [(first, second), (second, first)] {
+                site.set_rules(CALLER, &[held], &[]).await?;
+                self.is_denied(self.send(caller).await, missing)?;
+            }
+        }
+        site.set_rules(CALLER, self.needs, &[]).await?;
+        if let Err(refusal) = self.send(caller).await {
+            let name = refusal.error.name.as_str();
+            let is_invalid = name == "MALFORMED" || name.starts_with("UNKNOWN_");
+            ensure!(name != DENIED && !is_invalid, "with {:?}: {refusal}", self.needs);
+        }
+        Ok(())
+    }
+}
+
+/// Everything that a probe could change.
+async fn state(admin: &Connection) -> Result<String> {
+    let mut topics = admin.call(requests::describe(&[])).await?.topics;
+    // A partition's size grows when its events move from the journal to a segment.
+    topics.iter_mut().flat_map(|it| &mut it.partitions).for_each(|it| it.size_bytes = None);
+    let cluster = admin.call(v1::DescribeClusterRequest {}).await?;
+    let nodes: Vec<_> = cluster.nodes.iter().map(|it| (it.state, it.drained_until_ms)).collect();
+    let parts = (
+        (topics, nodes, cluster.planned_moves, cluster.format_level),
+        admin.call(v1::ListPoliciesRequest {}).await?,
+        admin.call(requests::offsets(GROUP)).await?,
+        admin.call(requests::describe_group(GROUP)).await?.summary,
+        admin.call(v1::ListAccessRequest {}).await?,
+        admin.call(v1::ListTokensRequest {}).await?,
+    );
+    Ok(format!("{parts:?}"))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_method_needs_a_login_and_a_rule() -> Result<()> {
+    let site = Site::start(1, &[]).await?;
+    let (id, admin) = (site.topic(TOPIC).await?, site.as_admin(1).await?);
+    admin.call(requests::commit(GROUP, &id, 1)).await?;
+    admin.call(requests::commit("quipu.dlq", &id, 1)).await?;
+    admin.call(requests::policy(POLICY)).await?;
+    admin.call(requests::change(vec![user(CALLER, &[]), user(OTHER, &[])])).await?;
+    let mut probes = of_records_and_groups(&id);
+    probes.extend(of_access(token_id(&site.token(OTHER).await?)?));
+    probes.extend(of_topics_and_cluster(&id));
+
+    let (of_peers, of_clients): (BTreeSet<_>, BTreeSet<_>) =
+        methods()?.into_iter().partition(|path| path.starts_with("/quipu.peer."));
+    let probed: BTreeSet<_> = probes.iter().map(|probe| probe.path.to_owned()).collect();
+    let missing: Vec<_> = of_clients.symmetric_difference(&probed).collect();
+    ensure!(missing.is_empty(), "add a request for each new method: {missing:?}");
+
+    let stranger = site.connect(1, site.secured.anonymous()).await?;
+    let by_token = site.with_token(1, &site.token(CALLER).await?).await?;
+    let by_certificate = site.with_certificate(CALLER).await?;
+    let before = state(&admin).await?;
+    for probe in &probes {
+        let refusal = refused(probe.send(&stranger).await, UNAUTHENTICATED).context(probe.path)?;
+        ensure!(refusal.status == Code::Unauthenticated, "{}: {refusal:?}", probe.path);
+        probe.check_without_rules(&by_token).await.context(probe.path)?;
+        probe.check_without_rules(&by_certificate).await.context(probe.path)?;
+    }
+    let after = state(&admin).await?;
+    ensure!(before == after, "the cluster changed from\n{before}\nto\n{after}");
+
+    for path in &of_peers {
+        let reply = admin.call_raw(path, Vec::new()).await;
+        let is_absent = reply.as_ref().is_err_and(|it| it.status == Code::Unimplemented);
+        ensure!(is_absent, "the client port serves {path}: {reply:?}");
+    }
+    stranger.call_raw(HEALTH, Vec::new()).await.context(HEALTH)?;
+    refused(stranger.call_raw(REFLECTION, LIST_SERVICES.into()).await, UNAUTHENTICATED)?;
+    by_token.call_raw(REFLECTION, LIST_SERVICES.into()).await.context(REFLECTION)?;
+
+    for probe in probes.iter().filter(|probe| !probe.needs.is_empty()) {
+        Box::pin(probe.check_with_rules(&site, &by_token)).await.context(probe.path)?;
+    }
+    site.end();
+    Ok(())
+}

@@ -1,0 +1,89 @@
+//! Nodes of a running cluster that lose their links: by a wrong setting, or because an operator no
+//! longer trusts them.
+
+use anyhow::{Context, Result, ensure};
+use quipu_client::{NewRecord, NewTopic, NodeId};
+use quipu_testkit::{metrics, read_all, until};
+
+use super::peer_port::greet;
+use super::{FALLBACKS, cert, logs, mentions};
+use crate::security::secured::{Secured, WAIT};
+
+const TOPIC: &str = "permits";
+const CONNECTED: &str = "quipu_peer_connected";
+
+/// 30. The nodes share one certificate, as the pods of a chart may.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_without_tls_gets_no_link_and_logs_and_health_name_the_setting() -> Result<()> {
+    let mut secured = Secured::prepare(3, &["tls.peer-names=spiffe://test/node"]).await?;
+    for node in 1..=3 {
+        cert(&secured, &format!("node --shared --out certs/node-{node} --renew")).await?;
+        secured.configure_tls(node);
+    }
+    secured.cluster.start_all()?;
+    secured.wait_healthy().await?;
+    let admin = secured.admin_client().await?.admin();
+    let node = secured.cluster.node(3);
+    node.kill()?;
+    node.set_flag("tls.peer=off");
+    node.start()?;
+
+    let nodes = secured.cluster.nodes();
+    logs(&nodes[0], &["WARN", "tls.peer = require"]).await?;
+    logs(&nodes[2], &["WARN", "tls.peer = require"]).await?;
+    until("the health report to name the setting", WAIT, async || {
+        let problems = admin.describe_cluster_at(NodeId::new(1)).await?.problems;
+        mentions(&problems.join("; "), &["node 3", "does not use TLS", "tls.peer = require"])
+    })
+    .await?;
+    for node in &nodes[..2] {
+        ensure!(metrics::of(node, CONNECTED, &["peer=\"3\""]).await? == 0.0, "node 3 has a link");
+        ensure!(metrics::of(node, FALLBACKS, &[]).await? == 0.0, "a node fell back to plain text");
+    }
+    secured.cluster.end();
+    Ok(())
+}
+
+/// 27
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_running_node_that_is_replaced_by_force_loses_its_links_and_its_id() -> Result<()> {
+    let secured = Secured::start(4, &["cluster.shards-per-node=1"]).await?;
+    let client = secured.admin_client().await?;
+    client.admin().create_topic(NewTopic::new(TOPIC).partitions(4)).await?;
+    let publish = async || {
+        for partition in 0..4 {
+            client.publish(NewRecord::new(TOPIC, "a permit").partition(partition)).await?;
+        }
+        anyhow::Ok(())
+    };
+    publish().await?;
+    let (others, replaced) = secured.cluster.nodes().split_at(3);
+
+    let refused = secured.as_admin(&["node", "replace", "4", "--yes"]).await?;
+    ensure!(refused.code != Some(0), "{refused:?}");
+    mentions(&refused.stderr, &["still responds", "--force"])?;
+    secured.as_admin(&["node", "replace", "4", "--force", "--yes", "--no-wait"]).await?.good()?;
+    for node in others {
+        until("the links of node 4 to close", WAIT, async || {
+            let links = metrics::of(node, CONNECTED, &["peer=\"4\""]).await?;
+            ensure!(links == 0.0, "node {} is connected to node 4", node.id());
+            mentions(&greet(&secured, node, "node-4", 4).await?, &["WRONG_NODE", "was removed"])
+        })
+        .await?;
+    }
+    logs(&replaced[0], &["was removed from the cluster"]).await?;
+    until("the replicas of node 4 to be rebuilt", WAIT, async || {
+        let found = client.admin().describe_cluster_at(NodeId::new(1)).await?;
+        ensure!(found.removed_nodes == [4] && found.is_healthy, "{found:?}");
+        Ok(())
+    })
+    .await?;
+    mentions(&greet(&secured, &others[0], "node-4", 4).await?, &["WRONG_NODE", "was removed"])?;
+    let login = secured.client(secured.certificate("node-4")).await;
+    mentions(&login.err().context("node 4 logged in")?.to_string(), &["QP4002"])?;
+    publish().await?;
+    let read = read_all(&client, TOPIC).await?.len();
+    ensure!(read == 8, "{read} of 8 records");
+    secured.cluster.end();
+    Ok(())
+}
