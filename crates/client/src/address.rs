@@ -59,8 +59,12 @@ impl FromStr for Bootstrap {
 
 impl fmt::Display for Bootstrap {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let scheme = if self.uses_tls == Some(true) { "quipus" } else { "quipu" };
-        write!(f, "{scheme}://{}", self.addresses.join(","))
+        let scheme = match self.uses_tls {
+            Some(true) => "quipus://",
+            Some(false) => "quipu://",
+            None => "",
+        };
+        write!(f, "{scheme}{}", self.addresses.join(","))
     }
 }
 

@@ -198,7 +198,7 @@ const SETTINGS: &[Setting] = &[
         key: "listeners.insecure",
         kind: Kind::OneOf(&["true", "false"]),
         default: Some("false"),
-        doc: "Allows a new node to listen beyond loopback without requiring TLS and logins, and \
+        doc: "Allows the node to listen beyond loopback without requiring TLS and logins, and \
              accepts tokens without TLS. Use it only if the network itself is protected.",
     },
     Setting {

@@ -169,7 +169,7 @@ fn inline_inspection_lets_other_tasks_run() {
     let batch = plain(1_000);
     let (count, polls) = inline(&vec![uninspected(&batch); 100]);
     assert_eq!(count, 100);
-    assert!(100 * batch.bytes().len() / polls < 2 * INLINE_BYTES, "{polls} polls");
+    assert!(100 * batch.bytes().len() / polls < 2 * YIELD_BYTES, "{polls} polls");
 }
 
 /// Returns the number of batches that are inspected inline, and the number of polls that it takes.
