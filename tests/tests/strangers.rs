@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-use quipu_client::{NewRecord, NewTopic};
+use quipu_client::{NewRecord, NewTopic, NodeId};
 use quipu_proto::peer as proto;
 use quipu_proto::peer::forward_failure::Reason;
 use quipu_proto::peer::message::Body;
@@ -217,7 +217,10 @@ async fn the_certificate_of_a_node_without_replicas_harms_no_shard() -> Result<(
     secured.configure_tls(4);
     secured.cluster.node(4).start()?;
     until("node 4 to register", WAIT, async || {
-        ensure!(client.admin().describe_cluster().await?.nodes.len() == 4, "it is not listed");
+        for node in (1..=3).map(NodeId::new) {
+            let listed = client.admin().describe_cluster_at(node).await?.nodes;
+            ensure!(listed.len() == 4, "node {node} does not list it");
+        }
         Ok(())
     })
     .await?;
@@ -229,8 +232,10 @@ async fn the_certificate_of_a_node_without_replicas_harms_no_shard() -> Result<(
         })
     };
     secured.operator.run(&["cert", "node", "999"]).await?.good()?;
-    let (fourth, _) = reach(&secured, 3, "node-999")?.exchange(stranger(999), None).await?;
-    let (first, _) = reach(&secured, 0, "node-999")?.exchange(stranger(999), None).await?;
+    // A node sends its identity only once it has received the metadata.
+    let greet = async |at| reach(&secured, at, "node-999")?.exchange(stranger(999), None).await;
+    let (fourth, _) = until("the identity of node 4", WAIT, || greet(3)).await?;
+    let (first, _) = greet(0).await?;
     secured.cluster.node(4).kill()?;
 
     for at in 0..3 {
