@@ -2,7 +2,7 @@
 //! longer trusts them.
 
 use anyhow::{Context, Result, ensure};
-use quipu_client::{NewRecord, NewTopic, NodeId};
+use quipu_client::{Client, NewRecord, NewTopic, NodeId};
 use quipu_testkit::{metrics, read_all, until};
 
 use super::peer_port::greet;
@@ -79,7 +79,9 @@ async fn a_running_node_that_is_replaced_by_force_loses_its_links_and_its_id() -
     })
     .await?;
     mentions(&greet(&secured, &others[0], "node-4", 4).await?, &["WRONG_NODE", "was removed"])?;
-    let login = secured.client(secured.certificate("node-4")).await;
+    // Node 4 itself may never learn that it was expelled.
+    let other = Client::builder(&format!("quipus://{}", others[0].client_address()));
+    let login = other.security(secured.certificate("node-4")).connect().await;
     mentions(&login.err().context("node 4 logged in")?.to_string(), &["QP4002"])?;
     publish().await?;
     let read = read_all(&client, TOPIC).await?.len();
