@@ -11,8 +11,16 @@
 #     quipu context add compose quipus://localhost:9192,localhost:9193,localhost:9194 \
 #         --tls-ca admin/ca.crt --tls-cert admin/tls.crt --tls-key admin/tls.key
 #
-# A node advertises only one client address. For clients in other containers or on other machines,
-# set PUBLISH=0.0.0.0 and QUIPU_HOST=<name of this machine> at every start.
+# A node advertises only one address to Quipu's own clients. For those in other containers or on other
+# machines, set PUBLISH=0.0.0.0 and QUIPU_HOST=<name of this machine> at every start.
+#
+# Kafka clients in containers of the network quipu_default connect to
+# quipu-1:19092,quipu-2:19092,quipu-3:19092, and other Kafka clients to ports 9094 to 9096 of QUIPU_HOST.
+# Both use TLS and log in, with a token or a certificate (docs/how-to/kafka-clients.md):
+#
+#     kcat -L -b 127.0.0.1:9094,127.0.0.1:9095,127.0.0.1:9096 -X security.protocol=SSL \
+#         -X ssl.ca.location=admin/ca.crt -X ssl.certificate.location=admin/tls.crt \
+#         -X ssl.key.location=admin/tls.key
 name: quipu
 
 x-quipu: &quipu
@@ -39,6 +47,7 @@ x-settings: &settings
   QUIPU_CLUSTER__BOOTSTRAP: 1@quipu-1:9292,2@quipu-2:9292,3@quipu-3:9292
   QUIPU_NODE__DATA_DIR: /var/lib/quipu/data
   QUIPU_LISTENERS__PEER: 0.0.0.0:9292
+  QUIPU_LISTENERS__KAFKA: 0.0.0.0:19092
   QUIPU_LISTENERS__METRICS: 0.0.0.0:9644
   QUIPU_TLS__CERTIFICATE: /var/lib/quipu/tls/tls.crt
   QUIPU_TLS__KEY: /var/lib/quipu/tls/tls.key
@@ -69,19 +78,19 @@ services:
 
   certificate-1:
     <<: *certificate
-    command: [cert, node, "1", "--host=${QUIPU_HOST:-localhost}", --dir=/ca,
+    command: [cert, node, "1", --host=quipu-1, "--host=${QUIPU_HOST:-localhost}", --dir=/ca,
       --out=/var/lib/quipu/tls, --renew]
     volumes: [ca:/ca:ro, data-1:/var/lib/quipu]
 
   certificate-2:
     <<: *certificate
-    command: [cert, node, "2", "--host=${QUIPU_HOST:-localhost}", --dir=/ca,
+    command: [cert, node, "2", --host=quipu-2, "--host=${QUIPU_HOST:-localhost}", --dir=/ca,
       --out=/var/lib/quipu/tls, --renew]
     volumes: [ca:/ca:ro, data-2:/var/lib/quipu]
 
   certificate-3:
     <<: *certificate
-    command: [cert, node, "3", "--host=${QUIPU_HOST:-localhost}", --dir=/ca,
+    command: [cert, node, "3", --host=quipu-3, "--host=${QUIPU_HOST:-localhost}", --dir=/ca,
       --out=/var/lib/quipu/tls, --renew]
     volumes: [ca:/ca:ro, data-3:/var/lib/quipu]
 
@@ -94,8 +103,12 @@ services:
       QUIPU_NODE__ID: "1"
       QUIPU_LISTENERS__CLIENT: 0.0.0.0:9192
       QUIPU_LISTENERS__CLIENT_ADVERTISE: ${QUIPU_HOST:-localhost}:9192
+      QUIPU_LISTENERS__KAFKA_ADVERTISE: quipu-1:19092
+      QUIPU_LISTENERS__KAFKA_EXTERNAL: 0.0.0.0:9094
+      QUIPU_LISTENERS__KAFKA_EXTERNAL_ADVERTISE: ${QUIPU_HOST:-localhost}:9094
     ports:
       - ${PUBLISH:-127.0.0.1}:9192:9192
+      - ${PUBLISH:-127.0.0.1}:9094:9094
       - 127.0.0.1:9644:9644
     volumes: [data-1:/var/lib/quipu]
     healthcheck: *health
@@ -109,8 +122,12 @@ services:
       QUIPU_NODE__ID: "2"
       QUIPU_LISTENERS__CLIENT: 0.0.0.0:9193
       QUIPU_LISTENERS__CLIENT_ADVERTISE: ${QUIPU_HOST:-localhost}:9193
+      QUIPU_LISTENERS__KAFKA_ADVERTISE: quipu-2:19092
+      QUIPU_LISTENERS__KAFKA_EXTERNAL: 0.0.0.0:9095
+      QUIPU_LISTENERS__KAFKA_EXTERNAL_ADVERTISE: ${QUIPU_HOST:-localhost}:9095
     ports:
       - ${PUBLISH:-127.0.0.1}:9193:9193
+      - ${PUBLISH:-127.0.0.1}:9095:9095
       - 127.0.0.1:9645:9644
     volumes: [data-2:/var/lib/quipu]
     healthcheck: *health
@@ -124,8 +141,12 @@ services:
       QUIPU_NODE__ID: "3"
       QUIPU_LISTENERS__CLIENT: 0.0.0.0:9194
       QUIPU_LISTENERS__CLIENT_ADVERTISE: ${QUIPU_HOST:-localhost}:9194
+      QUIPU_LISTENERS__KAFKA_ADVERTISE: quipu-3:19092
+      QUIPU_LISTENERS__KAFKA_EXTERNAL: 0.0.0.0:9096
+      QUIPU_LISTENERS__KAFKA_EXTERNAL_ADVERTISE: ${QUIPU_HOST:-localhost}:9096
     ports:
       - ${PUBLISH:-127.0.0.1}:9194:9194
+      - ${PUBLISH:-127.0.0.1}:9096:9096
       - 127.0.0.1:9646:9644
     volumes: [data-3:/var/lib/quipu]
     healthcheck: *health

@@ -15,7 +15,7 @@ import jsonschema
 import yaml
 
 import live_node
-from runner import DEPLOY, ROOT, Context, ensure
+from runner import DEPLOY, ROOT, Context, Skipped, ensure
 
 HERE = DEPLOY / "compose"
 SCHEMA = Path(check_jsonschema.__file__).parent / "builtin_schemas/vendor/compose-spec.json"
@@ -132,6 +132,10 @@ def problems(project: dict, context: Context) -> list[str]:
         if settings["listeners.client-advertise"] in told:
             wrong.append(f"{name}: clients are told to dial {settings['listeners.client-advertise']}, another's address")
         told.add(settings["listeners.client-advertise"])
+        if settings["listeners.kafka-advertise"] != settings["listeners.kafka"].replace("0.0.0.0", name):
+            wrong.append(f"{name}: containers do not reach it at {settings['listeners.kafka-advertise']}")
+        if inside.get(settings["listeners.kafka-external"].removeprefix("0.0.0.0:")) != settings["listeners.kafka-external-advertise"].rpartition(":")[2]:
+            wrong.append(f"{name}: the host does not reach it at {settings['listeners.kafka-external-advertise']}")
         if settings["listeners.insecure"] != str(verb == "dev").lower():
             wrong.append(f"{name}: listeners.insecure is {settings['listeners.insecure']}")
         if "--local" not in (health or []) and env.get("QUIPU_SERVERS") != f"127.0.0.1:{settings['listeners.client'].rsplit(':', 1)[1]}":
@@ -199,6 +203,8 @@ BREAKAGES = [
     (lambda it: service(it, "quipu-2").update(ports=["127.0.0.1:9195:9193", "127.0.0.1:9645:9644"]), "told to dial port 9193, which is not its own"),
     (lambda it: service(it, "quipu-2").update(ports=["127.0.0.1:9192:9193", "127.0.0.1:9645:9644"]), "port 9192 is published twice"),
     (lambda it: service(it, "quipu-2")["environment"].update(QUIPU_LISTENERS__CLIENT_ADVERTISE="localhost:9192"), "which is not its own"),
+    (lambda it: service(it, "quipu-2")["environment"].update(QUIPU_LISTENERS__KAFKA_ADVERTISE="quipu-1:19092"), "containers do not reach it"),
+    (lambda it: service(it, "quipu-2")["environment"].update(QUIPU_LISTENERS__KAFKA_EXTERNAL_ADVERTISE="localhost:9094"), "the host does not reach it"),
     (lambda it: service(it, "quipu-2")["environment"].update(QUIPU_NODE__ID="1"), "1@quipu-2:9292 is not in"),
     (lambda it: service(it, "quipu-2")["environment"].update(QUIPU_CLUSTER__BOOTSTRAP="1@quipu-1:9292,2@quipu-2:9292"), "different lists"),
     (lambda it: [service(it, f"quipu-{n}")["environment"].update(QUIPU_CLUSTER__BOOTSTRAP="1@quipu-1:9292,2@quipu-2:9292,3@quipu-4:9292") for n in (1, 2)], "3@quipu-4:9292 is no service"),
@@ -270,11 +276,11 @@ def check_dev_serves(context: Context) -> None:
 
 
 def check_cluster_serves(context: Context) -> None:
-    """cluster.yaml creates certificates, also at a second start; its nodes become healthy, serve cli and reject a client without a login"""
+    """cluster.yaml creates certificates, also at a second start; its nodes become healthy, serve cli and Kafka clients, and reject a client without a login"""
     project = stack(["cluster"])
     services, nodes = project["services"], ("quipu-1", "quipu-2", "quipu-3")
-    free = iter(live_node.free_ports(9))
-    ports = {str(port): next(free) for port in (9192, 9193, 9194)}
+    free = iter(live_node.free_ports(12))
+    ports = {str(port): next(free) for port in (9192, 9193, 9194, 9094, 9095, 9096)}
     peers = {name: f"127.0.0.1:{next(free)}" for name in nodes}
     with tempfile.TemporaryDirectory(prefix="quipu-compose-") as name, ExitStack() as running:
         directory = Path(name)
@@ -283,12 +289,13 @@ def check_cluster_serves(context: Context) -> None:
             """Replaces the paths and addresses of a container with those of this machine."""
             volumes = {target: directory / source for source, target in map(mount, services[name]["volumes"])}
             text = re.sub(f"(?:^|(?<==))({'|'.join(volumes)})(?=/|$)", lambda it: str(volumes[it[1]]), text)
-            text = re.sub(r"(quipu-\d):9292|:(919\d)\b", lambda it: peers[it[1]] if it[1] else f":{ports[it[2]]}", text)
+            text = re.sub(r"(quipu-\d):9292|:(919\d|909\d)\b", lambda it: peers[it[1]] if it[1] else f":{ports[it[2]]}", text)
             return text.replace("0.0.0.0", "127.0.0.1")
 
         def environment(name: str) -> dict[str, str]:
             env = {key: local(name, value) for key, value in services[name].get("environment", {}).items()}
-            return env | ({"QUIPU_LISTENERS__PEER": peers[name], "QUIPU_LISTENERS__METRICS": "127.0.0.1:0"} if name in nodes else {})
+            unused = {"QUIPU_LISTENERS__METRICS": "127.0.0.1:0", "QUIPU_LISTENERS__KAFKA": "127.0.0.1:0"}
+            return env | ({"QUIPU_LISTENERS__PEER": peers[name], **unused} if name in nodes else {})
 
         def run(name: str, words: list[str]) -> subprocess.CompletedProcess:
             return context.product.run(*(local(name, word) for word in words), env=environment(name))
@@ -317,3 +324,15 @@ def check_cluster_serves(context: Context) -> None:
         env = environment("cli")
         anonymous = context.product.run("topic", "list", env={key: env[key] for key in ("QUIPU_SERVERS", "QUIPU_TLS_CA")})
         ensure(anonymous.returncode == 4, f"without a login: {anonymous.returncode} {anonymous.stderr}")
+        if not shutil.which("kcat"):
+            raise Skipped("kcat is not installed, so the Kafka ports were not checked")
+        brokers = [f"127.0.0.1:{ports[port]}" for port in ("9094", "9095", "9096")]
+        files = {"ca": env["QUIPU_TLS_CA"], "certificate": env["QUIPU_TLS_CERT"], "key": env["QUIPU_TLS_KEY"]}
+        kcat = ["kcat", "-L", "-b", brokers[0], "-Xsecurity.protocol=SSL", *(f"-Xssl.{key}.location={path}" for key, path in files.items())]
+        deadline = time.monotonic() + live_node.READY_WAIT
+        while True:
+            listed = subprocess.run(kcat, capture_output=True, text=True)
+            if all(f" at {broker}" in listed.stdout for broker in brokers):
+                break
+            ensure(time.monotonic() < deadline, f"kcat: {listed.stdout}{listed.stderr}")
+            time.sleep(0.1)

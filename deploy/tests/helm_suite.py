@@ -151,6 +151,11 @@ def edit(documents: list[dict], old: str, new: str) -> None:
         data[name] = data[name].replace(old, new)
 
 
+def kafka_external(**values: object) -> dict:
+    """Values with both Kafka ports."""
+    return {"kafka": {"enabled": True, "external": {"enabled": True, "address": "kafka-{ordinal}.example.org:9092", **values}}}
+
+
 #: Injected errors, each with a substring of the expected message.
 BREAKAGES = [
     ("probe path", lambda it: node(it)["readinessProbe"]["httpGet"].update(path="/health/redy"), "asks for /health/redy"),
@@ -172,6 +177,9 @@ BREAKAGES = [
     ("root of the volume", lambda it: edit(it, "/var/lib/quipu/data", "/var/lib/quipu"), "is not in a folder of the volume"),
     ("listener's port", lambda it: edit(it, "0.0.0.0:9644", "0.0.0.0:9645"), "listens for metrics at 0.0.0.0:9645"),
     ("loopback", lambda it: edit(it, "0.0.0.0:9292", "127.0.0.1:9292"), "others do not reach listeners.peer"),
+    ("Kafka's port", lambda it: edit(it, "0.0.0.0:9092", "0.0.0.0:9093"), "listens for kafka at 0.0.0.0:9093"),
+    ("Kafka's address", lambda it: edit(it, "example.org:9092", "example.org:9093"), "do not reach it at kafka-1.example.org:9093"),
+    ("Kafka's policy", lambda it: invariants.of_kind(it, "NetworkPolicy")[0]["spec"]["ingress"][1]["ports"].pop(), "blocks the port kafka-external"),
     ("peers' port", lambda it: edit(it, "local:9292", "local:9293"), "is not the peers' port"),
     ("names of pods", lambda it: edit(it, "quipu-headless", "quipu-headles"), "others are to find it at"),
     ("lists that differ", lambda it: config_map(it).update({"quipu-2.toml": config_map(it)["quipu-2.toml"].replace('"3@quipu-3', '"4@quipu-3')}), "different lists of first nodes"),
@@ -213,7 +221,8 @@ BREAKAGES = [
 def check_invariants_notice(context: Context) -> None:
     """a violation of each invariant is detected"""
     values = {
-        "networkPolicy": {"enabled": True},
+        **kafka_external(),
+        "networkPolicy": {"enabled": True, "clients": [{"podSelector": {}}]},
         "topology": {"topics": [{"name": "fees"}]},
         "monitoring": {"serviceMonitor": {"enabled": True}, "prometheusRule": {"enabled": True}},
     }
@@ -265,6 +274,14 @@ REFUSED = [
     ({"listeners": {"client": {"port": 9292}}}, "need a port each"),
     ({"listeners": {"bindAddress": "localhost"}}, "/listeners/bindAddress"),
     ({"listeners": {"kafka": {"port": 9092}}}, "'kafka' not allowed"),
+    ({"kafka": {"enabled": True, "port": 9192}}, "need a port each"),
+    ({"kafka": {"external": {"enabled": True}}}, "needs kafka.enabled"),
+    (kafka_external(containerPort=9092), "need a port each"),
+    (kafka_external(address=""), "is not host:port"),
+    (kafka_external(address="a:7000{ordinal}"), '"a:70001" is not host:port'),
+    (kafka_external(address="a:9092"), "each pod needs its own address"),
+    (kafka_external(type="NodePort"), "each pod needs its own node port"),
+    ({**kafka_external(), "networkPolicy": {"enabled": True}}, "would block external clients"),
     ({"external": {"enabled": True}}, "external.addresses: 0 are given for 3 replicas"),
     ({"external": {"enabled": True, "addresses": ["a", "b", "c"]}}, "/external/addresses/0"),
     ({"external": {"enabled": True, "type": "NodePort", "addresses": ["a:1", "b:1", "c:1"]}}, "external.nodePorts: 0 are given"),

@@ -319,8 +319,10 @@ class Inspection:
             lists.add(settings["cluster.bootstrap"])
             ids.add(settings["node.id"])
             advertised.add(settings["listeners.client-advertise"])
-            for name in ("client", "peer", "metrics"):
-                if settings[f"listeners.{name}"].rsplit(":", 1)[1] != str(ports.get(name)):
+            kafka = [name for name in ("kafka", "kafka-external") if name in ports or settings[f"listeners.{name}"]]
+            self.kafka(pod, domain, settings, kafka)
+            for name in ("client", "peer", "metrics", *kafka):
+                if settings[f"listeners.{name}"].rpartition(":")[2] != str(ports.get(name)):
                     self.note(f"pod {pod}: listens for {name} at {settings[f'listeners.{name}']}, the container's port is {ports.get(name)}")
                 if not settings[f"listeners.{name}"].startswith(("0.0.0.0:", "[::]:")):
                     self.note(f"pod {pod}: others do not reach listeners.{name} {settings[f'listeners.{name}']}")
@@ -345,6 +347,22 @@ class Inspection:
             self.note(f"pods have different lists of first nodes: {sorted(lists)}")
         if not self.wrong and (len(ids) != replicas or len(advertised) != replicas):
             self.note(f"pods share an id or an address: {sorted(ids)}, {sorted(advertised)}")
+
+    def kafka(self, pod: str, domain: str, settings: dict[str, str], listeners: list[str]) -> None:
+        """Kafka clients must reach a pod at the addresses that it advertises."""
+        served = {
+            (port["targetPort"], service["spec"]["selector"].get("statefulset.kubernetes.io/pod-name"), str(port.get("nodePort", port["port"])))
+            for service in of_kind(self.documents, "Service")
+            for port in service["spec"]["ports"]
+        }
+        for name in listeners:
+            address = settings[f"listeners.{name}-advertise"]
+            is_inside = name == "kafka"
+            if (name, None if is_inside else pod, address.rpartition(":")[2]) not in served or is_inside != address.startswith(f"{pod}.{domain}"):
+                self.note(f"pod {pod}: Kafka clients do not reach it at {address}")
+            for policy in of_kind(self.documents, "NetworkPolicy"):
+                if not any({"port": name} in rule["ports"] for rule in policy["spec"]["ingress"]):
+                    self.note(f"{name_of(policy)} blocks the port {name}")
 
     def settings(self, container: dict, spec: dict, env: dict, maps: dict, pod: str) -> dict[str, str] | None:
         """A pod's effective settings. Its configuration file is copied to a writable directory."""

@@ -235,6 +235,7 @@ async fn load(
     let client = cluster.wait_ready().await?;
     tokio::time::sleep(AFTERMATH).await;
     let acked = load.acked();
+    phase(Phase::LoadStopped);
     load.stop().await?;
     // Wait for the services only after the load has stopped. The load can saturate a slow machine,
     // and a service that waits for the commit of each event would then never catch up.

@@ -148,8 +148,9 @@ impl<'a> Nemesis<'a> {
         let mut fault = step.kind.fault();
         let rng = Rng::seeded(step.seed);
         let (services, remarks) = (self.services, &mut self.remarks);
+        let recorder = &self.recorder;
         let mut world =
-            World { cluster, leads: &leads, out: &out, impaired, services, rng, remarks };
+            World { cluster, leads: &leads, out: &out, impaired, services, rng, remarks, recorder };
         let hit = match fault.start(&mut world).await {
             Ok(hit) => hit,
             Err(error) => {
@@ -168,8 +169,9 @@ impl<'a> Nemesis<'a> {
         let impaired = &self.impaired();
         let rng = Rng::seeded(step.seed);
         let (services, remarks) = (self.services, &mut self.remarks);
+        let recorder = &self.recorder;
         let mut world =
-            World { cluster, leads: &leads, out: &out, impaired, services, rng, remarks };
+            World { cluster, leads: &leads, out: &out, impaired, services, rng, remarks, recorder };
         fault.heal(&mut world).await?;
         self.note((step.kind, Stage::Healed), &hit, &leads, cluster);
         if matches!(step.kind, Kind::Strangers | Kind::Intruders) {

@@ -2,8 +2,9 @@
 //! Afterwards the node serves other requests and holds no memory for the bad ones.
 //!
 //! `kafka_groups` covers invalid group requests. The idle timeout of ten minutes is tested with a
-//! paused clock in the listener crate.
+//! paused clock in the listener crate. `tests/FAULTS.md` lists the cases.
 
+mod changes;
 mod fetch;
 mod frames;
 mod produce;

@@ -2,6 +2,8 @@
 //! Quipu's own clients and commands.
 
 mod consumer;
+mod delete;
 mod membership;
 mod native;
 mod offsets;
+mod static_members;

@@ -1,7 +1,11 @@
 //! The Kafka port and the client port serve the same topics: records and settings that are written
 //! through one are read through the other.
 
+mod admin;
+mod any_node;
+mod overlap;
 pub(crate) mod requests;
+mod routing;
 
 use std::net::TcpListener;
 use std::process::Stdio;

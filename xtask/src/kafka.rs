@@ -1,4 +1,5 @@
-//! Runs real Kafka clients against `quipu dev`. The programs and their runner are in `tests/kafka`.
+//! Runs real Kafka clients against three nodes and against `quipu dev`. The programs and their
+//! runner are in `tests/kafka`.
 
 use anyhow::Result;
 
@@ -11,7 +12,8 @@ pub(crate) fn kafka(words: &[String]) -> Result<()> {
     suites(words)
 }
 
-/// Runs the suites with the existing binary. The quick set uses only clients that Debian packages.
+/// Runs the suites with the existing binary. The quick set uses only clients that Debian packages,
+/// on `quipu dev` and on one secure cluster.
 pub(crate) fn check(is_all: bool) -> Result<()> {
     if is_all { suites(&[]) } else { suites(&["quick".to_owned()]) }
 }

@@ -9,6 +9,7 @@ mod chaos;
 mod clones;
 mod demo;
 mod deploy;
+mod failures;
 mod gate;
 mod kafka;
 mod links;
@@ -45,7 +46,7 @@ Usage: cargo xtask <verb>
   docs    write the generated reference pages and build the book
   tidy    check only the project rules
   chaos   build, inject faults into a cluster under load, and check the history; see --help
-  kafka   build, then run Kafka clients in Python, Node and Java against `quipu dev`; see --help
+  kafka   build, then run Kafka clients in Python, Node, Java and Go against real nodes; see --help
   bench   build and benchmark against other systems; see --help. micro: benchmarks inside a node
   planted enable each planted defect in turn and check that the suites detect it; --only NAME
   deploy  check charts, Compose files, units, images and packages; `pods` tests a pod's lifecycle

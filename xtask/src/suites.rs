@@ -14,8 +14,8 @@ use anyhow::{Result, bail, ensure};
 use serde_json::Value;
 
 use crate::run::{self, DEBUG_FEATURES};
-use crate::times::{Figures, SuiteFigures, TestFigures};
-use crate::{deploy, gate, kafka};
+use crate::times::{self, Figures, SuiteFigures, TestFigures};
+use crate::{deploy, failures, gate, kafka};
 
 /// Builds the tests together with the binaries that the process-based tests start. A single build
 /// gives them the same dependencies and features, so nothing is compiled twice.
@@ -28,6 +28,11 @@ const LONG: &[&str] = &["test", "--no-run", "--workspace", "--lib", "--test", "c
 
 /// Packages whose tests start real processes.
 const WITH_PROCESSES: &[&str] = &["tests", "jepsen"];
+
+/// The suite that mostly waits for real processes, and the least number of its tests that run
+/// concurrently.
+const PROCESSES: &str = "tests: processes";
+const PROCESSES_THREADS_MIN: usize = 3;
 
 /// Which tests to run.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -162,7 +167,9 @@ fn timed(name: &str, run: impl FnOnce() -> Result<()>) -> SuiteFigures {
         run::say(&format!("FAIL  {name}: {error:#}"));
     }
     let seconds = began.elapsed().as_secs_f64();
-    SuiteFigures { name: name.to_owned(), seconds, passed: result.is_ok(), tests: Vec::new() }
+    let passed = result.is_ok();
+    let errors = result.err().map(|error| format!("    {error:#}\n")).unwrap_or_default();
+    SuiteFigures { name: name.to_owned(), seconds, passed, tests: Vec::new(), errors }
 }
 
 impl Suite {
@@ -182,7 +189,8 @@ impl Suite {
         Some(Self { package, name, program: program.into(), home, tests })
     }
 
-    /// Prints one line when all tests pass, and everything that the suite printed otherwise.
+    /// Prints one line when all tests pass, and otherwise the suite's output without the lines of
+    /// the tests that passed.
     #[expect(clippy::disallowed_methods, reason = "the elapsed time is only reported to the user")]
     fn run(&self) -> SuiteFigures {
         run::say(&format!("run   {}", self.name));
@@ -192,17 +200,26 @@ impl Suite {
         // This unstable option is the only way to get the duration of each test. The variable
         // enables it in the test harness.
         command.args(["-Zunstable-options", "--report-time"]).env("RUSTC_BOOTSTRAP", "1");
-        command.args(self.tests.flag());
+        command.args(self.tests.flag()).env(times::SLOW_WAITS, times::slow_waits_file());
+        let has_few =
+            thread::available_parallelism().is_ok_and(|it| it.get() < PROCESSES_THREADS_MIN);
+        if self.name == PROCESSES && has_few && std::env::var_os("RUST_TEST_THREADS").is_none() {
+            command.arg(format!("--test-threads={PROCESSES_THREADS_MIN}"));
+        }
         let (passed, printed) = watched(&mut command)
             .unwrap_or_else(|error| (false, format!("{}: {error:#}\n", self.program.display())));
         let seconds = began.elapsed().as_secs_f64();
         let tests: Vec<TestFigures> = printed.lines().filter_map(TestFigures::of_line).collect();
+        let mut errors = String::new();
         if passed {
             run::say(&format!("ok    {}: {} tests ({seconds:.0} s)", self.name, tests.len()));
         } else {
-            run::say(&format!("{printed}FAIL  {} ({seconds:.0} s)", self.name));
+            let is_ok = |line: &str| TestFigures::of_line(line).is_some_and(|test| test.passed);
+            let rest = Vec::from_iter(printed.lines().filter(|line| !is_ok(line))).join("\n");
+            run::say(&format!("{rest}\nFAIL  {} ({seconds:.0} s)", self.name));
+            errors = failures::summary(&rest);
         }
-        SuiteFigures { name: self.name.clone(), seconds, passed, tests }
+        SuiteFigures { name: self.name.clone(), seconds, passed, tests, errors }
     }
 }
 

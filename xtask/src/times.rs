@@ -1,6 +1,7 @@
 //! Timings of suites and tests, which determine what belongs in the quick set.
 
 use std::fmt::Write as _;
+use std::path::PathBuf;
 use std::time::Instant;
 
 use anyhow::Result;
@@ -15,13 +16,22 @@ const FILE: &str = "test-times.json";
 const LAST_FULL_RUN: &str = "docs/last-full-run.md";
 /// How many of the slowest tests are listed.
 const SLOWEST: usize = 10;
+/// The variable that names the file to which `quipu_testkit::until` appends a table row for each
+/// wait that used more than half of its deadline.
+pub(crate) const SLOW_WAITS: &str = "QUIPU_SLOW_WAITS";
+
+/// The value of [`SLOW_WAITS`]. The path is absolute, because each suite has its own working
+/// directory.
+pub(crate) fn slow_waits_file() -> PathBuf {
+    run::root().join(run::target_dir()).join("slow-waits.txt")
+}
 
 /// The duration and outcome of one test.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct TestFigures {
     name: String,
     seconds: f64,
-    passed: bool,
+    pub(crate) passed: bool,
 }
 
 impl TestFigures {
@@ -41,6 +51,8 @@ pub(crate) struct SuiteFigures {
     pub(crate) seconds: f64,
     pub(crate) passed: bool,
     pub(crate) tests: Vec<TestFigures>,
+    /// The start of each error, as indented lines. Empty if the suite passed.
+    pub(crate) errors: String,
 }
 
 /// The timings of one run of the tests.
@@ -53,6 +65,8 @@ pub(crate) struct Figures {
 impl Figures {
     #[expect(clippy::disallowed_methods, reason = "the elapsed time is only reported to the user")]
     pub(crate) fn start() -> Self {
+        // The file exists only if an earlier run had slow waits.
+        let _ = std::fs::remove_file(slow_waits_file());
         Self { began: Instant::now(), building: 0.0, suites: Vec::new() }
     }
 
@@ -80,11 +94,15 @@ impl Figures {
             )?;
             run::say(&format!("wrote {LAST_FULL_RUN}"));
         }
+        // The errors come last, because a CI system may keep only the end of the output.
+        for suite in self.suites.iter().filter(|it| !it.passed) {
+            run::say(&format!("\nFAIL  {}\n{}", suite.name, suite.errors));
+        }
         run::say(&format!("{passed} passed, {failed} failed"));
         Ok(())
     }
 
-    /// Formats the suites that took at least ten seconds, and the slowest tests.
+    /// Formats the suites that took at least ten seconds, the slowest tests, and the slow waits.
     fn table(&self, total: f64) -> String {
         let mut text = format!(
             "{total:.0} s in all, {:.0} s of them compiling\n\n| seconds | suite | tests |\n|---:|---|---:|\n",
@@ -103,6 +121,10 @@ impl Figures {
         tests.sort_by(|a, b| b.1.seconds.total_cmp(&a.1.seconds));
         for (suite, test) in tests.iter().take(SLOWEST) {
             let _ = writeln!(text, "| {:.0} | {suite}: {} |", test.seconds, test.name);
+        }
+        if let Ok(rows) = std::fs::read_to_string(slow_waits_file()) {
+            text.push_str("\n| over half of the deadline | test | waited for |\n|---:|---|---|\n");
+            text.push_str(&rows);
         }
         text
     }

@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
+use quipu_types::dead_letters::TOPIC_SUFFIX;
+
 use crate::rule::Target;
 use crate::{AccessError, Action, Permission, Principal, Role, Rule};
-
-/// The suffix of a topic's default dead-letter topic.
-const DEAD_LETTERS: &str = ".dlq";
 
 /// The rules that apply to one principal with one credential.
 #[derive(Clone, Debug)]
@@ -142,8 +141,8 @@ impl Grants {
             rules.find(|(rule, _)| rule.action == action && rule.touches(&self.principal, target));
         // Dead letters are copies of events, so a deny rule on reading a topic covers them too.
         direct.or_else(|| match (action, target) {
-            (Action::Subscribe, Target::Name(name)) if name.ends_with(DEAD_LETTERS) => {
-                let source = name.trim_end_matches(DEAD_LETTERS);
+            (Action::Subscribe, Target::Name(name)) if name.ends_with(TOPIC_SUFFIX) => {
+                let source = name.trim_end_matches(TOPIC_SUFFIX);
                 self.denial_of(action, Target::Name(source))
             }
             _ => None,
@@ -161,7 +160,7 @@ impl Grants {
         // consume, or when its first dead letter stops it.
         let is_dead_letter_topic = || {
             let Target::Name(name) = target else { return false };
-            name.strip_suffix(DEAD_LETTERS).is_some_and(|source| holds(Target::Name(source)))
+            name.strip_suffix(TOPIC_SUFFIX).is_some_and(|source| holds(Target::Name(source)))
         };
         let is_own_group =
             || matches!(target, Target::Name(name) if name == self.principal.as_str());

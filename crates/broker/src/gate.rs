@@ -56,6 +56,8 @@ impl Default for AuthConfig {
 pub struct Presented<'a> {
     /// The token, or the reason why the protocol could not extract one from what the client sent.
     pub token: Option<Result<&'a str, &'static str>>,
+    /// The user whose token it must be, if the protocol names one.
+    pub user: Option<&'a str>,
     /// The client certificate, which the handshake has verified.
     pub certificate: Option<&'a Certificate>,
     /// Whether the connection uses TLS.
@@ -64,9 +66,11 @@ pub struct Presented<'a> {
     pub address: Option<IpAddr>,
 }
 
-/// A weakness of a node's security settings or certificates.
+/// A weakness of a node's settings or certificates.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SecurityFinding {
+pub struct NodeWarning {
+    /// The subject: `security` or `kafka`.
+    pub kind: &'static str,
     /// What is wrong.
     pub problem: String,
     /// What to do.
@@ -84,7 +88,7 @@ pub(crate) struct GateState {
     pub(crate) broker: Broker,
     pub(crate) config: AuthConfig,
     pub(crate) denials: Denials,
-    pub(crate) findings: Box<dyn Fn() -> Vec<SecurityFinding> + Send + Sync>,
+    pub(crate) findings: Box<dyn Fn() -> Vec<NodeWarning> + Send + Sync>,
     failure_log: LogLimiter,
 }
 
@@ -95,12 +99,22 @@ fn invalid(reason: &'static str, text: impl Into<String>) -> Failure {
     Failure(reason, text.into(), AccessError::Unauthenticated)
 }
 
+/// The name is not logged, because a client may have put its token into that field.
+fn if_of_user(login: Login, user: Option<&str>) -> Result<Login, Failure> {
+    let Login { principal, credential, .. } = &login;
+    if user.is_some_and(|user| user != principal.as_str()) {
+        let why = format!("the user name must be {principal}, the owner of {credential}");
+        return Err(invalid("unknown", why));
+    }
+    Ok(login)
+}
+
 impl Gate {
     /// Creates the gate of a node. `findings` is called for each description of the cluster.
     pub fn new(
         broker: Broker,
         config: AuthConfig,
-        findings: impl Fn() -> Vec<SecurityFinding> + Send + Sync + 'static,
+        findings: impl Fn() -> Vec<NodeWarning> + Send + Sync + 'static,
     ) -> Self {
         let (denials, failure_log) = (Denials::default(), LogLimiter::default());
         Self(Arc::new(GateState {
@@ -124,7 +138,7 @@ impl Gate {
         self.0.config.enforcement == Enforcement::Require
     }
 
-    /// The caller for a protocol that has no credentials. It has no rights if logins are required.
+    /// The caller of a connection that has not logged in. It has no rights if logins are required.
     #[must_use]
     pub fn anonymous(&self, address: Option<IpAddr>) -> Caller {
         let login = Login {
@@ -141,7 +155,7 @@ impl Gate {
     /// # Errors
     /// `UNAUTHENTICATED` or `CREDENTIAL_EXPIRED`. The reason is counted and logged, but not returned.
     pub async fn authenticate(&self, presented: Presented<'_>) -> Result<Caller, AccessError> {
-        let Presented { token, certificate, address, .. } = presented;
+        let Presented { token, user, certificate, address, .. } = presented;
         let (mechanism, login) = match (self.0.config.enforcement, token, certificate) {
             (Enforcement::Off, ..) | (Enforcement::Accept, None, None) => {
                 return Ok(self.anonymous(address));
@@ -152,6 +166,7 @@ impl Gate {
                 ("none", Err(invalid("missing", "no token and no client certificate")))
             }
         };
+        let login = login.and_then(|login| if_of_user(login, user));
         let caller = login.and_then(|login| self.if_current(login, address));
         caller.map_err(|Failure(reason, why, error)| {
             metrics::auth_failed(mechanism, reason);
@@ -161,6 +176,12 @@ impl Gate {
             }
             error
         })
+    }
+
+    /// Whether a login with this certificate alone would succeed now. Nothing is counted or logged.
+    #[must_use]
+    pub fn accepts(&self, certificate: &Certificate) -> bool {
+        self.certificate_login(certificate).and_then(|login| self.if_current(login, None)).is_ok()
     }
 
     async fn token_login(

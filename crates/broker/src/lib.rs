@@ -25,6 +25,7 @@ pub mod fetch;
 mod gate;
 pub mod health;
 pub mod init_producer;
+mod kafka_addresses;
 pub mod levels;
 pub mod list_offsets;
 pub mod metrics;
@@ -38,7 +39,7 @@ pub mod transfer;
 
 pub use broker::Broker;
 pub use caller::Caller;
-pub use gate::{AuthConfig, CLUSTER_NAME_DEFAULT, Gate, Presented, SecurityFinding};
+pub use gate::{AuthConfig, CLUSTER_NAME_DEFAULT, Gate, NodeWarning, Presented};
 pub use metrics::describe as describe_metrics;
 pub use quipu_consensus::Full;
 pub use quipu_node::error::{self, OperationError, RouteError};

@@ -55,11 +55,10 @@ pub(crate) fn user(global: &Global, verb: UserVerb) -> anyhow::Result<()> {
                     format!("the roles {}", roles.join(", "))
                 };
                 let user = User { name: name.clone(), roles, is_disabled: false };
-                let lacks_admin = !user.roles.iter().any(|role| role == "admin");
+                let roles = user.roles.clone();
                 change(admin, AccessChange::SetUser(user), &format!("user {name} has {listed}"))
                     .await?;
-                let verdict = admin.test_access(Some(&name), "govern").await;
-                if lacks_admin && verdict.is_ok_and(|it| it.reason.contains("of role admin ")) {
+                if governs_without_role(admin, &name, &roles).await.unwrap_or(false) {
                     output::note(&format!(
                         "{name} may still do everything, because it is in auth.admins"
                     ));
@@ -218,6 +217,18 @@ async fn change(admin: &Admin, change: AccessChange, done: &str) -> anyhow::Resu
     output::note(done);
     warn_if_open(admin).await;
     Ok(())
+}
+
+/// Whether a user has `govern` although none of its roles allows it. Only `auth.admins` has that
+/// effect.
+async fn governs_without_role(admin: &Admin, user: &str, roles: &[String]) -> anyhow::Result<bool> {
+    const GOVERN: &str = "govern";
+    if !admin.test_access(Some(user), GOVERN).await?.is_allowed {
+        return Ok(false);
+    }
+    let (all, _) = admin.list_access().await?;
+    let own = all.iter().filter(|role| roles.contains(&role.name));
+    Ok(!own.flat_map(|role| &role.allow).any(|rule| rule == GOVERN))
 }
 
 /// Points out that rules have no effect, so that a user does not rely on them.

@@ -211,7 +211,8 @@ impl Bundle {
         Self(dir.join(format!("user-{ADMIN}")))
     }
 
-    fn ca(&self) -> PathBuf {
+    /// The certificate of the CA.
+    pub(crate) fn ca(&self) -> PathBuf {
         self.0.join("ca.crt")
     }
 

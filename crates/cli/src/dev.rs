@@ -8,10 +8,10 @@ use quipu_server::config::{Config, ConfigError, Layers};
 use uuid::Uuid;
 
 use crate::args::{DevArgs, Global};
-use crate::cert::Ca;
+use crate::cert::{Bundle, Ca};
 use crate::context::Entry;
 use crate::exit::{Failure, USAGE};
-use crate::{canary, context, failpoints, output};
+use crate::{canary, context, failpoints, local, output};
 
 const SCRATCH_PREFIX: &str = "quipu-dev-";
 const ABANDONED_AFTER: Duration = Duration::from_secs(60);
@@ -28,12 +28,12 @@ pub(crate) fn run(global: &Global, args: &DevArgs) -> anyhow::Result<()> {
         Scratch { dir: scratch.dir.with_added_extension("certs"), is_kept: scratch.is_kept };
     let ca = args.secure.then(|| Ca::local(&certs.dir)).transpose()?;
     let mut flags = ca.as_ref().map_or_else(|| Ok(Vec::new()), |ca| ca.local_node(1))?;
-    flags.extend(args.secure.then(|| "listeners.kafka=".to_owned()));
     flags.extend(args.set.iter().cloned());
     let config = config(&scratch.dir, std::env::vars(), &flags)
         .map_err(|error| Failure::with_code(USAGE, error.to_string()))?;
     let servers = config.listeners.client_advertise.clone();
-    let entry = Entry::local(&servers, ca.map(|ca| ca.admin().credentials()));
+    let admin = ca.map(|ca| ca.admin());
+    let entry = Entry::local(&servers, admin.as_ref().map(Bundle::credentials));
     let secure =
         if args.secure { format!("   TLS: CA in {}", certs.dir.display()) } else { String::new() };
     let metrics = config.listeners.metrics;
@@ -49,6 +49,9 @@ pub(crate) fn run(global: &Global, args: &DevArgs) -> anyhow::Result<()> {
             Ok(_) => "quipu --context dev".to_owned(),
             Err(_) => format!("quipu --servers {servers}"),
         };
+        let login = admin
+            .zip(kafka.first())
+            .map(|(admin, address)| local::kafka_login_hint(&quipu, &address.to_string(), &admin));
         let kafka: String = kafka.iter().map(|address| format!("   kafka {address}")).collect();
         output::note(&format!(
             "ready in {:.1}s   clients {servers}{kafka}   metrics http://{metrics}/metrics   \
@@ -56,6 +59,9 @@ pub(crate) fn run(global: &Global, args: &DevArgs) -> anyhow::Result<()> {
              try:  {quipu} pub fees '{{\"amount\":120}}' --create\n      {quipu} sub fees --from start",
             elapsed.as_secs_f64(),
         ));
+        if let Some(login) = login {
+            output::note(&login);
+        }
         match offered {
             Ok(None) => {}
             Ok(Some(current)) => {

@@ -1,5 +1,6 @@
 //! `quipu local`: clusters of real processes on this machine.
 
+mod kafka;
 mod layout;
 mod process;
 mod rolling;
@@ -10,8 +11,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 
 use crate::args::{Format, Global, LOCAL_DIR, LocalNode, LocalVerb, quoted};
+use crate::cert::Bundle;
 use crate::exit::{CONFLICT, Failure, NOT_FOUND};
 use crate::{connect, context, output};
+pub(crate) use kafka::login_hint as kafka_login_hint;
 use layout::{Layout, Node};
 pub(crate) use rolling::restart as rolling_restart;
 
@@ -54,6 +57,13 @@ fn up(
                 return Err(Failure::with_code(CONFLICT, message));
             }
             layout.configure(set)?;
+            // A cluster that an earlier release created has no Kafka ports.
+            if kafka::assign_ports(&layout, kafka::Ports::Usual)? > 0 {
+                output::note(
+                    "added Kafka ports to the settings; a running node opens its port at its next \
+                     start, and Kafka clients also need `quipu cluster upgrade finalize`",
+                );
+            }
             layout
         }
         None => Layout::create(dir, nodes, port, is_secure, set)?,
@@ -70,6 +80,7 @@ fn up(
             layout.certs().display()
         ));
     }
+    show_kafka(&layout);
     let stop = command("down", dir);
     output::note(&format!("ready; this cluster is the current context. Stop it: {stop}"));
     Ok(())
@@ -93,6 +104,17 @@ fn show(node: &Node) {
     ));
 }
 
+fn show_kafka(layout: &Layout) {
+    let servers = layout.nodes.iter().filter_map(kafka::address).collect::<Vec<_>>().join(",");
+    if servers.is_empty() {
+        return;
+    }
+    output::note(&format!("kafka {servers}"));
+    if layout.is_secure {
+        output::note(&kafka::login_hint("quipu", &servers, &Bundle::of_admin(&layout.certs())));
+    }
+}
+
 fn add(dir: &Path, set: &[String]) -> anyhow::Result<()> {
     let mut layout = existing(dir)?;
     let node = layout.add(set)?;
@@ -100,6 +122,7 @@ fn add(dir: &Path, set: &[String]) -> anyhow::Result<()> {
     show(node);
     context::remember(&layout.context_name(), layout.context())?;
     wait_ready(&layout)?;
+    show_kafka(&layout);
     output::note("ready; new topics use it, and existing replicas move at the next rebalance");
     Ok(())
 }
@@ -147,7 +170,10 @@ fn wait_ready(layout: &Layout) -> anyhow::Result<()> {
             );
         }
         match connect::block_on(connect::healthy(&layout.context().target(), &nodes)) {
-            Ok(()) => return Ok(()),
+            Ok(()) => match layout.nodes.iter().find(|node| kafka::is_pending(node)) {
+                None => return Ok(()),
+                Some(node) => last = format!("node {} is still starting", node.id),
+            },
             Err(error) => last = format!("{error:#}"),
         }
         process::poll_pause();
@@ -192,7 +218,7 @@ fn status(global: &Global, dir: &Path) -> anyhow::Result<()> {
             .iter()
             .map(|(node, pid, state)| {
                 serde_json::json!({ "node": node.id, "state": state, "pid": pid,
-                    "client": node.client, "metrics": node.metrics })
+                    "client": node.client, "kafka": kafka::address(node), "metrics": node.metrics })
             })
             .collect();
         return output::json(&rows);
@@ -203,10 +229,11 @@ fn status(global: &Global, dir: &Path) -> anyhow::Result<()> {
             (*state).to_owned(),
             pid.map_or_else(|| "-".to_owned(), |pid| pid.to_string()),
             node.client.to_string(),
+            kafka::address(node).unwrap_or_else(|| "-".to_owned()),
             node.metrics.to_string(),
         ]
     });
-    output::table(&["node", "state", "pid", "clients", "metrics"], rows)
+    output::table(&["node", "state", "pid", "clients", "kafka", "metrics"], rows)
 }
 
 fn one(args: &LocalNode, act: fn(&Node) -> anyhow::Result<()>) -> anyhow::Result<()> {

@@ -24,8 +24,8 @@ mod request;
 
 pub use add_partitions::GrownTopic;
 pub use describe::{
-    ClusterDescription, ConfigEntry, NodeDescription, PartitionChecksum, PartitionDescription,
-    ReplicaDescription, SecurityFinding, ShardDescription, SnapshotReceipt, StorageFull,
+    ClusterDescription, ConfigEntry, NodeDescription, NodeWarning, PartitionChecksum,
+    PartitionDescription, ReplicaDescription, ShardDescription, SnapshotReceipt, StorageFull,
     TopicDescription, Traffic,
 };
 pub use groups::{Group, GroupDescription, GroupMember, GroupOffset, GroupPartition};

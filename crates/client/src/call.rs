@@ -1,9 +1,10 @@
 //! Unary calls: server selection, retries and timeouts.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quipu_proto::v1;
-use quipu_types::{Effect, NodeId, Retry};
+use quipu_types::{Effect, ErrorCode, NodeId, Retry};
 use tokio::time::Instant;
 use tonic::{Response, Status};
 
@@ -72,6 +73,9 @@ answers! {
 impl Shared {
     /// Retries the call until it succeeds, fails permanently, or the client's request timeout
     /// expires. Returns the response and the address of the server that sent it.
+    ///
+    /// During an upgrade, only some nodes may have the method. A call for any node then goes to
+    /// one of them, and fails with `LEVEL_UNSUPPORTED` if there is none.
     pub(crate) async fn call<Q, T, F>(
         &self,
         call: &Call,
@@ -88,12 +92,20 @@ impl Shared {
         let mut target = call.target.clone();
         let mut attempts = 0;
         let mut is_unknown = false;
-        let mut last = None;
+        let mut last: Option<Error> = None;
+        let mut older = BTreeSet::new();
         loop {
             attempts += 1;
-            let now = call.at(target.clone());
-            let Some(tried) = bounded(deadline, self.once(&now, request.clone(), &operation)).await
-            else {
+            let mut called = None;
+            let attempt = async {
+                let address = called.insert(self.address_of(&target).await?).clone();
+                let patience = self.attempt_timeout(call.is_repeatable);
+                Ok::<_, Error>((
+                    self.at(&address, patience, request.clone(), &operation).await?,
+                    address,
+                ))
+            };
+            let Some(tried) = bounded(deadline, attempt).await else {
                 let effect = if call.is_repeatable { Effect::None } else { Effect::Unknown };
                 return Err(call.timed_out(begun, attempts, effect, last));
             };
@@ -103,8 +115,20 @@ impl Shared {
             };
             is_unknown |= error.effect() == Effect::Unknown;
             let stops = is_unknown && !call.is_repeatable;
+            // A call for a group's coordinator or a shard's leader is retried as usual. No metadata
+            // request precedes it, so the response may be that of a proxy that has no route yet.
+            let is_unimplemented = matches!(&error, Error::Transport(it) if it.is_unimplemented)
+                && !matches!(call.target, Target::Node(_));
             let pause = match error.retry() {
                 _ if stops => return Err(error),
+                _ if is_unimplemented && called.is_some() => {
+                    older.extend(called);
+                    let is_redirected = last.is_some_and(|it| matches!(it.retry(), Retry::At(_)));
+                    let may_move = matches!(call.target, Target::Any) && !is_redirected;
+                    let other = self.live_node_except(&older).filter(|_| may_move);
+                    target = Target::Node(other.ok_or_else(|| call.unsupported(&older))?);
+                    backoff::pause(attempts, Duration::ZERO)
+                }
                 Retry::Never => return Err(error),
                 Retry::At(_) if matches!(call.target, Target::Only(_)) => return Err(error),
                 Retry::At(node) => {
@@ -205,6 +229,15 @@ impl Shared {
         asked.clone()
     }
 
+    /// A live node that has none of these addresses.
+    fn live_node_except(&self, addresses: &BTreeSet<String>) -> Option<NodeId> {
+        // The node may have died since the last refresh.
+        self.want_refresh();
+        let view = self.view.load();
+        view.live_nodes()
+            .find(|node| view.nodes.get(node).is_some_and(|it| !addresses.contains(it)))
+    }
+
     async fn address_of(&self, target: &Target) -> Result<String, Error> {
         match target {
             // A request that changes something is not retried if its outcome is unknown, so pick a
@@ -220,8 +253,15 @@ impl Shared {
 }
 
 impl Call {
-    fn at(&self, target: Target) -> Self {
-        Self { target, ..self.clone() }
+    /// The error for a method that the nodes at these addresses do not have.
+    fn unsupported(&self, addresses: &BTreeSet<String>) -> Error {
+        let addresses = Vec::from_iter(addresses.iter().map(String::as_str)).join(", ");
+        let message = format!(
+            "{}: the release that runs at {addresses} is too old for this request: upgrade the \
+             nodes, then run `quipu cluster upgrade finalize`",
+            self.action
+        );
+        Error::local(ErrorCode::LevelUnsupported, message)
     }
 
     fn timed_out(

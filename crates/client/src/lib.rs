@@ -73,9 +73,9 @@ pub use address::{Bootstrap, InvalidBootstrap};
 pub use admin::access::{AccessChange, Denial, Identity, NewToken, Role, Token, User, Verdict};
 pub use admin::{
     Admin, ClusterDescription, ConfigEntry, FinalizedLevel, Group, GroupDescription, GroupMember,
-    GroupOffset, GroupPartition, GrownTopic, NewTopic, NodeChange, NodeDescription, OffsetAt,
-    OffsetFound, PartitionChecksum, PartitionDescription, Policy, ReplicaDescription, ReplicaMove,
-    SecurityFinding, ShardDescription, SnapshotReceipt, StorageFull, TopicChange, TopicDescription,
+    GroupOffset, GroupPartition, GrownTopic, NewTopic, NodeChange, NodeDescription, NodeWarning,
+    OffsetAt, OffsetFound, PartitionChecksum, PartitionDescription, Policy, ReplicaDescription,
+    ReplicaMove, ShardDescription, SnapshotReceipt, StorageFull, TopicChange, TopicDescription,
     Traffic,
 };
 pub use client::{Client, ClientBuilder};

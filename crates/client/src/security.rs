@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use quipu_tls::{ClientFiles, ClientTls, HandshakeError, Stream};
 use quipu_types::Secret;
+use quipu_types::marker::tls::{NOT_OFFERED, TOKEN_EXPOSED};
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -139,10 +140,10 @@ impl Protection {
             match Box::pin(tls.connect(socket, host)).await {
                 Err(HandshakeError::NotTls) if self.settings.accepts_plain => {}
                 Err(HandshakeError::NotTls) => {
-                    return Err(io::Error::other(
-                        "the server does not use TLS: check the port and the node's tls.client, or \
-                         connect with quipu:// and without a CA",
-                    ));
+                    return Err(io::Error::other(format!(
+                        "{NOT_OFFERED}: check the port and the node's tls.client, or connect with \
+                         quipu:// and without a CA"
+                    )));
                 }
                 connected => return connected.map_err(io::Error::other),
             }
@@ -150,10 +151,10 @@ impl Protection {
         }
         let is_local = socket.peer_addr()?.ip().to_canonical().is_loopback();
         if self.settings.token.is_some() && !is_local && !self.settings.is_insecure {
-            return Err(io::Error::other(
-                "the token would cross the network without TLS: connect with quipus://, or pass \
-                 --insecure if the network itself is encrypted",
-            ));
+            return Err(io::Error::other(format!(
+                "{TOKEN_EXPOSED}: connect with quipus://, or pass --insecure if the network itself \
+                 is encrypted"
+            )));
         }
         Ok(Stream::plain(socket))
     }

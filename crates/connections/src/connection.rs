@@ -73,22 +73,6 @@ impl Connection {
         &self.visitor
     }
 
-    /// Writes a response of a protocol other than gRPC. The bytes count as unread until they are
-    /// written, so the port closes the connection if the client stops reading.
-    ///
-    /// Dropping the future may leave a part of the response written.
-    ///
-    /// # Errors
-    /// If the connection is broken, or the port has closed it.
-    pub async fn write_response(&mut self, mut response: impl Buf) -> Result<()> {
-        let handle = self.visitor.clone();
-        while response.has_remaining() {
-            let _unread = handle.unread().track(response.remaining(), handle.clock().monotonic());
-            self.write_all_buf(&mut (&mut response).take(PIECE_BYTES_MAX)).await?;
-        }
-        Ok(())
-    }
-
     /// Records a disconnect by the client if the result indicates one.
     fn noted<T>(&self, polled: Poll<Result<T>>) -> Poll<Result<T>> {
         if let Poll::Ready(Err(error)) = &polled
@@ -131,6 +115,27 @@ impl ConnectionHandle {
     pub fn keep(&self, bytes: usize) -> QueuedRequestGuard {
         self.unfinished(0, bytes);
         QueuedRequestGuard { visitor: self.clone(), bytes }
+    }
+
+    /// Writes a response of a protocol other than gRPC to this connection's `stream`. The bytes
+    /// count as unread until they are written, so the port closes the connection if the client
+    /// stops reading.
+    ///
+    /// Dropping the future may leave a part of the response written.
+    ///
+    /// # Errors
+    /// If the connection is broken, or the port has closed it.
+    pub async fn write_response(
+        &self,
+        stream: &mut (impl AsyncWrite + Unpin),
+        mut response: impl Buf,
+    ) -> Result<()> {
+        while response.has_remaining() {
+            let _unread = self.unread().track(response.remaining(), self.clock().monotonic());
+            stream.write_all_buf(&mut (&mut response).take(PIECE_BYTES_MAX)).await?;
+            stream.flush().await?;
+        }
+        Ok(())
     }
 
     /// Whether the client closed the connection. The client's kernel does so when the client

@@ -5,14 +5,15 @@
 
 use std::time::Duration;
 
-use quipu_tls::{Encryption, FIRST_BYTE, HandshakeError, PortTls, Stream, close_after_reply};
+use quipu_tls::{
+    Encryption, FIRST_BYTE, HandshakeError, PortTls, Stream, TLS_REQUIRED, close_after_reply,
+};
 use tokio::io::{self, AsyncRead, AsyncReadExt, AsyncWrite};
 
 use crate::connection::Connection;
 
-const TLS_REQUIRED: &str =
-    "this port requires TLS: connect with quipus:// and the CA of the cluster";
-const REQUEST_WAIT: Duration = Duration::from_millis(500);
+/// How long a rejection waits for the request that it is meant for.
+const REQUEST_WAIT: Duration = Duration::from_secs(3);
 const PREFACE_BYTES: u64 = 24;
 /// An empty SETTINGS frame, which must be a server's first frame (RFC 9113 §3.4).
 const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
@@ -37,8 +38,13 @@ impl Connection {
         accepted.ok()
     }
 
-    /// Prepares a connection for HTTP/2, with or without TLS. Returns `None` if it was closed.
-    pub(crate) async fn start_http2(self, encryption: Encryption) -> Option<Stream<Self>> {
+    /// Starts a connection with or without TLS. Returns `None` if it was closed. `refuse` gets a
+    /// connection that sent plain text although TLS is required.
+    pub async fn start<F: Future<Output = ()>>(
+        self,
+        encryption: &Encryption,
+        refuse: impl FnOnce(Self) -> F,
+    ) -> Option<Stream<Self>> {
         let Some(tls) = encryption.port() else { return Some(Stream::plain(self)) };
         // A connection that ends before its first byte is a load balancer's probe, and not a failure.
         if self.first_byte().await? == FIRST_BYTE {
@@ -49,10 +55,15 @@ impl Connection {
                 self.peer_addr(),
                 &"the client sent plain text, but tls.client is require",
             );
-            refuse_http2(self, TLS_REQUIRED).await;
+            refuse(self).await;
             return None;
         }
         Some(Stream::plain(self))
+    }
+
+    /// Like [`Self::start`], for HTTP/2.
+    pub(crate) async fn start_http2(self, encryption: Encryption) -> Option<Stream<Self>> {
+        self.start(&encryption, |plain| refuse_http2(plain, TLS_REQUIRED)).await
     }
 }
 
@@ -65,14 +76,17 @@ pub async fn refuse_http2(mut connection: impl AsyncRead + AsyncWrite + Unpin, r
     close_after_reply(connection, &[&SETTINGS[..], &length[1..], &GOAWAY, reason].concat()).await;
 }
 
-/// Reads the client's preface and its frames, up to the start of its first HEADERS frame.
+/// Reads the client's preface and its frames, up to the start of its first DATA frame. HEADERS are
+/// not enough: hyper discards the reason if it arrives before hyper has started to send the body.
 async fn skip_to_request(connection: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
-    const HEADERS: u8 = 1;
+    const DATA: u8 = 0;
     let (mut unread, mut header) = (PREFACE_BYTES, [0; 9]);
-    while header[3] != HEADERS {
+    loop {
         io::copy(&mut (&mut *connection).take(unread), &mut io::sink()).await?;
         connection.read_exact(&mut header).await?;
         unread = u32::from_be_bytes([0, header[0], header[1], header[2]]).into();
+        if header[3] == DATA {
+            return Ok(());
+        }
     }
-    Ok(())
 }

@@ -12,6 +12,11 @@
 //! | Completing | the same generation; a new or changed member starts a rebalance | waits for the leader | accepted | starts a rebalance |
 //! | Stable | the same generation; the leader, or a new or changed member, starts a rebalance | the assignment | accepted | starts a rebalance |
 //!
+//! A *static* member has an instance id. When its process restarts, it joins without a member id
+//! and replaces the member that holds that instance id, whose requests are then rejected as fenced.
+//! In a stable group, it receives the same assignment without a rebalance. A static member that
+//! does not rejoin within the rebalance timeout stays in the group until its session expires.
+//!
 //! This state is not replicated. It exists only in the memory of the coordinating node.
 //!
 //! - Must not know: clocks, randomness, tasks. Times and new member ids are parameters.
@@ -19,7 +24,8 @@
 //!   exactly one response, at the latest when the rebalance timeout has passed.
 //! - Start reading at [`Group`].
 //!
-//! Source: KIP-62 for the rebalance timeout, KIP-134 for the initial delay, KIP-394 for member ids.
+//! Source: KIP-62 for the rebalance timeout, KIP-134 for the initial delay, KIP-394 for member ids,
+//! KIP-345 and KIP-814 for static members.
 
 pub mod consumer;
 mod description;
@@ -32,7 +38,8 @@ pub use description::{Description, MemberDescription, Phase};
 pub use group::Group;
 pub use rejection::Rejection;
 pub use request::{
-    Generation, Identity, Join, Joined, Output, Protocol, Removal, RequestId, SyncRequest, Synced,
+    Generation, Identity, Join, Joined, JoinedMember, Output, Protocol, Removal, RequestId,
+    SyncRequest, Synced,
 };
 
 #[cfg(test)]

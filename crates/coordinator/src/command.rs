@@ -1,6 +1,6 @@
 //! The commands on consumer groups, and their replicated encoding.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quipu_types::{LeaderEpoch, MetadataVersion, Offset, PartitionId, TopicId, TopicName};
@@ -61,6 +61,13 @@ pub enum Command {
         offsets: Vec<(PartitionId, NewOffset)>,
         /// Whether to remove all members first. If false, the group must be empty.
         fence: bool,
+    },
+    /// Deletes positions in topics that no member subscribes to. It needs format level 3.
+    DeleteOffsets {
+        /// The group.
+        group: GroupName,
+        /// The indexes of the partitions, by topic.
+        partitions: BTreeMap<TopicId, BTreeSet<u32>>,
     },
     /// Deletes a group and its positions.
     Delete {
@@ -243,7 +250,7 @@ pub enum Outcome {
     },
     /// Positions were set.
     Reset,
-    /// The group was deleted.
+    /// The group or the positions were deleted.
     Deleted,
     /// The numbers of groups and positions that were deleted.
     Swept {
@@ -276,7 +283,7 @@ impl Command {
             | Self::Confirm { group, .. }
             | Self::Reset { group, .. }
             | Self::Delete { group } => Some(group),
-            Self::Commit { .. } | Self::Sweep { .. } => None,
+            Self::Commit { .. } | Self::DeleteOffsets { .. } | Self::Sweep { .. } => None,
         }
     }
 

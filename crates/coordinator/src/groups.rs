@@ -75,6 +75,12 @@ impl Groups {
                 })?;
                 Ok(Outcome::Reset)
             }
+            Command::DeleteOffsets { group, partitions } => {
+                self.change(now, group, false, |found, name| {
+                    found.delete_offsets(name, &partitions)
+                })?;
+                Ok(Outcome::Deleted)
+            }
             Command::Delete { group } => {
                 self.group(&group)
                     .ok_or_else(|| Refusal::UnknownGroup { group: group.clone() })?

@@ -14,7 +14,8 @@
 //!   partition has at most one owner; the epochs of a group name never decrease, even if the group
 //!   is deleted and re-created.
 //! - A position changes only when the partition's owner commits, or through a commit or reset while
-//!   the group has no members. It is deleted with its group or topic.
+//!   the group has no members. It is deleted with its group or topic, or on request while no member
+//!   subscribes to its topic.
 //! - Start reading at [`Groups::apply`], then [`Group`].
 
 mod assignor;

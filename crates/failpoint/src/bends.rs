@@ -2,4 +2,4 @@
 //! runs the next release.
 
 /// Every name that [`is_bent`](crate::is_bent) is called with, in order.
-pub const BENDS: &[&str] = &["bend.batches.unseen", "bend.level.next"];
+pub const BENDS: &[&str] = &["bend.batches.unseen", "bend.level.next", "bend.level.previous"];

@@ -8,6 +8,7 @@
 //! A group has either classic or native members, never both. An empty group accepts either kind and
 //! keeps its positions.
 
+mod delete_offsets;
 mod offsets;
 mod table;
 mod view;
@@ -33,6 +34,15 @@ pub(crate) use view::ClassicView;
 /// `UnknownMember`, because the coordinator never assigns an invalid id.
 pub fn member_id(given: &str) -> Result<MemberId, GroupError> {
     MemberId::new(given).map_err(|_| Rejection::UnknownMember.into())
+}
+
+/// The ids by which a request names a member.
+#[derive(Clone, Debug)]
+pub struct MemberIds {
+    /// The id that the member received when it joined.
+    pub member: String,
+    /// The instance id of a static member.
+    pub instance: Option<String>,
 }
 
 impl Coordinator {
@@ -73,32 +83,35 @@ impl Coordinator {
     pub fn heartbeat_classic(
         &self,
         group: &str,
-        member: &str,
+        ids: &MemberIds,
         generation: Generation,
     ) -> Result<(), GroupError> {
         let (group, shard) = self.coordinated_with_quorum(group)?;
-        let (member, now) = (member_id(member)?, self.node.clock.monotonic());
+        let (member, now) = (member_id(&ids.member)?, self.node.clock.monotonic());
         self.classic.update((Leadership::of(&shard), &group), |group| {
-            Ok(group.heartbeat(now, &member, generation)?)
+            Ok(group.heartbeat(now, (&member, ids.instance.as_deref()), generation)?)
         })
     }
 
-    /// Removes members from a classic group. Returns one result per member, in order.
+    /// Removes members from a classic group. Returns one result per member, in order. A static
+    /// member may be named by its instance id and an empty member id.
     ///
     /// # Errors
     /// If this node does not coordinate the group.
-    pub fn leave_classic<'a>(
+    pub fn leave_classic(
         &self,
         group: &str,
-        members: impl Iterator<Item = &'a str>,
+        members: &[MemberIds],
     ) -> Result<Vec<Result<(), GroupError>>, GroupError> {
         let (group, shard) = self.coordinated(group)?;
         let (leadership, now) = (Leadership::of(&shard), self.node.clock.monotonic());
-        let leave = |member| {
-            let member = member_id(member)?;
-            self.classic.update((leadership, &group), |group| Ok(group.leave(now, &member)?))
+        let leave = |MemberIds { member, instance }: &MemberIds| {
+            self.classic.update((leadership, &group), |group| match instance.as_deref() {
+                Some(instance) if member.is_empty() => Ok(group.remove_instance(now, instance)?),
+                instance => Ok(group.leave(now, (&member_id(member)?, instance))?),
+            })
         };
-        Ok(members.map(leave).collect())
+        Ok(members.iter().map(leave).collect())
     }
 
     /// The group's shard, if this node leads it and can reach a quorum. Without a quorum, another

@@ -59,11 +59,25 @@ impl Coordinator {
     /// The node that coordinates a group, whether or not the group exists.
     ///
     /// # Errors
-    /// If the name is invalid, or the group's shard has no reachable leader.
+    /// If the name is invalid, or the group's shard has no reachable leader. A leader that cannot
+    /// reach a quorum does not name itself, because another node may have replaced it.
     pub fn find_coordinator(&self, group: &str) -> Result<NodeId, GroupError> {
         let shard = self.node.image().coordinator_shard(GroupName::new(group)?.as_str());
-        let leader = self.node.leader_of(shard.ok_or(GroupError::NotFormed)?);
+        let shard = shard.ok_or(GroupError::NotFormed)?;
+        let has_majority = |shard: Shard| self.node.consensus.has_majority(shard.group());
+        let leader = self.node.leader_of(shard).filter(|leader| {
+            *leader != self.node.id || self.node.shards.get(shard).is_some_and(has_majority)
+        });
         leader.ok_or(GroupError::NotCoordinator { leader: None })
+    }
+
+    /// Whether this node has become the leader of a shard with groups and cannot serve it yet. No
+    /// node lists those groups in the meantime.
+    #[must_use]
+    pub fn is_loading(&self) -> bool {
+        let image = self.node.image();
+        let mut shards = image.slices.iter().filter_map(|shard| self.node.shards.get(*shard));
+        shards.any(|shard| shard.group().leadership().is_some() && !shard.is_ready_leader())
     }
 
     pub(crate) fn inboxes(&self) -> MutexGuard<'_, BTreeMap<ShardId, Inbox>> {

@@ -8,7 +8,7 @@ use quipu_node::error::{
     not_leader_retry,
 };
 use quipu_shard::ControlError;
-use quipu_types::{Effect, ErrorCode, NodeId, PartitionId, Retry};
+use quipu_types::{Effect, ErrorCode, FormatLevel, NodeId, PartitionId, Retry, TopicName};
 
 /// A failure of a group's operation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -105,6 +105,21 @@ pub enum GroupError {
         /// The kind of its members: "Kafka" or "Quipu".
         members: &'static str,
     },
+    /// A position cannot be deleted while the group reads its topic.
+    #[error("a member of the group subscribes to topic {topic}: stop it first")]
+    Subscribed {
+        /// The topic.
+        topic: TopicName,
+    },
+    /// The command belongs to a format level that the cluster has not reached.
+    #[error(
+        "this requires format level {required}: upgrade all nodes, then run `quipu cluster upgrade \
+         finalize`"
+    )]
+    LevelRequired {
+        /// The level that introduced the command.
+        required: FormatLevel,
+    },
     /// The node, or the share of one client host, has no memory left for classic groups.
     #[error("the memory for the groups of Kafka clients is used up: retry when members have left")]
     MemoryFull,
@@ -180,6 +195,8 @@ impl OperationError for GroupError {
             }
             Self::Refused(refusal) => (refusal.code(), Effect::None, refusal.retry()),
             Self::Classic(rejection) => (rejection.code(), Effect::None, Retry::Never),
+            Self::Subscribed { .. } => (ErrorCode::GroupNotEmpty, Effect::None, Retry::Never),
+            Self::LevelRequired { .. } => (ErrorCode::LevelUnsupported, Effect::None, Retry::Never),
             Self::MemoryFull => (ErrorCode::Overloaded, Effect::None, Retry::After(RETRY_LATER)),
             Self::Control(error) => {
                 let code = match error {
@@ -229,6 +246,8 @@ impl OperationError for GroupError {
             | Self::NotFormed
             | Self::Refused(_)
             | Self::Classic(_)
+            | Self::Subscribed { .. }
+            | Self::LevelRequired { .. }
             | Self::MemoryFull
             | Self::Control(_)
             | Self::Unconfirmed(_) => Vec::new(),

@@ -81,7 +81,12 @@ impl Keeper {
             self.led = Some(LeaderState { term, since, ticked: now, swept: now, image });
         }
         let is_native = |group: &GroupName| has_native_members(&self.shard, group);
-        self.coordinator.classic.expire(Leadership::of(&self.shard), now, is_new, is_native);
+        let (classic, leadership) = (&self.coordinator.classic, Leadership::of(&self.shard));
+        if self.coordinator.node.consensus.has_majority(self.shard.group()) {
+            classic.expire(leadership, now, is_new, is_native);
+        } else {
+            classic.suspend(leadership, now);
+        }
         self.expire(now, is_new).await;
         self.refresh().await;
         let Some(led) = &mut self.led else { return };

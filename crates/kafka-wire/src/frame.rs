@@ -74,6 +74,13 @@ pub struct Frame {
 }
 
 impl Frame {
+    /// A frame of length 0.
+    pub fn empty() -> Self {
+        let mut frame = Self::default();
+        frame.push(Bytes::from_static(&[0; 4]));
+        frame
+    }
+
     pub(crate) fn push(&mut self, buffer: Bytes) {
         if !buffer.is_empty() {
             self.remaining += buffer.len();

@@ -100,12 +100,11 @@ apis! {
         CoordinatorNotAvailable, InvalidGroupId, GroupAuthorizationFailed, InvalidRequest,
         TransactionalIdAuthorizationFailed,
     ];
-    // Version 5 promises static membership (KIP-345).
-    JoinGroup = 11, "kafka_join_group", versions 0..=4, flexible 6, errors [
+    JoinGroup = 11, "kafka_join_group", versions 0..=9, flexible 6, errors [
         CoordinatorLoadInProgress, CoordinatorNotAvailable, NotCoordinator,
         InconsistentGroupProtocol, InvalidGroupId, UnknownMemberId, InvalidSessionTimeout,
-        RebalanceInProgress, GroupAuthorizationFailed, UnsupportedVersion, MemberIdRequired,
-        GroupMaxSizeReached, FencedInstanceId,
+        RebalanceInProgress, GroupAuthorizationFailed, UnsupportedVersion, InvalidRequest,
+        MemberIdRequired, GroupMaxSizeReached, FencedInstanceId,
     ];
     Heartbeat = 12, "kafka_heartbeat", versions 0..=4, flexible 4, errors [
         CoordinatorNotAvailable, NotCoordinator, IllegalGeneration, InvalidGroupId, UnknownMemberId,
@@ -127,6 +126,10 @@ apis! {
     ListGroups = 16, "kafka_list_groups", versions 0..=5, flexible 3, errors [
         CoordinatorLoadInProgress, CoordinatorNotAvailable,
     ];
+    // librdkafka turns SASL off if version 0 is missing. No version is flexible.
+    SaslHandshake = 17, "kafka_sasl_handshake", versions 0..=1, flexible 2, errors [
+        UnsupportedSaslMechanism, IllegalSaslState,
+    ];
     ApiVersions = 18, "kafka_api_versions", versions 0..=4, flexible 3, errors [
         UnsupportedVersion, InvalidRequest,
     ];
@@ -139,6 +142,10 @@ apis! {
         UnknownTopicOrPartition, RequestTimedOut, InvalidTopicException, TopicAuthorizationFailed,
         InvalidRequest, UnknownTopicId,
     ];
+    DeleteRecords = 21, "kafka_delete_records", versions 0..=2, flexible 2, errors [
+        OffsetOutOfRange, UnknownTopicOrPartition, NotLeaderOrFollower, RequestTimedOut,
+        TopicAuthorizationFailed,
+    ];
     InitProducerId = 22, "kafka_init_producer_id", versions 0..=5, flexible 2, errors [
         CoordinatorLoadInProgress, CoordinatorNotAvailable, NotCoordinator,
         ClusterAuthorizationFailed, InvalidRequest, InvalidProducerEpoch,
@@ -148,8 +155,33 @@ apis! {
         UnknownTopicOrPartition, RequestTimedOut, InvalidTopicException, TopicAuthorizationFailed,
         ClusterAuthorizationFailed, InvalidRequest,
     ];
+    AlterConfigs = 33, "kafka_alter_configs", versions 0..=2, flexible 2, errors [
+        UnknownTopicOrPartition, RequestTimedOut, InvalidTopicException, TopicAuthorizationFailed,
+        InvalidConfig, InvalidRequest,
+    ];
     DescribeLogDirs = 35, "kafka_describe_log_dirs", versions 1..=4, flexible 2, errors [
         ClusterAuthorizationFailed, KafkaStorageError,
+    ];
+    SaslAuthenticate = 36, "kafka_sasl_authenticate", versions 0..=2, flexible 2, errors [
+        IllegalSaslState, SaslAuthenticationFailed,
+    ];
+    CreatePartitions = 37, "kafka_create_partitions", versions 0..=3, flexible 2, errors [
+        UnknownTopicOrPartition, RequestTimedOut, InvalidTopicException, TopicAuthorizationFailed,
+        InvalidPartitions, InvalidReplicationFactor, InvalidReplicaAssignment, InvalidRequest,
+    ];
+    DeleteGroups = 42, "kafka_delete_groups", versions 0..=2, flexible 2, errors [
+        NotCoordinator, InvalidGroupId, GroupAuthorizationFailed, NonEmptyGroup, GroupIdNotFound,
+    ];
+    IncrementalAlterConfigs = 44, "kafka_incremental_alter_configs",
+    versions 0..=1, flexible 1, errors [
+        UnknownTopicOrPartition, RequestTimedOut, InvalidTopicException, TopicAuthorizationFailed,
+        InvalidConfig, InvalidRequest,
+    ];
+    // It has no flexible version.
+    OffsetDelete = 47, "kafka_offset_delete", versions 0..=0, flexible 1, errors [
+        UnknownTopicOrPartition, NotCoordinator, InvalidGroupId, TopicAuthorizationFailed,
+        GroupAuthorizationFailed, InvalidRequest, NonEmptyGroup, GroupIdNotFound,
+        GroupSubscribedToTopic,
     ];
     // Without it, the Java client cannot ask for the permitted operations, and kafka-ui fails.
     // Version 1 promises the addresses of controllers (KIP-919).
@@ -167,6 +199,11 @@ impl ApiKey {
         Self::ALL.iter().copied().find(|api| api.key() == key)
     }
 
+    /// Whether a client may send this request before it has logged in.
+    pub const fn precedes_login(self) -> bool {
+        matches!(self, Self::ApiVersions | Self::SaslHandshake | Self::SaslAuthenticate)
+    }
+
     /// The largest request, in bytes, without the four bytes of its length.
     pub const fn frame_bytes_max(self) -> usize {
         if matches!(self, Self::Produce) {
@@ -175,6 +212,8 @@ impl ApiKey {
         } else if matches!(self, Self::SyncGroup) {
             // The assignments of all members of a group.
             8 << 20
+        } else if self.precedes_login() {
+            64 << 10
         } else {
             4 << 20
         }

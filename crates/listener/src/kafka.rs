@@ -1,8 +1,8 @@
 //! The Kafka port, which serves unmodified Kafka clients. `docs/reference/kafka.md` lists its APIs.
 //!
-//! `server` accepts connections. `connection` reads one request with `frame`, passes it to
-//! `dispatch`, and writes the response before it reads the next request. Each API has one handler
-//! that validates the request, calls the broker and builds the response. `error_map` converts
+//! `server` accepts connections. `connection` reads each request with `frame`, checks with `login`
+//! that the client may send it, passes it to `dispatch`, and writes the responses in request order.
+//! Each API has one handler that validates the request, calls the broker and builds the response. `error_map` converts
 //! errors to Kafka's codes, and `config_map` converts topic settings.
 //!
 //! The port reports no leader epochs (KIP-320) and creates no fetch sessions (KIP-227). Clients
@@ -10,11 +10,14 @@
 //! high watermark.
 
 mod address;
+mod alter_configs;
 mod api_versions;
 mod call;
 mod closed;
 mod config_map;
 mod connection;
+mod create_partitions;
+mod delete_records;
 mod describe_configs;
 mod dispatch;
 mod env;
@@ -28,6 +31,7 @@ mod init_producer;
 mod list_offsets;
 mod log;
 mod log_dirs;
+mod login;
 mod metadata;
 mod produce;
 mod reference;

@@ -15,7 +15,9 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::identity::Founder;
-use crate::image::{NodeState, PlannedMoves, ReplicaMove, ShardRecord, TopicRecord};
+use crate::image::{
+    KafkaAddresses, NodeState, PlannedMoves, ReplicaMove, ShardRecord, TopicRecord,
+};
 use crate::placement::Rule;
 use crate::policy::{Policy, TopicPattern};
 use crate::refusal::Refusal;
@@ -178,6 +180,13 @@ pub enum Command {
     ExpelNode {
         /// The node.
         node: NodeId,
+    },
+    /// Replaces the Kafka addresses of a registered node. Requires format level 3.
+    AdvertiseKafka {
+        /// The node.
+        node: NodeId,
+        /// Empty if the node has no Kafka port.
+        addresses: KafkaAddresses,
     },
 }
 

@@ -23,6 +23,7 @@ use crate::state_machine::{self, State};
 use crate::topic_config::Setting;
 
 mod access;
+mod kafka;
 mod topics;
 
 /// Pause between attempts: much shorter than an election, much longer than a round trip.

@@ -15,7 +15,7 @@ use crate::topic_config::{ConfigKey, TopicConfig, majority};
 
 mod node;
 
-pub use node::{NodeRecord, NodeState, Rebuilt};
+pub use node::{KafkaAddresses, NodeRecord, NodeState, Rebuilt};
 
 /// Default replication factor of a topic, if there are enough nodes.
 pub(crate) const REPLICATION_DEFAULT: u8 = 3;
@@ -44,6 +44,8 @@ pub struct Image {
     pub expelled: BTreeSet<NodeId>,
     /// Roles, users and tokens.
     pub access: Arc<quipu_access::Directory>,
+    /// The registered nodes that have a Kafka port.
+    pub kafka: BTreeMap<NodeId, KafkaAddresses>,
     /// Planned replica moves.
     pub planned: PlannedMoves,
     /// The shard of each coordinator slice. Consumer groups are hashed by name to a fixed number of

@@ -6,17 +6,20 @@
 //! anything else. A node writes the formats of a level only after it has recorded that level in
 //! `VERSION`.
 
-use quipu_types::LevelRange;
+use quipu_types::{FormatLevel, LevelRange};
 
 pub(crate) mod keeper;
 
-/// The levels that this node reads and writes. Tests can make a node claim the next release's
-/// level.
+/// The levels that this node reads and writes. Tests can make a node claim the level of the next
+/// or the previous release.
 #[must_use]
 pub fn own() -> LevelRange {
     let own = LevelRange::OWN;
     if quipu_failpoint::is_bent("bend.level.next") {
         return LevelRange { max: own.max.next(), ..own };
+    }
+    if quipu_failpoint::is_bent("bend.level.previous") {
+        return LevelRange { max: FormatLevel::new(own.max.get() - 1), ..own };
     }
     own
 }

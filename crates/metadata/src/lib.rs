@@ -51,8 +51,8 @@ pub use error::MetadataError;
 pub use handle::{Metadata, PolicyChange};
 pub use identity::{Founder, Identity, IdentityError};
 pub use image::{
-    Image, NodeRecord, NodeState, PartitionMove, PlannedMoves, Rebuilt, ReplicaMove, ShardRecord,
-    TopicRecord,
+    Image, KafkaAddresses, NodeRecord, NodeState, PartitionMove, PlannedMoves, Rebuilt,
+    ReplicaMove, ShardRecord, TopicRecord,
 };
 pub use majority::MissingVoters;
 pub use metrics::describe as describe_metrics;

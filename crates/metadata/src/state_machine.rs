@@ -138,6 +138,10 @@ pub fn apply(
             levels::require(&state.image, FormatLevel::ACCESS)?;
             nodes::expel(state, node)?
         }
+        Command::AdvertiseKafka { node, addresses } => {
+            levels::require(&state.image, FormatLevel::KAFKA)?;
+            nodes::advertise_kafka(&mut state.image, node, addresses)?
+        }
         Command::FinalizeLevel { level } => {
             return levels::finalize(&mut state.image, version, level);
         }

@@ -113,6 +113,8 @@ pub struct KafkaListener {
 pub struct KafkaConfig {
     /// Whether a missing topic is created when a client first uses it.
     pub creates_topics: bool,
+    /// The number of partitions of a topic whose creator does not choose one.
+    pub default_partitions: u32,
     /// How long an empty group waits for more members before its first assignment.
     pub group_initial_delay: Duration,
 }

@@ -9,7 +9,8 @@ use anyhow::{Context, bail};
 use jiff::{SignedDuration, Timestamp};
 use metrics::{counter, gauge};
 use quipu_access::Digest;
-use quipu_broker::{AuthConfig, Broker, Gate, SecurityFinding};
+use quipu_broker::{AuthConfig, Broker, Gate, NodeWarning};
+use quipu_metadata::KafkaAddresses;
 use quipu_runtime::{Clock, OnExit, TaskGroup, run_blocking};
 use quipu_tls::{Encryption, FileError, PortTls, Usage};
 use quipu_types::Enforcement;
@@ -49,7 +50,7 @@ pub(crate) fn describe() {
 /// The loaded security settings of a node. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Security {
-    /// TLS on the client port.
+    /// TLS on the client port and the Kafka ports.
     pub client: Encryption,
     /// TLS between nodes.
     pub peer: Encryption,
@@ -91,7 +92,12 @@ impl Security {
             Ok(if *is_required { Encryption::Require(tls) } else { Encryption::Accept(tls) })
         };
         let advertised = config.listeners.client_advertise.rsplit_once(':');
-        let hosts = advertised.map(|(host, _)| host.to_owned()).into_iter().collect();
+        let kafka = config
+            .listeners
+            .kafka
+            .iter()
+            .map(|port| port.advertise.clone().unwrap_or_else(|| port.address.into()).host);
+        let hosts = advertised.map(|(host, _)| host.to_owned()).into_iter().chain(kafka).collect();
         let usage = Usage::Clients { hosts, requires_certificate: settings.requires_certificate };
         let client = load("client", &settings.client, usage)?;
         let usage = Usage::Peers { node: config.node.id, names: settings.auth.node_names.clone() };
@@ -125,12 +131,16 @@ impl Security {
     }
 
     /// The gate through which clients reach the broker.
-    pub(crate) fn gate(&self, config: &Config, broker: &Broker) -> Gate {
-        let (of_settings, ports, clock) =
-            (findings(config), self.ports.clone(), broker.clock().clone());
+    pub(crate) fn gate(&self, config: &Config, broker: &Broker, kafka: KafkaAddresses) -> Gate {
+        let (of_settings, ports, broker) = (findings(config), self.ports.clone(), broker.clone());
         Gate::new(broker.clone(), self.auth.clone(), move || {
-            let of_files = ports.iter().flat_map(|port| port.findings(now(&clock)));
-            of_settings.iter().cloned().chain(of_files).collect()
+            let of_files = ports.iter().flat_map(|port| port.findings(now(broker.clock())));
+            of_settings
+                .iter()
+                .cloned()
+                .chain(of_files)
+                .chain(broker.kafka_warnings(&kafka))
+                .collect()
         })
     }
 }
@@ -172,7 +182,7 @@ impl Watched {
         }
     }
 
-    fn findings(&self, now: Timestamp) -> Vec<SecurityFinding> {
+    fn findings(&self, now: Timestamp) -> Vec<NodeWarning> {
         let name = self.name;
         let rejected = self.rejected.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let mut findings = Vec::from_iter(rejected.map(|error| {
@@ -209,18 +219,19 @@ impl Watched {
     }
 }
 
-fn warning(problem: String, advice: &str) -> SecurityFinding {
-    SecurityFinding { problem, advice: advice.to_owned(), is_accepted: false }
+fn warning(problem: String, advice: &str) -> NodeWarning {
+    NodeWarning { kind: "security", problem, advice: advice.to_owned(), is_accepted: false }
 }
 
 /// The listeners that other machines can use without TLS or without logging in.
 fn unprotected(config: &Config) -> Option<String> {
     let (listeners, security) = (&config.listeners, &config.security);
+    let protects_clients = security.requires_tls() && security.requires_login();
     let ports = [
-        ("client", listeners.client, security.requires_tls() && security.requires_login()),
+        ("client", listeners.client, protects_clients),
         ("peer", listeners.peer, security.peer.as_ref().is_some_and(|port| port.is_required)),
     ];
-    let kafka = listeners.kafka.iter().map(|port| (port.name, port.address, false));
+    let kafka = listeners.kafka.iter().map(|port| (port.name, port.address, protects_clients));
     let is_open = |(_, address, is_protected): &(_, SocketAddr, bool)| {
         !is_protected && !address.ip().to_canonical().is_loopback()
     };
@@ -233,7 +244,7 @@ fn unprotected(config: &Config) -> Option<String> {
 }
 
 /// The weaknesses of a node's settings.
-fn findings(config: &Config) -> Vec<SecurityFinding> {
+fn findings(config: &Config) -> Vec<NodeWarning> {
     let security = &config.security;
     let accepts = |port: &Option<PortConfig>| port.as_ref().is_some_and(|port| !port.is_required);
     let settings = [
@@ -250,7 +261,8 @@ fn findings(config: &Config) -> Vec<SecurityFinding> {
              new, set require and restart the nodes one at a time",
         )];
     }
-    Vec::from_iter(unprotected(config).map(|problem| SecurityFinding {
+    Vec::from_iter(unprotected(config).map(|problem| NodeWarning {
+        kind: "security",
         problem,
         advice: format!(
             "any client that reaches such a port can read and delete all data: see {GUIDE}"
@@ -283,12 +295,6 @@ pub(crate) fn check_exposure(config: &Config) -> anyhow::Result<()> {
     if has("VERSION") && !has(CHECKED) {
         tracing::warn!("{problem}: see {GUIDE}, or accept the risk with listeners.insecure = true");
         return Ok(());
-    }
-    if config.listeners.kafka.iter().any(|port| !port.address.ip().to_canonical().is_loopback()) {
-        bail!(
-            "{problem}, and so could read and delete all data. The Kafka port has neither TLS nor \
-             logins: keep it on loopback, or accept the risk with listeners.insecure = true"
-        );
     }
     let (node, advertised) = (config.node.id, &config.listeners.client_advertise);
     let host = advertised.rsplit_once(':').map_or(advertised.as_str(), |(host, _)| host);

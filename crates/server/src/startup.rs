@@ -120,6 +120,11 @@ pub(crate) async fn start(
     };
     let metadata = bootstrap.run(|phase| progress.enter(phase)).await?;
 
+    let addresses = kafka::addresses(&kafka_ports);
+    let publishing =
+        metadata.clone().advertise_kafka(config.node.id, addresses.clone(), clock.clone());
+    tasks.spawn("kafka-addresses", OnExit::Log, publishing);
+
     progress.enter("opening shards");
     let checkpointing = tasks.child("checkpoints");
     let shards = Shards::new();
@@ -154,10 +159,11 @@ pub(crate) async fn start(
     broker.add_health_check(move || ports.iter().filter_map(PortState::problem).collect());
     let (requests, spans) = spans::start(&config.tracing, config.node.id)?;
     let kafka = kafka_ports.iter().map(|(_, config)| config.advertised.clone()).collect();
-    let gate = security.gate(config, &broker);
+    let gate = security.gate(config, &broker, addresses);
     for (port, config) in kafka_ports {
         let (gate, memory, spans) = (gate.clone(), memory.clone(), requests.clone());
-        quipu_listener::kafka::serve(port, KafkaEnv { gate, memory, spans, config }, &listeners);
+        let env = KafkaEnv { gate, encryption: security.client.clone(), memory, spans, config };
+        quipu_listener::kafka::serve(port, env, &listeners);
     }
     quipu_listener::serve((client_port, security.client), gate, memory, requests, &listeners)?;
     progress.finish(broker.clone());

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use quipu_kafka_wire::ApiRequest;
+use quipu_kafka_wire::api::ApiVersionsRequest;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -56,16 +57,24 @@ impl KafkaConnection {
     /// # Errors
     /// If the connection is closed, or the response is late, invalid or that of another request.
     pub async fn receive<R: ApiRequest>(&mut self, version: i16, id: i32) -> Result<R::Response> {
-        let reading = async {
-            let mut frame = vec![0; usize::try_from(self.socket.read_i32().await?)?];
-            self.socket.read_exact(&mut frame).await?;
-            anyhow::Ok(frame)
-        };
         let context = || format!("read the response to {}", R::API.name());
-        let frame = timeout(WAIT, reading).await.with_context(context)?.with_context(context)?;
+        let frame = self.read_frame().await.with_context(context)?;
         let (found, response) = R::decode_response(version, frame.into())?;
         ensure!(found == id, "the response has correlation id {found} instead of {id}");
         Ok(response)
+    }
+
+    /// Reads the next frame, and returns it without its length.
+    ///
+    /// # Errors
+    /// If the connection is closed, or the frame is late.
+    pub async fn read_frame(&mut self) -> Result<Vec<u8>> {
+        let reading = async {
+            let mut frame = vec![0; usize::try_from(self.socket.read_i32().await?)?];
+            self.socket.read_exact(&mut frame).await?;
+            Ok(frame)
+        };
+        timeout(WAIT, reading).await?
     }
 
     /// Sends arbitrary bytes.
@@ -82,6 +91,17 @@ impl KafkaConnection {
     /// If the connection is closed.
     pub async fn finish(&mut self) -> Result<()> {
         Ok(self.socket.shutdown().await?)
+    }
+
+    /// Checks that the node serves no further request. Unlike [`Self::closed`], this does not pass
+    /// when a connection without a login only times out.
+    ///
+    /// # Errors
+    /// As [`Self::closed`].
+    pub async fn is_refused(mut self) -> Result<()> {
+        // The write fails if the connection has been reset.
+        let _ = self.send(0, &ApiVersionsRequest::default()).await;
+        self.closed().await
     }
 
     /// Waits until the node closes the connection.

@@ -19,6 +19,7 @@ pub mod metrics;
 mod network;
 mod node;
 pub mod replicas;
+mod shared;
 pub mod signal;
 mod until;
 
@@ -30,6 +31,7 @@ pub use kafka::KafkaConnection;
 pub use ledger::{Ledger, Verdict, read_all};
 pub use network::Network;
 pub use node::{NodeProcess, failpoints_of, quipu_binary};
+pub use shared::SharedCluster;
 pub use until::until;
 
 /// The directory of the package under test, determined at run time. The compile-time path could be

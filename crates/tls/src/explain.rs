@@ -2,6 +2,7 @@
 
 use std::io;
 
+use quipu_types::marker::tls::HANDSHAKE;
 use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 
 /// Why a TLS connection could not be established.
@@ -11,7 +12,7 @@ pub enum HandshakeError {
     #[error("the other side does not use TLS")]
     NotTls,
     /// Any other failure, with a remedy if one is known.
-    #[error("TLS handshake: {0}")]
+    #[error("{HANDSHAKE}: {0}")]
     Failed(io::Error),
 }
 

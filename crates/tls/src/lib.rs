@@ -29,6 +29,7 @@ pub use files::{FileError, Files, read_certificates};
 pub use grpc::{Connector, tcp};
 pub use names::{PeerNames, WrongName};
 pub use port::{Encryption, PortTls, Usage};
+pub use quipu_types::marker::tls::REQUIRED as TLS_REQUIRED;
 pub use stream::{Rejection, Session, Stream, close_after_reply};
 
 /// The first byte of every TLS connection: the content type of a handshake record (RFC 8446 §5.1).

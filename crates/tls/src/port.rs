@@ -344,7 +344,7 @@ fn check_for_clients(
         if !is_loopback && verify_server_name(&parsed, &name).is_err() {
             return Err(format!(
                 "clients connect to {host}, but the certificate is for {}: issue it again with \
-                 --host {host}, or correct listeners.client-advertise",
+                 --host {host}, or correct the advertised address",
                 listed(&certificate.hosts())
             ));
         }

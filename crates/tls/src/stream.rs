@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use arc_swap::cache::Cache;
 use arc_swap::{ArcSwap, ArcSwapOption};
+use quipu_types::marker::tls::HANDSHAKE;
 use rustls::CertificateError::{BadSignature, Revoked, UnknownIssuer};
 use rustls::Error;
 use rustls::pki_types::UnixTime;
@@ -182,7 +183,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<S> {
                 let read = read.map_err(explained);
                 if let Some(Rejection(reason)) = encrypted.rejection.take() {
                     let error = read.as_ref().err();
-                    reason.store(error.map(|error| format!("TLS handshake: {error}").into()));
+                    reason.store(error.map(|error| format!("{HANDSHAKE}: {error}").into()));
                 }
                 Poll::Ready(read)
             }

@@ -143,3 +143,54 @@ async fn revoking_a_certificate_ends_its_open_connections() {
     std::fs::write(&crl, &list).unwrap();
     assert!(reload(&server, now).unwrap_err().reason.contains("older"));
 }
+
+/// A root CA, and an intermediate CA that it has signed.
+fn root_and_intermediate() -> (Issued, Issued) {
+    use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, SanType};
+    let [(root, root_key), (middle, middle_key)] = ["root", "intermediate"].map(|name| {
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, name);
+        params.subject_alt_names = vec![SanType::URI("spiffe://prod".try_into().unwrap())];
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        (params, KeyPair::generate().unwrap())
+    });
+    let certificate = root.self_signed(&root_key).unwrap().pem();
+    let issued = Issued { certificate, key: root_key.serialize_pem() };
+    let certificate = middle.signed_by(&middle_key, &Issuer::new(root, root_key)).unwrap().pem();
+    (issued, Issued { certificate, key: middle_key.serialize_pem() })
+}
+
+#[tokio::test]
+async fn a_certificate_of_an_intermediate_ca_is_accepted_only_with_its_chain() {
+    let (dir, now) = (tempfile::tempdir().unwrap(), Timestamp::now());
+    let (root, intermediate) = root_and_intermediate();
+    let ca = (root, Authority::open(&intermediate).unwrap());
+    let [one, two] = [1, 2].map(|node| write_node(dir.path(), &ca, node));
+    let error = PortTls::load(one.clone(), peers(1, "prod"), now).unwrap_err();
+    assert!(error.reason.contains("intermediate certificates"), "{error}");
+    for Files { certificate, .. } in [&one, &two] {
+        let own = std::fs::read_to_string(certificate).unwrap();
+        std::fs::write(certificate, own + &intermediate.certificate).unwrap();
+    }
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let sockets = async || {
+        let socket = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        (listener.accept().await.unwrap().0, socket)
+    };
+    let expected = Some(read_certificates(&two.certificate).unwrap().remove(0));
+
+    let server = PortTls::load(one.clone(), peers(1, "prod"), now).unwrap();
+    let peer = PortTls::load(two.clone(), peers(2, "prod"), now).unwrap();
+    let (near, far) = sockets().await;
+    let (accepted, _) = tokio::try_join!(server.accept(near), peer.dial(far, EXCHANGE)).unwrap();
+    assert_eq!(accepted.session().unwrap().certificate, expected);
+
+    let clients = Usage::Clients { hosts: Vec::new(), requires_certificate: true };
+    let server = PortTls::load(one, clients, now).unwrap();
+    let certificate = Some((two.certificate, two.key));
+    let client = ClientTls::load(ClientFiles { ca: two.ca, trusts_system: false, certificate });
+    let (client, (near, far)) = (client.unwrap(), sockets().await);
+    let (accepted, _) =
+        tokio::try_join!(server.accept(near), client.connect(far, "localhost")).unwrap();
+    assert_eq!(accepted.session().unwrap().certificate, expected);
+}

@@ -14,6 +14,9 @@ use std::fmt::Write;
 /// members.
 pub const GROUP: &str = "quipu.dlq";
 
+/// The default dead-letter topic of a topic has the topic's name followed by this suffix.
+pub const TOPIC_SUFFIX: &str = ".dlq";
+
 /// The set of settled offsets in one partition of a dead-letter topic.
 ///
 /// ```

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 /// The oldest level this release reads and writes.
 pub const MIN_LEVEL: FormatLevel = FormatLevel::FIRST;
 /// The newest level this release reads and writes.
-pub const LEVEL: FormatLevel = FormatLevel::ACCESS;
+pub const LEVEL: FormatLevel = FormatLevel::KAFKA;
 
 /// Identifies a set of formats. Persisted; never reuse a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -26,6 +26,8 @@ impl FormatLevel {
     pub const FIRST: Self = Self(1);
     /// Adds users, roles, tokens and expelled nodes to the metadata.
     pub const ACCESS: Self = Self(2);
+    /// Adds what Kafka clients need from a cluster, such as the Kafka addresses of its nodes.
+    pub const KAFKA: Self = Self(3);
 
     /// Wraps a level.
     #[must_use]

@@ -107,6 +107,8 @@ pub const CLASSIC_PROTOCOLS_MAX: usize = 16;
 /// Maximum length of a protocol type or a protocol name in a classic group. It is enough for a Java
 /// class name.
 pub const CLASSIC_PROTOCOL_NAME_BYTES_MAX: usize = 255;
+/// Maximum length of the instance id of a static member in a classic group (Kafka's limit).
+pub const CLASSIC_INSTANCE_ID_BYTES_MAX: usize = 249;
 /// Maximum memory of one classic group: its members, their subscriptions and their assignments. The
 /// group's leader receives all subscriptions in one response.
 pub const CLASSIC_GROUP_BYTES_MAX: usize = 64 << 20;

@@ -1,8 +1,8 @@
 //! The fragments of error and health messages that programs match on.
 //!
-//! A peer's rejection and a node's health problems travel as plain text. The code that writes such
-//! a message and the code that acts on it use the same constant from this module. No other code may
-//! depend on the text of a message.
+//! A peer's rejection, a node's health problems and TLS failures travel as plain text. The code that
+//! writes such a message and the code that acts on it use the same constant from this module. No
+//! other code may depend on the text of a message.
 
 /// Parts of the message with which a node rejects a peer. Nodes of other releases match them, so
 /// their values must never change.
@@ -44,6 +44,22 @@ pub mod problem {
     pub const NOT_REGISTERED: &str = "not registered in the cluster yet";
     /// Separates the reason why a shard stopped from the remedy.
     pub const REMEDY: &str = ". Remedy: ";
+}
+
+/// Parts of the messages for connections that fail because of TLS settings. These messages reach
+/// the client as the text of an HTTP/2 frame or of a gRPC status.
+pub mod tls {
+    /// Prefix: the handshake failed, or the server rejected the client's certificate.
+    pub const HANDSHAKE: &str = "TLS handshake";
+    /// A port's response to a client without TLS. Clients of other releases match it.
+    pub const REQUIRED: &str =
+        "this port requires TLS: connect with quipus:// and the CA of the cluster";
+    /// Prefix: the client uses TLS, but the server does not.
+    pub const NOT_OFFERED: &str = "the server does not use TLS";
+    /// Prefix: the client refuses to send its token in plain text.
+    pub const TOKEN_EXPOSED: &str = "the token would cross the network without TLS";
+    /// All of the above.
+    pub const ALL: [&str; 4] = [HANDSHAKE, REQUIRED, NOT_OFFERED, TOKEN_EXPOSED];
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use quipu_client::{
     Record, Result, Start, TopicPartition, framework,
 };
 use quipu_types::ErrorCode;
-use quipu_types::dead_letters::{GROUP, Settled};
+use quipu_types::dead_letters::{GROUP, Settled, TOPIC_SUFFIX};
 use quipu_types::limits::OFFSET_METADATA_BYTES_MAX;
 use serde::Serialize;
 
@@ -198,7 +198,7 @@ impl DeadLetters {
         let mut shared = BTreeSet::new();
         for letter in letters.iter().filter(|_| !matches!(audience, Audience::Topic(_))) {
             let Record { topic, partition, offset, .. } = &letter.record;
-            let owner = topic.strip_suffix(".dlq").zip(letter.topic.as_deref());
+            let owner = topic.strip_suffix(TOPIC_SUFFIX).zip(letter.topic.as_deref());
             let Some((owner, source)) = owner else { continue };
             if owner == source || !shared.insert(owner) {
                 continue;

@@ -9,6 +9,7 @@ use quipu_client::framework::{Handle, SkipReason, skipped, spawn_owned, wall, wi
 use quipu_client::{
     ConsumerBuilder, Corrupt, Error, Message, Record, Result, RunError, TraceContext,
 };
+use quipu_types::dead_letters::TOPIC_SUFFIX;
 use quipu_types::{Retry, TimestampMs};
 use tokio::sync::{SemaphorePermit, watch};
 use tokio::time::{Instant, timeout};
@@ -146,7 +147,7 @@ struct FailureHistory {
 impl Worker {
     /// Creates a worker, which processes events with retries and dead letters.
     pub fn new(builder: ConsumerBuilder) -> Self {
-        let letters = "{topic}.dlq".into();
+        let letters = format!("{{topic}}{TOPIC_SUFFIX}").as_str().into();
         let (retries, handlers_wait) = (Retries::default(), HANDLERS_WAIT);
         Self { builder, retries, letters, handlers_wait }
     }

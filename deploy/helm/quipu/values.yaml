@@ -89,6 +89,25 @@ external:
   # -- Annotations of the services.
   annotations: {}
 
+kafka:
+  # -- Opens a port for Kafka clients on every pod and on the bootstrap service. It has the TLS and logins
+  # of the client port.
+  enabled: false
+  # -- Port for Kafka clients inside Kubernetes.
+  port: 9092
+  external:
+    # -- Opens a second Kafka port for clients outside Kubernetes, with one service per pod.
+    enabled: false
+    # -- Type of the per-pod services. With NodePort, the port in `address` is the node port.
+    type: LoadBalancer
+    # -- Advertised host:port of each pod, in which `{ordinal}` stands for the pod's ordinal:
+    # `kafka-{ordinal}.example.org:9092`.
+    address: ""
+    # -- Port on which the pods listen for these clients.
+    containerPort: 9094
+    # -- Annotations of the services. `{ordinal}` is replaced here too.
+    annotations: {}
+
 storage:
   # -- Size of a node's volume.
   size: 20Gi
@@ -207,7 +226,7 @@ serviceAccount:
 networkPolicy:
   # -- Creates a NetworkPolicy that admits only peers, clients and monitoring.
   enabled: false
-  # -- NetworkPolicy peers that may reach the client port. If empty, every pod in the release's namespace may.
+  # -- NetworkPolicy peers that may reach the client port and the Kafka ports. If empty, every pod in the release's namespace may.
   clients: []
   # -- NetworkPolicy peers that may reach the metrics port. If empty, any source may. Pods of this release always may.
   monitoring: []

@@ -51,5 +51,6 @@ impl Family for Progress {
 }
 
 fn end_of_load(course: &RunTimeline) -> Option<u64> {
-    course.began(Phase::FinalReads).or_else(|| course.began(Phase::End)).map(|end| end.at)
+    let ends = [Phase::LoadStopped, Phase::FinalReads, Phase::End];
+    ends.into_iter().find_map(|phase| course.began(phase)).map(|end| end.at)
 }

@@ -12,6 +12,8 @@ pub enum Phase {
     Load,
     /// All faults are healed.
     Healed,
+    /// The clients of the load send no more appends. Services may still be working.
+    LoadStopped,
     /// Everything is read again from the beginning.
     FinalReads,
     /// The run is complete.

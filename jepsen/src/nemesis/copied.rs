@@ -10,6 +10,7 @@ use futures::future::BoxFuture;
 use super::kill::{kill_at_once, start_again};
 use super::{Fault, Hit, World};
 use crate::cluster::Node;
+use crate::history::Stage;
 
 /// How long the cluster keeps acknowledging records after the copy is taken. The copy lacks these
 /// records.
@@ -40,8 +41,12 @@ impl Fault for Copied {
             kill_at_once(behind, world).await?;
             tokio::time::sleep(LEAD).await;
             copy.start()?;
-            kill_at_once(ahead, world).await?;
-            start_again(behind, world)?;
+            world.note_majority_down(Stage::Injected, &others);
+            let killed = kill_at_once(ahead, world).await;
+            let restarted = killed.and_then(|()| start_again(behind, world));
+            // Also after an error, or the checker would require no progress for the rest of the run.
+            world.note_majority_down(Stage::Healed, &others);
+            restarted?;
             let what = format!("a copy of the directory of the running node {node}");
             world.remarks.must_refuse(copy, &what, REFUSE_WAIT).await;
             let (said, original) = (copy.log_tail(), world.cluster.node(node)?.ports().peer);

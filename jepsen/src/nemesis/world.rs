@@ -8,6 +8,7 @@ use quipu_runtime::Rng;
 
 use super::Remarks;
 use crate::cluster::{Cluster, Lab};
+use crate::history::{Event, Fault, Recorder, Stage};
 use crate::services::Services;
 
 /// The environment that a fault acts on.
@@ -28,6 +29,8 @@ pub(crate) struct World<'a> {
     pub(super) rng: Rng,
     /// Observations to report at the end of the run.
     pub(super) remarks: &'a mut Remarks,
+    /// Writes the history.
+    pub(super) recorder: &'a Recorder,
 }
 
 impl World<'_> {
@@ -53,6 +56,20 @@ impl World<'_> {
             Some((node, _)) => Ok(*node),
             None => self.any(),
         }
+    }
+
+    /// Records the start or the end of a step within a fault during which these nodes, a majority,
+    /// are down. The fault itself is recorded only after all its steps.
+    pub(super) fn note_majority_down(&self, stage: Stage, nodes: &[u64]) {
+        let fault = Fault {
+            name: "majority-down".to_owned(),
+            stage,
+            nodes: nodes.to_vec(),
+            bit: true,
+            leader: nodes.iter().any(|node| self.leads.contains_key(node)),
+            no_majority: true,
+        };
+        self.recorder.observe(None, Event::Fault(fault));
     }
 
     /// Records a node exit that the fault explains.

@@ -160,6 +160,7 @@ const fn name(phase: Phase) -> &'static str {
     match phase {
         Phase::Load => "load",
         Phase::Healed => "healed",
+        Phase::LoadStopped => "load stopped",
         Phase::FinalReads => "final reads",
         Phase::End => "end",
     }

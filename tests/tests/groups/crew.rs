@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use quipu_client::{
     Client, Consumer, ConsumerBuilder, Message, NewRecord, NewTopic, Producer, TopicPartition,
 };
-use quipu_testkit::{Cluster, until};
+use quipu_testkit::{Cluster, SharedCluster, until};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -120,6 +120,14 @@ pub(crate) async fn cluster(topic: &str, partitions: u32) -> Result<(Cluster, Cl
     let cluster = Cluster::start().await?;
     let client = cluster.client().await?;
     client.admin().create_topic(NewTopic::new(topic).partitions(partitions)).await?;
+    Ok((cluster, client))
+}
+
+/// The shared cluster, with the test's own topic.
+pub(crate) async fn shared(partitions: u32) -> Result<(SharedCluster, Client)> {
+    let cluster = SharedCluster::join().await?;
+    let client = cluster.client().await?;
+    client.admin().create_topic(NewTopic::new(cluster.topic()).partitions(partitions)).await?;
     Ok((cluster, client))
 }
 

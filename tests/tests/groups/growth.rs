@@ -7,12 +7,10 @@ use quipu_client::Start;
 use quipu_testkit::until;
 
 use crate::groups::crew::{
-    Handled, Log, Member, WAIT, cluster, handles_all, is_drained, key, owners, publish,
+    Handled, Log, Member, WAIT, handles_all, is_drained, key, owners, publish, shared,
 };
 use crate::groups::load::Load;
 
-const TOPIC: &str = "queues";
-const GROUP: &str = "clerks";
 const BEFORE: u32 = 2;
 const AFTER: u32 = 6;
 /// The number of records that are published before the subscription.
@@ -22,24 +20,25 @@ const OLD: usize = 100;
 /// beginning. Each partition, and each key within it, is read in order and exactly once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_picks_up_partitions_that_are_added_under_load() -> Result<()> {
-    let (cluster, client) = cluster(TOPIC, BEFORE).await?;
-    publish(&client, TOPIC, 0..OLD).await?;
+    let (cluster, client) = shared(BEFORE).await?;
+    let (topic, group) = (cluster.topic(), cluster.group());
+    publish(&client, topic, 0..OLD).await?;
     // Give the members their own client, so that they do not share metadata with the admin client.
     let readers = cluster.client().await?;
     let log = Log::default();
-    let member = || readers.subscribe([TOPIC]).group(GROUP).start_at(Start::Latest);
+    let member = || readers.subscribe([topic]).group(group).start_at(Start::Latest);
     let one = Member::start("one", member(), &log).await?;
     let two = Member::start("two", member(), &log).await?;
-    owners(&client, GROUP, 2).await?;
-    let load = Load::start(&client, TOPIC, OLD)?;
+    owners(&client, group, 2).await?;
+    let load = Load::start(&client, topic, OLD)?;
     reads(&log, BEFORE).await?;
-    let grown = client.admin().add_partitions(TOPIC, AFTER).await?;
+    let grown = client.admin().add_partitions(topic, AFTER).await?;
     ensure!((grown.before, grown.is_changed) == (BEFORE, true), "{grown:?}");
     reads(&log, AFTER).await?;
     let expected = load.end().await?;
     handles_all(&log, &expected).await?;
-    is_drained(&client, GROUP).await?;
-    let owned = owners(&client, GROUP, 2).await?;
+    is_drained(&client, group).await?;
+    let owned = owners(&client, group, 2).await?;
     ensure!(owned.len() == usize::try_from(AFTER)?, "{owned:?}");
     one.leave().await?;
     two.leave().await?;

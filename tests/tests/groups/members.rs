@@ -11,7 +11,9 @@ use quipu_types::ErrorCode;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 
-use crate::groups::crew::{Log, Member, WAIT, cluster, handles_all, is_drained, owners, publish};
+use crate::groups::crew::{
+    Log, Member, WAIT, cluster, handles_all, is_drained, owners, publish, shared,
+};
 
 const TOPIC: &str = "fees";
 const GROUP: &str = "sms-service";
@@ -50,12 +52,13 @@ async fn members(client: &Client) -> Result<BTreeSet<String>> {
 /// `quipu sub | head -1` ends when `head` does, not with the next event.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_command_whose_reader_left_ends_without_another_event() -> Result<()> {
-    let (cluster, client) = cluster(TOPIC, 1).await?;
-    publish(&client, TOPIC, 0..1).await?;
+    let (cluster, client) = shared(1).await?;
+    let (topic, group) = (cluster.topic(), cluster.group());
+    publish(&client, topic, 0..1).await?;
     let servers = cluster.url().trim_start_matches("quipu://").to_owned();
-    for words in [&["--group", GROUP][..], &["--from", "start"]] {
+    for words in [&["--group", group][..], &["--from", "start"]] {
         let mut child = Command::new(quipu_testkit::quipu_binary()?)
-            .args(["sub", TOPIC, "--servers", &servers])
+            .args(["sub", topic, "--servers", &servers])
             .args(words)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
@@ -107,22 +110,23 @@ async fn partitions_of_killed_members_move_before_their_sessions_expire() -> Res
 /// member's assignment does not change. Covers the Jepsen checker's anomaly G9.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_static_member_keeps_its_partitions_over_a_restart() -> Result<()> {
-    let (_cluster, client) = cluster(TOPIC, 6).await?;
+    let (cluster, client) = shared(6).await?;
+    let (topic, group) = (cluster.topic(), cluster.group());
     let log = Log::default();
-    let member = |name: &str| client.subscribe([TOPIC]).group(GROUP).instance(name);
+    let member = |name: &str| client.subscribe([topic]).group(group).instance(name);
     let a = Member::start("a", member("a"), &log).await?;
     let b = Member::start("b", member("b"), &log).await?;
-    let before = owners(&client, GROUP, 2).await?;
+    let before = owners(&client, group, 2).await?;
     let (old_a, old_b) = (a.id.clone(), b.id.clone());
     a.leave().await?;
     let a = Member::start("a again", member("a"), &log).await?;
     ensure!(a.id != old_a, "the restarted member must have a new member id");
-    let after = owners(&client, GROUP, 2).await?;
+    let after = owners(&client, group, 2).await?;
     for (partition, owner) in &before {
         let expected = if *owner == old_a { &a.id } else { &old_b };
         ensure!(after.get(partition) == Some(expected), "{partition}: {before:?} {after:?}");
     }
-    let expected = publish(&client, TOPIC, 0..200).await?;
+    let expected = publish(&client, topic, 0..200).await?;
     handles_all(&log, &expected).await?;
     a.leave().await?;
     b.leave().await
@@ -132,14 +136,15 @@ async fn a_static_member_keeps_its_partitions_over_a_restart() -> Result<()> {
 /// error.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_second_live_holder_of_an_instance_is_refused() -> Result<()> {
-    let (_cluster, client) = cluster(TOPIC, 2).await?;
+    let (cluster, client) = shared(2).await?;
+    let (topic, group) = (cluster.topic(), cluster.group());
     let log = Log::default();
-    let member = || client.subscribe([TOPIC]).group(GROUP).instance("the-one");
+    let member = || client.subscribe([topic]).group(group).instance("the-one");
     let first = Member::start("first", member(), &log).await?;
     let refused = member().join().await.err().context("the second member was accepted")?;
     ensure!(refused.code() == Some(ErrorCode::InstanceInUse), "{refused}");
     ensure!(refused.to_string().contains("the-one"), "{refused}");
-    let expected = publish(&client, TOPIC, 0..100).await?;
+    let expected = publish(&client, topic, 0..100).await?;
     handles_all(&log, &expected).await?;
     first.leave().await
 }
@@ -150,8 +155,9 @@ async fn a_second_live_holder_of_an_instance_is_refused() -> Result<()> {
 async fn a_refused_member_does_not_hold_up_those_that_join_with_it() -> Result<()> {
     const CROWD: usize = 24;
     let is_impostor = |number: usize| number % 8 == 3;
-    let (_cluster, client) = cluster(TOPIC, 4).await?;
-    let member = || client.subscribe([TOPIC]).group(GROUP);
+    let (cluster, client) = shared(4).await?;
+    let (topic, group) = (cluster.topic(), cluster.group());
+    let member = || client.subscribe([topic]).group(group);
     let _holder = member().instance("the-one").join().await?;
     let joins = (0..CROWD).map(|number| {
         let instance = if is_impostor(number) { "the-one" } else { "" };
@@ -163,7 +169,7 @@ async fn a_refused_member_does_not_hold_up_those_that_join_with_it() -> Result<(
         let expected = is_impostor(number).then_some(Some(ErrorCode::InstanceInUse));
         ensure!(code == expected, "member {number}: {joined:?}");
     }
-    let members = client.admin().describe_group(GROUP).await?.members.len();
+    let members = client.admin().describe_group(group).await?.members.len();
     let welcome = (0..CROWD).filter(|number| !is_impostor(*number)).count();
     ensure!(members == 1 + welcome, "{members} members");
     Ok(())
@@ -173,20 +179,21 @@ async fn a_refused_member_does_not_hold_up_those_that_join_with_it() -> Result<(
 /// records.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn partitions_are_spread_evenly_as_members_join() -> Result<()> {
-    let (_cluster, client) = cluster(TOPIC, 8).await?;
+    let (cluster, client) = shared(8).await?;
+    let (topic, group) = (cluster.topic(), cluster.group());
     let log = Log::default();
     let mut crew = Vec::new();
     for count in 1..=4_usize {
-        let consumer = client.subscribe([TOPIC]).group(GROUP);
+        let consumer = client.subscribe([topic]).group(group);
         crew.push(Member::start(&format!("m{count}"), consumer, &log).await?);
-        let owners = owners(&client, GROUP, count).await?;
+        let owners = owners(&client, group, count).await?;
         for member in &crew {
             let share = owners.values().filter(|owner| **owner == member.id).count();
             let even = [8 / count, 8_usize.div_ceil(count)];
             ensure!(even.contains(&share), "{count} members: {owners:?}");
         }
     }
-    let expected = publish(&client, TOPIC, 0..2_000).await?;
+    let expected = publish(&client, topic, 0..2_000).await?;
     handles_all(&log, &expected).await?;
     let mut busy: Vec<String> = log.all().into_iter().map(|handled| handled.member).collect();
     busy.sort();
@@ -196,7 +203,7 @@ async fn partitions_are_spread_evenly_as_members_join() -> Result<()> {
         member.leave().await?;
     }
     until("an empty group", WAIT, || async {
-        let state = client.admin().describe_group(GROUP).await?.summary.state;
+        let state = client.admin().describe_group(group).await?.summary.state;
         ensure!(state == "empty", "{state}");
         Ok(())
     })

@@ -5,7 +5,7 @@ use quipu_client::TopicPartition;
 use quipu_testkit::until;
 use quipu_types::ErrorCode;
 
-use crate::groups::crew::{Log, Member, WAIT, cluster, handles_all, is_drained, publish};
+use crate::groups::crew::{Log, Member, WAIT, cluster, handles_all, is_drained, publish, shared};
 
 const TOPIC: &str = "tolls";
 const GROUP: &str = "billing";
@@ -13,19 +13,20 @@ const GROUP: &str = "billing";
 /// A consumer that was offline receives exactly the records that were published in the meantime.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_was_missed_is_handled_after_a_restart() -> Result<()> {
-    let (_cluster, client) = cluster(TOPIC, 3).await?;
+    let (cluster, client) = shared(3).await?;
+    let (topic, group) = (cluster.topic(), cluster.group());
     let first = Log::default();
-    let member = Member::start("before", client.subscribe([TOPIC]).group(GROUP), &first).await?;
-    let handled = publish(&client, TOPIC, 0..300).await?;
+    let member = Member::start("before", client.subscribe([topic]).group(group), &first).await?;
+    let handled = publish(&client, topic, 0..300).await?;
     handles_all(&first, &handled).await?;
     member.leave().await?;
 
-    let missed = publish(&client, TOPIC, 300..400).await?;
+    let missed = publish(&client, topic, 300..400).await?;
     let second = Log::default();
-    let member = Member::start("after", client.subscribe([TOPIC]).group(GROUP), &second).await?;
+    let member = Member::start("after", client.subscribe([topic]).group(group), &second).await?;
     handles_all(&second, &missed).await?;
     ensure!(second.values() == missed, "records that were not missed were handled again");
-    is_drained(&client, GROUP).await?;
+    is_drained(&client, group).await?;
     member.leave().await
 }
 
@@ -33,19 +34,20 @@ async fn what_was_missed_is_handled_after_a_restart() -> Result<()> {
 /// effect.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_reset_is_refused_while_members_are_active_unless_it_fences_them() -> Result<()> {
-    let (_cluster, client) = cluster(TOPIC, 1).await?;
+    let (cluster, client) = shared(1).await?;
+    let (topic, group) = (cluster.topic(), cluster.group());
     let log = Log::default();
-    let member = Member::start("reader", client.subscribe([TOPIC]).group(GROUP), &log).await?;
-    let all = publish(&client, TOPIC, 0..50).await?;
+    let member = Member::start("reader", client.subscribe([topic]).group(group), &log).await?;
+    let all = publish(&client, topic, 0..50).await?;
     handles_all(&log, &all).await?;
-    is_drained(&client, GROUP).await?;
+    is_drained(&client, group).await?;
 
-    let back = || [(TOPIC, 0, 10)];
-    let refused = client.admin().reset_offsets(GROUP, back(), false).await;
+    let back = || [(topic, 0, 10)];
+    let refused = client.admin().reset_offsets(group, back(), false).await;
     let refused = refused.err().context("the reset succeeded although the group has a member")?;
     ensure!(refused.code() == Some(ErrorCode::GroupNotEmpty), "{refused}");
     let before = log.all().len();
-    client.admin().reset_offsets(GROUP, back(), true).await?;
+    client.admin().reset_offsets(group, back(), true).await?;
     let again = all.iter().filter(|value| {
         let number: usize =
             value.rsplit('-').next().and_then(|text| text.parse().ok()).unwrap_or(0);
@@ -59,7 +61,7 @@ async fn a_reset_is_refused_while_members_are_active_unless_it_fences_them() -> 
     })
     .await?;
     ensure!(log.all()[before].offset == 10, "the member resumed at {:?}", log.all()[before]);
-    is_drained(&client, GROUP).await?;
+    is_drained(&client, group).await?;
     ensure!(member.is_running(), "fencing must not cause an error in the member");
     member.leave().await
 }

@@ -17,7 +17,7 @@ use tokio::task::JoinHandle;
 
 use crate::groups::crew::{
     Log, Member, WAIT, cluster, committed, coordinator, handles_all, is_drained, next, owners,
-    publish, spread, value,
+    publish, shared, spread, value,
 };
 
 const TOPIC: &str = "permits";
@@ -30,17 +30,18 @@ const EACH: usize = 10;
 /// member continues directly after them. Covers the Jepsen checker's anomalies G6 and G7.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn handlers_that_run_while_partitions_are_revoked_finish_and_commit() -> Result<()> {
-    let (_cluster, client) = cluster(TOPIC, u32::try_from(PARTITIONS)?).await?;
-    let mut first = client.subscribe([TOPIC]).group(GROUP).join().await?;
-    spread(&client, TOPIC, 0..PARTITIONS * EACH, PARTITIONS).await?;
+    let (cluster, client) = shared(u32::try_from(PARTITIONS)?).await?;
+    let (topic, group) = (cluster.topic(), cluster.group());
+    let mut first = client.subscribe([topic]).group(group).join().await?;
+    spread(&client, topic, 0..PARTITIONS * EACH, PARTITIONS).await?;
     let mut running = Vec::new();
     while running.len() < PARTITIONS * EACH {
         running.push(next(&mut first).await?);
     }
     let log = Log::default();
-    let second = Member::start("second", client.subscribe([TOPIC]).group(GROUP), &log).await?;
+    let second = Member::start("second", client.subscribe([topic]).group(group), &log).await?;
     let revoked = until("two partitions to be revoked", WAIT, || async {
-        let group = client.admin().describe_group(GROUP).await?;
+        let group = client.admin().describe_group(group).await?;
         let found = group.members.into_iter().find(|it| it.member_id == first.member_id());
         let revoked = found.context("the first member is gone")?.revoking;
         ensure!(revoked.len() == PARTITIONS / 2, "{revoked:?}");
@@ -49,33 +50,33 @@ async fn handlers_that_run_while_partitions_are_revoked_finish_and_commit() -> R
     .await?;
     // The member commits its initial positions after one commit interval, which may have passed.
     ensure!(
-        committed(&client, GROUP).await?.values().all(|position| *position == 0),
+        committed(&client, group).await?.values().all(|position| *position == 0),
         "no position may advance before an acknowledgement"
     );
     for acked in join_all(running.iter().map(Message::ack)).await {
         acked.context("a handler that finishes in time must be able to commit")?;
     }
-    let owned = owners(&client, GROUP, 2).await?;
+    let owned = owners(&client, group, 2).await?;
     ensure!(
         revoked.iter().all(|name| owned.get(name) == Some(&second.id)),
         "{revoked:?} are not owned by {}: {owned:?}",
         second.id
     );
     let all: BTreeMap<u32, u64> = (0..4).map(|partition| (partition, 10)).collect();
-    ensure!(committed(&client, GROUP).await? == all, "not all offsets were committed");
+    ensure!(committed(&client, group).await? == all, "not all offsets were committed");
 
     let numbers = PARTITIONS * EACH..2 * PARTITIONS * EACH;
-    spread(&client, TOPIC, numbers.clone(), PARTITIONS).await?;
-    let is_given = |number: &usize| revoked.contains(&format!("{TOPIC}/{}", number % PARTITIONS));
-    let given: BTreeSet<String> = numbers.filter(is_given).map(|it| value(TOPIC, it)).collect();
+    spread(&client, topic, numbers.clone(), PARTITIONS).await?;
+    let is_given = |number: &usize| revoked.contains(&format!("{topic}/{}", number % PARTITIONS));
+    let given: BTreeSet<String> = numbers.filter(is_given).map(|it| value(topic, it)).collect();
     handles_all(&log, &given).await?;
     for _ in 0..PARTITIONS * EACH / 2 {
         let message = next(&mut first).await?;
-        let name = format!("{TOPIC}/{}", message.partition);
+        let name = format!("{topic}/{}", message.partition);
         ensure!(!revoked.contains(&name) && message.offset >= 10, "{name}@{}", message.offset);
         message.ack_later();
     }
-    is_drained(&client, GROUP).await?;
+    is_drained(&client, group).await?;
     ensure!(
         log.values() == given,
         "the second member handled records that were not assigned to it"
@@ -89,19 +90,20 @@ async fn handlers_that_run_while_partitions_are_revoked_finish_and_commit() -> R
 /// partitions at the group's committed offsets. Covers the Jepsen checker's anomaly G3.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fenced_member_loses_what_it_holds_and_takes_it_again() -> Result<()> {
-    let (_cluster, client) = cluster(TOPIC, 1).await?;
-    let mut consumer = client.subscribe([TOPIC]).group(GROUP).join().await?;
-    publish(&client, TOPIC, 0..20).await?;
+    let (cluster, client) = shared(1).await?;
+    let (topic, group) = (cluster.topic(), cluster.group());
+    let mut consumer = client.subscribe([topic]).group(group).join().await?;
+    publish(&client, topic, 0..20).await?;
     let mut held = Vec::new();
     while held.len() < 10 {
         held.push(next(&mut consumer).await?);
     }
-    client.admin().reset_offsets(GROUP, [(TOPIC, 0, 4)], true).await?;
+    client.admin().reset_offsets(group, [(topic, 0, 4)], true).await?;
     for acked in join_all(held.iter().map(Message::ack)).await {
         ensure!(matches!(acked, Err(AckError::AssignmentLost)), "{acked:?}");
     }
     ensure!(
-        committed(&client, GROUP).await? == BTreeMap::from([(0, 4)]),
+        committed(&client, group).await? == BTreeMap::from([(0, 4)]),
         "a stale commit took effect"
     );
     for offset in 4..20 {
@@ -110,7 +112,7 @@ async fn a_fenced_member_loses_what_it_holds_and_takes_it_again() -> Result<()> 
         message.ack().await.with_context(|| format!("offset {offset}"))?;
     }
     ensure!(
-        committed(&client, GROUP).await? == BTreeMap::from([(0, 20)]),
+        committed(&client, group).await? == BTreeMap::from([(0, 20)]),
         "not all offsets were committed"
     );
     consumer.shutdown(WAIT).await?;

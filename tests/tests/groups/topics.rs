@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use quipu_client::NewTopic;
 
-use crate::groups::crew::{Log, Member, cluster, handles_all, is_drained, publish};
+use crate::groups::crew::{Log, Member, cluster, handles_all, is_drained, publish, shared};
 
 const GROUP: &str = "auditors";
 
@@ -29,19 +29,19 @@ async fn a_pattern_picks_up_new_topics() -> Result<()> {
 /// A topic that is recreated under the same name inherits no committed offsets.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_topic_created_again_is_read_from_its_beginning() -> Result<()> {
-    const TOPIC: &str = "reborn";
-    let (_cluster, client) = cluster(TOPIC, 2).await?;
+    let (cluster, client) = shared(2).await?;
+    let (topic, group) = (cluster.topic(), cluster.group());
     let first = Log::default();
-    let member = Member::start("first", client.subscribe([TOPIC]).group(GROUP), &first).await?;
-    let all = publish(&client, TOPIC, 0..100).await?;
+    let member = Member::start("first", client.subscribe([topic]).group(group), &first).await?;
+    let all = publish(&client, topic, 0..100).await?;
     handles_all(&first, &all).await?;
-    is_drained(&client, GROUP).await?;
+    is_drained(&client, group).await?;
     member.leave().await?;
-    client.admin().delete_topic(TOPIC).await?;
-    client.admin().create_topic(NewTopic::new(TOPIC).partitions(2)).await?;
-    let fresh = publish(&client, TOPIC, 1_000..1_040).await?;
+    client.admin().delete_topic(topic).await?;
+    client.admin().create_topic(NewTopic::new(topic).partitions(2)).await?;
+    let fresh = publish(&client, topic, 1_000..1_040).await?;
     let second = Log::default();
-    let member = Member::start("second", client.subscribe([TOPIC]).group(GROUP), &second).await?;
+    let member = Member::start("second", client.subscribe([topic]).group(group), &second).await?;
     handles_all(&second, &fresh).await?;
     ensure!(second.values() == fresh, "records of the old topic were delivered");
     member.leave().await

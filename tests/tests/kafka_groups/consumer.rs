@@ -36,12 +36,14 @@ pub(super) fn join_request() -> JoinGroupRequest {
         member_id: String::new(),
         protocol_type: "consumer".to_owned(),
         protocols: vec![JoinGroupRequestProtocol { name: "range".to_owned(), metadata }],
+        ..Default::default()
     }
 }
 
 pub(super) struct Consumer {
     pub(super) connection: KafkaConnection,
     pub(super) id: String,
+    pub(super) instance: Option<String>,
     pub(super) generation: i32,
 }
 
@@ -49,7 +51,7 @@ impl Consumer {
     /// A client that is not a member yet.
     pub(super) async fn connect(node: &DevNode) -> Result<Self> {
         let connection = KafkaConnection::connect(node.kafka_address()).await?;
-        Ok(Self { connection, id: String::new(), generation: -1 })
+        Ok(Self { connection, id: String::new(), instance: None, generation: -1 })
     }
 
     /// The only member of [`GROUP`], with its assignment.
@@ -76,6 +78,20 @@ impl Consumer {
         }
     }
 
+    /// Starts a static member, which needs no reserved id.
+    pub(super) async fn start_static(
+        node: &DevNode,
+        version: i16,
+        instance: &str,
+    ) -> Result<(Self, JoinGroupResponse)> {
+        let mut consumer = Self { instance: Some(instance.into()), ..Self::connect(node).await? };
+        let request =
+            JoinGroupRequest { group_instance_id: consumer.instance.clone(), ..join_request() };
+        let joined = consumer.connection.call(version, request).await?;
+        (consumer.id, consumer.generation) = (joined.member_id.clone(), joined.generation_id);
+        Ok((consumer, joined))
+    }
+
     /// Proposes [`ASSIGNMENT`] for `owners`, and returns the consumer's own assignment.
     pub(super) async fn sync(&mut self, owners: &[&str]) -> Result<Bytes> {
         let assignments = owners.iter().map(|owner| SyncGroupRequestAssignment {
@@ -86,6 +102,7 @@ impl Consumer {
             group_id: GROUP.to_owned(),
             generation_id: self.generation,
             member_id: self.id.clone(),
+            group_instance_id: self.instance.clone(),
             assignments: assignments.collect(),
             ..Default::default()
         };
@@ -99,13 +116,14 @@ impl Consumer {
             group_id: GROUP.to_owned(),
             generation_id: self.generation,
             member_id: self.id.clone(),
-            group_instance_id: None,
+            group_instance_id: self.instance.clone(),
         };
         Ok(self.connection.call(4, request).await?.error_code)
     }
 
     pub(super) async fn leave(&mut self) -> Result<KafkaError> {
-        let members = vec![MemberIdentity { member_id: self.id.clone(), ..Default::default() }];
+        let (member_id, group_instance_id) = (self.id.clone(), self.instance.clone());
+        let members = vec![MemberIdentity { member_id, group_instance_id, reason: None }];
         let request = LeaveGroupRequest { group_id: GROUP.into(), members, ..Default::default() };
         Ok(self.connection.call(5, request).await?.members[0].error_code)
     }
@@ -133,6 +151,7 @@ impl Consumer {
             group_id: GROUP.to_owned(),
             generation_id_or_member_epoch: self.generation,
             member_id: self.id.clone(),
+            group_instance_id: self.instance.clone(),
             topics: topics.collect(),
             ..Default::default()
         };

@@ -1,5 +1,7 @@
 //! Valid Kafka requests for partition 0 of a topic, which tests send as they are or with a defect.
 
+use std::collections::BTreeMap;
+
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use quipu_kafka_wire::KafkaError;
@@ -106,4 +108,44 @@ pub(crate) async fn create(
     let created = kafka.call(7, request).await?.topics.pop().context("no topic")?;
     ensure!(created.error_code == KafkaError::None, "{created:?}");
     Ok(created)
+}
+
+/// All settings of a topic, by their Kafka names.
+pub(crate) async fn settings(
+    kafka: &mut KafkaConnection,
+    topic: &str,
+) -> Result<BTreeMap<String, String>> {
+    let resource_name = topic.to_owned();
+    let resources =
+        vec![DescribeConfigsResource { resource_type: 2, resource_name, configuration_keys: None }];
+    let request = DescribeConfigsRequest { resources, ..Default::default() };
+    let result = kafka.call(4, request).await?.results.pop().context("no topic")?;
+    ensure!(result.error_code == KafkaError::None, "{result:?}");
+    Ok(result.configs.into_iter().map(|it| (it.name, it.value.unwrap_or_default())).collect())
+}
+
+/// Changes of a topic's settings, each with a name, an operation and a value.
+pub(crate) fn change(
+    topic: &str,
+    configs: &[(&str, i8, Option<&str>)],
+) -> IncrementalAlterConfigsResource {
+    let configs = configs.iter().map(|&(name, config_operation, value)| {
+        let (name, value) = (name.to_owned(), value.map(str::to_owned));
+        IncrementalAlterableConfig { name, config_operation, value }
+    });
+    let (resource_name, configs) = (topic.to_owned(), configs.collect());
+    IncrementalAlterConfigsResource { resource_type: 2, resource_name, configs }
+}
+
+/// Deletes the records before `offset`, and returns the result of the partition.
+pub(crate) async fn delete_records(
+    kafka: &mut KafkaConnection,
+    version: i16,
+    topic: &str,
+    offset: i64,
+) -> Result<DeleteRecordsPartitionResult> {
+    let partitions = vec![DeleteRecordsPartition { partition_index: 0, offset }];
+    let topics = vec![DeleteRecordsTopic { name: topic.to_owned(), partitions }];
+    let response = kafka.call(version, DeleteRecordsRequest { topics, timeout_ms: 60_000 }).await;
+    response?.topics.pop().and_then(|mut topic| topic.partitions.pop()).context("no partition")
 }

@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use quipu_client::{Client, NewTopic};
-use quipu_testkit::{Ledger, dataset, until};
+use quipu_testkit::{KafkaConnection, Ledger, dataset, until};
 use serde_json::Value;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use crate::kafka_port::requests::metadata_request;
 use crate::operator::quipu::{Ended, Operator};
 
 const TOPIC: &str = "permits";
@@ -67,6 +68,28 @@ impl Local {
         let rows = self.rows().await?;
         let servers: Vec<&str> = rows.iter().filter_map(|row| row["client"].as_str()).collect();
         Ok(Client::builder(&servers.join(",")).service("test").connect().await?)
+    }
+
+    /// Waits until node 1 advertises the Kafka addresses that `local status` shows, and returns
+    /// them. The request creates its topic.
+    async fn kafka_addresses(&self) -> Result<Vec<String>> {
+        let rows = self.rows().await?;
+        let shown = rows.iter().map(|row| row["kafka"].as_str().map(str::to_owned));
+        let shown: Vec<String> = shown.collect::<Option<_>>().context("a Kafka port is closed")?;
+        until("every node to be advertised", WELL_WAIT, async || {
+            let mut request = metadata_request(["fees"]);
+            request.allow_auto_topic_creation = true;
+            let mut kafka = KafkaConnection::connect(shown[0].parse()?).await?;
+            let mut response = kafka.call(12, request).await?;
+            response.brokers.sort_by_key(|it| it.node_id);
+            let advertised: Vec<String> =
+                response.brokers.iter().map(|it| format!("{}:{}", it.host, it.port)).collect();
+            ensure!(advertised == shown, "{advertised:?} instead of {shown:?}");
+            ensure!(response.topics.iter().any(|it| !it.partitions.is_empty()), "no topic");
+            Ok(())
+        })
+        .await?;
+        Ok(shown)
     }
 
     async fn rolling_restart(&mut self, flags: &[&str]) -> Result<Ended> {
@@ -185,6 +208,16 @@ async fn a_node_that_was_added_is_there_once_the_command_says_so() -> Result<()>
     ensure!(nodes.as_array().is_some_and(|nodes| nodes.len() == 4), "{nodes}");
     let words = ["topic", "create", TOPIC, "--replication", "4"];
     local.operator.run(&words).await?.good()?;
+
+    // Another program takes the node's Kafka port. If the bind fails, another test has taken it.
+    let before = local.kafka_addresses().await?;
+    local.operator.run(&["local", "kill", "4", "--dir", "c"]).await?.good()?;
+    let taken = std::net::TcpListener::bind(before[3].as_str());
+    let started = local.operator.run(&["local", "start", "4", "--dir", "c"]).await?;
+    local.note_pids().await?;
+    started.good()?;
+    let after = local.kafka_addresses().await?;
+    ensure!(taken.is_err() || after[3] != before[3], "{after:?}");
     local.end().await
 }
 

@@ -15,6 +15,7 @@ mod accept;
 mod commands;
 mod connection;
 mod consumers;
+mod kafka;
 mod logins;
 mod requests;
 mod restarts;

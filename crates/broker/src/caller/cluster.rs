@@ -10,7 +10,7 @@ use super::{Caller, Guarded};
 use crate::checksum::ChecksumError;
 use crate::cluster::ClusterDescription;
 use crate::describe_replica::{DescribeReplicaError, ReplicaView};
-use crate::gate::SecurityFinding;
+use crate::gate::NodeWarning;
 use crate::levels::FinalizedLevel;
 use crate::nodes::{ClusterChangeError, MoveView, NodeChange};
 use crate::topics::{MovePartitions, MovePartitionsError, TopicDescription};
@@ -25,9 +25,17 @@ impl Caller {
     /// If the permission is missing.
     pub async fn describe_cluster(
         &self,
-    ) -> Result<(ClusterDescription, Vec<SecurityFinding>), AccessError> {
+    ) -> Result<(ClusterDescription, Vec<NodeWarning>), AccessError> {
         self.require(Inspect, "").await?;
         Ok((self.broker().describe_cluster(), (self.gate.0.findings)()))
+    }
+
+    /// Checks `inspect`, for a front end that reports this node's settings.
+    ///
+    /// # Errors
+    /// If the permission is denied.
+    pub async fn require_inspect(&self) -> Result<(), AccessError> {
+        self.require(Inspect, "").await
     }
 
     /// Describes this node's replica of a partition.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quipu_access::{AccessError, Action, Permission};
 use quipu_groups::classic::{
-    ClassicCommit, Description, Generation, Join, Joined, SyncRequest, Synced,
+    ClassicCommit, Description, Generation, Join, Joined, MemberIds, SyncRequest, Synced,
 };
 use quipu_groups::{
     Assignment, CommitCommand, CommitPosition, Coordinator, DescribedGroup, GroupError,
@@ -13,7 +13,7 @@ use quipu_groups::{
 use quipu_runtime::Deadline;
 use quipu_types::{MetadataVersion, NodeId, PartitionId, ShardId, TopicId, dead_letters};
 
-use super::{Caller, Credential, Rights};
+use super::{Caller, Credential, Rights, merged, passed};
 use crate::error::RouteError;
 
 type Result<T, E = GroupError> = std::result::Result<T, E>;
@@ -43,6 +43,14 @@ impl Rights<'_> {
         let inspects =
             self.grants.as_ref().is_some_and(|it| it.judge(Action::Inspect, "").is_allowed());
         if inspects { Ok(()) } else { self.check(Action::Join, group) }
+    }
+
+    /// Whether the rules allow changing a group from outside, even if they are not enforced yet.
+    fn administers(&self, group: &str) -> bool {
+        let allows = |action| {
+            self.grants.as_ref().is_some_and(|grants| grants.judge(action, group).is_allowed())
+        };
+        allows(Action::Reset) || allows(Action::Forget)
     }
 
     /// Whether the rules allow reading all these topics, even if they are not enforced yet.
@@ -185,15 +193,41 @@ impl Caller {
         self.groups().delete_group(group, deadline).await
     }
 
-    /// The node that coordinates a group. Needs `join` or `inspect`.
-    pub fn find_coordinator(&self, group: &str) -> Result<NodeId> {
-        self.rights().and_then(|rights| rights.check_sees(group)).map_err(refused)?;
+    /// Deletes positions, with one result per partition. Needs `reset`, and `subscribe` on each
+    /// topic.
+    pub async fn delete_offsets(
+        &self,
+        group: &str,
+        partitions: &[PartitionId],
+        deadline: Deadline,
+    ) -> Result<Vec<Result<()>>> {
+        self.require(Action::Reset, group).await.map_err(refused)?;
+        let topics: Vec<_> = partitions.iter().map(|it| it.topic).collect();
+        let checks = self.check_topics(Action::Subscribe, topics.into_iter()).await;
+        let allowed = passed(partitions.iter().copied(), &checks);
+        let results = self.groups().delete_offsets(group, &allowed, deadline).await?;
+        Ok(merged(checks, results, |_, error| Err(error.into())))
+    }
+
+    /// The node that coordinates a group. Needs `inspect` or any permission on the group.
+    pub async fn find_coordinator(&self, group: &str) -> Result<NodeId> {
+        let suffice = |rights: &Rights<'_>| rights.may_see(group) || rights.administers(group);
+        let rights = self.rights_for(suffice).await.map_err(refused)?;
+        if !rights.administers(group) {
+            rights.check_sees(group).map_err(refused)?;
+        }
         self.groups().find_coordinator(group)
     }
 
+    /// Whether [`Self::list_groups`] omits groups that this node is about to coordinate.
+    #[must_use]
+    pub fn is_loading_groups(&self) -> bool {
+        self.groups().is_loading()
+    }
+
     /// Describes a group in the terms of Kafka's classic protocol. Needs `join` or `inspect`.
-    pub fn describe_as_classic(&self, group: &str) -> Result<Option<Description>> {
-        self.rights().and_then(|rights| rights.check_sees(group)).map_err(refused)?;
+    pub async fn describe_as_classic(&self, group: &str) -> Result<Option<Description>> {
+        self.require_to_see(group).await?;
         self.groups().describe_as_classic(group)
     }
 
@@ -205,28 +239,28 @@ impl Caller {
 
     /// Kafka's `SyncGroup`. Needs `join`.
     pub async fn sync_classic(&self, group: &str, sync: SyncRequest) -> Result<Synced> {
-        self.check_joins(group)?;
+        self.require(Action::Join, group).await.map_err(refused)?;
         self.groups().sync_classic(group, sync).await
     }
 
     /// Kafka's `Heartbeat`. Needs `join`.
-    pub fn heartbeat_classic(
+    pub async fn heartbeat_classic(
         &self,
         group: &str,
-        member: &str,
+        member: &MemberIds,
         generation: Generation,
     ) -> Result<()> {
-        self.check_joins(group)?;
+        self.require(Action::Join, group).await.map_err(refused)?;
         self.groups().heartbeat_classic(group, member, generation)
     }
 
     /// Kafka's `LeaveGroup`, with one result per member. Needs `join`.
-    pub fn leave_classic<'a>(
+    pub async fn leave_classic(
         &self,
         group: &str,
-        members: impl Iterator<Item = &'a str>,
+        members: &[MemberIds],
     ) -> Result<Vec<Result<()>>> {
-        self.check_joins(group)?;
+        self.require(Action::Join, group).await.map_err(refused)?;
         self.groups().leave_classic(group, members)
     }
 
@@ -234,20 +268,15 @@ impl Caller {
     /// topic.
     pub async fn commit_classic(
         &self,
-        commit: ClassicCommit,
+        mut commit: ClassicCommit,
         deadline: Deadline,
     ) -> Result<Vec<Result<()>>> {
-        self.check_joins(&commit.group)?;
-        self.require_topics(
-            Action::Subscribe,
-            commit.positions.iter().map(|it| it.partition.topic).collect(),
-        )
-        .await?;
-        self.groups().commit_classic(commit, deadline).await
-    }
-
-    fn check_joins(&self, group: &str) -> Result<()> {
-        self.rights().and_then(|rights| rights.check(Action::Join, group)).map_err(refused)
+        self.require(Action::Join, &commit.group).await.map_err(refused)?;
+        let topics: Vec<_> = commit.positions.iter().map(|it| it.partition.topic).collect();
+        let checks = self.check_topics(Action::Subscribe, topics.into_iter()).await;
+        commit.positions = passed(commit.positions, &checks);
+        let results = self.groups().commit_classic(commit, deadline).await?;
+        Ok(merged(checks, results, |_, error| Err(error.into())))
     }
 
     async fn require_to_see(&self, group: &str) -> Result<()> {

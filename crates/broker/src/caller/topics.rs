@@ -99,6 +99,15 @@ impl Caller {
         broker.alter_topic(request, deadline).await.map_err(Guarded::Failed)
     }
 
+    /// Waits until later lookups include every change that any node has completed, unless the
+    /// metadata group is unavailable. Needs no permission.
+    pub async fn refresh_metadata(&self, deadline: Deadline) {
+        // A single node applies a change before it responds, and a refresh can take 100 ms.
+        if self.broker().image().nodes.len() > 1 {
+            self.broker().node.confirm_for_reader(deadline).await;
+        }
+    }
+
     /// Looks up topics by name, and returns one result per name, in order. Each needs `describe`.
     pub async fn topics_named(
         &self,

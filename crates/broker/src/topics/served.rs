@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quipu_node::{Payload, calls};
+use quipu_node::{Known, Payload, calls};
 use quipu_runtime::Deadline;
 use quipu_types::{PartitionId, ShardId};
 
@@ -12,8 +12,34 @@ use crate::Broker;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Timeout for querying another node whether a partition is open there.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long [`Broker::wait_opened`] waits.
+const OPEN_WAIT: Duration = Duration::from_secs(2);
 
 impl Broker {
+    /// Waits briefly until the new partitions among these are open, if this node leads them.
+    /// Cancel-safe.
+    ///
+    /// A client can learn of a partition before it is open. If its first batch were rejected and its
+    /// second stored, a producer without sequence numbers would reorder them.
+    pub async fn wait_opened(&self, partitions: &[PartitionId]) {
+        let is_opening = |known: &Known, partition: PartitionId| {
+            let route = known.route(partition.topic, partition.index).ok();
+            let shard = route.and_then(|route| self.node.shards.get(route.shard));
+            shard.is_some_and(|shard| {
+                shard.partition(partition).is_none()
+                    && self.node.leader_of(shard.id()) == Some(self.node.id)
+            })
+        };
+        let deadline = Deadline::after(self.clock(), OPEN_WAIT);
+        while !deadline.is_past(self.clock()) {
+            let known = Known { image: self.image(), is_confirmed: false };
+            if !partitions.iter().any(|partition| is_opening(&known, *partition)) {
+                return;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
     /// Waits until every one of these partitions is open on a leader.
     ///
     /// # Errors

@@ -12,8 +12,7 @@ pub struct DevArgs {
     /// Keep the data in this directory instead of a temporary one.
     #[arg(long, value_name = "DIR")]
     pub keep: Option<PathBuf>,
-    /// Require TLS and logins. Creates a CA, the certificates and a context for the user admin. The
-    /// Kafka port is closed.
+    /// Require TLS and logins. Creates a CA, the certificates and a context for the user admin.
     #[arg(long)]
     pub secure: bool,
     /// A setting; may be repeated.
@@ -32,8 +31,8 @@ pub enum LocalVerb {
         /// Directory of the local cluster.
         #[arg(long, default_value = LOCAL_DIR, value_name = "DIR")]
         dir: PathBuf,
-        /// First port. Node n uses three ports, starting at PORT + 10 × (n - 1). Default: any free
-        /// ports.
+        /// First port. Node n uses four ports, starting at PORT + 10 × (n - 1); the fourth is for
+        /// Kafka clients. Default: any free ports, and for Kafka the first free ones from 9092.
         #[arg(long, value_name = "PORT")]
         port: Option<u16>,
         /// Require TLS and logins. Creates a CA and the certificates in DIR/certs, and the context

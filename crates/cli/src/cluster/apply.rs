@@ -23,10 +23,10 @@ pub(super) async fn export(
 ) -> anyhow::Result<()> {
     let (topics, policies) = (admin.list_topics().await?, admin.list_policies().await?);
     let mut topology = Topology::of(&topics, &policies)?;
-    // A release without format level 2 has no such method.
-    let is_older = admin.describe_cluster().await.is_ok_and(|cluster| cluster.format_level < 2);
-    match if is_older { Ok((Vec::new(), Vec::new())) } else { admin.list_access().await } {
+    match admin.list_access().await {
         Ok((roles, users)) => topology = topology.with_access(roles, users),
+        // The nodes run a release that has no roles and users.
+        Err(error) if error.code() == Some(quipu_client::ErrorCode::LevelUnsupported) => {}
         Err(error) if error.is_denied() => {
             output::note(&format!("roles and users are omitted: {error}"))
         }

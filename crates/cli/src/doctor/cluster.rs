@@ -53,17 +53,18 @@ pub(super) fn findings(first: &Sample, second: &Sample) -> Vec<Finding> {
     findings.extend(shards::findings(&first.views, &second.views));
     findings.extend(groups::findings(&first.groups, &second.groups));
     findings.extend(reported(&second.views));
-    findings.extend(security(&second.views));
+    findings.extend(warnings(&second.views));
     findings.sort_by_key(|finding| finding.severity);
     findings
 }
 
-/// The weaknesses that the nodes report in their own security.
-fn security(views: &Views) -> impl Iterator<Item = Finding> {
+/// The weaknesses that the nodes report in their own settings.
+fn warnings(views: &Views) -> impl Iterator<Item = Finding> {
     views.responses.iter().flat_map(|(node, view)| {
-        view.cluster.security.iter().map(move |it| {
+        view.cluster.warnings.iter().map(move |it| {
             let severity = if it.is_accepted { Severity::Note } else { Severity::Warning };
-            Finding::new(severity, "security", format!("node {node}"), &it.problem, &it.advice)
+            let kind = if it.kind == "kafka" { "kafka" } else { "security" };
+            Finding::new(severity, kind, format!("node {node}"), &it.problem, &it.advice)
         })
     })
 }

@@ -48,7 +48,7 @@ pub(crate) fn cluster(nodes: u64) -> ClusterDescription {
         planned_moves: Vec::new(),
         removed_nodes: Vec::new(),
         format_level: 1,
-        security: Vec::new(),
+        warnings: Vec::new(),
         wall_ms: 0,
         storage_full: None,
         traffic: None,

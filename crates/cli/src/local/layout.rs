@@ -8,6 +8,7 @@ use anyhow::{Context, ensure};
 use quipu_runtime::free_ports;
 use serde::{Deserialize, Serialize};
 
+use super::kafka::{self, Ports};
 use super::process;
 use crate::cert::{Bundle, Ca};
 use crate::config;
@@ -33,7 +34,7 @@ pub(super) struct Layout {
 pub(super) struct Node {
     /// Its id.
     pub(super) id: u64,
-    /// Its directory: `quipu.toml`, `data/`, `log`, `pid`.
+    /// Its directory: `quipu.toml`, `data/`, `log`, `pid`, `kafka`.
     pub(super) dir: PathBuf,
     /// Where clients connect.
     pub(super) client: SocketAddr,
@@ -57,6 +58,19 @@ impl Node {
     /// Its configuration file.
     pub(super) fn config(&self) -> PathBuf {
         self.dir.join("quipu.toml")
+    }
+
+    /// The contents of its configuration file.
+    pub(super) fn settings(&self) -> anyhow::Result<toml::Table> {
+        let path = self.config();
+        let text =
+            std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
+        Ok(toml::from_str(&text)?)
+    }
+
+    /// The path of the file to which the node writes its Kafka address.
+    pub(super) fn kafka_file(&self) -> PathBuf {
+        self.dir.join("kafka")
     }
 
     /// The path of the node's log file.
@@ -126,6 +140,8 @@ impl Layout {
         for node in &layout.nodes {
             layout.prepare(node, set)?;
         }
+        let kafka = if port.is_some() { Ports::AfterMetrics } else { Ports::Usual };
+        kafka::assign_ports(&layout, kafka)?;
         layout.save()?;
         Ok(layout)
     }
@@ -144,6 +160,7 @@ impl Layout {
         // Add the new node to every bootstrap list. A node that has lost its disk would form a
         // cluster of its own if its list named no other node.
         self.update_bootstrap_lists()?;
+        kafka::assign_ports(self, Ports::Usual)?;
         self.save()?;
         Ok(node)
     }
@@ -166,15 +183,12 @@ impl Layout {
     pub(super) fn configure(&self, set: &[String]) -> anyhow::Result<()> {
         let mut changed = Vec::new();
         for node in &self.nodes {
-            let path = node.config();
-            let text = std::fs::read_to_string(&path)
-                .with_context(|| format!("read {}", path.display()))?;
-            let before: toml::Table = toml::from_str(&text)?;
+            let before = node.settings()?;
             let mut after = before.clone();
             put_all(&mut after, set)?;
             if after != before {
                 let text = toml::to_string(&after)?;
-                config::check(&path, &text)?;
+                config::check(&node.config(), &text)?;
                 changed.push((node, text));
             }
         }
@@ -240,12 +254,9 @@ impl Layout {
     /// start.
     fn update_bootstrap_lists(&self) -> anyhow::Result<()> {
         for node in &self.nodes {
-            let path = node.config();
-            let text = std::fs::read_to_string(&path)
-                .with_context(|| format!("read {}", path.display()))?;
-            let mut root: toml::Table = toml::from_str(&text)?;
+            let mut root = node.settings()?;
             put(&mut root, "cluster.bootstrap", self.peers().into())?;
-            std::fs::write(&path, toml::to_string(&root)?)?;
+            std::fs::write(node.config(), toml::to_string(&root)?)?;
         }
         Ok(())
     }
@@ -281,7 +292,8 @@ fn put_all(root: &mut toml::Table, set: &[String]) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn put(root: &mut toml::Table, key: &str, value: toml::Value) -> anyhow::Result<()> {
+/// Sets `section.key`.
+pub(super) fn put(root: &mut toml::Table, key: &str, value: toml::Value) -> anyhow::Result<()> {
     let (section, key) = key
         .split_once('.')
         .ok_or_else(|| Failure::usage(format!("{key}: settings are section.key")))?;
@@ -304,7 +316,8 @@ fn processors() -> usize {
 fn ports(nodes: u64, first: Option<u16>) -> anyhow::Result<Vec<SocketAddr>> {
     let count = usize::try_from(nodes)? * 3;
     if let Some(first) = first {
-        let last = u64::from(first) + 10 * (nodes - 1) + 2;
+        // The fourth port of a node is its Kafka port.
+        let last = u64::from(first) + 10 * (nodes - 1) + 3;
         ensure!(last <= u64::from(u16::MAX), "port {first} is too high for {nodes} nodes");
         let port = |at: usize| {
             let port = usize::from(first) + 10 * (at / 3) + at % 3;

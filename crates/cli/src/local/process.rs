@@ -19,6 +19,9 @@ pub(super) fn start(node: &Node) -> anyhow::Result<()> {
     let log = File::options().create(true).append(true).open(node.log())?;
     let mut command = Command::new(std::env::current_exe()?);
     command.arg("serve").arg("--config").arg(node.config()).process_group(0);
+    // The file is empty until the node is ready.
+    File::create(node.kafka_file())?;
+    command.arg("--kafka-address-file").arg(node.kafka_file());
     command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
     let mut child = command.spawn().context("start the process")?;
     std::fs::write(node.pid_file(), child.id().to_string())?;

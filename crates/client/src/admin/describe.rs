@@ -90,13 +90,15 @@ pub struct ClusterDescription {
     /// Bytes that clients produced to and fetched from the responding node. `None` if the node does
     /// not report this.
     pub traffic: Option<Traffic>,
-    /// The weaknesses of the responding node's security.
-    pub security: Vec<SecurityFinding>,
+    /// The weaknesses of the responding node's settings.
+    pub warnings: Vec<NodeWarning>,
 }
 
-/// A weakness of a node's security settings or certificates.
+/// A weakness of a node's settings or certificates.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct SecurityFinding {
+pub struct NodeWarning {
+    /// The subject: `security` or `kafka`.
+    pub kind: String,
     /// What is wrong.
     pub problem: String,
     /// What to do.
@@ -307,8 +309,9 @@ impl ClusterDescription {
             planned_moves: cluster.planned_moves.into_iter().map(ReplicaMove::from_proto).collect(),
             removed_nodes: cluster.removed_nodes,
             format_level: cluster.format_level,
-            security: Vec::from_iter(cluster.security.into_iter().map(
-                |v1::SecurityFinding { problem, advice, is_accepted }| SecurityFinding {
+            warnings: Vec::from_iter(cluster.warnings.into_iter().map(
+                |v1::NodeWarning { kind, problem, advice, is_accepted }| NodeWarning {
+                    kind,
                     problem,
                     advice,
                     is_accepted,

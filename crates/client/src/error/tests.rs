@@ -103,6 +103,17 @@ fn connect_errors_list_every_address_and_why() {
 }
 
 #[test]
+fn only_a_marked_cause_makes_a_connect_error_one_about_tls() {
+    let is_about_tls = |address: &str, cause: &(dyn std::error::Error + 'static)| {
+        let attempts = vec![(address.to_owned(), Error::unreachable(address, cause))];
+        ConnectError { attempts }.is_about_tls()
+    };
+    let handshake = quipu_tls::HandshakeError::Failed(std::io::Error::other("unknown issuer"));
+    assert!(is_about_tls("a:1", &handshake));
+    assert!(!is_about_tls("TLS-proxy:1", &std::io::Error::other("TLS-proxy is unknown")));
+}
+
+#[test]
 fn out_of_range_says_on_which_side() {
     let error = OffsetOutOfRange {
         topic: "fees".into(),

@@ -4,7 +4,7 @@ use std::error::Error as StdError;
 use std::fmt;
 use std::sync::Arc;
 
-use quipu_types::Effect;
+use quipu_types::{Effect, marker};
 use tonic::{Code, Status};
 
 use super::{Error, ServerError};
@@ -23,6 +23,8 @@ pub struct TransportError {
     pub hint: Option<String>,
     /// The transport's error messages, outermost first.
     pub causes: Vec<String>,
+    /// Whether the server responded that it has no such method.
+    pub is_unimplemented: bool,
 }
 
 impl StdError for TransportError {}
@@ -48,7 +50,10 @@ impl ConnectError {
     /// Whether a server responded, but the TLS settings of client and server do not match.
     #[must_use]
     pub fn is_about_tls(&self) -> bool {
-        self.attempts.iter().any(|(_, error)| error.to_string().contains("TLS"))
+        let is_marked = |cause: &String| marker::tls::ALL.iter().any(|part| cause.contains(part));
+        self.attempts.iter().any(|(_, error)| {
+            matches!(error, Error::Transport(error) if error.causes.iter().any(is_marked))
+        })
     }
 }
 
@@ -84,6 +89,7 @@ impl Error {
             effect: Effect::None,
             hint: None,
             causes: causes(cause),
+            is_unimplemented: false,
         }))
     }
 
@@ -105,13 +111,15 @@ impl Error {
             Code::Unimplemented | Code::Unauthenticated | Code::PermissionDenied
         );
         let effect = if is_certain { Effect::None } else { Effect::Unknown };
+        let is_unimplemented = status.code() == Code::Unimplemented;
         let hint = "this is probably not the client port of a Quipu node, 9192 by default";
         Self::Transport(Arc::new(TransportError {
             address: address.to_owned(),
             action,
             effect,
-            hint: (status.code() == Code::Unimplemented).then(|| hint.to_owned()),
+            hint: is_unimplemented.then(|| hint.to_owned()),
             causes,
+            is_unimplemented,
         }))
     }
 
@@ -123,6 +131,7 @@ impl Error {
             effect: Effect::Unknown,
             hint: None,
             causes: vec![why.to_owned()],
+            is_unimplemented: false,
         }))
     }
 

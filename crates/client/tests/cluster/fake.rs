@@ -742,7 +742,10 @@ impl v1::cluster_server::Cluster for Node {
         &self,
         _: Request<v1::FinalizeLevelRequest>,
     ) -> Result<Response<v1::FinalizeLevelResponse>, Status> {
-        Err(Status::unimplemented("not needed"))
+        // Only node 3 has been upgraded to a release with this method.
+        (self.id == 3)
+            .then(|| Response::new(<_>::default()))
+            .ok_or_else(|| Status::unimplemented(""))
     }
 }
 

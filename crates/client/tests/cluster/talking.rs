@@ -64,6 +64,21 @@ async fn a_connection_that_fails_names_every_address_and_why() {
 }
 
 #[tokio::test]
+async fn a_new_method_is_called_on_an_upgraded_node_or_fails_and_names_the_upgrade() {
+    let cluster = Cluster::start(3, 1).await;
+    let admin = cluster.client().await.admin();
+    for _ in 0..3 {
+        admin.finalize_level(None).await.unwrap();
+    }
+    // No fake node has the service `Access`.
+    let error = admin.who_am_i().await.unwrap_err();
+    assert_eq!(error.code(), Some(ErrorCode::LevelUnsupported), "{error}");
+    let text = error.to_string();
+    assert!(text.contains("upgrade the nodes"), "{text}");
+    assert!((1..=3).all(|node| text.contains(&cluster.address(node))), "{text}");
+}
+
+#[tokio::test]
 async fn an_unknown_topic_is_an_error_of_the_call_that_named_it() {
     let cluster = Cluster::start(2, 1).await;
     let client = cluster.client().await;

@@ -65,6 +65,8 @@ pub struct Description {
 pub struct MemberDescription {
     /// Its id.
     pub id: MemberId,
+    /// Its instance id, if it is static.
+    pub instance: Option<String>,
     /// The client id.
     pub client: String,
     /// The host that it runs on.

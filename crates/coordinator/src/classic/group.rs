@@ -3,14 +3,20 @@
 mod join;
 mod sync;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quipu_types::TopicName;
+
+use super::consumer;
 use super::description::{Description, MemberDescription, Phase};
 use super::member::{FIXED_BYTES, Member, Status};
 use super::rejection::Rejection;
 use super::request::{Generation, Output, Removal};
 use crate::MemberId;
+
+/// The member id in a request, and the instance id if the request has one.
+type Sender<'a> = (&'a MemberId, Option<&'a str>);
 
 /// A classic group.
 ///
@@ -25,6 +31,8 @@ pub struct Group {
     /// The leader of the current generation. `None` before the first generation.
     leader: Option<MemberId>,
     members: BTreeMap<MemberId, Member>,
+    /// The static members by instance id.
+    instances: BTreeMap<String, MemberId>,
     /// The sum of [`Member::bytes`].
     member_bytes: usize,
     /// The ids that new members may join with, and when each reservation expires.
@@ -42,15 +50,15 @@ impl Group {
     /// Extends a member's session.
     ///
     /// # Errors
-    /// `UnknownMember`, `IllegalGeneration`, or `RebalanceInProgress` if the member must rejoin. In
-    /// the last case the session is still extended.
+    /// `UnknownMember`, `FencedInstance`, `IllegalGeneration`, or `RebalanceInProgress` if the
+    /// member must rejoin. In the last case the session is still extended.
     pub fn heartbeat(
         &mut self,
         now: Duration,
-        member: &MemberId,
+        sender: Sender<'_>,
         generation: Generation,
     ) -> Result<(), Rejection> {
-        self.touch(now, member, generation)?;
+        self.touch(now, sender, generation)?;
         if self.phase == Phase::Preparing { Err(Rejection::RebalanceInProgress) } else { Ok(()) }
     }
 
@@ -58,28 +66,39 @@ impl Group {
     /// the group is preparing, because they do so before they release their partitions.
     ///
     /// # Errors
-    /// `UnknownMember`, `IllegalGeneration`, or `RebalanceInProgress` if the generation has no
-    /// assignment yet.
+    /// `UnknownMember`, `FencedInstance`, `IllegalGeneration`, or `RebalanceInProgress` if the
+    /// generation has no assignment yet.
     pub fn check_commit(
         &mut self,
         now: Duration,
-        member: &MemberId,
+        sender: Sender<'_>,
         generation: Generation,
     ) -> Result<(), Rejection> {
-        self.touch(now, member, generation)?;
+        self.touch(now, sender, generation)?;
         if self.phase == Phase::Completing { Err(Rejection::RebalanceInProgress) } else { Ok(()) }
     }
 
     /// Removes a member, or cancels the reservation of its id.
     ///
     /// # Errors
-    /// `UnknownMember`.
-    pub fn leave(&mut self, now: Duration, member: &MemberId) -> Result<(), Rejection> {
+    /// `UnknownMember` or `FencedInstance`.
+    pub fn leave(&mut self, now: Duration, sender: Sender<'_>) -> Result<(), Rejection> {
+        self.check_instance(sender)?;
+        let (member, _) = sender;
         if self.members.contains_key(member) {
             self.remove(now, vec![(member.clone(), Removal::Left)]);
             return Ok(());
         }
         self.reserved.remove(member).map(drop).ok_or(Rejection::UnknownMember)
+    }
+
+    /// Removes the static member that has this instance id.
+    ///
+    /// # Errors
+    /// `UnknownMember`.
+    pub fn remove_instance(&mut self, now: Duration, instance: &str) -> Result<(), Rejection> {
+        let member = self.instances.get(instance).cloned().ok_or(Rejection::UnknownMember)?;
+        self.leave(now, (&member, None))
     }
 
     /// Removes all members. They find out with their next request, and join as new members.
@@ -93,6 +112,7 @@ impl Group {
         let is_late = now >= self.deadline;
         let removal = |member: &Member| match member.status {
             _ if member.silent(now) >= member.session_timeout => Some(Removal::SessionExpired),
+            Status::Idle if member.instance.is_some() => None,
             Status::Idle if is_late && self.phase == Phase::Preparing => Some(Removal::JoinOverdue),
             Status::Joined if is_late => Some(Removal::SyncOverdue),
             Status::Joining(_) | Status::Joined | Status::Syncing(_) | Status::Idle => None,
@@ -138,6 +158,23 @@ impl Group {
         self.members.len()
     }
 
+    /// The topics that the members subscribe to. `None` unless all members are consumers.
+    #[must_use]
+    pub fn subscribed_topics(&self) -> Option<BTreeSet<TopicName>> {
+        let mut topics = BTreeSet::new();
+        for member in self.members.values() {
+            topics.extend(self.topics_of(member)?);
+        }
+        Some(topics)
+    }
+
+    /// The topics of a consumer. All its protocols name the same topics.
+    fn topics_of(&self, member: &Member) -> Option<BTreeSet<TopicName>> {
+        let is_consumer = self.protocol_type == consumer::PROTOCOL_TYPE;
+        let protocol = member.protocols.first().filter(|_| is_consumer)?;
+        consumer::subscribed_topics(&protocol.metadata).map(BTreeSet::from_iter)
+    }
+
     /// The memory that the group counts for. It is zero if the group has neither members nor
     /// reserved ids, and the caller may then drop the group.
     #[must_use]
@@ -150,6 +187,7 @@ impl Group {
     pub fn describe(&self, now: Duration) -> Description {
         let members = self.members.iter().map(|(id, member)| MemberDescription {
             id: id.clone(),
+            instance: member.instance.clone(),
             client: member.client.clone(),
             host: member.host.clone(),
             metadata: member.metadata(&self.protocol).cloned().unwrap_or_default(),
@@ -172,15 +210,25 @@ impl Group {
     fn touch(
         &mut self,
         now: Duration,
-        member: &MemberId,
+        sender: Sender<'_>,
         generation: Generation,
     ) -> Result<(), Rejection> {
-        let member = self.members.get_mut(member).ok_or(Rejection::UnknownMember)?;
+        self.check_instance(sender)?;
+        let member = self.members.get_mut(sender.0).ok_or(Rejection::UnknownMember)?;
         if generation != self.generation {
             return Err(Rejection::IllegalGeneration);
         }
         member.last_seen = now;
         Ok(())
+    }
+
+    /// Checks that the sender holds the instance id that it names.
+    fn check_instance(&self, (member, instance): Sender<'_>) -> Result<(), Rejection> {
+        match instance.map(|instance| self.instances.get(instance)) {
+            Some(None) => Err(Rejection::UnknownMember),
+            Some(Some(holder)) if holder != member => Err(Rejection::FencedInstance),
+            Some(Some(_)) | None => Ok(()),
+        }
     }
 
     /// Checks that `freed` bytes may be replaced by `added` bytes. A change that does not grow the
@@ -199,6 +247,9 @@ impl Group {
         for (id, why) in removals {
             let member = self.members.remove(&id).expect("callers name members, each once");
             self.member_bytes -= member.bytes();
+            if let Some(instance) = &member.instance {
+                self.instances.remove(instance);
+            }
             self.outputs.extend(rejected(member.status, Rejection::UnknownMember));
             self.outputs.push(Output::Removed(id, why));
         }

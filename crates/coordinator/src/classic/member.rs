@@ -25,6 +25,7 @@ pub(super) enum Status {
 
 #[derive(Clone, Debug)]
 pub(super) struct Member {
+    pub(super) instance: Option<String>,
     pub(super) client: String,
     pub(super) host: String,
     pub(super) session_timeout: Duration,
@@ -44,6 +45,7 @@ impl Member {
             metadata: Bytes::copy_from_slice(&metadata),
         };
         Self {
+            instance: join.instance,
             client: join.client,
             host: join.host,
             session_timeout: join.session_timeout,
@@ -58,7 +60,9 @@ impl Member {
     /// The memory that it counts for.
     pub(super) fn bytes(&self) -> usize {
         let protocols = self.protocols.iter().map(|it| it.name.len() + it.metadata.len());
-        let texts = self.client.len() + self.host.len();
+        // The group also stores the instance id as a key.
+        let instance = 2 * self.instance.as_ref().map_or(0, String::len);
+        let texts = instance + self.client.len() + self.host.len();
         FIXED_BYTES + texts + protocols.sum::<usize>() + self.assignment.len()
     }
 

@@ -12,6 +12,15 @@ pub enum Rejection {
     /// The member left, expired, was fenced, or joined at a previous coordinator.
     #[error("the group does not know the member: join again without a member id")]
     UnknownMember,
+    /// Another member has joined with the sender's instance id.
+    #[error("another member has joined with this instance id: give each process its own id")]
+    FencedInstance,
+    /// The instance id is too long.
+    #[error("the instance id may have at most {limit} bytes")]
+    InstanceTooLong {
+        /// The maximum length.
+        limit: usize,
+    },
     /// The request names another generation than the current one.
     #[error("the group is in another generation: join again")]
     IllegalGeneration,
@@ -60,7 +69,10 @@ impl Rejection {
             Self::UnknownMember | Self::MemberIdRequired { .. } => ErrorCode::UnknownMember,
             Self::IllegalGeneration | Self::RebalanceInProgress => ErrorCode::StaleMemberEpoch,
             Self::InconsistentProtocol { .. } => ErrorCode::InvalidSubscription,
-            Self::InvalidSessionTimeout { .. } => ErrorCode::Malformed,
+            Self::InvalidSessionTimeout { .. } | Self::InstanceTooLong { .. } => {
+                ErrorCode::Malformed
+            }
+            Self::FencedInstance => ErrorCode::InstanceInUse,
             Self::Full { .. } | Self::TooLarge { .. } => ErrorCode::GroupFull,
         }
     }

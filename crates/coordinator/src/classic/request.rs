@@ -73,6 +73,11 @@ pub enum Identity {
 pub struct Join {
     /// The member.
     pub identity: Identity,
+    /// The instance id of a static member. Such a member needs no reserved id, because a repeated
+    /// request replaces the member that the first one added.
+    pub instance: Option<String>,
+    /// Whether the client understands [`Joined::skip_assignment`].
+    pub can_skip_assignment: bool,
     /// The client id.
     pub client: String,
     /// The host that the client runs on.
@@ -98,6 +103,10 @@ impl Join {
         if !(min..=max).contains(&self.session_timeout) {
             return Err(Rejection::InvalidSessionTimeout { min, max });
         }
+        let limit = limits::CLASSIC_INSTANCE_ID_BYTES_MAX;
+        if self.instance.as_ref().is_some_and(|instance| instance.len() > limit) {
+            return Err(Rejection::InstanceTooLong { limit });
+        }
         let is_long = |name: &str| name.len() > limits::CLASSIC_PROTOCOL_NAME_BYTES_MAX;
         let reason = if self.protocol_type.is_empty() || self.protocols.is_empty() {
             "the member names no protocol type or no protocol"
@@ -120,12 +129,27 @@ pub struct Joined {
     pub member: MemberId,
     /// The generation that it belongs to.
     pub generation: Generation,
+    /// The group's protocol type.
+    pub protocol_type: String,
     /// The chosen protocol.
     pub protocol: String,
     /// The member that computes the assignment.
     pub leader: MemberId,
-    /// For the leader, all members with their metadata for the chosen protocol. Otherwise empty.
-    pub members: Vec<(MemberId, Bytes)>,
+    /// Whether the leader must not compute an assignment, because the generation has one.
+    pub skip_assignment: bool,
+    /// For the leader, all members. Otherwise empty.
+    pub members: Vec<JoinedMember>,
+}
+
+/// A member of a generation, as its leader sees it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct JoinedMember {
+    /// Its id.
+    pub id: MemberId,
+    /// Its instance id, if it is static.
+    pub instance: Option<String>,
+    /// Its metadata for the chosen protocol.
+    pub metadata: Bytes,
 }
 
 /// A sync request.
@@ -133,6 +157,8 @@ pub struct Joined {
 pub struct SyncRequest {
     /// The member.
     pub member: MemberId,
+    /// Its instance id, if it names one.
+    pub instance: Option<String>,
     /// The generation that it joined.
     pub generation: Generation,
     /// The protocol type that it expects, if it names one (KIP-559).
@@ -165,6 +191,8 @@ pub enum Removal {
     JoinOverdue,
     /// It sent no sync request within the rebalance timeout.
     SyncOverdue,
+    /// A new member joined with its instance id.
+    Replaced,
     /// The coordinator removed all members.
     Fenced,
 }
@@ -178,6 +206,7 @@ impl Removal {
             Self::SessionExpired => "sent no heartbeat within its session timeout",
             Self::JoinOverdue => "did not rejoin within the rebalance timeout",
             Self::SyncOverdue => "did not request its assignment within the rebalance timeout",
+            Self::Replaced => "was replaced by a member with the same instance id",
             Self::Fenced => "was fenced",
         }
     }

@@ -1,6 +1,7 @@
 mod limits;
 mod phases;
 mod random;
+mod static_members;
 mod timeouts;
 
 use std::time::Duration;
@@ -28,6 +29,8 @@ fn protocols(names: &[&str], metadata: &str) -> Vec<Protocol> {
 fn request(identity: Identity) -> Join {
     Join {
         identity,
+        instance: None,
+        can_skip_assignment: true,
         client: "sms".to_owned(),
         host: "10.0.0.1".to_owned(),
         session_timeout: SESSION,
@@ -120,15 +123,15 @@ impl Driver {
     }
 
     fn heartbeat(&mut self, member: &str, generation: i32) -> Result<(), Rejection> {
-        self.group.heartbeat(self.now, &id(member), Generation::new(generation))
+        self.group.heartbeat(self.now, (&id(member), None), Generation::new(generation))
     }
 
     fn commit(&mut self, member: &str, generation: i32) -> Result<(), Rejection> {
-        self.group.check_commit(self.now, &id(member), Generation::new(generation))
+        self.group.check_commit(self.now, (&id(member), None), Generation::new(generation))
     }
 
     fn leave(&mut self, member: &str) -> Result<String, Rejection> {
-        self.group.leave(self.now, &id(member))?;
+        self.group.leave(self.now, (&id(member), None))?;
         Ok(self.outputs())
     }
 
@@ -152,12 +155,17 @@ impl Driver {
         let lines = outputs.into_iter().map(|output| match output {
             Output::Joined(
                 request,
-                Ok(Joined { member, generation, protocol, leader, members }),
+                Ok(Joined {
+                    member, generation, protocol, leader, skip_assignment, members, ..
+                }),
             ) => {
                 assert_eq!(member, *sender(request));
-                let members: Vec<&str> = members.iter().map(|(id, _)| id.as_str()).collect();
+                let members: Vec<&str> = members.iter().map(|it| it.id.as_str()).collect();
                 let (generation, members) = (generation.get(), members.join(" "));
-                format!("{member} joined {generation} {protocol}, leader {leader} [{members}]")
+                let skip = if skip_assignment { " skips" } else { "" };
+                format!(
+                    "{member} joined {generation} {protocol}, leader {leader} [{members}]{skip}"
+                )
             }
             Output::Synced(request, Ok(synced)) => {
                 let assignment = String::from_utf8_lossy(&synced.assignment);
@@ -175,6 +183,7 @@ fn sync_request(member: &str, generation: i32, assignments: &[(&str, &str)]) -> 
     let entry = |(member, text): &(&str, &str)| (id(member), Bytes::from((*text).to_owned()));
     SyncRequest {
         member: id(member),
+        instance: None,
         generation: Generation::new(generation),
         protocol_type: None,
         protocol: None,

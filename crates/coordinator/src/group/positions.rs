@@ -111,6 +111,21 @@ impl Group {
         Ok(())
     }
 
+    /// Deletes positions, unless a member subscribes to one of their topics.
+    pub(crate) fn delete_offsets(
+        &mut self,
+        name: &GroupName,
+        partitions: &BTreeMap<TopicId, BTreeSet<u32>>,
+    ) -> Result<(), Refusal> {
+        if partitions.keys().any(|topic| self.topics.contains_key(topic)) {
+            self.check_empty(name)?;
+        }
+        self.offsets.retain(|id, _| {
+            partitions.get(&id.topic).is_none_or(|indexes| !indexes.contains(&id.index.get()))
+        });
+        Ok(())
+    }
+
     /// When the group was last used: the later of `now` and the last commit time. `now` alone is
     /// not enough, because it may come from a clock that is behind. Once that clock is corrected,
     /// the group would appear to have been unused for a long time.

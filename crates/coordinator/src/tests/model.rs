@@ -86,6 +86,17 @@ impl Model {
                 offsets.iter().for_each(|(id, new)| found.store(*id, new, now));
                 Ok(Outcome::Reset)
             }
+            Command::DeleteOffsets { group, partitions } => {
+                let found = self.groups.get_mut(group).ok_or_else(|| unknown(group))?;
+                if found.topics.keys().any(|topic| partitions.contains_key(topic)) {
+                    found.check_empty(group)?;
+                }
+                for (topic, indexes) in partitions {
+                    let is_kept = |index| !indexes.contains(&index);
+                    found.offsets.retain(|id, _| id.topic != *topic || is_kept(id.index.get()));
+                }
+                Ok(Outcome::Deleted)
+            }
             Command::Delete { group } => {
                 self.groups.get(group).ok_or_else(|| unknown(group))?.check_empty(group)?;
                 self.floor = self.floor.max(self.groups[group].epoch);

@@ -37,12 +37,16 @@ fn each_command_of_the_page_is_what_is_written() {
             Command::Confirm { .. } => "confirm",
             Command::Commit { .. } => "commit",
             Command::Reset { .. } => "reset",
+            Command::DeleteOffsets { .. } => "delete_offsets",
             Command::Delete { .. } => "delete",
             Command::Sweep { .. } => "sweep",
         });
     }
     kinds.dedup();
-    assert_eq!(kinds, ["update", "confirm", "commit", "reset", "delete", "sweep"]);
+    assert_eq!(
+        kinds,
+        ["update", "confirm", "commit", "reset", "delete_offsets", "delete", "sweep"]
+    );
 }
 
 #[test]

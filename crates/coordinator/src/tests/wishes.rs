@@ -52,6 +52,11 @@ impl Cluster {
                 let confirmations = members.collect();
                 Command::Confirm { group, confirmations }
             }
+            18 if random.one_in(2) => {
+                let ids = offsets(random).into_iter().map(|(id, _)| id);
+                let partitions = ids.map(|id| (id.topic, [id.index.get()].into())).collect();
+                Command::DeleteOffsets { group, partitions }
+            }
             9..19 => commit(random, group, now),
             19 => {
                 let fence = random.one_in(2);

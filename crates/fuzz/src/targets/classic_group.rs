@@ -1,6 +1,6 @@
 //! Requests of Kafka's classic group protocol in any order, and the consumer protocol inside them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -30,6 +30,12 @@ const COMMIT: u8 = 5;
 const LEAVE: u8 = 6;
 const WAIT: u8 = 7;
 const FENCE: u8 = 8;
+
+// Flags in the byte of the client.
+/// The request has an instance id. Two clients share each id, so that they fence each other.
+const STATIC: u8 = 4;
+/// The client cannot skip the assignment, and leaves by its instance id alone.
+const VARIANT: u8 = 8;
 
 /// The input has two parts: bytes of the consumer protocol, and the steps. It is accepted if a
 /// member receives an assignment.
@@ -65,8 +71,10 @@ struct Run {
     clients: [u64; CLIENTS],
     /// When each request without a response was accepted, and the generation that it named.
     waiting: BTreeMap<RequestId, (Duration, Generation)>,
-    /// The leader and the protocol of each generation.
-    leaders: BTreeMap<Generation, (MemberId, String)>,
+    /// The instance id with which each static member was created.
+    instances: BTreeMap<MemberId, String>,
+    /// The leader (its instance id, if it is static) and the protocol of each generation.
+    leaders: BTreeMap<Generation, (String, String)>,
     /// The assignment that members received in each generation.
     assignments: BTreeMap<Generation, Bytes>,
 }
@@ -74,27 +82,34 @@ struct Run {
 impl Run {
     fn step(&mut self, [operation, client, argument]: [u8; 3]) {
         self.count += 1;
+        let instance = (client & STATIC != 0).then_some(["red", "blue"][usize::from(client % 2)]);
+        let is_variant = client & VARIANT != 0;
         let (operation, client) = (operation % (FENCE + 1), usize::from(client) % CLIENTS);
         if matches!(operation, JOIN_NEW | RESERVE) {
             self.clients[client] = self.count;
+            self.instances.extend(instance.map(|it| (member_id(self.count), it.to_owned())));
         }
         let member = member_id(self.clients[client]);
         let is_stale = argument >= 0xC0;
         let generation = Generation::new(self.group.generation().get() - i32::from(is_stale));
+        let (sender, client) = ((&member, instance), (instance, !is_variant));
         match operation {
-            JOIN_NEW => self.join(Identity::New(member), argument),
-            RESERVE => self.join(Identity::Reserve(member), argument),
-            REJOIN => self.join(Identity::Known(member), argument),
-            SYNC => self.sync(member, generation),
+            JOIN_NEW => self.join(Identity::New(member), client, argument),
+            RESERVE => self.join(Identity::Reserve(member), client, argument),
+            REJOIN => self.join(Identity::Known(member), client, argument),
+            SYNC => self.sync(member, instance, generation),
             HEARTBEAT => {
-                let is_accepted = self.group.heartbeat(self.now, &member, generation).is_ok();
+                let is_accepted = self.group.heartbeat(self.now, sender, generation).is_ok();
                 assert!(!(is_accepted && is_stale), "a heartbeat of an old generation");
             }
             COMMIT => {
-                let is_accepted = self.group.check_commit(self.now, &member, generation).is_ok();
+                let is_accepted = self.group.check_commit(self.now, sender, generation).is_ok();
                 assert!(!(is_accepted && is_stale), "an offset commit of an old generation");
             }
-            LEAVE => drop(self.group.leave(self.now, &member)),
+            LEAVE => match instance.filter(|_| is_variant) {
+                Some(instance) => drop(self.group.remove_instance(self.now, instance)),
+                None => drop(self.group.leave(self.now, sender)),
+            },
             WAIT => self.wait((argument % 32).into()),
             _ => self.group.fence(self.now),
         }
@@ -102,7 +117,8 @@ impl Run {
     }
 
     /// The bits of `argument` select the protocols, their metadata and the timeouts.
-    fn join(&mut self, identity: Identity, argument: u8) {
+    fn join(&mut self, identity: Identity, client: (Option<&str>, bool), argument: u8) {
+        let (instance, can_skip_assignment) = client;
         let has = |bit: u8| argument & (1 << bit) != 0;
         let names: &[&str] =
             [&["x", "y"][..], &["y", "x"], &["x"], &["y"]][usize::from(argument % 4)];
@@ -111,6 +127,8 @@ impl Run {
             |name: &&str| Protocol { name: (*name).to_owned(), metadata: metadata.clone() };
         let join = Join {
             identity,
+            instance: instance.map(str::to_owned),
+            can_skip_assignment,
             client: "billing".to_owned(),
             host: "127.0.0.1".to_owned(),
             session_timeout: if has(3) { Duration::from_secs(6) } else { TIMEOUT_MAX },
@@ -126,12 +144,13 @@ impl Run {
     }
 
     /// Every request proposes a new assignment, which is the same for all members.
-    fn sync(&mut self, member: MemberId, generation: Generation) {
+    fn sync(&mut self, member: MemberId, instance: Option<&str>, generation: Generation) {
         let assignment = Bytes::from(self.count.to_string());
         let members = self.group.describe(self.now).members.into_iter();
         let assignments = members.map(|member| (member.id, assignment.clone())).collect();
+        let (instance, protocol_type, protocol) = (instance.map(str::to_owned), None, None);
         let sync =
-            SyncRequest { member, generation, protocol_type: None, protocol: None, assignments };
+            SyncRequest { member, instance, generation, protocol_type, protocol, assignments };
         let request = RequestId::new(self.count);
         if self.group.sync(self.now, request, sync, BYTES_MAX).is_ok() {
             self.waiting.insert(request, (self.now, generation));
@@ -155,7 +174,8 @@ impl Run {
                 self.waiting.remove(&request).expect("a request has one response");
             if let Output::Joined(_, Ok(joined)) = output {
                 assert_eq!(joined.members.is_empty(), joined.member != joined.leader);
-                let elected = (joined.leader, joined.protocol);
+                let instance = self.instances.get(&joined.leader).cloned();
+                let elected = (instance.unwrap_or_else(|| joined.leader.into()), joined.protocol);
                 let first =
                     self.leaders.entry(joined.generation).or_insert_with(|| elected.clone());
                 assert_eq!(*first, elected, "a generation has one leader and one protocol");
@@ -168,6 +188,9 @@ impl Run {
         let is_late = self.waiting.values().any(|(since, _)| self.now - *since > TIMEOUT_MAX);
         assert!(!is_late, "a request has waited longer than the rebalance timeout");
         assert!(self.group.bytes() <= BYTES_MAX);
+        let members = self.group.describe(self.now).members;
+        let instances: Vec<_> = members.into_iter().filter_map(|it| it.instance).collect();
+        assert_eq!(BTreeSet::from_iter(&instances).len(), instances.len(), "an id has one holder");
     }
 }
 
@@ -184,12 +207,16 @@ pub(crate) fn seeds() -> Vec<Seed> {
     let leaves = [[LEAVE, 0, 0], [HEARTBEAT, 1, 0], [REJOIN, 1, 9], [SYNC, 1, 0]];
     let expires = [[WAIT, 0, 7], [REJOIN, 0, 4], [SYNC, 0, 0], [FENCE, 0, 0]];
     let delayed = [[JOIN_NEW, 0, 32], [JOIN_NEW, 1, 33], [JOIN_NEW, 2, 35], [WAIT, 0, 3]];
+    let (red, other_red) = (STATIC, STATIC | 2);
+    let restarts = [[JOIN_NEW, red, 0], [SYNC, red, 0], [JOIN_NEW, other_red, 0], [COMMIT, red, 0]];
+    let absent = [[JOIN_NEW, 1, 16], [WAIT, 0, 9], [LEAVE, red | VARIANT, 0], [SYNC, 1, 0]];
     let input =
         |embedded: &[u8], steps: &[&[[u8; 3]]]| joined(&[embedded, steps.concat().as_flattened()]);
     vec![
         ("ok-one-member", input(&subscription, &[&first])),
         ("ok-leader-leaves", input(&assignment, &[&first, &second, &leaves])),
         ("ok-follower-expires", input(&subscription, &[&first, &second, &expires])),
+        ("ok-static-member", input(&subscription, &[&restarts, &absent])),
         ("ok-initial-delay", input(&assignment, &[&delayed, &[[SYNC, 2, 0], [SYNC, 0, 0]]])),
     ]
 }

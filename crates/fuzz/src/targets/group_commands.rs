@@ -34,6 +34,7 @@ pub(crate) fn is_within_limits(command: &Command) -> bool {
         Command::Confirm { .. }
         | Command::Commit { .. }
         | Command::Reset { .. }
+        | Command::DeleteOffsets { .. }
         | Command::Delete { .. }
         | Command::Sweep { .. } => true,
     }

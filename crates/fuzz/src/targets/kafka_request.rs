@@ -65,6 +65,14 @@ pub(crate) fn seeds() -> Vec<Seed> {
             states_filter: vec!["Stable".into()],
             types_filter: vec!["classic".into()],
         },
+        "delete-groups": DeleteGroupsRequest { groups_names: vec![group()] },
+        "offset-delete": OffsetDeleteRequest {
+            group_id: group(),
+            topics: vec![OffsetDeleteRequestTopic {
+                name: topic(),
+                partitions: vec![OffsetDeleteRequestPartition { partition_index: 0 }],
+            }],
+        },
         "api-versions": ApiVersionsRequest {
             client_software_name: "librdkafka".into(),
             client_software_version: "2.11.0".into(),
@@ -75,6 +83,10 @@ pub(crate) fn seeds() -> Vec<Seed> {
             topic_names: vec![topic()],
             timeout_ms: 1_000,
         },
+        "create-partitions": create_partitions(),
+        "delete-records": delete_records(),
+        "alter-configs": alter_configs(),
+        "incremental-alter-configs": incremental_alter_configs(),
         "init-producer-id": InitProducerIdRequest::default(),
         "describe-cluster": DescribeClusterRequest::default(),
         "describe-configs": describe_configs(),
@@ -159,6 +171,8 @@ fn join_group() -> JoinGroupRequest {
         member_id: member(),
         protocol_type: "consumer".into(),
         protocols: vec![JoinGroupRequestProtocol { name: "range".into(), metadata: "fees".into() }],
+        group_instance_id: Some("red".into()),
+        reason: None,
     }
 }
 
@@ -183,6 +197,35 @@ fn create_topics() -> CreateTopicsRequest {
         configs: vec![config],
     };
     CreateTopicsRequest { topics: vec![topic], ..Default::default() }
+}
+
+fn create_partitions() -> CreatePartitionsRequest {
+    let assignments = Some(vec![CreatePartitionsAssignment { broker_ids: vec![1] }]);
+    let topics = vec![CreatePartitionsTopic { name: topic(), count: 2, assignments }];
+    CreatePartitionsRequest { topics, timeout_ms: 1_000, validate_only: false }
+}
+
+fn delete_records() -> DeleteRecordsRequest {
+    let partitions = vec![DeleteRecordsPartition { partition_index: 0, offset: -1 }];
+    let topics = vec![DeleteRecordsTopic { name: topic(), partitions }];
+    DeleteRecordsRequest { topics, timeout_ms: 1_000 }
+}
+
+fn alter_configs() -> AlterConfigsRequest {
+    let configs = vec![AlterableConfig { name: "retention.ms".into(), value: Some("-1".into()) }];
+    let resource = AlterConfigsResource { resource_type: 2, resource_name: topic(), configs };
+    AlterConfigsRequest { resources: vec![resource], validate_only: false }
+}
+
+fn incremental_alter_configs() -> IncrementalAlterConfigsRequest {
+    let configs = vec![IncrementalAlterableConfig {
+        name: "cleanup.policy".into(),
+        config_operation: 2,
+        value: Some("compact".into()),
+    }];
+    let resource =
+        IncrementalAlterConfigsResource { resource_type: 2, resource_name: topic(), configs };
+    IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: true }
 }
 
 fn describe_configs() -> DescribeConfigsRequest {

@@ -165,6 +165,7 @@ fn is_within_limits(command: &Command) -> bool {
         | Command::RebuildNode(_)
         | Command::ChangeAccess(_)
         | Command::ExpelNode { .. }
+        | Command::AdvertiseKafka { .. }
         | Command::MoveReplicas(_)
         | Command::SettleShard { .. }
         | Command::PlanMoves(_)

@@ -10,7 +10,7 @@ use quipu_runtime::Deadline;
 use quipu_shard::Shard;
 use quipu_types::{LeaderEpoch, PartitionId};
 
-use super::{Leadership, member_id};
+use super::{Leadership, MemberIds, member_id};
 use crate::lag::reader_lags;
 use crate::offsets::CommitPosition;
 use crate::worker::{decode_outcome, encode_command};
@@ -27,7 +27,7 @@ pub struct ClassicCommit {
     pub group: String,
     /// The committing member and its generation. `None` for a client that is not a member, which
     /// may commit only while the group is empty. So may a former member, with generation −1.
-    pub member: Option<(String, Generation)>,
+    pub member: Option<(MemberIds, Generation)>,
     /// The positions. If a partition is listed twice, the later position is stored.
     pub positions: Vec<ClassicPosition>,
 }
@@ -40,8 +40,8 @@ pub struct ClassicPosition {
     /// The next record to read.
     ///
     /// Kafka stores a negative offset, and clients then read it as "no position". kafkajs relies on
-    /// this to reset a position, with −2 for the start and −1 for the end. A stored position cannot
-    /// be removed here, so it is moved to the start or the end instead. In all other cases, a
+    /// this to reset a position, with −2 for the start and −1 for the end. A commit cannot remove
+    /// a stored position, so it is moved to the start or the end instead. In all other cases, a
     /// negative offset changes nothing.
     pub offset: i64,
     /// Free-form text, which is stored unchanged.
@@ -65,9 +65,11 @@ impl Coordinator {
         commit: ClassicCommit,
         deadline: Deadline,
     ) -> Result<Vec<Result<(), GroupError>>, GroupError> {
-        let (name, shard) = self.coordinated(&commit.group)?;
+        let (name, shard) = self.coordinated_with_quorum(&commit.group)?;
         let member = match &commit.member {
-            Some((member, generation)) => Some((member_id(member)?, *generation)),
+            Some((ids, generation)) => {
+                Some((member_id(&ids.member)?, ids.instance.as_deref(), *generation))
+            }
             None => None,
         };
         let partitions = commit.positions.iter().map(|it| it.partition).collect::<Vec<_>>();
@@ -89,8 +91,10 @@ impl Coordinator {
         let now = self.node.clock.monotonic();
         let proposed = self.classic.update((Leadership::of(&shard), &name), |group| {
             match &member {
-                Some((_, generation)) if generation.get() < 0 && group.member_count() == 0 => {}
-                Some((member, generation)) => group.check_commit(now, member, *generation)?,
+                Some((.., generation)) if generation.get() < 0 && group.member_count() == 0 => {}
+                Some((member, instance, generation)) => {
+                    group.check_commit(now, (member, *instance), *generation)?;
+                }
                 None if group.member_count() > 0 => return Err(Rejection::UnknownMember.into()),
                 None => {}
             }

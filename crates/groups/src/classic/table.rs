@@ -113,6 +113,19 @@ impl Table {
         }
     }
 
+    /// Ends the waiting requests of a shard whose leader cannot reach a quorum, so that their
+    /// clients look for another coordinator. The members stay, because the term may continue, and
+    /// their timers restart, because their heartbeats are rejected in the meantime.
+    pub(crate) fn suspend(&self, leadership: Leadership, now: Duration) {
+        let mut state = self.lock();
+        let Ok(shard) = state.shard(leadership) else { return };
+        for entry in shard.groups.values_mut() {
+            entry.joins.clear();
+            entry.syncs.clear();
+            entry.group.restart_timers(now);
+        }
+    }
+
     /// Passes a join request to a group. The future resolves with the response.
     pub(crate) fn join<F: FnOnce() -> bool>(
         &self,
@@ -317,7 +330,7 @@ impl Entry {
                     match why {
                         Removal::SessionExpired => Overdue::Silent.count(),
                         Removal::JoinOverdue | Removal::SyncOverdue => Overdue::Holding.count(),
-                        Removal::Left | Removal::Fenced => {}
+                        Removal::Left | Removal::Replaced | Removal::Fenced => {}
                     }
                 }
             }

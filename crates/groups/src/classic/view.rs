@@ -84,7 +84,7 @@ impl Coordinator {
     /// # Errors
     /// If the name is invalid, or this node does not coordinate the group.
     pub fn describe_as_classic(&self, group: &str) -> Result<Option<Description>, GroupError> {
-        let (name, shard) = self.coordinated(group)?;
+        let (name, shard) = self.coordinated_with_quorum(group)?;
         if let Some(classic) = self.classic_description(&shard, &name) {
             return Ok(Some(classic));
         }
@@ -124,6 +124,7 @@ impl Coordinator {
         }
         MemberDescription {
             id: described.id,
+            instance: described.instance,
             client: described.client,
             host: described.host,
             metadata: consumer::subscription(&topics),
@@ -138,7 +139,7 @@ impl Coordinator {
 fn described(member: &MemberDescription) -> DescribedMember {
     DescribedMember {
         id: member.id.clone(),
-        instance: None,
+        instance: member.instance.clone(),
         client: member.client.clone(),
         host: member.host.clone(),
         topics: Vec::new(),

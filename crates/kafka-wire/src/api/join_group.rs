@@ -14,10 +14,13 @@ message! {
         rebalance_timeout_ms: i32 [first 1] = -1,
         /// Empty for a new member.
         member_id: String,
+        /// Set by a static member.
+        group_instance_id: Option<String> [first 5],
         /// `consumer` for consumers.
         protocol_type: String,
         /// In order of preference.
         protocols: Vec<JoinGroupRequestProtocol>,
+        reason: Option<String> [first 8],
     }
 
     /// A protocol that the member supports. For consumers, it is an assignor.
@@ -31,9 +34,12 @@ message! {
         throttle_time_ms: i32 [first 2],
         error_code: KafkaError,
         generation_id: i32 = -1,
-        protocol_name: String,
+        protocol_type: Option<String> [first 7],
+        protocol_name: Option<String> [null 7],
         /// The member id of the leader.
         leader: String,
+        /// Whether the leader must not compute an assignment (KIP-814).
+        skip_assignment: bool [first 9],
         member_id: String,
         /// Empty, except in the response to the leader.
         members: Vec<JoinGroupResponseMember>,
@@ -42,6 +48,7 @@ message! {
     /// A member, with its metadata for the selected protocol.
     JoinGroupResponseMember {
         member_id: String,
+        group_instance_id: Option<String> [first 5],
         metadata: Bytes,
     }
 }

@@ -28,7 +28,7 @@ fn round_trip(request: &impl ApiRequest, version: i16) -> Result<Request, Decode
 
 #[test]
 fn an_unknown_api_or_version_is_rejected_without_a_response() {
-    for key in [-1, 4, 17, 9_999] {
+    for key in [-1, 4, 9_999] {
         assert_eq!(decode(key, 0, &[NULL_CLIENT_ID]), Err(DecodeError::UnknownApi { key }));
     }
     for &api in ApiKey::ALL {

@@ -3,7 +3,7 @@
 
 use quipu_broker::cluster::ShardView;
 use quipu_broker::describe_replica::{ReplicaView, Role};
-use quipu_broker::{Full, SecurityFinding};
+use quipu_broker::{Full, NodeWarning};
 use quipu_proto::v1;
 use quipu_types::{FormatLevel, LogIndex, NodeId, ShardId};
 
@@ -16,8 +16,9 @@ pub(super) async fn describe(
     context: Context,
     _request: v1::DescribeClusterRequest,
 ) -> Result<v1::DescribeClusterResponse, Refusal> {
-    let (cluster, security) = context.caller.describe_cluster().await?;
-    let finding = |SecurityFinding { problem, advice, is_accepted }| v1::SecurityFinding {
+    let (cluster, warnings) = context.caller.describe_cluster().await?;
+    let warning = |NodeWarning { kind, problem, advice, is_accepted }| v1::NodeWarning {
+        kind: kind.to_owned(),
         problem,
         advice,
         is_accepted,
@@ -34,7 +35,7 @@ pub(super) async fn describe(
         problems: cluster.problems,
         planned_moves: cluster.planned.into_iter().map(nodes::replica_move).collect(),
         removed_nodes: cluster.removed.into_iter().map(NodeId::get).collect(),
-        security: security.into_iter().map(finding).collect(),
+        warnings: warnings.into_iter().map(warning).collect(),
         format_level: cluster.level.get(),
         wall_ms: cluster.wall_ms,
         storage_full: cluster.full.map(|Full { free, required }| v1::StorageFull {

@@ -55,6 +55,7 @@ where
                 head.extensions.get::<TcpConnectInfo>().and_then(TcpConnectInfo::remote_addr);
             let presented = Presented {
                 token: token(&values),
+                user: None,
                 certificate: session.and_then(|session| session.certificate.as_ref()),
                 is_encrypted: session.is_some(),
                 address: address.map(|address| address.ip().to_canonical()),

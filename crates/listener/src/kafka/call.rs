@@ -1,11 +1,13 @@
 //! The context of one request, and conversions that several handlers need.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::hash::Hash;
 use std::net::SocketAddr;
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use futures::StreamExt;
+use quipu_access::{Action, Permission};
 use quipu_broker::{Caller, OperationError};
 use quipu_kafka_wire::{ApiKey, KafkaError, RequestHeader};
 use quipu_runtime::Deadline;
@@ -27,6 +29,7 @@ pub(super) struct Call<'a> {
     pub(super) client_id: &'a str,
     pub(super) peer: SocketAddr,
     first_error: OnceLock<ErrorCode>,
+    addresses: OnceLock<BTreeMap<NodeId, Address>>,
 }
 
 /// The error of one entry in a response that has a field for the message.
@@ -45,7 +48,8 @@ impl<'a> Call<'a> {
     ) -> Self {
         let client_id = header.client_id.as_deref().unwrap_or_default();
         let (api, version) = (header.api, header.version);
-        Self { caller, config, api, version, client_id, peer, first_error: OnceLock::new() }
+        let (first_error, addresses) = (OnceLock::new(), OnceLock::new());
+        Self { caller, config, api, version, client_id, peer, first_error, addresses }
     }
 
     /// The deadline of a request that asks for `timeout_ms`; 0 or less means the default.
@@ -57,15 +61,26 @@ impl<'a> Call<'a> {
         Deadline::after(self.caller.clock(), timeout)
     }
 
-    /// The Kafka address of a node. The metadata does not contain these addresses, so a node knows
-    /// only its own.
+    /// The address of a node for the listener by which the request came, if it has one.
     pub(super) fn address_of(&self, node: NodeId) -> Option<&Address> {
-        (node == self.caller.node()).then_some(&self.config.advertised)
+        if node == self.caller.node() {
+            return Some(&self.config.advertised);
+        }
+        let published = || {
+            let all = self.caller.broker().kafka_addresses(self.config.listener).into_iter();
+            all.filter_map(|(node, address)| Some((node, address.parse().ok()?))).collect()
+        };
+        self.addresses.get_or_init(published).get(&node)
     }
 
     /// Kafka's code for `error` in this API. The first error of a request is recorded for metrics.
     pub(super) fn fail(&self, error: &impl OperationError) -> KafkaError {
-        self.record(error.code(), error.effect())
+        let code = self.record(error.code(), error.effect());
+        if error.code() != ErrorCode::Denied {
+            return code;
+        }
+        // Some APIs need permissions on more than one kind of resource.
+        denial_code(error).filter(|it| self.api.errors().contains(it)).unwrap_or(code)
     }
 
     /// Like [`Self::fail`], for an error that had no effect.
@@ -93,6 +108,16 @@ impl<'a> Call<'a> {
     }
 }
 
+/// The code for a missing permission on a topic or on the cluster.
+fn denial_code(error: &impl OperationError) -> Option<KafkaError> {
+    let (_, permission) = error.fields().into_iter().find(|(name, _)| *name == "permission")?;
+    let Permission { action, name } = permission.parse().ok()?;
+    if Action::ON_TOPICS.contains(&action) {
+        return Some(KafkaError::TopicAuthorizationFailed);
+    }
+    name.is_empty().then_some(KafkaError::ClusterAuthorizationFailed)
+}
+
 /// A node's id on the wire. The setting `node.id` is at most one million.
 pub(super) fn broker_id(node: NodeId) -> i32 {
     i32::try_from(node.get()).unwrap_or(i32::MAX)
@@ -106,6 +131,12 @@ pub(super) const fn partition_index(index: i32) -> PartitionIndex {
 /// An offset on the wire.
 pub(super) fn wire_offset(offset: Offset) -> i64 {
     i64::try_from(offset.get()).unwrap_or(i64::MAX)
+}
+
+/// Runs the entries of a request, a few at a time, and returns their results in order.
+pub(super) async fn in_order<F: Future>(entries: impl IntoIterator<Item = F>) -> Vec<F::Output> {
+    const CONCURRENT_MAX: usize = 16;
+    futures::stream::iter(entries).buffered(CONCURRENT_MAX).collect().await
 }
 
 /// The keys that occur more than once.

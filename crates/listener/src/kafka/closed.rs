@@ -29,13 +29,26 @@ pub(crate) enum Closed {
     /// Closing is the only way to make such a producer refresh its metadata.
     #[error("a Produce request with acks=0 failed with {code:?}: {message}")]
     Unacknowledged { code: KafkaError, message: String },
+    /// The gate has logged the reason.
+    #[error("the client did not log in")]
+    LoginFailed,
+    #[error("the client {0}")]
+    SaslViolation(&'static str),
+    #[error("the token or certificate has expired or was revoked, or its user is disabled")]
+    CredentialEnded,
+    #[error("a cluster serves Kafka clients only at format level 3: see `quipu doctor`")]
+    NotFinalized,
+    /// A client keeps requesting metadata from a node to which it is connected. Closing the
+    /// connection makes it ask another node.
+    #[error("this node cannot reach a majority of the nodes, so the client should ask another one")]
+    Isolated,
     #[error("the handler of a {} request panicked", .0.name())]
     Panicked(ApiKey),
 }
 
 impl Closed {
     /// All values of [`Self::reason`].
-    pub(crate) const REASONS: [&str; 10] = [
+    pub(crate) const REASONS: [&str; 14] = [
         "idle",
         "timeout",
         "incomplete",
@@ -45,6 +58,10 @@ impl Closed {
         "unsupported",
         "malformed",
         "produce-failed",
+        "login-failed",
+        "credential-ended",
+        "not-finalized",
+        "isolated",
         "panic",
     ];
 
@@ -66,6 +83,10 @@ impl Closed {
             ) => "unsupported",
             Self::Frame(FrameError::TooShort { .. }) | Self::Decode(_) => "malformed",
             Self::Unacknowledged { .. } => "produce-failed",
+            Self::LoginFailed | Self::SaslViolation(_) => "login-failed",
+            Self::CredentialEnded => "credential-ended",
+            Self::NotFinalized => "not-finalized",
+            Self::Isolated => "isolated",
             Self::Panicked(_) => "panic",
         })
     }

@@ -1,5 +1,7 @@
 //! Converts between Kafka's settings and Quipu's.
 
+use std::collections::BTreeSet;
+
 use quipu_broker::topics::{ConfigKey, ConfigTexts, Origin, Setting, TopicConfig};
 use quipu_types::record::TimestampType;
 use quipu_types::{NodeId, limits};
@@ -37,7 +39,8 @@ pub(super) enum Meaning {
     Setting(ConfigKey),
     /// It enables a feature that Quipu lacks, so only `false` is accepted.
     Disabled,
-    /// Any value is accepted without effect, and this value is reported.
+    /// Any value is accepted without effect, and this value is reported. It is reported as
+    /// read-only, so that consoles do not offer to edit it.
     Ignored(&'static str),
 }
 
@@ -97,7 +100,7 @@ pub(super) struct Entry {
     pub(super) is_read_only: bool,
 }
 
-/// Converts the settings of a new topic with `replication` replicas to Quipu's names and values.
+/// Converts the settings of a topic with `replication` replicas to Quipu's names and values.
 ///
 /// A value below Quipu's minimum is raised to it, because common templates contain such values.
 ///
@@ -109,13 +112,12 @@ pub(super) fn settings<'a>(
 ) -> Result<ConfigTexts, String> {
     let mut settings = ConfigTexts::new();
     for (name, value) in configs {
-        let found = TOPIC_SETTINGS.iter().find(|(known, ..)| *known == name);
-        let (_, _, meaning) = found.ok_or_else(|| unknown(name))?;
+        let (_, meaning) = find(name)?;
         let value = value.ok_or_else(|| format!("{name} has no value"))?.trim();
         let invalid = |rule: String| format!("{name} = {value:?}: {rule}");
         match meaning {
             Meaning::Setting(key) => {
-                let text = from_kafka(*key, value, replication).map_err(invalid)?;
+                let text = from_kafka(key, value, replication).map_err(invalid)?;
                 settings.insert(key.name().to_owned(), text);
             }
             Meaning::Disabled if !value.eq_ignore_ascii_case("false") => {
@@ -125,6 +127,80 @@ pub(super) fn settings<'a>(
         }
     }
     Ok(settings)
+}
+
+/// How IncrementalAlterConfigs changes a setting, with Kafka's numbers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Operation {
+    Set = 0,
+    Delete = 1,
+    Append = 2,
+    Subtract = 3,
+}
+
+impl Operation {
+    pub(super) fn from_code(code: i8) -> Option<Self> {
+        let all = [Self::Set, Self::Delete, Self::Append, Self::Subtract];
+        all.into_iter().find(|operation| *operation as i8 == code)
+    }
+}
+
+/// Converts changes of a topic with the effective settings `current`. Returns the settings to set
+/// and the keys to reset.
+///
+/// # Errors
+/// As [`settings`].
+pub(super) fn changes(
+    changes: &[(&str, Operation, Option<&str>)],
+    current: &[(Setting, Origin)],
+    replication: u8,
+) -> Result<(ConfigTexts, Vec<String>), String> {
+    let (mut values, mut reset) = (Vec::new(), Vec::new());
+    for &(name, operation, value) in changes {
+        match (operation, find(name)?) {
+            (Operation::Set, _) => values.push((name, value.map(str::to_owned))),
+            (Operation::Delete, (_, Meaning::Setting(key))) => reset.push(key.name().to_owned()),
+            (Operation::Delete, _) => {}
+            (Operation::Append | Operation::Subtract, (Kind::List, _)) => {
+                let entry = describe_topic(current).find(|entry| entry.name == name);
+                let list = entry.map(|entry| entry.value).unwrap_or_default();
+                values.push((name, value.map(|items| edited(&list, operation, items))));
+            }
+            (Operation::Append | Operation::Subtract, _) => {
+                return Err(format!("{name} is not a list: set or delete it"));
+            }
+        }
+    }
+    let values = values.iter().map(|(name, value)| (*name, value.as_deref()));
+    Ok((settings(values, replication)?, reset))
+}
+
+/// A comma-separated list after `items` were appended or subtracted. No item is listed twice.
+fn edited(list: &str, operation: Operation, items: &str) -> String {
+    let mut list: BTreeSet<&str> = list.split(',').collect();
+    for item in items.split(',').map(str::trim) {
+        if operation == Operation::Append {
+            list.insert(item);
+        } else {
+            list.remove(item);
+        }
+    }
+    list.remove("");
+    Vec::from_iter(list).join(",")
+}
+
+/// The keys that have a Kafka name and are not in `set`.
+pub(super) fn unlisted(set: &ConfigTexts) -> Vec<String> {
+    let keys = TOPIC_SETTINGS.iter().filter_map(|(_, _, meaning)| match meaning {
+        Meaning::Setting(key) => Some(key.name()),
+        Meaning::Disabled | Meaning::Ignored(_) => None,
+    });
+    keys.filter(|key| !set.contains_key(*key)).map(str::to_owned).collect()
+}
+
+fn find(name: &str) -> Result<(Kind, Meaning), String> {
+    let found = TOPIC_SETTINGS.iter().find(|(known, ..)| *known == name);
+    found.map(|&(_, kind, meaning)| (kind, meaning)).ok_or_else(|| unknown(name))
 }
 
 /// The message for an unknown name. It suggests the name with the most in common at both ends.
@@ -241,7 +317,11 @@ pub(super) fn describe_node(
     let default = |key| to_kafka(&defaults.get(key));
     let delay_ms = config.group_initial_delay.as_millis();
     let settings = [
-        ("advertised.listeners", Kind::String, format!("PLAINTEXT://{}", config.advertised)),
+        (
+            "advertised.listeners",
+            Kind::String,
+            format!("{}://{}", config.listener.to_uppercase(), config.advertised),
+        ),
         ("auto.create.topics.enable", Kind::Boolean, config.creates_topics.to_string()),
         ("broker.id", Kind::Int, node.to_string()),
         ("default.replication.factor", Kind::Int, replication.to_string()),
@@ -256,7 +336,7 @@ pub(super) fn describe_node(
         ("message.max.bytes", Kind::Int, default(ConfigKey::MaxBatchBytes)),
         ("min.insync.replicas", Kind::Int, default(ConfigKey::MinInsync)),
         ("node.id", Kind::Int, node.to_string()),
-        ("num.partitions", Kind::Int, "1".to_owned()),
+        ("num.partitions", Kind::Int, config.default_partitions.to_string()),
     ];
     let entry =
         |(name, kind, value)| Entry { name, value, kind, source: Source::Node, is_read_only: true };

@@ -1,22 +1,38 @@
-//! One Kafka connection. It handles one request at a time, so responses keep the request order.
+//! One Kafka connection. One half reads and handles requests, and the other writes their responses
+//! in request order.
+//!
+//! Produce requests overlap: the next one is read as soon as the batches of the previous one are in
+//! their shards' queues. Any other request waits until all earlier responses have been written.
 
-use std::future::pending;
+use std::future::{pending, ready};
 use std::time::Duration;
 
-use quipu_connections::Connection;
-use quipu_kafka_wire::{ApiKey, Frame, Request};
-use tokio::io::{AsyncBufReadExt, BufReader};
+use quipu_broker::fetch::FetchPermit;
+use quipu_connections::{Connection, ConnectionHandle};
+use quipu_kafka_wire::{ApiKey, Request};
+use quipu_tls::{Stream, close_after_reply};
+use tokio::io::{AsyncBufReadExt, BufReader, ReadHalf, WriteHalf};
+use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio_util::sync::CancellationToken;
 
 use super::closed::Closed;
-use super::dispatch::Session;
+use super::dispatch::{Reply, Session};
 use super::env::KafkaEnv;
-use super::frame::{self, FrameMemory};
+use super::frame::{self, FrameMemory, FramePermit};
 use super::log::ClientLog;
+use super::produce::{self, Rejections};
 use crate::metrics;
 
-/// How long an in-flight request may take to complete once the node is stopping.
+/// How long in-flight requests may take to complete once the node is stopping.
 const STOP_WAIT: Duration = Duration::from_secs(2);
+/// The number of slots of a connection. A Produce request takes at least one until its response has
+/// been written, and any other request takes all.
+pub(super) const IN_FLIGHT_MAX: u32 = 64;
+/// A Produce request takes one more slot for each multiple of this number of batches, which bounds
+/// the memory of the responses.
+const BATCHES_PER_SLOT: usize = 64;
+
+type Socket<'a> = &'a mut Stream<Connection>;
 
 /// Serves a connection until it ends or `stopping` is cancelled, and reports why it ended.
 pub(super) async fn serve(
@@ -27,74 +43,169 @@ pub(super) async fn serve(
     stopping: &CancellationToken,
 ) {
     let peer = socket.peer_addr();
-    let (socket, session) = (BufReader::new(socket), Session::new(env, log, peer));
-    let mut client = Client { socket, session, memory };
     let serving = async {
-        loop {
-            if let Err(closed) = client.serve_next(stopping).await {
-                return closed;
-            }
+        // The protocol has no response that could tell a client to use TLS.
+        let starting = stopping.run_until_cancelled(socket.start(&env.encryption, |_| ready(())));
+        let Some(mut stream) = starting.await.flatten() else { return };
+        let session = Session::new(env, log, peer, stream.session().cloned());
+        let closed = exchange(&mut stream, session, memory, stopping).await;
+        if let Some(reason) = closed.reason() {
+            metrics::kafka_closed(reason);
+            log.closed(peer, &closed, env.gate.broker().clock().monotonic());
         }
+        Box::pin(close_after_reply(stream, &[])).await;
     };
     let overdue = async {
         stopping.cancelled().await;
         tokio::time::sleep(STOP_WAIT).await;
     };
     // Dropping `serving` in the middle of a request is safe, because the connection ends with it.
-    let closed = tokio::select! {
-        closed = serving => closed,
-        () = overdue => Closed::Ended,
-    };
-    if let Some(reason) = closed.reason() {
-        metrics::kafka_closed(reason);
-        log.closed(peer, &closed, env.gate.broker().clock().monotonic());
+    tokio::select! {
+        () = serving => {}
+        () = overdue => {}
     }
 }
 
-struct Client<'a> {
-    socket: BufReader<Connection>,
-    session: Session<'a>,
+/// Serves requests until one half ends. If the reading half ends, the requests that it has already
+/// handled still get their responses.
+async fn exchange(
+    stream: Socket<'_>,
+    session: Session<'_>,
     memory: FrameMemory,
+    stopping: &CancellationToken,
+) -> Closed {
+    let (env, handle) = (session.env(), stream.socket().visitor().clone());
+    if !env.gate.broker().can_route_kafka() {
+        return Closed::NotFinalized;
+    }
+    let (input, output) = tokio::io::split(stream);
+    let slots = Semaphore::new(IN_FLIGHT_MAX as usize);
+    let (replies, queue) = mpsc::channel(IN_FLIGHT_MAX as usize);
+    let socket = BufReader::new(input);
+    let mut reader = Reader { socket, handle: &handle, session, memory, slots: &slots };
+    let reading = async move {
+        loop {
+            match reader.next(stopping).await {
+                Ok(queued) => drop(replies.send(queued).await),
+                Err(closed) => return Ok(closed),
+            }
+        }
+    };
+    match tokio::try_join!(reading, write(output, &handle, env, queue)) {
+        Ok((closed, ())) | Err(closed) => closed,
+    }
 }
 
-impl Client<'_> {
-    /// Reads one request, handles it, and writes its response.
-    async fn serve_next(&mut self, stopping: &CancellationToken) -> Result<(), Closed> {
-        let started = stopping.run_until_cancelled(frame::start(&mut self.socket)).await;
-        let started = started.ok_or(Closed::Ended)??;
-        // The port limits the bytes that it reads from a connection until this call.
-        self.socket.get_ref().visitor().mark_valid();
-        let (bytes, permit) = started.finish(&mut self.socket, &self.memory).await?;
+/// A request that has been handled, and what it holds until its response has been written.
+struct Queued<'a> {
+    reply: Reply,
+    _slots: SemaphorePermit<'a>,
+    _memory: Option<FramePermit>,
+}
+
+struct Reader<'a, 'socket, 'env> {
+    socket: BufReader<ReadHalf<Socket<'socket>>>,
+    handle: &'a ConnectionHandle,
+    session: Session<'env>,
+    memory: FrameMemory,
+    slots: &'a Semaphore,
+}
+
+impl<'a> Reader<'a, '_, '_> {
+    /// Reads one request and handles it.
+    async fn next(&mut self, stopping: &CancellationToken) -> Result<Queued<'a>, Closed> {
+        self.session.check_open()?;
+        if self.session.login.awaits_raw_message() {
+            return self.log_in_without_header().await;
+        }
+        let started = tokio::select! {
+            biased;
+            () = stopping.cancelled() => return Err(Closed::Ended),
+            _ = self.session.login.caller().ended() => return Err(Closed::CredentialEnded),
+            started = frame::start(&mut self.socket) => started?,
+        };
+        self.session.login.admit(started.api()).await?;
+        self.lift_limits();
+        let (bytes, memory) = started.finish(&mut self.socket, &self.memory).await?;
         let (header, request, trailing) = match Request::decode_prefix(bytes) {
             Ok(decoded) => decoded,
-            Err(error) => return self.write(error.response().ok_or(error)?).await,
+            Err(error) => {
+                let reply = Reply::Ready(error.response().ok_or(error)?, FetchPermit::default());
+                return Ok(Queued { reply, _slots: self.take(IN_FLIGHT_MAX).await, _memory: None });
+            }
         };
         if trailing > 0 {
             metrics::kafka_trailing_bytes();
         }
+        let slots = self.take(slots_of(&request)).await;
         // These requests can wait for minutes. The group coordinator has its own memory budget.
         let awaits_group = matches!(header.api, ApiKey::JoinGroup | ApiKey::SyncGroup);
-        let _permit = permit.filter(|_| !awaits_group);
+        let memory = memory.filter(|_| !awaits_group);
         let is_long_poll = awaits_group || header.api == ApiKey::Fetch;
         // The future is boxed, so that an idle connection does not hold its memory.
-        let handling = Box::pin(self.session.handle(&header, request));
+        let handling = Box::pin(self.session.handle(header, request));
         // Both are cancel-safe. Other requests complete even if their client does not wait.
         let reply = tokio::select! {
             biased;
             reply = handling => reply?,
             () = disconnected(&mut self.socket), if is_long_poll => return Err(Closed::Ended),
         };
-        let Some((frame, _fetch_permit)) = reply else { return Ok(()) };
-        self.write(frame).await
+        self.lift_limits();
+        Ok(Queued { reply, _slots: slots, _memory: memory })
     }
 
-    async fn write(&mut self, frame: Frame) -> Result<(), Closed> {
-        self.socket.get_mut().write_response(frame).await.map_err(|_| Closed::Ended)
+    /// Success is an empty frame. This form of the login has no way to report a failure.
+    async fn log_in_without_header(&mut self) -> Result<Queued<'a>, Closed> {
+        let message = frame::sasl_message(&mut self.socket).await?;
+        self.session.login.plain(&message).await.map_err(|_| Closed::LoginFailed)?;
+        self.lift_limits();
+        let reply = Reply::Ready(quipu_kafka_wire::Frame::empty(), FetchPermit::default());
+        Ok(Queued { reply, _slots: self.take(IN_FLIGHT_MAX).await, _memory: None })
+    }
+
+    /// Until this call, the port limits the lifetime of the connection and the bytes that it reads.
+    fn lift_limits(&self) {
+        if self.session.login.is_trusted() {
+            self.handle.mark_valid();
+        }
+    }
+
+    fn take(&self, count: u32) -> impl Future<Output = SemaphorePermit<'a>> + use<'a> {
+        let slots = self.slots;
+        async move { slots.acquire_many(count).await.expect("it is never closed") }
     }
 }
 
+fn slots_of(request: &Request) -> u32 {
+    let Request::Produce(request) = request else { return IN_FLIGHT_MAX };
+    let slots = 1 + produce::entries(request) / BATCHES_PER_SLOT;
+    u32::try_from(slots).unwrap_or(u32::MAX).min(IN_FLIGHT_MAX)
+}
+
+/// Writes the responses, until the reading half has ended and the queue is empty.
+async fn write(
+    mut socket: WriteHalf<Socket<'_>>,
+    handle: &ConnectionHandle,
+    env: &KafkaEnv,
+    mut queue: mpsc::Receiver<Queued<'_>>,
+) -> Result<(), Closed> {
+    let mut rejections = Rejections::default();
+    while let Some(Queued { reply, _slots, _memory }) = queue.recv().await {
+        let (frame, _fetch_permit) = match reply {
+            Reply::Ready(frame, permit) => (Some(frame), permit),
+            Reply::Produce(produce) => {
+                (Box::pin(produce.finish(env, &mut rejections)).await?, FetchPermit::default())
+            }
+        };
+        if let Some(frame) = frame {
+            handle.write_response(&mut socket, frame).await.map_err(|_| Closed::Ended)?;
+        }
+    }
+    Ok(())
+}
+
 /// Resolves when the client disconnects without having sent another request.
-async fn disconnected(socket: &mut BufReader<Connection>) {
+async fn disconnected(socket: &mut BufReader<ReadHalf<Socket<'_>>>) {
     if socket.fill_buf().await.is_ok_and(|bytes| !bytes.is_empty()) {
         pending::<()>().await;
     }

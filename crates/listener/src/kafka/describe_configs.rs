@@ -13,8 +13,8 @@ use super::call::{Call, Failure};
 use super::config_map::{self, Entry, NodeFacts};
 
 /// Kafka's resource types.
-const TOPIC: i8 = 2;
-const NODE: i8 = 4;
+pub(super) const TOPIC: i8 = 2;
+pub(super) const NODE: i8 = 4;
 
 /// Handles a request. A resource that is listed more than once is described once.
 pub(super) async fn handle(
@@ -26,7 +26,12 @@ pub(super) async fn handle(
     resources.retain(|it| seen.insert((it.resource_type, it.resource_name.clone())));
     let names = resources.iter().filter(|it| it.resource_type == TOPIC);
     let names: Vec<&str> = names.map(|it| it.resource_name.as_str()).collect();
-    let mut topics = call.caller.topics_named(names, call.deadline(0)).await.into_iter();
+    let deadline = call.deadline(0);
+    // A tool that writes back outdated values would undo a change made through another node.
+    if !names.is_empty() {
+        call.caller.refresh_metadata(deadline).await;
+    }
+    let mut topics = call.caller.topics_named(names, deadline).await.into_iter();
     let mut budget = YieldBudget::default();
     let mut results = Vec::with_capacity(resources.len());
     for resource in resources {
@@ -37,7 +42,7 @@ pub(super) async fn handle(
                 }
                 Err(error) => Err(call.failure(&error)),
             },
-            NODE => node_entries(call, &resource.resource_name),
+            NODE => node_entries(call, &resource.resource_name).await,
             other => {
                 let message =
                     format!("resource type {other} is not supported: use a topic or a broker");
@@ -50,7 +55,8 @@ pub(super) async fn handle(
     DescribeConfigsResponse { results, ..Default::default() }
 }
 
-fn node_entries(call: &Call<'_>, name: &str) -> Result<Vec<Entry>, Failure> {
+async fn node_entries(call: &Call<'_>, name: &str) -> Result<Vec<Entry>, Failure> {
+    call.caller.require_inspect().await.map_err(|error| call.failure(&error))?;
     let node = call.caller.node();
     // The empty name requests the settings that were changed for all nodes at run time.
     if name.is_empty() {

@@ -3,21 +3,24 @@
 use std::iter;
 use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::time::Duration;
 
 use futures::FutureExt;
 use quipu_broker::fetch::{FetchPermit, FetchQuota};
 use quipu_broker::{Caller, metrics};
-use quipu_kafka_wire::{Frame, Request, RequestHeader, Response};
+use quipu_kafka_wire::{ApiKey, Frame, Request, RequestHeader, Response};
 use quipu_types::{ErrorCode, limits};
 
 use super::call::Call;
 use super::closed::Closed;
 use super::env::KafkaEnv;
 use super::log::ClientLog;
-use super::produce::Rejections;
+use super::login::Login;
+use super::produce::{Rejections, Submitted};
 use super::{
-    api_versions, describe_configs, fetch, groups, init_producer, list_offsets, log_dirs, metadata,
-    produce, topics,
+    alter_configs, api_versions, create_partitions, delete_records, describe_configs, fetch,
+    groups, init_producer, list_offsets, log_dirs, metadata, produce, topics,
 };
 use crate::spans::CompletedRequest;
 
@@ -26,42 +29,108 @@ pub(super) struct Session<'a> {
     env: &'a KafkaEnv,
     log: &'a ClientLog,
     peer: SocketAddr,
-    /// The Kafka port has no logins, so this is always anonymous.
-    caller: Caller,
+    pub(super) login: Login<'a>,
     /// Created by the first Fetch request.
     fetch_quota: Option<FetchQuota>,
-    rejections: Rejections,
+    /// Why the connection closes after the latest response.
+    closing: Option<Closed>,
+}
+
+/// The result of handling a request.
+pub(super) enum Reply {
+    /// The response, and a permit that must be held until it has been written.
+    Ready(Frame, FetchPermit),
+    Produce(Box<PendingProduce>),
+}
+
+/// A Produce request whose batches are in their shards' queues.
+pub(super) struct PendingProduce {
+    header: RequestHeader,
+    caller: Caller,
+    peer: SocketAddr,
+    begun: Duration,
+    first_error: Option<ErrorCode>,
+    submitted: Submitted,
+}
+
+enum Routed {
+    Response(Response),
+    Submitted(Submitted),
+}
+
+impl PendingProduce {
+    /// Waits for the acknowledgements. Returns the response, if the request has one.
+    pub(super) async fn finish(
+        self: Box<Self>,
+        env: &KafkaEnv,
+        rejections: &mut Rejections,
+    ) -> Result<Option<Frame>, Closed> {
+        let Self { header, caller, peer, begun, first_error, submitted } = *self;
+        let call = Call::new(&caller, &env.config, &header, peer);
+        let response = submitted.finish(&call, rejections).await;
+        record(env, header.api, first_error.or_else(|| call.first_error()), begun);
+        Ok(response?.map(|response| Response::from(response).encode(&header)))
+    }
+}
+
+/// Records the metrics and the span of a completed request.
+fn record(env: &KafkaEnv, api: ApiKey, code: Option<ErrorCode>, begun: Duration) {
+    let (broker, api) = (env.gate.broker(), api.label());
+    let took = broker.clock().monotonic().saturating_sub(begun);
+    metrics::request(api, code, took);
+    let completed = CompletedRequest { api, code, took, traceparent: "", records: None };
+    env.spans.add(broker, completed, iter::empty());
 }
 
 impl<'a> Session<'a> {
-    pub(super) fn new(env: &'a KafkaEnv, log: &'a ClientLog, peer: SocketAddr) -> Self {
-        let caller = env.gate.anonymous(Some(peer.ip().to_canonical()));
-        Self { env, log, peer, caller, fetch_quota: None, rejections: Rejections::default() }
+    pub(super) fn new(
+        env: &'a KafkaEnv,
+        log: &'a ClientLog,
+        peer: SocketAddr,
+        tls: Option<Arc<quipu_tls::Session>>,
+    ) -> Self {
+        let login = Login::new(&env.gate, peer.ip(), tls);
+        Self { env, log, peer, login, fetch_quota: None, closing: None }
     }
 
-    /// Handles a request. Returns its response, if it has one, and a permit that must be held until
-    /// the response has been written. A panic closes only this connection.
+    pub(super) const fn env(&self) -> &'a KafkaEnv {
+        self.env
+    }
+
+    /// Fails if the previous response was the last one of this connection.
+    pub(super) fn check_open(&mut self) -> Result<(), Closed> {
+        self.closing.take().map_or(Ok(()), Err)
+    }
+
+    /// Handles a request. A panic closes only this connection.
     pub(super) async fn handle(
         &mut self,
-        header: &RequestHeader,
+        header: RequestHeader,
         request: Request,
-    ) -> Result<Option<(Frame, FetchPermit)>, Closed> {
-        let KafkaEnv { gate, spans, config, .. } = self.env;
-        let (broker, caller) = (gate.broker(), self.caller.clone());
-        let (api, begun) = (header.api.label(), broker.clock().monotonic());
-        let call = Call::new(&caller, config, header, self.peer);
+    ) -> Result<Reply, Closed> {
+        let (env, peer, caller) = (self.env, self.peer, self.login.caller().clone());
+        let begun = caller.clock().monotonic();
+        let call = Call::new(&caller, &env.config, &header, peer);
         let mut permit = FetchPermit::default();
         let handled = AssertUnwindSafe(self.route(&call, request, &mut permit)).catch_unwind();
-        let response = handled.await.unwrap_or_else(|_| {
-            metrics::panicked(api);
+        let routed = handled.await.unwrap_or_else(|_| {
+            metrics::panicked(header.api.label());
             call.fail_with(ErrorCode::Internal);
             Err(Closed::Panicked(header.api))
         });
-        let (code, took) = (call.first_error(), broker.clock().monotonic().saturating_sub(begun));
-        metrics::request(api, code, took);
-        let completed = CompletedRequest { api, code, took, traceparent: "", records: None };
-        spans.add(broker, completed, iter::empty());
-        Ok(response?.map(|response| (response.encode(header), permit)))
+        let first_error = call.first_error();
+        drop(call);
+        let response = match routed {
+            Ok(Routed::Submitted(submitted)) => {
+                let pending =
+                    PendingProduce { header, caller, peer, begun, first_error, submitted };
+                return Ok(Reply::Produce(Box::new(pending)));
+            }
+            Ok(Routed::Response(response)) => Ok(response),
+            Err(closed) => Err(closed),
+        };
+        record(env, header.api, first_error, begun);
+        Ok(Reply::Ready(response?.encode(&header), permit))
     }
 
     async fn route(
@@ -69,12 +138,21 @@ impl<'a> Session<'a> {
         call: &Call<'_>,
         request: Request,
         permit: &mut FetchPermit,
-    ) -> Result<Option<Response>, Closed> {
+    ) -> Result<Routed, Closed> {
         check_entries(call, &request)?;
-        Ok(Some(match request {
+        Ok(Routed::Response(match request {
             Request::Produce(request) => {
-                let response = produce::handle(call, &mut self.rejections, request).await?;
-                return Ok(response.map(Response::from));
+                return Ok(Routed::Submitted(produce::submit(call, request).await));
+            }
+            Request::SaslHandshake(request) => {
+                let response;
+                (response, self.closing) = self.login.handshake(call.version, &request.mechanism);
+                response.into()
+            }
+            Request::SaslAuthenticate(request) => {
+                let response;
+                (response, self.closing) = self.login.authenticate(&request.auth_bytes).await?;
+                response.into()
             }
             Request::Fetch(request) => {
                 let quota =
@@ -84,7 +162,11 @@ impl<'a> Session<'a> {
                 response.into()
             }
             Request::ListOffsets(request) => list_offsets::handle(call, request).await.into(),
-            Request::Metadata(request) => metadata::handle(call, request).await.into(),
+            Request::Metadata(request) => {
+                let response;
+                (response, self.closing) = metadata::handle(call, request).await;
+                response.into()
+            }
             Request::DescribeCluster(_) => metadata::describe_cluster(call).await.into(),
             Request::ApiVersions(request) => {
                 self.log.software(call.peer, &request);
@@ -92,19 +174,31 @@ impl<'a> Session<'a> {
             }
             Request::CreateTopics(request) => topics::create(call, request).await.into(),
             Request::DeleteTopics(request) => topics::delete(call, request).await.into(),
+            Request::CreatePartitions(request) => {
+                create_partitions::handle(call, request).await.into()
+            }
+            Request::DeleteRecords(request) => delete_records::handle(call, request).await.into(),
+            Request::AlterConfigs(request) => alter_configs::replace(call, request).await.into(),
+            Request::IncrementalAlterConfigs(request) => {
+                alter_configs::change(call, request).await.into()
+            }
             Request::InitProducerId(request) => init_producer::handle(call, request).await.into(),
             Request::DescribeConfigs(request) => {
                 describe_configs::handle(call, request).await.into()
             }
             Request::DescribeLogDirs(request) => log_dirs::handle(call, request).await.into(),
-            Request::FindCoordinator(request) => groups::find_coordinator(call, request).into(),
+            Request::FindCoordinator(request) => {
+                groups::find_coordinator(call, request).await.into()
+            }
             Request::JoinGroup(request) => groups::join_group(call, request).await.into(),
             Request::SyncGroup(request) => groups::sync_group(call, request).await.into(),
-            Request::Heartbeat(request) => groups::heartbeat(call, request).into(),
-            Request::LeaveGroup(request) => groups::leave_group(call, request).into(),
+            Request::Heartbeat(request) => groups::heartbeat(call, request).await.into(),
+            Request::LeaveGroup(request) => groups::leave_group(call, request).await.into(),
             Request::OffsetCommit(request) => groups::offset_commit(call, request).await.into(),
             Request::OffsetFetch(request) => groups::offset_fetch(call, request).await.into(),
-            Request::DescribeGroups(request) => groups::describe_groups(call, request).into(),
+            Request::DescribeGroups(request) => groups::describe_groups(call, request).await.into(),
+            Request::DeleteGroups(request) => groups::delete_groups(call, request).await.into(),
+            Request::OffsetDelete(request) => groups::offset_delete(call, request).await.into(),
             Request::ListGroups(request) => groups::list_groups(call, request).into(),
         }))
     }
@@ -114,20 +208,27 @@ impl<'a> Session<'a> {
 /// message. Other lists are bounded only by the size of the frame.
 fn check_entries(call: &Call<'_>, request: &Request) -> Result<(), Closed> {
     let actual = match request {
-        Request::Produce(request) => {
-            request.topic_data.iter().map(|topic| topic.partition_data.len().max(1)).sum()
-        }
+        Request::Produce(request) => produce::entries(request),
         Request::CreateTopics(request) => request.topics.len(),
         Request::DeleteTopics(request) => request.topics.len() + request.topic_names.len(),
+        Request::CreatePartitions(request) => request.topics.len(),
+        Request::DeleteRecords(request) => {
+            request.topics.iter().map(|topic| topic.partitions.len().max(1)).sum()
+        }
+        Request::AlterConfigs(request) => request.resources.len(),
+        Request::IncrementalAlterConfigs(request) => request.resources.len(),
         Request::DescribeConfigs(request) => request.resources.len(),
         Request::FindCoordinator(request) => request.coordinator_keys.len(),
         Request::LeaveGroup(request) => request.members.len(),
         Request::OffsetFetch(request) => request.groups.len(),
         Request::DescribeGroups(request) => request.groups.len(),
+        Request::DeleteGroups(request) => request.groups_names.len(),
         Request::Fetch(_)
         | Request::ListOffsets(_)
         | Request::Metadata(_)
         | Request::ApiVersions(_)
+        | Request::SaslHandshake(_)
+        | Request::SaslAuthenticate(_)
         | Request::InitProducerId(_)
         | Request::DescribeLogDirs(_)
         | Request::DescribeCluster(_)
@@ -135,6 +236,7 @@ fn check_entries(call: &Call<'_>, request: &Request) -> Result<(), Closed> {
         | Request::SyncGroup(_)
         | Request::Heartbeat(_)
         | Request::OffsetCommit(_)
+        | Request::OffsetDelete(_)
         | Request::ListGroups(_) => 0,
     };
     let limit = limits::REQUEST_PARTITIONS_MAX;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quipu_broker::Gate;
+use quipu_tls::Encryption;
 
 use super::address::Address;
 use crate::{RequestMemory, Spans};
@@ -10,11 +11,15 @@ use crate::{RequestMemory, Spans};
 /// The settings of one Kafka port.
 #[derive(Clone, Debug)]
 pub struct Config {
+    /// `kafka` or `kafka-external`. Responses list the other nodes' addresses for the same listener.
+    pub listener: &'static str,
     /// The address of this node in responses. The protocol does not say which name the client
     /// dialed, so each port has its own.
     pub advertised: Address,
     /// Whether Metadata creates a missing topic if the client allows that.
     pub creates_topics: bool,
+    /// The number of partitions of a topic whose creator does not choose one.
+    pub default_partitions: u32,
     /// How long an empty group waits for more members before its first assignment.
     pub group_initial_delay: Duration,
     /// The node's data directory, as DescribeLogDirs reports it.
@@ -26,6 +31,8 @@ pub struct Config {
 pub struct KafkaEnv {
     /// Executes the requests.
     pub gate: Gate,
+    /// Whether the port uses TLS.
+    pub encryption: Encryption,
     /// The memory for requests, which all ports of the node share.
     pub memory: RequestMemory,
     /// The destination of request spans.

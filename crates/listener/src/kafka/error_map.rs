@@ -39,6 +39,7 @@ fn candidates(api: ApiKey, version: i16, code: ErrorCode) -> &'static [KafkaErro
         E::LeadershipLost | E::DeadlineExceeded | E::Overloaded if api == ApiKey::Produce => {
             &[K::RequestTimedOut]
         }
+        E::DeadlineExceeded if api == ApiKey::DeleteRecords => &[K::RequestTimedOut],
         E::NotEnoughReplicas if api == ApiKey::Produce => &[K::NotEnoughReplicas],
         // Not `CorruptMessage`, which would stop a consumer while the segment is being repaired.
         E::StorageFull | E::DataCorrupt if has_storage_error => &[K::KafkaStorageError],
@@ -52,7 +53,14 @@ fn candidates(api: ApiKey, version: i16, code: ErrorCode) -> &'static [KafkaErro
         | E::DataCorrupt
         | E::Overloaded
         | E::DeadlineExceeded
-        | E::Stopping => retriable(api),
+        | E::Stopping
+        // The connection closes after this response, and the client logs in again.
+        | E::CredentialExpired => retriable(api),
+        E::Denied => &[
+            K::GroupAuthorizationFailed,
+            K::TopicAuthorizationFailed,
+            K::ClusterAuthorizationFailed,
+        ],
         E::UnknownTopicId if has_topic_ids => &[K::UnknownTopicId, K::UnknownTopicOrPartition],
         E::UnknownTopic | E::UnknownTopicId | E::UnknownPartition => &[K::UnknownTopicOrPartition],
         E::InvalidTopicName | E::TopicProtected => {
@@ -94,7 +102,7 @@ fn candidates(api: ApiKey, version: i16, code: ErrorCode) -> &'static [KafkaErro
 const fn retriable(api: ApiKey) -> &'static [KafkaError] {
     use {ApiKey as A, KafkaError as K};
     match api {
-        A::Produce | A::Fetch | A::ListOffsets => &[K::NotLeaderOrFollower],
+        A::Produce | A::Fetch | A::ListOffsets | A::DeleteRecords => &[K::NotLeaderOrFollower],
         A::Metadata => &[K::LeaderNotAvailable],
         A::FindCoordinator => &[K::CoordinatorNotAvailable],
         A::InitProducerId | A::ListGroups => &[K::CoordinatorLoadInProgress],
@@ -104,9 +112,20 @@ const fn retriable(api: ApiKey) -> &'static [KafkaError] {
         | A::LeaveGroup
         | A::OffsetCommit
         | A::OffsetFetch
+        | A::OffsetDelete
+        | A::DeleteGroups
         | A::DescribeGroups => &[K::NotCoordinator],
-        A::CreateTopics | A::DeleteTopics | A::DescribeConfigs => &[K::RequestTimedOut],
-        A::ApiVersions | A::DescribeLogDirs | A::DescribeCluster => &[],
+        A::CreateTopics
+        | A::DeleteTopics
+        | A::CreatePartitions
+        | A::DescribeConfigs
+        | A::AlterConfigs
+        | A::IncrementalAlterConfigs => &[K::RequestTimedOut],
+        A::SaslHandshake
+        | A::SaslAuthenticate
+        | A::ApiVersions
+        | A::DescribeLogDirs
+        | A::DescribeCluster => &[],
     }
 }
 
@@ -139,6 +158,13 @@ mod tests {
             (A::Heartbeat, 4, E::LeadershipLost, 16),
             (A::OffsetCommit, 9, E::NotEnoughReplicas, 16),
             (A::CreateTopics, 7, E::ControllerUnavailable, 7),
+            (A::CreatePartitions, 3, E::UnknownTopicId, 3),
+            (A::DeleteRecords, 2, E::NotLeader, 6),
+            (A::DeleteRecords, 2, E::DeadlineExceeded, 7),
+            (A::Fetch, 17, E::Denied, 29),
+            (A::Fetch, 17, E::CredentialExpired, 6),
+            (A::JoinGroup, 4, E::Denied, 30),
+            (A::InitProducerId, 5, E::Denied, 31),
             (A::CreateTopics, 7, E::Malformed, 42),
             (A::CreateTopics, 7, E::Internal, -1),
         ] {
@@ -162,9 +188,9 @@ mod tests {
                 && ![E::WrongNode, E::WrongCluster, E::FencedEpoch, E::UnknownEpoch].contains(error)
         };
         // The handlers of these APIs return no errors.
-        let apis = A::ALL
-            .iter()
-            .filter(|api| ![A::ApiVersions, A::DescribeLogDirs, A::DescribeCluster].contains(api));
+        let apis = A::ALL.iter().filter(|api| {
+            !api.precedes_login() && ![A::DescribeLogDirs, A::DescribeCluster].contains(api)
+        });
         for (api, version) in apis.flat_map(|api| api.versions().map(|version| (*api, version))) {
             for error in E::ALL.iter().filter(is_temporary) {
                 let code = kafka_error(api, version, *error, Effect::None);

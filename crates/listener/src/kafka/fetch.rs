@@ -62,8 +62,14 @@ pub(super) async fn handle(
         lists_all: true,
     };
     let Fetched { partitions, permit } = call.caller.fetch(command).await;
-    let results =
-        partitions.into_iter().map(|partition| partition.result.map_err(|error| call.fail(&error)));
+    // Without an error, a consumer would keep waiting here while a new leader has records.
+    let is_isolated = call.caller.broker().is_isolated();
+    let results = partitions.into_iter().map(|partition| match partition.result {
+        Ok(fetched) if is_isolated && fetched.batches.is_empty() => {
+            Err(call.fail_with(ErrorCode::LeaderUnknown))
+        }
+        result => result.map_err(|error| call.fail(&error)),
+    });
     let mut results = without_gaps(call, results.collect()).await.into_iter();
     let responses = request.topics.into_iter().zip(ids).map(|(topic, id)| {
         let partitions = topic.partitions.iter().map(|partition| {

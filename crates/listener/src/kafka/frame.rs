@@ -11,7 +11,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
-use quipu_kafka_wire::{ApiKey, DECODED_BYTES_MAX, EXPANSION_MAX, check_frame, frame_length};
+use quipu_kafka_wire::{
+    ApiKey, DECODED_BYTES_MAX, EXPANSION_MAX, FrameError, check_frame, frame_length,
+};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
@@ -123,7 +125,28 @@ pub(super) async fn start(
     .await
 }
 
+/// Reads the frame without a header that follows version 0 of SaslHandshake.
+pub(super) async fn sasl_message(
+    socket: &mut (impl AsyncBufRead + Unpin),
+) -> Result<Vec<u8>, Closed> {
+    in_time(async {
+        let length = socket.read_u32().await.map_err(|_| Closed::Incomplete)? as usize;
+        let limit = ApiKey::SaslAuthenticate.frame_bytes_max();
+        if length > limit {
+            return Err(FrameError::TooLong { length, limit }.into());
+        }
+        let mut message = vec![0; length];
+        socket.read_exact(&mut message).await.map_err(|_| Closed::Incomplete)?;
+        Ok(message)
+    })
+    .await
+}
+
 impl StartedFrame {
+    pub(super) const fn api(&self) -> ApiKey {
+        self.api
+    }
+
     /// Waits for memory, and reads the rest. Returns the frame without its length.
     pub(super) async fn finish(
         mut self,

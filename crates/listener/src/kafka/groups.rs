@@ -1,16 +1,18 @@
 //! The requests on consumer groups. The group protocol itself is in [`quipu_groups::classic`].
 
+mod delete;
 mod describe;
 mod find_coordinator;
 mod membership;
 mod offsets;
 
 use quipu_groups::GroupError;
-use quipu_groups::classic::Rejection;
+use quipu_groups::classic::{MemberIds, Rejection};
 use quipu_kafka_wire::KafkaError;
 
 use super::call::Call;
 
+pub(super) use delete::{delete_groups, offset_delete};
 pub(super) use describe::{describe_groups, list_groups};
 pub(super) use find_coordinator::find_coordinator;
 pub(super) use membership::{heartbeat, join_group, leave_group, sync_group};
@@ -32,6 +34,7 @@ fn error_code(call: &Call<'_>, error: &GroupError) -> KafkaError {
         }
         GroupError::Classic(Rejection::InconsistentProtocol { .. })
         | GroupError::OtherProtocol { .. } => Some(KafkaError::InconsistentGroupProtocol),
+        GroupError::Subscribed { .. } => Some(KafkaError::GroupSubscribedToTopic),
         _ => None,
     };
     // Most group responses have no field for the message.
@@ -43,4 +46,10 @@ fn error_code(call: &Call<'_>, error: &GroupError) -> KafkaError {
 /// The wire code of a result.
 fn result_code(call: &Call<'_>, result: Result<(), GroupError>) -> KafkaError {
     result.map_or_else(|error| error_code(call, &error), |()| KafkaError::None)
+}
+
+/// The ids in a request. An empty instance id counts as none, or else all clients that write an
+/// empty string for an unset option would fence each other.
+fn member_ids(member: String, instance: Option<String>) -> MemberIds {
+    MemberIds { member, instance: instance.filter(|instance| !instance.is_empty()) }
 }

@@ -14,6 +14,9 @@ pub(super) async fn handle(
     call: &Call<'_>,
     request: DescribeLogDirsRequest,
 ) -> DescribeLogDirsResponse {
+    if let Err(error) = call.caller.require_inspect().await {
+        return DescribeLogDirsResponse { error_code: call.fail(&error), ..Default::default() };
+    }
     let requested = request.topics.map(by_name);
     let mut topics = Vec::new();
     for (name, topic) in call.caller.describe_topics(&[], call.deadline(0)).await {

@@ -4,7 +4,9 @@ use std::collections::{HashMap, HashSet};
 
 use futures::future::join_all;
 use quipu_broker::caller::Guarded;
-use quipu_broker::cluster::{NodeView, PartitionView, TopicFilter, TopicMissing, TopicView};
+use quipu_broker::cluster::{
+    ClusterMetadata, NodeView, PartitionView, TopicFilter, TopicMissing, TopicView,
+};
 use quipu_broker::topics::{CreateTopic, CreateTopicError, LookupError, YieldBudget};
 use quipu_kafka_wire::KafkaError;
 use quipu_kafka_wire::api::{
@@ -14,14 +16,19 @@ use quipu_kafka_wire::api::{
 use quipu_types::{ErrorCode, NodeId, TopicId};
 
 use super::call::{Call, broker_id};
+use super::closed::Closed;
 
 /// Maximum number of topics that one request creates. The client retries for the others.
 pub(super) const CREATED_TOPICS_MAX: usize = 100;
 /// How long a request waits for the topics that it creates. The client retries after that.
 const CREATE_WAIT_MS: i32 = 1_000;
 
-/// Handles a request. A topic that is listed more than once is described once.
-pub(super) async fn handle(call: &Call<'_>, request: MetadataRequest) -> MetadataResponse {
+/// Handles a request. A topic that is listed more than once is described once. Also returns the
+/// reason to close the connection after the response.
+pub(super) async fn handle(
+    call: &Call<'_>,
+    request: MetadataRequest,
+) -> (MetadataResponse, Option<Closed>) {
     let may_create = call.config.creates_topics && request.allow_auto_topic_creation;
     let filter = filter(request.topics, call.version);
     let mut metadata = call.caller.cluster_metadata(&filter, call.deadline(0)).await;
@@ -31,6 +38,8 @@ pub(super) async fn handle(call: &Call<'_>, request: MetadataRequest) -> Metadat
     }
     let alive: Vec<NodeId> =
         metadata.nodes.iter().filter(|node| node.is_alive).map(|node| node.node).collect();
+    let (brokers, controller_id) = brokers(call, &metadata);
+    let closing = call.caller.broker().is_isolated().then_some(Closed::Isolated);
     let mut budget = YieldBudget::default();
     let mut topics = Vec::with_capacity(metadata.topics.len());
     for found in metadata.topics {
@@ -54,26 +63,35 @@ pub(super) async fn handle(call: &Call<'_>, request: MetadataRequest) -> Metadat
             },
         });
     }
-    MetadataResponse {
-        brokers: metadata.nodes.into_iter().filter_map(|node| broker(call, node)).collect(),
-        cluster_id: Some(metadata.cluster.to_string()),
-        // Clients send administrative requests to the controller, and every node accepts them.
-        controller_id: broker_id(call.caller.node()),
-        topics,
-        ..Default::default()
-    }
+    let cluster_id = Some(metadata.cluster.to_string());
+    (MetadataResponse { brokers, cluster_id, controller_id, topics, ..Default::default() }, closing)
+}
+
+/// The nodes to list, and the id of the controller.
+///
+/// A node that is down is omitted, as in Kafka, because tools send some requests to every listed
+/// node. Clients forget an omitted node, so an isolated node lists all of them.
+fn brokers(call: &Call<'_>, metadata: &ClusterMetadata) -> (Vec<MetadataResponseBroker>, i32) {
+    let is_isolated = call.caller.broker().is_isolated();
+    let listed = metadata.nodes.iter().filter(|it| it.is_alive || is_isolated);
+    let brokers: Vec<_> = listed.filter_map(|node| broker(call, node)).collect();
+    // Clients send administrative requests to the controller, and every node accepts them.
+    let controller = metadata.controller.map(broker_id);
+    let controller = controller.filter(|id| brokers.iter().any(|broker| broker.node_id == *id));
+    (brokers, controller.unwrap_or_else(|| broker_id(call.caller.node())))
 }
 
 /// Handles DescribeCluster, whose response is that of Metadata without topics.
 pub(super) async fn describe_cluster(call: &Call<'_>) -> DescribeClusterResponse {
     let metadata = call.caller.cluster_metadata(&TopicFilter::default(), call.deadline(0)).await;
-    let brokers = metadata.nodes.into_iter().filter_map(|node| broker(call, node));
-    let brokers = brokers.map(|MetadataResponseBroker { node_id, host, port, rack }| {
-        DescribeClusterBroker { broker_id: node_id, host, port, rack }
-    });
+    let (brokers, controller_id) = brokers(call, &metadata);
+    let brokers =
+        brokers.into_iter().map(|MetadataResponseBroker { node_id, host, port, rack }| {
+            DescribeClusterBroker { broker_id: node_id, host, port, rack }
+        });
     DescribeClusterResponse {
         cluster_id: metadata.cluster.to_string(),
-        controller_id: broker_id(call.caller.node()),
+        controller_id,
         brokers: brokers.collect(),
         ..Default::default()
     }
@@ -108,7 +126,8 @@ async fn create(
         if let Err(TopicMissing::Name { name, error: LookupError::Unknown { .. } }) = topic
             && creations.len() < CREATED_TOPICS_MAX
         {
-            let topic = CreateTopic { name: name.clone(), ..CreateTopic::default() };
+            let partitions = call.config.default_partitions;
+            let topic = CreateTopic { name: name.clone(), partitions, ..CreateTopic::default() };
             creations.push(async move {
                 let created = call.caller.create_topic(&topic, deadline).await;
                 (topic.name, created.map(drop))
@@ -118,13 +137,13 @@ async fn create(
     join_all(creations).await.into_iter().collect()
 }
 
-fn broker(call: &Call<'_>, node: NodeView) -> Option<MetadataResponseBroker> {
+fn broker(call: &Call<'_>, node: &NodeView) -> Option<MetadataResponseBroker> {
     let address = call.address_of(node.node)?;
     Some(MetadataResponseBroker {
         node_id: broker_id(node.node),
         host: address.host.clone(),
         port: i32::from(address.port),
-        rack: Some(node.rack).filter(|rack| !rack.is_empty()),
+        rack: Some(node.rack.clone()).filter(|rack| !rack.is_empty()),
     })
 }
 

@@ -2,98 +2,130 @@
 
 mod rejections;
 
-use std::time::Duration;
-
+use bytes::Bytes;
 use futures::future::join_all;
-use quipu_broker::produce::{ProduceCommand, ProduceEntry, ProduceError, Produced};
+use quipu_broker::produce::{ProduceCommand, ProduceEntry, ProduceError, ProduceFuture, Produced};
 use quipu_kafka_wire::api::{
     BatchIndexAndErrorMessage, PartitionProduceData, PartitionProduceResponse, ProduceRequest,
-    ProduceResponse, TopicProduceResponse,
+    ProduceResponse, TopicProduceData, TopicProduceResponse,
 };
 use quipu_kafka_wire::{KafkaError, ParsedBatch, parse_batch};
-use quipu_runtime::Deadline;
-use quipu_types::record::InvalidBatch;
-use quipu_types::{Acks, ErrorCode, PartitionId, TimestampMs, TopicId};
+use quipu_types::record::{InvalidBatch, ValidatedBatch};
+use quipu_types::{Acks, ErrorCode, PartitionId, Sequence, TimestampMs};
 
 use super::call::{Call, Failure, partition_index, wire_offset};
 use super::closed::Closed;
 use crate::metrics;
 
 pub(super) use rejections::Rejections;
+use rejections::Stream;
 
 /// The first version that carries record batches of format 2.
 const BATCH_VERSION: i16 = 3;
 
-/// Handles a request. With `acks=0` it has no response, and an error closes the connection.
-pub(super) async fn handle(
-    call: &Call<'_>,
-    rejections: &mut Rejections,
-    request: ProduceRequest,
-) -> Result<Option<ProduceResponse>, Closed> {
+/// A request whose valid batches are in their shards' queues.
+pub(super) struct Submitted {
+    acks: Acks,
+    /// The response of a valid batch has no error, and is a placeholder for its result.
+    responses: Vec<TopicProduceResponse>,
+    /// For each batch of the request, its place in the sequence of an idempotent producer.
+    sequences: Vec<Option<(Stream, Sequence)>>,
+    /// One future per valid batch.
+    appends: Result<Vec<ProduceFuture>, ProduceError>,
+}
+
+/// The number of batches in a request. A topic without any counts as one.
+pub(super) fn entries(request: &ProduceRequest) -> usize {
+    request.topic_data.iter().map(|topic| topic.partition_data.len().max(1)).sum()
+}
+
+/// Checks the batches of a request, waits for capacity, and queues them in order. Dropping the
+/// future appends nothing.
+pub(super) async fn submit(call: &Call<'_>, request: ProduceRequest) -> Submitted {
     let begun = call.caller.clock().monotonic();
     let deadline = call.deadline(request.timeout_ms);
-    let (mut responses, entries) = check(call, &request, deadline).await;
+    let names: Vec<&str> = request.topic_data.iter().map(|topic| topic.name.as_str()).collect();
+    let topics = call.caller.topics_named(names, deadline).await;
+    let (mut responses, mut sequences, mut entries) = (Vec::new(), Vec::new(), Vec::new());
+    for (TopicProduceData { name, partition_data }, topic) in
+        request.topic_data.into_iter().zip(topics)
+    {
+        let topic = check_request(call, request.acks)
+            .and_then(|()| topic.map(|topic| topic.id).map_err(|error| call.failure(&error)));
+        let topic_hash = rejections::hash(&name);
+        let partitions =
+            partition_data.into_iter().map(|PartitionProduceData { index, records }| {
+                let batch = parse(records.unwrap_or_default());
+                let header = batch.as_ref().ok().map(ValidatedBatch::header);
+                sequences.push(header.and_then(|header| Stream::of(topic_hash, index, header)));
+                match (&topic, batch) {
+                    (Ok(topic), Ok(batch)) => {
+                        let (topic, partition) = (*topic, partition_index(index));
+                        entries.push(ProduceEntry {
+                            topic,
+                            partition,
+                            batch,
+                            corrects_max_timestamp: true,
+                        });
+                        PartitionProduceResponse { index, ..Default::default() }
+                    }
+                    (Ok(_), Err(error)) => rejected(call, index, &ProduceError::Invalid(error)),
+                    (Err(failure), _) => failed(index, failure.clone()),
+                }
+            });
+        responses.push(TopicProduceResponse { partition_responses: partitions.collect(), name });
+    }
     // Not `Acks::Leader` for `acks=1`, because the response must contain the offset, which is
     // assigned when a quorum has the batch.
     let acks = if request.acks == 0 { Acks::None } else { Acks::Quorum };
-    let headers: Vec<_> = entries
-        .iter()
-        .map(|entry| (PartitionId::new(entry.topic, entry.partition), *entry.batch.header()))
-        .collect();
-    let results = append(call, entries, acks, deadline, begun).await;
-
-    let partitions = responses.iter_mut().flat_map(|topic| &mut topic.partition_responses);
-    let submitted = partitions.filter(|response| response.error_code == KafkaError::None);
-    for ((response, result), (partition, header)) in submitted.zip(results).zip(headers) {
-        *response = match result {
-            Ok(produced) => stored(response.index, &produced),
-            Err(error) => rejected(call, response.index, &error),
-        };
-        if header.is_idempotent() {
-            let stream = (partition, header.producer_id, header.producer_epoch);
-            response.error_code =
-                rejections.report(stream, header.base_sequence, response.error_code);
-        }
-    }
-    if acks != Acks::None {
-        return Ok(Some(ProduceResponse { responses, ..Default::default() }));
-    }
-    let mut partitions = responses.into_iter().flat_map(|topic| topic.partition_responses);
-    match partitions.find(|response| response.error_code != KafkaError::None) {
-        Some(failed) => Err(Closed::Unacknowledged {
-            code: failed.error_code,
-            message: failed.error_message.unwrap_or_default(),
-        }),
-        None => Ok(None),
-    }
+    let partitions = entries.iter().map(|entry| PartitionId::new(entry.topic, entry.partition));
+    call.caller.broker().wait_opened(&Vec::from_iter(partitions)).await;
+    let admitted = call.caller.admit(ProduceCommand { acks, deadline, begun, entries }).await;
+    let appends = admitted.map(|admitted| call.caller.produce(admitted));
+    Submitted { acks, responses, sequences, appends }
 }
 
-/// Returns a response for every batch, and the valid batches in order. The response of a valid
-/// batch has no error, and is a placeholder for its result.
-async fn check(
-    call: &Call<'_>,
-    request: &ProduceRequest,
-    deadline: Deadline,
-) -> (Vec<TopicProduceResponse>, Vec<ProduceEntry>) {
-    let names: Vec<&str> = request.topic_data.iter().map(|topic| topic.name.as_str()).collect();
-    let topics = call.caller.topics_named(names, deadline).await;
-    let mut entries = Vec::new();
-    let responses = request.topic_data.iter().zip(topics).map(|(data, topic)| {
-        let topic = check_request(call, request.acks)
-            .and_then(|()| topic.map(|topic| topic.id).map_err(|error| call.failure(&error)));
-        let partitions = data.partition_data.iter().map(|data| match &topic {
-            Ok(topic) => match entry(*topic, data) {
-                Ok(entry) => {
-                    entries.push(entry);
-                    PartitionProduceResponse { index: data.index, ..Default::default() }
-                }
-                Err(error) => rejected(call, data.index, &ProduceError::Invalid(error)),
-            },
-            Err(failure) => failed(data.index, failure.clone()),
-        });
-        TopicProduceResponse { name: data.name.clone(), partition_responses: partitions.collect() }
-    });
-    (responses.collect(), entries)
+impl Submitted {
+    /// Waits for the acknowledgements. With `acks=0` there is no response, and an error closes the
+    /// connection. Call it in request order.
+    pub(super) async fn finish(
+        self,
+        call: &Call<'_>,
+        rejections: &mut Rejections,
+    ) -> Result<Option<ProduceResponse>, Closed> {
+        let Self { acks, mut responses, sequences, appends } = self;
+        let mut results = match appends {
+            Ok(appends) => Ok(join_all(appends).await.into_iter()),
+            Err(error) => Err(error),
+        };
+        let partitions = responses.iter_mut().flat_map(|topic| &mut topic.partition_responses);
+        for (response, sequence) in partitions.zip(sequences) {
+            if response.error_code == KafkaError::None {
+                let result = match &mut results {
+                    Ok(results) => results.next().expect("one result per valid batch"),
+                    Err(error) => Err(error.clone()),
+                };
+                *response = match result {
+                    Ok(produced) => stored(response.index, &produced),
+                    Err(error) => rejected(call, response.index, &error),
+                };
+            }
+            if let Some((stream, sequence)) = sequence {
+                response.error_code = rejections.report(stream, sequence, response.error_code);
+            }
+        }
+        if acks != Acks::None {
+            return Ok(Some(ProduceResponse { responses, ..Default::default() }));
+        }
+        let mut partitions = responses.into_iter().flat_map(|topic| topic.partition_responses);
+        match partitions.find(|response| response.error_code != KafkaError::None) {
+            Some(failed) => Err(Closed::Unacknowledged {
+                code: failed.error_code,
+                message: failed.error_message.unwrap_or_default(),
+            }),
+            None => Ok(None),
+        }
+    }
 }
 
 fn check_request(call: &Call<'_>, acks: i16) -> Result<(), Failure> {
@@ -108,28 +140,12 @@ fn check_request(call: &Call<'_>, acks: i16) -> Result<(), Failure> {
     Ok(())
 }
 
-fn entry(topic: TopicId, data: &PartitionProduceData) -> Result<ProduceEntry, InvalidBatch> {
-    let ParsedBatch { batch, is_repaired } = parse_batch(data.records.clone().unwrap_or_default())?;
+fn parse(records: Bytes) -> Result<ValidatedBatch, InvalidBatch> {
+    let ParsedBatch { batch, is_repaired } = parse_batch(records)?;
     if is_repaired {
         metrics::kafka_repaired();
     }
-    let partition = partition_index(data.index);
-    Ok(ProduceEntry { topic, partition, batch, corrects_max_timestamp: true })
-}
-
-/// Appends the batches, and returns one result per batch, in order.
-async fn append(
-    call: &Call<'_>,
-    entries: Vec<ProduceEntry>,
-    acks: Acks,
-    deadline: Deadline,
-    begun: Duration,
-) -> Vec<Result<Produced, ProduceError>> {
-    let count = entries.len();
-    match call.caller.admit(ProduceCommand { acks, deadline, begun, entries }).await {
-        Ok(admitted) => join_all(call.caller.produce(admitted)).await,
-        Err(error) => vec![Err(error); count],
-    }
+    Ok(batch)
 }
 
 fn stored(index: i32, produced: &Produced) -> PartitionProduceResponse {
@@ -153,6 +169,11 @@ fn rejected(call: &Call<'_>, index: i32, error: &ProduceError) -> PartitionProdu
         response.error_code = KafkaError::CorruptMessage;
     } else if let ProduceError::Invalid(InvalidBatch::Magic { .. }) = error {
         response.error_code = KafkaError::InvalidRecord;
+    } else if response.error_code == KafkaError::NotEnoughReplicas
+        && call.caller.broker().is_isolated()
+    {
+        // Only after this code do clients look for a new leader.
+        response.error_code = KafkaError::NotLeaderOrFollower;
     } else if response.error_code == KafkaError::UnknownProducerId {
         // Without a log start, the Java client resends the batch unchanged until it times out. With
         // one, it starts a new epoch, whatever the value.

@@ -8,15 +8,17 @@ use quipu_types::{ByteCount, NodeId, limits};
 
 use super::address::Address;
 use super::config_map::{self, Meaning, NodeFacts, TOPIC_SETTINGS};
+use super::connection::IN_FLIGHT_MAX;
 use super::env::Config;
 use super::frame::{FRAME_WAIT, IDLE_WAIT};
 use super::metadata::CREATED_TOPICS_MAX;
 
 const INTRODUCTION: &str = "# Kafka protocol
 
-`quipu dev` serves Kafka clients on 127.0.0.1:9092. A single node started with `quipu serve` does so \
-if `listeners.kafka` is set; see [Settings](config.md). Clusters of several nodes do not open the \
-port yet. The port has no TLS and no authentication.
+`quipu dev` serves Kafka clients on 127.0.0.1:9092. `quipu serve` does so if `listeners.kafka` is \
+set; see [Settings](config.md). A cluster of several nodes must be at format level 3. The port \
+follows `tls.client` and `auth.client`. A client logs in with a certificate, or with SASL PLAIN, the \
+name of its user and an API token.
 ";
 
 const DIFFERENCES: &str = "## Differences from Kafka
@@ -28,6 +30,7 @@ applications notice. In addition:
 otherwise, but they are rejected with error 35.
 - There are no fetch sessions and no leader epochs.
 - Only the numbers of partitions and replicas are taken from a replica assignment.
+- DeleteRecords also deletes records of a topic whose `cleanup.policy` is `compact`.
 - A group id has at most 255 bytes.
 ";
 
@@ -71,12 +74,17 @@ fn topic_settings() -> String {
         }
     }
     format!(
-        "## Topic settings\n\nCreateTopics and DescribeConfigs use Kafka's names and units. A value \
+        "## Topic settings\n\nCreateTopics, DescribeConfigs, AlterConfigs and \
+         IncrementalAlterConfigs use Kafka's names and units. A value \
          below the minimum is raised to it, and `min.insync.replicas` is raised to a majority of \
          the replicas. A value above the maximum or an unknown name is rejected with error 40. For \
          the two retention settings, -1 means unlimited.\n\n\
          | Kafka | Quipu | Default | Bounds |\n|---|---|---|---|\n{rows}\n\
-         These settings are accepted but have no effect: {}.\n",
+         AlterConfigs resets the settings of this table that the request omits. Settings without a \
+         Kafka name, such as `min-acks`, keep their values. A value that is written becomes the \
+         topic's own, even if it equals the default or a policy's value.\n\n\
+         These settings have no effect: {}. Any value is accepted for them and is not stored. \
+         DescribeConfigs reports them as read-only, with a fixed value.\n",
         ignored.join(", ")
     )
 }
@@ -84,8 +92,10 @@ fn topic_settings() -> String {
 fn node_settings() -> String {
     // Only the names are listed, so the values do not matter.
     let config = Config {
+        listener: "kafka",
         advertised: Address { host: String::new(), port: 0 },
         creates_topics: false,
+        default_partitions: 1,
         group_initial_delay: Duration::ZERO,
         data_dir: String::new(),
     };
@@ -93,21 +103,25 @@ fn node_settings() -> String {
     let entries = config_map::describe_node(&facts);
     let names: Vec<String> = entries.iter().map(|entry| format!("`{}`", entry.name)).collect();
     format!(
-        "## Broker settings\n\nDescribeConfigs reports these read-only settings for a broker: {}.\n",
+        "## Broker settings\n\nDescribeConfigs reports these read-only settings for a broker: {}. \
+         A request to change a broker's settings is rejected with error 42.\n",
         names.join(", ")
     )
 }
 
 fn limits() -> String {
     format!(
-        "## Limits\n\nA connection handles one request at a time. A fetch waits for at most {} s \
+        "## Limits\n\nA connection handles up to {IN_FLIGHT_MAX} Produce requests concurrently, and other \
+         requests one at a time. Responses keep the request order. A fetch waits for at most {} s \
          and returns at most {}. One Metadata request creates at most {CREATED_TOPICS_MAX} \
          topics.\n\n\
          The node closes a connection, and counts that in `quipu_kafka_connections_closed_total`, \
          if:\n\n\
          - a request is malformed or too large, or has an unsupported API or version;\n\
-         - a request lists more than {} batches, groups, members, resources, or topics to \
-         create or delete;\n\
+         - a request lists more than {} batches, groups, members, resources, or topics or \
+         partitions to change;\n\
+         - a login fails or is missing, or its token or certificate expires or is revoked;\n\
+         - it has responded to Metadata while it cannot reach a majority of the nodes;\n\
          - a Produce request with `acks=0` fails;\n\
          - the rest of a request does not arrive within {} s;\n\
          - no request arrives for {} minutes.\n\n\

@@ -14,10 +14,10 @@ use quipu_types::{ErrorCode, TopicId};
 use super::call::{Call, Failure, repeated};
 use super::config_map;
 
-/// The number of topics of one request that are created or deleted concurrently.
-const CONCURRENT_TOPICS_MAX: usize = 16;
+/// The number of topics or partitions of one request that are changed concurrently.
+pub(super) const CONCURRENT_CHANGES_MAX: usize = 16;
 
-const LISTED_TWICE: &str = "the request lists this topic more than once";
+pub(super) const LISTED_TWICE: &str = "the request lists this topic more than once";
 
 /// Creates topics. The response lists each of them, in request order.
 pub(super) async fn create(call: &Call<'_>, request: CreateTopicsRequest) -> CreateTopicsResponse {
@@ -43,7 +43,7 @@ pub(super) async fn create(call: &Call<'_>, request: CreateTopicsRequest) -> Cre
             },
         }
     });
-    let topics = results.buffered(CONCURRENT_TOPICS_MAX).collect().await;
+    let topics = results.buffered(CONCURRENT_CHANGES_MAX).collect().await;
     CreateTopicsResponse { topics, ..Default::default() }
 }
 
@@ -63,7 +63,7 @@ fn new_topic(
     is_validate_only: bool,
 ) -> Result<CreateTopic, Failure> {
     let (partitions, replication) = counts(call, topic)?;
-    let partitions = positive(partitions, 1).ok_or_else(|| {
+    let partitions = positive(partitions, call.config.default_partitions).ok_or_else(|| {
         let message = format!("{partitions} partitions are not valid: use 1 or more, or -1");
         call.reject(ErrorCode::InvalidPartitions, message)
     })?;
@@ -146,7 +146,7 @@ pub(super) async fn delete(call: &Call<'_>, request: DeleteTopicsRequest) -> Del
             },
         }
     });
-    let responses = results.buffered(CONCURRENT_TOPICS_MAX).collect().await;
+    let responses = results.buffered(CONCURRENT_CHANGES_MAX).collect().await;
     DeleteTopicsResponse { responses, ..Default::default() }
 }
 
@@ -179,7 +179,7 @@ async fn name_of(call: &Call<'_>, id: TopicId, deadline: Deadline) -> Result<Str
 }
 
 /// Prevents a long request from starting more changes after its client has stopped waiting.
-fn check_deadline(call: &Call<'_>, deadline: Deadline) -> Result<(), Failure> {
+pub(super) fn check_deadline(call: &Call<'_>, deadline: Deadline) -> Result<(), Failure> {
     if deadline.is_past(call.caller.clock()) {
         let message = "the request timed out before this topic was processed";
         return Err(call.reject(ErrorCode::DeadlineExceeded, message));

@@ -1,7 +1,12 @@
 //! A node as the image records it.
 
+use std::collections::BTreeMap;
+
 use quipu_types::{DirectoryId, Incarnation, LevelRange, ReplicaId, StartId};
 use serde::{Deserialize, Serialize};
+
+/// The `host:port` that a node advertises to Kafka clients, by the name of the listener.
+pub type KafkaAddresses = BTreeMap<String, String>;
 
 /// A registered node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,7 +10,7 @@ use quipu_consensus::AppliedState;
 use quipu_types::{ClusterId, DirectoryId, EntryId, FormatLevel, MetadataVersion, NodeId, ShardId};
 use serde::{Deserialize, Serialize};
 
-use crate::image::{Image, NodeRecord, PlannedMoves, ShardRecord, TopicRecord};
+use crate::image::{Image, KafkaAddresses, NodeRecord, PlannedMoves, ShardRecord, TopicRecord};
 use crate::policy::Policies;
 use crate::state_machine::State;
 
@@ -48,6 +48,9 @@ struct Core {
     expelled: BTreeSet<NodeId>,
     #[serde(default, skip_serializing_if = "Directory::is_empty")]
     access: Arc<Directory>,
+    /// Empty, and omitted, below format level 3.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    kafka: BTreeMap<NodeId, KafkaAddresses>,
     next_shard: u32,
     next_replica: u64,
     next_producer: i64,
@@ -73,6 +76,7 @@ impl Core {
             policies: Policies::clone(&image.policies),
             expelled: image.expelled.clone(),
             access: Arc::clone(&image.access),
+            kafka: image.kafka.clone(),
             next_shard: state.next_shard,
             next_replica: state.next_replica,
             next_producer: state.next_producer,
@@ -97,6 +101,7 @@ impl Core {
         image.policies = Arc::new(self.policies);
         image.expelled = self.expelled;
         image.access = self.access;
+        image.kafka = self.kafka;
         image.founders = self.founders;
         image.nodes = self.nodes;
         image.removed = self.removed;

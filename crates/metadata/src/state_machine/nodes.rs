@@ -6,7 +6,7 @@ use quipu_types::{NodeId, ShardId};
 
 use super::{State, moves};
 use crate::command::Outcome;
-use crate::image::{Image, NodeState, ReplicaMove, TopicRecord};
+use crate::image::{Image, KafkaAddresses, NodeState, ReplicaMove, TopicRecord};
 use crate::refusal::Refusal;
 
 /// Sets a node's state. Decommissioning is rejected while topics need the node for their
@@ -73,7 +73,23 @@ pub(super) fn remove(image: &mut Image, node: NodeId) -> Result<Outcome, Refusal
     if let Some(record) = image.nodes.remove(&node) {
         image.removed.insert(node, record.directory);
     }
+    image.kafka.remove(&node);
     Ok(Outcome::NodeRemoved)
+}
+
+/// Replaces the Kafka addresses of a node. They outlive its restarts.
+pub(super) fn advertise_kafka(
+    image: &mut Image,
+    node: NodeId,
+    addresses: KafkaAddresses,
+) -> Result<Outcome, Refusal> {
+    check_known(image, node)?;
+    if addresses.is_empty() {
+        image.kafka.remove(&node);
+    } else {
+        image.kafka.insert(node, addresses);
+    }
+    Ok(Outcome::Registered)
 }
 
 fn check_known(image: &Image, node: NodeId) -> Result<(), Refusal> {

@@ -44,6 +44,8 @@ impl Config {
             security: SecurityConfig::parse(&reader)?,
             kafka: KafkaConfig {
                 creates_topics: reader.boolean("kafka.create-topics")?,
+                default_partitions: u32::try_from(reader.number("kafka.default-partitions")?)
+                    .expect("the setting's bounds were checked"),
                 group_initial_delay: reader.duration("kafka.group-initial-delay")?,
             },
             journal: JournalConfig {
@@ -112,21 +114,6 @@ impl Config {
             return contradiction(format!(
                 "node.id {} is not in cluster.bootstrap: list the existing nodes and this one",
                 self.node.id
-            ));
-        }
-        if let Some(kafka) = self.listeners.kafka.first().filter(|_| bootstrap.len() > 1) {
-            return contradiction(format!(
-                "listeners.{} requires a single-node cluster, but cluster.bootstrap lists {} nodes",
-                kafka.name,
-                bootstrap.len()
-            ));
-        }
-        let is_closed = self.security.requires_tls() || self.security.requires_login();
-        if let Some(kafka) = self.listeners.kafka.first().filter(|_| is_closed) {
-            return contradiction(format!(
-                "listeners.{} has no TLS and no logins yet, but tls.client or auth.client is \
-                 require: close the Kafka port",
-                kafka.name
             ));
         }
         Ok(())
@@ -347,12 +334,10 @@ mod tests {
     }
 
     #[test]
-    fn only_a_single_node_opens_a_kafka_port() {
+    fn the_kafka_ports_are_closed_by_default() {
         assert_eq!(config(&[]).unwrap().listeners.kafka, []);
         let external = "listeners.kafka-external=127.0.0.1:9094";
         assert_eq!(config(&[external]).unwrap().listeners.kafka[0].name, "kafka-external");
-        let refused = config(&[external, "cluster.bootstrap=1@a:1,2@b:1"]).unwrap_err().to_string();
-        assert!(refused.contains("requires a single-node cluster"), "{refused}");
     }
 
     #[test]

@@ -170,8 +170,8 @@ const SETTINGS: &[Setting] = &[
         kind: Kind::OptionalAddress,
         default: Some(""),
         doc: "Where Kafka clients connect. If empty, the port is closed; `quipu dev` uses \
-             127.0.0.1:9092, or a free port if that one is in use. Only a single-node cluster can \
-             open it. The client port and the Kafka ports divide limits.connections equally.",
+             127.0.0.1:9092, or a free port if that one is in use. Open it on all nodes of a \
+             cluster. It follows tls.client and auth.client. The client port and the Kafka ports divide limits.connections equally.",
     },
     Setting {
         key: "listeners.kafka-advertise",
@@ -205,8 +205,15 @@ const SETTINGS: &[Setting] = &[
         key: "kafka.create-topics",
         kind: Kind::OneOf(&["true", "false"]),
         default: Some("false"),
-        doc: "Whether a topic is created, with one partition, when a Kafka client first uses it \
+        doc: "Whether a topic is created when a Kafka client first uses it \
              and allows that. `quipu dev` sets it to true.",
+    },
+    Setting {
+        key: "kafka.default-partitions",
+        kind: Kind::Number { min: 1, max: 1_000 },
+        default: Some("1"),
+        doc: "Number of partitions of a topic that a Kafka client creates without choosing one. \
+             Kafka calls it num.partitions.",
     },
     Setting {
         key: "kafka.group-initial-delay",

@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use anyhow::Context;
 use quipu_connections::{Limits, Port};
 use quipu_listener::kafka::{self, Address};
+use quipu_metadata::KafkaAddresses;
 use quipu_runtime::Clock;
 use tokio::net::TcpListener;
 
@@ -26,14 +27,21 @@ pub(super) fn bind(
         })?;
         let bound = Address::from(socket.local_addr()?);
         let settings = kafka::Config {
+            listener: name,
             advertised: advertise.clone().unwrap_or(bound),
             creates_topics: config.kafka.creates_topics,
+            default_partitions: config.kafka.default_partitions,
             group_initial_delay: config.kafka.group_initial_delay,
             data_dir: config.node.data_dir.display().to_string(),
         };
         ports.push((Port::new(socket, name, limits, clock), settings));
     }
     Ok(ports)
+}
+
+/// The addresses that the node publishes in the metadata.
+pub(super) fn addresses(ports: &[(Port, kafka::Config)]) -> KafkaAddresses {
+    ports.iter().map(|(_, it)| (it.listener.to_owned(), it.advertised.to_string())).collect()
 }
 
 fn listen(listener: &KafkaListener) -> std::io::Result<TcpListener> {

@@ -71,9 +71,32 @@
 {{- if and .Values.networkPolicy.enabled .Values.external.enabled (not .Values.networkPolicy.clients) -}}
 {{- fail "networkPolicy.clients: external.enabled is set, but the policy would block external clients: list the allowed sources, for example [{ipBlock: {cidr: 10.0.0.0/8}}]" -}}
 {{- end -}}
+{{- if .Values.kafka.external.enabled -}}
+{{- if not .Values.kafka.enabled -}}
+{{- fail "kafka.external.enabled needs kafka.enabled" -}}
+{{- end -}}
+{{- $addresses := include "quipu.kafkaExternals" . | fromJsonArray -}}
+{{- range $addresses -}}
+{{- if or (not (regexMatch "^[A-Za-z0-9.-]+:[1-9][0-9]{0,4}$" .)) (gt (splitList ":" . | last | int) 65535) -}}
+{{- fail (printf "kafka.external.address: %q is not host:port: set an address such as kafka-{ordinal}.example.org:9092" .) -}}
+{{- end -}}
+{{- end -}}
+{{- if ne (len (uniq $addresses)) $replicas -}}
+{{- fail "kafka.external.address: each pod needs its own address: use {ordinal} in the host or the port" -}}
+{{- end -}}
+{{- if and (eq .Values.kafka.external.type "NodePort") (gt $replicas 1) (not (contains "{ordinal}" (splitList ":" .Values.kafka.external.address | last))) -}}
+{{- fail "kafka.external.address: each pod needs its own node port: use {ordinal} in the port, as in events.example.org:3109{ordinal}" -}}
+{{- end -}}
+{{- if and .Values.networkPolicy.enabled (not .Values.networkPolicy.clients) -}}
+{{- fail "networkPolicy.clients: kafka.external.enabled is set, but the policy would block external clients: list the allowed sources, for example [{ipBlock: {cidr: 10.0.0.0/8}}]" -}}
+{{- end -}}
+{{- end -}}
 {{- $ports := list .Values.listeners.client.port .Values.listeners.peer.port .Values.listeners.metrics.port -}}
-{{- if ne (len ($ports | uniq)) 3 -}}
-{{- fail "listeners: client, peer and metrics need a port each" -}}
+{{- if .Values.kafka.enabled }}{{ $ports = append $ports .Values.kafka.port }}{{ end -}}
+{{- if .Values.kafka.external.enabled }}{{ $ports = append $ports .Values.kafka.external.containerPort }}{{ end -}}
+{{- /* Through JSON, because a number from --set differs in type from the same number in a file. */ -}}
+{{- if ne (len (toJson $ports | fromJsonArray | uniq)) (len $ports) -}}
+{{- fail "listeners: client, peer, metrics and the Kafka listeners need a port each" -}}
 {{- end -}}
 {{- if and .Values.drain.enabled (le (int .Values.terminationGracePeriodSeconds) (int .Values.drain.timeoutSeconds)) -}}
 {{- fail "terminationGracePeriodSeconds must be more than drain.timeoutSeconds: the node stops after it was drained" -}}

@@ -89,6 +89,22 @@ helm.sh/chart: {{ printf "%s-%s" $root.Chart.Name $root.Chart.Version | replace 
 {{- join "," $addresses -}}
 {{- end -}}
 
+{{/* The address of a pod for Kafka clients outside Kubernetes. (list context ordinal) */}}
+{{- define "quipu.kafkaExternal" -}}
+{{- (index . 0).Values.kafka.external.address | replace "{ordinal}" (index . 1 | toString) -}}
+{{- end -}}
+
+{{/* Those addresses of all pods, as JSON; none unless kafka.external is enabled. */}}
+{{- define "quipu.kafkaExternals" -}}
+{{- $addresses := list -}}
+{{- if .Values.kafka.external.enabled -}}
+{{- range $ordinal := untilStep 1 (int (add1 .Values.replicas)) 1 -}}
+{{- $addresses = append $addresses (include "quipu.kafkaExternal" (list $ $ordinal)) -}}
+{{- end -}}
+{{- end -}}
+{{- toJson $addresses -}}
+{{- end -}}
+
 {{/* ip:port, with brackets around IPv6. (list context port) */}}
 {{- define "quipu.bind" -}}
 {{- $address := (index . 0).Values.listeners.bindAddress -}}
@@ -157,6 +173,14 @@ client-advertise = "{{ include "quipu.podHost" . }}:{{ int $values.listeners.cli
 {{- end }}
 peer = "{{ include "quipu.bind" (list $root $values.listeners.peer.port) }}"
 metrics = "{{ include "quipu.bind" (list $root $values.listeners.metrics.port) }}"
+{{- if $values.kafka.enabled }}
+kafka = "{{ include "quipu.bind" (list $root $values.kafka.port) }}"
+kafka-advertise = "{{ include "quipu.podHost" . }}:{{ int $values.kafka.port }}"
+{{- end }}
+{{- if $values.kafka.external.enabled }}
+kafka-external = "{{ include "quipu.bind" (list $root $values.kafka.external.containerPort) }}"
+kafka-external-advertise = "{{ include "quipu.kafkaExternal" . }}"
+{{- end }}
 {{- if $values.insecure }}
 insecure = true
 {{- end }}
@@ -177,7 +201,10 @@ peer-names = "{{ include "quipu.trustDomain" $root }}/node"
 {{/* Changes when a restart is needed. It excludes the list of nodes, which a member no longer needs. */}}
 {{- define "quipu.configChecksum" -}}
 {{- $values := .Values -}}
-{{- list $values.config $values.listeners $values.external.enabled $values.external.addresses $values.rack.byOrdinal | toJson | sha256sum -}}
+{{- $settings := list $values.config $values.listeners $values.external.enabled $values.external.addresses $values.rack.byOrdinal -}}
+{{- /* The other Kafka values change the container's ports, which also restarts the pods. */ -}}
+{{- if $values.kafka.external.enabled }}{{ $settings = append $settings $values.kafka.external.address }}{{ end -}}
+{{- $settings | toJson | sha256sum -}}
 {{- end -}}
 
 {{/* A pod that runs one quipu command against the cluster: (dict "root" "name" "args" "mounts"). */}}

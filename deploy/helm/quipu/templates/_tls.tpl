@@ -61,6 +61,9 @@ spiffe://{{ dig "cluster" "name" "quipu" .Values.config }}
 {{- $hosts = append $hosts (regexReplaceAll ":[0-9]+$" . "" | trimAll "[]") -}}
 {{- end -}}
 {{- end -}}
+{{- range include "quipu.kafkaExternals" . | fromJsonArray -}}
+{{- $hosts = append $hosts (regexReplaceAll ":[0-9]+$" . "") -}}
+{{- end -}}
 {{- concat $hosts .Values.tls.certManager.extraHosts | uniq | toJson -}}
 {{- end -}}
 

@@ -24,6 +24,12 @@ spec:
         - port: metrics
     - ports:
         - port: client
+        {{- if .Values.kafka.enabled }}
+        - port: kafka
+        {{- end }}
+        {{- if .Values.kafka.external.enabled }}
+        - port: kafka-external
+        {{- end }}
       from:
         {{- toYaml (default (list (dict "podSelector" dict)) .Values.networkPolicy.clients) | nindent 8 }}
     - ports:

@@ -24,6 +24,11 @@ spec:
       port: {{ int .Values.listeners.metrics.port }}
       targetPort: metrics
       appProtocol: http
+    {{- if .Values.kafka.enabled }}
+    - name: kafka
+      port: {{ int .Values.kafka.port }}
+      targetPort: kafka
+    {{- end }}
 ---
 # The bootstrap service. After the first request, clients connect to the nodes by name.
 apiVersion: v1
@@ -49,6 +54,11 @@ spec:
       {{- if not (kindIs "invalid" .Values.service.nodePort) }}
       nodePort: {{ int .Values.service.nodePort }}
       {{- end }}
+    {{- if .Values.kafka.enabled }}
+    - name: kafka
+      port: {{ int .Values.kafka.port }}
+      targetPort: kafka
+    {{- end }}
 {{- if .Values.external.enabled }}
 {{- range $ordinal := untilStep 1 (int (add1 .Values.replicas)) 1 }}
 ---
@@ -79,4 +89,36 @@ spec:
       nodePort: {{ index $.Values.external.nodePorts (sub $ordinal 1 | int) | int }}
       {{- end }}
 {{- end }}
+{{- end }}
+{{- range $index, $address := include "quipu.kafkaExternals" . | fromJsonArray }}
+{{- $ordinal := add1 $index }}
+{{- $port := splitList ":" $address | last | int }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "quipu.podName" (list $ $ordinal) }}-kafka
+  namespace: {{ $.Release.Namespace }}
+  labels:
+    {{- include "quipu.labels" (list $ "kafka-external") | nindent 4 }}
+  {{- with $.Values.kafka.external.annotations }}
+  annotations:
+    {{- range $key, $value := . }}
+    {{ $key }}: {{ replace "{ordinal}" (toString $ordinal) $value | quote }}
+    {{- end }}
+  {{- end }}
+spec:
+  type: {{ $.Values.kafka.external.type }}
+  {{- /* With Local, a node port would work only on the machine that runs the pod. */}}
+  externalTrafficPolicy: {{ if eq $.Values.kafka.external.type "NodePort" }}Cluster{{ else }}Local{{ end }}
+  selector:
+    {{- include "quipu.selector" $ | nindent 4 }}
+    statefulset.kubernetes.io/pod-name: {{ include "quipu.podName" (list $ $ordinal) }}
+  ports:
+    - name: kafka
+      port: {{ $port }}
+      targetPort: kafka-external
+      {{- if eq $.Values.kafka.external.type "NodePort" }}
+      nodePort: {{ $port }}
+      {{- end }}
 {{- end }}

@@ -119,6 +119,14 @@ spec:
               containerPort: {{ int .Values.listeners.peer.port }}
             - name: metrics
               containerPort: {{ int .Values.listeners.metrics.port }}
+            {{- if .Values.kafka.enabled }}
+            - name: kafka
+              containerPort: {{ int .Values.kafka.port }}
+            {{- end }}
+            {{- if .Values.kafka.external.enabled }}
+            - name: kafka-external
+              containerPort: {{ int .Values.kafka.external.containerPort }}
+            {{- end }}
           # Succeeds while the journal is still being replayed, so that recovery is never interrupted.
           startupProbe:
             httpGet:

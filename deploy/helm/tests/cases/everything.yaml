@@ -114,3 +114,12 @@ tls:
     issuerRef: {name: internal, kind: ClusterIssuer}
     duration: 4320h
     extraHosts: [events.example.org, 192.0.2.7, "2001:db8::7"]
+kafka:
+  enabled: true
+  port: 19092
+  external:
+    enabled: true
+    address: kafka-{ordinal}.example.org:9092
+    containerPort: 19094
+    annotations:
+      external-dns.alpha.kubernetes.io/hostname: kafka-{ordinal}.example.org

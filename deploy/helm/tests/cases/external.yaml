@@ -13,3 +13,9 @@ rack:
   podLabel: ""
 tls:
   source: cert-manager
+kafka:
+  enabled: true
+  external:
+    enabled: true
+    type: NodePort
+    address: 192.0.2.7:3109{ordinal}

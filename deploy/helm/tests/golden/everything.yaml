@@ -14,6 +14,14 @@ Create a topic, write, read:
 Clients inside Kubernetes connect to:
   quipus://quipu-events.events.svc.k8s.example.org:19192
 
+Kafka clients inside Kubernetes bootstrap from:
+  quipu-events.events.svc.k8s.example.org:19092
+Kafka clients outside Kubernetes bootstrap from:
+  kafka-1.example.org:9092,kafka-2.example.org:9092,kafka-3.example.org:9092
+They need ca.crt, security.protocol=SASL_SSL and the mechanism PLAIN. The password is a token of the user.
+If an earlier release created the cluster, first run:
+  kubectl -n events exec quipu-events-1 -- quipu cluster upgrade finalize --yes
+
 Metrics and health of a node:
   kubectl -n events port-forward quipu-events-1 19644
   curl http://127.0.0.1:19644/health/cluster
@@ -117,6 +125,9 @@ spec:
     - quipu-events.events.svc
     - quipu-events.events
     - quipu-events
+    - kafka-1.example.org
+    - kafka-2.example.org
+    - kafka-3.example.org
     - events.example.org
   ipAddresses:
     - 192.0.2.7
@@ -199,6 +210,10 @@ data:
     client-advertise = "quipu-events-1.quipu-events-headless.events.svc.k8s.example.org:19192"
     peer = "0.0.0.0:19292"
     metrics = "0.0.0.0:19644"
+    kafka = "0.0.0.0:19092"
+    kafka-advertise = "quipu-events-1.quipu-events-headless.events.svc.k8s.example.org:19092"
+    kafka-external = "0.0.0.0:19094"
+    kafka-external-advertise = "kafka-1.example.org:9092"
     
     [tls]
     certificate = "/etc/quipu-tls/tls.crt"
@@ -245,6 +260,10 @@ data:
     client-advertise = "quipu-events-2.quipu-events-headless.events.svc.k8s.example.org:19192"
     peer = "0.0.0.0:19292"
     metrics = "0.0.0.0:19644"
+    kafka = "0.0.0.0:19092"
+    kafka-advertise = "quipu-events-2.quipu-events-headless.events.svc.k8s.example.org:19092"
+    kafka-external = "0.0.0.0:19094"
+    kafka-external-advertise = "kafka-2.example.org:9092"
     
     [tls]
     certificate = "/etc/quipu-tls/tls.crt"
@@ -291,6 +310,10 @@ data:
     client-advertise = "quipu-events-3.quipu-events-headless.events.svc.k8s.example.org:19192"
     peer = "0.0.0.0:19292"
     metrics = "0.0.0.0:19644"
+    kafka = "0.0.0.0:19092"
+    kafka-advertise = "quipu-events-3.quipu-events-headless.events.svc.k8s.example.org:19092"
+    kafka-external = "0.0.0.0:19094"
+    kafka-external-advertise = "kafka-3.example.org:9092"
     
     [tls]
     certificate = "/etc/quipu-tls/tls.crt"
@@ -456,6 +479,8 @@ spec:
         - port: metrics
     - ports:
         - port: client
+        - port: kafka
+        - port: kafka-external
       from:
         - namespaceSelector:
             matchLabels:
@@ -546,6 +571,9 @@ spec:
       port: 19644
       targetPort: metrics
       appProtocol: http
+    - name: kafka
+      port: 19092
+      targetPort: kafka
 ---
 # The bootstrap service. After the first request, clients connect to the nodes by name.
 apiVersion: v1
@@ -575,6 +603,96 @@ spec:
       port: 19192
       targetPort: client
       appProtocol: tls
+    - name: kafka
+      port: 19092
+      targetPort: kafka
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: quipu-events-1-kafka
+  namespace: events
+  labels:
+    app.kubernetes.io/name: events
+    app.kubernetes.io/instance: quipu
+    app.kubernetes.io/component: kafka-external
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: quipu
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: quipu-0.1.0
+    cost-centre: "42"
+  annotations:
+    external-dns.alpha.kubernetes.io/hostname: "kafka-1.example.org"
+spec:
+  type: LoadBalancer
+  externalTrafficPolicy: Local
+  selector:
+    app.kubernetes.io/name: events
+    app.kubernetes.io/instance: quipu
+    app.kubernetes.io/component: node
+    statefulset.kubernetes.io/pod-name: quipu-events-1
+  ports:
+    - name: kafka
+      port: 9092
+      targetPort: kafka-external
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: quipu-events-2-kafka
+  namespace: events
+  labels:
+    app.kubernetes.io/name: events
+    app.kubernetes.io/instance: quipu
+    app.kubernetes.io/component: kafka-external
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: quipu
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: quipu-0.1.0
+    cost-centre: "42"
+  annotations:
+    external-dns.alpha.kubernetes.io/hostname: "kafka-2.example.org"
+spec:
+  type: LoadBalancer
+  externalTrafficPolicy: Local
+  selector:
+    app.kubernetes.io/name: events
+    app.kubernetes.io/instance: quipu
+    app.kubernetes.io/component: node
+    statefulset.kubernetes.io/pod-name: quipu-events-2
+  ports:
+    - name: kafka
+      port: 9092
+      targetPort: kafka-external
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: quipu-events-3-kafka
+  namespace: events
+  labels:
+    app.kubernetes.io/name: events
+    app.kubernetes.io/instance: quipu
+    app.kubernetes.io/component: kafka-external
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: quipu
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: quipu-0.1.0
+    cost-centre: "42"
+  annotations:
+    external-dns.alpha.kubernetes.io/hostname: "kafka-3.example.org"
+spec:
+  type: LoadBalancer
+  externalTrafficPolicy: Local
+  selector:
+    app.kubernetes.io/name: events
+    app.kubernetes.io/instance: quipu
+    app.kubernetes.io/component: node
+    statefulset.kubernetes.io/pod-name: quipu-events-3
+  ports:
+    - name: kafka
+      port: 9092
+      targetPort: kafka-external
 
 # statefulset.yaml
 apiVersion: apps/v1
@@ -625,7 +743,7 @@ spec:
         cost-centre: "42"
         team: events
       annotations:
-        checksum/config: b9050b3e49ee67046238b2ba6b92bee12fc7e0843624a8294e473b880577c152
+        checksum/config: 58c15465323d03ebd1c96ae054aaa41d08839e6a470144b29d7000f821233514
         kubectl.kubernetes.io/default-container: quipu
         example.org/owner: events
     spec:
@@ -706,6 +824,10 @@ spec:
               containerPort: 19292
             - name: metrics
               containerPort: 19644
+            - name: kafka
+              containerPort: 19092
+            - name: kafka-external
+              containerPort: 19094
           # Succeeds while the journal is still being replayed, so that recovery is never interrupted.
           startupProbe:
             httpGet:

@@ -16,6 +16,14 @@ Clients inside Kubernetes connect to:
 Clients outside Kubernetes connect to:
   quipus://events.example.org:31192,events.example.org:31193,events.example.org:31194
 
+Kafka clients inside Kubernetes bootstrap from:
+  quipu.events.svc.cluster.local:9092
+Kafka clients outside Kubernetes bootstrap from:
+  192.0.2.7:31091,192.0.2.7:31092,192.0.2.7:31093
+They need ca.crt, security.protocol=SASL_SSL and the mechanism PLAIN. The password is a token of the user.
+If an earlier release created the cluster, first run:
+  kubectl -n events exec quipu-1 -- quipu cluster upgrade finalize --yes
+
 Metrics and health of a node:
   kubectl -n events port-forward quipu-1 9644
   curl http://127.0.0.1:9644/health/cluster
@@ -119,6 +127,8 @@ spec:
     - quipu.events
     - quipu
     - events.example.org
+  ipAddresses:
+    - 192.0.2.7
   # A node is also a client of the other nodes.
   usages: [digital signature, server auth, client auth]
   duration: 2160h
@@ -191,6 +201,10 @@ data:
     client-advertise = "events.example.org:31192"
     peer = "0.0.0.0:9292"
     metrics = "0.0.0.0:9644"
+    kafka = "0.0.0.0:9092"
+    kafka-advertise = "quipu-1.quipu-headless.events.svc.cluster.local:9092"
+    kafka-external = "0.0.0.0:9094"
+    kafka-external-advertise = "192.0.2.7:31091"
     
     [tls]
     certificate = "/etc/quipu-tls/tls.crt"
@@ -216,6 +230,10 @@ data:
     client-advertise = "events.example.org:31193"
     peer = "0.0.0.0:9292"
     metrics = "0.0.0.0:9644"
+    kafka = "0.0.0.0:9092"
+    kafka-advertise = "quipu-2.quipu-headless.events.svc.cluster.local:9092"
+    kafka-external = "0.0.0.0:9094"
+    kafka-external-advertise = "192.0.2.7:31092"
     
     [tls]
     certificate = "/etc/quipu-tls/tls.crt"
@@ -241,6 +259,10 @@ data:
     client-advertise = "events.example.org:31194"
     peer = "0.0.0.0:9292"
     metrics = "0.0.0.0:9644"
+    kafka = "0.0.0.0:9092"
+    kafka-advertise = "quipu-3.quipu-headless.events.svc.cluster.local:9092"
+    kafka-external = "0.0.0.0:9094"
+    kafka-external-advertise = "192.0.2.7:31093"
     
     [tls]
     certificate = "/etc/quipu-tls/tls.crt"
@@ -322,6 +344,9 @@ spec:
       port: 9644
       targetPort: metrics
       appProtocol: http
+    - name: kafka
+      port: 9092
+      targetPort: kafka
 ---
 # The bootstrap service. After the first request, clients connect to the nodes by name.
 apiVersion: v1
@@ -349,6 +374,9 @@ spec:
       targetPort: client
       appProtocol: tls
       nodePort: 31191
+    - name: kafka
+      port: 9092
+      targetPort: kafka
 ---
 apiVersion: v1
 kind: Service
@@ -442,6 +470,87 @@ spec:
       targetPort: client
       appProtocol: tls
       nodePort: 31194
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: quipu-1-kafka
+  namespace: events
+  labels:
+    app.kubernetes.io/name: quipu
+    app.kubernetes.io/instance: quipu
+    app.kubernetes.io/component: kafka-external
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: quipu
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: quipu-0.1.0
+spec:
+  type: NodePort
+  externalTrafficPolicy: Cluster
+  selector:
+    app.kubernetes.io/name: quipu
+    app.kubernetes.io/instance: quipu
+    app.kubernetes.io/component: node
+    statefulset.kubernetes.io/pod-name: quipu-1
+  ports:
+    - name: kafka
+      port: 31091
+      targetPort: kafka-external
+      nodePort: 31091
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: quipu-2-kafka
+  namespace: events
+  labels:
+    app.kubernetes.io/name: quipu
+    app.kubernetes.io/instance: quipu
+    app.kubernetes.io/component: kafka-external
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: quipu
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: quipu-0.1.0
+spec:
+  type: NodePort
+  externalTrafficPolicy: Cluster
+  selector:
+    app.kubernetes.io/name: quipu
+    app.kubernetes.io/instance: quipu
+    app.kubernetes.io/component: node
+    statefulset.kubernetes.io/pod-name: quipu-2
+  ports:
+    - name: kafka
+      port: 31092
+      targetPort: kafka-external
+      nodePort: 31092
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: quipu-3-kafka
+  namespace: events
+  labels:
+    app.kubernetes.io/name: quipu
+    app.kubernetes.io/instance: quipu
+    app.kubernetes.io/component: kafka-external
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: quipu
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: quipu-0.1.0
+spec:
+  type: NodePort
+  externalTrafficPolicy: Cluster
+  selector:
+    app.kubernetes.io/name: quipu
+    app.kubernetes.io/instance: quipu
+    app.kubernetes.io/component: node
+    statefulset.kubernetes.io/pod-name: quipu-3
+  ports:
+    - name: kafka
+      port: 31093
+      targetPort: kafka-external
+      nodePort: 31093
 
 # statefulset.yaml
 apiVersion: apps/v1
@@ -489,7 +598,7 @@ spec:
         app.kubernetes.io/instance: quipu
         app.kubernetes.io/component: node
       annotations:
-        checksum/config: 719c8aa1aad5b1bf7975c253b44510cd315000d5a93c5a9ced64209950cdcb9e
+        checksum/config: 2e99935a48ace12cfda3775ab6565fa4cbbcf51ce596f1e1e91db430aacf4ab5
         kubectl.kubernetes.io/default-container: quipu
     spec:
       serviceAccountName: quipu
@@ -554,6 +663,10 @@ spec:
               containerPort: 9292
             - name: metrics
               containerPort: 9644
+            - name: kafka
+              containerPort: 9092
+            - name: kafka-external
+              containerPort: 9094
           # Succeeds while the journal is still being replayed, so that recovery is never interrupted.
           startupProbe:
             httpGet:

@@ -13,29 +13,20 @@ use tokio::net::TcpSocket;
 use super::connection::{Connection, EXPIRED, UNAUTHENTICATED, denied, refused};
 use super::requests::{self, WHO_AM_I};
 use super::{Site, user};
-use crate::security::secured::WAIT;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn accept_admits_everybody_and_lists_what_require_would_deny() -> Result<()> {
     let kafka = format!("listeners.kafka={}", free_ports(1)?[0]);
     // Tokens without TLS are accepted from everywhere if `listeners.insecure` is set.
     let settings = ["tls.client=accept", "auth.client=accept", "listeners.insecure=false", &kafka];
-    let mut site = Site::start(1, &settings).await?;
+    let site = Site::start(1, &settings).await?;
     cases! {
         site;
         missing_rules_are_listed_and_wrong_tokens_rejected
         managing_access_already_needs_govern
-        the_kafka_port_is_anonymous
+        a_kafka_client_without_a_login_is_anonymous
         a_token_from_another_machine_needs_tls
     }
-
-    // With `require`, the Kafka port would be a way around the rules.
-    let node = site.secured.cluster.node(1);
-    node.kill()?;
-    node.set_flag("auth.client=require");
-    node.start()?;
-    ensure!(!node.wait_exit(WAIT).await?.success());
-    ensure!(node.log().contains("close the Kafka port"), "{}", node.log());
     site.end();
     Ok(())
 }
@@ -88,7 +79,7 @@ async fn managing_access_already_needs_govern(site: &Site) -> Result<()> {
     Ok(())
 }
 
-async fn the_kafka_port_is_anonymous(site: &Site) -> Result<()> {
+async fn a_kafka_client_without_a_login_is_anonymous(site: &Site) -> Result<()> {
     site.topic("legacy").await?;
     let address = site.secured.cluster.nodes()[0].flag("listeners.kafka").context("no port")?;
     let mut kafka = KafkaConnection::connect(address.parse()?).await?;

@@ -28,6 +28,7 @@ async fn tokens_and_certificates_log_in_as_their_user_and_no_other() -> Result<(
     cases! {
         site;
         every_wrong_credential_gets_the_same_text
+        oversized_headers_are_rejected_before_the_login
         a_token_takes_precedence_over_a_certificate
         a_foreign_admin_has_a_prefix_and_no_rights
         a_node_certificate_has_only_the_rights_of_a_node
@@ -94,6 +95,17 @@ async fn every_wrong_credential_gets_the_same_text(site: &Site) -> Result<()> {
         ensure!((counted - expected).abs() < 0.5, "{counted} failures with {labels:?}");
     }
     ensure!(node.log().contains("no token and no client certificate"), "the log has no reason");
+    Ok(())
+}
+
+/// Case 77.
+async fn oversized_headers_are_rejected_before_the_login(site: &Site) -> Result<()> {
+    let oversized = site.as_admin(1).await?.with_token(&"a".repeat(17 << 10));
+    let refusal = oversized.call(WHO_AM_I).await.err().context("the call was served")?;
+    // The client sees the HTTP status 431, or the reset of the stream that follows it.
+    ensure!(refusal.error.code.is_empty(), "the token was examined: {refusal:?}");
+    ensure!(refusal.status != tonic::Code::DeadlineExceeded, "{refusal:?}");
+    ensure!(principal(&site.as_admin(1).await?).await? == "admin");
     Ok(())
 }
 

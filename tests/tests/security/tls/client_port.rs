@@ -56,8 +56,11 @@ async fn rejects_what_is_not_tls(secured: &Secured, node: &NodeProcess) -> Resul
     let counted = metrics::of(node, HANDSHAKE_FAILURES, &[CLIENT]).await? - before;
     ensure!(counted == 1.0, "{counted} failures for a probe and a plain connection");
     logs(node, &["a connection was rejected", "tls.client is require"]).await?;
-    let plain = Client::connect(&secured.cluster.url()).await;
-    mentions(&plain.err().context("a plain client was served")?.to_string(), &["quipus://"])?;
+    // Repeated, because a rejection that arrives too early loses its reason only sometimes.
+    for _ in 0..50 {
+        let plain = Client::connect(&secured.cluster.url()).await;
+        mentions(&plain.err().context("a plain client was served")?.to_string(), &["quipus://"])?;
+    }
 
     let response = response_to(address, b"\x16\x03\x01\x00\x08\xff\x00\x00\x04junk").await?;
     ensure!(matches!(response[..], [0x15, 3, _, 0, 2, 2, _]), "no fatal alert: {response:?}");

@@ -42,6 +42,7 @@ async fn prepare() -> Result<Secured> {
     let openssl = OpenSsl::of(&secured)?;
     for arguments in [
         "node 1 --host quipu-1.example --renew",
+        "node 1 --renew",
         "node 1 --host quipu-9.example --out certs/elsewhere",
         "node 2 --host quipu-1.example --out certs/second",
         "init --name test --dir other",
@@ -49,6 +50,8 @@ async fn prepare() -> Result<Secured> {
     ] {
         cert(&secured, arguments).await?;
     }
+    let hosts = certificate_in(&secured, "node-1")?.hosts();
+    ensure!(hosts.iter().any(|host| host == "quipu-1.example"), "a renewal left only {hosts:?}");
     for (bundle, names, usages, period) in [
         ("expired", NODE_1, BOTH, EXPIRED),
         ("early", NODE_1, BOTH, NOT_YET_VALID),
@@ -154,7 +157,7 @@ fn mount(secured: &Secured, bundle: &str) -> Result<()> {
 /// Waits until the node's security findings mention all parts, or are empty if there are no parts.
 async fn reports(client: &Client, parts: &[&str]) -> Result<()> {
     until("the findings", WAIT, async || {
-        let findings = client.admin().describe_cluster().await?.security;
+        let findings = client.admin().describe_cluster().await?.warnings;
         ensure!(findings.is_empty() == parts.is_empty(), "{findings:?}");
         mentions(&findings.into_iter().map(|it| it.problem).collect::<String>(), parts)
     })

@@ -89,3 +89,37 @@ async fn a_running_node_that_is_replaced_by_force_loses_its_links_and_its_id() -
     secured.cluster.end();
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_links_between_nodes_may_have_a_ca_of_their_own() -> Result<()> {
+    let mut secured = Secured::prepare(3, &[]).await?;
+    cert(&secured, "init --name test --dir certs/peers").await?;
+    for node in 1..=3 {
+        cert(&secured, &format!("node {node} --dir certs/peers")).await?;
+        secured.configure_tls(node);
+        for (key, file) in [("certificate", "tls.crt"), ("key", "tls.key"), ("ca", "ca.crt")] {
+            let path = secured.path(&format!("peers/node-{node}/{file}"));
+            secured.cluster.node(node).set_flag(&format!("tls.peer-{key}={}", path.display()));
+        }
+    }
+    secured.cluster.start_all()?;
+    secured.wait_healthy().await?;
+    let foreign = secured.client(secured.certificate("peers/user-admin")).await;
+    ensure!(foreign.is_err(), "the client port trusts the CA of the links");
+
+    // `--local` must not present the peer certificate, which the client port would reject.
+    let node = &secured.cluster.nodes()[0];
+    let mut arguments = vec!["node".to_owned(), "health".to_owned(), "--local".to_owned()];
+    arguments.push(format!("--set=node.data-dir={}", node.dir().join("data").display()));
+    for key in "node.id cluster.name cluster.bootstrap listeners.client listeners.peer \
+                listeners.metrics tls.certificate tls.key tls.ca tls.peer-certificate \
+                tls.peer-key tls.peer-ca"
+        .split(' ')
+    {
+        arguments.push(format!("--set={key}={}", node.flag(key).context(key)?));
+    }
+    let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    until("the local check", WAIT, async || secured.operator.run(&arguments).await?.good()).await?;
+    secured.cluster.end();
+    Ok(())
+}

@@ -61,7 +61,7 @@ async fn two_rolling_restarts_close_an_open_cluster_under_load() -> Result<()> {
     let denials = admin.list_denials().await?;
     ensure!(denials.iter().all(|denial| denial.principal == "anonymous"), "{denials:?}");
     mentions(&format!("{denials:?}"), &[&format!("publish:{OPEN_TOPIC}")])?;
-    mentions(&format!("{:?}", admin.describe_cluster().await?.security), &["= accept"])?;
+    mentions(&format!("{:?}", admin.describe_cluster().await?.warnings), &["= accept"])?;
     open.end().await?;
 
     for node in NODES {
@@ -74,7 +74,7 @@ async fn two_rolling_restarts_close_an_open_cluster_under_load() -> Result<()> {
     ensure!(fallbacks == 0.0, "{fallbacks} plain links at require");
     ensure!(Client::connect(&secured.cluster.url()).await.is_err(), "plain text is served");
     ensure!(secured.client(secured.anonymous()).await.is_err(), "no login is required");
-    let findings = admin.describe_cluster().await?.security;
+    let findings = admin.describe_cluster().await?.warnings;
     ensure!(findings.is_empty(), "{findings:?}");
     secured.cluster.end();
     Ok(())

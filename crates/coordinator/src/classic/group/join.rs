@@ -10,7 +10,9 @@ use crate::MemberId;
 use crate::classic::description::Phase;
 use crate::classic::member::{FIXED_BYTES, Member, Status};
 use crate::classic::rejection::Rejection;
-use crate::classic::request::{Identity, Join, Joined, Output, Protocol, RequestId};
+use crate::classic::request::{
+    Identity, Join, Joined, JoinedMember, Output, Protocol, Removal, RequestId,
+};
 
 impl Group {
     /// Accepts a join request. Its response is an [`Output::Joined`] of this or a later input. The
@@ -26,13 +28,24 @@ impl Group {
         bytes_max: usize,
     ) -> Result<(), Rejection> {
         join.check()?;
-        let id = self.identify(now, &join, bytes_max)?;
+        let (id, previous_id) = self.identify(now, &join, bytes_max)?;
         let (protocol_type, initial_delay) = (join.protocol_type.clone(), join.initial_delay);
-        let previous = self.store(&id, Member::new(join, now), bytes_max)?;
-        let is_unchanged = previous.as_ref().is_some_and(|previous| {
-            previous.protocols == self.members[&id].protocols && protocol_type == self.protocol_type
-        });
+        let can_skip = join.can_skip_assignment;
+        let previous = self.store((&id, &previous_id), Member::new(join, now), bytes_max)?;
+        let is_same_type = protocol_type == self.protocol_type;
         self.protocol_type = protocol_type;
+        if let Some(previous) = previous.as_ref().filter(|_| previous_id != id) {
+            self.fence_replaced((&id, &previous_id), previous.status);
+            if is_same_type && self.keeps_assignment(&id, previous) {
+                self.resume(request, (&id, previous_id), can_skip);
+            } else {
+                self.set_status(&id, Status::Joining(request));
+                self.rebalance(now, format!("member {id} replaced member {previous_id}"));
+            }
+            return Ok(());
+        }
+        let is_unchanged = is_same_type
+            && previous.as_ref().is_some_and(|it| it.protocols == self.members[&id].protocols);
         // A member that sends a request on a new connection no longer reads the old one.
         let status = previous.as_ref().map_or(Status::Idle, |previous| previous.status);
         self.outputs.extend(rejected(status, Rejection::RebalanceInProgress));
@@ -59,15 +72,22 @@ impl Group {
         Ok(())
     }
 
-    /// Checks that the sender may be a member, and returns its id.
+    /// Checks that the sender may be a member, and returns its new and its previous id. They differ
+    /// if a static member has restarted.
     fn identify(
         &mut self,
         now: Duration,
         join: &Join,
         bytes_max: usize,
-    ) -> Result<MemberId, Rejection> {
+    ) -> Result<(MemberId, MemberId), Rejection> {
         let (Identity::Known(id) | Identity::New(id) | Identity::Reserve(id)) = &join.identity;
-        if !self.members.contains_key(id) && !self.reserved.contains_key(id) {
+        let instance = join.instance.as_deref();
+        if matches!(join.identity, Identity::Known(_)) {
+            self.check_instance((id, instance))?;
+        }
+        let previous = instance.and_then(|instance| self.instances.get(instance)).unwrap_or(id);
+        let previous = previous.clone();
+        if !self.members.contains_key(&previous) && !self.reserved.contains_key(id) {
             if matches!(join.identity, Identity::Known(_)) {
                 return Err(Rejection::UnknownMember);
             }
@@ -76,13 +96,13 @@ impl Group {
                 return Err(Rejection::Full { limit });
             }
         }
-        self.check_protocols(id, join)?;
-        if matches!(join.identity, Identity::Reserve(_)) {
+        self.check_protocols(&previous, join)?;
+        if matches!(join.identity, Identity::Reserve(_)) && instance.is_none() {
             self.check_bytes(0, FIXED_BYTES, bytes_max)?;
             self.reserved.insert(id.clone(), now + join.session_timeout);
             return Err(Rejection::MemberIdRequired { member: id.clone() });
         }
-        Ok(id.clone())
+        Ok((id.clone(), previous))
     }
 
     /// Checks that all members would still have a protocol in common.
@@ -99,21 +119,66 @@ impl Group {
         Err(Rejection::InconsistentProtocol { reason })
     }
 
-    /// Adds or replaces a member, which keeps its assignment. Returns the replaced member.
+    /// Adds or replaces a member, which keeps its assignment and its instance id. Returns the
+    /// replaced member.
     fn store(
         &mut self,
-        id: &MemberId,
+        (id, previous_id): (&MemberId, &MemberId),
         mut member: Member,
         bytes_max: usize,
     ) -> Result<Option<Member>, Rejection> {
-        let previous = self.members.get(id);
-        member.assignment = previous.map(|it| it.assignment.clone()).unwrap_or_default();
+        let previous = self.members.get(previous_id);
+        if let Some(previous) = previous {
+            member.assignment = previous.assignment.clone();
+            member.instance.clone_from(&previous.instance);
+        }
         let previous_bytes = previous.map_or(0, Member::bytes);
         let reserved_bytes = if self.reserved.contains_key(id) { FIXED_BYTES } else { 0 };
         self.check_bytes(previous_bytes + reserved_bytes, member.bytes(), bytes_max)?;
         self.reserved.remove(id);
         self.member_bytes = self.member_bytes - previous_bytes + member.bytes();
-        Ok(self.members.insert(id.clone(), member))
+        self.instances.extend(member.instance.clone().map(|instance| (instance, id.clone())));
+        let previous = self.members.remove(previous_id);
+        self.members.insert(id.clone(), member);
+        Ok(previous)
+    }
+
+    /// Rejects the waiting request of a replaced static member, and passes on its leadership.
+    fn fence_replaced(&mut self, (id, previous_id): (&MemberId, &MemberId), status: Status) {
+        self.outputs.extend(rejected(status, Rejection::FencedInstance));
+        self.outputs.push(Output::Removed(previous_id.clone(), Removal::Replaced));
+        if self.leader.as_ref() == Some(previous_id) {
+            self.leader = Some(id.clone());
+        }
+    }
+
+    /// Whether a restarted static member can continue with its assignment. It cannot while the
+    /// group is completing, because the leader assigns to the previous id.
+    ///
+    /// Its metadata differs after every restart, because it lists the owned partitions, so only the
+    /// topics are compared. Kafka does not compare them, and leaves an added topic unassigned.
+    fn keeps_assignment(&self, id: &MemberId, previous: &Member) -> bool {
+        let leader = self.leader.as_ref().and_then(|leader| self.members.get(leader));
+        self.phase == Phase::Stable
+            && leader.is_some_and(|leader| self.elect_protocol(leader) == self.protocol)
+            && self.topics_of(previous) == self.topics_of(&self.members[id])
+    }
+
+    /// Responds to a restarted static member with the current generation. A leader must not assign
+    /// again. If its client cannot be told so, the response names its previous id as the leader.
+    fn resume(
+        &mut self,
+        request: RequestId,
+        (id, previous_id): (&MemberId, MemberId),
+        can_skip: bool,
+    ) {
+        let mut joined = self.joined(id);
+        if joined.leader == *id && can_skip {
+            joined.skip_assignment = true;
+        } else if joined.leader == *id {
+            (joined.leader, joined.members) = (previous_id, Vec::new());
+        }
+        self.outputs.push(Output::Joined(request, Ok(joined)));
     }
 
     fn set_status(&mut self, id: &MemberId, status: Status) {
@@ -125,20 +190,25 @@ impl Group {
         self.outputs.push(Output::Joined(request, Ok(self.joined(id))));
     }
 
-    /// Starts the next generation if all members have joined and the initial delay is over.
+    /// Starts the next generation if all members have joined and the initial delay is over. After
+    /// the rebalance timeout, static members are included even if they have not joined.
     pub(super) fn complete_join(&mut self, now: Duration) {
         let is_delayed = self.delay_end.is_some_and(|end| now < end.min(self.deadline));
         if self.phase != Phase::Preparing || is_delayed {
             return;
         }
-        let requests = self.members.iter().map(|(id, member)| match member.status {
-            Status::Joining(request) => Some((request, id)),
-            Status::Joined | Status::Syncing(_) | Status::Idle => None,
-        });
-        let Some(requests) = requests.collect::<Option<Vec<_>>>() else { return };
-        let (_, first) = requests.iter().min().expect("a preparing group has members");
+        let mut requests = Vec::new();
+        for (id, member) in &self.members {
+            if let Status::Joining(request) = member.status {
+                requests.push((request, id));
+            } else if member.instance.is_none() || now < self.deadline {
+                return;
+            }
+        }
+        let Some((_, first)) = requests.iter().min() else { return };
         // The leader stays, because it may have cached the previous assignment.
-        let leader = self.leader.take().filter(|leader| self.members.contains_key(leader));
+        let leader =
+            self.leader.take().filter(|leader| requests.iter().any(|(_, id)| *id == leader));
         let leader = leader.unwrap_or_else(|| (*first).clone());
         self.protocol = self.elect_protocol(&self.members[&leader]);
         self.leader = Some(leader);
@@ -146,7 +216,7 @@ impl Group {
         let joined = |(request, id)| Output::Joined(request, Ok(self.joined(id)));
         let responses: Vec<Output> = requests.into_iter().map(joined).collect();
         self.outputs.extend(responses);
-        for member in self.members.values_mut() {
+        for member in self.members.values_mut().filter(|it| it.status != Status::Idle) {
             (member.status, member.last_seen) = (Status::Joined, now);
         }
         (self.phase, self.delay_end) = (Phase::Completing, None);
@@ -170,13 +240,22 @@ impl Group {
     /// The response to a member's join in the current generation.
     fn joined(&self, id: &MemberId) -> Joined {
         let leader = self.leader.clone().expect("every generation has a leader");
-        let metadata = |(id, member): (&MemberId, &Member)| {
-            (id.clone(), member.metadata(&self.protocol).cloned().unwrap_or_default())
+        let listed = |(id, member): (&MemberId, &Member)| JoinedMember {
+            id: id.clone(),
+            instance: member.instance.clone(),
+            metadata: member.metadata(&self.protocol).cloned().unwrap_or_default(),
         };
         let members =
-            if *id == leader { self.members.iter().map(metadata).collect() } else { Vec::new() };
-        let (generation, protocol) = (self.generation, self.protocol.clone());
-        Joined { member: id.clone(), generation, protocol, leader, members }
+            if *id == leader { self.members.iter().map(listed).collect() } else { Vec::new() };
+        Joined {
+            member: id.clone(),
+            generation: self.generation,
+            protocol_type: self.protocol_type.clone(),
+            protocol: self.protocol.clone(),
+            leader,
+            skip_assignment: false,
+            members,
+        }
     }
 }
 

@@ -26,7 +26,7 @@ impl Group {
         sync: SyncRequest,
         bytes_max: usize,
     ) -> Result<(), Rejection> {
-        self.touch(now, &sync.member, sync.generation)?;
+        self.touch(now, (&sync.member, sync.instance.as_deref()), sync.generation)?;
         let differs = |given: Option<String>, own: &str| given.is_some_and(|given| given != own);
         if differs(sync.protocol_type, &self.protocol_type)
             || differs(sync.protocol, &self.protocol)

@@ -182,7 +182,7 @@ fn the_protocol_is_elected_among_those_that_all_members_support() {
         }
         it.group.expire(it.now + Duration::from_secs(1));
         let Output::Joined(_, Ok(joined)) = it.group.take_outputs().remove(0) else { panic!() };
-        assert_eq!(joined.members[1], (id("b"), format!("{}:b", joined.protocol).into()));
+        assert_eq!(joined.members[1].metadata, format!("{}:b", joined.protocol));
         joined.protocol
     };
     assert_eq!(elected(&[&["x", "y"], &["y", "x"], &["y", "x"]]), "y", "the majority");

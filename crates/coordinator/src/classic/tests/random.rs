@@ -65,7 +65,7 @@ impl Run {
             2 => client.step = Step::Sync,
             3 => client.step = Step::Heartbeat,
             4 => (client.step, client.subscription) = (Step::Join, self.random.below(4)),
-            5 => drop(client.id.as_ref().map(|id| self.group.leave(self.now, id))),
+            5 => drop(client.id.as_ref().map(|id| self.group.leave(self.now, (id, None)))),
             _ if self.random.one_in(10) => self.group.fence(self.now),
             _ => (0..self.random.below(15)).for_each(|_| self.tick()),
         }
@@ -84,13 +84,14 @@ impl Run {
             (Step::Sync, Some(Joined { member, members, .. })) => {
                 // Each attempt proposes another assignment, which is the same for all members.
                 let assignment = Bytes::from(self.counter.to_string());
-                let assignments = members.into_iter().map(|(id, _)| (id, assignment.clone()));
+                let assignments = members.into_iter().map(|it| (it.id, assignment.clone()));
                 let sync = sync_request(member.as_str(), generation.get(), &[]);
                 let sync = SyncRequest { assignments: assignments.collect(), ..sync };
                 self.group.sync(self.now, request, sync, usize::MAX).map(|()| true)
             }
             (Step::Heartbeat, Some(joined)) => {
-                self.group.heartbeat(self.now, &joined.member, generation).map(|()| false)
+                let sender = (&joined.member, None);
+                self.group.heartbeat(self.now, sender, generation).map(|()| false)
             }
         };
         match accepted {
@@ -106,7 +107,7 @@ impl Run {
 
     fn join(&self, at: usize) -> Join {
         let client = &self.clients[at];
-        let fresh = id(&format!("m{}", self.counter));
+        let fresh = id(&format!("m{at}-{}", self.counter));
         let identity = match client.id.clone() {
             Some(id) => Identity::Known(id),
             None if at.is_multiple_of(2) => Identity::Reserve(fresh),
@@ -114,6 +115,8 @@ impl Run {
         };
         let names: &[&str] = if client.subscription < 2 { &["x", "y"] } else { &["y"] };
         Join {
+            // In every second run, two clients are static.
+            instance: (self.seed % 2 == 1 && at < 2).then(|| format!("instance-{at}")),
             protocols: protocols(names, &client.subscription.to_string()),
             rebalance_timeout: REBALANCE / u32::try_from(4 * at + 1).unwrap(),
             initial_delay: Duration::from_secs(self.seed % 4),
@@ -143,7 +146,9 @@ impl Run {
             let client = client.unwrap_or(&mut lost);
             match output {
                 Output::Joined(_, Ok(joined)) => {
-                    let elected = (joined.leader.clone(), joined.protocol.clone());
+                    // A static leader has a new id after a restart, which starts like the old one.
+                    let (leader, _) = joined.leader.as_str().split_once('-').unwrap();
+                    let elected = (id(leader), joined.protocol.clone());
                     let first =
                         self.leaders.entry(joined.generation).or_insert_with(|| elected.clone());
                     assert_eq!(*first, elected, "seed {seed}: two leaders or protocols");

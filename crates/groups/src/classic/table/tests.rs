@@ -27,6 +27,8 @@ fn request(member: &str, metadata_bytes: usize) -> Join {
     let metadata = Bytes::from(vec![0; metadata_bytes]);
     Join {
         identity: Identity::New(MemberId::new(member).unwrap()),
+        instance: None,
+        can_skip_assignment: true,
         client: String::new(),
         host: String::new(),
         session_timeout: SESSION,
@@ -62,6 +64,18 @@ fn a_waiting_join_ends_when_this_node_stops_coordinating() {
         assert_eq!(waiting.now_or_never(), Some(Err(NOT_COORDINATOR)));
         assert_eq!(table.lock().bytes(), 0);
     }
+}
+
+#[test]
+fn without_a_quorum_a_waiting_join_ends_and_no_session_expires() {
+    let table = table(usize::MAX / 2);
+    assert_eq!(join(&table, led(1, 5), request("a", 0)), Some(Ok(())));
+    let waiting = table.join((led(1, 5), &name()), NOW, request("b", 0), || false).unwrap();
+    table.suspend(led(1, 5), SESSION);
+    assert_eq!(waiting.now_or_never(), Some(Err(NOT_COORDINATOR)));
+    table.expire(led(1, 5), SESSION, false, |_| false);
+    assert_eq!(table.read((led(1, 5), &name()), Group::member_count), Some(2));
+    assert_eq!(table.read((led(1, 7), &name()), Group::member_count), None, "a later term");
 }
 
 #[test]

@@ -9,9 +9,10 @@ use quipu_kafka_wire::api::{
     DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroup, DescribedGroupMember,
     ListGroupsRequest, ListGroupsResponse, ListedGroup,
 };
+use quipu_types::ErrorCode;
 
 use super::error_code;
-use crate::kafka::call::Call;
+use crate::kafka::call::{Call, in_order};
 
 /// The type of every group (KIP-848). Tools choose their further requests by it.
 const GROUP_TYPE: &str = "classic";
@@ -22,6 +23,10 @@ pub(in crate::kafka) fn list_groups(
     call: &Call<'_>,
     request: ListGroupsRequest,
 ) -> ListGroupsResponse {
+    if call.caller.is_loading_groups() {
+        let error_code = call.fail_with(ErrorCode::PartitionNotReady);
+        return ListGroupsResponse { error_code, ..Default::default() };
+    }
     let (states, types) = (Filter::new(&request.states_filter), Filter::new(&request.types_filter));
     let (mut groups, _) = call.caller.list_groups();
     groups.retain(|group| types.accepts(GROUP_TYPE) && states.accepts(state(group.phase)));
@@ -48,22 +53,24 @@ impl Filter {
 }
 
 /// A group that is named twice is described once, so that a small request cannot multiply it.
-pub(in crate::kafka) fn describe_groups(
+pub(in crate::kafka) async fn describe_groups(
     call: &Call<'_>,
     request: DescribeGroupsRequest,
 ) -> DescribeGroupsResponse {
     let mut seen = BTreeSet::new();
-    let groups = request.groups.iter().filter(|name| seen.insert(*name)).map(|name| {
-        let group = match call.caller.describe_as_classic(name) {
+    let mut names = request.groups;
+    names.retain(|name| seen.insert(name.clone()));
+    let groups = names.into_iter().map(async |group_id| {
+        let group = match call.caller.describe_as_classic(&group_id).await {
             Ok(Some(group)) => described(group),
             Ok(None) => DescribedGroup { group_state: DEAD.to_owned(), ..Default::default() },
             Err(error) => {
                 DescribedGroup { error_code: error_code(call, &error), ..Default::default() }
             }
         };
-        DescribedGroup { group_id: name.clone(), ..group }
+        DescribedGroup { group_id, ..group }
     });
-    DescribeGroupsResponse { groups: groups.collect(), ..Default::default() }
+    DescribeGroupsResponse { groups: in_order(groups).await, ..Default::default() }
 }
 
 fn described(group: Description) -> DescribedGroup {
@@ -72,7 +79,7 @@ fn described(group: Description) -> DescribedGroup {
     let if_stable = |bytes| if is_stable { bytes } else { Bytes::new() };
     let members = group.members.into_iter().map(|member| DescribedGroupMember {
         member_id: member.id.into(),
-        group_instance_id: None,
+        group_instance_id: member.instance,
         client_id: member.client,
         client_host: member.host,
         member_metadata: if_stable(member.metadata),

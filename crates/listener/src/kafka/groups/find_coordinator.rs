@@ -5,7 +5,7 @@ use quipu_kafka_wire::KafkaError;
 use quipu_kafka_wire::api::{Coordinator, FindCoordinatorRequest, FindCoordinatorResponse};
 use quipu_types::ErrorCode;
 
-use crate::kafka::call::{Call, broker_id};
+use crate::kafka::call::{Call, broker_id, in_order};
 
 /// The key types.
 const GROUP: i8 = 0;
@@ -13,22 +13,23 @@ const TRANSACTION: i8 = 1;
 /// The first version with a list of keys (KIP-699).
 const BATCHED: i16 = 4;
 
-pub(in crate::kafka) fn find_coordinator(
+pub(in crate::kafka) async fn find_coordinator(
     call: &Call<'_>,
     request: FindCoordinatorRequest,
 ) -> FindCoordinatorResponse {
     let find = |key| find(call, request.key_type, key);
     if call.version >= BATCHED {
-        let coordinators = request.coordinator_keys.into_iter().map(find).collect();
+        let coordinators = in_order(request.coordinator_keys.into_iter().map(find)).await;
         return FindCoordinatorResponse { coordinators, ..Default::default() };
     }
-    let Coordinator { node_id, host, port, error_code, error_message, .. } = find(request.key);
+    let Coordinator { node_id, host, port, error_code, error_message, .. } =
+        find(request.key).await;
     FindCoordinatorResponse { error_code, error_message, node_id, host, port, ..Default::default() }
 }
 
-fn find(call: &Call<'_>, key_type: i8, key: String) -> Coordinator {
+async fn find(call: &Call<'_>, key_type: i8, key: String) -> Coordinator {
     let found = match key_type {
-        GROUP => of_group(call, &key).map_err(|error| (call.fail(&error), error.to_string())),
+        GROUP => of_group(call, &key).await.map_err(|error| (call.fail(&error), error.to_string())),
         TRANSACTION => {
             let message = "Quipu does not support transactions: remove transactional.id";
             let code = call.fail_with(ErrorCode::Malformed);
@@ -48,8 +49,8 @@ fn find(call: &Call<'_>, key_type: i8, key: String) -> Coordinator {
     }
 }
 
-fn of_group(call: &Call<'_>, group: &str) -> Result<Coordinator, GroupError> {
-    let node = call.caller.find_coordinator(group)?;
+async fn of_group(call: &Call<'_>, group: &str) -> Result<Coordinator, GroupError> {
+    let node = call.caller.find_coordinator(group).await?;
     let address = call.address_of(node).ok_or(GroupError::NotCoordinator { leader: Some(node) })?;
     Ok(Coordinator {
         node_id: broker_id(node),

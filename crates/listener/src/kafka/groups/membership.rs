@@ -1,13 +1,11 @@
 //! JoinGroup, SyncGroup, Heartbeat and LeaveGroup.
-//!
-//! Static membership (KIP-345) starts with JoinGroup version 5, which is not offered. librdkafka
-//! still sends its instance id in the other requests, where it is ignored.
 
 use std::time::Duration;
 
 use quipu_groups::GroupError;
 use quipu_groups::classic::{
-    self, Generation, Identity, Join, Joined, MemberId, Protocol, Rejection, SyncRequest, Synced,
+    self, Generation, Identity, Join, Joined, MemberId, MemberIds, Protocol, Rejection,
+    SyncRequest, Synced,
 };
 use quipu_kafka_wire::api::{
     HeartbeatRequest, HeartbeatResponse, JoinGroupRequest, JoinGroupResponse,
@@ -17,11 +15,13 @@ use quipu_kafka_wire::api::{
 use quipu_runtime::Rng;
 use quipu_types::limits;
 
-use super::{error_code, result_code};
+use super::{error_code, member_ids, result_code};
 use crate::kafka::call::Call;
 
 /// The first version of JoinGroup whose clients repeat the request with a new id (KIP-394).
 const JOIN_WITH_RESERVED_ID: i16 = 4;
+/// The first version of JoinGroup that can tell a leader not to assign (KIP-814).
+const JOIN_WITH_SKIP: i16 = 9;
 /// The first version of LeaveGroup with a list of members.
 const LEAVE_BATCHED: i16 = 3;
 /// The length of a generated id's suffix: a hyphen and 128 bits in hexadecimal.
@@ -34,12 +34,16 @@ pub(in crate::kafka) async fn join_group(
     let given = request.member_id.clone();
     match join(call, request).await {
         Ok(joined) => {
-            let members = joined.members.into_iter().map(|(member, metadata)| {
-                JoinGroupResponseMember { member_id: member.into(), metadata }
+            let members = joined.members.into_iter().map(|member| JoinGroupResponseMember {
+                member_id: member.id.into(),
+                group_instance_id: member.instance,
+                metadata: member.metadata,
             });
             JoinGroupResponse {
                 generation_id: joined.generation.get(),
-                protocol_name: joined.protocol,
+                protocol_type: Some(joined.protocol_type),
+                protocol_name: Some(joined.protocol),
+                skip_assignment: joined.skip_assignment,
                 leader: joined.leader.into(),
                 member_id: joined.member.into(),
                 members: members.collect(),
@@ -60,8 +64,10 @@ pub(in crate::kafka) async fn join_group(
 }
 
 async fn join(call: &Call<'_>, request: JoinGroupRequest) -> Result<Joined, GroupError> {
-    let generated = || generate_id(call.client_id, &mut Rng::from_entropy());
-    let identity = match request.member_id.as_str() {
+    let MemberIds { member, instance } = member_ids(request.member_id, request.group_instance_id);
+    let prefix = instance.as_deref().unwrap_or(call.client_id);
+    let generated = || generate_id(prefix, &mut Rng::from_entropy());
+    let identity = match member.as_str() {
         "" if call.version >= JOIN_WITH_RESERVED_ID => Identity::Reserve(generated()),
         "" => Identity::New(generated()),
         given => Identity::Known(classic::member_id(given)?),
@@ -71,6 +77,8 @@ async fn join(call: &Call<'_>, request: JoinGroupRequest) -> Result<Joined, Grou
     let protocols = request.protocols.into_iter();
     let join = Join {
         identity,
+        instance,
+        can_skip_assignment: call.version >= JOIN_WITH_SKIP,
         client: call.client_id.to_owned(),
         host: call.peer.ip().to_string(),
         session_timeout,
@@ -83,9 +91,10 @@ async fn join(call: &Call<'_>, request: JoinGroupRequest) -> Result<Joined, Grou
     call.caller.join_classic(&request.group_id, join).await
 }
 
-/// A new member id. It starts with the client id, so that operators recognize the member.
-fn generate_id(client_id: &str, rng: &mut Rng) -> MemberId {
-    let allowed = client_id.chars().filter(|it| it.is_ascii_alphanumeric() || "._-".contains(*it));
+/// A new member id. It starts with the instance id or the client id, so that operators recognize
+/// the member.
+fn generate_id(name: &str, rng: &mut Rng) -> MemberId {
+    let allowed = name.chars().filter(|it| it.is_ascii_alphanumeric() || "._-".contains(*it));
     let prefix: String = allowed.take(limits::MEMBER_ID_BYTES_MAX - ID_SUFFIX_BYTES).collect();
     let id = format!("{prefix}-{:016x}{:016x}", rng.next_u64(), rng.next_u64());
     MemberId::new(&id).expect("the id has only allowed characters and is not too long")
@@ -112,8 +121,10 @@ async fn sync(call: &Call<'_>, request: SyncGroupRequest) -> Result<Synced, Grou
     let assignments = request.assignments.into_iter();
     let assignments =
         assignments.filter_map(|it| Some((MemberId::new(&it.member_id).ok()?, it.assignment)));
+    let MemberIds { member, instance } = member_ids(request.member_id, request.group_instance_id);
     let sync = SyncRequest {
-        member: classic::member_id(&request.member_id)?,
+        member: classic::member_id(&member)?,
+        instance,
         generation: Generation::new(request.generation_id),
         protocol_type: request.protocol_type,
         protocol: request.protocol_name,
@@ -122,23 +133,30 @@ async fn sync(call: &Call<'_>, request: SyncGroupRequest) -> Result<Synced, Grou
     call.caller.sync_classic(&request.group_id, sync).await
 }
 
-pub(in crate::kafka) fn heartbeat(call: &Call<'_>, request: HeartbeatRequest) -> HeartbeatResponse {
-    let (groups, generation) = (call.caller, Generation::new(request.generation_id));
-    let result = groups.heartbeat_classic(&request.group_id, &request.member_id, generation);
+pub(in crate::kafka) async fn heartbeat(
+    call: &Call<'_>,
+    request: HeartbeatRequest,
+) -> HeartbeatResponse {
+    let member = member_ids(request.member_id, request.group_instance_id);
+    let generation = Generation::new(request.generation_id);
+    let result = call.caller.heartbeat_classic(&request.group_id, &member, generation).await;
     HeartbeatResponse { error_code: result_code(call, result), ..Default::default() }
 }
 
-pub(in crate::kafka) fn leave_group(
+pub(in crate::kafka) async fn leave_group(
     call: &Call<'_>,
     request: LeaveGroupRequest,
 ) -> LeaveGroupResponse {
     let (groups, group) = (call.caller, request.group_id.as_str());
     if call.version < LEAVE_BATCHED {
-        let results = groups.leave_classic(group, std::iter::once(request.member_id.as_str()));
+        let results = groups.leave_classic(group, &[member_ids(request.member_id, None)]).await;
         let result = results.and_then(|results| results.into_iter().collect());
         return LeaveGroupResponse { error_code: result_code(call, result), ..Default::default() };
     }
-    match groups.leave_classic(group, request.members.iter().map(|it| it.member_id.as_str())) {
+    let members = request.members.iter().cloned();
+    let members: Vec<_> =
+        members.map(|it| member_ids(it.member_id, it.group_instance_id)).collect();
+    match groups.leave_classic(group, &members).await {
         Ok(results) => {
             let members = request.members.into_iter().zip(results);
             let members = members.map(|(member, result)| MemberResponse {

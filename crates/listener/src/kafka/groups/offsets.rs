@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quipu_broker::OperationError;
 use quipu_broker::topics::LookupError;
 use quipu_groups::classic::{ClassicCommit, ClassicPosition, Generation};
 use quipu_groups::{GroupError, StoredOffset};
@@ -14,7 +15,7 @@ use quipu_kafka_wire::api::{
 use quipu_runtime::Deadline;
 use quipu_types::{ErrorCode, PartitionId, TopicId};
 
-use super::{error_code, result_code};
+use super::{error_code, member_ids, result_code};
 use crate::kafka::call::{Call, partition_index, wire_offset};
 
 /// The first version of OffsetFetch with an error code for the whole group.
@@ -28,6 +29,9 @@ const NO_OFFSET: i64 = -1;
 /// that a small request cannot multiply a position's metadata.
 type Requested = BTreeMap<String, BTreeSet<i32>>;
 
+/// The id of a topic, `None` if it does not exist, or the code of a denial.
+type Lookup = Result<Option<TopicId>, KafkaError>;
+
 pub(in crate::kafka) async fn offset_commit(
     call: &Call<'_>,
     request: OffsetCommitRequest,
@@ -38,18 +42,16 @@ pub(in crate::kafka) async fn offset_commit(
     // A partition that is passed to the coordinator has no error yet.
     let (mut topics, mut positions) = (Vec::new(), Vec::new());
     for (at, topic) in request.topics.into_iter().enumerate() {
-        let id = ids.as_ref().map(|ids| ids[at]);
+        let id = ids.as_ref().map_or_else(|code| Err(*code), |ids| ids[at]);
         let partitions = topic.partitions.into_iter().map(|given| {
-            let partition = id.map(|id| partition_id(id, given.partition_index));
-            let error_code = match partition {
-                Ok(Some(partition)) => {
+            let error_code = match existing_partition(call, id, given.partition_index) {
+                Ok(partition) => {
                     let metadata = given.committed_metadata.unwrap_or_default();
                     let offset = given.committed_offset;
                     positions.push(ClassicPosition { partition, offset, metadata });
                     KafkaError::None
                 }
-                Ok(None) => call.fail_with(ErrorCode::UnknownTopic),
-                Err(code) => *code,
+                Err(code) => code,
             };
             OffsetCommitResponsePartition { partition_index: given.partition_index, error_code }
         });
@@ -58,7 +60,8 @@ pub(in crate::kafka) async fn offset_commit(
     }
     let generation = request.generation_id_or_member_epoch;
     let is_member = generation >= 0 || !request.member_id.is_empty();
-    let member = is_member.then(|| (request.member_id, Generation::new(generation)));
+    let sender = member_ids(request.member_id, request.group_instance_id);
+    let member = is_member.then_some((sender, Generation::new(generation)));
     let commit = ClassicCommit { group: request.group_id, member, positions };
     let committed = call.caller.commit_classic(commit, deadline).await;
     let partitions = topics.iter_mut().flat_map(|topic| &mut topic.partitions);
@@ -147,7 +150,9 @@ async fn fetch_requested(
     let mut stored: BTreeMap<_, _> = stored.into_iter().map(|it| (it.partition, it)).collect();
     let topics = requested.iter().zip(ids).map(|((name, indexes), id)| {
         let partitions = indexes.iter().map(|index| {
-            fetched_partition(*index, partition_id(id, *index).and_then(|it| stored.remove(&it)))
+            let stored = partition_id(id, *index).and_then(|it| stored.remove(&it));
+            let error_code = id.err().unwrap_or_default();
+            OffsetFetchResponsePartition { error_code, ..fetched_partition(*index, stored) }
         });
         OffsetFetchResponseTopic { name: name.clone(), partitions: partitions.collect() }
     });
@@ -185,24 +190,36 @@ fn fetched_partition(index: i32, stored: Option<StoredOffset>) -> OffsetFetchRes
     }
 }
 
-/// The id of each topic, or `None` if it does not exist.
+/// Looks up each topic.
 ///
 /// # Errors
-/// If this node cannot confirm that a topic does not exist. Reporting no position instead would
-/// make a consumer reset its offset.
-async fn topic_ids(
+/// If this node cannot confirm that a topic does not exist, or cannot check the caller's rights.
+/// Reporting no position instead would make a consumer reset its offset.
+pub(super) async fn topic_ids(
     call: &Call<'_>,
     names: Vec<&str>,
     deadline: Deadline,
-) -> Result<Vec<Option<TopicId>>, KafkaError> {
+) -> Result<Vec<Lookup>, KafkaError> {
     let topics = call.caller.topics_named(names, deadline).await;
     let ids = topics.into_iter().map(|topic| match topic {
-        Err(error @ LookupError::MetadataUnavailable) => Err(call.fail(&error)),
-        topic => Ok(topic.ok().map(|topic| topic.id)),
+        Ok(topic) => Ok(Ok(Some(topic.id))),
+        Err(LookupError::Invalid(_) | LookupError::Unknown { .. }) => Ok(Ok(None)),
+        Err(error) if error.code() == ErrorCode::Denied => Ok(Err(call.fail(&error))),
+        Err(error) => Err(call.fail(&error)),
     });
     ids.collect()
 }
 
-fn partition_id(topic: Option<TopicId>, index: i32) -> Option<PartitionId> {
-    Some(PartitionId::new(topic?, partition_index(index)))
+fn partition_id(topic: Lookup, index: i32) -> Option<PartitionId> {
+    Some(PartitionId::new(topic.ok()??, partition_index(index)))
+}
+
+/// A partition for a request in which a missing topic is an error.
+pub(super) fn existing_partition(
+    call: &Call<'_>,
+    topic: Lookup,
+    index: i32,
+) -> Result<PartitionId, KafkaError> {
+    let topic = topic?.ok_or_else(|| call.fail_with(ErrorCode::UnknownTopic))?;
+    Ok(PartitionId::new(topic, partition_index(index)))
 }

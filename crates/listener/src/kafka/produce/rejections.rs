@@ -6,16 +6,47 @@
 //! the error of the first one, and the producer resends both.
 
 use std::collections::HashMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use quipu_kafka_wire::KafkaError;
-use quipu_types::{PartitionId, ProducerEpoch, ProducerId, Sequence, limits};
+use quipu_types::record::BatchHeader;
+use quipu_types::{ProducerEpoch, ProducerId, Sequence, limits};
 
 /// The batches that one epoch of a producer sends to one partition.
-pub(super) type Stream = (PartitionId, ProducerId, ProducerEpoch);
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Stream {
+    /// A hash of the name, because a batch can be rejected before its topic is known to this node.
+    topic: u64,
+    partition: i32,
+    producer: (ProducerId, ProducerEpoch),
+}
 
-/// For each stream of a connection, the first batch that the producer must resend, and its error.
+/// The hash of a topic's name in a [`Stream`].
+pub(super) fn hash(topic: &str) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::new().hash_one(topic)
+}
+
+impl Stream {
+    /// The stream and the first sequence number of a batch, if its producer is idempotent.
+    pub(super) fn of(topic: u64, partition: i32, batch: &BatchHeader) -> Option<(Self, Sequence)> {
+        let stream = Self { topic, partition, producer: (batch.producer_id, batch.producer_epoch) };
+        batch.is_idempotent().then_some((stream, batch.base_sequence))
+    }
+}
+
+/// The first batch of a stream that the producer must resend.
+#[derive(Debug)]
+struct Rejected {
+    sequence: Sequence,
+    code: KafkaError,
+    /// The first later batch that got `code` instead of its own error. If it arrives again before
+    /// the rejected batch does, that batch went to another node, and the gap is a real one.
+    follower: Option<Sequence>,
+}
+
+/// The rejected batches of a connection.
 #[derive(Debug, Default)]
-pub(in crate::kafka) struct Rejections(HashMap<Stream, (Sequence, KafkaError)>);
+pub(in crate::kafka) struct Rejections(HashMap<Stream, Rejected>);
 
 impl Rejections {
     /// Records the result `code` of the batch at `sequence`, and returns the code to report.
@@ -30,17 +61,25 @@ impl Rejections {
         let is_retriable = matches!(
             code,
             K::NotLeaderOrFollower
+                | K::UnknownTopicOrPartition
                 | K::RequestTimedOut
                 | K::NotEnoughReplicas
                 | K::KafkaStorageError
         );
-        match self.0.get(&stream) {
-            Some(&(first, earlier)) if is_gap && first != sequence => return earlier,
-            Some(_) if !is_retriable => drop(self.0.remove(&stream)),
-            None if is_retriable && self.0.len() < limits::REQUEST_PARTITIONS_MAX => {
-                self.0.insert(stream, (sequence, code));
+        let has_space = self.0.len() < limits::REQUEST_PARTITIONS_MAX;
+        match self.0.get_mut(&stream) {
+            Some(first)
+                if is_gap && first.sequence != sequence && first.follower != Some(sequence) =>
+            {
+                first.follower.get_or_insert(sequence);
+                return first.code;
             }
-            Some(_) | None => {}
+            Some(first) if is_retriable => first.follower = None,
+            Some(_) => drop(self.0.remove(&stream)),
+            None if is_retriable && has_space => {
+                self.0.insert(stream, Rejected { sequence, code, follower: None });
+            }
+            None => {}
         }
         code
     }
@@ -70,6 +109,13 @@ mod tests {
             (2, OutOfOrderSequenceNumber),
         ]);
         assert_eq!(codes[2..], [NotLeaderOrFollower, None, OutOfOrderSequenceNumber]);
+    }
+
+    #[test]
+    fn an_old_rejection_hides_a_real_gap_only_once() {
+        let (rejected, gap) = ((5, NotLeaderOrFollower), (101, UnknownProducerId));
+        assert_eq!(reported([rejected, gap, gap])[1..], [NotLeaderOrFollower, UnknownProducerId]);
+        assert_eq!(reported([rejected, gap, rejected, gap]), [NotLeaderOrFollower; 4]);
     }
 
     #[test]

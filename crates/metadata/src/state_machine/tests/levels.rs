@@ -95,3 +95,24 @@ fn commands_of_level_2_are_refused_until_it_is_finalized() {
     let refused = run(&mut state, starts_with(4, 1, 2));
     assert_eq!(refused, Err(Refusal::NodeRemoved { node: NodeId::new(4) }));
 }
+
+#[test]
+fn kafka_addresses_need_level_3_and_outlive_a_restart() {
+    let advertise = |node, address: Option<&str>| Command::AdvertiseKafka {
+        node: NodeId::new(node),
+        addresses: address.map(|it| ("kafka".to_owned(), it.to_owned())).into_iter().collect(),
+    };
+    let mut state = formed(3);
+    let required = Refusal::LevelRequired { required: level(3), known: level(1) };
+    assert_eq!(run(&mut state, advertise(1, Some("a:9092"))), Err(required));
+    for node in 1..=3 {
+        run(&mut state, starts_with(node, 1, 3)).expect("register");
+    }
+    run(&mut state, finalize(3)).expect("every node supports level 3");
+    run(&mut state, advertise(1, Some("a:9092"))).expect("the level is finalized");
+    run(&mut state, advertise(9, Some("b:9092"))).expect_err("the node is not registered");
+    run(&mut state, starts_with(1, 1, 3)).expect("register");
+    assert_eq!(state.image.kafka[&NodeId::new(1)]["kafka"], "a:9092");
+    run(&mut state, advertise(1, None)).expect("the port is closed");
+    assert!(state.image.kafka.is_empty());
+}

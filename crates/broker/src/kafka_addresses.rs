@@ -1,0 +1,104 @@
+//! Which nodes Kafka clients can reach, and at which addresses.
+
+use quipu_metadata::{Image, KafkaAddresses};
+use quipu_types::{FormatLevel, NodeId};
+
+use crate::{Broker, NodeWarning};
+
+impl Broker {
+    /// Whether Kafka clients can be told the addresses of all nodes. A single node knows its own.
+    #[must_use]
+    pub fn can_route_kafka(&self) -> bool {
+        can_route(&self.image())
+    }
+
+    /// Whether this node cannot reach a majority of the nodes. It then does not know which nodes are
+    /// down, and the others may have elected new leaders.
+    #[must_use]
+    pub fn is_isolated(&self) -> bool {
+        let nodes = &self.image().nodes;
+        2 * nodes.keys().filter(|node| self.node.consensus.is_alive(**node)).count() <= nodes.len()
+    }
+
+    /// The `host:port` of each node that has published one for a listener.
+    #[must_use]
+    pub fn kafka_addresses(&self, listener: &str) -> Vec<(NodeId, String)> {
+        let image = self.image();
+        let nodes = image.kafka.iter();
+        nodes.filter_map(|(node, all)| Some((*node, all.get(listener)?.clone()))).collect()
+    }
+
+    /// What keeps Kafka clients from using this node, whose addresses are `own`.
+    #[must_use]
+    pub fn kafka_warnings(&self, own: &KafkaAddresses) -> Vec<NodeWarning> {
+        warnings(&self.image(), self.node(), own)
+    }
+}
+
+fn can_route(image: &Image) -> bool {
+    image.level >= FormatLevel::KAFKA || image.nodes.len() <= 1
+}
+
+fn warnings(image: &Image, node: NodeId, own: &KafkaAddresses) -> Vec<NodeWarning> {
+    let warning = |problem, advice: &str| NodeWarning {
+        kind: "kafka",
+        problem,
+        advice: advice.to_owned(),
+        is_accepted: false,
+    };
+    if !own.is_empty() && !can_route(image) {
+        let (required, level) = (FormatLevel::KAFKA, image.level);
+        return vec![warning(
+            format!(
+                "the Kafka port is closed: it requires format level {required}, but the cluster \
+                 is at level {level}"
+            ),
+            "upgrade all nodes, then run `quipu cluster upgrade finalize`",
+        )];
+    }
+    let others = image.kafka.iter().filter(|(other, _)| **other != node);
+    let theirs = others.flat_map(|(other, all)| all.iter().map(move |it| (other, it)));
+    let mut warnings = Vec::new();
+    let lacking = theirs.clone().find(|(_, (listener, _))| !own.contains_key(*listener));
+    warnings.extend(lacking.map(|(other, (listener, _))| {
+        warning(
+            format!(
+                "listeners.{listener} is set on node {other} but not here, so its Kafka clients \
+                 cannot use the partitions and groups that this node leads"
+            ),
+            "open the same Kafka listeners on all nodes",
+        )
+    }));
+    let same = theirs.clone().find(|(_, (listener, address))| own.get(*listener) == Some(*address));
+    warnings.extend(same.map(|(other, (listener, address))| {
+        warning(
+            format!("this node and node {other} both advertise {address} to Kafka clients"),
+            &format!(
+                "set listeners.{listener}-advertise to an address that reaches only this node, \
+                 not to that of a load balancer"
+            ),
+        )
+    }));
+    warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_listener_and_a_shared_address_are_reported() {
+        let addresses = |address: &str| KafkaAddresses::from([("kafka".into(), address.into())]);
+        let mut image = Image::default();
+        image.level = FormatLevel::KAFKA;
+        image.kafka.insert(NodeId::new(1), addresses("a:9092"));
+        let problems = |node, own: &KafkaAddresses| {
+            let warnings = warnings(&image, NodeId::new(node), own);
+            warnings.into_iter().map(|warning| warning.problem).collect::<String>()
+        };
+        assert_eq!(problems(1, &addresses("a:9092")), "");
+        assert_eq!(problems(2, &addresses("b:9092")), "");
+        assert!(problems(2, &addresses("a:9092")).contains("node 1 both advertise a:9092"));
+        assert!(problems(2, &KafkaAddresses::new()).contains("set on node 1 but not here"));
+    }
+}

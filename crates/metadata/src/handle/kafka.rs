@@ -1,0 +1,35 @@
+//! Publishes the Kafka addresses of this node.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quipu_runtime::{Clock, Deadline};
+use quipu_types::{FormatLevel, NodeId};
+
+use super::Metadata;
+use crate::command::Command;
+use crate::image::{Image, KafkaAddresses};
+
+const PROPOSE_WAIT: Duration = Duration::from_secs(5);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+impl Metadata {
+    /// Keeps the recorded Kafka addresses of `node` equal to `addresses`, from the moment when the
+    /// cluster is finalized at format level 3. Returns when the metadata group has stopped.
+    pub async fn advertise_kafka(self, node: NodeId, addresses: KafkaAddresses, clock: Clock) {
+        let wanted = Some(&addresses).filter(|addresses| !addresses.is_empty());
+        let is_outdated = |image: &Arc<Image>| {
+            image.level >= FormatLevel::KAFKA
+                && image.nodes.contains_key(&node)
+                && image.kafka.get(&node) != wanted
+        };
+        let mut images = self.watch();
+        while images.wait_for(is_outdated).await.is_ok() {
+            let command = Command::AdvertiseKafka { node, addresses: addresses.clone() };
+            if let Err(error) = self.propose(command, Deadline::after(&clock, PROPOSE_WAIT)).await {
+                tracing::debug!(%error, "the Kafka addresses are not published yet; retrying");
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+}

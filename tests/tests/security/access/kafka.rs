@@ -1,0 +1,283 @@
+//! Logins and rules on the Kafka port. The connections are plain text on loopback; `tests/kafka`
+//! covers TLS with real clients.
+
+use std::net::SocketAddr;
+
+use anyhow::{Context, Result, ensure};
+use quipu_kafka_wire::api::*;
+use quipu_kafka_wire::{ApiKey, KafkaError, Request, RequestHeader, Response};
+use quipu_runtime::free_ports;
+use quipu_testkit::{KafkaConnection, read_all};
+
+use super::{EVENT, Site, requests};
+use crate::kafka_port::requests::*;
+
+const TOPIC: &str = "secrets";
+const GROUP: &str = "auditors";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_kafka_port_requires_a_login_and_applies_the_rules() -> Result<()> {
+    let kafka = format!("listeners.kafka={}", free_ports(1)?[0]);
+    let settings = ["tls.client=accept", "auth.client=require", "kafka.create-topics=true", &kafka];
+    let site = Site::start(1, &settings).await?;
+    site.topic(TOPIC).await?;
+    cases! {
+        site;
+        no_request_passes_before_a_login
+        a_wrong_login_is_rejected_with_one_text
+        a_login_without_headers_works
+        a_user_without_rules_gets_nothing_from_any_api
+        rules_apply_immediately_and_a_revoked_token_closes_its_connections
+    }
+    site.end();
+    Ok(())
+}
+
+async fn connect(site: &Site) -> Result<KafkaConnection> {
+    let address = site.secured.cluster.nodes()[0].flag("listeners.kafka").context("no port")?;
+    KafkaConnection::connect(address.parse::<SocketAddr>()?).await
+}
+
+async fn choose(site: &Site, version: i16, mechanism: &str) -> Result<(KafkaConnection, i16)> {
+    let mut kafka = connect(site).await?;
+    kafka.call(4, ApiVersionsRequest::default()).await?;
+    let response =
+        kafka.call(version, SaslHandshakeRequest { mechanism: mechanism.into() }).await?;
+    ensure!(response.mechanisms == ["PLAIN"], "{response:?}");
+    Ok((kafka, response.error_code.code()))
+}
+
+fn plain(user: &str, token: &str) -> SaslAuthenticateRequest {
+    SaslAuthenticateRequest { auth_bytes: format!("\0{user}\0{token}").into() }
+}
+
+async fn log_in(site: &Site, user: &str, token: &str) -> Result<KafkaConnection> {
+    let (mut kafka, _) = choose(site, 1, "PLAIN").await?;
+    let response = kafka.call(2, plain(user, token)).await?;
+    ensure!(response.error_code == KafkaError::None, "{response:?}");
+    Ok(kafka)
+}
+
+/// A request that would read or change [`TOPIC`] or [`GROUP`], and the code of its denial. Without a
+/// code, the response must omit them. The match is exhaustive, so a new API cannot be forgotten.
+fn attempt(api: ApiKey) -> Option<(Request, Option<KafkaError>)> {
+    use KafkaError::{
+        ClusterAuthorizationFailed as CLUSTER, GroupAuthorizationFailed as ON_GROUP,
+        TopicAuthorizationFailed as ON_TOPIC,
+    };
+    let (name, group_id) = (TOPIC.to_owned(), GROUP.to_owned());
+    let timeout_ms = 60_000;
+    let denied = |request: Request, code| Some((request, Some(code)));
+    match api {
+        ApiKey::ApiVersions | ApiKey::SaslHandshake | ApiKey::SaslAuthenticate => None,
+        ApiKey::DescribeCluster => Some((DescribeClusterRequest::default().into(), None)),
+        ApiKey::ListGroups => Some((ListGroupsRequest::default().into(), None)),
+        ApiKey::Produce => {
+            denied(produce_request(TOPIC, Some(requests::batch().into())).into(), ON_TOPIC)
+        }
+        ApiKey::Fetch => denied(fetch_request(TOPIC, 0).into(), ON_TOPIC),
+        ApiKey::ListOffsets => {
+            let topics = vec![ListOffsetsTopic { name, partitions: vec![<_>::default()] }];
+            denied(ListOffsetsRequest { topics, ..<_>::default() }.into(), ON_TOPIC)
+        }
+        ApiKey::Metadata => denied(metadata_request([TOPIC]).into(), ON_TOPIC),
+        ApiKey::CreateTopics => {
+            let topics = vec![new_topic("new", &[])];
+            denied(CreateTopicsRequest { topics, ..<_>::default() }.into(), ON_TOPIC)
+        }
+        ApiKey::DeleteTopics => {
+            let topics = vec![DeleteTopicState { name: Some(name), ..<_>::default() }];
+            denied(DeleteTopicsRequest { topics, ..<_>::default() }.into(), ON_TOPIC)
+        }
+        ApiKey::DeleteRecords => {
+            let partitions = vec![DeleteRecordsPartition { partition_index: 0, offset: 1 }];
+            let topics = vec![DeleteRecordsTopic { name, partitions }];
+            denied(DeleteRecordsRequest { topics, timeout_ms }.into(), ON_TOPIC)
+        }
+        ApiKey::CreatePartitions => {
+            let topics = vec![CreatePartitionsTopic { name, count: 2, assignments: None }];
+            denied(CreatePartitionsRequest { topics, ..<_>::default() }.into(), ON_TOPIC)
+        }
+        ApiKey::AlterConfigs => {
+            let resources = vec![AlterConfigsResource {
+                resource_type: 2,
+                resource_name: name,
+                configs: vec![],
+            }];
+            denied(AlterConfigsRequest { resources, validate_only: false }.into(), ON_TOPIC)
+        }
+        ApiKey::IncrementalAlterConfigs => {
+            let resources = vec![change(TOPIC, &[("retention.ms", 0, Some("60000"))])];
+            denied(
+                IncrementalAlterConfigsRequest { resources, validate_only: false }.into(),
+                ON_TOPIC,
+            )
+        }
+        ApiKey::DescribeConfigs => {
+            let node = DescribeConfigsResource {
+                resource_type: 4,
+                resource_name: "1".into(),
+                ..<_>::default()
+            };
+            let topic =
+                DescribeConfigsResource { resource_type: 2, resource_name: name, ..<_>::default() };
+            denied(
+                DescribeConfigsRequest { resources: vec![node, topic], ..<_>::default() }.into(),
+                CLUSTER,
+            )
+        }
+        ApiKey::DescribeLogDirs => denied(DescribeLogDirsRequest { topics: None }.into(), CLUSTER),
+        ApiKey::InitProducerId => denied(InitProducerIdRequest::default().into(), CLUSTER),
+        ApiKey::FindCoordinator => {
+            let coordinator_keys = vec![group_id];
+            denied(FindCoordinatorRequest { coordinator_keys, ..<_>::default() }.into(), ON_GROUP)
+        }
+        ApiKey::JoinGroup => {
+            denied(JoinGroupRequest { group_id, ..<_>::default() }.into(), ON_GROUP)
+        }
+        ApiKey::SyncGroup => {
+            let member_id = "member".to_owned();
+            denied(SyncGroupRequest { group_id, member_id, ..<_>::default() }.into(), ON_GROUP)
+        }
+        ApiKey::Heartbeat => {
+            denied(HeartbeatRequest { group_id, ..<_>::default() }.into(), ON_GROUP)
+        }
+        ApiKey::LeaveGroup => {
+            denied(LeaveGroupRequest { group_id, ..<_>::default() }.into(), ON_GROUP)
+        }
+        ApiKey::OffsetCommit => {
+            let topics = vec![OffsetCommitRequestTopic { name, partitions: vec![<_>::default()] }];
+            denied(OffsetCommitRequest { group_id, topics, ..<_>::default() }.into(), ON_GROUP)
+        }
+        ApiKey::OffsetFetch => {
+            let groups = vec![OffsetFetchRequestGroup { group_id, topics: None, ..<_>::default() }];
+            denied(OffsetFetchRequest { groups, ..<_>::default() }.into(), ON_GROUP)
+        }
+        ApiKey::OffsetDelete => {
+            let topics = vec![OffsetDeleteRequestTopic { name, partitions: vec![<_>::default()] }];
+            denied(OffsetDeleteRequest { group_id, topics }.into(), ON_GROUP)
+        }
+        ApiKey::DescribeGroups => denied(
+            DescribeGroupsRequest { groups: vec![group_id], ..<_>::default() }.into(),
+            ON_GROUP,
+        ),
+        ApiKey::DeleteGroups => {
+            denied(DeleteGroupsRequest { groups_names: vec![group_id] }.into(), ON_GROUP)
+        }
+    }
+}
+
+/// Sends a request in the newest version that identifies topics by name.
+async fn send(kafka: &mut KafkaConnection, api: ApiKey, request: &Request) -> Result<i16> {
+    let version = if api == ApiKey::Fetch { 12 } else { *api.versions().end() };
+    let header = RequestHeader { api, version, correlation_id: 0, client_id: None };
+    kafka.write(&request.encode(&header).into_bytes()).await?;
+    Ok(version)
+}
+
+async fn no_request_passes_before_a_login(site: &Site) -> Result<()> {
+    for &api in ApiKey::ALL {
+        let Some((request, _)) = attempt(api) else { continue };
+        for mut kafka in [connect(site).await?, choose(site, 1, "PLAIN").await?.0] {
+            send(&mut kafka, api, &request).await?;
+            kafka.closed().await.context(api.name())?;
+        }
+    }
+    Ok(())
+}
+
+async fn a_wrong_login_is_rejected_with_one_text(site: &Site) -> Result<()> {
+    site.set_rules("desk", &[], &[]).await?;
+    let token = site.token("desk").await?;
+    let mut texts = Vec::new();
+    let malformed = SaslAuthenticateRequest { auth_bytes: token.clone().into() };
+    for request in [plain("desk", "wrong"), plain("admin", &token), plain(&token, ""), malformed] {
+        let (mut kafka, _) = choose(site, 1, "PLAIN").await?;
+        let response = kafka.call(2, request).await?;
+        ensure!(response.error_code == KafkaError::SaslAuthenticationFailed, "{response:?}");
+        texts.push(response.error_message);
+        kafka.is_refused().await?;
+    }
+    ensure!(texts.iter().all(|text| *text == texts[0]), "{texts:?}");
+    ensure!(!site.secured.cluster.nodes()[0].log().contains(&token), "the token is in the log");
+
+    let (kafka, code) = choose(site, 1, "SCRAM-SHA-512").await?;
+    ensure!(code == 33, "{code}");
+    kafka.is_refused().await?;
+    // SaslAuthenticate needs a handshake, and cannot change the user of a connection.
+    for mut kafka in [connect(site).await?, log_in(site, "desk", &token).await?] {
+        let response = kafka.call(2, plain("desk", &token)).await?;
+        ensure!(response.error_code == KafkaError::IllegalSaslState, "{response:?}");
+        kafka.is_refused().await?;
+    }
+    Ok(())
+}
+
+async fn a_login_without_headers_works(site: &Site) -> Result<()> {
+    site.set_rules("old", &["subscribe:secrets"], &[]).await?;
+    let frame = |token: &str| {
+        let message = plain("old", token).auth_bytes;
+        anyhow::Ok([&u32::try_from(message.len())?.to_be_bytes()[..], &message].concat())
+    };
+    let (mut kafka, _) = choose(site, 0, "PLAIN").await?;
+    kafka.write(&frame(&site.token("old").await?)?).await?;
+    ensure!(kafka.read_frame().await?.is_empty());
+    ensure!(batches(&fetch(&mut kafka, fetch_request(TOPIC, 0)).await?)?.len() == 1);
+    for invalid in [frame("wrong")?, vec![0x7F; 4]] {
+        let (mut kafka, _) = choose(site, 0, "PLAIN").await?;
+        kafka.write(&invalid).await?;
+        kafka.is_refused().await?;
+    }
+    Ok(())
+}
+
+async fn a_user_without_rules_gets_nothing_from_any_api(site: &Site) -> Result<()> {
+    site.set_rules("reader", &["subscribe:secrets", "join:auditors"], &[]).await?;
+    let mut reader = log_in(site, "reader", &site.token("reader").await?).await?;
+    let (commit, _) = attempt(ApiKey::OffsetCommit).context("no request")?;
+    send(&mut reader, ApiKey::OffsetCommit, &commit).await?;
+    reader.read_frame().await?;
+    let groups = reader.call(5, ListGroupsRequest::default()).await?.groups;
+    ensure!(groups.len() == 1, "{groups:?}");
+
+    site.set_rules("visitor", &[], &[]).await?;
+    let mut kafka = log_in(site, "visitor", &site.token("visitor").await?).await?;
+    for &api in ApiKey::ALL {
+        let Some((request, code)) = attempt(api) else { continue };
+        let version = send(&mut kafka, api, &request).await?;
+        let (_, response) = Response::decode(api, version, kafka.read_frame().await?.into())?;
+        let text = format!("{response:?}");
+        let is_denied = match code {
+            Some(code) => text.contains(&format!("error_code: {code:?}")),
+            None => !text.contains(TOPIC) && !text.contains(GROUP),
+        };
+        ensure!(is_denied && !text.contains(EVENT) && !text.contains("segment.ms"), "{text}");
+    }
+    let all = kafka.call(12, MetadataRequest { topics: None, ..<_>::default() }).await?;
+    ensure!(all.topics.is_empty(), "{all:?}");
+    ensure!(read_all(&site.client, TOPIC).await?.len() == 1);
+    Ok(())
+}
+
+async fn rules_apply_immediately_and_a_revoked_token_closes_its_connections(
+    site: &Site,
+) -> Result<()> {
+    site.topic("fees").await?;
+    site.set_rules("fees", &["publish:fees"], &[]).await?;
+    let token = site.token("fees").await?;
+    let (mut kafka, idle) =
+        (log_in(site, "fees", &token).await?, log_in(site, "fees", &token).await?);
+    ensure!(append(&mut kafka, "fees", requests::batch().into()).await? == 1);
+    let fetched = fetch(&mut kafka, fetch_request("fees", 0)).await?;
+    ensure!(fetched.error_code == KafkaError::TopicAuthorizationFailed, "{fetched:?}");
+    site.set_rules("fees", &["subscribe:fees"], &[]).await?;
+    ensure!(batches(&fetch(&mut kafka, fetch_request("fees", 0)).await?)?.len() == 2);
+
+    site.revoke(&token).await?;
+    idle.closed().await?;
+    kafka.closed().await?;
+    let (mut kafka, _) = choose(site, 1, "PLAIN").await?;
+    let response = kafka.call(2, plain("fees", &token)).await?;
+    ensure!(response.error_code == KafkaError::SaslAuthenticationFailed, "{response:?}");
+    Ok(())
+}
