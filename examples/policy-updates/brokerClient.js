@@ -7,7 +7,7 @@ const ATTEMPTS = 3
 const RETRY_DELAY_MS = 200
 
 const kafka = new Kafka({
-  brokers: [process.env.KAFKA_SERVERS ?? '127.0.0.1:9092'],
+  brokers: (process.env.KAFKA_SERVERS ?? '127.0.0.1:9092').split(','),
   logLevel: logLevel.WARN,
   logCreator: () => ({ log }) => console.error(log.message, log.error ?? ''),
 })

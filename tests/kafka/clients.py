@@ -1,6 +1,6 @@
 """One interface to all clients.
 
-The programs in python/, node/ and java/ connect to KAFKA_SERVERS and accept these commands:
+The programs in python/, node/, java/ and go/ connect to KAFKA_SERVERS and accept these commands:
 
 produce PREFIX CODEC…   For each codec, sends the lines `key<TAB>value` of standard input to the topic
                         PREFIX-CODEC, with an idempotent producer and the header origin=kafka. An
@@ -8,20 +8,38 @@ produce PREFIX CODEC…   For each codec, sends the lines `key<TAB>value` of sta
 consume GROUP TOPIC…    Reads from the earliest offset as a member of the group, and commits offsets,
                         until it is killed. It prints one line per record, with tabs between the topic,
                         partition, offset, timestamp, key, value and headers. Null is printed as NULL.
+                        confluent-kafka and Java also report each rebalance on standard error, as
+                        `revoked TIME` and `assigned TIME PARTITION…`. They are static members if
+                        KAFKA_INSTANCE is set.
+count TOPIC KEY         Sends the numbers 0, 1, 2, … to each partition with an idempotent producer, until
+                        the file TOPIC.stop exists. For each acknowledgement, it prints the partition,
+                        the number, the offset and the time. It exits at the first failed delivery
+                        (confluent-kafka and Java).
 errors                  Checks the exceptions for bad input (Python and Java).
+denied                  Checks the exceptions for a wrong token and for missing rights (Python and Java).
 console                 Checks the calls of kafka-ui and AKHQ (Java).
+
+Times are milliseconds since 1970. If KAFKA_USER is set, a program logs in with KAFKA_PASSWORD by
+SASL PLAIN over TLS, and trusts the CA in the file KAFKA_CA.
 """
 
 from dataclasses import dataclass
 from pathlib import Path
 
 import install
-from node import Node, Process
+from node import Fixture, Process
 
 HERE = Path(__file__).resolve().parent
 # In the order of their numbers in a batch header.
 CODECS = ("none", "gzip", "snappy", "lz4", "zstd")
 DEBIAN_PYTHON = "/usr/bin/python3"
+# The setting of librdkafka for each variable of a login.
+LOGIN_SETTINGS = {
+    "KAFKA_USER": "sasl.username",
+    "KAFKA_PASSWORD": "sasl.password",
+    "KAFKA_CERTIFICATE": "ssl.certificate.location",
+    "KAFKA_KEY": "ssl.key.location",
+}
 
 
 @dataclass
@@ -35,11 +53,11 @@ class Program:
     def command(self, *arguments: str) -> list:
         return [*self.runtime, self.main, *arguments]
 
-    def produce(self, node: Node, prefix: str, lines: str) -> None:
-        node.run(self.command("produce", prefix, *self.codecs), lines)
+    def produce(self, node: Fixture, prefix: str, lines: str, **login: str) -> None:
+        node.run(self.command("produce", prefix, *self.codecs), lines, **login)
 
-    def consume(self, node: Node, group: str, topics: list[str]) -> Process:
-        return node.start(self.command("consume", group, *topics))
+    def consume(self, node: Fixture, group: str, topics: list[str], **variables: str) -> Process:
+        return node.start(self.command("consume", group, *topics), **variables)
 
 
 class Kcat:
@@ -50,16 +68,25 @@ class Kcat:
     def __init__(self) -> None:
         install.require("kcat", "-V")
 
-    def produce(self, node: Node, prefix: str, lines: str) -> None:
-        command = ["kcat", "-b", node.servers, "-P", "-Z", "-K\t", "-Horigin=kafka", "-Xenable.idempotence=true"]
+    def command(self, node: Fixture, login: dict[str, str]) -> list[str]:
+        settings = [f"{LOGIN_SETTINGS[name]}={value}" for name, value in login.items()]
+        if login:
+            settings += [f"ssl.ca.location={node.environment['KAFKA_CA']}"]
+            sasl = ["security.protocol=SASL_SSL", "sasl.mechanism=PLAIN"]
+            settings += sasl if "KAFKA_USER" in login else ["security.protocol=SSL"]
+        # Without -E, kcat exits when it has no connection, even if it has not tried all nodes yet.
+        return ["kcat", "-E", "-b", node.servers, *(f"-X{it}" for it in settings)]
+
+    def produce(self, node: Fixture, prefix: str, lines: str, **login: str) -> None:
+        command = [*self.command(node, login), "-P", "-Z", "-K\t", "-Horigin=kafka", "-Xenable.idempotence=true"]
         producers = [node.start([*command, "-z", codec, "-t", f"{prefix}-{codec}"], lines) for codec in CODECS]
         for producer in producers:
             producer.finish()
 
-    def consume(self, node: Node, group: str, topics: list[str]) -> Process:
+    def consume(self, node: Fixture, group: str, topics: list[str], **login: str) -> Process:
         settings = ["session.timeout.ms=6000", "heartbeat.interval.ms=500", "auto.commit.interval.ms=100"]
         options = ["-u", "-Z", "-f", r"%t\t%p\t%o\t%T\t%k\t%s\t%h\n", "-Xauto.offset.reset=earliest"]
-        return node.start(["kcat", "-b", node.servers, *options, *(f"-X{it}" for it in settings), "-G", group, *topics])
+        return node.start([*self.command(node, login), *options, *(f"-X{it}" for it in settings), "-G", group, *topics])
 
 
 def debian_confluent() -> Program:
@@ -82,3 +109,7 @@ def kafkajs() -> Program:
 
 def java(version: str) -> Program:
     return Program(install.java(HERE / "java", version), "Main")
+
+
+def franz_go() -> Program:
+    return Program([], install.go(HERE / "go"))

@@ -1,14 +1,18 @@
 """Runs the Kafka section of the README and the programs in examples/."""
 
+import json
 import re
 import sqlite3
 from contextlib import closing
+from datetime import datetime, timezone
 
 import install
 from clients import Kcat, Program
+from cluster import Cluster
 from node import ROOT, Node, assert_equal, until
 
 COURT_CASES = ROOT / "examples/court-cases"
+HEALTHCARE = ROOT / "examples/healthcare"
 POLICY_UPDATES = ROOT / "examples/policy-updates"
 
 
@@ -22,7 +26,7 @@ def readme_block(node: Node, language: str) -> str:
 def the_readme_commands_print_what_is_shown(node: Node, _: Kcat) -> None:
     start, *steps = (it.splitlines() for it in re.split(r"^\$ ", readme_block(node, "console"), flags=re.M)[1:])
     assert start[0].startswith("quipu dev ") and len(steps) >= 3, (start, steps)
-    assert f"kafka {node.servers}" in node.process.read("err"), "quipu dev does not print its Kafka address"
+    assert f"kafka {node.servers}" in node.nodes[1].read("err"), "quipu dev does not print its Kafka address"
     for command, *shown in steps:
         assert_equal(node.run(["bash", "-o", "pipefail", "-c", command]), shown)
 
@@ -88,3 +92,56 @@ def every_service_gets_every_policy_update(node: Node, runtime: list) -> None:
     (letter,) = node.events("policy.updated.dlq")
     assert_equal(letter["value"]["id"], "P-2")
     assert_equal(dict(letter["headers"]), {"service": "sync", "error": "policy P-2 has no title"})
+
+
+def healthcare() -> list:
+    return [*install.python(HEALTHCARE / "requirements.txt"), "-B"]
+
+
+def the_healthcare_platform_works_while_a_node_is_killed(cluster: Cluster, python: list) -> None:
+    def run(program: str, *arguments: str, stdin: str = "", **variables: str) -> list[str]:
+        return cluster.run([*python, HEALTHCARE / program, *arguments], stdin, **variables)
+
+    def patients(numbers: range) -> str:
+        return "".join(f"tenant-{n % 20},P-{n},Patient {n},1985-12-10\n" for n in numbers)
+
+    def replay(*arguments: str) -> list[tuple]:
+        states = map(json.loads, run("replay.py", "tenant-1", *arguments))
+        return [(it["patient_id"], it.get("is_admitted", False)) for it in states]
+
+    topic = "healthtech.patient.events"
+    run("create_topics.py")
+    service = cluster.start([*python, HEALTHCARE / "fhir_service.py"])
+    run("prm_service.py", "--batch", stdin=patients(range(100)))
+    until("the first patients", lambda: cluster.committed("fhir-service") == 100)
+
+    # Kill the coordinator of the service's group while patients are being registered.
+    victim = cluster.query("group", "describe", "fhir-service")["coordinator"]
+    registration = cluster.start([*python, HEALTHCARE / "prm_service.py"], patients(range(100, 600)))
+    until("the registration to start", lambda: registration.read("out"))
+    cluster.kill(victim)
+    assert_equal(registration.finish(), [f"P-{n}: published" for n in range(100, 600)])
+
+    # A service that knows only the killed node opens its circuit, and sends its outbox later.
+    unreachable = {"KAFKA_SERVERS": cluster.brokers[victim], "DELIVERY_TIMEOUT_MS": "100"}
+    saved = run("prm_service.py", stdin=patients(range(600, 607)), **unreachable)
+    assert_equal([line.endswith("the circuit is open") for line in saved], [False] * 5 + [True] * 2)
+    run("prm_service.py", "--batch", stdin=(cluster.home / "outbox.csv").read_text())
+    run("prm_service.py", stdin="tenant-0,P-invalid,Patient,yesterday\n")
+
+    since = datetime.now(timezone.utc).isoformat()
+    compensated = ["unassign_bed", "cancel_admission", "release_bed_hold", "COMPENSATED"]
+    assert_equal(run("admission.py", "tenant-1", "P-1", "assign_bed"), ["check_beds", "create_admission", *compensated])
+    assert_equal(run("admission.py", "tenant-1", "P-21")[-1], "COMPLETED")
+    steps = ["StepCompleted"] * 2 + ["StepFailed"] + ["StepCompensated"] * 3 + ["WorkflowCompensated"]
+    steps += ["StepCompleted"] * 4 + ["WorkflowCompleted"]
+    assert_equal([it["value"]["event_type"] for it in cluster.events("healthtech.workflow.events")], steps)
+
+    # 607 patients, the invalid one and the admission.
+    assert_equal(len(cluster.events(topic)), 609)
+    until("all events", lambda: cluster.committed("fhir-service") == 609)
+    assert_equal(sorted(service.lines()), sorted(f"stored P-{n}" for n in range(607)))
+    letters = cluster.events("healthtech.dlq.patient")
+    assert_equal({it["value"]["payload"]["patient_id"] for it in letters}, {"P-invalid"})
+    assert_equal(replay(), [(f"P-{n}", n == 21) for n in range(1, 607, 20)])
+    assert_equal(replay(since), [("P-21", True)])

@@ -64,9 +64,18 @@ def node(manifest: Path) -> list:
     return ["env", f"NODE_PATH={cached('node', [manifest], install)}/node_modules", "node"]
 
 
-def java(project: Path, version: str) -> list:
-    """The command that starts Java with a version of kafka-clients and the project's classes."""
-    pom, sources = project / "pom.xml", sorted(project.glob("*.java"))
+def go(project: Path) -> Path:
+    """The executable of a Go module."""
+
+    def build(directory: Path) -> None:
+        require("go", "mod", "download", cwd=project)
+        subprocess.run(["go", "build", "-buildvcs=false", "-o", directory / "main"], cwd=project, check=True)
+
+    return cached("go", sorted(project.iterdir()), build) / "main"
+
+
+def jars(pom: Path, version: str) -> str:
+    """The class path with the dependencies of a pom.xml, for a version of Kafka."""
 
     def resolve(directory: Path) -> None:
         options = ["-q", "-B", "-f", pom, f"-Dmaven.repo.local={CACHE}/maven", f"-Dkafka.version={version}"]
@@ -74,11 +83,17 @@ def java(project: Path, version: str) -> list:
         environment = {**os.environ, "MAVEN_OPTS": " ".join([*JVM, os.environ.get("MAVEN_OPTS", "")])}
         require("mvn", *options, goal, f"-Dmdep.outputFile={directory}/path", env=environment)
 
-    jars = (cached(f"jars-{version}", [pom], resolve) / "path").read_text()
+    return (cached(f"jars-{version}", [pom], resolve) / "path").read_text()
+
+
+def java(project: Path, version: str) -> list:
+    """The command that starts Java with a version of kafka-clients and the project's classes."""
+    pom, sources = project / "pom.xml", sorted(project.glob("*.java"))
+    libraries = jars(pom, version)
 
     def build(directory: Path) -> None:
         flags = [f"-J{flag}" for flag in JVM]
-        subprocess.run(["javac", *flags, "-encoding", "UTF-8", "-cp", jars, "-d", directory, *sources], check=True)
+        subprocess.run(["javac", *flags, "-encoding", "UTF-8", "-cp", libraries, "-d", directory, *sources], check=True)
 
     classes = cached(f"classes-{version}", [pom, *sources], build)
-    return ["java", *JVM, "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-cp", f"{classes}:{jars}"]
+    return ["java", *JVM, "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-cp", f"{classes}:{libraries}"]

@@ -1,4 +1,4 @@
-"""A `quipu dev` process, and the programs that a test runs against it."""
+"""A `quipu dev` process, and the programs that a test runs against it or against a cluster."""
 
 import json
 import os
@@ -16,24 +16,21 @@ ROOT = Path(__file__).resolve().parents[2]
 QUIPU = Path(os.environ.get("QUIPU_BIN", Path.home() / ".cache/quipu/target/debug/quipu")).absolute()
 # Timeout of every wait, in seconds. It is long because the tests share the machine with others.
 WAIT = 120
+# Small files and short intervals, for every node.
+SETTINGS = ["journal.file-bytes=4MiB", "storage.retention-interval=500ms", "storage.checkpoint-interval=500ms"]
 
 
-def until(what: str, condition: Callable[[], object]) -> None:
-    """Polls until the condition is true."""
+def until(what: str, condition: Callable):
+    """Polls until the condition returns a true value, and returns that value."""
     deadline = time.monotonic() + WAIT
-    while not condition():
+    while not (value := condition()):
         assert time.monotonic() < deadline, f"waited {WAIT} s for {what}"
         time.sleep(0.1)
+    return value
 
 
 def assert_equal(actual: object, expected: object) -> None:
     assert actual == expected, f"expected {expected!r:.2000}\nbut got {actual!r:.2000}"
-
-
-def free_addresses(count: int) -> list[str]:
-    with ExitStack() as stack:
-        sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
-        return [f"127.0.0.1:{it.getsockname()[1]}" for it in sockets]
 
 
 class Process:
@@ -53,15 +50,23 @@ class Process:
     def read(self, name: str) -> str:
         return (self.files / name).read_text(encoding="utf-8", errors="replace")
 
+    def assert_running(self) -> None:
+        assert self.child.poll() is None, f"{self.name} exited with {self.child.returncode}"
+
     def lines(self) -> list[str]:
         """The complete lines that the program has printed. It must still be running."""
-        assert self.child.poll() is None, f"{self.name} exited with {self.child.returncode}"
+        self.assert_running()
         return self.read("out").split("\n")[:-1]
 
     def finish(self) -> list[str]:
         """Waits until the program exits successfully, and returns the lines that it printed."""
         assert self.child.wait(WAIT) == 0, f"{self.name} exited with {self.child.returncode}"
         return self.read("out").splitlines()
+
+    def stop(self) -> list[str]:
+        """Sends SIGTERM, and returns the lines that the program printed until its successful exit."""
+        self.child.terminate()
+        return self.finish()
 
     def kill(self) -> None:
         """Sends SIGKILL to the program and its children."""
@@ -82,64 +87,72 @@ class Batch(NamedTuple):
     producer_id: int
 
 
-class Node:
-    """A development node on free ports. `servers` is its Kafka address."""
+class Fixture:
+    """What `Node` and `Cluster` share: a temporary home directory, and the programs that run in it."""
 
-    def __enter__(self) -> "Node":
-        self.directory = tempfile.TemporaryDirectory(prefix="quipu-kafka-")
-        self.home = Path(self.directory.name)
-        (self.home / "bin").mkdir()
-        (self.home / "bin/quipu").symlink_to(QUIPU.resolve(strict=True))
+    # The Kafka address and the latest process of each node, by node id.
+    brokers: dict[int, str]
+    nodes: dict[int, Process]
+
+    def __enter__(self):
+        self.resources = ExitStack()
+        self.home = Path(self.resources.enter_context(tempfile.TemporaryDirectory(prefix="quipu-kafka-")))
+        self.brokers, self.nodes = {}, {}
         self.programs: list[Process] = []
-        # Another process can take a free port before the node binds it.
-        for _ in range(3):
-            if self.start_node():
-                return self
-        raise AssertionError(f"quipu dev did not start\n{self.process.output()}")
-
-    def start_node(self) -> bool:
-        client, self.servers, metrics, peer = free_addresses(4)
         # No program reads the user's settings or changes the user's contexts.
         self.environment = {
             "HOME": str(self.home),
             "PATH": f"{self.home}/bin:{os.environ['PATH']}",
             "LANG": "C.UTF-8",
             "PYTHONUNBUFFERED": "1",
-            "KAFKA_SERVERS": self.servers,
         }
-        settings = [
-            f"listeners.client={client}",
-            f"listeners.kafka={self.servers}",
-            f"listeners.metrics={metrics}",
-            f"listeners.peer={peer}",
-            "journal.file-bytes=4MiB",
-            "storage.retention-interval=500ms",
-            "storage.checkpoint-interval=500ms",
-        ]
-        command = ["quipu", "dev", "--keep", tempfile.mkdtemp(dir=self.home), *(f"--set={it}" for it in settings)]
-        self.process = Process(command, self.home, self.environment)
-        self.environment["QUIPU_SERVERS"] = client
-        child = self.process.child
         try:
-            until("quipu dev", lambda: "ready in" in self.process.read("err") or child.poll() is not None)
+            (self.home / "bin").mkdir()
+            (self.home / "bin/quipu").symlink_to(QUIPU.resolve(strict=True))
+            self.start_nodes()
         except BaseException:
-            self.process.kill()
+            print(self.output(), flush=True)
+            self.__exit__()
             raise
-        return child.poll() is None
+        self.environment["KAFKA_SERVERS"] = self.servers
+        return self
 
     def __exit__(self, *_) -> None:
         self.kill_programs()
-        self.process.kill()
-        self.directory.cleanup()
+        for process in self.nodes.values():
+            process.kill()
+        self.resources.close()
 
-    def start(self, command: list, stdin: str = "") -> Process:
-        self.programs.append(Process(command, self.home, self.environment, stdin))
+    def start_nodes(self) -> None:
+        raise NotImplementedError
+
+    @property
+    def servers(self) -> str:
+        """The bootstrap servers for Kafka clients."""
+        return ",".join(self.brokers.values())
+
+    def reserve_address(self) -> str:
+        """A loopback address that the system gives to no other socket, even while its node is down.
+
+        With SO_REUSEADDR, Linux lets a node listen on a port to which this idle socket is bound.
+        """
+        holder = self.resources.enter_context(socket.socket())
+        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        holder.bind(("127.0.0.1", 0))
+        return f"127.0.0.1:{holder.getsockname()[1]}"
+
+    def reserve_listeners(self) -> dict[str, str]:
+        return {name: self.reserve_address() for name in ("client", "kafka", "metrics", "peer")}
+
+    def start(self, command: list, stdin: str = "", **environment: str) -> Process:
+        self.programs.append(Process(command, self.home, self.environment | environment, stdin))
         return self.programs[-1]
 
-    def run(self, command: list, stdin: str = "") -> list[str]:
+    def run(self, command: list, stdin: str = "", **environment: str) -> list[str]:
         """Runs a program to its end, and returns the lines that it printed."""
-        lines = self.start(command, stdin).finish()
-        self.programs.pop()
+        program = self.start(command, stdin, **environment)
+        lines = program.finish()
+        self.programs.remove(program)
         return lines
 
     def kill_programs(self) -> None:
@@ -147,11 +160,24 @@ class Node:
             self.programs.pop().kill()
 
     def output(self) -> str:
-        """The latest output of the node, and of the programs that are running or have failed."""
-        return "\n".join(process.output() for process in [self.process, *self.programs])
+        """The latest output of the nodes, and of the programs that are running or have failed."""
+        return "\n".join(process.output() for process in [*self.nodes.values(), *self.programs])
 
     def quipu(self, *arguments: str, stdin: str = "") -> list[str]:
         return self.run(["quipu", *arguments], stdin)
+
+    def query(self, *arguments: str):
+        """The parsed JSON output of a `quipu` command."""
+        return json.loads("".join(self.quipu(*arguments, "-o", "json")))
+
+    def leaders(self, topic: str) -> list[int | None]:
+        """The id of the node that leads each partition."""
+        return [it["leader"] for it in self.query("topic", "describe", topic)["partitions"]]
+
+    def leader_of(self, topic: str, partition: int = 0) -> int:
+        """Waits until the partition has a leader that is running, and returns its id."""
+        running = [node for node, process in self.nodes.items() if process.child.poll() is None]
+        return until(f"a leader of {topic}", lambda: (it := self.leaders(topic)[partition]) in running and it)
 
     def events(self, topic: str) -> list[dict]:
         """All events of a topic, as `quipu sub` prints them."""
@@ -159,9 +185,9 @@ class Node:
 
     def positions(self, group: str) -> list[dict]:
         """The owner, committed offset and lag for each partition of a group, if the group exists."""
-        if group not in (it["group"] for it in json.loads("".join(self.quipu("group", "list", "-o", "json")))):
+        if group not in (it["group"] for it in self.query("group", "list")):
             return []
-        return json.loads("".join(self.quipu("group", "describe", group, "-o", "json")))["partitions"]
+        return self.query("group", "describe", group)["partitions"]
 
     def committed(self, group: str) -> int:
         """The sum of a group's committed offsets."""
@@ -174,7 +200,7 @@ class Node:
         request = struct.pack(">hhih", 1, 4, 0, -1)  # API key, version, correlation id, no client id
         request += struct.pack(">iiiib", -1, 0, 0, limit, 0)  # replica, wait, min and max bytes, isolation
         request += struct.pack(f">ih{len(name)}siiqi", 1, len(name), name, 1, 0, 0, limit)
-        host, port = self.servers.split(":")
+        host, port = self.brokers[self.leader_of(topic)].split(":")
         with socket.create_connection((host, int(port)), WAIT) as connection, connection.makefile("rb") as stream:
             connection.sendall(struct.pack(">i", len(request)) + request)
             response = stream.read(int.from_bytes(stream.read(4), "big"))
@@ -185,3 +211,17 @@ class Node:
             batches.append(Batch(12 + length, attributes & 7, producer_id))
             records = records[12 + length :]
         return batches
+
+
+class Node(Fixture):
+    """A development node on free ports."""
+
+    def start_nodes(self) -> None:
+        listeners = self.reserve_listeners()
+        settings = [*SETTINGS, *(f"listeners.{name}={address}" for name, address in listeners.items())]
+        command = ["quipu", "dev", "--keep", self.home / "data", *(f"--set={it}" for it in settings)]
+        self.nodes[1] = process = Process(command, self.home, self.environment)
+        self.brokers[1] = listeners["kafka"]
+        self.environment["QUIPU_SERVERS"] = listeners["client"]
+        until("quipu dev", lambda: "ready in" in process.read("err") or process.child.poll() is not None)
+        process.assert_running()

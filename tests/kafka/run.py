@@ -1,11 +1,16 @@
 #!/usr/bin/env python3
-"""Runs unmodified Kafka clients against `quipu dev`.
+"""Runs unmodified Kafka clients against three nodes and against `quipu dev`.
 
     python3 tests/kafka/run.py [suite …] [--only TEXT]
 
-Without arguments, all suites run. `quick` is the part that the merge gate runs. Each suite gets its
-own node, started from QUIPU_BIN or ~/.cache/quipu/target/debug/quipu. kcat and Debian's
+Without arguments, most suites run. `quick` is the part that the merge gate runs. Each suite gets its
+own nodes, started from QUIPU_BIN or ~/.cache/quipu/target/debug/quipu. kcat and Debian's
 python3-confluent-kafka must be installed; the other clients are installed into ~/.cache/quipu/kafka.
+
+Three suites run only when they are named, and so not in `cargo xtask test --all`. `librdkafka` and
+`rskafka` (together: `foreign`) are the tests of those projects, which take many minutes to build and
+run, and need CMake, zlib and OpenSSL; TESTS=0030,0081 selects some by the start of their names.
+`kafka-exporter` needs the program kafka_exporter on the PATH.
 """
 
 import argparse
@@ -13,12 +18,19 @@ import signal
 import sys
 import time
 import traceback
+from typing import Callable, NamedTuple
 
 import clients
 import documents
+import failover
+import foreign_build
+import foreign_suites
+import foreign_tools
 import scenarios
+import secure
+from cluster import Cluster
 from install import NotInstalled
-from node import Node
+from node import Fixture, Node
 
 # Exit code if a client cannot be installed.
 NOT_CHECKED = 3
@@ -30,30 +42,80 @@ COMMON = [
     scenarios.a_member_takes_over_from_a_killed_member,
 ]
 WITH_ERRORS = [*COMMON, scenarios.bad_input_raises_the_documented_exceptions]
-JAVA = [*WITH_ERRORS, scenarios.web_consoles_get_topics_messages_and_lag]
+WITH_STATIC_MEMBERS = [*WITH_ERRORS, scenarios.a_static_member_restarts_without_a_rebalance]
+JAVA = [*WITH_STATIC_MEMBERS, scenarios.web_consoles_get_topics_messages_and_lag]
+LOGIN = [secure.the_client_produces_and_consumes_with_the_least_rights]
+WITH_DENIALS = [*LOGIN, secure.a_wrong_token_and_missing_rights_raise_the_documented_exceptions]
 
-# Each suite is a function that installs a client, and the tests to run with that client.
+
+class Suite(NamedTuple):
+    """Each test is called with the fixture and with the client that `install` returned."""
+
+    install: Callable
+    tests: list[Callable]
+    fixture: Callable[[], Fixture] = Cluster
+
+
 SUITES = {
-    "quick-kcat": (clients.Kcat, [*EXCHANGE, documents.the_readme_commands_print_what_is_shown]),
-    "quick-python": (clients.debian_confluent, [*EXCHANGE, documents.the_readme_program_reads_its_event]),
-    "kcat": (clients.Kcat, [*COMMON, scenarios.kcat_lists_the_broker_and_the_partitions]),
-    "confluent-kafka": (clients.confluent, [*WITH_ERRORS, documents.the_readme_program_reads_its_event]),
-    "kafka-python": (clients.kafka_python, WITH_ERRORS),
-    "kafkajs": (clients.kafkajs, COMMON),
-    "java-3": (lambda: clients.java("3.9.1"), JAVA),
-    "java-4": (lambda: clients.java("4.3.0"), JAVA),
-    "court-cases": (documents.court_cases, [documents.cases_filed_during_an_outage_are_evaluated_once]),
-    "policy-updates": (documents.policy_updates, [documents.every_service_gets_every_policy_update]),
+    "quick-kcat": Suite(clients.Kcat, [*EXCHANGE, documents.the_readme_commands_print_what_is_shown], Node),
+    "quick-python": Suite(clients.debian_confluent, [*EXCHANGE, documents.the_readme_program_reads_its_event], Node),
+    "quick-cluster": Suite(
+        lambda: (clients.debian_confluent(), clients.Kcat()),
+        [secure.a_token_writes_and_a_certificate_reads_while_a_leader_is_killed],
+        secure.secure_cluster,
+    ),
+    "kcat": Suite(clients.Kcat, [*COMMON, scenarios.kcat_lists_the_brokers_and_the_partitions]),
+    "confluent-kafka": Suite(clients.confluent, WITH_STATIC_MEMBERS),
+    "kafka-python": Suite(clients.kafka_python, WITH_ERRORS),
+    "kafkajs": Suite(clients.kafkajs, COMMON),
+    "java-3": Suite(lambda: clients.java("3.9.1"), JAVA),
+    "java-4": Suite(lambda: clients.java("4.3.0"), JAVA),
+    "franz-go": Suite(clients.franz_go, COMMON),
+    "secure-kcat": Suite(clients.Kcat, LOGIN, secure.secure_cluster),
+    "secure-confluent-kafka": Suite(clients.confluent, WITH_DENIALS, secure.secure_cluster),
+    "secure-kafka-python": Suite(clients.kafka_python, WITH_DENIALS, secure.secure_cluster),
+    "secure-kafkajs": Suite(clients.kafkajs, LOGIN, secure.secure_cluster),
+    "secure-java-3": Suite(lambda: clients.java("3.9.1"), WITH_DENIALS, secure.secure_cluster),
+    "secure-java-4": Suite(lambda: clients.java("4.3.0"), WITH_DENIALS, secure.secure_cluster),
+    "secure-franz-go": Suite(clients.franz_go, LOGIN, secure.secure_cluster),
+    "failover": Suite(
+        failover.both_clients, [failover.idempotent_producers_lose_and_repeat_nothing_in_100_leader_kills]
+    ),
+    "group-failover": Suite(
+        failover.both_clients,
+        [
+            failover.a_group_survives_kills_of_its_coordinator_a_member_and_another_node,
+            failover.a_group_survives_a_rolling_restart,
+        ],
+    ),
+    "readme": Suite(clients.confluent, [documents.the_readme_program_reads_its_event], Node),
+    "healthcare": Suite(documents.healthcare, [documents.the_healthcare_platform_works_while_a_node_is_killed]),
+    "court-cases": Suite(documents.court_cases, [documents.cases_filed_during_an_outage_are_evaluated_once], Node),
+    "policy-updates": Suite(documents.policy_updates, [documents.every_service_gets_every_policy_update], Node),
+    "connect": Suite(foreign_build.connect, [foreign_tools.connect_copies_every_line_while_each_node_is_killed_in_turn]),
+    "kafka-exporter": Suite(foreign_build.kafka_exporter, [foreign_tools.kafka_exporter_shows_the_lag_of_each_partition]),
+    "librdkafka": Suite(
+        foreign_build.librdkafka, [foreign_suites.librdkafka_passes_its_own_tests], foreign_suites.librdkafka_cluster
+    ),
+    "rskafka": Suite(foreign_build.rskafka, [foreign_suites.rskafka_passes_its_own_tests], foreign_suites.rskafka_cluster),
 }
-ALIASES = {"quick": ["quick-kcat", "quick-python"], "java": ["java-3", "java-4"]}
+# These suites run only when they are named.
+ON_REQUEST = ["librdkafka", "rskafka", "kafka-exporter"]
+ALIASES = {
+    "foreign": ["librdkafka", "rskafka"],
+    "quick": ["quick-kcat", "quick-python", "quick-cluster"],
+    "java": ["java-3", "java-4"],
+    "secure": [name for name in SUITES if name.startswith("secure-")],
+    "examples": ["court-cases", "policy-updates", "healthcare"],
+}
 
 
 def run_suite(name: str, only: str) -> list[bool]:
     """Runs the tests whose names contain `only`, and returns whether each passed."""
-    install, tests = SUITES[name]
+    install, tests, fixture = SUITES[name]
     client = install()
     results = []
-    with Node() as node:
+    with fixture() as node:
         for test in (test for test in tests if only in test.__name__):
             began = time.monotonic()
             try:
@@ -73,7 +135,8 @@ def main() -> int:
     parser.add_argument("suites", nargs="*", help=", ".join([*ALIASES, *SUITES]))
     parser.add_argument("--only", default="", metavar="TEXT", help="run only tests with TEXT in their name")
     args = parser.parse_args()
-    names = [name for word in args.suites or SUITES for name in ALIASES.get(word, [word])]
+    default = [name for name in SUITES if name not in ON_REQUEST]
+    names = [name for word in args.suites or default for name in ALIASES.get(word, [word])]
     if unknown := [name for name in names if name not in SUITES]:
         parser.error(f"there is no suite {unknown[0]}; choose from {', '.join([*ALIASES, *SUITES])}")
     # Exit by exception, so that the node and the clients are stopped.

@@ -5,7 +5,7 @@ import time
 from datetime import datetime
 
 from clients import CODECS, Kcat, Program
-from node import Node, Process, assert_equal, until
+from node import Fixture, Process, assert_equal, until
 
 Client = Program | Kcat
 
@@ -13,7 +13,7 @@ Client = Program | Kcat
 RECORDS = [(f"permit-{n}", f"Gebühr {n} " + "paid " * 200 + "€") for n in range(20)] + [("permit-0", None)]
 
 
-def publish(node: Node, topic: str, records: list[tuple], *options: str) -> None:
+def publish(node: Fixture, topic: str, records: list[tuple], *options: str) -> None:
     lines = "".join(json.dumps({"key": key, "value": value}) + "\n" for key, value in records)
     node.quipu("pub", topic, "--key-field=key", "--value-field=value", *options, stdin=lines)
 
@@ -22,13 +22,13 @@ def milliseconds(event: dict) -> int:
     return round(datetime.fromisoformat(event["timestamp"].replace("Z", "+00:00")).timestamp() * 1000)
 
 
-def assert_compressed(node: Node, topic: str, codec: str) -> None:
+def assert_compressed(node: Fixture, topic: str, codec: str) -> None:
     batches = node.batches(topic)
     # A batch that has only the tombstone is too small to compress.
     assert_equal({CODECS[it.codec] for it in batches if it.codec or it.size > 200}, {codec})
 
 
-def quipu_reads_what_the_client_wrote(node: Node, client: Client) -> None:
+def quipu_reads_what_the_client_wrote(node: Fixture, client: Client) -> None:
     """An idempotent producer writes to missing topics, and its batches are stored compressed."""
     began = int(time.time() * 1000)
     client.produce(node, "out", "".join(f"{key}\t{value or ''}\n" for key, value in RECORDS))
@@ -43,7 +43,7 @@ def quipu_reads_what_the_client_wrote(node: Node, client: Client) -> None:
         assert all(it.producer_id >= 0 for it in node.batches(topic)), "the producer was not idempotent"
 
 
-def the_client_reads_what_quipu_wrote(node: Node, client: Client) -> None:
+def the_client_reads_what_quipu_wrote(node: Fixture, client: Client) -> None:
     """The client gets the same offsets, timestamps, keys, values and headers as `quipu sub`."""
     topics = [f"in-{codec}" for codec in client.codecs]
     expected = set()
@@ -60,7 +60,7 @@ def the_client_reads_what_quipu_wrote(node: Node, client: Client) -> None:
     until("the offset commits", lambda: node.committed("reader") == len(expected))
 
 
-def a_compacted_topic_has_only_the_newest_record_of_each_key(node: Node, client: Client) -> None:
+def a_compacted_topic_has_only_the_newest_record_of_each_key(node: Fixture, client: Client) -> None:
     """The first batch loses all its records, and the second some of them."""
     settings = ["cleanup-policy=compact", "compaction-lag-max=1s"]
     node.quipu("topic", "create", "newest", *(f"--config={it}" for it in settings))
@@ -74,7 +74,7 @@ def a_compacted_topic_has_only_the_newest_record_of_each_key(node: Node, client:
     assert_equal([(it[2], it[4]) for it in fields], [("2", "a"), ("4", "c"), ("5", "b"), ("6", "d")])
 
 
-def a_member_takes_over_from_a_killed_member(node: Node, client: Client) -> None:
+def a_member_takes_over_from_a_killed_member(node: Fixture, client: Client) -> None:
     """Two members share a topic. After SIGKILL, the other continues at the committed offsets."""
 
     def keys(member: Process) -> list[str]:
@@ -99,25 +99,59 @@ def a_member_takes_over_from_a_killed_member(node: Node, client: Client) -> None
     until("their offset commits", lambda: node.committed("pair") == len(before + after))
 
 
-def bad_input_raises_the_documented_exceptions(node: Node, client: Program) -> None:
+def rebalances(member: Process) -> list[list[str]]:
+    """The fields of the lines `revoked TIME` and `assigned TIME PARTITION…` that a member has printed."""
+    lines = member.read("err").split("\n")[:-1]
+    return [line.split() for line in lines if line.startswith(("revoked ", "assigned "))]
+
+
+def assignment(member: Process) -> list[str]:
+    """The partitions that a member owns now."""
+    member.assert_running()
+    return sorted(partition for latest in rebalances(member)[-1:] for partition in latest[2:])
+
+
+def a_static_member_restarts_without_a_rebalance(node: Fixture, client: Program) -> None:
+    """Both members restart in turn, so the test also covers the leader of the group."""
+
+    def start(instance: str) -> Process:
+        return client.consume(node, "static", ["static"], KAFKA_INSTANCE=instance)
+
+    node.quipu("topic", "create", "static", "--partitions=4")
+    members = {instance: start(instance) for instance in "ab"}
+    until("two members with partitions", lambda: all(len(assignment(it)) == 2 for it in members.values()))
+    for turn, (instance, other) in enumerate(["ab", "ba"], 1):
+        owned, seen = assignment(members[instance]), rebalances(members[other])
+        members[instance].kill()
+        publish(node, "static", [(f"permit-{n}", "paid") for n in range(40)])
+        members[instance] = start(instance)
+        assert_equal(until("the assignment", lambda: assignment(members[instance])), owned)
+        until("the offset commits", lambda: node.committed("static") == 40 * turn)
+        assert members[instance].lines(), "the restarted member read nothing"
+        assert_equal(rebalances(members[other]), seen)
+
+
+def bad_input_raises_the_documented_exceptions(node: Fixture, client: Program) -> None:
     node.quipu("topic", "create", "small", "--config=max-batch-bytes=64KiB")
     node.quipu("topic", "create", "compacted", "--config=cleanup-policy=compact")
     node.run(client.command("errors"))
     assert_equal(node.events("small") + node.events("compacted"), [])
 
 
-def web_consoles_get_topics_messages_and_lag(node: Node, client: Program) -> None:
+def web_consoles_get_topics_messages_and_lag(node: Fixture, client: Program) -> None:
     # The consoles must also show a group of Quipu's own consumers.
     publish(node, "native", RECORDS, "--create")
     node.quipu("sub", "native", "--group=native", "--count=5")
     node.run(client.command("console"))
 
 
-def kcat_lists_the_broker_and_the_partitions(node: Node, _: Kcat) -> None:
+def kcat_lists_the_brokers_and_the_partitions(node: Fixture, _: Kcat) -> None:
     node.quipu("topic", "create", "listed", "--partitions=3")
     metadata = json.loads("".join(node.run(["kcat", "-b", node.servers, "-L", "-J"])))
-    assert_equal(metadata["brokers"], [{"id": 1, "name": node.servers}])
+    assert_equal({it["id"]: it["name"] for it in metadata["brokers"]}, node.brokers)
     (topic,) = (it for it in metadata["topics"] if it["topic"] == "listed")
-    replicas = [{"id": 1}]
-    expected = [{"partition": n, "leader": 1, "replicas": replicas, "isrs": replicas} for n in range(3)]
-    assert_equal(topic["partitions"], expected)
+    leaders = [(it["partition"], it["leader"]) for it in topic["partitions"]]
+    assert_equal(leaders, list(enumerate(node.leaders("listed"))))
+    for partition in topic["partitions"]:
+        for field in ("replicas", "isrs"):
+            assert_equal(sorted(it["id"] for it in partition[field]), list(node.brokers))

@@ -12,6 +12,8 @@ import org.apache.kafka.common.InvalidRecordException;
 import org.apache.kafka.common.KafkaException;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.config.ConfigResource;
+import org.apache.kafka.common.errors.FencedInstanceIdException;
+import org.apache.kafka.common.errors.GroupIdNotFoundException;
 import org.apache.kafka.common.errors.InconsistentGroupProtocolException;
 import org.apache.kafka.common.errors.InvalidConfigurationException;
 import org.apache.kafka.common.errors.InvalidPartitionsException;
@@ -23,7 +25,6 @@ import org.apache.kafka.common.errors.OffsetMetadataTooLarge;
 import org.apache.kafka.common.errors.RecordTooLargeException;
 import org.apache.kafka.common.errors.TopicExistsException;
 import org.apache.kafka.common.errors.UnknownTopicOrPartitionException;
-import org.apache.kafka.common.errors.UnsupportedVersionException;
 
 /** Checks that bad input and unsupported features raise the exceptions that the Javadoc names. */
 final class BadInput {
@@ -57,7 +58,7 @@ final class BadInput {
                     TopicExistsException.class, new NewTopic("small", 1, (short) 1),
                     InvalidTopicException.class, new NewTopic("a/b", 1, (short) 1),
                     InvalidPartitionsException.class, new NewTopic("new", 0, (short) 1),
-                    InvalidReplicationFactorException.class, new NewTopic("new", 1, (short) 3),
+                    InvalidReplicationFactorException.class, new NewTopic("new", 1, (short) 4),
                     InvalidConfigurationException.class,
                     new NewTopic("new", 1, (short) 1).configs(Map.of("retention.mss", "1")))
                 .forEach((error, topic) -> expect(error, () -> admin.createTopics(List.of(topic)).all().get()));
@@ -67,8 +68,9 @@ final class BadInput {
             expect(unknown, () -> admin.describeTopics(List.of("missing")).allTopicNames().get());
             expect(unknown, () -> admin.describeConfigs(List.of(missing)).all().get());
             expect(unknown, () -> admin.deleteTopics(List.of("missing")).all().get());
-            var more = Map.of("small", NewPartitions.increaseTo(2));
-            expect(UnsupportedVersionException.class, () -> admin.createPartitions(more).all().get());
+            var same = Map.of("small", NewPartitions.increaseTo(1));
+            expect(InvalidPartitionsException.class, () -> admin.createPartitions(same).all().get());
+            expect(GroupIdNotFoundException.class, () -> admin.deleteConsumerGroups(List.of("missing")).all().get());
         }
     }
 
@@ -105,21 +107,31 @@ final class BadInput {
         expect(InvalidTopicException.class, () -> subscribe("a/b", Map.of("group.id", "errors")));
         expect(InvalidSessionTimeoutException.class, () -> subscribe("small",
                 Map.of("group.id", "errors", "session.timeout.ms", 100, "heartbeat.interval.ms", 30)));
-        expect(UnsupportedVersionException.class, () -> subscribe("small",
-                Map.of("group.id", "errors", "group.instance.id", "static")));
+
+        Map<String, Object> twin = Map.of(
+                "group.id", "twins", "group.instance.id", "twin", "heartbeat.interval.ms", 200, "enable.auto.commit", false);
+        try (var first = Main.consumer(twin); var second = Main.consumer(twin)) {
+            join(first);
+            join(second);
+            expect(FencedInstanceIdException.class, () -> pollForever(first));
+        }
 
         try (var member = Main.consumer(Map.of("group.id", "mixed"))) {
-            member.subscribe(List.of("small"));
-            while (member.assignment().isEmpty()) {
-                member.poll(Main.POLL);
-            }
+            join(member);
             String other = "org.apache.kafka.clients.consumer.RoundRobinAssignor";
             expect(InconsistentGroupProtocolException.class, () -> subscribe("small",
                     Map.of("group.id", "mixed", "partition.assignment.strategy", other)));
         }
     }
 
-    private static void subscribe(String topic, Map<String, Object> settings) {
+    private static void join(KafkaConsumer<String, String> member) {
+        member.subscribe(List.of("small"));
+        while (member.assignment().isEmpty()) {
+            member.poll(Main.POLL);
+        }
+    }
+
+    static void subscribe(String topic, Map<String, Object> settings) {
         try (var consumer = Main.consumer(settings)) {
             consumer.subscribe(List.of(topic));
             pollForever(consumer);

@@ -1,8 +1,11 @@
 import java.io.BufferedReader;
 import java.io.InputStreamReader;
 import java.nio.charset.StandardCharsets;
+import java.nio.file.Files;
+import java.nio.file.Path;
 import java.time.Duration;
 import java.util.ArrayList;
+import java.util.Collection;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
@@ -10,10 +13,12 @@ import java.util.Objects;
 import java.util.StringJoiner;
 import java.util.concurrent.Future;
 import org.apache.kafka.clients.admin.Admin;
+import org.apache.kafka.clients.consumer.ConsumerRebalanceListener;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.clients.producer.RecordMetadata;
+import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.serialization.StringDeserializer;
 import org.apache.kafka.common.serialization.StringSerializer;
 
@@ -27,7 +32,9 @@ public final class Main {
             switch (arguments[0]) {
                 case "produce" -> produce(rest.get(0), rest.subList(1, rest.size()));
                 case "consume" -> consume(rest.get(0), rest.subList(1, rest.size()));
+                case "count" -> count(rest.get(0), rest.get(1));
                 case "errors" -> BadInput.check();
+                case "denied" -> Denied.check();
                 case "console" -> WebConsole.check();
                 default -> throw new IllegalArgumentException("unknown command " + arguments[0]);
             }
@@ -50,6 +57,16 @@ public final class Main {
         return new KafkaConsumer<>(withServers(settings), new StringDeserializer(), new StringDeserializer());
     }
 
+    static Map<String, Object> login(String password) {
+        String module = "org.apache.kafka.common.security.plain.PlainLoginModule required username='%s' password='%s';";
+        return Map.of(
+                "security.protocol", "SASL_SSL",
+                "ssl.truststore.type", "PEM",
+                "ssl.truststore.location", System.getenv("KAFKA_CA"),
+                "sasl.mechanism", "PLAIN",
+                "sasl.jaas.config", module.formatted(System.getenv("KAFKA_USER"), password));
+    }
+
     static void assertEqual(Object actual, Object expected) {
         if (!Objects.equals(actual, expected)) {
             throw new AssertionError("expected " + expected + ", but got " + actual);
@@ -57,8 +74,12 @@ public final class Main {
     }
 
     private static Map<String, Object> withServers(Map<String, Object> settings) {
-        Map<String, Object> all = new HashMap<>(settings);
+        Map<String, Object> all = new HashMap<>();
         all.put("bootstrap.servers", System.getenv("KAFKA_SERVERS"));
+        if (System.getenv("KAFKA_USER") != null) {
+            all.putAll(login(System.getenv("KAFKA_PASSWORD")));
+        }
+        all.putAll(settings);
         return all;
     }
 
@@ -81,14 +102,49 @@ public final class Main {
         }
     }
 
+    private static void count(String topic, String key) throws InterruptedException {
+        try (var producer = producer(Map.of())) {
+            int partitions = producer.partitionsFor(topic).size();
+            for (int sent = 0; !Files.exists(Path.of(topic + ".stop")); sent++) {
+                String number = String.valueOf(sent / partitions);
+                producer.send(new ProducerRecord<>(topic, sent % partitions, key, number), (receipt, error) -> {
+                    if (error != null) {
+                        error.printStackTrace();
+                        System.exit(1);
+                    }
+                    long now = System.currentTimeMillis();
+                    System.out.println(receipt.partition() + " " + number + " " + receipt.offset() + " " + now);
+                });
+                Thread.sleep(3);
+            }
+        }
+    }
+
+    private static final class RebalanceLog implements ConsumerRebalanceListener {
+        @Override
+        public void onPartitionsRevoked(Collection<TopicPartition> partitions) {
+            System.err.println("revoked " + System.currentTimeMillis());
+        }
+
+        @Override
+        public void onPartitionsAssigned(Collection<TopicPartition> partitions) {
+            var indexes = partitions.stream().map(it -> String.valueOf(it.partition())).toList();
+            System.err.println("assigned " + System.currentTimeMillis() + " " + String.join(" ", indexes));
+        }
+    }
+
     private static void consume(String group, List<String> topics) {
-        var consumer = consumer(Map.of(
+        Map<String, Object> settings = new HashMap<>(Map.of(
                 "group.id", group,
                 "auto.offset.reset", "earliest",
                 "session.timeout.ms", 6000,
                 "heartbeat.interval.ms", 500,
-                "auto.commit.interval.ms", 200));
-        consumer.subscribe(topics);
+                "auto.commit.interval.ms", 500));
+        if (System.getenv("KAFKA_INSTANCE") != null) {
+            settings.putAll(Map.of("group.instance.id", System.getenv("KAFKA_INSTANCE"), "session.timeout.ms", 120_000));
+        }
+        var consumer = consumer(settings);
+        consumer.subscribe(topics, new RebalanceLog());
         while (true) {
             for (var record : consumer.poll(POLL)) {
                 var headers = new StringJoiner(",");

@@ -1,20 +1,26 @@
 import static java.util.stream.Collectors.toMap;
+import static java.util.stream.Collectors.toSet;
 
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import java.util.concurrent.Callable;
 import org.apache.kafka.clients.admin.Admin;
+import org.apache.kafka.clients.admin.AlterConfigOp;
 import org.apache.kafka.clients.admin.Config;
+import org.apache.kafka.clients.admin.ConfigEntry;
 import org.apache.kafka.clients.admin.ConfigEntry.ConfigSource;
 import org.apache.kafka.clients.admin.ConsumerGroupListing;
 import org.apache.kafka.clients.admin.DescribeClusterOptions;
 import org.apache.kafka.clients.admin.DescribeConfigsOptions;
 import org.apache.kafka.clients.admin.ListConsumerGroupOffsetsSpec;
 import org.apache.kafka.clients.admin.ListTopicsOptions;
+import org.apache.kafka.clients.admin.NewPartitions;
 import org.apache.kafka.clients.admin.NewTopic;
 import org.apache.kafka.clients.admin.OffsetSpec;
+import org.apache.kafka.clients.admin.RecordsToDelete;
 import org.apache.kafka.clients.consumer.OffsetAndMetadata;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.Node;
@@ -24,7 +30,7 @@ import org.apache.kafka.common.config.ConfigResource;
 import org.apache.kafka.common.errors.UnsupportedVersionException;
 
 /**
- * Makes the calls behind the pages of kafka-ui (ReactiveAdminClient) and AKHQ (AbstractKafkaWrapper),
+ * Makes the calls behind the pages and actions of kafka-ui (ReactiveAdminClient) and AKHQ (AbstractKafkaWrapper),
  * and checks the figures that they would show.
  */
 @SuppressWarnings({"deprecation", "removal"}) // Version 4 deprecates group calls that the consoles use.
@@ -38,7 +44,7 @@ final class WebConsole {
 
     static void check() throws Exception {
         try (var admin = Main.admin()) {
-            var topic = new NewTopic(TOPIC, 2, (short) 1).configs(Map.of("retention.ms", "86400000"));
+            var topic = new NewTopic(TOPIC, 2, (short) 3).configs(Map.of("retention.ms", "86400000"));
             admin.createTopics(List.of(topic)).all().get();
             try (var producer = Main.producer(Map.of())) {
                 for (int n = 0; n < 10; n++) {
@@ -48,16 +54,46 @@ final class WebConsole {
             checkTopics(admin, checkBrokers(admin));
             checkMessages();
             checkGroups(admin);
-            admin.deleteTopics(List.of(TOPIC)).all().get();
-            Main.assertEqual(admin.listTopics().names().get().contains(TOPIC), false);
+            checkActions(admin);
         }
     }
 
-    private static Node checkBrokers(Admin admin) throws Exception {
+    /** Polls, because another node may apply a change later. The test runner enforces the timeout. */
+    private static void until(Callable<Boolean> condition) throws Exception {
+        while (!condition.call()) {
+            Thread.sleep(50);
+        }
+    }
+
+    private static void checkActions(Admin admin) throws Exception {
+        admin.createPartitions(Map.of(TOPIC, NewPartitions.increaseTo(3))).all().get();
+        until(() -> admin.describeTopics(List.of(TOPIC)).allTopicNames().get().get(TOPIC).partitions().size() == 3);
+
+        var change = new AlterConfigOp(new ConfigEntry("retention.ms", "3600000"), AlterConfigOp.OpType.SET);
+        var resource = new ConfigResource(ConfigResource.Type.TOPIC, TOPIC);
+        admin.incrementalAlterConfigs(Map.of(resource, List.of(change))).all().get();
+        until(() -> config(admin, ConfigResource.Type.TOPIC, TOPIC).get("retention.ms").value().equals("3600000"));
+
+        var deleted = admin.deleteRecords(Map.of(FULL, RecordsToDelete.beforeOffset(4))).lowWatermarks();
+        Main.assertEqual(deleted.get(FULL).get().lowWatermark(), 4L);
+        Main.assertEqual(offsets(admin, List.of(FULL), OffsetSpec.earliest()), Map.of(FULL, 4L));
+
+        admin.deleteConsumerGroupOffsets("billing", Set.of(FULL)).all().get();
+        Main.assertEqual(admin.listConsumerGroupOffsets("billing").partitionsToOffsetAndMetadata().get(), Map.of());
+        admin.deleteConsumerGroups(List.of("native")).all().get();
+        Main.assertEqual(admin.listConsumerGroups().all().get().stream().anyMatch(it -> it.groupId().equals("native")), false);
+
+        admin.deleteTopics(List.of(TOPIC)).all().get();
+        until(() -> !admin.listTopics().names().get().contains(TOPIC));
+    }
+
+    private static Set<Node> checkBrokers(Admin admin) throws Exception {
         var cluster = admin.describeCluster(new DescribeClusterOptions().includeAuthorizedOperations(true));
         Node broker = cluster.controller().get();
-        Main.assertEqual(List.copyOf(cluster.nodes().get()), List.of(broker));
-        Main.assertEqual(broker.host() + ":" + broker.port(), System.getenv("KAFKA_SERVERS"));
+        Set<Node> brokers = Set.copyOf(cluster.nodes().get());
+        Main.assertEqual(brokers.contains(broker), true);
+        var addresses = brokers.stream().map(it -> it.host() + ":" + it.port()).collect(toSet());
+        Main.assertEqual(addresses, Set.of(System.getenv("KAFKA_SERVERS").split(",")));
         Main.assertEqual(cluster.clusterId().get().isEmpty(), false);
         cluster.authorizedOperations().get();
 
@@ -67,17 +103,17 @@ final class WebConsole {
         admin.describeFeatures().featureMetadata().get();
         // kafka-ui concludes from this exception that there are no ACLs.
         BadInput.expect(UnsupportedVersionException.class, () -> admin.describeAcls(AclBindingFilter.ANY).values().get());
-        return broker;
+        return brokers;
     }
 
-    private static void checkTopics(Admin admin, Node broker) throws Exception {
+    private static void checkTopics(Admin admin, Set<Node> brokers) throws Exception {
         Set<String> names = admin.listTopics(new ListTopicsOptions().listInternal(true)).names().get();
         var partitions = admin.describeTopics(names).allTopicNames().get().get(TOPIC).partitions();
         Main.assertEqual(partitions.size(), 2);
         for (var partition : partitions) {
-            Main.assertEqual(partition.leader(), broker);
-            Main.assertEqual(partition.replicas(), List.of(broker));
-            Main.assertEqual(partition.isr(), List.of(broker));
+            Main.assertEqual(brokers.contains(partition.leader()), true);
+            Main.assertEqual(Set.copyOf(partition.replicas()), brokers);
+            Main.assertEqual(Set.copyOf(partition.isr()), brokers);
         }
 
         Config config = config(admin, ConfigResource.Type.TOPIC, TOPIC);
@@ -86,13 +122,15 @@ final class WebConsole {
         Main.assertEqual(config.get("cleanup.policy").value(), "delete");
         Main.assertEqual(config.get("cleanup.policy").source(), ConfigSource.DEFAULT_CONFIG);
 
-        Map<TopicPartition, Long> sizes = new HashMap<>();
-        for (var directory : admin.describeLogDirs(List.of(broker.id())).allDescriptions().get().get(broker.id()).values()) {
-            directory.replicaInfos().forEach((partition, replica) -> sizes.put(partition, replica.size()));
+        for (Node broker : brokers) {
+            Map<TopicPartition, Long> sizes = new HashMap<>();
+            for (var directory : admin.describeLogDirs(List.of(broker.id())).allDescriptions().get().get(broker.id()).values()) {
+                directory.replicaInfos().forEach((partition, replica) -> sizes.put(partition, replica.size()));
+            }
+            // Ten values of 1,000 bytes, and their headers.
+            Main.assertEqual(sizes.get(FULL) / 1000, 10L);
+            Main.assertEqual(sizes.get(EMPTY), 0L);
         }
-        // Ten values of 1,000 bytes, and their headers.
-        Main.assertEqual(sizes.get(FULL) / 1000, 10L);
-        Main.assertEqual(sizes.get(EMPTY), 0L);
 
         Main.assertEqual(offsets(admin, BOTH, OffsetSpec.earliest()), Map.of(FULL, 0L, EMPTY, 0L));
         Main.assertEqual(offsets(admin, BOTH, OffsetSpec.latest()), Map.of(FULL, 10L, EMPTY, 0L));

@@ -3,8 +3,14 @@
 const { readFileSync } = require('node:fs')
 const { CompressionTypes, Kafka, Partitioners, logLevel } = require('kafkajs')
 
+const { KAFKA_SERVERS, KAFKA_CA, KAFKA_USER, KAFKA_PASSWORD } = process.env
+const login = KAFKA_USER && {
+  ssl: { ca: [readFileSync(KAFKA_CA)] },
+  sasl: { mechanism: 'plain', username: KAFKA_USER, password: KAFKA_PASSWORD },
+}
 const kafka = new Kafka({
-  brokers: [process.env.KAFKA_SERVERS],
+  brokers: KAFKA_SERVERS.split(','),
+  ...login,
   logLevel: logLevel.WARN,
   // Standard output is reserved for records.
   logCreator: () => ({ log }) => console.error(log),

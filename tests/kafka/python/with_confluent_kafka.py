@@ -1,5 +1,6 @@
 """The commands of ../clients.py, with confluent-kafka."""
 
+import itertools
 import os
 import sys
 import time
@@ -8,6 +9,18 @@ from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, Topi
 from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
 
 SERVERS = {"bootstrap.servers": os.environ["KAFKA_SERVERS"]}
+if "KAFKA_USER" in os.environ:
+    SERVERS |= {
+        "security.protocol": "SASL_SSL",
+        "ssl.ca.location": os.environ["KAFKA_CA"],
+        "sasl.mechanism": "PLAIN",
+        "sasl.username": os.environ["KAFKA_USER"],
+        "sasl.password": os.environ["KAFKA_PASSWORD"],
+    }
+
+
+def now():
+    return int(time.time() * 1000)
 
 
 def send(settings, records):
@@ -30,6 +43,26 @@ def produce(prefix, *codecs):
         send({"enable.idempotence": True, "compression.type": codec}, records)
 
 
+def count(topic, key):
+    def report(error, record):
+        if error:
+            raise KafkaException(error)
+        sys.stdout.write(f"{record.partition()} {record.value().decode()} {record.offset()} {now()}\n")
+
+    # The tests kill a node every few seconds, which would raise the backoff to its default limit of
+    # 10 s. The limit here is Java's default. A fatal error is raised by `produce` and `poll`.
+    producer = Producer({**SERVERS, "enable.idempotence": True, "reconnect.backoff.max.ms": 1000})
+    partitions = len(producer.list_topics(topic).topics[topic].partitions)
+    for sent in itertools.count():
+        if os.path.exists(f"{topic}.stop"):
+            break
+        number, partition = divmod(sent, partitions)
+        producer.produce(topic, str(number), key, partition, on_delivery=report)
+        producer.poll(0)
+        time.sleep(0.003)
+    assert producer.flush() == 0
+
+
 def poll(consumer):
     """Returns the next record, or raises the next error."""
     record = consumer.poll()
@@ -39,9 +72,16 @@ def poll(consumer):
 
 
 def consume(group, *topics):
-    timers = {"session.timeout.ms": 6000, "heartbeat.interval.ms": 500, "auto.commit.interval.ms": 100}
-    consumer = Consumer({**SERVERS, **timers, "group.id": group, "auto.offset.reset": "earliest"})
-    consumer.subscribe(list(topics))
+    timers = {"session.timeout.ms": 6000, "heartbeat.interval.ms": 500, "auto.commit.interval.ms": 500}
+    settings = {**SERVERS, **timers, "group.id": group, "auto.offset.reset": "earliest"}
+    if "KAFKA_INSTANCE" in os.environ:
+        settings |= {"group.instance.id": os.environ["KAFKA_INSTANCE"], "session.timeout.ms": 120_000}
+
+    def assigned(_, partitions):
+        sys.stderr.write(f"assigned {now()} {' '.join(str(it.partition) for it in partitions)}\n")
+
+    consumer = Consumer(settings)
+    consumer.subscribe(list(topics), on_assign=assigned, on_revoke=lambda *_: sys.stderr.write(f"revoked {now()}\n"))
     while True:
         record = poll(consumer)
         value = "NULL" if record.value() is None else record.value().decode()
@@ -61,25 +101,36 @@ def expect(code, call, text=""):
         raise AssertionError(f"expected {KafkaError(code)}, but the call succeeded")
 
 
+def wait(futures):
+    return [future.result() for future in futures.values()]
+
+
+def publish(topic, **record):
+    return lambda: send({}, [{"topic": topic, "value": "paid", **record}])
+
+
+def read(settings, start):
+    consumer = Consumer({**SERVERS, "group.id": "errors", **settings})
+    try:
+        start(consumer)
+        poll(consumer)
+    finally:
+        consumer.close()
+
+
 def errors():
     admin = AdminClient(SERVERS)
-
-    def wait(futures):
-        return [future.result() for future in futures.values()]
 
     def create(*arguments, **options):
         return lambda: wait(admin.create_topics([NewTopic(*arguments, **options)]))
 
     expect(KafkaError.TOPIC_ALREADY_EXISTS, create("small", 1))
     expect(KafkaError.TOPIC_EXCEPTION, create("a/b", 1))
-    expect(KafkaError.INVALID_REPLICATION_FACTOR, create("new", 1, 3))
+    expect(KafkaError.INVALID_REPLICATION_FACTOR, create("new", 1, 4))
     expect(KafkaError.INVALID_CONFIG, create("new", 1, config={"retention.mss": "1"}), "retention.ms")
     expect(KafkaError.UNKNOWN_TOPIC_OR_PART, lambda: wait(admin.delete_topics(["missing"])))
     missing = ConfigResource("topic", "missing")
     expect(KafkaError.UNKNOWN_TOPIC_OR_PART, lambda: wait(admin.describe_configs([missing])))
-
-    def publish(topic, **record):
-        return lambda: send({}, [{"topic": topic, "value": "paid", **record}])
 
     expect(KafkaError.MSG_SIZE_TOO_LARGE, publish("small", value=bytes(100_000)))
     expect(KafkaError.INVALID_RECORD, publish("compacted"))
@@ -89,14 +140,6 @@ def errors():
     transactional = Producer({**SERVERS, "transactional.id": "payments"})
     denied = KafkaError.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
     expect(denied, lambda: transactional.init_transactions(30), "does not support transactions")
-
-    def read(settings, start):
-        consumer = Consumer({**SERVERS, "group.id": "errors", **settings})
-        try:
-            start(consumer)
-            poll(consumer)
-        finally:
-            consumer.close()
 
     expect(KafkaError.UNKNOWN_TOPIC_OR_PART, lambda: read({}, lambda it: it.subscribe(["missing"])))
     short = {"session.timeout.ms": 100, "heartbeat.interval.ms": 30}
@@ -110,5 +153,25 @@ def errors():
     )
 
 
+def denied():
+    reported = []
+    wrong = Producer({**SERVERS, "sasl.password": "wrong", "error_cb": reported.append})
+    while KafkaError._AUTHENTICATION not in [error.code() for error in reported]:
+        wrong.poll(0.1)
+    del wrong
+
+    topic = KafkaError.TOPIC_AUTHORIZATION_FAILED
+    admin = AdminClient(SERVERS)
+    expect(topic, lambda: wait(admin.create_topics([NewTopic("new", 1)])))
+    expect(topic, lambda: wait(admin.delete_topics(["readable"])))
+    for name in ("hidden", "readable"):
+        expect(topic, publish(name))
+    for name in ("hidden", "writable"):
+        expect(topic, lambda: read({"auto.offset.reset": "earliest"}, lambda it: it.subscribe([name])))
+    group = KafkaError.GROUP_AUTHORIZATION_FAILED
+    expect(group, lambda: read({"group.id": "other"}, lambda it: it.subscribe(["readable"])))
+
+
 if __name__ == "__main__":
-    {"produce": produce, "consume": consume, "errors": errors}[sys.argv[1]](*sys.argv[2:])
+    commands = {"produce": produce, "consume": consume, "count": count, "errors": errors, "denied": denied}
+    commands[sys.argv[1]](*sys.argv[2:])

@@ -9,7 +9,16 @@ from unittest import TestCase
 from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, OffsetAndMetadata, TopicPartition
 from kafka import errors as kafka_errors
 
-SERVERS = {"bootstrap_servers": os.environ["KAFKA_SERVERS"]}
+SERVERS = {"bootstrap_servers": os.environ["KAFKA_SERVERS"].split(",")}
+if "KAFKA_USER" in os.environ:
+    SERVERS |= {
+        "security_protocol": "SASL_SSL",
+        "ssl_cafile": os.environ["KAFKA_CA"],
+        "sasl_mechanism": "PLAIN",
+        "sasl_plain_username": os.environ["KAFKA_USER"],
+        "sasl_plain_password": os.environ["KAFKA_PASSWORD"],
+    }
+raises = TestCase().assertRaises
 
 
 def produce(prefix, *codecs):
@@ -32,14 +41,12 @@ def consume(group, *topics):
 
 
 def errors():
-    raises = TestCase().assertRaises
-
     with closing(KafkaAdminClient(**SERVERS)) as admin:
         for error, name, options in [
             (kafka_errors.TopicAlreadyExistsError, "small", {}),
             (kafka_errors.InvalidTopicError, "a/b", {}),
             (kafka_errors.InvalidPartitionsError, "new", {"num_partitions": 0}),
-            (kafka_errors.InvalidReplicationFactorError, "new", {"replication_factor": 3}),
+            (kafka_errors.InvalidReplicationFactorError, "new", {"replication_factor": 4}),
             (kafka_errors.InvalidConfigurationError, "new", {"configs": {"retention.mss": "1"}}),
         ]:
             raises(error, admin.create_topics, {name: options})
@@ -69,5 +76,25 @@ def errors():
         raises(kafka_errors.InvalidSessionTimeoutError, next, consumer)
 
 
+def denied():
+    # This version only logs SaslAuthenticationFailedError, and retries until its timeout.
+    with raises(kafka_errors.KafkaTimeoutError):
+        KafkaAdminClient(**SERVERS | {"sasl_plain_password": "wrong"}, bootstrap_timeout_ms=2000)
+
+    topic = kafka_errors.TopicAuthorizationFailedError
+    with closing(KafkaAdminClient(**SERVERS)) as admin:
+        raises(topic, admin.create_topics, {"new": {}})
+        raises(topic, admin.delete_topics, ["readable"])
+    for name in ("hidden", "readable"):
+        with closing(KafkaProducer(**SERVERS)) as producer, raises(topic):
+            producer.send(name, b"paid").get()
+    for error, name, group in [
+        (topic, "writable", "errors"),
+        (kafka_errors.GroupAuthorizationFailedError, "readable", "other"),
+    ]:
+        with closing(KafkaConsumer(name, **SERVERS, group_id=group, enable_auto_commit=False)) as consumer:
+            raises(error, next, consumer)
+
+
 if __name__ == "__main__":
-    {"produce": produce, "consume": consume, "errors": errors}[sys.argv[1]](*sys.argv[2:])
+    {"produce": produce, "consume": consume, "errors": errors, "denied": denied}[sys.argv[1]](*sys.argv[2:])

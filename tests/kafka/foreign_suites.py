@@ -1,0 +1,179 @@
+"""Runs the test suites of librdkafka and rskafka, and compares the results with known-failures/.
+
+A test that fails and is not listed there runs a second time, alone, and that result counts.
+The variable TESTS selects the tests whose names start with one of its comma-separated values. The
+output of the latest run is kept in ~/.cache/quipu/kafka/logs.
+"""
+
+import os
+import re
+import shlex
+import subprocess
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
+from typing import Callable, NamedTuple
+
+import install
+from cluster import Cluster
+from foreign_build import HERE, RSKAFKA_TESTS
+
+# Most tests wait for timers, so more of them run concurrently than there are cores.
+CONCURRENT_TESTS = 6
+# Seconds after which a test program is killed. librdkafka's tests have shorter timeouts of their own.
+TIMEOUT = 1200
+# 0081_admin stops at the first API that Quipu lacks, so its parts also run separately.
+ADMIN_PARTS = """
+    CreateTopics DeleteTopics CreatePartitions AlterConfigs IncrementalAlterConfigs DescribeConfigs
+    DeleteRecords ListConsumerGroups DescribeConsumerGroups DescribeTopics DescribeCluster DeleteGroups
+    DeleteConsumerGroupOffsets ListOffsets AlterConsumerGroupOffsets ListConsumerGroupOffsets
+""".split()
+
+
+class Result(NamedTuple):
+    name: str
+    # PASSED, FAILED or SKIPPED.
+    state: str
+    message: str = ""
+
+
+def known_failures(suite: str) -> set[str]:
+    """The names in known-failures/SUITE.txt. Each is followed by the reason why the test fails."""
+    lines = (HERE / f"known-failures/{suite}.txt").read_text().splitlines()
+    entries = [line.split(maxsplit=1) for line in lines if line and not line.startswith("#")]
+    assert all(len(it) == 2 for it in entries), "a known failure has no reason"
+    return {name for name, _ in entries}
+
+
+def check(suite: str, names: list[str], run: Callable[[str], list[Result]]) -> None:
+    """Calls `run` for each name. Exactly the known failures must fail."""
+    known, selection = known_failures(suite), os.environ.get("TESTS", "")
+
+    def run_and_print(name: str) -> list[Result]:
+        results = run(name)
+        for test, state, message in results:
+            print(f"      {state.lower():7} {test}{' (known)' if test in known else ''} {message:.300}", flush=True)
+        return results
+
+    selected = [name for name in names if name.startswith(tuple(selection.split(",")))]
+    pool = ThreadPoolExecutor(CONCURRENT_TESTS)
+    try:
+        groups = dict(zip(selected, pool.map(run_and_print, selected)))
+    finally:
+        pool.shutdown(wait=False, cancel_futures=True)
+    results = [result for group in groups.values() for result in group]
+    # The parts of a test are counted separately.
+    for label, is_part in ((suite, False), ("parts of its tests", True)):
+        if counts := Counter(it.state for it in results if ("/" in it.name) == is_part):
+            print(f"      {label}: " + ", ".join(f"{counts[it]} {it.lower()}" for it in ("PASSED", "FAILED", "SKIPPED")))
+    failed = {it.name for it in results if it.state == "FAILED"}
+    if selection:
+        known &= {it.name for it in results}
+    assert results, "no test ran"
+    assert failed == known, f"failed, not listed: {sorted(failed - known)}\nlisted, did not fail: {sorted(known - failed)}"
+
+
+def run_logged(cluster: Cluster, log: str, command: list, **environment: str) -> tuple[int, str]:
+    """Runs a test program, and returns its exit code and its output without colors."""
+    program = cluster.start(command, **environment)
+    with suppress(subprocess.TimeoutExpired):
+        program.child.wait(TIMEOUT)
+    program.kill()
+    cluster.programs.remove(program)
+    output = re.sub(r"\x1b\[[0-9;]*m", "", program.read("err") + program.read("out"))
+    (install.CACHE / "logs").mkdir(exist_ok=True)
+    (install.CACHE / f"logs/{log.replace('/', '-')}.log").write_text(output)
+    for node in cluster.nodes.values():
+        node.assert_running()
+    return program.child.returncode, output
+
+
+def librdkafka_cluster(*settings: str) -> Cluster:
+    """The tests expect four partitions in a topic that is created on first use, and Kafka's initial delay."""
+    return Cluster("kafka.default-partitions=4", "kafka.group-initial-delay=3s", "storage.checkpoint-interval=5s", *settings)
+
+
+def librdkafka_tests(directory: Path) -> dict[str, list[str]]:
+    """The names of the tests that need a broker, by `NUMBER-SCENARIO`."""
+    tests: dict[str, list[str]] = {}
+    source = (directory / "source/tests/test.c").read_text()
+    for name, flags in re.findall(r"_TEST\((\d\w+),(.*?)(?=_TEST\(|{NULL})", source, re.S):
+        # librdkafka itself skips the tests with known issues. Those for Kafka 4.2 test share groups.
+        if not re.search(r"_mock\b|TEST_F_(LOCAL|MANUAL|KNOWN_ISSUE)\b|TEST_BRKVER\(4, 2", f"{name} {flags}"):
+            scenario = "noautocreate" if "noautocreate" in flags else "default"
+            tests.setdefault(f"{name[:4]}-{scenario}", []).append(name)
+    return tests
+
+
+def prepare_librdkafka(cluster: Cluster) -> None:
+    """Creates the tests' settings and the script with which they change topics."""
+    (cluster.home / "test.conf").write_text(f"bootstrap.servers={cluster.servers}\ntest.timeout.multiplier=3\n")
+    python = [*install.python(HERE / "python/requirements.txt"), HERE / "foreign_topics.py"]
+    script = cluster.home / "bin/kafka-topics.sh"
+    script.write_text(f'#!/bin/sh\nexec {shlex.join(map(str, python))} "$@"\n')
+    script.chmod(0o755)
+    # Like Kafka 4.0, Quipu lacks the old versions of requests and records.
+    cluster.environment |= {"KAFKA_VERSION": "4.0.0", "KAFKA_PATH": str(cluster.home), "BROKERS": cluster.servers}
+
+
+def librdkafka_passes_its_own_tests(cluster: Cluster, directory: Path) -> None:
+    """Each test number gets its own process, because a timeout kills the process."""
+    tests = librdkafka_tests(directory)
+    tests |= {f"0081-default/{it}": [f"0081_admin/{it}"] for it in ADMIN_PARTS}
+
+    def run(key: str) -> list[Result]:
+        number, scenario, *part = re.split("[-/]", key)
+        command = [directory / "build/tests/test-runner", "-L", "-p1", "-s", scenario]
+        variables = {"TESTS": number} | {"SUBTESTS": f"do_test_{it}:" for it in part}
+        code, output = run_logged(clusters[scenario], f"librdkafka-{key}", command, **variables)
+        return [librdkafka_result(name, code, output) for name in tests[key]]
+
+    with librdkafka_cluster("kafka.create-topics=false") as second:
+        clusters = {"default": cluster, "noautocreate": second}
+        for it in clusters.values():
+            prepare_librdkafka(it)
+        # The longest tests have high numbers.
+        check("librdkafka", sorted(tests, reverse=True), run)
+
+
+def librdkafka_result(name: str, code: int, output: str) -> Result:
+    """A test has failed unless it reports otherwise. The summary is lost if the runner aborts."""
+    test = name.partition("/")[0]
+    if failure := re.search(rf'### Test "{test}[" ].*\n(.*)', output):
+        return Result(name, "FAILED", failure[1])
+    if end := re.search(rf"(\S+s)\] =+ Test {test} (PASSED|SKIPPED) =", output):
+        reason = re.search(rf"^\[{test} .*SKIPPING TEST: (.*)", output, re.M)
+        return Result(name, end[2], reason[1] if reason else f"({end[1].lstrip('/')})")
+    return Result(name, "FAILED", f"exit code {code}")
+
+
+def rskafka_cluster() -> Cluster:
+    """The tests expect that a missing topic is not created."""
+    return Cluster("kafka.create-topics=false")
+
+
+def rskafka_passes_its_own_tests(cluster: Cluster, directory: Path) -> None:
+    variables = {"TEST_INTEGRATION": "1", "TEST_BROKER_IMPL": "kafka", "KAFKA_CONNECT": cluster.servers}
+    variables["LD_LIBRARY_PATH"] = str(directory / "lib")
+    tests = [
+        f"{file}::{line.removesuffix(': test')}"
+        for file in RSKAFKA_TESTS
+        for line in cluster.run([directory / file, "--list", "--format=terse"], **variables)
+    ]
+
+    def run(name: str) -> list[Result]:
+        file, test = name.split("::")
+        if "_java_" in test:
+            # Without TEST_JAVA_INTEROPT it does nothing and passes. The suites java-3 and java-4 cover that client.
+            return [Result(name, "SKIPPED", "it would download Java's client without Maven")]
+        command = [directory / file, "--exact", "--nocapture", test]
+        code, output = run_logged(cluster, f"rskafka-{name}", command, **variables)
+        if code != 0:
+            panic = re.search(r"panicked at (.*)\n(.*)", output)
+            return [Result(name, "FAILED", " ".join(panic.groups()) if panic else f"exit code {code}")]
+        # A test that lacks a prerequisite reports that and passes.
+        skipped = re.search(r"[Ss]kipping .*", output)
+        return [Result(name, "SKIPPED", skipped[0]) if skipped else Result(name, "PASSED")]
+
+    check("rskafka", tests, run)

@@ -1,0 +1,107 @@
+// The commands of ../clients.py, with franz-go.
+package main
+
+import (
+	"bufio"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"log"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/sasl/plain"
+)
+
+var codecs = map[string]kgo.CompressionCodec{
+	"none":   kgo.NoCompression(),
+	"gzip":   kgo.GzipCompression(),
+	"snappy": kgo.SnappyCompression(),
+	"lz4":    kgo.Lz4Compression(),
+	"zstd":   kgo.ZstdCompression(),
+}
+
+func main() {
+	switch command := os.Args[1]; command {
+	case "produce":
+		produce(os.Args[2], os.Args[3:])
+	case "consume":
+		consume(os.Args[2], os.Args[3:])
+	default:
+		log.Fatalf("unknown command %s", command)
+	}
+}
+
+func check(err error) {
+	if err != nil {
+		log.Fatal(err)
+	}
+}
+
+func connect(options ...kgo.Opt) *kgo.Client {
+	options = append(options,
+		kgo.SeedBrokers(strings.Split(os.Getenv("KAFKA_SERVERS"), ",")...),
+		kgo.WithLogger(kgo.BasicLogger(os.Stderr, kgo.LogLevelWarn, nil)))
+	if user := os.Getenv("KAFKA_USER"); user != "" {
+		ca, err := os.ReadFile(os.Getenv("KAFKA_CA"))
+		check(err)
+		roots := x509.NewCertPool()
+		roots.AppendCertsFromPEM(ca)
+		login := plain.Auth{User: user, Pass: os.Getenv("KAFKA_PASSWORD")}
+		options = append(options, kgo.DialTLSConfig(&tls.Config{RootCAs: roots}), kgo.SASL(login.AsMechanism()))
+	}
+	client, err := kgo.NewClient(options...)
+	check(err)
+	return client
+}
+
+func produce(prefix string, names []string) {
+	var lines []string
+	for input := bufio.NewScanner(os.Stdin); input.Scan(); {
+		lines = append(lines, input.Text())
+	}
+	for _, name := range names {
+		var records []*kgo.Record
+		for _, line := range lines {
+			key, value, _ := strings.Cut(line, "\t")
+			headers := []kgo.RecordHeader{{Key: "origin", Value: []byte("kafka")}}
+			record := &kgo.Record{Topic: prefix + "-" + name, Key: []byte(key), Headers: headers}
+			if value != "" {
+				record.Value = []byte(value)
+			}
+			records = append(records, record)
+		}
+		// The producer is idempotent by default.
+		client := connect(kgo.AllowAutoTopicCreation(), kgo.ProducerBatchCompression(codecs[name]))
+		check(client.ProduceSync(context.Background(), records...).FirstErr())
+		client.Close()
+	}
+}
+
+func consume(group string, topics []string) {
+	client := connect(
+		kgo.ConsumerGroup(group),
+		kgo.ConsumeTopics(topics...),
+		kgo.SessionTimeout(6*time.Second),
+		kgo.HeartbeatInterval(500*time.Millisecond),
+		kgo.AutoCommitInterval(100*time.Millisecond))
+	for {
+		fetches := client.PollFetches(context.Background())
+		check(fetches.Err())
+		for _, record := range fetches.Records() {
+			value := "NULL"
+			if record.Value != nil {
+				value = string(record.Value)
+			}
+			var headers []string
+			for _, header := range record.Headers {
+				headers = append(headers, header.Key+"="+string(header.Value))
+			}
+			fmt.Printf("%s\t%d\t%d\t%d\t%s\t%s\t%s\n", record.Topic, record.Partition, record.Offset,
+				record.Timestamp.UnixMilli(), record.Key, value, strings.Join(headers, ","))
+		}
+	}
+}
