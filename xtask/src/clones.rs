@@ -93,7 +93,7 @@ fn is_product(unit: &str) -> bool {
 /// The last time at which cargo compiled any part of the product.
 fn newest_build() -> Result<SystemTime> {
     let mut newest = UNIX_EPOCH;
-    for profile in ["debug", "release"] {
+    for profile in ["debug", "demo", "release"] {
         let units = run::root().join(run::target_dir()).join(profile).join(".fingerprint");
         let Ok(units) = fs::read_dir(units) else { continue };
         for unit in units {
