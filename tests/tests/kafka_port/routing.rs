@@ -85,15 +85,35 @@ async fn the_port_opens_at_level_3_and_lists_the_live_nodes_of_each_listener() -
     cluster.node(2).kill()?;
     lists(internal[0], &[own[0].clone(), own[2].clone()]).await?;
     cluster.node(3).kill()?;
-    until("node 1 to close a connection", WAIT, async || {
-        let mut kafka = lists(internal[0], &own).await?;
-        ensure!(kafka.call(4, ApiVersionsRequest::default()).await.is_err(), "it stays open");
-        Ok(())
-    })
-    .await?;
+    lists(internal[0], &own).await?;
+    closes_after_metadata(internal[0]).await?;
     until("E6 for every partition", WAIT, async || sends_clients_away(internal[0]).await).await?;
     cluster.end();
     Ok(())
+}
+
+#[tokio::test]
+async fn a_decommissioned_node_that_still_runs_makes_clients_ask_another() -> Result<()> {
+    let mut cluster = Cluster::prepare(ClusterOptions { nodes: 4, ..ClusterOptions::default() })?;
+    let port = free_ports(1)?[0];
+    cluster.node(4).set_flag(&format!("listeners.kafka={port}"));
+    cluster.start_all()?;
+    cluster.wait_healthy().await?;
+    lists(port, &[port.to_string()]).await?;
+    Operator::of(&cluster)?.run(&["node", "decommission", "4", "--yes"]).await?.good()?;
+    closes_after_metadata(port).await?;
+    cluster.end();
+    Ok(())
+}
+
+async fn closes_after_metadata(port: SocketAddr) -> Result<()> {
+    until("the node to close a connection", WAIT, async || {
+        // A removed node may also exit.
+        let Ok(mut kafka) = KafkaConnection::connect(port).await else { return Ok(()) };
+        kafka.call(12, MetadataRequest::default()).await?;
+        kafka.is_refused().await
+    })
+    .await
 }
 
 /// Clients look for another leader after E6, but not after E19 or an empty fetch.

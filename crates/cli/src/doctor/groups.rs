@@ -10,6 +10,9 @@ use super::finding::{Finding, Severity};
 
 /// Number of groups that are described concurrently.
 const AT_ONCE: usize = 16;
+/// A group is not stuck while its oldest unread record is younger than this. Kafka clients commit
+/// only every 5 s by default.
+const STUCK_AFTER_MS: u64 = 15_000;
 
 /// A group at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -17,6 +20,8 @@ pub(super) struct GroupSample {
     pub(super) members: u32,
     /// Number of unread records.
     pub(super) lag: u64,
+    /// The age of the oldest unread record, if it is known.
+    pub(super) lag_ms: Option<u64>,
     /// The sum of all positions, used to detect whether any of them advances.
     pub(super) committed: u128,
     /// The first position that is above the end of its partition.
@@ -47,6 +52,7 @@ impl GroupSample {
         Self {
             members: group.summary.members,
             lag: group.partitions.iter().filter_map(|partition| partition.lag).sum(),
+            lag_ms: group.partitions.iter().filter_map(|partition| partition.lag_ms).max(),
             committed: group.partitions.iter().filter_map(|it| it.committed).map(u128::from).sum(),
             above_end: group.partitions.iter().find_map(AboveEnd::of),
         }
@@ -140,7 +146,8 @@ fn judge(name: &str, before: &GroupSample, now: &GroupSample) -> Option<Finding>
             "start its service; if it is not needed any more: quipu group delete GROUP",
         ));
     }
-    (now.members > 0 && grows && stands).then(|| {
+    let is_overdue = now.lag_ms.is_none_or(|age| age >= STUCK_AFTER_MS);
+    (now.members > 0 && grows && stands && is_overdue).then(|| {
         Finding::new(
             Severity::Warning,
             "group-stuck",
@@ -160,8 +167,12 @@ mod tests {
     use super::*;
 
     fn kind(before: (u32, u64, u128), now: (u32, u64, u128)) -> Option<(&'static str, Severity)> {
-        let sample =
-            |(members, lag, committed)| GroupSample { members, lag, committed, above_end: None };
+        let sample = |(members, lag, committed)| GroupSample {
+            members,
+            lag,
+            committed,
+            ..Default::default()
+        };
         judge("sms", &sample(before), &sample(now)).map(|found| (found.kind, found.severity))
     }
 
@@ -175,5 +186,13 @@ mod tests {
         assert_eq!(kind((2, 5, 1), (2, 9, 1)), Some(("group-stuck", Severity::Warning)));
         assert_eq!(kind((2, 5, 1), (2, 9, 3)), None, "the group makes progress, although slowly");
         assert_eq!(kind((2, 5, 1), (2, 5, 1)), None, "no new records arrived");
+    }
+
+    #[test]
+    fn a_group_is_not_stuck_between_two_periodic_commits() {
+        let sample =
+            |lag, age| GroupSample { members: 2, lag, lag_ms: Some(age), ..Default::default() };
+        assert_eq!(judge("sms", &sample(5, 2_000), &sample(9, 4_000)), None);
+        assert!(judge("sms", &sample(5, 58_000), &sample(9, 60_000)).is_some());
     }
 }

@@ -63,7 +63,7 @@ mod tests {
 
     #[test]
     fn groups_without_members_take_a_line_each() {
-        let rests = GroupSample { members: 0, lag: 9, committed: 1, above_end: None };
+        let rests = GroupSample { members: 0, lag: 9, committed: 1, ..Default::default() };
         let groups: BTreeMap<_, _> =
             (1..=60).map(|n| (format!("sms-{n}"), rests.clone())).collect();
         let lines = lines(&groups::findings(&groups, &groups));

@@ -36,7 +36,10 @@ impl FromStr for Address {
         let (host, port) = text.rsplit_once(':').ok_or_else(syntax)?;
         let port = port.parse().ok().filter(|port| *port > 0).ok_or_else(syntax)?;
         let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
-        if host.is_empty() || host.contains('/') {
+        // A list of addresses is not a name, and resolvers read a number as an IP address.
+        let is_name = host.chars().all(|it| it.is_ascii_alphanumeric() || "._-".contains(it))
+            && !host.chars().all(|it| it.is_ascii_digit());
+        if !is_name && host.parse::<IpAddr>().is_err() {
             return Err(syntax());
         }
         if host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified()) {
@@ -71,7 +74,10 @@ mod tests {
         assert_eq!(host("localhost:9092").unwrap(), "127.0.0.1");
         assert_eq!(host("[::1]:9092").unwrap(), "::1");
         assert_eq!("[::1]:9092".parse::<Address>().unwrap().to_string(), "[::1]:9092");
-        for text in ["quipu", ":9092", "quipu:0", "quipu:70000", "PLAINTEXT://quipu:9092"] {
+        let from_kafka = ["PLAINTEXT://quipu:9092", "a:9092,b:9092"];
+        for text in
+            [":9092", "0:9092", "quipu", "quipu:0", "quipu:70000"].into_iter().chain(from_kafka)
+        {
             assert_eq!(host(text), Err(InvalidAddress::Syntax(text.to_owned())));
         }
         for text in ["0.0.0.0:9092", "[::]:9092"] {

@@ -121,7 +121,8 @@ fn limits() -> String {
          - a request lists more than {} batches, groups, members, resources, or topics or \
          partitions to change;\n\
          - a login fails or is missing, or its token or certificate expires or is revoked;\n\
-         - it has responded to Metadata while it cannot reach a majority of the nodes;\n\
+         - it has responded to Metadata while it cannot reach a majority of the nodes, or after it \
+         was decommissioned;\n\
          - a Produce request with `acks=0` fails;\n\
          - the rest of a request does not arrive within {} s;\n\
          - no request arrives for {} minutes.\n\n\
