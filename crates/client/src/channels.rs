@@ -14,6 +14,7 @@ use quipu_proto::v1::cluster_client::ClusterClient;
 use quipu_proto::v1::groups_client::GroupsClient;
 use quipu_proto::v1::log_client::LogClient;
 use quipu_types::limits::GRPC_MESSAGE_BYTES_MAX;
+use tonic::Code;
 
 use crate::Error;
 use crate::transport::{Channel, Transport};
@@ -70,10 +71,17 @@ impl Channels {
     async fn check_cluster(&self, address: &str, channel: Channel) -> Result<(), Error> {
         let mut service = cluster_service(channel);
         let asked = service.metadata(v1::MetadataRequest::default());
-        let Ok(Ok(response)) = tokio::time::timeout(self.connect_timeout, asked).await else {
-            // Ignore the failure here. The call that needs the connection will hit the same failure
-            // and report it in more detail.
-            return Ok(());
+        // Ignore a failure here. The call that needs the connection will hit the same failure and
+        // report it in more detail.
+        let response = match tokio::time::timeout(self.connect_timeout, asked).await {
+            Ok(Ok(response)) => response,
+            // The exception is a port that requires TLS. It gives its reason only to the first call
+            // and closes the connection, so the next call may see only that it is closed.
+            Ok(Err(status)) if status.code() == Code::PermissionDenied => {
+                let error = Error::from_status(&status, "call", address);
+                return if error.is_about_tls() { Err(error) } else { Ok(()) };
+            }
+            Ok(Err(_)) | Err(_) => return Ok(()),
         };
         let found = response.into_inner().cluster_id;
         if found.is_empty() {

@@ -50,10 +50,7 @@ impl ConnectError {
     /// Whether a server responded, but the TLS settings of client and server do not match.
     #[must_use]
     pub fn is_about_tls(&self) -> bool {
-        let is_marked = |cause: &String| marker::tls::ALL.iter().any(|part| cause.contains(part));
-        self.attempts.iter().any(|(_, error)| {
-            matches!(error, Error::Transport(error) if error.causes.iter().any(is_marked))
-        })
+        self.attempts.iter().any(|(_, error)| error.is_about_tls())
     }
 }
 
@@ -133,6 +130,12 @@ impl Error {
             causes: vec![why.to_owned()],
             is_unimplemented: false,
         }))
+    }
+
+    /// Whether the TLS settings of client and server do not match.
+    pub(crate) fn is_about_tls(&self) -> bool {
+        let is_marked = |cause: &String| marker::tls::ALL.iter().any(|part| cause.contains(part));
+        matches!(self, Self::Transport(error) if error.causes.iter().any(is_marked))
     }
 
     /// Adds a troubleshooting hint.

@@ -56,7 +56,7 @@ async fn rejects_what_is_not_tls(secured: &Secured, node: &NodeProcess) -> Resul
     let counted = metrics::of(node, HANDSHAKE_FAILURES, &[CLIENT]).await? - before;
     ensure!(counted == 1.0, "{counted} failures for a probe and a plain connection");
     logs(node, &["a connection was rejected", "tls.client is require"]).await?;
-    // Repeated, because a rejection that arrives too early loses its reason only sometimes.
+    // Repeated, because the reason was lost only if a second call raced with the closing.
     for _ in 0..50 {
         let plain = Client::connect(&secured.cluster.url()).await;
         mentions(&plain.err().context("a plain client was served")?.to_string(), &["quipus://"])?;
