@@ -63,7 +63,8 @@ def dockerfile_problems(text: str, context: Context) -> list[str]:
     if not package or f'name = "{package[1]}"' not in (ROOT / "crates/cli/Cargo.toml").read_text():
         wrong.append("builds another package than the command's")
     needed = set(re.findall(r'\("([a-z+-]+)", &\[', (ROOT / "xtask/src/packages.rs").read_text().split("NETWORK")[0]))
-    for name in needed - {"g++"}:
+    # The base image has g++, and only the tests run openssl.
+    for name in needed - {"g++", "openssl"}:
         if name not in text:
             wrong.append(f"the build needs {name}")
     for script in re.findall(r"deploy/\S+\.sh", build):
