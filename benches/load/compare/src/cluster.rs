@@ -31,6 +31,8 @@ pub(crate) enum System {
     Quipu,
     /// Flush every 10 ms, after acknowledgement.
     QuipuInterval,
+    /// Flush before acknowledgement, with librdkafka as the client.
+    QuipuKafka,
     /// `sync_interval: always`.
     NatsAlways,
     /// Flush every two minutes.
@@ -52,6 +54,7 @@ impl System {
         match self {
             Self::Quipu => "Quipu (fsync)",
             Self::QuipuInterval => "Quipu (interval flush)",
+            Self::QuipuKafka => "Quipu through its Kafka port (fsync)",
             Self::NatsAlways => "NATS (sync_interval always)",
             Self::NatsDefault => "NATS (default, no fsync)",
             Self::KafkaFlush => "Kafka (flush.messages=1)",
@@ -67,6 +70,7 @@ impl System {
         match self {
             Self::Quipu => "quipu",
             Self::QuipuInterval => "quipu-interval",
+            Self::QuipuKafka => "quipu-kafka",
             Self::NatsAlways => "nats-always",
             Self::NatsDefault => "nats-default",
             Self::KafkaFlush => "kafka-flush",
@@ -82,7 +86,7 @@ impl System {
         match self {
             Self::Quipu | Self::QuipuInterval => "quipu",
             Self::NatsAlways | Self::NatsDefault => "nats",
-            Self::KafkaFlush | Self::KafkaDefault => "kafka",
+            Self::QuipuKafka | Self::KafkaFlush | Self::KafkaDefault => "kafka",
             Self::RabbitmqQuorum => "rabbitmq-quorum",
             Self::RabbitmqStreams => "rabbitmq-streams",
             Self::Redis => "redis",
@@ -93,20 +97,21 @@ impl System {
     /// measured flush count is checked against that guarantee.
     pub(crate) const fn is_durable(self) -> bool {
         match self {
-            Self::Quipu | Self::NatsAlways | Self::KafkaFlush | Self::RabbitmqQuorum => true,
+            Self::Quipu | Self::QuipuKafka => true,
+            Self::NatsAlways | Self::KafkaFlush | Self::RabbitmqQuorum => true,
             Self::QuipuInterval | Self::NatsDefault | Self::KafkaDefault => false,
             Self::RabbitmqStreams | Self::Redis => false,
         }
     }
 
     pub(crate) const fn is_ours(self) -> bool {
-        matches!(self, Self::Quipu | Self::QuipuInterval)
+        matches!(self, Self::Quipu | Self::QuipuInterval | Self::QuipuKafka)
     }
 
     /// The third-party system that must be downloaded to run this one.
     pub(crate) const fn peer(self) -> Option<Peer> {
         match self {
-            Self::Quipu | Self::QuipuInterval => None,
+            Self::Quipu | Self::QuipuInterval | Self::QuipuKafka => None,
             Self::NatsAlways | Self::NatsDefault => Some(Peer::Nats),
             Self::KafkaFlush | Self::KafkaDefault => Some(Peer::Kafka),
             Self::RabbitmqQuorum | Self::RabbitmqStreams => Some(Peer::Rabbitmq),
@@ -118,7 +123,7 @@ impl System {
     pub(crate) const fn topic_config(self) -> &'static [&'static str] {
         match self {
             Self::KafkaFlush => &["flush.messages=1", "min.insync.replicas=2"],
-            Self::KafkaDefault => &["min.insync.replicas=2"],
+            Self::QuipuKafka | Self::KafkaDefault => &["min.insync.replicas=2"],
             Self::Quipu
             | Self::QuipuInterval
             | Self::NatsAlways
@@ -165,7 +170,9 @@ impl Cluster {
             keep: options.keep,
         };
         let started = match system {
-            System::Quipu | System::QuipuInterval => quipu::start(&mut cluster, options),
+            System::Quipu | System::QuipuInterval | System::QuipuKafka => {
+                quipu::start(&mut cluster, options)
+            }
             System::NatsAlways | System::NatsDefault => nats::start(&mut cluster),
             System::KafkaFlush | System::KafkaDefault => kafka::start(&mut cluster),
             System::RabbitmqQuorum | System::RabbitmqStreams => rabbitmq::start(&mut cluster),
@@ -248,6 +255,11 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
+        if !self.keep {
+            // The data is removed below, and an orderly shutdown of the last servers waits for a
+            // quorum that no longer exists. After a failure, `terminate` makes another attempt.
+            self.servers.iter_mut().for_each(|server| drop(server.kill()));
+        }
         self.servers.iter_mut().chain(&mut self.helpers).for_each(Server::terminate);
         if !self.keep {
             // Ignore a failure. Leftover files are noticed by the next check of free disk space.

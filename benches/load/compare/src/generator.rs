@@ -78,7 +78,8 @@ impl Job<'_> {
         say("system", cluster.system.driver().to_owned());
         say("servers", cluster.addresses.join(","));
         say("mode", step.mode.to_owned());
-        say("topic", step.topic().to_owned());
+        // Systems that share servers need separate topics, because their settings differ.
+        say("topic", format!("{}-{}", cluster.system.slug(), step.topic()));
         say("partitions", step.partitions.to_string());
         say("record-bytes", step.record_bytes.to_string());
         say("random-ratio", options.random_ratio.to_string());

@@ -115,6 +115,7 @@ pub(crate) fn figure(metric: Metric, sample: &Sample, probe: Option<&Probe>) -> 
             let pauses = nemesis::pauses(outcome, &sample.kills);
             quantile(&pauses, 0.99)
         }
+        Metric::LongestPause => nemesis::pauses(outcome, &sample.kills).last().copied(),
     }
 }
 

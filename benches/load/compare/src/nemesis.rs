@@ -30,9 +30,11 @@ pub(crate) struct Nemesis {
 }
 
 impl Nemesis {
-    pub(crate) fn new(kills: u32, first_after: Duration) -> Self {
+    /// Each round begins with a different server. Rounds are numbered from 1.
+    pub(crate) fn new(kills: u32, first_after: Duration, round: u32) -> Self {
+        let node = (round as usize - 1) % NODES;
         let next = Instant::now() + first_after;
-        Self { left: kills, next, node: 0, is_dead: false, kills: Vec::new() }
+        Self { left: kills, next, node, is_dead: false, kills: Vec::new() }
     }
 
     /// Kills or restarts a server if that is due.

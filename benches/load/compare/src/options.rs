@@ -25,6 +25,9 @@ pub(crate) struct Options {
     /// Seconds of load before the measurement starts. Defaults to a quarter of --seconds.
     #[arg(long)]
     pub(crate) warm_up: Option<u64>,
+    /// Seconds of load after each start of Kafka in the kafka-port scenario, for JIT compilation.
+    #[arg(long, default_value_t = 120, value_parser = clap::value_parser!(u64).range(1..))]
+    pub(crate) jvm_warm_up: u64,
     /// Maximum number of unacknowledged records in saturating loads, the same for every system.
     #[arg(long, default_value_t = 2_000)]
     pub(crate) in_flight: usize,

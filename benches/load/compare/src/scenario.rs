@@ -24,6 +24,9 @@ pub(crate) struct Contender {
     pub(crate) system: System,
     /// The steps run in sequence on the same servers.
     pub(crate) steps: Vec<Step>,
+    /// Whether to continue on the servers of the previous contender instead of starting new ones.
+    /// The two systems may differ only in the settings of their topics.
+    pub(crate) reuses_servers: bool,
 }
 
 /// One load.
@@ -99,6 +102,7 @@ pub(crate) enum Metric {
     CaughtUpSeconds,
     PercentOfLimit,
     FailoverP99,
+    LongestPause,
 }
 
 impl Metric {
@@ -111,6 +115,7 @@ impl Metric {
             Self::CaughtUpSeconds => "s until caught up",
             Self::PercentOfLimit => "% of min(X_cpu, X_disk)",
             Self::FailoverP99 => "last to first ack p99, ms",
+            Self::LongestPause => "longest pause, ms",
         }
     }
 }

@@ -115,11 +115,12 @@ impl Bench {
     }
 
     fn round(&mut self, number: u32, scenario: &Scenario) -> Result<()> {
+        let mut servers = None;
         for contender in &scenario.contenders {
             shell::check_not_stopped()?;
             let (scenario, name) = (&scenario.name, &contender.name);
             self.bar.set_message(format!("{scenario}: {name}, run {number}"));
-            let measured = self.measure(number, scenario, contender);
+            let measured = self.measure(number, scenario, contender, &mut servers);
             if let Err(error) = measured {
                 let text = format!("{scenario}, {name}, run {number}: {error:#}");
                 self.bar.suspend(|| say(&text));
@@ -132,18 +133,31 @@ impl Bench {
         Ok(())
     }
 
-    /// Starts a fresh cluster of one system and runs its steps.
-    fn measure(&mut self, number: u32, scenario: &str, contender: &Contender) -> Result<()> {
+    /// Runs the steps of a contender, on a fresh cluster or on the `servers` of the previous
+    /// contender. If it succeeds, it leaves its cluster in `servers`.
+    fn measure(
+        &mut self,
+        number: u32,
+        scenario: &str,
+        contender: &Contender,
+        servers: &mut Option<Cluster>,
+    ) -> Result<()> {
+        let previous = servers.take().filter(|_| contender.reuses_servers);
         settle_disk();
-        let busy = quiet::check(self.options.even_if_busy)?;
-        let dir = self.data.join(format!("{scenario}-{}-{number}", contender.name));
-        let mut cluster = Cluster::start(contender.system, &self.options, &dir)?;
+        let (mut cluster, busy) = if contender.reuses_servers {
+            (previous.context("it needs the servers of the previous run, which failed")?, None)
+        } else {
+            let busy = quiet::check(self.options.even_if_busy)?;
+            let dir = self.data.join(format!("{scenario}-{}-{number}", contender.name));
+            (Cluster::start(contender.system, &self.options, &dir)?, busy)
+        };
+        cluster.system = contender.system;
         self.results.configuration(&cluster)?;
         let mut done = Done::new();
         for step in &contender.steps {
             let place = format!("runs/{scenario}/{}/{number}/{}", contender.name, step.name);
             let out = self.results.dir().join(&place);
-            let (step, kills, outcome) = self.step(&mut cluster, step, &done, &out)?;
+            let (step, kills, outcome) = self.step(number, &mut cluster, step, &done, &out)?;
             let marks =
                 judge::marks(contender.system, &outcome, busy.as_deref(), !kills.is_empty());
             let sample = Sample {
@@ -164,11 +178,13 @@ impl Bench {
             self.session.samples.push(sample);
             done.push((step, outcome));
         }
+        *servers = Some(cluster);
         Ok(())
     }
 
     fn step(
         &self,
+        round: u32,
         cluster: &mut Cluster,
         step: &Step,
         done: &Done,
@@ -183,7 +199,7 @@ impl Bench {
         let running = job.start()?;
         // Allow a moment for connecting and creating topics before the load starts.
         let first_kill = Duration::from_secs(options.warm_up() + 3);
-        let mut nemesis = Nemesis::new(step.kills, first_kill);
+        let mut nemesis = Nemesis::new(step.kills, first_kill, round);
         let outcome = running.wait(|| nemesis.act(cluster));
         let outcome = outcome.with_context(|| format!("step {}{}", step.name, cluster.tails()))?;
         Ok((step, nemesis.kills, outcome))

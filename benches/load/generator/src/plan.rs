@@ -115,7 +115,7 @@ pub(crate) enum System {
     Quipu,
     /// NATS JetStream: a replicated file stream per partition.
     Nats,
-    /// Apache Kafka, through librdkafka.
+    /// Apache Kafka or Quipu's Kafka port, through librdkafka.
     Kafka,
     /// RabbitMQ quorum queues: one per partition and group.
     RabbitmqQuorum,

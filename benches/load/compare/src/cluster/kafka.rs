@@ -27,6 +27,7 @@ pub(super) fn start(cluster: &mut Cluster) -> Result<()> {
     for (id, ports) in (1..=NODES).zip(ports.chunks(2)) {
         let dir = cluster.dir_of(id)?;
         let (clients, controller) = (ports[0], ports[1]);
+        // With the default intervals of retention, a saturating load would fill the disk first.
         let text = format!(
             "process.roles=broker,controller\n\
              node.id={id}\n\
@@ -35,6 +36,8 @@ pub(super) fn start(cluster: &mut Cluster) -> Result<()> {
              controller.listener.names=CONTROLLER\n\
              listener.security.protocol.map=CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT\n\
              log.dirs={}\n\
+             log.retention.check.interval.ms=5000\n\
+             log.segment.delete.delay.ms=1000\n\
              num.network.threads=2\n\
              num.io.threads=2\n\
              num.replica.fetchers=1\n\

@@ -11,6 +11,8 @@ use crate::options::Options;
 use crate::shell::run;
 
 const READY_WAIT: Duration = Duration::from_secs(60);
+/// The ports of a node: client, peer, metrics and Kafka.
+const PORTS: usize = 4;
 
 pub(super) fn start(cluster: &mut Cluster, options: &Options) -> Result<()> {
     let program = std::path::absolute(&options.quipu_bin)?;
@@ -20,12 +22,12 @@ pub(super) fn start(cluster: &mut Cluster, options: &Options) -> Result<()> {
         program.display()
     );
     cluster.version = run(std::process::Command::new(&program).arg("--version"))?.trim().to_owned();
-    let ports = free_ports(3 * NODES)?;
+    let ports = free_ports(PORTS * NODES)?;
     let peers: Vec<String> = (1..=NODES)
-        .zip(ports.iter().skip(1).step_by(3))
+        .zip(ports.iter().skip(1).step_by(PORTS))
         .map(|(id, peer)| format!("{id}@{peer}"))
         .collect();
-    for (id, ports) in (1..=NODES).zip(ports.chunks(3)) {
+    for (id, ports) in (1..=NODES).zip(ports.chunks(PORTS)) {
         let dir = cluster.dir_of(id)?;
         let mut settings = vec![
             format!("node.id={id}"),
@@ -38,11 +40,16 @@ pub(super) fn start(cluster: &mut Cluster, options: &Options) -> Result<()> {
         if cluster.system == System::QuipuInterval {
             settings.push("journal.flush=10ms".to_owned());
         }
+        let mut address = ports[0];
+        if cluster.system == System::QuipuKafka {
+            address = ports[3];
+            settings.push(format!("listeners.kafka={address}"));
+        }
         settings.extend(options.quipu_set.iter().cloned());
         let words = settings.into_iter().flat_map(|setting| ["--set".to_owned(), setting]);
         let server = Server::new(format!("quipu {id}"), &program, &dir).args(["serve"]);
         cluster.launch(server.args(words))?;
-        cluster.addresses.push(ports[0].to_string());
+        cluster.addresses.push(address.to_string());
         cluster.metrics.push(ports[2].to_string());
     }
     cluster.wait(READY_WAIT, |cluster| {

@@ -10,6 +10,7 @@ pub(crate) fn all(options: &Options) -> Vec<Scenario> {
     scenarios.extend(latency());
     scenarios.extend(ourselves());
     scenarios.push(failover(options));
+    scenarios.push(kafka_port(options));
     scenarios.extend(reported(options));
     let is_possible = |scenario: &Scenario| {
         scenario.contenders.iter().all(|it| is_wanted(it.system, &options.peers))
@@ -19,7 +20,7 @@ pub(crate) fn all(options: &Options) -> Vec<Scenario> {
 }
 
 fn contender(system: System, steps: Vec<Step>) -> Contender {
-    Contender { name: system.slug().to_owned(), system, steps }
+    Contender { name: system.slug().to_owned(), system, steps, reuses_servers: false }
 }
 
 /// A scenario that runs the same steps on Quipu and on one other system.
@@ -74,18 +75,18 @@ fn throughput() -> Vec<Scenario> {
     scenarios
 }
 
+/// A step that sends to 100 partitions at random times.
+fn poisson(name: &'static str, rate: f64) -> Step {
+    Step { arrivals: "poisson", linger_us: Some(0), ..Step::open(name, 100, Rate::Fixed(rate)) }
+}
+
 fn latency() -> Vec<Scenario> {
     let one = Step { mode: "one-by-one", producers: 1, ..Step::saturate("one-by-one", 1) };
     let title = "closed loop, one in flight: NATS (sync_interval always)";
     let closed = duel("nats-closed-loop", title, System::NatsAlways, &[one])
         .claim("one-by-one", Metric::PublishP50, Goal::AtMost(0.5, 1.0 / 3.0))
         .claim("one-by-one", Metric::PublishP99, Goal::AtMost(0.5, 0.5));
-    let open = |name, rate| Step {
-        arrivals: "poisson",
-        linger_us: Some(0),
-        ..Step::open(name, 100, Rate::Fixed(rate))
-    };
-    let steps = [open("open-1k", 1_000.0), open("open-10k", 10_000.0)];
+    let steps = [poisson("open-1k", 1_000.0), poisson("open-10k", 10_000.0)];
     let title = "100 partitions, same rate: Kafka (flush.messages=1)";
     let kafka = duel("kafka-flush-100", title, System::KafkaFlush, &steps)
         .claim("open-1k", Metric::PublishP99, Goal::AtMost(0.2, 0.05))
@@ -156,17 +157,21 @@ fn durable_contenders(options: &Options, steps: &[Step]) -> Vec<Contender> {
     there.map(|system| contender(system, steps.to_vec())).collect()
 }
 
-fn failover(options: &Options) -> Scenario {
-    let step = Step {
-        kills: options.kills,
+/// A step in which servers are killed.
+fn with_kills(kills: u32) -> Step {
+    Step {
+        kills,
         // Keep sending to every partition. Otherwise a pause could just mean that no record was
         // sent to the partition.
         spread: "round-robin",
         groups: 0,
         linger_us: Some(0),
         ..Step::open("kills", 12, Rate::Fixed(1_000.0))
-    };
-    let contenders = durable_contenders(options, &[step]);
+    }
+}
+
+fn failover(options: &Options) -> Scenario {
+    let contenders = durable_contenders(options, &[with_kills(options.kills)]);
     let claim = |contender: &Contender| Claim {
         text: format!("failover: {}", contender.system.label()),
         metric: Metric::FailoverP99,
@@ -182,6 +187,60 @@ fn failover(options: &Options) -> Scenario {
     let claims = contenders.iter().map(claim).collect();
     let title = "a server is killed under 1,000 records/s on 12 partitions".to_owned();
     Scenario { name: "failover".to_owned(), title, contenders, claims }
+}
+
+/// Quipu's Kafka port against Apache Kafka and against Quipu's own client. Kafka starts once per
+/// round, because its JVM needs minutes of load to reach full speed.
+fn kafka_port(options: &Options) -> Scenario {
+    let saturate = || Step::saturate("saturate", 12);
+    let read = || Step { mode: "read", topic_of: Some("saturate"), ..Step::saturate("read", 12) };
+    let open = || poisson("open-1k", 1_000.0);
+    // A second kill could come before Kafka has recovered the logs of the earlier steps.
+    let kill = || with_kills(1);
+    let warm_up = Step {
+        seconds: Some(options.jvm_warm_up),
+        retention_bytes: Some(64 << 20),
+        ..Step::saturate("warm-up", 12)
+    };
+    let kafka = |name: &str, system, steps| Contender {
+        name: name.to_owned(),
+        system,
+        steps,
+        reuses_servers: true,
+    };
+    let contenders = vec![
+        contender(System::Quipu, vec![saturate()]),
+        contender(System::QuipuKafka, vec![saturate(), read(), open(), kill()]),
+        Contender {
+            reuses_servers: false,
+            ..kafka("kafka-warm-up", System::KafkaDefault, vec![warm_up])
+        },
+        kafka("kafka-default", System::KafkaDefault, vec![saturate(), read()]),
+        kafka("kafka-flush", System::KafkaFlush, vec![saturate(), open()]),
+        kafka("kafka-failover", System::KafkaDefault, vec![kill()]),
+    ];
+    let rows = [
+        ("kafka-default", "saturate", Metric::AckedPerSecond, Goal::AtLeast(1.5, 2.0)),
+        ("kafka-flush", "saturate", Metric::AckedPerSecond, Goal::AtLeast(5.0, 10.0)),
+        ("quipu", "saturate", Metric::AckedPerSecond, Goal::AtLeast(0.8, 1.0)),
+        ("kafka-flush", "open-1k", Metric::PublishP99, Goal::AtMost(0.2, 0.05)),
+        ("kafka-default", "read", Metric::ReadPerSecond, Goal::AtLeast(0.7, 1.0)),
+        ("kafka-failover", "kills", Metric::LongestPause, Goal::AtMost(1.0 / 3.0, 0.1)),
+    ];
+    let claim = |(theirs, step, metric, goal): (&str, &'static str, Metric, Goal)| Claim {
+        text: format!("compared with {theirs}"),
+        metric,
+        step,
+        ours: System::QuipuKafka.slug().to_owned(),
+        theirs: Some(theirs.to_owned()),
+        goal,
+    };
+    Scenario {
+        name: "kafka-port".to_owned(),
+        title: "librdkafka on Quipu's Kafka port: Kafka, and Quipu's own client".to_owned(),
+        contenders,
+        claims: rows.map(claim).into(),
+    }
 }
 
 /// Scenarios whose figures are only reported and have no goal.

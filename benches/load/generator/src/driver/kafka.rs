@@ -1,5 +1,5 @@
-//! Apache Kafka, through librdkafka. Its threads send and receive; the generator's thread only
-//! submits and counts records.
+//! Apache Kafka or Quipu's Kafka port, through librdkafka. Its threads send and receive; the
+//! generator's thread only submits and counts records.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -91,6 +91,9 @@ impl Driver for Kafka {
         config.set("enable.auto.commit", "false");
         config.set("fetch.wait.max.ms", "500");
         config.set("fetch.min.bytes", "1");
+        // By default, a consumer whose queue is full does not fetch for a second. That pause would
+        // limit the rate of reading, whatever the server.
+        config.set("fetch.queue.backoff.ms", "10");
         let consumer: StreamConsumer = config.create()?;
         let mut list = TopicPartitionList::new();
         for partition in share.partitions {
