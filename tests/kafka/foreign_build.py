@@ -97,6 +97,12 @@ def connect() -> list:
     return ["java", *options, "-cp", jars, "org.apache.kafka.connect.cli.ConnectDistributed"]
 
 
+def apache_kafka() -> list:
+    """The command that starts Java with the classes of Apache Kafka's server and tools."""
+    jars = install.jars(HERE / "apache/pom.xml", KAFKA)
+    return ["java", *install.JVM, "-Xmx512m", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-cp", jars]
+
+
 def kafka_exporter() -> str:
     """The command kafka_exporter, which must be on the PATH."""
     require("kafka_exporter", "--version")

@@ -1,34 +1,41 @@
 """Runs the test suites of librdkafka and rskafka, and compares the results with known-failures/.
 
-A test that fails and is not listed there runs a second time, alone, and that result counts.
-The variable TESTS selects the tests whose names start with one of its comma-separated values. The
-output of the latest run is kept in ~/.cache/quipu/kafka/logs.
+No test is retried. The variable TESTS selects the tests whose names start with one of its
+comma-separated values. The output of the latest run is kept in ~/.cache/quipu/kafka/logs.
 """
 
 import os
 import re
-import shlex
 import subprocess
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Callable, NamedTuple
 
 import install
 from cluster import Cluster
 from foreign_build import HERE, RSKAFKA_TESTS
+from node import Fixture
 
 # Most tests wait for timers, so more of them run concurrently than there are cores.
 CONCURRENT_TESTS = 6
 # Seconds after which a test program is killed. librdkafka's tests have shorter timeouts of their own.
 TIMEOUT = 1200
+# These tests start first. 0113 waits for timers for ten minutes, which is longer than all others need.
+LONGEST = ("0113", "0081", "0077", "0089")
+# 0033 deletes three topics through a consumer that creates missing topics every five seconds, and fails
+# if a topic is created again between two deletions. It starts last, when deletions are fastest.
+LAST = "0033"
 # 0081_admin stops at the first API that Quipu lacks, so its parts also run separately.
 ADMIN_PARTS = """
     CreateTopics DeleteTopics CreatePartitions AlterConfigs IncrementalAlterConfigs DescribeConfigs
     DeleteRecords ListConsumerGroups DescribeConsumerGroups DescribeTopics DescribeCluster DeleteGroups
     DeleteConsumerGroupOffsets ListOffsets AlterConsumerGroupOffsets ListConsumerGroupOffsets
 """.split()
+
+# Whether the test with this name is to run.
+Selection = Callable[[str], bool]
 
 
 class Result(NamedTuple):
@@ -46,35 +53,44 @@ def known_failures(suite: str) -> set[str]:
     return {name for name, _ in entries}
 
 
-def check(suite: str, names: list[str], run: Callable[[str], list[Result]]) -> None:
-    """Calls `run` for each name. Exactly the known failures must fail."""
-    known, selection = known_failures(suite), os.environ.get("TESTS", "")
+def named_tests() -> Selection | None:
+    """The selection in the variable TESTS, if it is set."""
+    prefixes = os.environ.get("TESTS")
+    return (lambda name: name.startswith(tuple(prefixes.split(",")))) if prefixes else None
 
-    def run_and_print(name: str) -> list[Result]:
-        results = run(name)
+
+def run_all(suite: str, keys: list[str], run: Callable[[str], list[Result]]) -> list[Result]:
+    """Calls `run` for each key, starting in their order, and prints the results."""
+    known = known_failures(suite.removeprefix("apache-"))
+
+    def run_and_print(key: str) -> list[Result]:
+        results = run(key)
         for test, state, message in results:
             print(f"      {state.lower():7} {test}{' (known)' if test in known else ''} {message:.300}", flush=True)
         return results
 
-    selected = [name for name in names if name.startswith(tuple(selection.split(",")))]
     pool = ThreadPoolExecutor(CONCURRENT_TESTS)
     try:
-        groups = dict(zip(selected, pool.map(run_and_print, selected)))
+        results = [result for group in pool.map(run_and_print, keys) for result in group]
     finally:
         pool.shutdown(wait=False, cancel_futures=True)
-    results = [result for group in groups.values() for result in group]
     # The parts of a test are counted separately.
     for label, is_part in ((suite, False), ("parts of its tests", True)):
         if counts := Counter(it.state for it in results if ("/" in it.name) == is_part):
             print(f"      {label}: " + ", ".join(f"{counts[it]} {it.lower()}" for it in ("PASSED", "FAILED", "SKIPPED")))
-    failed = {it.name for it in results if it.state == "FAILED"}
-    if selection:
-        known &= {it.name for it in results}
     assert results, "no test ran"
+    return results
+
+
+def assert_only_known_failures(suite: str, results: list[Result]) -> None:
+    """Exactly the known failures must fail."""
+    known, failed = known_failures(suite), {it.name for it in results if it.state == "FAILED"}
+    if named_tests():
+        known &= {it.name for it in results}
     assert failed == known, f"failed, not listed: {sorted(failed - known)}\nlisted, did not fail: {sorted(known - failed)}"
 
 
-def run_logged(cluster: Cluster, log: str, command: list, **environment: str) -> tuple[int, str]:
+def run_logged(cluster: Fixture, log: str, command: list, **environment: str) -> tuple[int, str]:
     """Runs a test program, and returns its exit code and its output without colors."""
     program = cluster.start(command, **environment)
     with suppress(subprocess.TimeoutExpired):
@@ -106,19 +122,30 @@ def librdkafka_tests(directory: Path) -> dict[str, list[str]]:
     return tests
 
 
-def prepare_librdkafka(cluster: Cluster) -> None:
+def prepare_librdkafka(cluster: Fixture) -> None:
     """Creates the tests' settings and the script with which they change topics."""
     (cluster.home / "test.conf").write_text(f"bootstrap.servers={cluster.servers}\ntest.timeout.multiplier=3\n")
     python = [*install.python(HERE / "python/requirements.txt"), HERE / "foreign_topics.py"]
-    script = cluster.home / "bin/kafka-topics.sh"
-    script.write_text(f'#!/bin/sh\nexec {shlex.join(map(str, python))} "$@"\n')
-    script.chmod(0o755)
+    cluster.add_script("kafka-topics.sh", python)
     # Like Kafka 4.0, Quipu lacks the old versions of requests and records.
     cluster.environment |= {"KAFKA_VERSION": "4.0.0", "KAFKA_PATH": str(cluster.home), "BROKERS": cluster.servers}
 
 
 def librdkafka_passes_its_own_tests(cluster: Cluster, directory: Path) -> None:
-    """Each test number gets its own process, because a timeout kills the process."""
+    def second() -> Cluster:
+        return librdkafka_cluster("kafka.create-topics=false")
+
+    results = run_librdkafka(cluster, second, directory, named_tests() or (lambda _: True), "librdkafka")
+    assert_only_known_failures("librdkafka", results)
+
+
+def run_librdkafka(
+    cluster: Fixture, second: Callable[[], Fixture], directory: Path, is_selected: Selection, label: str
+) -> list[Result]:
+    """`second` returns a cluster that does not create missing topics.
+
+    Each test number gets its own process, because a timeout kills the process.
+    """
     tests = librdkafka_tests(directory)
     tests |= {f"0081-default/{it}": [f"0081_admin/{it}"] for it in ADMIN_PARTS}
 
@@ -126,15 +153,18 @@ def librdkafka_passes_its_own_tests(cluster: Cluster, directory: Path) -> None:
         number, scenario, *part = re.split("[-/]", key)
         command = [directory / "build/tests/test-runner", "-L", "-p1", "-s", scenario]
         variables = {"TESTS": number} | {"SUBTESTS": f"do_test_{it}:" for it in part}
-        code, output = run_logged(clusters[scenario], f"librdkafka-{key}", command, **variables)
+        code, output = run_logged(clusters[scenario], f"{label}-{key}", command, **variables)
         return [librdkafka_result(name, code, output) for name in tests[key]]
 
-    with librdkafka_cluster("kafka.create-topics=false") as second:
-        clusters = {"default": cluster, "noautocreate": second}
+    keys = sorted((key for key, names in tests.items() if any(map(is_selected, names))), reverse=True)
+    keys.sort(key=lambda key: (not key.startswith(LONGEST), "/" in key, key.startswith(LAST)))
+    with ExitStack() as stack:
+        clusters = {"default": cluster}
+        if any("noautocreate" in key for key in keys):
+            clusters["noautocreate"] = stack.enter_context(second())
         for it in clusters.values():
             prepare_librdkafka(it)
-        # The longest tests have high numbers.
-        check("librdkafka", sorted(tests, reverse=True), run)
+        return run_all(label, keys, run)
 
 
 def librdkafka_result(name: str, code: int, output: str) -> Result:
@@ -154,6 +184,10 @@ def rskafka_cluster() -> Cluster:
 
 
 def rskafka_passes_its_own_tests(cluster: Cluster, directory: Path) -> None:
+    assert_only_known_failures("rskafka", run_rskafka(cluster, directory, named_tests() or (lambda _: True), "rskafka"))
+
+
+def run_rskafka(cluster: Fixture, directory: Path, is_selected: Selection, label: str) -> list[Result]:
     variables = {"TEST_INTEGRATION": "1", "TEST_BROKER_IMPL": "kafka", "KAFKA_CONNECT": cluster.servers}
     variables["LD_LIBRARY_PATH"] = str(directory / "lib")
     tests = [
@@ -168,7 +202,7 @@ def rskafka_passes_its_own_tests(cluster: Cluster, directory: Path) -> None:
             # Without TEST_JAVA_INTEROPT it does nothing and passes. The suites java-3 and java-4 cover that client.
             return [Result(name, "SKIPPED", "it would download Java's client without Maven")]
         command = [directory / file, "--exact", "--nocapture", test]
-        code, output = run_logged(cluster, f"rskafka-{name}", command, **variables)
+        code, output = run_logged(cluster, f"{label}-{name}", command, **variables)
         if code != 0:
             panic = re.search(r"panicked at (.*)\n(.*)", output)
             return [Result(name, "FAILED", " ".join(panic.groups()) if panic else f"exit code {code}")]
@@ -176,4 +210,4 @@ def rskafka_passes_its_own_tests(cluster: Cluster, directory: Path) -> None:
         skipped = re.search(r"[Ss]kipping .*", output)
         return [Result(name, "SKIPPED", skipped[0]) if skipped else Result(name, "PASSED")]
 
-    check("rskafka", tests, run)
+    return run_all(label, list(filter(is_selected, tests)), run)

@@ -2,6 +2,7 @@
 
 import json
 import os
+import shlex
 import signal
 import socket
 import struct
@@ -88,7 +89,7 @@ class Batch(NamedTuple):
 
 
 class Fixture:
-    """What `Node` and `Cluster` share: a temporary home directory, and the programs that run in it."""
+    """What all kinds of nodes share: a temporary home directory, and the programs that run in it."""
 
     # The Kafka address and the latest process of each node, by node id.
     brokers: dict[int, str]
@@ -144,9 +145,16 @@ class Fixture:
     def reserve_listeners(self) -> dict[str, str]:
         return {name: self.reserve_address() for name in ("client", "kafka", "metrics", "peer")}
 
+    def add_script(self, name: str, command: list) -> None:
+        """Puts a script on the PATH that runs the command with the script's arguments."""
+        script = self.home / "bin" / name
+        script.write_text(f'#!/bin/sh\nexec {shlex.join(map(str, command))} "$@"\n')
+        script.chmod(0o755)
+
     def start(self, command: list, stdin: str = "", **environment: str) -> Process:
-        self.programs.append(Process(command, self.home, self.environment | environment, stdin))
-        return self.programs[-1]
+        program = Process(command, self.home, self.environment | environment, stdin)
+        self.programs.append(program)
+        return program
 
     def run(self, command: list, stdin: str = "", **environment: str) -> list[str]:
         """Runs a program to its end, and returns the lines that it printed."""

@@ -7,10 +7,12 @@ Without arguments, most suites run. `quick` is the part that the merge gate runs
 own nodes, started from QUIPU_BIN or ~/.cache/quipu/target/debug/quipu. kcat and Debian's
 python3-confluent-kafka must be installed; the other clients are installed into ~/.cache/quipu/kafka.
 
-Three suites run only when they are named, and so not in `cargo xtask test --all`. `librdkafka` and
+Some suites run only when they are named, and so not in `cargo xtask test --all`. `librdkafka` and
 `rskafka` (together: `foreign`) are the tests of those projects, which take many minutes to build and
 run, and need CMake, zlib and OpenSSL; TESTS=0030,0081 selects some by the start of their names.
-`kafka-exporter` needs the program kafka_exporter on the PATH.
+`kafka-exporter` needs the program kafka_exporter on the PATH. `apache` runs the tests in
+known-failures/ against three nodes of Apache Kafka, and prints which of them pass there; for other
+tests, set TESTS and name `apache-librdkafka` or `apache-rskafka`.
 """
 
 import argparse
@@ -23,6 +25,7 @@ from typing import Callable, NamedTuple
 import clients
 import documents
 import failover
+import foreign_apache
 import foreign_build
 import foreign_suites
 import foreign_tools
@@ -98,11 +101,18 @@ SUITES = {
         foreign_build.librdkafka, [foreign_suites.librdkafka_passes_its_own_tests], foreign_suites.librdkafka_cluster
     ),
     "rskafka": Suite(foreign_build.rskafka, [foreign_suites.rskafka_passes_its_own_tests], foreign_suites.rskafka_cluster),
+    "apache-librdkafka": Suite(
+        foreign_build.librdkafka, [foreign_apache.librdkafka_reports_its_results], foreign_apache.ApacheKafka
+    ),
+    "apache-rskafka": Suite(
+        foreign_build.rskafka, [foreign_apache.rskafka_reports_its_results], foreign_apache.without_topic_creation
+    ),
 }
 # These suites run only when they are named.
-ON_REQUEST = ["librdkafka", "rskafka", "kafka-exporter"]
+ON_REQUEST = ["librdkafka", "rskafka", "kafka-exporter", "apache-librdkafka", "apache-rskafka"]
 ALIASES = {
     "foreign": ["librdkafka", "rskafka"],
+    "apache": [f"apache-{it}" for it in ("librdkafka", "rskafka") if foreign_suites.known_failures(it)],
     "quick": ["quick-kcat", "quick-python", "quick-cluster"],
     "java": ["java-3", "java-4"],
     "secure": [name for name in SUITES if name.startswith("secure-")],

@@ -1,0 +1,79 @@
+"""Runs the known failures, or the tests in TESTS, against three nodes of Apache Kafka.
+
+A test that also fails there does not show a defect of Quipu. The results are only printed, so these
+suites fail only if no test ran or a node exited.
+"""
+
+from pathlib import Path
+
+import foreign_build
+import foreign_suites
+from cluster import NODES
+from node import Fixture, Process, until
+
+CLUSTER_ID = "MkU3OEVBNTcwNTJENDM2Qg"
+NODE_LOGIN = (
+    'org.apache.kafka.common.security.plain.PlainLoginModule required username="node" password="node" user_node="node";'
+)
+
+
+class ApacheKafka(Fixture):
+    """Three nodes on free ports. Each is a broker and a controller."""
+
+    def __init__(self, create_topics: bool = True):
+        self.java = foreign_build.apache_kafka()
+        self.settings = {
+            "process.roles": "broker,controller",
+            "controller.listener.names": "CONTROLLER",
+            # The settings of librdkafka's scenarios.
+            "auto.create.topics.enable": str(create_topics).lower(),
+            "num.partitions": 4,
+            "default.replication.factor": 3,
+            # Some tests deny access to their own topics.
+            "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+            "allow.everyone.if.no.acl.found": "true",
+            # The controllers must elect a leader before they can read the ACLs, so they log in as a super user.
+            "super.users": "User:node",
+            "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CONTROLLER:SASL_PLAINTEXT",
+            "sasl.mechanism.controller.protocol": "PLAIN",
+            "listener.name.controller.sasl.enabled.mechanisms": "PLAIN",
+            "listener.name.controller.plain.sasl.jaas.config": NODE_LOGIN,
+            # With the default of 50, the first group and the first transaction wait long.
+            "offsets.topic.num.partitions": 3,
+            "transaction.state.log.num.partitions": 3,
+        }
+
+    def start_nodes(self) -> None:
+        self.brokers = {node: self.reserve_address() for node in NODES}
+        controllers = {node: self.reserve_address() for node in NODES}
+        for node in NODES:
+            settings = self.settings | {
+                "node.id": node,
+                "log.dirs": self.home / f"node-{node}",
+                "listeners": f"PLAINTEXT://{self.brokers[node]},CONTROLLER://{controllers[node]}",
+                "controller.quorum.voters": ",".join(f"{peer}@{it}" for peer, it in controllers.items()),
+            }
+            (self.home / f"{node}.properties").write_text("".join(f"{key}={it}\n" for key, it in settings.items()))
+            self.run([*self.java, "kafka.tools.StorageTool", "format", "-t", CLUSTER_ID, "-c", f"{node}.properties"])
+        server = [*self.java, "-Dorg.slf4j.simpleLogger.log.kafka.server.KafkaRaftServer=info", "kafka.Kafka"]
+        for node in NODES:
+            self.nodes[node] = Process([*server, f"{node}.properties"], self.home, self.environment)
+        for it in self.nodes.values():
+            until("Apache Kafka", lambda: it.assert_running() or "Kafka Server started" in it.read("err"))
+        self.add_script("kafka-acls.sh", [*self.java, "org.apache.kafka.tools.AclCommand"])
+
+
+def without_topic_creation() -> ApacheKafka:
+    return ApacheKafka(create_topics=False)
+
+
+def selection(suite: str) -> foreign_suites.Selection:
+    return foreign_suites.named_tests() or foreign_suites.known_failures(suite).__contains__
+
+
+def librdkafka_reports_its_results(cluster: ApacheKafka, directory: Path) -> None:
+    foreign_suites.run_librdkafka(cluster, without_topic_creation, directory, selection("librdkafka"), "apache-librdkafka")
+
+
+def rskafka_reports_its_results(cluster: ApacheKafka, directory: Path) -> None:
+    foreign_suites.run_rskafka(cluster, directory, selection("rskafka"), "apache-rskafka")
