@@ -159,6 +159,9 @@ impl Coordinator {
         let (group, shard) = self.coordinated(group)?;
         let offsets = checked(positions)?;
         self.check_topics(&offsets, deadline).await?;
+        if !fence {
+            self.wait_for_members((&shard, &group), deadline).await?;
+        }
         // A fenced member must not rejoin and read the old positions before the reset is applied.
         let _block = self.classic.block_joins((Leadership::of(&shard), &group), |classic| {
             if fence {
@@ -179,6 +182,7 @@ impl Coordinator {
             return Err(GroupError::Reserved { group: dead_letters::GROUP });
         }
         let (group, shard) = self.coordinated(group)?;
+        self.wait_for_members((&shard, &group), deadline).await?;
         let key = (Leadership::of(&shard), &group);
         let _block = self.classic.block_joins(key, |classic| check_empty(&group, classic))?;
         self.propose_group(&shard, &Command::Delete { group }, deadline).await.map(drop)

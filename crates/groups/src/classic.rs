@@ -11,6 +11,7 @@
 mod delete_offsets;
 mod offsets;
 mod table;
+mod takeover;
 mod view;
 
 use quipu_coordinator::{Group, GroupName, Refusal, classic};
@@ -26,6 +27,7 @@ pub use quipu_coordinator::classic::{
     SyncRequest, Synced,
 };
 pub(crate) use table::{Leadership, Table};
+pub(crate) use takeover::Takeovers;
 pub(crate) use view::ClassicView;
 
 /// Parses the id that a client received when it joined.
@@ -60,6 +62,16 @@ impl Coordinator {
         }
         let (group, shard) = self.coordinated_with_quorum(group)?;
         let (leadership, now) = (Leadership::of(&shard), self.node.clock.monotonic());
+        if let Some(instance) = &join.instance
+            && !matches!(join.identity, Identity::Known(_))
+        {
+            let image = self.node.image();
+            let partitions = |topic: &_| image.topic(topic).map_or(0, |it| it.partitions.len());
+            self.classic.update((leadership, &group), |group| {
+                group.rebalance_if_grown(now, instance, partitions);
+                Ok(())
+            })?;
+        }
         let is_native = || has_native_members(&shard, &group);
         self.classic.join((leadership, &group), now, join, is_native)?.await
     }

@@ -10,7 +10,7 @@ use quipu_node::{Node, calls};
 use quipu_shard::Shard;
 use quipu_types::{NodeId, ShardId};
 
-use crate::classic::Table;
+use crate::classic::{Table, Takeovers};
 use crate::patterns::Patterns;
 use crate::session::Sessions;
 use crate::worker::Inbox;
@@ -27,6 +27,7 @@ pub struct Coordinator {
     pub(crate) retention: Option<Duration>,
     pub(crate) sessions: Sessions,
     pub(crate) classic: Table,
+    pub(crate) takeovers: Takeovers,
     pub(crate) patterns: Patterns,
     live: Arc<LiveGroups>,
     inboxes: Mutex<BTreeMap<ShardId, Inbox>>,
@@ -43,6 +44,7 @@ impl Coordinator {
             retention,
             sessions: Sessions::default(),
             classic: Table::default(),
+            takeovers: Takeovers::default(),
             patterns: Patterns::default(),
             live: Arc::default(),
             inboxes: Mutex::default(),
@@ -92,6 +94,8 @@ impl Coordinator {
     pub(crate) fn coordinated(&self, group: &str) -> Result<(GroupName, Shard), GroupError> {
         let group = GroupName::new(group)?;
         let shard = self.node.image().coordinator_shard(group.as_str());
-        Ok((group, self.node.led_shard(shard.ok_or(GroupError::NotFormed)?)?))
+        let shard = self.node.led_shard(shard.ok_or(GroupError::NotFormed)?)?;
+        self.record_takeover(&shard);
+        Ok((group, shard))
     }
 }

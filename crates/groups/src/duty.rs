@@ -27,5 +27,6 @@ impl ShardDuty for Coordinator {
     fn stop(&self, shard: ShardId) {
         self.inboxes().remove(&shard);
         self.classic.close(shard);
+        self.takeovers.remove(shard);
     }
 }

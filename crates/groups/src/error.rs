@@ -111,6 +111,9 @@ pub enum GroupError {
         /// The topic.
         topic: TopicName,
     },
+    /// The request timed out before it was known whether the group has classic members.
+    #[error("the coordinator does not know yet whether Kafka clients use the group: retry")]
+    MembersUnknown,
     /// The command belongs to a format level that the cluster has not reached.
     #[error(
         "this requires format level {required}: upgrade all nodes, then run `quipu cluster upgrade \
@@ -212,7 +215,7 @@ impl OperationError for GroupError {
             Self::Unconfirmed(ReadIndexError::NoQuorum) => {
                 (ErrorCode::LeadershipLost, Effect::None, Retry::After(RETRY_SOON))
             }
-            Self::Unconfirmed(ReadIndexError::Deadline) => {
+            Self::MembersUnknown | Self::Unconfirmed(ReadIndexError::Deadline) => {
                 (ErrorCode::DeadlineExceeded, Effect::None, Retry::After(RETRY_SOON))
             }
             Self::Unconfirmed(ReadIndexError::Stopped) => {
@@ -248,6 +251,7 @@ impl OperationError for GroupError {
             | Self::Classic(_)
             | Self::Subscribed { .. }
             | Self::LevelRequired { .. }
+            | Self::MembersUnknown
             | Self::MemoryFull
             | Self::Control(_)
             | Self::Unconfirmed(_) => Vec::new(),

@@ -68,6 +68,7 @@ impl Keeper {
             }
             return;
         }
+        self.coordinator.record_takeover(&self.shard);
         let now = self.coordinator.node.clock.monotonic();
         let term = self.shard.group().status().borrow().term;
         let is_new = self

@@ -6,6 +6,7 @@ use std::time::Duration;
 use quipu_coordinator::{
     Command, CommittedOffset, Committer, GroupEpoch, NewOffset, Outcome, Refusal,
 };
+use quipu_node::Known;
 use quipu_runtime::Deadline;
 use quipu_types::{LeaderEpoch, Offset, PartitionId, limits};
 
@@ -117,8 +118,8 @@ impl Coordinator {
         let offsets = checked(&command.positions)?;
         // Members commit only partitions that they own, and those always belong to existing topics.
         if member.is_none() {
-            self.check_topics(&offsets, deadline).await?;
-            self.check_ends(&offsets, deadline).await?;
+            let known = self.check_topics(&offsets, deadline).await?;
+            self.check_ends(&offsets, &known, deadline).await?;
         }
         // Track the commit order only for a known member with a valid epoch. The state machine
         // rejects all other commits anyway. Tracking unknown members would create sessions without
@@ -167,18 +168,19 @@ impl Coordinator {
         }
     }
 
-    /// Rejects positions in partitions that do not exist, because they could never be used.
+    /// Rejects positions in partitions that do not exist, because they could never be used. Returns
+    /// the metadata that has the partitions.
     pub(crate) async fn check_topics(
         &self,
         offsets: &[(PartitionId, NewOffset)],
         deadline: Deadline,
-    ) -> Result<(), GroupError> {
+    ) -> Result<Known, GroupError> {
         let known =
             self.node.image_with_partitions(offsets.iter().map(|(id, _)| *id), deadline).await;
         for (partition, _) in offsets {
             known.route(partition.topic, partition.index)?;
         }
-        Ok(())
+        Ok(known)
     }
 
     /// Rejects positions above the end of their partition, because the group could not read from
@@ -187,19 +189,18 @@ impl Coordinator {
     async fn check_ends(
         &self,
         offsets: &[(PartitionId, NewOffset)],
+        known: &Known,
         deadline: Deadline,
     ) -> Result<(), GroupError> {
-        let known =
-            self.node.image_with_partitions(offsets.iter().map(|(id, _)| *id), deadline).await;
         let offsets = offsets.iter().map(|(id, new)| (*id, new.offset));
         let offsets: Vec<_> = offsets.filter(|(_, offset)| offset.get() > 0).collect();
         let asked = offsets.iter().map(|(id, offset)| (*id, Some(*offset))).collect();
         let deadline = deadline.earlier(Deadline::after(&self.node.clock, END_WAIT));
-        let found = reader_lags(&self.node, &known, asked, deadline).await;
+        let found = reader_lags(&self.node, known, asked, deadline).await;
         for (partition, offset) in offsets {
             // This replica may be behind, so only a confirmed end causes a rejection.
             if found.get(&partition).is_some_and(|it| offset > it.progress.high_watermark())
-                && let Some(end) = confirmed_end(&self.node, &known, partition, deadline).await
+                && let Some(end) = confirmed_end(&self.node, known, partition, deadline).await
                 && offset > end
             {
                 let reason = format!("offset {offset} is above the end of the partition, {end}");

@@ -1,5 +1,6 @@
 //! A Kafka consumer whose requests a test sends one by one.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -50,7 +51,11 @@ pub(super) struct Consumer {
 impl Consumer {
     /// A client that is not a member yet.
     pub(super) async fn connect(node: &DevNode) -> Result<Self> {
-        let connection = KafkaConnection::connect(node.kafka_address()).await?;
+        Self::connect_to(node.kafka_address()).await
+    }
+
+    pub(super) async fn connect_to(address: SocketAddr) -> Result<Self> {
+        let connection = KafkaConnection::connect(address).await?;
         Ok(Self { connection, id: String::new(), instance: None, generation: -1 })
     }
 

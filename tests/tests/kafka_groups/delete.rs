@@ -1,9 +1,13 @@
 //! DeleteGroups and OffsetDelete.
 
+use std::time::{Duration, Instant};
+
 use anyhow::{Result, ensure};
 use quipu_client::NewTopic;
 use quipu_kafka_wire::KafkaError;
 use quipu_kafka_wire::api::*;
+use quipu_runtime::free_ports;
+use quipu_testkit::{Cluster, ClusterOptions, until};
 
 use super::consumer::{Consumer, GROUP, TOPIC, WAIT, join_request, node};
 
@@ -41,6 +45,43 @@ async fn groups_and_positions_are_deleted_only_while_no_member_uses_them() -> Re
     ensure!(tool.position(TOPIC).await?.0 == -1);
     ensure!(delete_groups(&mut tool, &[GROUP]).await? == [0]);
     ensure!(tool.describe().await?.group_state == "Dead");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_new_coordinator_does_not_delete_a_group_whose_members_have_yet_to_rejoin() -> Result<()>
+{
+    const REJOIN_TIME: Duration = Duration::from_secs(8);
+    let mut cluster = Cluster::prepare(ClusterOptions { nodes: 1, ..ClusterOptions::default() })?;
+    let port = free_ports(1)?[0];
+    cluster.node(1).set_flag(&format!("listeners.kafka={port}"));
+    cluster.node(1).set_flag("kafka.group-initial-delay=0s");
+    cluster.start_all()?;
+    cluster.wait_healthy().await?;
+    cluster.client().await?.admin().create_topic(NewTopic::new(TOPIC).partitions(1)).await?;
+    until("a position to be stored", WAIT, async || {
+        ensure!(Consumer::connect_to(port).await?.commit(0).await? == KafkaError::None);
+        Ok(())
+    })
+    .await?;
+
+    cluster.kill_all()?;
+    let restarted = Instant::now();
+    cluster.start_all()?;
+    cluster.wait_healthy().await?;
+    let mut tool = until("the coordinator", WAIT, async || {
+        let mut tool = Consumer::connect_to(port).await?;
+        ensure!(tool.describe().await?.group_state == "Empty");
+        Ok(tool)
+    })
+    .await?;
+    let (deleted, joined) = tokio::join!(delete_groups(&mut tool, &[GROUP]), async {
+        Consumer::connect_to(port).await?.join(join_request()).await
+    });
+    let (deleted, joined) = (deleted?, joined?);
+    // On a very slow machine, the member is too late.
+    ensure!(deleted == [68] || restarted.elapsed() >= REJOIN_TIME, "{deleted:?} {joined:?}");
+    cluster.end();
     Ok(())
 }
 

@@ -158,6 +158,12 @@ impl Group {
         self.members.len()
     }
 
+    /// Whether the sessions of all members have ended, so that [`Self::expire`] would remove them.
+    #[must_use]
+    pub fn is_expired(&self, now: Duration) -> bool {
+        self.members.values().all(|member| member.silent(now) >= member.session_timeout)
+    }
+
     /// The topics that the members subscribe to. `None` unless all members are consumers.
     #[must_use]
     pub fn subscribed_topics(&self) -> Option<BTreeSet<TopicName>> {

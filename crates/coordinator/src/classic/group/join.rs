@@ -1,12 +1,14 @@
 //! The first step of a rebalance: members join, and the group starts a generation.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quipu_types::limits;
+use quipu_types::{TopicName, limits};
 
 use super::{Group, rejected};
 use crate::MemberId;
+use crate::classic::consumer;
 use crate::classic::description::Phase;
 use crate::classic::member::{FIXED_BYTES, Member, Status};
 use crate::classic::rejection::Rejection;
@@ -36,11 +38,13 @@ impl Group {
         self.protocol_type = protocol_type;
         if let Some(previous) = previous.as_ref().filter(|_| previous_id != id) {
             self.fence_replaced((&id, &previous_id), previous.status);
+            let change = format!("member {id} replaced member {previous_id}");
             if is_same_type && self.keeps_assignment(&id, previous) {
+                (self.last_change, self.changed_at) = (change, now);
                 self.resume(request, (&id, previous_id), can_skip);
             } else {
                 self.set_status(&id, Status::Joining(request));
-                self.rebalance(now, format!("member {id} replaced member {previous_id}"));
+                self.rebalance(now, change);
             }
             return Ok(());
         }
@@ -70,6 +74,38 @@ impl Group {
             }
         }
         Ok(())
+    }
+
+    /// Starts a rebalance if `instance` leads a stable group of consumers, and an assigned topic has
+    /// partitions above the assigned ones. The caller does this before a restarted static member
+    /// joins, because a leader notices only the partitions that are added while it runs.
+    pub fn rebalance_if_grown(
+        &mut self,
+        now: Duration,
+        instance: &str,
+        partition_count: impl Fn(&TopicName) -> usize,
+    ) {
+        if self.phase != Phase::Stable
+            || self.protocol_type != consumer::PROTOCOL_TYPE
+            || self.instances.get(instance) != self.leader.as_ref()
+        {
+            return;
+        }
+        let mut assigned = BTreeMap::<TopicName, usize>::new();
+        for member in self.members.values() {
+            let partitions = consumer::assigned_partitions(&member.assignment);
+            for (topic, indexes) in partitions.unwrap_or_default() {
+                let Some(last) = indexes.iter().map(|index| index.get()).max() else { continue };
+                let highest = assigned.entry(topic).or_default();
+                *highest = usize::try_from(last).unwrap_or(usize::MAX).max(*highest);
+            }
+        }
+        let is_grown = |(topic, highest): &(TopicName, usize)| {
+            partition_count(topic).saturating_sub(1) > *highest
+        };
+        if let Some((topic, _)) = assigned.into_iter().find(is_grown) {
+            self.rebalance(now, format!("topic {topic} has more partitions"));
+        }
     }
 
     /// Checks that the sender may be a member, and returns its new and its previous id. They differ

@@ -1,6 +1,6 @@
 //! Members with an instance id.
 
-use quipu_types::{TopicName, limits};
+use quipu_types::{PartitionIndex, TopicName, limits};
 
 use super::*;
 
@@ -41,6 +41,7 @@ fn a_restarted_member_gets_its_assignment_without_a_rebalance() {
     it.heartbeat("a", 2).unwrap();
     let restarted = Join { protocols: protocols(&["range"], "none"), ..started("b2") };
     assert_eq!(it.join(restarted).unwrap(), "b Replaced; b2 joined 2 range, leader a []");
+    assert_eq!(it.group.describe(it.now).last_change, "member b2 replaced member b");
     assert_eq!(it.wait(1), "", "the deadline of the last rebalance does not apply");
     assert_eq!(it.sync("b2", 2, &[]).unwrap(), "b2 synced [1]");
     assert_eq!((it.state(), it.group.bytes()), ((Phase::Stable, 2), it.bytes_max));
@@ -56,6 +57,34 @@ fn a_restarted_leader_does_not_assign_and_remains_the_leader() {
     assert_eq!(it.sync("a3", 2, &[("a3", "9")]).unwrap(), "a3 synced [0]");
     assert_eq!(it.join(rejoined("a3")).unwrap(), "");
     assert!(it.join(rejoined("b")).unwrap().starts_with("a3 joined 3 range, leader a3 [a3 b];"));
+}
+
+#[test]
+fn a_restarted_leader_assigns_the_partitions_that_were_added_while_it_was_down() {
+    let owner = |member, index| {
+        let partitions = [(TopicName::new("x").unwrap(), vec![PartitionIndex::new(index)])];
+        (id(member), consumer::assignment(&partitions.into()))
+    };
+    let mut it = completing();
+    let assignments = vec![owner("a", 1), owner("b", 0)];
+    it.send_sync(SyncRequest { assignments, ..sync_request("a", 2, &[]) }).unwrap();
+    for (instance, count, phase) in
+        [("A", 2, Phase::Stable), ("B", 3, Phase::Stable), ("A", 3, Phase::Preparing)]
+    {
+        it.group.rebalance_if_grown(it.now, instance, |_| count);
+        assert_eq!(it.state(), (phase, 2), "{instance} {count}");
+    }
+    assert_eq!(it.join(started("a2")).unwrap(), "a Replaced");
+    assert!(it.join(rejoined("b")).unwrap().starts_with("a2 joined 3 range, leader a2 [a2 b];"));
+}
+
+#[test]
+fn a_group_is_expired_from_the_moment_when_its_last_session_ends() {
+    let mut it = stable();
+    it.now += SESSION / 2;
+    it.heartbeat("b", 2).unwrap();
+    assert!(!it.group.is_expired(it.now + SESSION / 2));
+    assert!(it.group.is_expired(it.now + SESSION));
 }
 
 #[test]

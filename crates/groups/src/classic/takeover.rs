@@ -1,0 +1,136 @@
+//! Delays operations that need an empty group while it is unknown whether the group is empty.
+//!
+//! A new coordinator does not know the classic members of a group until they rejoin. Such an
+//! operation waits instead of failing, because librdkafka's admin client does not retry it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use quipu_coordinator::{Group, GroupName};
+use quipu_runtime::Deadline;
+use quipu_shard::Shard;
+use quipu_types::{ShardId, Term};
+
+use super::{Leadership, has_native_members};
+use crate::{Coordinator, GroupError};
+
+/// The time that members get to rejoin. It covers two heartbeats at the clients' default interval
+/// of 3 s, and is below the default timeout of a request, 10 s.
+const REJOIN_TIME: Duration = Duration::from_secs(8);
+/// Interval between the checks of a waiting operation.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// For each shard, the groups that this node found when it last became the leader.
+#[derive(Debug, Default)]
+pub(crate) struct Takeovers(Mutex<BTreeMap<ShardId, Takeover>>);
+
+#[derive(Debug)]
+struct Takeover {
+    term: Term,
+    /// The end of [`REJOIN_TIME`], on the monotonic clock.
+    end: Duration,
+    /// The groups that may have had classic members.
+    groups: BTreeSet<GroupName>,
+}
+
+impl Takeovers {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<ShardId, Takeover>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Calls `groups` and starts the time to rejoin, unless that was already done for this term.
+    fn record(
+        &self,
+        (shard, term): (ShardId, Term),
+        now: Duration,
+        groups: impl FnOnce() -> BTreeSet<GroupName>,
+    ) {
+        let mut all = self.lock();
+        if all.get(&shard).is_none_or(|last| last.term < term) {
+            all.insert(shard, Takeover { term, end: now + REJOIN_TIME, groups: groups() });
+        }
+    }
+
+    /// Whether members of an earlier coordinator may still rejoin a group.
+    fn expects_members(&self, shard: ShardId, group: &GroupName, now: Duration) -> bool {
+        self.lock().get(&shard).is_some_and(|it| now < it.end && it.groups.contains(group))
+    }
+
+    /// Removes the state of a shard that this node no longer hosts.
+    pub(crate) fn remove(&self, shard: ShardId) {
+        self.lock().remove(&shard);
+    }
+}
+
+impl Coordinator {
+    /// Records that this node serves a shard. The caller does this before it changes a group, so
+    /// that a group that is created in this term causes no wait.
+    pub(crate) fn record_takeover(&self, shard: &Shard) {
+        let Some(leadership) = shard.group().leadership() else { return };
+        self.takeovers.record((shard.id(), leadership.term()), self.node.clock.monotonic(), || {
+            shard.groups().read(|groups| {
+                let names = groups.names();
+                names
+                    .filter(|name| groups.group(name).is_some_and(may_be_classic))
+                    .cloned()
+                    .collect()
+            })
+        });
+    }
+
+    /// Waits until it is known whether a group has classic members: they have rejoined after a
+    /// change of the coordinator or have had the time to, and not all of them are about to expire.
+    ///
+    /// Expiry is left to the keeper, which detects whether this node was able to receive heartbeats.
+    pub(crate) async fn wait_for_members(
+        &self,
+        (shard, group): (&Shard, &GroupName),
+        deadline: Deadline,
+    ) -> Result<(), GroupError> {
+        loop {
+            self.record_takeover(&self.node.led_shard(shard.id())?);
+            let now = self.node.clock.monotonic();
+            let is_expired =
+                self.classic.read((Leadership::of(shard), group), |it| it.is_expired(now));
+            let is_unknown = is_expired.unwrap_or_else(|| {
+                self.takeovers.expects_members(shard.id(), group, now)
+                    && !self.node.image().kafka.is_empty()
+                    && !has_native_members(shard, group)
+            });
+            if !is_unknown {
+                return Ok(());
+            }
+            if deadline.is_past(&self.node.clock) {
+                return Err(GroupError::MembersUnknown);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// Whether a group's replicated state could be that of a classic group. The commits of Kafka clients
+/// have no leader epoch.
+fn may_be_classic(group: &Group) -> bool {
+    group.members().next().is_none() && group.offsets().any(|(_, it)| it.leader_epoch.get() < 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn members_are_expected_for_a_limited_time_and_only_in_groups_of_an_earlier_term() {
+        let (takeovers, shard) = (Takeovers::default(), ShardId::new(1));
+        let [old, new] = ["old", "new"].map(|name| GroupName::new(name).unwrap());
+        let both = || BTreeSet::from([old.clone(), new.clone()]);
+        takeovers.record((shard, Term::new(5)), Duration::ZERO, || BTreeSet::from([old.clone()]));
+        takeovers.record((shard, Term::new(5)), REJOIN_TIME / 2, both);
+        assert!(takeovers.expects_members(shard, &old, REJOIN_TIME / 2));
+        assert!(!takeovers.expects_members(shard, &new, REJOIN_TIME / 2));
+        assert!(!takeovers.expects_members(shard, &old, REJOIN_TIME));
+
+        takeovers.record((shard, Term::new(6)), REJOIN_TIME, both);
+        assert!(takeovers.expects_members(shard, &new, REJOIN_TIME));
+    }
+}
