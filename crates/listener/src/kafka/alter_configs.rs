@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use futures::{StreamExt, stream};
 use quipu_broker::topics::{AlterTopic, TopicRecord};
 use quipu_kafka_wire::KafkaError;
 use quipu_kafka_wire::api::{
@@ -13,10 +12,10 @@ use quipu_kafka_wire::api::{
 use quipu_runtime::Deadline;
 use quipu_types::ErrorCode;
 
-use super::call::{Call, Failure, repeated};
+use super::call::{Call, Failure, in_order, repeated};
 use super::config_map::{self, Operation};
 use super::describe_configs::{NODE, TOPIC};
-use super::topics::{CONCURRENT_CHANGES_MAX, LISTED_TWICE, check_deadline};
+use super::topics::{LISTED_TWICE, check_deadline};
 
 /// What applies to all resources of a request.
 #[derive(Clone, Copy)]
@@ -63,8 +62,7 @@ async fn alter_all(
     // Appending and subtracting start from the current value.
     call.caller.refresh_metadata(deadline).await;
     let topics = look_up(call, &resources, deadline).await;
-    let results = stream::iter(resources.into_iter().zip(topics));
-    let results = results.map(|(resource, topic)| async move {
+    let results = resources.into_iter().zip(topics).map(|(resource, topic)| async move {
         let altered = match topic {
             Ok(topic) => alter(call, &topic, &resource.configs, options, deadline).await,
             Err(failure) => Err(failure),
@@ -76,7 +74,7 @@ async fn alter_all(
         let IncrementalAlterConfigsResource { resource_type, resource_name, .. } = resource;
         AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name }
     });
-    results.buffered(CONCURRENT_CHANGES_MAX).collect().await
+    in_order(results).await
 }
 
 /// The topic that each resource names.

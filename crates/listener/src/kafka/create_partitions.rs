@@ -1,6 +1,5 @@
 //! CreatePartitions: raises the partition count of topics.
 
-use futures::{StreamExt, stream};
 use quipu_broker::topics::AddPartitions;
 use quipu_kafka_wire::KafkaError;
 use quipu_kafka_wire::api::{
@@ -10,8 +9,8 @@ use quipu_kafka_wire::api::{
 use quipu_runtime::Deadline;
 use quipu_types::ErrorCode;
 
-use super::call::{Call, Failure, repeated};
-use super::topics::{CONCURRENT_CHANGES_MAX, LISTED_TWICE, check_deadline};
+use super::call::{Call, Failure, in_order, repeated};
+use super::topics::{LISTED_TWICE, check_deadline};
 
 /// Handles a request. The response lists each topic, in request order.
 pub(super) async fn handle(
@@ -22,7 +21,7 @@ pub(super) async fn handle(
     let deadline = call.deadline(timeout_ms);
     call.caller.refresh_metadata(deadline).await;
     let twice = &repeated(topics.iter().map(|topic| topic.name.clone()));
-    let results = stream::iter(topics).map(|topic| async move {
+    let results = topics.into_iter().map(|topic| async move {
         let added = if twice.contains(&topic.name) {
             Err(call.reject(ErrorCode::Malformed, LISTED_TWICE))
         } else {
@@ -34,7 +33,7 @@ pub(super) async fn handle(
         };
         CreatePartitionsTopicResult { name: topic.name, error_code, error_message }
     });
-    let results = results.buffered(CONCURRENT_CHANGES_MAX).collect().await;
+    let results = in_order(results).await;
     CreatePartitionsResponse { results, ..Default::default() }
 }
 

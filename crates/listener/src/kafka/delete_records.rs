@@ -1,6 +1,5 @@
 //! DeleteRecords: advances the log start of partitions that this node leads.
 
-use futures::{StreamExt, stream};
 use quipu_broker::delete_records::DeleteRecordsTarget;
 use quipu_broker::list_offsets::{OffsetQuery, OffsetSpec};
 use quipu_kafka_wire::KafkaError;
@@ -11,8 +10,8 @@ use quipu_kafka_wire::api::{
 use quipu_runtime::Deadline;
 use quipu_types::{Offset, TopicId};
 
-use super::call::{Call, partition_index, wire_offset};
-use super::topics::{CONCURRENT_CHANGES_MAX, check_deadline};
+use super::call::{Call, in_order, partition_index, wire_offset};
+use super::topics::check_deadline;
 
 /// The offset that stands for the high watermark.
 const HIGH_WATERMARK: i64 = -1;
@@ -41,11 +40,11 @@ pub(super) async fn handle(
             }));
         }
     }
-    let results = stream::iter(deletions).map(|deletion| async move {
+    let results = deletions.into_iter().map(|deletion| async move {
         let (id, target) = deletion?;
         delete(call, id, &target, deadline).await
     });
-    let results: Vec<_> = results.buffered(CONCURRENT_CHANGES_MAX).collect().await;
+    let results = in_order(results).await;
     let mut results = results.into_iter();
     let topics = request.topics.into_iter().map(|topic| {
         let partitions = topic.partitions.iter().zip(&mut results);

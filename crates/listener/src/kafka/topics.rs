@@ -1,6 +1,5 @@
 //! CreateTopics and DeleteTopics.
 
-use futures::{StreamExt, stream};
 use quipu_broker::cluster::{TopicFilter, TopicMissing};
 use quipu_broker::topics::{CreateTopic, TopicDescription};
 use quipu_kafka_wire::api::{
@@ -11,11 +10,8 @@ use quipu_kafka_wire::api::{
 use quipu_runtime::Deadline;
 use quipu_types::{ErrorCode, TopicId};
 
-use super::call::{Call, Failure, repeated};
+use super::call::{Call, Failure, in_order, repeated};
 use super::config_map;
-
-/// The number of topics or partitions of one request that are changed concurrently.
-pub(super) const CONCURRENT_CHANGES_MAX: usize = 16;
 
 pub(super) const LISTED_TWICE: &str = "the request lists this topic more than once";
 
@@ -32,7 +28,7 @@ pub(super) async fn create(call: &Call<'_>, request: CreateTopicsRequest) -> Cre
         };
         creations.push((topic.name.clone(), new));
     }
-    let results = stream::iter(creations).map(|(name, new)| async move {
+    let results = creations.into_iter().map(|(name, new)| async move {
         match create_one(call, new, deadline).await {
             Ok(topic) => created(&topic),
             Err(Failure { code, message }) => CreatableTopicResult {
@@ -43,7 +39,7 @@ pub(super) async fn create(call: &Call<'_>, request: CreateTopicsRequest) -> Cre
             },
         }
     });
-    let topics = results.buffered(CONCURRENT_CHANGES_MAX).collect().await;
+    let topics = in_order(results).await;
     CreateTopicsResponse { topics, ..Default::default() }
 }
 
@@ -128,7 +124,7 @@ pub(super) async fn delete(call: &Call<'_>, request: DeleteTopicsRequest) -> Del
     let mut topics = request.topics;
     topics.extend(request.topic_names.into_iter().map(by_name));
     let twice = &repeated(topics.iter().map(|topic| (topic.name.clone(), topic.topic_id)));
-    let results = stream::iter(topics).map(|DeleteTopicState { name, topic_id }| async move {
+    let results = topics.into_iter().map(|DeleteTopicState { name, topic_id }| async move {
         let deleted = if twice.contains(&(name.clone(), topic_id)) {
             Err(call.reject(ErrorCode::Malformed, LISTED_TWICE))
         } else {
@@ -146,7 +142,7 @@ pub(super) async fn delete(call: &Call<'_>, request: DeleteTopicsRequest) -> Del
             },
         }
     });
-    let responses = results.buffered(CONCURRENT_CHANGES_MAX).collect().await;
+    let responses = in_order(results).await;
     DeleteTopicsResponse { responses, ..Default::default() }
 }
 
