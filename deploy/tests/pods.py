@@ -175,7 +175,9 @@ class Pod:
             hook = self.container.get("lifecycle", {}).get("preStop", {}).get("exec")
             if hook:
                 done = self.box.run(hook["command"], self.env, grace)
-                ensure(done.returncode == 0, f"{self.name}: preStop: {done.stderr}")
+                # A removed node exits on its own, so the hook may find no node to drain.
+                is_removed = "was removed from the cluster" in self.log.read_text()
+                ensure(done.returncode == 0 or is_removed, f"{self.name}: preStop: {done.stderr}")
             self.kube.does(f"SIGTERM to pod {self.ordinal}")
             in_time = container.stop(self.process, grace)
             ensure(in_time, f"{self.name} did not stop within {grace} s")

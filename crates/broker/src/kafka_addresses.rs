@@ -1,7 +1,6 @@
 //! Which nodes Kafka clients can reach, and at which addresses.
 
 use quipu_metadata::{Image, KafkaAddresses};
-use quipu_shard::Shard;
 use quipu_types::{FormatLevel, NodeId};
 
 use crate::{Broker, NodeWarning};
@@ -19,14 +18,6 @@ impl Broker {
     pub fn is_isolated(&self) -> bool {
         let nodes = &self.image().nodes;
         2 * nodes.keys().filter(|node| self.node.consensus.is_alive(**node)).count() <= nodes.len()
-    }
-
-    /// Whether this node is being decommissioned, or has been, and leads no shard. A removed node
-    /// that still runs receives no more metadata, so it does not learn that it was removed.
-    #[must_use]
-    pub fn has_left(&self) -> bool {
-        self.image().nodes.get(&self.node()).is_none_or(|own| !own.state.may_host())
-            && !self.node.shards.all().iter().any(Shard::is_ready_leader)
     }
 
     /// The `host:port` of each node that has published one for a listener.

@@ -3,6 +3,7 @@
 mod kafka;
 mod layout;
 mod process;
+mod removed;
 mod rolling;
 
 use std::path::Path;
@@ -68,12 +69,13 @@ fn up(
         }
         None => Layout::create(dir, nodes, port, is_secure, set)?,
     };
-    for node in layout.nodes.iter().filter(|node| process::find(node).is_none()) {
+    connect::block_on(removed::record(&layout))?;
+    for node in layout.members().filter(|node| process::find(node).is_none()) {
         process::start(node)?;
     }
     context::remember(&layout.context_name(), layout.context())?;
     wait_ready(&layout)?;
-    layout.nodes.iter().for_each(show);
+    layout.members().for_each(show);
     if layout.is_secure {
         output::note(&format!(
             "TLS and logins are required; the CA and the certificates are in {}",
@@ -105,7 +107,7 @@ fn show(node: &Node) {
 }
 
 fn show_kafka(layout: &Layout) {
-    let servers = layout.nodes.iter().filter_map(kafka::address).collect::<Vec<_>>().join(",");
+    let servers = layout.members().filter_map(kafka::address).collect::<Vec<_>>().join(",");
     if servers.is_empty() {
         return;
     }
@@ -157,12 +159,14 @@ fn ensure_same_port(layout: &Layout, port: Option<u16>, dir: &Path) -> anyhow::R
 /// a process has exited.
 fn wait_ready(layout: &Layout) -> anyhow::Result<()> {
     let begun = now();
-    let nodes: Vec<u64> = layout.nodes.iter().map(|node| node.id).collect();
+    let nodes: Vec<u64> = layout.members().map(|node| node.id).collect();
     let mut last = "no response yet".to_owned();
     while begun.elapsed() < READY_WAIT {
-        for node in &layout.nodes {
+        for node in layout.members().filter(|node| process::find(node).is_none()) {
+            // A removed node exits on its own.
+            connect::block_on(removed::record(layout))?;
             ensure!(
-                process::find(node).is_some(),
+                node.is_removed(),
                 "node {} exited; the end of {}:\n{}",
                 node.id,
                 node.log().display(),
@@ -170,7 +174,7 @@ fn wait_ready(layout: &Layout) -> anyhow::Result<()> {
             );
         }
         match connect::block_on(connect::healthy(&layout.context().target(), &nodes)) {
-            Ok(()) => match layout.nodes.iter().find(|node| kafka::is_pending(node)) {
+            Ok(()) => match layout.members().find(|node| kafka::is_pending(node)) {
                 None => return Ok(()),
                 Some(node) => last = format!("node {} is still starting", node.id),
             },
@@ -183,6 +187,9 @@ fn wait_ready(layout: &Layout) -> anyhow::Result<()> {
 
 fn down(dir: &Path, purge: bool) -> anyhow::Result<()> {
     let layout = existing(dir)?;
+    if !purge {
+        connect::block_on(removed::record(&layout))?;
+    }
     for node in layout.nodes.iter().filter(|node| process::find(node).is_some()) {
         process::terminate(node)?;
     }
@@ -210,7 +217,8 @@ fn status(global: &Global, dir: &Path) -> anyhow::Result<()> {
         .iter()
         .map(|node| {
             let pid = process::find(node);
-            (node, pid, pid.map_or("stopped", process::state))
+            let absent = if node.is_removed() { "removed" } else { "stopped" };
+            (node, pid, pid.map_or(absent, process::state))
         })
         .collect();
     if global.output == Format::Json {
@@ -250,9 +258,8 @@ fn one(args: &LocalNode, act: fn(&Node) -> anyhow::Result<()>) -> anyhow::Result
 fn start(args: &LocalNode) -> anyhow::Result<()> {
     one(args, process::start)?;
     let layout = existing(&args.dir)?;
-    let is_running =
-        |node: &&Node| process::find(node).is_some_and(|pid| process::state(pid) == "running");
-    match layout.nodes.iter().find(|node| !is_running(node)) {
+    let away = layout.members().find(|node| !process::is_running(node));
+    match away {
         None => wait_ready(&layout),
         Some(away) => {
             output::note(&format!(

@@ -92,8 +92,8 @@ pub(crate) fn table(
     Ok(())
 }
 
-/// Prints a human-readable message to stderr.
-#[expect(clippy::print_stderr, reason = "the only place that prints messages to the terminal")]
+/// Prints a human-readable message to stderr. A failed write is ignored: it cannot be reported, and
+/// must not interrupt the command or change its exit code.
 pub(crate) fn note(text: &str) {
-    eprintln!("{text}");
+    let _ = writeln!(std::io::stderr().lock(), "{text}");
 }

@@ -30,7 +30,7 @@ pub(crate) async fn for_moves(admin: &Admin) -> anyhow::Result<()> {
 }
 
 /// Waits until a node is removed. Queries the nodes in `others` round-robin, because the removed
-/// node itself is not notified of its removal.
+/// node itself may never report its removal, and exits.
 pub(crate) async fn for_removal(admin: &Admin, node: u64, others: &[NodeId]) -> anyhow::Result<()> {
     let mut turns = others.iter().cycle();
     let ask = || {

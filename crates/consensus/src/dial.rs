@@ -115,7 +115,7 @@ async fn connection(peers: &Arc<Peers>, peer: &Arc<Peer>) -> End {
                 // The peer restarted, and this connection belongs to its previous process.
                 break;
             }
-            if peers.policy().is_expelled(peer.node()) {
+            if peers.policy().is_shut_out(peer.node()) {
                 break;
             }
             peers.traffic().received.increment(frame_bytes(&frame));

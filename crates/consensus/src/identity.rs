@@ -104,8 +104,9 @@ pub trait HelloPolicy: Send + Sync + 'static {
     /// A [`Rejection`], whose message is shown to the operator of the sending node.
     fn check(&self, own: &PeerIdentity, hello: &Hello) -> Result<(), Rejection>;
 
-    /// Whether an operator has expelled a node. The open connections to such a node are closed.
-    fn is_expelled(&self, node: NodeId) -> bool {
+    /// Whether a node was removed or expelled. The open connections to such a node are closed, and
+    /// it learns the reason from the rejection of its next hello.
+    fn is_shut_out(&self, node: NodeId) -> bool {
         let _ = node;
         false
     }

@@ -122,8 +122,8 @@ impl HelloPolicy for Admission {
         self.check_incarnation(&hello.sender)
     }
 
-    fn is_expelled(&self, node: NodeId) -> bool {
-        self.images.image().expelled.contains(&node)
+    fn is_shut_out(&self, node: NodeId) -> bool {
+        self.images.image().is_shut_out(node)
     }
 
     fn is_registered(&self, sender: &PeerIdentity) -> bool {
@@ -226,6 +226,16 @@ mod tests {
                 "{refused}"
             );
         }
+    }
+
+    #[test]
+    fn a_removed_node_loses_its_connections_and_is_told_why() {
+        let mut image = image();
+        image.removed.insert(NodeId::new(2), directory(2));
+        let admission = admission(image);
+        assert!(admission.is_shut_out(NodeId::new(2)) && !admission.is_shut_out(NodeId::new(3)));
+        let refused = send_hello(&admission, cluster(), 2, 2, 1).unwrap_err();
+        assert!(refused.contains(quipu_types::marker::rejection::REMOVED), "{refused}");
     }
 
     #[test]

@@ -31,7 +31,7 @@ use std::time::Duration;
 use quipu_consensus::{Consensus, InitializeError, OpenRaftGroupError, PeerStatus, RaftGroup};
 use quipu_journal::RaftGroupJournal;
 use quipu_runtime::{Clock, Deadline, OnExit, TaskGroup};
-use quipu_types::marker::rejection::{DUPLICATE_NODE, TRY_AGAIN};
+use quipu_types::marker::rejection::{DUPLICATE_NODE, REMOVED, TRY_AGAIN};
 use quipu_types::{ClusterId, NodeId, ReplicaId, ShardId};
 
 use crate::admission::Admission;
@@ -301,6 +301,8 @@ impl Node {
             return Err(BootstrapError::Duplicate { why: why.clone() });
         }
         let permanent_rejections = rejections.iter().filter(|(node, _)| is_permanent(node)).count();
+        let is_removed = rejections.iter().all(|(_, why)| why.contains(REMOVED));
+        let stage = if is_removed { NodeStage::Removed } else { stage };
         match rejections.into_iter().next() {
             Some((node, why)) if stage.must_stop(permanent_rejections, others.len()) => {
                 Err(BootstrapError::RejectedByPeer { node, why })
@@ -331,13 +333,16 @@ enum NodeStage {
     /// The node is serving. It stops only if the peers that reject it are a majority of the whole
     /// cluster. The size of the cluster includes this node.
     Serving,
+    /// The peers report that the node was removed, so it no longer counts as part of the cluster.
+    /// It receives no more metadata, and must not serve clients with outdated users and rules.
+    Removed,
 }
 
 impl NodeStage {
     /// Whether `rejections` out of `others` peers are enough to stop this node.
     const fn must_stop(self, rejections: usize, others: usize) -> bool {
         let all = match self {
-            Self::Starting => others,
+            Self::Starting | Self::Removed => others,
             Self::Serving => others + 1,
         };
         2 * rejections > all
@@ -376,5 +381,12 @@ mod tests {
         assert!(starting.must_stop(1, 1) && !starting.must_stop(1, 2) && starting.must_stop(2, 2));
         assert!(!serving.must_stop(1, 1) && !serving.must_stop(1, 2) && serving.must_stop(2, 2));
         assert!(!serving.must_stop(2, 4) && serving.must_stop(3, 4));
+    }
+
+    #[test]
+    fn a_removed_node_stops_even_if_only_one_node_remains() {
+        let removed = NodeStage::Removed;
+        assert!(removed.must_stop(1, 1) && removed.must_stop(2, 3));
+        assert!(!removed.must_stop(0, 0) && !removed.must_stop(1, 2));
     }
 }

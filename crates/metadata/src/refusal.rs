@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use quipu_access::InvalidAccess;
+use quipu_types::marker::rejection::REMOVED;
 use quipu_types::{
     ClusterId, DirectoryId, ErrorCode, FormatLevel, Incarnation, LevelRange, MoveId, NodeId,
     PartitionIndex, Retry, ShardId, TopicId, TopicName, limits,
@@ -182,8 +183,8 @@ pub enum Refusal {
     },
     /// The node was decommissioned.
     #[error(
-        "node {node} was removed from the cluster, and its id is never used again: start a new \
-         node with another id and an empty directory"
+        "node {node} {REMOVED}, and its id is never used again: start a new node with another id \
+         and an empty directory"
     )]
     NodeRemoved {
         /// The node.

@@ -24,6 +24,8 @@ pub mod rejection {
     pub const WRONG_ADDRESS: &str = "check the addresses";
     /// Marks a rejection as temporary when it appears in the message.
     pub const TRY_AGAIN: &str = "try again";
+    /// Marks the rejection of a sender that is no longer a member of the cluster.
+    pub const REMOVED: &str = "was removed from the cluster";
 }
 
 /// Parts of the messages for health problems, which `quipu doctor` matches. They may be reworded
@@ -73,5 +75,6 @@ mod tests {
         let prefixes = [WRONG_NODE, WRONG_CLUSTER, NOT_ALLOWED, DUPLICATE_NODE, SAME_PROCESS];
         let all = prefixes.concat() + DUPLICATE_NODE_BEFORE_0_2 + WRONG_ADDRESS + TRY_AGAIN;
         assert_eq!(crc32c::crc32c(all.as_bytes()), 0xED2B_A559);
+        assert_eq!(crc32c::crc32c(REMOVED.as_bytes()), 0xD480_58E6);
     }
 }

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use quipu_client::NodeId;
-use quipu_testkit::until;
+use quipu_testkit::{Cluster, until};
 
 use crate::elasticity::field::{Field, MOVE_WAIT, TOPIC};
 use crate::operator::quipu::Operator;
@@ -43,6 +43,31 @@ async fn a_cluster_that_lost_its_third_node_goes_on_with_two_and_then_with_one()
         holds_on(&field, left).await?;
     }
     field.end().await
+}
+
+/// A removed node receives no more metadata, so it would serve clients with outdated users and
+/// rules. The second removal leaves only one node to report it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: it waits for timers"]
+async fn a_removed_node_exits_and_does_not_start_again() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    let operator = Operator::of(&cluster)?;
+    for id in [3, 2] {
+        let words = ["node", "decommission", &id.to_string(), "--lower-replication", "--yes"];
+        operator.run(&words).await?.good()?;
+        let node = cluster.node(id);
+        let status = node.wait_exit(MOVE_WAIT).await?;
+        let log = node.log();
+        ensure!(!status.success() && log.contains("was removed from the"), "{status}: {log}");
+        if id == 3 {
+            node.start()?;
+            let status = node.wait_exit(MOVE_WAIT).await?;
+            ensure!(!status.success(), "{status}: {}", node.log());
+        }
+    }
+    cluster.wait_healthy().await?;
+    cluster.end();
+    Ok(())
 }
 
 /// Checks that all events and committed offsets are stored on these nodes.

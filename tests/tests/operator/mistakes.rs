@@ -34,3 +34,15 @@ async fn each_mistake_has_its_exit_code_and_names_its_cause_once() -> Result<()>
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn a_closed_standard_error_does_not_change_the_exit_code() -> Result<()> {
+    let home = tempfile::tempdir()?;
+    let (reader, writer) = std::io::pipe()?;
+    drop(reader);
+    let mut command = tokio::process::Command::new(quipu_testkit::quipu_binary()?);
+    command.args(["local", "status"]).current_dir(home.path()).env("XDG_CONFIG_HOME", home.path());
+    let status = command.stderr(writer).status().await?;
+    ensure!(status.code() == Some(3), "{status}");
+    Ok(())
+}

@@ -222,6 +222,29 @@ async fn a_node_that_was_added_is_there_once_the_command_says_so() -> Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: a minute"]
+async fn a_decommissioned_node_is_not_started_again() -> Result<()> {
+    let mut local = Local::up("4").await?;
+    local.operator.run(&["node", "decommission", "4", "--yes"]).await?.good()?;
+    until("node 4 to exit", WELL_WAIT, async || {
+        let rows = local.rows().await?;
+        ensure!(rows[3]["pid"].is_null(), "{rows:?}");
+        Ok(())
+    })
+    .await?;
+    local.operator.run(&["local", "down", "--dir", "c"]).await?.good()?;
+    let up = local.operator.run(&["local", "up", "--nodes", "4", "--dir", "c"]).await?;
+    local.note_pids().await?;
+    up.good()?;
+    let restarted = local.rolling_restart(&[]).await?;
+    local.note_pids().await?;
+    ensure!(restarted.good()?.stderr.contains("[3/3] node 3: back"), "three nodes remain");
+    let rows = local.rows().await?;
+    ensure!(rows[3]["state"] == "removed", "{rows:?}");
+    local.end().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn it_stops_at_a_node_that_does_not_come_back_and_goes_on_when_called_again() -> Result<()> {
     let mut local = Local::up("3").await?;
     let before = local.note_pids().await?;

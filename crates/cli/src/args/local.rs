@@ -58,7 +58,7 @@ pub enum LocalVerb {
         #[arg(long, default_value = LOCAL_DIR, value_name = "DIR")]
         dir: PathBuf,
     },
-    /// Adds a node to the cluster and starts it.
+    /// Adds a node to the cluster and starts it. Its ports follow the --port of `local up`.
     Add {
         /// Directory of the local cluster.
         #[arg(long, default_value = LOCAL_DIR, value_name = "DIR")]

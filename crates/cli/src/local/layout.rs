@@ -26,6 +26,9 @@ pub(super) struct Layout {
     /// Whether it requires TLS and logins.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_secure: bool,
+    /// The `--port` with which it was created.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    first_port: Option<u16>,
 }
 
 /// A node of a local cluster.
@@ -83,6 +86,16 @@ impl Node {
         self.dir.join("pid")
     }
 
+    /// The path of the empty file that records the node's removal from the cluster.
+    pub(super) fn removed_file(&self) -> PathBuf {
+        self.dir.join("removed")
+    }
+
+    /// Whether the node is known to have been removed from the cluster.
+    pub(super) fn is_removed(&self) -> bool {
+        self.removed_file().exists()
+    }
+
     /// The last lines of its output.
     pub(super) fn log_tail(&self) -> String {
         let log = std::fs::read_to_string(self.log()).unwrap_or_default();
@@ -136,23 +149,34 @@ impl Layout {
             .zip(ports.chunks(3))
             .map(|(id, ports)| Node::new(&dir, id, ports))
             .collect();
-        let layout = Self { dir, nodes, is_secure };
+        let layout = Self { dir, nodes, is_secure, first_port: port };
         for node in &layout.nodes {
             layout.prepare(node, set)?;
         }
-        let kafka = if port.is_some() { Ports::AfterMetrics } else { Ports::Usual };
-        kafka::assign_ports(&layout, kafka)?;
+        kafka::assign_ports(&layout, layout.kafka_ports())?;
         layout.save()?;
         Ok(layout)
+    }
+
+    const fn kafka_ports(&self) -> Ports {
+        if self.first_port.is_some() { Ports::AfterMetrics } else { Ports::Usual }
+    }
+
+    /// Its nodes, except those that are known to have been removed.
+    pub(super) fn members(&self) -> impl Iterator<Item = &Node> {
+        self.nodes.iter().filter(|node| !node.is_removed())
     }
 
     /// Adds a node to the layout.
     pub(super) fn add(&mut self, set: &[String]) -> anyhow::Result<&Node> {
         let id = 1 + self.nodes.iter().map(|node| node.id).max().unwrap_or(0);
-        // Avoid the ports of stopped nodes, which need them again when they restart.
+        // Skip the ports of the other nodes. Stopped nodes need theirs again when they restart.
         let taken: Vec<SocketAddr> =
             self.nodes.iter().flat_map(|node| [node.client, node.peer, node.metrics]).collect();
-        let mut ports = free_ports(3 + taken.len())?;
+        let mut ports = match self.first_port {
+            Some(first) => ports(id, Some(first))?,
+            None => free_ports(3 + taken.len())?,
+        };
         ports.retain(|port| !taken.contains(port));
         self.nodes.push(Node::new(&self.dir, id, &ports));
         let node = self.nodes.last().context("the new node is missing from the layout")?;
@@ -160,7 +184,7 @@ impl Layout {
         // Add the new node to every bootstrap list. A node that has lost its disk would form a
         // cluster of its own if its list named no other node.
         self.update_bootstrap_lists()?;
-        kafka::assign_ports(self, Ports::Usual)?;
+        kafka::assign_ports(self, self.kafka_ports())?;
         self.save()?;
         Ok(node)
     }
@@ -231,9 +255,9 @@ impl Layout {
         self.dir.join("certs")
     }
 
-    /// Its context: every node's address, and the credentials of its admin.
+    /// Its context: every member's address, and the credentials of its admin.
     pub(super) fn context(&self) -> Entry {
-        let servers: Vec<String> = self.nodes.iter().map(|node| node.client.to_string()).collect();
+        let servers: Vec<String> = self.members().map(|node| node.client.to_string()).collect();
         Entry::local(
             &servers.join(","),
             self.is_secure.then(|| Bundle::of_admin(&self.certs()).credentials()),
@@ -346,6 +370,17 @@ mod tests {
         assert!(Layout::load(&original).unwrap().is_some());
         let refused = Layout::load(&copy).unwrap_err();
         assert_eq!(refused.downcast_ref::<Failure>().map(|it| it.code), Some(CONFLICT));
+    }
+
+    #[test]
+    fn an_added_node_continues_the_fixed_ports() {
+        let home = tempfile::tempdir().unwrap();
+        Layout::create(home.path(), 2, Some(7000), false, &[]).unwrap();
+        let mut layout = Layout::load(home.path()).unwrap().unwrap();
+        let node = layout.add(&[]).unwrap();
+        assert_eq!([node.client, node.peer, node.metrics].map(|it| it.port()), [7020, 7021, 7022]);
+        let settings = node.settings().unwrap();
+        assert_eq!(settings["listeners"]["kafka"].as_str(), Some("127.0.0.1:7023"));
     }
 
     #[test]

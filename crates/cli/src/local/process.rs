@@ -16,6 +16,9 @@ pub(super) fn start(node: &Node) -> anyhow::Result<()> {
     if let Some(pid) = find(node) {
         bail!("is already running as process {pid}");
     }
+    if node.is_removed() {
+        bail!("was removed from the cluster: add a new node with `quipu local add`");
+    }
     let log = File::options().create(true).append(true).open(node.log())?;
     let mut command = Command::new(std::env::current_exe()?);
     command.arg("serve").arg("--config").arg(node.config()).process_group(0);
@@ -41,6 +44,11 @@ pub(super) fn find(node: &Node) -> Option<u32> {
     let is_ours =
         line.split(|byte| *byte == 0).any(|word| word == config.as_os_str().as_encoded_bytes());
     is_ours.then_some(pid)
+}
+
+/// Whether the node has a process that is not paused.
+pub(super) fn is_running(node: &Node) -> bool {
+    find(node).is_some_and(|pid| state(pid) == "running")
 }
 
 /// The state of a process as text: running or paused.

@@ -10,7 +10,7 @@ use quipu_client::{Admin, NodeChange, NodeId};
 use serde::{Deserialize, Serialize};
 
 use super::layout::{Layout, Node};
-use super::{command, existing, now, process};
+use super::{command, existing, now, process, removed};
 use crate::args::{RollingArgs, quoted};
 use crate::doctor::views::Views;
 use crate::exit::{Failure, NOT_FOUND};
@@ -36,6 +36,7 @@ pub(crate) async fn restart(args: &RollingArgs) -> anyhow::Result<()> {
     let layout = existing(&args.dir)?;
     let wait = start_point::duration(&args.timeout).context("--timeout")?;
     let path = layout.dir.join(PROGRESS);
+    removed::record(&layout).await?;
     let mut left = begin(&layout, args, &path)?;
     let count = left.len();
     let restarter = Restarter { admin: admin(&layout, wait).await?, layout: &layout, wait };
@@ -55,7 +56,7 @@ pub(crate) async fn restart(args: &RollingArgs) -> anyhow::Result<()> {
 /// The nodes to restart: the nodes given as arguments, else the nodes that an interrupted
 /// invocation did not finish, else all nodes.
 fn begin(layout: &Layout, args: &RollingArgs, path: &Path) -> anyhow::Result<Vec<u64>> {
-    let all: Vec<u64> = layout.nodes.iter().map(|node| node.id).collect();
+    let all: Vec<u64> = layout.members().map(|node| node.id).collect();
     if let Some(unknown) = args.nodes.iter().find(|node| !all.contains(node)) {
         let message = format!("{} has no node {unknown}", layout.dir.display());
         return Err(Failure::with_code(NOT_FOUND, message));
@@ -70,6 +71,7 @@ fn begin(layout: &Layout, args: &RollingArgs, path: &Path) -> anyhow::Result<Vec
         save(path, &Progress { left: all.clone() })?;
         return Ok(all);
     };
+    save(path, &Progress { left: left.clone() })?;
     output::note(&format!(
         "resuming with node {first}, where the previous run stopped; --again starts over"
     ));
@@ -155,7 +157,7 @@ impl Restarter<'_> {
     /// Restarts one node: drains, stops and starts it, waits until it has caught up, and activates
     /// it again.
     async fn restart(&self, node: &Node, say: &dyn Fn(&str)) -> anyhow::Result<()> {
-        let others: Vec<&Node> = self.layout.nodes.iter().filter(|it| it.id != node.id).collect();
+        let others: Vec<&Node> = self.layout.members().filter(|it| it.id != node.id).collect();
         for other in &others {
             let id = other.id;
             ensure!(
@@ -200,7 +202,7 @@ impl Restarter<'_> {
     async fn others_are_well(&self, node: u64, target: &mut Target) -> anyhow::Result<()> {
         let views = Views::collect(&self.admin).await?;
         let committed = target.get_or_insert_with(|| views.committed());
-        for other in self.layout.nodes.iter().map(|it| it.id).filter(|other| *other != node) {
+        for other in self.layout.members().map(|it| it.id).filter(|other| *other != node) {
             ensure!(views.is_seen_alive(other), "node {other} does not respond");
             let behind = views.behind(other, committed);
             let behind = behind.with_context(|| format!("node {other} does not respond"))?;
@@ -347,6 +349,19 @@ mod tests {
         std::fs::write(&path, "{").expect("write");
         let damaged = begin(&layout, &args(&[], false), &path).expect_err("damaged");
         assert!(damaged.to_string().contains("remove it to start over"), "{damaged}");
+    }
+
+    #[test]
+    fn a_removed_node_is_not_restarted() {
+        let dir = tempfile::tempdir().expect("a temporary directory can be created");
+        let layout =
+            Layout::create(dir.path(), 3, None, false, &[]).expect("the layout can be created");
+        assert_eq!(left(&layout, &[], false), [1, 2, 3]);
+        std::fs::write(layout.nodes[1].removed_file(), "").expect("write");
+        assert_eq!(left(&layout, &[], false), [1, 3], "when resuming");
+        assert_eq!(left(&layout, &[], true), [1, 3]);
+        let refused = process::start(&layout.nodes[1]).expect_err("it was removed");
+        assert!(refused.to_string().contains("was removed"), "{refused}");
     }
 
     #[tokio::test]

@@ -81,7 +81,7 @@ impl Incoming {
                              another start");
                         break;
                     }
-                    if self.consensus.peer_table().policy().is_expelled(self.sender.node) {
+                    if self.consensus.peer_table().policy().is_shut_out(self.sender.node) {
                         break;
                     }
                     self.take(frame);

@@ -40,9 +40,7 @@ pub(crate) enum Closed {
     NotFinalized,
     /// A client keeps requesting metadata from a node to which it is connected. Closing the
     /// connection makes it ask another node.
-    #[error(
-        "this node is decommissioned or cannot reach a majority: the client should ask another"
-    )]
+    #[error("this node cannot reach a majority: the client should ask another")]
     Isolated,
     #[error("the handler of a {} request panicked", .0.name())]
     Panicked(ApiKey),

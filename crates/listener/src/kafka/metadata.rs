@@ -39,8 +39,7 @@ pub(super) async fn handle(
     let alive: Vec<NodeId> =
         metadata.nodes.iter().filter(|node| node.is_alive).map(|node| node.node).collect();
     let (brokers, controller_id) = brokers(call, &metadata);
-    let broker = call.caller.broker();
-    let closing = (broker.is_isolated() || broker.has_left()).then_some(Closed::Isolated);
+    let closing = call.caller.broker().is_isolated().then_some(Closed::Isolated);
     let mut budget = YieldBudget::default();
     let mut topics = Vec::with_capacity(metadata.topics.len());
     for found in metadata.topics {

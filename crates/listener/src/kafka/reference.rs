@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quipu_broker::topics::TopicConfig;
+use quipu_broker::topics::{ConfigKey, TopicConfig};
 use quipu_kafka_wire::{ApiKey, KafkaError};
 use quipu_types::{ByteCount, NodeId, limits};
 
@@ -58,6 +58,11 @@ fn topic_settings() -> String {
     let (mut rows, mut ignored) = (String::new(), Vec::new());
     for (name, _, meaning) in TOPIC_SETTINGS {
         match meaning {
+            // Its default and its bounds depend on the topic's replication factor.
+            Meaning::Setting(key @ ConfigKey::MinInsync) => rows.push_str(&format!(
+                "| `{name}` | `{key}` | a majority of the replicas (2 of 3) | a majority to all \
+                 replicas |\n"
+            )),
             Meaning::Setting(key) => {
                 let default = config_map::to_kafka(&defaults.get(*key));
                 let bounds = key.bounds().map(|bounds| match bounds.into_inner() {
@@ -121,8 +126,8 @@ fn limits() -> String {
          - a request lists more than {} batches, groups, members, resources, or topics or \
          partitions to change;\n\
          - a login fails or is missing, or its token or certificate expires or is revoked;\n\
-         - it has responded to Metadata while it cannot reach a majority of the nodes, or after it \
-         was decommissioned;\n\
+         - it has responded to Metadata while it cannot reach a majority of the nodes, which \
+         is also the case after its removal;\n\
          - a Produce request with `acks=0` fails;\n\
          - the rest of a request does not arrive within {} s;\n\
          - no request arrives for {} minutes.\n\n\
