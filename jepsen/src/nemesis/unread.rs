@@ -27,8 +27,7 @@ const MEMORY_MAX: u64 = 192 << 20;
 /// Timeout for the clients to connect.
 const CONNECT_WAIT: Duration = Duration::from_secs(30);
 /// Timeout for the node to close the connections. It closes them after 30 s without progress and
-/// checks every 10 s. The clients run at low priority, so on a busy machine the last of them may
-/// connect a minute after the first.
+/// checks every 10 s. On a busy machine the last client may connect a minute after the first.
 const CLOSE_WAIT: Duration = Duration::from_secs(120);
 /// Interval for polling the node's metrics.
 const PACE: Duration = Duration::from_secs(1);
@@ -71,10 +70,8 @@ impl Fault for Unread {
             let open = metrics::at(ports.metrics, OPEN.0, &OPEN.1).await?;
             let memory = process.memory_peak()?;
             self.hit = Some(Before { node, count, not_taken, memory });
-            // Run at low priority, so that other processes get the CPU first.
-            self.clients = Command::new("nice")
-                .args(["-n", "19"])
-                .arg(services::program()?)
+            // Normal priority: at a low one, connecting takes minutes on a busy machine.
+            self.clients = Command::new(services::program()?)
                 .args(["neglects", &format!("{from},{}", ports.client), &count.to_string()])
                 .kill_on_drop(true)
                 .spawn()?
