@@ -34,6 +34,11 @@ const WITH_PROCESSES: &[&str] = &["tests", "jepsen"];
 const PROCESSES: &str = "tests: processes";
 const PROCESSES_THREADS_MIN: usize = 3;
 
+/// The suite of the long chaos runs, and the one of them that checks response times. That test
+/// fails if other suites take its CPU time, so it runs after them.
+const CHAOS: &str = "jepsen: runs";
+const RUNS_ALONE: &str = "families::clients_that_do_not_read";
+
 /// Which tests to run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Choice {
@@ -79,6 +84,7 @@ impl Tests {
 }
 
 /// One test binary.
+#[derive(Clone)]
 struct Suite {
     /// The package's folder in the checkout.
     package: String,
@@ -87,6 +93,8 @@ struct Suite {
     /// The package's directory, which the binary expects as its working directory.
     home: PathBuf,
     tests: Tests,
+    /// Arguments that select tests by name.
+    filter: &'static [&'static str],
 }
 
 /// Builds and runs the chosen tests, then reports the failures and the timings.
@@ -116,10 +124,11 @@ pub(crate) fn run_all(choice: &Choice) -> Result<()> {
         .partition(|suite| WITH_PROCESSES.contains(&suite.package.as_str()));
     // The long chaos runs take over half an hour, most of it waiting, so they run in a separate
     // thread.
-    let (chaos, waiting): (Vec<_>, Vec<_>) =
+    let (mut chaos, waiting): (Vec<_>, Vec<_>) =
         waiting.into_iter().partition(|suite| is_all && suite.package == "jepsen");
+    let alone = split_off_alone(&mut chaos);
     figures.built();
-    let ran =
+    let mut ran =
         thread::scope(|scope| {
             let lanes = [&waiting, &chaos].map(|suites| scope.spawn(|| run_each(suites)));
             let mut ran = run_each(&computing);
@@ -147,11 +156,19 @@ pub(crate) fn run_all(choice: &Choice) -> Result<()> {
             }));
             ran
         });
+    ran.extend(alone.as_ref().map(Suite::run));
     let failed: Vec<String> =
         ran.iter().filter(|suite| !suite.passed).map(|suite| suite.name.clone()).collect();
     figures.suites = ran;
     figures.report(choice, has_passed)?;
     if failed.is_empty() { Ok(()) } else { bail!("failed: {}", failed.join(", ")) }
+}
+
+/// Removes the test that must run alone from the chaos runs, and returns it as a suite.
+fn split_off_alone(suites: &mut [Suite]) -> Option<Suite> {
+    let runs = suites.iter_mut().find(|suite| suite.name == CHAOS)?;
+    runs.filter = &["--skip", RUNS_ALONE];
+    Some(Suite { name: format!("{CHAOS}, alone"), filter: &[RUNS_ALONE], ..runs.clone() })
 }
 
 fn run_each(suites: &[Suite]) -> Vec<SuiteFigures> {
@@ -186,7 +203,7 @@ impl Suite {
         } else {
             format!("{package}: {kind} {target}")
         };
-        Some(Self { package, name, program: program.into(), home, tests })
+        Some(Self { package, name, program: program.into(), home, tests, filter: &[] })
     }
 
     /// Prints one line when all tests pass, and otherwise the suite's output without the lines of
@@ -200,6 +217,7 @@ impl Suite {
         // This unstable option is the only way to get the duration of each test. The variable
         // enables it in the test harness.
         command.args(["-Zunstable-options", "--report-time"]).env("RUSTC_BOOTSTRAP", "1");
+        command.args(self.filter);
         command.args(self.tests.flag()).env(times::SLOW_WAITS, times::slow_waits_file());
         let has_few =
             thread::available_parallelism().is_ok_and(|it| it.get() < PROCESSES_THREADS_MIN);
@@ -271,6 +289,7 @@ mod tests {
             program: program.into(),
             home: run::root(),
             tests: Tests::Quick,
+            filter: &[],
         };
         let ran = run_each(&["false", "true", "no-such-program"].map(suite));
         let passed: Vec<bool> = ran.iter().map(|suite| suite.passed).collect();
