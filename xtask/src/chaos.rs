@@ -21,7 +21,7 @@ pub(crate) fn chaos(rest: &[String]) -> Result<()> {
 }
 
 /// Builds the suite and the server, and returns the directory of the binaries.
-pub(crate) fn build() -> Result<PathBuf> {
+fn build() -> Result<PathBuf> {
     packages::install()?;
     packages::install_network_tools()?;
     let packages: &[&str] = &["build", "--package", "quipu-cli", "--package", "quipu-jepsen"];

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail, ensure};
 use quipu_failpoint::{Finder, Nodes, PLANTS, Plant, VARIABLE};
 
 use crate::run::DEBUG_FEATURES;
-use crate::{chaos, run};
+use crate::{packages, run, suites};
 
 /// Maximum number of chaos runs for detecting one bug.
 const RUNS_MAX: u32 = 20;
@@ -29,7 +29,11 @@ struct Search {
 /// Plants each bug in turn, or only the named ones, and runs the suite until it detects the bug.
 pub(crate) fn planted(words: &[String]) -> Result<()> {
     let plants = chosen(words)?;
-    let bin = chaos::build()?;
+    packages::install()?;
+    packages::install_network_tools()?;
+    // The build of `cargo xtask test`, which includes the chaos suite, so nothing is compiled twice.
+    run::cargo(&[suites::BUILD, DEBUG_FEATURES].concat())?;
+    let bin = run::target_dir().join("debug");
     let out = run::target_dir().join("planted");
     let mut searches = Vec::new();
     for plant in plants {
