@@ -4,6 +4,8 @@ use std::str::FromStr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use quipu_proto::v1;
+
 use crate::address::Bootstrap;
 use crate::admin::Admin;
 use crate::channels::Channels;
@@ -157,7 +159,9 @@ impl Client {
         }
     }
 
-    fn default_producer(&self) -> Result<Producer> {
+    /// The producer that [`Self::publish`] uses. For `quipu-events`.
+    #[doc(hidden)]
+    pub fn default_producer(&self) -> Result<Producer> {
         let mut held = self.held_producer();
         if let Some(producer) = held.as_ref().filter(|producer| !producer.is_over()) {
             return Ok(producer.clone());
@@ -203,7 +207,7 @@ impl ClientBuilder {
         Self { cluster_id: Some(id.into()), ..self }
     }
 
-    /// Connects through `transport` instead of TCP. For simulators.
+    /// Connects through `transport` instead of TCP. For simulators and `quipu-memory`.
     #[doc(hidden)]
     pub fn transport(self, transport: impl Transport + 'static) -> Self {
         Self { transport: Some(Arc::new(transport)), ..self }
@@ -221,6 +225,22 @@ impl ClientBuilder {
         let channels = Channels::new(self.settings.connect_timeout, transport, self.cluster_id);
         let shared = Shared::new(self.service, self.settings, channels, &bootstrap);
         shared.first_contact().await?;
+        Ok(Client::of(shared))
+    }
+
+    /// Like [`Self::connect`], for a server in this process whose `metadata` the caller already has.
+    ///
+    /// # Errors
+    /// `Error::Invalid` if the address cannot be parsed, or [`Self::transport`] was not called.
+    #[doc(hidden)]
+    pub fn connect_with_metadata(self, metadata: &v1::MetadataResponse) -> Result<Client> {
+        let bootstrap = Bootstrap::from_str(&self.servers)
+            .map_err(|error| Error::invalid(error.to_string()))?;
+        let transport = self.transport.ok_or_else(|| Error::invalid("no transport is set"))?;
+        let channels = Channels::new(self.settings.connect_timeout, transport, self.cluster_id);
+        let shared = Shared::new(self.service, self.settings, channels, &bootstrap);
+        shared.view.merge(metadata, &self.servers)?;
+        shared.keep_fresh();
         Ok(Client::of(shared))
     }
 

@@ -101,7 +101,8 @@ pub use record::{NewRecord, Receipt, Record, TopicPartition};
 pub use security::{Security, TokenSource};
 pub use signals::stop_signal;
 pub use trace::{
-    CORRELATION_ID, InvalidTraceParent, SpanContext, TRACEPARENT, TRACESTATE, TraceContext,
+    CAUSATION_ID, CORRELATION_ID, InvalidTraceParent, SpanContext, TRACEPARENT, TRACESTATE,
+    TraceContext,
 };
 
 /// What calls of this crate return.
@@ -118,6 +119,4 @@ mod shown {
     mod secure {}
     #[doc = include_str!("../../../docs/monitoring.md")]
     mod monitoring {}
-    #[doc = include_str!("../../../docs/tutorial.md")]
-    mod tutorial {}
 }

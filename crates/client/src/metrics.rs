@@ -99,6 +99,8 @@ pub enum SkipReason {
     DeadLetter,
     /// The events' batch cannot be decoded.
     Undecodable,
+    /// The service has no handler for the events' type.
+    UnknownType,
 }
 
 impl SkipReason {
@@ -109,6 +111,7 @@ impl SkipReason {
             Self::Redriven => "redriven",
             Self::DeadLetter => "dead-letter",
             Self::Undecodable => "undecodable",
+            Self::UnknownType => "unknown-type",
         }
     }
 }
@@ -217,6 +220,6 @@ pub fn describe() {
         "Events that a reader skipped, by service, topic and reason. removed: deleted before they \
          were read; reset: the reader's policy was to continue at the end; redriven: sent again \
          for another group; dead-letter: a dead letter that only a pattern matched; undecodable: \
-         no reader can decode them."
+         no reader can decode them; unknown-type: the service has no handler for their type."
     );
 }

@@ -83,7 +83,7 @@ impl Shared {
 
     /// Starts the task that refreshes the view. Restarts it if its runtime has shut down, as
     /// happens in tests, which each have their own runtime.
-    fn keep_fresh(&self) {
+    pub(crate) fn keep_fresh(&self) {
         let mut refresher = self.refresher.lock().unwrap_or_else(PoisonError::into_inner);
         let is_running = refresher.as_ref().is_some_and(|task| !task.is_finished());
         if !is_running && tokio::runtime::Handle::try_current().is_ok() {

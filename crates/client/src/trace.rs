@@ -22,11 +22,18 @@ pub const TRACESTATE: &str = "tracestate";
 /// The header with the id shared by a chain of events: the `CloudEvents` correlation extension, in
 /// the binary mode of its Kafka binding.
 pub const CORRELATION_ID: &str = "ce_correlationid";
+/// The header with the id of the event whose handler published this event. It belongs to the same
+/// extension as [`CORRELATION_ID`].
+pub const CAUSATION_ID: &str = "ce_causationid";
+/// The `CloudEvents` header with the event's own id.
+const EVENT_ID: &str = "ce_id";
 
 /// Maximum length of a `tracestate` that is propagated, as specified by the standard.
 const TRACESTATE_BYTES_MAX: usize = 512;
 /// Maximum length of a correlation id that is propagated.
 const CORRELATION_BYTES_MAX: usize = 256;
+/// Maximum length of a causation id that is propagated. It is enough for `topic/partition@offset`.
+const CAUSATION_BYTES_MAX: usize = 512;
 /// Length of a version 00 `traceparent`.
 const TRACEPARENT_BYTES: usize = 55;
 
@@ -146,6 +153,7 @@ pub struct TraceContext {
     span: Option<SpanContext>,
     state: Option<Arc<str>>,
     correlation_id: Option<Arc<str>>,
+    causation_id: Option<Arc<str>>,
 }
 
 tokio::task_local! {
@@ -171,6 +179,13 @@ impl TraceContext {
         Self { correlation_id: bounded(id, CORRELATION_BYTES_MAX), ..self }
     }
 
+    /// Sets the id of the event being handled, which records published in this context name as
+    /// their cause. An id longer than 512 bytes is omitted.
+    #[must_use]
+    pub fn with_causation_id(self, id: &str) -> Self {
+        Self { causation_id: bounded(id, CAUSATION_BYTES_MAX), ..self }
+    }
+
     /// The span.
     #[must_use]
     pub const fn span(&self) -> Option<SpanContext> {
@@ -189,10 +204,16 @@ impl TraceContext {
         self.correlation_id.as_deref()
     }
 
-    /// Whether the context has neither a span nor a correlation id.
+    /// The id of the event being handled.
+    #[must_use]
+    pub fn causation_id(&self) -> Option<&str> {
+        self.causation_id.as_deref()
+    }
+
+    /// Whether the context has no span, no correlation id and no causation id.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.span.is_none() && self.correlation_id.is_none()
+        self.span.is_none() && self.correlation_id.is_none() && self.causation_id.is_none()
     }
 
     /// Runs `work` with this context. Records that `work` publishes carry this context, unless they
@@ -211,6 +232,9 @@ impl TraceContext {
 
     /// Reads the context from headers. Malformed values are ignored, so the event is still
     /// processed, but without its trace.
+    ///
+    /// The result is the context for handling the event. Its causation id is therefore the event's
+    /// own id (`ce_id`), not the event's `ce_causationid`.
     #[must_use]
     pub fn of_headers(headers: &[RecordHeader]) -> Self {
         let text = |key: &str| {
@@ -223,6 +247,7 @@ impl TraceContext {
             span,
             state: of(TRACESTATE, TRACESTATE_BYTES_MAX).filter(|_| span.is_some()),
             correlation_id: of(CORRELATION_ID, CORRELATION_BYTES_MAX),
+            causation_id: of(EVENT_ID, CAUSATION_BYTES_MAX),
         }
     }
 
@@ -235,8 +260,11 @@ impl TraceContext {
                 headers.push(RecordHeader::new(TRACESTATE, Some(state.to_owned().into())));
             }
         }
-        if let Some(id) = self.correlation_id().filter(|_| !has(headers, CORRELATION_ID)) {
-            headers.push(RecordHeader::new(CORRELATION_ID, Some(id.to_owned().into())));
+        let ids = [(CORRELATION_ID, self.correlation_id()), (CAUSATION_ID, self.causation_id())];
+        for (key, id) in ids {
+            if let Some(id) = id.filter(|_| !has(headers, key)) {
+                headers.push(RecordHeader::new(key, Some(id.to_owned().into())));
+            }
         }
     }
 }
@@ -330,6 +358,15 @@ mod tests {
         assert_eq!(TraceContext::of_headers(&record.headers), context);
         let again = record.clone().trace_context(&TraceContext::default().with_correlation_id("x"));
         assert_eq!(again, record, "existing headers are not changed");
+    }
+
+    #[test]
+    fn the_handled_event_is_the_cause_of_the_next() {
+        let handled = [header(EVENT_ID, "E-2"), header(CAUSATION_ID, "E-1")];
+        let next = NewRecord::new("fees", "{}").trace_context(&TraceContext::of_headers(&handled));
+        assert_eq!(next.headers, [header(CAUSATION_ID, "E-2")]);
+        let long = header(EVENT_ID, &"x".repeat(CAUSATION_BYTES_MAX + 1));
+        assert!(TraceContext::of_headers(&[long]).is_empty());
     }
 
     #[test]

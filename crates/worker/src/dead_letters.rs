@@ -21,10 +21,11 @@ mod letter;
 mod readers;
 mod writer;
 
-pub use letter::DeadLetter;
+pub use letter::{DeadLetter, REDRIVE_ORIGIN};
 pub(crate) use letter::{is_for_others, is_letter, place, redrives};
 pub use readers::{Readers, Unread};
-pub(crate) use writer::{FailureDetails, Writer, topic_of};
+pub use writer::topic_of;
+pub(crate) use writer::{FailureDetails, Writer};
 
 /// Number of open dead letters that are copied to the end of their partition at a time.
 const MOVED_AT_ONCE: usize = 1_000;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quipu_client::framework::{Handle, SkipReason, skipped, spawn_owned, wall, with_jitter};
 use quipu_client::{
-    ConsumerBuilder, Corrupt, Error, Message, Record, Result, RunError, TraceContext,
+    ConsumerBuilder, ConsumerState, Corrupt, Error, Message, Record, Result, RunError, TraceContext,
 };
 use quipu_types::dead_letters::TOPIC_SUFFIX;
 use quipu_types::{Retry, TimestampMs};
@@ -40,6 +40,8 @@ const ABORT_WAIT: Duration = Duration::from_secs(5);
 const LETTER_PAUSE: Duration = Duration::from_secs(1);
 /// Minimum pause between attempts, regardless of what the handler requests, to prevent a busy loop.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
+/// Maximum pause between attempts, one year. A longer one might overflow an instant.
+const PAUSE_MAX: Duration = Duration::from_secs(365 * 24 * 3_600);
 /// Interval for checking whether a waiting event still belongs to this member.
 const OWNERSHIP_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -195,6 +197,19 @@ impl Worker {
     where
         F: Future<Output = std::result::Result<(), Nack>> + Send + 'static,
     {
+        self.run_observed(handler, stop, watch::Sender::new(false), drop).await
+    }
+
+    /// [`Self::run_until`] for `quipu-events`. Sets `stopping` when no further event is started,
+    /// and passes the state of the membership to `joined`.
+    #[doc(hidden)]
+    pub async fn run_observed<F: Future<Output = Result<(), Nack>> + Send + 'static>(
+        self,
+        handler: impl Fn(Attempt) -> F + Send + Sync + 'static,
+        stop: impl Future,
+        stopping: watch::Sender<bool>,
+        joined: impl FnOnce(watch::Receiver<ConsumerState>),
+    ) -> Result<()> {
         let Self { builder, retries, letters, handlers_wait } = self;
         let client = builder.client();
         metrics::describe();
@@ -208,6 +223,7 @@ impl Worker {
         }
         let named = builder.topics().to_vec();
         let mut consumer = Box::pin(builder.for_worker().join()).await?;
+        joined(consumer.state());
         let work = Work {
             handler: Arc::new(handler),
             retries,
@@ -216,7 +232,7 @@ impl Worker {
             service: client.service(),
             group: consumer.group().into(),
             named,
-            stopping: watch::Sender::new(false),
+            stopping,
             processing_timeout: consumer.processing_timeout(),
         };
         let is_ending = || {
@@ -459,7 +475,7 @@ where
     /// Waits for `pause`. Returns whether the event still belongs to this member and the worker is
     /// not stopping.
     async fn wait_for_retry(&self, pause: Duration, handle: &Handle) -> bool {
-        let until = Instant::now() + pause.max(PAUSE_MIN);
+        let until = Instant::now() + pause.clamp(PAUSE_MIN, PAUSE_MAX);
         let mut stopping = self.stopping.subscribe();
         loop {
             let next_check = until.min(Instant::now() + OWNERSHIP_POLL_INTERVAL);

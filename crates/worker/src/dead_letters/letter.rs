@@ -27,6 +27,9 @@ const FAILED: &str = "quipu-dlq-failed-at";
 const REDRIVES: &str = "quipu-redrive-count";
 /// The group for which a redriven event is meant.
 const REDRIVE_GROUP: &str = "quipu-redrive-group";
+/// Where a redriven event was first stored, as `topic/partition@offset`. It is set at the first
+/// redrive, and is kept by later dead letters and redrives.
+pub const REDRIVE_ORIGIN: &str = "quipu-redrive-origin";
 /// The first and last offset of events that cannot be decoded. The dead letter holds only their
 /// location.
 const UNDECODABLE: &str = "quipu-undecodable";
@@ -139,6 +142,12 @@ impl DeadLetter {
             )));
         };
         let mut headers = own_headers(&self.record);
+        if self.record.header(REDRIVE_ORIGIN).is_none()
+            && let (Some(topic), Some(partition), Some(offset)) =
+                (&self.topic, self.partition, self.offset)
+        {
+            headers.push(header(REDRIVE_ORIGIN, format!("{topic}/{partition}@{offset}")));
+        }
         headers.push(header(REDRIVES, self.redrives.saturating_add(1)));
         if let Some(group) = self.reader(audience) {
             headers.push(header(REDRIVE_GROUP, group));
@@ -225,7 +234,7 @@ pub(crate) fn is_for_others(record: &Record, group: &str) -> bool {
     text(record, REDRIVE_GROUP).is_some_and(|meant| meant != group)
 }
 
-/// The headers that the event had when it was published.
+/// The headers that the event had when it was published, and [`REDRIVE_ORIGIN`].
 fn own_headers(record: &Record) -> Vec<RecordHeader> {
     let added = [REDRIVES, REDRIVE_GROUP, REDRIVE_TIMESTAMP, FOREIGN_TOPICS[0]];
     let is_own = |key: &str| !key.starts_with(PREFIX) && !added.contains(&key);
@@ -304,7 +313,7 @@ mod tests {
             letter.event(Audience::OwnGroup).expect("the dead letter records its source topic");
         assert_eq!((&*again.topic, &again.key, &again.value), ("fees", &event.key, &event.value));
         let names: Vec<_> = again.headers.iter().map(RecordHeader::key).collect();
-        assert_eq!(names, ["source", REDRIVES, REDRIVE_GROUP, REDRIVE_TIMESTAMP]);
+        assert_eq!(names, ["source", REDRIVE_ORIGIN, REDRIVES, REDRIVE_GROUP, REDRIVE_TIMESTAMP]);
     }
 
     #[test]

@@ -88,7 +88,7 @@ impl Writer {
 /// Expands a template into the name of the dead-letter topic for `source`. `{topic}` is the name of
 /// the source topic, `{1}` is the first dot-separated part of that name, and `{2}` is the second
 /// part.
-pub(crate) fn topic_of(template: &str, source: &str) -> Result<String> {
+pub fn topic_of(template: &str, source: &str) -> Result<String> {
     let mut name = String::new();
     let mut rest = template;
     while let Some((before, after)) = rest.split_once('{') {

@@ -71,6 +71,14 @@ impl Nack {
         Self { verdict: NackAction::Defer(pause), failure: Failure::new(why).0 }
     }
 
+    /// Replaces the error type that is stored in the dead letter.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_error_type(mut self, name: &str) -> Self {
+        name.clone_into(&mut self.failure.kind);
+        self
+    }
+
     /// Creates the `Nack` for a handler that panicked.
     pub(super) fn panicked(payload: &(dyn Any + Send)) -> Self {
         let text = payload.downcast_ref::<&str>().map(|text| (*text).to_owned());
