@@ -34,4 +34,5 @@ mod security;
 mod strangers;
 mod trace;
 mod tutorial;
+mod typed_examples;
 mod wrong_clock;

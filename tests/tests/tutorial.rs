@@ -120,7 +120,8 @@ fn commands(path: &str, section: Option<&str>) -> Result<Vec<Shown>> {
             let rest = text.split(title).nth(1).context("the document has no such section")?;
             rest.split("\n## ").next().unwrap_or_default()
         }
-        None => &text,
+        // The tests in `examples/rust` run the tutorial's second part, which needs its program.
+        None => text.split("\n## A typed service").next().unwrap_or_default(),
     };
     let blocks = document::blocks(part).into_iter().filter(|it| it.language == "console");
     Ok(blocks.flat_map(|it| it.commands()).collect())

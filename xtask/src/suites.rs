@@ -22,12 +22,16 @@ use crate::{deploy, failures, gate, kafka};
 pub(crate) const BUILD: &[&str] =
     &["build", "--workspace", "--tests", "--bin", "quipu", "--bin", "orders-service"];
 
-/// Tests of the test suites themselves. They are compiled and run only with the long set (`test =
-/// false` in their manifests).
-const LONG: &[&str] = &["test", "--no-run", "--workspace", "--lib", "--test", "checkers"];
+/// Tests of the test suites themselves, and of the Rust examples. They are compiled and run only
+/// with the long set (`test = false` in their manifests).
+const LONG: &[&str] =
+    &["test", "--no-run", "--workspace", "--lib", "--test", "checkers", "--test", "programs"];
+
+/// Builds the programs that the tests of the Rust examples start. The quick set only lints them.
+const EXAMPLES: &[&str] = &["build", "--workspace", "--examples"];
 
 /// Packages whose tests start real processes.
-const WITH_PROCESSES: &[&str] = &["tests", "jepsen"];
+const WITH_PROCESSES: &[&str] = &["tests", "jepsen", "examples/rust"];
 
 /// The suite that mostly waits for real processes, and the least number of its tests that run
 /// concurrently.
@@ -114,6 +118,7 @@ pub(crate) fn run_all(choice: &Choice) -> Result<()> {
     };
     let mut suites = built(&[BUILD, DEBUG_FEATURES].concat(), tests)?;
     if is_all {
+        run::cargo(&[EXAMPLES, DEBUG_FEATURES].concat())?;
         let more = built(&[LONG, DEBUG_FEATURES].concat(), Tests::All)?;
         let known: BTreeSet<PathBuf> = suites.iter().map(|suite| suite.program.clone()).collect();
         suites.extend(more.into_iter().filter(|suite| !known.contains(&suite.program)));

@@ -14,6 +14,9 @@ use tracing_subscriber::EnvFilter;
 use crate::args::Global;
 use crate::context;
 
+/// The service name of the command line, in the logs of nodes and as the source of typed events.
+pub(crate) const SERVICE: &str = "quipu-cli";
+
 /// A cluster, and how to connect to it.
 #[derive(Clone, Debug)]
 pub(crate) struct Target {
@@ -125,7 +128,7 @@ pub(crate) async fn client(global: &Global) -> anyhow::Result<Client> {
 /// # Errors
 /// As [`client`].
 pub(crate) async fn to(target: &Target) -> anyhow::Result<Client> {
-    Ok(target.builder("quipu-cli").connect().await?)
+    Ok(target.builder(SERVICE).connect().await?)
 }
 
 /// Checks that a cluster reports itself as healthy, and that all of `nodes` see each

@@ -179,10 +179,12 @@ fn topologies_that_are_shown_are_topologies() {
 
 #[test]
 fn rust_that_is_shown_is_compiled() {
-    let tested = include_str!("../../client/src/lib.rs");
+    let tested =
+        concat!(include_str!("../../client/src/lib.rs"), include_str!("../../events/src/lib.rs"));
     for (place, block) in blocks("rust") {
         let path = place.split("../../").nth(1).unwrap().split(':').next().unwrap();
-        assert!(tested.contains(&format!("/{path}\")]")), "crates/client/src/lib.rs lacks {path}");
+        let is_listed = tested.contains(&format!("/{path}\")]"));
+        assert!(is_listed, "list {path} in the lib.rs of crates/client or crates/events");
         assert!(!block.language.contains("ignore"), "{place} is not compiled");
     }
 }

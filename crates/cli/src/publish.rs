@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use quipu_client::{Client, Delivery, NewRecord, NewTopic, Producer, Receipt, stop_signal};
+use quipu_events::add_envelope;
 use quipu_types::{Acks, ErrorCode};
 use serde_json::value::RawValue;
 
@@ -101,6 +102,7 @@ struct Template {
     key_field: Option<String>,
     value_field: Option<String>,
     headers: Vec<(String, Bytes)>,
+    event_type: Option<String>,
 }
 
 impl Template {
@@ -121,6 +123,7 @@ impl Template {
             key_field: args.key_field.clone(),
             value_field: args.value_field.clone(),
             headers,
+            event_type: args.event_type.clone(),
         })
     }
 
@@ -148,8 +151,26 @@ impl Template {
         for (name, value) in &self.headers {
             record = record.header(name.as_str(), value.clone());
         }
-        Ok(record)
+        match &self.event_type {
+            Some(event_type) => typed(record, event_type),
+            None => Ok(record),
+        }
     }
+}
+
+/// Adds the envelope. It declares the value to be JSON unless the user gave a content type.
+fn typed(record: NewRecord, event_type: &str) -> anyhow::Result<NewRecord> {
+    let has_content_type = record.headers.iter().any(|header| header.key() == "content-type");
+    if let Some(value) = record.value.as_deref().filter(|_| !has_content_type) {
+        serde_json::from_slice::<&RawValue>(value).map_err(|error| {
+            Failure::usage(format!(
+                "--type needs JSON events ({error}): correct the event, or name its format with -H \
+                 content-type=…"
+            ))
+        })?;
+    }
+    add_envelope(record, connect::SERVICE, event_type)
+        .map_err(|error| Failure::usage(format!("--type: {error}")))
 }
 
 fn key_of(field: &str, event: &[u8]) -> anyhow::Result<Bytes> {
@@ -330,6 +351,32 @@ mod tests {
         is(r#"{"sim":1.0}"#, "1.0");
         for refused in [r#"{"sim":null}"#, r#"{"other":1}"#, "[1]", "not json"] {
             assert!(key(refused).is_err(), "{refused}");
+        }
+    }
+
+    #[test]
+    fn a_type_adds_an_envelope_to_valid_json() {
+        let record = |flags: &[&str], event: &str| {
+            let words = [&["quipu", "pub", "fees", "--type"], flags].concat();
+            let Command::Pub(args) = Invocation::of(words).expect("the flags are valid").command
+            else {
+                panic!("parsed as another subcommand")
+            };
+            Template::new(&args).and_then(|template| template.record(event.as_bytes().to_vec()))
+        };
+        let typed = record(&["FeeUpdated"], "{}").expect("a typed event");
+        let header = |key| typed.headers.iter().find(|it| it.key() == key)?.value().cloned();
+        assert_eq!(header("ce_type"), Some("FeeUpdated".into()));
+        assert_eq!(header("ce_source"), Some("quipu-cli".into()));
+        assert!(record(&["FeeUpdated", "-H", "content-type=text/plain"], "{").is_ok());
+        let wrong: [(&[&str], &str, &str); 3] = [
+            (&["FeeUpdated"], "{", "--type needs JSON events"),
+            (&[""], "{}", "attribute type is null or empty"),
+            (&["FeeUpdated", "-H", "ce_eventversion=0"], "{}", "a number from 1"),
+        ];
+        for (flags, event, expected) in wrong {
+            let error = record(flags, event).expect_err(expected).to_string();
+            assert!(error.contains(expected), "{error}");
         }
     }
 

@@ -12,8 +12,10 @@ use crate::args::{Format, Global, SubArgs};
 use crate::exit::{FAILED, Failure};
 use crate::{connect, output, start_point};
 
+mod envelope;
 mod taken;
 
+use envelope::Envelope;
 use taken::Printed;
 
 /// Follows a topic. By default it starts at the current end and runs indefinitely.
@@ -200,6 +202,8 @@ pub(crate) struct Document<'r> {
     key: Option<Content<'r>>,
     value: Option<Content<'r>>,
     headers: Vec<(&'r str, Option<Content<'r>>)>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    envelope: Option<Envelope>,
 }
 
 impl<'r> Document<'r> {
@@ -214,6 +218,7 @@ impl<'r> Document<'r> {
             key: record.key.as_deref().map(Content::plain),
             value: record.value.as_deref().map(Content::of),
             headers: record.headers.iter().map(header).collect(),
+            envelope: Envelope::of(record),
         }
     }
 

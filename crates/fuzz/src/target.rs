@@ -121,6 +121,8 @@ targets! {
         t::config_toml::run, t::config_toml::seeds;
     "access_texts", "tokens, access rules, certificates and the mapping of their names",
         t::access_texts::run, t::access_texts::seeds;
+    "envelope", "the headers and the value of a typed event",
+        t::envelope::run, t::envelope::seeds;
     "cli_values", "sizes, durations, positions and addresses as people write them",
         t::cli_values::run, t::cli_values::seeds;
     "cli_args", "command lines",

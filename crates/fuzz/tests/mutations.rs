@@ -62,6 +62,7 @@ mutations! {
     identity_file: 3_000,
     config_toml: 3_000,
     access_texts: 2_000,
+    envelope: 3_000,
     cli_values: 6_000,
     cli_args: 1_000,
 }

@@ -15,6 +15,10 @@ pub struct PubArgs {
     /// Read events from a file, one per line.
     #[arg(long, value_name = "FILE", conflicts_with = "value")]
     pub file: Option<PathBuf>,
+    /// Type of every event, such as CaseFiled. Adds the CloudEvents headers that typed services
+    /// read, with a new id for each event. -H overrides them, for example -H ce_eventversion=2.
+    #[arg(long = "type", value_name = "TYPE", conflicts_with = "tombstone")]
+    pub event_type: Option<String>,
     /// Key of every event. Events with the same key go to the same partition and stay in order.
     #[arg(short, long)]
     pub key: Option<String>,

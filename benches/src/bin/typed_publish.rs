@@ -1,0 +1,115 @@
+//! Compares the throughput of typed events with that of raw records, for 1 KiB of JSON.
+//!
+//! `QUIPU_BIN=target/release/quipu cargo run --release -p quipu-benches --bin typed_publish -- 9`
+//!
+//! Both sides serialize the same values and publish them with the same keys and the client's
+//! defaults, so the difference is the cost of `Bus` and of the envelope. Each round measures both,
+//! in alternating order. The program fails if the median ratio is below the target.
+
+use std::collections::VecDeque;
+use std::hash::{BuildHasher, RandomState};
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use quipu_client::{NewRecord, NewTopic};
+use quipu_events::{Bus, Event};
+use quipu_testkit::Cluster;
+use serde::{Deserialize, Serialize};
+
+const ROUNDS_DEFAULT: usize = 9;
+const RUN: Duration = Duration::from_secs(2);
+const PARTITIONS: u32 = 12;
+const IN_FLIGHT: usize = 8_192;
+const VALUE_BYTES: usize = 1_024;
+/// Enough different values that no batch contains one twice, which would favour compression.
+const VALUES: usize = 16_384;
+const RATIO_MIN: f64 = 0.85;
+
+#[derive(Event, Serialize, Deserialize)]
+#[event(topic = "typed-publish", key = id)]
+struct Order {
+    id: String,
+    text: String,
+}
+
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
+async fn main() -> Result<()> {
+    let rounds = std::env::args().nth(1).map(|word| word.parse()).transpose()?;
+    let rounds: usize = rounds.unwrap_or(ROUNDS_DEFAULT);
+    ensure!(rounds > 0, "the number of rounds must be at least 1");
+    let cluster = Cluster::start().await?;
+    let client = cluster.client().await?;
+    client.admin().create_topic(NewTopic::new(Order::TOPIC).partitions(PARTITIONS)).await?;
+    let (producer, bus, orders) = (client.default_producer()?, Bus::new(client), orders()?);
+    let raw = async |order: &Order| {
+        let record = NewRecord::new(Order::TOPIC, serde_json::to_vec(order)?);
+        anyhow::Ok(producer.enqueue(record.key(order.id.clone())).await?)
+    };
+    let typed = async |order: &Order| anyhow::Ok(bus.publish(order).enqueue().await?);
+    // Not measured: opens the connections and the partitions' files.
+    rate(&orders, &typed).await?;
+    let mut ratios = Vec::new();
+    for round in 1..=rounds {
+        let (raw, typed) = if round % 2 == 0 {
+            (rate(&orders, &raw).await?, rate(&orders, &typed).await?)
+        } else {
+            let typed = rate(&orders, &typed).await?;
+            (rate(&orders, &raw).await?, typed)
+        };
+        note(&format!("round {round} of {rounds}: raw {raw:.0}/s, typed {typed:.0}/s"));
+        ratios.push(typed / raw);
+    }
+    cluster.end();
+    ratios.sort_by(f64::total_cmp);
+    let median = ratios[(rounds - 1) / 2].midpoint(ratios[rounds / 2]);
+    let figures = serde_json::json!({
+        "rounds": rounds, "ratio_min": ratios[0], "ratio_p50": median,
+        "ratio_max": ratios[rounds - 1],
+    });
+    note(&serde_json::to_string_pretty(&figures)?);
+    ensure!(median >= RATIO_MIN, "the median ratio is {median:.2}; the target is {RATIO_MIN}");
+    Ok(())
+}
+
+/// Values of `VALUE_BYTES` of JSON each, filled with random hexadecimal digits.
+fn orders() -> Result<Vec<Order>> {
+    let random = RandomState::new();
+    let order = |number: usize| {
+        let mut order = Order { id: format!("O-{number}"), text: String::new() };
+        let bytes = VALUE_BYTES - serde_json::to_vec(&order)?.len();
+        while order.text.len() < bytes {
+            order.text += &format!("{:016x}", random.hash_one((number, order.text.len())));
+        }
+        order.text.truncate(bytes);
+        anyhow::Ok(order)
+    };
+    (0..VALUES).map(order).collect()
+}
+
+/// Publishes for `RUN`, and returns the acknowledged events per second.
+async fn rate<D, T, E>(orders: &[Order], enqueue: &impl AsyncFn(&Order) -> Result<D>) -> Result<f64>
+where
+    D: Future<Output = Result<T, E>>,
+    E: std::error::Error + Send + Sync + 'static,
+{
+    let began = Instant::now();
+    let (mut deliveries, mut count) = (VecDeque::<D>::new(), 0_u32);
+    for order in orders.iter().cycle().take_while(|_| began.elapsed() < RUN) {
+        if deliveries.len() == IN_FLIGHT
+            && let Some(oldest) = deliveries.pop_front()
+        {
+            oldest.await?;
+        }
+        deliveries.push_back(enqueue(order).await?);
+        count += 1;
+    }
+    for delivery in deliveries {
+        delivery.await?;
+    }
+    Ok(f64::from(count) / began.elapsed().as_secs_f64())
+}
+
+#[expect(clippy::print_stdout, reason = "the program prints its results")]
+fn note(line: &str) {
+    println!("{line}");
+}

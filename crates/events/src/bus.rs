@@ -1,0 +1,273 @@
+//! The connection of a service to a cluster, and the publishing of single events.
+
+use std::future::{Future, IntoFuture};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use quipu_client::framework::{self, with_jitter};
+use quipu_client::{Client, ClientBuilder, ErrorCode, NewTopic, Producer, Receipt};
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use crate::envelope::EventId;
+use crate::error::BusError;
+use crate::event::{AsEvent, Event};
+use crate::outgoing::Outgoing;
+
+/// The environment variable with the bootstrap addresses, as for the command line.
+const SERVERS_VARIABLE: &str = "QUIPU_SERVERS";
+/// The address of `quipu dev`.
+const DEFAULT_SERVERS: &str = "127.0.0.1:9192";
+/// How long [`Bus::from_env`] waits for a cluster, which may be starting at the same time.
+const CONNECT_WAIT: Duration = Duration::from_secs(60);
+/// Pause between attempts to connect.
+const CONNECT_PAUSE: Duration = Duration::from_secs(1);
+
+/// Publishes and reads typed events in the name of one service. Cheap to clone; clones share the
+/// connections and the buffer.
+#[derive(Clone, Debug)]
+pub struct Bus {
+    client: Client,
+    creates_topics: bool,
+    /// Held while a topic is created, so that concurrent events cause only one request.
+    creating: Arc<Mutex<()>>,
+    #[cfg(feature = "memory")]
+    pub(crate) streams: Arc<crate::memory::Streams>,
+}
+
+/// An encoded event. Await it to publish the event and to wait until a quorum has it on disk.
+///
+/// - Order: events with the same key are stored in the order in which they entered the buffer. To
+///   fix that order, await each event, or its [`Self::enqueue`], before the next.
+/// - It waits while 32 MiB of events are unacknowledged. Retries never store a duplicate.
+/// - Dropping the future does not cancel the event once it is in the buffer.
+///
+/// # Errors
+/// [`BusError::effect`] reports whether the event may be stored despite the error.
+#[derive(Debug)]
+#[must_use = "the event is published only when this is awaited"]
+pub struct Publish {
+    bus: Bus,
+    event: Result<Outgoing, BusError>,
+}
+
+/// Resolves when an enqueued event is stored or has failed. Dropping it does not cancel the event.
+#[derive(Debug)]
+#[must_use = "await it to know whether the event is stored"]
+pub struct Delivery {
+    pub(crate) id: EventId,
+    pub(crate) record: quipu_client::Delivery,
+}
+
+/// Confirmation that a quorum has an event on disk.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Published {
+    /// The event's id.
+    pub id: EventId,
+    /// The topic, partition, offset and timestamp of its record.
+    pub receipt: Receipt,
+}
+
+impl Bus {
+    /// Creates a bus on a configured client. The client's service name is the source of the events.
+    #[must_use]
+    pub fn new(client: Client) -> Self {
+        Self {
+            client,
+            creates_topics: true,
+            creating: Arc::default(),
+            #[cfg(feature = "memory")]
+            streams: Arc::default(),
+        }
+    }
+
+    /// Connects as `service` to the addresses in `QUIPU_SERVERS` (default: `127.0.0.1:9192`), with
+    /// the credentials of [`quipu_client::Security::from_env`]. While the cluster is unreachable, it
+    /// logs the reason and retries for 60 s.
+    ///
+    /// # Errors
+    /// As [`ClientBuilder::connect`]. Invalid addresses and rejected credentials are not retried.
+    pub async fn from_env(service: &str) -> Result<Self, BusError> {
+        let servers = std::env::var_os(SERVERS_VARIABLE).filter(|servers| !servers.is_empty());
+        let servers = servers.unwrap_or_else(|| DEFAULT_SERVERS.into());
+        Self::connect(Client::builder(&servers.to_string_lossy()).service(service)).await
+    }
+
+    async fn connect(builder: ClientBuilder) -> Result<Self, BusError> {
+        let deadline = Instant::now() + CONNECT_WAIT;
+        loop {
+            match Box::pin(builder.clone().connect()).await {
+                Err(error) if error.is_unavailable() && Instant::now() < deadline => {
+                    tracing::warn!(%error, "waiting for the cluster; {SERVERS_VARIABLE} sets its addresses");
+                    tokio::time::sleep(with_jitter(CONNECT_PAUSE)).await;
+                }
+                connected => return Ok(Self::new(connected?)),
+            }
+        }
+    }
+
+    /// Whether a missing topic is created when it is first used. Default: yes.
+    #[must_use]
+    pub fn create_topics(self, creates_topics: bool) -> Self {
+        Self { creates_topics, ..self }
+    }
+
+    /// The name of the service, which is the source of its events.
+    #[must_use]
+    pub fn service_name(&self) -> &str {
+        self.client.service()
+    }
+
+    /// The client, for untyped records and administration.
+    #[must_use]
+    pub const fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// Encodes an event, or a reference to one. Await the result to publish the event to the topic
+    /// of its type.
+    ///
+    /// When called in a handler, the event gets the correlation id of the event being handled, and
+    /// names that event as its cause.
+    pub fn publish<E: Event>(&self, event: impl AsEvent<E>) -> Publish {
+        Publish { bus: self.clone(), event: Outgoing::encode(event.as_event()) }
+    }
+
+    /// Publishes an event that is already encoded.
+    pub(crate) fn send(&self, event: Outgoing) -> Publish {
+        Publish { bus: self.clone(), event: Ok(event) }
+    }
+
+    /// Creates a topic unless it exists. The cluster's policies decide its settings. Publishing
+    /// and reading do this themselves; call it to find a missing permission at startup.
+    ///
+    /// # Errors
+    /// [`BusError::MissingTopic`] if the service lacks the permission `create`, or
+    /// [`Self::create_topics`] is off.
+    pub async fn ensure_topic(&self, topic: &str) -> Result<(), BusError> {
+        if self.has_topic(topic).await? { Ok(()) } else { Box::pin(self.create_topic(topic)).await }
+    }
+
+    async fn has_topic(&self, topic: &str) -> Result<bool, BusError> {
+        match framework::topic(&self.client, topic).await {
+            Ok(_) => Ok(true),
+            Err(error) if error.code() == Some(ErrorCode::UnknownTopic) => Ok(false),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    async fn create_topic(&self, topic: &str) -> Result<(), BusError> {
+        let missing = |reason| BusError::MissingTopic { topic: topic.to_owned(), reason };
+        if !self.creates_topics {
+            return Err(missing("create_topics is off".to_owned()));
+        }
+        let _creating = self.creating.lock().await;
+        if self.has_topic(topic).await? {
+            return Ok(());
+        }
+        match self.client.admin().create_topic(NewTopic::new(topic)).await {
+            Ok(_) => tracing::info!(topic, "created a missing topic"),
+            Err(error) if error.code() == Some(ErrorCode::TopicExists) => {}
+            Err(error) if error.code() == Some(ErrorCode::Denied) => {
+                return Err(missing(error.to_string()));
+            }
+            Err(error) => return Err(error.into()),
+        }
+        Ok(())
+    }
+
+    /// Puts an event into the buffer of `producer`.
+    pub(crate) async fn enqueue(
+        &self,
+        producer: &Producer,
+        event: Outgoing,
+    ) -> Result<Delivery, BusError> {
+        let topic = event.topic;
+        let (id, record) = event.into_record(self.service_name())?;
+        self.ensure_topic(topic).await?;
+        Ok(Delivery { id, record: producer.enqueue(record).await? })
+    }
+}
+
+impl Publish {
+    /// Sets the tenant, 1 to 512 bytes. It is also the key, unless the event has one.
+    pub fn tenant(self, tenant: impl Into<String>) -> Self {
+        Self { event: self.event.map(|event| event.with_tenant(tenant.into())), ..self }
+    }
+
+    /// Sets the user on whose behalf the event is published, 1 to 512 bytes.
+    pub fn user(self, user: impl Into<String>) -> Self {
+        Self { event: self.event.map(|event| event.with_user(user.into())), ..self }
+    }
+
+    /// Sets the id that this event shares with all events that follow from it, 1 to 256 bytes.
+    /// Default: that of the event being handled, or else this event's own id.
+    pub fn correlation_id(self, id: impl Into<String>) -> Self {
+        Self { event: self.event.map(|event| event.with_correlation_id(id.into())), ..self }
+    }
+
+    /// Puts the event into the buffer without waiting for its acknowledgement. It waits only for
+    /// buffer space and, on first use of a topic, for the topic's lookup or creation.
+    ///
+    /// If the future is dropped before it resolves, the event is not published.
+    ///
+    /// # Errors
+    /// [`BusError`]; the event is then not published.
+    pub async fn enqueue(self) -> Result<Delivery, BusError> {
+        let producer = self.bus.client.default_producer()?;
+        self.bus.enqueue(&producer, self.event?).await
+    }
+}
+
+impl IntoFuture for Publish {
+    type Output = Result<Published, BusError>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(async move { self.enqueue().await?.await })
+    }
+}
+
+impl Delivery {
+    /// The event's id.
+    #[must_use]
+    pub const fn id(&self) -> &EventId {
+        &self.id
+    }
+}
+
+impl Future for Delivery {
+    type Output = Result<Published, BusError>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let receipt = ready!(self.record.poll_unpin(context))?;
+        Poll::Ready(Ok(Published { id: self.id.clone(), receipt }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_unreachable_cluster_is_retried_for_a_minute() {
+        let start = Instant::now();
+        // Port 1 is privileged, so no test listens on it.
+        let error = Bus::connect(Client::builder("127.0.0.1:1")).await.unwrap_err();
+        assert!(start.elapsed() >= CONNECT_WAIT, "{:?}", start.elapsed());
+        assert!(error.to_string().contains("127.0.0.1:1"), "{error}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_invalid_address_is_not_retried() {
+        let start = Instant::now();
+        let error = Bus::connect(Client::builder("n1:port")).await.unwrap_err();
+        assert!(matches!(error, BusError::Client(quipu_client::Error::Invalid(_))), "{error}");
+        assert_eq!(start.elapsed(), Duration::ZERO);
+    }
+}

@@ -1,0 +1,62 @@
+//! An event that is encoded and waits to be published.
+
+use bytes::Bytes;
+use quipu_client::NewRecord;
+
+use crate::envelope::{Envelope, EventId};
+use crate::error::{BusError, REASON_CHARS_MAX, shorten};
+use crate::event::Event;
+
+/// An encoded event. It no longer depends on the event's Rust type.
+#[derive(Clone, Debug)]
+pub(crate) struct Outgoing {
+    pub(crate) topic: &'static str,
+    /// Its id, tenant, user and trace context may be changed until the event is sent.
+    pub(crate) envelope: Envelope,
+    key: Option<Bytes>,
+    data: Bytes,
+}
+
+impl Outgoing {
+    /// Encodes an event with a new id, in the caller's trace context.
+    pub(crate) fn encode<E: Event>(event: &E) -> Result<Self, BusError> {
+        let data = serde_json::to_vec(event).map_err(|error| BusError::Encode {
+            name: E::NAME,
+            reason: shorten(&error.to_string(), REASON_CHARS_MAX),
+        })?;
+        Ok(Self {
+            topic: E::TOPIC,
+            envelope: Envelope::new(E::NAME.into(), E::VERSION),
+            key: event.key().map(Bytes::from),
+            data: data.into(),
+        })
+    }
+
+    pub(crate) fn with_tenant(mut self, tenant: String) -> Self {
+        self.envelope.tenant = Some(tenant.into());
+        self
+    }
+
+    pub(crate) fn with_user(mut self, user: String) -> Self {
+        self.envelope.user = Some(user.into());
+        self
+    }
+
+    pub(crate) fn with_correlation_id(mut self, id: String) -> Self {
+        self.envelope.correlation_id = Some(id.into());
+        self
+    }
+
+    /// The size of the key and the data.
+    pub(crate) fn size_bytes(&self) -> usize {
+        self.key.as_ref().map_or(0, Bytes::len) + self.data.len()
+    }
+
+    /// The id and the record, as published by the service `source`.
+    pub(crate) fn into_record(self, source: &str) -> Result<(EventId, NewRecord), BusError> {
+        let Self { topic, envelope, key, data } = self;
+        let key = key.or_else(|| envelope.tenant.clone());
+        let record = envelope.write(NewRecord { key, ..NewRecord::new(topic, data) }, source)?;
+        Ok((envelope.id, record))
+    }
+}

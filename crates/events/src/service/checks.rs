@@ -1,0 +1,159 @@
+//! The checks of a service's definition, and the subscription that follows from it.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quipu_types::TopicName;
+use quipu_types::limits::GROUP_NAME_BYTES_MAX;
+use quipu_worker::dead_letter_topic;
+
+use super::Service;
+use super::error::StartProblem;
+use crate::handler::Route;
+
+/// Each unit of concurrency allows 16 events in memory, so the concurrency needs a bound.
+const CONCURRENCY_MAX: usize = 65_536;
+/// The bounds of a consumer's processing timeout. The upper one also limits the grace period.
+const TIMEOUT_MIN: Duration = Duration::from_secs(1);
+const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 3_600);
+
+impl Service {
+    /// All problems that can be found without a cluster.
+    pub(super) fn problems(&self) -> Vec<StartProblem> {
+        [
+            self.handler_problems(),
+            self.state_problems(),
+            self.topic_problems(),
+            self.limit_problems(),
+        ]
+        .concat()
+    }
+
+    /// The topics that are subscribed to by name.
+    pub(super) fn named_topics(&self) -> BTreeSet<&str> {
+        let of_types = self.routes.iter().filter_map(|route| Some(route.event_type?.topic));
+        let added = self.topics.iter().map(String::as_str).filter(|name| !name.contains('*'));
+        of_types.map(|topic| -> &str { topic }).chain(added).collect()
+    }
+
+    /// The topics that must exist: those that are subscribed to by name, and those of the replies.
+    pub(super) fn used_topics(&self) -> BTreeSet<&str> {
+        let mut topics = self.named_topics();
+        for route in &self.routes {
+            topics.extend(&route.reply_topics);
+        }
+        topics
+    }
+
+    /// The patterns, as regular expressions. The dot is the only special character in a valid name.
+    pub(super) fn regular_expressions(&self) -> impl Iterator<Item = String> {
+        self.patterns().map(|pattern| pattern.replace('.', r"\.").replace('*', ".*"))
+    }
+
+    fn patterns(&self) -> impl Iterator<Item = &String> {
+        self.topics.iter().filter(|name| name.contains('*'))
+    }
+
+    fn handler_problems(&self) -> Vec<StartProblem> {
+        let mut problems = Vec::new();
+        if self.routes.is_empty() {
+            problems.push(StartProblem::NoHandler);
+        } else if self.named_topics().is_empty() && self.topics.is_empty() {
+            problems.push(StartProblem::NoTopic);
+        }
+        let name_of = |route: &Route| route.event_type.map(|it| it.name);
+        for (index, route) in self.routes.iter().enumerate() {
+            if let Some(first) =
+                self.routes[..index].iter().find(|it| name_of(it) == name_of(route))
+            {
+                problems.push(StartProblem::TwoHandlers {
+                    event_type: name_of(route).unwrap_or("AnyEvent"),
+                    first: first.signature.name,
+                    second: route.signature.name,
+                });
+            }
+        }
+        if self.unknown_types.is_some() && self.routes.iter().any(|it| it.event_type.is_none()) {
+            let reason = "it has no effect, because the handler of AnyEvent takes every type: \
+                          remove one of the two";
+            problems.push(setting("unknown_types", reason));
+        }
+        problems
+    }
+
+    fn state_problems(&self) -> Vec<StartProblem> {
+        let mut problems = Vec::new();
+        let mut given = BTreeSet::new();
+        for (state, _) in &self.states {
+            if !given.insert(state.id) {
+                problems.push(StartProblem::TwoStates { state: state.name });
+            }
+        }
+        let handlers = self.routes.iter().map(|route| &route.signature);
+        for function in handlers.chain(self.layers.iter().map(|layer| &layer.signature)) {
+            for state in function.states.iter().filter(|state| !given.contains(&state.id)) {
+                problems
+                    .push(StartProblem::MissingState { handler: function.name, state: state.name });
+            }
+        }
+        problems
+    }
+
+    fn topic_problems(&self) -> Vec<StartProblem> {
+        let mut problems = Vec::new();
+        for name in &self.topics {
+            if let Err(error) = TopicName::new(&name.replace('*', "x")) {
+                let reason = if name.contains('*') {
+                    format!("pattern {name:?} matches no valid name; with x for each *, {error}")
+                } else {
+                    error.to_string()
+                };
+                problems.push(setting("topics", reason));
+            }
+        }
+        // The derive checks the topic, but `Event` can also be implemented by hand.
+        for route in &self.routes {
+            let handled = route.event_type.map(|it| it.topic);
+            let topics = handled.iter().chain(&route.reply_topics);
+            for error in topics.filter_map(|topic| TopicName::new(topic).err()) {
+                let handler = route.signature.name;
+                problems
+                    .push(setting("on", format!("an event of {handler} has no topic: {error}")));
+            }
+        }
+        let mut valid = self.named_topics().into_iter().filter(|it| TopicName::new(it).is_ok());
+        let invalid_template =
+            valid.find_map(|topic| match dead_letter_topic(&self.dead_letters, topic) {
+                Ok(name) => TopicName::new(&name).err().map(|error| error.to_string()),
+                Err(error) => Some(error.to_string()),
+            });
+        problems.extend(invalid_template.map(|reason| setting("dead_letters", reason)));
+        problems
+    }
+
+    fn limit_problems(&self) -> Vec<StartProblem> {
+        let Self { group, concurrency, timeout, grace, .. } = self;
+        let mut problems = Vec::new();
+        if !(1..=GROUP_NAME_BYTES_MAX).contains(&group.len()) {
+            let bytes = group.len();
+            let reason =
+                format!("the name has {bytes} bytes; it must have 1 to {GROUP_NAME_BYTES_MAX}");
+            problems.push(setting("group", reason));
+        }
+        if !(1..=CONCURRENCY_MAX).contains(concurrency) {
+            let reason = format!("it is {concurrency}; it must be 1 to {CONCURRENCY_MAX}");
+            problems.push(setting("concurrency", reason));
+        }
+        if !(TIMEOUT_MIN..=TIMEOUT_MAX).contains(timeout) {
+            problems.push(setting("timeout", format!("it is {timeout:?}; it must be 1 s to 24 h")));
+        }
+        if *grace > TIMEOUT_MAX {
+            problems.push(setting("grace", format!("it is {grace:?}; it must be at most 24 h")));
+        }
+        problems
+    }
+}
+
+fn setting(setting: &'static str, reason: impl Into<String>) -> StartProblem {
+    StartProblem::Setting { setting, reason: reason.into() }
+}

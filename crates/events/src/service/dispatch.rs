@@ -1,0 +1,162 @@
+//! Finds the handler of a record and calls it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
+
+use quipu_client::framework::{SkipReason, skipped};
+use quipu_worker::{Attempt, Nack};
+use tokio::sync::watch;
+use tracing::Instrument;
+
+use super::Service;
+use super::error::ServiceError;
+use crate::envelope::{AnyEvent, Meta};
+use crate::error::{QUOTED_CHARS_MAX, shorten};
+use crate::event::Kind;
+use crate::handler::{Call, Context, EventType, Layer, Route};
+
+/// Maximum number of skipped types that are logged. Publishers may use arbitrarily many names.
+const LOGGED_TYPES_MAX: usize = 1_000;
+
+/// What a [`Service`] does with an event whose type has no handler. An event that is newer than
+/// its handler's type is not unknown: it always becomes a dead letter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UnknownTypes {
+    /// Acknowledge the event. It is counted in `events_skipped_total` with the reason
+    /// `unknown-type`, and the first event of each type is logged.
+    Skip,
+    /// Store a dead letter with the error type `unknown-type`.
+    DeadLetter,
+    /// Stop the service with [`ServiceError::UnknownType`]. The event is not acknowledged.
+    Fail,
+}
+
+/// The handlers of a running service.
+pub(super) struct Dispatcher {
+    context: Arc<Context>,
+    routes: BTreeMap<&'static str, Route>,
+    /// The handler of [`AnyEvent`].
+    fallback: Option<Route>,
+    layers: Vec<Layer>,
+    /// The types that have a handler, by topic.
+    types: BTreeMap<&'static str, Vec<EventType>>,
+    /// The names and patterns that were passed to [`Service::topics`].
+    added_topics: Vec<String>,
+    unknown_types: Option<UnknownTypes>,
+    logged_types: Mutex<BTreeSet<String>>,
+    /// The reason why the service stopped itself.
+    pub(super) failure: OnceLock<ServiceError>,
+}
+
+impl Dispatcher {
+    pub(super) fn new(service: Service, stopping: watch::Sender<bool>) -> Self {
+        let Service { bus, group, states, layers, topics: added_topics, unknown_types, .. } =
+            service;
+        let (mut routes, mut fallback) = (BTreeMap::new(), None);
+        let mut types = BTreeMap::<_, Vec<_>>::new();
+        for route in service.routes {
+            match route.event_type {
+                Some(event_type) => {
+                    types.entry(event_type.topic).or_default().push(event_type);
+                    routes.insert(event_type.name, route);
+                }
+                None => fallback = Some(route),
+            }
+        }
+        let states = states.into_iter().map(|(state, value)| (state.id, value)).collect();
+        let context = Arc::new(Context { bus, group, states, stopping });
+        let (logged_types, failure) = Default::default();
+        Self {
+            context,
+            routes,
+            fallback,
+            layers,
+            types,
+            added_topics,
+            unknown_types,
+            logged_types,
+            failure,
+        }
+    }
+
+    /// Makes one attempt at a record.
+    pub(super) async fn handle(self: Arc<Self>, attempt: Attempt) -> Result<(), Nack> {
+        let implied_type = match self.types_of(&attempt.topic) {
+            [only] => Some(only.name),
+            [] if self.fallback.is_some() => Some(&*attempt.topic),
+            _ => None,
+        };
+        let event = AnyEvent::read(&attempt, implied_type)
+            .map_err(|error| Nack::dead_letter(error).with_error_type("unparsable"))?;
+        let meta = event.meta();
+        let Some(route) = self.route_of(meta).or(self.fallback.as_ref()) else {
+            return self.handle_unknown(meta);
+        };
+        let span = tracing::info_span!(
+            "event",
+            "type" = meta.event_type,
+            id = meta.id.as_str(),
+            topic = &*meta.topic,
+            partition = meta.partition,
+            offset = meta.offset,
+            attempt = attempt.number(),
+            correlation_id = meta.correlation_id,
+        );
+        let trace = meta.trace_context();
+        let call = Arc::new(Call { event, attempt, context: Arc::clone(&self.context) });
+        let called = async {
+            let mut next = route.prepare(&call)?;
+            for layer in self.layers.iter().rev() {
+                next = layer.wrap(&call, next)?;
+            }
+            next.run().await
+        };
+        trace.scope(called).instrument(span).await
+    }
+
+    /// The handler of an event's type. Two topics may have unrelated types of the same name, so a
+    /// handler gets events only from its type's topic and from those of [`Service::topics`].
+    fn route_of(&self, meta: &Meta) -> Option<&Route> {
+        let types = self.types_of(&meta.topic);
+        let is_added = types.is_empty() || self.added_topics.iter().any(|it| *it == *meta.topic);
+        let is_handled = is_added || types.iter().any(|it| it.name == meta.event_type);
+        self.routes.get(meta.event_type.as_str()).filter(|_| is_handled)
+    }
+
+    fn types_of(&self, topic: &str) -> &[EventType] {
+        self.types.get(topic).map_or(&[], Vec::as_slice)
+    }
+
+    fn handle_unknown(&self, meta: &Meta) -> Result<(), Nack> {
+        let Meta { topic, partition, offset, .. } = meta;
+        let event_type = shorten(&meta.event_type, QUOTED_CHARS_MAX);
+        // The envelope does not state the kind, so the other types of the topic decide.
+        let has_commands = self.types_of(topic).iter().any(|it| it.kind == Kind::Command);
+        let default = if has_commands { UnknownTypes::DeadLetter } else { UnknownTypes::Skip };
+        match self.unknown_types.unwrap_or(default) {
+            UnknownTypes::Skip => {
+                skipped(self.context.bus.service_name(), topic, SkipReason::UnknownType, 1);
+                let mut logged = self.logged_types.lock().unwrap_or_else(PoisonError::into_inner);
+                if logged.len() < LOGGED_TYPES_MAX && logged.insert(event_type.clone()) {
+                    tracing::info!(event_type, %topic, partition, offset, "skipping the events of a type that has no handler");
+                }
+                Ok(())
+            }
+            UnknownTypes::DeadLetter => {
+                let why = format!(
+                    "type {event_type:?} has no handler: add one, and then redrive the event"
+                );
+                Err(Nack::dead_letter(why).with_error_type("unknown-type"))
+            }
+            UnknownTypes::Fail => {
+                let (topic, partition, offset) = (Arc::clone(topic), *partition, *offset);
+                let error = ServiceError::UnknownType { event_type, topic, partition, offset };
+                self.failure.get_or_init(|| error.clone());
+                self.context.stopping.send_replace(true);
+                // A stopping worker does not retry, so the event stays unacknowledged.
+                Err(Nack::defer(Duration::ZERO, error))
+            }
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! The liveness and readiness probes of a service.
+//!
+//! A probe is one short request per connection. Reading it here, without an HTTP framework, keeps
+//! the dependencies of a service small and bounds the memory that callers can use.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::io;
+use std::time::Duration;
+
+use quipu_client::framework::spawn_owned;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::{TcpListener, TcpStream};
+
+use super::error::StartProblem;
+use super::status::{ServiceState, Status};
+
+/// Maximum number of connections. A further one closes the oldest, so that idle connections cannot
+/// block a probe.
+const CONNECTIONS_MAX: usize = 64;
+/// Maximum size of a request line with its headers.
+const REQUEST_BYTES_MAX: u64 = 8 << 10;
+/// Pause after a failed accept, which usually means that the process has too many open files.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+pub(super) fn bind(address: &str) -> Result<TcpListener, StartProblem> {
+    let bound = std::net::TcpListener::bind(address).and_then(|listener| {
+        listener.set_nonblocking(true)?;
+        TcpListener::from_std(listener)
+    });
+    bound.map_err(|error| StartProblem::Setting {
+        setting: "health",
+        reason: format!(
+            "cannot listen on {address:?}: {error}; use a free address such as \"0.0.0.0:8080\""
+        ),
+    })
+}
+
+/// Responds to probes until the future is dropped, which also closes their connections.
+pub(super) async fn serve(listener: Option<TcpListener>, status: &Status) -> Infallible {
+    let Some(listener) = listener else { return std::future::pending().await };
+    let mut connections = VecDeque::new();
+    loop {
+        let Ok((socket, _)) = listener.accept().await else {
+            tokio::time::sleep(ACCEPT_PAUSE).await;
+            continue;
+        };
+        if connections.len() == CONNECTIONS_MAX {
+            connections.pop_front();
+        }
+        connections.push_back(spawn_owned(respond(socket, status.clone())));
+    }
+}
+
+async fn respond(mut socket: TcpStream, status: Status) -> io::Result<()> {
+    let mut request = BufReader::new((&mut socket).take(REQUEST_BYTES_MAX)).split(b'\n');
+    let first_line = request.next_segment().await?.unwrap_or_default();
+    // Closing a socket with unread bytes resets the connection, so read the headers too.
+    while request.next_segment().await?.is_some_and(|line| !line.trim_ascii().is_empty()) {}
+    let response = response(&String::from_utf8_lossy(&first_line), status.state());
+    socket.write_all(response.as_bytes()).await
+}
+
+fn response(request_line: &str, state: ServiceState) -> String {
+    let mut words = request_line.split([' ', '?']);
+    let (method, path) = (words.next(), words.next());
+    let (code, text) = match (method, path) {
+        (Some("GET" | "HEAD"), Some("/health/live")) => ("200 OK", "live".to_owned()),
+        (Some("GET" | "HEAD"), Some("/health/ready")) => {
+            let is_ready = state == ServiceState::Ready;
+            (if is_ready { "200 OK" } else { "503 Service Unavailable" }, state.to_string())
+        }
+        _ => ("404 Not Found", "use GET /health/live or GET /health/ready".to_owned()),
+    };
+    let head = format!(
+        "HTTP/1.1 {code}\r\ncontent-type: text/plain\r\ncontent-length: {}\r\n\
+         connection: close\r\n\r\n",
+        text.len() + 1
+    );
+    if method == Some("HEAD") { head } else { format!("{head}{text}\n") }
+}

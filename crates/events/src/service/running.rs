@@ -1,0 +1,159 @@
+//! The task of a service, from its start to its stop.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use futures::future::join_all;
+use quipu_client::framework::{Task, spawn_owned};
+use quipu_worker::Worker;
+use tokio::sync::watch;
+use tracing::Instrument;
+
+use super::dispatch::Dispatcher;
+use super::error::{ServiceError, StartProblem};
+use super::status::{Phase, ServiceState, Status};
+use super::{Service, health};
+use crate::handler::Stopping;
+
+/// A service that runs in the background. All its methods are cancel-safe.
+///
+/// Dropping it cancels the running handlers, and their events are handled again. A background task
+/// then commits the positions and leaves the group. Prefer [`Self::stop`].
+#[derive(Debug)]
+#[must_use = "the service stops when this is dropped: keep it in a variable such as `_running`"]
+pub struct Running {
+    status: Status,
+    health_address: Option<SocketAddr>,
+    _task: Task,
+}
+
+impl Running {
+    pub(super) fn start(service: Service) -> Self {
+        let (phase, observed) = watch::channel(Phase::Starting);
+        let status = Status { phase: observed, stopping: watch::Sender::new(false) };
+        let mut problems = service.problems();
+        let listener = service.health.as_deref().map(health::bind).transpose();
+        let listener = listener.map_err(|problem| problems.push(problem)).ok().flatten();
+        let health_address = listener.as_ref().and_then(|listener| listener.local_addr().ok());
+        let own_status = status.clone();
+        let task = async move {
+            let group = service.group.clone();
+            let result = if problems.is_empty() {
+                tokio::select! {
+                    result = run(service, &phase, &own_status.stopping) => result,
+                    never = health::serve(listener, &own_status) => match never {},
+                }
+            } else {
+                drop(listener);
+                Err(ServiceError::Start(problems))
+            };
+            match &result {
+                Ok(()) => tracing::info!(group, "the service has stopped"),
+                Err(error) => tracing::error!(group, %error, "the service has failed"),
+            }
+            phase.send_replace(Phase::Stopped(result));
+        };
+        Self { status, health_address, _task: spawn_owned(task.in_current_span()) }
+    }
+
+    /// The current state, for a health endpoint of the application.
+    #[must_use]
+    pub fn state(&self) -> ServiceState {
+        self.status.state()
+    }
+
+    /// The address on which [`Service::health`] listens. It has the actual port if 0 was given.
+    #[must_use]
+    pub const fn health_address(&self) -> Option<SocketAddr> {
+        self.health_address
+    }
+
+    /// Waits until the service has joined its group, or has stopped.
+    ///
+    /// # Errors
+    /// The reason why it could not start, or has failed since.
+    pub async fn ready(&self) -> Result<(), ServiceError> {
+        self.status.wait_for(|phase| !matches!(phase, Phase::Starting)).await
+    }
+
+    /// Waits until the service has stopped, without stopping it.
+    ///
+    /// # Errors
+    /// The reason why it could not start, or stopped on its own.
+    pub async fn stopped(&self) -> Result<(), ServiceError> {
+        self.status.wait_for(|phase| matches!(phase, Phase::Stopped(_))).await
+    }
+
+    /// Stops the service. It starts no further event, and running handlers get
+    /// [`Service::grace`] to finish. It then commits its positions and leaves the group, which takes
+    /// up to 9 s more if the cluster does not respond.
+    ///
+    /// Dropping the future does not undo the stop.
+    ///
+    /// # Errors
+    /// As [`Self::stopped`], and a timeout if the positions could not be committed.
+    pub async fn stop(&self) -> Result<(), ServiceError> {
+        self.status.stopping.send_replace(true);
+        self.stopped().await
+    }
+}
+
+/// Runs a service whose definition is valid.
+async fn run(
+    service: Service,
+    phase: &watch::Sender<Phase>,
+    stopping: &watch::Sender<bool>,
+) -> Result<(), ServiceError> {
+    let stop = Stopping::new(stopping);
+    let mut working = Box::pin(async {
+        ensure_topics(&service).await?;
+        let (worker, group) = (worker_of(&service), service.group.clone());
+        let dispatcher = Arc::new(Dispatcher::new(service, stopping.clone()));
+        let shared = Arc::clone(&dispatcher);
+        let handler = move |attempt| Arc::clone(&shared).handle(attempt);
+        let joined = |membership| {
+            tracing::info!(group, "the service has joined its group");
+            phase.send_replace(Phase::Joined(membership));
+        };
+        let worked = worker.run_observed(handler, stop.wait(), stopping.clone(), joined).await;
+        match dispatcher.failure.get() {
+            Some(failure) => Err(failure.clone()),
+            None => Ok(worked?),
+        }
+    });
+    tokio::select! {
+        result = &mut working => return result,
+        () = stop.wait() => {}
+    }
+    // Before the join there is nothing to finish, and the cluster may be unreachable.
+    let has_joined = matches!(*phase.borrow(), Phase::Joined(_));
+    if has_joined { working.await } else { Ok(()) }
+}
+
+async fn ensure_topics(service: &Service) -> Result<(), ServiceError> {
+    let topics: Vec<String> = service.used_topics().into_iter().map(str::to_owned).collect();
+    let ensured = join_all(topics.into_iter().map(|topic| async move {
+        let error = service.bus.ensure_topic(&topic).await.err()?;
+        Some(StartProblem::Topic { topic, error })
+    }));
+    let problems: Vec<_> = ensured.await.into_iter().flatten().collect();
+    if problems.is_empty() { Ok(()) } else { Err(ServiceError::Start(problems)) }
+}
+
+fn worker_of(service: &Service) -> Worker {
+    let mut subscription = service
+        .bus
+        .client()
+        .subscribe(service.named_topics())
+        .group(service.group.as_str())
+        .start_at(service.start)
+        .concurrency(service.concurrency)
+        .processing_timeout(service.timeout);
+    for pattern in service.regular_expressions() {
+        subscription = subscription.pattern(pattern);
+    }
+    Worker::new(subscription)
+        .retries(service.retries)
+        .dead_letters(service.dead_letters.as_str())
+        .shutdown_timeout(service.grace)
+}

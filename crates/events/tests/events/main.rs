@@ -1,0 +1,6 @@
+//! The tests of `quipu-events` through its public API. They share one binary, to link only once.
+
+mod publishing;
+mod service;
+mod signatures;
+mod streams;

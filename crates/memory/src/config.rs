@@ -1,0 +1,98 @@
+//! The settings of a topic.
+
+use std::collections::BTreeMap;
+
+use quipu_proto::v1;
+use quipu_types::record::TimestampType;
+use quipu_types::{ByteCount, ErrorCode, limits};
+
+use crate::refusal::{Refusal, Result};
+
+/// Every setting with its default on a cluster of three nodes.
+const DEFAULTS: [(&str, &str); 12] = [
+    ("min-insync", "2"),
+    ("min-acks", "none"),
+    ("max-batch-bytes", "1MiB"),
+    ("timestamp-type", "create"),
+    ("retention-time", "unlimited"),
+    ("retention-bytes", "unlimited"),
+    ("segment-bytes", "128MiB"),
+    ("segment-time", "7d"),
+    ("cleanup-policy", "delete"),
+    ("tombstone-retention", "1d"),
+    ("compaction-lag-min", "0ms"),
+    ("compaction-lag-max", "7d"),
+];
+
+/// The settings that decide which batches a topic accepts, and the text of those that were set.
+#[derive(Debug)]
+pub(crate) struct Config {
+    pub(crate) min_acks: v1::Acks,
+    pub(crate) batch_bytes_max: usize,
+    pub(crate) timestamps: TimestampType,
+    pub(crate) requires_keys: bool,
+    given: BTreeMap<String, String>,
+}
+
+impl Config {
+    pub(crate) fn parse(settings: BTreeMap<String, String>) -> Result<Self> {
+        let mut config = Self {
+            min_acks: v1::Acks::None,
+            batch_bytes_max: limits::BATCH_BYTES_MAX_DEFAULT,
+            timestamps: TimestampType::Create,
+            requires_keys: false,
+            given: BTreeMap::new(),
+        };
+        for (key, value) in settings {
+            let shown = config.set(&key, value.trim()).map_err(|rule| {
+                Refusal::new(ErrorCode::InvalidConfig, format!("{key} = {value:?}: {rule}"))
+            })?;
+            config.given.insert(key, shown);
+        }
+        Ok(config)
+    }
+
+    /// Returns the value as a node would show it, or the rule that it violates.
+    fn set(&mut self, key: &str, value: &str) -> std::result::Result<String, String> {
+        match (key, value.replace(' ', "").as_str()) {
+            ("min-acks", "none") => self.min_acks = v1::Acks::None,
+            ("min-acks", "leader") => self.min_acks = v1::Acks::Leader,
+            ("min-acks", "quorum") => self.min_acks = v1::Acks::Quorum,
+            ("min-acks", _) => return Err("expected none, leader or quorum".into()),
+            ("timestamp-type", "create") => self.timestamps = TimestampType::Create,
+            ("timestamp-type", "log-append") => self.timestamps = TimestampType::LogAppend,
+            ("timestamp-type", _) => return Err("expected create or log-append".into()),
+            ("cleanup-policy", "delete") => self.requires_keys = false,
+            ("cleanup-policy", "compact" | "compact,delete" | "delete,compact") => {
+                self.requires_keys = true;
+            }
+            ("cleanup-policy", _) => {
+                return Err("expected delete, compact or compact,delete".into());
+            }
+            ("max-batch-bytes", _) => {
+                let size: ByteCount = value.parse().map_err(|error| format!("{error}"))?;
+                self.batch_bytes_max = usize::try_from(size.get())
+                    .ok()
+                    .filter(|bytes| (1 << 10..=limits::BATCH_BYTES_MAX).contains(bytes))
+                    .ok_or("expected 1KiB to 8MiB")?;
+                return Ok(size.to_string());
+            }
+            _ if DEFAULTS.iter().any(|(known, _)| *known == key) => {}
+            _ => {
+                let keys = DEFAULTS.map(|(key, _)| key).join(", ");
+                return Err(format!("there is no such topic setting; the settings are {keys}"));
+            }
+        }
+        Ok(value.to_owned())
+    }
+
+    pub(crate) fn entries(&self) -> Vec<v1::ConfigEntry> {
+        let entries = DEFAULTS.map(|(key, default)| v1::ConfigEntry {
+            key: key.to_owned(),
+            value: self.given.get(key).map_or(default, String::as_str).to_owned(),
+            is_default: !self.given.contains_key(key),
+            policy: None,
+        });
+        entries.into()
+    }
+}

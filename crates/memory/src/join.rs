@@ -1,0 +1,162 @@
+//! `Groups.Join`: the stream of one member.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::{self, BoxStream};
+use quipu_coordinator::{Assignment, Command, Confirmation, GroupEpoch, LeaveReason};
+use quipu_proto::v1;
+use quipu_types::TopicId;
+use tokio::time::Instant;
+use tonic::{Status, Streaming};
+
+use crate::members::{MemberKey, Session, unknown_member};
+use crate::refusal::Result;
+use crate::state::{Shared, State};
+use crate::topics::parse_id;
+
+/// As on a node: ten heartbeats per session timeout, and at least one in this interval.
+const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_secs(3);
+
+pub(crate) fn serve(
+    shared: Arc<Shared>,
+    requests: Streaming<v1::JoinRequest>,
+) -> BoxStream<'static, std::result::Result<v1::JoinResponse, Status>> {
+    let stream = MemberStream { shared, requests, membership: None };
+    let responses = stream::unfold(Some(stream), |stream| async move {
+        let mut stream = stream?;
+        Some(match stream.next().await.transpose()? {
+            Ok(response) => (Ok(response), Some(stream)),
+            Err(refusal) => {
+                (Ok(v1::JoinResponse { error: Some(refusal.into()), ..Default::default() }), None)
+            }
+        })
+    });
+    responses.boxed()
+}
+
+struct MemberStream {
+    shared: Arc<Shared>,
+    requests: Streaming<v1::JoinRequest>,
+    /// `None` before the first request.
+    membership: Option<Membership>,
+}
+
+struct Membership {
+    key: MemberKey,
+    /// The session as this stream opened it.
+    opened: Session,
+    held: BTreeMap<TopicId, Vec<u32>>,
+    last_sent: Option<Assignment>,
+    has_left: bool,
+}
+
+impl MemberStream {
+    /// The next response, or `None` at the end of the stream.
+    async fn next(&mut self) -> Result<Option<v1::JoinResponse>> {
+        let Self { shared, requests, membership } = self;
+        if membership.is_none() {
+            let Ok(Some(first)) = requests.message().await else { return Ok(None) };
+            *membership = Some(shared.change(|state| Membership::open(state, &first))?);
+        }
+        let Some(membership) = membership.as_mut().filter(|it| !it.has_left) else {
+            return Ok(None);
+        };
+        let mut changes = shared.changes();
+        loop {
+            if let Some(assignment) = shared.read(|state| membership.new_assignment(state))? {
+                return Ok(Some(membership.response(Some(assignment))));
+            }
+            tokio::select! {
+                biased;
+                request = requests.message() => {
+                    let Ok(Some(request)) = request else { return Ok(None) };
+                    shared.change(|state| membership.heartbeat(state, &request))?;
+                    return Ok(Some(membership.response(None)));
+                }
+                _ = changes.changed() => {}
+            }
+        }
+    }
+}
+
+/// The member stays in its group until its session times out.
+impl Drop for MemberStream {
+    fn drop(&mut self) {
+        let Some(membership) = &self.membership else { return };
+        self.shared.change(|state| {
+            if let Some(session) = membership.session(state) {
+                session.stream = None;
+            }
+        });
+    }
+}
+
+impl Membership {
+    fn open(state: &mut State, request: &v1::JoinRequest) -> Result<Self> {
+        let (key, opened) = state.members.open(&state.topics, request)?;
+        let mut membership =
+            Self { key, opened, held: BTreeMap::new(), last_sent: None, has_left: false };
+        membership.heartbeat(state, request)?;
+        Ok(membership)
+    }
+
+    /// The member's session, unless it has expired or another stream has taken it over.
+    fn session<'a>(&self, state: &'a mut State) -> Option<&'a mut Session> {
+        state.members.sessions.get_mut(&self.key).filter(|it| it.stream == self.opened.stream)
+    }
+
+    fn heartbeat(&mut self, state: &mut State, request: &v1::JoinRequest) -> Result<()> {
+        let session = self.session(state).ok_or_else(|| unknown_member(&self.key))?;
+        session.last_heartbeat = Instant::now();
+        let (reason, temporary) = match request.leaving() {
+            v1::Leaving::Unspecified => return self.confirm(state, request),
+            v1::Leaving::Now => (LeaveReason::Asked, false),
+            v1::Leaving::Temporarily => (LeaveReason::Asked, true),
+            v1::Leaving::Stuck => (LeaveReason::ProcessingTimeout, false),
+        };
+        self.has_left = true;
+        state.members.leave(&state.topics, &self.key, reason, temporary)
+    }
+
+    /// Releases the revoked partitions that the member no longer holds.
+    fn confirm(&mut self, state: &mut State, request: &v1::JoinRequest) -> Result<()> {
+        if let Some(held) = &request.held {
+            self.held.clear();
+            for topic in &held.partitions {
+                self.held.entry(parse_id(&topic.topic_id)?).or_default().extend(&topic.partitions);
+            }
+        }
+        if state.members.assignment(&self.key)?.revoking.is_empty() {
+            return Ok(());
+        }
+        let (group, member) = self.key.clone();
+        let epoch = GroupEpoch::new(request.epoch);
+        let confirmations = vec![Confirmation { member, epoch, owned: self.held.clone() }];
+        state.members.apply(Command::Confirm { group, confirmations }).map(drop)
+    }
+
+    /// The member's assignment, if it differs from the last one that was sent.
+    fn new_assignment(&mut self, state: &State) -> Result<Option<v1::Assignment>> {
+        let assignment = state.members.assignment(&self.key)?;
+        if self.last_sent.as_ref() == Some(&assignment) {
+            return Ok(None);
+        }
+        let assigned = state.topics.by_topic(&assignment.assigned);
+        let revoking = state.topics.by_topic(&assignment.revoking);
+        self.last_sent = Some(assignment);
+        Ok(Some(v1::Assignment { assigned, revoking }))
+    }
+
+    fn response(&self, assignment: Option<v1::Assignment>) -> v1::JoinResponse {
+        let interval = (self.opened.timeout / 10).min(HEARTBEAT_INTERVAL_MAX);
+        v1::JoinResponse {
+            epoch: self.last_sent.as_ref().map_or(0, |sent| sent.epoch.get()),
+            heartbeat_interval_ms: u32::try_from(interval.as_millis()).unwrap_or(u32::MAX),
+            assignment,
+            error: None,
+        }
+    }
+}

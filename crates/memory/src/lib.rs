@@ -1,0 +1,45 @@
+//! A broker in the memory of a test. It serves `quipu.v1` to the real client, so producers,
+//! readers, consumers and workers run unchanged.
+//!
+//! ```
+//! use quipu_client::{NewRecord, NewTopic};
+//!
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> quipu_client::Result<()> {
+//! let client = quipu_memory::MemoryBroker::new().client("permit-office");
+//! client.admin().create_topic(NewTopic::new("fees")).await?;
+//! assert_eq!(client.publish(NewRecord::new("fees", "120")).await?.offset, Some(0));
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! - It has no socket, thread, task or file, and all its timers are tokio's. With
+//!   `#[tokio::test(start_paused = true)]`, timeouts and pauses take no time. The timestamps of
+//!   records still come from the system clock, which is not paused.
+//! - It supports publishing, reading, offset lookups, all calls of consumer groups, creating,
+//!   describing, growing and deleting topics, and deleting records. Every other call fails with
+//!   `LEVEL_UNSUPPORTED`.
+//! - It is one node without access control. It keeps every record until the record is deleted on
+//!   request: the settings for retention, segments, compaction and replicas are accepted without
+//!   validation and have no effect.
+//! - Must not know: storage, replication. Groups use the state machine of a real node.
+//! - Invariant: every case in `tests/conformance.rs` passes on this broker and on a cluster.
+//! - Start reading at [`MemoryBroker`], then `service.rs`, which lists the calls.
+
+mod broker;
+mod config;
+mod fetch;
+mod join;
+mod members;
+mod offsets;
+mod partition;
+mod produce;
+mod refusal;
+mod service;
+mod state;
+mod topics;
+
+pub use broker::MemoryBroker;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,228 @@
+//! The members of consumer groups: their sessions, and the commands that they cause in the state
+//! machine of `quipu-coordinator`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use quipu_client::framework::wall;
+use quipu_coordinator::{
+    Assignment, Assignor, Command, GroupName, Groups, Join, Leave, LeaveReason, Member, MemberId,
+    Outcome, Subscribed, TopicPartitions,
+};
+use quipu_proto::v1;
+use quipu_types::{ErrorCode, MetadataVersion, TopicId, TopicName, limits};
+use regex::{Regex, RegexBuilder};
+use tokio::time::Instant;
+
+use crate::refusal::{Refusal, Result};
+use crate::topics::Topics;
+
+/// A member and its group.
+pub(crate) type MemberKey = (GroupName, MemberId);
+
+#[derive(Debug, Default)]
+pub(crate) struct Members {
+    pub(crate) groups: Groups,
+    pub(crate) sessions: BTreeMap<MemberKey, Session>,
+    /// The number of streams that were opened.
+    streams: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Session {
+    pub(crate) last_heartbeat: Instant,
+    pub(crate) timeout: Duration,
+    /// The number of the member's stream, while it is open.
+    pub(crate) stream: Option<u64>,
+}
+
+/// The changes to the members of one group.
+#[derive(Default)]
+struct Update {
+    joins: Vec<Join>,
+    leaves: Vec<Leave>,
+    subscriptions: Vec<Subscribed>,
+}
+
+impl Members {
+    pub(crate) fn apply(&mut self, command: Command) -> Result<Outcome> {
+        Ok(self.groups.apply(wall(), command).0?)
+    }
+
+    pub(crate) fn assignment(&self, key: &MemberKey) -> Result<Assignment> {
+        let assignment = self.groups.group(&key.0).and_then(|group| group.assignment(&key.1));
+        assignment.ok_or_else(|| unknown_member(key))
+    }
+
+    /// Adds a member, or resumes one that lost its stream. Returns the member and its session.
+    pub(crate) fn open(
+        &mut self,
+        topics: &Topics,
+        request: &v1::JoinRequest,
+    ) -> Result<(MemberKey, Session)> {
+        let key = (group_name(&request.group)?, member_id(&request.member_id)?);
+        let mut join =
+            parse_join(topics, &key.1, request.subscription.clone().unwrap_or_default())?;
+        let timeout = Duration::from_millis(join.session_timeout_ms.into());
+        let group = self.groups.group(&key.0);
+        if request.epoch == 0 {
+            let holder = group.zip(join.instance.as_ref()).and_then(|(group, instance)| {
+                group.members().find(|member| member.instance() == Some(instance))
+            });
+            join.replaces = holder.map(|it| it.id().clone()).filter(|holder| {
+                let session = self.sessions.get(&(key.0.clone(), holder.clone()));
+                session.is_none_or(|session| session.stream.is_none())
+            });
+            self.update(topics, &key.0, Update { joins: vec![join], ..Update::default() })?;
+        } else if group.and_then(|group| group.member(&key.1)).is_none_or(Member::is_away) {
+            return Err(unknown_member(&key));
+        }
+        self.streams += 1;
+        let stream = Some(self.streams);
+        let session = Session { last_heartbeat: Instant::now(), timeout, stream };
+        self.sessions.insert(key.clone(), session);
+        Ok((key, session))
+    }
+
+    pub(crate) fn leave(
+        &mut self,
+        topics: &Topics,
+        (group, member): &MemberKey,
+        reason: LeaveReason,
+        temporary: bool,
+    ) -> Result<()> {
+        let leave = Leave { member: member.clone(), reason, temporary, joined: None };
+        self.update(topics, group, Update { leaves: vec![leave], ..Update::default() })
+    }
+
+    /// Removes the members that have sent no heartbeat within their session timeout.
+    pub(crate) fn expire(&mut self, topics: &Topics) {
+        let expired =
+            self.sessions.extract_if(.., |_, it| it.last_heartbeat.elapsed() > it.timeout);
+        for (key, _) in expired.collect::<Vec<_>>() {
+            // This fails only if the group was deleted after the member had left.
+            let _ = self.leave(topics, &key, LeaveReason::SessionExpired, false);
+        }
+    }
+
+    /// Updates the groups after topics were created, grown or deleted.
+    pub(crate) fn follow(&mut self, topics: &Topics) {
+        let mut gone = Vec::new();
+        for name in self.groups.names().cloned().collect::<Vec<_>>() {
+            let Some(group) = self.groups.group(&name) else { continue };
+            let stored = group.offsets().map(|(partition, _)| partition.topic);
+            gone.extend(stored.filter(|topic| topics.get(*topic).is_err()));
+            let changed = group.members().filter_map(|member| {
+                let resolved = resolve(topics, member.topics(), member.patterns()).ok()?;
+                (resolved != member.resolved()).then(|| Subscribed {
+                    member: member.id().clone(),
+                    topics: member.topics().to_vec(),
+                    patterns: member.patterns().to_vec(),
+                    resolved,
+                })
+            });
+            let update = Update { subscriptions: changed.collect(), ..Update::default() };
+            self.update(topics, &name, update).expect("the group and its members exist");
+        }
+        self.apply(Command::Sweep { retention_ms: u64::MAX, gone }).expect("a sweep cannot fail");
+    }
+
+    fn update(&mut self, topics: &Topics, group: &GroupName, update: Update) -> Result<()> {
+        let Update { joins, leaves, subscriptions } = update;
+        let mut resolved = BTreeMap::new();
+        if let Some(group) = self.groups.group(group) {
+            resolved.extend(group.members().map(|it| (it.id(), it.resolved())));
+        }
+        resolved.retain(|id, _| leaves.iter().all(|leave| leave.member != **id));
+        resolved.extend(joins.iter().map(|it| (&it.member, it.resolved.as_slice())));
+        resolved.extend(subscriptions.iter().map(|it| (&it.member, it.resolved.as_slice())));
+        let read: BTreeSet<TopicId> = resolved.into_values().flatten().copied().collect();
+        let image = MetadataVersion::new(topics.version());
+        let topics = topics.iter().filter(|topic| read.contains(&topic.id));
+        let topics = topics.map(|topic| TopicPartitions {
+            topic: topic.id,
+            name: topic.name.clone(),
+            partitions: topic.partition_count(),
+        });
+        let (group, topics) = (group.clone(), topics.collect());
+        self.apply(Command::Update { group, joins, leaves, subscriptions, topics, image }).map(drop)
+    }
+}
+
+pub(crate) fn group_name(name: &str) -> Result<GroupName> {
+    GroupName::new(name).map_err(|error| Refusal::new(ErrorCode::InvalidGroup, error))
+}
+
+pub(crate) fn member_id(id: &str) -> Result<MemberId> {
+    MemberId::new(id).map_err(|error| Refusal::new(ErrorCode::InvalidGroup, error))
+}
+
+pub(crate) fn unknown_member((group, member): &MemberKey) -> Refusal {
+    let (group, member) = (group.clone(), member.to_string());
+    quipu_coordinator::Refusal::UnknownMember { group, member }.into()
+}
+
+/// Validates a subscription against the limits in `groups.proto`.
+fn parse_join(topics: &Topics, member: &MemberId, given: v1::Subscription) -> Result<Join> {
+    let (count, most) =
+        (given.topics.len() + given.patterns.len(), limits::SUBSCRIPTION_TOPICS_MAX);
+    if !(1..=most).contains(&count) {
+        let message =
+            format!("the subscription names {count} topics and patterns: name 1 to {most}");
+        return Err(Refusal::new(ErrorCode::InvalidSubscription, message));
+    }
+    let names = given.topics.iter().map(|name| {
+        TopicName::new(name).map_err(|error| Refusal::new(ErrorCode::InvalidSubscription, error))
+    });
+    let names = names.collect::<Result<Vec<_>>>()?;
+    let instance = Some(&given.instance_id).filter(|id| !id.is_empty());
+    let is_range = given.assignor() == v1::Assignor::Range;
+    let (session, processing) = (given.session_timeout_ms, given.processing_timeout_ms);
+    Ok(Join {
+        member: member.clone(),
+        instance: instance.map(|id| member_id(id).map(String::from)).transpose()?,
+        replaces: None,
+        client: given.client,
+        host: "memory".to_owned(),
+        resolved: resolve(topics, &names, &given.patterns)?,
+        topics: names,
+        patterns: given.patterns,
+        assignor: if is_range { Assignor::Range } else { Assignor::Uniform },
+        session_timeout_ms: timeout_ms("session", session, 45_000, 6_000..=1_800_000)?,
+        processing_timeout_ms: timeout_ms("processing", processing, 300_000, 1_000..=86_400_000)?,
+    })
+}
+
+fn timeout_ms(kind: &str, given: u32, default: u32, bounds: RangeInclusive<u32>) -> Result<u32> {
+    let ms = if given == 0 { default } else { given };
+    if bounds.contains(&ms) {
+        return Ok(ms);
+    }
+    let (least, most) = bounds.into_inner();
+    let message =
+        format!("{kind}_timeout_ms is {ms}; it must be {least} to {most}, or 0 for the default");
+    Err(Refusal::new(ErrorCode::Malformed, message))
+}
+
+/// The ids of the topics that have one of the names or match one of the patterns.
+fn resolve(topics: &Topics, names: &[TopicName], patterns: &[String]) -> Result<Vec<TopicId>> {
+    let patterns = patterns.iter().map(|it| compile(it)).collect::<Result<Vec<_>>>()?;
+    let is_read = |name: &TopicName| {
+        names.contains(name) || patterns.iter().any(|pattern| pattern.is_match(name.as_str()))
+    };
+    Ok(topics.iter().filter(|topic| is_read(&topic.name)).map(|topic| topic.id).collect())
+}
+
+/// Compiles a pattern that must match a whole name.
+fn compile(pattern: &str) -> Result<Regex> {
+    let build = |text: &str| {
+        RegexBuilder::new(text).size_limit(limits::SUBSCRIPTION_COMPILED_BYTES_MAX).build()
+    };
+    // Check the pattern alone first, so that a stray parenthesis cannot close the wrapping group.
+    build(pattern).and_then(|_| build(&format!("^(?:{pattern})$"))).map_err(|error| {
+        let error = error.to_string();
+        let reason = error.lines().last().unwrap_or_default();
+        Refusal::new(ErrorCode::InvalidSubscription, format!("pattern {pattern:?}: {reason}"))
+    })
+}

@@ -1,0 +1,196 @@
+//! The unary calls of `Groups`: positions, and the administration of groups.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quipu_client::framework::wall;
+use quipu_coordinator::{
+    Command, Committer, Group, GroupEpoch, GroupName, Member, NewOffset, Outcome,
+};
+use quipu_proto::v1;
+use quipu_types::{ErrorCode, LeaderEpoch, Offset, PartitionId, TimestampMs, dead_letters, limits};
+
+use crate::members::{group_name, member_id};
+use crate::refusal::{Refusal, Result};
+use crate::state::State;
+use crate::topics::{NODE, id_bytes, parse_partition};
+
+/// Ignores `sequence`, because no request can be delayed between the client and this broker.
+pub(crate) fn commit(
+    state: &mut State,
+    request: v1::CommitOffsetsRequest,
+) -> Result<v1::CommitOffsetsResponse> {
+    let (group, offsets) = (group_name(&request.group)?, parse_offsets(&request.offsets)?);
+    let member = if request.member_id.is_empty() {
+        for (id, NewOffset { offset, .. }) in &offsets {
+            let end = state.topics.partition(*id)?.high_watermark();
+            if offset.get() > end {
+                let reason = format!("offset {offset} is above the end of the partition, {end}");
+                return Err(invalid_commit(*id, &reason));
+            }
+        }
+        None
+    } else {
+        let epoch = GroupEpoch::new(request.epoch);
+        Some(Committer { member: member_id(&request.member_id)?, epoch })
+    };
+    let outcome = state.members.apply(Command::Commit { group, member, offsets })?;
+    let Outcome::Committed { mut refused } = outcome else { unreachable!("a commit has results") };
+    let results =
+        request.offsets.into_iter().map(|v1::CommitOffset { topic_id, partition, .. }| {
+            let refusal =
+                parse_partition(&topic_id, partition).ok().and_then(|id| refused.remove(&id));
+            v1::CommitResult {
+                topic_id,
+                partition,
+                error: refusal.map(|it| Refusal::from(it).into()),
+            }
+        });
+    Ok(v1::CommitOffsetsResponse { results: results.collect(), error: None })
+}
+
+pub(crate) fn reset(
+    state: &mut State,
+    request: v1::ResetOffsetsRequest,
+) -> Result<v1::ResetOffsetsResponse> {
+    let (group, offsets) = (group_name(&request.group)?, parse_offsets(&request.offsets)?);
+    offsets.iter().try_for_each(|(id, _)| state.topics.partition(*id).map(drop))?;
+    state.members.apply(Command::Reset { group, offsets, fence: request.fence })?;
+    Ok(v1::ResetOffsetsResponse::default())
+}
+
+fn parse_offsets(offsets: &[v1::CommitOffset]) -> Result<Vec<(PartitionId, NewOffset)>> {
+    let mut parsed = BTreeMap::new();
+    for given in offsets {
+        let id = parse_partition(&given.topic_id, given.partition)?;
+        let (bytes, limit) = (given.metadata.len(), limits::OFFSET_METADATA_BYTES_MAX);
+        if bytes > limit {
+            let reason = format!("metadata has {bytes} bytes; at most {limit} are allowed");
+            return Err(invalid_commit(id, &reason));
+        }
+        let new = NewOffset {
+            offset: Offset::new(given.offset),
+            leader_epoch: LeaderEpoch::new(given.leader_epoch),
+            metadata: given.metadata.clone(),
+        };
+        if parsed.insert(id, new).is_some() {
+            return Err(invalid_commit(id, "the partition is listed twice"));
+        }
+    }
+    Ok(parsed.into_iter().collect())
+}
+
+fn invalid_commit(id: PartitionId, reason: &str) -> Refusal {
+    Refusal::new(ErrorCode::InvalidCommit, format!("position in partition {id}: {reason}"))
+}
+
+pub(crate) fn fetch(
+    state: &State,
+    request: v1::FetchOffsetsRequest,
+) -> Result<v1::FetchOffsetsResponse> {
+    let is_requested = |id: &PartitionId| {
+        let mut topics = request.partitions.iter().filter(|it| it.topic_id == id_bytes(id.topic));
+        request.partitions.is_empty() || topics.any(|it| it.partitions.contains(&id.index.get()))
+    };
+    let group = state.members.groups.group(&group_name(&request.group)?);
+    let stored = group.into_iter().flat_map(Group::offsets).filter(|(id, _)| is_requested(id));
+    let offsets = stored.map(|(id, committed)| v1::StoredOffset {
+        topic_id: id_bytes(id.topic),
+        partition: id.index.get(),
+        offset: committed.offset.get(),
+        leader_epoch: committed.leader_epoch.get(),
+        metadata: committed.metadata.clone(),
+        committed_at_ms: committed.committed_at.get(),
+    });
+    Ok(v1::FetchOffsetsResponse { offsets: offsets.collect(), error: None })
+}
+
+pub(crate) fn delete_group(
+    state: &mut State,
+    request: v1::DeleteGroupRequest,
+) -> Result<v1::DeleteGroupResponse> {
+    if request.group == dead_letters::GROUP {
+        let message = format!("group {:?} records which dead letters are settled", request.group);
+        return Err(Refusal::new(ErrorCode::InvalidGroup, message));
+    }
+    state.members.apply(Command::Delete { group: group_name(&request.group)? })?;
+    Ok(v1::DeleteGroupResponse::default())
+}
+
+pub(crate) fn list_groups(state: &State) -> v1::ListGroupsResponse {
+    let groups = &state.members.groups;
+    let groups = groups.names().filter_map(|name| Some(summary(name, groups.group(name)?)));
+    v1::ListGroupsResponse { groups: groups.collect(), shards: vec![1], error: None }
+}
+
+pub(crate) fn describe(
+    state: &State,
+    request: v1::DescribeGroupRequest,
+) -> Result<v1::DescribeGroupResponse> {
+    let name = group_name(&request.group)?;
+    let unknown = || quipu_coordinator::Refusal::UnknownGroup { group: name.clone() };
+    let group = state.members.groups.group(&name).ok_or_else(unknown)?;
+    let owned = group.owners().map(|(id, _)| id);
+    let read: BTreeSet<PartitionId> = owned.chain(group.offsets().map(|(id, _)| id)).collect();
+    Ok(v1::DescribeGroupResponse {
+        summary: Some(summary(&name, group)),
+        coordinator_node: NODE,
+        assignor: group.assignor().name().to_owned(),
+        last_change: group.last_change().to_owned(),
+        changed_at_ms: group.changed_at().get(),
+        members: group.members().map(|it| describe_member(state, &name, it)).collect(),
+        partitions: read.into_iter().map(|id| describe_partition(state, group, id)).collect(),
+        error: None,
+    })
+}
+
+fn summary(name: &GroupName, group: &Group) -> v1::GroupSummary {
+    let count = |found: usize| u32::try_from(found).unwrap_or(u32::MAX);
+    v1::GroupSummary {
+        group: name.to_string(),
+        state: group.state().name().to_owned(),
+        members: count(group.members().count()),
+        epoch: group.epoch().get(),
+        positions: count(group.offsets().count()),
+    }
+}
+
+fn describe_member(state: &State, group: &GroupName, member: &Member) -> v1::GroupMember {
+    let key = (group.clone(), member.id().clone());
+    let assignment = state.members.assignment(&key).unwrap_or_default();
+    let session = state.members.sessions.get(&key);
+    let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+    v1::GroupMember {
+        member_id: member.id().to_string(),
+        instance_id: member.instance().cloned().unwrap_or_default(),
+        client: member.client().to_owned(),
+        host: member.host().to_owned(),
+        topics: member.topics().iter().map(ToString::to_string).collect(),
+        patterns: member.patterns().to_vec(),
+        assigned: state.topics.by_topic(&assignment.assigned),
+        revoking: state.topics.by_topic(&assignment.revoking),
+        is_connected: session.is_some_and(|it| it.stream.is_some()),
+        silent_ms: session.map(|it| ms(it.last_heartbeat.elapsed())),
+        expires_in_ms: session.map(|it| ms(it.timeout.saturating_sub(it.last_heartbeat.elapsed()))),
+    }
+}
+
+fn describe_partition(state: &State, group: &Group, id: PartitionId) -> v1::GroupPartition {
+    let (log, committed) = (state.topics.partition(id).ok(), group.offset(id));
+    let position = committed.map_or(0, |it| it.offset.get());
+    let age_ms = |(_, written): (u64, TimestampMs)| {
+        u64::try_from(wall().get().saturating_sub(written.get())).unwrap_or(0)
+    };
+    v1::GroupPartition {
+        topic_id: id_bytes(id.topic),
+        topic: state.topics.name(id.topic),
+        partition: id.index.get(),
+        owner: group.owner(id).map(|owner| owner.member.to_string()).unwrap_or_default(),
+        committed: committed.map(|it| it.offset.get()),
+        committed_at_ms: committed.map(|it| it.committed_at.get()),
+        log_start: log.map(|log| log.log_start()),
+        end: log.map(|log| log.high_watermark()),
+        lag: log.map(|log| log.high_watermark().saturating_sub(position.max(log.log_start()))),
+        lag_ms: log.map(|log| log.find(position, TimestampMs::new(0)).map_or(0, age_ms)),
+    }
+}

@@ -1,0 +1,143 @@
+//! One partition: its batches, and the sequences of its idempotent producers.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use quipu_types::record::{BatchHeader, ValidatedBatch};
+use quipu_types::{ErrorCode, LeaderEpoch, Offset, ProducerId, Sequence, TimestampMs, limits};
+
+use crate::refusal::{Refusal, Result};
+
+#[derive(Debug, Default)]
+pub(crate) struct Partition {
+    /// The first batch may start below the log start.
+    batches: Vec<ValidatedBatch>,
+    log_start: u64,
+    high_watermark: u64,
+    /// The headers of each producer's most recent batches, all of one producer epoch.
+    producers: BTreeMap<ProducerId, VecDeque<BatchHeader>>,
+}
+
+/// The header with which a batch is stored.
+pub(crate) struct Appended {
+    pub(crate) header: BatchHeader,
+    pub(crate) is_duplicate: bool,
+}
+
+impl Partition {
+    pub(crate) const fn log_start(&self) -> u64 {
+        self.log_start
+    }
+
+    pub(crate) const fn high_watermark(&self) -> u64 {
+        self.high_watermark
+    }
+
+    pub(crate) fn size_bytes(&self) -> u64 {
+        self.batches.iter().map(|batch| batch.bytes().len() as u64).sum()
+    }
+
+    /// Appends a batch, unless its producer has sent it before.
+    pub(crate) fn append(&mut self, batch: &ValidatedBatch) -> Result<Appended> {
+        if let Some(header) = self.check_sequence(batch.header())? {
+            return Ok(Appended { header, is_duplicate: true });
+        }
+        let prefix = batch.stamped_prefix(Offset::new(self.high_watermark), LeaderEpoch::new(1));
+        let stored = [&prefix[..], &batch.bytes()[prefix.len()..]].concat();
+        let stored = ValidatedBatch::parse(stored.into()).expect("the checksum omits the prefix");
+        let header = *stored.header();
+        if header.is_idempotent() {
+            let recent = self.producers.entry(header.producer_id).or_default();
+            recent.retain(|earlier| earlier.producer_epoch == header.producer_epoch);
+            if recent.len() == limits::PRODUCER_BATCHES_KEPT {
+                recent.pop_front();
+            }
+            recent.push_back(header);
+        }
+        self.high_watermark = header.end_offset().get();
+        self.batches.push(stored);
+        Ok(Appended { header, is_duplicate: false })
+    }
+
+    /// Applies the rules of `quipu-partition`. Returns the header of the stored batch if `new` is a
+    /// duplicate.
+    fn check_sequence(&self, new: &BatchHeader) -> Result<Option<BatchHeader>> {
+        let (found, first) = (new.base_sequence, Sequence::new(0));
+        let recent = self.producers.get(&new.producer_id);
+        let Some(last) = recent.and_then(VecDeque::back) else {
+            if new.is_idempotent() && found != first {
+                let message =
+                    format!("the producer is unknown, and its sequence is {found}, not 0");
+                return Err(Refusal::new(ErrorCode::UnknownProducer, message));
+            }
+            return Ok(None);
+        };
+        let current = last.producer_epoch;
+        if new.producer_epoch < current {
+            let message = format!("producer is fenced: its current epoch is {current}");
+            return Err(Refusal::new(ErrorCode::ProducerFenced, message).field("current", current));
+        }
+        let end = |it: &BatchHeader| it.base_sequence.advance(it.record_count.unsigned_abs());
+        let is_same = |it: &&BatchHeader| it.base_sequence == found && end(it) == end(new);
+        let expected = if new.producer_epoch == current {
+            if let Some(stored) = recent.into_iter().flatten().find(is_same) {
+                return Ok(Some(*stored));
+            }
+            end(last)
+        } else {
+            first
+        };
+        if found == expected {
+            return Ok(None);
+        }
+        if found < expected && end(new) <= expected {
+            let message = "batch was already appended, but its offset is no longer known";
+            return Err(Refusal::new(ErrorCode::DuplicateSequence, message));
+        }
+        let message = format!("sequence {found} is out of order, expected {expected}");
+        let refusal = Refusal::new(ErrorCode::OutOfOrderSequence, message);
+        Err(refusal.field("expected", expected).field("found", found))
+    }
+
+    /// The batch that contains `offset`, and all later batches.
+    pub(crate) fn read(&self, offset: u64) -> Result<&[ValidatedBatch]> {
+        if !(self.log_start..=self.high_watermark).contains(&offset) {
+            return Err(self.out_of_range(offset));
+        }
+        Ok(&self.batches[self.batches_below(offset)..])
+    }
+
+    /// The offset and the timestamp of the first record from `offset` on whose timestamp is at
+    /// least `time`.
+    pub(crate) fn find(&self, offset: u64, time: TimestampMs) -> Option<(u64, TimestampMs)> {
+        let offset = offset.max(self.log_start);
+        let batches = self.batches[self.batches_below(offset)..].iter();
+        let records = batches.filter(|batch| batch.header().max_timestamp >= time).flat_map(|it| {
+            let records = quipu_compression::records(it, limits::BATCH_PLAIN_BYTES_MAX);
+            records.expect("the batch was decompressed before it was stored").flatten()
+        });
+        let mut records = records.map(|(at, record)| (at.get(), record.timestamp));
+        records.find(|(at, timestamp)| *at >= offset && *timestamp >= time)
+    }
+
+    /// Deletes the records below `before`, or all records. Returns the new log start.
+    pub(crate) fn trim(&mut self, before: Option<u64>) -> Result<u64> {
+        let before = before.unwrap_or(self.high_watermark);
+        if before > self.high_watermark {
+            return Err(self.out_of_range(before));
+        }
+        self.log_start = self.log_start.max(before);
+        self.batches.drain(..self.batches_below(before));
+        Ok(self.log_start)
+    }
+
+    fn batches_below(&self, offset: u64) -> usize {
+        self.batches.partition_point(|batch| batch.header().end_offset().get() <= offset)
+    }
+
+    fn out_of_range(&self, offset: u64) -> Refusal {
+        let (start, end) = (self.log_start, self.high_watermark);
+        let message = format!("offset {offset} is outside of {start} to {end}");
+        let refusal = Refusal::new(ErrorCode::OffsetOutOfRange, message).field("offset", offset);
+        refusal.field("log_start", start).field("high_watermark", end)
+    }
+}

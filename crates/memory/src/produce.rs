@@ -1,0 +1,111 @@
+//! `Log.Produce`.
+
+use std::sync::Arc;
+
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
+use quipu_client::framework::wall;
+use quipu_proto::v1;
+use quipu_types::record::{InvalidBatch, TimestampType, ValidatedBatch};
+use quipu_types::{ErrorCode, limits};
+use tonic::{Status, Streaming};
+
+use crate::config::Config;
+use crate::partition::Appended;
+use crate::refusal::{Refusal, Result};
+use crate::state::Shared;
+use crate::topics::{Topics, parse_id};
+
+pub(crate) fn serve(
+    shared: Arc<Shared>,
+    requests: Streaming<v1::ProduceRequest>,
+) -> BoxStream<'static, std::result::Result<v1::ProduceResponse, Status>> {
+    let respond = move |request| {
+        shared.change(|state| {
+            state.produce_requests += 1;
+            run(&mut state.topics, request)
+        })
+    };
+    requests.map_ok(respond).boxed()
+}
+
+fn run(topics: &mut Topics, request: v1::ProduceRequest) -> v1::ProduceResponse {
+    let given = request.acks();
+    let acks = if given == v1::Acks::Unspecified { v1::Acks::Quorum } else { given };
+    let results = request.batches.into_iter().map(|batch| {
+        let result = append(topics, &batch, acks).unwrap_or_else(|refusal| v1::ProduceResult {
+            error: Some(refusal.into()),
+            ..Default::default()
+        });
+        v1::ProduceResult { topic_id: batch.topic_id, partition: batch.partition, ..result }
+    });
+    v1::ProduceResponse { request_id: request.request_id, results: results.collect(), error: None }
+}
+
+fn append(
+    topics: &mut Topics,
+    sent: &v1::ProduceBatch,
+    acks: v1::Acks,
+) -> Result<v1::ProduceResult> {
+    let batch = ValidatedBatch::parse(sent.records.clone()).map_err(invalid)?;
+    let topic = topics.get_mut(parse_id(&sent.topic_id)?)?;
+    check_limits(&batch, &topic.config, acks)?;
+    let batch = check_records(batch, &topic.config)?;
+    let partition = topic.partition_mut(sent.partition)?;
+    let Appended { header, is_duplicate } = partition.append(&batch)?;
+    let has_leader_time = header.timestamp_type() == TimestampType::LogAppend;
+    Ok(v1::ProduceResult {
+        // With weaker acknowledgements, a node responds before it has assigned the offset.
+        base_offset: (acks == v1::Acks::Quorum).then_some(header.base_offset.get()),
+        log_start: partition.log_start(),
+        is_duplicate,
+        log_append_time_ms: has_leader_time.then_some(header.max_timestamp.get()),
+        ..Default::default()
+    })
+}
+
+fn check_limits(batch: &ValidatedBatch, config: &Config, acks: v1::Acks) -> Result<()> {
+    let required = if batch.header().is_idempotent() { v1::Acks::Quorum } else { config.min_acks };
+    if acks < required {
+        let message = format!(
+            "acks {acks:?} is too weak: this topic, or a batch with a producer id, requires \
+             {required:?}"
+        );
+        return Err(Refusal::new(ErrorCode::InvalidAcks, message.to_lowercase()));
+    }
+    let (actual, limit) = (batch.bytes().len(), config.batch_bytes_max);
+    if actual > limit {
+        let message = format!(
+            "batch of {actual} bytes is above the limit of {limit}; store the blob elsewhere and \
+             send a reference"
+        );
+        let refusal = Refusal::new(ErrorCode::RecordTooLarge, message);
+        return Err(refusal.field("actual", actual).field("limit", limit));
+    }
+    Ok(())
+}
+
+/// Validates the records. Returns the batch with the timestamps that the topic stores.
+fn check_records(batch: ValidatedBatch, config: &Config) -> Result<ValidatedBatch> {
+    let (now, has_leader_time) = (wall(), config.timestamps == TimestampType::LogAppend);
+    match batch.check_from_producer(now) {
+        Err(InvalidBatch::FutureTimestamp { .. }) if has_leader_time => {}
+        checked => checked.map_err(invalid)?,
+    }
+    let (codec, section) = (batch.codec(), batch.section());
+    let plain = quipu_compression::decompress(codec, &section, limits::BATCH_PLAIN_BYTES_MAX)
+        .map_err(|error| Refusal::new(error.code(), error))?;
+    let inspected = batch.inspect(&plain, config.timestamps);
+    let inspected = inspected.map_err(|error| Refusal::new(error.code(), error))?;
+    if let Some(index) = inspected.first_without_key.filter(|_| config.requires_keys) {
+        let message = format!(
+            "record {index} of the batch has no key, but the topic is compacted: set a key"
+        );
+        return Err(Refusal::new(ErrorCode::KeyRequired, message).field("record", index));
+    }
+    Ok(if has_leader_time { batch.with_log_append_time(now) } else { batch })
+}
+
+fn invalid(error: InvalidBatch) -> Refusal {
+    Refusal::new(error.code(), error)
+}

@@ -1,0 +1,54 @@
+//! The state of a broker, behind one lock.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::watch;
+
+use crate::members::Members;
+use crate::topics::Topics;
+
+#[derive(Debug, Default)]
+pub(crate) struct State {
+    pub(crate) topics: Topics,
+    pub(crate) members: Members,
+    /// The number of producer ids that were allocated.
+    pub(crate) producers: i64,
+    pub(crate) produce_requests: u64,
+}
+
+/// The state, and the signal that wakes the streams that wait for it to change.
+#[derive(Debug, Default)]
+pub(crate) struct Shared {
+    state: Mutex<State>,
+    changed: watch::Sender<()>,
+}
+
+impl Shared {
+    pub(crate) fn read<T>(&self, read: impl FnOnce(&State) -> T) -> T {
+        read(&self.lock())
+    }
+
+    /// Runs a request. The work that a node does in the background is done here, so that the broker
+    /// needs no task: sessions expire before the request, and groups follow the topics after it.
+    pub(crate) fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        let mut guard = self.lock();
+        let state = &mut *guard;
+        state.members.expire(&state.topics);
+        let version = state.topics.version();
+        let result = change(state);
+        if state.topics.version() != version {
+            state.members.follow(&state.topics);
+        }
+        drop(guard);
+        self.changed.send_replace(());
+        result
+    }
+
+    pub(crate) fn changes(&self) -> watch::Receiver<()> {
+        self.changed.subscribe()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

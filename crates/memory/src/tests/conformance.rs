@@ -1,0 +1,176 @@
+//! One suite for the broker in memory and for a cluster of three processes. A case cannot find out
+//! which of the two it runs on.
+
+mod dead_letters;
+mod groups;
+mod records;
+mod topics;
+mod wire;
+
+use std::fmt::Debug;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use futures::TryStreamExt;
+use quipu_client::{
+    Client, ClientBuilder, Consumer, ConsumerBuilder, ErrorCode, Message, NewRecord, NewTopic,
+    ReaderBuilder, Record,
+};
+use quipu_testkit::SharedCluster;
+
+use crate::MemoryBroker;
+
+/// The deadline of each condition. A whole case may take three times as long.
+const WAIT: Duration = Duration::from_secs(60);
+
+/// Declares each case as two tests.
+macro_rules! suite {
+    ($($module:ident: [$($case:ident,)+])+) => {
+        mod in_memory {
+            $($(
+                #[tokio::test(start_paused = true)]
+                async fn $case() -> anyhow::Result<()> {
+                    super::in_memory(super::$module::$case).await
+                }
+            )+)+
+        }
+
+        mod on_a_cluster {
+            $($(
+                #[tokio::test]
+                #[ignore = "long: starts three processes to check the expectations of the suite"]
+                async fn $case() -> anyhow::Result<()> {
+                    super::on_a_cluster(super::$module::$case).await
+                }
+            )+)+
+        }
+    };
+}
+
+suite! {
+    topics: [
+        a_topic_is_described_with_its_partitions_and_settings,
+        invalid_topics_are_rejected_with_their_codes,
+        a_validated_topic_is_not_created,
+        a_topic_grows_but_does_not_shrink,
+        a_recreated_topic_is_empty,
+    ]
+    records: [
+        records_are_read_as_published_in_every_codec,
+        the_records_of_a_key_stay_in_order_in_one_partition,
+        a_waiting_reader_receives_a_new_record,
+        a_batch_above_the_fetch_size_is_read,
+        a_replay_starts_and_ends_at_offsets_and_times,
+        deleted_records_cannot_be_read,
+        the_settings_of_a_topic_limit_its_records,
+        the_leader_sets_the_timestamps_of_a_log_append_topic,
+    ]
+    wire: [
+        a_repeated_batch_is_stored_once,
+        gaps_and_old_epochs_of_a_producer_are_rejected,
+        invalid_batches_are_rejected_with_their_codes,
+        a_silent_member_loses_its_partitions,
+    ]
+    groups: [
+        a_group_continues_after_its_last_commit,
+        each_group_receives_every_record,
+        members_share_the_partitions_and_take_over_from_each_other,
+        a_group_reads_new_topics_and_new_partitions,
+        a_group_can_start_at_the_end,
+        a_reset_with_a_fence_delivers_records_again,
+        an_instance_id_has_one_holder_and_survives_a_restart,
+        invalid_requests_about_groups_are_rejected_with_their_codes,
+    ]
+    dead_letters: [
+        a_failed_event_is_retried_before_the_next_of_its_key,
+        a_dead_letter_is_stored_redriven_and_settled,
+    ]
+}
+
+async fn in_memory(case: impl AsyncFnOnce(&Fixture) -> Result<()>) -> Result<()> {
+    run(case, MemoryBroker::new().client_builder(), "fees", "sms").await
+}
+
+async fn on_a_cluster(case: impl AsyncFnOnce(&Fixture) -> Result<()>) -> Result<()> {
+    let cluster = Box::pin(SharedCluster::join()).await?;
+    run(case, Client::builder(&cluster.url()), cluster.topic(), cluster.group()).await
+}
+
+async fn run(
+    case: impl AsyncFnOnce(&Fixture) -> Result<()>,
+    builder: ClientBuilder,
+    topic: &str,
+    group: &str,
+) -> Result<()> {
+    let client = Box::pin(builder.clone().service("conformance").connect()).await?;
+    let fixture = Fixture { builder, client, topic: topic.to_owned(), group: group.to_owned() };
+    tokio::time::timeout(3 * WAIT, Box::pin(case(&fixture))).await.context("the case timed out")?
+}
+
+/// A client, and the names that a case may use, also as prefixes.
+struct Fixture {
+    builder: ClientBuilder,
+    client: Client,
+    topic: String,
+    group: String,
+}
+
+impl Fixture {
+    fn new_topic(&self) -> NewTopic {
+        NewTopic::new(&self.topic)
+    }
+
+    async fn create(&self, partitions: u32) -> Result<()> {
+        self.client.admin().create_topic(self.new_topic().partitions(partitions)).await?;
+        Ok(())
+    }
+
+    fn record(&self, value: &str) -> NewRecord {
+        NewRecord::new(self.topic.as_str(), value.to_owned())
+    }
+
+    /// Publishes each value in its own batch.
+    async fn publish(&self, partition: u32, values: &[&str]) -> Result<()> {
+        for value in values {
+            self.client.publish(self.record(value).partition(partition)).await?;
+        }
+        Ok(())
+    }
+
+    fn replay(&self) -> ReaderBuilder {
+        self.client.replay(&self.topic)
+    }
+
+    fn subscribe(&self) -> ConsumerBuilder {
+        self.client.subscribe([&self.topic]).group(self.group.as_str())
+    }
+}
+
+async fn read(reader: ReaderBuilder) -> quipu_client::Result<Vec<Record>> {
+    reader.open().await?.try_collect().await
+}
+
+async fn values(reader: ReaderBuilder) -> quipu_client::Result<Vec<String>> {
+    Ok(read(reader).await?.iter().map(value).collect())
+}
+
+fn value(record: &Record) -> String {
+    String::from_utf8_lossy(record.value.as_deref().unwrap_or_default()).into_owned()
+}
+
+async fn next(consumer: &mut Consumer) -> Result<Message> {
+    Ok(consumer.next().await.context("the consumer ended")??)
+}
+
+/// Acknowledges the next message, and returns its value when the position is committed.
+async fn process(consumer: &mut Consumer) -> Result<String> {
+    let message = next(consumer).await?;
+    message.ack().await?;
+    Ok(value(&message))
+}
+
+#[track_caller]
+fn assert_fails<T: Debug>(result: quipu_client::Result<T>, code: ErrorCode) {
+    let error = result.expect_err(code.name());
+    assert_eq!(error.code(), Some(code), "{error}");
+}

@@ -1,0 +1,296 @@
+//! Topics: their metadata and their administration.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use quipu_proto::v1;
+use quipu_types::record::TimestampType;
+use quipu_types::{
+    ErrorCode, InvalidTopicName, PartitionId, PartitionIndex, TopicId, TopicName, limits,
+};
+
+use crate::config::Config;
+use crate::partition::Partition;
+use crate::refusal::{Refusal, Result};
+
+/// The id of the only node.
+pub(crate) const NODE: u64 = 1;
+/// The address of the only node. Errors show it, and nothing resolves it.
+pub(crate) const ADDRESS: &str = "memory:9192";
+
+#[derive(Debug, Default)]
+pub(crate) struct Topics {
+    by_name: BTreeMap<TopicName, Topic>,
+    /// Increases when a topic is created, grown or deleted.
+    version: u64,
+}
+
+#[derive(Debug)]
+pub(crate) struct Topic {
+    pub(crate) id: TopicId,
+    pub(crate) name: TopicName,
+    pub(crate) config: Config,
+    partitions: Vec<Partition>,
+    /// The number of partitions that the topic was created with.
+    partitions_first: u32,
+}
+
+impl Topics {
+    pub(crate) const fn version(&self) -> u64 {
+        self.version
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Topic> {
+        self.by_name.values()
+    }
+
+    pub(crate) fn get(&self, id: TopicId) -> Result<&Topic> {
+        self.iter().find(|topic| topic.id == id).ok_or_else(|| unknown_id(id))
+    }
+
+    pub(crate) fn get_mut(&mut self, id: TopicId) -> Result<&mut Topic> {
+        self.by_name.values_mut().find(|topic| topic.id == id).ok_or_else(|| unknown_id(id))
+    }
+
+    pub(crate) fn partition(&self, id: PartitionId) -> Result<&Partition> {
+        let topic = self.get(id.topic)?;
+        Ok(&topic.partitions[topic.index(id.index.get())?])
+    }
+
+    /// The name of a topic, or an empty string if it was deleted.
+    pub(crate) fn name(&self, id: TopicId) -> String {
+        self.get(id).map(|topic| topic.name.to_string()).unwrap_or_default()
+    }
+
+    fn named(&self, name: &str) -> Result<&Topic> {
+        self.by_name.get(name).ok_or_else(|| unknown_name(name))
+    }
+
+    fn named_mut(&mut self, name: &str) -> Result<&mut Topic> {
+        self.by_name.get_mut(name).ok_or_else(|| unknown_name(name))
+    }
+
+    /// Lists sorted partitions by topic.
+    pub(crate) fn by_topic(&self, partitions: &[PartitionId]) -> Vec<v1::TopicPartitions> {
+        let topics = partitions.chunk_by(|a, b| a.topic == b.topic);
+        let topics = topics.map(|ids| v1::TopicPartitions {
+            topic_id: id_bytes(ids[0].topic),
+            topic: self.name(ids[0].topic),
+            partitions: ids.iter().map(|id| id.index.get()).collect(),
+        });
+        topics.collect()
+    }
+
+    pub(crate) fn metadata(&self, request: v1::MetadataRequest) -> v1::MetadataResponse {
+        let all = self.iter().filter(|_| request.all_topics).map(Topic::metadata);
+        let named = request.names.into_iter().filter(|_| !request.all_topics).map(|name| {
+            self.named(&name).map(Topic::metadata).unwrap_or_else(|refusal| v1::TopicMetadata {
+                name,
+                error: Some(refusal.into()),
+                ..Default::default()
+            })
+        });
+        let by_id = request.topic_ids.into_iter().map(|topic_id| {
+            let topic = parse_id(&topic_id).and_then(|id| self.get(id));
+            topic.map(Topic::metadata).unwrap_or_else(|refusal| v1::TopicMetadata {
+                topic_id,
+                error: Some(refusal.into()),
+                ..Default::default()
+            })
+        });
+        let address = ADDRESS.to_owned();
+        v1::MetadataResponse {
+            cluster_id: "memory".to_owned(),
+            controller_node: Some(NODE),
+            nodes: vec![v1::Node { node_id: NODE, address, is_alive: true, ..Default::default() }],
+            topics: all.chain(named).chain(by_id).collect(),
+            version: self.version,
+        }
+    }
+
+    pub(crate) fn create(
+        &mut self,
+        request: v1::CreateTopicRequest,
+    ) -> Result<v1::CreateTopicResponse> {
+        let name = parse_name(&request.name)?;
+        let config = Config::parse(request.config.into_iter().collect())?;
+        let partitions_first = request.partitions.max(1);
+        check_partitions(partitions_first, 1)?;
+        let (replication, most) = (request.replication, limits::REPLICATION_MAX);
+        if replication > most.into() {
+            let message = format!("a topic can have 1 to {most} replicas, not {replication}");
+            return Err(Refusal::new(ErrorCode::InvalidReplication, message));
+        }
+        if self.by_name.contains_key(&name) {
+            let message = format!("topic {:?} already exists", request.name);
+            return Err(Refusal::new(ErrorCode::TopicExists, message));
+        }
+        let id = TopicId::from_bytes(u128::from(self.version + 1).to_be_bytes());
+        let partitions = (0..partitions_first).map(|_| Partition::default()).collect();
+        let topic = Topic { id, name: name.clone(), config, partitions, partitions_first };
+        let response = v1::CreateTopicResponse { topic: Some(topic.description()), error: None };
+        if !request.validate_only {
+            self.by_name.insert(name, topic);
+            self.version += 1;
+        }
+        Ok(response)
+    }
+
+    pub(crate) fn describe(
+        &self,
+        request: v1::DescribeTopicsRequest,
+    ) -> v1::DescribeTopicsResponse {
+        let is_all = request.names.is_empty();
+        let all = self.iter().filter(|_| is_all).map(Topic::description);
+        let named = request.names.into_iter().map(|name| {
+            self.named(&name).map(Topic::description).unwrap_or_else(|refusal| {
+                v1::TopicDescription { name, error: Some(refusal.into()), ..Default::default() }
+            })
+        });
+        v1::DescribeTopicsResponse { topics: all.chain(named).collect() }
+    }
+
+    pub(crate) fn grow(
+        &mut self,
+        request: v1::AddPartitionsRequest,
+    ) -> Result<v1::AddPartitionsResponse> {
+        let topic = self.named_mut(&request.name)?;
+        let (before, total) = (topic.partition_count(), request.total);
+        check_partitions(total, before)?;
+        topic.partitions.resize_with(total as usize, Partition::default);
+        let description = topic.description();
+        if request.validate_only {
+            topic.partitions.truncate(before as usize);
+        }
+        self.version += 1;
+        Ok(v1::AddPartitionsResponse {
+            topic: Some(description),
+            partitions_before: before,
+            is_changed: total > before,
+            error: None,
+        })
+    }
+
+    pub(crate) fn delete(
+        &mut self,
+        request: v1::DeleteTopicRequest,
+    ) -> Result<v1::DeleteTopicResponse> {
+        let name = request.name.as_str();
+        let topic = self.by_name.remove(name).ok_or_else(|| unknown_name(name))?;
+        self.version += 1;
+        Ok(v1::DeleteTopicResponse { topic_id: id_bytes(topic.id), error: None })
+    }
+
+    pub(crate) fn trim(&mut self, request: v1::DeleteRecordsRequest) -> v1::DeleteRecordsResponse {
+        let results = request.targets.into_iter().map(|target| {
+            let v1::DeleteRecordsTarget { topic, partition, before_offset } = target;
+            let found = self.named_mut(&topic).and_then(|topic| topic.partition_mut(partition));
+            let trimmed = found.and_then(|partition| partition.trim(before_offset));
+            let log_start = trimmed.as_ref().copied().unwrap_or_default();
+            let error = trimmed.err().map(Into::into);
+            v1::DeleteRecordsResult { topic, partition, log_start, error }
+        });
+        v1::DeleteRecordsResponse { results: results.collect() }
+    }
+}
+
+impl Topic {
+    pub(crate) fn partition_count(&self) -> u32 {
+        u32::try_from(self.partitions.len()).expect("bounded by TOPIC_PARTITIONS_MAX")
+    }
+
+    pub(crate) fn partition_mut(&mut self, index: u32) -> Result<&mut Partition> {
+        let index = self.index(index)?;
+        Ok(&mut self.partitions[index])
+    }
+
+    fn index(&self, index: u32) -> Result<usize> {
+        let (name, count) = (self.name.as_str(), self.partition_count());
+        if index < count {
+            return Ok(index as usize);
+        }
+        let message =
+            format!("topic {name:?} has {count} partition(s); partition {index} does not exist");
+        Err(Refusal::new(ErrorCode::UnknownPartition, message))
+    }
+
+    fn metadata(&self) -> v1::TopicMetadata {
+        let partition =
+            v1::PartitionMetadata { leader_node: Some(NODE), replica_nodes: vec![NODE] };
+        v1::TopicMetadata {
+            name: self.name.to_string(),
+            topic_id: id_bytes(self.id),
+            partitions: vec![partition; self.partitions.len()],
+            max_batch_bytes: u32::try_from(self.config.batch_bytes_max).unwrap_or(u32::MAX),
+            error: None,
+            partitions_first: self.partitions_first,
+            requires_keys: self.config.requires_keys,
+            has_log_append_time: self.config.timestamps == TimestampType::LogAppend,
+        }
+    }
+
+    fn description(&self) -> v1::TopicDescription {
+        let partitions = (0..).zip(&self.partitions);
+        let partitions = partitions.map(|(index, partition)| v1::PartitionDescription {
+            index,
+            shard: 1,
+            leader_node: Some(NODE),
+            replica_nodes: vec![NODE],
+            log_start: Some(partition.log_start()),
+            high_watermark: Some(partition.high_watermark()),
+            size_bytes: Some(partition.size_bytes()),
+            moving_to_shard: None,
+        });
+        v1::TopicDescription {
+            name: self.name.to_string(),
+            topic_id: id_bytes(self.id),
+            replication: 1,
+            partitions: partitions.collect(),
+            config: self.config.entries(),
+            error: None,
+        }
+    }
+}
+
+pub(crate) fn id_bytes(id: TopicId) -> Bytes {
+    Bytes::copy_from_slice(&id.to_bytes())
+}
+
+pub(crate) fn parse_id(bytes: &[u8]) -> Result<TopicId> {
+    TopicId::from_slice(bytes).ok_or_else(|| {
+        let message = format!("a topic id must have 16 bytes, got {}", bytes.len());
+        Refusal::new(ErrorCode::Malformed, message)
+    })
+}
+
+pub(crate) fn parse_partition(topic_id: &[u8], index: u32) -> Result<PartitionId> {
+    Ok(PartitionId::new(parse_id(topic_id)?, PartitionIndex::new(index)))
+}
+
+fn parse_name(name: &str) -> Result<TopicName> {
+    TopicName::new(name).map_err(|error| {
+        let is_reserved = matches!(error, InvalidTopicName::Protected { .. });
+        let code =
+            if is_reserved { ErrorCode::TopicProtected } else { ErrorCode::InvalidTopicName };
+        Refusal::new(code, error)
+    })
+}
+
+fn check_partitions(total: u32, least: u32) -> Result<()> {
+    let most = limits::TOPIC_PARTITIONS_MAX;
+    if (least..=most).contains(&total) {
+        return Ok(());
+    }
+    let message = format!("the topic can have {least} to {most} partitions, not {total}");
+    Err(Refusal::new(ErrorCode::InvalidPartitions, message))
+}
+
+fn unknown_name(name: &str) -> Refusal {
+    parse_name(name).err().unwrap_or_else(|| {
+        Refusal::new(ErrorCode::UnknownTopic, format!("topic {name:?} does not exist"))
+    })
+}
+
+fn unknown_id(id: TopicId) -> Refusal {
+    Refusal::new(ErrorCode::UnknownTopicId, format!("no topic has the id {id}: it was deleted"))
+}
