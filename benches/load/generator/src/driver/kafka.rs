@@ -75,6 +75,9 @@ impl Driver for Kafka {
         // With idempotence, librdkafka's threads spin while five requests are in flight, and take
         // CPU time from the brokers on the same machine.
         config.set("enable.idempotence", "false");
+        // The default of Kafka's Java client. Without this limit, librdkafka sends whatever has
+        // lingered, so a broker that falls behind gets one record per request and never recovers.
+        config.set("max.in.flight.requests.per.connection", "5");
         config.set("linger.ms", milliseconds(linger_us));
         config.set("batch.size", plan.batch_bytes.to_string());
         config.set("message.max.bytes", plan.batch_bytes.max(1_000_000).to_string());
