@@ -295,6 +295,13 @@ class Kube:
         """Runs a quipu command in the pod network, as an application does."""
         return self.application().run([invariants.PROGRAM, *words], self.environment(), timeout)
 
+    def kcat(self, *words: str, lines: str = "") -> str:
+        """Runs kcat in the pod network, with the first pod as its bootstrap server. Returns its output."""
+        with_hosts = ["unshare", "--mount", "sh", "-c", 'mount --bind "$0" /etc/hosts && exec "$@"', str(self.fabric.hosts_file)]
+        done = subprocess.run([*with_hosts, "kcat", "-b", f"{self.pods[1].host}:9092", *words], input=lines, capture_output=True, text=True, timeout=WAIT)
+        ensure(done.returncode == 0, f"kcat {words}: {done.stderr}")
+        return done.stdout
+
     @property
     def test_pod(self) -> dict:
         """The pod of `helm test`. Applications use its credentials."""

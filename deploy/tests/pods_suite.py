@@ -2,6 +2,7 @@
 
 import json
 import re
+import shutil
 import time
 from contextlib import contextmanager
 
@@ -10,7 +11,7 @@ import invariants
 import pods
 from chart import Refused
 from pods import Load, release
-from runner import Context, Failed, ensure
+from runner import Context, Failed, Skipped, ensure
 
 
 @contextmanager
@@ -73,6 +74,25 @@ def check_single(context: Context) -> None:
             kube.ready()
             kube.whole(1, 2, 3)
             load.goes_on()
+
+
+def check_kafka_clients(context: Context) -> None:
+    """a Kafka client that bootstraps from one pod writes to and reads from the leaders on all pods"""
+    if not shutil.which("kcat"):
+        raise Skipped("kcat is not installed")
+    with three(context, {"insecure": True}) as kube:
+        created = kube.command(["topic", "create", "fees", "--partitions", "12"])
+        ensure(created.returncode == 0, created.stderr)
+
+        def is_advertised() -> None:
+            listed = kube.kcat("-L", "-t", "fees")
+            ensure(all(f" at {pod.host}:9092" in listed for pod in kube.pods.values()), listed)
+            ensure(len(set(re.findall(r"leader (\d+)", listed))) == 3, listed)
+
+        kube.until("all pods to be advertised as leaders", is_advertised)
+        kube.kcat("-P", "-t", "fees", "-K:", "-Xenable.idempotence=true", lines="".join(f"{number}:{number}\n" for number in range(200)))
+        read = sorted(map(int, kube.kcat("-C", "-t", "fees", "-e", "-q").split()))
+        ensure(read == list(range(200)), f"read {read}")
 
 
 def renew(kube: pods.Kube) -> None:
