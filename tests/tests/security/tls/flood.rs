@@ -76,14 +76,22 @@ async fn a_client_logs_in_during_ten_thousand_unfinished_handshakes() -> Result<
     let before = peak_kib(node)?;
 
     let mut held = burst(node, node.peer_address(), TO_PEER_PORT).await?;
-    for count in TO_CLIENT_PORT {
+    let [earlier @ .., last] = TO_CLIENT_PORT;
+    for count in earlier {
         held.extend(burst(node, node.client_address(), count).await?);
     }
-    let client = until("a login", WAIT, || secured.admin_client()).await?;
     // A time limit would fail on a busy machine. Check instead that the client was served before
-    // the connections that arrived ahead of it.
-    let ahead = metrics::of(node, "quipu_connections", &[CLIENT, "state=\"new\""]).await?;
-    ensure!(ahead > OPENING_MAX, "the client was served only when {ahead} connections were left");
+    // the connections that arrived ahead of it. The node closes those after 10 s, so a login that
+    // takes longer gets a new burst. A node that serves in order of arrival never passes.
+    let (client, last) = until("a login ahead of the earlier connections", WAIT, async || {
+        let held = burst(node, node.client_address(), last).await?;
+        let client = secured.admin_client().await?;
+        let ahead = metrics::of(node, "quipu_connections", &[CLIENT, "state=\"new\""]).await?;
+        ensure!(ahead > OPENING_MAX, "it was served only when {ahead} connections were left");
+        Ok((client, held))
+    })
+    .await?;
+    held.extend(last);
     for client in [client, connected] {
         client.publish(NewRecord::new("permits", "still here")).await?;
     }
