@@ -115,6 +115,7 @@ tls:
     duration: 4320h
     extraHosts: [events.example.org, 192.0.2.7, "2001:db8::7"]
 kafka:
+  enabled: true
   port: 19092
   external:
     enabled: true

@@ -14,6 +14,7 @@ rack:
 tls:
   source: cert-manager
 kafka:
+  enabled: true
   external:
     enabled: true
     type: NodePort

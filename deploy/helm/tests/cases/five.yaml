@@ -1,7 +1,5 @@
-# Five nodes on IPv6, with manually assigned zones and without the Kafka port.
+# Five nodes on IPv6, with manually assigned zones.
 replicas: 5
-kafka:
-  enabled: false
 nameOverride: log
 listeners:
   bindAddress: "::"

@@ -10,3 +10,5 @@ resources:
     cpu: 100m
     memory: 256Mi
 insecure: true
+kafka:
+  enabled: true
