@@ -18,8 +18,6 @@ use crate::{WAIT, events};
 
 const PACE: Duration = Duration::from_millis(10);
 const REPLY_TOPICS: [&str; 2] = [AssignInvestigator::TOPIC, SendAcknowledgment::TOPIC];
-/// Less than the session timeout of 45 s, and long enough for a busy machine.
-const PAUSE_MAX: Duration = Duration::from_secs(20);
 
 /// The replies in one topic, by the id of their cause.
 type Replies = BTreeMap<EventId, Vec<Meta>>;
@@ -102,6 +100,8 @@ async fn after_sigterm_the_next_member_continues_and_nothing_repeats() -> Result
     progress(&second).await?;
     let signalled = jiff::Timestamp::now().as_millisecond();
     first.terminate().await?;
+    // It has left the group, so its partitions do not wait for a timeout.
+    assert_eq!(client.admin().describe_group("orchestrator-consumer").await?.members.len(), 1);
     progress(&second).await?;
     let published = load.stop().await?;
     let replies = all_replies(&client, REPLY_TOPICS[0], &published).await?;
@@ -112,13 +112,13 @@ async fn after_sigterm_the_next_member_continues_and_nothing_repeats() -> Result
     for topic in REPLY_TOPICS {
         assert_eq!(repeats(&all_replies(&client, topic, &published).await?), 0, "{topic}");
     }
-    // How long an event waited for its handler, from its publication or the signal.
+    // How long an event waited for its handler, from its publication or the signal. This is only
+    // reported, because it depends on the load of the machine.
     let waits = events(&client, ComplaintFiled::TOPIC).await?.into_iter().map(|event| {
         replies[&event.meta().id][0].time.get() - event.meta().time.get().max(signalled)
     });
     let pause = Duration::from_millis(waits.max().unwrap_or(0).try_into()?);
     println!("{} events; after SIGTERM, an event waited at most {pause:?}", published.len());
-    assert!(pause < PAUSE_MAX, "{pause:?}");
     Ok(())
 }
 
