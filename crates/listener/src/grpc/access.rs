@@ -10,9 +10,8 @@ use quipu_access::{
 use quipu_broker::caller::{AccessChangeError, NewToken};
 use quipu_proto::v1;
 use quipu_proto::v1::access_change::Change as Wire;
-use tonic::{Request, Response, Status};
 
-use super::call::answer;
+use super::call::service;
 use super::context::{Context, Shared};
 use super::error_map;
 use super::refusal::Refusal;
@@ -21,79 +20,19 @@ use super::refusal::Refusal;
 #[derive(Debug)]
 pub(super) struct AccessService(pub(super) Shared);
 
-type Answered<T> = Result<Response<T>, Status>;
-
-#[tonic::async_trait]
-impl v1::access_server::Access for AccessService {
-    async fn who_am_i(&self, request: Request<v1::WhoAmIRequest>) -> Answered<v1::WhoAmIResponse> {
-        answer("who_am_i", &self.0, request, who_am_i).await
-    }
-
-    async fn login(&self, request: Request<v1::LoginRequest>) -> Answered<v1::LoginResponse> {
-        answer("login", &self.0, request, login).await
-    }
-
-    async fn list_access(
-        &self,
-        request: Request<v1::ListAccessRequest>,
-    ) -> Answered<v1::ListAccessResponse> {
-        answer("list_access", &self.0, request, list_access).await
-    }
-
-    async fn list_quotas(
-        &self,
-        request: Request<v1::ListQuotasRequest>,
-    ) -> Answered<v1::ListQuotasResponse> {
-        answer("list_quotas", &self.0, request, super::quotas::list).await
-    }
-
-    async fn change_access(
-        &self,
-        request: Request<v1::ChangeAccessRequest>,
-    ) -> Answered<v1::ChangeAccessResponse> {
-        answer("change_access", &self.0, request, change_access).await
-    }
-
-    async fn create_token(
-        &self,
-        request: Request<v1::CreateTokenRequest>,
-    ) -> Answered<v1::CreateTokenResponse> {
-        answer("create_token", &self.0, request, create_token).await
-    }
-
-    async fn list_tokens(
-        &self,
-        request: Request<v1::ListTokensRequest>,
-    ) -> Answered<v1::ListTokensResponse> {
-        answer("list_tokens", &self.0, request, list_tokens).await
-    }
-
-    async fn revoke_token(
-        &self,
-        request: Request<v1::RevokeTokenRequest>,
-    ) -> Answered<v1::RevokeTokenResponse> {
-        answer("revoke_token", &self.0, request, revoke_token).await
-    }
-
-    async fn test_access(
-        &self,
-        request: Request<v1::TestAccessRequest>,
-    ) -> Answered<v1::TestAccessResponse> {
-        answer("test_access", &self.0, request, test_access).await
-    }
-
-    async fn list_denials(
-        &self,
-        request: Request<v1::ListDenialsRequest>,
-    ) -> Answered<v1::ListDenialsResponse> {
-        answer("list_denials", &self.0, request, list_denials).await
-    }
-
-    async fn describe_audit(
-        &self,
-        request: Request<v1::DescribeAuditRequest>,
-    ) -> Answered<v1::DescribeAuditResponse> {
-        answer("describe_audit", &self.0, request, describe_audit).await
+service! {
+    impl v1::access_server::Access for AccessService {
+        who_am_i(WhoAmIRequest) -> WhoAmIResponse = who_am_i;
+        login(LoginRequest) -> LoginResponse = login;
+        list_access(ListAccessRequest) -> ListAccessResponse = list_access;
+        list_quotas(ListQuotasRequest) -> ListQuotasResponse = super::quotas::list;
+        change_access(ChangeAccessRequest) -> ChangeAccessResponse = change_access;
+        create_token(CreateTokenRequest) -> CreateTokenResponse = create_token;
+        list_tokens(ListTokensRequest) -> ListTokensResponse = list_tokens;
+        revoke_token(RevokeTokenRequest) -> RevokeTokenResponse = revoke_token;
+        test_access(TestAccessRequest) -> TestAccessResponse = test_access;
+        list_denials(ListDenialsRequest) -> ListDenialsResponse = list_denials;
+        describe_audit(DescribeAuditRequest) -> DescribeAuditResponse = describe_audit;
     }
 }
 
@@ -150,39 +89,34 @@ async fn list_access(
     })
 }
 
+/// Converts between the two types of an issuer. The braces name the fields that differ.
+macro_rules! convert_issuer {
+    ($from:ident => $($to:ident)::+ { $($field:ident),+ }) => {
+        $($to)::+ {
+            $($field,)+
+            iss: $from.iss,
+            audiences: $from.audiences,
+            keys_url: $from.keys_url,
+            keys: $from.keys,
+            ca: $from.ca,
+            keys_token_file: $from.keys_token_file,
+            name_claim: $from.name_claim,
+            groups_claim: $from.groups_claim,
+            tenant_claim: $from.tenant_claim,
+            scope_claim: $from.scope_claim,
+            may_grant: $from.may_grant,
+        }
+    };
+}
+
 fn encode_issuer(name: &str, issuer: Issuer) -> v1::Issuer {
-    v1::Issuer {
-        name: name.to_owned(),
-        iss: issuer.iss,
-        audiences: issuer.audiences,
-        keys_url: issuer.keys_url,
-        keys: issuer.keys,
-        ca: issuer.ca,
-        keys_token_file: issuer.keys_token_file,
-        algorithms: texts(issuer.algorithms.iter().map(|it| it.name())),
-        name_claim: issuer.name_claim,
-        groups_claim: issuer.groups_claim,
-        tenant_claim: issuer.tenant_claim,
-        scope_claim: issuer.scope_claim,
-        may_grant: issuer.may_grant,
-    }
+    let (name, algorithms) = (name.to_owned(), texts(issuer.algorithms.iter().map(|it| it.name())));
+    convert_issuer!(issuer => v1::Issuer { name, algorithms })
 }
 
 fn set_issuer(issuer: v1::Issuer) -> Result<Change, InvalidAccess> {
-    let decoded = Issuer {
-        iss: issuer.iss,
-        audiences: issuer.audiences,
-        keys_url: issuer.keys_url,
-        keys: issuer.keys,
-        ca: issuer.ca,
-        keys_token_file: issuer.keys_token_file,
-        algorithms: issuer.algorithms.iter().map(|it| it.parse()).collect::<Result<_, _>>()?,
-        name_claim: issuer.name_claim,
-        groups_claim: issuer.groups_claim,
-        tenant_claim: issuer.tenant_claim,
-        scope_claim: issuer.scope_claim,
-        may_grant: issuer.may_grant,
-    };
+    let algorithms = issuer.algorithms.iter().map(|it| it.parse()).collect::<Result<_, _>>()?;
+    let decoded = convert_issuer!(issuer => Issuer { algorithms });
     Ok(Change::SetIssuer(issuer.name.into(), Arc::new(decoded)))
 }
 

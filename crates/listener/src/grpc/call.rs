@@ -126,6 +126,43 @@ where
     }
 }
 
+/// Implements a generated service trait for a wrapper of [`Shared`].
+///
+/// Each line `method(Request) -> Response = handler;` passes a call to [`answer`]. The call is named
+/// after its method, unless `as "name"` follows the response. Streaming methods follow the block.
+macro_rules! service {
+    (@name $method:ident) => { stringify!($method) };
+    (@name $method:ident $name:literal) => { $name };
+    (
+        impl $($api:ident)::+ for $service:ty {
+            $($method:ident($request:ident) -> $response:ident $(as $name:literal)? = $handler:expr;)+
+        }
+        $($streams:tt)*
+    ) => {
+        #[tonic::async_trait]
+        impl $($api)::+ for $service {
+            $(async fn $method(
+                &self,
+                request: tonic::Request<v1::$request>,
+            ) -> Result<tonic::Response<v1::$response>, tonic::Status> {
+                // Under the lifetime bounds of `async_trait`, rustc proves again for each method that
+                // the whole broker is `Send`, which takes minutes. This function has no such bounds.
+                fn start(
+                    shared: &Shared,
+                    request: tonic::Request<v1::$request>,
+                ) -> futures::future::BoxFuture<'_, Result<tonic::Response<v1::$response>, tonic::Status>> {
+                    let name = service!(@name $method $($name)?);
+                    Box::pin(super::call::answer(name, shared, request, $handler))
+                }
+                start(&self.0, request).await
+            })+
+
+            $($streams)*
+        }
+    };
+}
+pub(super) use service;
+
 macro_rules! answers {
     (whole: $($whole:ident)+; parts: $($parts:ident.$field:ident)+; plain: $($plain:ident)+) => {
         $(impl Answer for v1::$whole {

@@ -13,7 +13,7 @@ use quipu_types::{LeaderEpoch, PartitionId, TopicId, TopicName, limits};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::call::{Answer, answer};
+use super::call::{Answer, service};
 use super::context::{Context, Shared};
 use super::refusal::Refusal;
 use super::{error_map, join, validate};
@@ -36,8 +36,17 @@ impl Answer for v1::CommitOffsetsResponse {
     }
 }
 
-#[tonic::async_trait]
-impl v1::groups_server::Groups for GroupsService {
+service! {
+    impl v1::groups_server::Groups for GroupsService {
+        commit_offsets(CommitOffsetsRequest) -> CommitOffsetsResponse = commit_offsets;
+        fetch_offsets(FetchOffsetsRequest) -> FetchOffsetsResponse = fetch_offsets;
+        list_groups(ListGroupsRequest) -> ListGroupsResponse = list_groups;
+        describe_group(DescribeGroupRequest) -> DescribeGroupResponse = describe_group;
+        reset_offsets(ResetOffsetsRequest) -> ResetOffsetsResponse = reset_offsets;
+        delete_offsets(DeleteOffsetsRequest) -> DeleteOffsetsResponse = delete_offsets;
+        delete_group(DeleteGroupRequest) -> DeleteGroupResponse = delete_group;
+    }
+
     type JoinStream = ReceiverStream<Result<v1::JoinResponse, Status>>;
 
     async fn join(
@@ -45,55 +54,6 @@ impl v1::groups_server::Groups for GroupsService {
         request: Request<Streaming<v1::JoinRequest>>,
     ) -> Result<Response<Self::JoinStream>, Status> {
         Ok(Response::new(join::start(&self.0.of(&request)?, request)))
-    }
-
-    async fn commit_offsets(
-        &self,
-        request: Request<v1::CommitOffsetsRequest>,
-    ) -> Result<Response<v1::CommitOffsetsResponse>, Status> {
-        answer("commit_offsets", &self.0, request, commit_offsets).await
-    }
-
-    async fn fetch_offsets(
-        &self,
-        request: Request<v1::FetchOffsetsRequest>,
-    ) -> Result<Response<v1::FetchOffsetsResponse>, Status> {
-        answer("fetch_offsets", &self.0, request, fetch_offsets).await
-    }
-
-    async fn list_groups(
-        &self,
-        request: Request<v1::ListGroupsRequest>,
-    ) -> Result<Response<v1::ListGroupsResponse>, Status> {
-        answer("list_groups", &self.0, request, list_groups).await
-    }
-
-    async fn describe_group(
-        &self,
-        request: Request<v1::DescribeGroupRequest>,
-    ) -> Result<Response<v1::DescribeGroupResponse>, Status> {
-        answer("describe_group", &self.0, request, describe_group).await
-    }
-
-    async fn reset_offsets(
-        &self,
-        request: Request<v1::ResetOffsetsRequest>,
-    ) -> Result<Response<v1::ResetOffsetsResponse>, Status> {
-        answer("reset_offsets", &self.0, request, reset_offsets).await
-    }
-
-    async fn delete_offsets(
-        &self,
-        request: Request<v1::DeleteOffsetsRequest>,
-    ) -> Result<Response<v1::DeleteOffsetsResponse>, Status> {
-        answer("delete_offsets", &self.0, request, delete_offsets).await
-    }
-
-    async fn delete_group(
-        &self,
-        request: Request<v1::DeleteGroupRequest>,
-    ) -> Result<Response<v1::DeleteGroupResponse>, Status> {
-        answer("delete_group", &self.0, request, delete_group).await
     }
 }
 

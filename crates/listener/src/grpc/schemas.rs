@@ -13,9 +13,8 @@ use quipu_proto::v1::list_schema_versions_request::Of;
 use quipu_types::schema::{
     EffectiveSettings, InvalidValue, NUMBER_MAX, SchemaId, SchemaSettings, Subject, VersionAt,
 };
-use tonic::{Request, Response, Status};
 
-use super::call::answer;
+use super::call::service;
 use super::context::{Context, Shared};
 use super::error_map;
 use super::refusal::Refusal;
@@ -30,13 +29,9 @@ pub(super) struct SchemasService(pub(super) Shared);
 /// Implements each method with the function of the same name.
 macro_rules! methods {
     ($($name:ident($request:ident) -> $response:ident;)+) => {
-        #[tonic::async_trait]
-        impl v1::schemas_server::Schemas for SchemasService {
-            $(async fn $name(
-                &self,
-                request: Request<v1::$request>,
-            ) -> Result<Response<v1::$response>, Status> {
-                let handler = |context, request| async move {
+        service! {
+            impl v1::schemas_server::Schemas for SchemasService {
+                $($name($request) -> $response = |context, request| async move {
                     match $name(context, request).await {
                         Ok(response) => Ok(response),
                         Err(Failure::Refused(refusal)) => Err(refusal),
@@ -45,22 +40,10 @@ macro_rules! methods {
                             ..<_>::default()
                         }),
                     }
-                };
-                answer(stringify!($name), &self.0, request, handler).await
-            })+
-
-            async fn announce(
-                &self,
-                request: Request<v1::AnnounceRequest>,
-            ) -> Result<Response<v1::AnnounceResponse>, Status> {
-                answer("announce", &self.0, request, super::announcements::announce).await
-            }
-
-            async fn list_announcements(
-                &self,
-                request: Request<v1::ListAnnouncementsRequest>,
-            ) -> Result<Response<v1::ListAnnouncementsResponse>, Status> {
-                answer("list_announcements", &self.0, request, super::announcements::list).await
+                };)+
+                announce(AnnounceRequest) -> AnnounceResponse = super::announcements::announce;
+                list_announcements(ListAnnouncementsRequest) -> ListAnnouncementsResponse
+                    = super::announcements::list;
             }
         }
     };

@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::call::answer;
+use super::call::service;
 use super::context::{Context, Shared};
 use super::fetch::{FetchAnswer, FetchPipeline};
 use super::pipeline::{self, Pipeline};
@@ -64,8 +64,13 @@ where
     ReceiverStream::new(receiver)
 }
 
-#[tonic::async_trait]
-impl v1::log_server::Log for LogService {
+service! {
+    impl v1::log_server::Log for LogService {
+        list_offsets(ListOffsetsRequest) -> ListOffsetsResponse = list_offsets::handle;
+        init_producer(InitProducerRequest) -> InitProducerResponse = init_producer::handle;
+        search(SearchRequest) -> SearchResponse = super::search::handle;
+    }
+
     type ProduceStream = ReceiverStream<Result<v1::ProduceResponse, Status>>;
     type FetchStream = stream::Empty<Result<v1::FetchResponse, Status>>;
 
@@ -93,206 +98,42 @@ impl v1::log_server::Log for LogService {
         response.extensions_mut().insert(Messages::new(answers));
         Ok(response)
     }
+}
 
-    async fn list_offsets(
-        &self,
-        request: Request<v1::ListOffsetsRequest>,
-    ) -> Result<Response<v1::ListOffsetsResponse>, Status> {
-        answer("list_offsets", &self.0, request, list_offsets::handle).await
-    }
-
-    async fn init_producer(
-        &self,
-        request: Request<v1::InitProducerRequest>,
-    ) -> Result<Response<v1::InitProducerResponse>, Status> {
-        answer("init_producer", &self.0, request, init_producer::handle).await
-    }
-
-    async fn search(
-        &self,
-        request: Request<v1::SearchRequest>,
-    ) -> Result<Response<v1::SearchResponse>, Status> {
-        answer("search", &self.0, request, super::search::handle).await
+service! {
+    impl v1::admin_server::Admin for AdminService {
+        create_topic(CreateTopicRequest) -> CreateTopicResponse = topics::create;
+        delete_topic(DeleteTopicRequest) -> DeleteTopicResponse = topics::delete;
+        alter_topic(AlterTopicRequest) -> AlterTopicResponse = topics::alter;
+        approve_topic(ApproveTopicRequest) -> ApproveTopicResponse = topics::approve;
+        add_partitions(AddPartitionsRequest) -> AddPartitionsResponse = topics::add_partitions;
+        move_partitions(MovePartitionsRequest) -> MovePartitionsResponse = topics::move_partitions;
+        describe_topics(DescribeTopicsRequest) -> DescribeTopicsResponse = topics::describe;
+        delete_records(DeleteRecordsRequest) -> DeleteRecordsResponse = topics::delete_records;
+        set_policy(SetPolicyRequest) -> SetPolicyResponse = policies::set;
+        delete_policy(DeletePolicyRequest) -> DeletePolicyResponse = policies::delete;
+        set_alias(SetAliasRequest) -> SetAliasResponse = names::set_alias;
+        delete_alias(DeleteAliasRequest) -> DeleteAliasResponse = names::delete_alias;
+        set_topic_name_rule(SetTopicNameRuleRequest) -> SetTopicNameRuleResponse = names::set_rule;
+        describe_names(DescribeNamesRequest) -> DescribeNamesResponse = names::describe;
+        list_policies(ListPoliciesRequest) -> ListPoliciesResponse = policies::list;
     }
 }
 
-#[tonic::async_trait]
-impl v1::admin_server::Admin for AdminService {
-    async fn create_topic(
-        &self,
-        request: Request<v1::CreateTopicRequest>,
-    ) -> Result<Response<v1::CreateTopicResponse>, Status> {
-        answer("create_topic", &self.0, request, topics::create).await
-    }
-
-    async fn delete_topic(
-        &self,
-        request: Request<v1::DeleteTopicRequest>,
-    ) -> Result<Response<v1::DeleteTopicResponse>, Status> {
-        answer("delete_topic", &self.0, request, topics::delete).await
-    }
-
-    async fn alter_topic(
-        &self,
-        request: Request<v1::AlterTopicRequest>,
-    ) -> Result<Response<v1::AlterTopicResponse>, Status> {
-        answer("alter_topic", &self.0, request, topics::alter).await
-    }
-
-    async fn approve_topic(
-        &self,
-        request: Request<v1::ApproveTopicRequest>,
-    ) -> Result<Response<v1::ApproveTopicResponse>, Status> {
-        answer("approve_topic", &self.0, request, topics::approve).await
-    }
-
-    async fn add_partitions(
-        &self,
-        request: Request<v1::AddPartitionsRequest>,
-    ) -> Result<Response<v1::AddPartitionsResponse>, Status> {
-        answer("add_partitions", &self.0, request, topics::add_partitions).await
-    }
-
-    async fn move_partitions(
-        &self,
-        request: Request<v1::MovePartitionsRequest>,
-    ) -> Result<Response<v1::MovePartitionsResponse>, Status> {
-        answer("move_partitions", &self.0, request, topics::move_partitions).await
-    }
-
-    async fn describe_topics(
-        &self,
-        request: Request<v1::DescribeTopicsRequest>,
-    ) -> Result<Response<v1::DescribeTopicsResponse>, Status> {
-        answer("describe_topics", &self.0, request, topics::describe).await
-    }
-
-    async fn delete_records(
-        &self,
-        request: Request<v1::DeleteRecordsRequest>,
-    ) -> Result<Response<v1::DeleteRecordsResponse>, Status> {
-        answer("delete_records", &self.0, request, topics::delete_records).await
-    }
-
-    async fn set_policy(
-        &self,
-        request: Request<v1::SetPolicyRequest>,
-    ) -> Result<Response<v1::SetPolicyResponse>, Status> {
-        answer("set_policy", &self.0, request, policies::set).await
-    }
-
-    async fn delete_policy(
-        &self,
-        request: Request<v1::DeletePolicyRequest>,
-    ) -> Result<Response<v1::DeletePolicyResponse>, Status> {
-        answer("delete_policy", &self.0, request, policies::delete).await
-    }
-
-    async fn set_alias(
-        &self,
-        request: Request<v1::SetAliasRequest>,
-    ) -> Result<Response<v1::SetAliasResponse>, Status> {
-        answer("set_alias", &self.0, request, names::set_alias).await
-    }
-
-    async fn delete_alias(
-        &self,
-        request: Request<v1::DeleteAliasRequest>,
-    ) -> Result<Response<v1::DeleteAliasResponse>, Status> {
-        answer("delete_alias", &self.0, request, names::delete_alias).await
-    }
-
-    async fn set_topic_name_rule(
-        &self,
-        request: Request<v1::SetTopicNameRuleRequest>,
-    ) -> Result<Response<v1::SetTopicNameRuleResponse>, Status> {
-        answer("set_topic_name_rule", &self.0, request, names::set_rule).await
-    }
-
-    async fn describe_names(
-        &self,
-        request: Request<v1::DescribeNamesRequest>,
-    ) -> Result<Response<v1::DescribeNamesResponse>, Status> {
-        answer("describe_names", &self.0, request, names::describe).await
-    }
-
-    async fn list_policies(
-        &self,
-        request: Request<v1::ListPoliciesRequest>,
-    ) -> Result<Response<v1::ListPoliciesResponse>, Status> {
-        answer("list_policies", &self.0, request, policies::list).await
-    }
-}
-
-#[tonic::async_trait]
-impl v1::cluster_server::Cluster for ClusterService {
-    async fn metadata(
-        &self,
-        request: Request<v1::MetadataRequest>,
-    ) -> Result<Response<v1::MetadataResponse>, Status> {
-        answer("metadata", &self.0, request, metadata::handle).await
-    }
-
-    async fn describe(
-        &self,
-        request: Request<v1::DescribeClusterRequest>,
-    ) -> Result<Response<v1::DescribeClusterResponse>, Status> {
-        answer("describe_cluster", &self.0, request, cluster::describe).await
-    }
-
-    async fn partition_checksum(
-        &self,
-        request: Request<v1::PartitionChecksumRequest>,
-    ) -> Result<Response<v1::PartitionChecksumResponse>, Status> {
-        answer("partition_checksum", &self.0, request, cluster::partition_checksum).await
-    }
-
-    async fn describe_replica(
-        &self,
-        request: Request<v1::DescribeReplicaRequest>,
-    ) -> Result<Response<v1::DescribeReplicaResponse>, Status> {
-        answer("describe_replica", &self.0, request, cluster::describe_replica).await
-    }
-
-    async fn transfer_leader(
-        &self,
-        request: Request<v1::TransferLeaderRequest>,
-    ) -> Result<Response<v1::TransferLeaderResponse>, Status> {
-        answer("transfer_leader", &self.0, request, cluster::transfer_leader).await
-    }
-
-    async fn change_node(
-        &self,
-        request: Request<v1::ChangeNodeRequest>,
-    ) -> Result<Response<v1::ChangeNodeResponse>, Status> {
-        answer("change_node", &self.0, request, nodes::change).await
-    }
-
-    async fn move_replicas(
-        &self,
-        request: Request<v1::MoveReplicasRequest>,
-    ) -> Result<Response<v1::MoveReplicasResponse>, Status> {
-        answer("move_replicas", &self.0, request, nodes::move_replicas).await
-    }
-
-    async fn rebalance(
-        &self,
-        request: Request<v1::RebalanceRequest>,
-    ) -> Result<Response<v1::RebalanceResponse>, Status> {
-        answer("rebalance", &self.0, request, nodes::rebalance).await
-    }
-
-    async fn set_log_filter(
-        &self,
-        request: Request<v1::SetLogFilterRequest>,
-    ) -> Result<Response<v1::SetLogFilterResponse>, Status> {
-        answer("set_log_filter", &self.0, request, cluster::set_log_filter).await
-    }
-
-    async fn finalize_level(
-        &self,
-        request: Request<v1::FinalizeLevelRequest>,
-    ) -> Result<Response<v1::FinalizeLevelResponse>, Status> {
-        answer("finalize_level", &self.0, request, cluster::finalize_level).await
+service! {
+    impl v1::cluster_server::Cluster for ClusterService {
+        metadata(MetadataRequest) -> MetadataResponse = metadata::handle;
+        describe(DescribeClusterRequest) -> DescribeClusterResponse as "describe_cluster"
+            = cluster::describe;
+        partition_checksum(PartitionChecksumRequest) -> PartitionChecksumResponse
+            = cluster::partition_checksum;
+        describe_replica(DescribeReplicaRequest) -> DescribeReplicaResponse
+            = cluster::describe_replica;
+        transfer_leader(TransferLeaderRequest) -> TransferLeaderResponse = cluster::transfer_leader;
+        change_node(ChangeNodeRequest) -> ChangeNodeResponse = nodes::change;
+        move_replicas(MoveReplicasRequest) -> MoveReplicasResponse = nodes::move_replicas;
+        rebalance(RebalanceRequest) -> RebalanceResponse = nodes::rebalance;
+        set_log_filter(SetLogFilterRequest) -> SetLogFilterResponse = cluster::set_log_filter;
+        finalize_level(FinalizeLevelRequest) -> FinalizeLevelResponse = cluster::finalize_level;
     }
 }
