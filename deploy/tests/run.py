@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Checks everything in deploy/ without Kubernetes, a container engine or a network.
 
-    python3 deploy/tests/run.py [suite …] [--update] [--only TEXT]
+    python3 deploy/tests/run.py [suite …] [--update] [--only TEXT] [--skip TEXT]
 
 Suites: helm, compose, image, systemd, package, pods; all of them by default. `pods` starts what the chart
 renders as real processes in network namespaces, which takes two minutes.
@@ -70,6 +70,7 @@ def main() -> int:
     parser.add_argument("suites", nargs="*", metavar="suite", help="which to run")
     parser.add_argument("--update", action="store_true", help="write generated files anew")
     parser.add_argument("--only", default="", metavar="TEXT", help="checks whose name has this text")
+    parser.add_argument("--skip", metavar="TEXT", help="leave out checks whose name has this text")
     options = parser.parse_args()
     unknown = set(options.suites) - {*SUITES, *IN_NAMESPACES}
     if unknown:
@@ -79,7 +80,7 @@ def main() -> int:
     sys.dont_write_bytecode = True
     import runner
 
-    return runner.run(options.suites or every_suite(), options.update, options.only)
+    return runner.run(options.suites or every_suite(), options.update, options.only, options.skip)
 
 
 if __name__ == "__main__":

@@ -53,7 +53,7 @@ def compare(path: Path, text: str, update: bool) -> None:
     raise Failed(f"{path.relative_to(ROOT)} is stale: run again with --update and look at the change\n{shown}")
 
 
-def run(suites: list[str], update: bool, only: str) -> int:
+def run(suites: list[str], update: bool, only: str, skip: str | None) -> int:
     """Runs the suites; 0 when nothing failed."""
     import product
 
@@ -64,6 +64,8 @@ def run(suites: list[str], update: bool, only: str) -> int:
         module = importlib.import_module(f"{suite}_suite")
         checks = [(name, it) for name, it in vars(module).items() if inspect.isfunction(it) and name.startswith("check_") and only in name]
         for name, check in checks:
+            if skip and skip in name:
+                continue
             begun = time.monotonic()
             try:
                 check(context)

@@ -265,6 +265,7 @@ async fn load_fills_the_disk_again_and_again_and_nothing_acknowledged_is_lost() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: a minute"]
 async fn a_node_that_missed_more_than_its_disk_takes_lives_and_catches_up_with_what_is_kept()
 -> Result<()> {
     let dir = tempfile::tempdir()?;

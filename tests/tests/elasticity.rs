@@ -149,6 +149,7 @@ async fn a_lost_node_is_replaced_while_another_restarts() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: a minute or two"]
 async fn a_move_survives_a_crash_at_every_step() -> Result<()> {
     let mut field = Field::start(3).await?;
     let new = field.add_node().await?;

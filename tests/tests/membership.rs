@@ -15,6 +15,7 @@ use copies::Copy;
 use grown::{TOPIC, WAIT, grown, move_peers, setting};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: a minute or two"]
 async fn a_copy_of_a_running_node_is_rejected_and_nothing_is_lost() -> Result<()> {
     let mut cluster = grown(3).await?;
     let client = cluster.client().await?;

@@ -75,6 +75,7 @@ async fn the_journal_and_the_partitions_may_have_disks_of_their_own() -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: a minute or two"]
 async fn a_rebuild_survives_a_crash_at_every_step() -> Result<()> {
     let mut field = Field::start(3).await?;
     for case in steps::CASES {

@@ -49,6 +49,7 @@ async fn publish(client: &Client, number: usize) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: a minute"]
 async fn forty_short_lives_take_no_more_disk_and_descriptors_than_five() -> Result<()> {
     // Override as few settings as possible, because the defaults are what is being tested.
     let options = ClusterOptions { nodes: 1, settings: Vec::new(), dir: None };

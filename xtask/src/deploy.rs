@@ -21,7 +21,8 @@ pub(crate) fn check(is_all: bool) -> Result<()> {
     let (quick, offline) = if is_all {
         (words(&[]), words(&[]))
     } else {
-        (words(&["helm", "compose", "systemd"]), words(&["--offline"]))
+        // The checks with `_notice` in their names test the other checks.
+        (words(&["helm", "compose", "systemd", "--skip", "_notice"]), words(&["--offline"]))
     };
     run::python_suite("deploy/tests/run.py", &quick)?;
     if !is_all {

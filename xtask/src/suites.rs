@@ -41,7 +41,7 @@ const PROCESSES_THREADS_MIN: usize = 3;
 /// The long tests that depend on response times, each with its suite. They fail if other suites take
 /// their CPU time, so they run after them.
 const ALONE: [(&str, &str); 2] =
-    [("jepsen: runs", "families::clients_that_do_not_read"), (PROCESSES, "security::tls::flood")];
+    [("jepsen: runs", "families::clients_that_do_not_read"), (PROCESSES, "timed::")];
 
 /// Which tests to run.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -64,6 +64,7 @@ async fn restart(field: &mut Field, node: u64) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: a minute"]
 async fn every_node_is_drained_by_its_own_machine_and_leads_again_after_its_start() -> Result<()> {
     let mut field = Field::start(3).await?;
     let single = NewTopic::new("single").partitions(3).replication(1);

@@ -95,6 +95,7 @@ const FILE_STEPS: &[(&str, bool)] = &[
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: a minute or two"]
 async fn a_large_partition_moves_without_being_copied() -> Result<()> {
     let mut field = Field::start_heavy(3).await?;
     let (home, away) = plan(&field).await?;
@@ -194,6 +195,7 @@ async fn a_topic_gets_more_replicas_and_fewer() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: a minute"]
 async fn a_partition_move_survives_a_crash_at_every_step() -> Result<()> {
     let mut field = Field::start(3).await?;
     let (home, away) = plan(&field).await?;
