@@ -1,5 +1,7 @@
 //! The table in `tests/ACCEPTANCE.md`, and its checks that belong to no other file.
 
+mod timed;
+
 use std::fs;
 use std::time::Duration;
 
@@ -9,6 +11,7 @@ use quipu_events::{Bus, Event, Nack, Service};
 use quipu_testkit::{Cluster, ClusterOptions, package_dir, read_all, until};
 use serde::{Deserialize, Serialize};
 
+use crate::groups::crew::coordinator;
 use crate::operator::quipu::Operator;
 
 const WAIT: Duration = Duration::from_secs(60);
@@ -72,5 +75,35 @@ async fn an_operator_publishes_and_reads_a_typed_event_and_finds_the_service_tha
         ensure!(first["lag"] == 2 && first["owner"].is_string(), "{stuck}");
         Ok(())
     })
-    .await
+    .await?;
+
+    let _other = Service::new(&bus).group("archive").on(async |_: CaseFiled| Ok(())).start();
+    until("another group to pass the event at which the first is stuck", WAIT, async || {
+        let positions = client.admin().fetch_offsets("archive").await?;
+        ensure!(positions.values().any(|it| it.offset == 2), "{positions:?}");
+        Ok(())
+    })
+    .await?;
+    let positions = client.admin().fetch_offsets("clerk-consumer").await?;
+    ensure!(positions.values().all(|it| it.offset == 0), "{positions:?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: starts three nodes, and waits for an election"]
+async fn a_position_is_unchanged_after_its_coordinator_was_killed() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    let client = cluster.client().await?;
+    let (bus, admin) = (Bus::new(client.clone()), client.admin());
+    for case in 0..3 {
+        bus.publish(CaseFiled { case_id: format!("A-{case}") }).await?;
+    }
+    // The group has no member, which could store a lost position again.
+    admin.commit_offsets("clerk", [("cases", 0, 2)]).await?;
+    cluster.node(coordinator(&client, "clerk").await?).kill()?;
+    let positions =
+        until("a new coordinator", WAIT, async || Ok(admin.fetch_offsets("clerk").await?)).await?;
+    ensure!(positions.values().map(|it| it.offset).eq([2]), "{positions:?}");
+    cluster.end();
+    Ok(())
 }

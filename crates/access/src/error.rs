@@ -52,6 +52,15 @@ pub enum AccessError {
          with audit.when-full = continue"
     )]
     AuditFull,
+    /// A principal without `govern` creates or revokes its tokens too often.
+    #[error(
+        "the caller is at its limit of 30 created or revoked tokens per minute on this node: reuse \
+         a token, or slow down"
+    )]
+    TooManyTokenChanges {
+        /// How long the client should wait: at most 2 s.
+        pause: Duration,
+    },
     /// The principal lacks a permission.
     #[error("denied: {reason}")]
     Denied {
@@ -75,6 +84,7 @@ impl AccessError {
             Self::Expired | Self::Revoked => (ErrorCode::CredentialExpired, Retry::Never),
             Self::Ended => (ErrorCode::CredentialExpired, Retry::After(RETRY_AFTER)),
             Self::AuditFull => (ErrorCode::AuditFull, Retry::After(AUDIT_PAUSE)),
+            Self::TooManyTokenChanges { pause } => (ErrorCode::Throttled, Retry::After(*pause)),
             Self::Denied { .. } => (ErrorCode::Denied, Retry::Never),
         };
         (code, Effect::None, retry)
@@ -85,6 +95,9 @@ impl AccessError {
     pub fn fields(&self) -> Vec<(&'static str, String)> {
         if *self == Self::Expired {
             return vec![(credential::REASON_FIELD, credential::EXPIRED.to_owned())];
+        }
+        if matches!(self, Self::TooManyTokenChanges { .. }) {
+            return vec![("quota", "token-changes".to_owned())];
         }
         let Self::Denied { principal, permission, .. } = self else { return Vec::new() };
         vec![("principal", principal.to_string()), ("permission", permission.to_string())]

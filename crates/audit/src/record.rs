@@ -118,6 +118,11 @@ pub struct Record {
 }
 
 impl Record {
+    /// The `operation` of a node's record of its start.
+    pub const START: &'static str = "Start";
+    /// The `operation` of a node's record of its orderly stop.
+    pub const STOP: &'static str = "Stop";
+
     /// A record without optional fields. Use it as `Record { principal, ..Record::new(…) }`.
     #[must_use]
     pub const fn new(time: TimestampMs, kind: Kind, outcome: Outcome) -> Self {

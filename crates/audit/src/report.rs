@@ -22,6 +22,8 @@ pub struct Report {
     pub repeats: u64,
     /// The number of records that the nodes reported as lost.
     pub lost: u64,
+    /// The number of starts of a node that follow another start without a stop, as after a crash.
+    pub unclean_stops: u64,
     /// The heads that matched a record.
     pub heads_matched: u64,
     /// The heads whose records were not among those read.

@@ -62,6 +62,19 @@ fn verify(lines: &[String], deletable_before: i64) -> Report {
     verifier.finish()
 }
 
+#[test]
+fn a_start_without_a_stop_before_it_is_counted_and_is_no_defect() {
+    let (mut chain, mut verifier) = (Chain::new(ID), FileVerifier::new([]));
+    for operation in ["Start", "Stop", "Start", "Start", "Stop", "Start"] {
+        let event = Record { kind: Kind::Node, operation: Some(operation.into()), ..record(1, "") };
+        for line in [event, record(2, "ana")].into_iter().flat_map(|it| chain.append(it)) {
+            verifier.push(line.as_bytes());
+        }
+    }
+    let report = verifier.finish();
+    assert_eq!((report.unclean_stops, report.findings), (1, vec![]));
+}
+
 fn verify_file(text: &str, heads: &[Anchor]) -> Report {
     let mut verifier = FileVerifier::new(heads.iter().copied());
     for line in text.lines() {

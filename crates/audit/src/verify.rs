@@ -35,6 +35,8 @@ struct State {
     /// The last record of a run that is numbered below the first record. That is a repeat whose
     /// original was deleted by retention, but only if it leads to a repeat of the first record.
     earlier: Option<Anchor>,
+    /// Whether the node has started, and none of the later records is a stop or lacks its content.
+    is_running: bool,
 }
 
 /// The first halves of the most recent hashes. A hash covers the chain and the number of its record.
@@ -175,7 +177,12 @@ impl Verifier {
             self.unreadable(format_args!("{position}: there are more than {CHAINS_MAX} chains"));
         }
         let is_confirmed = self.compare_with_heads(at, position);
-        if let Some(State { summary, .. }) = self.chains.get_mut(&at.chain) {
+        if let Some(State { summary, is_running, .. }) = self.chains.get_mut(&at.chain) {
+            if record.is_none_or(|record| record.kind == Kind::Node) {
+                let is_start = record.and_then(|it| it.operation.as_deref()) == Some(Record::START);
+                self.report.unclean_stops += u64::from(is_start && *is_running);
+                *is_running = is_start;
+            }
             if is_confirmed {
                 summary.confirmed = summary.confirmed.max(at.seq);
             }
@@ -207,7 +214,7 @@ impl Verifier {
             last_record: 0,
             confirmed: 0,
         };
-        self.chains.insert(chain, State { summary, earlier: None });
+        self.chains.insert(chain, State { summary, earlier: None, is_running: false });
     }
 
     fn continue_chain(&mut self, prev: Hash, at: Anchor, position: &dyn Display) {

@@ -38,7 +38,6 @@ use crate::{Broker, metrics};
 
 pub use access::{AccessChangeError, Identity, NewToken};
 pub use announcements::AnnounceError;
-pub use approval::ApproveTopicError;
 pub use groups::Member;
 pub use quotas::Usage;
 pub use records::Admitted;

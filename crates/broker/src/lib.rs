@@ -43,7 +43,6 @@ pub mod quotas;
 pub mod schemas;
 pub mod search;
 mod start;
-mod token_calls;
 pub mod topics;
 pub mod transfer;
 

@@ -5,12 +5,12 @@
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quipu_access::{Bucket, Limit, QuotaTarget};
+use quipu_access::{AccessError, Bucket, Limit, Principal, QuotaTarget};
 use quipu_node::metrics::OTHER;
-use quipu_runtime::{Clock, Deadline, LogLimiter};
+use quipu_runtime::{Clock, Deadline, LogLimiter, lock};
 use quipu_types::{Effect, ErrorCode, Retry};
 
 use crate::error::OperationError;
@@ -33,6 +33,10 @@ const LABELS_MAX: usize = 100;
 const CONNECTION_ACCOUNTS_MAX: usize = 32;
 /// Unused accounts are not removed from a table that is smaller than this.
 const SWEEP_MIN: usize = 64;
+/// A principal may change its own tokens once in this many seconds, on average.
+const TOKEN_CHANGE_SECONDS: u64 = 2;
+/// The debt up to which such changes pass. It allows 30 in a burst.
+const TOKEN_DEBT_MAX: Duration = Duration::from_secs(29 * TOKEN_CHANGE_SECONDS);
 
 /// A request or a connection was rejected because of a quota. It had no effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -74,7 +78,8 @@ struct Account {
     target: QuotaTarget,
     /// Held by the first waiting request. The lock is fair, so no stream is starved.
     queues: [tokio::sync::Mutex<()>; 4],
-    buckets: Mutex<[Bucket; 4]>,
+    /// The last bucket counts the changes of the user's own tokens.
+    buckets: Mutex<[Bucket; 5]>,
     connections: AtomicU64,
 }
 
@@ -117,11 +122,24 @@ pub(crate) struct Meter<'a, F> {
     pub(crate) value_of: F,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Accounts {
+    /// Charges a change of a principal's own tokens. That needs no permission, but each change adds
+    /// an entry to the metadata log and a record to the audit log. `now` is from the monotonic clock.
+    pub(crate) fn admit_token_change(
+        &self,
+        principal: &Principal,
+        now: Duration,
+    ) -> Result<(), AccessError> {
+        let account = self.get(&QuotaTarget::User(principal.clone()), now);
+        let [.., bucket] = &mut *lock(&account.buckets);
+        let pause = bucket.pause(1, now).saturating_sub(TOKEN_DEBT_MAX);
+        if !pause.is_zero() {
+            return Err(AccessError::TooManyTokenChanges { pause });
+        }
+        bucket.charge(TOKEN_CHANGE_SECONDS, 1, now);
+        Ok(())
+    }
+
     fn get(&self, target: &QuotaTarget, now: Duration) -> Arc<Account> {
         let mut table = lock(&self.table);
         if let Some(account) = table.accounts.get(target) {

@@ -75,6 +75,8 @@ pub struct SearchPage {
     pub end: Offset,
     /// The number of records that were read. The index ruled out the others.
     pub records_read: u64,
+    /// The stored size of the batches that were read.
+    pub bytes_read: u64,
     /// The number of batches that were not searched, because they cannot be decoded.
     pub undecodable_batches: u32,
 }
@@ -139,10 +141,12 @@ impl OperationError for SearchError {
 
 impl Broker {
     /// Searches one page. Without `end`, the search covers every append that was acknowledged before
-    /// the call. Dropping the future does not stop a page that has begun.
+    /// the call. The page ends at the latest with the batch that reaches `bytes_max`, which is above
+    /// 0. Dropping the future does not stop a page that has begun.
     pub(crate) async fn search(
         &self,
         command: SearchCommand,
+        bytes_max: usize,
         deadline: Deadline,
     ) -> Result<SearchPage, SearchError> {
         let partition = command.partition;
@@ -158,8 +162,14 @@ impl Broker {
         let mut index = index.map_err(|_| SearchError::Busy)?;
         let search = run_blocking(move || {
             let start = start_of(&handle, &command, end)?;
-            let scan = Scan::new(route.topic.name.as_str(), partition, &command.key, start..end);
-            scan.run(&mut index, |from, bytes_max| handle.read(from, bytes_max))
+            let scan = Scan::new(
+                route.topic.name.as_str(),
+                partition,
+                &command.key,
+                start..end,
+                bytes_max,
+            );
+            scan.run(&mut index, |from, bytes| handle.read(from, bytes))
         });
         let mut page = search.await.expect("the blocking search does not panic");
         if let Err(FetchError::Corrupt { asked, is_mending, .. }) = &mut page {

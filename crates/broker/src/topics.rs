@@ -23,7 +23,7 @@ pub use delete::DeleteTopicError;
 pub use describe::{PartitionDescription, TopicDescription};
 pub use lookup::LookupError;
 pub(crate) use lookup::{check_changeable, name_code};
-pub use relocate::{Destination, MovePartitions, MovePartitionsError};
+pub use relocate::{ChangeTopicError, Destination, MovePartitions};
 pub use yield_budget::YieldBudget;
 
 /// Settings in their textual form, sorted by key.

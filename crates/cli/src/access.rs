@@ -5,7 +5,7 @@ mod issuers;
 use anyhow::Context;
 use quipu_client::{AccessChange, Admin, NewToken, Role, TimestampMs, Token, User};
 
-use crate::args::{AccessVerb, Deletion, Format, Global, RoleVerb, TokenVerb, UserVerb};
+use crate::args::{AccessVerb, Deletion, Format, Global, RoleVerb, Roles, TokenVerb, UserVerb};
 use crate::confirm::confirm;
 use crate::doctor::views::wall_ms;
 use crate::exit::{DENIED, Failure};
@@ -52,7 +52,7 @@ pub(crate) fn role(global: &Global, verb: RoleVerb) -> anyhow::Result<()> {
 pub(crate) fn user(global: &Global, verb: UserVerb) -> anyhow::Result<()> {
     with_admin(global, async |admin| {
         let (done, requested) = match verb {
-            UserVerb::Set { name, role: roles } => {
+            UserVerb::Set { name, roles: Roles { role: roles } } => {
                 let listed = if roles.is_empty() {
                     "no role".to_owned()
                 } else {

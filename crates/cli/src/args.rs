@@ -43,7 +43,8 @@ pub use quota::{QuotaLimitArgs, QuotaTargetArgs, QuotaVerb};
 pub use recover::RecoverArgs;
 pub use schema::{SchemaFile, SchemaScope, SchemaVerb};
 pub use security::{
-    AccessVerb, CaDir, CertVerb, Credentials, Deletion, IssueArgs, RoleVerb, TokenVerb, UserVerb,
+    AccessVerb, CaDir, CertVerb, Credentials, Deletion, IssueArgs, RoleVerb, Roles, TokenVerb,
+    UserVerb,
 };
 pub use top::TopArgs;
 pub use topic::{PartitionVerb, PolicyVerb, ShardVerb, TopicVerb};

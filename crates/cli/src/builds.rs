@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::Context;
 use clap::Parser;
+use clap::error::ErrorKind;
 use quipu_client::{Admin, NodeDescription, NodeId};
 
 use crate::args::Format;
@@ -23,9 +24,14 @@ struct VersionArgs {
     output: Format,
 }
 
-/// Prints the version for scripts. Returns `None` unless the command line asks for that.
+/// Prints the version for scripts. Returns `None` unless the command line asks for that. An
+/// invalid format ends the process.
 pub(crate) fn version(words: &[std::ffi::OsString]) -> Option<anyhow::Result<()>> {
-    match VersionArgs::try_parse_from(words).ok()?.output {
+    let args = match VersionArgs::try_parse_from(words) {
+        Err(error) if error.kind() == ErrorKind::InvalidValue => error.exit(),
+        args => args.ok()?,
+    };
+    match args.output {
         Format::Table => None,
         Format::Raw => Some(output::line(env!("CARGO_PKG_VERSION"))),
         Format::Json => {

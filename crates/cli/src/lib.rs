@@ -57,18 +57,21 @@ mod waiting;
 use std::process::ExitCode;
 
 use args::{Command, Invocation};
+use clap::error::ErrorKind;
 
 /// Runs a command line. Help and usage errors end the process.
 #[must_use]
 pub fn main(words: &[std::ffi::OsString]) -> ExitCode {
-    match (Invocation::of(words), builds::version(words)) {
-        (Ok(invocation), _) => run(invocation),
-        (Err(error), None) => error.exit(),
-        (_, Some(Ok(()))) => ExitCode::SUCCESS,
-        (_, Some(Err(error))) => {
-            output::note(&format!("error: {error:#}"));
-            ExitCode::from(exit::code_of(&error))
-        }
+    match Invocation::of(words) {
+        Ok(invocation) => run(invocation),
+        Err(error) if error.kind() != ErrorKind::DisplayVersion => error.exit(),
+        Err(text) => match builds::version(words).unwrap_or_else(|| text.exit()) {
+            Ok(()) => ExitCode::SUCCESS,
+            Err(error) => {
+                output::note(&format!("error: {error:#}"));
+                ExitCode::from(exit::code_of(&error))
+            }
+        },
     }
 }
 

@@ -9,13 +9,15 @@ use anyhow::Context;
 use bytes::Bytes;
 use futures::FutureExt;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use quipu_client::{Client, Delivery, NewRecord, NewTopic, Producer, Receipt, stop_signal};
+use quipu_client::{
+    Client, Delivery, NewRecord, NewTopic, Producer, Receipt, framework, stop_signal,
+};
 use quipu_events::add_envelope;
 use quipu_types::{Acks, ErrorCode};
 use serde_json::value::RawValue;
 
 use crate::args::{Format, Global, PubArgs};
-use crate::exit::{FAILED, Failure, NOT_FOUND, code_of};
+use crate::exit::{DENIED, FAILED, Failure, NOT_FOUND, code_of};
 use crate::{connect, output};
 
 mod account;
@@ -36,8 +38,13 @@ pub(crate) fn run(global: &Global, args: PubArgs) -> anyhow::Result<()> {
             create(&client, &args.topic).await?;
         }
         let mut template = Template::new(&args)?;
-        if !args.tombstone {
-            template.name_schema(&client).await?;
+        match framework::topic(&client, &args.topic).await {
+            Ok(topic) if !args.tombstone => template.name_schema(&client, &topic).await?,
+            Err(error) if error.code() == Some(ErrorCode::Denied) => {
+                Box::pin(check_permission(&client, &args.topic)).await?;
+            }
+            // If the lookup has failed, the producer repeats it and reports the error.
+            _ => {}
         }
         // By convention, `-` means standard input.
         let value = args.value.as_deref().filter(|value| *value != "-");
@@ -65,6 +72,16 @@ pub(crate) fn run(global: &Global, args: PubArgs) -> anyhow::Result<()> {
         producer.close(Duration::from_secs(10)).await?;
         Ok(())
     })
+}
+
+/// Fails if `publish` is denied. A denied lookup names only `describe`, which `publish` includes.
+async fn check_permission(client: &Client, topic: &str) -> anyhow::Result<()> {
+    match client.admin().test_access(None, &format!("publish:{topic}")).await {
+        Ok(verdict) if !verdict.is_allowed => {
+            Err(Failure::with_code(DENIED, format!("denied: {}", verdict.reason)))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Builds the producer. `is_alone` means that a single event is published, so the producer does not

@@ -26,10 +26,17 @@ pub(crate) struct Announcer {
 }
 
 impl Announcer {
-    /// Announces a type in the background, now and once a day. Call it within a tokio runtime.
-    pub(crate) fn add(&self, client: &Client, event_type: &EventType, is_handler: bool) {
+    /// Announces a type in `topic`, in the background, now and once a day. Call it within a tokio
+    /// runtime.
+    pub(crate) fn add(
+        &self,
+        client: &Client,
+        topic: &str,
+        event_type: &EventType,
+        is_handler: bool,
+    ) {
         // An invalid topic is reported when it is used.
-        let Ok(topic) = TopicName::new(event_type.topic) else { return };
+        let Ok(topic) = TopicName::new(topic) else { return };
         let announcement = Announcement {
             topic,
             event_type: event_type.name.to_owned(),

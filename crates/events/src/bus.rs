@@ -1,5 +1,6 @@
 //! The connection of a service to a cluster, and the publishing of single events.
 
+use std::borrow::Cow;
 use std::future::{Future, IntoFuture};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -39,6 +40,8 @@ const CONNECT_PAUSE: Duration = Duration::from_secs(1);
 pub struct Bus {
     client: Client,
     creates_topics: bool,
+    /// Precedes the topic of each type. It is empty by default.
+    pub(crate) prefix: Arc<str>,
     /// Held while a topic is created, so that concurrent events cause only one request.
     creating: Arc<Mutex<()>>,
     registry: Arc<Registry>,
@@ -88,6 +91,7 @@ impl Bus {
         Self {
             client,
             creates_topics: true,
+            prefix: Arc::default(),
             creating: Arc::default(),
             registry: Arc::default(),
             members: Arc::default(),
@@ -125,6 +129,30 @@ impl Bus {
     #[must_use]
     pub fn create_topics(self, creates_topics: bool) -> Self {
         Self { creates_topics, ..self }
+    }
+
+    /// Returns a bus that puts `prefix` before the topic of every type, and before the default group
+    /// of a [`crate::Service`]. With `"north."`, a type with the topic `cases` is published to and
+    /// read from `north.cases`. Tenants can then use the same types in separate topics, which rules
+    /// such as `subscribe:{tenant}.*` protect.
+    ///
+    /// It replaces an earlier prefix. Names that the application passes, as to
+    /// [`Self::ensure_topic`], [`crate::Service::topics`] or [`crate::Service::group`], are used
+    /// unchanged, and so are the subjects of schemas. An invalid topic name is reported when it is
+    /// used. The new bus registers and announces its types itself, so keep it instead of creating one
+    /// per event.
+    #[must_use]
+    pub fn topic_prefix(self, prefix: &str) -> Self {
+        Self {
+            creates_topics: self.creates_topics,
+            prefix: prefix.into(),
+            ..Self::new(self.client)
+        }
+    }
+
+    /// The topic that this bus uses for a type that declares `topic`.
+    pub(crate) fn prefixed(&self, topic: &'static str) -> Cow<'static, str> {
+        if self.prefix.is_empty() { topic.into() } else { format!("{}{topic}", self.prefix).into() }
     }
 
     /// The name of the service, which is the source of its events.
@@ -193,12 +221,14 @@ impl Bus {
 
     /// Registers the schema of a type that this service publishes, and returns its URI.
     pub(crate) async fn register(&self, event_type: &EventType) -> Result<Option<Bytes>, BusError> {
-        self.registry.add_published(&self.client, event_type).await
+        self.registry
+            .add_published(&self.client, &self.prefixed(event_type.topic), event_type)
+            .await
     }
 
     /// Announces that this service reads a type.
     pub(crate) fn announce_handler(&self, event_type: &EventType) {
-        self.registry.add_handled(&self.client, event_type);
+        self.registry.add_handled(&self.client, &self.prefixed(event_type.topic), event_type);
     }
 
     /// Puts an event into the buffer of `producer`.
@@ -207,10 +237,10 @@ impl Bus {
         producer: &Producer,
         mut event: Outgoing,
     ) -> Result<Delivery, BusError> {
-        let topic = event.event_type.topic;
+        let topic = self.prefixed(event.event_type.topic);
         event.envelope.schema = self.register(&event.event_type).await?;
-        let (id, record) = event.into_record(self.service_name())?;
-        self.ensure_topic(topic).await?;
+        let (id, record) = event.into_record(&topic, self.service_name())?;
+        self.ensure_topic(&topic).await?;
         Ok(Delivery { id, record: producer.enqueue(record).await? })
     }
 }

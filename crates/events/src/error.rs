@@ -207,7 +207,7 @@ pub enum BusError {
         /// The name of the type.
         name: &'static str,
         /// The topic's name.
-        topic: &'static str,
+        topic: String,
         /// Why, and what to change.
         reason: String,
     },

@@ -24,6 +24,7 @@ mod schema;
 /// | `command` | the type is a [`Kind::Command`] | [`Kind::Event`] |
 /// | `schema` | the [schema](Self::schema) comes from `#[derive(schemars::JsonSchema)]`; needs the feature `schema` | no schema |
 /// | `schema = "fee.json"` | the schema is this file, relative to the source file | no schema |
+/// | `owner = "court-team"` | the team or person that `quipu catalog build` shows as the type's owner; needs `schema`, in which it is stored | none |
 ///
 /// ```
 /// use quipu_events::Event;

@@ -24,11 +24,12 @@ const LISTED_MAX: usize = 5;
 pub(crate) struct Streams(Mutex<HashMap<TypeId, Arc<dyn Any + Send + Sync>>>);
 
 impl Streams {
-    fn of<E: Event>(&self, client: &Client) -> Arc<tokio::sync::Mutex<EventStream<E>>> {
+    fn of<E: Event>(&self, bus: &Bus) -> Arc<tokio::sync::Mutex<EventStream<E>>> {
         let mut streams = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let stream = streams.entry(TypeId::of::<E>()).or_insert_with(|| {
             // The stream gets a bus of its own, because it would keep the bus that owns it alive.
-            let stream = Bus::new(client.clone()).stream::<E>(Start::Earliest);
+            let own = Bus::new(bus.client().clone()).topic_prefix(&bus.prefix);
+            let stream = own.stream::<E>(Start::Earliest);
             Arc::new(tokio::sync::Mutex::new(stream))
         });
         Arc::clone(stream).downcast().expect("the key is the type of the stream's events")
@@ -57,9 +58,9 @@ impl Bus {
     /// failed services of this bus, the last events of each topic, the open dead letters with their
     /// errors, and the groups.
     pub async fn next<E: Event>(&self) -> E {
-        let stream = self.streams.of::<E>(self.client());
+        let stream = self.streams.of::<E>(self);
         let next = async { stream.lock().await.next().await };
-        let (name, topic) = (E::NAME, E::TOPIC);
+        let (name, topic) = (E::NAME, self.prefixed(E::TOPIC));
         if let Ok(Some(read)) = tokio::time::timeout(NEXT_WAIT, next).await {
             return read.unwrap_or_else(|error| panic!("cannot read the next {name}: {error}"));
         }

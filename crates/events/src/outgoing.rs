@@ -55,9 +55,13 @@ impl Outgoing {
         self.key.as_ref().map_or(0, Bytes::len) + self.data.len()
     }
 
-    /// The id and the record, as published by the service `source`.
-    pub(crate) fn into_record(self, source: &str) -> Result<(EventId, NewRecord), BusError> {
-        let Self { event_type: EventType { topic, .. }, envelope, key, data } = self;
+    /// The id and the record, as published to `topic` by the service `source`.
+    pub(crate) fn into_record(
+        self,
+        topic: &str,
+        source: &str,
+    ) -> Result<(EventId, NewRecord), BusError> {
+        let Self { envelope, key, data, .. } = self;
         let key = key.or_else(|| envelope.tenant.clone());
         let record = envelope.write(NewRecord { key, ..NewRecord::new(topic, data) }, source)?;
         Ok((envelope.id, record))

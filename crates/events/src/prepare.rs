@@ -54,7 +54,7 @@ impl Bus {
     /// as [`Self::ensure_topic`].
     pub async fn prepare<T: EventTypes>(&self) -> Result<(), BusError> {
         for event_type in T::types() {
-            self.ensure_topic(event_type.topic).await?;
+            self.ensure_topic(&self.prefixed(event_type.topic)).await?;
             self.prepare_schema(&event_type).await?;
         }
         Ok(())
@@ -63,7 +63,7 @@ impl Bus {
     /// Registers the schema of a type, unless the validation of its topic would reject the type.
     pub(crate) async fn prepare_schema(&self, event_type: &EventType) -> Result<(), BusError> {
         if let Some(reason) = Box::pin(self.rejection_of(event_type)).await {
-            let EventType { name, topic, .. } = *event_type;
+            let (name, topic) = (event_type.name, self.prefixed(event_type.topic).into_owned());
             return Err(BusError::NotAccepted { name, topic, reason });
         }
         self.register(event_type).await.map(drop)
@@ -72,7 +72,7 @@ impl Bus {
     /// Why the topic would reject all events of a type. `None` also if the topic cannot be
     /// described, because publishing does not depend on that.
     async fn rejection_of(&self, event_type: &EventType) -> Option<String> {
-        let topic = framework::topic(self.client(), event_type.topic).await.ok();
+        let topic = framework::topic(self.client(), &self.prefixed(event_type.topic)).await.ok();
         let topic = topic.filter(|topic| topic.requires_schemas)?;
         if (event_type.schema)().is_none() {
             return Some("it validates schemas, so the type needs #[event(schema)]".to_owned());

@@ -41,6 +41,7 @@ impl Registry {
     pub(crate) async fn add_published(
         &self,
         client: &Client,
+        topic: &str,
         event_type: &EventType,
     ) -> Result<SchemaUri, BusError> {
         let registration = Arc::clone(locked(&self.published).entry(event_type.id).or_default());
@@ -57,7 +58,7 @@ impl Registry {
             }
             let registered = Box::pin(register(client.schemas(), event_type)).await;
             match &registered {
-                Ok(_) => self.announcer.add(client, event_type, false),
+                Ok(_) => self.announcer.add(client, topic, event_type, false),
                 Err(error) => *locked(&registration.failure) = Some(Arc::new(error.clone())),
             }
             registered
@@ -66,8 +67,8 @@ impl Registry {
     }
 
     /// Announces the service as a handler of a type.
-    pub(crate) fn add_handled(&self, client: &Client, event_type: &EventType) {
-        self.announcer.add(client, event_type, true);
+    pub(crate) fn add_handled(&self, client: &Client, topic: &str, event_type: &EventType) {
+        self.announcer.add(client, topic, event_type, true);
     }
 }
 

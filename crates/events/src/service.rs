@@ -93,7 +93,7 @@ impl Service {
     pub fn new(bus: &Bus) -> Self {
         Self {
             bus: bus.clone(),
-            group: format!("{}-consumer", bus.service_name()),
+            group: format!("{}{}-consumer", bus.prefix, bus.service_name()),
             routes: Vec::new(),
             layers: Vec::new(),
             states: Vec::new(),
@@ -164,7 +164,8 @@ impl Service {
         self
     }
 
-    /// Sets the consumer group. Default: the bus's service name followed by `-consumer`.
+    /// Sets the consumer group. Default: the bus's service name followed by `-consumer`, after its
+    /// [prefix](Bus::topic_prefix) if it has one.
     pub fn group(self, name: impl Into<String>) -> Self {
         Self { group: name.into(), ..self }
     }

@@ -71,9 +71,10 @@ impl<E: Event> EventStream<E> {
             match &mut self.state {
                 State::New => {
                     let bus = self.bus.clone();
-                    let reader = bus.client().reader(E::TOPIC).from(self.start).until(self.end);
+                    let topic = bus.prefixed(E::TOPIC);
+                    let reader = bus.client().reader(&topic).from(self.start).until(self.end);
                     self.state = State::Opening(Box::pin(async move {
-                        bus.ensure_topic(E::TOPIC).await?;
+                        bus.ensure_topic(&topic).await?;
                         bus.announce_handler(&EventType::of::<E>());
                         Ok(reader.open().await?)
                     }));
@@ -98,7 +99,8 @@ impl<E: Event> EventStream<E> {
 
     /// Requests the current end offset of each partition.
     pub(crate) fn topic_ends(&self) -> BoxFuture<'static, Result<BTreeMap<u32, u64>, Error>> {
-        Box::pin(self.bus.client().reader(E::TOPIC).from(Start::Latest).find_starts())
+        let topic = self.bus.prefixed(E::TOPIC);
+        Box::pin(self.bus.client().reader(&topic).from(Start::Latest).find_starts())
     }
 
     /// Whether every record before these offsets has been read.

@@ -7,15 +7,15 @@ use proc_macro2::TokenStream;
 use quote::{ToTokens, quote, quote_spanned};
 use syn::ext::IdentExt;
 use syn::spanned::Spanned;
-use syn::{Data, DeriveInput, Error, Ident, Result, Type};
+use syn::{Data, DeriveInput, Error, Ident, LitStr, Result, Type};
 
 mod options;
 
 use options::{Options, Schema};
 
 /// Implements `quipu_events::Event` from `#[event(topic = "…")]`. The optional arguments are
-/// `name = "…"`, `key = field`, `version = 2`, `from = PreviousVersion`, `command`, and `schema`
-/// or `schema = "file.json"`.
+/// `name = "…"`, `key = field`, `version = 2`, `from = PreviousVersion`, `command`, `schema` or
+/// `schema = "file.json"`, and `owner = "…"`.
 #[proc_macro_derive(Event, attributes(event))]
 pub fn derive_event(input: proc_macro::TokenStream) -> proc_macro::TokenStream {
     let expanded = syn::parse(input).and_then(|input| expand(&input));
@@ -29,7 +29,8 @@ fn expand(input: &DeriveInput) -> Result<TokenStream> {
                    shape of data: use concrete, owned fields";
         return Err(Error::new_spanned(&input.generics, why));
     }
-    let Options { topic, name, key, version, from, is_command, schema } = Options::of(input)?;
+    let Options { topic, name, key, version, from, is_command, schema, owner } =
+        Options::of(input)?;
     let kind = if is_command { quote!(Command) } else { quote!(Event) };
     let key = match key {
         Some(field) => key_of(input, &field)?,
@@ -40,7 +41,7 @@ fn expand(input: &DeriveInput) -> Result<TokenStream> {
         None => quote!(::quipu_events::__derive::decode::<Self>),
     };
     let checks = from.map(|old| check_previous(&old, &name, &quote!(#topic), version));
-    let schema = schema.map(|schema| schema_method(ident, &schema));
+    let schema = schema.map(|schema| schema_method(ident, &schema, owner.as_ref()));
     Ok(quote! {
         #[automatically_derived]
         impl ::quipu_events::Event for #ident {
@@ -67,10 +68,14 @@ fn expand(input: &DeriveInput) -> Result<TokenStream> {
 }
 
 /// The method `Event::schema`.
-fn schema_method(ident: &Ident, schema: &Schema) -> TokenStream {
+fn schema_method(ident: &Ident, schema: &Schema, owner: Option<&LitStr>) -> TokenStream {
+    let owner = match owner {
+        Some(owner) => quote!(::core::option::Option::Some(#owner)),
+        None => quote!(::core::option::Option::None),
+    };
     let text = match schema {
         // A macro, so that `quipu-events` can report that its feature `schema` is off.
-        Schema::Derived => quote!(::quipu_events::__schema_of!(#ident)),
+        Schema::Derived => quote!(::quipu_events::__schema_of!(#ident, #owner)),
         Schema::File(path) => quote!(::std::string::String::from(::core::include_str!(#path))),
     };
     quote! {
@@ -170,6 +175,10 @@ mod tests {
             (r#"topic = "a", from = Old"#, "`from` needs `version = 2` or higher"),
             (r#"topic = "a", command = true"#, "write `command`, without a value"),
             (r#"topic = "a", schema = true"#, "write `schema`, or `schema = \"case_filed.json\"`"),
+            (r#"topic = "a", schema, owner = court"#, "write `owner = \"court-team\"`"),
+            (r#"topic = "a", schema, owner = """#, "the owner has 0 bytes; it must have 1 to 512"),
+            (r#"topic = "a", owner = "court""#, "add `schema`"),
+            (r#"topic = "a", schema = "a.json", owner = "court""#, "in the schema's file"),
             (r#"topic = "a", kye = id"#, "unknown argument `kye`: use topic, name, key"),
         ];
         for (arguments, expected) in cases {

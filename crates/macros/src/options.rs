@@ -9,7 +9,7 @@ use syn::{DeriveInput, Error, Ident, LitInt, LitStr, Path, Result, Token};
 /// Maximum length of a topic name, as in `quipu-types`. Depending on that crate would compile it a
 /// second time, for the host.
 const TOPIC_BYTES_MAX: usize = 249;
-/// Maximum length of an attribute of the envelope.
+/// Maximum length of an attribute of the envelope, and of an owner.
 const NAME_BYTES_MAX: usize = 512;
 
 /// The origin of a type's JSON Schema.
@@ -29,6 +29,7 @@ pub(crate) struct Options {
     pub(crate) from: Option<Path>,
     pub(crate) is_command: bool,
     pub(crate) schema: Option<Schema>,
+    pub(crate) owner: Option<LitStr>,
 }
 
 impl Options {
@@ -42,6 +43,7 @@ impl Options {
             from: None,
             is_command: false,
             schema: None,
+            owner: None,
         };
         let mut given = Vec::new();
         for attribute in input.attrs.iter().filter(|it| it.path().is_ident("event")) {
@@ -62,6 +64,13 @@ impl Options {
         if let (Some(from), 1) = (&options.from, options.version) {
             let why = "`from` needs `version = 2` or higher, because it names the previous version";
             return Err(Error::new_spanned(from, why));
+        }
+        if let Some(owner) = &options.owner
+            && !matches!(options.schema, Some(Schema::Derived))
+        {
+            let why = "`owner` is stored in the generated schema: add `schema`, or write the owner \
+                       as \"x-owner\" in the schema's file";
+            return Err(Error::new_spanned(owner, why));
         }
         Ok(options)
     }
@@ -90,10 +99,15 @@ impl Options {
                 self.schema = Some(Schema::File(value(meta, usage)?));
             }
             "schema" => self.schema = Some(Schema::Derived),
+            "owner" => {
+                let owner = value(meta, "write `owner = \"court-team\"`")?;
+                bounded(&owner, "the owner", NAME_BYTES_MAX)?;
+                self.owner = Some(owner);
+            }
             _ => {
                 return Err(meta.error(format!(
-                    "unknown argument `{argument}`: use topic, name, key, version, from, command \
-                     or schema"
+                    "unknown argument `{argument}`: use topic, name, key, version, from, command, \
+                     schema or owner"
                 )));
             }
         }

@@ -105,16 +105,50 @@ pub(crate) fn fetch(
     Ok(v1::FetchOffsetsResponse { offsets: offsets.collect(), error: None })
 }
 
+pub(crate) fn delete(
+    state: &mut State,
+    request: v1::DeleteOffsetsRequest,
+) -> Result<v1::DeleteOffsetsResponse> {
+    let group = deletable_group(&request.group)?;
+    let (mut partitions, mut results) = (BTreeMap::<_, BTreeSet<_>>::new(), Vec::new());
+    for v1::TopicPartitions { topic_id, partitions: indexes, .. } in request.partitions {
+        for partition in indexes {
+            let id = parse_partition(&topic_id, partition)?;
+            let error = check_unsubscribed(state, &group, id).err().map(v1::Error::from);
+            if error.is_none() {
+                partitions.entry(id.topic).or_default().insert(partition);
+            }
+            results.push(v1::CommitResult { topic_id: topic_id.clone(), partition, error });
+        }
+    }
+    state.members.apply(Command::DeleteOffsets { group, partitions })?;
+    Ok(v1::DeleteOffsetsResponse { results, error: None })
+}
+
+fn check_unsubscribed(state: &State, group: &GroupName, id: PartitionId) -> Result<()> {
+    state.topics.partition(id)?;
+    if state.members.groups.group(group).is_some_and(|it| it.topics().contains_key(&id.topic)) {
+        let topic = state.topics.name(id.topic);
+        let message = format!("a member of the group subscribes to topic {topic}: stop it first");
+        return Err(Refusal::new(ErrorCode::GroupNotEmpty, message));
+    }
+    Ok(())
+}
+
 pub(crate) fn delete_group(
     state: &mut State,
     request: v1::DeleteGroupRequest,
 ) -> Result<v1::DeleteGroupResponse> {
-    if request.group == dead_letters::GROUP {
-        let message = format!("group {:?} records which dead letters are settled", request.group);
+    state.members.apply(Command::Delete { group: deletable_group(&request.group)? })?;
+    Ok(v1::DeleteGroupResponse::default())
+}
+
+fn deletable_group(name: &str) -> Result<GroupName> {
+    if name == dead_letters::GROUP {
+        let message = format!("group {name:?} records which dead letters are settled");
         return Err(Refusal::new(ErrorCode::InvalidGroup, message));
     }
-    state.members.apply(Command::Delete { group: group_name(&request.group)? })?;
-    Ok(v1::DeleteGroupResponse::default())
+    group_name(name)
 }
 
 pub(crate) fn list_groups(state: &State) -> v1::ListGroupsResponse {

@@ -47,6 +47,7 @@ pub(crate) fn call(shared: Arc<Shared>, request: HttpRequest) -> Responding {
         "Groups/CommitOffsets" => call.unary(offsets::commit),
         "Groups/FetchOffsets" => call.unary(|state, request| offsets::fetch(state, request)),
         "Groups/ResetOffsets" => call.unary(offsets::reset),
+        "Groups/DeleteOffsets" => call.unary(offsets::delete),
         "Groups/ListGroups" => {
             call.unary(|state, _: v1::ListGroupsRequest| Ok(offsets::list_groups(state)))
         }

@@ -2,10 +2,10 @@
 
 use std::fmt;
 
-use crate::limits::{QUOTE_CHARS_MAX, TEXT_BYTES_MAX, TOTAL_BYTES_MAX};
+use crate::limits::{QUOTE_BYTES_MAX, TEXT_BYTES_MAX, TOTAL_BYTES_MAX};
 
 /// The length of a path or a reason. Libraries may quote all of their input in a message.
-const MESSAGE_CHARS_MAX: usize = 512;
+const MESSAGE_BYTES_MAX: usize = 512;
 
 /// Why a text is not accepted as a schema.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -46,7 +46,7 @@ pub enum InvalidSchema {
 
 impl InvalidSchema {
     pub(crate) fn malformed(reason: impl fmt::Display) -> Self {
-        Self::Malformed { reason: shorten(reason, MESSAGE_CHARS_MAX) }
+        Self::Malformed { reason: shorten(reason, MESSAGE_BYTES_MAX) }
     }
 
     /// Adds the name of the reference whose text is malformed.
@@ -56,7 +56,7 @@ impl InvalidSchema {
     }
 
     pub(crate) fn unknown_reference(name: &str) -> Self {
-        Self::UnknownReference { name: shorten(name, MESSAGE_CHARS_MAX) }
+        Self::UnknownReference { name: shorten(name, MESSAGE_BYTES_MAX) }
     }
 }
 
@@ -68,39 +68,50 @@ impl InvalidSchema {
 pub struct InvalidValue {
     /// The position in the value, as a JSON Pointer in all formats. It is empty for the whole value.
     pub path: String,
-    /// What is wrong there. It quotes at most [`QUOTE_CHARS_MAX`] characters of the value.
+    /// What is wrong there. It quotes at most [`QUOTE_BYTES_MAX`] bytes of the value.
     pub reason: String,
 }
 
 impl InvalidValue {
     pub(crate) fn new(path: impl fmt::Display, reason: impl fmt::Display) -> Self {
-        Self { path: shorten(path, MESSAGE_CHARS_MAX), reason: shorten(reason, MESSAGE_CHARS_MAX) }
+        Self { path: shorten(path, MESSAGE_BYTES_MAX), reason: shorten(reason, MESSAGE_BYTES_MAX) }
     }
 }
 
 /// The start of a part of a value, for an error message.
 pub(crate) fn quote(value: impl fmt::Display) -> String {
-    shorten(value, QUOTE_CHARS_MAX)
+    shorten(value, QUOTE_BYTES_MAX)
 }
 
-/// The first `chars_max` characters of `text`, and `…` if there are more. The rest is never formatted.
-pub(crate) fn shorten(text: impl fmt::Display, chars_max: usize) -> String {
+/// The characters of `text` that fit into `bytes_max`, and `…` if there are more. The rest is never
+/// formatted.
+#[must_use]
+pub fn shorten(text: impl fmt::Display, bytes_max: usize) -> String {
     struct Prefix {
         text: String,
-        chars_left: usize,
+        bytes_max: usize,
     }
     impl fmt::Write for Prefix {
         fn write_str(&mut self, part: &str) -> fmt::Result {
-            for character in part.chars() {
-                self.chars_left = self.chars_left.checked_sub(1).ok_or(fmt::Error)?;
-                self.text.push(character);
-            }
-            Ok(())
+            let end = part.floor_char_boundary(self.bytes_max - self.text.len());
+            self.text.push_str(&part[..end]);
+            if end == part.len() { Ok(()) } else { Err(fmt::Error) }
         }
     }
-    let mut prefix = Prefix { text: String::new(), chars_left: chars_max };
+    let mut prefix = Prefix { text: String::new(), bytes_max };
     if fmt::write(&mut prefix, format_args!("{text}")).is_err() {
         prefix.text.push('…');
     }
     prefix.text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_text_is_shortened_to_whole_characters_within_a_number_of_bytes() {
+        let shortened = [0, 2, 3, 4].map(|bytes_max| shorten("aüb", bytes_max));
+        assert_eq!(shortened, ["…", "a…", "aü…", "aüb"]);
+    }
 }

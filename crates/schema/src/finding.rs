@@ -6,7 +6,7 @@ use crate::error::shorten;
 use crate::limits::FINDINGS_MAX;
 
 /// The length of a path, and of a part of a schema that a finding quotes.
-const FRAGMENT_CHARS_MAX: usize = 256;
+const FRAGMENT_BYTES_MAX: usize = 256;
 
 /// Which schema must read the values of the other. The level `FULL` is one comparison in each direction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,12 +79,12 @@ impl Findings {
             return;
         }
         let (reader, writer) =
-            (shorten(reader, FRAGMENT_CHARS_MAX), shorten(writer, FRAGMENT_CHARS_MAX));
+            (shorten(reader, FRAGMENT_BYTES_MAX), shorten(writer, FRAGMENT_BYTES_MAX));
         let (old, new) = match self.direction {
             Direction::Backward => (writer, reader),
             Direction::Forward => (reader, writer),
         };
-        let path = shorten(path, FRAGMENT_CHARS_MAX);
+        let path = shorten(path, FRAGMENT_BYTES_MAX);
         self.list.push(Finding { kind, path, old, new, cure: cure.into() });
     }
 }

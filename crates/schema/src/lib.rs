@@ -39,7 +39,7 @@ mod avro;
 mod json;
 mod protobuf;
 
-pub use error::{InvalidSchema, InvalidValue};
+pub use error::{InvalidSchema, InvalidValue, shorten};
 pub use finding::{Direction, Finding, Policy};
 pub use schema::{Format, Schema, compare};
 

@@ -43,8 +43,8 @@ pub const VALUE_DEPTH_MAX: usize = 100;
 /// The number of findings of one comparison, which bounds the size of the response that lists them.
 pub const FINDINGS_MAX: usize = 1_000;
 
-/// The number of characters of a value that an error quotes.
-pub const QUOTE_CHARS_MAX: usize = 64;
+/// The length of the part of a value that an error quotes.
+pub const QUOTE_BYTES_MAX: usize = 64;
 
 /// The stack of a thread that parses or compares schemas.
 pub const STACK_BYTES: usize = 16 << 20;

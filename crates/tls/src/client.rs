@@ -74,12 +74,9 @@ impl ClientTls {
         socket: TcpStream,
         host: &str,
     ) -> Result<Stream<TcpStream>, HandshakeError> {
-        let host = server_name(host).map_err(io::Error::other)?;
         let Configs { remote, loopback } = &*self.current.load_full();
         let is_loopback = socket.peer_addr()?.ip().to_canonical().is_loopback();
-        let connector = TlsConnector::from(Arc::clone(if is_loopback { loopback } else { remote }));
-        let connecting = connector.with_alpn(vec![HTTP2.to_vec()]).connect(host, buffered(socket));
-        Ok(Stream::encrypted(connecting.await?.into(), None))
+        handshake(if is_loopback { loopback } else { remote }, &[HTTP2], socket, host).await
     }
 }
 
@@ -110,10 +107,22 @@ impl Https {
         socket: TcpStream,
         host: &str,
     ) -> Result<Stream<TcpStream>, HandshakeError> {
-        let host = server_name(host).map_err(io::Error::other)?;
-        let connector = TlsConnector::from(Arc::clone(&self.0));
-        Ok(Stream::encrypted(connector.connect(host, buffered(socket)).await?.into(), None))
+        handshake(&self.0, &[], socket, host).await
     }
+}
+
+/// `protocols` are offered by ALPN.
+async fn handshake(
+    config: &Arc<ClientConfig>,
+    protocols: &[&[u8]],
+    socket: TcpStream,
+    host: &str,
+) -> Result<Stream<TcpStream>, HandshakeError> {
+    let host = server_name(host).map_err(io::Error::other)?;
+    let connector = TlsConnector::from(Arc::clone(config));
+    let protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
+    let connecting = connector.with_alpn(protocols).connect(host, buffered(socket));
+    Ok(Stream::encrypted(connecting.await?.into(), None))
 }
 
 /// Parses a DNS name or an IP address. An IPv6 address may be in brackets.

@@ -10,6 +10,9 @@ use uuid::Uuid;
 
 use crate::limits::SUBJECT_BYTES_MAX;
 
+/// The annotation at the root of a JSON Schema or an Avro schema that names the owner of its type.
+pub const OWNER_KEYWORD: &str = "x-owner";
+
 /// The highest schema id and version number. Confluent's clients read both as signed 32-bit
 /// numbers.
 pub const NUMBER_MAX: u32 = i32::MAX.unsigned_abs();

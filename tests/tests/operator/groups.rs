@@ -82,6 +82,33 @@ async fn a_group_reads_what_is_there_and_stops() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: the quick set covers events that were deleted before the run"]
+async fn a_group_stops_if_its_unread_events_are_deleted_during_the_run() -> Result<()> {
+    let bench = Bench::start().await?;
+    let (admin, topic, group) =
+        (bench.client.admin(), bench.cluster.topic(), bench.cluster.group());
+    admin.reset_offsets(group, [0, 1, 2].map(|partition| (topic, partition, 0)), false).await?;
+    // This member reads nothing, so the command waits for its partitions.
+    let _idle = bench.client.subscribe([topic]).group(group).join().await?;
+    let delete = async {
+        until("the command is a member", WAIT, async || {
+            ensure!(admin.describe_group(group).await?.members.len() == 2);
+            Ok(())
+        })
+        .await?;
+        for partition in 0..3 {
+            bench
+                .run(&format!("topic trim $T --partition {partition} --all --yes"))
+                .await?
+                .good()?;
+        }
+        anyhow::Ok(())
+    };
+    let read = Box::pin(bench.run("sub $T --group $G --until end"));
+    tokio::try_join!(read, Box::pin(delete))?.0.good().map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lag_covers_whole_topics_until_they_are_forgotten_or_deleted() -> Result<()> {
     let bench = Bench::start().await?;
     let (admin, topic, group) =

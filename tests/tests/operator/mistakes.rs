@@ -20,6 +20,7 @@ async fn each_mistake_has_its_exit_code_and_names_its_cause_once() -> Result<()>
     let peer_port = format!("topic list --servers {}", cluster.nodes()[0].peer_address());
     for (command, code, text) in [
         ("topic create none -p 0", 2, "0 is not in 1.."),
+        ("--version -o xml", 2, "invalid value 'xml'"),
         ("topic create a/b", 2, "QP1201"),
         ("topic create new -c retention-time=soon", 2, "QP1208"),
         ("topic create new -c retention-time=1d -c retention-time=2d", 2, "given twice"),

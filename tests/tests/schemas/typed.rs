@@ -26,7 +26,7 @@ struct FiledV1 {
 
 /// A case was filed at <the court>.
 #[derive(Event, Serialize, Deserialize, JsonSchema)]
-#[event(topic = "cases", version = 2, from = FiledV1, schema)]
+#[event(topic = "cases", version = 2, from = FiledV1, schema, owner = "court-team")]
 struct Filed {
     cases: Vec<String>,
 }
@@ -38,7 +38,7 @@ impl From<FiledV1> for Filed {
 }
 
 #[derive(Event, Serialize, Deserialize, JsonSchema)]
-#[event(name = "Filed", topic = "cases", schema)]
+#[event(name = "Filed", topic = "cases", schema, owner = "registry")]
 struct WithOptionalField {
     case: String,
     court: Option<String>,
@@ -167,8 +167,8 @@ async fn build_catalogue() -> Result<Operator> {
     running.ready().await?;
     filing.publish(Filed { cases: Vec::new() }).await?;
     let schemas = filing.client().schemas();
-    let avro =
-        r#"{"type": "record", "name": "Fee", "fields": [{"name": "cents", "type": "long"}]}"#;
+    let avro = r#"{"type": "record", "name": "Fee", "x-owner": "treasury",
+        "fields": [{"name": "cents", "type": "long"}]}"#;
     let protobuf = "syntax = \"proto3\";\nmessage Toll { int64 cents = 1; }\n";
     for (topic, format, text) in
         [("fees", SchemaFormat::Avro, avro), ("tolls", SchemaFormat::Protobuf, protobuf)]
@@ -199,6 +199,9 @@ async fn the_catalogue_lists_kinds_schemas_publishers_and_handlers() -> Result<(
         ("catalog.md", "Version 1 of the command Decide."),
         ("catalog.md", "| fees | fees-value |"),
         ("catalog.md", "message Toll"),
+        ("catalog.md", "Its owner is court-team."),
+        ("index.html", "Its owner is treasury."),
+        ("asyncapi.json", "\"x-quipu-owner\": \"court-team\""),
         ("index.html", "A case was filed at &lt;the court&gt;."),
         ("asyncapi.json", "\"judge_receive_cases\""),
     ] {

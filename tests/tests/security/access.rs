@@ -22,6 +22,7 @@ mod jwt;
 mod kafka;
 mod logins;
 mod quotas;
+mod races;
 mod recording;
 mod requests;
 mod restarts;
@@ -29,6 +30,7 @@ mod rules;
 mod schemas;
 mod streams;
 mod tickets;
+mod timed;
 mod walk;
 
 use std::time::Duration;

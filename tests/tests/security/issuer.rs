@@ -131,6 +131,8 @@ pub(crate) enum Behaviour {
     Oversized,
     /// Responds with the status 503.
     Unavailable,
+    /// Responds after 2 s.
+    Slow,
     /// Never responds.
     Silent,
 }
@@ -267,6 +269,10 @@ async fn serve(socket: TcpStream, tls: &PortTls, url: &str, state: &Mutex<State>
         (KEYS_PATH, Behaviour::Redirect) => ("302 Found\r\nlocation: /moved", String::new()),
         (KEYS_PATH, Behaviour::Oversized) => ("200 OK", keys + &" ".repeat(1 << 20)),
         (KEYS_PATH, Behaviour::Unavailable) => ("503 Service Unavailable", String::new()),
+        (KEYS_PATH, Behaviour::Slow) => {
+            tokio::time::sleep(Duration::from_secs(2)).await;
+            ("200 OK", keys)
+        }
         (KEYS_PATH, Behaviour::Silent) => std::future::pending().await,
         _ => ("200 OK", keys),
     };

@@ -116,3 +116,24 @@ impl Secured {
         Ok(())
     }
 }
+
+/// Runs a check that a delay in scheduling can fail, until it passes, but at most three times. The
+/// check gets the number of its round.
+#[allow(clippy::print_stdout, reason = "failed rounds are shown with --show-output")]
+pub(crate) async fn best_of_three<T>(check: impl AsyncFn(u32) -> Result<T>) -> Result<T> {
+    for round in 1..=2 {
+        match Box::pin(check(round)).await {
+            Ok(value) => return Ok(value),
+            Err(error) => println!("round {round} failed: {error:#}"),
+        }
+    }
+    Box::pin(check(3)).await.context("all three rounds failed")
+}
+
+/// Prints a response time, and checks it. Only tests in a module called `timed` may use this.
+#[allow(clippy::print_stdout, reason = "the times are shown with --show-output")]
+pub(crate) fn within_a_second(what: &str, took: Duration) -> Result<()> {
+    println!("{what} after {took:?}");
+    ensure!(took < Duration::from_secs(1), "{what} only after {took:?}");
+    Ok(())
+}

@@ -4,12 +4,12 @@
 mod client;
 mod client_port;
 mod files;
-mod flood;
 mod load;
 mod nodes;
 mod openssl;
 pub(crate) mod peer_port;
 mod rollout;
+mod timed;
 mod wire;
 
 use std::net::SocketAddr;

@@ -4,14 +4,14 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::ops::Range;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{fmt, io};
 
 use quipu_access::{AccessError, Action, Principal};
 use quipu_audit::{Kind, Outcome, Record};
 use quipu_node::Node;
-use quipu_runtime::run_blocking;
+use quipu_runtime::{lock, run_blocking};
 use quipu_types::{FormatLevel, Offset, PartitionId, TimestampMs, TopicId};
 use tokio::sync::{Notify, watch};
 
@@ -95,10 +95,6 @@ pub(crate) struct Recorder {
     pub(super) status: watch::Sender<Status>,
     /// Since when, on the monotonic clock, the topic accepts no records, and why.
     pub(super) stall: watch::Sender<Option<(Duration, String)>>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Recorder {

@@ -76,7 +76,7 @@ impl Broker {
             let lost = recorder.describe(None, Kind::Lost, Outcome::Unknown);
             recorder.add(Record { detail: Some(problem), ..lost });
         }
-        record_event(&recorder, "Start");
+        record_event(&recorder, Record::START);
         let _ = self.inner.audit.set(Arc::clone(&recorder));
         let tasks = &self.node.tasks;
         tasks.spawn("audit-file", OnExit::StopNode, write(self.clone(), Arc::clone(&recorder)));
@@ -89,7 +89,7 @@ impl Broker {
     /// it while the node's Raft groups still run.
     pub async fn stop_audit(&self) {
         let Some(recorder) = self.audit() else { return };
-        record_event(recorder, "Stop");
+        record_event(recorder, Record::STOP);
         self.flush_audit(if self.is_isolated() { Duration::ZERO } else { STOP_WAIT }).await;
     }
 

@@ -300,7 +300,8 @@ impl Caller {
         deadline: Deadline,
     ) -> Result<(), AccessChangeError> {
         if !self.rights()?.allow(Govern, "") {
-            self.gate.0.token_calls.admit(self.principal(), self.clock().monotonic())?;
+            let accounts = &self.broker().inner.accounts;
+            accounts.admit_token_change(self.principal(), self.clock().monotonic())?;
         }
         let act = Act::new(operation, Govern, "").detail(changes_text(&changes)).authorized();
         self.audited(act, self.propose(changes, false, deadline)).await

@@ -4,45 +4,17 @@ use std::sync::Arc;
 
 use quipu_access::{AccessError, Action, Principal};
 use quipu_metadata::approval::{ApprovalRefusal, Ticket, TicketId};
-use quipu_metadata::{ConfigKey, MetadataError, Refusal, Setting, TopicPattern};
+use quipu_metadata::{ConfigKey, Refusal, Setting, TopicPattern};
 use quipu_runtime::Deadline;
-use quipu_types::{Effect, Enforcement, ErrorCode, FormatLevel, Retry};
+use quipu_types::{Enforcement, FormatLevel};
 
 use super::audit::Act;
 use super::{Caller, Guarded};
-use crate::error::OperationError;
-use crate::topics::{LookupError, TopicDescription};
+use crate::topics::{ChangeTopicError, TopicDescription};
 
-/// Why a topic was not approved, or the outcome is unknown.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ApproveTopicError {
-    /// There is no such topic.
-    #[error(transparent)]
-    Lookup(#[from] LookupError),
-    /// The approval was rejected, or the metadata group did not respond.
-    #[error(transparent)]
-    Metadata(#[from] MetadataError),
-}
-
-impl From<ApprovalRefusal> for ApproveTopicError {
+impl From<ApprovalRefusal> for ChangeTopicError {
     fn from(refusal: ApprovalRefusal) -> Self {
         Self::Metadata(Refusal::from(refusal).into())
-    }
-}
-
-impl OperationError for ApproveTopicError {
-    fn classify(&self) -> (ErrorCode, Effect, Retry) {
-        match self {
-            Self::Lookup(error) => error.classify(),
-            Self::Metadata(error) => error.classify(),
-        }
-    }
-
-    fn fields(&self) -> Vec<(&'static str, String)> {
-        match self {
-            Self::Lookup(error) => error.fields(),
-            Self::Metadata(error) => error.fields(),
-        }
     }
 }
 
@@ -51,13 +23,13 @@ impl Caller {
     /// the topic's creator. Dropping the future does not cancel the approval.
     ///
     /// # Errors
-    /// [`ApproveTopicError`]. The call is always safe to retry.
+    /// [`ChangeTopicError`]. The call is always safe to retry.
     pub async fn approve_topic(
         &self,
         name: &str,
         ticket: &str,
         deadline: Deadline,
-    ) -> Result<TopicDescription, Guarded<ApproveTopicError>> {
+    ) -> Result<TopicDescription, Guarded<ChangeTopicError>> {
         let broker = self.broker();
         let approving = async {
             let id = TicketId::try_from(ticket.to_owned())?;

@@ -17,7 +17,7 @@ use crate::gate::NodeWarning;
 use crate::levels::FinalizedLevel;
 use crate::log_filter::LogFilterError;
 use crate::nodes::{ClusterChangeError, MoveView, NodeChange};
-use crate::topics::{MovePartitions, MovePartitionsError, TopicDescription};
+use crate::topics::{ChangeTopicError, MovePartitions, TopicDescription};
 use crate::transfer::TransferLeaderError;
 
 type Changed<T> = Result<T, Guarded<ClusterChangeError>>;
@@ -102,12 +102,12 @@ impl Caller {
     /// Starts moving partitions to other shards.
     ///
     /// # Errors
-    /// [`MovePartitionsError`]. The call is always safe to retry.
+    /// [`ChangeTopicError`]. The call is always safe to retry.
     pub async fn move_partitions(
         &self,
         request: &MovePartitions,
         deadline: Deadline,
-    ) -> Result<TopicDescription, Guarded<MovePartitionsError>> {
+    ) -> Result<TopicDescription, Guarded<ChangeTopicError>> {
         let act = Act::new("MovePartitions", Operate, "")
             .detail(format!("topic {:?} to {:?}", request.name, request.to))
             .dry_run(request.is_validate_only);

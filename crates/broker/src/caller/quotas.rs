@@ -1,9 +1,10 @@
 //! The quotas of a caller. Nodes and the users in `auth.admins` have none, so that no quota can lock
 //! them out. Neither have callers without credentials, because the operator may be among them.
+//! For the same reason, the limit on connections does not apply to a caller with `govern`.
 
 use std::time::Duration;
 
-use quipu_access::{AccessError, Limit, Quota, QuotaTarget};
+use quipu_access::{AccessError, Action, Limit, Quota, QuotaTarget};
 use quipu_runtime::Deadline;
 
 use super::{Caller, Credential};
@@ -15,7 +16,7 @@ use crate::quotas::{ConnectionAccounts, Meter, Throttled};
 pub enum Usage {
     /// A produce request of this many bytes.
     Publish(usize),
-    /// A fetch. Its bytes are charged when they have been read.
+    /// A fetch or a search. Its bytes are charged when they have been read.
     Fetch,
     /// Nothing else.
     Other,
@@ -86,17 +87,22 @@ impl Caller {
         Ok(directory.quotas.iter().map(|(target, quota)| (target.clone(), *quota)).collect())
     }
 
-    /// Lowers the size limit of a fetch to one second of quota, so that events arrive evenly.
+    /// Lowers the size limit of a fetch or a search to one second of quota, so that events arrive
+    /// evenly.
     pub(super) fn fetch_bytes_max(&self, requested: usize) -> usize {
         let rate = self.has_quotas().then(|| self.meter(Limit::Fetch).value()).flatten();
         rate.and_then(|rate| usize::try_from(rate).ok()).map_or(requested, |it| it.min(requested))
     }
 
     pub(super) fn charge_fetched(&self, fetched: &Fetched) {
+        let read = fetched.partitions.iter().filter_map(|it| it.result.as_ref().ok());
+        self.charge_read(read.flat_map(|it| &it.batches).map(|batch| batch.len() as u64));
+    }
+
+    /// Charges the sum of `bytes` to the limit on fetching.
+    pub(super) fn charge_read(&self, bytes: impl IntoIterator<Item = u64>) {
         if self.has_quotas() {
-            let read = fetched.partitions.iter().filter_map(|it| it.result.as_ref().ok());
-            let bytes = read.flat_map(|it| &it.batches).map(|batch| batch.len() as u64).sum();
-            self.meter(Limit::Fetch).charge(bytes);
+            self.meter(Limit::Fetch).charge(bytes.into_iter().sum());
         }
     }
 
@@ -108,8 +114,11 @@ impl Caller {
         let broker = self.broker();
         let mut targets = vec![QuotaTarget::User(self.principal().clone())];
         targets.extend(self.tenant().map(|tenant| QuotaTarget::Tenant(tenant.into())));
-        let value_of =
-            move |target: &QuotaTarget| broker.image().access.quotas.limit(target, limit);
+        let governs = move || self.rights().is_ok_and(|rights| rights.allow(Action::Govern, ""));
+        let value_of = move |target: &QuotaTarget| {
+            let value = broker.image().access.quotas.limit(target, limit);
+            value.filter(|_| limit != Limit::Connections || !governs())
+        };
         Meter { accounts: &broker.inner.accounts, clock: self.clock(), targets, limit, value_of }
     }
 }

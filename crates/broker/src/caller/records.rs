@@ -110,7 +110,8 @@ impl Caller {
         merged(checks, found, |_, error| Err(error.into()))
     }
 
-    /// Searches one partition for events, and returns one page. Needs `subscribe`.
+    /// Searches one partition for events, and returns one page. Needs `subscribe`. The batches
+    /// that it reads are charged like those of a fetch.
     ///
     /// # Errors
     /// [`SearchError`]. The call has no side effects.
@@ -122,7 +123,9 @@ impl Caller {
         let topic = std::iter::once(command.partition.topic);
         self.check_topics(Action::Subscribe, topic).await.into_iter().try_for_each(|it| it)?;
         let partition = command.partition;
-        let page = self.broker().search(command, deadline).await?;
+        let page =
+            self.broker().search(command, self.fetch_bytes_max(usize::MAX), deadline).await?;
+        self.charge_read([page.bytes_read]);
         self.record_found(partition, &page);
         Ok(page)
     }

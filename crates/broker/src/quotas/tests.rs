@@ -87,6 +87,19 @@ async fn a_connection_counts_once_until_it_is_dropped() {
     node.meter("ana", Limit::Connections).connect(&third).unwrap();
 }
 
+#[test]
+fn a_principal_changes_30_tokens_in_a_burst_and_is_then_throttled() {
+    let accounts = Accounts::default();
+    let change = |name: &str, seconds: u32| {
+        accounts.admit_token_change(&Principal::user(name).unwrap(), seconds * SECOND)
+    };
+    assert_eq!((0..50).filter(|_| change("ana", 0).is_ok()).count(), 30);
+    let throttled = (ErrorCode::Throttled, Effect::None, Retry::After(SECOND));
+    assert_eq!(change("ana", 0).unwrap_err().classify(), throttled);
+    assert!(change("ben", 0).is_ok());
+    assert_eq!((1..=60).filter(|second| change("ana", *second).is_ok()).count(), 30);
+}
+
 #[tokio::test(start_paused = true)]
 async fn many_principals_leave_bounded_state_and_no_debt_is_forgotten() {
     let (node, proxy) = (Node::new("user:", 100), ConnectionAccounts::default());

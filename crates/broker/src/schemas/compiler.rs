@@ -1,9 +1,10 @@
 //! Runs the schema libraries on threads with large stacks, and caches the compiled schemas.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use quipu_metadata::schemas::Registry;
+use quipu_runtime::lock;
 use quipu_schema::limits::STACK_BYTES;
 use quipu_schema::{InvalidSchema, Schema};
 use quipu_types::schema::{SchemaGuid, SchemaId};
@@ -126,10 +127,6 @@ impl Compiler {
         };
         compiled.map_err(|reason| SchemaError::Stored { id, reason })
     }
-}
-
-fn lock(cache: &Mutex<Cache>) -> MutexGuard<'_, Cache> {
-    cache.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The most recently used schemas. The key is the GUID, because an import can give the id of a

@@ -35,6 +35,7 @@ pub(super) struct Scan<'a> {
     named: Option<u64>,
     page: SearchPage,
     work_bytes: usize,
+    bytes_max: usize,
     found_bytes: usize,
 }
 
@@ -44,13 +45,24 @@ impl<'a> Scan<'a> {
         partition: PartitionId,
         key: &'a SearchKey,
         Range { start, end }: Range<Offset>,
+        bytes_max: usize,
     ) -> Self {
         let position_prefix = format!("{topic}/{}@", partition.index);
         let digits = key.text().strip_prefix(&position_prefix);
         let named = digits.and_then(|it| it.parse().ok().filter(|at: &u64| at.to_string() == it));
         let page = SearchPage { start, next: start, end, ..SearchPage::default() };
         let hash = IdHash::of(key.text());
-        Self { partition, position_prefix, key, hash, named, page, work_bytes: 0, found_bytes: 0 }
+        Self {
+            partition,
+            position_prefix,
+            key,
+            hash,
+            named,
+            page,
+            work_bytes: 0,
+            bytes_max,
+            found_bytes: 0,
+        }
     }
 
     /// Searches until the page is full or the end is reached. `read` is
@@ -74,6 +86,7 @@ impl<'a> Scan<'a> {
             };
             for batch in batches {
                 self.work_bytes += batch.len();
+                self.page.bytes_read += batch.len() as u64;
                 self.search_batch(index, batch);
                 self.skip(index);
                 if self.is_done() {
@@ -89,7 +102,7 @@ impl<'a> Scan<'a> {
 
     fn is_done(&self) -> bool {
         self.page.next >= self.page.end
-            || self.work_bytes >= PAGE_WORK_BYTES
+            || self.work_bytes >= PAGE_WORK_BYTES.min(self.bytes_max)
             || self.found_bytes >= PAGE_FOUND_BYTES
     }
 

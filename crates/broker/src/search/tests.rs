@@ -89,7 +89,7 @@ impl Log {
         let (mut from, end) = (Offset::new(offsets.start), Offset::new(offsets.end));
         let mut searched = Searched::default();
         while from < end {
-            let scan = Scan::new("fees", PARTITION, key, from..end);
+            let scan = Scan::new("fees", PARTITION, key, from..end, usize::MAX);
             let page = scan.run(&mut self.index, read).unwrap();
             assert!(from < page.next && page.next <= end, "{from}..{}", page.next);
             from = page.next;

@@ -33,9 +33,9 @@ pub enum Destination {
     Replication(u8),
 }
 
-/// The reason why a move request failed or has an unknown outcome.
+/// The reason why a move of partitions or the approval of a topic failed, or has an unknown outcome.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum MovePartitionsError {
+pub enum ChangeTopicError {
     /// The topic name could not be resolved.
     #[error(transparent)]
     Lookup(#[from] LookupError),
@@ -44,7 +44,7 @@ pub enum MovePartitionsError {
     Metadata(#[from] MetadataError),
 }
 
-impl OperationError for MovePartitionsError {
+impl OperationError for ChangeTopicError {
     fn classify(&self) -> (ErrorCode, Effect, Retry) {
         match self {
             Self::Lookup(error) => error.classify(),
@@ -67,12 +67,12 @@ impl Broker {
     /// The moves may still start if the future is dropped.
     ///
     /// # Errors
-    /// [`MovePartitionsError`]. The call is always safe to retry.
+    /// [`ChangeTopicError`]. The call is always safe to retry.
     pub(crate) async fn move_partitions(
         &self,
         request: &MovePartitions,
         deadline: Deadline,
-    ) -> Result<TopicDescription, MovePartitionsError> {
+    ) -> Result<TopicDescription, ChangeTopicError> {
         if matches!(request.to, Destination::Replication(_)) {
             super::lookup::check_changeable(&request.name)?;
         }

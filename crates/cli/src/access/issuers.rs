@@ -7,7 +7,7 @@ use anyhow::Context;
 use quipu_client::{AccessChange, Issuer, UserGroup};
 
 use super::{change, with_admin, yes};
-use crate::args::{Deletion, Global, IssuerArgs, IssuerVerb, UserGroupVerb};
+use crate::args::{Deletion, Global, IssuerArgs, IssuerVerb, Roles, UserGroupVerb};
 use crate::confirm::confirm;
 use crate::exit::{CONFLICT, Failure};
 use crate::output::{self, list};
@@ -59,7 +59,7 @@ pub(crate) fn issuer(global: &Global, verb: IssuerVerb) -> anyhow::Result<()> {
 /// Runs `quipu user-group`.
 pub(crate) fn user_group(global: &Global, verb: UserGroupVerb) -> anyhow::Result<()> {
     with_admin(global, async |admin| match verb {
-        UserGroupVerb::Set { name, role: roles } => {
+        UserGroupVerb::Set { name, roles: Roles { role: roles } } => {
             let done = if roles.is_empty() {
                 format!("user group {name} has no role")
             } else {

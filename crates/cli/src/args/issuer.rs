@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use super::Deletion;
+use super::{Deletion, Roles};
 
 /// `quipu issuer …`.
 #[derive(Debug, Subcommand)]
@@ -79,9 +79,9 @@ pub enum UserGroupVerb {
     Set {
         /// ISSUER/VALUE, where VALUE appears in the groups claim of the issuer's JWTs.
         name: String,
-        /// A role; may be repeated. Built in: admin, operator, viewer, auditor.
-        #[arg(long, value_name = "ROLE")]
-        role: Vec<String>,
+        /// Its roles.
+        #[command(flatten)]
+        roles: Roles,
     },
     /// Lists the user groups with their roles.
     #[command(alias = "ls")]

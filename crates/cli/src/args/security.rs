@@ -171,6 +171,14 @@ pub struct Deletion {
     pub yes: bool,
 }
 
+/// The roles of a user or a user group.
+#[derive(Debug, Args)]
+pub struct Roles {
+    /// A role; may be repeated. Built in: admin, operator, viewer, auditor.
+    #[arg(long, value_name = "ROLE")]
+    pub role: Vec<String>,
+}
+
 /// `quipu user …`.
 #[derive(Debug, Subcommand)]
 pub enum UserVerb {
@@ -179,9 +187,9 @@ pub enum UserVerb {
     Set {
         /// Name of the user.
         name: String,
-        /// A role; may be repeated. Built in: admin, operator, viewer, auditor.
-        #[arg(long, value_name = "ROLE")]
-        role: Vec<String>,
+        /// Its roles.
+        #[command(flatten)]
+        roles: Roles,
     },
     /// Lists the users with their roles.
     #[command(alias = "ls")]

@@ -26,6 +26,8 @@ use crate::{connect, output};
 /// was saved once a day covers that record.
 const MARGIN_MS: i64 = 2 * 24 * 3600 * 1000;
 const EVENTS_MAX: usize = 100_000;
+/// The number of missing permissions that an error names.
+const RULES_SHOWN: usize = 3;
 
 pub(super) fn run(global: &Global, args: &AuditExportArgs) -> anyhow::Result<()> {
     let period = Period::parse(&args.period, framework::wall())?;
@@ -93,7 +95,12 @@ impl Export {
         } else if !found.events.is_empty() {
             None
         } else if denied > 0 {
-            let text = format!("{denied} topic(s) cannot be searched without `subscribe` on them");
+            let rules = found.denied.iter().take(RULES_SHOWN).map(|it| format!("subscribe:{it}"));
+            let text = format!(
+                "{denied} topic(s) cannot be searched without `subscribe` on them, which the role \
+                 auditor does not include: ask for a rule for the topic of the events, such as {}",
+                Vec::from_iter(rules).join(" or ")
+            );
             Some((DENIED, format!("found no event with the correlation id {id}; {text}")))
         } else {
             Some((NOT_FOUND, format!("found no event with the correlation id {id}")))

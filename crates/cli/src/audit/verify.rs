@@ -59,6 +59,13 @@ pub(super) fn run(global: &Global, args: &AuditVerifyArgs) -> anyhow::Result<()>
             .notes
             .push(format!("the nodes reported that they could not store {lost} record(s)"));
     }
+    if verdict.report.unclean_stops > 0 {
+        verdict.notes.push(format!(
+            "the log shows {} unclean stop(s) of a node, such as a crash; the last records before \
+             each may be missing: see `quipu audit tail --kind node`",
+            verdict.report.unclean_stops
+        ));
+    }
     match verdict.print(global.output) {
         // The exit code must not depend on whether the output was read.
         Err(error) if !error.is::<output::ReaderGone>() => Err(error),

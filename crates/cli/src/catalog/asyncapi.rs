@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use quipu_client::schemas::SchemaFormat;
 use serde_json::{Value, json};
 
-use super::model::{Announced, Catalog, EventType, description_of};
+use super::model::{Announced, Catalog, EventType, description_of, owner_of};
 
 pub(super) fn document(catalog: &Catalog, title: &str) -> Value {
     let (mut channels, mut operations) = (BTreeMap::new(), BTreeMap::new());
@@ -67,6 +67,9 @@ fn message(subject: &str, key: &str, event_type: &EventType) -> Value {
     let parsed = event_type.parsed_schema();
     if let Some(description) = parsed.as_ref().and_then(description_of) {
         message["description"] = json!(description);
+    }
+    if let Some(owner) = parsed.as_ref().and_then(owner_of) {
+        message["x-quipu-owner"] = json!(owner);
     }
     let (version, source) = (&latest.version, &latest.schema.source);
     message["x-quipu-schema"] =

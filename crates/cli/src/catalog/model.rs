@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use quipu_client::schemas::{SchemaFormat, StoredAnnouncement, VersionedSchema};
 use quipu_types::announcement::subject_of;
+use quipu_types::schema::OWNER_KEYWORD;
 use serde_json::Value;
 
 /// Everything that the files show.
@@ -113,4 +114,9 @@ fn is_subject_of(subject: &str, event_type: &str) -> bool {
 /// The description in a JSON Schema or an Avro schema.
 pub(super) fn description_of(schema: &Value) -> Option<&str> {
     schema.get("description").or_else(|| schema.get("doc"))?.as_str()
+}
+
+/// The owner in a JSON Schema or an Avro schema.
+pub(super) fn owner_of(schema: &Value) -> Option<&str> {
+    schema.get(OWNER_KEYWORD)?.as_str()
 }

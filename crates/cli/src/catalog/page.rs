@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use quipu_client::schemas::SchemaFormat;
 
-use super::model::{Catalog, EventType, description_of};
+use super::model::{Catalog, EventType, description_of, owner_of};
 
 /// The page loads nothing and runs no script, and its policy forbids both.
 const HTML_HEAD: &str = r#"<!DOCTYPE html>
@@ -69,6 +69,8 @@ fn describe(event_type: &EventType, blocks: &mut Vec<Block>) {
         Some(it) => format!("Version {} of the {} {}.", it.version, it.kind, it.name),
         None => "No service has announced this type.".to_owned(),
     }));
+    let owner = parsed.as_ref().and_then(owner_of);
+    blocks.extend(owner.map(|it| Block::Text(format!("Its owner is {it}."))));
     let mut rows = Vec::new();
     for (topic, services) in &event_type.topics {
         if services.is_empty() {

@@ -48,7 +48,8 @@ fn court() -> Catalog {
         announced("filing", "Filed", 2, false),
         announced("clerk", "Close", 1, true),
     ];
-    let filed = json!({"description": "A case was filed.", "type": "object"});
+    let filed =
+        json!({"description": "A case was filed.", "x-owner": "registry", "type": "object"});
     catalog(announcements, &[("Filed.v2", filed), ("fees-value", json!({"type": "integer"}))])
 }
 
@@ -62,6 +63,8 @@ fn each_version_of_a_type_is_a_message_with_its_own_headers_kind_and_schema() {
     assert_eq!(messages["Filed"].get("payload"), None);
     assert_eq!(messages["Filed"]["x-quipu-kind"], "event");
     assert_eq!(messages["Close"]["x-quipu-kind"], "command");
+    assert_eq!(messages["Filed.v2"]["x-quipu-owner"], "registry");
+    assert_eq!(messages["fees-value"].get("x-quipu-owner"), None);
     assert!(document["channels"]["fees"]["messages"]["fees-value"].is_object(), "{document:#}");
     let operations = &document["operations"];
     assert_eq!(operations["filing_send_cases"]["messages"].as_array().unwrap().len(), 2);
@@ -87,6 +90,7 @@ fn the_page_lists_kinds_publishers_handlers_and_schemas() {
     for line in [
         "### Filed.v2",
         "A case was filed.",
+        "Its owner is registry.",
         "Version 1 of the command Close.",
         "| cases | publisher | filing | 1971-01-01 |",
         "| cases | handler | clerk | 1971-01-01 |",
@@ -101,7 +105,7 @@ fn the_page_lists_kinds_publishers_handlers_and_schemas() {
 fn no_text_from_a_client_becomes_markup() {
     let hostile = "</pre><script>[x](y)|\n```\n# z";
     let announcements = vec![announced(hostile, hostile, 1, false)];
-    let schemas = [(hostile, json!({"description": hostile}))];
+    let schemas = [(hostile, json!({"description": hostile, "x-owner": hostile}))];
     let blocks = page::blocks(&catalog(announcements, &schemas));
     let html = page::html(hostile, &blocks);
     assert!(!html.contains("<script") && html.contains("&lt;script&gt;"), "{html}");

@@ -15,13 +15,15 @@ impl Template {
     /// If the topic validates schemas and the user has named none, names the latest schema of the
     /// event type or of the topic. Binary values name their schema in their first bytes, so this
     /// applies only to a JSON Schema.
-    pub(super) async fn name_schema(&mut self, client: &Client) -> anyhow::Result<()> {
-        if self.header(DATA_SCHEMA).or_else(|| self.header("__value_schema_id")).is_some() {
+    pub(super) async fn name_schema(
+        &mut self,
+        client: &Client,
+        topic: &framework::Topic,
+    ) -> anyhow::Result<()> {
+        let named = self.header(DATA_SCHEMA).or_else(|| self.header("__value_schema_id"));
+        if named.is_some() || !topic.requires_schemas {
             return Ok(());
         }
-        // If the lookup fails, the producer repeats it and reports the error.
-        let topic = framework::topic(client, &self.topic).await.ok();
-        let Some(topic) = topic.filter(|topic| topic.requires_schemas) else { return Ok(()) };
         let subjects = self.subjects(client, &topic.name).await?;
         for subject in &subjects {
             let latest = match client.schemas().version(subject, VersionAt::Latest).await {

@@ -61,6 +61,8 @@ mod tests {
         assert_eq!(shown(&[]), None);
         let typed = shown(&[("ce_type", "FeeUpdated"), ("ce_id", "E-1")]).expect("an envelope");
         assert_eq!((&typed["type"], &typed["id"]), (&json!("FeeUpdated"), &json!("E-1")));
+        let named = shown(&[("ce_type", "FeeUpdated"), ("ce_dataschema", "/schemas/ids/42")]);
+        assert_eq!(named.expect("an envelope")["schema"], "/schemas/ids/42");
         let invalid = shown(&[("ce_type", "")]).expect("an invalid envelope");
         assert!(invalid["error"].to_string().contains("type is null or empty"), "{invalid}");
     }

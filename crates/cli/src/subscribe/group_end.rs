@@ -1,17 +1,21 @@
 //! Decides when `quipu sub --group --until` ends.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_client::{Admin, Client, Consumer, End, Record, Start, TopicPartition, framework};
-use tokio::time::Instant;
+use quipu_client::{Client, Consumer, End, Record, Start, TopicPartition, framework};
+use tokio::time::{Instant, timeout};
 
-/// How often the positions of the group's other members are requested.
-const OTHERS_INTERVAL: Duration = Duration::from_millis(500);
+/// How often the first offsets, and the positions of the group's other members, are requested.
+const REQUEST_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a request for the first offsets may delay the printing of events.
+const STARTS_WAIT: Duration = Duration::from_secs(2);
 
 /// The offsets that a group is to reach.
 pub(super) struct GroupEnd {
-    admin: Admin,
+    client: Client,
+    topics: Arc<[Arc<str>]>,
     ends: BTreeMap<TopicPartition, u64>,
     /// The first offsets. A position stays below them if its events were deleted unread.
     starts: BTreeMap<TopicPartition, u64>,
@@ -37,17 +41,18 @@ impl GroupEnd {
         if name.contains('*') {
             return Err(crate::exit::Failure::usage("--until needs a topic, not a pattern"));
         }
-        let (mut ends, mut starts) = (BTreeMap::new(), BTreeMap::new());
-        for topic in framework::topics_of(client, name).await?.iter() {
-            for (index, found) in client.reader(topic).from(at).find_starts().await? {
-                ends.insert(TopicPartition::new(topic.clone(), index), fixed.unwrap_or(found));
-            }
-            for (index, found) in client.reader(topic).from(Start::Earliest).find_starts().await? {
-                starts.insert(TopicPartition::new(topic.clone(), index), found);
-            }
-        }
-        let (admin, stored) = (client.admin(), BTreeMap::new());
-        Ok(Some(Self { admin, ends, starts, stored, next_request: Instant::now() }))
+        let topics = framework::topics_of(client, name).await?;
+        let mut ends = offsets(client, &topics, at).await?;
+        ends.values_mut().for_each(|end| *end = fixed.unwrap_or(*end));
+        let (starts, stored) = (offsets(client, &topics, Start::Earliest).await?, BTreeMap::new());
+        Ok(Some(Self {
+            client: client.clone(),
+            topics,
+            ends,
+            starts,
+            stored,
+            next_request: Instant::now(),
+        }))
     }
 
     /// Whether a record is at or after the end. So are all records of a partition that was added.
@@ -60,19 +65,47 @@ impl GroupEnd {
     /// not hold counts too, because it may still be assigned to it.
     pub(super) async fn is_reached(&mut self, consumer: &Consumer) -> anyhow::Result<bool> {
         let own = consumer.positions();
-        let is_shared = self.ends.keys().any(|at| !own.contains_key(at));
-        if is_shared && Instant::now() >= self.next_request {
-            match self.admin.fetch_offsets(consumer.group()).await {
-                Ok(stored) => {
-                    self.stored = stored.into_iter().map(|(at, it)| (at, it.offset)).collect()
-                }
-                Err(error) if error.is_unavailable() => {}
-                Err(error) => return Err(error.into()),
+        if !self.is_reached_with(&own) && Instant::now() >= self.next_request {
+            let is_shared = self.ends.keys().any(|at| !own.contains_key(at));
+            match Box::pin(self.refresh(is_shared.then(|| consumer.group()))).await {
+                Err(error) if !error.is_unavailable() => return Err(error.into()),
+                _ => self.next_request = Instant::now() + REQUEST_INTERVAL,
             }
-            self.next_request = Instant::now() + OTHERS_INTERVAL;
         }
+        Ok(self.is_reached_with(&own))
+    }
+
+    /// Requests the first offsets, and the stored positions of `group`.
+    async fn refresh(&mut self, group: Option<&str>) -> quipu_client::Result<()> {
+        if let Some(group) = group {
+            let stored = self.client.admin().fetch_offsets(group).await?;
+            self.stored = stored.into_iter().map(|(at, it)| (at, it.offset)).collect();
+        }
+        let starts = offsets(&self.client, &self.topics, Start::Earliest);
+        if let Ok(starts) = timeout(STARTS_WAIT, starts).await {
+            self.starts = starts?;
+        }
+        Ok(())
+    }
+
+    fn is_reached_with(&self, own: &BTreeMap<TopicPartition, u64>) -> bool {
         let position = |at: &TopicPartition| own.get(at).or_else(|| self.stored.get(at)).copied();
         let next = |at| position(at).map(|it| it.max(self.starts.get(at).copied().unwrap_or(0)));
-        Ok(self.ends.iter().all(|(at, end)| next(at).is_some_and(|next| next >= *end)))
+        self.ends.iter().all(|(at, end)| next(at).is_some_and(|next| next >= *end))
     }
+}
+
+/// Resolves `at` in each partition of the topics.
+async fn offsets(
+    client: &Client,
+    topics: &[Arc<str>],
+    at: Start,
+) -> quipu_client::Result<BTreeMap<TopicPartition, u64>> {
+    let mut offsets = BTreeMap::new();
+    for topic in topics {
+        for (index, found) in Box::pin(client.reader(topic).from(at).find_starts()).await? {
+            offsets.insert(TopicPartition::new(topic.clone(), index), found);
+        }
+    }
+    Ok(offsets)
 }

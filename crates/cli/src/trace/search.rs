@@ -162,7 +162,14 @@ impl<'a> Search<'a> {
         let mut search = self.admin.search(partition.clone(), key.clone(), *since);
         let (mut offsets, mut undecodable) = (0_u64, 0_u64);
         while self.is_wanted(&partition.topic) {
-            let Some(page) = Box::pin(search.next_page()).await? else { break };
+            let page = match Box::pin(search.next_page()).await {
+                // The searches of other partitions used the quota until this call timed out.
+                Err(error @ Error::Timeout(_)) if error.code() == Some(ErrorCode::Throttled) => {
+                    continue;
+                }
+                page => page?,
+            };
+            let Some(page) = page else { break };
             offsets = offsets.saturating_add(page.offsets);
             undecodable += u64::from(page.undecodable_batches);
             let all = offsets.saturating_add(page.offsets_left).max(1);

@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use futures::Stream;
 use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
 use quipu_proto::peer as proto;
 use quipu_proto::peer::message::Body;
+use quipu_runtime::lock;
 use quipu_types::{ReplicaId, ShardId, limits};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, Sleep};
@@ -67,10 +68,6 @@ struct InFlight {
     last: Option<u64>,
     bytes: usize,
     overdue_at: Instant,
-}
-
-fn lock(acked: &Mutex<Acked>) -> MutexGuard<'_, Acked> {
-    acked.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl<S> Session<S> {

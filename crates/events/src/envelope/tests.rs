@@ -38,7 +38,7 @@ fn structured(value: impl AsRef<[u8]>) -> Record {
 }
 
 fn written(event: Outgoing) -> Record {
-    stored(event.into_record("desk").unwrap().1)
+    stored(event.into_record("fees", "desk").unwrap().1)
 }
 
 fn read(record: &Record) -> AnyEvent {
@@ -88,7 +88,7 @@ fn an_attribute_that_a_reader_would_reject_is_not_written() {
         (fee, "", "source is null or empty"),
     ];
     for (event, source, expected) in wrong {
-        let error = event.into_record(source).unwrap_err();
+        let error = event.into_record("fees", source).unwrap_err();
         assert!(matches!(error, BusError::Envelope(_)), "{error}");
         assert!(error.to_string().contains(expected), "{error}");
     }

@@ -14,8 +14,8 @@ use crate::error::{DecodeError, REASON_CHARS_MAX, shorten};
 #[doc(hidden)]
 #[macro_export]
 macro_rules! __schema_of {
-    ($event:ty) => {
-        $crate::__derive::schema_of::<$event>()
+    ($event:ty, $owner:expr) => {
+        $crate::__derive::schema_of::<$event>($owner)
     };
 }
 
@@ -24,7 +24,7 @@ macro_rules! __schema_of {
 #[doc(hidden)]
 #[macro_export]
 macro_rules! __schema_of {
-    ($event:ty) => {
+    ($event:ty, $owner:expr) => {
         ::core::compile_error!(
             "`#[event(schema)]` needs the feature `schema` of quipu-events: enable it, or name a \
              file with `schema = \"case_filed.json\"`"

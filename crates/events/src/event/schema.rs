@@ -1,5 +1,6 @@
 //! Generates the JSON Schema of a type that has `#[event(schema)]`.
 
+use quipu_types::schema::OWNER_KEYWORD;
 use schemars::JsonSchema;
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value};
@@ -13,14 +14,17 @@ const OTHER_FIELDS: [&str; 2] = ["additionalProperties", "patternProperties"];
 
 /// The schema of what `E` can deserialize, in draft 7. Its title is the name of the event type.
 /// Objects are closed, so that validation finds a misspelt field, except where several schemas
-/// describe one object, as with a flattened enum.
+/// describe one object, as with a flattened enum. `owner` becomes an annotation, for the catalogue.
 #[must_use]
-pub fn schema_of<E: Event + JsonSchema>() -> String {
+pub fn schema_of<E: Event + JsonSchema>(owner: Option<&str>) -> String {
     let mut settings = SchemaSettings::draft07();
     // The schema then stays the same when a nested Rust type is renamed.
     settings.inline_subschemas = true;
     let mut schema = settings.into_generator().into_root_schema_for::<E>();
     schema.insert("title".to_owned(), E::NAME.into());
+    if let Some(owner) = owner {
+        schema.insert(OWNER_KEYWORD.to_owned(), owner.into());
+    }
     let mut open = schema.to_value();
     if open["type"] == "object" && open.get("properties").is_none() {
         // A struct without fields must be closed too, because an open object cannot be closed later.
@@ -99,6 +103,7 @@ mod tests {
         let schema = parsed::<Filed>();
         assert_eq!(schema["$schema"], "http://json-schema.org/draft-07/schema#");
         assert_eq!(schema["title"], "case.filed");
+        assert_eq!(schema.get("x-owner"), None);
         assert_eq!(schema["required"], json!(["parties", "by_role", "outcome"]));
         for object in [
             "",
@@ -110,6 +115,20 @@ mod tests {
             let closed = schema.pointer(&format!("{object}/additionalProperties"));
             assert_eq!(closed, Some(&json!(false)), "{object} in {schema}");
         }
+    }
+
+    #[test]
+    fn the_owner_and_the_examples_of_a_type_are_annotations_of_its_schema() {
+        #[derive(crate::Event, Serialize, Deserialize, JsonSchema)]
+        #[event(topic = "fees", schema, owner = "treasury")]
+        #[schemars(example = Paid { cents: 120 })]
+        struct Paid {
+            cents: u32,
+        }
+
+        let schema = parsed::<Paid>();
+        assert_eq!(schema["x-owner"], "treasury");
+        assert_eq!(schema["examples"], json!([{"cents": 120}]));
     }
 
     #[test]

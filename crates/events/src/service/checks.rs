@@ -30,17 +30,19 @@ impl Service {
     }
 
     /// The topics that are subscribed to by name.
-    pub(super) fn named_topics(&self) -> BTreeSet<&str> {
+    pub(super) fn named_topics(&self) -> BTreeSet<String> {
         let of_types = self.routes.iter().filter_map(|route| Some(route.event_type?.topic));
-        let added = self.topics.iter().map(String::as_str).filter(|name| !name.contains('*'));
-        of_types.map(|topic| -> &str { topic }).chain(added).collect()
+        let added = self.topics.iter().filter(|name| !name.contains('*')).cloned();
+        of_types.map(|topic| self.bus.prefixed(topic).into_owned()).chain(added).collect()
     }
 
     /// The topics that must exist: those that are subscribed to by name, and those of the replies.
-    pub(super) fn used_topics(&self) -> BTreeSet<&str> {
+    pub(super) fn used_topics(&self) -> BTreeSet<String> {
         let mut topics = self.named_topics();
         for route in &self.routes {
-            topics.extend(route.reply_types.iter().map(|it| it.topic));
+            topics.extend(
+                route.reply_types.iter().map(|it| self.bus.prefixed(it.topic).into_owned()),
+            );
         }
         topics
     }
@@ -106,10 +108,11 @@ impl Service {
                 problems.push(setting("topics", reason));
             }
         }
-        // The derive checks the topic, but `Event` can also be implemented by hand.
+        // The derive checks the topic, but `Event` can also be implemented by hand, and the bus may
+        // add a prefix.
         for route in &self.routes {
             let types = route.event_type.iter().chain(&route.reply_types);
-            for error in types.filter_map(|it| TopicName::new(it.topic).err()) {
+            for error in types.filter_map(|it| TopicName::new(&self.bus.prefixed(it.topic)).err()) {
                 let handler = route.signature.name;
                 problems
                     .push(setting("on", format!("an event of {handler} has no topic: {error}")));
@@ -117,7 +120,7 @@ impl Service {
         }
         let mut valid = self.named_topics().into_iter().filter(|it| TopicName::new(it).is_ok());
         let invalid_template =
-            valid.find_map(|topic| match dead_letter_topic(&self.dead_letters, topic) {
+            valid.find_map(|topic| match dead_letter_topic(&self.dead_letters, &topic) {
                 Ok(name) => TopicName::new(&name).err().map(|error| error.to_string()),
                 Err(error) => Some(error.to_string()),
             });

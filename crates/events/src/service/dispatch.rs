@@ -42,7 +42,7 @@ pub(super) struct Dispatcher {
     fallback: Option<Route>,
     layers: Vec<Layer>,
     /// The types that have a handler, by topic.
-    types: BTreeMap<&'static str, Vec<EventType>>,
+    types: BTreeMap<Cow<'static, str>, Vec<EventType>>,
     /// The names and patterns that were passed to [`Service::topics`].
     added_topics: Vec<String>,
     unknown_types: Option<UnknownTypes>,
@@ -60,7 +60,7 @@ impl Dispatcher {
         for route in service.routes {
             match route.event_type {
                 Some(event_type) => {
-                    types.entry(event_type.topic).or_default().push(event_type);
+                    types.entry(bus.prefixed(event_type.topic)).or_default().push(event_type);
                     routes.insert(event_type.name, route);
                 }
                 None => fallback = Some(route),

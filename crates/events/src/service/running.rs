@@ -143,8 +143,7 @@ async fn run(
 
 /// Ensures the topics and the schemas of the replies, and announces the types of the service.
 async fn prepare(service: &Service) -> Result<(), ServiceError> {
-    let topics: Vec<String> = service.used_topics().into_iter().map(str::to_owned).collect();
-    let ensured = join_all(topics.into_iter().map(|topic| async move {
+    let ensured = join_all(service.used_topics().into_iter().map(|topic| async move {
         let error = service.bus.ensure_topic(&topic).await.err()?;
         Some(StartProblem::Topic { topic, error })
     }));

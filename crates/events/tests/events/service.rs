@@ -13,6 +13,7 @@ use tokio::time::{sleep, timeout};
 mod bad_events;
 mod handlers;
 mod lifecycle;
+mod prefixes;
 mod startup;
 
 /// Longer than every pause and timeout in these tests, most of which run in paused time.

@@ -25,7 +25,8 @@ const EXEMPT: [&str; 3] = ["metadata", "commit_offsets", "fetch_offsets"];
 
 /// Waits until the caller's quota admits a call.
 pub(super) async fn admit_call(caller: &Caller, api: &str) -> Result<(), Throttled> {
-    if EXEMPT.contains(&api) { Ok(()) } else { caller.throttle(Usage::Other, CALL_WAIT).await }
+    let usage = if api == "search" { Usage::Fetch } else { Usage::Other };
+    if EXEMPT.contains(&api) { Ok(()) } else { caller.throttle(usage, CALL_WAIT).await }
 }
 
 /// Yields each request when the caller's quotas admit it, and reads no further request until then.

@@ -78,6 +78,7 @@ suite! {
         a_group_reads_new_topics_and_new_partitions,
         a_group_can_start_at_the_end,
         a_reset_with_a_fence_delivers_records_again,
+        the_positions_in_a_topic_are_deleted_unless_a_member_reads_it,
         an_instance_id_has_one_holder_and_survives_a_restart,
         invalid_requests_about_groups_are_rejected_with_their_codes,
     ]

@@ -14,7 +14,7 @@ use crate::finding::{Direction, Findings};
 const STEPS_MAX: usize = 10_000_000;
 /// The steps that a pair of types counts as. This also bounds the memory for pairs and their paths.
 const STEPS_PER_PAIR: usize = 100;
-const PATH_CHARS_MAX: usize = 256;
+const PATH_BYTES_MAX: usize = 256;
 
 /// The reader's type and the writer's.
 type Pair = (Id, Id);
@@ -52,7 +52,7 @@ impl Resolver<'_> {
     fn push(&mut self, pair: Pair, path: impl fmt::Display) {
         self.steps += STEPS_PER_PAIR;
         if self.seen.insert(pair) {
-            self.pending.push_back((pair, shorten(path, PATH_CHARS_MAX)));
+            self.pending.push_back((pair, shorten(path, PATH_BYTES_MAX)));
         }
     }
 

@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use quipu_consensus::AppliedState;
 use quipu_disk::Disk;
 use quipu_kv::{Key, Store, WriteBatch};
 use quipu_partition::{Flush, StorageError};
+use quipu_runtime::lock;
 use quipu_types::{PartitionId, ShardId};
 
 use super::{PartitionEntry, ShardStateMachine};
@@ -206,10 +207,6 @@ impl Removal {
             }
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Runs `does` on every item, on several threads. This speeds up flushes, because a flush mostly

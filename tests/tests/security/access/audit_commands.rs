@@ -242,7 +242,11 @@ async fn mistakes_and_missing_permissions_have_their_exit_codes(site: &Site) -> 
     write(site, "empty", "")?;
     let outcomes = [
         (with_token(site, &auditor, "audit verify").await?, 0, "match their hashes"),
-        (with_token(site, &auditor, "audit export --correlation C-991").await?, 4, "`subscribe`"),
+        (
+            with_token(site, &auditor, "audit export --correlation C-991").await?,
+            4,
+            "subscribe:complaints",
+        ),
         (with_token(site, &other, "audit tail").await?, 4, "__audit"),
         (try_quipu(site, "audit export --correlation C-0").await?, 3, "found no event"),
         (offline(site, "audit export -f all.jsonl").await?, 6, "already exists"),

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use quipu_proto::v1;
-use quipu_testkit::{metrics, read_all, until};
+use quipu_testkit::{failpoints, metrics, read_all, until};
 use serde_json::json;
 use tokio::process::Command;
 use tokio::time::timeout;
@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use super::connection::{EXPIRED, UNAUTHENTICATED, denied, refused};
 use super::jwt::trusted;
 use super::requests::{self, WHO_AM_I};
-use super::{Site, token_id};
+use super::{Site, token_id, user};
 use crate::operator::quipu::Ended;
 use crate::security::secured::{Secured, WAIT};
 
@@ -101,6 +101,7 @@ async fn commands_exit_with_4_and_name_the_missing_permission(site: &Site) -> Re
     let me = with_token(site, token, "access whoami -o json").await?.good()?.json()?;
     ensure!(me["principal"] == "sms-service" && me["roles"] == json!(["sms"]), "{me}");
     exits_denied(&with_token(site, token, "pub fees hello").await?, reason)?;
+    exits_denied(&with_token(site, token, "pub fines hello").await?, "allows publish:fines")?;
     exits_denied(&with_token(site, token, "sub fines").await?, "describe:fines")?;
     exits_denied(&with_token(site, token, "user set sms-service --role admin").await?, "govern")?;
     exits_denied(&with_token(site, token, "cluster apply -f access.yaml --yes").await?, "denied")?;
@@ -162,13 +163,15 @@ async fn files_with(text: &str, path: &Path) -> Result<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_secret_reaches_logs_metrics_exports_or_the_disk() -> Result<()> {
     const ADMIN_TOKEN: &str = "4e1d0c6b7a9f48d2b3c5e6f708192a3b";
-    let mut secured = Secured::prepare(1, &["log.filter=trace"]).await?;
+    // In JSON, the text of a panic is logged together with the fields of the current spans.
+    let mut secured = Secured::prepare(1, &["log.filter=trace", "log.format=json"]).await?;
     fs::write(secured.path("admin.token"), ADMIN_TOKEN)?;
     let setting = format!("auth.admin-token=file:{}", secured.path("admin.token").display());
     secured.cluster.node(1).set_flag(&setting);
     let mut site = Site::start_prepared(secured).await?;
     let id = site.topic("fees").await?;
-    site.set_rules("sms", &["subscribe:fees"], &[]).await?;
+    site.set_rules("sms", &["subscribe:fees", "join:sms"], &[]).await?;
+    site.change(user("corp/ana", &["sms"])).await?;
     let token = site.token("sms").await?;
     let (issuer, _) = Box::pin(trusted(&site, "corp")).await?;
     let jwt = issuer.jwt(json!({}));
@@ -194,6 +197,16 @@ async fn no_secret_reaches_logs_metrics_exports_or_the_disk() -> Result<()> {
             shown.push(format!("{:?}", refused(reply, UNAUTHENTICATED)?));
         }
     }
+    // A handler panics while each credential is in use.
+    let node = &site.secured.cluster.nodes()[0];
+    failpoints::arm(node.metrics_address(), "broker.commit.propose.before=panic").await?;
+    for secret in [&token, ADMIN_TOKEN, &jwt, &browser] {
+        let reply = sms.with_token(secret).call(requests::commit("sms", &id, 1)).await;
+        ensure!(reply.as_ref().is_err_and(|it| it.error.name == "INTERNAL"), "{reply:?}");
+        shown.push(format!("{reply:?}"));
+    }
+    let panics = node.log().matches("failpoint broker.commit.propose.before panic").count();
+    ensure!(panics >= 4, "the log has {panics} panics");
     let pasted = refused(root.call(requests::revoke(&token)).await, "INVALID_ACCESS")?;
     shown.push(format!("{pasted:?}"));
     for command in [

@@ -123,6 +123,22 @@ async fn guess(site: &Site, rejected: &Cell<u32>) -> Result<Infallible> {
     }
 }
 
+/// Runs `work` during a flood of half-open connections and guesses against node 1. Also returns the
+/// number of guesses that the node rejected.
+pub(super) async fn during_flood<T>(
+    site: &Site,
+    work: impl Future<Output = Result<T>>,
+) -> Result<(T, u32)> {
+    let (to, rejected) = (site.secured.cluster.nodes()[0].client_address(), Cell::new(0));
+    let guesses = try_join_all((0..16).map(|_| guess(site, &rejected)));
+    let done = tokio::select! {
+        done = Box::pin(timeout(WAIT, work)) => done??,
+        Err(error) = Box::pin(half_open(to)) => return Err(error),
+        Err(error) = guesses => return Err(error),
+    };
+    Ok((done, rejected.get()))
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: the flood lasts a minute"]
 async fn clients_keep_their_throughput_during_a_minute_of_half_open_connections_and_guesses()
@@ -130,17 +146,11 @@ async fn clients_keep_their_throughput_during_a_minute_of_half_open_connections_
     let site = Site::start(1, &[]).await?;
     site.topic("permits").await?;
     let client = client(&site, "office", &["publish:permits"], &[]).await?;
-    let (to, rejected) = (site.secured.cluster.nodes()[0].client_address(), Cell::new(0));
     let before = throughput(&client, 10).await?;
-    let guesses = try_join_all((0..16).map(|_| guess(&site, &rejected)));
-    let during = tokio::select! {
-        during = Box::pin(timeout(WAIT, throughput(&client, 60))) => during??,
-        Err(error) = Box::pin(half_open(to)) => return Err(error),
-        Err(error) = guesses => return Err(error),
-    };
+    let (during, rejected) = during_flood(&site, throughput(&client, 60)).await?;
     // The lower figure, because other work may have started on this machine.
     let quiet = before.min(throughput(&client, 10).await?);
-    ensure!(rejected.get() > 500, "only {} guesses were made", rejected.get());
+    ensure!(rejected > 500, "only {rejected} guesses were made");
     ensure!(during >= 0.9 * quiet, "{during:.1} events/s during the flood, {quiet:.1} without it");
     site.end();
     Ok(())

@@ -5,6 +5,7 @@ mod forged;
 mod keys;
 mod oauthbearer;
 mod renewal;
+mod tenants;
 
 use anyhow::Result;
 use quipu_proto::v1;

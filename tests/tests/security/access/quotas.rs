@@ -114,6 +114,7 @@ async fn a_client_above_its_quota_is_slowed_and_then_throttled() -> Result<()> {
         a_waiting_request_continues_when_its_quota_is_deleted
         the_rust_client_is_slowed_without_an_error
         calls_are_throttled_but_commits_are_not
+        a_search_is_charged_like_a_fetch
         a_connection_above_the_quota_is_rejected_until_another_closes
         the_principals_of_a_tenant_share_its_quota
         a_kafka_producer_gets_a_throttle_time_and_is_muted
@@ -193,6 +194,18 @@ async fn calls_are_throttled_but_commits_are_not(site: &Site) -> Result<()> {
     .await?
 }
 
+async fn a_search_is_charged_like_a_fetch(site: &Site) -> Result<()> {
+    let (topic, user) = (site.topic("sought").await?, site.user("seeker", ALL, &[]).await?);
+    for _ in 0..2 {
+        site.client.publish(NewRecord::new("sought", noise(LARGE))).await?;
+    }
+    limit(site, "user:seeker", "fetch", 1).await?;
+    let from = |from_offset| v1::SearchRequest { from_offset, ..requests::search(&topic, "x") };
+    let page = user.call(from(1)).await?;
+    ensure!((page.next_offset, page.end_offset) == (2, 3), "{page:?}");
+    throttled(user.call(from(2)).await, "fetch")
+}
+
 async fn a_connection_above_the_quota_is_rejected_until_another_closes(site: &Site) -> Result<()> {
     let first = site.user("few", ALL, &[]).await?;
     let token = site.token("few").await?;
@@ -226,6 +239,8 @@ async fn the_principals_of_a_tenant_share_its_quota(site: &Site) -> Result<()> {
     ana.call(WHO_AM_I).await?;
     throttled(connect("ben", "small").await?.call(WHO_AM_I).await, "connections")?;
     connect("cy", "large").await?.call(WHO_AM_I).await?;
+    site.change(super::user("corp/chief", &["admin"])).await?;
+    connect("chief", "small").await?.call(WHO_AM_I).await.context("an administrator")?;
     Ok(())
 }
 

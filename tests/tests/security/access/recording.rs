@@ -4,17 +4,19 @@ use std::io::Write;
 use std::net::SocketAddr;
 
 use anyhow::{Context, Result, ensure};
+use futures::future::try_join_all;
+use prost::Message;
 use quipu_audit::{Kind, Line, OffsetRange, Outcome, Record, Verifier};
 use quipu_client::{Client, NodeChange};
 use quipu_kafka_wire::KafkaError;
 use quipu_kafka_wire::api::{SaslAuthenticateRequest, SaslHandshakeRequest};
 use quipu_proto::v1;
 use quipu_runtime::free_ports;
-use quipu_testkit::{Cluster, ClusterOptions, KafkaConnection, metrics, read_all, until};
+use quipu_testkit::{Cluster, ClusterOptions, Image, KafkaConnection, metrics, read_all, until};
 use quipu_types::{NodeId, TimestampMs};
 
 use super::connection::{Connection, UNAUTHENTICATED, denied, refused};
-use super::{Site, requests, token_id, user};
+use super::{Site, requests, role, token_id, user};
 use crate::kafka_port::requests as kafka;
 use crate::security::secured::WAIT;
 
@@ -345,6 +347,72 @@ async fn a_full_file_loses_and_counts_records_or_refuses_logins_and_acts() -> Re
         })
         .await?;
     }
+    site.end();
+    Ok(())
+}
+
+/// T59. Only the audit file is on the full disk, so the cluster could still store the change.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: it mounts a file system and restarts the node"]
+async fn a_change_that_a_full_disk_cannot_record_has_no_effect() -> Result<()> {
+    let mut site = Site::start(1, &["audit.when-full=refuse", "audit.interval=200ms"]).await?;
+    let node = site.secured.cluster.node(1);
+    node.kill()?;
+    let disk = Image::create(node.dir().join("image"), node.dir().join("data/audit"), 16 << 20)?;
+    node.start()?;
+    site.secured.wait_healthy().await?;
+    let admin = site.as_admin(1).await?;
+    let before = admin.call(v1::ListAccessRequest {}).await?;
+
+    let foreign = disk.mounted().join("other.log");
+    let mut file = std::fs::File::create(&foreign)?;
+    // A flush may release blocks that the file system had reserved.
+    for _ in 0..2 {
+        while file.write_all(&[1; 1024]).is_ok() {}
+        let _ = file.sync_all();
+    }
+    // Its record does not fit into the rest of the audit file's last block.
+    let rules: Vec<_> = (0..100).map(|number| format!("publish:{number:060}")).collect();
+    let rules: Vec<_> = rules.iter().map(String::as_str).collect();
+    let change = requests::change(vec![role("large", &rules, &[])]);
+    refused(admin.call(change.clone()).await, "AUDIT_FULL")?;
+    ensure!(admin.call(v1::ListAccessRequest {}).await? == before, "the change took effect");
+    ensure!(site.secured.cluster.nodes()[0].log().contains("No space left on device"));
+
+    file.set_len(0)?;
+    until("the change to be accepted", WAIT, async || Ok(admin.call(change.clone()).await?))
+        .await?;
+    let changes = records_of(&site, "admin", Kind::Access).await?;
+    let is_it = |it: &Record| it.outcome == Outcome::Ok && has(&it.detail, "set role large");
+    ensure!(changes.iter().any(is_it), "{changes:?}");
+    drop(disk);
+    site.end();
+    Ok(())
+}
+
+/// Case 114. The queries alternate between two topics, so that each query is judged on its own.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: a million denials"]
+async fn a_million_denials_become_two_records_for_each_topic() -> Result<()> {
+    const PATH: &str = <v1::ListOffsetsRequest as requests::Call>::PATH;
+    let site = Site::start(1, &["audit.interval=1h"]).await?;
+    let at = Some(v1::offset_query::At::Latest(v1::Latest {}));
+    let pair = [site.topic("fees").await?, site.topic("fines").await?]
+        .map(|topic_id| v1::OffsetQuery { topic_id, partition: 0, at });
+    let queries = pair.into_iter().cycle().take(2_000).collect();
+    let request = v1::ListOffsetsRequest { queries, timeout_ms: 0 }.encode_to_vec();
+    site.set_rules("noisy", &[], &[]).await?;
+    let token = site.token("noisy").await?;
+    let send = async || {
+        let noisy = site.with_token(1, &token).await?;
+        for _ in 0..50 {
+            noisy.call_raw(PATH, request.clone()).await?;
+        }
+        anyhow::Ok(())
+    };
+    try_join_all((0..10).map(|_| send())).await?;
+    let denials = records_of(&site, "noisy", Kind::Denial).await?;
+    ensure!((denials.len(), total(&denials)) == (4, 1_000_000), "{denials:?}");
     site.end();
     Ok(())
 }

@@ -123,17 +123,23 @@ async fn what_one_node_grants_the_next_allows_at_once(site: &Site) -> Result<()>
 }
 
 /// Case 78.
-#[allow(clippy::print_stdout, reason = "the times are shown with --show-output")]
 async fn a_revoked_token_and_a_disabled_user_lose_their_streams(site: &Site) -> Result<()> {
-    let id = site.topic("fees").await?;
-    site.set_rules("sms", &["subscribe:fees"], &[]).await?;
-    let (leaked, kept) = (site.token("sms").await?, site.token("sms").await?);
-    site.with_certificate("sms").await?;
+    revoke_and_disable(site, "sms").await.map(drop)
+}
+
+/// Creates a user and a topic called `name`, and opens streams on three nodes. Returns how long it
+/// took to end the 90 streams of a token by revoking it, and the other 1,002 by disabling the user.
+pub(super) async fn revoke_and_disable(site: &Site, name: &str) -> Result<(Duration, Duration)> {
+    let id = site.topic(name).await?;
+    site.set_rules(name, &[&format!("subscribe:{name}")], &[]).await?;
+    let (leaked, kept) = (site.token(name).await?, site.token(name).await?);
+    site.with_certificate(name).await?;
+    let certificate = site.secured.certificate(&format!("user-{name}"));
     let (mut of_leaked, mut of_user, mut witnesses) = (Vec::new(), Vec::new(), Vec::new());
     for node in NODES {
         let by_leaked = site.with_token(node, &leaked).await?;
         let by_kept = site.with_token(node, &kept).await?;
-        let by_certificate = site.connect(node, site.secured.certificate("user-sms")).await?;
+        let by_certificate = site.connect(node, certificate.clone()).await?;
         // This call waits until the node knows the newer token.
         by_kept.call(WHO_AM_I).await?;
         of_leaked.extend(open_streams(&by_leaked, &id, 30).await?);
@@ -143,16 +149,14 @@ async fn a_revoked_token_and_a_disabled_user_lose_their_streams(site: &Site) -> 
         of_user.extend(open_streams(&by_certificate, &id, 167).await?);
     }
 
-    let took = time_to_end(of_leaked, site.revoke(&leaked)).await?;
-    println!("the streams of a revoked token ended after {took:?}");
+    let revoked = time_to_end(of_leaked, site.revoke(&leaked)).await?;
     for (witness, by_leaked) in &mut witnesses {
         refused(by_leaked.call(WHO_AM_I).await, EXPIRED)?;
         witness.send(&requests::fetch(&id, 0))?;
         witness.next_raw().await.context("the stream of another token on the same connection")?;
     }
-    let took = time_to_end(of_user, site.change(DisableUser("sms".into()))).await?;
-    println!("the 1,002 streams of a disabled user ended after {took:?}");
-    Ok(())
+    let disabled = time_to_end(of_user, site.change(DisableUser(name.into()))).await?;
+    Ok((revoked, disabled))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -20,9 +20,11 @@ const FILES: [&str; 2] = ["tls.key", "tls.crt"];
 /// A directory with wrong files for node 1, the file at fault, and parts of the message.
 type Mistake = (&'static str, &'static str, &'static [&'static str]);
 
-const MISTAKES: [Mistake; 12] = [
+const MISTAKES: [Mistake; 13] = [
     ("missing", "tls.crt", &["No such file", "check the path"]), // 31
     ("empty", "tls.key", &["is empty", "copy it again"]),        // 32
+    // Root may read every file, so a directory takes the place of the key.
+    ("unreadable", "tls.key", &["Is a directory", "may read the file"]),
     ("truncated", "tls.crt", &["damaged or incomplete", "copy the file again"]),
     ("mixed", "tls.key", &["does not belong to", "issued together"]), // 33
     ("public", "tls.key", &["every user may read", "chmod 600"]),     // 34
@@ -60,7 +62,7 @@ async fn prepare() -> Result<Secured> {
     ] {
         openssl.issue(bundle, names, usages, period).await?;
     }
-    for bundle in ["good", "missing", "empty", "truncated", "mixed", "public"] {
+    for bundle in ["good", "missing", "empty", "unreadable", "truncated", "mixed", "public"] {
         std::fs::create_dir(secured.path(bundle))?;
         for file in FILES {
             std::fs::copy(secured.path("node-1").join(file), secured.path(bundle).join(file))?;
@@ -68,6 +70,8 @@ async fn prepare() -> Result<Secured> {
     }
     std::fs::remove_file(secured.path("missing/tls.crt"))?;
     std::fs::write(secured.path("empty/tls.key"), "")?;
+    std::fs::remove_file(secured.path("unreadable/tls.key"))?;
+    std::fs::create_dir(secured.path("unreadable/tls.key"))?;
     let whole = std::fs::read(secured.path("good/tls.crt"))?;
     std::fs::write(secured.path("truncated/tls.crt"), &whole[..whole.len() / 2])?;
     std::fs::copy(secured.path("second/tls.key"), secured.path("mixed/tls.key"))?;
@@ -97,7 +101,7 @@ async fn a_node_with_a_wrong_file_does_not_start_and_names_the_file_and_the_reme
         let output = refusal(&mut secured, &[ADVERTISED, &certificate, &key]).await?;
         mentions(&output, &[&format!("{}: ", directory.join(file).display())])?;
         mentions(&output, parts)?;
-        let key = std::fs::read_to_string(directory.join("tls.key"))?;
+        let key = std::fs::read_to_string(directory.join("tls.key")).unwrap_or_default();
         let is_shown = key.lines().nth(2).is_some_and(|line| output.contains(line));
         ensure!(!is_shown, "the output contains the key: {output}");
     }

@@ -4,8 +4,8 @@ use std::borrow::Cow;
 
 use quipu_metadata::TopicRecord;
 use quipu_metadata::schemas::{Registry, SchemaRecord};
-use quipu_schema::InvalidValue;
 use quipu_schema::wire::{self, InvalidPrefix, SchemaKey};
+use quipu_schema::{InvalidValue, shorten};
 use quipu_types::announcement::subject_of;
 use quipu_types::record::Record;
 use quipu_types::schema::{SchemaFormat, SchemaGuid, SchemaId};
@@ -131,7 +131,7 @@ impl<'a> Rules<'a> {
         if let (Some(types), Some(event_type)) = (self.types, event_type)
             && !types.split(',').any(|listed| listed == event_type)
         {
-            return Err(Problem::Type(shortened(types, FIELD_BYTES_MAX)));
+            return Err(Problem::Type(shorten(types, FIELD_BYTES_MAX)));
         }
         let version = text(record, "ce_eventversion").and_then(|text| text.parse().ok());
         let of_type = event_type.filter(|_| self.has_type_subjects);
@@ -147,7 +147,7 @@ impl<'a> Rules<'a> {
         for name in listed {
             names.push(name);
         }
-        Err(Problem::Subject(shortened(&names.join(" or "), FIELD_BYTES_MAX)))
+        Err(Problem::Subject(shorten(names.join(" or "), FIELD_BYTES_MAX)))
     }
 }
 
@@ -159,7 +159,7 @@ pub(super) fn report(
     problem: &Problem,
 ) -> InvalidRecord {
     let event_type = text(record, "ce_type").or_else(|| named?.schema.name.as_deref());
-    let event_type = event_type.map(|name| shortened(name, FIELD_BYTES_MAX));
+    let event_type = event_type.map(|name| shorten(name, FIELD_BYTES_MAX));
     let schema = named.map(|named| named.id);
     let message = match (&event_type, schema) {
         (Some(name), Some(id)) => format!("{name} (schema {id}): {problem}"),
@@ -168,14 +168,8 @@ pub(super) fn report(
         (None, None) => problem.to_string(),
     };
     let path = if let Problem::Value(invalid) = problem { Some(&invalid.path) } else { None };
-    let path = path.map(|path| shortened(path, FIELD_BYTES_MAX));
-    InvalidRecord {
-        index,
-        message: shortened(&message, MESSAGE_BYTES_MAX),
-        event_type,
-        schema,
-        path,
-    }
+    let path = path.map(|path| shorten(path, FIELD_BYTES_MAX));
+    InvalidRecord { index, message: shorten(message, MESSAGE_BYTES_MAX), event_type, schema, path }
 }
 
 /// The value of the last header with this key, which is the one that Kafka's deserializers read.
@@ -186,11 +180,4 @@ fn header<'a>(record: &'a Record, key: &str) -> Option<&'a [u8]> {
 
 fn text<'a>(record: &'a Record, key: &str) -> Option<&'a str> {
     std::str::from_utf8(header(record, key)?).ok()
-}
-
-fn shortened(text: &str, bytes_max: usize) -> String {
-    if text.len() <= bytes_max {
-        return text.to_owned();
-    }
-    format!("{}…", &text[..text.floor_char_boundary(bytes_max)])
 }

@@ -116,6 +116,24 @@ pub(super) async fn a_reset_with_a_fence_delivers_records_again(it: &Fixture) ->
     Ok(())
 }
 
+pub(super) async fn the_positions_in_a_topic_are_deleted_unless_a_member_reads_it(
+    it: &Fixture,
+) -> Result<()> {
+    let (admin, group, old) = (it.client.admin(), it.group.as_str(), format!("{}.old", it.topic));
+    it.create(1).await?;
+    admin.create_topic(NewTopic::new(&old)).await?;
+    assert_fails(admin.delete_offsets(group, &old).await, ErrorCode::UnknownGroup);
+    assert_fails(admin.delete_offsets("quipu.dlq", &old).await, ErrorCode::InvalidGroup);
+    admin.reset_offsets(group, [(&it.topic, 0, 0), (&old, 0, 0)], false).await?;
+    let member = it.subscribe().join().await?;
+    assigned(&[&member], 1).await?;
+    assert_fails(admin.delete_offsets(group, &it.topic).await, ErrorCode::GroupNotEmpty);
+    admin.delete_offsets(group, &old).await?;
+    let kept = Vec::from_iter(admin.fetch_offsets(group).await?.into_keys());
+    assert_eq!(kept, [TopicPartition::new(it.topic.as_str(), 0)]);
+    Ok(())
+}
+
 pub(super) async fn an_instance_id_has_one_holder_and_survives_a_restart(
     it: &Fixture,
 ) -> Result<()> {

@@ -181,7 +181,7 @@ fn a_value_with_too_many_parts_is_refused_before_it_is_parsed() {
 }
 
 #[test]
-fn a_refusal_quotes_at_most_64_characters_of_a_string_or_a_name() {
+fn a_refusal_quotes_at_most_64_bytes_of_a_string_or_a_name() {
     let long = "ü".repeat(10_000);
     for (schema, value) in [
         (json!({"type": "null"}), json!(long)),
@@ -190,6 +190,6 @@ fn a_refusal_quotes_at_most_64_characters_of_a_string_or_a_name() {
         (json!({"additionalProperties": {"type": "null"}}), json!({&long: 1})),
     ] {
         let quoted = verdict(&parse(&schema).unwrap(), &value).matches('ü').count();
-        assert!((60..=64).contains(&quoted), "{schema}: {quoted}");
+        assert!((30..=32).contains(&quoted), "{schema}: {quoted}");
     }
 }

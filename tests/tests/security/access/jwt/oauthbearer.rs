@@ -7,14 +7,19 @@ use quipu_kafka_wire::KafkaError;
 use quipu_kafka_wire::api::{
     SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest,
 };
+use quipu_proto::v1::ProduceRequest;
+use quipu_runtime::free_ports;
 use quipu_testkit::KafkaConnection;
 use serde_json::json;
 
+use super::super::connection::{EXPIRED, refused};
 use super::super::kafka::connect;
 use super::super::streams::LIFETIMES;
 use super::super::{requests, role, user};
 use super::{Site, trusted};
 use crate::kafka_port::requests::append;
+use crate::security::issuer::{Behaviour, KEYS_PATH};
+use crate::security::secured::best_of_three;
 
 async fn log_in(kafka: &mut KafkaConnection, jwt: &str) -> Result<SaslAuthenticateResponse> {
     let chosen = kafka.call(1, SaslHandshakeRequest { mechanism: "OAUTHBEARER".into() }).await?;
@@ -85,5 +90,34 @@ pub(super) async fn a_kafka_login_is_renewed_only_by_its_user_and_mechanism(
         ensure!(response.error_code == KafkaError::IllegalSaslState, "{response:?}");
         kafka.is_refused().await?;
     }
+    Ok(())
+}
+
+/// Case 86. The JWT is valid when it arrives, and expires while the node fetches its key.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: it waits for a slow issuer"]
+async fn a_jwt_that_expires_during_its_check_is_rejected_on_both_ports() -> Result<()> {
+    let kafka = format!("listeners.kafka={}", free_ports(1)?[0]);
+    let site = Site::start(1, &["tls.client=accept", "auth.client=require", &kafka]).await?;
+    best_of_three(async |round| {
+        let (issuer, port) = trusted(&site, &format!("slow{round}")).await?;
+        let (mut kafka, fetches) = (connect(&site).await?, issuer.requests(KEYS_PATH));
+        issuer.behave(Behaviour::Slow);
+        issuer.rotate("second");
+        let jwt = issuer.jwt_lasting("ana", Duration::from_secs(1));
+        let caller = port.with_token(&jwt);
+        let (stream, response) = tokio::join!(
+            Box::pin(caller.open::<ProduceRequest>()),
+            Box::pin(log_in(&mut kafka, &jwt))
+        );
+        ensure!(issuer.requests(KEYS_PATH) > fetches, "the node did not fetch the new key");
+        refused(stream, EXPIRED)?;
+        let response = response?;
+        ensure!(response.error_code == KafkaError::SaslAuthenticationFailed, "{response:?}");
+        ensure!(response.error_message.is_some_and(|text| text.contains("has expired")));
+        kafka.is_refused().await
+    })
+    .await?;
+    site.end();
     Ok(())
 }

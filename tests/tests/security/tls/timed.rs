@@ -11,9 +11,10 @@ use quipu_testkit::{NodeProcess, metrics, until};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpSocket, TcpStream};
+use tokio::time::Instant;
 
 use super::{CLIENT, HALF_HELLO};
-use crate::security::secured::{Secured, WAIT};
+use crate::security::secured::{Secured, WAIT, best_of_three, within_a_second};
 
 /// The sizes of the bursts to the client port. Each fits into the listen backlog of 4,096.
 const TO_CLIENT_PORT: [u32; 3] = [2_000, 4_000, 4_000];
@@ -63,8 +64,8 @@ fn peak_kib(node: &NodeProcess) -> Result<u64> {
 
 /// 14
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long: it needs 12,000 open files, and enough CPU time for a handshake within 500 ms"]
-async fn a_client_logs_in_during_ten_thousand_unfinished_handshakes() -> Result<()> {
+#[ignore = "long: it needs 12,000 open files, and checks a response time"]
+async fn a_client_logs_in_within_1_s_during_ten_thousand_unfinished_handshakes() -> Result<()> {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
     let needed = u64::from(TO_CLIENT_PORT.iter().sum::<u32>() + TO_PEER_PORT + 1_000);
@@ -80,12 +81,12 @@ async fn a_client_logs_in_during_ten_thousand_unfinished_handshakes() -> Result<
     for count in earlier {
         held.extend(burst(node, node.client_address(), count).await?);
     }
-    // A time limit would fail on a busy machine. Check instead that the client was served before
-    // the connections that arrived ahead of it. The node closes those after 10 s, so a login that
-    // takes longer gets a new burst. A node that serves in order of arrival never passes.
-    let (client, last) = until("a login ahead of the earlier connections", WAIT, async || {
+    // The node closes unfinished handshakes after 10 s, so each round gets a new burst.
+    let (client, last) = best_of_three(async |_| {
         let held = burst(node, node.client_address(), last).await?;
+        let begun = Instant::now();
         let client = secured.admin_client().await?;
+        within_a_second("a new client had logged in", begun.elapsed())?;
         let ahead = metrics::of(node, "quipu_connections", &[CLIENT, "state=\"new\""]).await?;
         ensure!(ahead > OPENING_MAX, "it was served only when {ahead} connections were left");
         Ok((client, held))
