@@ -134,18 +134,18 @@ impl Bus {
     /// Returns a bus that puts `prefix` before the topic of every type, and before the default group
     /// of a [`crate::Service`]. With `"north."`, a type with the topic `cases` is published to and
     /// read from `north.cases`. Tenants can then use the same types in separate topics, which rules
-    /// such as `subscribe:{tenant}.*` protect.
+    /// such as `subscribe:{tenant}.*` protect. A prefix that ends in a letter or a digit gets a `.`.
     ///
-    /// It replaces an earlier prefix. Names that the application passes, as to
-    /// [`Self::ensure_topic`], [`crate::Service::topics`] or [`crate::Service::group`], are used
-    /// unchanged, and so are the subjects of schemas. An invalid topic name is reported when it is
-    /// used. The new bus registers and announces its types itself, so keep it instead of creating one
-    /// per event.
+    /// It replaces an earlier prefix, and an empty one removes it. Names of topics, dead-letter topics
+    /// and groups that the application passes are used unchanged, and so are the subjects of schemas.
+    /// An invalid topic name is reported when it is used. The new bus registers and announces its
+    /// types itself, so keep it instead of creating one per event.
     #[must_use]
     pub fn topic_prefix(self, prefix: &str) -> Self {
+        let separator = if prefix.ends_with(char::is_alphanumeric) { "." } else { "" };
         Self {
             creates_topics: self.creates_topics,
-            prefix: prefix.into(),
+            prefix: format!("{prefix}{separator}").into(),
             ..Self::new(self.client)
         }
     }

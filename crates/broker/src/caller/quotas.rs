@@ -87,8 +87,7 @@ impl Caller {
         Ok(directory.quotas.iter().map(|(target, quota)| (target.clone(), *quota)).collect())
     }
 
-    /// Lowers the size limit of a fetch or a search to one second of quota, so that events arrive
-    /// evenly.
+    /// Lowers the size limit of a fetch to one second of quota, so that events arrive evenly.
     pub(super) fn fetch_bytes_max(&self, requested: usize) -> usize {
         let rate = self.has_quotas().then(|| self.meter(Limit::Fetch).value()).flatten();
         rate.and_then(|rate| usize::try_from(rate).ok()).map_or(requested, |it| it.min(requested))

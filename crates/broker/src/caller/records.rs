@@ -14,6 +14,10 @@ use crate::list_offsets::{FoundOffset, ListOffsetsError, OffsetQuery};
 use crate::produce::{self, ProduceCommand, ProduceError, ProduceFuture};
 use crate::search::{SearchCommand, SearchError, SearchPage};
 
+/// The number of search pages that one second of quota pays for. `quipu trace` has this many calls in
+/// flight, and their debt must not be so large that it ends the principal's fetch streams.
+const SEARCH_PAGES_PER_SECOND: usize = 8;
+
 /// A command whose allowed batches have been inspected and have capacity in their shards' queues.
 pub struct Admitted {
     allowed: produce::Admitted,
@@ -123,8 +127,8 @@ impl Caller {
         let topic = std::iter::once(command.partition.topic);
         self.check_topics(Action::Subscribe, topic).await.into_iter().try_for_each(|it| it)?;
         let partition = command.partition;
-        let page =
-            self.broker().search(command, self.fetch_bytes_max(usize::MAX), deadline).await?;
+        let bytes_max = self.fetch_bytes_max(usize::MAX).div_ceil(SEARCH_PAGES_PER_SECOND);
+        let page = self.broker().search(command, bytes_max, deadline).await?;
         self.charge_read([page.bytes_read]);
         self.record_found(partition, &page);
         Ok(page)

@@ -164,9 +164,7 @@ impl<'a> Search<'a> {
         while self.is_wanted(&partition.topic) {
             let page = match Box::pin(search.next_page()).await {
                 // The searches of other partitions used the quota until this call timed out.
-                Err(error @ Error::Timeout(_)) if error.code() == Some(ErrorCode::Throttled) => {
-                    continue;
-                }
+                Err(error) if waited_for_fetch_quota(&error) => continue,
                 page => page?,
             };
             let Some(page) = page else { break };
@@ -201,5 +199,50 @@ impl<'a> Search<'a> {
 
     fn add_problem(&self, subject: String, error: impl ToString) {
         self.findings.borrow_mut().add_problem(subject, error);
+    }
+}
+
+/// Whether a call timed out on the quota on fetching. Unlike a quota on connections, that quota
+/// becomes available again by waiting.
+fn waited_for_fetch_quota(error: &Error) -> bool {
+    let Error::Timeout(timeout) = error else { return false };
+    let Some(Error::Server(last)) = &timeout.last else { return false };
+    last.fields.get("quota").is_some_and(|quota| quota == "fetch")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use quipu_client::{ServerError, TimeoutError};
+    use quipu_types::{Effect, Retry};
+
+    use super::*;
+
+    fn timeout_on(quota: &str) -> Error {
+        let last = ServerError {
+            code: Some(ErrorCode::Throttled),
+            code_text: String::new(),
+            name: String::new(),
+            message: String::new(),
+            effect: Effect::None,
+            retry: Retry::After(Duration::from_secs(1)),
+            fields: [("quota".to_owned(), quota.to_owned())].into(),
+            address: String::new(),
+        };
+        Error::Timeout(Arc::new(TimeoutError {
+            action: "search".to_owned(),
+            waited: Duration::from_secs(30),
+            attempts: 3,
+            effect: Effect::None,
+            last: Some(Error::Server(Arc::new(last))),
+        }))
+    }
+
+    #[test]
+    fn a_search_waits_for_the_quota_on_fetching_but_not_for_a_connection() {
+        assert!(waited_for_fetch_quota(&timeout_on("fetch")));
+        assert!(!waited_for_fetch_quota(&timeout_on("connections")));
     }
 }

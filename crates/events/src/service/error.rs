@@ -65,7 +65,7 @@ pub enum StartProblem {
         /// The group's name.
         group: String,
         /// The topic's name.
-        topic: &'static str,
+        topic: String,
     },
     /// The only handler takes [`crate::AnyEvent`], which has no topic.
     #[error("it reads no topic, because AnyEvent has none: name topics with Service::topics")]

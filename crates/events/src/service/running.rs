@@ -41,6 +41,7 @@ impl Running {
         let member =
             Member::new(&service.group, service.routes.iter().filter_map(|it| it.event_type));
         if let Some(topic) = service.bus.members.add(&member) {
+            let topic = service.bus.prefixed(topic).into_owned();
             problems.push(StartProblem::SharedGroup { group: service.group.clone(), topic });
         }
         let (own_status, own_member) = (status.clone(), Arc::downgrade(&member));

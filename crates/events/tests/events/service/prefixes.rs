@@ -7,7 +7,7 @@ use super::*;
 #[tokio::test(start_paused = true)]
 async fn a_prefix_applies_to_events_replies_groups_and_announcements() {
     let plain = Bus::memory("court");
-    let [north, south] = ["north.", "south."].map(|prefix| plain.clone().topic_prefix(prefix));
+    let [north, south] = ["north.", "south"].map(|prefix| plain.clone().topic_prefix(prefix));
     let _running = [&north, &south].map(|bus| Service::new(bus).on(score).start());
     north.publish(filed(1)).await.unwrap();
     let batch = south.batch(1, DEADLINE);
