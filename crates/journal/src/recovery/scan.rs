@@ -75,17 +75,18 @@ pub(crate) fn later_frames(bytes: &[u8], file: JournalFileId, from: u64) -> Vec<
 fn scan(bytes: &[u8], file: JournalFileId, from: u64) -> (Vec<Header>, bool) {
     let mut found = Vec::new();
     let mut is_any_broken = false;
-    let mut at = from;
-    while to_usize(at) + HEADER_BYTES <= bytes.len() {
-        if bytes[to_usize(at)..].starts_with(&MAGIC) {
-            if let Ok(frame) = Frame::read(bytes, file, at) {
+    let mut at = to_usize(from);
+    // Every start scans the unused rest of a file, so the usual step calls no function.
+    while at + HEADER_BYTES <= bytes.len() {
+        if bytes[at] == MAGIC[0] && bytes[at..].starts_with(&MAGIC) {
+            if let Ok(frame) = Frame::read(bytes, file, to_u64(at)) {
                 found.push(frame.header);
-                at = frame.header.end();
+                at = to_usize(frame.header.end());
                 continue;
             }
-            is_any_broken |= has_traces(bytes, file, at);
+            is_any_broken |= has_traces(bytes, file, to_u64(at));
         }
-        at += to_u64(ALIGNMENT);
+        at += ALIGNMENT;
     }
     (found, is_any_broken)
 }
