@@ -11,7 +11,7 @@ use super::kill::{kill_at_once, start_again};
 use super::{Fault, Hit, World};
 
 /// Timeout for a node to detect that the cluster rejects it.
-const REFUSE_WAIT: Duration = Duration::from_secs(15);
+const REFUSE_WAIT: Duration = Duration::from_secs(30);
 /// Name of the empty directory, next to the node's data directory.
 const EMPTY: &str = "empty";
 

@@ -171,7 +171,8 @@ impl Issuer {
         let valid_at = read_certificates(&files.certificate)?[0].not_before;
         let usage = Usage::Clients { hosts: Vec::new(), requires_certificate: false };
         let tls = Arc::new(PortTls::load(files, usage, valid_at)?);
-        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        // The cluster remembers stopped issuers by their address, so a port must not be used twice.
+        let listener = TcpListener::bind(quipu_runtime::free_ports(1)?[0]).await?;
         let url = format!("https://{}", listener.local_addr()?);
 
         let key = Key::generate("first", "ES256");
