@@ -15,7 +15,7 @@ fn main() {
     match found.iter().find(|path| path.exists()) {
         Some(path) => println!("cargo::rerun-if-changed={}", path.display()),
         None => println!(
-            "cargo::error=there is no RocksDB in {dir:?}: run `cargo xtask setup` once (3 minutes), \
+            "cargo::error=there is no RocksDB in {dir:?}: run `cargo xtask setup` once (3 to 5 minutes), \
              or set ROCKSDB_COMPILE=1 to compile it in this build (half an hour)"
         ),
     }

@@ -2,13 +2,14 @@
 
 use anyhow::{Context, Result, ensure};
 
-use crate::{packages, progress, run};
+use crate::{packages, progress, rocksdb, run};
 
-/// The binaries that the demonstration needs, without optimisation, failpoints or the export of
-/// spans. That is enough to show that nothing is lost. `cargo xtask bench` measures speed.
+/// The binaries that the demonstration needs, without optimisation and without the optional
+/// features of `quipu`. That is enough to show that nothing is lost. `cargo xtask bench` measures speed.
 const BUILD: &[&str] = &[
     "--profile",
     "demo",
+    "--no-default-features",
     "-p",
     "quipu-cli",
     "-p",
@@ -21,9 +22,9 @@ const BUILD: &[&str] = &[
 
 /// Builds the binaries and runs the demonstration program.
 pub(crate) fn demo(rest: &[String]) -> Result<()> {
-    packages::install()?;
+    packages::install_for_demo()?;
     run::say("building the demonstration (takes minutes the first time)");
-    progress::build(BUILD)?;
+    progress::build(BUILD, &rocksdb::DEMO)?;
     let bin = run::target_dir().join("demo");
     let status = run::command(
         bin.join("quipu-demo").to_str().context("the target path is not valid UTF-8")?,

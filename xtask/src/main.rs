@@ -13,6 +13,7 @@ mod failures;
 mod gate;
 mod kafka;
 mod links;
+mod lints;
 mod packages;
 mod planted;
 mod progress;
@@ -38,9 +39,10 @@ Usage: cargo xtask <verb>
   demo    build, start three nodes, publish, kill the leader, verify, clean up
   test    run the quick tests, which every change must pass. --all: the long tests too;
           --changed: only tests that your change can affect; other arguments go to `cargo test`
-  check   check formatting, lints and project rules; changes nothing
+  check   check formatting, lints and project rules; changes nothing. --quick: without the lints
+          of test code, as the gate does
   gate    run .ci/run on a fresh clone of the last commit, unless that commit already passed
-  ci      run check, then test, as .ci/run does
+  ci      run check --quick, then test, as .ci/run does
   setup   install the build dependencies and compile RocksDB, so that plain cargo works
   fix     format the code and apply the fixes that the lints suggest
   docs    write the generated reference pages and build the book
@@ -80,8 +82,9 @@ fn dispatch(verb: &str, rest: &[String]) -> Result<bool> {
         "release" => release::release(rest)?,
         "deploy" => deploy::deploy(rest)?,
         "test" => test(rest)?,
-        "check" => check()?,
-        "ci" => check().and_then(|()| test(&[]))?,
+        "check" if rest == ["--quick"] => check(lints::Targets::WithoutTests)?,
+        "check" => check(lints::Targets::All)?,
+        "ci" => check(lints::Targets::WithoutTests).and_then(|()| test(&[]))?,
         "gate" => gate::gate()?,
         "setup" => packages::install()?,
         "fix" => fix()?,
@@ -108,12 +111,11 @@ fn test(words: &[String]) -> Result<()> {
     }
 }
 
-fn check() -> Result<()> {
+fn check(targets: lints::Targets) -> Result<()> {
     packages::install()?;
     run::cargo(&["fmt", "--all", "--check"])?;
     tidy::tidy()?;
-    let lints: &[&str] = &["--", "-D", "warnings"];
-    run::cargo(&[&["clippy", "--workspace", "--all-targets"], DEBUG_FEATURES, lints].concat())
+    lints::check(targets)
 }
 
 fn fix() -> Result<()> {

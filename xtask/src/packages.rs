@@ -53,10 +53,22 @@ pub(crate) fn install_packing() -> Result<()> {
 
 /// Installs any missing build dependencies. Does nothing on a machine that is already set up.
 pub(crate) fn install() -> Result<()> {
-    if std::env::var_os("LIBCLANG_PATH").is_none() {
-        install_all(PACKAGES)?;
-    }
+    install_compilers(&[])?;
     rocksdb::set_up()
+}
+
+/// Installs any missing build dependencies of the demonstration.
+pub(crate) fn install_for_demo() -> Result<()> {
+    install_compilers(&[("clang", &["/usr/bin/clang++"])])?;
+    rocksdb::DEMO.compile()
+}
+
+/// Installs [`PACKAGES`] and `more`, unless the user has named their own LLVM.
+fn install_compilers(more: &[(&str, &[&str])]) -> Result<()> {
+    if std::env::var_os("LIBCLANG_PATH").is_some() {
+        return Ok(());
+    }
+    install_all(&[PACKAGES, more].concat())
 }
 
 /// Installs any missing tools for the chaos suite. Without them, the suite skips some faults and

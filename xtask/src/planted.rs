@@ -143,8 +143,8 @@ fn test(plant: &Plant, target: &str, part: &str) -> Result<ExitStatus> {
     let words =
         [&["test", "--workspace"], DEBUG_FEATURES, target, &["--", part, "--include-ignored"]]
             .concat();
-    let mut command = run::command("cargo");
-    command.args(words).envs(planted_in(plant)).stdout(Stdio::null()).stderr(Stdio::null());
+    let mut command = run::cargo_command(&words);
+    command.envs(planted_in(plant)).stdout(Stdio::null()).stderr(Stdio::null());
     command.status().context("start cargo")
 }
 

@@ -6,6 +6,7 @@ use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
 
+use crate::rocksdb::Library;
 use crate::run;
 
 /// The status words that cargo prints during a normal build.
@@ -20,20 +21,20 @@ const ROUTINE: &[&str] = &[
     "Fresh",
 ];
 
-/// Runs a build and prints its progress, as well as all non-routine output such as warnings and
+/// Runs a build with this RocksDB and prints its progress, as well as all non-routine output such as warnings and
 /// errors.
 ///
 /// # Errors
 ///
 /// When the build fails.
-pub(crate) fn build(words: &[&str]) -> Result<()> {
+pub(crate) fn build(words: &[&str], library: &Library) -> Result<()> {
     let words = [&["build"], words].concat();
-    run::building(&words, || run_cargo(&words))
+    run::building(&words, || run_cargo(&words, library))
 }
 
-fn run_cargo(words: &[&str]) -> Result<()> {
-    let mut command = run::command("cargo");
-    command.args(words).stderr(Stdio::piped());
+fn run_cargo(words: &[&str], library: &Library) -> Result<()> {
+    let mut command = run::cargo_command(words);
+    command.envs(library.environment()).stderr(Stdio::piped());
     command.env("CARGO_TERM_PROGRESS_WHEN", "always").env("CARGO_TERM_PROGRESS_WIDTH", "100");
     let mut cargo = command.spawn().context("start cargo")?;
     show(BufReader::new(cargo.stderr.take().context("open the standard error of cargo")?))?;

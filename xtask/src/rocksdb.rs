@@ -1,4 +1,4 @@
-//! Compiles RocksDB as a unity build, which combines its 343 source files into a few large files.
+//! Compiles RocksDB as a unity build, which combines its 300 source files into a few large files.
 //!
 //! Nearly all of the compile time goes into parsing the same headers for each file. Parsing them
 //! only four times builds the library in a fifth of the time. `librocksdb-sys` links this library
@@ -10,7 +10,6 @@ use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Mutex;
 use std::thread;
 
 use anyhow::{Context, Result, ensure};
@@ -38,73 +37,122 @@ const DEFINES: &[&str] = &[
     "ROCKSDB_RANGESYNC_PRESENT",
 ];
 
-const FLAGS: &[&str] =
-    &["-std=c++20", "-O1", "-fPIC", "-ffunction-sections", "-fdata-sections", "-w"];
+/// Optional features of RocksDB that Quipu does not use, as prefixes of their source files. The C
+/// API refers to them, but the linker discards the functions that nothing calls. If `quipu-kv`
+/// starts to use one of them, linking fails with an undefined symbol.
+const UNUSED: &[&str] = &[
+    "test_util/",
+    "tools/",
+    "utilities/agg_merge/",
+    "utilities/backup/",
+    "utilities/blob_db/",
+    "utilities/cache_dump_load",
+    "utilities/cassandra/",
+    "utilities/checkpoint/",
+    "utilities/env_mirror",
+    "utilities/fault_injection_",
+    "utilities/option_change_migration/",
+    "utilities/persistent_cache/",
+    "utilities/secondary_index/",
+    "utilities/simulator_cache/",
+    "utilities/sorted_run_builder/",
+    "utilities/transactions/lock/",
+    "utilities/transactions/optimistic_",
+    "utilities/transactions/pessimistic_",
+    "utilities/transactions/transaction_",
+    "utilities/transactions/write_",
+    // `../build_version.cc` replaces it, and does not need git.
+    "util/build_version.cc",
+];
+
+const FLAGS: &[&str] = &["-std=c++20", "-fPIC", "-ffunction-sections", "-fdata-sections", "-w"];
 
 /// Written by [`set_up`], included by `.cargo/config.toml`.
 const SETTINGS: &str = ".cargo/rocksdb.toml";
 /// The placeholder value in `.cargo/no-rocksdb.toml`, which applies until setup has run.
 const NOT_SET_UP: &str = "run cargo xtask setup";
 
+/// One way to compile the library.
+pub(crate) struct Library {
+    /// The start of its directory's name.
+    name: &'static str,
+    compiler: &'static str,
+    optimisation: &'static str,
+}
+
+/// The library of all debug and release builds.
+pub(crate) const OPTIMISED: Library =
+    Library { name: "rocksdb", compiler: "g++", optimisation: "-O1" };
+
+/// The library of the demonstration, which compiles in half the time. g++ gains little from `-O0`.
+pub(crate) const DEMO: Library =
+    Library { name: "demo-rocksdb", compiler: "clang++", optimisation: "-O0" };
+
+impl Library {
+    /// The environment variables that point cargo to this library. They must have the same values
+    /// as when plain cargo runs, because a different value would recompile the bindings.
+    pub(crate) fn environment(&self) -> Vec<(&'static str, PathBuf)> {
+        if is_chosen() {
+            return Vec::new();
+        }
+        vec![("ROCKSDB_LIB_DIR", self.dir()), ("ROCKSDB_STATIC", "1".into())]
+    }
+
+    /// Compiles the library if it is needed and missing, which takes minutes once per version.
+    ///
+    /// # Errors
+    ///
+    /// When the compiler or the archiver fails.
+    pub(crate) fn compile(&self) -> Result<()> {
+        let dir = self.dir();
+        if !is_needed() || dir.join("librocksdb.a").exists() {
+            return Ok(());
+        }
+        let sources = Sources::find()?;
+        run::say(&format!(
+            "compiling RocksDB into {} (takes minutes, only the first time)",
+            dir.display()
+        ));
+        fs::create_dir_all(&dir)?;
+        let threads = thread::available_parallelism().map_or(1, usize::from);
+        let parts = sources.write_parts(&dir)?;
+        let objects = run::in_parallel(&parts, threads, |part| sources.compile(self, part));
+        archive(&dir, &objects.into_iter().collect::<Result<Vec<_>>>()?)
+    }
+
+    /// The directory of the library for the version in Cargo.lock. The path does not depend on the
+    /// compiler's working directory.
+    fn dir(&self) -> PathBuf {
+        run::root().join(run::target_dir()).join(format!("{}-{}", self.name, version()))
+    }
+}
+
 /// Whether the user has chosen the source of RocksDB. Cargo also passes its own settings to this
 /// program, so only a different value counts as a choice.
 fn is_chosen() -> bool {
     let named = std::env::var_os("ROCKSDB_LIB_DIR");
     std::env::var_os("ROCKSDB_COMPILE").is_some()
-        || named.is_some_and(|named| named != NOT_SET_UP && Path::new(&named) != dir())
+        || named.is_some_and(|named| named != NOT_SET_UP && Path::new(&named) != OPTIMISED.dir())
 }
 
-/// The environment variables that point cargo to the library compiled here. They must have the same
-/// values as when plain cargo runs, because a different value would recompile the bindings.
-pub(crate) fn environment() -> Vec<(&'static str, PathBuf)> {
-    if is_chosen() {
-        return Vec::new();
-    }
-    vec![("ROCKSDB_LIB_DIR", dir()), ("ROCKSDB_STATIC", "1".into())]
+/// Whether builds link a library that is compiled here.
+fn is_needed() -> bool {
+    cfg!(target_os = "linux") && !is_chosen()
 }
 
-/// Compiles the library if it is missing, which takes minutes once per version, and configures
-/// plain cargo in this checkout to use it.
+/// Compiles the optimised library, and configures plain cargo in this checkout to use it.
 ///
 /// # Errors
 ///
-/// When the compiler or the archiver fails.
+/// As [`Library::compile`].
 pub(crate) fn set_up() -> Result<()> {
-    if is_chosen() || !cfg!(target_os = "linux") {
-        return Ok(());
-    }
-    if !dir().join("librocksdb.a").exists() {
-        compile()?;
-    }
+    OPTIMISED.compile()?;
     let settings = run::root().join(SETTINGS);
-    let text = format!("[env]\nROCKSDB_LIB_DIR = {:?}\n", dir());
-    if fs::read_to_string(&settings).ok().as_ref() != Some(&text) {
+    let text = format!("[env]\nROCKSDB_LIB_DIR = {:?}\n", OPTIMISED.dir());
+    if is_needed() && fs::read_to_string(&settings).ok().as_ref() != Some(&text) {
         fs::write(&settings, text).with_context(|| format!("write {}", settings.display()))?;
     }
     Ok(())
-}
-
-fn compile() -> Result<()> {
-    let sources = Sources::find()?;
-    let dir = dir();
-    run::say(&format!(
-        "compiling RocksDB into {} (takes minutes, only the first time)",
-        dir.display()
-    ));
-    fs::create_dir_all(&dir)?;
-    let parts = Mutex::new(sources.write_parts(&dir)?.into_iter());
-    let next = || parts.lock().expect("the lock is not poisoned").next();
-    let workers = thread::available_parallelism().map_or(1, usize::from).min(PARTS);
-    let objects = thread::scope(|scope| {
-        let work = || -> Result<Vec<PathBuf>> {
-            std::iter::from_fn(next).map(|part| sources.compile(&part)).collect()
-        };
-        let started: Vec<_> = (0..workers).map(|_| scope.spawn(work)).collect();
-        let ended =
-            started.into_iter().map(|it| it.join().expect("the compiling thread does not panic"));
-        ended.collect::<Result<Vec<_>>>()
-    })?;
-    archive(&dir, &objects.concat())
 }
 
 /// Writes the library atomically, so that an interrupted build leaves no partial library.
@@ -114,12 +162,6 @@ fn archive(dir: &Path, objects: &[PathBuf]) -> Result<()> {
     succeed(Command::new("ar").arg("crs").arg(&unfinished).args(objects))?;
     fs::rename(unfinished, dir.join("librocksdb.a"))?;
     objects.iter().try_for_each(fs::remove_file).context("remove objects")
-}
-
-/// The directory of the library for the version in Cargo.lock. The path does not depend on the
-/// compiler's working directory.
-fn dir() -> PathBuf {
-    run::root().join(run::target_dir()).join(format!("rocksdb-{}", version()))
 }
 
 fn version() -> String {
@@ -148,30 +190,33 @@ impl Sources {
         Ok(Self { rocksdb: dir_of("librocksdb-sys")?, lz4: dir_of("lz4-sys")? })
     }
 
-    /// Writes the parts: files that include RocksDB's source files in their original order.
+    /// Writes the parts: files that include RocksDB's source files in their original order. They
+    /// include about the same number of bytes each, so that no processor is idle at the end.
     fn write_parts(&self, dir: &Path) -> Result<Vec<PathBuf>> {
         let list = fs::read_to_string(self.rocksdb.join("rocksdb_lib_sources.txt"))?;
-        // `util/build_version.cc` is replaced by a file that does not need git.
-        let named = |name: &&str| !name.is_empty() && *name != "util/build_version.cc";
-        let mut files: Vec<&str> = list.lines().map(str::trim).filter(named).collect();
-        files.push("../build_version.cc");
-        let chunks = files.chunks(files.len().div_ceil(PARTS)).enumerate();
-        let write = |(number, chunk): (usize, &[&str])| {
-            let mut text = String::new();
-            for file in chunk {
-                writeln!(text, "#include \"{file}\"")?;
-            }
+        let is_used = |name: &&str| !UNUSED.iter().any(|prefix| name.starts_with(prefix));
+        let names = list.split_whitespace().filter(is_used).chain(["../build_version.cc"]);
+        let sized = |name| Ok((name, fs::metadata(self.rocksdb.join("rocksdb").join(name))?.len()));
+        let files: Vec<(&str, u64)> = names.map(sized).collect::<Result<_>>()?;
+        let part_bytes = files.iter().map(|(_, bytes)| bytes).sum::<u64>() / PARTS as u64 + 1;
+        let mut parts = [const { String::new() }; PARTS];
+        let mut offset = 0;
+        for (name, bytes) in files {
+            writeln!(parts[usize::try_from(offset / part_bytes)?], "#include \"{name}\"")?;
+            offset += bytes;
+        }
+        let write = |(number, text)| {
             let path = dir.join(format!("part-{number}.cc"));
             fs::write(&path, text)?;
             Ok(path)
         };
-        chunks.map(write).collect()
+        parts.iter().enumerate().map(write).collect()
     }
 
-    fn compile(&self, part: &Path) -> Result<PathBuf> {
+    fn compile(&self, library: &Library, part: &Path) -> Result<PathBuf> {
         let object = part.with_extension("o");
-        let mut compiler = Command::new("g++");
-        compiler.current_dir(self.rocksdb.join("rocksdb")).args(FLAGS);
+        let mut compiler = Command::new(library.compiler);
+        compiler.current_dir(self.rocksdb.join("rocksdb")).args(FLAGS).arg(library.optimisation);
         compiler.args(["-include", "cstdint", "-I", "include", "-I", ".", "-I", "..", "-I"]);
         compiler.arg(self.lz4.join("liblz4/lib")).args(DEFINES.iter().map(|it| format!("-D{it}")));
         succeed(compiler.arg("-c").arg(part).arg("-o").arg(&object))?;

@@ -2,6 +2,9 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
 
 use anyhow::{Context, Result, bail, ensure};
 
@@ -43,9 +46,8 @@ pub(crate) fn cargo(words: &[&str]) -> Result<()> {
 pub(crate) fn cargo_with(words: &[&str], environment: &[(&str, &str)]) -> Result<()> {
     say(&format!("cargo {}", words.join(" ")));
     building(words, || {
-        let mut command = command("cargo");
-        command.args(words).envs(environment.iter().copied());
-        let status = command.status().context("start cargo")?;
+        let mut command = cargo_command(words);
+        let status = command.envs(environment.iter().copied()).status().context("start cargo")?;
         ensure!(status.success(), "cargo {} failed: {status}", words.join(" "));
         Ok(())
     })
@@ -67,9 +69,8 @@ pub(crate) fn building<T>(words: &[&str], run: impl FnOnce() -> Result<T>) -> Re
 /// Runs cargo and returns its standard output.
 pub(crate) fn cargo_output(words: &[&str]) -> Result<Vec<u8>> {
     building(words, || {
-        let mut command = command("cargo");
         let output =
-            command.args(words).stderr(Stdio::inherit()).output().context("start cargo")?;
+            cargo_command(words).stderr(Stdio::inherit()).output().context("start cargo")?;
         ensure!(output.status.success(), "cargo {} failed: {}", words.join(" "), output.status);
         Ok(output.stdout)
     })
@@ -103,11 +104,45 @@ pub(crate) fn python_suite(program: &str, words: &[String]) -> Result<()> {
     }
 }
 
+/// Cargo with these arguments.
+pub(crate) fn cargo_command(words: &[&str]) -> Command {
+    let mut command = command("cargo");
+    command.args(words);
+    if !words.contains(&"--release") {
+        // jemalloc's makefile ignores the profile, and would use `-O3 -g3`.
+        command.env("EXTRA_CFLAGS", "-O1 -g0");
+    }
+    command
+}
+
 /// A command in the checkout, with the shared target directory.
 pub(crate) fn command(program: &str) -> Command {
     let mut command = Command::new(program);
-    command.current_dir(root()).env("CARGO_TARGET_DIR", target_dir()).envs(rocksdb::environment());
+    command.current_dir(root()).env("CARGO_TARGET_DIR", target_dir());
+    command.envs(rocksdb::OPTIMISED.environment());
     command
+}
+
+/// Applies `work` to the items on this number of threads. A thread that is free takes the next item.
+/// The results are in the order of the items.
+pub(crate) fn in_parallel<T: Sync, R: Send + Sync>(
+    items: &[T],
+    threads: usize,
+    work: impl Fn(&T) -> R + Sync,
+) -> Vec<R> {
+    let next = AtomicUsize::new(0);
+    let slots: Vec<(&T, OnceLock<R>)> = items.iter().map(|item| (item, OnceLock::new())).collect();
+    let drain = || {
+        while let Some((item, result)) = slots.get(next.fetch_add(1, Ordering::Relaxed)) {
+            result.get_or_init(|| work(item));
+        }
+    };
+    thread::scope(|scope| {
+        for _ in 0..threads {
+            scope.spawn(drain);
+        }
+    });
+    slots.into_iter().map(|(_, result)| result.into_inner().expect("every item has run")).collect()
 }
 
 /// Prints a progress line for the user.

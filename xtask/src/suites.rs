@@ -1,7 +1,7 @@
 //! Builds and runs the tests: the quick set, or all of them.
 //!
-//! Two suites run concurrently: one that starts real processes and mostly waits for them, and one
-//! that is CPU-bound. A test that belongs only to the long set is marked `#[ignore = "long: …"]`.
+//! Two suites run concurrently, or three with the long tests. A test that belongs only to the long
+//! set is marked `#[ignore = "long: …"]`.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader};
@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use crate::run::{self, DEBUG_FEATURES};
 use crate::times::{self, Figures, SuiteFigures, TestFigures};
-use crate::{deploy, failures, gate, kafka};
+use crate::{deploy, failures, gate, kafka, lints};
 
 /// Builds the tests together with the binaries that the process-based tests start. A single build
 /// gives them the same dependencies and features, so nothing is compiled twice.
@@ -30,8 +30,8 @@ const LONG: &[&str] =
 /// Builds the programs that the tests of the Rust examples start. The quick set only lints them.
 const EXAMPLES: &[&str] = &["build", "--workspace", "--examples"];
 
-/// Packages whose tests start real processes.
-const WITH_PROCESSES: &[&str] = &["tests", "jepsen", "examples/rust"];
+/// The chaos runs. The long ones take over half an hour, most of it waiting.
+const CHAOS: &str = "jepsen: runs";
 
 /// The suite that mostly waits for real processes, and the least number of its tests that run
 /// concurrently.
@@ -41,7 +41,7 @@ const PROCESSES_THREADS_MIN: usize = 3;
 /// The long tests that depend on response times, each with its suite. They fail if other suites take
 /// their CPU time, so they run after them.
 const ALONE: [(&str, &str); 2] =
-    [("jepsen: runs", "families::clients_that_do_not_read"), (PROCESSES, "timed::")];
+    [(CHAOS, "families::clients_that_do_not_read"), (PROCESSES, "timed::")];
 
 /// Which tests to run.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -101,6 +101,36 @@ struct Suite {
     filter: Vec<&'static str>,
 }
 
+type Check = Box<dyn Fn() -> Result<()> + Sync>;
+
+/// One row in the table of durations.
+enum Job {
+    Suite(Suite),
+    /// A check that is not a test binary, with its name.
+    Other(&'static str, Check),
+}
+
+impl Job {
+    /// Jobs start in this order. The longest start first, and they mostly wait, so the CPU-bound
+    /// suites run beside them.
+    fn rank(&self, is_all: bool) -> u8 {
+        match self {
+            Self::Suite(suite) if suite.name == PROCESSES => 0,
+            Self::Suite(suite) if suite.name == CHAOS && is_all => 0,
+            Self::Suite(suite) if suite.package.starts_with("crates/") => 1,
+            Self::Other(..) => 2,
+            Self::Suite(_) => 3,
+        }
+    }
+
+    fn run(&self) -> SuiteFigures {
+        match self {
+            Self::Suite(suite) => suite.run(),
+            Self::Other(name, check) => timed(name, check),
+        }
+    }
+}
+
 /// Builds and runs the chosen tests, then reports the failures and the timings.
 ///
 /// # Errors
@@ -125,47 +155,42 @@ pub(crate) fn run_all(choice: &Choice) -> Result<()> {
     }
     suites.retain(|suite| choice.has(&suite.package));
     let alone = if is_all { split_off_alone(&mut suites) } else { Vec::new() };
-    let (waiting, computing): (Vec<_>, Vec<_>) =
-        suites.into_iter().partition(|suite| WITH_PROCESSES.contains(&suite.package.as_str()));
-    // The long chaos runs take over half an hour, most of it waiting, so they run in a separate
-    // thread.
-    let (chaos, waiting): (Vec<_>, Vec<_>) =
-        waiting.into_iter().partition(|suite| is_all && suite.package == "jepsen");
     figures.built();
-    let mut ran =
-        thread::scope(|scope| {
-            let lanes = [&waiting, &chaos].map(|suites| scope.spawn(|| run_each(suites)));
-            let mut ran = run_each(&computing);
-            if !has_passed && choice.has("crates/client") {
-                ran.push(timed("examples in documentation", || {
-                    run::cargo(&[&["test", "--workspace", "--doc"], DEBUG_FEATURES].concat())
-                }));
-            }
-            if is_all {
-                ran.push(timed("documentation of private items", || {
-                    run::cargo_with(
-                        &["doc", "--workspace", "--no-deps", "--document-private-items"],
-                        &[("RUSTDOCFLAGS", "-D warnings -A rustdoc::private-intra-doc-links")],
-                    )
-                }));
-            }
-            if choice.has("tests") {
-                ran.push(timed("Kafka clients", || kafka::check(is_all)));
-            }
-            if choice.has("deploy") {
-                ran.push(timed("deploy", || deploy::check(is_all)));
-            }
-            ran.extend(lanes.into_iter().flat_map(|lane| {
-                lane.join().expect("the thread that runs the suites does not panic")
-            }));
-            ran
-        });
-    ran.extend(run_each(&alone));
+    let mut jobs: Vec<Job> = suites.into_iter().map(Job::Suite).collect();
+    jobs.extend(other_checks(choice, has_passed));
+    jobs.sort_by_key(|job| job.rank(is_all));
+    let mut ran = run::in_parallel(&jobs, if is_all { 3 } else { 2 }, Job::run);
+    ran.extend(alone.iter().map(Suite::run));
     let failed: Vec<String> =
         ran.iter().filter(|suite| !suite.passed).map(|suite| suite.name.clone()).collect();
     figures.suites = ran;
     figures.report(choice, has_passed)?;
     if failed.is_empty() { Ok(()) } else { bail!("failed: {}", failed.join(", ")) }
+}
+
+/// The chosen checks that are not test binaries.
+fn other_checks(choice: &Choice, has_passed: bool) -> Vec<Job> {
+    let is_all = choice.is_all();
+    let doctests = || run::cargo(&[&["test", "--workspace", "--doc"], DEBUG_FEATURES].concat());
+    let private_docs = || {
+        run::cargo_with(
+            &["doc", "--workspace", "--no-deps", "--document-private-items"],
+            &[("RUSTDOCFLAGS", "-D warnings -A rustdoc::private-intra-doc-links")],
+        )
+    };
+    let checks: [(bool, &str, Check); 5] = [
+        (choice.has("tests"), "Kafka clients", Box::new(move || kafka::check(is_all))),
+        (choice.has("deploy"), "deploy", Box::new(move || deploy::check(is_all))),
+        (
+            !has_passed && choice.has("crates/client"),
+            "examples in documentation",
+            Box::new(doctests),
+        ),
+        (is_all, "lints of tests", Box::new(|| lints::check(lints::Targets::All))),
+        (is_all, "documentation of private items", Box::new(private_docs)),
+    ];
+    let chosen = checks.into_iter().filter(|(is_chosen, ..)| *is_chosen);
+    chosen.map(|(_, name, check)| Job::Other(name, check)).collect()
 }
 
 /// Removes the tests that must run alone from their suites, and returns each as a suite.
@@ -176,10 +201,6 @@ fn split_off_alone(suites: &mut [Suite]) -> Vec<Suite> {
         Some(Suite { name: format!("{name}, alone"), filter: vec![test], ..suite.clone() })
     };
     ALONE.into_iter().filter_map(split_off).collect()
-}
-
-fn run_each(suites: &[Suite]) -> Vec<SuiteFigures> {
-    suites.iter().map(Suite::run).collect()
 }
 
 /// Runs and times a check that is not a test binary.
@@ -298,7 +319,7 @@ mod tests {
             tests: Tests::Quick,
             filter: Vec::new(),
         };
-        let ran = run_each(&["false", "true", "no-such-program"].map(suite));
+        let ran = run::in_parallel(&["false", "true", "no-such-program"].map(suite), 2, Suite::run);
         let passed: Vec<bool> = ran.iter().map(|suite| suite.passed).collect();
         assert_eq!(passed, [false, true, false]);
     }

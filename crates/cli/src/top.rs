@@ -4,20 +4,18 @@
 //! computed from two samples and contains everything that is displayed.
 
 mod sample;
+#[cfg(feature = "full-screen")]
 mod screen;
 mod view;
 
-use std::io::IsTerminal;
 use std::time::Duration;
 
 use anyhow::ensure;
-use quipu_client::Client;
 
 use crate::args::{Format, Global, TopArgs};
 use crate::exit::Failure;
 use crate::{connect, output, start_point};
 use sample::Sample;
-use screen::Screen;
 use view::View;
 
 /// The shortest refresh interval. Faster output is unreadable, and every sample queries every node.
@@ -28,9 +26,9 @@ pub(crate) fn run(global: &Global, args: &TopArgs) -> anyhow::Result<()> {
     let every = every(&args.every)?;
     connect::block_on(async {
         let client = connect::client(global).await?;
-        let is_live = std::io::stdout().is_terminal() && global.output == Format::Table;
-        if is_live && !args.once {
-            return watch(&client, every).await;
+        #[cfg(feature = "full-screen")]
+        if screen::is_available() && global.output == Format::Table && !args.once {
+            return screen::watch(&client, every).await;
         }
         let mut before = Sample::take(&client).await?;
         loop {
@@ -95,34 +93,4 @@ fn print(format: Format, view: &View) -> anyhow::Result<()> {
         output::line(&format!("! {problem}"))?;
     }
     output::line("")
-}
-
-async fn watch(client: &Client, every: Duration) -> anyhow::Result<()> {
-    let mut screen = Screen::open()?;
-    let mut before = None;
-    screen.draw(&Err("looking".to_owned()))?;
-    loop {
-        let looked = tokio::select! {
-            looked = Sample::take(client) => looked,
-            () = screen.quit() => return Ok(()),
-        };
-        let shown = match looked {
-            Ok(now) => {
-                let view = View::between(before.as_ref().unwrap_or(&now), &now);
-                before = Some(now);
-                Ok(view)
-            }
-            Err(error) => Err(format!("{error:#}")),
-        };
-        screen.draw(&shown)?;
-        let next = tokio::time::sleep(every);
-        tokio::pin!(next);
-        loop {
-            tokio::select! {
-                () = &mut next => break,
-                () = screen.resized() => screen.draw(&shown)?,
-                () = screen.quit() => return Ok(()),
-            }
-        }
-    }
 }

@@ -1,10 +1,12 @@
 //! The terminal: draws a view and reads key presses.
 
+use std::io::IsTerminal;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::Context;
+use quipu_client::Client;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 use ratatui::layout::{Constraint, Layout};
 use ratatui::style::{Color, Modifier, Style};
@@ -13,6 +15,7 @@ use ratatui::widgets::{Paragraph, Row, Table as Grid};
 use ratatui::{DefaultTerminal, Frame};
 use tokio::sync::Notify;
 
+use super::sample::Sample;
 use super::view::{Table, View};
 
 /// Poll timeout of the input thread, which is how long it may take to notice a shutdown.
@@ -22,8 +25,44 @@ const GAP: u16 = 2;
 /// The last line.
 const HELP: &str = "q quits";
 
+/// Whether standard output is a terminal.
+pub(super) fn is_available() -> bool {
+    std::io::stdout().is_terminal()
+}
+
+/// Redraws the view at every interval, until the user quits.
+pub(super) async fn watch(client: &Client, every: Duration) -> anyhow::Result<()> {
+    let mut screen = Screen::open()?;
+    let mut before = None;
+    screen.draw(&Err("looking".to_owned()))?;
+    loop {
+        let looked = tokio::select! {
+            looked = Sample::take(client) => looked,
+            () = screen.quit() => return Ok(()),
+        };
+        let shown = match looked {
+            Ok(now) => {
+                let view = View::between(before.as_ref().unwrap_or(&now), &now);
+                before = Some(now);
+                Ok(view)
+            }
+            Err(error) => Err(format!("{error:#}")),
+        };
+        screen.draw(&shown)?;
+        let next = tokio::time::sleep(every);
+        tokio::pin!(next);
+        loop {
+            tokio::select! {
+                () = &mut next => break,
+                () = screen.resized() => screen.draw(&shown)?,
+                () = screen.quit() => return Ok(()),
+            }
+        }
+    }
+}
+
 /// The terminal, which is restored to its previous state when this is dropped.
-pub(super) struct Screen {
+struct Screen {
     terminal: DefaultTerminal,
     input: Arc<InputEvents>,
 }
@@ -41,7 +80,7 @@ impl Screen {
     ///
     /// # Errors
     /// If standard output is not a terminal that can be drawn on.
-    pub(super) fn open() -> anyhow::Result<Self> {
+    fn open() -> anyhow::Result<Self> {
         let terminal = ratatui::try_init().context("initialize the terminal")?;
         let input = Arc::new(InputEvents::default());
         let listening = Arc::clone(&input);
@@ -50,12 +89,12 @@ impl Screen {
     }
 
     /// Resolves once the user quits.
-    pub(super) async fn quit(&self) {
+    async fn quit(&self) {
         self.input.quit.notified().await;
     }
 
     /// Resolves once the window is resized.
-    pub(super) async fn resized(&self) {
+    async fn resized(&self) {
         self.input.resized.notified().await;
     }
 
@@ -63,7 +102,7 @@ impl Screen {
     ///
     /// # Errors
     /// If the terminal is no longer available.
-    pub(super) fn draw(&mut self, shown: &Result<View, String>) -> anyhow::Result<()> {
+    fn draw(&mut self, shown: &Result<View, String>) -> anyhow::Result<()> {
         self.terminal.draw(|frame| draw(frame, shown)).context("draw on the terminal")?;
         Ok(())
     }
