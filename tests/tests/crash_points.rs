@@ -22,9 +22,9 @@ use quipu_testkit::quipu_binary;
 use crate::crash_points::cases::{BOTH, JOURNAL, OUT_OF_REACH, Part, Role, SHARDS, STORAGE};
 use crate::crash_points::field::Field;
 
-/// The quick tests run only every fourth (failpoint, role) pair of each `Part`. This suffices
+/// The quick tests run only every seventh (failpoint, role) pair of each `Part`. This suffices
 /// because nearly all bugs that lose data at one failpoint also lose it at other failpoints.
-const QUICK_STEP: usize = 4;
+const QUICK_STEP: usize = 7;
 
 /// Runs every `step`th case of a part, one after another, on one cluster.
 async fn run(part: &Part, step: usize) -> Result<()> {

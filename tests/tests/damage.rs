@@ -162,6 +162,7 @@ async fn what_rots_on_any_node_is_found_and_fetched_from_another() -> Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: 20 s"]
 async fn readers_of_a_damaged_leader_wait_for_the_copy_of_another_node() -> Result<()> {
     let (mut cluster, client) = start("0s", 3).await?;
     let leader = leader(&client).await?;

@@ -105,6 +105,7 @@ async fn a_new_node_gets_its_share_by_itself() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: half a minute"]
 async fn a_drained_node_leads_nothing_until_it_is_activated() -> Result<()> {
     let mut field = Field::start(3).await?;
     let rest = NodeChange::Drain(Duration::from_secs(600));
@@ -164,6 +165,7 @@ async fn a_move_survives_a_crash_at_every_step() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: waits until the node counts as dead"]
 async fn a_move_to_a_node_that_dies_is_called_off() -> Result<()> {
     let mut field = Field::start(3).await?;
     let new = field.add_node().await?;

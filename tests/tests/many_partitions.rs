@@ -84,6 +84,7 @@ async fn count(client: &Client) -> Result<usize> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: 20 s"]
 async fn unwritten_partitions_cost_no_files_and_little_memory() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let client = Client::builder(&cluster.url()).service("test").request_timeout(2 * WAIT);

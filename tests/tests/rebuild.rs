@@ -49,6 +49,7 @@ async fn a_follower_and_the_node_that_leads_most_come_back_with_other_replicas()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: 15 s"]
 async fn the_journal_and_the_partitions_may_have_disks_of_their_own() -> Result<()> {
     let scratch = tempfile::tempdir()?;
     let mut field = Field::start(3).await?;
@@ -118,6 +119,7 @@ async fn a_second_damaged_node_is_refused_while_the_first_is_not_whole() -> Resu
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: 40 s; a quick test also has a second damaged node"]
 async fn two_damaged_nodes_of_three_are_left_as_they_are() -> Result<()> {
     two_at_once(3, "no majority of the metadata group").await
 }

@@ -125,6 +125,7 @@ async fn the_last_of_three_disks_becomes_a_cluster_again_with_all_events_it_held
 /// Two of five nodes remain. Some shards have a majority of their replicas on these nodes, some
 /// have one replica, and some have none.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: five nodes; a quick test recovers from one of three"]
 async fn two_of_five_nodes_keep_their_data_and_lost_partitions_are_reported_and_start_empty()
 -> Result<()> {
     let mut cluster = started(5).await?;

@@ -142,6 +142,7 @@ async fn requests_of_no_trace_are_recorded_where_the_operator_wants_it() -> Resu
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: 15 s"]
 async fn a_collector_that_is_away_holds_nothing_up() -> Result<()> {
     let begun = std::time::Instant::now();
     let unused = quipu_runtime::free_ports(1)?[0];

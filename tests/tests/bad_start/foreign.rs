@@ -7,6 +7,7 @@ use crate::bad_start::node::{cluster, copy, gives_up, holds, publish, recover};
 use crate::bad_start::version::{Version, resealed};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: 20 s; a quick test has a directory of another cluster"]
 async fn a_name_of_another_cluster_does_not_join() -> Result<()> {
     let (mut cluster, client) = cluster(3, 50).await?;
     let data = cluster.node(3).dir().join("data");
@@ -44,6 +45,7 @@ async fn a_directory_of_another_cluster_does_not_serve_in_this_one() -> Result<(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: half a minute; a quick test has a copy that is one start old"]
 async fn a_copy_that_is_two_starts_old_does_not_join() -> Result<()> {
     old_copy(2).await
 }

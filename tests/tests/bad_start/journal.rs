@@ -143,7 +143,9 @@ pub(crate) fn newest(data: &Path) -> Result<PathBuf> {
 /// The length up to the last non-zero byte. Journal files are filled with zeros before use.
 pub(crate) fn used_bytes(file: &Path) -> Result<u64> {
     let bytes = std::fs::read(file)?;
-    let last = bytes.iter().rposition(|byte| *byte != 0);
+    // Most of the file is empty, and comparing whole pages is much faster in a debug build.
+    let pages = bytes.chunks(4096).rposition(|page| page != [0; 4096]).map_or(0, |page| page + 1);
+    let last = bytes[..bytes.len().min(pages * 4096)].iter().rposition(|byte| *byte != 0);
     Ok(last.map_or(0, |at| u64::try_from(at + 1).unwrap_or(u64::MAX)))
 }
 

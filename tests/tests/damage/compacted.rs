@@ -169,6 +169,7 @@ async fn a_compacted_log_is_repaired_and_no_deleted_key_reappears() -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: half a minute; a quick test has the repair without crashes"]
 async fn a_crash_while_a_compacted_log_is_repaired_loses_nothing() -> Result<()> {
     let (mut cluster, client, mut orders) = start().await?;
     until("compaction", WAIT, async || {

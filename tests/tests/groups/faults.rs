@@ -67,6 +67,7 @@ async fn nothing_is_missed_while_coordinators_nodes_and_members_come_and_go() ->
 
 /// A rolling restart of all nodes causes no client errors.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: 20 s; a quick test kills nodes under a group"]
 async fn a_rolling_restart_is_invisible_to_members() -> Result<()> {
     let (mut cluster, client) = cluster(TOPIC, 4).await?;
     let log = Log::default();

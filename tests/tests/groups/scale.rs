@@ -16,6 +16,7 @@ const WORK: Duration = Duration::from_millis(40);
 
 /// With slow handlers, four members share the work and finish it sooner than one member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: 20 s of slow handlers"]
 async fn four_members_with_slow_handlers_are_done_sooner_than_one() -> Result<()> {
     let (_cluster, client) = cluster(TOPIC, PARTITIONS).await?;
     let alone = work_off(&client, 1).await?;

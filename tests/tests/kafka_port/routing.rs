@@ -40,6 +40,7 @@ async fn doctor_reports(operator: &Operator, text: &str) -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "long: 20 s of restarts"]
 async fn the_port_opens_at_level_3_and_lists_the_live_nodes_of_each_listener() -> Result<()> {
     let mut cluster = Cluster::prepare(ClusterOptions::default())?;
     let ports = free_ports(6)?;

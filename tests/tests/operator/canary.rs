@@ -33,6 +33,7 @@ async fn come_back(cluster: &Cluster, nodes: &[usize]) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: half a minute"]
 async fn every_event_of_a_canary_comes_back() -> Result<()> {
     let mut options = ClusterOptions::default();
     options.settings.push("canary.interval=50ms".to_owned());

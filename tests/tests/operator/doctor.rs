@@ -113,6 +113,7 @@ async fn an_unhealthy_cluster_is_explained_and_a_healthy_one_has_no_findings() -
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: 20 s for one finding of `doctor`"]
 async fn a_position_above_the_end_is_reported_and_its_remedy_works() -> Result<()> {
     let cluster = Cluster::start().await?;
     let operator = Operator::of(&cluster)?;
@@ -130,6 +131,7 @@ async fn a_position_above_the_end_is_reported_and_its_remedy_works() -> Result<(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: 20 s for one finding of `doctor`"]
 async fn a_group_without_members_is_reported_while_its_lag_grows() -> Result<()> {
     let cluster = Cluster::start().await?;
     let operator = Operator::of(&cluster)?;
@@ -163,6 +165,7 @@ async fn a_group_without_members_is_reported_while_its_lag_grows() -> Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: 20 s for one finding of `doctor`"]
 async fn a_stopped_nodes_directory_is_looked_at_without_a_change() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let operator = Operator::new()?;

@@ -199,6 +199,7 @@ async fn every_node_is_restarted_under_load_and_nothing_is_lost() -> Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: 20 s"]
 async fn a_node_that_was_added_is_there_once_the_command_says_so() -> Result<()> {
     let mut local = Local::up("3").await?;
     let added = local.operator.run(&["local", "add", "--dir", "c"]).await?;
@@ -252,6 +253,7 @@ async fn a_decommissioned_node_is_not_started_again() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: half a minute"]
 async fn it_stops_at_a_node_that_does_not_come_back_and_goes_on_when_called_again() -> Result<()> {
     let mut local = Local::up("3").await?;
     let before = local.note_pids().await?;

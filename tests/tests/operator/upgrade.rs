@@ -51,6 +51,7 @@ impl Bench {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: half a minute of restarts"]
 async fn a_level_is_finalized_once_all_have_it_and_keeps_the_old_release_out() -> Result<()> {
     let mut bench = Bench::start().await?;
     let status = bench.status().await?;

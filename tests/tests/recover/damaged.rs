@@ -115,6 +115,7 @@ async fn the_only_node_goes_on_after_a_byte_of_its_journal_flipped() -> Result<(
 
 /// Each journal is damaged at a different position, and no node can rebuild another.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: half a minute; a quick test recovers one damaged node"]
 async fn three_nodes_whose_journals_are_all_damaged_go_on_with_the_best_of_each_shard() -> Result<()>
 {
     let mut cluster = started(3).await?;

@@ -268,6 +268,8 @@ async fn a_producer_that_stops_at_a_failure_stores_nothing_behind_it() {
             Ok(delivery) => deliveries.push(delivery),
             Err(error) => break error,
         }
+        // Otherwise nothing is sent before the whole buffer is full.
+        tokio::task::yield_now().await;
     };
     assert!(matches!(closed, Error::Closed), "{closed}");
     let mut results = Vec::new();

@@ -11,6 +11,7 @@ use super::random::Random;
 use super::wishes::Cluster;
 use crate::{Answer, Command, GroupName, GroupState, Groups, RowKey};
 
+const SEQUENCES_QUICK: u64 = 16_000;
 const SEQUENCES: u64 = 100_000;
 
 struct Run {
@@ -28,7 +29,17 @@ struct Run {
 
 #[test]
 fn groups_do_what_the_model_foretells() {
-    for seed in 0..SEQUENCES {
+    run_seeds(0..SEQUENCES_QUICK);
+}
+
+#[test]
+#[ignore = "long: a wide range of seeds"]
+fn groups_follow_the_model_in_a_wide_range_of_seeds() {
+    run_seeds(SEQUENCES_QUICK..SEQUENCES);
+}
+
+fn run_seeds(seeds: std::ops::Range<u64>) {
+    for seed in seeds {
         // Many short sequences and a few long ones.
         let length = if seed.is_multiple_of(16) { 48 } else { 6 };
         if run(seed, length, false).is_err() {

@@ -20,6 +20,7 @@ use crate::model::{
 };
 use crate::rig::{entry, for_each_seed, ignore_result, open_stepped};
 
+const SEEDS_QUICK: u64 = 2_000;
 const SEEDS: u64 = 10_000;
 
 /// The results that the callbacks reported.
@@ -356,7 +357,17 @@ impl World {
 /// full disk, including during recovery.
 #[test]
 fn what_was_acknowledged_is_recovered_and_nothing_else() {
-    for_each_seed(SEEDS, "what_was_acknowledged", |seed| {
+    run_seeds(SEEDS_QUICK);
+}
+
+#[test]
+#[ignore = "long: a wide range of seeds"]
+fn what_was_acknowledged_is_recovered_in_a_wide_range_of_seeds() {
+    run_seeds(SEEDS);
+}
+
+fn run_seeds(count: u64) {
+    for_each_seed(count, "what_was_acknowledged", |seed| {
         let mut world = World::new(seed);
         for _ in 0..4 {
             world.life();

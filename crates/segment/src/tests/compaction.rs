@@ -219,6 +219,12 @@ fn run(seed: u64) {
 
 #[test]
 fn of_each_key_the_newest_record_stays_whatever_happens() {
+    for_seeds(400, run);
+}
+
+#[test]
+#[ignore = "long: a wide range of seeds"]
+fn the_newest_records_stay_in_a_wide_range_of_seeds() {
     for_seeds(2_000, run);
 }
 

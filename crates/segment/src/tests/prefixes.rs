@@ -132,6 +132,12 @@ fn run(seed: u64) {
 
 #[test]
 fn no_key_reappears_or_is_lost_however_both_replicas_were_compacted() {
+    for_seeds(50, run);
+}
+
+#[test]
+#[ignore = "long: a wide range of seeds"]
+fn no_key_reappears_or_is_lost_in_a_wide_range_of_seeds() {
     for_seeds(250, run);
 }
 

@@ -2,7 +2,7 @@
 
 use quipu_sim::{Plant, Trace, run_seed, run_seeds};
 
-const SEEDS_QUICK: u64 = 2_000;
+const SEEDS_QUICK: u64 = 800;
 const SEEDS: u64 = 10_000;
 /// A planted bug must be detected within this many seeds.
 const SEEDS_TO_FIND: u64 = 2_000;

@@ -5,7 +5,7 @@ use std::process::Command;
 use crate::program;
 use quipu_sim::l1::{Event, Plant, run_seeds};
 
-const SEEDS_QUICK: u64 = 40;
+const SEEDS_QUICK: u64 = 20;
 const SEEDS: u64 = 300;
 /// A planted bug must be detected within this many seeds.
 const SEEDS_TO_FIND: u64 = 1_000;

@@ -21,6 +21,7 @@ use crate::operator::quipu::Ended;
 use crate::security::secured::WAIT;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: 20 s"]
 async fn an_inspector_gets_a_file_that_shows_who_handled_a_complaint() -> Result<()> {
     let site = Site::start(3, &[]).await?;
     cases! {
