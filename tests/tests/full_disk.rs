@@ -53,7 +53,6 @@ async fn is_writable(client: &Client) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long: a minute; `disk_guard` has quick tests of a full disk"]
 async fn a_full_disk_gets_free_by_keeping_less_though_nothing_can_be_written() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let disk = Image::create(dir.path().join("image"), dir.path().join("disk"), DISK_BYTES)?;

@@ -61,7 +61,6 @@ async fn a_copy_of_a_running_node_is_rejected_and_nothing_is_lost() -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long: half a minute"]
 async fn nodes_that_all_moved_find_each_other_and_a_wiped_founder_forms_no_second_cluster()
 -> Result<()> {
     let mut cluster = grown(3).await?;

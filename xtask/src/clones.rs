@@ -12,6 +12,7 @@ use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::sync::Mutex;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result};
@@ -20,6 +21,9 @@ use crate::run;
 
 /// Name of the file that records the last build, in the target directory.
 const NOTES: &str = "last-build.txt";
+
+/// Checks that run concurrently must not read a half-written record.
+static RECORD: Mutex<()> = Mutex::new(());
 
 /// A file's content hash, as computed by git, and its modification time.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,6 +39,7 @@ struct Noted {
 /// When git or the file system fails.
 #[expect(clippy::disallowed_methods, reason = "cargo compares with the clock of the machine")]
 pub(crate) fn before_build() -> Result<()> {
+    let _lock = RECORD.lock();
     let notes = notes();
     let Ok(written) = fs::metadata(&notes).and_then(|it| it.modified()) else { return Ok(()) };
     // There was a build that was not recorded, so its inputs are unknown. Leave the times alone; a
@@ -62,6 +67,7 @@ pub(crate) fn before_build() -> Result<()> {
 ///
 /// As [`before_build`].
 pub(crate) fn after_build() -> Result<()> {
+    let _lock = RECORD.lock();
     let mut text = String::new();
     for (path, Noted { hash, changed }) in files()? {
         let since = changed.duration_since(UNIX_EPOCH).unwrap_or_default();

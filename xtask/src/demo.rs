@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 
-use crate::{packages, progress, rocksdb, run};
+use crate::{packages, progress, run};
 
 /// The binaries that the demonstration needs, without optimisation and without the optional
 /// features of `quipu`. That is enough to show that nothing is lost. `cargo xtask bench` measures speed.
@@ -22,9 +22,9 @@ const BUILD: &[&str] = &[
 
 /// Builds the binaries and runs the demonstration program.
 pub(crate) fn demo(rest: &[String]) -> Result<()> {
-    packages::install_for_demo()?;
+    let library = packages::install_for_demo()?;
     run::say("building the demonstration (takes minutes the first time)");
-    progress::build(BUILD, &rocksdb::DEMO)?;
+    progress::build(BUILD, library)?;
     let bin = run::target_dir().join("demo");
     let status = run::command(
         bin.join("quipu-demo").to_str().context("the target path is not valid UTF-8")?,

@@ -53,22 +53,25 @@ pub(crate) fn install_packing() -> Result<()> {
 
 /// Installs any missing build dependencies. Does nothing on a machine that is already set up.
 pub(crate) fn install() -> Result<()> {
-    install_compilers(&[])?;
+    if !has_own_llvm() {
+        install_all(PACKAGES)?;
+    }
     rocksdb::set_up()
 }
 
-/// Installs any missing build dependencies of the demonstration.
-pub(crate) fn install_for_demo() -> Result<()> {
-    install_compilers(&[("clang", &["/usr/bin/clang++"])])?;
-    rocksdb::DEMO.compile()
+/// Installs any missing build dependencies of the demonstration, and returns its RocksDB.
+pub(crate) fn install_for_demo() -> Result<&'static rocksdb::Library> {
+    if has_own_llvm() {
+        // It may not include `clang++`.
+        return install().map(|()| &rocksdb::OPTIMISED);
+    }
+    install_all(&[PACKAGES, &[("clang", &["/usr/bin/clang++"])]].concat())?;
+    rocksdb::DEMO.compile().map(|()| &rocksdb::DEMO)
 }
 
-/// Installs [`PACKAGES`] and `more`, unless the user has named their own LLVM.
-fn install_compilers(more: &[(&str, &[&str])]) -> Result<()> {
-    if std::env::var_os("LIBCLANG_PATH").is_some() {
-        return Ok(());
-    }
-    install_all(&[PACKAGES, more].concat())
+/// Whether the user has named a libclang, and so installs the compilers without this program.
+fn has_own_llvm() -> bool {
+    std::env::var_os("LIBCLANG_PATH").is_some()
 }
 
 /// Installs any missing tools for the chaos suite. Without them, the suite skips some faults and

@@ -21,8 +21,8 @@ use crate::run;
 const PARTS: usize = 4;
 
 /// The macros that `librocksdb-sys` defines on Linux with the features that we enable. After
-/// changing these or the flags, remove the library's directory, because only a version change
-/// triggers a rebuild.
+/// changing these, the flags or [`UNUSED`], remove the library's directory, because only a
+/// version change triggers a rebuild.
 const DEFINES: &[&str] = &[
     "LZ4=1",
     "NDEBUG=1",

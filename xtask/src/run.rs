@@ -108,7 +108,7 @@ pub(crate) fn python_suite(program: &str, words: &[String]) -> Result<()> {
 pub(crate) fn cargo_command(words: &[&str]) -> Command {
     let mut command = command("cargo");
     command.args(words);
-    if !words.contains(&"--release") {
+    if !words.iter().any(|word| *word == "-r" || word.ends_with("release")) {
         // jemalloc's makefile ignores the profile, and would use `-O3 -g3`.
         command.env("EXTRA_CFLAGS", "-O1 -g0");
     }

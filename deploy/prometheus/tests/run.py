@@ -45,8 +45,10 @@ def install_packages():
     environment = os.environ | {"DEBIAN_FRONTEND": "noninteractive"}
     services = ["prometheus", "prometheus-alertmanager"]
     before = {service for service in services if is_running(service)}
-    subprocess.run(["apt-get", "update", "-qq"], env=environment, check=True)
-    subprocess.run(["apt-get", "install", "-y", "-qq", "--no-install-recommends", *missing], env=environment,
+    # Another suite may be installing its packages at the same time.
+    apt = ["apt-get", "-o", "DPkg::Lock::Timeout=300"]
+    subprocess.run([*apt, "update", "-qq"], env=environment, check=True)
+    subprocess.run([*apt, "install", "-y", "-qq", "--no-install-recommends", *missing], env=environment,
                    check=True, stdout=subprocess.DEVNULL)
     # Prevent the packages from starting their services.
     for service in services:

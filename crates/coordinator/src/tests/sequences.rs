@@ -34,7 +34,7 @@ fn groups_do_what_the_model_foretells() {
 
 #[test]
 #[ignore = "long: a wide range of seeds"]
-fn groups_follow_the_model_in_a_wide_range_of_seeds() {
+fn groups_do_what_the_model_foretells_in_a_wide_range_of_seeds() {
     run_seeds(SEQUENCES_QUICK..SEQUENCES);
 }
 
