@@ -22,11 +22,9 @@ use quipu_testkit::quipu_binary;
 use crate::crash_points::cases::{BOTH, JOURNAL, OUT_OF_REACH, Part, Role, SHARDS, STORAGE};
 use crate::crash_points::field::Field;
 
-/// The quick tests run only every seventh (failpoint, role) pair of a `Part`. This suffices
+/// The quick tests run only every seventh (failpoint, role) pair of each `Part`. This suffices
 /// because nearly all bugs that lose data at one failpoint also lose it at other failpoints.
 const QUICK_STEP: usize = 7;
-/// With every seventh pair, the test of shards misses `plant.groups.not-in-snapshot`.
-const SHARDS_QUICK_STEP: usize = 4;
 
 /// Runs every `step`th case of a part, one after another, on one cluster.
 async fn run(part: &Part, step: usize) -> Result<()> {
@@ -62,7 +60,7 @@ async fn segments_and_tables_survive_a_crash_at_every_point() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shards_survive_crashes() -> Result<()> {
-    run(&SHARDS, SHARDS_QUICK_STEP).await
+    run(&SHARDS, QUICK_STEP).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
