@@ -5,7 +5,8 @@ use anyhow::{Context, Result, ensure};
 use crate::{packages, progress, run};
 
 /// The binaries that the demonstration needs, without optimisation and without the optional
-/// features of `quipu`. That is enough to show that nothing is lost. `cargo xtask bench` measures speed.
+/// features of `quipu`. That is enough to show that nothing is lost. `cargo xtask bench`
+/// measures speed.
 const BUILD: &[&str] = &[
     "--profile",
     "demo",

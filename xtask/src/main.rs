@@ -62,6 +62,10 @@ fn main() -> ExitCode {
     match dispatch(&verb, &rest) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => {
+            if !verb.is_empty() && !std::env::args().any(|word| word == "--help" || word == "-h") {
+                let line = [&[verb], &rest[..]].concat().join(" ");
+                run::say(&format!("Unknown command: cargo xtask {line}\n"));
+            }
             run::say(USAGE);
             ExitCode::from(2)
         }
@@ -83,6 +87,8 @@ fn dispatch(verb: &str, rest: &[String]) -> Result<bool> {
         "deploy" => deploy::deploy(rest)?,
         "test" => test(rest)?,
         "check" if rest == ["--quick"] => check(lints::Targets::WithoutTests)?,
+        // The remaining verbs take no arguments.
+        _ if !rest.is_empty() => return Ok(false),
         "check" => check(lints::Targets::All)?,
         "ci" => check(lints::Targets::WithoutTests).and_then(|()| test(&[]))?,
         "gate" => gate::gate()?,

@@ -21,8 +21,8 @@ const ROUTINE: &[&str] = &[
     "Fresh",
 ];
 
-/// Runs a build with this RocksDB and prints its progress, as well as all non-routine output such as warnings and
-/// errors.
+/// Runs a build with this RocksDB and prints its progress, as well as all non-routine output such
+/// as warnings and errors.
 ///
 /// # Errors
 ///

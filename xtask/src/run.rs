@@ -108,7 +108,9 @@ pub(crate) fn python_suite(program: &str, words: &[String]) -> Result<()> {
 pub(crate) fn cargo_command(words: &[&str]) -> Command {
     let mut command = command("cargo");
     command.args(words);
-    if !words.iter().any(|word| *word == "-r" || word.ends_with("release")) {
+    let release = words.iter().any(|word| ["-r", "--release", "--profile=release"].contains(word))
+        || words.windows(2).any(|pair| pair == ["--profile", "release"]);
+    if !release {
         // jemalloc's makefile ignores the profile, and would use `-O3 -g3`.
         command.env("EXTRA_CFLAGS", "-O1 -g0");
     }
