@@ -12,6 +12,7 @@ mod compaction;
 mod crash_points;
 mod damage;
 mod dead_letters;
+mod demo;
 mod disk_guard;
 mod durability;
 mod elasticity;

@@ -10,11 +10,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use bytes::Bytes;
 use indicatif::{ProgressBar, ProgressStyle};
 use quipu_client::{Client, End, NewRecord, NewTopic, Start};
 use quipu_testkit::{Cluster, ClusterOptions, Ledger};
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
 const TOPIC: &str = "packages.files";
@@ -30,6 +31,9 @@ fn main() -> Result<()> {
 }
 
 async fn demo() -> Result<()> {
+    // Without these handlers, a signal would end the process before it deletes the nodes' data.
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
     say("starting three nodes (real processes, real disks, flushed before acknowledged)");
     let options = ClusterOptions { dir: keep_dir(), ..ClusterOptions::default() };
     let mut cluster = Cluster::start_with(options).await?;
@@ -41,13 +45,26 @@ async fn demo() -> Result<()> {
             node.pid().context("the node is not running")?
         ));
     }
+    let ended = tokio::select! {
+        biased;
+        _ = interrupt.recv() => Err(anyhow!("interrupted")),
+        _ = terminate.recv() => Err(anyhow!("terminated")),
+        // After a failure, dropping the cluster prints the nodes' logs.
+        shown = show(&mut cluster) => Ok(shown?),
+    };
+    cluster.end();
+    say(&keep_dir().map_or_else(
+        || "stopped the nodes and deleted their data".to_owned(),
+        |dir| format!("stopped the nodes; their data and logs are in {}", dir.display()),
+    ));
+    ended
+}
+
+async fn show(cluster: &mut Cluster) -> Result<()> {
     let client = cluster.client().await?;
     client.admin().create_topic(NewTopic::new(TOPIC).partitions(PARTITIONS)).await?;
-    let verdict = publish_through_a_kill(&mut cluster, &client).await;
-    let lab = if verdict.is_ok() { lab(&client).await } else { Ok(()) };
-    verdict.and(lab)?;
-    cluster.end();
-    Ok(())
+    publish_through_a_kill(cluster, &client).await?;
+    lab(&client).await
 }
 
 /// `--keep DIR` keeps the nodes' directories.
@@ -100,15 +117,15 @@ async fn publish_through_a_kill(cluster: &mut Cluster, client: &Client) -> Resul
             let (leader, led) = leader(client).await?;
             cluster.node(leader).kill()?;
             outage = Some(Outage::begins(leader, &led));
-            bar.println(format!(
-                "  kill -9 of node {leader}, leader of partitions {led:?}, after {done} records"
-            ));
+            let killed = format!("  kill -9 of node {leader}, leader of partitions {led:?}");
+            // The bar's own `println` prints nothing if the output is not a terminal.
+            bar.suspend(|| say(&format!("{killed}, after {done} records")));
         }
         if done == count / 4 * 3
             && let Some(outage) = &outage
         {
             cluster.node(outage.node).start()?;
-            bar.println(format!("  node {} starts again", outage.node));
+            bar.suspend(|| say(&format!("  node {} starts again", outage.node)));
         }
     }
     publishing.await??;
@@ -132,6 +149,7 @@ async fn publish_through_a_kill(cluster: &mut Cluster, client: &Client) -> Resul
     ensure!(verdict.difference.is_none(), "FAILED: {}", verdict.difference.unwrap_or_default());
     ensure!(failed.is_empty(), "the first record that was not accepted: {}", failed[0]);
     ensure!(verdict.acked == u64::try_from(count)?, "not every record was acknowledged");
+    say("passed: every acknowledged record was read back exactly once");
     Ok(())
 }
 
@@ -171,13 +189,16 @@ async fn leader(client: &Client) -> Result<(u64, Vec<u32>)> {
 async fn lab(client: &Client) -> Result<()> {
     const FEES: &str = "FeeUpdated";
     client.admin().create_topic(NewTopic::new(FEES)).await?;
+    say(&format!("\nreading {FEES} from its earliest record, and from its latest"));
     let producer = client.producer().build()?;
+    let publish = async |amount: u32| {
+        let value = format!("{{\"amount\":{amount}}}");
+        let receipt = producer.publish(NewRecord::new(FEES, value.clone())).await?;
+        say(&format!("  published       offset {}   {value}", receipt.offset.context("offset")?));
+        anyhow::Ok(())
+    };
     for amount in [120, 125, 135] {
-        let receipt = producer.publish(fee(FEES, amount)).await?;
-        say(&format!(
-            "pub {FEES} {{\"amount\":{amount}}}   offset {}",
-            receipt.offset.context("offset")?
-        ));
+        publish(amount).await?;
     }
     let mut new = client.replay(FEES).from(Start::Latest).until(End::Never).open().await?;
     let mut all = client.replay(FEES).from(Start::Earliest).until(End::Latest).open().await?;
@@ -185,18 +206,14 @@ async fn lab(client: &Client) -> Result<()> {
     while let Some(record) = all.next().await {
         let record = record?;
         seen += 1;
-        say(&format!("from earliest   {}   {}", record.offset, text(record.value)));
+        say(&format!("  from earliest   offset {}   {}", record.offset, text(record.value)));
     }
     ensure!(seen == 3, "from earliest showed {seen} of 3");
-    producer.publish(fee(FEES, 140)).await?;
+    publish(140).await?;
     let record = new.next().await.context("the new record was not delivered")??;
     ensure!(record.offset == 3, "from latest showed offset {}", record.offset);
-    say(&format!("from latest     {}   {}", record.offset, text(record.value)));
+    say(&format!("  from latest     offset {}   {}", record.offset, text(record.value)));
     Ok(())
-}
-
-fn fee(topic: &str, amount: u32) -> NewRecord {
-    NewRecord::new(topic, format!("{{\"amount\":{amount}}}"))
 }
 
 fn text(value: Option<Bytes>) -> String {
@@ -227,7 +244,7 @@ fn lines() -> Result<Vec<Bytes>> {
 }
 
 fn progress_bar(count: u64) -> ProgressBar {
-    let style = ProgressStyle::with_template("  {bar:40} {pos}/{len}  {per_sec}  {eta} left")
+    let style = ProgressStyle::with_template("  {bar:40} {pos}/{len}  {elapsed}")
         .expect("the template is valid");
     ProgressBar::new(count).with_style(style)
 }
