@@ -1,29 +1,35 @@
 //! Makes clones that share a target directory compile only the files that differ between them.
 //!
 //! Cargo uses modification times to detect changes. A fresh clone therefore looks completely
-//! changed, and an older checkout looks unchanged even if another clone has been built since. After
-//! each build, the content hash and modification time of every file are recorded. Before the next
-//! build, a file with the same contents gets the recorded time, and a file with different contents
-//! gets the current time.
+//! changed, and an older checkout looks unchanged even if another clone has been built since.
+//! Before and after each build, the content hash and modification time of every file are recorded.
+//! Before the next build, a file with the same contents gets the recorded time, and a file with
+//! different contents gets the current time.
+//!
+//! Tests start the binaries in the target directory, so only one checkout may use it at a time.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs::{self, File};
 use std::io::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Stdio;
-use std::sync::Mutex;
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result};
 
 use crate::run;
 
-/// Name of the file that records the last build, in the target directory.
+/// The record of the last build: the path of its checkout, then one line for each file.
 const NOTES: &str = "last-build.txt";
 
-/// Checks that run concurrently must not read a half-written record.
-static RECORD: Mutex<()> = Mutex::new(());
+/// The lock file of the target directory. It contains the path of the checkout that may build.
+const OWNER: &str = "checkout.lock";
+
+/// The lock on [`OWNER`], held from the first build until this process exits. The mutex keeps
+/// checks that run concurrently from writing the record at the same time.
+static CLAIM: Mutex<Option<File>> = Mutex::new(None);
 
 /// A file's content hash, as computed by git, and its modification time.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,24 +38,67 @@ struct Noted {
     changed: SystemTime,
 }
 
-/// Adjusts the modification times in this checkout so that cargo detects changes correctly.
+/// Waits until no other checkout uses the target directory. Then adjusts the modification times in
+/// this checkout so that cargo detects changes correctly.
 ///
 /// # Errors
 ///
 /// When git or the file system fails.
-#[expect(clippy::disallowed_methods, reason = "cargo compares with the clock of the machine")]
 pub(crate) fn before_build() -> Result<()> {
-    let _lock = RECORD.lock();
-    let notes = notes();
-    let Ok(written) = fs::metadata(&notes).and_then(|it| it.modified()) else { return Ok(()) };
-    // There was a build that was not recorded, so its inputs are unknown. Leave the times alone; a
-    // fresh clone is then compiled completely.
-    if newest_build()? > written {
+    let mut claim = CLAIM.lock().unwrap_or_else(PoisonError::into_inner);
+    if claim.is_none() {
+        *claim = Some(claim_target_dir()?);
+    }
+    adjust_times()?;
+    // The build may be interrupted, and the next one must know whose it was.
+    record()
+}
+
+/// Records the files that were just built.
+///
+/// # Errors
+///
+/// As [`before_build`].
+pub(crate) fn after_build() -> Result<()> {
+    let _claim = CLAIM.lock();
+    record()
+}
+
+/// Takes a lock that all tasks of this checkout share, and that excludes other checkouts.
+fn claim_target_dir() -> Result<File> {
+    let path = in_target_dir(OWNER);
+    let lock = run::lock_file(&path)?;
+    loop {
+        lock.lock_shared()?;
+        let owner = fs::read_to_string(&path)?;
+        if owner == checkout() {
+            return Ok(lock);
+        }
+        lock.unlock()?;
+        if lock.try_lock().is_err() {
+            run::say(&format!("waiting for a task in {owner}, which uses the target directory"));
+            lock.lock()?;
+        }
+        fs::write(&path, checkout())?;
+        lock.unlock()?;
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "cargo compares with the clock of the machine")]
+fn adjust_times() -> Result<()> {
+    let notes = in_target_dir(NOTES);
+    let text = fs::read_to_string(&notes).unwrap_or_default();
+    let written = fs::metadata(&notes).and_then(|it| it.modified()).unwrap_or(UNIX_EPOCH);
+    // A build was interrupted or ran without this program, so its inputs are unknown.
+    let is_outdated = newest_build()? > written;
+    if is_outdated && text.lines().next() == Some(&checkout()) {
+        // Within one checkout, cargo's own detection is correct.
         return Ok(());
     }
-    let noted = parse(&fs::read_to_string(&notes)?);
+    let noted = parse(&text);
     for (path, now) in files()? {
         let wanted = match noted.get(&path) {
+            _ if is_outdated => SystemTime::now(),
             Some(then) if then.hash == now.hash => then.changed,
             _ if now.changed <= written => SystemTime::now(),
             _ => continue,
@@ -61,23 +110,24 @@ pub(crate) fn before_build() -> Result<()> {
     Ok(())
 }
 
-/// Records the files that were just built.
-///
-/// # Errors
-///
-/// As [`before_build`].
-pub(crate) fn after_build() -> Result<()> {
-    let _lock = RECORD.lock();
-    let mut text = String::new();
+fn record() -> Result<()> {
+    let mut text = checkout() + "\n";
     for (path, Noted { hash, changed }) in files()? {
         let since = changed.duration_since(UNIX_EPOCH).unwrap_or_default();
         writeln!(text, "{hash} {} {path}", since.as_nanos())?;
     }
-    fs::write(notes(), text).context("record the files of the build")
+    // Another task of this checkout may be reading the record.
+    let unfinished = in_target_dir(&format!("{NOTES}.{}", std::process::id()));
+    let written = fs::write(&unfinished, text);
+    written.and_then(|()| fs::rename(unfinished, in_target_dir(NOTES))).context("record the build")
 }
 
-fn notes() -> PathBuf {
-    run::root().join(run::target_dir()).join(NOTES)
+fn checkout() -> String {
+    run::root().display().to_string()
+}
+
+fn in_target_dir(name: &str) -> PathBuf {
+    run::root().join(run::target_dir()).join(name)
 }
 
 fn parse(text: &str) -> BTreeMap<String, Noted> {
@@ -100,7 +150,7 @@ fn is_product(unit: &str) -> bool {
 fn newest_build() -> Result<SystemTime> {
     let mut newest = UNIX_EPOCH;
     for profile in ["debug", "demo", "release"] {
-        let units = run::root().join(run::target_dir()).join(profile).join(".fingerprint");
+        let units = in_target_dir(profile).join(".fingerprint");
         let Ok(units) = fs::read_dir(units) else { continue };
         for unit in units {
             let unit = unit?;
@@ -118,19 +168,16 @@ fn newest_build() -> Result<SystemTime> {
 
 /// All files of the checkout that git does not ignore.
 fn files() -> Result<BTreeMap<String, Noted>> {
-    let list = run::output("git", &["ls-files", "--cached", "--others", "--exclude-standard"])?;
-    let is_there =
-        |path: &&str| fs::symlink_metadata(run::root().join(path)).is_ok_and(|it| it.is_file());
-    let paths: Vec<&str> = list.lines().filter(is_there).collect();
+    let paths = run::files()?;
     let hashes = hashes(&paths)?;
-    let note = |(path, hash): (&&str, &str)| {
-        let changed = fs::metadata(run::root().join(Path::new(path)))?.modified()?;
-        Ok(((*path).to_owned(), Noted { hash: hash.to_owned(), changed }))
+    let note = |(path, hash): (String, &str)| {
+        let changed = fs::metadata(run::root().join(&path))?.modified()?;
+        Ok((path, Noted { hash: hash.to_owned(), changed }))
     };
-    paths.iter().zip(hashes.lines()).map(note).collect()
+    paths.into_iter().zip(hashes.lines()).map(note).collect()
 }
 
-fn hashes(paths: &[&str]) -> Result<String> {
+fn hashes(paths: &[String]) -> Result<String> {
     let mut git = run::command("git")
         .args(["hash-object", "--no-filters", "--stdin-paths"])
         .stdin(Stdio::piped())

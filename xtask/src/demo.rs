@@ -23,6 +23,8 @@ const BUILD: &[&str] = &[
 
 /// Builds the binaries and runs the demonstration program.
 pub(crate) fn demo(rest: &[String]) -> Result<()> {
+    let is_valid = rest.is_empty() || matches!(rest, [flag, _] if flag == "--keep");
+    ensure!(is_valid, "usage: cargo xtask demo [--keep DIR]");
     let library = packages::install_for_demo()?;
     run::say("building the demonstration (takes minutes the first time)");
     progress::build(BUILD, library)?;
@@ -35,5 +37,10 @@ pub(crate) fn demo(rest: &[String]) -> Result<()> {
     .status()
     .context("start quipu-demo")?;
     ensure!(status.success(), "the demonstration failed: {status}");
+    run::say(&format!(
+        "\nTo try the commands in the README with this build, which is slow and has no `top`:\n  \
+         export PATH=\"{}:$PATH\"",
+        run::root().join(bin).display()
+    ));
     Ok(())
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::run;
+use crate::{rocksdb, run};
 
 /// Runs `.ci/run` on a clone of HEAD, unless it has already passed for this commit on this machine.
 /// `.ci/run` itself records that it passed.
@@ -26,8 +26,9 @@ pub(crate) fn gate() -> Result<()> {
     let mut command = std::process::Command::new("bash");
     command.arg(".ci/run").current_dir(&clone).env("CI", "true");
     // The variables that cargo set for this program refer to this checkout, not to the clone.
-    for name in ["ROCKSDB_LIB_DIR", "ROCKSDB_STATIC", "CARGO_MANIFEST_DIR"] {
-        command.env_remove(name);
+    command.env_remove("CARGO_MANIFEST_DIR");
+    if !rocksdb::is_chosen() {
+        command.env_remove("ROCKSDB_LIB_DIR").env_remove("ROCKSDB_STATIC");
     }
     let status = command.status().context("start .ci/run");
     std::fs::remove_dir_all(&clone)?;

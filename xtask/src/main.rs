@@ -36,7 +36,8 @@ use crate::suites::Choice;
 const USAGE: &str = "\
 Usage: cargo xtask <verb>
 
-  demo    build, start three nodes, publish, kill the leader, verify, clean up
+  demo    build, start three nodes, publish, kill the leader, verify, clean up.
+          --keep DIR: keep the nodes' data and logs in DIR
   test    run the quick tests, which every change must pass. --all: the long tests too;
           --changed: only tests that your change can affect; other arguments go to `cargo test`
   check   check formatting, lints and project rules; changes nothing. --quick: without the lints
@@ -47,9 +48,11 @@ Usage: cargo xtask <verb>
   fix     format the code and apply the fixes that the lints suggest
   docs    write the generated reference pages and build the book
   tidy    check only the project rules
-  chaos   build, inject faults into a cluster under load, and check the history; see --help
+  chaos   build, inject faults into a cluster under load, and check the history.
+          --help builds the suite, then lists its options
   kafka   build, then run Kafka clients in Python, Node, Java and Go against real nodes; see --help
-  bench   build and benchmark against other systems; see --help. micro: benchmarks inside a node
+  bench   build and benchmark against other systems. micro: benchmarks inside a node.
+          --help builds the benchmark, then lists its options
   planted enable each planted defect in turn and check that the suites detect it; --only NAME
   deploy  check charts, Compose files, units, images and packages; `pods` tests a pod's lifecycle
   release build a tarball, a deb, checksums and a bill of materials; see --help
@@ -62,7 +65,7 @@ fn main() -> ExitCode {
     match dispatch(&verb, &rest) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => {
-            if !verb.is_empty() && !std::env::args().any(|word| word == "--help" || word == "-h") {
+            if !verb.is_empty() {
                 let line = [&[verb], &rest[..]].concat().join(" ");
                 run::say(&format!("Unknown command: cargo xtask {line}\n"));
             }
@@ -77,7 +80,12 @@ fn main() -> ExitCode {
 }
 
 fn dispatch(verb: &str, rest: &[String]) -> Result<bool> {
+    let is_help = |word: &str| matches!(word, "--help" | "-h");
+    let wants_help = verb == "help" || is_help(verb) || rest.iter().any(|word| is_help(word));
     match verb {
+        "kafka" if wants_help => run::python_suite("tests/kafka/run.py", rest)?,
+        "deploy" if wants_help => run::python_suite("deploy/tests/run.py", rest)?,
+        _ if wants_help && !["chaos", "bench", "release"].contains(&verb) => run::say(USAGE),
         "demo" => demo::demo(rest)?,
         "chaos" => chaos::chaos(rest)?,
         "kafka" => kafka::kafka(rest)?,
@@ -102,13 +110,16 @@ fn dispatch(verb: &str, rest: &[String]) -> Result<bool> {
 }
 
 fn test(words: &[String]) -> Result<()> {
-    packages::install()?;
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     match words[..] {
         [] => suites::run_all(&Choice::Quick),
         ["--all"] => suites::run_all(&Choice::All),
         ["--changed"] => suites::run_all(&reach::changed()?),
         _ => {
+            // Let cargo reject a mistyped flag now, and not after the build.
+            let flags = words.split(|word| *word == "--").next().unwrap_or_default();
+            run::output("cargo", &[&["test"], flags, &["--help"]].concat())?;
+            packages::install()?;
             run::cargo(&[suites::BUILD, DEBUG_FEATURES].concat())?;
             run::cargo(
                 &[&["test", "--workspace", "--no-fail-fast"], DEBUG_FEATURES, &words].concat(),

@@ -77,8 +77,7 @@ fn has_own_llvm() -> bool {
 /// Installs any missing tools for the chaos suite. Without them, the suite skips some faults and
 /// reports that.
 pub(crate) fn install_network_tools() -> Result<()> {
-    let is_root = std::fs::metadata("/proc/self").is_ok_and(|it| it.uid() == 0);
-    if !is_root {
+    if !is_root() {
         return Ok(());
     }
     install_all(NETWORK).or_else(|error| {
@@ -96,21 +95,28 @@ fn install_all(packages: &[(&str, &[&str])]) -> Result<()> {
     if missing.is_empty() {
         return Ok(());
     }
-    say(&format!("installing {} (once)", missing.join(", ")));
-    apt(&["update", "-qq"])?;
-    let mut words = vec!["install", "-y", "-qq", "--no-install-recommends"];
-    words.extend(&missing);
-    apt(&words)
+    let how = if is_root() { "once" } else { "once, with sudo" };
+    say(&format!("installing {} ({how})", missing.join(", ")));
+    let install = [&["install", "-y", "-qq", "--no-install-recommends"], &missing[..]].concat();
+    apt(&["update", "-qq"]).and_then(|()| apt(&install)).with_context(|| {
+        format!("run `apt-get install {}` as root, or install the equivalents", missing.join(" "))
+    })
+}
+
+fn is_root() -> bool {
+    std::fs::metadata("/proc/self").is_ok_and(|it| it.uid() == 0)
 }
 
 /// Runs `apt-get`, retrying on unreliable mirrors and waiting for concurrent installations.
 fn apt(words: &[&str]) -> Result<()> {
-    let status = command("apt-get")
+    // Both programs set a variable and then run a command.
+    let program = if is_root() { "env" } else { "sudo" };
+    let status = command(program)
+        .args(["DEBIAN_FRONTEND=noninteractive", "apt-get"])
         .args(["-o", "Acquire::Retries=10", "-o", "DPkg::Lock::Timeout=300"])
         .args(words)
-        .env("DEBIAN_FRONTEND", "noninteractive")
         .status()
-        .context("start apt-get; on other systems, install libclang and a C++ compiler manually")?;
+        .with_context(|| format!("start {program}"))?;
     ensure!(status.success(), "apt-get {} failed: {status}", words.join(" "));
     Ok(())
 }

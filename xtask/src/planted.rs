@@ -53,7 +53,8 @@ pub(crate) fn planted(words: &[String]) -> Result<()> {
 /// must be the start of a test's name, optionally after the name of its file, or only the name of a
 /// directory of tests followed by `::`.
 pub(crate) fn check_finders(breaches: &mut Vec<String>) -> Result<()> {
-    let tests = run::output("git", &["grep", "-oE", "fn [a-z0-9_]+", "--", "*.rs"])?;
+    let grep = ["grep", "--no-index", "--exclude-standard", "-oE", "fn [a-z0-9_]+", "--", "*.rs"];
+    let tests = run::output("git", &grep)?;
     for plant in PLANTS {
         let Finder::Test(_, filter) = plant.finder else { continue };
         let wanted = match filter.split_once("::") {

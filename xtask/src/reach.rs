@@ -11,17 +11,25 @@ use crate::{run, tidy};
 /// crates.
 const RUN_QUIPU: &[&str] = &["tests", "jepsen", "deploy"];
 
-/// Selects the quick tests for the changes since the branch diverged from its upstream, including
-/// uncommitted changes.
+/// The branches to compare with. The first that exists is used.
+const BASES: [&str; 3] = ["@{upstream}", "origin/main", "main"];
+
+/// Selects the quick tests for the changes since the branch diverged from its upstream, or else from
+/// main, including uncommitted changes. Selects all quick tests if there is no such branch.
 pub(crate) fn changed() -> Result<Choice> {
-    let base = run::output("git", &["merge-base", "HEAD", "@{upstream}"])
-        .unwrap_or_else(|_| "HEAD".to_owned());
-    let tracked = run::output("git", &["diff", "--name-only", &base])?;
-    let new = run::output("git", &["ls-files", "--others", "--exclude-standard"])?;
-    let files: Vec<&str> = tracked.lines().chain(new.lines()).collect();
+    let diverged = |name| Some((name, run::output("git", &["merge-base", "HEAD", name]).ok()?));
+    let Some((branch, base)) = BASES.into_iter().find_map(diverged) else {
+        run::say("there is no branch to compare with, so all quick tests run");
+        return Ok(Choice::Quick);
+    };
+    // A file that was moved affects the package that it left, too.
+    let tracked = run::git_paths(&["diff", "--name-only", "--no-renames", &base])?;
+    let new = run::git_paths(&["ls-files", "--others", "--exclude-standard"])?;
+    let files: Vec<&str> = tracked.iter().chain(&new).map(String::as_str).collect();
     let packages = reached(&files, &tidy::listed_layers()?);
-    let names: Vec<&str> = packages.iter().map(String::as_str).collect();
-    run::say(&format!("{} changed files affect: {}", files.len(), names.join(", ")));
+    let names = Vec::from_iter(packages.iter().map(String::as_str)).join(", ");
+    run::say(&format!("files that differ from {branch}: {}", files.len()));
+    run::say(&format!("affected packages: {}", if names.is_empty() { "none" } else { &names }));
     Ok(Choice::Packages(packages))
 }
 
@@ -45,7 +53,9 @@ fn reached(files: &[&str], layers: &BTreeMap<String, BTreeSet<String>>) -> BTree
             ("proto", _) => {
                 crates.insert("proto");
             }
-            ("Cargo.toml" | "Cargo.lock", None) => crates.extend(layers.keys().map(String::as_str)),
+            ("Cargo.toml" | "Cargo.lock" | "rust-toolchain.toml", None) | (".cargo", _) => {
+                crates.extend(layers.keys().map(String::as_str));
+            }
             (top @ ("tests" | "jepsen" | "deploy" | "benches" | "xtask"), _) => {
                 packages.insert(top.to_owned());
             }
@@ -99,5 +109,6 @@ mod tests {
         assert_eq!(reached(&["xtask/src/main.rs", "LICENSE"]), ["xtask"]);
         assert_eq!(reached(&["docs/tutorial.md"]), ["crates/cli", "tests"]);
         assert_eq!(reached(&["Cargo.lock"]).len(), 7);
+        assert_eq!(reached(&[".cargo/config.toml"]).len(), 7);
     }
 }

@@ -10,6 +10,7 @@ use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::LazyLock;
 use std::thread;
 
 use anyhow::{Context, Result, ensure};
@@ -105,7 +106,16 @@ impl Library {
     /// When the compiler or the archiver fails.
     pub(crate) fn compile(&self) -> Result<()> {
         let dir = self.dir();
-        if !is_needed() || dir.join("librocksdb.a").exists() {
+        let is_compiled = || dir.join("librocksdb.a").exists();
+        if !is_needed() || is_compiled() {
+            return Ok(());
+        }
+        let lock = run::lock_file(&dir.join("compile.lock"))?;
+        if lock.try_lock().is_err() {
+            run::say("waiting for another task, which is compiling RocksDB");
+            lock.lock()?;
+        }
+        if is_compiled() {
             return Ok(());
         }
         let sources = Sources::find()?;
@@ -113,7 +123,6 @@ impl Library {
             "compiling RocksDB into {} (takes minutes, only the first time)",
             dir.display()
         ));
-        fs::create_dir_all(&dir)?;
         let threads = thread::available_parallelism().map_or(1, usize::from);
         let parts = sources.write_parts(&dir)?;
         let objects = run::in_parallel(&parts, threads, |part| sources.compile(self, part));
@@ -128,11 +137,24 @@ impl Library {
 }
 
 /// Whether the user has chosen the source of RocksDB. Cargo also passes its own settings to this
-/// program, so only a different value counts as a choice.
-fn is_chosen() -> bool {
-    let named = std::env::var_os("ROCKSDB_LIB_DIR");
-    std::env::var_os("ROCKSDB_COMPILE").is_some()
-        || named.is_some_and(|named| named != NOT_SET_UP && Path::new(&named) != OPTIMISED.dir())
+/// program, so only a different value counts as a choice. Those settings may name the library of
+/// an earlier version or target directory.
+pub(crate) fn is_chosen() -> bool {
+    // Decided once, because `set_up` replaces the settings that this program was started with.
+    static IS_CHOSEN: LazyLock<bool> = LazyLock::new(|| {
+        let settings = fs::read_to_string(run::root().join(SETTINGS)).unwrap_or_default();
+        let is_ours = |dir: &Path| {
+            dir == Path::new(NOT_SET_UP) || dir == OPTIMISED.dir() || settings_for(dir) == settings
+        };
+        std::env::var_os("ROCKSDB_COMPILE").is_some()
+            || std::env::var_os("ROCKSDB_LIB_DIR").is_some_and(|dir| !is_ours(Path::new(&dir)))
+    });
+    *IS_CHOSEN
+}
+
+/// The contents of [`SETTINGS`] for the library in `dir`.
+fn settings_for(dir: &Path) -> String {
+    format!("[env]\nROCKSDB_LIB_DIR = {}\n", Value::from(dir.to_string_lossy()))
 }
 
 /// Whether builds link a library that is compiled here.
@@ -148,7 +170,7 @@ fn is_needed() -> bool {
 pub(crate) fn set_up() -> Result<()> {
     OPTIMISED.compile()?;
     let settings = run::root().join(SETTINGS);
-    let text = format!("[env]\nROCKSDB_LIB_DIR = {:?}\n", OPTIMISED.dir());
+    let text = settings_for(&OPTIMISED.dir());
     if is_needed() && fs::read_to_string(&settings).ok().as_ref() != Some(&text) {
         fs::write(&settings, text).with_context(|| format!("write {}", settings.display()))?;
     }

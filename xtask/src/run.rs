@@ -1,5 +1,6 @@
 //! Starts cargo with the project's target directory, outside the clone.
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
@@ -15,7 +16,7 @@ use crate::{clones, rocksdb};
 pub(crate) const DEBUG_FEATURES: &[&str] = &["--features", "quipu-cli/failpoints,quipu-cli/otel"];
 
 /// The cargo subcommands that compile.
-const COMPILING: &[&str] = &["build", "clippy", "doc", "run", "test"];
+const COMPILING: &[&str] = &["bench", "build", "clippy", "doc", "run", "test"];
 
 /// The exit code with which a Python suite reports that it could not install its tools.
 const NOT_CHECKED: i32 = 3;
@@ -61,9 +62,10 @@ pub(crate) fn building<T>(words: &[&str], run: impl FnOnce() -> Result<T>) -> Re
         return run();
     }
     clones::before_build()?;
-    let result = run()?;
+    let result = run();
+    // A build that failed has compiled some crates too.
     clones::after_build()?;
-    Ok(result)
+    result
 }
 
 /// Runs cargo and returns its standard output.
@@ -81,8 +83,40 @@ pub(crate) fn cargo_output(words: &[&str]) -> Result<Vec<u8>> {
 pub(crate) fn output(program: &str, words: &[&str]) -> Result<String> {
     let output =
         command(program).args(words).output().with_context(|| format!("start {program}"))?;
-    ensure!(output.status.success(), "{program} {} failed: {}", words.join(" "), output.status);
+    let errors = String::from_utf8_lossy(&output.stderr);
+    let (line, status) = (words.join(" "), output.status);
+    ensure!(status.success(), "{program} {line} failed: {status}\n{}", errors.trim_end());
     Ok(String::from_utf8(output.stdout)?.trim_end().to_owned())
+}
+
+/// Runs a git command that lists paths, and returns the paths without git's quoting.
+pub(crate) fn git_paths(words: &[&str]) -> Result<Vec<String>> {
+    let list = output("git", &[words, &["-z"]].concat())?;
+    Ok(list.split_terminator('\0').map(str::to_owned).collect())
+}
+
+/// The paths of all files of the checkout that git does not ignore.
+pub(crate) fn files() -> Result<Vec<String>> {
+    let list = ["ls-files", "--cached", "--others", "--exclude-standard"];
+    let mut paths = if root().join(".git").exists() {
+        git_paths(&list)?
+    } else {
+        // An unpacked archive has no repository. Git applies `.gitignore` with an empty one too.
+        let empty = format!("--git-dir={}", target_dir().join("empty.git").display());
+        std::fs::create_dir_all(root().join(target_dir()))?;
+        output("git", &[&empty, "init", "--quiet", "--bare"])?;
+        git_paths(&[&[&empty, "--work-tree=."], &list[..]].concat())?
+    };
+    // Git also lists links, and files whose deletion has not been committed.
+    paths.retain(|path| std::fs::symlink_metadata(root().join(path)).is_ok_and(|it| it.is_file()));
+    Ok(paths)
+}
+
+/// Opens or creates a file to lock. The system releases the lock when the file is closed.
+pub(crate) fn lock_file(path: &Path) -> Result<File> {
+    path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+    let opened = File::options().create(true).append(true).read(true).open(path);
+    opened.with_context(|| format!("open {}", path.display()))
 }
 
 /// Runs a test suite written in Python against the debug build of `quipu`.

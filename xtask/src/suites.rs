@@ -15,17 +15,24 @@ use serde_json::Value;
 
 use crate::run::{self, DEBUG_FEATURES};
 use crate::times::{self, Figures, SuiteFigures, TestFigures};
-use crate::{deploy, failures, gate, kafka, lints};
+use crate::{deploy, failures, gate, kafka, lints, packages};
 
 /// Builds the tests together with the binaries that the process-based tests start. A single build
 /// gives them the same dependencies and features, so nothing is compiled twice.
 pub(crate) const BUILD: &[&str] =
     &["build", "--workspace", "--tests", "--bin", "quipu", "--bin", "orders-service"];
 
-/// Tests of the test suites themselves, and of the Rust examples. They are compiled and run only
-/// with the long set (`test = false` in their manifests).
-const LONG: &[&str] =
-    &["test", "--no-run", "--workspace", "--lib", "--test", "checkers", "--test", "programs"];
+/// Tests of the test suites, of this program and of the Rust examples. They are compiled and run
+/// only with the long set (`test = false` in their manifests).
+const LONG: &[&str] = &[
+    "test",
+    "--no-run",
+    "--workspace",
+    "--lib",
+    "--test=checkers",
+    "--test=checkouts",
+    "--test=programs",
+];
 
 /// Builds the programs that the tests of the Rust examples start. The quick set only lints them.
 const EXAMPLES: &[&str] = &["build", "--workspace", "--examples"];
@@ -137,6 +144,10 @@ impl Job {
 ///
 /// If a build or a test fails. The remaining tests still run after a test failure.
 pub(crate) fn run_all(choice: &Choice) -> Result<()> {
+    if matches!(choice, Choice::Packages(packages) if packages.is_empty()) {
+        return Ok(());
+    }
+    packages::install()?;
     let mut figures = Figures::start();
     let is_all = choice.is_all();
     // Skip the tests that the gate has already run for this commit.

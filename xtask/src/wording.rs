@@ -1,6 +1,6 @@
 //! The part of `docs/style.md` that a program can check.
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 
 use crate::run;
 
@@ -53,11 +53,10 @@ const EXEMPT: &[&str] = &[
 
 /// Checks every Rust, Protobuf and Markdown file of the checkout.
 pub(crate) fn check(breaches: &mut Vec<String>) -> Result<()> {
-    let listed = ["ls-files", "--cached", "--others", "--exclude-standard"];
-    let files = run::output("git", &[&listed[..], &["*.rs", "*.proto", "*.md"]].concat())?;
-    for file in files.lines().filter(|file| !EXEMPT.contains(file)) {
-        // Git also lists a file that was deleted but not yet committed.
-        let Ok(text) = std::fs::read_to_string(run::root().join(file)) else { continue };
+    let is_text = |file: &str| [".rs", ".proto", ".md"].iter().any(|end| file.ends_with(end));
+    for file in run::files()?.iter().filter(|it| is_text(it) && !EXEMPT.contains(&it.as_str())) {
+        let text = std::fs::read_to_string(run::root().join(file))
+            .with_context(|| format!("read {file}"))?;
         for (index, line) in text.lines().enumerate() {
             breaches.extend(breach(line).map(|why| format!("{file}:{}: {why}", index + 1)));
         }
