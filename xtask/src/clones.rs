@@ -17,7 +17,7 @@ use std::process::Stdio;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 use crate::run;
 
@@ -50,7 +50,7 @@ pub(crate) fn before_build() -> Result<()> {
         *claim = Some(claim_target_dir()?);
     }
     adjust_times()?;
-    // The build may be interrupted, and the next one must know whose it was.
+    // The build may be interrupted, and the next one needs to know which checkout ran it.
     record()
 }
 
@@ -92,7 +92,7 @@ fn adjust_times() -> Result<()> {
     // A build was interrupted or ran without this program, so its inputs are unknown.
     let is_outdated = newest_build()? > written;
     if is_outdated && text.lines().next() == Some(&checkout()) {
-        // Within one checkout, cargo's own detection is correct.
+        // Assume that this checkout ran that build too. Then cargo's own detection is correct.
         return Ok(());
     }
     let noted = parse(&text);
@@ -185,9 +185,13 @@ fn hashes(paths: &[String]) -> Result<String> {
         .spawn()
         .context("start git")?;
     let mut input = git.stdin.take().context("open the standard input of git")?;
-    let text = paths.join("\n") + "\n";
+    // Git would resolve relative paths from the top of a repository that contains this checkout.
+    let root = std::path::absolute(run::root().join("."))?;
+    let text = Vec::from_iter(paths.iter().map(|it| root.join(it).display().to_string()));
+    let text = text.join("\n") + "\n";
     let writer = std::thread::spawn(move || input.write_all(text.as_bytes()));
     let output = git.wait_with_output()?;
+    ensure!(output.status.success(), "git hash-object failed: {}", output.status);
     writer.join().expect("the writer thread does not panic")?;
     Ok(String::from_utf8(output.stdout)?)
 }

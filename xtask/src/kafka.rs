@@ -8,6 +8,7 @@ use crate::{packages, run};
 /// Builds the `quipu` command and runs the suites named in `words`, or all suites.
 pub(crate) fn kafka(words: &[String]) -> Result<()> {
     packages::install()?;
+    packages::install_kafka_clients();
     run::cargo(&[&["build", "--bin", "quipu"], run::DEBUG_FEATURES].concat())?;
     suites(words)
 }
@@ -19,6 +20,5 @@ pub(crate) fn check(is_all: bool) -> Result<()> {
 }
 
 fn suites(words: &[String]) -> Result<()> {
-    packages::install_kafka_clients();
     run::python_suite("tests/kafka/run.py", words)
 }

@@ -148,6 +148,10 @@ pub(crate) fn run_all(choice: &Choice) -> Result<()> {
         return Ok(());
     }
     packages::install()?;
+    if choice.has("tests") {
+        // `sudo` may ask for a password, which must not happen between the lines of running tests.
+        packages::install_kafka_clients();
+    }
     let mut figures = Figures::start();
     let is_all = choice.is_all();
     // Skip the tests that the gate has already run for this commit.

@@ -122,7 +122,7 @@ fn run(command: &mut Command) -> Result<(bool, String)> {
 }
 
 #[test]
-fn a_checkout_tests_its_own_code_after_a_failed_or_unrecorded_build_of_another() -> Result<()> {
+fn a_checkout_tests_its_own_code_after_a_failed_or_interrupted_build_of_another() -> Result<()> {
     let home = Home::new()?;
     let (first, second) = (home.repository("first")?, home.repository("second")?);
     assert_eq!(first.tested_library()?, "first");
@@ -142,6 +142,10 @@ fn a_checkout_tests_its_own_code_after_a_failed_or_unrecorded_build_of_another()
 fn unpacked_archives_without_a_repository_test_their_own_code() -> Result<()> {
     let home = Home::new()?;
     let (first, second) = (home.archive("first")?, home.archive("second")?);
+    assert_eq!(first.tested_library()?, "first");
+    assert_eq!(second.tested_library()?, "second");
+    // Some people keep their home directory in git.
+    first.shell("git init -q ..")?;
     assert_eq!(first.tested_library()?, "first");
     assert_eq!(second.tested_library()?, "second");
     Ok(())

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -34,9 +35,19 @@ async fn demo() -> Result<()> {
     // Without these handlers, a signal would end the process before it deletes the nodes' data.
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
+    let mut stopped = pin!(async {
+        tokio::select! {
+            _ = interrupt.recv() => anyhow!("interrupted"),
+            _ = terminate.recv() => anyhow!("terminated"),
+        }
+    });
     say("starting three nodes (real processes, real disks, flushed before acknowledged)");
     let options = ClusterOptions { dir: keep_dir(), ..ClusterOptions::default() };
-    let mut cluster = Cluster::start_with(options).await?;
+    let mut cluster = tokio::select! {
+        biased;
+        error = &mut stopped => return Err(error),
+        cluster = Cluster::start_with(options) => cluster?,
+    };
     for node in cluster.nodes() {
         say(&format!(
             "  node {}   clients {}   process {}",
@@ -47,8 +58,7 @@ async fn demo() -> Result<()> {
     }
     let ended = tokio::select! {
         biased;
-        _ = interrupt.recv() => Err(anyhow!("interrupted")),
-        _ = terminate.recv() => Err(anyhow!("terminated")),
+        error = stopped => Err(error),
         // After a failure, dropping the cluster prints the nodes' logs.
         shown = show(&mut cluster) => Ok(shown?),
     };
