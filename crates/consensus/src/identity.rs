@@ -25,6 +25,19 @@ pub struct PeerIdentity {
     pub address: String,
 }
 
+impl PeerIdentity {
+    /// Whether this process started on a directory that was copied while `other`, which is still
+    /// running, was using it. The lock on a directory rules out that both use the same one.
+    ///
+    /// A process with the same address does not count. It is more likely a restart, with a late
+    /// message from the previous process, and a copy finds the original by probing that address.
+    #[must_use]
+    pub fn is_copy_of(&self, other: &Self) -> bool {
+        let earlier = self.starts.ids().split_last().map_or(&[][..], |(_, earlier)| earlier);
+        self.address != other.address && earlier.contains(&other.starts.current())
+    }
+}
+
 /// The first message of all communication between nodes. It identifies the sender and the intended
 /// receiver.
 #[derive(Clone, Debug, PartialEq, Eq)]

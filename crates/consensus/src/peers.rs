@@ -22,6 +22,8 @@ use crate::status::LeaderHint;
 use crate::throttle::TransferThrottle;
 
 mod peer;
+#[cfg(test)]
+mod tests;
 
 pub(crate) use peer::Peer;
 pub use peer::PeerStatus;
@@ -243,6 +245,10 @@ impl Peers {
     /// Rejects a second process of a node while the first process may still exist, even if it is
     /// only suspended. The second process runs on a copy of the data directory, so it lacks the
     /// votes and entries that the node acknowledged after the copy was made.
+    ///
+    /// The process that connected first is not always the original, for example if this node has
+    /// just started. The sender replaces it if the sender is registered, or if neither is known to
+    /// be registered and the first one runs on a copy of the sender's directory.
     fn check_duplicate(
         &self,
         sender: &PeerIdentity,
@@ -252,7 +258,11 @@ impl Peers {
         let Some(running) = peer.identity() else { return Ok(()) };
         let is_another = running.directory == sender.directory
             && running.starts.current() != sender.starts.current();
-        if is_another && peer.may_be_there(&sender.address) && !policy.is_registered(sender) {
+        let is_original = || {
+            policy.is_registered(sender)
+                || (running.is_copy_of(sender) && !policy.is_registered(&running))
+        };
+        if is_another && peer.may_be_there(&sender.address) && !is_original() {
             return Err(duplicate(&running, sender));
         }
         Ok(())

@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError};
 
 use quipu_consensus::{Hello, HelloPolicy, PeerIdentity, PeerRequest, Rejection};
 use quipu_types::marker::rejection::TRY_AGAIN;
-use quipu_types::{ClusterId, DirectoryId, Incarnation, NodeId, StartId};
+use quipu_types::{ClusterId, DirectoryId, NodeId};
 
 use crate::identity::Identity;
 use crate::permission;
@@ -22,9 +22,8 @@ use crate::replica::Images;
 pub struct Admission {
     identity: Identity,
     images: Images,
-    /// The latest start (incarnation and start id) of each peer that was admitted since this node
-    /// started.
-    latest_starts: Mutex<BTreeMap<NodeId, (Incarnation, StartId)>>,
+    /// The last process of each peer that was admitted since this node started.
+    latest_starts: Mutex<BTreeMap<NodeId, PeerIdentity>>,
 }
 
 impl Admission {
@@ -72,10 +71,13 @@ impl Admission {
         let image = self.images.image();
         let registered = image.nodes.get(&node).map(|record| (record.incarnation, record.start));
         let mut latest_starts = self.latest_starts.lock().unwrap_or_else(PoisonError::into_inner);
-        // If the sender is the process that is registered under this node id, ignore any later
-        // start that was seen but never registered. Such a start belongs to a process that runs on
-        // a copy of the data directory and happened to connect first.
-        let later = latest_starts.get(&node).copied().filter(|_| !self.is_registered(sender));
+        // Ignore a later start that was seen but never registered, if the sender is the registered
+        // process or the later start was made from a copy of its directory. That copy only happened
+        // to connect first.
+        let later = latest_starts
+            .get(&node)
+            .filter(|later| !self.is_registered(sender) && !later.is_copy_of(sender))
+            .map(|later| (later.incarnation, later.starts.current()));
         let known = [registered, later];
         let missing = known
             .into_iter()
@@ -86,7 +88,7 @@ impl Admission {
         }
         // A sender can claim any node id, so only ids of cluster members are remembered.
         if self.is_known(node) {
-            latest_starts.insert(node, (given, sender.starts.current()));
+            latest_starts.insert(node, sender.clone());
         }
         Ok(())
     }
@@ -141,7 +143,7 @@ mod tests {
 
     use quipu_disk::{Faults, FaultyDisk};
 
-    use quipu_types::StartHistory;
+    use quipu_types::{Incarnation, StartHistory, StartId};
 
     use super::*;
     use crate::identity::Founder;
@@ -278,6 +280,28 @@ mod tests {
         };
         assert_eq!(copy(&admission), Ok(()), "no other process responds");
         assert_eq!(send_hello(&admission, cluster(), 3, 3, 5), Ok(()));
+    }
+
+    #[test]
+    fn an_original_that_restarted_unnoticed_is_admitted_even_if_a_copy_connected_first() {
+        let admission = admission(image());
+        let check = |starts: &[u64], address: &str| {
+            let ids = starts.iter().copied().map(start).collect();
+            let sender = PeerIdentity {
+                cluster: cluster(),
+                node: NodeId::new(3),
+                directory: directory(3),
+                incarnation: Incarnation::new(*starts.last().unwrap()),
+                starts: StartHistory::new(Incarnation::new(starts[0]), ids).unwrap(),
+                address: address.to_owned(),
+            };
+            let hello = Hello { sender, receiver: NodeId::new(1) };
+            admission.check(&admission.identity.peer_identity(), &hello).is_ok()
+        };
+        assert!(check(&[5, 6, 7], "copy:9292"), "no other process responds");
+        assert!(!check(&[5, 8], "three:9292"), "a new start from an older directory");
+        assert!(check(&[5, 6], "three:9292"), "start 6 is still running, though 5 is on record");
+        assert!(!check(&[4], "three:9292"), "the registered start is later");
     }
 
     #[test]
