@@ -217,13 +217,25 @@ async fn streams_end_when_their_credential_expires() -> Result<()> {
             };
             until("the node's clock", WAIT, is_set).await
         };
-        let on_time = async |seconds| {
+        // Credentials expire by the cluster's time, which follows the clock only every 10 s. A
+        // token shows that time.
+        let correct_clock = async || {
             set_clock(0).await?;
+            let has_followed = || async {
+                let me = expiring_token(&site, 60_000).await?.call(WHO_AM_I).await?;
+                let left_ms = me.expires_ms.context("it never expires")? - now_ms();
+                ensure!(left_ms > 0, "a token for a minute expired {} ms ago", -left_ms);
+                Ok(())
+            };
+            until("the cluster's time", WAIT, has_followed).await
+        };
+        let on_time = async |seconds| {
+            correct_clock().await?;
             by_token(seconds).await
         };
         Box::pin(outlive(&id, on_time, async || set_clock(-3_600).await)).await?;
         let on_time = async |seconds| {
-            set_clock(0).await?;
+            correct_clock().await?;
             by_jwt(seconds).await
         };
         Box::pin(outlive(&id, on_time, async || set_clock(-3_600).await)).await?;
