@@ -39,8 +39,10 @@ struct Service {
     handled: HashMap<u64, Moment>,
     given_up: HashSet<u64>,
     positions: HashMap<Partition, (u64, Moment)>,
-    /// The times at which the service made progress or logged a warning. The flag is true for a
-    /// warning.
+    /// For each process that has made no progress since its last warning, the time of the warning.
+    warnings: HashMap<u64, u64>,
+    /// The times at which the service made progress or logged a warning. The flag is true if a
+    /// warning explains a stall that begins then.
     activity: Vec<(Moment, bool)>,
 }
 
@@ -79,7 +81,7 @@ impl Family for Services {
             }
             Note::Said { .. } => {}
         }
-        service.activity.push((now, matches!(note, Note::Said { .. })));
+        service.acted(seen.process, now, matches!(note, Note::Said { .. }));
     }
 
     fn finish(&mut self, run: &mut Run, out: &mut Findings) {
@@ -97,6 +99,17 @@ impl Family for Services {
 }
 
 impl Service {
+    /// Records progress or a warning. A recent warning remains valid until the same process makes
+    /// progress. For example, a process that cannot leave its group warns that the others must wait
+    /// for its session to expire, and the others may handle some more events before they do.
+    fn acted(&mut self, process: u64, now: Moment, is_warning: bool) {
+        self.warnings.retain(|of, at| *of != process && now.at.saturating_sub(*at) <= self.silence);
+        if is_warning {
+            self.warnings.insert(process, now.at);
+        }
+        self.activity.push((now, !self.warnings.is_empty()));
+    }
+
     /// Checks a handler invocation for an event.
     fn called(
         &mut self,
@@ -197,7 +210,7 @@ impl Service {
     }
 
     /// Checks that a service never stalls silently, whatever the fault. While work is pending, the
-    /// service must either make progress or have logged a warning as its most recent activity.
+    /// service must make progress, unless one of its processes has logged a warning.
     fn listen(&self, name: &str, waits: &[(Moment, Moment)], out: &mut Findings) {
         for pair in self.activity.windows(2) {
             let ((last, is_warned), (next, _)) = (pair[0], pair[1]);

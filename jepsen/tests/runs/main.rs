@@ -37,12 +37,14 @@ fn start(words: &[&str], plant: Option<&Plant>) -> Result<(Output, TempDir)> {
 }
 
 /// Runs for `minutes` minutes and expects no anomaly. Returns the suite's result and its output
-/// directory.
+/// directory. After a failure, the directory is kept, because a run cannot be repeated exactly.
 fn run(minutes: u64, words: &[&str]) -> Result<(Value, TempDir)> {
     let seconds = (60 * minutes).to_string();
     let (done, out) = start(&[&["--time", &seconds], words].concat(), None)?;
     let (said, told) =
         (String::from_utf8_lossy(&done.stdout), String::from_utf8_lossy(&done.stderr));
-    assert_eq!(done.status.code(), Some(0), "{said}\n{told}");
+    if !done.status.success() {
+        panic!("{}; history and logs: {}\n{said}\n{told}", done.status, out.keep().display());
+    }
     Ok((serde_json::from_str(&said)?, out))
 }
