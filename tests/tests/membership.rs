@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use quipu_client::{Client, NewRecord, NewTopic, NodeChange, NodeId};
-use quipu_testkit::{read_all, until};
+use quipu_testkit::{Cluster, ClusterOptions, NodeProcess, read_all, until};
 
 use copies::Copy;
 use grown::{TOPIC, WAIT, grown, move_peers, setting};
@@ -56,6 +56,40 @@ async fn a_copy_of_a_running_node_is_rejected_and_nothing_is_lost() -> Result<()
     cluster.node(2).terminate(WAIT).await?;
     cluster.node(2).start()?;
     cluster.wait_healthy().await?;
+    cluster.end();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: a rejected copy is reported as a problem for a minute"]
+async fn a_node_that_missed_a_restart_rejects_the_copy_although_it_connects_first() -> Result<()> {
+    // Without a checkpoint, the copy does not know the original's address and cannot probe it.
+    let settings = ["storage.checkpoint-interval=1h", "log.format=text"].map(str::to_owned).into();
+    let options = ClusterOptions { nodes: 3, settings, ..<_>::default() };
+    let mut cluster = Cluster::start_with(options).await?;
+    let client = cluster.client().await?;
+    client.admin().create_topic(NewTopic::new(TOPIC).replication(3)).await?;
+    cluster.node(1).kill()?;
+    cluster.node(2).kill()?;
+    cluster.node(2).start()?;
+    publish(&client, 0..1).await?;
+    cluster.node(2).pause()?;
+    let mut copy = Copy::of(cluster.node(2))?;
+    cluster.node(2).resume()?;
+    publish(&client, 1..100).await?;
+    cluster.node(3).kill()?;
+
+    // The original is paused only until the copy has connected to node 1.
+    cluster.node(2).pause()?;
+    copy.process.start()?;
+    cluster.node(1).start()?;
+    logged(&copy.process, "connected to peer node=1").await?;
+    cluster.node(2).resume()?;
+    logged(&copy.process, "must not take part").await?;
+    ensure!(!copy.process.wait_exit(WAIT).await?.success(), "{}", copy.process.log());
+    cluster.node(3).start()?;
+    cluster.wait_healthy().await?;
+    ensure!(read_all(&client, TOPIC).await?.len() == 100, "events were lost");
     cluster.end();
     Ok(())
 }
@@ -158,6 +192,15 @@ async fn a_lost_node_is_not_removed_while_its_shards_have_no_majority() -> Resul
     .await?;
     cluster.end();
     Ok(())
+}
+
+async fn logged(node: &NodeProcess, text: &str) -> Result<()> {
+    until(text, WAIT, async || {
+        let log = node.log();
+        ensure!(log.contains(text), "{log}");
+        Ok(())
+    })
+    .await
 }
 
 async fn publish(client: &Client, numbers: std::ops::Range<u32>) -> Result<()> {
