@@ -36,8 +36,7 @@ pub(crate) fn build() -> Result<()> {
 
 /// Returns the path of mdBook, installing it next to the other tools on first use.
 fn mdbook() -> Result<PathBuf> {
-    let home = std::env::var_os("HOME").map_or_else(|| PathBuf::from("/tmp"), PathBuf::from);
-    let tools = home.join(".cache/quipu/tools/mdbook");
+    let tools = run::cache_dir().join("tools/mdbook");
     let program = tools.join("bin/mdbook");
     if !program.exists() {
         run::say(&format!("installing {MDBOOK} (once)"));

@@ -14,14 +14,21 @@ use crate::{rocksdb, run};
 /// If `.ci/run` fails.
 pub(crate) fn gate() -> Result<()> {
     let commit = run::output("git", &["rev-parse", "HEAD"])?;
+    let _lock = run::lock(&run::cache_dir().join("gate.lock"), "another run of the gate")?;
     let passed = passed_dir().join(&commit);
     if passed.exists() {
         run::say(&format!("{commit} has passed: {}", passed.display()));
         return Ok(());
     }
-    let clone = std::env::temp_dir().join(format!("quipu-gate-{}", std::process::id()));
+    let clone = run::cache_dir().join("gate-clone");
+    // An interrupted run leaves its clone behind.
+    if clone.exists() {
+        std::fs::remove_dir_all(&clone).context("remove the clone of an earlier run")?;
+    }
     let dir = clone.to_str().context("the path is not valid UTF-8")?;
     run::output("git", &["clone", "--quiet", ".", dir])?;
+    // HEAD may have moved while this task waited for the lock.
+    run::output("git", &["-C", dir, "checkout", "--quiet", &commit])?;
     run::say(&format!("running .ci/run of {commit} in {dir}"));
     let mut command = std::process::Command::new("bash");
     command.arg(".ci/run").current_dir(&clone).env("CI", "true");
@@ -45,6 +52,5 @@ pub(crate) fn has_passed() -> Result<bool> {
 }
 
 fn passed_dir() -> PathBuf {
-    let home = std::env::var_os("HOME").map_or_else(|| PathBuf::from("/tmp"), PathBuf::from);
-    home.join(".cache/quipu/gate")
+    run::cache_dir().join("gate")
 }

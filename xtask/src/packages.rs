@@ -109,9 +109,14 @@ fn is_root() -> bool {
 
 /// Runs `apt-get`, retrying on unreliable mirrors and waiting for concurrent installations.
 fn apt(words: &[&str]) -> Result<()> {
-    // Both programs set a variable and then run a command.
-    let program = if is_root() { "env" } else { "sudo" };
+    // Both programs set a variable and then run a command. By default, `sudo` drops the proxy.
+    let (program, flags): (_, &[&str]) = if is_root() {
+        ("env", &[])
+    } else {
+        ("sudo", &["--preserve-env=http_proxy,https_proxy,no_proxy"])
+    };
     let status = command(program)
+        .args(flags)
         .args(["DEBIAN_FRONTEND=noninteractive", "apt-get"])
         .args(["-o", "Acquire::Retries=10", "-o", "DPkg::Lock::Timeout=300"])
         .args(words)

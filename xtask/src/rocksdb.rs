@@ -110,11 +110,8 @@ impl Library {
         if !is_needed() || is_compiled() {
             return Ok(());
         }
-        let lock = run::lock_file(&dir.join("compile.lock"))?;
-        if lock.try_lock().is_err() {
-            run::say("waiting for another task, which is compiling RocksDB");
-            lock.lock()?;
-        }
+        let _lock =
+            run::lock(&dir.join("compile.lock"), "another task, which is compiling RocksDB")?;
         if is_compiled() {
             return Ok(());
         }

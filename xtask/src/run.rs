@@ -31,11 +31,13 @@ pub(crate) fn root() -> PathBuf {
 
 /// The target directory. It is shared between clones, because RocksDB takes minutes to compile.
 pub(crate) fn target_dir() -> PathBuf {
-    if let Some(dir) = std::env::var_os("CARGO_TARGET_DIR") {
-        return dir.into();
-    }
+    std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| cache_dir().join("target"), PathBuf::from)
+}
+
+/// The directory for everything that the clones of one user share.
+pub(crate) fn cache_dir() -> PathBuf {
     let home = std::env::var_os("HOME").map_or_else(|| PathBuf::from("/tmp"), PathBuf::from);
-    home.join(".cache/quipu/target")
+    home.join(".cache/quipu")
 }
 
 /// Runs cargo and fails if it exits with an error.
@@ -117,6 +119,16 @@ pub(crate) fn lock_file(path: &Path) -> Result<File> {
     path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
     let opened = File::options().create(true).append(true).read(true).open(path);
     opened.with_context(|| format!("open {}", path.display()))
+}
+
+/// Locks a file exclusively. If another process holds the lock, says so and waits.
+pub(crate) fn lock(path: &Path, holder: &str) -> Result<File> {
+    let lock = lock_file(path)?;
+    if lock.try_lock().is_err() {
+        say(&format!("waiting for {holder}"));
+        lock.lock()?;
+    }
+    Ok(lock)
 }
 
 /// Runs a test suite written in Python against the debug build of `quipu`.

@@ -238,3 +238,20 @@ fn a_pass_is_recorded_only_for_the_commit_that_was_tested() -> Result<()> {
     assert!(is_recorded("true", "true")?);
     Ok(())
 }
+
+#[test]
+fn a_gate_that_was_interrupted_leaves_no_clone_after_the_next_one() -> Result<()> {
+    let home = Home::new()?;
+    let checkout = home.repository("first")?;
+    checkout.write(".ci/run", "pwd; kill -$SIGNAL $PPID")?;
+    checkout.shell("git add -A && git commit -qm gate")?;
+    let gate = |signal| {
+        checkout.xtask(&["gate"]).env("HOME", &checkout.home).env("SIGNAL", signal).output()
+    };
+    let clone = PathBuf::from(String::from_utf8(gate("KILL")?.stdout)?.trim_end());
+    assert!(clone.join(LIBRARY).exists());
+    // Signal 0 has no effect.
+    assert!(gate("0")?.status.success());
+    assert!(!clone.exists());
+    Ok(())
+}
