@@ -69,7 +69,7 @@ async fn publish(client: &Client, text: &str) -> Result<Result<(), (ErrorCode, E
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_disk_refuses_writes_alone_and_comes_back_by_itself() -> Result<()> {
+async fn a_full_disk_refuses_writes_alone_and_comes_back_by_itself_needs_root() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let disk = SmallDisk::create(dir.path())?;
     let root = disk.0.mounted().join("cluster");
@@ -124,7 +124,7 @@ async fn a_full_disk_refuses_writes_alone_and_comes_back_by_itself() -> Result<(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_with_a_full_disk_leads_nothing_and_catches_up() -> Result<()> {
+async fn a_node_with_a_full_disk_leads_nothing_and_catches_up_needs_root() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let disk = SmallDisk::create(dir.path())?;
     let options = ClusterOptions { nodes: 3, settings: settings(), ..<_>::default() };
@@ -217,7 +217,8 @@ fn fills() -> usize {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: half a minute"]
-async fn load_fills_the_disk_again_and_again_and_nothing_acknowledged_is_lost() -> Result<()> {
+async fn load_fills_the_disk_again_and_again_and_nothing_acknowledged_is_lost_needs_root()
+-> Result<()> {
     let dir = tempfile::tempdir()?;
     let disk = SmallDisk::create(dir.path())?;
     let root = disk.0.mounted().join("cluster");
@@ -266,7 +267,7 @@ async fn load_fills_the_disk_again_and_again_and_nothing_acknowledged_is_lost() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: a minute"]
-async fn a_node_that_missed_more_than_its_disk_takes_lives_and_catches_up_with_what_is_kept()
+async fn a_node_that_missed_more_than_its_disk_holds_catches_up_with_what_is_kept_needs_root()
 -> Result<()> {
     let dir = tempfile::tempdir()?;
     let disk = SmallDisk::create(dir.path())?;

@@ -53,7 +53,8 @@ async fn is_writable(client: &Client) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_disk_gets_free_by_keeping_less_though_nothing_can_be_written() -> Result<()> {
+async fn a_full_disk_gets_free_by_keeping_less_though_nothing_can_be_written_needs_root()
+-> Result<()> {
     let dir = tempfile::tempdir()?;
     let disk = Image::create(dir.path().join("image"), dir.path().join("disk"), DISK_BYTES)?;
     let settings = [
@@ -100,7 +101,8 @@ async fn a_full_disk_gets_free_by_keeping_less_though_nothing_can_be_written() -
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_starts_on_a_disk_that_another_program_filled_and_deletes_topics() -> Result<()> {
+async fn a_node_starts_on_a_disk_that_another_program_filled_and_deletes_topics_needs_root()
+-> Result<()> {
     let dir = tempfile::tempdir()?;
     let disk = Image::create(dir.path().join("image"), dir.path().join("disk"), DISK_BYTES)?;
     let settings =

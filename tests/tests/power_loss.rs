@@ -15,7 +15,7 @@ const RECORDS: usize = 60_000;
 const DISK_BYTES: u64 = 4 << 30;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn power_loss_of_all_nodes_loses_nothing_acknowledged() -> Result<()> {
+async fn power_loss_of_all_nodes_loses_nothing_acknowledged_needs_root() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let image = Image::create(dir.path().join("image"), dir.path().join("mounted"), DISK_BYTES)?;
     let root = image.mounted().to_owned();

@@ -50,7 +50,7 @@ async fn a_follower_and_the_node_that_leads_most_come_back_with_other_replicas()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: 15 s"]
-async fn the_journal_and_the_partitions_may_have_disks_of_their_own() -> Result<()> {
+async fn the_journal_and_the_partitions_may_have_disks_of_their_own_needs_root() -> Result<()> {
     let scratch = tempfile::tempdir()?;
     let mut field = Field::start(3).await?;
     let node = leads_least(&field).await?;

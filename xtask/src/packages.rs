@@ -8,7 +8,7 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 
 use crate::rocksdb;
-use crate::run::{command, say};
+use crate::run::{command, output, say};
 
 /// Debian packages, each with files that indicate that it is installed.
 const PACKAGES: &[(&str, &[&str])] = &[
@@ -33,6 +33,10 @@ const PACKING: &[(&str, &[&str])] = &[
     ("xz-utils", &["/usr/bin/xz"]),
 ];
 
+/// The packages that the tests need on every machine.
+const TESTING: &[(&str, &[&str])] =
+    &[("procps", &["/usr/bin/ps", "/bin/ps"]), ("python3-venv", &["/usr/lib/python3*/ensurepip"])];
+
 /// The Kafka clients of the quick tests.
 const KAFKA_CLIENTS: &[(&str, &[&str])] = &[
     ("kcat", &["/usr/bin/kcat"]),
@@ -44,6 +48,21 @@ pub(crate) fn install_kafka_clients() {
     if let Err(error) = install_all(KAFKA_CLIENTS) {
         say(&format!("some Kafka clients will not be tested: {error:#}"));
     }
+}
+
+/// Installs any missing packages of the tests. This must happen before the first test starts,
+/// because `sudo` may ask for a password.
+pub(crate) fn install_for_tests() -> Result<()> {
+    if let Err(error) = install_all(TESTING) {
+        say(&format!("some tests may fail: {error:#}"));
+    }
+    install_kafka_clients();
+    install_network_tools()
+}
+
+/// Whether tests can mount disk images. Even root cannot in a container without privileges.
+pub(crate) fn can_mount() -> bool {
+    Path::new("/dev/loop-control").exists() && output("unshare", &["--mount", "true"]).is_ok()
 }
 
 /// Installs any missing packaging tools.

@@ -45,6 +45,9 @@ const CHAOS: &str = "jepsen: runs";
 const PROCESSES: &str = "tests: processes";
 const PROCESSES_THREADS_MIN: usize = 3;
 
+/// The end of the name of each test that mounts a disk image. `quipu_testkit::Image` enforces it.
+const NEEDS_ROOT: &str = "_needs_root";
+
 /// The long tests that depend on response times, each with its suite. They fail if other suites take
 /// their CPU time, so they run after them.
 const ALONE: [(&str, &str); 2] =
@@ -148,9 +151,8 @@ pub(crate) fn run_all(choice: &Choice) -> Result<()> {
         return Ok(());
     }
     packages::install()?;
-    if choice.has("tests") {
-        // `sudo` may ask for a password, which must not happen between the lines of running tests.
-        packages::install_kafka_clients();
+    if ["tests", "jepsen", "deploy"].iter().any(|package| choice.has(package)) {
+        packages::install_for_tests()?;
     }
     let mut figures = Figures::start();
     let is_all = choice.is_all();
@@ -170,6 +172,15 @@ pub(crate) fn run_all(choice: &Choice) -> Result<()> {
     }
     suites.retain(|suite| choice.has(&suite.package));
     let alone = if is_all { split_off_alone(&mut suites) } else { Vec::new() };
+    if !packages::can_mount() {
+        for suite in suites.iter_mut().filter(|suite| suite.name == PROCESSES) {
+            suite.filter.extend(["--skip", NEEDS_ROOT]);
+            figures.not_run = format!(
+                "\nNOT run: the tests named `*{NEEDS_ROOT}`, which mount disk images. Run them as \
+                 root, and in a container with `--privileged`.\n"
+            );
+        }
+    }
     figures.built();
     let mut jobs: Vec<Job> = suites.into_iter().map(Job::Suite).collect();
     jobs.extend(other_checks(choice, has_passed));

@@ -55,11 +55,20 @@ pub(crate) struct SuiteFigures {
     pub(crate) errors: String,
 }
 
+impl SuiteFigures {
+    /// The number of failed tests. A suite that failed without naming a test counts as one.
+    fn failures(&self) -> usize {
+        self.tests.iter().filter(|test| !test.passed).count().max(usize::from(!self.passed))
+    }
+}
+
 /// The timings of one run of the tests.
 pub(crate) struct Figures {
     began: Instant,
     building: f64,
     pub(crate) suites: Vec<SuiteFigures>,
+    /// A paragraph about the tests that this machine cannot run, if there are any.
+    pub(crate) not_run: String,
 }
 
 impl Figures {
@@ -67,7 +76,7 @@ impl Figures {
     pub(crate) fn start() -> Self {
         // The file exists only if an earlier run had slow waits.
         let _ = std::fs::remove_file(slow_waits_file());
-        Self { began: Instant::now(), building: 0.0, suites: Vec::new() }
+        Self { began: Instant::now(), building: 0.0, suites: Vec::new(), not_run: String::new() }
     }
 
     /// Records that compilation has finished.
@@ -86,7 +95,7 @@ impl Figures {
         std::fs::write(&file, serde_json::to_string_pretty(&self.document(total))?)?;
         run::say(&format!("all times: {}", file.display()));
         let passed = self.suites.iter().flat_map(|it| &it.tests).filter(|it| it.passed).count();
-        let failed = self.suites.iter().filter(|it| !it.passed).count();
+        let failed: usize = self.suites.iter().map(SuiteFigures::failures).sum();
         if *choice == Choice::All {
             std::fs::write(
                 run::root().join(LAST_FULL_RUN),
@@ -126,7 +135,7 @@ impl Figures {
             text.push_str("\n| over half of the deadline | test | waited for |\n|---:|---|---|\n");
             text.push_str(&rows);
         }
-        text
+        text + &self.not_run
     }
 
     fn document(&self, total: f64) -> serde_json::Value {
@@ -174,6 +183,19 @@ impl Figures {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_failed_test_counts_and_so_does_a_suite_that_crashed() {
+        let failures = |passed, tests: &[bool]| {
+            let test = |&passed| TestFigures { name: String::new(), seconds: 0.0, passed };
+            let (name, errors) = Default::default();
+            let tests = tests.iter().map(test).collect();
+            SuiteFigures { name, seconds: 0.0, passed, tests, errors }.failures()
+        };
+        assert_eq!(failures(true, &[true]), 0);
+        assert_eq!(failures(false, &[false, true, false]), 2);
+        assert_eq!(failures(false, &[true]), 1);
+    }
 
     #[test]
     fn a_line_of_the_test_harness_gives_name_time_and_outcome() {

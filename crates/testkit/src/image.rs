@@ -17,12 +17,20 @@ impl Image {
     /// Creates and mounts a file system of size `bytes`, with no blocks reserved for root.
     ///
     /// # Errors
-    /// If this process is not permitted to mount.
+    /// If this process is not permitted to mount, or if the name of the calling test does not end
+    /// in `_needs_root`. `cargo xtask test` skips tests by that name where it cannot mount.
     pub fn create(file: PathBuf, mounted: PathBuf, bytes: u64) -> Result<Self> {
+        // The harness names each thread after its test, unless it runs them on the main thread.
+        let test = std::thread::current().name().unwrap_or_default().to_owned();
+        ensure!(
+            test == "main" || test.ends_with("_needs_root"),
+            "{test} mounts a file system, so its name must end in `_needs_root`"
+        );
         File::create(&file)?.set_len(bytes)?;
-        run("mkfs.ext4", &["-q", "-F", "-m", "0", text(&file)?])?;
         let image = Self { file, mounted };
-        image.mount()?;
+        run("mkfs.ext4", &["-q", "-F", "-m", "0", text(&image.file)?])
+            .and_then(|()| image.mount())
+            .context("this test needs root, e2fsprogs and a loop device")?;
         Ok(image)
     }
 

@@ -67,7 +67,11 @@ impl Lab {
             return Some("network namespaces need root");
         }
         let missing = ["ip", "nsenter", "unshare", "mkfs.ext4"].iter().find(|it| !is_there(it));
-        missing.map(|_| "ip, nsenter, unshare and mkfs.ext4 are needed")
+        if missing.is_some() {
+            return Some("ip, nsenter, unshare and mkfs.ext4 are needed");
+        }
+        let refusal = run("unshare", &["--net", "--mount", "true"]).err();
+        refusal.map(|_| "in a container, network namespaces need `--privileged`")
     }
 
     /// Whether packets can be dropped, delayed, corrupted and duplicated.

@@ -354,7 +354,7 @@ async fn a_full_file_loses_and_counts_records_or_refuses_logins_and_acts() -> Re
 /// T59. Only the audit file is on the full disk, so the cluster could still store the change.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: it mounts a file system and restarts the node"]
-async fn a_change_that_a_full_disk_cannot_record_has_no_effect() -> Result<()> {
+async fn a_change_that_a_full_disk_cannot_record_has_no_effect_needs_root() -> Result<()> {
     let mut site = Site::start(1, &["audit.when-full=refuse", "audit.interval=200ms"]).await?;
     let node = site.secured.cluster.node(1);
     node.kill()?;
