@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use crate::run::{self, DEBUG_FEATURES};
 use crate::times::{self, Figures, SuiteFigures, TestFigures};
-use crate::{deploy, failures, gate, kafka, lints, packages};
+use crate::{demo, deploy, failures, gate, kafka, lints, packages};
 
 /// Builds the tests together with the binaries that the process-based tests start. A single build
 /// gives them the same dependencies and features, so nothing is compiled twice.
@@ -204,7 +204,7 @@ fn other_checks(choice: &Choice, has_passed: bool) -> Vec<Job> {
             &[("RUSTDOCFLAGS", "-D warnings -A rustdoc::private-intra-doc-links")],
         )
     };
-    let checks: [(bool, &str, Check); 5] = [
+    let checks: [(bool, &str, Check); 6] = [
         (choice.has("tests"), "Kafka clients", Box::new(move || kafka::check(is_all))),
         (choice.has("deploy"), "deploy", Box::new(move || deploy::check(is_all))),
         (
@@ -214,6 +214,8 @@ fn other_checks(choice: &Choice, has_passed: bool) -> Vec<Job> {
         ),
         (is_all, "lints of tests", Box::new(|| lints::check(lints::Targets::All))),
         (is_all, "documentation of private items", Box::new(private_docs)),
+        // No other check builds with its profile, its features and its copy of RocksDB.
+        (is_all, "cargo xtask demo", Box::new(|| demo::demo(&[]))),
     ];
     let chosen = checks.into_iter().filter(|(is_chosen, ..)| *is_chosen);
     chosen.map(|(_, name, check)| Job::Other(name, check)).collect()
