@@ -60,29 +60,27 @@ async fn the_page_of_metrics_has_what_a_node_exports_and_nothing_else() -> Resul
     let mut reader = client.subscribe(["fees"]).group("sms").join().await?;
     reader.next().await.context("the event is missing")??.ack().await?;
     let address = cluster.nodes()[0].metrics_address();
-    let exported = until("the group's series", WAIT, async || {
+    let described = described();
+    // A scrape is not atomic, so it may have only some of the series that appear together.
+    let exported = until("every documented metric", WAIT, async || {
         let page = metrics::scrape(address).await?;
-        ensure!(page.contains("quipu_group_members{"), "no group");
-        ensure!(page.contains("quipu_canary_roundtrip_seconds_count"), "no canary");
+        let missing: Vec<_> = described
+            .keys()
+            .filter(|name| name.starts_with("quipu_") || name.starts_with("process_"))
+            .filter(|name| !LATER.contains(name) && !page.contains(&format!("# TYPE {name} ")))
+            .collect();
+        ensure!(missing.is_empty(), "not exported: {missing:?}");
         Ok(page)
     });
     let exported = exported.await?;
     reader.shutdown(WAIT).await?;
 
-    let described = described();
-    let kinds: BTreeMap<&str, &str> =
-        exported.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' ')).collect();
-    for (name, kind) in &kinds {
+    let kinds = exported.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '));
+    for (name, kind) in kinds {
         let (described, _) =
             described.get(name).with_context(|| format!("{name} is not documented"))?;
-        ensure!(described == kind, "{name} is a {kind}, not a {described}");
+        ensure!(*described == kind, "{name} is a {kind}, not a {described}");
     }
-    let of_nodes = described
-        .keys()
-        .filter(|name| name.starts_with("quipu_") || name.starts_with("process_"))
-        .filter(|name| !LATER.contains(name));
-    let missing: Vec<_> = of_nodes.filter(|name| !kinds.contains_key(*name)).collect();
-    ensure!(missing.is_empty(), "not exported: {missing:?}");
     for line in exported.lines().filter(|line| !line.starts_with('#')) {
         let Some((series, labels)) = line.split_once('{') else { continue };
         let suffixes = ["_bucket", "_sum", "_count"];
