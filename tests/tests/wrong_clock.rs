@@ -5,8 +5,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use quipu_client::{NewRecord, NewTopic, NodeId};
-use quipu_testkit::{Cluster, ClusterOptions, FakeClock, metrics, read_all, until};
+use quipu_client::{Client, NewRecord, NewTopic, NodeId};
+use quipu_testkit::{Cluster, ClusterOptions, FakeClock, NodeProcess, metrics, read_all, until};
 
 const TOPIC: &str = "bridges.lifted";
 const PARTITIONS: u32 = 6;
@@ -14,16 +14,28 @@ const RECORDS: usize = 60;
 const WAIT: Duration = Duration::from_secs(60);
 const MONTH_SECONDS: i64 = 30 * 86_400;
 
-/// Starts three nodes, with the clock of the third ahead by `ahead_seconds`.
-async fn started(dir: &Path, ahead_seconds: i64) -> Result<Cluster> {
+/// Sets the clock of a node that has not started yet.
+fn set_clock(node: &mut NodeProcess, dir: &Path, ahead_seconds: i64) -> Result<()> {
     let clock = FakeClock::create(dir.join("clock"))?;
     clock.set(ahead_seconds)?;
+    for (name, value) in clock.variables() {
+        node.set_variable(name, &value.display().to_string());
+    }
+    Ok(())
+}
+
+async fn shows_offset(node: &NodeProcess, ahead_seconds: i64) -> Result<()> {
+    let offset = metrics::of(node, "quipu_clock_offset_seconds", &[]).await?;
+    ensure!((offset - ahead_seconds as f64).abs() < 10.0, "the metric shows {offset} s");
+    Ok(())
+}
+
+/// Starts three nodes, with the clock of the third ahead by `ahead_seconds`.
+async fn started(dir: &Path, ahead_seconds: i64) -> Result<Cluster> {
     let mut options = ClusterOptions::default();
     options.settings.push("storage.retention-interval=200ms".to_owned());
     let mut cluster = Cluster::prepare(options)?;
-    for (name, value) in clock.variables() {
-        cluster.node(3).set_variable(name, &value.display().to_string());
-    }
+    set_clock(cluster.node(3), dir, ahead_seconds)?;
     cluster.start_all()?;
     until("a cluster whose only problem is the wrong clock", WAIT, async || {
         let client = cluster.client().await?;
@@ -31,9 +43,7 @@ async fn started(dir: &Path, ahead_seconds: i64) -> Result<Cluster> {
         let is_clock = |problem: &String| problem.starts_with("this node's clock is ");
         ensure!(seen.problems.iter().all(is_clock), "{:?}", seen.problems);
         ensure!(!seen.problems.is_empty() && seen.shards.len() > 1, "not yet");
-        let offset = metrics::of(&cluster.nodes()[2], "quipu_clock_offset_seconds", &[]).await?;
-        ensure!((offset - ahead_seconds as f64).abs() < 10.0, "the metric shows {offset} s");
-        Ok(())
+        shows_offset(&cluster.nodes()[2], ahead_seconds).await
     })
     .await?;
     Ok(cluster)
@@ -45,8 +55,32 @@ async fn events_get_correct_timestamps_from_a_leader_whose_clock_is_a_month_behi
     let dir = tempfile::tempdir()?;
     let cluster = started(dir.path(), -MONTH_SECONDS).await?;
     let client = cluster.client().await?;
+    create_log_append_topic(&client).await?;
+    timestamps_are_correct(&client).await
+}
+
+/// Two clocks have no majority. While a cluster forms, a node may also know only one other node.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_second_node_whose_clock_is_a_month_behind_changes_no_timestamp() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let mut cluster = Cluster::start_with(ClusterOptions { nodes: 1, ..<_>::default() }).await?;
+    let client = cluster.client().await?;
+    create_log_append_topic(&client).await?;
+    let second = cluster.prepare_node()?;
+    set_clock(cluster.node(second), dir.path(), -MONTH_SECONDS)?;
+    cluster.node(second).start()?;
+    let has_compared = || shows_offset(&cluster.nodes()[0], MONTH_SECONDS);
+    until("the first node to compare the clocks", WAIT, has_compared).await?;
+    timestamps_are_correct(&client).await
+}
+
+async fn create_log_append_topic(client: &Client) -> Result<()> {
     let topic = NewTopic::new(TOPIC).partitions(PARTITIONS).set("timestamp-type", "log-append");
     client.admin().create_topic(topic.set("retention-time", "7d")).await?;
+    Ok(())
+}
+
+async fn timestamps_are_correct(client: &Client) -> Result<()> {
     let now = quipu_runtime::Clock::system().wall_ms();
     for partition in 0..PARTITIONS {
         let record = NewRecord::new(TOPIC, "x").partition(partition);

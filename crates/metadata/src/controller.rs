@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use quipu_consensus::{ChangeMembersError, Consensus, RaftGroup, Role};
 use quipu_runtime::{Clock, Deadline};
-use quipu_types::{NodeId, ReplicaId};
+use quipu_types::ReplicaId;
 
 use crate::command::{Command, Outcome};
 use crate::error::MetadataError;
@@ -165,9 +165,7 @@ impl Controller {
 /// shards, but may need more after nodes have joined. Returns `None` until all founding nodes have
 /// registered, so that the shards of those nodes are created together.
 fn class_to_grow(image: &Image) -> Option<u8> {
-    let has_come =
-        |node: &NodeId| image.nodes.contains_key(node) || image.removed.contains_key(node);
-    if !image.founders.keys().all(has_come) {
+    if image.pending_founders() > 0 {
         return None;
     }
     let mut classes: Vec<u8> = image.shards.values().map(|shard| shard.class).collect();
@@ -189,6 +187,8 @@ fn class_to_grow(image: &Image) -> Option<u8> {
 #[cfg(test)]
 mod tests {
     use quipu_types::ShardId;
+
+    use quipu_types::NodeId;
 
     use super::*;
     use crate::image::tests::node_record;

@@ -376,10 +376,7 @@ impl Image {
     #[must_use]
     pub fn default_replication(&self) -> u8 {
         // Count founders that have not registered yet, but not nodes that are being decommissioned.
-        let is_known =
-            |node: &NodeId| self.nodes.contains_key(node) || self.removed.contains_key(node);
-        let coming = self.founders.keys().filter(|node| !is_known(node)).count();
-        let nodes = self.hosts().count() + coming;
+        let nodes = self.hosts().count() + self.pending_founders();
         u8::try_from(nodes).map_or(REPLICATION_DEFAULT, |nodes| nodes.min(REPLICATION_DEFAULT))
     }
 

@@ -6,6 +6,8 @@
 //! - If all clocks jump forward, the jump is accepted only after a day. A backward jump is accepted
 //!   immediately, because deleting late is harmless.
 //! - If two clocks disagree, the clock that is consistent with the previous trusted time is used.
+//!   Without such a time, there is no trusted time. A node that ran alone then keeps its own clock
+//!   for timestamps, and any other uses the later one, because early timestamps cause early deletion.
 //! - Timestamps follow a backward jump of all clocks only after a minute. Records that were
 //!   backdated during a brief clock error would be deleted early once the clocks are correct again.
 //!   A jump of less than a minute counts as drift and is followed immediately.
@@ -64,9 +66,12 @@ struct State {
     others: BTreeMap<NodeId, Other>,
     /// The highest number of other clocks seen in one comparison.
     compared_with: usize,
+    /// Since when this node has waited for a trusted time.
     began: Duration,
     /// The trusted time of the previous process on this disk when it exited. Unit: milliseconds.
     noted: Option<i64>,
+    /// Whether this node has been the only node of its cluster.
+    was_alone: bool,
     /// Since when the majority of clocks has been far behind the time used for timestamps.
     behind_since: Option<Duration>,
 }
@@ -97,8 +102,15 @@ impl TrustedTime {
         let (now, began) = (clock.wall_ms(), clock.monotonic());
         let noted = noted.map(TimestampMs::get);
         let steady = SteadyClock::starting(began, at_start(noted, now));
-        let others = BTreeMap::new();
-        let state = State { steady, others, compared_with: 0, began, noted, behind_since: None };
+        let state = State {
+            steady,
+            others: BTreeMap::new(),
+            compared_with: 0,
+            began,
+            noted,
+            was_alone: false,
+            behind_since: None,
+        };
         let origin_ms = now.saturating_sub(millis(began));
         Self {
             state: Mutex::new(state),
@@ -153,6 +165,12 @@ impl TrustedTime {
         })
     }
 
+    /// Records that this is the only node of its cluster, so that it follows its own clock.
+    fn note_alone(&self) {
+        let mut state = self.state();
+        (state.compared_with, state.was_alone) = (0, true);
+    }
+
     /// Records the readings of other nodes' clocks.
     fn note(&self, clock: &Clock, found: Vec<(NodeId, ClockReading)>) {
         let mut state = self.state();
@@ -172,12 +190,25 @@ impl TrustedTime {
             // clocks, because those clocks have been read only once. If the other nodes have also
             // just started, they have no trusted time, and all clocks may show the same wrong time.
             // In that case use the time recorded on this disk as the reference.
+            let elapsed_ms = millis(seen.saturating_sub(state.began));
+            let noted = state.noted.map(|noted| noted.saturating_add(elapsed_ms));
             let trusted = found.iter().filter_map(|(_, reading)| reading.trusted_origin_ms);
             let trusted = trusted.map(|origin_ms| origin_ms.saturating_add(millis(seen))).collect();
-            let trusted = median(trusted, state.noted);
-            let majority_ms = median(clocks, trusted.or(state.noted)).unwrap_or(wall_ms);
+            let trusted = median(trusted, noted);
+            let reference = trusted.or(noted);
+            let later_ms = median(clocks.clone(), Some(i64::MAX)).unwrap_or(wall_ms);
+            let majority_ms = median(clocks, reference).unwrap_or(wall_ms);
+            if reference.is_none() && later_ms.saturating_sub(majority_ms) > millis(DRIFT_MAX) {
+                // Either half of the clocks may be wrong, so the next comparison is the first again.
+                state.began = seen;
+                self.follow(seen, wall_ms, majority_ms);
+                let timestamp_ms = if state.was_alone { wall_ms } else { later_ms };
+                let origin_ms = timestamp_ms.saturating_sub(millis(seen));
+                self.timestamp_origin_ms.store(origin_ms, Ordering::Relaxed);
+                return;
+            }
             if !found.is_empty() {
-                let first = trusted.unwrap_or_else(|| at_start(state.noted, majority_ms));
+                let first = trusted.unwrap_or_else(|| at_start(noted, majority_ms));
                 state.steady = SteadyClock::starting(seen, first);
             }
             majority_ms
@@ -198,8 +229,13 @@ impl TrustedTime {
             self.timestamp_origin_ms.store(origin_ms, Ordering::Relaxed);
         }
         state.compared_with = state.compared_with.max(found.len());
+        self.follow(seen, wall_ms, majority_ms);
+    }
+
+    /// Stores the majority's time at the monotonic instant `seen`, when this clock showed `wall_ms`.
+    fn follow(&self, seen: Duration, wall_ms: i64, majority_ms: i64) {
         self.ahead_ms.store(majority_ms.saturating_sub(wall_ms), Ordering::Relaxed);
-        self.origin_ms.store(origin_ms, Ordering::Relaxed);
+        self.origin_ms.store(majority_ms.saturating_sub(millis(seen)), Ordering::Relaxed);
     }
 }
 
@@ -226,18 +262,29 @@ fn median(mut times: Vec<i64>, expected: Option<i64>) -> Option<i64> {
 }
 
 impl Node {
-    /// Compares clocks until cancelled.
+    /// Compares clocks until cancelled: periodically, and whenever a node joins or leaves.
     pub async fn compare_clocks(self: Arc<Self>) {
-        let began = self.clock.monotonic();
+        let mut images = self.metadata.watch();
         loop {
-            let nodes: Vec<NodeId> = self.image().nodes.keys().copied().collect();
-            let others: Vec<NodeId> = nodes.into_iter().filter(|node| *node != self.id).collect();
-            let count = others.len();
-            if count == 0 {
-                // This is the only node in the cluster, so it follows its own clock.
-                self.trusted_time.state().compared_with = 0;
+            let nodes: Vec<NodeId> = images.borrow().nodes.keys().copied().collect();
+            tokio::select! {
+                biased;
+                Ok(_) = images.wait_for(|image| !image.nodes.keys().eq(&nodes)) => {}
+                () = self.compare_clocks_of(&nodes) => {}
             }
-            let found = join_all(others.into_iter().map(|node| self.query_clock(node))).await;
+        }
+    }
+
+    /// Compares the clocks of the given nodes until cancelled.
+    async fn compare_clocks_of(&self, nodes: &[NodeId]) {
+        let began = self.clock.monotonic();
+        let others: Vec<NodeId> = nodes.iter().copied().filter(|node| *node != self.id).collect();
+        let count = others.len();
+        if self.is_alone() {
+            self.trusted_time.note_alone();
+        }
+        loop {
+            let found = join_all(others.iter().map(|node| self.query_clock(*node))).await;
             self.trusted_time.note(&self.clock, found.into_iter().flatten().collect());
             let compared_with = self.trusted_time.state().compared_with;
             // Stop waiting for nodes that remain unreachable.
@@ -289,7 +336,8 @@ impl Node {
     }
 
     fn is_alone(&self) -> bool {
-        self.image().nodes.keys().all(|node| *node == self.id)
+        let image = self.image();
+        image.nodes.keys().eq([&self.id]) && image.pending_founders() == 0
     }
 
     /// Queries another node's clock and compares it with this node's.
@@ -357,14 +405,48 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn of_two_clocks_the_earlier_one_counts() {
-        let clock = Clock::fixed(NOW_MS);
+    async fn two_new_nodes_whose_clocks_disagree_delete_and_backdate_nothing() {
+        for (own, other) in [(1_000, 970), (970, 1_000), (1_000, 1_030), (1_030, 1_000)] {
+            let clock = Clock::fixed(own * DAY_MS);
+            let time = TrustedTime::new(&clock, None);
+            let of = |node, day| reading(&clock, node, (day - own) * DAY_MS);
+            let days_used =
+                || (days(time.now(&clock, false)), time.timestamp(&clock).get() / DAY_MS);
+            time.note(&clock, vec![of(2, other)]);
+            assert_eq!(days_used(), (None, own.max(other)));
+            time.note(&clock, vec![of(2, other), of(3, 1_000)]);
+            assert_eq!(days_used(), (Some(1_000), 1_000), "the third clock decides");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_that_ran_alone_does_not_follow_the_wrong_clock_of_a_second_node() {
+        for (noted, trusted) in [(None, None), (Some(TimestampMs::new(NOW_MS)), Some(1_020))] {
+            for wrong in [30, -30] {
+                let clock = Clock::fixed(NOW_MS);
+                let time = TrustedTime::new(&clock, noted);
+                time.note_alone();
+                tokio::time::advance(Duration::from_secs(20 * 86_400)).await;
+                clock.set_wall_ms(1_020 * DAY_MS);
+                time.note(&clock, vec![reading(&clock, 2, wrong * DAY_MS)]);
+                assert_eq!(days(time.now(&clock, false)), trusted);
+                assert_eq!(time.timestamp(&clock).get() / DAY_MS, 1_020);
+            }
+        }
+    }
+
+    /// Other nodes would adopt that time when they start.
+    #[tokio::test(start_paused = true)]
+    async fn the_fast_clock_of_the_first_node_does_not_become_the_trusted_time() {
+        let clock = Clock::fixed(1_030 * DAY_MS);
         let time = TrustedTime::new(&clock, None);
-        time.note(&clock, vec![reading(&clock, 2, 30 * DAY_MS)]);
-        assert_eq!(days(time.now(&clock, false)), Some(1_000));
-        let time = TrustedTime::new(&clock, None);
-        time.note(&clock, vec![reading(&clock, 2, -30 * DAY_MS)]);
-        assert_eq!(days(time.now(&clock, false)), Some(970));
+        let correct = |node| reading(&clock, node, -30 * DAY_MS);
+        time.note_alone();
+        time.note(&clock, vec![correct(2)]);
+        assert_eq!(time.steady(&clock, false), None);
+        time.note(&clock, vec![correct(2), correct(3)]);
+        assert_eq!(days(time.steady(&clock, false)), Some(1_000));
+        assert_eq!(time.timestamp(&clock).get() / DAY_MS, 1_000);
     }
 
     #[tokio::test(start_paused = true)]

@@ -124,14 +124,25 @@ impl Cluster {
     /// # Errors
     /// Fails if no port is free or the process cannot be started.
     pub fn add_node(&mut self) -> Result<u64> {
-        let taken = |id: &u64| self.root.join(format!("node-{id}")).exists();
+        let id = self.prepare_node()?;
+        self.node(id).start()?;
+        Ok(id)
+    }
+
+    /// Like [`Self::add_node`], but does not start the node.
+    ///
+    /// # Errors
+    /// Fails if no port is free.
+    pub fn prepare_node(&mut self) -> Result<u64> {
+        let taken = |id: &u64| {
+            self.nodes.iter().any(|node| node.id() == *id)
+                || self.root.join(format!("node-{id}")).exists()
+        };
         let id = (1..).find(|id| !taken(id)).context("no unused node id is left")?;
         let ports = free_ports(3)?;
         let mut peers = self.peers.clone();
         peers.push(format!("{id}@{}", ports[1]));
-        let mut node = lay_out(id, &peers, &ports, &self.settings, &self.root);
-        node.start()?;
-        self.nodes.push(node);
+        self.nodes.push(lay_out(id, &peers, &ports, &self.settings, &self.root));
         Ok(id)
     }
 

@@ -86,3 +86,12 @@ impl NodeState {
         !matches!(self, Self::Decommissioning)
     }
 }
+
+impl super::Image {
+    /// The number of founding nodes that have never registered.
+    #[must_use]
+    pub fn pending_founders(&self) -> usize {
+        let is_known = |node| self.nodes.contains_key(node) || self.removed.contains_key(node);
+        self.founders.keys().filter(|node| !is_known(*node)).count()
+    }
+}
