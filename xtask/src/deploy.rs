@@ -8,7 +8,7 @@ use crate::run;
 /// Builds the `quipu` command and runs the checks in `deploy/` against it. `words` are passed to
 /// the suite.
 pub(crate) fn deploy(words: &[String]) -> Result<()> {
-    let build: &[&str] = &["build", "--bin", "quipu", "--bin", "orders-service"];
+    let build: &[&str] = &["build", "--workspace", "--bin", "quipu", "--bin", "orders-service"];
     run::cargo(&[build, run::DEBUG_FEATURES].concat())?;
     run::python_suite("deploy/tests/run.py", words)?;
     run::python_suite("deploy/prometheus/tests/run.py", &[])

@@ -50,8 +50,8 @@ pub use top::TopArgs;
 pub use topic::{PartitionVerb, PolicyVerb, ShardVerb, TopicVerb};
 pub use trace::{FindArgs, SearchArgs, TraceArgs};
 
-/// The output of `--version`. It shows whether this build contains failpoints.
-const VERSION: &str = if quipu_failpoint::IS_BUILT_IN {
+/// The output of `--version`. It shows whether this build can arm failpoints.
+const VERSION: &str = if crate::failpoints::ARE_ENABLED {
     concat!(env!("CARGO_PKG_VERSION"), " (with failpoints, for tests only)")
 } else {
     env!("CARGO_PKG_VERSION")

@@ -40,7 +40,7 @@ pub(crate) fn version(words: &[std::ffi::OsString]) -> Option<anyhow::Result<()>
                 output::json(&serde_json::json!({
                     "version": env!("CARGO_PKG_VERSION"),
                     "build_digest": digest,
-                    "has_failpoints": quipu_failpoint::IS_BUILT_IN,
+                    "has_failpoints": crate::failpoints::ARE_ENABLED,
                 }))
             }))
         }

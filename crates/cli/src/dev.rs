@@ -12,7 +12,7 @@ use crate::args::{DevArgs, Global};
 use crate::cert::{Bundle, Ca};
 use crate::context::Entry;
 use crate::exit::{Failure, USAGE};
-use crate::{canary, context, failpoints, gateway, local, output};
+use crate::{canary, context, gateway, local, output};
 
 const SCRATCH_PREFIX: &str = "quipu-dev-";
 const ABANDONED_AFTER: Duration = Duration::from_secs(60);
@@ -26,7 +26,6 @@ const DEFAULTS: [&str; 4] = [
 
 /// Runs a node with temporary data until interrupted.
 pub(crate) fn run(global: &Global, args: &DevArgs) -> anyhow::Result<()> {
-    failpoints::arm()?;
     let scratch = Scratch::new(args)?;
     // The certificates are next to the data directory, which must hold only the node's own files.
     let certs =

@@ -79,6 +79,9 @@ pub fn main(words: &[std::ffi::OsString]) -> ExitCode {
 #[must_use]
 pub fn run(invocation: Invocation) -> ExitCode {
     let Invocation { global, command } = invocation;
+    if let Err(error) = failpoints::arm() {
+        return exit::report(&global, &error);
+    }
     let outcome = match command {
         Command::Serve(args) => serve::run(&args),
         Command::Dev(args) => dev::run(&global, &args),

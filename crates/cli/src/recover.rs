@@ -12,15 +12,14 @@ use quipu_types::{LogIndex, NodeId};
 
 use crate::args::{Format, Global, RecoverArgs};
 use crate::confirm::confirm;
+use crate::output;
 use crate::subscribe::Document;
-use crate::{failpoints, output};
 
 /// Maximum number of rows for partitions that lost events. `-o json` lists all of them.
 const PARTITIONS_SHOWN: usize = 20;
 
 /// Runs the subcommand.
 pub(crate) fn run(global: &Global, args: &RecoverArgs) -> anyhow::Result<()> {
-    failpoints::arm()?;
     let survivors = Survivors::open(&args.dir, args.without_journal)?;
     let report = survivors.report();
     if global.output == Format::Json {

@@ -6,7 +6,7 @@ use quipu_server::Ready;
 
 use crate::args::ServeCommand;
 use crate::exit::{Failure, code_of};
-use crate::{canary, config, failpoints, gateway};
+use crate::{canary, config, gateway};
 
 /// Runs until a signal or a fatal error stops the node.
 pub(crate) fn run(args: &ServeCommand) -> anyhow::Result<()> {
@@ -22,7 +22,6 @@ pub(crate) fn run(args: &ServeCommand) -> anyhow::Result<()> {
     if let Some(listener) = &mut config.listeners.schema_registry {
         listener.may_change_port = url_file.is_some();
     }
-    failpoints::arm()?;
     let settings = config.clone();
     let log = config.log.clone();
     let ended =
