@@ -288,6 +288,8 @@ REFUSED = [
     ({"external": {"enabled": True, "type": "NodePort", "addresses": ["a:1", "b:1", "c:1"]}}, "external.nodePorts: 0 are given"),
     ({"storage": {"size": "20"}}, "/storage/size"),
     ({"storage": {"accessModes": ["ReadWriteMany"]}}, "/storage/accessModes"),
+    ({"storage": {"retention": {"whenScaled": "Delete"}}}, "storage.retention.whenScaled: the chart never deletes volumes"),
+    ({"storage": {"retention": {"whenDeleted": "Delete"}}}, "storage.retention.whenDeleted: the chart never deletes volumes"),
     ({"antiAffinity": "strict"}, "/antiAffinity"),
     ({"drain": {"enabled": True, "timeoutSeconds": 90}}, "must be more than drain.timeoutSeconds"),
     ({"topology": {"topics": [{"partitions": 3}]}}, "missing property 'name'"),

@@ -224,6 +224,19 @@ def quipus_files(copy: System) -> set[str]:
     return set(copy.good(find).splitlines())
 
 
+def check_purge_spares_another_installation(context: Context) -> None:
+    """purging a removed package keeps the data of a node that was since installed from the tarball"""
+    for other in ("usr/bin/quipu", "etc/systemd/system/quipu.service", None):
+        with tempfile.TemporaryDirectory() as root:
+            data = Path(root, "var/lib/quipu/LOCK")
+            for path in [data, *([Path(root, other)] if other else [])]:
+                path.parent.mkdir(parents=True)
+                path.touch()
+            purge = ["env", f"DPKG_ROOT={root}", "sh", DEPLOY / "deb/postrm", "purge"]
+            subprocess.run(purge, check=True, capture_output=True)
+            ensure(data.exists() == bool(other), f"with {other}, the data is {'kept' if data.exists() else 'deleted'}")
+
+
 def check_life(context: Context) -> None:
     """the deb on a real system: installing starts nothing; the unit serves; upgrading keeps data and restarts; removing keeps data; purging deletes it"""
     old, new = artifacts(context.product.binary, OLD, "old"), artifacts(context.product.binary, NEW, "new")

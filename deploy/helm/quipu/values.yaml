@@ -124,11 +124,6 @@ storage:
   accessModes: [ReadWriteOnce]
   # -- Annotations of the volume claims.
   annotations: {}
-  retention:
-    # -- Whether volumes are retained or deleted when the release is deleted.
-    whenDeleted: Retain
-    # -- Whether volumes are retained or deleted when their pods are removed by a scale-down.
-    whenScaled: Retain
 
 # -- CPU and memory of a node. The memory must cover requests (`limits.request-memory`), the journal tail
 # cache and the state tables.

@@ -155,13 +155,30 @@ impl Layout {
             .map(|(id, ports)| Node::new(&dir, id, ports))
             .collect();
         let layout = Self { dir, nodes, is_secure, first_port: port };
-        for node in &layout.nodes {
-            layout.prepare(node, set)?;
+        layout.own_dirs().iter().try_for_each(|dir| ensure_absent(dir))?;
+        if let Err(error) = layout.write(set) {
+            // Otherwise the next attempt would be refused.
+            for dir in layout.own_dirs() {
+                let _ = std::fs::remove_dir_all(dir);
+            }
+            return Err(error);
         }
-        kafka::assign_ports(&layout, layout.port_choice())?;
-        schema_registry::assign_ports(&layout, layout.port_choice())?;
-        layout.save()?;
         Ok(layout)
+    }
+
+    fn write(&self, set: &[String]) -> anyhow::Result<()> {
+        for node in &self.nodes {
+            self.prepare(node, set)?;
+        }
+        kafka::assign_ports(self, self.port_choice())?;
+        schema_registry::assign_ports(self, self.port_choice())?;
+        self.save()
+    }
+
+    /// The directories that are deleted with the cluster.
+    fn own_dirs(&self) -> Vec<PathBuf> {
+        let nodes = self.nodes.iter().map(|node| node.dir.clone());
+        nodes.chain(self.is_secure.then(|| self.certs())).collect()
     }
 
     const fn port_choice(&self) -> Ports {
@@ -186,6 +203,7 @@ impl Layout {
         ports.retain(|port| !taken.contains(port));
         self.nodes.push(Node::new(&self.dir, id, &ports));
         let node = self.nodes.last().context("the new node is missing from the layout")?;
+        ensure_absent(&node.dir)?;
         self.prepare(node, set)?;
         // Add the new node to every bootstrap list. A node that has lost its disk would form a
         // cluster of its own if its list named no other node.
@@ -244,12 +262,8 @@ impl Layout {
 
     /// Deletes the cluster's files, and the directory when nothing else is in it.
     pub(super) fn remove(&self) -> anyhow::Result<()> {
-        for node in &self.nodes {
-            std::fs::remove_dir_all(&node.dir)
-                .with_context(|| format!("remove {}", node.dir.display()))?;
-        }
-        if self.is_secure {
-            std::fs::remove_dir_all(self.certs()).context("remove the certificates")?;
+        for dir in self.own_dirs() {
+            std::fs::remove_dir_all(&dir).with_context(|| format!("remove {}", dir.display()))?;
         }
         std::fs::remove_file(self.dir.join("cluster.json"))?;
         // Unrelated files are kept, and so is the directory that contains them.
@@ -359,6 +373,20 @@ fn ports(nodes: u64, first: Option<u16>) -> anyhow::Result<Vec<SocketAddr>> {
     Ok(free_ports(count)?)
 }
 
+/// A cluster must not adopt a directory, such as the CA of `quipu cert init`, because `--purge` would
+/// delete it.
+fn ensure_absent(dir: &Path) -> anyhow::Result<()> {
+    if !dir.exists() {
+        return Ok(());
+    }
+    let message = format!(
+        "{} already exists, and `quipu local down --purge` would delete it: move it, or pass \
+         another --dir",
+        dir.display()
+    );
+    Err(Failure::with_code(CONFLICT, message))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -377,6 +405,22 @@ mod tests {
         assert!(Layout::load(&original).unwrap().is_some());
         let refused = Layout::load(&copy).unwrap_err();
         assert_eq!(refused.downcast_ref::<Failure>().map(|it| it.code), Some(CONFLICT));
+    }
+
+    #[test]
+    fn a_cluster_does_not_adopt_a_directory_that_purging_would_delete() {
+        for name in ["certs", "node-1"] {
+            let home = tempfile::tempdir().unwrap();
+            let foreign = home.path().join(name);
+            std::fs::create_dir(&foreign).unwrap();
+            let refused = Layout::create(home.path(), 1, None, true, &[]).unwrap_err();
+            assert!(refused.to_string().contains("would delete it") && foreign.exists());
+            std::fs::remove_dir(foreign).unwrap();
+            assert!(Layout::create(home.path(), 1, None, true, &set("no.such=1")).is_err());
+            let mut layout = Layout::create(home.path(), 1, None, true, &[]).unwrap();
+            std::fs::create_dir(home.path().join("node-2")).unwrap();
+            assert!(layout.add(&[]).is_err());
+        }
     }
 
     #[test]

@@ -25,9 +25,10 @@ spec:
     rollingUpdate:
       partition: {{ int .Values.updateStrategy.partition }}
     {{- end }}
+  {{- /* Kubernetes would also delete volumes at a stop, a rollback or a reinstallation. */}}
   persistentVolumeClaimRetentionPolicy:
-    whenDeleted: {{ .Values.storage.retention.whenDeleted }}
-    whenScaled: {{ .Values.storage.retention.whenScaled }}
+    whenDeleted: Retain
+    whenScaled: Retain
   selector:
     matchLabels:
       {{- include "quipu.selector" . | nindent 6 }}
