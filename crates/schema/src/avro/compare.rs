@@ -1,11 +1,17 @@
-//! Finds where a reader cannot read a writer's values, by the rules of "Schema Resolution" in the Avro
-//! specification. The kinds of findings are those of Avro's Java library.
+//! Finds where a reader would lose or change a writer's values, or fail to read them. These are the
+//! rules of "Schema Resolution" in the Avro specification, with the kinds of findings of Avro's Java
+//! library, and stricter ones where real readers need them.
+//!
+//! The two main readers use aliases differently. Java first renames the writer's types and fields by all
+//! of the reader's aliases. fastavro tries a name before an alias, and takes the first branch of a union
+//! that matches at all. A pair of schemas is compatible only if both get the same result.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::mem::discriminant;
 
-use super::types::{Enum, Id, Name, Record, Shown, Type};
+use super::defaults;
+use super::types::{Enum, Field, Id, Logical, Name, Record, Shown, Type};
 use crate::error::{quote, shorten};
 use crate::finding::{Direction, Findings};
 
@@ -20,14 +26,29 @@ const PATH_BYTES_MAX: usize = 256;
 type Pair = (Id, Id);
 
 pub(super) fn schemas(reader: (&[Type], Id), writer: (&[Type], Id), findings: &mut Findings) {
+    // A schema's aliases can collide with its own names, but that is not a change.
+    if reader == writer {
+        return;
+    }
+    let mut aliases = BTreeMap::<_, Vec<_>>::new();
+    for named in reader.0 {
+        let Some(name) = named.name() else { continue };
+        let fields = if let Type::Record(record) = named { &record.fields[..] } else { &[] };
+        let renames_fields = fields.iter().any(|field| !field.aliases.is_empty());
+        for alias in &name.aliases {
+            aliases.entry(alias.as_str()).or_default().push(Aliased { name, renames_fields });
+        }
+    }
     let mut resolver = Resolver {
         reader: reader.0,
         writer: writer.0,
         findings,
+        aliases,
         seen: BTreeSet::new(),
         pending: VecDeque::new(),
         steps: 0,
     };
+    resolver.merged_branches();
     resolver.push((reader.1, writer.1), "#");
     while let Some((pair, path)) = resolver.pending.pop_front() {
         resolver.resolve(pair, &path);
@@ -38,17 +59,26 @@ pub(super) fn schemas(reader: (&[Type], Id), writer: (&[Type], Id), findings: &m
     }
 }
 
+/// A type of the reader that has an alias.
+#[derive(Clone, Copy)]
+struct Aliased<'a> {
+    name: &'a Name,
+    renames_fields: bool,
+}
+
 struct Resolver<'a> {
     reader: &'a [Type],
     writer: &'a [Type],
     findings: &'a mut Findings,
+    /// The reader's types that list each alias.
+    aliases: BTreeMap<&'a str, Vec<Aliased<'a>>>,
     /// Each pair is compared once, at its shortest path.
     seen: BTreeSet<Pair>,
     pending: VecDeque<(Pair, String)>,
     steps: usize,
 }
 
-impl Resolver<'_> {
+impl<'a> Resolver<'a> {
     fn push(&mut self, pair: Pair, path: impl fmt::Display) {
         self.steps += STEPS_PER_PAIR;
         if self.seen.insert(pair) {
@@ -80,20 +110,79 @@ impl Resolver<'_> {
                 );
                 return self.mismatch("TYPE_MISMATCH", pair, path, cure);
             }
+            _ if writer.logical().is_some() && !holds(reader, writer) => {
+                let cure = "the new type would change these values; add a new field instead";
+                return self.mismatch("TYPE_MISMATCH", pair, path, cure);
+            }
             _ => {}
         }
-        if let (Some(reader), Some(writer)) = (reader.name(), writer.name())
-            && !names_match(reader, writer)
-        {
-            let cure = self.by_direction(
-                "keep the name, or list the old full name in \"aliases\"",
-                "keep the name",
-            );
-            let names = (&reader.full, &writer.full);
-            self.findings.add("NAME_MISMATCH", format_args!("{path}/name"), names, cure);
+        if let (Some(read), Some(written)) = (reader.name(), writer.name()) {
+            self.names(read, written, matches!(writer, Type::Record(_)), path);
         }
-        if reader.decimal().zip(writer.decimal()).is_some_and(|(reader, writer)| reader != writer) {
-            self.mismatch("TYPE_MISMATCH", pair, path, "keep the precision and the scale");
+        match (reader.logical(), writer.logical()) {
+            (None, _) | (Some(Logical::Point(_)), None) => {}
+            (read, written) if read == written => {}
+            (Some(Logical::Decimal { .. }), Some(Logical::Decimal { .. })) => {
+                self.mismatch("TYPE_MISMATCH", pair, path, "keep the precision and the scale");
+            }
+            _ => {
+                let cure = "keep the logical type, and add a new field";
+                self.mismatch("TYPE_MISMATCH", pair, path, cure);
+            }
+        }
+    }
+
+    fn names(&mut self, reader: &Name, writer: &Name, is_record: bool, path: &str) {
+        // Java does not check the name of a record, but applies the field aliases of the other one.
+        let rivals = self.rivals(reader, writer);
+        if !names_match(reader, writer) || rivals.iter().any(|it| !is_record || it.renames_fields) {
+            self.name_mismatch(reader, writer, path);
+        }
+    }
+
+    /// The reader's other types that have the writer's name as an alias.
+    fn rivals(&mut self, reader: &Name, writer: &Name) -> Vec<Aliased<'a>> {
+        let all = self.aliases.get(writer.full.as_str()).map_or(&[][..], Vec::as_slice);
+        self.steps += all.len();
+        all.iter().copied().filter(|it| it.name.full != reader.full).collect()
+    }
+
+    /// Whether the two have the same full name after Java has applied the aliases.
+    fn are_identical(&mut self, reader: &Name, writer: &Name) -> bool {
+        (reader.full == writer.full || reader.aliases.contains(&writer.full))
+            && self.rivals(reader, writer).is_empty()
+    }
+
+    fn name_mismatch(&mut self, reader: &Name, writer: &Name, path: &str) {
+        let (path, names) = (format!("{path}/name"), (&reader.full, &writer.full));
+        if let Some(rival) = self.rivals(reader, writer).first()
+            && names_match(reader, writer)
+        {
+            let cure = format!("remove the alias {} from {}", writer.full, rival.name.full);
+            return self.findings.add("AMBIGUOUS_ALIAS", path, names, cure);
+        }
+        let cure = self.by_direction(
+            "keep the name, or list the old full name in \"aliases\"",
+            "keep the name",
+        );
+        self.findings.add("NAME_MISMATCH", path, names, cure);
+    }
+
+    /// Java fails if aliases give two branches of a union the same name, even in a field that it skips.
+    fn merged_branches(&mut self) {
+        let writers = self.writer;
+        for (id, union) in writers.iter().enumerate() {
+            let Type::Union(branches) = union else { continue };
+            let mut seen = BTreeSet::new();
+            let mut renamed = branches.iter().filter_map(|id| writers[*id].name()).map(|name| {
+                let aliased = self.aliases.get(name.full.as_str()).and_then(|all| all.last());
+                &aliased.map_or(name, |it| it.name).full
+            });
+            if let Some(name) = renamed.find(|name| !seen.insert(*name)) {
+                let cure =
+                    format!("two branches would be named {name}; keep both, without the alias");
+                self.findings.add("AMBIGUOUS_ALIAS", "#", (name, Shown(writers, id)), cure);
+            }
         }
     }
 
@@ -109,6 +198,7 @@ impl Resolver<'_> {
             }
             match select(readers, candidates, &writers[written]) {
                 Some(index) if is_union => {
+                    self.choice(pair, index, written, path);
                     self.push((candidates[index], written), format_args!("{path}/{index}"));
                 }
                 Some(_) => self.push((pair.0, written), path),
@@ -124,29 +214,109 @@ impl Resolver<'_> {
         }
     }
 
+    /// Checks that all readers choose the reader's branch at `index` for the writer's branch `written`.
+    fn choice(&mut self, pair: Pair, index: usize, written: Id, path: &str) {
+        let (readers, writers) = (self.reader, self.writer);
+        let (candidates, own) = (branches(readers, &pair.0), branches(writers, &pair.1));
+        let (chosen, writer) = (candidates[index], &writers[written]);
+        if let Some(first) = earlier_match(readers, candidates, chosen, writer) {
+            self.steps += own.len();
+            // If the writer's own union has the same flaw, the change is not the cause.
+            if earlier_match(writers, own, written, writer).is_none() {
+                let [chosen, first] = [chosen, first].map(|id| quote(Shown(readers, id)));
+                let cure = format!(
+                    "some readers take the first branch that matches; put {chosen} before \
+                     {first}, or remove {first}"
+                );
+                return self.mismatch("AMBIGUOUS_UNION_BRANCH", pair, path, &cure);
+            }
+        }
+        if let (Some(read), Some(name)) = (readers[chosen].name(), writer.name())
+            && !self.are_identical(read, name)
+        {
+            // Without the full name, Java finds only a record, and guesses if several could be meant.
+            let is_renamed = self.aliases.contains_key(name.full.as_str());
+            let could_be_meant = |id: &&Id| {
+                let Type::Record(record) = &readers[**id] else { return false };
+                is_renamed || names_match(&record.name, name)
+            };
+            if !matches!(writer, Type::Record(_))
+                || candidates.iter().filter(could_be_meant).count() > 1
+            {
+                self.name_mismatch(read, name, &format!("{path}/{index}"));
+            }
+        }
+    }
+
     fn fields(&mut self, reader: &Record, writer: &Record, path: &str) {
         let written: BTreeMap<_, _> = writer.fields.iter().map(|it| (&it.name, it.id)).collect();
         self.steps += 10 * (reader.fields.len() + writer.fields.len());
+        // The reader's field that each of the writer's fields fills.
+        let mut targets = BTreeMap::new();
+        let aliased: BTreeMap<_, _> = (reader.fields.iter())
+            .flat_map(|it| it.aliases.iter().map(move |alias| (alias, &it.name)))
+            .filter(|(alias, name)| alias != name)
+            .collect();
+        let mut uses_aliases = false;
         for field in &reader.fields {
             self.steps += 10 * field.aliases.len();
             let name = &field.name;
-            match [name].into_iter().chain(&field.aliases).find_map(|name| written.get(name)) {
-                Some(id) => self.push((field.id, *id), format_args!("{path}/fields/{name}/type")),
-                None if field.has_default => {}
-                None => {
-                    let cure = self.by_direction(
-                        "give the field a default; if it was renamed, list the old name in \"aliases\"",
-                        "keep the field; it can be removed only after a version that gives it a default",
-                    );
-                    self.findings.add(
-                        "READER_FIELD_MISSING_DEFAULT_VALUE",
-                        format_args!("{path}/fields/{name}"),
-                        (format_args!("{name}: {}", Shown(self.reader, field.id)), ""),
-                        cure,
-                    );
-                }
-            }
+            let names = [name].into_iter().chain(field.aliases.iter().filter(|it| *it != name));
+            let mut sources = names.filter_map(|name| written.get_key_value(name));
+            let Some((&source, &id)) = sources.next() else {
+                self.unwritten(field, path);
+                continue;
+            };
+            uses_aliases |= source != name;
+            let (read, written) = if let Some((second, _)) = sources.next() {
+                (name.clone(), format!("{source}, {second}"))
+            } else if let Some(other) = targets.insert(source, name) {
+                (format!("{other}, {name}"), source.clone())
+            } else if let Some(other) = aliased.get(name).filter(|_| source != name) {
+                // Java renames the written field, and then again by an alias of its new name.
+                (format!("{other}, {name}"), source.clone())
+            } else {
+                self.push((field.id, id), format_args!("{path}/fields/{name}/type"));
+                continue;
+            };
+            let cure = "a field must match only one field of the other schema; remove the alias";
+            self.findings.add(
+                "AMBIGUOUS_ALIAS",
+                format_args!("{path}/fields/{name}"),
+                (read, written),
+                cure,
+            );
         }
+        // Java ignores the aliases of fields unless it finds their record by its full name.
+        let (read, written) = (&reader.name, &writer.name);
+        if uses_aliases && names_match(read, written) && !self.are_identical(read, written) {
+            self.name_mismatch(read, written, path);
+        }
+    }
+
+    /// A field that the writer lacks gets its default.
+    fn unwritten(&mut self, field: &Field, path: &str) {
+        let (kind, cure) = match &field.default {
+            Some(_) if self.steps > STEPS_MAX => return,
+            Some(value) if defaults::is_readable(self.reader, field.id, value, &mut self.steps) => return,
+            Some(_) => (
+                "UNREADABLE_DEFAULT_VALUE",
+                self.by_direction(
+                    "in a union, put the type of the default first; for bytes, use characters up to U+00FF",
+                    "keep the field; it can be removed only after a version that corrects its default",
+                ),
+            ),
+            None => (
+                "READER_FIELD_MISSING_DEFAULT_VALUE",
+                self.by_direction(
+                    "give the field a default; if it was renamed, list the old name in \"aliases\"",
+                    "keep the field; it can be removed only after a version that gives it a default",
+                ),
+            ),
+        };
+        let name = &field.name;
+        let fragments = (format!("{name}: {}", Shown(self.reader, field.id)), "");
+        self.findings.add(kind, format_args!("{path}/fields/{name}"), fragments, cure);
     }
 
     fn symbols(&mut self, reader: &Enum, writer: &Enum, path: &str) {
@@ -199,16 +369,36 @@ fn select(types: &[Type], candidates: &[Id], writer: &Type) -> Option<usize> {
     candidates().position(is_same).or_else(|| candidates().position(is_match))
 }
 
+/// The branch before `chosen` that fastavro takes for `writer`, unless that makes no difference.
+fn earlier_match(types: &[Type], branches: &[Id], chosen: Id, writer: &Type) -> Option<Id> {
+    let is_match = |id: &Id| match (types[*id].name(), writer.name()) {
+        (Some(read), Some(written)) => names_match(read, written),
+        _ => is_readable_as(&types[*id], writer),
+    };
+    let first = branches.iter().copied().take_while(|id| *id != chosen).find(is_match)?;
+    let is_number = matches!(writer, Type::Int(_) | Type::Float);
+    (!(is_number && holds(&types[first], writer))).then_some(first)
+}
+
 /// Whether the types are of the same kind, or the writer's can be promoted to the reader's.
 fn is_readable_as(reader: &Type, writer: &Type) -> bool {
+    holds(reader, writer)
+        || matches!(
+            (reader, writer),
+            (Type::Float, Type::Int(_))
+                | (Type::Float | Type::Double, Type::Long(_))
+                | (Type::String(_), Type::Bytes(_))
+        )
+}
+
+/// As [`is_readable_as`], without the promotions that round numbers or fail on some bytes.
+fn holds(reader: &Type, writer: &Type) -> bool {
     discriminant(reader) == discriminant(writer)
         || matches!(
             (reader, writer),
-            (Type::Long | Type::Float | Type::Double, Type::Int)
-                | (Type::Float | Type::Double, Type::Long)
+            (Type::Long(_) | Type::Double, Type::Int(_))
                 | (Type::Double, Type::Float)
-                | (Type::Bytes(_), Type::String)
-                | (Type::String, Type::Bytes(_))
+                | (Type::Bytes(_), Type::String(_))
         )
 }
 

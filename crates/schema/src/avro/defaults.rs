@@ -7,6 +7,8 @@ use crate::error::{InvalidSchema, quote};
 
 /// A default may match any branch of a union, so nested unions of records can take exponential time.
 const STEPS_MAX: usize = 1_000_000;
+/// The default of a record includes the defaults of the fields that it omits, which can form a cycle.
+const DEPTH_MAX: usize = 128;
 
 /// The defaults of one text. They are checked last, because a default may be of a record that is not
 /// yet complete.
@@ -40,6 +42,36 @@ impl Defaults {
         Ok(())
     }
 
+    fn is_readable(&mut self, types: &[Type], id: Id, value: &Value, depth: usize) -> bool {
+        self.steps += 1;
+        if self.steps > STEPS_MAX || depth > DEPTH_MAX {
+            return false;
+        }
+        let mut is_readable = |id: Id, value: &Value| self.is_readable(types, id, value, depth + 1);
+        match (&types[id], value) {
+            (Type::Union(branches), _) => match branches.first() {
+                // fastavro converts a default to the first branch, whichever branch it is of.
+                Some(&first) if is_converted(&types[first]) => is_readable(first, value),
+                _ => branches.iter().any(|branch| is_readable(*branch, value)),
+            },
+            (Type::Array(inner), Value::Array(items)) => {
+                items.iter().all(|it| is_readable(*inner, it))
+            }
+            (Type::Map(inner), Value::Object(map)) => {
+                map.values().all(|it| is_readable(*inner, it))
+            }
+            (Type::Record(record), Value::Object(object)) => record.fields.iter().all(|field| {
+                let value = object.get(&field.name).or(field.default.as_ref());
+                value.is_some_and(|value| is_readable(field.id, value))
+            }),
+            // Each character stands for one byte.
+            (Type::Bytes(_) | Type::Fixed(_), Value::String(text)) => {
+                text.chars().all(|it| u8::try_from(it).is_ok())
+            }
+            _ => self.is_of_type(types, id, value),
+        }
+    }
+
     fn is_of_type(&mut self, types: &[Type], id: Id, value: &Value) -> bool {
         self.steps += 1;
         if self.steps > STEPS_MAX {
@@ -48,14 +80,14 @@ impl Defaults {
         match &types[id] {
             Type::Null => value.is_null(),
             Type::Boolean => value.is_boolean(),
-            Type::Int => value.as_i64().is_some_and(|number| i32::try_from(number).is_ok()),
-            Type::Long => value.is_i64(),
+            Type::Int(_) => value.as_i64().is_some_and(|number| i32::try_from(number).is_ok()),
+            Type::Long(_) => value.is_i64(),
             Type::Float | Type::Double => {
                 value.is_number()
                     || matches!(value.as_str(), Some("NaN" | "Infinity" | "-Infinity"))
             }
             // Java accepts a string of any length for a fixed type, and existing schemas rely on that.
-            Type::Bytes(_) | Type::String | Type::Fixed(_) => value.is_string(),
+            Type::Bytes(_) | Type::String(_) | Type::Fixed(_) => value.is_string(),
             Type::Enum(it) => value.as_str().is_some_and(|symbol| it.symbols.contains(symbol)),
             Type::Array(inner) => value
                 .as_array()
@@ -70,9 +102,25 @@ impl Defaults {
                 self.steps += record.fields.len();
                 record.fields.iter().all(|field| match object.get(&field.name) {
                     Some(value) => self.is_of_type(types, field.id, value),
-                    None => field.has_default,
+                    None => field.default.is_some(),
                 })
             }),
         }
     }
+}
+
+/// Whether readers can build a value from a default that is of its type. Adds the effort to `steps`.
+pub(super) fn is_readable(types: &[Type], id: Id, value: &Value, steps: &mut usize) -> bool {
+    let mut check = Defaults::default();
+    let is_readable = check.is_readable(types, id, value, 0);
+    *steps += check.steps;
+    is_readable
+}
+
+/// Whether a value of the type differs from the JSON of its default.
+fn is_converted(of: &Type) -> bool {
+    !matches!(
+        of,
+        Type::Null | Type::Boolean | Type::Int(_) | Type::Long(_) | Type::String(_) | Type::Enum(_)
+    )
 }

@@ -6,13 +6,24 @@ use std::fmt;
 use serde_json::{Map, Value};
 
 use super::defaults::Defaults;
-use super::types::{Decimal, Enum, Field, Fixed, Id, Name, Record, Type};
+use super::types::{Enum, Field, Fixed, Id, Logical, Name, Record, Type};
 use crate::binary::{IDENTIFIER_RULE, is_identifier};
 use crate::bounds::parse_json;
 use crate::error::{InvalidSchema, quote, shorten};
 use crate::limits::{NAME_BYTES_MAX, NODES_MAX};
 
 type Object = Map<String, Value>;
+
+const INT_TYPES: [Logical; 2] = [Logical::Point("date"), Logical::Restricted("time-millis")];
+const LONG_TYPES: [Logical; 7] = [
+    Logical::Restricted("time-micros"),
+    Logical::Point("timestamp-millis"),
+    Logical::Point("timestamp-micros"),
+    Logical::Point("timestamp-nanos"),
+    Logical::Point("local-timestamp-millis"),
+    Logical::Point("local-timestamp-micros"),
+    Logical::Point("local-timestamp-nanos"),
+];
 
 /// Parses the references of a schema and then the schema.
 #[derive(Default)]
@@ -99,11 +110,14 @@ impl Parser {
                 let name = self.name(object, namespace)?;
                 let size = object.get("size").and_then(Value::as_u64);
                 let size = size.ok_or_else(|| self.error("\"size\" must be a number of bytes"))?;
-                Type::Fixed(Fixed { name, size, decimal: decimal(object) })
+                Type::Fixed(Fixed { name, size, logical: decimal(object) })
             }
             "array" => Type::Array(self.member(object, "items", namespace)?),
             "map" => Type::Map(self.member(object, "values", namespace)?),
             "bytes" => Type::Bytes(decimal(object)),
+            "int" => Type::Int(logical(object, &INT_TYPES)),
+            "long" => Type::Long(logical(object, &LONG_TYPES)),
+            "string" => Type::String(logical(object, &[Logical::Restricted("uuid")])),
             _ => {
                 let id = self.by_name(&mut keyword, namespace)?;
                 object["type"] = keyword.into();
@@ -154,7 +168,7 @@ impl Parser {
                 let place = parser.place();
                 parser.defaults.add(place, id, default.clone());
             }
-            Ok(Field { name, aliases, id, has_default: object.contains_key("default") })
+            Ok(Field { name, aliases, id, default: object.get("default").cloned() })
         })
     }
 
@@ -199,7 +213,10 @@ impl Parser {
             object.insert("namespace".to_owned(), "".into());
         }
         let mut name = Name { full, aliases: BTreeSet::new() };
-        name.aliases = self.aliases(object, name.namespace())?;
+        let aliases = self.aliases(object, name.namespace())?;
+        // A leading dot selects the empty namespace.
+        name.aliases =
+            aliases.iter().map(|alias| alias.trim_start_matches('.').to_owned()).collect();
         Ok(name)
     }
 
@@ -221,8 +238,7 @@ impl Parser {
         if !aliases.is_empty() {
             object.insert("aliases".to_owned(), aliases.iter().cloned().collect());
         }
-        // A leading dot selects the empty namespace.
-        Ok(aliases.iter().map(|alias| alias.trim_start_matches('.').to_owned()).collect())
+        Ok(aliases)
     }
 
     fn member(
@@ -307,10 +323,17 @@ fn qualify(name: &str, namespace: &str) -> String {
     }
 }
 
+fn logical(object: &Object, known: &[Logical]) -> Option<Logical> {
+    let given = object.get("logicalType")?.as_str()?;
+    let mut known = known.iter().copied();
+    known
+        .find(|it| matches!(it, Logical::Point(name) | Logical::Restricted(name) if *name == given))
+}
+
 /// The specification requires that an invalid logical type is ignored.
-fn decimal(object: &Object) -> Option<Decimal> {
+fn decimal(object: &Object) -> Option<Logical> {
     let precision = object.get("precision")?.as_u64()?;
     let scale = object.get("scale").map_or(Some(0), Value::as_u64)?;
     let is_valid = object.get("logicalType")? == "decimal" && precision > 0 && scale <= precision;
-    is_valid.then_some(Decimal { precision, scale })
+    is_valid.then_some(Logical::Decimal { precision, scale })
 }

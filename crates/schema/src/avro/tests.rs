@@ -333,6 +333,76 @@ fn names_match_without_their_namespace_or_through_the_readers_aliases() {
 }
 
 #[test]
+fn a_field_and_its_aliases_must_match_only_one_field_of_the_other_schema() {
+    let field = |name: &str, aliases: &[&str]| json!({"name": name, "type": "int", "aliases": aliases, "default": 0});
+    let (a, b) = (field("a", &[]), field("b", &[]));
+    let (one, both) = (record("R", json!([a])), record("R", json!([a, b])));
+    let merged = record("R", json!([field("b", &["a"])]));
+    assert!(backward(&merged, &one).is_empty());
+    assert_eq!(backward(&merged, &both), ["AMBIGUOUS_ALIAS #/fields/b"]);
+    let split = record("R", json!([field("old", &["a"]), a]));
+    assert_eq!(backward(&split, &one), ["AMBIGUOUS_ALIAS #/fields/a"]);
+    assert!(backward(&split, &split).is_empty());
+    let chained = record("R", json!([field("b", &["a"]), field("c", &["b"])]));
+    assert_eq!(backward(&chained, &one), ["AMBIGUOUS_ALIAS #/fields/b"]);
+    assert!(backward(&record("R", json!([field("a", &["a"])])), &one).is_empty());
+}
+
+#[test]
+fn a_new_namespace_needs_an_alias_for_renamed_fields_and_for_branches_that_are_not_records() {
+    let old = record("x.R", json!([{"name": "a", "type": "int"}]));
+    let mut new = record("y.R", json!([{"name": "b", "type": "int", "aliases": ["a"]}]));
+    assert_eq!(backward(&new, &old), ["NAME_MISMATCH #/name"]);
+    new["aliases"] = json!(["x.R"]);
+    assert!(backward(&new, &old).is_empty());
+    assert!(backward(&json!(["null", record("y.R", json!([]))]), &old).is_empty());
+    let moved = json!(["null", fixed("y.F", 1)]);
+    assert_eq!(backward(&moved, &fixed("x.F", 1)), ["NAME_MISMATCH #/1/name"]);
+}
+
+#[test]
+fn the_alias_of_a_type_must_not_take_the_values_of_another_type() {
+    let mut rival = fixed("G", 1);
+    rival["aliases"] = json!(["F"]);
+    let mut new = holding(fixed("F", 1));
+    new["fields"].as_array_mut().unwrap().push(json!({"name": "g", "type": rival, "default": "x"}));
+    assert_eq!(backward(&new, &holding(fixed("F", 1))), ["AMBIGUOUS_ALIAS #/fields/f/type/name"]);
+    let both = json!([fixed("F", 1), fixed("G", 1)]);
+    assert_eq!(backward(&json!([rival]), &both), ["AMBIGUOUS_ALIAS #"]);
+}
+
+#[test]
+fn a_new_branch_must_not_take_the_values_of_a_later_branch() {
+    let ambiguous = ["AMBIGUOUS_UNION_BRANCH #"];
+    let rounding = json!(["double", "long"]);
+    assert_eq!(backward(&rounding, &json!("long")), ambiguous);
+    assert!(backward(&json!(["long", "double"]), &json!("long")).is_empty());
+    assert!(backward(&json!(["long", "int"]), &json!("int")).is_empty());
+    assert!(backward(&json!(["double", "long", "null"]), &rounding).is_empty());
+    assert_eq!(backward(&json!([fixed("y.F", 1), fixed("x.F", 1)]), &fixed("x.F", 1)), ambiguous);
+}
+
+#[test]
+fn a_new_field_needs_a_default_that_readers_can_build() {
+    let added = |field, default| backward(&with_default(field, default), &record("R", json!([])));
+    let unreadable = ["UNREADABLE_DEFAULT_VALUE #/fields/f"];
+    assert!(added(json!(["string", "null"]), json!(null)).is_empty());
+    assert_eq!(added(json!(["double", "null"]), json!(null)), unreadable);
+    assert_eq!(added(json!("bytes"), json!("€")), unreadable);
+    assert_eq!(added(json!("R"), json!({})), unreadable);
+}
+
+#[test]
+fn a_logical_type_must_not_change_what_old_values_mean() {
+    let logical = |base: &str, name: &str| json!({"type": base, "logicalType": name});
+    let (millis, long) = (logical("long", "timestamp-millis"), json!("long"));
+    assert!(backward(&millis, &long).is_empty() && backward(&long, &millis).is_empty());
+    assert_eq!(backward(&logical("long", "timestamp-micros"), &millis), ["TYPE_MISMATCH #"]);
+    assert_eq!(backward(&millis, &logical("int", "date")), ["TYPE_MISMATCH #"]);
+    assert_eq!(backward(&logical("string", "uuid"), &json!("string")), ["TYPE_MISMATCH #"]);
+}
+
+#[test]
 fn an_enum_needs_each_symbol_of_the_writer_or_a_default() {
     let (mut few, many) = (symbols(&["A"]), symbols(&["C", "A", "B"]));
     assert!(backward(&many, &few).is_empty());

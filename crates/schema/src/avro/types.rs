@@ -3,18 +3,21 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use serde_json::Value;
+
 /// The index of a type in the list of its schema.
 pub(super) type Id = usize;
 
+#[derive(PartialEq)]
 pub(super) enum Type {
     Null,
     Boolean,
-    Int,
-    Long,
+    Int(Option<Logical>),
+    Long(Option<Logical>),
     Float,
     Double,
-    Bytes(Option<Decimal>),
-    String,
+    Bytes(Option<Logical>),
+    String(Option<Logical>),
     Array(Id),
     Map(Id),
     Union(Vec<Id>),
@@ -23,14 +26,20 @@ pub(super) enum Type {
     Fixed(Fixed),
 }
 
-/// The only logical type that schema resolution considers.
+/// What the values of a type mean. Readers convert values by it.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct Decimal {
-    pub(super) precision: u64,
-    pub(super) scale: u64,
+pub(super) enum Logical {
+    Decimal {
+        precision: u64,
+        scale: u64,
+    },
+    /// A date or a timestamp, which any number can be.
+    Point(&'static str),
+    /// A time of day or a UUID, which only some values of the underlying type are.
+    Restricted(&'static str),
 }
 
-#[derive(Clone)]
+#[derive(Clone, PartialEq)]
 pub(super) struct Name {
     pub(super) full: String,
     /// Full names.
@@ -47,6 +56,7 @@ impl Name {
     }
 }
 
+#[derive(PartialEq)]
 pub(super) struct Record {
     pub(super) name: Name,
     pub(super) fields: Vec<Field>,
@@ -54,23 +64,26 @@ pub(super) struct Record {
     pub(super) encoded: Option<Vec<usize>>,
 }
 
+#[derive(PartialEq)]
 pub(super) struct Field {
     pub(super) name: String,
     pub(super) aliases: BTreeSet<String>,
     pub(super) id: Id,
-    pub(super) has_default: bool,
+    pub(super) default: Option<Value>,
 }
 
+#[derive(PartialEq)]
 pub(super) struct Enum {
     pub(super) name: Name,
     pub(super) symbols: BTreeSet<String>,
     pub(super) has_default: bool,
 }
 
+#[derive(PartialEq)]
 pub(super) struct Fixed {
     pub(super) name: Name,
     pub(super) size: u64,
-    pub(super) decimal: Option<Decimal>,
+    pub(super) logical: Option<Logical>,
 }
 
 impl Type {
@@ -78,12 +91,12 @@ impl Type {
         Some(match name {
             "null" => Self::Null,
             "boolean" => Self::Boolean,
-            "int" => Self::Int,
-            "long" => Self::Long,
+            "int" => Self::Int(None),
+            "long" => Self::Long(None),
             "float" => Self::Float,
             "double" => Self::Double,
             "bytes" => Self::Bytes(None),
-            "string" => Self::String,
+            "string" => Self::String(None),
             _ => return None,
         })
     }
@@ -92,12 +105,12 @@ impl Type {
         match self {
             Self::Null => "null",
             Self::Boolean => "boolean",
-            Self::Int => "int",
-            Self::Long => "long",
+            Self::Int(_) => "int",
+            Self::Long(_) => "long",
             Self::Float => "float",
             Self::Double => "double",
             Self::Bytes(_) => "bytes",
-            Self::String => "string",
+            Self::String(_) => "string",
             Self::Array(_) => "array",
             Self::Map(_) => "map",
             Self::Union(_) => "union",
@@ -117,9 +130,16 @@ impl Type {
         Some(name)
     }
 
-    pub(super) fn decimal(&self) -> Option<Decimal> {
-        let (Self::Bytes(decimal) | Self::Fixed(Fixed { decimal, .. })) = self else { return None };
-        *decimal
+    pub(super) fn logical(&self) -> Option<Logical> {
+        let (Self::Int(logical)
+        | Self::Long(logical)
+        | Self::Bytes(logical)
+        | Self::String(logical)
+        | Self::Fixed(Fixed { logical, .. })) = self
+        else {
+            return None;
+        };
+        *logical
     }
 
     /// Whether every value of the type is encoded in zero bytes.
@@ -150,9 +170,12 @@ impl fmt::Display for Shown<'_> {
         if let Some(name) = shown.name() {
             write!(f, " {}", name.full)?;
         }
-        if let Some(Decimal { precision, scale }) = shown.decimal() {
-            write!(f, " as decimal({precision}, {scale})")?;
+        match shown.logical() {
+            Some(Logical::Decimal { precision, scale }) => {
+                write!(f, " as decimal({precision}, {scale})")
+            }
+            Some(Logical::Point(name) | Logical::Restricted(name)) => write!(f, " as {name}"),
+            None => Ok(()),
         }
-        Ok(())
     }
 }

@@ -45,18 +45,18 @@ impl<'a> Walker<'a> {
                     return Err(Mismatch::new(format!("the byte {byte} is not a boolean")));
                 }
             }
-            Type::Int => {
+            Type::Int(_) => {
                 let number = self.input.zigzag()?;
                 if i32::try_from(number).is_err() {
                     return Err(Mismatch::new(format!("{number} is out of range for an int")));
                 }
             }
-            Type::Long => _ = self.input.varint()?,
+            Type::Long(_) => _ = self.input.varint()?,
             Type::Float => _ = self.input.take(4)?,
             Type::Double => _ = self.input.take(8)?,
             Type::Fixed(fixed) => _ = self.input.take(fixed.size)?,
             Type::Bytes(_) => _ = self.bytes()?,
-            Type::String => _ = utf8(self.bytes()?)?,
+            Type::String(_) => _ = utf8(self.bytes()?)?,
             Type::Enum(it) => _ = self.index(it.symbols.len(), "symbols of the enum")?,
             Type::Union(branches) => {
                 let index = self.index(branches.len(), "branches of the union")?;

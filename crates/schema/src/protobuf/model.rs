@@ -1,19 +1,21 @@
 //! The messages of a file and of its imports, reduced to what validation and comparison need.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use prost_reflect::{
-    Cardinality, FieldDescriptor, FileDescriptor, Kind, MessageDescriptor, Syntax,
+    Cardinality, EnumDescriptor, ExtensionDescriptor, FieldDescriptor, FileDescriptor, Kind,
+    MessageDescriptor, Syntax, Value,
 };
 use prost_types::FieldDescriptorProto;
 
-/// An index into [`Model::messages`].
+/// An index into [`Model::messages`] or [`Model::enums`].
 pub(super) type Id = usize;
 
 pub(super) struct Model {
     pub(super) package: String,
     pub(super) messages: Vec<Message>,
+    pub(super) enums: Vec<Enum>,
     /// The file's own top-level messages, in the order of their declaration.
     pub(super) top_level: Vec<Id>,
 }
@@ -24,6 +26,8 @@ pub(super) struct Message {
     pub(super) local_name: String,
     /// Sorted by number.
     pub(super) fields: Vec<Field>,
+    /// By number.
+    pub(super) extensions: BTreeMap<u32, Field>,
     /// The numbers of the required fields, sorted.
     pub(super) required: Vec<u32>,
     /// In the order of their declaration, with map entries.
@@ -32,11 +36,22 @@ pub(super) struct Message {
     pub(super) is_imported: bool,
 }
 
+pub(super) struct Enum {
+    pub(super) constants: BTreeMap<String, i32>,
+    pub(super) numbers: BTreeSet<i32>,
+    /// A reader of a proto2 enum ignores the numbers that the enum does not declare.
+    pub(super) is_closed: bool,
+}
+
 pub(super) struct Field {
     pub(super) number: u32,
     pub(super) name: String,
     pub(super) label: Label,
     pub(super) encoding: Encoding,
+    pub(super) range: Range,
+    /// What a reader returns for a single scalar that is absent, in a form that does not depend on
+    /// the type.
+    pub(super) default: Option<String>,
     pub(super) type_name: String,
     pub(super) oneof: Option<String>,
 }
@@ -50,7 +65,7 @@ pub(super) enum Label {
     Repeated,
 }
 
-/// Types with the same encoding can read each other's values.
+/// Types with the same encoding can read the values that they have in common.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Encoding {
     Varint,
@@ -67,18 +82,40 @@ pub(super) enum Encoding {
     Map(Id),
 }
 
+/// Which integers a type holds.
+#[derive(Clone, Copy)]
+pub(super) enum Range {
+    /// `bits` does not count the sign.
+    Integer {
+        is_signed: bool,
+        bits: u8,
+    },
+    Enum(Id),
+    /// The type is not an integer.
+    None,
+}
+
+/// The ids of messages and enums, by their full names.
+type Ids<'a> = BTreeMap<&'a str, Id>;
+
 impl Model {
     pub(super) fn new(file: &FileDescriptor) -> Self {
         let all: Vec<_> = file.parent_pool().all_messages().collect();
-        let ids: BTreeMap<_, _> = all.iter().map(MessageDescriptor::full_name).zip(0..).collect();
+        let enums: Vec<_> = file.parent_pool().all_enums().collect();
+        let mut ids: Ids<'_> = all.iter().map(MessageDescriptor::full_name).zip(0..).collect();
+        ids.extend(enums.iter().map(EnumDescriptor::full_name).zip(0..));
         let id = |message: MessageDescriptor| ids[message.full_name()];
         let message = |message: &MessageDescriptor| {
             let in_package = &message.full_name()[message.package_name().len()..];
             let required = message.fields().filter(FieldDescriptor::is_required);
+            let extensions = message.extensions();
             Message {
                 full_name: message.full_name().to_owned(),
                 local_name: in_package.trim_start_matches('.').to_owned(),
-                fields: message.fields().map(|field| Field::new(&field, id)).collect(),
+                fields: message.fields().map(|field| Field::member(&field, &ids)).collect(),
+                extensions: extensions
+                    .map(|it| (it.number(), Field::extension(&it, &ids)))
+                    .collect(),
                 required: required.map(|field| field.number()).collect(),
                 nested: message.child_messages().map(id).collect(),
                 is_map_entry: message.is_map_entry(),
@@ -88,6 +125,7 @@ impl Model {
         Self {
             package: file.package_name().to_owned(),
             messages: all.iter().map(message).collect(),
+            enums: enums.iter().map(Enum::new).collect(),
             top_level: file.messages().map(id).collect(),
         }
     }
@@ -98,45 +136,102 @@ impl Message {
         let index = self.fields.binary_search_by_key(&number, |field| field.number).ok()?;
         Some(&self.fields[index])
     }
+
+    pub(super) fn field_or_extension(&self, number: u32) -> Option<&Field> {
+        self.field(number).or_else(|| self.extensions.get(&number))
+    }
+
+    pub(super) fn fields_and_extensions(&self) -> impl Iterator<Item = &Field> {
+        self.fields.iter().chain(self.extensions.values())
+    }
+}
+
+impl Enum {
+    fn new(declared: &EnumDescriptor) -> Self {
+        Self {
+            constants: declared.values().map(|it| (it.name().to_owned(), it.number())).collect(),
+            numbers: declared.values().map(|it| it.number()).collect(),
+            is_closed: declared.parent_file().syntax() == Syntax::Proto2,
+        }
+    }
 }
 
 impl Field {
-    fn new(field: &FieldDescriptor, id: impl Fn(MessageDescriptor) -> Id) -> Self {
-        let encoding = match field.kind() {
-            Kind::Int32
-            | Kind::Int64
-            | Kind::Uint32
-            | Kind::Uint64
-            | Kind::Bool
-            | Kind::Enum(_) => Encoding::Varint,
-            Kind::Sint32 | Kind::Sint64 => Encoding::ZigZag,
-            Kind::Fixed32 | Kind::Sfixed32 => Encoding::Fixed32,
-            Kind::Fixed64 | Kind::Sfixed64 => Encoding::Fixed64,
-            Kind::Float => Encoding::Float,
-            Kind::Double => Encoding::Double,
-            Kind::String => Encoding::Bytes { is_utf8: true },
-            Kind::Bytes => Encoding::Bytes { is_utf8: false },
-            Kind::Message(entry) if field.is_map() => Encoding::Map(id(entry)),
-            Kind::Message(message) => Encoding::Message(id(message)),
-        };
+    fn member(field: &FieldDescriptor, ids: &Ids<'_>) -> Self {
         let proto = field.field_descriptor_proto();
+        let label = Label::of(proto, field.cardinality(), field.parent_file().syntax());
+        let mut member = Self::new(proto, &field.kind(), label, &field.default_value(), ids);
+        // The oneof that a compiler adds around an `optional` field excludes no other field.
         let oneof = field.containing_oneof().filter(|_| !proto.proto3_optional());
-        let (label, type_name) = match map_type(field) {
-            Some(map) => (Label::None, map),
-            None => (
-                Label::of(proto, field.cardinality(), field.parent_file().syntax()),
-                type_name(proto),
-            ),
+        member.oneof = oneof.map(|oneof| oneof.name().to_owned());
+        if let (Some(map), Encoding::Message(entry)) = (map_type(field), member.encoding) {
+            member.label = Label::None;
+            member.encoding = Encoding::Map(entry);
+            member.type_name = map;
+        }
+        member
+    }
+
+    fn extension(field: &ExtensionDescriptor, ids: &Ids<'_>) -> Self {
+        let proto = field.field_descriptor_proto();
+        let label = Label::of(proto, field.cardinality(), field.parent_file().syntax());
+        Self::new(proto, &field.kind(), label, &field.default_value(), ids)
+    }
+
+    fn new(
+        proto: &FieldDescriptorProto,
+        kind: &Kind,
+        label: Label,
+        default: &Value,
+        ids: &Ids<'_>,
+    ) -> Self {
+        let signed = |bits| Range::Integer { is_signed: true, bits };
+        let unsigned = |bits| Range::Integer { is_signed: false, bits };
+        let (encoding, range) = match kind {
+            Kind::Int32 => (Encoding::Varint, signed(31)),
+            Kind::Int64 => (Encoding::Varint, signed(63)),
+            Kind::Uint32 => (Encoding::Varint, unsigned(32)),
+            Kind::Uint64 => (Encoding::Varint, unsigned(64)),
+            Kind::Bool => (Encoding::Varint, unsigned(1)),
+            Kind::Enum(it) => (Encoding::Varint, Range::Enum(ids[it.full_name()])),
+            Kind::Sint32 => (Encoding::ZigZag, signed(31)),
+            Kind::Sint64 => (Encoding::ZigZag, signed(63)),
+            Kind::Fixed32 => (Encoding::Fixed32, unsigned(32)),
+            Kind::Sfixed32 => (Encoding::Fixed32, signed(31)),
+            Kind::Fixed64 => (Encoding::Fixed64, unsigned(64)),
+            Kind::Sfixed64 => (Encoding::Fixed64, signed(63)),
+            Kind::Float => (Encoding::Float, Range::None),
+            Kind::Double => (Encoding::Double, Range::None),
+            Kind::String => (Encoding::Bytes { is_utf8: true }, Range::None),
+            Kind::Bytes => (Encoding::Bytes { is_utf8: false }, Range::None),
+            Kind::Message(it) => (Encoding::Message(ids[it.full_name()]), Range::None),
         };
         Self {
-            number: field.number(),
-            name: field.name().to_owned(),
+            number: proto.number().cast_unsigned(),
+            name: proto.name().to_owned(),
             label,
             encoding,
-            type_name,
-            oneof: oneof.map(|oneof| oneof.name().to_owned()),
+            range,
+            default: scalar_text(default),
+            type_name: type_name(proto),
+            oneof: None,
         }
     }
+}
+
+fn scalar_text(value: &Value) -> Option<String> {
+    Some(match value {
+        Value::Bool(it) => u8::from(*it).to_string(),
+        Value::I32(it) | Value::EnumNumber(it) => it.to_string(),
+        Value::I64(it) => it.to_string(),
+        Value::U32(it) => it.to_string(),
+        Value::U64(it) => it.to_string(),
+        Value::F32(it) => it.to_string(),
+        Value::F64(it) => it.to_string(),
+        Value::String(it) => format!("\"{}\"", it.as_bytes().escape_ascii()),
+        Value::Bytes(it) => format!("\"{}\"", it.escape_ascii()),
+        Value::Message(_) | Value::List(_) | Value::Map(_) => return None,
+    })
 }
 
 impl fmt::Display for Field {

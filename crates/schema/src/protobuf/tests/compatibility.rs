@@ -29,9 +29,42 @@ fn fields_may_be_added_removed_and_renamed() {
 }
 
 #[test]
-fn enums_may_change_in_any_way() {
-    assert!(
-        files("enum E { A = 0; B = 1; } enum F { C = 0; }", "enum E { D = 0; G = 2; }").is_empty()
+fn a_field_must_keep_its_number() {
+    assert_eq!(
+        fields("string a = 1; string b = 2;", "string b = 1; string a = 2;"),
+        ["FIELD_NUMBER_CHANGED #/M/2", "FIELD_NUMBER_CHANGED #/M/1"]
+    );
+    assert!(fields("string a = 1;", "reserved 1; int64 a = 2;").is_empty());
+}
+
+#[test]
+fn a_constant_must_keep_its_number_and_only_proto3_may_remove_one() {
+    let with = |constants| format!("optional K k = 1; enum K {{ Z = 0; {constants} }}");
+    let old = with("P = 1; Q = 2;");
+    assert!(fields(&old, &with("RENAMED = 1; NEW = 3;")).is_empty());
+    assert_eq!(fields(&old, &with("Q = 1; P = 2;")), ["ENUM_CONST_CHANGED #/M"]);
+    assert!(proto2_fields(&old, &with("RENAMED = 1; Q = 2; NEW = 3;")).is_empty());
+    assert_eq!(proto2_fields(&old, &with("P = 1;")), ["ENUM_CONST_REMOVED #/M"]);
+    assert_eq!(proto2_fields("optional int32 k = 1;", &old), ["FIELD_RANGE_NARROWED #/M/1"]);
+}
+
+#[test]
+fn an_absent_field_must_keep_its_value() {
+    let changed = ["FIELD_DEFAULT_CHANGED #/M/1"];
+    let five = "optional int32 f = 1 [default = 5];";
+    assert!(proto2_fields(five, "optional int64 f = 1 [default = 5];").is_empty());
+    assert_eq!(proto2_fields("optional int32 f = 1;", five), changed);
+    let with = |constants| format!("optional K k = 1; enum K {{ {constants} }}");
+    assert_eq!(proto2_fields(&with("P = 1; Q = 2;"), &with("Q = 2; P = 1;")), changed);
+}
+
+#[test]
+fn an_extension_is_compared_like_a_field() {
+    let old = "extensions 9; extend M { optional string x = 9; }";
+    assert!(proto2_fields(old, "optional string x = 9;").is_empty());
+    assert_eq!(
+        proto2_fields(old, &old.replace("string", "int32")),
+        ["FIELD_SCALAR_KIND_CHANGED #/M/9"]
     );
 }
 
@@ -53,7 +86,7 @@ fn messages_may_be_added_and_moved_but_not_removed() {
 }
 
 #[test]
-fn a_scalar_may_change_only_to_a_type_with_the_same_encoding() {
+fn a_scalar_may_change_only_to_a_type_with_the_same_encoding_that_holds_all_its_values() {
     let groups: [&[&str]; 7] = [
         &["int32", "int64", "uint32", "uint64", "bool", "E"],
         &["sint32", "sint64"],
@@ -63,6 +96,8 @@ fn a_scalar_may_change_only_to_a_type_with_the_same_encoding() {
         &["float"],
         &["double"],
     ];
+    let wider = "bool>int32 bool>int64 bool>uint32 bool>uint64 bool>E int32>int64 int32>E E>int32 \
+                 E>int64 uint32>int64 uint32>uint64 sint32>sint64 string>bytes";
     let schema =
         |name| parse(&proto3(&format!("message M {{ {name} f = 1; }} enum E {{ X = 0; }}")));
     let all =
@@ -70,8 +105,14 @@ fn a_scalar_may_change_only_to_a_type_with_the_same_encoding() {
     let all: Vec<_> = all.collect();
     for (old_group, old_name, old) in &all {
         for (new_group, new_name, new) in &all {
-            let expected: &[&str] =
-                if old_group == new_group { &[] } else { &["FIELD_SCALAR_KIND_CHANGED #/M/1"] };
+            let change = format!("{old_name}>{new_name}");
+            let expected: &[&str] = if old_group != new_group {
+                &["FIELD_SCALAR_KIND_CHANGED #/M/1"]
+            } else if old_name == new_name || wider.split(' ').any(|it| it == change) {
+                &[]
+            } else {
+                &["FIELD_RANGE_NARROWED #/M/1"]
+            };
             assert_eq!(backward(old, new), expected, "{old_name} to {new_name}");
         }
     }
@@ -93,13 +134,13 @@ fn maps_are_compared_by_key_and_value() {
 }
 
 #[test]
-fn strings_and_messages_may_change_their_label_but_numbers_may_not() {
-    assert!(
-        fields(
-            "repeated string s = 1; optional A a = 2;",
-            "optional string s = 1; repeated A a = 2;"
-        )
-        .is_empty()
+fn strings_and_messages_may_become_repeated_but_no_field_may_stop_being_repeated() {
+    let single = "optional string s = 1; A a = 2;";
+    let repeated = "repeated string s = 1; repeated A a = 2;";
+    assert!(fields(single, repeated).is_empty());
+    assert_eq!(
+        fields(repeated, single),
+        ["FIELD_LABEL_CHANGED #/M/1", "FIELD_LABEL_CHANGED #/M/2"]
     );
     assert!(
         fields("int32 a = 1; optional int32 b = 2;", "optional int32 a = 1; int32 b = 2;")
@@ -125,8 +166,22 @@ fn a_oneof_may_gain_new_fields_but_not_lose_one() {
     assert!(fields(one, two).is_empty());
     assert!(fields(two, "oneof renamed { A a = 1; B b = 2; }").is_empty());
     assert_eq!(fields(two, one), ["ONEOF_FIELD_REMOVED #/M/2"]);
-    assert_eq!(fields(two, "oneof o { A a = 1; } B b = 2;"), ["ONEOF_FIELD_REMOVED #/M/2"]);
+    assert_eq!(fields(two, "oneof renamed { A a = 1; }"), ["ONEOF_FIELD_REMOVED #/M/2"]);
     assert_eq!(fields(one, "oneof p { B a = 1; }"), ["FIELD_NAMED_TYPE_CHANGED #/M/1"]);
+}
+
+#[test]
+fn a_oneof_may_be_split_but_two_may_not_be_merged() {
+    let (two, merged) =
+        ("oneof o { A a = 1; } oneof p { B b = 2; }", "oneof o { A a = 1; B b = 2; }");
+    assert!(fields(merged, two).is_empty());
+    assert!(fields(merged, "oneof o { A a = 1; } B b = 2;").is_empty());
+    assert!(fields(two, "oneof p { A a = 1; } oneof o { B b = 2; }").is_empty());
+    assert_eq!(fields(two, merged), ["FIELD_MOVED_TO_EXISTING_ONEOF #/M/o"]);
+    assert_eq!(
+        fields(two, "oneof q { A a = 1; B b = 2; }"),
+        ["FIELD_MOVED_TO_EXISTING_ONEOF #/M/q"]
+    );
 }
 
 #[test]
