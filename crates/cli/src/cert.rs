@@ -294,10 +294,20 @@ fn show(global: &Global, file: &Path) -> anyhow::Result<()> {
 fn check(config: &quipu_server::config::Config) -> anyhow::Result<()> {
     let Security { client, peer, .. } = Security::load(config, &Clock::system())?;
     for (name, encryption) in [("client", client), ("peer", peer)] {
-        output::line(&match encryption.port().map(|port| port.certificate()) {
-            Some(it) => format!("{name} port: {} is valid until {}", it.subject, it.not_after),
-            None => format!("{name} port: TLS is off"),
-        })?;
+        let Some(port) = encryption.port() else {
+            output::line(&format!("{name} port: TLS is off"))?;
+            continue;
+        };
+        let (subject, end) = (port.certificate().subject, port.not_after());
+        let signer = port.intermediates().into_iter().find(|it| it.not_after == end);
+        let cause = signer.map(|it| format!(", when {} expires", it.subject)).unwrap_or_default();
+        output::line(&format!("{name} port: {subject} is valid until {end}{cause}"))?;
+        if let Some(ca) = port.first_ca_to_expire().filter(|ca| ca.not_after < end) {
+            let (subject, end) = (ca.subject, ca.not_after);
+            output::line(&format!(
+                "{name} port: the trusted CA {subject} expires earlier, at {end}"
+            ))?;
+        }
     }
     Ok(())
 }

@@ -13,7 +13,7 @@ use quipu_broker::{AuthConfig, Broker, Gate, NodeWarning};
 use quipu_journal::Journal;
 use quipu_metadata::KafkaAddresses;
 use quipu_runtime::{Clock, OnExit, TaskGroup, run_blocking};
-use quipu_tls::{Encryption, FileError, PortTls, Usage};
+use quipu_tls::{Certificate, Encryption, FileError, PortTls, Usage};
 use quipu_types::Enforcement;
 
 use crate::config::{Config, PortConfig};
@@ -33,7 +33,8 @@ pub(crate) fn describe() {
     describe_gauge!(
         NOT_AFTER,
         Unit::Seconds,
-        "When a certificate expires, since 1970, by listener: client, peer, client-ca, peer-ca. \
+        "When a certificate expires, since 1970, by listener: client and peer for the first to \
+         expire of the node's chain, client-ca and peer-ca for the first of the trusted CAs. \
          Present only with TLS."
     );
     describe_gauge!(
@@ -163,7 +164,7 @@ impl Watched {
             Ok(false) => {}
             Ok(true) => {
                 counter!(RELOADS, "listener" => listener, "result" => "ok").increment(1);
-                let expires = self.tls.certificate().not_after;
+                let expires = self.tls.not_after();
                 tracing::info!(listener, %expires, "reloaded the TLS files");
                 self.show();
             }
@@ -180,9 +181,9 @@ impl Watched {
 
     fn show(&self) {
         let (name, seconds) = (self.name, |time: Timestamp| time.as_duration().as_secs_f64());
-        gauge!(NOT_AFTER, "listener" => name).set(seconds(self.tls.certificate().not_after));
-        if let Some(time) = self.tls.ca_not_after() {
-            gauge!(NOT_AFTER, "listener" => format!("{name}-ca")).set(seconds(time));
+        gauge!(NOT_AFTER, "listener" => name).set(seconds(self.tls.not_after()));
+        if let Some(ca) = self.tls.first_ca_to_expire() {
+            gauge!(NOT_AFTER, "listener" => format!("{name}-ca")).set(seconds(ca.not_after));
         }
         if let Some(time) = self.tls.crl_next_update() {
             gauge!(CRL_NEXT_UPDATE, "listener" => name).set(seconds(time));
@@ -214,11 +215,20 @@ impl Watched {
                 "issue a new one and replace the files; the node reloads them without a restart",
             ));
         }
-        if let Some(end) =
-            self.tls.ca_not_after().filter(|end| end.duration_since(now) < EXPIRY_WARNING)
-        {
-            let problem = format!("the CA of the {name} port is valid only until {end}");
-            findings.push(warning(problem, "change the CA: docs/how-to/certificates.md"));
+        let renew = "replace it in the certificate's file; the node reloads it without a restart";
+        let change = "change the CA, or remove it from the CA file if no certificate depends on it: \
+                      docs/how-to/certificates.md";
+        let intermediates = self.tls.intermediates().into_iter();
+        let signers = intermediates
+            .map(|it| ("intermediate certificate", it, renew))
+            .chain(self.tls.first_ca_to_expire().map(|it| ("CA", it, change)));
+        for (kind, Certificate { subject, not_after, .. }, advice) in signers {
+            if not_after.duration_since(now) < EXPIRY_WARNING {
+                let problem = format!(
+                    "the {kind} of the {name} port is valid only until {not_after} ({subject})"
+                );
+                findings.push(warning(problem, advice));
+            }
         }
         if let Some(due) = self.tls.crl_next_update().filter(|due| *due < now) {
             let problem =

@@ -77,22 +77,38 @@ impl Certificate {
         self.dns_names.iter().cloned().chain(self.addresses.iter().map(IpAddr::to_string)).collect()
     }
 
+    /// This certificate, followed by those of `others` on which it depends, by their names. One that
+    /// is not valid at `now` is omitted if a valid one has the same subject.
+    pub(crate) fn chain(self, mut others: Vec<Self>, now: Timestamp) -> Vec<Self> {
+        let (mut chain, mut next) = (vec![self], 0);
+        while let Some(name) = chain.get(next).map(|it| it.issuer.clone()) {
+            let mut issuers: Vec<Self>;
+            (issuers, others) = others.into_iter().partition(|it| it.subject == name);
+            if issuers.iter().any(|it| it.check_period(now).is_ok()) {
+                issuers.retain(|it| it.check_period(now).is_ok());
+            }
+            chain.extend(issuers);
+            next += 1;
+        }
+        chain
+    }
+
     /// Checks that `now` is within the validity period.
     ///
     /// # Errors
     /// Both times, and what to do.
     pub fn check_period(&self, now: Timestamp) -> Result<(), String> {
-        let Self { not_before, not_after, .. } = self;
+        let Self { subject, not_before, not_after, .. } = self;
         if now < *not_before {
             return Err(format!(
-                "the certificate is valid from {not_before}, but this machine's clock shows \
-                 {now:.0}: correct the clock, or wait"
+                "the certificate {subject:?} is valid from {not_before}, but this machine's clock \
+                 shows {now:.0}: correct the clock, or wait"
             ));
         }
         if now > *not_after {
             return Err(format!(
-                "the certificate expired at {not_after}, and this machine's clock shows {now:.0}: \
-                 renew the certificate, or correct the clock"
+                "the certificate {subject:?} expired at {not_after}, and this machine's clock shows \
+                 {now:.0}: renew the certificate, or correct the clock"
             ));
         }
         Ok(())

@@ -99,7 +99,8 @@ struct Contents {
 
 struct Loaded {
     contents: Contents,
-    certificate: Certificate,
+    /// The node's certificate, and those in its file on which it depends.
+    chain: Vec<Certificate>,
     verifier: Verifier,
     accepting: Arc<ServerConfig>,
     dialing: Option<Arc<ClientConfig>>,
@@ -156,14 +157,27 @@ impl PortTls {
     /// The certificate in use.
     #[must_use]
     pub fn certificate(&self) -> Certificate {
-        self.current.load().certificate.clone()
+        self.current.load().chain[0].clone()
     }
 
-    /// When the last of the trusted CAs expires, if the port has any.
+    /// The intermediate certificates on which the certificate in use depends.
     #[must_use]
-    pub fn ca_not_after(&self) -> Option<Timestamp> {
+    pub fn intermediates(&self) -> Vec<Certificate> {
+        self.current.load().chain[1..].to_vec()
+    }
+
+    /// When the certificate in use or one of its intermediate certificates expires.
+    #[must_use]
+    pub fn not_after(&self) -> Timestamp {
+        self.current.load().chain.iter().map(|it| it.not_after).fold(Timestamp::MAX, Ord::min)
+    }
+
+    /// The trusted CA that expires first, if the port has any. The node cannot know which of them
+    /// clients and other nodes depend on.
+    #[must_use]
+    pub fn first_ca_to_expire(&self) -> Option<Certificate> {
         let certificates = self.current.load().contents.ca.as_ref()?.certificates().ok()?;
-        certificates.iter().map(|certificate| certificate.not_after).max()
+        certificates.into_iter().min_by_key(|certificate| certificate.not_after)
     }
 
     /// When the first of the revocation lists is due for renewal. An overdue list is still applied,
@@ -267,13 +281,15 @@ impl Contents {
     }
 
     fn load(self, usage: &Usage, now: Timestamp) -> Result<Loaded, FileError> {
-        let certificate = self.certificate.certificates()?.swap_remove(0);
+        let mut others = self.certificate.certificates()?;
+        let chain = others.remove(0).chain(others, now);
         let own = self.certificate.with_key(&self.key)?;
         let is_optional = matches!(usage, Usage::Clients { requires_certificate: false, .. });
         let verifier = self.verifier(is_optional)?;
-        let checked = certificate.check_period(now).and_then(|()| match usage {
-            Usage::Clients { hosts, .. } => check_for_clients(&certificate, &own, hosts),
-            Usage::Peers { node, names } => check_for_peers(&certificate, *node, names),
+        let periods = chain.iter().try_for_each(|certificate| certificate.check_period(now));
+        let checked = periods.and_then(|()| match usage {
+            Usage::Clients { hosts, .. } => check_for_clients(&chain[0], &own, hosts),
+            Usage::Peers { node, names } => check_for_peers(&chain[0], *node, names),
         });
         checked.map_err(|reason| self.certificate.error(reason))?;
         let (versions, protocols, dialing): (&[_], &[&[u8]], _) = match (usage, &verifier) {
@@ -303,13 +319,7 @@ impl Contents {
         accepting.ignore_client_order = true;
         accepting.session_storage = Arc::new(NoServerSessionStorage {});
         accepting.send_tls13_tickets = 0;
-        Ok(Loaded {
-            contents: self,
-            certificate,
-            verifier,
-            accepting: Arc::new(accepting),
-            dialing,
-        })
+        Ok(Loaded { contents: self, chain, verifier, accepting: Arc::new(accepting), dialing })
     }
 
     fn verifier(&self, is_optional: bool) -> Result<Verifier, FileError> {

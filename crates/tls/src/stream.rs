@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use arc_swap::cache::Cache;
 use arc_swap::{ArcSwap, ArcSwapOption};
+use jiff::Timestamp;
 use quipu_types::marker::tls::HANDSHAKE;
 use rustls::CertificateError::{BadSignature, Revoked, UnknownIssuer};
 use rustls::Error;
-use rustls::pki_types::UnixTime;
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, ReadBuf};
 use tokio_rustls::TlsStream;
@@ -32,7 +33,8 @@ pub(crate) type Verifier = Option<Arc<dyn ClientCertVerifier>>;
 pub struct Session {
     /// The application protocol (ALPN), or empty.
     pub protocol: Vec<u8>,
-    /// The other side's verified certificate, if it presented one.
+    /// The other side's verified certificate, if it presented one. Its `not_after` is the earliest of
+    /// its chain.
     pub certificate: Option<Certificate>,
 }
 
@@ -69,6 +71,22 @@ impl Rejection {
 struct Revocations {
     current: Cache<Arc<ArcSwap<Verifier>>, Arc<Verifier>>,
     checked: Arc<Verifier>,
+    /// The time of the handshake. At a later time, an expiry in the chain would hide a revocation.
+    opened: UnixTime,
+}
+
+/// The first certificate of a verified chain, with the time at which the chain expires.
+fn presented(chain: &[CertificateDer<'_>], now: UnixTime) -> Option<Certificate> {
+    let (first, others) = chain.split_first()?;
+    // A certificate that cannot be parsed has no name, so it identifies no one.
+    let first = Certificate::parse(first).unwrap_or_default();
+    let others = others.iter().filter_map(|der| Certificate::parse(der)).collect();
+    let now = Timestamp::from_second(now.as_secs().cast_signed()).unwrap_or(Timestamp::MAX);
+    // The handshake has found a valid path, so it has not used a certificate that is not valid now.
+    let used =
+        first.clone().chain(others, now).into_iter().filter(|it| it.check_period(now).is_ok());
+    let not_after = used.map(|it| it.not_after).fold(first.not_after, Ord::min);
+    Some(Certificate { not_after, ..first })
 }
 
 pub(crate) fn buffered<S: AsyncRead>(socket: S) -> BufReader<S> {
@@ -103,16 +121,18 @@ impl<S: AsyncRead> Stream<S> {
             TlsStream::Server(it) => it.get_mut().1.set_buffer_limit(Some(WRITE_BUFFER_BYTES)),
         }
         let state = stream.get_ref().1;
-        let first = state.peer_certificates().and_then(<[_]>::first);
+        let opened = UnixTime::now();
         let session = Arc::new(Session {
             protocol: state.alpn_protocol().unwrap_or_default().to_vec(),
-            // A certificate that cannot be parsed has no name, so it identifies no one.
-            certificate: first.map(|der| Certificate::parse(der).unwrap_or_default()),
+            certificate: presented(state.peer_certificates().unwrap_or_default(), opened),
         });
         // `checked` differs from the current verifier, so the first read checks again. The files
         // may have been reloaded during the handshake.
-        let revocations = verifier
-            .map(|it| Revocations { current: Cache::new(Arc::clone(it)), checked: Arc::default() });
+        let revocations = verifier.map(|it| Revocations {
+            current: Cache::new(Arc::clone(it)),
+            checked: Arc::default(),
+            opened,
+        });
         Self(Inner::Tls(Box::new(Encrypted { stream, session, revocations, rejection: None })))
     }
 
@@ -146,7 +166,9 @@ impl<S> Encrypted<S> {
     /// Fails if the other side's certificate has been revoked, or its CA has been removed. A
     /// certificate that has only expired keeps its connection.
     fn check_revocation(&mut self) -> io::Result<()> {
-        let Some(Revocations { current, checked }) = &mut self.revocations else { return Ok(()) };
+        let Some(Revocations { current, checked, opened }) = &mut self.revocations else {
+            return Ok(());
+        };
         let current = current.load();
         if Arc::ptr_eq(current, checked) {
             return Ok(());
@@ -154,7 +176,7 @@ impl<S> Encrypted<S> {
         let chain = self.stream.get_ref().1.peer_certificates().unwrap_or_default();
         if let (Some(verifier), [first, rest @ ..]) = (&**current, chain)
             && let Err(error @ Error::InvalidCertificate(Revoked | UnknownIssuer | BadSignature)) =
-                verifier.verify_client_cert(first, rest, UnixTime::now())
+                verifier.verify_client_cert(first, rest, *opened)
         {
             return Err(io::Error::new(io::ErrorKind::ConnectionAborted, error));
         }

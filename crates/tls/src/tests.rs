@@ -35,6 +35,14 @@ fn peers(node: u64, cluster: &str) -> Usage {
     Usage::Peers { node: NodeId::new(node), names: PeerNames::of_cluster(cluster) }
 }
 
+/// The accepting and the dialing end of a connection between two nodes.
+async fn linked(server: &PortTls, client: &PortTls) -> (Stream<TcpStream>, Stream<TcpStream>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let socket = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    let accepting = server.accept(listener.accept().await.unwrap().0);
+    tokio::try_join!(accepting, client.dial(socket, EXCHANGE)).unwrap()
+}
+
 #[test]
 fn a_certificate_that_does_not_suit_its_port_is_rejected_with_the_reason() {
     let (dir, ca, now) = (tempfile::tempdir().unwrap(), authority(), Timestamp::now());
@@ -125,11 +133,7 @@ async fn revoking_a_certificate_ends_its_open_connections() {
     let server =
         PortTls::load(Files { crl: Some(crl.clone()), ..one }, peers(1, "prod"), now).unwrap();
     let client = PortTls::load(two.clone(), peers(2, "prod"), now).unwrap();
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let socket = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-    let accepting = server.accept(listener.accept().await.unwrap().0);
-    let (mut accepted, mut dialed) =
-        tokio::try_join!(accepting, client.dial(socket, EXCHANGE)).unwrap();
+    let (mut accepted, mut dialed) = linked(&server, &client).await;
     assert_eq!(accepted.session().unwrap().certificate, Some(first(&two)));
     dialed.write_all(b"ab").await.unwrap();
     dialed.flush().await.unwrap();
@@ -193,4 +197,51 @@ async fn a_certificate_of_an_intermediate_ca_is_accepted_only_with_its_chain() {
     let (accepted, _) =
         tokio::try_join!(server.accept(near), client.connect(far, "localhost")).unwrap();
     assert_eq!(accepted.session().unwrap().certificate, expected);
+}
+
+#[test]
+fn a_chain_has_the_signers_on_which_a_certificate_depends_and_no_others() {
+    let at = |second: i64| Timestamp::from_second(second).unwrap();
+    let made = |subject: &str, issuer: &str, end: i64| Certificate {
+        subject: subject.to_owned(),
+        issuer: issuer.to_owned(),
+        not_after: at(end),
+        ..Certificate::default()
+    };
+    let others = vec![
+        made("root", "root", 40),
+        made("a", "root", 20),
+        made("a", "root", 30),
+        made("b", "root", 1),
+    ];
+    for (now, ends) in [(10, &[50, 20, 30, 40][..]), (25, &[50, 30, 40]), (35, &[50, 20, 30, 40])] {
+        let chain = made("node", "a", 50).chain(others.clone(), at(now));
+        assert_eq!(Vec::from_iter(chain.iter().map(|it| it.not_after.as_second())), ends, "{now}");
+    }
+}
+
+#[tokio::test]
+async fn revoking_a_certificate_that_has_expired_still_ends_its_open_connections() {
+    let (dir, ca, now) = (tempfile::tempdir().unwrap(), authority(), Timestamp::now());
+    let [one, two, three] = [1, 2, 3].map(|node| write_node(dir.path(), &ca, node));
+    let first = |files: &Files| read_certificates(&files.certificate).unwrap().remove(0);
+    let crl = dir.path().join("crl");
+    let list = ca.1.revoke(None, &first(&three), now).unwrap();
+    std::fs::write(&crl, &list).unwrap();
+    let server =
+        PortTls::load(Files { crl: Some(crl.clone()), ..one }, peers(1, "prod"), now).unwrap();
+    let subject = Subject::Node(Some(NodeId::new(2)), Vec::new());
+    let brief = ca.1.issue(&subject, Timestamp::now(), Duration::from_secs(3)).unwrap();
+    std::fs::write(&two.certificate, brief.certificate).unwrap();
+    std::fs::write(&two.key, brief.key).unwrap();
+    let client = PortTls::load(two.clone(), peers(2, "prod"), now).unwrap();
+    let (mut accepted, mut dialed) = linked(&server, &client).await;
+    dialed.write_all(b"a").await.unwrap();
+    dialed.flush().await.unwrap();
+    while Timestamp::now().as_second() <= client.not_after().as_second() {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    std::fs::write(&crl, ca.1.revoke(Some(&list), &first(&two), now).unwrap()).unwrap();
+    assert_eq!(reload(&server, now), Ok(true));
+    assert!(accepted.read_u8().await.unwrap_err().to_string().contains("Revoked"));
 }

@@ -1,6 +1,7 @@
 //! TLS on the client port and between nodes. The numbers in comments are those of the cases in
 //! `tests/FAULTS.md`.
 
+mod chain;
 mod client;
 mod client_port;
 mod files;
