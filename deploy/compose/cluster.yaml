@@ -53,6 +53,8 @@ x-settings: &settings
   QUIPU_LISTENERS__KAFKA: 0.0.0.0:19092
   QUIPU_LISTENERS__SCHEMA_REGISTRY: 0.0.0.0:8081
   QUIPU_LISTENERS__METRICS: 0.0.0.0:9644
+  # Requests to a published port do not come from a loopback address. This checks their Host too.
+  QUIPU_HTTP__HOSTS: localhost
   QUIPU_TLS__CERTIFICATE: /var/lib/quipu/tls/tls.crt
   QUIPU_TLS__KEY: /var/lib/quipu/tls/tls.key
   QUIPU_TLS__CA: /var/lib/quipu/tls/ca.crt

@@ -29,6 +29,8 @@ services:
       # The schema registry: http://quipu:8081 in other containers, http://127.0.0.1:8081 on this machine.
       - --set=listeners.schema-registry=0.0.0.0:8081
       - --set=listeners.metrics=0.0.0.0:9644
+      # Requests to a published port do not come from a loopback address. This checks their Host too.
+      - --set=http.hosts=localhost
       - --set=journal.file-bytes=16MiB
     environment:
       # The temporary data goes to the container's volume, not to memory.

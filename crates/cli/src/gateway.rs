@@ -49,5 +49,6 @@ fn gateway(config: &Config) -> anyhow::Result<Gateway> {
         Enforcement::Accept | Enforcement::Require => Logins::Required,
     };
     let node = target.builder("quipu-gateway");
-    Ok(Gateway { node, logins, is_insecure: security.auth.is_insecure })
+    let hosts = config.listeners.http_hosts.clone();
+    Ok(Gateway { node, logins, is_insecure: security.auth.is_insecure, hosts })
 }

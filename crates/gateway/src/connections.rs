@@ -35,12 +35,12 @@ pub(crate) async fn accept(
 }
 
 async fn serve(connection: Connection, encryption: Encryption, service: Arc<Service>) {
-    let is_local = connection.peer_addr().ip().to_canonical().is_loopback();
+    let address = connection.peer_addr().ip();
     let handle = connection.visitor().clone();
     let Some(stream) = Box::pin(connection.start_http1(&encryption, TLS_REQUIRED)).await else {
         return;
     };
-    let peer = Peer { handle, is_private: is_local || stream.session().is_some() };
+    let peer = Peer { handle, address, is_encrypted: stream.session().is_some() };
     let respond = service_fn(move |request: hyper::Request<hyper::body::Incoming>| {
         let (service, peer) = (Arc::clone(&service), peer.clone());
         Box::pin(async move {

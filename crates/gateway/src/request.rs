@@ -1,14 +1,16 @@
-//! The steps that all requests share: origin, login, body, route.
+//! The steps that all requests share: host, origin, login, body, route.
+
+use std::net::IpAddr;
 
 use axum::Router;
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::header::{CONTENT_TYPE, ORIGIN};
+use axum::http::header::{CONTENT_TYPE, HOST, ORIGIN};
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use quipu_client::ClientBuilder;
-use quipu_connections::{ConnectionHandle, ResponseBody};
+use quipu_connections::{ConnectionHandle, Hosts, ResponseBody};
 use tonic::codegen::Service as _;
 
 use crate::error_map::{ApiError, MEDIA_TYPE};
@@ -31,8 +33,8 @@ const BODY_TYPES: [&str; 4] = [
 #[derive(Clone)]
 pub(crate) struct Peer {
     pub(crate) handle: ConnectionHandle,
-    /// Whether the connection uses TLS or stays on this machine.
-    pub(crate) is_private: bool,
+    pub(crate) address: IpAddr,
+    pub(crate) is_encrypted: bool,
 }
 
 /// What the connections of a port share.
@@ -40,14 +42,20 @@ pub(crate) struct Service {
     node: Node,
     logins: Logins,
     is_insecure: bool,
+    hosts: Hosts,
     memory: Memory,
     routes: Router,
 }
 
 impl Service {
-    pub(crate) fn new(node: ClientBuilder, logins: Logins, is_insecure: bool) -> Self {
+    pub(crate) fn new(
+        node: ClientBuilder,
+        logins: Logins,
+        is_insecure: bool,
+        hosts: Hosts,
+    ) -> Self {
         let (node, memory, routes) = (Node::new(node), Memory::new(), registry::routes());
-        Self { node, logins, is_insecure, memory, routes }
+        Self { node, logins, is_insecure, hosts, memory, routes }
     }
 
     /// Dropping the future does not cancel a change that the node has received.
@@ -58,8 +66,16 @@ impl Service {
 
     async fn route(&self, peer: &Peer, request: Request) -> Result<Response, ApiError> {
         let (mut head, body) = request.into_parts();
+        // A web page has no token, and with TLS the browser compares its name with the certificate.
+        if !peer.is_encrypted && self.logins != Logins::Required {
+            let host = head.headers.get(HOST).map(HeaderValue::as_bytes);
+            let misdirected =
+                |why: String| ApiError::of_status(StatusCode::MISDIRECTED_REQUEST, why);
+            self.hosts.check(host, peer.address).map_err(misdirected)?;
+        }
         check_origin(&head)?;
-        let token = self.logins.token(&head.headers, peer.is_private || self.is_insecure)?;
+        let is_private = peer.is_encrypted || peer.address.to_canonical().is_loopback();
+        let token = self.logins.token(&head.headers, is_private || self.is_insecure)?;
         let client = Box::pin(self.node.log_in(token, head.uri.path())).await?;
         peer.handle.mark_valid();
         let body = self.memory.read(body).await?;

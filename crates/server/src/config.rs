@@ -96,6 +96,8 @@ pub struct ListenersConfig {
     pub kafka: Vec<KafkaListener>,
     /// The schema registry's HTTP port, if it is open.
     pub schema_registry: Option<SchemaRegistryListener>,
+    /// The host names that the HTTP ports accept.
+    pub http_hosts: quipu_connections::Hosts,
 }
 
 /// The schema registry's HTTP port.

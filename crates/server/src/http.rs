@@ -1,6 +1,6 @@
 //! Metrics and health over HTTP, for Prometheus and for probes.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use anyhow::Context;
 use axum::body::Body;
@@ -8,7 +8,7 @@ use axum::extract::connect_info::Connected;
 use axum::extract::{ConnectInfo, Request, State};
 use axum::http::HeaderValue;
 use axum::http::StatusCode;
-use axum::http::header::{CONNECTION, CONTENT_TYPE};
+use axum::http::header::{CONNECTION, CONTENT_TYPE, HOST};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, put};
@@ -16,7 +16,7 @@ use axum::serve::IncomingStream;
 use axum::{Json, Router};
 use metrics_exporter_prometheus::PrometheusHandle;
 use quipu_broker::Broker;
-use quipu_connections::{Connection, ConnectionHandle, Limits, Port, ResponseBody};
+use quipu_connections::{Connection, ConnectionHandle, Hosts, Limits, Port, ResponseBody};
 use quipu_runtime::{Clock, OnExit, TaskGroup};
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
@@ -34,6 +34,8 @@ pub(crate) struct Routes {
     pub(crate) pages: Pages,
     /// The progress of startup.
     pub(crate) progress: StartProgress,
+    /// The accepted values of the header `Host`.
+    pub(crate) hosts: Hosts,
 }
 
 /// Starts the HTTP server. The liveness probe succeeds immediately; the other routes follow the
@@ -50,9 +52,9 @@ pub(crate) async fn serve(
     let listener = TcpListener::bind(address)
         .await
         .with_context(|| format!("cannot listen on listeners.metrics {address}"))?;
-    let upkeep = routes.metrics.clone();
+    let (upkeep, hosts) = (routes.metrics.clone(), routes.hosts.clone());
     let mut app = Router::new();
-    if quipu_failpoint::IS_BUILT_IN {
+    if cfg!(feature = "failpoints") {
         // Lets tests arm failpoints on the current leader without restarting it.
         app = app.route("/failpoints", put(arm));
     }
@@ -63,7 +65,7 @@ pub(crate) async fn serve(
         .route("/health/ready", get(ready))
         .route("/health/cluster", get(cluster))
         .with_state(routes)
-        .layer(middleware::from_fn(answer_once))
+        .layer(middleware::from_fn_with_state(hosts, answer_once))
         .into_make_service_with_connect_info::<Caller>();
     let port = MetricsPort(Port::new(listener, "metrics", limits, clock));
     tasks.spawn("http", OnExit::StopNode, async move {
@@ -100,23 +102,28 @@ impl axum::serve::Listener for MetricsPort {
 
 /// The client that sent a request.
 #[derive(Clone)]
-struct Caller(ConnectionHandle);
+struct Caller(ConnectionHandle, IpAddr);
 
 impl Connected<IncomingStream<'_, MetricsPort>> for Caller {
     fn connect_info(stream: IncomingStream<'_, MetricsPort>) -> Self {
-        Self(stream.io().visitor().clone())
+        Self(stream.io().visitor().clone(), stream.io().peer_addr().ip())
     }
 }
 
 /// Serves one request per connection, so that no idle connection stays open. The next scrape opens
 /// a new connection.
 async fn answer_once(
-    ConnectInfo(Caller(visitor)): ConnectInfo<Caller>,
+    State(hosts): State<Hosts>,
+    ConnectInfo(Caller(visitor, address)): ConnectInfo<Caller>,
     request: Request,
     next: Next,
 ) -> Response {
     visitor.mark_valid();
-    let mut response = next.run(request).await;
+    let checked = hosts.check(request.headers().get(HOST).map(HeaderValue::as_bytes), address);
+    let mut response = match checked {
+        Ok(()) => next.run(request).await,
+        Err(why) => (StatusCode::MISDIRECTED_REQUEST, why).into_response(),
+    };
     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     response.map(|body| Body::new(ResponseBody::new(body, Some(visitor), None)))
 }
@@ -127,7 +134,7 @@ async fn arm(words: String) -> Result<(), (StatusCode, String)> {
 
 async fn metrics_text(State(routes): State<Routes>) -> impl IntoResponse {
     let runtime = Handle::current();
-    let Routes { metrics, pages, progress } = routes;
+    let Routes { metrics, pages, progress, .. } = routes;
     let page = pages.next(move || {
         let process = telemetry::process::refresh();
         let broker = progress.broker();

@@ -86,7 +86,8 @@ pub(crate) async fn start(
     security::check_exposure(config)?;
     let security = Security::load(config, clock)?;
     security.watch(config, clock, tasks);
-    let routes = Routes { metrics, pages: Pages::default(), progress: progress.clone() };
+    let hosts = config.listeners.http_hosts.clone();
+    let routes = Routes { metrics, pages: Pages::default(), progress: progress.clone(), hosts };
     let mut shares = Shares::new(descriptors::raise(), config.limits.connections);
     http::serve((config.listeners.metrics, shares.metrics), routes, clock, tasks).await?;
     let listener = bind(config, "listeners.client", config.listeners.client)?;

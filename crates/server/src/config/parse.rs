@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use quipu_connections::Limits;
+use quipu_connections::{Hosts, Limits};
 use quipu_types::NodeId;
 
 use super::layers::{ConfigError, Layers};
@@ -178,9 +178,11 @@ impl Reader<'_> {
         let client = self.address("listeners.client")?;
         let peer = self.address("listeners.peer")?;
         let own = cluster.bootstrap.iter().find(|(id, _)| *id == node.id).map(|(_, at)| at);
+        let client_advertise = self.advertise("listeners.client-advertise", None, client)?;
         Ok(ListenersConfig {
             client,
-            client_advertise: self.advertise("listeners.client-advertise", None, client)?,
+            http_hosts: self.parse("http.hosts", |list| Hosts::new(list, &client_advertise))?,
+            client_advertise,
             peer,
             peer_advertise: self.advertise("listeners.peer-advertise", own, peer)?,
             metrics: self.address("listeners.metrics")?,

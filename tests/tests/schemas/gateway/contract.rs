@@ -41,6 +41,22 @@ async fn the_http_port_follows_the_contract_of_confluents_registry() -> Result<(
     Box::pin(a_topic_is_associated_only_with_its_schema_subject(&node, &http)).await
 }
 
+#[tokio::test]
+async fn the_http_ports_reject_the_host_name_of_a_web_page() -> Result<()> {
+    let address = free_ports(1)?[0];
+    let node = DevNode::start(&[&format!("listeners.schema-registry={address}")]).await?;
+    let page = Http { host: "rebound.example:8081", ..Http::new(address) };
+    ensure!(page.fails("GET /subjects", "", 421).await?.contains("http.hosts"));
+    Http { host: "localhost:8081", ..page }.ok("GET /subjects", "").await?;
+    let metrics = Http::new(node.metrics_address());
+    for path in ["/metrics", "/health/cluster"] {
+        let request = format!("GET {path} HTTP/1.1\r\nhost: rebound.example\r\n\r\n");
+        let response = String::from_utf8(metrics.exchange(request.as_bytes()).await?)?;
+        ensure!(response.starts_with("HTTP/1.1 421"), "{response:.300}");
+    }
+    Ok(())
+}
+
 async fn versions_are_registered_and_read(http: &Http) -> Result<()> {
     http.returns("GET /", "", json!({})).await?;
     http.returns("GET /schemas/types", "", json!(["AVRO", "JSON", "PROTOBUF"])).await?;

@@ -17,6 +17,8 @@ pub(super) const CONTENT_TYPE: &str = "content-type: application/vnd.schemaregis
 #[derive(Clone)]
 pub(super) struct Http {
     pub(super) address: SocketAddr,
+    /// The value of the header `Host`.
+    pub(super) host: &'static str,
     /// With a CA, the `openssl` command connects with TLS.
     pub(super) ca: Option<PathBuf>,
     /// The headers of every request.
@@ -32,7 +34,7 @@ pub(super) struct Response {
 
 impl Http {
     pub(super) fn new(address: SocketAddr) -> Self {
-        Self { address, ca: None, headers: vec![CONTENT_TYPE.to_owned()] }
+        Self { address, host: "test", ca: None, headers: vec![CONTENT_TYPE.to_owned()] }
     }
 
     pub(super) fn with(&self, header: &str) -> Self {
@@ -45,8 +47,9 @@ impl Http {
     pub(super) async fn send(&self, request: &str, body: &str) -> Result<Response> {
         let headers: String = self.headers.iter().map(|header| format!("{header}\r\n")).collect();
         let text = format!(
-            "{request} HTTP/1.1\r\nhost: test\r\nconnection: close\r\n{headers}\
+            "{request} HTTP/1.1\r\nhost: {}\r\nconnection: close\r\n{headers}\
              content-length: {}\r\n\r\n{body}",
+            self.host,
             body.len()
         );
         let received = tokio::time::timeout(WAIT, self.exchange(text.as_bytes())).await??;
@@ -58,7 +61,7 @@ impl Http {
         Ok(Response { head: head.to_owned(), body: body.to_owned() })
     }
 
-    async fn exchange(&self, request: &[u8]) -> Result<Vec<u8>> {
+    pub(super) async fn exchange(&self, request: &[u8]) -> Result<Vec<u8>> {
         let Some(ca) = &self.ca else {
             let (mut socket, mut received) = (TcpStream::connect(self.address).await?, Vec::new());
             socket.write_all(request).await?;
