@@ -197,19 +197,3 @@ async fn quipu_dev_prints_another_kafka_port_if_the_default_one_is_in_use() -> R
     ensure!(format!("{}:{}", broker.host, broker.port) == address.to_string(), "{broker:?}");
     Ok(())
 }
-
-/// A producer that outlives a `quipu dev` keeps its id. If the next node issued that id again, it
-/// would drop the producer's batches as duplicates.
-#[tokio::test]
-async fn a_new_cluster_does_not_issue_the_producer_ids_of_its_predecessor() -> Result<()> {
-    let mut ids = Vec::new();
-    for _ in 0..2 {
-        let node = DevNode::start(&[]).await?;
-        let mut kafka = KafkaConnection::connect(node.kafka_address()).await?;
-        let issued = kafka.call(5, InitProducerIdRequest::default()).await?;
-        ensure!(issued.error_code == KafkaError::None && issued.producer_id > 0, "{issued:?}");
-        ids.push(issued.producer_id);
-    }
-    ensure!(ids[0].abs_diff(ids[1]) > 1 << 30, "{ids:?}");
-    Ok(())
-}

@@ -17,7 +17,6 @@ use crate::checksum::ChecksumError;
 use crate::delete_records::DeleteRecordsError;
 use crate::error::{OperationError, RETRY_LATER, RETRY_SOON, RouteError};
 use crate::fetch::FetchError;
-use crate::init_producer::InitProducerError;
 use crate::list_offsets::ListOffsetsError;
 use crate::policies::PolicyError;
 use crate::produce::ProduceError;
@@ -86,7 +85,8 @@ fn routes_and_names() {
         (RouteError::MetadataUnavailable, ErrorCode::ControllerUnavailable, NO, LATER),
         (RouteError::Stopping, ErrorCode::Stopping, NO, LATER),
     ]);
-    let protected = TopicName::new("__groups").expect_err("the name is reserved for the system");
+    let protected =
+        TopicName::new("__quipu_groups").expect_err("the name is reserved for the system");
     check(&[
         (LookupError::Invalid(bad_name()), ErrorCode::InvalidTopicName, NO, NEVER),
         (LookupError::Invalid(protected), ErrorCode::TopicProtected, NO, NEVER),
@@ -324,7 +324,6 @@ fn topics() {
         (DeleteTopicError::Name(bad_name()), ErrorCode::InvalidTopicName, NO, NEVER),
         (DeleteTopicError::Metadata(unknown), ErrorCode::UnknownTopic, NO, NEVER),
     ]);
-    check(&[(InitProducerError, ErrorCode::ControllerUnavailable, NO, LATER)]);
 }
 
 #[test]

@@ -62,12 +62,12 @@ impl TopicSelection {
         })
     }
 
-    /// The names are replicated, and an older release cannot decode that of the audit topic.
+    /// The names are replicated, and an older release cannot decode all of them.
     pub(crate) fn check_level(&self, level: quipu_types::FormatLevel) -> Result<(), GroupError> {
-        let (audit, needed) = (TopicName::AUDIT, quipu_types::FormatLevel::AUDIT);
-        if level < needed && self.topics.iter().any(|topic| topic.as_str() == audit) {
+        if let Some(topic) = self.topics.iter().find(|topic| level < topic.level()) {
             return Err(GroupError::InvalidSubscription(format!(
-                "{audit} needs format level {needed}: run `quipu cluster upgrade finalize`"
+                "{topic} needs format level {}: run `quipu cluster upgrade finalize`",
+                topic.level()
             )));
         }
         Ok(())
@@ -151,12 +151,13 @@ mod tests {
     }
 
     #[test]
-    fn the_audit_topic_cannot_be_named_while_older_releases_may_run() {
+    fn a_topic_cannot_be_named_while_releases_may_run_that_cannot_decode_its_name() {
         use quipu_types::FormatLevel;
         let check = |topic: &str, level| {
             TopicSelection::new(&[topic.to_owned()], &[]).unwrap().check_level(level).is_ok()
         };
         assert!(check("fees", FormatLevel::SCHEMAS) && check("__audit", FormatLevel::AUDIT));
         assert!(!check("__audit", FormatLevel::SCHEMAS));
+        assert!(check("__beats", FormatLevel::V0_1) && !check("__beats", FormatLevel::AUDIT));
     }
 }

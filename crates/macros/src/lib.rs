@@ -162,7 +162,7 @@ mod tests {
             (&long, "has 250 bytes; it must have 1 to 249"),
             (r#"topic = "a b""#, "has ' ': use only A-Z a-z 0-9 . _ -"),
             (r#"topic = "..""#, "is reserved"),
-            (r#"topic = "__fees""#, "is reserved"),
+            (r#"topic = "__quipu_fees""#, "is reserved"),
             (r#"topic = "a", topic = "b""#, "`topic` is given twice"),
             (r#"topic = "a", name = """#, "has 0 bytes; it must have 1 to 512"),
             (&long_name, "has 513 bytes; it must have 1 to 512"),

@@ -134,8 +134,9 @@ fn topic(literal: &LitStr) -> Result<String> {
     let is_allowed = |c: &char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     let why = match name.chars().find(|c| !is_allowed(c)) {
         Some(found) => format!("topic name {name:?} has {found:?}: use only A-Z a-z 0-9 . _ -"),
-        None if name == "." || name == ".." || name.starts_with("__") => {
-            format!("topic name {name:?} is reserved: do not use \".\", \"..\" or a leading \"__\"")
+        // The remaining names that `TopicName` reserves are rejected at run time.
+        None if matches!(name.as_str(), "." | ".." | "__audit") || name.starts_with("__quipu") => {
+            format!("topic name {name:?} is reserved: choose another")
         }
         None => return Ok(name),
     };

@@ -65,12 +65,12 @@ impl Config {
             ("timestamp-type", "create") => self.timestamps = TimestampType::Create,
             ("timestamp-type", "log-append") => self.timestamps = TimestampType::LogAppend,
             ("timestamp-type", _) => return Err("expected create or log-append".into()),
-            ("cleanup-policy", "delete") => self.requires_keys = false,
+            ("cleanup-policy", "delete" | "none") => self.requires_keys = false,
             ("cleanup-policy", "compact" | "compact,delete" | "delete,compact") => {
                 self.requires_keys = true;
             }
             ("cleanup-policy", _) => {
-                return Err("expected delete, compact or compact,delete".into());
+                return Err("expected delete, compact, compact,delete or none".into());
             }
             ("max-batch-bytes", _) => {
                 let size: ByteCount = value.parse().map_err(|error| format!("{error}"))?;

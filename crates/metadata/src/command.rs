@@ -96,7 +96,7 @@ pub enum Command {
         /// The pattern.
         pattern: TopicPattern,
     },
-    /// Allocates a block of producer ids.
+    /// Allocates a block of producer ids. Only releases below format level 6 propose it.
     AllocateProducerIds {
         /// Number of ids.
         count: u64,

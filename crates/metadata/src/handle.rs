@@ -2,13 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::ops::Range;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use quipu_consensus::{Consensus, ProposeError, Role};
 use quipu_runtime::{Clock, Deadline};
-use quipu_types::{Effect, FormatLevel, MetadataVersion, NodeId, ShardId, limits};
+use quipu_types::{Effect, FormatLevel, MetadataVersion, NodeId, ShardId};
 use tokio::sync::watch;
 
 use crate::command::{Command, CommandResponse, NodeRegistration, Outcome};
@@ -154,6 +153,9 @@ impl Metadata {
     }
 
     async fn settle(&self, command: Command, deadline: Deadline) -> Result<Outcome, Failed> {
+        // A node of an earlier release stops at a name that it cannot decode.
+        state_machine::levels::require_names(&self.image(), &command)
+            .map_err(|refusal| Failed::new(refusal.into(), false))?;
         let bytes = command.encode();
         // Whether an earlier attempt may have taken effect.
         let mut may_have_applied = false;
@@ -389,21 +391,6 @@ impl Metadata {
         let is_applied =
             self.image().nodes.get(&node).is_some_and(|it| it.incarnation >= incarnation);
         if is_applied { Ok(()) } else { Err(MetadataError::Deadline) }
-    }
-
-    /// Allocates a block of producer ids that are never allocated again.
-    ///
-    /// # Errors
-    /// A failed request may waste a block, which is harmless because the id space is ample.
-    pub async fn allocate_producer_ids(
-        &self,
-        deadline: Deadline,
-    ) -> Result<Range<i64>, MetadataError> {
-        let command = Command::AllocateProducerIds { count: limits::PRODUCER_ID_BLOCK };
-        let outcome = self.propose(command, deadline).await?;
-        let Outcome::ProducerIds { first, count } = outcome else { return Err(unexpected()) };
-        let count = i64::try_from(count).map_err(|_| unexpected())?;
-        Ok(first.get()..first.get().saturating_add(count))
     }
 }
 

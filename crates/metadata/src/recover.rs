@@ -17,10 +17,9 @@ use crate::image::{Image, PlannedMoves, ShardRecord, TopicRecord};
 use crate::replica::MetadataStateMachine;
 use crate::state_machine::State;
 
-/// The numbers of replica ids and producer ids to skip, because the lost nodes may have allocated
-/// ids without any survivor knowing.
+/// The number of replica ids to skip, because the lost nodes may have allocated ids
+/// without any survivor knowing.
 const REPLICAS_SKIPPED: u64 = 1 << 20;
-const PRODUCERS_SKIPPED: i64 = 1 << 32;
 /// Likewise for schema ids, which the surviving records may contain.
 const SCHEMAS_SKIPPED: u32 = 100_000;
 
@@ -48,7 +47,6 @@ impl Recovery {
     pub fn apply(&self, state: &State, version: MetadataVersion) -> State {
         let mut next = state.clone();
         next.next_replica = next.next_replica.saturating_add(REPLICAS_SKIPPED);
-        next.next_producer = next.next_producer.saturating_add(PRODUCERS_SKIPPED);
         let image = &mut next.image;
         (image.cluster, image.version) = (self.cluster, version);
         image.planned = PlannedMoves::default();

@@ -59,6 +59,7 @@ pub fn apply(
     version: MetadataVersion,
     command: Command,
 ) -> Result<Outcome, Refusal> {
+    levels::require_names(&state.image, &command)?;
     let outcome = match command {
         Command::FormCluster { cluster, founders, shards_per_node, level } => {
             let known = state.image.cluster;
@@ -103,7 +104,7 @@ pub fn apply(
         }
         Command::AlterTopic { name, set, reset } => {
             levels::require_settings(&state.image, &set, &reset)?;
-            let topic = altered(find(&state.image, &name)?, &set, &reset)?;
+            let topic = altered(find(&state.image, &name)?, &set, &reset, state.image.level)?;
             state.image.insert_topic(Arc::new(topic.clone()));
             Outcome::TopicAltered(topic)
         }
@@ -320,9 +321,7 @@ fn create_topic(
             Err(Refusal::TopicExists { name: new.name })
         };
     }
-    if new.name.is_internal() {
-        levels::require(&state.image, FormatLevel::AUDIT)?;
-    } else {
+    if !new.name.is_internal() {
         names::check_new(&state.image.names, &new.name, name_rule)?;
     }
     if state.image.topic_by_id(&new.id).is_some() {
@@ -341,6 +340,8 @@ fn create_topic(
     }
     let mut config = TopicConfig::for_replication(replication);
     new.config.iter().for_each(|setting| config.set(setting));
+    let own = new.config.iter().map(Setting::key).collect();
+    config.derive_defaults(&own, state.image.level);
     config.check(replication)?;
     config.check_name(&new.name)?;
     // All checks have passed, so the state may be modified from here on.
@@ -354,7 +355,7 @@ fn create_topic(
         replication,
         was_compacted: config.cleanup.is_compacted(),
         config,
-        own: Some(new.config.iter().map(Setting::key).collect()),
+        own: Some(own),
         moves: BTreeMap::new(),
         arrived: BTreeMap::new(),
     };
@@ -428,6 +429,7 @@ fn altered(
     topic: &TopicRecord,
     set: &[Setting],
     reset: &[ConfigKey],
+    level: FormatLevel,
 ) -> Result<TopicRecord, Refusal> {
     if let Some(twice) = set.iter().find(|setting| reset.contains(&setting.key())) {
         return Err(InvalidConfig::SetAndReset { key: twice.key() }.into());
@@ -437,11 +439,12 @@ fn altered(
     let defaults = TopicConfig::for_replication(topic.replication);
     reset.iter().for_each(|key| config.set(&defaults.get(*key)));
     set.iter().for_each(|setting| config.set(setting));
-    config.check(topic.replication)?;
-    config.check_name(&topic.name)?;
     let mut own = topic.own_keys();
     own.retain(|key| !reset.contains(key));
     own.extend(set.iter().map(Setting::key));
+    config.derive_defaults(&own, level);
+    config.check(topic.replication)?;
+    config.check_name(&topic.name)?;
     let was_compacted = topic.was_compacted || config.cleanup.is_compacted();
     Ok(TopicRecord { config, own: Some(own), was_compacted, ..topic.clone() })
 }

@@ -10,11 +10,11 @@ mod setting;
 mod tests;
 mod validation;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quipu_types::record::TimestampType;
-use quipu_types::{Acks, TopicName, dead_letters, limits};
+use quipu_types::{Acks, FormatLevel, TopicName, dead_letters, limits};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use key::POLICY_KEYS;
@@ -74,6 +74,8 @@ pub enum Cleanup {
     Compact,
     /// Records are both compacted and deleted by age and size.
     CompactAndDelete,
+    /// All records are kept, regardless of the retention settings. Requires format level 6.
+    None,
 }
 
 impl Cleanup {
@@ -139,6 +141,14 @@ impl TopicConfig {
             Setting::SchemaSubject(subject) => self.schema_subject.clone_from(subject),
             Setting::RequireTicket(_) => {}
             Setting::EventTypes(types) => self.event_types.clone_from(types),
+        }
+    }
+
+    /// Updates the defaults that depend on other settings. `own` has the keys that the topic sets.
+    pub(crate) fn derive_defaults(&mut self, own: &BTreeSet<ConfigKey>, level: FormatLevel) {
+        if level >= FormatLevel::V0_1 && !own.contains(&ConfigKey::CompactionLagMax) {
+            let default = Self::default().compaction_lag_max_ms;
+            self.compaction_lag_max_ms = default.max(self.compaction_lag_min_ms);
         }
     }
 

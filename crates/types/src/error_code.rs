@@ -77,8 +77,11 @@ error_codes! {
     OutOfOrderSequence = 1401, "OUT_OF_ORDER_SEQUENCE", "There is a gap in the producer's sequence numbers.";
     ProducerFenced = 1402, "PRODUCER_FENCED", "A newer epoch of this producer id is active.";
     UnknownProducer = 1403, "UNKNOWN_PRODUCER", "The partition does not know the producer id, and the sequence number is not zero.";
-    DuplicateSequence = 1404, "DUPLICATE_SEQUENCE", "The batch is already stored, but too long ago for its offset to be known.";
+    DuplicateSequence = 1404, "DUPLICATE_SEQUENCE", "A batch with these sequence numbers is already stored, but too long ago for its offset to \
+         be known.";
     OffsetOutOfRange = 1501, "OFFSET_OUT_OF_RANGE", "The offset is below the log start or above the end.";
+    LogReplaced = 1502, "LOG_REPLACED", "The partition no longer holds the records that the reader has read: the cluster was restored \
+         or recovered to an earlier state.";
     InvalidGroup = 1601, "INVALID_GROUP", "The name of a consumer group or a member violates the naming rules.";
     UnknownGroup = 1602, "UNKNOWN_GROUP", "No consumer group has this name.";
     GroupNotEmpty = 1603, "GROUP_NOT_EMPTY", "The consumer group has members, but the operation requires an empty group.";
@@ -121,6 +124,8 @@ error_codes! {
     FencedEpoch = 2007, "FENCED_EPOCH", "The leader epoch of the request is older than the partition's.";
     UnknownEpoch = 2008, "UNKNOWN_EPOCH", "The leader epoch of the request is newer than the latest one known to this node.";
     ControllerUnavailable = 2009, "CONTROLLER_UNAVAILABLE", "The metadata group currently has no leader.";
+    NodeIsolated = 2010, "NODE_ISOLATED", "The node is removed or cut off from the majority, so it cannot answer for the cluster; use \
+         another node.";
     NotEnoughReplicas = 3001, "NOT_ENOUGH_REPLICAS", "Fewer replicas are alive than min-insync requires; nothing was written.";
     StorageFull = 3002, "STORAGE_FULL", "The node is low on disk space and rejects writes.";
     Overloaded = 3003, "OVERLOADED", "A bounded queue is full.";

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 /// The oldest level this release reads and writes.
 pub const MIN_LEVEL: FormatLevel = FormatLevel::FIRST;
 /// The newest level this release reads and writes.
-pub const LEVEL: FormatLevel = FormatLevel::AUDIT;
+pub const LEVEL: FormatLevel = FormatLevel::V0_1;
 
 /// Identifies a set of formats. Persisted; never reuse a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -33,6 +33,8 @@ impl FormatLevel {
     pub const SCHEMAS: Self = Self(4);
     /// Adds JWT issuers, groups, browser tokens, the audit log, quotas and change tickets.
     pub const AUDIT: Self = Self(5);
+    /// The formats of release 0.1.0.
+    pub const V0_1: Self = Self(6);
 
     /// Wraps a level.
     #[must_use]

@@ -71,8 +71,6 @@ pub const BATCH_PLAIN_BYTES_MAX: usize = BATCH_BYTES_MAX;
 /// Maximum number of batches that a node decompresses concurrently in the background. It bounds
 /// memory and leaves CPU for other work.
 pub const BATCH_CHECKS_MAX: usize = 4;
-/// Number of producer ids that are allocated as a block, with one metadata entry per block.
-pub const PRODUCER_ID_BLOCK: u64 = 1_000;
 /// Maximum size of one AppendEntries request between nodes.
 pub const PEER_APPEND_BYTES_MAX: usize = 4 << 20;
 /// Maximum number of AppendEntries requests in flight per shard and follower.

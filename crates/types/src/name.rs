@@ -7,10 +7,18 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::FormatLevel;
 use crate::limits::TOPIC_NAME_BYTES_MAX;
 
+/// The prefix for internal topics of later releases.
+const RESERVED_PREFIX: &str = "__quipu";
+/// The audit log, two values of the label `topic` in metrics, and Kafka's internal topics, which a
+/// tool would otherwise create by reading them.
+const RESERVED: [&str; 5] =
+    [TopicName::AUDIT, "__other", "__unknown", "__consumer_offsets", "__transaction_state"];
+
 /// A topic name: 1 to 249 characters from `A–Z a–z 0–9 . _ -`, and not `.` or `..`. This is Kafka's
-/// rule, so that names are portable. A leading `__` is reserved for internal topics.
+/// rule, so that names are portable. A few names are [reserved](Self::is_reserved).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TopicName(Arc<str>);
 
@@ -44,7 +52,7 @@ pub enum InvalidTopicName {
         name: String,
     },
     /// The name is reserved for internal topics.
-    #[error("topic name {name:?} starts with \"__\", which is reserved for internal topics")]
+    #[error("topic name {name:?} is reserved for internal topics; choose another")]
     Protected {
         /// The name as given.
         name: String,
@@ -66,7 +74,25 @@ impl TopicName {
     /// Whether only nodes may write to the topic or change it.
     #[must_use]
     pub fn is_internal(&self) -> bool {
-        self.0.starts_with("__")
+        Self::is_reserved(&self.0)
+    }
+
+    /// Whether a name is reserved for internal topics. A reserved name stays reserved with a suffix
+    /// such as `.dlq`, so that no dead-letter topic can expose the audit log.
+    #[must_use]
+    pub fn is_reserved(name: &str) -> bool {
+        let stem = name.split_once('.').map_or(name, |(stem, _)| stem);
+        stem.starts_with(RESERVED_PREFIX) || RESERVED.contains(&stem)
+    }
+
+    /// The format level from which the name may be replicated. Older releases cannot decode it.
+    #[must_use]
+    pub fn level(&self) -> FormatLevel {
+        match self.as_str() {
+            Self::AUDIT => FormatLevel::AUDIT,
+            name if name.starts_with("__") => FormatLevel::V0_1,
+            _ => FormatLevel::FIRST,
+        }
     }
 
     /// Checks a name.
@@ -86,7 +112,7 @@ impl TopicName {
         if name == "." || name == ".." {
             return Err(InvalidTopicName::Path { name: name.to_owned() });
         }
-        if name.starts_with("__") {
+        if Self::is_reserved(name) {
             return Err(InvalidTopicName::Protected { name: name.to_owned() });
         }
         Ok(Self(name.into()))
@@ -148,6 +174,17 @@ mod tests {
     }
 
     #[test]
+    fn two_leading_underscores_are_allowed_except_in_reserved_names() {
+        for name in ["__debezium-heartbeat.shop", "__CruiseControlMetrics", "__audit_log", "__"] {
+            assert!(!TopicName::new(name).expect(name).is_internal(), "{name}");
+        }
+        for name in ["__audit.dlq", "__quipu", "__quipu_later", "__consumer_offsets", "__other"] {
+            let protected = InvalidTopicName::Protected { name: name.to_owned() };
+            assert_eq!(TopicName::readable(name), Err(protected));
+        }
+    }
+
+    #[test]
     fn each_broken_rule_is_named() {
         type IsRule = fn(&InvalidTopicName) -> bool;
         let cases: [(&str, IsRule); 8] = [
@@ -158,7 +195,7 @@ mod tests {
             ("a/b", |e| matches!(e, InvalidTopicName::Character { at: 1, .. })),
             ("fee\u{0}", |e| matches!(e, InvalidTopicName::Character { found: '\u{0}', .. })),
             ("gebühr", |e| matches!(e, InvalidTopicName::Character { found: 'ü', .. })),
-            ("__offsets", |e| matches!(e, InvalidTopicName::Protected { .. })),
+            ("__audit", |e| matches!(e, InvalidTopicName::Protected { .. })),
         ];
         for (name, is_expected) in cases {
             let refused = TopicName::new(name).expect_err(name);

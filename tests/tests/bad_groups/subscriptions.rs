@@ -80,7 +80,7 @@ fn topics() -> Vec<(&'static str, String, &'static str)> {
         ("an umlaut", "gebühr".to_owned(), "topic name \"gebühr\" has 'ü' at byte 3"),
         ("two dots", "..".to_owned(), "topic name \"..\" is a path component"),
         ("250 characters", "x".repeat(250), "a topic name has 250 bytes; at most 249 are allowed"),
-        ("the internal prefix", "__offsets".to_owned(), "is reserved for internal topics"),
+        ("the internal prefix", "__quipu_offsets".to_owned(), "is reserved for internal topics"),
     ]
 }
 

@@ -14,7 +14,7 @@ pub(crate) async fn run(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> 
         let reply = call::create(bench.any(), dry(&name)).await?;
         catalogue.case(format!("create with {what}"), code, &reply);
     }
-    for name in ["a", "-", "_", "a_", "_a", "...", ".a", "a.", "A-Z_0.9", &"x".repeat(249)] {
+    for name in ["a", "-", "_", "a_", "_a", "__a", "...", ".a", "a.", "A-Z_0.9", &"x".repeat(249)] {
         let reply = call::create(bench.any(), dry(name)).await?;
         let shown: String = name.chars().take(10).collect();
         catalogue.case(format!("create with {shown:?} as a dry run"), Want::Accepted, &reply);
@@ -65,8 +65,8 @@ fn bad() -> Vec<(&'static str, String, ErrorCode)> {
     cases.push(("250 characters", "x".repeat(250), InvalidTopicName));
     cases.push(("a megabyte", "x".repeat(1 << 20), InvalidTopicName));
     cases.push(("250 bytes in 125 characters", "ü".repeat(125), InvalidTopicName));
-    cases.push(("the internal prefix", "__offsets".to_owned(), TopicProtected));
-    cases.push(("the internal prefix alone", "__".to_owned(), TopicProtected));
+    cases.push(("the internal prefix", "__quipu_offsets".to_owned(), TopicProtected));
+    cases.push(("the internal prefix alone", "__quipu".to_owned(), TopicProtected));
     cases
 }
 
@@ -76,7 +76,7 @@ async fn elsewhere(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> {
         ("no character", "", InvalidTopicName),
         ("a slash", "a/b", InvalidTopicName),
         ("NUL", "\0", InvalidTopicName),
-        ("the internal prefix", "__offsets", TopicProtected),
+        ("the internal prefix", "__quipu_offsets", TopicProtected),
     ];
     for (what, name, code) in names {
         let name = name.to_owned();

@@ -139,7 +139,7 @@ async fn growing(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> {
         catalogue.note("the response reports no change", is_change(&same, (4, 4), false));
     }
     for (name, code) in
-        [("", InvalidTopicName), ("a/b", InvalidTopicName), ("__offsets", TopicProtected)]
+        [("", InvalidTopicName), ("a/b", InvalidTopicName), ("__quipu_offsets", TopicProtected)]
     {
         let reply = grow(bench, name, 8, false).await?;
         catalogue.case(format!("growing {name:?}"), code, &reply);

@@ -48,6 +48,8 @@ async fn invalid_settings(kafka: &mut KafkaConnection) -> Result<()> {
     let before = settings(kafka, TOPIC).await?;
     let valid = ("segment.ms", 0, Some("60000"));
     let with = |invalid| vec![change(TOPIC, &[valid, invalid])];
+    let crossed_lags =
+        [("min.compaction.lag.ms", 0, Some("9000")), ("max.compaction.lag.ms", 0, Some("8000"))];
     let of_type = |resource_type| {
         vec![IncrementalAlterConfigsResource { resource_type, ..change("1", &[valid]) }]
     };
@@ -57,9 +59,9 @@ async fn invalid_settings(kafka: &mut KafkaConnection) -> Result<()> {
         (with(("retention.ms", 0, None)), 40, "has no value"),
         (with(("retention.ms", 0, Some("7d"))), 40, "whole number"),
         (with(("retention.ms", 2, Some("1"))), 40, "is not a list"),
-        (with(("cleanup.policy", 2, Some("never"))), 40, "expected delete, compact"),
-        (with(("cleanup.policy", 3, Some("delete"))), 40, "expected delete, compact"),
-        (with(("min.insync.replicas", 0, Some("2"))), 40, "with replication 1"),
+        (with(("cleanup.policy", 2, Some("never"))), 40, "write delete, compact"),
+        (with(("min.insync.replicas", 0, Some("0"))), 40, "write 1 or more"),
+        (vec![change(TOPIC, &crossed_lags)], 40, "at most max.compaction.lag.ms"),
         (with(("retention.ms", 4, Some("1"))), 42, "operation 4"),
         (with(valid), 42, "more than once"),
         (vec![change(TOPIC, &[valid]); 2], 42, "more than once"),

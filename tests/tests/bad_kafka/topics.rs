@@ -16,7 +16,7 @@ async fn topic_count(kafka: &mut KafkaConnection) -> Result<usize> {
 async fn an_invalid_topic_gets_kafkas_code_and_is_not_created() -> Result<()> {
     let bench = Bench::start().await?;
     let mut kafka = bench.connect().await?;
-    let names = ["", "..", "a/b", &"x".repeat(250), "__x"];
+    let names = ["", "..", "a/b", &"x".repeat(250), "__consumer_offsets"];
     let topics = kafka.call(12, metadata_request(names)).await?.topics;
     ensure!(topics.iter().map(|topic| topic.error_code.code()).eq([17; 5]), "{topics:?}");
 

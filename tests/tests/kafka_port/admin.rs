@@ -27,6 +27,31 @@ async fn partitions_settings_and_records_are_changed_over_the_kafka_port() -> Re
     records_are_deleted(&mut kafka).await.context("DeleteRecords")
 }
 
+#[tokio::test]
+async fn frameworks_create_their_topics_with_the_names_and_settings_that_kafka_accepts()
+-> Result<()> {
+    let node = DevNode::start(&[]).await?;
+    let mut kafka = KafkaConnection::connect(node.kafka_address()).await?;
+    // The changelog of a versioned store in Kafka Streams, with common settings of a template.
+    let configs = [
+        ("cleanup.policy", "compact"),
+        ("min.compaction.lag.ms", "2678400000"),
+        ("message.timestamp.type", "CreateTime"),
+        ("max.message.bytes", "10485760"),
+        ("min.insync.replicas", "2"),
+    ];
+    create(&mut kafka, new_topic("versions-changelog", &configs)).await?;
+    let found = settings(&mut kafka, "versions-changelog").await?;
+    ensure!(configs[..3].iter().all(|(name, value)| found[*name] == *value), "{found:?}");
+
+    let heartbeats = "__debezium-heartbeat.shop";
+    create(&mut kafka, new_topic(heartbeats, &[])).await?;
+    append(&mut kafka, heartbeats, Batch::of(1).done()).await?;
+    let all = kafka.call(12, MetadataRequest { topics: None, ..Default::default() }).await?.topics;
+    ensure!(all.iter().any(|it| it.name.as_deref() == Some(heartbeats) && !it.is_internal));
+    Ok(())
+}
+
 async fn partitions_are_added(kafka: &mut KafkaConnection) -> Result<()> {
     create(kafka, new_topic("grown", &[])).await?;
     for version in ApiKey::CreatePartitions.versions() {
@@ -96,6 +121,8 @@ async fn single_settings_are_changed(kafka: &mut KafkaConnection) -> Result<()> 
         ("cleanup.policy", APPEND, Some("compact"), "compact,delete"),
         ("cleanup.policy", APPEND, Some("delete, compact"), "compact,delete"),
         ("cleanup.policy", SUBTRACT, Some("delete"), "compact"),
+        ("cleanup.policy", SUBTRACT, Some("compact"), ""),
+        ("cleanup.policy", APPEND, Some("compact"), "compact"),
         ("compression.type", SET, Some("zstd"), "producer"),
         ("compression.type", DELETE, None, "producer"),
         ("leader.replication.throttled.replicas", APPEND, Some("0:1"), ""),

@@ -55,38 +55,38 @@ impl Bench {
 async fn a_level_is_finalized_once_all_have_it_and_keeps_the_old_release_out() -> Result<()> {
     let mut bench = Bench::start().await?;
     let status = bench.status().await?;
-    ensure!(status["finalized_level"] == 5 && status["newest_level"] == 5, "{status}");
+    ensure!(status["finalized_level"] == 6 && status["newest_level"] == 6, "{status}");
     let nothing = bench.finalize().await?.good()?.json()?;
-    ensure!(nothing["before"] == 5 && nothing["level"] == 5, "{nothing}");
+    ensure!(nothing["before"] == 6 && nothing["level"] == 6, "{nothing}");
 
     restart(&mut bench.cluster, 1, true).await?;
     let status = bench.status().await?;
-    ensure!(status["newest_level"] == 6 && status["can_finalize"] == false, "{status}");
+    ensure!(status["newest_level"] == 7 && status["can_finalize"] == false, "{status}");
     ensure!(status["behind"] == serde_json::json!([2, 3]), "{status}");
     let refused = bench.finalize().await?;
     ensure!(refused.code == Some(1) && refused.stderr.contains("QP1705"), "{refused:?}");
-    let behind = "node 2 has levels 1 to 5, node 3 has levels 1 to 5";
+    let behind = "node 2 has levels 1 to 6, node 3 has levels 1 to 6";
     ensure!(refused.stderr.contains(behind), "{refused:?}");
 
     // A rollback is possible until the level is finalized.
     restart(&mut bench.cluster, 1, false).await?;
-    ensure!(bench.status().await?["newest_level"] == 5);
+    ensure!(bench.status().await?["newest_level"] == 6);
     for node in [1, 2, 3] {
         restart(&mut bench.cluster, node, true).await?;
     }
     ensure!(bench.status().await?["can_finalize"] == true);
     let words = ["cluster", "upgrade", "finalize", "--dry-run"];
     let dry = bench.operator.run(&words).await?.good()?;
-    ensure!(bench.status().await?["finalized_level"] == 5, "{dry:?}");
+    ensure!(bench.status().await?["finalized_level"] == 6, "{dry:?}");
     let done = bench.finalize().await?.good()?.json()?;
-    ensure!(done["before"] == 5 && done["level"] == 6, "{done}");
+    ensure!(done["before"] == 6 && done["level"] == 7, "{done}");
     let again = bench.finalize().await?.good()?.json()?;
-    ensure!(again["before"] == 6 && again["level"] == 6, "{again}");
+    ensure!(again["before"] == 7 && again["level"] == 7, "{again}");
     for node in [1, 2, 3] {
         let dir = bench.cluster.node(node).dir().to_owned();
         until("VERSION to record the new level", WAIT, async || {
             let found = level_of(&dir)?;
-            ensure!(found == 6, "node {node}: {found}");
+            ensure!(found == 7, "node {node}: {found}");
             Ok(())
         })
         .await?;
@@ -99,8 +99,8 @@ async fn a_level_is_finalized_once_all_have_it_and_keeps_the_old_release_out() -
     let ended = bench.cluster.node(2).wait_exit(WAIT).await?;
     ensure!(!ended.success());
     let log = bench.cluster.node(2).log();
-    let sentence = "records that the cluster is finalized at format level 6, this release reads and \
-                    writes levels 1 to 5: start the node with a release that supports level 6";
+    let sentence = "records that the cluster is finalized at format level 7, this release reads and \
+                    writes levels 1 to 6: start the node with a release that supports level 7";
     ensure!(log.contains(sentence), "{log}");
     bench.cluster.node(2).arm(NEXT);
     bench.cluster.node(2).start()?;
@@ -112,8 +112,8 @@ async fn a_level_is_finalized_once_all_have_it_and_keeps_the_old_release_out() -
     ensure!(!ended.success());
     let log = bench.cluster.node(new).log();
     let sentence = format!(
-        "the cluster is finalized at format level 6, node {new} reads and writes levels 1 to 5: start it \
-         with a release that supports level 6"
+        "the cluster is finalized at format level 7, node {new} reads and writes levels 1 to 6: start it \
+         with a release that supports level 7"
     );
     ensure!(log.contains(&sentence), "{log}");
     Ok(())

@@ -99,6 +99,7 @@ fn status_code(code: ErrorCode) -> Code {
         | E::ProducerFenced
         | E::UnknownProducer
         | E::DuplicateSequence
+        | E::LogReplaced
         | E::FencedEpoch
         | E::UnknownEpoch
         | E::WrongNode
@@ -122,6 +123,7 @@ fn status_code(code: ErrorCode) -> Code {
         | E::LeadershipLost
         | E::PartitionNotReady
         | E::ControllerUnavailable
+        | E::NodeIsolated
         | E::IssuerUnavailable
         | E::NotEnoughReplicas
         | E::Stopping => Code::Unavailable,

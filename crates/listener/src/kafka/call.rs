@@ -14,6 +14,7 @@ use quipu_runtime::Deadline;
 use quipu_types::{Effect, ErrorCode, NodeId, Offset, PartitionIndex};
 
 use super::address::Address;
+use super::config_map::with_kafka_names;
 use super::env::Config;
 use super::error_map::kafka_error;
 use crate::config::{CALL_TIMEOUT_DEFAULT, CALL_TIMEOUT_MAX};
@@ -88,9 +89,13 @@ impl<'a> Call<'a> {
         self.record(code, Effect::None)
     }
 
-    /// Like [`Self::fail`], with the error's message.
+    /// Like [`Self::fail`], with the error's message. Settings have their Kafka names in it.
     pub(super) fn failure(&self, error: &impl OperationError) -> Failure {
-        Failure { code: self.fail(error), message: error.to_string() }
+        let mut message = error.to_string();
+        if error.code() == ErrorCode::InvalidConfig {
+            message = with_kafka_names(message);
+        }
+        Failure { code: self.fail(error), message }
     }
 
     /// Like [`Self::fail_with`], with a message.

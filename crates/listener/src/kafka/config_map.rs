@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quipu_broker::topics::{ConfigKey, ConfigTexts, Origin, Setting, TopicConfig};
+use quipu_broker::topics::{Cleanup, ConfigKey, ConfigTexts, Origin, Setting, TopicConfig};
 use quipu_types::record::TimestampType;
 use quipu_types::{NodeId, limits};
 
@@ -47,7 +47,7 @@ pub(super) enum Meaning {
 /// Kafka's value for "no limit" in settings that do not use -1.
 const LONG_MAX: &str = "9223372036854775807";
 
-/// The topic settings of Kafka 3.9.
+/// The topic settings of Kafka 3.9 and 4.3.
 pub(super) const TOPIC_SETTINGS: &[(&str, Kind, Meaning)] = &[
     ("cleanup.policy", Kind::List, Meaning::Setting(ConfigKey::CleanupPolicy)),
     ("compression.gzip.level", Kind::Int, Meaning::Ignored("-1")),
@@ -84,7 +84,7 @@ pub(super) const TOPIC_SETTINGS: &[(&str, Kind, Meaning)] = &[
     ("segment.index.bytes", Kind::Int, Meaning::Ignored("10485760")),
     ("segment.jitter.ms", Kind::Long, Meaning::Ignored("0")),
     ("segment.ms", Kind::Long, Meaning::Setting(ConfigKey::SegmentTime)),
-    ("unclean.leader.election.enable", Kind::Boolean, Meaning::Disabled),
+    ("unclean.leader.election.enable", Kind::Boolean, Meaning::Ignored("false")),
 ];
 
 const _: () =
@@ -102,7 +102,8 @@ pub(super) struct Entry {
 
 /// Converts the settings of a topic with `replication` replicas to Quipu's names and values.
 ///
-/// A value below Quipu's minimum is raised to it, because common templates contain such values.
+/// A value that Kafka accepts is moved into Quipu's bounds, because frameworks write such values
+/// and their users cannot change them.
 ///
 /// # Errors
 /// The message for the first setting that is unknown or invalid.
@@ -198,7 +199,19 @@ pub(super) fn unlisted(set: &ConfigTexts) -> Vec<String> {
     keys.filter(|key| !set.contains_key(*key)).map(str::to_owned).collect()
 }
 
+/// Replaces Quipu's names of settings in a message with Kafka's.
+pub(super) fn with_kafka_names(message: String) -> String {
+    TOPIC_SETTINGS.iter().fold(message, |message, (name, _, meaning)| match meaning {
+        Meaning::Setting(key) => message.replace(key.name(), name),
+        Meaning::Disabled | Meaning::Ignored(_) => message,
+    })
+}
+
 fn find(name: &str) -> Result<(Kind, Meaning), String> {
+    // Kafka accepts this setting for its own tests, and does not list it.
+    if name == "internal.segment.bytes" {
+        return Ok((Kind::Int, Meaning::Ignored("")));
+    }
     let found = TOPIC_SETTINGS.iter().find(|(known, ..)| *known == name);
     found.map(|&(_, kind, meaning)| (kind, meaning)).ok_or_else(|| unknown(name))
 }
@@ -221,8 +234,8 @@ fn unknown(name: &str) -> String {
 fn from_kafka(key: ConfigKey, value: &str, replication: u8) -> Result<String, String> {
     let number = || value.parse::<i64>().map_err(|_| "write a whole number".to_owned());
     match key {
-        ConfigKey::CleanupPolicy
-        | ConfigKey::MinAcks
+        ConfigKey::CleanupPolicy => Ok(Setting::CleanupPolicy(cleanup(value)?).value()),
+        ConfigKey::MinAcks
         | ConfigKey::SchemaValidation
         | ConfigKey::SchemaSubject
         | ConfigKey::RequireTicket
@@ -236,12 +249,11 @@ fn from_kafka(key: ConfigKey, value: &str, replication: u8) -> Result<String, St
             ..1 => Err("write 1 or more".to_owned()),
             count => {
                 let majority = TopicConfig::for_replication(replication).min_insync;
-                Ok(count.max(majority.into()).to_string())
+                // Kafka also never requires more replicas than the partition has.
+                Ok(count.min(replication.into()).max(majority.into()).to_string())
             }
         },
-        ConfigKey::RetentionTime | ConfigKey::RetentionBytes
-            if matches!(number()?, -1 | i64::MAX) =>
-        {
+        ConfigKey::RetentionTime | ConfigKey::RetentionBytes if is_unlimited(key, number()?) => {
             Ok(Setting::RetentionTime(None).value())
         }
         ConfigKey::RetentionBytes | ConfigKey::MaxBatchBytes | ConfigKey::SegmentBytes => {
@@ -255,15 +267,31 @@ fn from_kafka(key: ConfigKey, value: &str, replication: u8) -> Result<String, St
     }
 }
 
-/// Raises a size or a duration to the minimum of `key`. Kafka's "no limit" becomes the maximum.
+/// Parses `cleanup.policy`, a list that may be empty and may repeat an item.
+fn cleanup(list: &str) -> Result<Cleanup, String> {
+    let items: BTreeSet<&str> = list.split(',').map(str::trim).collect();
+    match Vec::from_iter(items)[..] {
+        [""] => Ok(Cleanup::None),
+        ["delete"] => Ok(Cleanup::Delete),
+        ["compact"] => Ok(Cleanup::Compact),
+        ["compact", "delete"] => Ok(Cleanup::CompactAndDelete),
+        _ => Err("write delete, compact, both or nothing".to_owned()),
+    }
+}
+
+/// Whether a retention is unlimited. One above the maximum is, so that no record is deleted early.
+fn is_unlimited(key: ConfigKey, number: i64) -> bool {
+    match u64::try_from(number) {
+        Ok(limit) => number == i64::MAX || key.bounds().is_some_and(|it| limit > *it.end()),
+        Err(_) => number == -1 || key == ConfigKey::RetentionBytes,
+    }
+}
+
+/// Moves a size or a duration into the bounds of `key`.
 fn bounded(key: ConfigKey, number: i64) -> Result<u64, String> {
     let (min, max) = key.bounds().expect("sizes and durations have bounds").into_inner();
-    match u64::try_from(number) {
-        Ok(_) if number == i64::MAX => Ok(max),
-        Ok(number) if number <= max => Ok(number.max(min)),
-        Ok(_) => Err(format!("write at most {max}")),
-        Err(_) => Err("write 0 or more".to_owned()),
-    }
+    let number = u64::try_from(number).ok().ok_or("write 0 or more")?;
+    Ok(number.clamp(min, max))
 }
 
 /// The value of a setting as Kafka writes it.
@@ -271,6 +299,7 @@ pub(super) fn to_kafka(setting: &Setting) -> String {
     match *setting {
         Setting::TimestampType(TimestampType::Create) => "CreateTime".to_owned(),
         Setting::TimestampType(TimestampType::LogAppend) => "LogAppendTime".to_owned(),
+        Setting::CleanupPolicy(Cleanup::None) => String::new(),
         Setting::MinInsync(_)
         | Setting::MinAcks(_)
         | Setting::CleanupPolicy(_)

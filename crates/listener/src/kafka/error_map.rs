@@ -48,6 +48,7 @@ fn candidates(api: ApiKey, version: i16, code: ErrorCode) -> &'static [KafkaErro
         | E::LeadershipLost
         | E::PartitionNotReady
         | E::ControllerUnavailable
+        | E::NodeIsolated
         | E::IssuerUnavailable
         | E::NotEnoughReplicas
         | E::StorageFull
@@ -69,6 +70,8 @@ fn candidates(api: ApiKey, version: i16, code: ErrorCode) -> &'static [KafkaErro
         E::InvalidTopicName | E::TopicProtected => {
             &[K::InvalidTopicException, K::UnknownTopicOrPartition]
         }
+        // The name of a topic to create on first use needs a higher format level.
+        E::LevelUnsupported if api == ApiKey::Metadata => &[K::InvalidTopicException],
         E::TopicNameNotAllowed | E::TopicNotApproved => &[K::PolicyViolation, K::InvalidTopicException],
         // Not `UnknownTopicOrPartition`, which clients retry while they wait for the topic.
         E::InvalidAlias => &[K::InvalidTopicException, K::InvalidRequest, K::UnknownTopicOrPartition],
@@ -81,8 +84,9 @@ fn candidates(api: ApiKey, version: i16, code: ErrorCode) -> &'static [KafkaErro
         E::InvalidAcks => &[K::InvalidRequiredAcks],
         E::CorruptBatch | E::KeyRequired | E::InvalidRecord => &[K::InvalidRecord],
         E::UnsupportedCodec => &[K::UnsupportedCompressionType],
-        E::OutOfOrderSequence => &[K::OutOfOrderSequenceNumber],
-        E::DuplicateSequence => &[K::DuplicateSequenceNumber],
+        // Clients take `DuplicateSequenceNumber` as an acknowledgement, but the records could not be
+        // compared. A Kafka client has at most five batches in flight, which are always remembered.
+        E::OutOfOrderSequence | E::DuplicateSequence => &[K::OutOfOrderSequenceNumber],
         E::UnknownProducer => &[K::UnknownProducerId],
         E::ProducerFenced => &[K::InvalidProducerEpoch],
         E::TopicExists => &[K::TopicAlreadyExists],

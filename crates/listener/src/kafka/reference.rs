@@ -32,7 +32,7 @@ otherwise, but they are rejected with error 35.
 - There are no fetch sessions and no leader epochs.
 - Only the numbers of partitions and replicas are taken from a replica assignment.
 - DeleteRecords also deletes records of a topic whose `cleanup.policy` is `compact`.
-- A group id has at most 255 bytes.
+- A group id has 1 to 255 bytes and no control characters, and is not `.` or `..`.
 ";
 
 /// The reference page of the Kafka port, as Markdown.
@@ -81,10 +81,10 @@ fn topic_settings() -> String {
     }
     format!(
         "## Topic settings\n\nCreateTopics, DescribeConfigs, AlterConfigs and \
-         IncrementalAlterConfigs use Kafka's names and units. A value \
-         below the minimum is raised to it, and `min.insync.replicas` is raised to a majority of \
-         the replicas. A value above the maximum or an unknown name is rejected with error 40. For \
-         the two retention settings, -1 means unlimited.\n\n\
+         IncrementalAlterConfigs use Kafka's names and units. A value that is outside the bounds \
+         is replaced by the nearest bound. For the two retention settings, -1 and a value above \
+         the maximum mean unlimited. `max.compaction.lag.ms` is raised to `min.compaction.lag.ms` \
+         unless it is set. An invalid value or an unknown name is rejected with error 40.\n\n\
          | Kafka | Quipu | Default | Bounds |\n|---|---|---|---|\n{rows}\n\
          AlterConfigs resets the settings of this table that the request omits. Settings without a \
          Kafka name, such as `min-acks` and `schema-validation`, keep their values. A value that is written becomes the \

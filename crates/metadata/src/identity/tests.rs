@@ -246,7 +246,7 @@ fn a_level_is_noted_and_a_release_without_it_refuses_the_directory() {
     assert_eq!(
         refused,
         "/data/VERSION records that the cluster is finalized at format level 9, this release reads \
-         and writes levels 1 to 5: start the node with a release that supports level 9, like the other nodes"
+         and writes levels 1 to 6: start the node with a release that supports level 9, like the other nodes"
     );
     assert_eq!(content(&disk), before, "the start is not counted");
 }

@@ -1,12 +1,13 @@
 //! The cluster's finalized format level.
 
 use quipu_access::Change;
-use quipu_types::{FormatLevel, MetadataVersion};
+use quipu_types::{FormatLevel, MetadataVersion, TopicName};
 
-use crate::command::{NodeRegistration, Outcome};
+use crate::command::{Command, NodeRegistration, Outcome};
 use crate::image::Image;
+use crate::names::NameChange;
 use crate::refusal::Refusal;
-use crate::topic_config::{ConfigKey, Setting};
+use crate::topic_config::{Cleanup, ConfigKey, Setting};
 
 /// Checks that a starting node supports the formats that the other nodes write.
 pub(super) fn check(image: &Image, new: &NodeRegistration) -> Result<(), Refusal> {
@@ -29,12 +30,37 @@ pub(crate) fn require_access(image: &Image, changes: &[Change]) -> Result<(), Re
     require(image, changes.iter().map(Change::level).max().unwrap_or(FormatLevel::ACCESS))
 }
 
+/// Checks that the cluster is finalized at a level at which every node can decode the topic names
+/// in a command.
+pub(crate) fn require_names(image: &Image, command: &Command) -> Result<(), Refusal> {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "most commands name topics by their ids")]
+    let names: Vec<&TopicName> = match command {
+        Command::CreateTopic { topic, .. } | Command::CreateTopicUnderRule { topic, .. } => {
+            vec![&topic.name]
+        }
+        Command::DeleteTopic { name, .. }
+        | Command::AlterTopic { name, .. }
+        | Command::ChangeNames(NameChange::DeleteAlias(name)) => vec![name],
+        Command::ChangeNames(NameChange::SetAlias { name, topics }) => {
+            topics.iter().chain([name]).collect()
+        }
+        Command::Announce { announcements, .. } => {
+            announcements.iter().map(|it| &it.topic).collect()
+        }
+        _ => Vec::new(),
+    };
+    names.into_iter().try_for_each(|name| require(image, name.level()))
+}
+
 /// Checks that the cluster is finalized at the level that introduced these topic settings.
 pub(crate) fn require_settings(
     image: &Image,
     set: &[Setting],
     reset: &[ConfigKey],
 ) -> Result<(), Refusal> {
+    if set.contains(&Setting::CleanupPolicy(Cleanup::None)) {
+        return require(image, FormatLevel::V0_1);
+    }
     let mut keys = set.iter().map(Setting::key).chain(reset.iter().copied());
     if keys.clone().any(|key| key == ConfigKey::RequireTicket) {
         return require(image, FormatLevel::AUDIT);

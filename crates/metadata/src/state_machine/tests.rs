@@ -8,6 +8,7 @@ use quipu_types::{
 use super::*;
 
 mod approval;
+mod compaction;
 mod elastic;
 mod levels;
 mod moving;

@@ -143,11 +143,11 @@ pub const KEYS: &[KeyDoc] = &[
     KeyDoc {
         key: ConfigKey::CleanupPolicy,
         name: "cleanup-policy",
-        values: "`delete`, `compact` or `compact,delete`",
+        values: "`delete`, `compact`, `compact,delete` or `none`",
         doc: "How old records are cleaned up: deleted by age and size, compacted so that the \
-             newest record of each key stays at its offset, or both. A compacted topic accepts \
-             only records with a key, and only compressed batches that decompress to at most 8 \
-             MiB.",
+             newest record of each key stays at its offset, both, or neither. A compacted topic \
+             accepts only records with a key, and only compressed batches that decompress to at \
+             most 8 MiB.",
     },
     KeyDoc {
         key: ConfigKey::TombstoneRetention,
@@ -167,7 +167,8 @@ pub const KEYS: &[KeyDoc] = &[
         name: "compaction-lag-max",
         values: "duration, 1s to 36500d",
         doc: "A segment of this age (at least 10s) is sealed and compacted, even if little space \
-             is gained. Younger segments are compacted once half of the log is uncompacted.",
+             is gained. Younger segments are compacted once half of the log is uncompacted. Unless \
+             it is set, it is raised to `compaction-lag-min`.",
     },
     KeyDoc {
         key: ConfigKey::SchemaValidation,

@@ -225,6 +225,7 @@ impl Setting {
             Self::CleanupPolicy(Cleanup::Delete) => "delete".to_owned(),
             Self::CleanupPolicy(Cleanup::Compact) => "compact".to_owned(),
             Self::CleanupPolicy(Cleanup::CompactAndDelete) => "compact,delete".to_owned(),
+            Self::CleanupPolicy(Cleanup::None) => "none".to_owned(),
             Self::SegmentTime(ms)
             | Self::TombstoneRetention(ms)
             | Self::CompactionLagMin(ms)
@@ -273,7 +274,8 @@ fn parse_cleanup(value: &str) -> Result<Cleanup, String> {
         ["delete"] => Ok(Cleanup::Delete),
         ["compact"] => Ok(Cleanup::Compact),
         ["compact", "delete"] => Ok(Cleanup::CompactAndDelete),
-        _ => Err("expected delete, compact or compact,delete".to_owned()),
+        ["none"] => Ok(Cleanup::None),
+        _ => Err("expected delete, compact, compact,delete or none".to_owned()),
     }
 }
 

@@ -35,9 +35,6 @@ async fn a_node_alone_forms_its_cluster_at_once() {
     let fees = create(&node, "fees").await.unwrap();
     assert_eq!((fees.replication, fees.partitions.len()), (1, 3));
     assert_eq!(node.metadata.image().topic(&name("fees")).map(|topic| topic.id), Some(fees.id));
-    let first = node.metadata.allocate_producer_ids(node.deadline(10)).await.unwrap();
-    let second = node.metadata.allocate_producer_ids(node.deadline(10)).await.unwrap();
-    assert_eq!(first.end, second.start, "no id twice");
     let cluster = node.metadata.image().cluster;
     node.checkpoint().await;
     create(&node, "after-the-checkpoint").await.unwrap();

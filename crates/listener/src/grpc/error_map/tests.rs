@@ -148,7 +148,8 @@ fn fetch() {
 #[test]
 fn names() {
     let bad = TopicName::new("a b").expect_err("the name contains a space");
-    let protected = TopicName::new("__groups").expect_err("the name is reserved for the system");
+    let protected =
+        TopicName::new("__quipu_groups").expect_err("the name is reserved for the system");
     let name = TopicName::new("fees").expect("valid");
     check(&[
         (LookupError::Invalid(bad), "INVALID_TOPIC_NAME", NONE, Again::Never),

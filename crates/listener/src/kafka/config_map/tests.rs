@@ -35,6 +35,40 @@ fn values_are_kept_or_raised_to_the_minimum() {
 }
 
 #[test]
+fn the_whole_range_that_kafka_accepts_is_accepted() {
+    let int_max = i64::from(i32::MAX);
+    // From `LogConfig` of Kafka 4.3.
+    for (name, min, max) in [
+        ("delete.retention.ms", 0, i64::MAX),
+        ("max.compaction.lag.ms", 1, i64::MAX),
+        ("max.message.bytes", 0, int_max),
+        ("min.compaction.lag.ms", 0, i64::MAX),
+        ("min.insync.replicas", 1, int_max),
+        ("retention.bytes", i64::MIN, i64::MAX),
+        ("retention.ms", -1, i64::MAX),
+        ("segment.bytes", 1 << 20, int_max),
+        ("segment.ms", 1, i64::MAX),
+    ] {
+        for value in [min, min + 1, max - 1, max] {
+            effective(name, &value.to_string()).unwrap();
+        }
+    }
+    settings([("internal.segment.bytes", Some("1024"))].into_iter(), 3).unwrap();
+    for (name, value, expected) in [
+        ("cleanup.policy", "", ""),
+        ("cleanup.policy", "compact,compact", "compact"),
+        ("max.message.bytes", "10485760", "8388608"),
+        ("min.insync.replicas", "4", "3"),
+        ("retention.bytes", "-2", "-1"),
+        ("retention.ms", "3153600000001", "-1"),
+        ("segment.bytes", "2147483647", "1073741824"),
+        ("unclean.leader.election.enable", "true", "false"),
+    ] {
+        assert_eq!(effective(name, value).as_deref(), Ok(expected), "{name} = {value}");
+    }
+}
+
+#[test]
 fn a_tool_can_write_back_every_value_that_it_has_read() {
     let config = TopicConfig::default();
     let explained: Vec<_> =
@@ -53,7 +87,11 @@ fn an_invalid_setting_is_rejected_with_its_kafka_name_and_the_rule() {
         ("retention.ms", "-2", r#"retention.ms = "-2": write 0 or more"#),
         ("segment.ms", "-1", r#"segment.ms = "-1": write 0 or more"#),
         ("min.insync.replicas", "0", r#"min.insync.replicas = "0": write 1 or more"#),
-        ("max.message.bytes", "8388609", r#"max.message.bytes = "8388609": write at most 8388608"#),
+        (
+            "cleanup.policy",
+            "none",
+            r#"cleanup.policy = "none": write delete, compact, both or nothing"#,
+        ),
         (
             "remote.storage.enable",
             "true",

@@ -38,7 +38,7 @@ pub(super) async fn invalid_topics_are_rejected_with_their_codes(it: &Fixture) -
     let admin = it.client.admin();
     for (topic, code) in [
         (NewTopic::new("a/b"), ErrorCode::InvalidTopicName),
-        (NewTopic::new("__fees"), ErrorCode::TopicProtected),
+        (NewTopic::new("__quipu_fees"), ErrorCode::TopicProtected),
         (NewTopic::new("a".repeat(250)), ErrorCode::InvalidTopicName),
         (it.new_topic().partitions(10_001), ErrorCode::InvalidPartitions),
         (it.new_topic().replication(8), ErrorCode::InvalidReplication),

@@ -111,6 +111,38 @@ fn issuers_and_user_groups_need_level_5() {
 }
 
 #[test]
+fn a_name_with_two_leading_underscores_needs_level_6_in_every_command() {
+    use crate::names::NameChange::{DeleteAlias, SetAlias};
+    let announcement = quipu_types::announcement::Announcement {
+        topic: name("__beats"),
+        event_type: "Beat".to_owned(),
+        version: 1,
+        is_command: false,
+        is_handler: false,
+        service: "shop".to_owned(),
+    };
+    let mut state = formed(1);
+    run(&mut state, topic("fees", 1, 1, None)).expect("create");
+    for command in [
+        topic("__beats", 2, 1, None),
+        alter("__beats", &[("retention-time", "1h")], &[]),
+        Command::Announce { announcements: vec![announcement], day: 1 },
+        Command::ChangeNames(SetAlias { name: name("all"), topics: vec![name("__beats")] }),
+        Command::ChangeNames(SetAlias { name: name("all"), topics: vec![name("fees")] }),
+        Command::ChangeNames(SetAlias { name: name("__all"), topics: vec![name("fees")] }),
+        Command::ChangeNames(DeleteAlias(name("__all"))),
+        Command::DeleteTopic { name: name("__beats"), id: None },
+    ] {
+        state.image.level = level(5);
+        let required = Refusal::LevelRequired { required: level(6), known: level(5) };
+        let has_name = format!("{command:?}").contains("__");
+        assert_eq!(run(&mut state, command.clone()).err(), has_name.then_some(required));
+        state.image.level = level(6);
+        run(&mut state, command).expect("the level suffices");
+    }
+}
+
+#[test]
 fn kafka_addresses_need_level_3_and_outlive_a_restart() {
     let advertise = |node, address: Option<&str>| Command::AdvertiseKafka {
         node: NodeId::new(node),

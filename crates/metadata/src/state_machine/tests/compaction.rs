@@ -1,0 +1,41 @@
+//! The topic settings of compaction.
+
+use super::*;
+
+const LAG_MIN: (&str, &str) = ("compaction-lag-min", "30d");
+
+fn at_level(level: FormatLevel) -> State {
+    let mut state = formed(3);
+    state.image.level = level;
+    state
+}
+
+#[test]
+fn a_maximum_lag_that_is_not_set_follows_the_minimum() {
+    let mut state = at_level(FormatLevel::V0_1);
+    let mut lag_max_after = |command| {
+        run(&mut state, command).ok()?;
+        Some(state.image.topic(&name("fees"))?.config.get(ConfigKey::CompactionLagMax).value())
+    };
+    for (command, expected) in [
+        (topic_with("fees", 1, 1, None, &[LAG_MIN]), Some("30d")),
+        (alter("fees", &[("compaction-lag-min", "40d")], &[]), Some("40d")),
+        (alter("fees", &[], &[ConfigKey::CompactionLagMin]), Some("7d")),
+        (alter("fees", &[("compaction-lag-max", "7d")], &[]), Some("7d")),
+        // A maximum that is set is a deadline for deletion, which must not move.
+        (alter("fees", &[LAG_MIN], &[]), None),
+        (alter("fees", &[LAG_MIN], &[ConfigKey::CompactionLagMax]), Some("30d")),
+    ] {
+        assert_eq!(lag_max_after(command.clone()).as_deref(), expected, "{command:?}");
+    }
+}
+
+#[test]
+fn below_level_6_apply_rejects_what_older_releases_reject() {
+    let mut state = at_level(FormatLevel::AUDIT);
+    run(&mut state, topic("fees", 1, 1, None)).expect("create");
+    for setting in [LAG_MIN, ("cleanup-policy", "none")] {
+        run(&mut state, topic_with("cases", 2, 1, None, &[setting])).expect_err("create");
+        run(&mut state, alter("fees", &[setting], &[])).expect_err("alter");
+    }
+}
