@@ -56,6 +56,12 @@ impl CertificateNames {
         Ok(Self { user_uri: format!("spiffe://{cluster}/user/"), mappings })
     }
 
+    /// Whether a mapping gives names with this prefix.
+    #[must_use]
+    pub fn has_prefix(&self, prefix: &str) -> bool {
+        self.mappings.iter().any(|it| it.template.split('/').next() == Some(prefix))
+    }
+
     /// The user that a certificate identifies, by the first mapping that matches.
     #[must_use]
     pub fn user(&self, names: Names<'_>) -> Option<Principal> {

@@ -20,6 +20,9 @@ pub struct Claims {
     pub tenant: Option<Arc<str>>,
     /// The scopes that allow their actions without a role.
     pub granted: Arc<Role>,
+    /// Whether the JWT has no groups claim, so that its holder may be in any user group.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_groups: bool,
 }
 
 impl Claims {

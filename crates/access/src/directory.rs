@@ -1,6 +1,7 @@
 //! The replicated state of access control: roles, users, tokens, issuers and user groups.
 
 mod logins;
+mod review;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -56,8 +57,8 @@ pub struct Directory {
     pub quotas: Quotas,
 }
 
-/// A change of the directory. Applying it twice in a row is the same as applying it once. Names of
-/// variants are persisted; never reuse one.
+/// A change of the directory. Applying it twice in a row gives the same rights as applying it once.
+/// Names of variants are persisted; never reuse one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Change {
@@ -75,10 +76,15 @@ pub enum Change {
     AddToken(TokenId, TokenRecord),
     /// Revokes a token and the browser tokens that it created.
     RevokeToken(TokenId),
-    /// Creates or replaces an issuer. A change revokes the browser tokens that its JWTs created.
+    /// Creates or replaces an issuer, but never resumes it. A change revokes the browser tokens that
+    /// its JWTs created.
     SetIssuer(Arc<str>, Arc<Issuer>),
     /// Deletes an issuer and its user groups, and revokes the browser tokens that its JWTs created.
     DeleteIssuer(Arc<str>),
+    /// Suspends an issuer, or with `false` resumes it. This counts as a change of the issuer.
+    SetSuspended(Arc<str>, bool),
+    /// Makes every node fetch the keys of an issuer again. This counts as a change of the issuer.
+    RefreshIssuer(Arc<str>),
     /// Creates a user group, or replaces its roles.
     SetGroup(Arc<str>, BTreeSet<Arc<str>>),
     /// Deletes a user group.
@@ -96,6 +102,13 @@ impl Change {
         // An older release cannot decode a rule with this action.
         let approves = |rules: &[Rule]| rules.iter().any(|it| it.action == crate::Action::Approve);
         match self {
+            Self::SetSuspended(..) | Self::RefreshIssuer(_) => FormatLevel::V0_1,
+            Self::SetIssuer(_, it) if it.is_suspended || !it.required_claims.is_empty() => {
+                FormatLevel::V0_1
+            }
+            Self::AddToken(_, token) if token.claims().is_some_and(|it| it.lacks_groups) => {
+                FormatLevel::V0_1
+            }
             Self::SetRole(_, role) if approves(&role.allow) || approves(&role.deny) => {
                 FormatLevel::AUDIT
             }
@@ -131,6 +144,9 @@ impl fmt::Display for Change {
             Self::RevokeToken(id) => write!(f, "revoke token {id}"),
             Self::SetIssuer(name, issuer) => write!(f, "set issuer {name} to {:?}", issuer.iss),
             Self::DeleteIssuer(name) => write!(f, "delete issuer {name}"),
+            Self::SetSuspended(name, true) => write!(f, "suspend issuer {name}"),
+            Self::SetSuspended(name, false) => write!(f, "resume issuer {name}"),
+            Self::RefreshIssuer(name) => write!(f, "refresh issuer {name}"),
             Self::SetGroup(name, roles) => {
                 write!(f, "set user group {name} to the roles {roles:?}")
             }
@@ -188,6 +204,9 @@ impl Directory {
                 if !granted.allow.is_empty() {
                     roles.push((SCOPES_ROLE.into(), Arc::clone(granted)));
                 }
+            }
+            if claims.is_none_or(|claims| claims.lacks_groups) {
+                roles.extend(self.denials_of_any_group(principal));
             }
             roles
         };
@@ -252,8 +271,10 @@ impl Directory {
                 Arc::make_mut(token).is_revoked = true;
                 self.revoke_all(|token| token.parent == Some(Parent::Token(id)));
             }
-            Change::SetIssuer(name, issuer) => self.set_issuer(&name, issuer)?,
+            Change::SetIssuer(name, issuer) => self.set_issuer(&name, &issuer)?,
             Change::DeleteIssuer(name) => self.delete_issuer(&name),
+            Change::SetSuspended(name, is_suspended) => self.revise(&name, Some(is_suspended))?,
+            Change::RefreshIssuer(name) => self.revise(&name, None)?,
             Change::SetGroup(name, roles) => self.set_group(name, roles)?,
             Change::SetQuota(target, quota) => self.quotas.set(target, quota)?,
             Change::DeleteQuota(target) => self.quotas.remove(&target),

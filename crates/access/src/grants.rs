@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use quipu_types::dead_letters::TOPIC_SUFFIX;
+use quipu_types::limits::TOPIC_NAME_BYTES_MAX;
 
 use crate::rule::{Placeholders, Target};
 use crate::{AccessError, Action, Permission, Principal, Role, Rule};
@@ -56,6 +57,22 @@ impl Grants {
         self.decide(action, Target::Prefix(prefix))
     }
 
+    /// Like [`Self::judge`] for `create`, except that `subscribe:T` also allows the name `T.dlq`.
+    /// The caller must then check that `T` exists, and choose the settings of the new topic.
+    #[must_use]
+    pub fn judge_dead_letter_topic(&self, name: &str) -> Verdict<'_> {
+        let (action, target) = (Action::Create, Target::Name(name));
+        self.decide_by(action, target, |rule| {
+            self.includes(rule, action, target) || self.reads_source(rule, target)
+        })
+    }
+
+    /// Whether a deny rule for this very action matches a name.
+    #[must_use]
+    pub fn denies(&self, action: Action, name: &str) -> bool {
+        self.denial_of(action, Target::Name(name)).is_some()
+    }
+
     /// Whether the rules include an action on any name, not counting deny rules.
     #[must_use]
     pub fn has_any(&self, action: Action) -> bool {
@@ -95,13 +112,7 @@ impl Grants {
             Verdict::NoRule => {
                 let roles = self.roles().collect::<Vec<_>>().join(", ");
                 let roles = if roles.is_empty() { "none" } else { &roles };
-                // Clients look a topic up before they use it, so this is the first denial they see.
-                let hint = match permission {
-                    Permission { action: Action::Describe, name } => {
-                        format!("; publish:{name} and subscribe:{name} each include it")
-                    }
-                    Permission { .. } => String::new(),
-                };
+                let hint = self.hint(permission);
                 format!("no rule of {principal} allows {permission} (roles: {roles}){hint}")
             }
             Verdict::OutOfScope => {
@@ -121,11 +132,39 @@ impl Grants {
         }
     }
 
+    /// What to add to the explanation that no rule allows a permission.
+    fn hint(&self, Permission { action, name }: &Permission) -> String {
+        let is_relevant = |rule: &&Rule| rule.action == *action || *action == Action::Describe;
+        let mut rules = self.allow_rules().map(|(rule, _)| rule).filter(is_relevant);
+        let ambiguous =
+            rules.find_map(|rule| Some((rule, rule.ambiguity(self.placeholders(), name)?)));
+        if let Some((rule, why)) = ambiguous {
+            format!("; the rule {rule} does not apply, because {why}")
+        } else if *action == Action::Describe {
+            // Clients look a topic up before they use it, so this is the first denial they see.
+            format!("; publish:{name} and subscribe:{name} each include it")
+        } else if *action == Action::Create && self.judge_dead_letter_topic(name).is_allowed() {
+            "; subscribe allows only creating the dead-letter topic of an existing topic, without \
+             settings"
+                .to_owned()
+        } else {
+            String::new()
+        }
+    }
+
     fn decide(&self, action: Action, target: Target<'_>) -> Verdict<'_> {
+        self.decide_by(action, target, |rule| self.includes(rule, action, target))
+    }
+
+    fn decide_by(
+        &self,
+        action: Action,
+        target: Target<'_>,
+        includes: impl Fn(&Rule) -> bool,
+    ) -> Verdict<'_> {
         if let Some((rule, role)) = self.denial_of(action, target) {
             return Verdict::Denied(rule, role);
         }
-        let includes = |rule| self.includes(rule, action, target);
         match self.allow_rules().find(|(rule, _)| includes(rule)) {
             None if action == Action::Describe => {
                 // Name the deny rule that removed the action with which `describe` would come.
@@ -136,7 +175,7 @@ impl Grants {
                 denial.map_or(Verdict::NoRule, |(rule, role)| Verdict::Denied(rule, role))
             }
             None => Verdict::NoRule,
-            Some(_) if !self.scopes.is_empty() && !self.scopes.iter().any(includes) => {
+            Some(_) if !self.scopes.is_empty() && !self.scopes.iter().any(&includes) => {
                 Verdict::OutOfScope
             }
             Some((rule, role)) => Verdict::Allowed(rule, role),
@@ -156,36 +195,43 @@ impl Grants {
             self.roles.iter().flat_map(|(name, role)| role.deny.iter().map(|rule| (rule, &**name)));
         let direct = rules
             .find(|(rule, _)| rule.action == action && rule.touches(self.placeholders(), target));
-        // Dead letters are copies of events, so a deny rule on reading a topic covers them too.
+        // Dead letters are copies of events, so a deny rule on reading or seeing a topic covers
+        // them too. No topic has a longer name, and the limit bounds the recursion.
         direct.or_else(|| match (action, target) {
-            (Action::Subscribe, Target::Name(name)) if name.ends_with(TOPIC_SUFFIX) => {
-                let source = name.trim_end_matches(TOPIC_SUFFIX);
-                self.denial_of(action, Target::Name(source))
+            (Action::Subscribe | Action::Describe, Target::Name(name))
+                if name.len() <= TOPIC_NAME_BYTES_MAX =>
+            {
+                self.denial_of(action, Target::Name(name.strip_suffix(TOPIC_SUFFIX)?))
             }
             _ => None,
         })
     }
 
+    /// Whether an allow rule matches a target, and its own action is not denied there.
+    fn holds(&self, rule: &Rule, target: Target<'_>) -> bool {
+        rule.covers(self.placeholders(), target) && self.denial_of(rule.action, target).is_none()
+    }
+
+    /// Whether the target is `T.dlq`, and an allow rule gives `subscribe:T`.
+    fn reads_source(&self, rule: &Rule, target: Target<'_>) -> bool {
+        let Target::Name(name) = target else { return false };
+        let source = name.strip_suffix(TOPIC_SUFFIX).filter(|_| rule.action == Action::Subscribe);
+        source.is_some_and(|source| self.holds(rule, Target::Name(source)))
+    }
+
     /// Whether an allow rule includes an action, directly or because the action comes with the
     /// rule's own action. What comes with an action that is denied is not included.
     fn includes(&self, rule: &Rule, action: Action, target: Target<'_>) -> bool {
-        use Action::{Create, Describe, Govern, Inspect, Join, Operate, Publish, Subscribe};
-        let holds = |target| {
-            rule.covers(self.placeholders(), target)
-                && self.denial_of(rule.action, target).is_none()
-        };
-        // Without the next two cases, a missing rule would show only when a service starts to
-        // consume, or when its first dead letter stops it.
-        let is_dead_letter_topic = || {
-            let Target::Name(name) = target else { return false };
-            name.strip_suffix(TOPIC_SUFFIX).is_some_and(|source| holds(Target::Name(source)))
-        };
+        use Action::{Describe, Govern, Inspect, Join, Operate, Publish, Subscribe};
+        let holds = |target| self.holds(rule, target);
         let is_own_group =
             || matches!(target, Target::Name(name) if name == self.principal.as_str());
         match (rule.action, action) {
-            (Subscribe, Create | Publish) => is_dead_letter_topic(),
+            // Without the next two cases, a missing rule would show only when the first dead letter
+            // stops a service, or when it starts to consume.
+            (Subscribe, Publish) => self.reads_source(rule, target),
             (Subscribe, Join) => is_own_group(),
-            (Subscribe, Describe) => holds(target) || is_dead_letter_topic(),
+            (Subscribe, Describe) => holds(target) || self.reads_source(rule, target),
             (Govern, _) | (Operate, Inspect) => holds(Target::Name("")),
             (own, Describe) if own.is_on_topics() => holds(target),
             (own, _) => own == action && rule.covers(self.placeholders(), target),

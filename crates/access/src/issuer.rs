@@ -10,6 +10,7 @@ const TEXT_BYTES_MAX: usize = 1_000;
 /// Limits inline keys and the certificates of CAs.
 const DOCUMENT_BYTES_MAX: usize = 32 << 10;
 const AUDIENCES_MAX: usize = 10;
+const REQUIRED_CLAIMS_MAX: usize = 10;
 
 /// An identity provider. An empty field has its default. A claim is named by its key, or by a JSON
 /// pointer (RFC 6901). Names of fields are persisted; never reuse one.
@@ -36,10 +37,20 @@ pub struct Issuer {
     pub groups_claim: String,
     /// The claim with the tenant. By default, there is no tenant.
     pub tenant_claim: String,
-    /// The claim with the scopes. Default: `scope`.
+    /// The claim with the scopes, which every JWT must then have. Default: `scope`, or else `scp`.
     pub scope_claim: String,
     /// Whether scopes with `publish`, `subscribe` and `describe` allow these actions without a role.
     pub may_grant: bool,
+    /// What every JWT must have, each as `CLAIM` or `CLAIM=VALUE`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub required_claims: Vec<String>,
+    /// Whether all its JWTs are rejected.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_suspended: bool,
+    /// How often it was suspended, resumed or refreshed. Nodes treat each revision as a changed
+    /// issuer: they discard its keys and end the logins of its JWTs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revision: Option<u64>,
 }
 
 impl Issuer {
@@ -68,6 +79,13 @@ impl Issuer {
         {
             return Err("an algorithm is listed twice".to_owned());
         }
+        if self.required_claims.len() > REQUIRED_CLAIMS_MAX
+            || self.required_claims.iter().any(|it| it.is_empty() || it.starts_with('='))
+        {
+            return Err(format!(
+                "require at most {REQUIRED_CLAIMS_MAX} claims, each as CLAIM or CLAIM=VALUE"
+            ));
+        }
         let texts = [
             ("iss", &self.iss),
             ("keys-url", &self.keys_url),
@@ -77,8 +95,9 @@ impl Issuer {
             ("tenant-claim", &self.tenant_claim),
             ("scope-claim", &self.scope_claim),
         ];
-        for (key, text) in texts.into_iter().chain(self.audiences.iter().map(|it| ("audience", it)))
-        {
+        let audiences = self.audiences.iter().map(|it| ("audience", it));
+        let required = self.required_claims.iter().map(|it| ("require-claim", it));
+        for (key, text) in texts.into_iter().chain(audiences).chain(required) {
             if text.len() > TEXT_BYTES_MAX || text.contains(char::is_control) {
                 return Err(format!(
                     "{key} must have at most {TEXT_BYTES_MAX} bytes and no control characters"

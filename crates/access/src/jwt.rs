@@ -23,11 +23,19 @@ const LEEWAY_MS: i64 = 30_000;
 const GROUPS_MAX: usize = 1_000;
 /// `crit` names extensions that must be understood. The others offer keys that the sender chose.
 const REJECTED_HEADERS: [&str; 4] = ["crit", "jku", "x5u", "jwk"];
+/// The claims in which Keycloak, Amazon Cognito and others name the type of a token.
+const TYPE_CLAIMS: [&str; 2] = ["typ", "token_use"];
+/// The values of these claims that an access token may have, in lower case.
+const ACCESS_TYPES: [&str; 6] = ["bearer", "dpop", "access", "access_token", "at+jwt", "jwt"];
+/// Only ID tokens have these claims (OpenID Connect Core §3.1.3.6 and §3.3.2.11, FAPI).
+const ID_TOKEN_CLAIMS: [&str; 3] = ["at_hash", "c_hash", "s_hash"];
 
 /// A well-formed JWT that is not verified. It has no `Debug`, because it is a secret.
 pub struct Jwt {
     algorithm: Algorithm,
     key_id: Option<String>,
+    /// The header `typ` in lower case, or an empty text.
+    media_type: String,
     claims: Value,
     /// The encoded header and claims, which the signature covers.
     message: String,
@@ -98,6 +106,7 @@ impl Jwt {
         Ok(Self {
             algorithm: algorithm.map_err(|error| rejected(error.to_string()))?,
             key_id: header["kid"].as_str().map(str::to_owned),
+            media_type: header["typ"].as_str().unwrap_or_default().to_ascii_lowercase(),
             claims,
             message: message.to_owned(),
             signature: URL_SAFE_NO_PAD.decode(signature).map_err(|_| malformed())?,
@@ -122,6 +131,9 @@ impl Jwt {
         keys: &KeySet,
     ) -> Result<VerifiedJwt, InvalidJwt> {
         let (algorithm, key_id) = (self.algorithm, self.key_id.as_deref());
+        if issuer.is_suspended {
+            return Err(rejected("the issuer is suspended: `quipu issuer resume` ends that"));
+        }
         if !issuer.algorithms.is_empty() && !issuer.algorithms.contains(&algorithm) {
             return Err(rejected(format!("the issuer does not allow {}", algorithm.name())));
         }
@@ -143,10 +155,14 @@ impl Jwt {
                 issuer.audiences
             )));
         }
-        let scopes = self.scopes(or(&issuer.scope_claim, "scope"))?;
+        self.check_type(issuer)?;
+        self.check_required(issuer)?;
+        let scopes = self.scopes(or(&issuer.scope_claim, self.usual_scope_claim()))?;
+        let groups_claim = or(&issuer.groups_claim, "groups");
         let granted = scopes.iter().filter(|rule| issuer.may_grant && rule.is_grantable());
         let claims = Claims {
-            groups: self.groups(name, or(&issuer.groups_claim, "groups"))?,
+            groups: self.groups(name, groups_claim)?,
+            lacks_groups: self.claim(groups_claim).is_none(),
             tenant: self.tenant(&issuer.tenant_claim)?,
             granted: Arc::new(Role { allow: granted.cloned().collect(), deny: Vec::new() }),
         };
@@ -159,17 +175,69 @@ impl Jwt {
         })
     }
 
+    /// Rejects the other tokens that a provider signs with the same key, often for the same audience.
+    /// They lack the claims that limit an access token, and are passed on with less care.
+    fn check_type(&self, issuer: &Issuer) -> Result<(), InvalidJwt> {
+        let has = |name: &str| self.claim(name).is_some();
+        let is_access = |it: &str| ACCESS_TYPES.iter().any(|known| known.eq_ignore_ascii_case(it));
+        let is_other_type =
+            |name: &&str| self.claim(name).is_some_and(|it| !it.as_str().is_some_and(is_access));
+        // Keycloak before version 25 and Azure AD B2C copy the nonce into access tokens.
+        let is_marked = self.media_type.ends_with("at+jwt")
+            || TYPE_CLAIMS.into_iter().any(has)
+            || has(self.usual_scope_claim());
+        let id_claim = ID_TOKEN_CLAIMS.into_iter().chain((!is_marked).then_some("nonce"));
+        // The access tokens of some providers, such as Dex, cannot be told from their ID tokens.
+        let wants_id_tokens = issuer.required_claims.iter().any(|it| it == "at_hash");
+        let sign = if self.media_type.ends_with("+jwt") && !self.media_type.ends_with("at+jwt") {
+            format!("its header typ is {:?}", format!("{:.64}", self.media_type))
+        } else if let Some(name) = TYPE_CLAIMS.into_iter().find(is_other_type) {
+            format!("its claim {name} is {:.64}", self.claims[name].to_string())
+        } else if has("events") {
+            "it has the claim events, as a logout token does".to_owned()
+        } else if let Some(name) = id_claim.filter(|_| !wants_id_tokens).find(|name| has(name)) {
+            format!("it has the claim {name}, as an ID token does")
+        } else {
+            return Ok(());
+        };
+        Err(rejected(format!("the JWT is not an access token ({sign}): send the access token")))
+    }
+
+    fn check_required(&self, issuer: &Issuer) -> Result<(), InvalidJwt> {
+        let is_met = |required: &&String| {
+            let Some((name, wanted)) = required.split_once('=') else {
+                return self.claim(required).is_some();
+            };
+            let is_wanted =
+                |it: &Value| it.as_str().map_or_else(|| it.to_string(), str::to_owned) == wanted;
+            self.values(name).iter().any(is_wanted)
+        };
+        let scopes = Some(&issuer.scope_claim).filter(|it| !it.is_empty());
+        let missing = (issuer.required_claims.iter().find(|it| !is_met(it)))
+            .or_else(|| scopes.filter(|it| self.claim(it).is_none()));
+        missing.map_or(Ok(()), |it| Err(rejected(format!("the issuer requires the claim {it}"))))
+    }
+
+    /// Microsoft Entra ID and Okta call it `scp`.
+    fn usual_scope_claim(&self) -> &'static str {
+        if self.claim("scope").is_some() { "scope" } else { "scp" }
+    }
+
     fn claim(&self, name: &str) -> Option<&Value> {
         let claims = &self.claims;
         let found = if name.starts_with('/') { claims.pointer(name) } else { claims.get(name) };
         found.filter(|value| !value.is_null())
     }
 
+    /// The values of a claim that is missing, one value, or a list.
+    fn values(&self, name: &str) -> &[Value] {
+        let Some(value) = self.claim(name) else { return &[] };
+        value.as_array().map_or_else(|| std::slice::from_ref(value), Vec::as_slice)
+    }
+
     /// A claim that is missing, one text, or a list of texts.
     fn texts(&self, name: &str) -> Result<Vec<&str>, InvalidJwt> {
-        let Some(value) = self.claim(name) else { return Ok(Vec::new()) };
-        let values = value.as_array().map_or_else(|| std::slice::from_ref(value), Vec::as_slice);
-        let texts: Option<Vec<&str>> = values.iter().map(Value::as_str).collect();
+        let texts: Option<Vec<&str>> = self.values(name).iter().map(Value::as_str).collect();
         texts.ok_or_else(|| rejected(format!("the claim {name} is not a text or a list of texts")))
     }
 
@@ -185,13 +253,25 @@ impl Jwt {
             let found = self.claim(name).and_then(Value::as_str).filter(|it| !it.is_empty());
             found.ok_or_else(|| rejected(format!("the claim {name} is missing or not a text")))
         };
-        text("sub")?;
-        // Many issuers let a person enter any address.
-        let is_verified = |it: &Value| it.as_bool() == Some(true) || it.as_str() == Some("true");
-        if claim == "email" && !self.claim("email_verified").is_none_or(is_verified) {
-            return Err(rejected("the claim email_verified is not true"));
+        let (subject, name) = (text("sub")?, text(claim)?);
+        // Many issuers let a person enter any address or number, and some copy it to other claims.
+        for contact in ["email", "phone_number"] {
+            let flag = format!("{contact}_verified");
+            let is_selected = claim.ends_with(contact);
+            let own = self.claim(&format!("{claim}_verified")).filter(|_| is_selected);
+            let verified = own.or_else(|| self.claim(&flag));
+            let is_copy = verified.is_some()
+                && name != subject
+                && text(contact).is_ok_and(|it| it.eq_ignore_ascii_case(name));
+            let is_true = |it: &Value| it.as_bool() == Some(true) || it.as_str() == Some("true");
+            if (is_selected || is_copy) && !verified.is_some_and(is_true) {
+                return Err(rejected(format!(
+                    "the claim {claim} has the person's {contact}, but {flag} is not true: verify \
+                     it at the provider, or use another --name-claim"
+                )));
+            }
         }
-        Principal::user(&format!("{prefix}/{}", text(claim)?))
+        Principal::user(&format!("{prefix}/{name}"))
             .map_err(|error| rejected(format!("the claim {claim}: {error}")))
     }
 

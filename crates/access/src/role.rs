@@ -23,7 +23,13 @@ pub static BUILT_IN_ROLES: LazyLock<BTreeMap<Arc<str>, Arc<Role>>> = LazyLock::n
 
 /// The rules of a node that acts as a client: its canary, and commands with `--local`.
 pub(crate) static NODE_ROLE: LazyLock<Arc<Role>> = LazyLock::new(|| {
-    Role::allowing(&["inspect", "create:quipu.*", "publish:quipu.*", "subscribe:quipu.*"])
+    Role::allowing(&[
+        "inspect",
+        "describe:*",
+        "create:quipu.*",
+        "publish:quipu.*",
+        "subscribe:quipu.*",
+    ])
 });
 
 /// A named set of rules.

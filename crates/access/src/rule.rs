@@ -3,13 +3,15 @@
 use std::fmt;
 use std::str::FromStr;
 
+use quipu_types::TopicName;
 use serde::{Deserialize, Serialize};
 
 use crate::{Action, InvalidAccess};
 
 const BYTES_MAX: usize = 300;
-/// A `*` never matches the names of internal topics, which start with this prefix.
-const INTERNAL: &str = "__";
+
+/// The prefixes of Quipu's own names and of schema subjects. A placeholder never stands for them.
+const RESERVED: [&str; 3] = ["__", "quipu.", "schema."];
 
 /// A rule such as `publish:court.*`. The name is exact or ends in `*`. `{user}` stands for the
 /// caller and `{tenant}` for the caller's tenant. In the name of a group, `\` escapes the next
@@ -60,32 +62,73 @@ impl Rule {
     /// Whether an issuer may grant this rule as a scope. It never may for an internal topic.
     pub(crate) fn is_grantable(&self) -> bool {
         [Action::Publish, Action::Subscribe, Action::Describe].contains(&self.action)
-            && !matches!(self.parts.first(), Some(Part::Text(text)) if text.starts_with(INTERNAL))
+            && match self.parts.as_slice() {
+                [Part::Text(text)] => !TopicName::is_reserved(text),
+                // A placeholder could complete a reserved name.
+                [Part::Text(text), ..] => !text.starts_with("__"),
+                [] | [Part::User | Part::Tenant, ..] => true,
+            }
     }
 
     /// Whether the rule, as an allow rule, matches all names of the target. For a caller without a
     /// tenant, a rule with `{tenant}` matches nothing.
     pub(crate) fn covers(&self, values: Placeholders<'_>, target: Target<'_>) -> bool {
         let (Target::Name(name) | Target::Prefix(name)) = target;
-        let rest =
-            self.parts.iter().try_fold(name, |rest, part| rest.strip_prefix(part.text(values)?));
+        let rest = self.rest(values, name).filter(|_| self.ambiguity(values, name).is_none());
         match (rest, self.is_prefix) {
             (None, _) => false,
             (Some(rest), false) => rest.is_empty() && matches!(target, Target::Name(_)),
-            (Some(_), true) => !(self.action.is_on_topics() && name.starts_with(INTERNAL)),
+            (Some(_), true) => !(self.action.is_on_topics() && TopicName::is_reserved(name)),
         }
     }
 
     /// Whether the rule, as a deny rule, matches any name of the target. For a caller without a
     /// tenant, a rule with `{tenant}` matches everything.
     pub(crate) fn touches(&self, values: Placeholders<'_>, target: Target<'_>) -> bool {
+        let (Target::Name(name) | Target::Prefix(name)) = target;
         let is_within = |prefix| {
             let parts = self.parts.iter().filter_map(|part| part.text(values));
             parts.collect::<String>().starts_with(prefix)
         };
         (values.tenant.is_none() && self.parts.contains(&Part::Tenant))
-            || self.covers(values, target)
+            || self.rest(values, name).is_some_and(|rest| self.is_prefix || rest.is_empty())
             || matches!(target, Target::Prefix(prefix) if is_within(prefix))
+    }
+
+    /// What is left of a name after the text and the placeholders of the rule.
+    fn rest<'a>(&self, values: Placeholders<'_>, name: &'a str) -> Option<&'a str> {
+        self.parts.iter().try_fold(name, |rest, part| rest.strip_prefix(part.text(values)?))
+    }
+
+    /// Why a name that the placeholders match may nevertheless not be the caller's. Under
+    /// `{user}.*`, the users `ana` and `ana.smith` would otherwise share `ana.smith.results`.
+    pub(crate) fn ambiguity(&self, values: Placeholders<'_>, name: &str) -> Option<&'static str> {
+        let contains_separator = |pair: &[Part]| match pair {
+            [placeholder @ (Part::User | Part::Tenant), Part::Text(next)] => {
+                let value = placeholder.text(values).unwrap_or_default();
+                next.starts_with(|separator: char| value.contains(separator))
+            }
+            _ => false,
+        };
+        let why = if self.lacks_separator() {
+            "a placeholder is not followed by a separator"
+        } else if self.parts.windows(2).any(contains_separator) {
+            "the value of a placeholder contains the character that follows it"
+        } else if matches!(self.parts.first(), Some(Part::User | Part::Tenant))
+            && RESERVED.iter().any(|prefix| name.starts_with(prefix))
+        {
+            "names that start with __, quipu. or schema. are reserved"
+        } else {
+            return None;
+        };
+        self.rest(values, name).map(|_| why)
+    }
+
+    /// Whether `*` or another placeholder follows a placeholder, so that its value has no end.
+    fn lacks_separator(&self) -> bool {
+        let is_placeholder = |part: &Part| !matches!(part, Part::Text(_));
+        (self.is_prefix && self.parts.last().is_some_and(is_placeholder))
+            || self.parts.windows(2).any(|pair| pair.iter().all(is_placeholder))
     }
 
     fn parse(text: &str) -> Result<Self, String> {
@@ -132,6 +175,23 @@ impl Rule {
     /// Describes the first rule that is invalid.
     pub fn parse_all(texts: &[impl AsRef<str>]) -> Result<Vec<Self>, InvalidAccess> {
         texts.iter().map(|text| text.as_ref().parse()).collect()
+    }
+
+    /// Parses the allow rules of a new role, or the scopes of a new token. Unlike stored rules, they
+    /// must have a separator after each placeholder.
+    ///
+    /// # Errors
+    /// Describes the first rule that is invalid.
+    pub fn parse_allowing(texts: &[impl AsRef<str>]) -> Result<Vec<Self>, InvalidAccess> {
+        let rules = Self::parse_all(texts)?;
+        match rules.iter().find(|rule| rule.lacks_separator()) {
+            None => Ok(rules),
+            Some(rule) => Err(InvalidAccess::Invalid(format!(
+                "rule {:?}: the placeholder would also match the start of a longer name; put a \
+                 separator after it, as in {{tenant}}.*",
+                rule.text
+            ))),
+        }
     }
 }
 

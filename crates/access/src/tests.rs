@@ -76,10 +76,26 @@ fn a_name_matches_exactly_or_by_prefix_and_case_matters() {
 }
 
 #[test]
+fn a_wildcard_allows_names_with_two_underscores_but_no_internal_topic() {
+    assert_verdicts(
+        &grants(&["publish:*", "subscribe:__*"], &[], &[]),
+        &["publish:__debezium-heartbeat.shop", "subscribe:__debezium-heartbeat.shop"],
+        &["publish:__audit", "subscribe:__audit", "subscribe:__audit.dlq", "subscribe:__quipu_x"],
+    );
+}
+
+#[test]
+fn an_issuer_may_grant_names_with_two_underscores_but_no_internal_topic() {
+    let is_grantable = |text: &str| text.parse::<Rule>().unwrap().is_grantable();
+    assert!(is_grantable("publish:__debezium-heartbeat.*") && is_grantable("publish:a.{tenant}"));
+    assert!(!is_grantable("subscribe:__audit") && !is_grantable("subscribe:__{tenant}"));
+}
+
+#[test]
 fn a_deny_rule_wins_and_also_removes_what_comes_with_its_action() {
     assert_verdicts(
         &grants(&["subscribe:*"], &["subscribe:sealed"], &[]),
-        &["subscribe:a", "describe:a", "publish:a.dlq", "create:a.dlq", "join:fees"],
+        &["subscribe:a", "describe:a", "publish:a.dlq", "join:fees"],
         &[
             "subscribe:sealed",
             "describe:sealed",
@@ -106,6 +122,74 @@ fn placeholders_stand_for_the_caller_and_an_unknown_tenant_is_never_allowed() {
         &["publish:fees.a"],
         &["publish:sms.a", "subscribe:.a", "subscribe:{tenant}.a", "alter:anything"],
     );
+}
+
+#[test]
+fn subscribe_allows_creating_a_dead_letter_topic_but_does_not_include_create() {
+    let reader = grants(&["subscribe:*"], &["subscribe:sealed", "create:b.dlq"], &[]);
+    assert_verdicts(&reader, &[], &["create:a.dlq", "create:schema.a.dlq"]);
+    let creates = |grants: &Grants, name| grants.judge_dead_letter_topic(name).is_allowed();
+    assert!(creates(&reader, "a.dlq"));
+    assert!(!["a", "b.dlq", "sealed.dlq"].into_iter().any(|name| creates(&reader, name)));
+    assert!(!creates(&grants(&["publish:a"], &[], &[]), "a.dlq"));
+    assert!(!creates(&grants(&["subscribe:a"], &[], &["describe:a"]), "a.dlq"));
+}
+
+#[test]
+fn a_wildcard_in_a_deny_rule_matches_internal_topics() {
+    for deny in ["subscribe:__*", "subscribe:*"] {
+        assert_verdicts(&grants(&["subscribe:__audit"], &[deny], &[]), &[], &["subscribe:__audit"]);
+    }
+}
+
+#[test]
+fn a_denial_of_reading_or_seeing_a_topic_covers_its_dead_letters() {
+    assert_verdicts(
+        &grants(&["subscribe:*"], &["subscribe:a.dlq", "describe:b"], &[]),
+        &["subscribe:a"],
+        &["subscribe:a.dlq.dlq", "describe:b.dlq"],
+    );
+}
+
+/// The grants of a user and a tenant that have the same name.
+fn grants_of(name: &str, allow: &[&str], deny: &[&str]) -> Grants {
+    Grants { principal: user(name), tenant: Some(name.into()), ..grants(allow, deny, &[]) }
+}
+
+#[test]
+fn a_placeholder_allows_nothing_if_its_value_contains_the_character_after_it() {
+    let allow = ["subscribe:{user}.*", "join:{tenant}-*", "publish:inbox.{user}"];
+    let ana = grants_of("ana.smith-x", &allow, &[]);
+    let denied = ["subscribe:ana.smith-x.results", "join:ana.smith-x-inbox"];
+    assert_verdicts(&ana, &["publish:inbox.ana.smith-x"], &denied);
+    let why = ana.explain(Verdict::NoRule, &denied[0].parse().unwrap());
+    assert!(why.contains("subscribe:{user}.* does not apply"), "{why}");
+    assert_verdicts(&grants_of("a-b", &allow, &[]), &["subscribe:a-b.c"], &["join:a-b-c"]);
+    assert_verdicts(&grants_of("a.b", &["alter:*"], &["alter:{user}.*"]), &[], &["alter:a.b.c"]);
+}
+
+#[test]
+fn a_placeholder_without_a_separator_is_rejected_and_allows_nothing_if_it_is_stored() {
+    for rule in ["publish:{user}*", "publish:{tenant}{user}"] {
+        assert!(Rule::parse_allowing(&[rule]).is_err(), "{rule}");
+        assert_verdicts(&grants_of("a", &[rule], &[]), &[], &["publish:aa"]);
+    }
+    Rule::parse_allowing(&["publish:{tenant}.{user}", "publish:{user}-*", "publish:*"]).unwrap();
+}
+
+#[test]
+fn a_placeholder_does_not_stand_for_a_reserved_name() {
+    let allow =
+        ["delete:{tenant}.*", "join:{user}.*", "subscribe:{user}", "create:schema.{user}.*"];
+    for (name, denied) in [
+        ("schema", "delete:schema.south.x-value"),
+        ("quipu", "delete:quipu.canary"),
+        ("quipu", "join:quipu.dlq"),
+        ("__audit", "subscribe:__audit"),
+    ] {
+        let own = format!("create:schema.{name}.x");
+        assert_verdicts(&grants_of(name, &allow, &[]), &[&own], &[denied]);
+    }
 }
 
 #[test]

@@ -54,6 +54,16 @@ impl Default for AuthConfig {
     }
 }
 
+impl AuthConfig {
+    /// Whether these settings give rights or certificates to names with this prefix. No issuer may
+    /// have such a name, because its provider could then choose to be any of those users.
+    pub(crate) fn reserves(&self, prefix: &str) -> bool {
+        let has_prefix =
+            |it: &Principal| it.as_str().split_once('/').is_some_and(|it| it.0 == prefix);
+        self.user_names.has_prefix(prefix) || self.admins.iter().any(has_prefix)
+    }
+}
+
 /// What a client presented with a request. It has no `Debug`, because it may contain a token.
 #[derive(Clone, Copy, Default)]
 pub struct Presented<'a> {
@@ -164,7 +174,8 @@ impl Gate {
             }
             (_, Some(token), _) => {
                 let mechanism = if token.is_ok_and(Jwt::has_form) { "jwt" } else { "token" };
-                (mechanism, self.token_login(token, presented).await)
+                let login = self.token_login(token, presented).await;
+                (mechanism, login.and_then(|login| self.if_not_reserved(login)))
             }
             (_, None, Some(certificate)) => ("certificate", self.certificate_login(certificate)),
             (_, None, None) => {

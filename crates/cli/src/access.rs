@@ -41,7 +41,7 @@ pub(crate) fn role(global: &Global, verb: RoleVerb) -> anyhow::Result<()> {
             },
         ),
         RoleVerb::Delete(Deletion { name, yes }) => {
-            confirm(&name, yes, "removes the role's allow and deny rules from all users")?;
+            confirm(&name, yes, "removes the role from all users and user groups")?;
             let done = format!("role {name} is deleted");
             change(admin, AccessChange::DeleteRole(name), &done).await
         }

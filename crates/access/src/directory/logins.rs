@@ -1,12 +1,13 @@
 //! The part of the directory that concerns issuers, user groups and browser tokens.
 
 use std::collections::BTreeSet;
+use std::ops::Bound;
 use std::sync::Arc;
 
 use super::{Directory, at_most};
 use crate::claims::{GROUP_NAME_BYTES_MAX, is_group_name};
 use crate::role::LIST_MAX;
-use crate::{Claims, InvalidAccess, Issuer, Parent, Principal, TokenId, TokenRecord};
+use crate::{Claims, InvalidAccess, Issuer, Parent, Principal, Role, TokenId, TokenRecord};
 
 const ISSUERS_MAX: usize = 20;
 const GROUPS_MAX: usize = 10_000;
@@ -14,7 +15,7 @@ const GROUPS_MAX: usize = 10_000;
 const BROWSER_TOKENS_MAX: usize = 2_000;
 const PRINCIPAL_BROWSER_TOKENS_MAX: usize = 10;
 
-fn prefix(name: &str) -> &str {
+pub(super) fn prefix(name: &str) -> &str {
     name.split_once('/').map_or("", |(prefix, _)| prefix)
 }
 
@@ -25,17 +26,46 @@ impl Directory {
         self.issuers.get(prefix(principal.as_str()))
     }
 
-    /// The claims without the groups that have no roles here, to be stored with a browser token.
+    /// The part of a principal's claims that has an effect here, to be stored with a browser token.
     #[must_use]
-    pub fn relevant(&self, claims: &Claims) -> Claims {
+    pub fn relevant(&self, principal: &Principal, claims: &Claims) -> Claims {
         let groups = claims.groups.iter().filter(|name| self.groups.contains_key(*name));
-        Claims { groups: groups.cloned().collect(), ..claims.clone() }
+        let lacks_groups = claims.lacks_groups && !self.denials_of_any_group(principal).is_empty();
+        Claims { groups: groups.cloned().collect(), lacks_groups, ..claims.clone() }
+    }
+
+    /// The deny rules of all user groups of a principal's issuer. They apply to a credential that
+    /// does not state its groups, which would otherwise escape them.
+    pub(super) fn denials_of_any_group(&self, principal: &Principal) -> Vec<(Arc<str>, Arc<Role>)> {
+        let groups = self.groups_of(prefix(principal.as_str()));
+        let names: BTreeSet<&Arc<str>> =
+            groups.flat_map(|(_, roles)| roles.iter()).filter(|it| self.denies(it)).collect();
+        let denial = |name: &Arc<str>| {
+            let role = Role { allow: Vec::new(), deny: self.roles[name].deny.clone() };
+            (format!("{name} (deny rules only: no groups claim)").into(), Arc::new(role))
+        };
+        names.into_iter().map(denial).collect()
+    }
+
+    /// The user groups of an issuer, with their roles.
+    pub(super) fn groups_of(
+        &self,
+        issuer: &str,
+    ) -> impl Iterator<Item = (&Arc<str>, &Arc<BTreeSet<Arc<str>>>)> {
+        let from = self.groups.range::<str, _>((Bound::Included(issuer), Bound::Unbounded));
+        from.take_while(move |(name, _)| !issuer.is_empty() && name.starts_with(issuer))
+            .filter(move |(name, _)| prefix(name) == issuer)
+    }
+
+    /// Whether a role has deny rules.
+    pub(super) fn denies(&self, role: &str) -> bool {
+        self.roles.get(role).is_some_and(|role| !role.deny.is_empty())
     }
 
     pub(super) fn set_issuer(
         &mut self,
         name: &Arc<str>,
-        issuer: Arc<Issuer>,
+        issuer: &Issuer,
     ) -> Result<(), InvalidAccess> {
         issuer.check(name)?;
         let mut others = self.issuers.iter().filter(|(other, _)| *other != name);
@@ -45,11 +75,34 @@ impl Directory {
                 issuer.iss
             )));
         }
-        if self.issuers.get(name) != Some(&issuer) {
+        let old = self.issuers.get(name);
+        let issuer = Arc::new(Issuer {
+            is_suspended: issuer.is_suspended || old.is_some_and(|old| old.is_suspended),
+            revision: old.and_then(|old| old.revision),
+            ..issuer.clone()
+        });
+        if old != Some(&issuer) {
             self.revoke_logins_of(name);
             self.issuers.insert(Arc::clone(name), issuer);
         }
         at_most(self.issuers.len(), ISSUERS_MAX, "issuers")
+    }
+
+    /// Starts a new revision of an issuer, unless it is already suspended or resumed as requested.
+    pub(super) fn revise(
+        &mut self,
+        name: &str,
+        is_suspended: Option<bool>,
+    ) -> Result<(), InvalidAccess> {
+        let unknown = || InvalidAccess::unknown("issuer", &name);
+        let issuer = self.issuers.get_mut(name).ok_or_else(unknown)?;
+        if is_suspended != Some(issuer.is_suspended) {
+            let issuer = Arc::make_mut(issuer);
+            issuer.is_suspended = is_suspended.unwrap_or(issuer.is_suspended);
+            issuer.revision = Some(issuer.revision.unwrap_or(0).wrapping_add(1));
+            self.revoke_logins_of(name);
+        }
+        Ok(())
     }
 
     pub(super) fn delete_issuer(&mut self, name: &str) {

@@ -99,6 +99,7 @@ impl Caller {
             .dry_run(is_validate_only);
         self.audited(act, async {
             let directory = self.directory(deadline).await?;
+            self.deny_browser_token()?;
             // The metadata group accepts the deletion of what does not exist, so that it can be retried.
             for change in &changes {
                 if let Change::DeleteRole(name) = change
@@ -151,6 +152,7 @@ impl Caller {
                 .into());
                 }
             }
+            let changes = directory.reviewed(changes, |it| self.gate.0.config.reserves(it))?;
             self.propose(changes, is_validate_only, deadline).await
         })
         .await
@@ -158,9 +160,9 @@ impl Caller {
 
     /// Creates a token and returns its text, which is stored nowhere.
     ///
-    /// A user may create its own tokens if it presents a certificate, and they expire no later than
-    /// that certificate. A token cannot create another one without `govern`, because the new token
-    /// would survive the revocation of the first.
+    /// A user may create its own tokens if it presents a certificate. A token cannot create another
+    /// one without `govern`, because the new token would survive the revocation of the first. A token
+    /// for the caller expires no later than the caller's credential, even with `govern`.
     ///
     /// # Errors
     /// If the user does not exist, or has too many tokens.
@@ -177,13 +179,13 @@ impl Caller {
         };
         let mut expires_ms = lasts.map(end);
         let rights = self.rights()?;
-        if !rights.allow(Govern, "")
-            && user == *self.principal()
-            && self.credential() == Credential::Certificate
-        {
-            expires_ms = expires_ms.into_iter().chain(self.login.expires_ms).min();
-        } else {
+        let is_own = user == *self.principal();
+        if !is_own || self.credential() != Credential::Certificate {
             rights.check(Govern, "")?;
+        }
+        self.deny_browser_token()?;
+        if is_own {
+            expires_ms = expires_ms.into_iter().chain(self.login.expires_ms).min();
         }
         // Nodes and anonymous callers are not users.
         let user = Principal::user(user.as_str())?;

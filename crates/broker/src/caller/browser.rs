@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use quipu_access::{Change, InvalidAccess, Parent, Token, TokenId, TokenRecord};
+use quipu_access::{
+    AccessError, Action, Change, InvalidAccess, Parent, Permission, Token, TokenId, TokenRecord,
+    Verdict,
+};
 use quipu_runtime::Deadline;
 use quipu_types::Secret;
 
@@ -36,7 +39,7 @@ impl Caller {
             Credential::Token(id) => is_api_token(id).then_some(Parent::Token(id)),
             Credential::Jwt => self.login.jwt.as_ref().map(|accepted| Parent::Jwt {
                 issuer: accepted.issuer.digest(),
-                claims: Arc::new(directory.relevant(&accepted.jwt.claims)),
+                claims: Arc::new(directory.relevant(self.principal(), &accepted.jwt.claims)),
             }),
         };
         if parent.is_none() {
@@ -57,5 +60,22 @@ impl Caller {
         };
         self.change_tokens("Login", vec![Change::AddToken(id, record.clone())], deadline).await?;
         Ok((id, Arc::new(record), text))
+    }
+
+    /// Denies a browser token what would let its thief keep access after the token has ended.
+    pub(super) fn deny_browser_token(&self) -> Result<(), AccessError> {
+        let Credential::Token(id) = self.credential() else { return Ok(()) };
+        if self.broker().image().access.tokens.get(&id).is_some_and(|it| it.parent.is_none()) {
+            return Ok(());
+        }
+        let permission = Permission { action: Action::Govern, name: String::new() };
+        let reason = "a browser token cannot create tokens or change access, even with govern: use \
+                      a certificate, an API token or a JWT";
+        self.record_denial(&permission, Verdict::NoRule, reason);
+        Err(AccessError::Denied {
+            principal: self.principal().clone(),
+            permission: permission.into(),
+            reason: reason.to_owned(),
+        })
     }
 }

@@ -9,6 +9,13 @@ use quipu_runtime::Deadline;
 use super::{CONFIRM_WAIT, Failure, Gate, Login, NodeWarning, invalid};
 use crate::jwts::{Accepted, JwtFailure};
 
+fn reserved(issuer: &str) -> String {
+    format!(
+        "the JWTs of issuer {issuer} are rejected, because auth.certificate-names or auth.admins \
+         has the prefix {issuer}/"
+    )
+}
+
 impl Gate {
     /// Fetches the keys of the cluster's issuers whenever that is due. It never returns, and a node
     /// runs it once. `fetch` returns the keys, or the reason for the operator.
@@ -23,7 +30,7 @@ impl Gate {
         self.0.jwts.keys.keep(broker.node.metadata.watch(), broker.clock(), fetch).await;
     }
 
-    /// A warning for each issuer whose keys this node cannot fetch.
+    /// A warning for each issuer whose keys this node cannot fetch, or whose name is reserved.
     pub(crate) fn issuer_warnings(&self) -> Vec<NodeWarning> {
         let warning = |(name, error, has_keys): (Arc<str>, String, bool)| {
             let effect = if has_keys {
@@ -40,7 +47,28 @@ impl Gate {
                 is_accepted: false,
             }
         };
-        self.0.jwts.keys.failures(self.broker().clock()).into_iter().map(warning).collect()
+        let image = self.broker().image();
+        let clashes = image.access.issuers.keys().filter(|name| self.0.config.reserves(name));
+        let clashes = clashes.map(|name| NodeWarning {
+            kind: "security",
+            problem: reserved(name),
+            advice: "use another prefix in the settings of every node, or delete the issuer and \
+                     set it under another name"
+                .to_owned(),
+            is_accepted: false,
+        });
+        let failures = self.0.jwts.keys.failures(self.broker().clock());
+        failures.into_iter().map(warning).chain(clashes).collect()
+    }
+
+    /// Rejects a JWT, and a browser token that a JWT created, if the node's settings use its prefix.
+    /// The settings may have been changed after the issuer was set.
+    pub(super) fn if_not_reserved(&self, login: Login) -> Result<Login, Failure> {
+        let prefix = login.principal.as_str().split('/').next().unwrap_or_default();
+        if login.claims.is_some() && self.0.config.reserves(prefix) {
+            return Err(invalid("invalid", reserved(prefix)));
+        }
+        Ok(login)
     }
 
     pub(super) async fn jwt_login(

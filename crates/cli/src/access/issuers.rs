@@ -14,28 +14,35 @@ use crate::output::{self, list};
 
 /// Far above the cluster's limit, whose error names that limit.
 const FILE_BYTES_MAX: u64 = 512 << 10;
+const FETCHING: &str = "each node now fetches its keys; run `quipu doctor` to check that";
 
 /// Runs `quipu issuer`.
 pub(crate) fn issuer(global: &Global, verb: IssuerVerb) -> anyhow::Result<()> {
     with_admin(global, async |admin| match verb {
         IssuerVerb::Set(args) => {
             let resets = args.reset_omitted;
-            let issuer = Box::new(of_args(*args)?);
+            let mut issuer = Box::new(of_args(*args)?);
             let (known, _) = admin.list_issuers().await?;
+            issuer.is_suspended = known.iter().any(|it| it.name == issuer.name && it.is_suspended);
             if let Some(old) = known.iter().find(|it| it.name == issuer.name && !resets) {
                 check_omitted(old, &issuer)?;
             }
             let name = issuer.name.clone();
             let is_fetched = issuer.keys.is_empty() && !known.contains(&issuer);
-            let done = format!("issuer {name} is set; its JWTs log in as {name}/NAME");
+            let done = if issuer.is_suspended {
+                format!("issuer {name} is set, and stays suspended until `quipu issuer resume`")
+            } else {
+                format!("issuer {name} is set; its JWTs log in as {name}/NAME")
+            };
             change(admin, AccessChange::SetIssuer(issuer), &done).await?;
             if is_fetched {
-                output::note("each node now fetches its keys; run `quipu doctor` to check that");
+                output::note(FETCHING);
             }
             Ok(())
         }
         IssuerVerb::List => {
-            let header = ["issuer", "iss", "audiences", "keys", "name claim", "may grant"];
+            let header =
+                ["issuer", "iss", "audiences", "keys", "name claim", "may grant", "suspended"];
             list(global, &admin.list_issuers().await?.0, &header, |it| {
                 let keys = match (it.keys_url.as_str(), it.keys.is_empty()) {
                     ("", true) => "by discovery",
@@ -44,13 +51,36 @@ pub(crate) fn issuer(global: &Global, verb: IssuerVerb) -> anyhow::Result<()> {
                 };
                 let audiences = it.audiences.join(" ");
                 let claim = if it.name_claim.is_empty() { "sub" } else { &it.name_claim };
-                let cells = [&it.name, &it.iss, &audiences, keys, claim, &yes(it.may_grant)];
+                let (grants, suspended) = (yes(it.may_grant), yes(it.is_suspended));
+                let cells = [&it.name, &it.iss, &audiences, keys, claim, &grants, &suspended];
                 cells.map(str::to_owned).to_vec()
             })
         }
+        IssuerVerb::Suspend { name } => {
+            let done = format!("issuer {name} is suspended; its users and user groups are kept");
+            change(admin, AccessChange::SuspendIssuer(name), &done).await
+        }
+        IssuerVerb::Resume { name } => {
+            let done = format!("issuer {name} accepts JWTs");
+            change(admin, AccessChange::ResumeIssuer(name), &done).await
+        }
+        IssuerVerb::Refresh { name } => {
+            let (known, _) = admin.list_issuers().await?;
+            if known.iter().any(|it| it.name == name && !it.keys.is_empty()) {
+                return Err(Failure::usage(format!(
+                    "the keys of issuer {name} are stored in the cluster: replace them with \
+                     `quipu issuer set --keys`"
+                )));
+            }
+            change(admin, AccessChange::RefreshIssuer(name), FETCHING).await
+        }
         IssuerVerb::Delete(Deletion { name, yes }) => {
-            confirm(&name, yes, "rejects the issuer's JWTs and deletes its user groups")?;
-            let done = format!("issuer {name} is deleted");
+            confirm(
+                &name,
+                yes,
+                "rejects the issuer's JWTs, and deletes its users and user groups",
+            )?;
+            let done = format!("issuer {name} is deleted, with its users and user groups");
             change(admin, AccessChange::DeleteIssuer(name), &done).await
         }
     })
@@ -94,6 +124,7 @@ fn check_omitted(old: &Issuer, new: &Issuer) -> anyhow::Result<()> {
             ("--groups-claim", it.groups_claim.clone()),
             ("--tenant-claim", it.tenant_claim.clone()),
             ("--scope-claim", it.scope_claim.clone()),
+            ("--require-claim", it.required_claims.join(" --require-claim ")),
         ]
     };
     let pairs = flags(old).into_iter().zip(flags(new));
@@ -126,6 +157,8 @@ fn of_args(args: IssuerArgs) -> anyhow::Result<Issuer> {
         tenant_claim: args.tenant_claim.unwrap_or_default(),
         scope_claim: args.scope_claim.unwrap_or_default(),
         may_grant: args.may_grant,
+        required_claims: args.require_claim,
+        is_suspended: false,
     })
 }
 

@@ -18,7 +18,24 @@ pub enum IssuerVerb {
     /// Lists the issuers. With -o json, shows all their settings.
     #[command(alias = "ls")]
     List,
-    /// Deletes an issuer and its user groups, and ends the streams that use its JWTs.
+    /// Rejects all JWTs of an issuer and ends their streams, but keeps its users and user groups.
+    Suspend {
+        /// Name of the issuer.
+        name: String,
+    },
+    /// Accepts the JWTs of a suspended issuer again, with newly fetched keys.
+    Resume {
+        /// Name of the issuer.
+        name: String,
+    },
+    /// Makes every node discard the keys of an issuer and fetch them now. The clients that use its
+    /// JWTs log in again.
+    Refresh {
+        /// Name of the issuer.
+        name: String,
+    },
+    /// Deletes an issuer with its user groups and users, and ends the streams that use its JWTs. A
+    /// disabled user only loses its roles.
     Delete(Deletion),
 }
 
@@ -58,9 +75,13 @@ pub struct IssuerArgs {
     /// The claim with the value of {tenant} in rules. Default: its JWTs have no tenant.
     #[arg(long, value_name = "CLAIM")]
     pub tenant_claim: Option<String>,
-    /// The claim with scopes such as publish:fees. Default: scope.
+    /// The claim with scopes such as publish:fees, which every JWT must then have. Default: scope,
+    /// or else scp.
     #[arg(long, value_name = "CLAIM")]
     pub scope_claim: Option<String>,
+    /// Reject JWTs that lack this claim, or this value in it; may be repeated.
+    #[arg(long, value_name = "CLAIM[=VALUE]")]
+    pub require_claim: Vec<String>,
     /// Let scopes with publish, subscribe and describe allow these actions without a role. By
     /// default, scopes only limit what roles allow.
     #[arg(long)]
@@ -86,6 +107,7 @@ pub enum UserGroupVerb {
     /// Lists the user groups with their roles.
     #[command(alias = "ls")]
     List,
-    /// Deletes a user group. Its members lose its roles, also on open streams.
+    /// Deletes a user group. Its members lose its roles, also on open streams. Fails if one of
+    /// these roles has deny rules.
     Delete(Deletion),
 }

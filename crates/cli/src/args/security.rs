@@ -157,7 +157,7 @@ pub enum RoleVerb {
     /// Lists the roles with their rules.
     #[command(alias = "ls")]
     List,
-    /// Deletes a role, and removes it from all users.
+    /// Deletes a role, and removes it from all users. Fails if it has deny rules and is in use.
     Delete(Deletion),
 }
 
@@ -204,7 +204,8 @@ pub enum UserVerb {
         /// Name of the user.
         name: String,
     },
-    /// Deletes a user and revokes its tokens. Its certificate still logs in, but has no rights.
+    /// Deletes a user and revokes its tokens. Its certificate still logs in, but has no rights. Fails
+    /// if the user is disabled.
     Delete(Deletion),
 }
 
@@ -219,7 +220,8 @@ pub enum TokenVerb {
         /// The user that the token authenticates. Default: the caller.
         #[arg(long = "for", value_name = "USER")]
         user: Option<String>,
-        /// How long the token is valid. Default: it does not expire.
+        /// How long the token is valid. Default: it does not expire. A token for the caller expires
+        /// no later than the caller's credential.
         #[arg(long, value_name = "DURATION")]
         expires: Option<String>,
         /// Limit the token to what this rule includes; may be repeated.

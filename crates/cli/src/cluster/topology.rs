@@ -79,6 +79,8 @@ pub(super) struct UserSpec {
     name: String,
     #[serde(default)]
     pub(super) roles: Vec<String>,
+    #[serde(default, rename = "disabled", skip_serializing_if = "std::ops::Not::not")]
+    is_disabled: bool,
 }
 
 impl From<RoleSpec> for Role {
@@ -88,8 +90,8 @@ impl From<RoleSpec> for Role {
 }
 
 impl From<UserSpec> for User {
-    fn from(UserSpec { name, roles }: UserSpec) -> Self {
-        Self { name, roles, is_disabled: false }
+    fn from(UserSpec { name, roles, is_disabled }: UserSpec) -> Self {
+        Self { name, roles, is_disabled }
     }
 }
 
@@ -235,8 +237,8 @@ impl Topology {
         let roles = roles.into_iter().filter(|role| !role.is_built_in);
         let roles: Vec<_> =
             roles.map(|Role { name, allow, deny, .. }| RoleSpec { name, allow, deny }).collect();
-        let users: Vec<_> =
-            users.into_iter().map(|User { name, roles, .. }| UserSpec { name, roles }).collect();
+        let spec = |User { name, roles, is_disabled }| UserSpec { name, roles, is_disabled };
+        let users: Vec<_> = users.into_iter().map(spec).collect();
         Self {
             roles: Some(roles).filter(|it| !it.is_empty()),
             users: Some(users).filter(|it| !it.is_empty()),

@@ -58,7 +58,8 @@ pub struct User {
     pub is_disabled: bool,
 }
 
-/// A change of roles, users, issuers or user groups.
+/// A change of roles, users, issuers or user groups. A deletion fails if it would lift deny rules, or
+/// admit a disabled user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AccessChange {
     /// Creates or replaces a role.
@@ -75,8 +76,15 @@ pub enum AccessChange {
     EnableUser(String),
     /// Creates or replaces an issuer. After a change, the clients that use its JWTs log in again.
     SetIssuer(Box<Issuer>),
-    /// Deletes an issuer and its user groups, and ends the streams that use its JWTs.
+    /// Deletes an issuer with its user groups and users, and ends the streams that use its JWTs. A
+    /// disabled user only loses its roles.
     DeleteIssuer(String),
+    /// Rejects the JWTs of an issuer and ends their streams, but keeps its users and user groups.
+    SuspendIssuer(String),
+    /// Accepts the JWTs of a suspended issuer again, with newly fetched keys.
+    ResumeIssuer(String),
+    /// Makes every node fetch the keys of an issuer again. The clients that use its JWTs log in again.
+    RefreshIssuer(String),
     /// Creates a user group, or replaces its roles.
     SetGroup(UserGroup),
     /// Deletes a user group.
@@ -168,6 +176,9 @@ impl From<AccessChange> for v1::AccessChange {
             AccessChange::EnableUser(name) => Change::EnableUser(name),
             AccessChange::SetIssuer(issuer) => Change::SetIssuer((*issuer).into()),
             AccessChange::DeleteIssuer(name) => Change::DeleteIssuer(name),
+            AccessChange::SuspendIssuer(name) => Change::SuspendIssuer(name),
+            AccessChange::ResumeIssuer(name) => Change::ResumeIssuer(name),
+            AccessChange::RefreshIssuer(name) => Change::RefreshIssuer(name),
             AccessChange::SetGroup(UserGroup { name, roles }) => {
                 Change::SetGroup(v1::UserGroup { name, roles })
             }

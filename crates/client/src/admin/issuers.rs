@@ -29,10 +29,14 @@ pub struct Issuer {
     pub groups_claim: String,
     /// The claim with the tenant. By default, there is no tenant.
     pub tenant_claim: String,
-    /// The claim with the scopes. Default: `scope`.
+    /// The claim with the scopes, which every JWT must then have. Default: `scope`, or else `scp`.
     pub scope_claim: String,
     /// Whether scopes with `publish`, `subscribe` and `describe` allow these actions without a role.
     pub may_grant: bool,
+    /// What every JWT must have, each as `CLAIM` or `CLAIM=VALUE`.
+    pub required_claims: Vec<String>,
+    /// Whether all its JWTs are rejected. In a request, `false` leaves a suspended issuer suspended.
+    pub is_suspended: bool,
 }
 
 /// Gives roles to every caller whose JWT lists a group.
@@ -63,6 +67,8 @@ macro_rules! convert {
                     tenant_claim: it.tenant_claim,
                     scope_claim: it.scope_claim,
                     may_grant: it.may_grant,
+                    required_claims: it.required_claims,
+                    is_suspended: it.is_suspended,
                 }
             }
         }

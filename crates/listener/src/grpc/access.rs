@@ -105,6 +105,8 @@ macro_rules! convert_issuer {
             tenant_claim: $from.tenant_claim,
             scope_claim: $from.scope_claim,
             may_grant: $from.may_grant,
+            required_claims: $from.required_claims,
+            is_suspended: $from.is_suspended,
         }
     };
 }
@@ -116,7 +118,8 @@ fn encode_issuer(name: &str, issuer: Issuer) -> v1::Issuer {
 
 fn set_issuer(issuer: v1::Issuer) -> Result<Change, InvalidAccess> {
     let algorithms = issuer.algorithms.iter().map(|it| it.parse()).collect::<Result<_, _>>()?;
-    let decoded = convert_issuer!(issuer => Issuer { algorithms });
+    let revision = None;
+    let decoded = convert_issuer!(issuer => Issuer { algorithms, revision });
     Ok(Change::SetIssuer(issuer.name.into(), Arc::new(decoded)))
 }
 
@@ -137,7 +140,7 @@ fn change(change: v1::AccessChange) -> Result<Change, InvalidAccess> {
     Ok(match change.change {
         Some(Wire::SetRole(v1::Role { name, allow, deny, .. })) => Change::SetRole(
             name.into(),
-            Role { allow: Rule::parse_all(&allow)?, deny: Rule::parse_all(&deny)? },
+            Role { allow: Rule::parse_allowing(&allow)?, deny: Rule::parse_all(&deny)? },
         ),
         Some(Wire::DeleteRole(name)) => Change::DeleteRole(name.into()),
         Some(Wire::SetUser(v1::User { name, roles, .. })) => {
@@ -150,6 +153,9 @@ fn change(change: v1::AccessChange) -> Result<Change, InvalidAccess> {
         Some(Wire::EnableUser(name)) => Change::SetDisabled(Principal::user(&name)?, false),
         Some(Wire::SetIssuer(issuer)) => set_issuer(issuer)?,
         Some(Wire::DeleteIssuer(name)) => Change::DeleteIssuer(name.into()),
+        Some(Wire::SuspendIssuer(name)) => Change::SetSuspended(name.into(), true),
+        Some(Wire::ResumeIssuer(name)) => Change::SetSuspended(name.into(), false),
+        Some(Wire::RefreshIssuer(name)) => Change::RefreshIssuer(name.into()),
         Some(Wire::SetGroup(v1::UserGroup { name, roles })) => {
             Change::SetGroup(name.into(), roles.into_iter().map(Arc::from).collect())
         }
@@ -167,7 +173,8 @@ async fn create_token(
     request: v1::CreateTokenRequest,
 ) -> Result<v1::CreateTokenResponse, Refusal> {
     let creating = async {
-        let (user, scopes) = (optional_user(&request.user)?, Rule::parse_all(&request.scopes)?);
+        let (user, scopes) =
+            (optional_user(&request.user)?, Rule::parse_allowing(&request.scopes)?);
         let new = NewToken { user, scopes, lasts: request.lasts_ms.map(Duration::from_millis) };
         context.caller.create_token(new, context.deadline(0)).await
     };

@@ -62,8 +62,13 @@ fn of_issuer(it: &Issuer) -> (String, Lists) {
         ("tenantClaim", it.tenant_claim.clone()),
         ("scopeClaim", it.scope_claim.clone()),
         ("mayGrant", if it.may_grant { "true" } else { "" }.to_owned()),
+        ("suspended", if it.is_suspended { "true" } else { "" }.to_owned()),
     ];
-    let mut all = lists([("audiences", &it.audiences), ("algorithms", &it.algorithms)]);
+    let mut all = lists([
+        ("audiences", &it.audiences),
+        ("algorithms", &it.algorithms),
+        ("requiredClaims", &it.required_claims),
+    ]);
     let set = values.into_iter().filter(|(_, value)| !value.is_empty());
     all.extend(set.map(|(key, value)| (key.to_owned(), value)));
     (it.name.clone(), all)
@@ -73,12 +78,13 @@ impl Plan {
     /// Adds the changes of issuers and user groups, and returns the deletions for pruning.
     fn compare_issuers(
         &mut self,
-        (issuers, groups): &(Vec<Issuer>, Vec<UserGroup>),
+        (known, groups): &(Vec<Issuer>, Vec<UserGroup>),
         topology: &Topology,
     ) -> Vec<Planned> {
-        let mut issuers: BTreeMap<_, _> = issuers.iter().map(of_issuer).collect();
+        let mut issuers: BTreeMap<_, _> = known.iter().map(of_issuer).collect();
         let mut groups: BTreeMap<_, _> = groups.iter().map(of_group).collect();
-        for issuer in topology.issuers.iter().flatten().cloned().map(Issuer::from) {
+        for mut issuer in topology.issuers.iter().flatten().cloned().map(Issuer::from) {
+            issuer.is_suspended |= known.iter().any(|it| it.name == issuer.name && it.is_suspended);
             let after = of_issuer(&issuer);
             self.set(ISSUER, after, &mut issuers, AccessChange::SetIssuer(Box::new(issuer)));
         }
@@ -114,23 +120,28 @@ impl Plan {
         }
         let (roles, users) = admin.list_access().await?;
         let logins = admin.list_issuers().await?;
-        // Deleting a disabled user would let its JWTs in again.
-        let is_of_issuer = |user: &User| {
-            logins.0.iter().any(|issuer| user.name.starts_with(&format!("{}/", issuer.name)))
-        };
-        let blocked = users.iter().filter(|user| user.is_disabled && is_of_issuer(user));
-        let blocked: Vec<String> = blocked.map(|user| user.name.clone()).collect();
         let mut roles: BTreeMap<_, _> =
             roles.iter().filter(|role| !role.is_built_in).map(of_role).collect();
-        let mut users: BTreeMap<_, _> = users.iter().map(of_user).collect();
         let first = self.changes.len();
         for role in topology.roles.iter().flatten().cloned().map(Role::from) {
             self.set(ROLE, of_role(&role), &mut roles, AccessChange::SetRole(role));
         }
-        for user in topology.users.iter().flatten().cloned().map(User::from) {
-            self.set(USER, of_user(&user), &mut users, AccessChange::SetUser(user));
+        // A new issuer must be set before its users.
+        let of_issuers = self.compare_issuers(&logins, topology);
+        let (of_users, kept) = self.compare_users(&users, topology);
+        // A user or user group that stays keeps its roles, even those that the file does not declare.
+        let is_used = |role: &String| {
+            kept.iter().any(|user| user.roles.contains(role))
+                || topology.groups.iter().flatten().any(|group| group.roles.contains(role))
+        };
+        let roles = roles.into_keys().filter(|role| topology.roles.is_some() && !is_used(role));
+        let roles = roles.map(|name| {
+            super::deletion(ROLE, &name, |it| Step::Access(AccessChange::DeleteRole(it)))
+        });
+        if is_pruned {
+            self.check_issuers_stay(&of_issuers, &kept);
+            self.changes.extend(of_users.into_iter().chain(of_issuers).chain(roles));
         }
-        let pruned = self.compare_issuers(&logins, topology);
         let steps = self.changes[first..].iter();
         let changes = steps.filter_map(|it| {
             if let Step::Access(change) = &it.step { Some(change.clone()) } else { None }
@@ -143,24 +154,48 @@ impl Plan {
             }
             Ok(()) => {}
         }
-        // A declared user or user group keeps its roles, even those that the file does not declare.
-        let is_used = |role: &String| {
-            topology.users.iter().flatten().any(|user| user.roles.contains(role))
-                || topology.groups.iter().flatten().any(|group| group.roles.contains(role))
-        };
-        let users =
-            users.into_keys().filter(|it| topology.users.is_some() && !blocked.contains(it));
-        let users = users.map(|name| {
-            super::deletion(USER, &name, |it| Step::Access(AccessChange::DeleteUser(it)))
-        });
-        let roles = roles.into_keys().filter(|role| topology.roles.is_some() && !is_used(role));
-        let roles = roles.map(|name| {
-            super::deletion(ROLE, &name, |it| Step::Access(AccessChange::DeleteRole(it)))
-        });
-        if is_pruned {
-            self.changes.extend(users.chain(pruned).chain(roles));
-        }
         Ok(())
+    }
+
+    /// Adds the changes of users. Returns the deletions for pruning, and the users that are declared
+    /// or disabled. Deleting a disabled user would admit its certificates and JWTs again.
+    fn compare_users(&mut self, known: &[User], topology: &Topology) -> (Vec<Planned>, Vec<User>) {
+        let mut present: BTreeMap<_, _> = known.iter().map(of_user).collect();
+        let disabled = known.iter().filter(|user| user.is_disabled);
+        let disabled: BTreeMap<_, _> = disabled.map(|user| (&user.name, user)).collect();
+        let mut kept: Vec<_> = topology.users.iter().flatten().cloned().map(User::from).collect();
+        for user in &kept {
+            self.set(USER, of_user(user), &mut present, AccessChange::SetUser(user.clone()));
+            if user.is_disabled && !disabled.contains_key(&user.name) {
+                let after = Lists::from([("disabled".to_owned(), "true".to_owned())]);
+                let (name, details) = (user.name.clone(), differences(&Lists::new(), &after));
+                self.changes.push(Planned {
+                    step: Step::Access(AccessChange::DisableUser(name.clone())),
+                    change: Change { kind: USER, name, action: "change", details },
+                });
+            }
+        }
+        let mut deletions = Vec::new();
+        for name in present.into_keys() {
+            if let Some(user) = disabled.get(&name) {
+                kept.push(User::clone(user));
+            } else if topology.users.is_some() {
+                let step = |it| Step::Access(AccessChange::DeleteUser(it));
+                deletions.push(super::deletion(USER, &name, step));
+            }
+        }
+        (deletions, kept)
+    }
+
+    /// Refuses a declared user that would be deleted together with its issuer.
+    fn check_issuers_stay(&mut self, deletions: &[Planned], kept: &[User]) {
+        for issuer in deletions.iter().map(|it| &it.change).filter(|it| it.kind == ISSUER) {
+            let prefix = format!("{}/", issuer.name);
+            for user in kept.iter().filter(|it| !it.is_disabled && it.name.starts_with(&prefix)) {
+                let why = "pruning would delete it with its issuer: declare both, or neither";
+                self.refuse(USER, &user.name, why.to_owned());
+            }
+        }
     }
 
     /// Plans the change for one declared item, and removes the item from `present`.

@@ -30,6 +30,11 @@ pub(crate) struct IssuerSpec {
     scope_claim: String,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     may_grant: bool,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    required_claims: Vec<String>,
+    /// Applying a file never resumes an issuer that was suspended.
+    #[serde(default, rename = "suspended", skip_serializing_if = "std::ops::Not::not")]
+    is_suspended: bool,
 }
 
 /// A user group with all its roles.
@@ -61,5 +66,5 @@ macro_rules! same_fields {
 same_fields!(UserGroupSpec, UserGroup: name roles);
 same_fields! {
     IssuerSpec, Issuer: name iss audiences keys_url keys ca keys_token_file algorithms name_claim
-        groups_claim tenant_claim scope_claim may_grant
+        groups_claim tenant_claim scope_claim may_grant required_claims is_suspended
 }

@@ -1,0 +1,145 @@
+//! Reviews the changes of an administrator before they are proposed, so that no change gives rights
+//! as a side effect. Apply does not repeat this, because it depends on the settings of a node.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::logins::prefix;
+use super::{Change, Directory, User};
+use crate::{InvalidAccess, Principal};
+
+impl Directory {
+    /// The changes, together with those that they entail. `is_reserved` is whether the node's
+    /// settings give the names with a prefix to a source of identity other than an issuer.
+    ///
+    /// # Errors
+    /// Describes the first change that is invalid, that would lift a restriction by deleting
+    /// something, or that would give the rights of existing users to a new issuer.
+    pub fn reviewed(
+        &self,
+        changes: Vec<Change>,
+        is_reserved: impl Fn(&str) -> bool,
+    ) -> Result<Vec<Change>, InvalidAccess> {
+        let (mut after, mut all) = (self.clone(), Vec::new());
+        for change in changes {
+            if let Some(why) = after.objection(&change, &is_reserved) {
+                return Err(InvalidAccess::Invalid(why));
+            }
+            let first = all.len();
+            if let Change::DeleteIssuer(name) = &change
+                && !is_reserved(name)
+            {
+                all.extend(after.users_of(name).flat_map(|(name, user)| removal(name, user)));
+            }
+            all.push(change);
+            all[first..].iter().try_for_each(|change| after.apply(change.clone()))?;
+        }
+        // A browser token does not list the groups that had no roles when it was created.
+        let known: BTreeSet<_> = self.denying_groups().collect();
+        let added = after.denying_groups().filter(|group| !known.contains(group));
+        let issuers: BTreeSet<&str> = added.map(|group| prefix(group)).collect();
+        let outdated = after.tokens.iter().filter(|(_, it)| {
+            it.claims().is_some() && !it.is_revoked && issuers.contains(prefix(it.user.as_str()))
+        });
+        all.extend(outdated.map(|(id, _)| Change::RevokeToken(*id)));
+        Ok(all)
+    }
+
+    fn objection(&self, change: &Change, is_reserved: impl Fn(&str) -> bool) -> Option<String> {
+        match change {
+            Change::SetIssuer(name, _) if is_reserved(name) => Some(format!(
+                "auth.certificate-names or auth.admins has the prefix {name}/, and the issuer's \
+                 JWTs would get the rights of those users: choose another name for the issuer"
+            )),
+            Change::SetIssuer(name, _) if !self.issuers.contains_key(name) => {
+                let (user, _) =
+                    self.users_of(name).find(|(_, it)| !it.is_disabled || !it.roles.is_empty())?;
+                Some(format!(
+                    "user {user} exists already, and the JWTs of a new issuer {name} would get its \
+                     rights: choose another name for the issuer, or delete the users with that \
+                     prefix and create them after the issuer"
+                ))
+            }
+            Change::DeleteIssuer(name) => {
+                // Its scopes would allow again what the deleted deny rules forbid.
+                self.issuers.get(name).filter(|issuer| issuer.may_grant)?;
+                let of_groups = self.groups_of(name).flat_map(|(_, roles)| roles.iter());
+                let of_users = self.users_of(name).flat_map(|(_, user)| &user.roles);
+                let role = of_groups.chain(of_users).find(|role| self.denies(role))?;
+                Some(format!(
+                    "the deny rules of role {role} limit what issuer {name} grants, and would be \
+                     missing if it is set again: stop its JWTs with `quipu issuer suspend {name}`, \
+                     or first remove that role from its users and user groups"
+                ))
+            }
+            Change::DeleteGroup(name) => {
+                let role = self.groups.get(name)?.iter().find(|role| self.denies(role))?;
+                Some(lifts(&format!("user group {name}"), role, "user-group"))
+            }
+            Change::DeleteUser(name) => self.objection_to_deleting(name),
+            Change::DeleteRole(name) if self.denies(name) => {
+                let users = self.users.iter().map(|(it, user)| (it.as_str(), &user.roles));
+                let groups = self.groups.iter().map(|(it, roles)| (&**it, &**roles));
+                let (holder, _) = users.chain(groups).find(|(_, roles)| roles.contains(name))?;
+                Some(format!(
+                    "deleting role {name} would lift its deny rules from {holder}: if that is \
+                     intended, first set the role without them"
+                ))
+            }
+            Change::SetRole(..)
+            | Change::DeleteRole(_)
+            | Change::SetUser(..)
+            | Change::SetDisabled(..)
+            | Change::AddToken(..)
+            | Change::RevokeToken(_)
+            | Change::SetIssuer(..)
+            | Change::SetSuspended(..)
+            | Change::RefreshIssuer(_)
+            | Change::SetGroup(..)
+            | Change::SetQuota(..)
+            | Change::DeleteQuota(_) => None,
+        }
+    }
+
+    fn objection_to_deleting(&self, name: &Principal) -> Option<String> {
+        let user = self.users.get(name)?;
+        if user.is_disabled {
+            return Some(format!(
+                "user {name} is disabled, and deleting it would admit its certificates and JWTs \
+                 again: keep it, or if it has none, remove its roles and enable it first"
+            ));
+        }
+        // Only the holder of a JWT keeps rights, from groups and scopes, when its user is deleted.
+        self.issuer_of(name)?;
+        let role = user.roles.iter().find(|role| self.denies(role))?;
+        Some(lifts(&format!("user {name}"), role, "user"))
+    }
+
+    fn users_of(&self, issuer: &str) -> impl Iterator<Item = (&Principal, &Arc<User>)> {
+        let is_of = move |name: &Principal| !issuer.is_empty() && prefix(name.as_str()) == issuer;
+        self.users.iter().filter(move |(name, _)| is_of(name))
+    }
+
+    /// The user groups that have deny rules.
+    fn denying_groups(&self) -> impl Iterator<Item = &Arc<str>> {
+        let groups = self.groups.iter();
+        groups.filter(|(_, roles)| roles.iter().any(|it| self.denies(it))).map(|(name, _)| name)
+    }
+}
+
+/// Removes the roles and tokens of a user whose issuer is deleted. A disabled user stays disabled.
+fn removal(name: &Principal, user: &User) -> Vec<Change> {
+    let mut changes = vec![Change::DeleteUser(name.clone())];
+    if user.is_disabled {
+        changes.push(Change::SetUser(name.clone(), BTreeSet::new()));
+        changes.push(Change::SetDisabled(name.clone(), true));
+    }
+    changes
+}
+
+fn lifts(what: &str, role: &str, noun: &str) -> String {
+    format!(
+        "deleting {what} would lift the deny rules of role {role}, while its JWTs keep their other \
+         rights: if that is intended, first remove the role with `quipu {noun} set`"
+    )
+}
