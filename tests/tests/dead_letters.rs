@@ -176,7 +176,9 @@ async fn what_no_attempt_handles_is_kept_with_its_reason_and_can_be_sent_again()
     DeadLetters::new(&client).discard(&letters[1..2]).await?;
     ensure!(open(&client).await?.len() == 2, "two dead letters must remain open");
     is_shown(&cluster, 2).await?;
-    DeadLetters::new(&client).redrive(&open(&client).await?, None).await?;
+    let unaccepted = DeadLetters::new(&client).redrive(&open(&client).await?, None).await;
+    ensure!(matches!(unaccepted, Err(Error::Invalid(_))), "{unaccepted:?}");
+    DeadLetters::new(&client).sources([TOPIC]).redrive(&open(&client).await?, None).await?;
     is_shown(&cluster, 0).await?;
     let again = Calls::default();
     let noted = again.clone();
@@ -387,7 +389,7 @@ async fn dead_letters_of_one_kind_are_all_settled_when_interleaved_with_others()
 
     let sent = ["dlq", "redrive", LEFT, "--error-type", "Timeout", "--to", "fees.checked"];
     let sent = operator.run(&sent).await?.good()?;
-    ensure!(sent.stdout == format!("redriven {EACH} dead letters\n"), "{sent:?}");
+    ensure!(sent.stdout == format!("redriven {EACH} dead letters to fees.checked\n"), "{sent:?}");
     let numbers = |records: Vec<Record>| -> Result<Vec<usize>> {
         let number = |it: &Record| {
             let value = it.value.as_deref().context("the record has no value")?;

@@ -10,10 +10,13 @@ mod approval;
 mod audit;
 mod browser;
 mod cluster;
+mod dead_letters;
+mod group_views;
 mod groups;
 mod names;
 mod quotas;
 mod records;
+mod schema_users;
 mod schemas;
 mod topics;
 
@@ -28,13 +31,13 @@ use quipu_node::Known;
 use quipu_runtime::{Clock, Deadline};
 use quipu_types::{Effect, Enforcement, ErrorCode, NodeId, Retry, TopicId};
 
+use crate::Broker;
 use crate::audit::Actor;
 use crate::denials::Denial;
 use crate::error::{OperationError, RouteError};
 use crate::fetch::FetchQuota;
 use crate::gate::{CONFIRM_WAIT, Gate};
 use crate::jwts::Accepted;
-use crate::{Broker, metrics};
 
 pub use access::{AccessChangeError, Identity, NewToken};
 pub use announcements::AnnounceError;
@@ -433,7 +436,6 @@ impl Rights<'_> {
         if !self.enforces(action) {
             return Ok(());
         }
-        metrics::denied(action);
         self.caller.record_denial(&permission, verdict, &grants.explain(verdict, &permission));
         Err(grants.denial(verdict, permission))
     }

@@ -1,5 +1,6 @@
 //! `quipu dlq`: dead letters, which are events that services failed to process.
 
+use std::collections::BTreeSet;
 use std::io::IsTerminal;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
@@ -34,7 +35,8 @@ pub(crate) fn run(global: &Global, verb: DlqVerb) -> anyhow::Result<()> {
         match verb {
             DlqVerb::List => list(global, &dead).await,
             DlqVerb::Show(args) => show_each(global, &dead, &Selection::new(args)?).await.map(drop),
-            DlqVerb::Redrive { letters, to, group, for_all, again, dry_run } => {
+            DlqVerb::Redrive { letters, sources, to, group, for_all, again, dry_run } => {
+                let dead = dead.sources(sources);
                 let chosen = Selection {
                     redrives_max: if again { u32::MAX } else { REDRIVES_MAX },
                     needs_event: true,
@@ -57,7 +59,7 @@ pub(crate) fn run(global: &Global, verb: DlqVerb) -> anyhow::Result<()> {
                 confirm(&chosen.topic, yes, "settles dead letters that have not been handled")?;
                 let discard = async |letters: &[DeadLetter]| Ok(dead.discard(letters).await?);
                 let count = each_chunk(global, &dead, &chosen, CHUNK, discard).await?;
-                print_count(global, count, "discarded")
+                print_count(global, count, "discarded", &BTreeSet::new())
             }
         }
     })
@@ -100,12 +102,19 @@ async fn redrive(
     chosen: &Selection,
     (audience, mut readers): (Audience<'_>, Readers<'_>),
 ) -> anyhow::Result<()> {
+    let mut targets = BTreeSet::new();
     let send = async |letters: &[DeadLetter]| {
         let letters = readers.with_reader(letters).await?;
+        targets.extend(letters.iter().filter_map(|letter| match audience {
+            Audience::Topic(topic) => Some(topic.to_owned()),
+            Audience::OwnGroup | Audience::Group(_) | Audience::AllGroups => {
+                letter.topic.as_deref().map(str::to_owned)
+            }
+        }));
         Ok(dead.redrive_for(&letters, audience).await?)
     };
     let count = each_chunk(global, dead, chosen, CHUNK, send).await?;
-    print_count(global, count - readers.waiting(), "redriven")?;
+    print_count(global, count - readers.waiting(), "redriven", &targets)?;
     readers.fail_if_any_left()
 }
 
@@ -119,11 +128,22 @@ async fn show_each(
     each_chunk(global, dead, chosen, 1, shown).await
 }
 
-fn print_count(global: &Global, count: usize, what: &str) -> anyhow::Result<()> {
+/// Prints how many dead letters were settled, and the topics to which their events were sent.
+fn print_count(
+    global: &Global,
+    count: usize,
+    what: &str,
+    targets: &BTreeSet<String>,
+) -> anyhow::Result<()> {
+    let counted = format!("{what} {}", output::counted(count, "dead letter"));
     match global.output {
-        Format::Json => output::json(&serde_json::json!({ what: count })),
+        Format::Json => output::json(&serde_json::json!({ what: count, "targets": targets })),
         Format::Raw => output::line(&count.to_string()),
-        Format::Table => output::line(&format!("{what} {}", output::counted(count, "dead letter"))),
+        Format::Table if targets.is_empty() => output::line(&counted),
+        Format::Table => {
+            let targets: Vec<&str> = targets.iter().map(String::as_str).collect();
+            output::line(&format!("{counted} to {}", targets.join(", ")))
+        }
     }
 }
 

@@ -55,6 +55,7 @@ const MOVED_AT_ONCE: usize = 1_000;
 #[derive(Clone, Debug)]
 pub struct DeadLetters {
     client: Client,
+    sources: BTreeSet<String>,
 }
 
 /// A dead-letter topic. Field names are those of the CLI's JSON.
@@ -106,7 +107,15 @@ impl DeadLetters {
     /// services failed to process.
     #[must_use]
     pub fn new(client: &Client) -> Self {
-        Self { client: client.clone() }
+        Self { client: client.clone(), sources: BTreeSet::new() }
+    }
+
+    /// Allows redriving the dead letters that name one of these topics as their source. Any writer of
+    /// a dead-letter topic can forge that name, so by default only `T` is accepted in `T.dlq`, and
+    /// no source in a topic with another name.
+    #[must_use]
+    pub fn sources(self, topics: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        Self { sources: topics.into_iter().map(Into::into).collect(), ..self }
     }
 
     /// All topics that have or had dead letters.
@@ -171,8 +180,8 @@ impl DeadLetters {
     /// # Errors
     /// Before anything is sent: `UNKNOWN_GROUP` if the group does not exist or does not read the
     /// topic, because the events would not be handled. [`Error::Invalid`] for a dead letter whose
-    /// source topic is unknown or compacted, or that is in `T.dlq` but did not come from the topic
-    /// `T`, unless `audience` names a topic.
+    /// source topic is unknown or compacted, or is not accepted (see [`Self::sources`]), unless
+    /// `audience` names a topic. `DENIED` if the caller may not settle dead letters.
     ///
     /// A dead letter that could not be sent stays open, and the dead letters that were sent are
     /// settled. If settling fails, some dead letters may have been sent but still be open.
@@ -184,39 +193,22 @@ impl DeadLetters {
     ) -> Result<(), RedriveError> {
         let none = |error| RedriveError { settled: 0, error };
         letters.iter().try_for_each(|letter| letter.target(audience).map(drop)).map_err(none)?;
-        self.check_sources(letters, audience).await.map_err(none)?;
-        self.check_compacted(letters, audience).await.map_err(none)?;
         self.check_readers(letters, audience).await.map_err(none)?;
+        self.check_compacted(letters, audience).await.map_err(none)?;
+        self.check_may_settle().await.map_err(none)?;
         self.with_settled(&letters.iter().collect::<Vec<_>>()).await.map_err(none)?;
         let (sent, failed) = self.send(letters, audience).await.map_err(none)?;
         self.settle(&sent).await.map_err(none)?;
         failed.map_or(Ok(()), |error| Err(RedriveError { settled: sent.len(), error }))
     }
 
-    /// Every consumer of a topic `T` may write to `T.dlq`. It must not be able to reach another topic
-    /// by naming that topic as the source of a dead letter.
-    async fn check_sources(&self, letters: &[DeadLetter], audience: Audience<'_>) -> Result<()> {
-        let mut shared = BTreeSet::new();
-        for letter in letters.iter().filter(|_| !matches!(audience, Audience::Topic(_))) {
-            let Record { topic, partition, offset, .. } = &letter.record;
-            let owner = topic.strip_suffix(TOPIC_SUFFIX).zip(letter.topic.as_deref());
-            let Some((owner, source)) = owner else { continue };
-            if owner == source || !shared.insert(owner) {
-                continue;
-            }
-            match self.client.admin().describe_topic(owner).await {
-                Err(error) if error.is_not_found() => {}
-                Err(error) => return Err(error),
-                Ok(_) => {
-                    return Err(Error::invalid(format!(
-                        "{topic}/{partition}@{offset} names {source} as its source, but any \
-                         consumer of {owner} could have written it: check the event, and then \
-                         specify a topic or discard it"
-                    )));
-                }
-            }
-        }
-        Ok(())
+    /// Whether the source that a dead letter names may be read and written on its behalf. Any writer
+    /// of a dead-letter topic chooses that name, and must not reach another topic with it.
+    fn trusts(&self, letter: &DeadLetter) -> bool {
+        letter.topic.as_deref().is_none_or(|source| {
+            letter.record.topic.strip_suffix(TOPIC_SUFFIX) == Some(source)
+                || self.sources.contains(source)
+        })
     }
 
     /// Publishes the events of dead letters. Returns the dead letters whose events are stored, and
@@ -279,13 +271,15 @@ impl DeadLetters {
     }
 
     /// Whether a redrive would find the dead letter's event. An event that was too large for its
-    /// dead letter is looked up in its topic. Cancel-safe.
+    /// dead letter is looked up in its topic, if that is an accepted [source](Self::sources).
+    /// Cancel-safe.
     ///
     /// # Errors
     /// If that topic cannot be read.
     pub async fn finds_event(&self, letter: &DeadLetter) -> Result<bool> {
-        Ok(letter.has_event()
-            || (letter.can_be_redriven() && Box::pin(self.with_event(letter)).await?.is_some()))
+        let is_looked_up = !letter.has_event() && self.trusts(letter);
+        Ok(letter.can_be_redriven()
+            && (!is_looked_up || Box::pin(self.with_event(letter)).await?.is_some()))
     }
 
     /// Reads the event of a dead letter that has only its location. Returns `None` if the event is
@@ -318,7 +312,7 @@ impl DeadLetters {
     /// were redriven.
     #[must_use]
     pub fn readers<'a>(&self, audience: Audience<'a>) -> Readers<'a> {
-        Readers::new(self.client.admin(), audience)
+        Readers::new(self.clone(), audience)
     }
 
     /// Rejects a redrive to a compacted topic, where the old event would replace the newest event
@@ -341,17 +335,30 @@ impl DeadLetters {
         Ok(())
     }
 
-    /// Checks that each dead letter's event has a group that will read it.
+    /// Commits no position. A caller that could send events but not settle them would duplicate them.
+    async fn check_may_settle(&self) -> Result<()> {
+        self.client.admin().commit_offsets(GROUP, Vec::<(String, u32, u64)>::new()).await
+    }
+
+    /// Checks that each dead letter has an accepted source, and a group that will read its event.
     async fn check_readers(&self, letters: &[DeadLetter], audience: Audience<'_>) -> Result<()> {
         let mut readers = self.readers(audience);
         for letter in letters {
-            // A group without members is accepted, because it reads the events later.
-            if let Some(unread @ Unread::NoGroup { .. }) = readers.why_unread(letter).await? {
-                let text = format!(
-                    "{unread}: no consumer would handle these events, so their dead letters stay \
-                     open; specify another group, or all groups"
-                );
-                return Err(Error::local(ErrorCode::UnknownGroup, text));
+            match readers.why_unread(letter).await? {
+                Some(unread @ Unread::OtherSource { .. }) => {
+                    return Err(Error::invalid(format!(
+                        "{unread}: check the event, and then accept its source or discard it"
+                    )));
+                }
+                Some(unread @ Unread::NoGroup { .. }) => {
+                    let text = format!(
+                        "{unread}: no consumer would handle these events, so their dead letters \
+                         stay open; specify another group, or all groups"
+                    );
+                    return Err(Error::local(ErrorCode::UnknownGroup, text));
+                }
+                // A group without members is accepted, because it reads the events later.
+                Some(Unread::NoMembers { .. }) | None => {}
             }
         }
         Ok(())

@@ -62,7 +62,9 @@ const OWNERSHIP_POLL_INTERVAL: Duration = Duration::from_secs(1);
 ///   [`Attempt::report_progress`] restarts.
 /// - A handler that blocks its thread takes that thread from the runtime and cannot be aborted, so
 ///   use [`tokio::task::spawn_blocking`] for blocking work. If it still blocks 5 s after the
-///   processing timeout, it is not retried and its event becomes a dead letter.
+///   processing timeout, it is not retried and its event becomes a dead letter. If it blocks all
+///   threads, the member stays in its group until the processing timeout. Losing the membership
+///   after that counts as a crash.
 /// - An event that crashes the whole process at every start also becomes a dead letter. After two
 ///   such crashes in a row, the worker isolates the cause by handling the events of that partition
 ///   one at a time. It does so for at least a minute, and until all events started in that minute

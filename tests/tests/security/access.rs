@@ -16,6 +16,7 @@ mod audit_commands;
 mod commands;
 mod connection;
 mod consumers;
+mod dead_letters;
 mod floods;
 mod issuers;
 mod jwt;
@@ -32,6 +33,7 @@ mod streams;
 mod tickets;
 mod timed;
 mod walk;
+mod widening;
 
 use std::time::Duration;
 

@@ -198,7 +198,11 @@ impl Caller {
         let kind = if permission.action == Action::Govern { Kind::Access } else { Kind::Admin };
         Record {
             rule: grants.and_then(|grants| {
-                let verdict = grants.judge(permission.action, &permission.name);
+                let verdict = if permission.action == Action::Create {
+                    grants.judge_dead_letter_topic(&permission.name)
+                } else {
+                    grants.judge(permission.action, &permission.name)
+                };
                 rule_of(verdict).filter(|_| verdict.is_allowed())
             }),
             action: Some(format!("{:.320}", permission.to_string())),
@@ -228,8 +232,9 @@ impl Caller {
         self.trace.map(|id| format!("{:032x}", u128::from_be_bytes(id)))
     }
 
-    /// Records that a permission was denied, by this verdict or for this reason.
+    /// Counts and records that a permission was denied, by this verdict or for this reason.
     pub(super) fn record_denial(&self, permission: &Permission, verdict: Verdict<'_>, why: &str) {
+        crate::metrics::denied(permission.action);
         let Some((recorder, actor)) = self.audit() else { return };
         recorder.add_failure(Record {
             action: Some(permission.to_string()),

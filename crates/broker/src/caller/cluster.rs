@@ -1,10 +1,10 @@
-//! The permissions for nodes and shards: `inspect` to read, `operate` to change. Dropping a future
-//! does not cancel a change.
+//! The permissions for nodes and shards: `inspect` to read, `operate` to change. An operation
+//! that names a topic also needs `describe` on it. Dropping a future does not cancel a change.
 
 use std::time::Duration;
 
 use quipu_access::AccessError;
-use quipu_access::Action::{Inspect, Operate};
+use quipu_access::Action::{Describe, Inspect, Operate};
 use quipu_runtime::Deadline;
 use quipu_types::{FormatLevel, NodeId, PartitionIndex, Progress, ShardId};
 
@@ -53,7 +53,8 @@ impl Caller {
         index: PartitionIndex,
         deadline: Deadline,
     ) -> Result<ReplicaView, Guarded<DescribeReplicaError>> {
-        self.guard(Inspect, "", self.broker().describe_replica(topic, index, deadline)).await
+        self.require(Inspect, "").await?;
+        self.guard(Describe, topic, self.broker().describe_replica(topic, index, deadline)).await
     }
 
     /// The bounds and the checksum of this node's replica of a partition.
@@ -66,7 +67,8 @@ impl Caller {
         index: PartitionIndex,
         deadline: Deadline,
     ) -> Result<(Progress, u32), Guarded<ChecksumError>> {
-        self.guard(Inspect, "", self.broker().partition_checksum(topic, index, deadline)).await
+        self.require(Inspect, "").await?;
+        self.guard(Describe, topic, self.broker().partition_checksum(topic, index, deadline)).await
     }
 
     /// Adds a filter to this node's configured log filter for `duration`, and returns the whole
@@ -111,7 +113,12 @@ impl Caller {
         let act = Act::new("MovePartitions", Operate, "")
             .detail(format!("topic {:?} to {:?}", request.name, request.to))
             .dry_run(request.is_validate_only);
-        self.perform(act, self.broker().move_partitions(request, deadline)).await
+        self.audited(act, async {
+            self.require(Operate, "").await?;
+            let moving = self.broker().move_partitions(request, deadline);
+            self.guard(Describe, &request.name, moving).await
+        })
+        .await
     }
 
     /// Changes a node's state. A node needs no permission to drain itself.
@@ -161,7 +168,7 @@ impl Caller {
         self.audited(act, async {
             self.require(Operate, "").await?;
             if is_validate_only {
-                return Ok(self.broker().preview_rebalance());
+                return self.broker().preview_rebalance().map_err(Guarded::Failed);
             }
             self.broker().rebalance(at_once, deadline).await.map_err(Guarded::Failed)
         })

@@ -56,11 +56,13 @@ impl Rights<'_> {
         allows(Action::Reset) || allows(Action::Forget)
     }
 
-    /// Whether the rules allow reading all these topics, even if they are not enforced yet.
-    fn reads_all(&self, topics: &[TopicId]) -> bool {
+    /// Whether the rules allow settling the dead letters in all these topics, even if they are not
+    /// enforced yet.
+    fn settles_all(&self, topics: &[TopicId]) -> bool {
         let Some(grants) = &self.grants else { return true };
         let reads = |name| grants.judge(Action::Subscribe, name).is_allowed();
-        topics.iter().all(|id| self.name_of(*id).is_some_and(reads))
+        grants.judge(Action::Join, dead_letters::GROUP).is_allowed()
+            && topics.iter().all(|id| self.name_of(*id).is_some_and(reads))
     }
 
     fn check_member(&self, group: &str, wanted: &TopicSelection) -> Result<(), AccessError> {
@@ -86,6 +88,10 @@ impl Caller {
         let (group, wanted) = (command.group.clone(), command.subscription.wanted.clone());
         let limited_at = self.broker().image().version;
         command.subscription.wanted = self.allowed_selection(&group, &wanted).await?;
+        // While this group had a member, no worker could store its first dead letter.
+        if group == dead_letters::GROUP {
+            return Err(GroupError::Reserved { group: dead_letters::GROUP });
+        }
         self.check_owner(&group, &command.member)?;
         if self.credential() != Credential::None {
             command.subscription.host =
@@ -95,21 +101,22 @@ impl Caller {
         Ok(Member { caller: self.clone(), membership, group, wanted, limited_at })
     }
 
-    /// Stores positions. Needs `join`, and `subscribe` on each topic. The group that tracks dead
-    /// letters needs `subscribe` alone.
+    /// Stores positions. Needs `join`, and `subscribe` on each topic, except to mark a partition as
+    /// holding dead letters.
     pub async fn commit_offsets(
         &self,
         command: CommitCommand,
         deadline: Deadline,
     ) -> Result<Vec<Result<(), Refusal>>> {
         let topics: Vec<_> = command.positions.iter().map(|it| it.partition.topic).collect();
-        if command.group != dead_letters::GROUP || topics.is_empty() {
-            self.require(Action::Join, &command.group).await.map_err(refused)?;
-        } else if command.positions.iter().all(|it| it.offset == 0 && it.metadata.is_empty())
-            && !self.rights().is_ok_and(|rights| rights.reads_all(&topics))
+        if command.group == dead_letters::GROUP
+            && !topics.is_empty()
+            && command.positions.iter().all(|it| it.offset == 0 && it.metadata.is_empty())
+            && !self.rights().is_ok_and(|rights| rights.settles_all(&topics))
         {
             return self.register_dead_letters(command, topics, deadline).await;
         }
+        self.require(Action::Join, &command.group).await.map_err(refused)?;
         if let Some((member, _)) = &command.member {
             self.check_owner(&command.group, member)?;
         }
@@ -127,7 +134,7 @@ impl Caller {
     }
 
     /// Marks partitions as holding dead letters, which is done by storing the position 0. A worker
-    /// may do this for a topic that it writes but may not read. It cannot change a stored position.
+    /// may do this for a topic to which it may publish. It cannot change a stored position.
     async fn register_dead_letters(
         &self,
         mut command: CommitCommand,
@@ -144,8 +151,8 @@ impl Caller {
         Ok(results)
     }
 
-    /// Reads stored positions. Needs `join` or `inspect`. Any caller may read the positions of the
-    /// group that tracks dead letters, in the topics that it may see.
+    /// Reads stored positions. Needs `join` or `inspect`, except for the group that tracks dead
+    /// letters. Each named partition needs `describe`, and a list of all positions omits the others.
     pub async fn fetch_offsets(
         &self,
         group: &str,
@@ -154,9 +161,18 @@ impl Caller {
     ) -> Result<Vec<StoredOffset>> {
         if group != dead_letters::GROUP {
             self.require_to_see(group).await?;
-            return self.groups().fetch_offsets(group, partitions, deadline).await;
         }
-        let mut stored = self.groups().fetch_offsets(group, partitions, deadline).await?;
+        if let Some(partitions) = partitions {
+            // Omitting a position would make a consumer start again. A topic may have been deleted.
+            let topics: Vec<_> = partitions.iter().map(|it| it.topic).collect();
+            for check in self.check_topics(Action::Describe, topics.into_iter()).await {
+                if matches!(check, Err(RouteError::Access(_))) {
+                    check?;
+                }
+            }
+            return self.groups().fetch_offsets(group, Some(partitions), deadline).await;
+        }
+        let mut stored = self.groups().fetch_offsets(group, None, deadline).await?;
         let is_known = |rights: &Rights<'_>| {
             stored.iter().all(|it| rights.name_of(it.partition.topic).is_some())
         };
@@ -177,10 +193,11 @@ impl Caller {
         (groups, shards)
     }
 
-    /// Describes a group. Needs `join` or `inspect`.
+    /// Describes a group, without the topics that the caller may not see. Needs `join` or `inspect`.
     pub async fn describe_group(&self, group: &str, deadline: Deadline) -> Result<DescribedGroup> {
         self.require_to_see(group).await?;
-        self.groups().describe_group(group, deadline).await
+        let described = self.groups().describe_group(group, deadline).await?;
+        Ok(self.rights().map_err(refused)?.visible_group(described))
     }
 
     /// Sets positions manually. Needs `reset`, and `subscribe` on each topic.
@@ -245,7 +262,7 @@ impl Caller {
         if !rights.administers(group) {
             rights.check_sees(group).map_err(refused)?;
         }
-        self.groups().find_coordinator(group)
+        self.groups().find_coordinator(group).await
     }
 
     /// Whether [`Self::list_groups`] omits groups that this node is about to coordinate.
@@ -254,10 +271,12 @@ impl Caller {
         self.groups().is_loading()
     }
 
-    /// Describes a group in the terms of Kafka's classic protocol. Needs `join` or `inspect`.
+    /// Like [`Self::describe_group`], in the terms of Kafka's classic protocol.
     pub async fn describe_as_classic(&self, group: &str) -> Result<Option<Description>> {
         self.require_to_see(group).await?;
-        self.groups().describe_as_classic(group)
+        let (described, rights) = (self.groups().describe_as_classic(group)?, self.rights());
+        let rights = rights.map_err(refused)?;
+        Ok(described.map(|it| rights.visible_classic_group(it)))
     }
 
     /// Kafka's `JoinGroup`. Needs `join`.

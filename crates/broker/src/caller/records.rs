@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use quipu_access::{AccessError, Action};
+use quipu_access::{AccessError, Action, Permission, Verdict};
 use quipu_runtime::Deadline;
-use quipu_types::{ProducerEpoch, ProducerId};
+use quipu_types::{Enforcement, ProducerEpoch, ProducerId};
 
-use super::{Caller, Guarded, Rights, merged, passed};
+use super::{Caller, Credential, Rights, merged, passed};
 use crate::error::RouteError;
 use crate::fetch::{FetchCommand, FetchPosition, Fetched, FetchedPartition};
-use crate::init_producer::InitProducerError;
 use crate::list_offsets::{FoundOffset, ListOffsetsError, OffsetQuery};
-use crate::produce::{self, ProduceCommand, ProduceError, ProduceFuture};
+use crate::produce::{self, ProduceCommand, ProduceEntry, ProduceError, ProduceFuture};
+use crate::producer_id;
 use crate::search::{SearchCommand, SearchError, SearchPage};
 
 /// The number of search pages that one second of quota pays for. `quipu trace` has this many calls in
@@ -21,42 +21,62 @@ const SEARCH_PAGES_PER_SECOND: usize = 8;
 /// A command whose allowed batches have been inspected and have capacity in their shards' queues.
 pub struct Admitted {
     allowed: produce::Admitted,
-    checks: Vec<Result<(), RouteError>>,
+    checks: Vec<Result<(), ProduceError>>,
 }
 
 impl Caller {
-    /// Inspects the batches for whose topics the caller has `publish`, and waits until their shards
-    /// have capacity. Dropping the future appends nothing.
+    /// Inspects the batches for whose topics the caller has `publish` and whose producer ids it
+    /// may use, and waits until their shards have capacity. Dropping the future appends nothing.
     ///
     /// # Errors
     /// `Overloaded`: the command's deadline passed first; nothing was appended.
     pub async fn admit(&self, command: ProduceCommand) -> Result<Admitted, ProduceError> {
         let topics: Vec<_> = command.entries.iter().map(|entry| entry.topic).collect();
         let checks = self.check_topics(Action::Publish, topics.into_iter()).await;
+        let checks: Vec<_> = (checks.into_iter().zip(&command.entries))
+            .map(|(check, entry)| {
+                check.map_err(Into::into).and_then(|()| self.check_producer_id(entry))
+            })
+            .collect();
         let command = ProduceCommand { entries: passed(command.entries, &checks), ..command };
         Ok(Admitted { allowed: self.broker().admit(command).await?, checks })
+    }
+
+    /// Rejects a batch with the producer id of another principal. It could fence that producer, or
+    /// use up its sequence numbers.
+    fn check_producer_id(&self, entry: &ProduceEntry) -> Result<(), ProduceError> {
+        let producer = entry.batch.header().producer_id;
+        if self.enforcement() != Enforcement::Require
+            || !producer_id::is_foreign(producer, self.principal())
+        {
+            return Ok(());
+        }
+        let error = ProduceError::ForeignProducer(producer);
+        let image = self.broker().image();
+        let name =
+            image.topic_by_id(&entry.topic).map(|it| it.name.to_string()).unwrap_or_default();
+        let permission = Permission { action: Action::Publish, name };
+        self.record_denial(&permission, Verdict::NoRule, &error.to_string());
+        Err(error)
     }
 
     /// Queues the admitted batches in order. Returns one future per batch of the command, including
     /// the denied ones. Dropping a future does not cancel its append.
     #[must_use = "the futures carry the acknowledgements"]
-    pub fn produce(&self, Admitted { allowed, checks }: Admitted) -> Vec<ProduceFuture> {
-        merged(checks, self.produce_audited(allowed), |_, error| {
-            ProduceFuture::refused(error.into())
-        })
+    pub fn produce(&self, Admitted { mut allowed, checks }: Admitted) -> Vec<ProduceFuture> {
+        self.hide_schemas(allowed.invalid_records());
+        merged(checks, self.produce_audited(allowed), |_, error| ProduceFuture::refused(error))
     }
 
-    /// Issues a new producer id. Needs `publish` on any topic.
+    /// Issues a new producer id, which only this caller's principal may use.
     ///
     /// # Errors
-    /// If no id is left and the metadata group does not allocate new ones.
-    pub async fn init_producer(
-        &self,
-        deadline: Deadline,
-    ) -> Result<(ProducerId, ProducerEpoch), Guarded<InitProducerError>> {
+    /// The caller has `publish` on no topic.
+    pub async fn init_producer(&self) -> Result<(ProducerId, ProducerEpoch), AccessError> {
         let suffice = |rights: &Rights<'_>| rights.holds(|grants| grants.has_any(Action::Publish));
         self.rights_for(suffice).await?.check_any(Action::Publish)?;
-        self.broker().init_producer(deadline).await.map_err(Guarded::Failed)
+        let owner = (self.credential() != Credential::None).then(|| self.principal());
+        Ok((producer_id::issue(owner), ProducerEpoch::new(0)))
     }
 
     /// Reads batches, and waits for them until the command's deadline. Each position needs

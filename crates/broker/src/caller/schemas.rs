@@ -23,7 +23,7 @@ use crate::schemas::{
 type Result<T> = std::result::Result<T, SchemaError>;
 
 /// What rules put before the name of a subject.
-const PREFIX: &str = "schema.";
+pub(super) const PREFIX: &str = "schema.";
 
 /// Selects versions.
 #[derive(Clone, Debug)]
@@ -139,7 +139,8 @@ impl Caller {
         Ok(())
     }
 
-    /// A schema with its id, and the highest id that was assigned. Needs only a login.
+    /// A schema with its id, and the highest id that was assigned. Needs `describe` on a subject
+    /// that has the schema, or on a topic that uses such a subject.
     ///
     /// # Errors
     /// [`SchemaError`].
@@ -150,7 +151,9 @@ impl Caller {
         deadline: Deadline,
     ) -> Result<(SchemaId, Arc<SchemaRecord>, u32)> {
         self.rights()?;
-        self.broker().schema(key, options, deadline).await
+        let found = self.broker().schema(key, options, deadline).await?;
+        self.require_schema(found.0).await?;
+        Ok(found)
     }
 
     /// One version of a subject. Needs `describe`.

@@ -19,8 +19,9 @@ use crate::topics::{
 };
 
 impl Caller {
-    /// Creates a topic, and returns once every partition has a serving leader. Needs `create`,
-    /// and also `operate` for a dry run with another naming rule.
+    /// Creates a topic, and returns once every partition has a serving leader. Needs `create`, or
+    /// `subscribe:T` for the topic `T.dlq` with the cluster's settings. Also needs `describe` on the
+    /// subjects that its settings name, and `operate` for a dry run with another naming rule.
     ///
     /// # Errors
     /// After `NotServed`, and after the future was dropped, the topic may exist.
@@ -29,6 +30,8 @@ impl Caller {
         request: &CreateTopic,
         deadline: Deadline,
     ) -> Result<TopicDescription, Guarded<CreateTopicError>> {
+        let of_reader = self.dead_letter_topic(request).await;
+        let request = of_reader.as_ref().unwrap_or(request);
         let CreateTopic { partitions, replication, config, .. } = request;
         let replication =
             if *replication == 0 { "default".into() } else { replication.to_string() };
@@ -41,9 +44,13 @@ impl Caller {
             if request.assumed_name_rule.is_some() {
                 self.require(Action::Operate, "").await?;
             }
+            if of_reader.is_none() {
+                self.require(Action::Create, &request.name).await?;
+            }
+            self.require_subjects(config).await?;
             let requester = self.requester(&request.name, deadline).await?;
             let creating = self.broker().create_topic(request, requester, deadline);
-            self.guard(Action::Create, &request.name, creating).await
+            Box::pin(creating).await.map_err(Guarded::Failed)
         })
         .await
     }
@@ -92,8 +99,8 @@ impl Caller {
         self.perform(act, self.broker().add_partitions(request, deadline)).await
     }
 
-    /// Changes a topic's settings. Needs `alter`, and also `delete` if events would be deleted
-    /// sooner.
+    /// Changes a topic's settings. Needs `alter`, `describe` on the subjects that the settings
+    /// name, and `delete` if events would be deleted sooner.
     ///
     /// # Errors
     /// [`AlterTopicError`]. The call is always safe to retry.
@@ -108,6 +115,7 @@ impl Caller {
         self.audited(act, async {
             let (broker, name) = (self.broker(), request.name.as_str());
             self.require(Action::Alter, name).await?;
+            self.require_subjects(&request.set).await?;
             let rights = self.rights_for(|rights| rights.allow(Action::Delete, name)).await?;
             if rights
                 .grants

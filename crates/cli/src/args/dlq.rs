@@ -17,11 +17,16 @@ pub enum DlqVerb {
     #[command(after_help = "Examples:\n  quipu dlq redrive fees.dlq\n  \
         quipu dlq redrive fees.dlq --letter 0@17\n  \
         quipu dlq redrive fees.dlq --group sms-service-2\n  \
-        quipu dlq redrive fees.dlq --to fees.checked")]
+        quipu dlq redrive fees.dlq --to fees.checked\n  \
+        quipu dlq redrive failures --source fees --source fines")]
     Redrive {
         /// Selects the dead letters.
         #[command(flatten)]
         letters: DeadLetterArgs,
+        /// Accept this original topic; may be repeated. Any writer of a dead letter can forge its
+        /// origin, so without this flag only T is accepted, and only in the topic T.dlq.
+        #[arg(long = "source", value_name = "TOPIC")]
+        sources: Vec<String>,
         /// Send the events to this topic instead of their original one, for all of its consumers.
         #[arg(long, value_name = "TOPIC")]
         to: Option<String>,

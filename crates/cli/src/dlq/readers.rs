@@ -1,9 +1,9 @@
-//! Filters out dead letters whose events no consumer would handle. These dead letters stay open and
-//! do not block the remaining ones.
+//! Filters out dead letters whose source is not accepted, or whose events no consumer would handle.
+//! These dead letters stay open and do not block the remaining ones.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use quipu_worker::DeadLetter;
+use quipu_worker::{DeadLetter, Unread};
 
 use crate::exit::{Failure, NOT_FOUND};
 
@@ -11,11 +11,13 @@ pub(super) struct Readers<'a> {
     readers: quipu_worker::Readers<'a>,
     /// The number of dead letters that stay open, by reason.
     waiting: BTreeMap<String, usize>,
+    /// What to do about them.
+    hints: BTreeSet<&'static str>,
 }
 
 impl<'a> Readers<'a> {
     pub(super) fn new(readers: quipu_worker::Readers<'a>) -> Self {
-        Self { readers, waiting: BTreeMap::new() }
+        Self { readers, waiting: BTreeMap::new(), hints: BTreeSet::new() }
     }
 
     /// Returns the dead letters whose events a consumer would handle.
@@ -27,7 +29,10 @@ impl<'a> Readers<'a> {
         for letter in letters {
             match self.readers.why_unread(letter).await? {
                 None => read.push(letter.clone()),
-                Some(why) => *self.waiting.entry(why.to_string()).or_default() += 1,
+                Some(why) => {
+                    *self.waiting.entry(why.to_string()).or_default() += 1;
+                    self.hints.insert(hint(&why));
+                }
             }
         }
         Ok(read)
@@ -45,10 +50,20 @@ impl<'a> Readers<'a> {
         }
         let reasons = self.waiting.iter();
         let reasons = reasons.map(|(why, count)| format!("{count} dead letters stay open: {why}"));
-        let text = format!(
-            "{}. Specify the group that should handle them (--group NAME, or --for-all)",
-            reasons.collect::<Vec<_>>().join("; ")
-        );
+        let hints: Vec<&str> = self.hints.iter().copied().collect();
+        let text = format!("{}. {}", reasons.collect::<Vec<_>>().join("; "), hints.join(". "));
         Err(Failure::with_code(NOT_FOUND, text))
+    }
+}
+
+const fn hint(why: &Unread) -> &'static str {
+    match why {
+        Unread::OtherSource { .. } => {
+            "Check them with `quipu dlq show`, and then accept their source (--source TOPIC) or \
+             discard them"
+        }
+        Unread::NoGroup { .. } | Unread::NoMembers { .. } => {
+            "Specify the group that should handle them (--group NAME, or --for-all)"
+        }
     }
 }

@@ -57,13 +57,16 @@ impl Findings {
         self.problems.push(Problem { subject, error: error.to_string() });
     }
 
-    /// Whether every partition that can hold dead letters of a topic's events was searched. `T.dlq`
-    /// is taken to hold only those of `T`, if that topic exists.
+    /// Whether a dead-letter topic belongs to a topic other than `topic`. `T.dlq` is taken to hold
+    /// only dead letters of `T`, if that topic exists.
+    pub(super) fn is_for_another(&self, dead_letters: &str, topic: &str) -> bool {
+        let source = dead_letters.strip_suffix(TOPIC_SUFFIX);
+        source.is_some_and(|source| source != topic && self.visible.contains(source))
+    }
+
+    /// Whether every partition that can hold dead letters of a topic's events was searched.
     pub(super) fn has_all_dead_letters_of(&self, topic: &str) -> bool {
-        let is_for_another = |partition: &TopicPartition| {
-            let source = partition.topic.strip_suffix(TOPIC_SUFFIX);
-            source.is_some_and(|source| source != topic && self.visible.contains(source))
-        };
+        let is_for_another = |it: &TopicPartition| self.is_for_another(&it.topic, topic);
         self.dead_letters.as_ref().is_some_and(|partitions| {
             partitions.keys().all(|it| self.searched.contains(it) || is_for_another(it))
         })

@@ -81,7 +81,7 @@ impl Report {
     pub(super) fn new(query: &Query, mut findings: Findings) -> Self {
         let mut events = std::mem::take(&mut findings.events);
         events.sort_by_cached_key(|it| (it.record.timestamp, position(&it.record)));
-        let mut letters = take_dead_letters(&mut events, query);
+        let mut letters = take_dead_letters(&mut events, query, &findings);
         let topics: BTreeSet<&str> = events.iter().map(|it| &*it.record.topic).collect();
         let certain: BTreeSet<&str> =
             topics.into_iter().filter(|topic| findings.has_all_dead_letters_of(topic)).collect();
@@ -143,6 +143,7 @@ impl Event {
 fn take_dead_letters(
     events: &mut Vec<FoundEvent>,
     query: &Query,
+    findings: &Findings,
 ) -> BTreeMap<Position, Vec<DeadLetter>> {
     let is_selected =
         |topic: &str| query.topics.is_empty() || query.topics.iter().any(|it| it == topic);
@@ -153,7 +154,10 @@ fn take_dead_letters(
         let letter = read(event);
         let is_kept =
             is_selected(&event.record.topic) || letter.topic.as_deref().is_some_and(is_selected);
-        let of_event = origin(&letter).and_then(|origin| letters.get_mut(&origin));
+        // Any consumer of `T` can write to `T.dlq`, and must not change the state of other events.
+        let is_possible =
+            |origin: &Position| !findings.is_for_another(&event.record.topic, &origin.0);
+        let of_event = origin(&letter).filter(is_possible).and_then(|it| letters.get_mut(&it));
         let Some(of_event) = of_event else { return is_kept };
         of_event.push(letter);
         false

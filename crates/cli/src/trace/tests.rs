@@ -132,6 +132,15 @@ fn an_event_is_not_called_handled_if_its_dead_letters_were_not_searched() {
 }
 
 #[test]
+fn a_dead_letter_of_another_topic_does_not_change_the_state_of_an_event() {
+    let mut forged = dead_letter("ahead");
+    forged.record.topic = "fines.dlq".into();
+    let mut found = findings(vec![event(0, "a", None), forged]);
+    found.visible = ["fees", "fines"].map(String::from).into();
+    assert!(rows(found, &[5])[0].contains("ahead: handled"));
+}
+
+#[test]
 fn a_dead_letter_whose_event_was_not_found_is_shown_unless_another_topic_was_selected() {
     let found = || findings(vec![dead_letter("failing")]);
     assert_eq!(rows(found(), &[3, 6]), ["fees.dlq/0@9 dead letter of fees/0@0"]);

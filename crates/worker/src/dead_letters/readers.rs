@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quipu_client::{Admin, GroupDescription, Result};
+use quipu_client::{GroupDescription, Result};
 use quipu_types::ErrorCode;
 
-use super::{Audience, DeadLetter};
+use super::{Audience, DeadLetter, DeadLetters};
 
 /// Checks whether redriven events would be handled. Each group is looked up only once. Created by
-/// [`DeadLetters::readers`](super::DeadLetters::readers).
+/// [`DeadLetters::readers`].
 ///
 /// ```no_run
 /// # async fn example(client: quipu_client::Client) -> quipu_client::Result<()> {
@@ -29,7 +29,7 @@ use super::{Audience, DeadLetter};
 /// ```
 #[derive(Debug)]
 pub struct Readers<'a> {
-    admin: Admin,
+    dead_letters: DeadLetters,
     audience: Audience<'a>,
     known: BTreeMap<String, Option<GroupDescription>>,
 }
@@ -37,6 +37,14 @@ pub struct Readers<'a> {
 /// The reason why an event would not be handled if it were redriven now.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unread {
+    /// The dead letter names a source that is not [accepted](DeadLetters::sources), so it is not sent.
+    #[error("any writer of {stored_in} could have forged the source {topic:?}")]
+    OtherSource {
+        /// The dead-letter topic.
+        stored_in: Arc<str>,
+        /// The source that the dead letter names.
+        topic: Arc<str>,
+    },
     /// The group does not exist, or does not read the topic.
     #[error("no group {group:?} reads topic {topic:?} any more")]
     NoGroup {
@@ -54,8 +62,8 @@ pub enum Unread {
 }
 
 impl<'a> Readers<'a> {
-    pub(super) fn new(admin: Admin, audience: Audience<'a>) -> Self {
-        Self { admin, audience, known: BTreeMap::new() }
+    pub(super) fn new(dead_letters: DeadLetters, audience: Audience<'a>) -> Self {
+        Self { dead_letters, audience, known: BTreeMap::new() }
     }
 
     /// The reason why the event of this dead letter would not be handled. Returns `None` if it
@@ -64,11 +72,16 @@ impl<'a> Readers<'a> {
     /// # Errors
     /// Fails if the group's coordinator does not respond.
     pub async fn why_unread(&mut self, letter: &DeadLetter) -> Result<Option<Unread>> {
-        let (Some(group), Some(topic)) = (letter.reader(self.audience), &letter.topic) else {
-            return Ok(None);
-        };
+        let Some(topic) = &letter.topic else { return Ok(None) };
+        // An event that was too large for its dead letter is read from the source.
+        let uses_source = !matches!(self.audience, Audience::Topic(_)) || !letter.has_event();
+        if uses_source && !self.dead_letters.trusts(letter) {
+            let (stored_in, topic) = (Arc::clone(&letter.record.topic), Arc::clone(topic));
+            return Ok(Some(Unread::OtherSource { stored_in, topic }));
+        }
+        let Some(group) = letter.reader(self.audience) else { return Ok(None) };
         if !self.known.contains_key(group) {
-            let described = match self.admin.describe_group(group).await {
+            let described = match self.dead_letters.client.admin().describe_group(group).await {
                 Err(error) if error.code() == Some(ErrorCode::UnknownGroup) => None,
                 described => Some(described?),
             };

@@ -64,6 +64,7 @@ impl Writer {
 
     async fn prepare(&self, name: &str) -> Result<()> {
         let admin = self.client.admin();
+        // The cluster allows exactly these settings to a caller that only reads the source.
         // A dead letter is larger than its event, which may already have the maximum size.
         let topic = NewTopic::new(name)
             .set("max-batch-bytes", BATCH_BYTES_MAX.to_string())

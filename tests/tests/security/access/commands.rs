@@ -81,6 +81,7 @@ async fn a_file_declares_roles_and_users(site: &Site) -> Result<()> {
 
     // An export restores what was changed by hand.
     quipu(site, "cluster export -f exported.yaml").await?;
+    quipu(site, "role set clerk").await?;
     quipu(site, "role delete clerk --yes").await?;
     quipu(site, "user set sms-service --role admin").await?;
     ensure!(admin.list_access().await? != applied);
@@ -147,7 +148,7 @@ async fn a_forged_dead_letter_is_not_redriven_to_another_topic(site: &Site) -> R
     let forge = "pub fees.dlq forged --create -H quipu-dlq-topic=payments -H quipu-dlq-group=pay";
     with_token(site, &site.token("sms-service").await?, forge).await?.good()?;
     let ended = try_quipu(site, "dlq redrive fees.dlq").await?;
-    let is_refused = ended.stderr.contains("any consumer of fees could have written it");
+    let is_refused = ended.stderr.contains("any writer of fees.dlq could have forged");
     ensure!(ended.code != Some(0) && is_refused, "{ended:?}");
     ensure!(read_all(&site.client, "payments").await?.len() == 1);
     Ok(())
@@ -171,9 +172,9 @@ async fn no_secret_reaches_logs_metrics_exports_or_the_disk() -> Result<()> {
     let mut site = Site::start_prepared(secured).await?;
     let id = site.topic("fees").await?;
     site.set_rules("sms", &["subscribe:fees", "join:sms"], &[]).await?;
-    site.change(user("corp/ana", &["sms"])).await?;
     let token = site.token("sms").await?;
     let (issuer, _) = Box::pin(trusted(&site, "corp")).await?;
+    site.change(user("corp/ana", &["sms"])).await?;
     let jwt = issuer.jwt(json!({}));
     let browser = site.with_token(1, &jwt).await?.call(v1::LoginRequest {}).await?.secret;
 

@@ -6,10 +6,13 @@ use std::net::SocketAddr;
 use anyhow::{Context, Result, ensure};
 use quipu_kafka_wire::api::*;
 use quipu_kafka_wire::{ApiKey, KafkaError, Request, RequestHeader, Response};
+use quipu_proto::v1;
 use quipu_runtime::free_ports;
 use quipu_testkit::{KafkaConnection, read_all};
 
+use super::connection::denied;
 use super::{EVENT, Site, requests};
+use crate::bad_input::batch::Batch;
 use crate::kafka_port::requests::*;
 
 const TOPIC: &str = "secrets";
@@ -27,7 +30,9 @@ async fn the_kafka_port_requires_a_login_and_applies_the_rules() -> Result<()> {
         a_wrong_login_is_rejected_with_one_text
         a_login_without_headers_works
         a_user_without_rules_gets_nothing_from_any_api
+        a_producer_id_works_only_for_the_principal_that_received_it
         rules_apply_immediately_and_a_revoked_token_closes_its_connections
+        a_group_shows_only_the_topics_that_the_caller_may_see_on_both_ports
     }
     site.end();
     Ok(())
@@ -259,6 +264,29 @@ async fn a_user_without_rules_gets_nothing_from_any_api(site: &Site) -> Result<(
     Ok(())
 }
 
+async fn a_producer_id_works_only_for_the_principal_that_received_it(site: &Site) -> Result<()> {
+    site.topic("results").await?;
+    let user = async |name| {
+        site.set_rules(name, &["publish:results"], &[]).await?;
+        log_in(site, name, &site.token(name).await?).await
+    };
+    let (mut lab, mut other) = (user("lab").await?, user("other").await?);
+    let id = lab.call(5, InitProducerIdRequest::default()).await?.producer_id;
+    let batch = |value: &str, epoch, sequence| {
+        Batch::with_values(&[value]).producer((id, epoch), sequence).done()
+    };
+    ensure!(append(&mut lab, "results", batch("lab-1", 0, 0)).await? == 1);
+    // The next sequence, and an epoch that would fence the owner.
+    for forged in [batch("forged", 0, 1), batch("forged", 1, 0)] {
+        let refused = produce(&mut other, produce_request("results", Some(forged))).await?;
+        ensure!(refused.error_code == KafkaError::TopicAuthorizationFailed, "{refused:?}");
+    }
+    ensure!(append(&mut lab, "results", batch("lab-2", 0, 1)).await? == 2);
+    let stored = read_all(&site.client, "results").await?.pop().and_then(|it| it.value);
+    ensure!(stored.as_deref() == Some(b"lab-2".as_slice()), "{stored:?}");
+    Ok(())
+}
+
 async fn rules_apply_immediately_and_a_revoked_token_closes_its_connections(
     site: &Site,
 ) -> Result<()> {
@@ -279,5 +307,39 @@ async fn rules_apply_immediately_and_a_revoked_token_closes_its_connections(
     let (mut kafka, _) = choose(site, 1, "PLAIN").await?;
     let response = kafka.call(2, plain("fees", &token)).await?;
     ensure!(response.error_code == KafkaError::SaslAuthenticationFailed, "{response:?}");
+    Ok(())
+}
+
+async fn a_group_shows_only_the_topics_that_the_caller_may_see_on_both_ports(
+    site: &Site,
+) -> Result<()> {
+    let (open, sealed) = (site.topic("court.open").await?, site.topic("court.sealed").await?);
+    for id in [&open, &sealed] {
+        site.as_admin(1).await?.call(requests::commit("shared", id, 1)).await?;
+    }
+    let mut member =
+        site.client.subscribe(["court.open", "court.sealed"]).group("shared").join().await?;
+    site.publish("court.sealed", "new").await?;
+    member.next().await.context("the consumer has ended")??;
+
+    let viewer =
+        site.user("watcher", &["inspect", "describe:*"], &["describe:court.sealed"]).await?;
+    let mut kafka = log_in(site, "watcher", &site.token("watcher").await?).await?;
+    let group =
+        OffsetFetchRequestGroup { group_id: "shared".into(), topics: None, ..<_>::default() };
+    let positions = OffsetFetchRequest { groups: vec![group], ..<_>::default() };
+    let members = DescribeGroupsRequest { groups: vec!["shared".into()], ..<_>::default() };
+    for text in [
+        format!("{:?}", viewer.call(requests::describe_group("shared")).await?),
+        format!("{:?}", kafka.call(8, positions).await?),
+        format!("{:?}", kafka.call(5, members).await?),
+    ] {
+        ensure!(text.contains("court.open") && !text.contains("court.sealed"), "{text}");
+    }
+    let stored = viewer.call(requests::offsets("shared")).await?.offsets;
+    ensure!(stored.iter().map(|it| &it.topic_id).eq([&open]), "{stored:?}");
+    let named = v1::TopicPartitions { topic_id: sealed, partitions: vec![0], ..<_>::default() };
+    let by_id = v1::FetchOffsetsRequest { partitions: vec![named], ..requests::offsets("shared") };
+    denied(viewer.call(by_id).await, "describe:court.sealed")?;
     Ok(())
 }

@@ -31,7 +31,7 @@ async fn rules_allow_what_they_name_and_nothing_else() -> Result<()> {
         rules_follow_the_name_of_a_recreated_topic
         destroying_events_needs_delete
         internal_topics_are_protected
-        settling_dead_letters_needs_subscribe
+        settling_dead_letters_needs_join_and_subscribe
         a_member_belongs_to_its_principal
         no_rule_locks_out_the_admins_of_the_settings
     }
@@ -160,7 +160,7 @@ async fn group_names_are_taken_literally(site: &Site) -> Result<()> {
 
 /// Case 102. No credential has a tenant yet.
 async fn placeholders_stand_for_the_caller(site: &Site) -> Result<()> {
-    let eva = site.user("eva", &["create:{user}.*", "create:{tenant}*"], &[]).await?;
+    let eva = site.user("eva", &["create:{user}.*", "create:{tenant}.*"], &[]).await?;
     eva.call(requests::create("eva.notes")).await?;
     for name in ["evan.notes", "notes", "{tenant}"] {
         denied(eva.call(requests::create(name)).await, &format!("create:{name}"))?;
@@ -179,6 +179,7 @@ async fn an_invalid_change_changes_nothing(site: &Site) -> Result<()> {
     invalid.extend(rules.iter().map(|rule| role("broken", &[], &[rule])));
     invalid.extend(["", "anonymous", "node/1", "a\nb", "a*"].map(|name| user(name, &[])));
     invalid.extend([role("viewer", &["govern"], &[]), DeleteRole("admin".into())]);
+    invalid.push(role("broken", &["publish:{tenant}*"], &[]));
     invalid.push(role("large", &["inspect"; 101], &[]));
     let invalid = invalid.into_iter().map(|change| (change, "INVALID_ACCESS"));
     let typo = || "typo".to_owned();
@@ -271,19 +272,24 @@ async fn internal_topics_are_protected(site: &Site) -> Result<()> {
 }
 
 /// Case 108.
-async fn settling_dead_letters_needs_subscribe(site: &Site) -> Result<()> {
+async fn settling_dead_letters_needs_join_and_subscribe(site: &Site) -> Result<()> {
     let id = site.topic("bills.dlq").await?;
     let settle = |offset| requests::commit(dead_letters::GROUP, &id, offset);
-    let worker = site.user("worker", &["subscribe:bills"], &[]).await?;
+    let worker = site.user("worker", &["subscribe:bills", "join:quipu.dlq"], &[]).await?;
     denied(worker.call(settle(1)).await, "subscribe:bills.dlq")?;
     let mut by_metadata = settle(0);
     by_metadata.offsets[0].metadata = "0".into();
     denied(worker.call(by_metadata).await, "subscribe:bills.dlq")?;
     site.user("no-user", &[], &[]).await?.call(settle(0)).await.err().context("it was stored")?;
 
-    site.user("support", &["subscribe:bills.dlq"], &[]).await?.call(settle(1)).await?;
+    let reader = site.user("reader", &["subscribe:bills*"], &[]).await?;
+    denied(reader.call(settle(1)).await, "join:quipu.dlq")?;
+    let support = site.user("support", &["subscribe:bills.dlq", "join:quipu.dlq"], &[]).await?;
+    refused(support.call(requests::join(dead_letters::GROUP, "bills.dlq")).await, "INVALID_GROUP")?;
+    support.call(settle(1)).await?;
     // A worker registers its dead-letter topic with the offset 0. That must not reopen a letter.
     worker.call(settle(0)).await?;
+    reader.call(settle(0)).await?;
     let stored = worker.call(requests::offsets(dead_letters::GROUP)).await?.offsets;
     ensure!(stored.iter().map(|it| it.offset).eq([1]), "{stored:?}");
     Ok(())

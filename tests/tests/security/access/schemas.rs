@@ -1,10 +1,14 @@
 //! The permissions of the schema registry that `walk` does not cover.
 
 use anyhow::{Result, ensure};
+use quipu_audit::Kind;
+use quipu_client::{NewRecord, NewTopic};
 use quipu_proto::v1;
 
 use super::Site;
 use super::connection::denied;
+use super::consumers::client;
+use super::recording::recorded;
 use super::requests::{self, avro};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -32,5 +36,96 @@ async fn a_user_sees_and_refers_to_only_the_subjects_of_its_rules() -> Result<()
     let referring = v1::RegisterSchemaRequest { source, ..requests::register_schema("court.fee") };
     denied(writer.call(referring).await, "describe:schema.payroll")?;
     site.end();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_schema_is_read_only_by_the_users_of_its_subjects_and_topics() -> Result<()> {
+    let site = Site::start(1, &[]).await?;
+    cases! {
+        site;
+        a_schema_is_read_by_id_through_a_topic_that_uses_it
+        a_topic_cannot_be_pointed_at_a_hidden_subject
+        a_rejected_record_does_not_reveal_a_hidden_schema
+    }
+    site.end();
+    Ok(())
+}
+
+async fn a_schema_is_read_by_id_through_a_topic_that_uses_it(site: &Site) -> Result<()> {
+    let admin = site.as_admin(1).await?;
+    let subjects =
+        [("fees-value", "int"), ("shared", "long"), ("Paid.v2", "float"), ("hiv", "string")];
+    for (subject, of) in subjects {
+        let source = Some(avro(of));
+        admin
+            .call(v1::RegisterSchemaRequest { source, ..requests::register_schema(subject) })
+            .await?;
+    }
+    let fines = NewTopic::new("fines").set("schema-subject", "shared").set("event-types", "Paid");
+    site.client.admin().create_topic(fines).await?;
+    let get = |id| v1::GetSchemaRequest {
+        key: Some(v1::get_schema_request::Key::Id(id)),
+        serialized: false,
+    };
+    let reader = site.user("reader", &[], &[]).await?;
+    let cases: [(&str, &[&str], &[u32]); 6] = [
+        ("join:fees", &[], &[]),
+        ("subscribe:fees", &[], &[1]),
+        ("subscribe:fees.dlq", &[], &[1]),
+        ("publish:fines", &[], &[2, 3]),
+        ("publish:fines", &["describe:schema.shared"], &[3]),
+        ("describe:schema.hiv", &[], &[4]),
+    ];
+    for (allow, deny, readable) in cases {
+        site.set_rules("reader", &[allow], deny).await?;
+        for id in 1..=4 {
+            let reply = reader.call(get(id)).await;
+            if readable.contains(&id) {
+                reply?;
+            } else {
+                denied(reply, &format!("describe:(a subject or topic with schema {id})"))?;
+            }
+        }
+    }
+    let mut records = recorded(&site.client).await?.into_iter().map(|line| line.record);
+    ensure!(records.any(|it| {
+        it.kind == Kind::Denial && it.action.is_some_and(|action| action.contains("schema 4"))
+    }));
+    Ok(())
+}
+
+async fn a_topic_cannot_be_pointed_at_a_hidden_subject(site: &Site) -> Result<()> {
+    let owner = site.user("owner", &["create:north.*", "alter:north.*"], &[]).await?;
+    owner.call(requests::create("north.a")).await?;
+    for key in ["schema-subject", "event-types"] {
+        denied(owner.call(requests::alter("north.a", key, "hiv")).await, "describe:schema.hiv")?;
+        let config = [(key.to_owned(), "hiv".to_owned())].into();
+        let create = v1::CreateTopicRequest { config, ..requests::create("north.b") };
+        denied(owner.call(create).await, "describe:schema.hiv")?;
+    }
+    Ok(())
+}
+
+async fn a_rejected_record_does_not_reveal_a_hidden_schema(site: &Site) -> Result<()> {
+    let text = r#"{"title": "secret", "type": "object", "required": ["secret_field"]}"#.into();
+    let source = Some(v1::SchemaSource { format: "JSON".into(), text, references: Vec::new() });
+    let register = v1::RegisterSchemaRequest { source, ..requests::register_schema("Result") };
+    let id = site.as_admin(1).await?.call(register).await?.schema.map_or(0, |it| it.id);
+    site.client
+        .admin()
+        .create_topic(NewTopic::new("probe").set("schema-validation", "full"))
+        .await?;
+    let untyped =
+        || NewRecord::new("probe", "{}").header("ce_dataschema", format!("/schemas/ids/{id}"));
+    let typed = || untyped().header("ce_type", "Result");
+    let spy = client(site, "spy", &["publish:probe"], &[]).await?;
+    for record in [untyped(), typed()] {
+        let error = format!("{:?}", spy.publish(record).await);
+        ensure!(error.contains(&format!("schema {id}")) && !error.contains("secret"), "{error}");
+    }
+    site.set_rules("spy", &["publish:probe", "describe:schema.Result"], &[]).await?;
+    let error = format!("{:?}", spy.publish(typed()).await);
+    ensure!(error.contains("secret_field"), "{error}");
     Ok(())
 }

@@ -149,7 +149,7 @@ fn of_schemas() -> Vec<Probe> {
         guarded(&["create:schema.fees"], requests::register_schema(TOPIC)),
         guarded(DESCRIBE, look_up),
         guarded(DESCRIBE, check),
-        open(v1::GetSchemaRequest { key, serialized: false }, |it| it.schema.is_some()),
+        guarded(DESCRIBE, v1::GetSchemaRequest { key, serialized: false }),
         guarded(DESCRIBE, v1::GetSchemaVersionRequest { subject: subject(), ..<_>::default() }),
         guarded(DESCRIBE, versions(Of::Subject(subject()))),
         guarded(DESCRIBE, versions(Of::ReferringTo(target))),
@@ -186,9 +186,15 @@ fn of_topics_and_cluster(id: &Bytes) -> Vec<Probe> {
         guarded(&["alter:court.*", "delete:court.*"], no_policy),
         guarded(&["inspect"], v1::ListPoliciesRequest {}),
         guarded(&["inspect"], v1::DescribeClusterRequest::default()),
-        guarded(&["inspect"], v1::PartitionChecksumRequest { topic: name(), partition: 0 }),
-        guarded(&["inspect"], v1::DescribeReplicaRequest { topic: name(), partition: 0 }),
-        guarded(&["operate"], moved),
+        guarded(
+            &["inspect", "describe:fees"],
+            v1::PartitionChecksumRequest { topic: name(), partition: 0 },
+        ),
+        guarded(
+            &["inspect", "describe:fees"],
+            v1::DescribeReplicaRequest { topic: name(), partition: 0 },
+        ),
+        guarded(&["operate", "describe:fees"], moved),
         guarded(&["operate"], v1::TransferLeaderRequest { shard: 1, to_node: 1 }),
         guarded(&["operate"], v1::MoveReplicasRequest { shard: 1, to_nodes, timeout_ms: 0 }),
         guarded(&["operate"], v1::RebalanceRequest::default()),
@@ -220,8 +226,12 @@ impl Probe {
 
     /// Checks the response to a caller that lacks this rule.
     fn is_denied(&self, reply: Reply<bool>, rule: &str) -> Result<()> {
-        let is_for_any_topic = self.path == v1::InitProducerRequest::PATH;
-        denied(reply, if is_for_any_topic { "publish:(any topic)" } else { rule })?;
+        let permission = match self.path {
+            v1::InitProducerRequest::PATH => "publish:(any topic)",
+            v1::GetSchemaRequest::PATH => "describe:(a subject or topic with schema 1)",
+            _ => rule,
+        };
+        denied(reply, permission)?;
         Ok(())
     }
 

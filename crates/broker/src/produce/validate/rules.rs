@@ -158,7 +158,9 @@ pub(super) fn report(
     named: Option<&Named<'_>>,
     problem: &Problem,
 ) -> InvalidRecord {
-    let event_type = text(record, "ce_type").or_else(|| named?.schema.name.as_deref());
+    // A publisher can name any id, and may not be allowed to read a schema that the topic rejects.
+    let allowed = named.filter(|_| !matches!(problem, Problem::Subject(_) | Problem::Type(_)));
+    let event_type = text(record, "ce_type").or_else(|| allowed?.schema.name.as_deref());
     let event_type = event_type.map(|name| shorten(name, FIELD_BYTES_MAX));
     let schema = named.map(|named| named.id);
     let message = match (&event_type, schema) {

@@ -1,0 +1,54 @@
+//! What a reader of a topic may do about its dead letters without a rule for that.
+
+use quipu_access::Action;
+use quipu_types::dead_letters::TOPIC_SUFFIX;
+use quipu_types::limits::BATCH_BYTES_MAX;
+
+use super::{Caller, Rights};
+use crate::topics::{ConfigTexts, CreateTopic};
+
+/// The settings of a dead-letter topic that a reader creates. A worker requests the same ones.
+fn settings() -> ConfigTexts {
+    ConfigTexts::from([
+        ("max-batch-bytes".to_owned(), BATCH_BYTES_MAX.to_string()),
+        ("retention-time".to_owned(), "unlimited".to_owned()),
+        ("retention-bytes".to_owned(), "unlimited".to_owned()),
+    ])
+}
+
+impl Rights<'_> {
+    /// Whether the caller may create the topic `T.dlq` only because it reads the topic `T`.
+    fn creates_as_reader(&self, name: &str, source: &str) -> bool {
+        let topics = &self.known.image.topics;
+        // If the topic exists, a worker must learn that, even after its source was deleted.
+        (topics.contains_key(source) || topics.contains_key(name))
+            && self.grants.as_ref().is_some_and(|grants| {
+                !grants.judge(Action::Create, name).is_allowed()
+                    && grants.judge_dead_letter_topic(name).is_allowed()
+            })
+    }
+}
+
+impl Caller {
+    /// The topic to create in place of `request`, if only the caller's `subscribe` allows it. All
+    /// consumers of the source share that topic, so the cluster chooses its size and its settings.
+    pub(super) async fn dead_letter_topic(&self, request: &CreateTopic) -> Option<CreateTopic> {
+        let (name, config) = (request.name.as_str(), settings());
+        let source = name.strip_suffix(TOPIC_SUFFIX)?;
+        // A worker may read dead letters, but each new topic must not allow yet another one.
+        let is_chain =
+            source.strip_suffix(TOPIC_SUFFIX).is_some_and(|it| it.ends_with(TOPIC_SUFFIX));
+        if is_chain || request.config.iter().any(|(key, value)| config.get(key) != Some(value)) {
+            return None;
+        }
+        let suffice = |rights: &Rights<'_>| {
+            rights.allow(Action::Create, name) || rights.creates_as_reader(name, source)
+        };
+        let rights = self.rights_for(suffice).await.ok()?;
+        if !rights.creates_as_reader(name, source) {
+            return None;
+        }
+        let chosen = CreateTopic { partitions: 1, replication: 0, config, ..request.clone() };
+        Some(if rights.is_enforced() { chosen } else { request.clone() })
+    }
+}

@@ -1,0 +1,131 @@
+//! Who may read a schema by its id: a caller that may see a subject that has the schema, or a topic
+//! that uses such a subject. A deserializer knows only the id, and usually has no rule for subjects.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quipu_access::{AccessError, Action, Grants, Verdict};
+use quipu_metadata::{ConfigKey, Image, Setting};
+use quipu_types::dead_letters::TOPIC_SUFFIX;
+use quipu_types::schema::SchemaId;
+
+use super::schemas::PREFIX;
+use super::{Caller, Rights};
+use crate::produce::InvalidRecord;
+use crate::topics::ConfigTexts;
+
+impl Rights<'_> {
+    /// Whether the rules allow reading a schema, even if they are not enforced yet.
+    fn reads_schema(&self, id: SchemaId) -> bool {
+        self.grants.as_ref().is_none_or(|grants| reads_schema(grants, &self.known.image, id))
+    }
+}
+
+impl Caller {
+    /// Removes the details of values that do not match a schema which the caller may not read. A
+    /// publisher selects the subject with `ce_type`, and the details quote the schema.
+    pub(super) fn hide_schemas<'a>(&self, reports: impl Iterator<Item = &'a mut InvalidRecord>) {
+        let mut readable = BTreeMap::new();
+        for report in reports {
+            let Some(id) = report.schema.filter(|_| report.path.is_some()) else { continue };
+            let reads = || self.rights().is_ok_and(|it| !it.is_enforced() || it.reads_schema(id));
+            if !*readable.entry(id).or_insert_with(reads) {
+                report.message = format!(
+                    "the value does not match schema {id}: the details need describe on its subject"
+                );
+                (report.event_type, report.path) = (None, None);
+            }
+        }
+    }
+
+    /// Checks that the caller may read a schema. A denial does not name the schema's subjects.
+    pub(super) async fn require_schema(&self, id: SchemaId) -> Result<(), AccessError> {
+        let rights = self.rights_for(|rights| rights.reads_schema(id)).await?;
+        if rights.reads_schema(id) {
+            return Ok(());
+        }
+        let name = format!("(a subject or topic with schema {id})");
+        rights.check_with(Action::Describe, &name, |_| Verdict::NoRule)
+    }
+
+    /// Checks `describe` on the subjects that the settings of a topic name, because every user of the
+    /// topic may then read their schemas. An invalid setting is left to the operation to reject.
+    pub(super) async fn require_subjects(&self, config: &ConfigTexts) -> Result<(), AccessError> {
+        let setting = |key: ConfigKey| Setting::parse(key.name(), config.get(key.name())?).ok();
+        let mut subjects = Vec::new();
+        if let Some(Setting::SchemaSubject(Some(subject))) = setting(ConfigKey::SchemaSubject) {
+            subjects.push(format!("{PREFIX}{subject}"));
+        }
+        if let Some(Setting::EventTypes(Some(types))) = setting(ConfigKey::EventTypes) {
+            subjects.extend(types.split(',').map(|name| format!("{PREFIX}{name}")));
+        }
+        for subject in subjects {
+            self.require(Action::Describe, &subject).await?;
+        }
+        Ok(())
+    }
+}
+
+fn reads_schema(grants: &Grants, image: &Image, id: SchemaId) -> bool {
+    if grants.judge_prefix(Action::Describe, PREFIX).is_allowed() {
+        return true;
+    }
+    let sees = |topic: &str| {
+        grants.judge(Action::Describe, topic).is_allowed()
+            || grants.judge(Action::Subscribe, &format!("{topic}{TOPIC_SUFFIX}")).is_allowed()
+    };
+    let record = image.schemas.schema(id).and_then(|schema| schema.name.as_deref());
+    let mut subjects = BTreeSet::new();
+    for (subject, _) in image.schemas.all_versions().filter(|(_, version)| version.id == id) {
+        let name = format!("{PREFIX}{subject}");
+        if grants.denies(Action::Describe, &name) {
+            continue;
+        }
+        if grants.judge(Action::Describe, &name).is_allowed()
+            || topic_of(subject.as_str(), record).is_some_and(sees)
+        {
+            return true;
+        }
+        subjects.insert(subject.as_str());
+    }
+    let types: BTreeSet<&str> = subjects.iter().flat_map(|it| [*it, event_type_of(it)]).collect();
+    image.topics.values().any(|topic| {
+        let mut listed = topic.config.event_types.iter().flat_map(|list| list.split(','));
+        let is_used =
+            topic.config.schema_subject.as_deref().is_some_and(|it| subjects.contains(it))
+                || listed.any(|name| types.contains(name));
+        is_used && sees(topic.name.as_str())
+    })
+}
+
+/// The topic after which serializers name a subject: `T-key`, `T-value`, or `T-` and the name of the
+/// schema's record, with or without its namespace.
+fn topic_of<'a>(subject: &'a str, record: Option<&str>) -> Option<&'a str> {
+    let (topic, end) = subject.rsplit_once('-')?;
+    let is_record = record.is_some_and(|name| name.rsplit('.').next() == end.rsplit('.').next());
+    (is_record || matches!(end, "key" | "value")).then_some(topic)
+}
+
+/// The inverse of [`quipu_types::announcement::subject_of`].
+fn event_type_of(subject: &str) -> &str {
+    let versioned = subject.rsplit_once(".v").filter(|(_, version)| version.parse::<u32>().is_ok());
+    versioned.map_or(subject, |(name, _)| name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_subject_belongs_to_the_topic_and_the_event_type_that_it_is_named_after() {
+        for (subject, topic) in [
+            ("late-fees-value", Some("late-fees")),
+            ("fees-key", Some("fees")),
+            ("fees-org.court.Fee", Some("fees")),
+            ("fees-secret", None),
+            ("Fee", None),
+        ] {
+            assert_eq!(topic_of(subject, Some("Fee")), topic, "{subject}");
+        }
+        assert_eq!(["Fee", "Fee.v2", "a.value"].map(event_type_of), ["Fee", "Fee", "a.value"]);
+    }
+}
