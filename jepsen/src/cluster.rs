@@ -201,6 +201,14 @@ impl Cluster {
         }
     }
 
+    /// Exchanges the client address of every node with its spare address, which the workload does
+    /// not know. No node may be running.
+    pub(crate) fn change_client_addresses(&mut self) {
+        for node in &mut self.nodes {
+            std::mem::swap(&mut node.ports.client, &mut node.ports.other_peer);
+        }
+    }
+
     /// The source address for clients that are not part of the workload. It differs from the
     /// address of the workload's clients.
     pub(crate) fn strangers_address(&self) -> IpAddr {

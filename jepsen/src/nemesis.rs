@@ -30,6 +30,7 @@ mod power;
 mod remarks;
 mod restarts;
 mod restored;
+mod restored_all;
 mod rolling;
 mod rot;
 mod rotate;

@@ -1,6 +1,7 @@
 //! Produce: turns the batches of one request into appends to shards.
 
 mod check;
+mod duplicate;
 mod error;
 mod future;
 mod inspect;
@@ -16,7 +17,7 @@ use futures::FutureExt;
 use quipu_metadata::{Image, TopicRecord, Validation};
 use quipu_node::{Known, Route};
 use quipu_runtime::Deadline;
-use quipu_shard::{AppendError, AppendRequest, Permit, Shard};
+use quipu_shard::{AppendError, AppendRequest, Permit};
 use quipu_types::record::ValidatedBatch;
 use quipu_types::{Acks, MoveId, PartitionId, PartitionIndex, ShardId, TimestampMs, TopicId};
 
@@ -86,6 +87,15 @@ impl Admitted {
 
     pub(crate) fn entries(&self) -> &[ProduceEntry] {
         &self.command.entries
+    }
+
+    /// The reports about the records that failed schema validation.
+    pub(crate) fn invalid_records(&mut self) -> impl Iterator<Item = &mut InvalidRecord> {
+        let reports = self.inspected.iter_mut().filter_map(|inspected| match inspected {
+            Err(ProduceError::InvalidRecords(records)) => Some(records),
+            Ok(_) | Err(_) => None,
+        });
+        reports.flatten()
     }
 }
 
@@ -295,9 +305,9 @@ impl Broker {
     /// raised, its partitions are still on shards with fewer replicas. On such a shard, the topic's
     /// `min_insync` is lowered by the number of missing replicas, so that as many replicas may be
     /// down as before.
-    fn min_insync(&self, topic: &TopicRecord, shard: &Shard) -> u8 {
+    pub(crate) fn min_insync(&self, topic: &TopicRecord, shard: ShardId) -> u8 {
         let image = self.image();
-        let has = image.shards.get(&shard.id()).map_or(topic.replication, |record| record.class);
+        let has = image.shards.get(&shard).map_or(topic.replication, |record| record.class);
         let missing = topic.replication.saturating_sub(has);
         topic.config.min_insync.saturating_sub(missing).max(1)
     }
@@ -317,13 +327,22 @@ impl Broker {
             return ProduceFuture::refused(RouteError::NotReady.into());
         }
         let counted = self.node.metrics.topic(&topic).appending(&batch);
-        let min_insync = self.min_insync(&topic, &shard);
+        let min_insync = self.min_insync(&topic, shard.id());
         // A moving partition is about to be sealed, and a batch that only the leader has might then
         // be lost. Wait for a quorum instead.
         let is_moving = topic.moves.contains_key(&partition.index);
         let (acks, min_insync) =
             if is_moving && acks == Acks::Leader { (Acks::Quorum, 1) } else { (acks, min_insync) };
+        let (broker, shard_id, sent) = (self.clone(), shard.id(), batch.clone());
         let request = AppendRequest { partition, batch, acks, min_insync, deadline, begun };
-        ProduceFuture::waiting(shard.append_admitted(request, permit), counted, is_expired)
+        let append = shard.append_admitted(request, permit);
+        let confirmed = async move {
+            let appended = append.await.map_err(ProduceError::Append)?;
+            if let Some(offset) = appended.base_offset.filter(|_| appended.is_duplicate) {
+                Box::pin(broker.confirm_duplicate(shard_id, partition, sent, offset)).await?;
+            }
+            Ok(appended)
+        };
+        ProduceFuture::waiting(confirmed, counted, is_expired)
     }
 }

@@ -10,7 +10,7 @@
 use std::cell::Cell;
 
 use bytes::Bytes;
-use quipu_types::limits::DECOMPRESSED_BYTES_MAX;
+use quipu_types::limits::{BATCH_PLAIN_BYTES_MAX, DECOMPRESSED_BYTES_MAX};
 use quipu_types::record::{BatchBuilder, Codec, RecordsIter, ValidatedBatch};
 
 mod error;
@@ -111,4 +111,24 @@ pub fn finish(builder: BatchBuilder, codec: Codec) -> Result<ValidatedBatch, Com
 pub fn records(batch: &ValidatedBatch, bytes_max: usize) -> Result<RecordsIter, DecompressError> {
     let section = decompress(batch.codec(), &batch.section(), bytes_max)?;
     Ok(batch.records_of(section))
+}
+
+/// Whether `sent` has the keys, values and headers of `stored`, apart from the records that
+/// compaction has removed. Timestamps and codecs may differ, because some clients encode a batch
+/// again for each attempt. Returns false if a batch cannot be decoded.
+#[must_use]
+pub fn is_retry_of(sent: &ValidatedBatch, stored: &ValidatedBatch) -> bool {
+    if stored.header().is_empty() || sent.section() == stored.section() {
+        return true;
+    }
+    let contents = |batch: &ValidatedBatch| {
+        let base = batch.header().base_offset.get();
+        let records = records(batch, BATCH_PLAIN_BYTES_MAX).ok()?;
+        Some(records.map(move |record| {
+            let (offset, record) = record.ok()?;
+            Some((offset.get().wrapping_sub(base), (record.key, record.value, record.headers)))
+        }))
+    };
+    let Some((mut sent, mut stored)) = contents(sent).zip(contents(stored)) else { return false };
+    stored.all(|kept| kept.is_some() && sent.any(|record| record == kept))
 }

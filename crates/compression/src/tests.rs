@@ -204,3 +204,24 @@ fn a_reused_buffer_shows_nothing_of_the_previous_batch() {
         }
     }
 }
+
+#[test]
+fn a_retry_has_the_records_of_the_stored_batch_whatever_its_timestamps_and_codec() {
+    let batch = |values: &[&'static str], time, codec| {
+        let timestamp = TimestampMs::new(time);
+        let mut builder = BatchBuilder::new(TimestampMs::new(0));
+        for value in values {
+            let value = Some(Bytes::from(value.repeat(100)));
+            builder.push(&Record { timestamp, value, ..Record::default() }).unwrap();
+        }
+        finish(builder, codec).unwrap()
+    };
+    let stored = batch(&["a", "b"], 1, Codec::None);
+    assert!(is_retry_of(&batch(&["a", "b"], 1, Codec::None), &stored));
+    assert!(is_retry_of(&batch(&["a", "b"], 2, Codec::Lz4), &stored));
+    assert!(!is_retry_of(&batch(&["a", "c"], 1, Codec::None), &stored));
+    assert!(!is_retry_of(&batch(&["b", "a"], 1, Codec::None), &stored));
+    let compacted = stored.with_gaps(&stored.section(), |at, _| at.get() == 1).unwrap().unwrap();
+    assert!(is_retry_of(&stored, &compacted));
+    assert!(!is_retry_of(&batch(&["b", "c"], 1, Codec::None), &compacted));
+}

@@ -39,6 +39,14 @@ impl Partition {
     /// Appends a batch, unless its producer has sent it before.
     pub(crate) fn append(&mut self, batch: &ValidatedBatch) -> Result<Appended> {
         if let Some(header) = self.check_sequence(batch.header())? {
+            let stored = self.batches.get(self.batches_below(header.base_offset.get()));
+            let stored = stored.filter(|it| it.header().base_offset == header.base_offset);
+            if stored.is_some_and(|stored| !quipu_compression::is_retry_of(batch, stored)) {
+                let found = header.base_sequence;
+                let message = format!("sequence {found} is already stored with other records");
+                let refusal = Refusal::new(ErrorCode::OutOfOrderSequence, message);
+                return Err(refusal.field("found", found).field("offset", header.base_offset));
+            }
             return Ok(Appended { header, is_duplicate: true });
         }
         let prefix = batch.stamped_prefix(Offset::new(self.high_watermark), LeaderEpoch::new(1));

@@ -79,6 +79,13 @@ impl Disk {
         Ok(copy)
     }
 
+    /// Copies a directory of the disk to a place outside it, and returns that place.
+    pub(crate) fn copy_out(&self, dir: &Path) -> Result<PathBuf> {
+        let copy = self.dir.with_extension("out");
+        run("cp", &["-a", text(dir)?, text(&copy)?])?;
+        Ok(copy)
+    }
+
     /// Creates a second disk under `home` with the same contents. For an image, only flushed data
     /// is copied. The disk must not be written to during the copy.
     pub(crate) fn duplicate(&self, home: &Path) -> Result<Self> {

@@ -131,6 +131,8 @@ pub enum Kind {
     Copied,
     /// A node restarts from an earlier state of its disk.
     Restored,
+    /// All nodes return to an earlier state of their disks, while producers keep running.
+    RestoredAll,
     /// All nodes change their peer addresses simultaneously.
     NewAddresses,
     /// Connections that send nothing or garbage, on every port of a node.
@@ -150,7 +152,7 @@ pub enum Kind {
 }
 
 /// All faults, each with its name, family and requirements.
-const ALL: [(Kind, &str, &str, Needs); 57] = [
+const ALL: [(Kind, &str, &str, Needs); 58] = [
     (Kind::KillOne, "kill-one", "kill", Needs::Nothing),
     (Kind::KillLeader, "kill-leader", "kill", Needs::Nothing),
     (Kind::KillAll, "kill-all", "kill", Needs::Nothing),
@@ -200,6 +202,7 @@ const ALL: [(Kind, &str, &str, Needs); 57] = [
     (Kind::ClockAtStart, "clock-at-start", "clock", Needs::Clocks),
     (Kind::Copied, "copied", "identity", Needs::Nothing),
     (Kind::Restored, "restored", "identity", Needs::Lab),
+    (Kind::RestoredAll, "restored-all", "identity", Needs::Nothing),
     (Kind::NewAddresses, "new-addresses", "addresses", Needs::Nothing),
     (Kind::Strangers, "strangers", "ports", Needs::Nothing),
     (Kind::Intruders, "intruders", "ports", Needs::Nothing),
@@ -318,6 +321,7 @@ impl Kind {
                 | Self::PartKill
                 | Self::Copied
                 | Self::Restored
+                | Self::RestoredAll
                 | Self::NewAddresses
                 | Self::Strangers
                 | Self::Intruders

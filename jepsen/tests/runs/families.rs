@@ -26,6 +26,12 @@ fn copies_of_directories_take_no_part() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long: a minute"]
+fn producers_that_outlive_a_restore_lose_no_later_event() -> Result<()> {
+    run(1, &["--begin", "usual", "--faults", "restored-all", "--seed", "8"]).map(drop)
+}
+
+#[test]
 #[ignore = "long: three minutes"]
 fn unknown_clients_on_all_ports_disturb_no_other_client() -> Result<()> {
     run(3, &["--begin", "usual", "--faults", "ports,kill-one", "--seed", "4"]).map(drop)

@@ -32,10 +32,15 @@ pub(crate) struct Batch(Vec<u8>);
 impl Batch {
     /// A valid batch of `count` small records.
     pub(crate) fn of(count: u32) -> Self {
+        Self::with_values(&Vec::from_iter((0..count).map(|number| format!("value {number}"))))
+    }
+
+    /// A valid batch with one record for each value.
+    pub(crate) fn with_values(values: &[impl AsRef<[u8]>]) -> Self {
         let mut builder = BatchBuilder::new(TimestampMs::new(TIME));
-        for number in 0..count {
-            let value = Some(Bytes::from(format!("value {number}")));
-            let timestamp = TimestampMs::new(TIME + i64::from(number));
+        for (time, value) in (TIME..).zip(values) {
+            let value = Some(Bytes::copy_from_slice(value.as_ref()));
+            let timestamp = TimestampMs::new(time);
             let record = Record { timestamp, value, ..Record::default() };
             builder.push(&record).expect("small records fit");
         }

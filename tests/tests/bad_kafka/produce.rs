@@ -125,6 +125,19 @@ async fn careless_headers_are_repaired_and_a_retry_is_stored_once() -> Result<()
     }
     let gap = produce(&mut kafka, produce_request(TOPIC, Some(at_sequence(7)))).await?;
     ensure!(gap.error_code == KafkaError::OutOfOrderSequenceNumber, "{gap:?}");
+    let other_records = Batch::with_values(&["a", "b", "c"]);
+    let later =
+        (6..=37).map(|sequence| Batch::of(1).producer((id.producer_id, 0), sequence).done());
+    let taken = other_records.producer((id.producer_id, id.producer_epoch), 0).done();
+    let first = produce(&mut kafka, produce_request(TOPIC, Some(taken.clone()))).await?;
+    for batch in later {
+        append(&mut kafka, TOPIC, batch).await?;
+    }
+    // The stored batch is no longer remembered, so its records cannot be compared.
+    let second = produce(&mut kafka, produce_request(TOPIC, Some(taken))).await?;
+    for refused in [first, second] {
+        ensure!(refused.error_code == KafkaError::OutOfOrderSequenceNumber, "{refused:?}");
+    }
     let transactional =
         InitProducerIdRequest { transactional_id: Some("t".into()), ..Default::default() };
     ensure!(kafka.call(5, transactional).await?.error_code == KafkaError::InvalidRequest);

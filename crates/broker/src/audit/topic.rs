@@ -13,9 +13,9 @@ use quipu_types::{
     limits,
 };
 
-use crate::Broker;
 use crate::error::OperationError;
 use crate::produce::{ProduceCommand, ProduceEntry};
+use crate::{Broker, producer_id};
 
 const PARTITIONS: usize = 12;
 const RETENTION_MS: u64 = 400 * 24 * 3_600_000;
@@ -44,14 +44,8 @@ impl Appender {
         let index = usize::try_from(node.id.get()).unwrap_or(0) % topic.partitions.len();
         let (partition, shard) = topic.placed().nth(index).expect("the index is a remainder");
         let leader = node.leader_of(shard).ok_or_else(|| format!("shard {shard} has no leader"))?;
-        let (id, epoch, sequence) = match self.producer {
-            Some(producer) => producer,
-            None => {
-                let issued = broker.init_producer(deadline).await;
-                let (id, epoch) = issued.map_err(|error| error.to_string())?;
-                *self.producer.insert((id, epoch, 0))
-            }
-        };
+        let new_producer = || (producer_id::issue(None), ProducerEpoch::new(0), 0);
+        let (id, epoch, sequence) = *self.producer.get_or_insert_with(new_producer);
         let timestamp = node.cluster_time();
         let mut builder = BatchBuilder::new(timestamp);
         for line in lines {

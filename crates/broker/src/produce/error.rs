@@ -5,7 +5,7 @@ use quipu_partition::AppendRefused;
 use quipu_shard::AppendError;
 use quipu_types::record::{InvalidBatch, RecordError};
 use quipu_types::schema::SchemaId;
-use quipu_types::{Acks, Effect, ErrorCode, Retry, TopicName};
+use quipu_types::{Acks, Effect, ErrorCode, Offset, ProducerId, Retry, Sequence, TopicName};
 
 use crate::error::{
     OperationError, RETRY_LATER, RETRY_SOON, RouteError, not_leader, not_leader_code,
@@ -71,6 +71,22 @@ pub enum ProduceError {
     /// past it.
     #[error("the batch cannot be decompressed: {}{}", .0, decompress_hint(.0))]
     Decompress(DecompressError),
+    /// The batch has a producer id that was issued to another principal.
+    #[error("producer id {0} was issued to another principal: request a new producer id")]
+    ForeignProducer(ProducerId),
+    /// Another batch is stored under the same producer id, epoch and sequence.
+    #[error(
+        "sequence {sequence} of producer id {producer} is already stored at offset {offset} with \
+         other records: continue with the next epoch or a new producer id"
+    )]
+    SequenceTaken {
+        /// The id that two producers use.
+        producer: ProducerId,
+        /// The first sequence of both batches.
+        sequence: Sequence,
+        /// The offset of the stored batch.
+        offset: Offset,
+    },
     /// The disk is nearly full.
     #[error("{0}: the node rejects writes")]
     StorageFull(Full),
@@ -156,6 +172,10 @@ impl OperationError for ProduceError {
             Self::NoKey { .. } => (ErrorCode::KeyRequired, Effect::None, Retry::Never),
             Self::InvalidRecords(_) => (ErrorCode::InvalidRecord, Effect::None, Retry::Never),
             Self::Decompress(error) => (error.code(), Effect::None, Retry::Never),
+            Self::ForeignProducer(_) => (ErrorCode::Denied, Effect::None, Retry::Never),
+            Self::SequenceTaken { .. } => {
+                (ErrorCode::OutOfOrderSequence, Effect::None, Retry::Never)
+            }
             Self::StorageFull(_) => {
                 (ErrorCode::StorageFull, Effect::None, Retry::After(RETRY_LATER))
             }
@@ -185,6 +205,10 @@ impl OperationError for ProduceError {
                 Vec::from_iter(records.first().map(|first| ("record", first.index.to_string())))
             }
             Self::Decompress(error) => packed_fields(error),
+            Self::ForeignProducer(producer) => vec![("producer", producer.to_string())],
+            Self::SequenceTaken { sequence, offset, .. } => {
+                vec![("found", sequence.to_string()), ("offset", offset.to_string())]
+            }
             Self::StorageFull(full) => {
                 vec![("free", full.free.to_string()), ("required", full.required.to_string())]
             }

@@ -6,11 +6,12 @@ use std::task::{Context, Poll, ready};
 
 use futures::future::BoxFuture;
 use quipu_node::metrics::Appending;
-use quipu_shard::{AppendFuture, Appended};
+use quipu_shard::Appended;
 use quipu_types::{Effect, TopicName};
 
 use super::ProduceError;
 use crate::audit::Publishing;
+use crate::error::OperationError;
 
 /// The content of an acknowledgement.
 pub type Produced = Appended;
@@ -26,20 +27,20 @@ enum State {
     Refused(Option<ProduceError>),
     /// The partition is unknown to this node. The error is determined once the controller has been
     /// queried.
-    Unknown(Unknown),
+    Unknown(Pending<ProduceError>),
     Waiting {
-        append: AppendFuture,
+        append: Pending<Result<Appended, ProduceError>>,
         counted: Appending,
         is_expired: bool,
         audit: Option<Box<Publishing>>,
     },
 }
 
-struct Unknown(BoxFuture<'static, ProduceError>);
+struct Pending<T>(BoxFuture<'static, T>);
 
-impl std::fmt::Debug for Unknown {
+impl<T> std::fmt::Debug for Pending<T> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Unknown").finish_non_exhaustive()
+        f.debug_struct("Pending").finish_non_exhaustive()
     }
 }
 
@@ -51,11 +52,16 @@ impl ProduceFuture {
 
     /// A future that fails once the reason for the rejection is known.
     pub(super) fn unknown(reason: impl Future<Output = ProduceError> + Send + 'static) -> Self {
-        Self(State::Unknown(Unknown(Box::pin(reason))))
+        Self(State::Unknown(Pending(Box::pin(reason))))
     }
 
     /// A future that waits for the shard's append.
-    pub(super) fn waiting(append: AppendFuture, counted: Appending, is_expired: bool) -> Self {
+    pub(super) fn waiting(
+        append: impl Future<Output = Result<Appended, ProduceError>> + Send + 'static,
+        counted: Appending,
+        is_expired: bool,
+    ) -> Self {
+        let append = Pending(Box::pin(append));
         Self(State::Waiting { append, counted, is_expired, audit: None })
     }
 
@@ -88,9 +94,9 @@ impl Future for ProduceFuture {
             State::Refused(error) => {
                 Poll::Ready(Err(error.take().expect("a future is not polled after it was ready")))
             }
-            State::Unknown(Unknown(reason)) => reason.as_mut().poll(context).map(Err),
+            State::Unknown(Pending(reason)) => reason.as_mut().poll(context).map(Err),
             State::Waiting { append, counted, audit, .. } => {
-                let answer = ready!(Pin::new(append).poll(context));
+                let answer = ready!(append.0.as_mut().poll(context));
                 if let Ok(appended) = &answer {
                     counted.done(appended.is_duplicate);
                 }
@@ -101,7 +107,7 @@ impl Future for ProduceFuture {
                         Err(_) => {}
                     }
                 }
-                Poll::Ready(answer.map_err(ProduceError::Append))
+                Poll::Ready(answer)
             }
         }
     }

@@ -10,7 +10,7 @@ use quipu_hosting::{Hosting, HostingEnv, OpenShard};
 use quipu_metadata::sim::without_controller;
 use quipu_node::{Node, NodeEnv};
 use quipu_runtime::{Clock, Fatal, TaskGroup};
-use quipu_shard::{LocalReplicasError, OpenError, Shards};
+use quipu_shard::{LocalReplicasError, OpenError, Shard, Shards};
 use quipu_types::record::{BatchBuilder, Record};
 use quipu_types::{ClusterId, DirectoryId, Incarnation, NodeId, ReplicaId, StartHistory};
 

@@ -86,8 +86,9 @@ enum Identity {
 #[derive(Clone, Debug)]
 pub(crate) enum AttemptResult<T> {
     Stored(T),
-    /// The batch's sequences are already used: by this batch, or by the batch before it was shortened.
-    SequenceUsed(T),
+    /// The batch's sequences are already used: by this batch, by the batch before it was shortened,
+    /// or, if no attempt can have been stored, by another producer with the same id.
+    SequenceUsed(T, Error),
     /// The attempt failed, and a retry may succeed.
     Again(Effect),
     /// The sequence does not follow the last stored one. The batch was rejected without effect.
@@ -227,12 +228,16 @@ impl<B, R: Copy + Eq> Queue<B, R> {
                 }
                 Some(self.remove(at, Outcome::Stored(stored)))
             }
-            AttemptResult::SequenceUsed(stored) => Some(self.remove(at, Outcome::Stored(stored))),
+            AttemptResult::SequenceUsed(stored, _) if slot.is_in_doubt => {
+                Some(self.remove(at, Outcome::Stored(stored)))
+            }
             AttemptResult::Again(effect) => {
                 slot.is_in_doubt |= effect == Effect::Unknown;
                 None
             }
-            AttemptResult::Gap(error) => self.gap(at, error),
+            AttemptResult::Gap(error) | AttemptResult::SequenceUsed(_, error) => {
+                self.gap(at, error)
+            }
             AttemptResult::Refused(error) => Some(self.refuse(at, error)),
         };
         self.resolve();

@@ -70,6 +70,20 @@ async fn a_failed_batch_in_the_middle_is_sent_again_without_reordering() {
 }
 
 #[tokio::test]
+async fn a_producer_whose_id_belongs_to_another_principal_continues_with_a_new_id() {
+    let cluster = Cluster::start(1, 1).await;
+    let mut first = None;
+    cluster.script(move |attempt| match *first.get_or_insert(attempt.producer_id) {
+        id if id == attempt.producer_id && attempt.number >= 3 => Act::DenyProducer(id),
+        _ => Act::Normal,
+    });
+    let producer = single(cluster.client().await.producer());
+    let values = numbered(0..10);
+    all_ok(publish_all(&producer, &values).await);
+    assert_eq!(cluster.values(0), values);
+}
+
+#[tokio::test]
 async fn in_flight_batches_of_a_partition_never_exceed_the_deduplication_window() {
     let cluster = Cluster::start(1, 2).await;
     cluster.script(|_| Act::Hold);

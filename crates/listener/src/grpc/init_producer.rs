@@ -1,4 +1,4 @@
-//! Allocating a producer id.
+//! Issuing a producer id.
 
 use quipu_proto::v1;
 
@@ -11,7 +11,7 @@ pub(super) async fn handle(
     context: Context,
     _request: v1::InitProducerRequest,
 ) -> Result<v1::InitProducerResponse, Refusal> {
-    let given = context.caller.init_producer(context.deadline(0)).await;
+    let given = context.caller.init_producer().await;
     Ok(match given {
         Ok((id, epoch)) => v1::InitProducerResponse {
             producer_id: id.get(),

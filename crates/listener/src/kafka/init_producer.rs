@@ -13,9 +13,7 @@ pub(super) async fn handle(
 ) -> InitProducerIdResponse {
     let issued = match request.transactional_id {
         Some(_) => Err(call.fail_with(ErrorCode::Malformed)),
-        None => {
-            call.caller.init_producer(call.deadline(0)).await.map_err(|error| call.fail(&error))
-        }
+        None => call.caller.init_producer().await.map_err(|error| call.fail(&error)),
     };
     match issued {
         Ok((id, epoch)) => InitProducerIdResponse {

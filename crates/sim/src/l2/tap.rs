@@ -1,6 +1,6 @@
 //! Intercepts calls between the network and a node's listener, to record offset commits and to
-//! check the positions that the node returns. It also issues producer ids, because a run has no
-//! metadata group.
+//! check the positions that the node returns. It also issues producer ids, because those of a
+//! node are random, and a run must depend only on its seed.
 
 use bytes::Bytes;
 use futures::stream;

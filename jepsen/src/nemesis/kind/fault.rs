@@ -5,8 +5,8 @@ use super::super::rot::{Rot, Target};
 use super::super::{
     Fault, asleep, clients, clock, clock_at_start, copied, disk_error, disk_full, duplicate,
     intruders, kill, limits, loss, lost_writes, membership, memory, new_addresses, packets,
-    part_kill, partition, pause, power, restarts, restored, rolling, rotate, slow, slow_disk,
-    strangers, swapped, unread, wiped,
+    part_kill, partition, pause, power, restarts, restored, restored_all, rolling, rotate, slow,
+    slow_disk, strangers, swapped, unread, wiped,
 };
 use super::Kind;
 use crate::cluster::{Operation, Treatment};
@@ -64,6 +64,7 @@ impl Kind {
             Self::ClockAtStart => Box::new(clock_at_start::ClockAtStart::default()),
             Self::Copied => Box::new(copied::Copied::default()),
             Self::Restored => Box::new(restored::Restored::default()),
+            Self::RestoredAll => Box::new(restored_all::RestoredAll::default()),
             Self::NewAddresses => Box::new(new_addresses::NewAddresses),
             Self::Strangers => Box::new(strangers::Strangers::default()),
             Self::Intruders => Box::new(intruders::Intruders),

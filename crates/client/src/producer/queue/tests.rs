@@ -68,6 +68,21 @@ fn a_failed_batch_is_resent_once_no_later_batch_is_in_flight() {
 }
 
 #[test]
+fn a_used_sequence_counts_as_stored_only_if_an_earlier_attempt_may_be() {
+    let mut queue = queue();
+    queue.push(0, 1, FAR);
+    send(&mut queue);
+    queue.stream_lost(0, Effect::Unknown);
+    send(&mut queue);
+    let settled = queue.record_result(0, 0, AttemptResult::SequenceUsed((), gap()));
+    assert!(matches!(settled, Some(Settled { outcome: Outcome::Stored(()), .. })));
+    queue.push(1, 1, FAR);
+    send(&mut queue);
+    assert!(queue.record_result(1, 0, AttemptResult::SequenceUsed((), gap())).is_none());
+    assert!(queue.needs_identity(), "another producer has used the sequence");
+}
+
+#[test]
 fn a_refused_batch_makes_those_behind_it_take_a_new_id() {
     let mut queue = queue();
     (0..3).for_each(|batch| queue.push(batch, 1, FAR));

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quipu_proto::v1;
-use quipu_types::{Effect, ErrorCode, NodeId, Retry, TimestampMs};
+use quipu_types::{Effect, ErrorCode, NodeId, ProducerId, Retry, TimestampMs};
 
 use super::super::delivery::Stored;
 use super::super::queue::AttemptResult;
@@ -112,7 +112,7 @@ impl Sender {
             AttemptResult::Refused(error) if error.is_not_found() => Some(error.clone()),
             AttemptResult::Refused(_)
             | AttemptResult::Stored(_)
-            | AttemptResult::SequenceUsed(_)
+            | AttemptResult::SequenceUsed(..)
             | AttemptResult::Again(_)
             | AttemptResult::Gap(_) => None,
         };
@@ -137,14 +137,17 @@ impl Sender {
         let code = error.code();
         if code == Some(ErrorCode::DuplicateSequence) {
             partition.succeeded();
-            return AttemptResult::SequenceUsed(Stored {
-                base_offset: None,
-                is_duplicate: true,
-                log_append_time: None,
-            });
+            let stored = Stored { base_offset: None, is_duplicate: true, log_append_time: None };
+            return AttemptResult::SequenceUsed(stored, error);
         }
-        let is_gap =
-            matches!(code, Some(ErrorCode::OutOfOrderSequence | ErrorCode::UnknownProducer));
+        // The client now logs in as another principal than the one that received the producer id.
+        let foreign = error.number("producer").filter(|_| error.is_denied());
+        if let Some(id) = foreign.map(|id| ProducerId::new(id.cast_signed())) {
+            partition.last_identity.take_if(|(last, _)| *last == id);
+            self.identities.forget(id);
+        }
+        let is_gap = foreign.is_some()
+            || matches!(code, Some(ErrorCode::OutOfOrderSequence | ErrorCode::UnknownProducer));
         if is_gap && effect == Effect::None {
             partition.failed(now, Duration::ZERO, error.clone());
             return AttemptResult::Gap(error);

@@ -40,6 +40,11 @@ impl Identities {
         Self { current: None, is_asked: false, failures: 0, waiting: Vec::new(), sender, receiver }
     }
 
+    /// Gives this id to no further partition.
+    pub(super) fn forget(&mut self, id: ProducerId) {
+        self.current.take_if(|(current, _)| *current == id);
+    }
+
     pub(super) async fn init_result(&mut self) -> Option<InitProducerResult> {
         self.receiver.recv().await
     }

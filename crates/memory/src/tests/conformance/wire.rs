@@ -68,6 +68,7 @@ pub(super) async fn a_repeated_batch_is_stored_once(it: &Fixture) -> Result<()> 
         ("a", (7, 0, 0), "0"),
         ("b", (7, 0, 1), "1"),
         ("a", (7, 0, 0), "0 again"),
+        ("x", (7, 0, 0), "OUT_OF_ORDER_SEQUENCE"),
         ("c", (8, 0, 0), "2"),
         ("d", (-1, -1, -1), "3"),
         ("d", (-1, -1, -1), "4"),

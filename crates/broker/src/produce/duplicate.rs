@@ -1,0 +1,56 @@
+//! Confirms that a batch whose sequence is already stored is a retry.
+//!
+//! Apply recognises a duplicate by its producer id, epoch and sequence alone. If two producers use
+//! one id, the stored batch has other records, and an acknowledgement would lose the new ones.
+
+use quipu_partition::{PartitionHandle, ReadError};
+use quipu_runtime::run_blocking;
+use quipu_shard::AppendError;
+use quipu_types::record::ValidatedBatch;
+use quipu_types::{Offset, PartitionId, ShardId};
+
+use super::ProduceError;
+use crate::Broker;
+
+/// The batch may be stored, and a retry finds the partition's new place or its repaired segment.
+const UNKNOWN: ProduceError = ProduceError::Append(AppendError::LeadershipLost);
+
+impl Broker {
+    /// Compares a batch with the one at `offset`, which has its producer id, epoch and sequence.
+    pub(super) async fn confirm_duplicate(
+        &self,
+        shard: ShardId,
+        partition: PartitionId,
+        sent: ValidatedBatch,
+        offset: Offset,
+    ) -> Result<(), ProduceError> {
+        let log =
+            self.node.shards.get(shard).and_then(|it| it.partition(partition)).ok_or(UNKNOWN)?;
+        let _turn = self.inner.inspecting.acquire().await;
+        run_blocking(move || compare(&log, &sent, offset)).await.unwrap_or(Err(UNKNOWN))
+    }
+}
+
+fn compare(
+    log: &PartitionHandle,
+    sent: &ValidatedBatch,
+    offset: Offset,
+) -> Result<(), ProduceError> {
+    let progress = log.progress();
+    if offset >= progress.high_watermark() {
+        return Err(UNKNOWN);
+    }
+    let last = offset.plus(u64::from(sent.record_count()) - 1);
+    let stored = match log.read(last, 0) {
+        Ok(mut batches) => batches.pop().and_then(|bytes| ValidatedBatch::parse(bytes).ok()),
+        Err(ReadError::Closed | ReadError::Corrupt(_) | ReadError::Io(_)) => return Err(UNKNOWN),
+        // These offsets are trimmed, so the batch would be deleted even if it had been stored.
+        Err(ReadError::OffsetOutOfRange { .. }) => None,
+    };
+    if stored.is_none_or(|stored| quipu_compression::is_retry_of(sent, &stored)) {
+        return Ok(());
+    }
+    let header = sent.header();
+    let (producer, sequence) = (header.producer_id, header.base_sequence);
+    Err(ProduceError::SequenceTaken { producer, sequence, offset })
+}
