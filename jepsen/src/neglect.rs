@@ -57,8 +57,13 @@ pub(crate) async fn first_partition(channel: Channel) -> Result<(u64, v1::FetchP
         answer.topics.into_iter().next().context("the metadata response contains no topic")?;
     let leader = topic.partitions.first().and_then(|first| first.leader_node);
     let max_bytes = u32::try_from(FETCH_RESPONSE_BYTES_MAX)?;
-    let position =
-        v1::FetchPosition { topic_id: topic.topic_id, partition: 0, offset: 0, max_bytes };
+    let position = v1::FetchPosition {
+        topic_id: topic.topic_id,
+        partition: 0,
+        offset: 0,
+        max_bytes,
+        ..<_>::default()
+    };
     Ok((leader.context("no leader")?, position))
 }
 

@@ -70,6 +70,8 @@ pub struct FetchPosition {
     pub offset: Offset,
     /// Size limit for this partition.
     pub bytes_max: usize,
+    /// Whether to report [`FetchedBatches::previous_checksum`].
+    pub wants_previous_checksum: bool,
 }
 
 /// The result of a fetch. It holds its memory permit until it is dropped, so drop it once the
@@ -101,6 +103,8 @@ pub struct FetchedBatches {
     pub progress: Progress,
     /// The batches in order. The first one contains the requested offset.
     pub batches: Vec<Bytes>,
+    /// See [`PartitionHandle::checksum_before`]. `None` unless it was requested.
+    pub previous_checksum: Option<u32>,
 }
 
 impl Broker {
@@ -117,7 +121,7 @@ impl Broker {
         let known = Box::pin(self.node.image_with_partitions(partitions, patience)).await;
         let positions: Vec<_> =
             command.positions.iter().map(|position| self.open(&known, position)).collect();
-        let mut fetch = Fetch::new(&command, positions);
+        let mut fetch = Fetch::new(&command, look_back(&command, positions).await);
         let mut status_watches = self.leadership_watches(&fetch);
         let mut permit = FetchPermit::default();
         loop {
@@ -258,6 +262,28 @@ impl Broker {
             }
         }
     }
+}
+
+/// Reads the previous checksums that the command requests, on a blocking thread.
+async fn look_back(
+    command: &FetchCommand,
+    mut positions: Vec<Position<PartitionHandle>>,
+) -> Vec<Position<PartitionHandle>> {
+    let wanted = command.positions.iter().enumerate().filter(|(_, it)| it.wants_previous_checksum);
+    let wanted: Vec<usize> = wanted.map(|(at, _)| at).collect();
+    if wanted.is_empty() {
+        return positions;
+    }
+    let read = run_blocking(move || {
+        for at in wanted {
+            let state = &mut positions[at].state;
+            if let Ok(Err(error)) = state.as_mut().map(Reader::look_back) {
+                *state = Err(error);
+            }
+        }
+        positions
+    });
+    read.await.expect("the blocking read does not panic")
 }
 
 /// Reads the available data on a blocking thread, because an uncached page must wait for the disk.

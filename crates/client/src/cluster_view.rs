@@ -25,6 +25,8 @@ const MISSED_MAX: u8 = 3;
 /// limited, because the nodes that do respond may be the ones that are partitioned from the
 /// cluster.
 const UNRESPONSIVE_BACKOFF: Duration = Duration::from_secs(10);
+/// How long after a metadata version arrived an older response may still be in flight.
+const OVERTAKEN_FOR: Duration = Duration::from_secs(2);
 
 /// Whether a client reaches its cluster. See [`crate::Client::connection_state`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,8 +44,10 @@ pub enum ConnectionState {
 pub(crate) struct View {
     pub(crate) cluster_id: String,
     /// The metadata version of the newest response. Responses with older versions come from lagging
-    /// nodes.
+    /// nodes, unless the cluster was restored.
     version: u64,
+    /// When that version first arrived.
+    version_at: Option<Instant>,
     pub(crate) nodes: BTreeMap<NodeId, String>,
     /// Nodes that a majority of the cluster cannot reach.
     lost: BTreeSet<NodeId>,
@@ -57,6 +61,16 @@ impl View {
     /// The nodes that may be leaders: all except those that a majority cannot reach.
     pub(crate) fn live_nodes(&self) -> impl Iterator<Item = NodeId> {
         self.nodes.keys().copied().filter(|node| !self.lost.contains(node))
+    }
+
+    /// Whether a response is older than the view. The controller never lags, so an older version
+    /// from it means that the cluster was restored to an earlier state, which replaces the view.
+    fn is_ahead_of(&self, response: &v1::MetadataResponse, from: &str) -> bool {
+        let is_controller =
+            |it: &v1::Node| Some(it.node_id) == response.controller_node && it.address == from;
+        let is_restored = self.version_at.is_some_and(|at| at.elapsed() >= OVERTAKEN_FOR)
+            && response.nodes.iter().any(is_controller);
+        response.version < self.version && !is_restored
     }
 
     /// The node that advertises an address.
@@ -252,10 +266,16 @@ impl ClusterView {
         let alive: Vec<u64> =
             response.nodes.iter().filter(|node| node.is_alive).map(|node| node.node_id).collect();
         self.update(|view| {
-            if response.version < view.version {
+            if view.is_ahead_of(response, from) {
                 return;
             }
-            view.version = response.version;
+            if response.version < view.version {
+                // Partitions that were added after the restored state no longer exist.
+                view.topics.retain(|name, _| response.topics.iter().all(|it| *it.name != **name));
+            }
+            if response.version != view.version {
+                (view.version, view.version_at) = (response.version, Some(Instant::now()));
+            }
             if !response.cluster_id.is_empty() {
                 view.cluster_id.clone_from(&response.cluster_id);
             }
@@ -536,6 +556,25 @@ mod tests {
         view.merge(&response("c", &[]), "b:1").unwrap();
         let refused = view.merge(&response("d", &[]), "x:1").unwrap_err().to_string();
         assert_eq!(refused, "x:1 belongs to cluster d, this client is connected to c");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_older_version_from_the_controller_means_a_restore_and_replaces_the_view() {
+        let view = ClusterView::new(vec![]);
+        let of = |version, leaders: &[Option<u64>]| v1::MetadataResponse {
+            version,
+            controller_node: Some(1),
+            ..response("c", leaders)
+        };
+        let partitions_after = |response, from| {
+            view.merge(&response, from).unwrap();
+            view.topic("fees").unwrap().partitions()
+        };
+        assert_eq!(partitions_after(of(8, &[Some(2), Some(2)]), "n2:1"), 2);
+        assert_eq!(partitions_after(of(7, &[Some(1)]), "n1:1"), 2, "it was overtaken");
+        tokio::time::advance(OVERTAKEN_FOR).await;
+        assert_eq!(partitions_after(of(7, &[Some(1)]), "n2:1"), 2, "node 2 lags");
+        assert_eq!(partitions_after(of(7, &[Some(1)]), "n1:1"), 1);
     }
 
     #[test]

@@ -105,7 +105,7 @@ impl Topics {
             nodes: vec![v1::Node { node_id: NODE, address, is_alive: true, ..Default::default() }],
             topics: all.chain(named).chain(by_id).collect(),
             version: self.version,
-            aliases: Vec::new(),
+            ..Default::default()
         }
     }
 

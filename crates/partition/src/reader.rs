@@ -99,6 +99,19 @@ impl PartitionHandle {
         Ok(self.log.read_in_memory(from, progress.high_watermark(), bytes_max))
     }
 
+    /// The checksum of the batch that contains the offset before `from`, by which a reader
+    /// recognises the log that it has read so far. `None` if that batch is trimmed, compacted or
+    /// unreadable.
+    #[must_use]
+    pub fn checksum_before(&self, from: Offset) -> Option<u32> {
+        let progress = self.progress();
+        if from <= progress.log_start() || from > progress.high_watermark() {
+            return None;
+        }
+        let header = self.log.header_at(Offset::new(from.get() - 1)).ok()?;
+        (!header.has_gaps()).then_some(header.crc)
+    }
+
     /// Returns the offset and timestamp of the first record that is not older than `at`, or `None`
     /// if every record is older.
     ///

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
+use quipu_types::record::BatchHeader;
 use quipu_types::{Offset, TimestampMs};
 
 use crate::batches::Batches;
@@ -250,7 +251,11 @@ impl State {
 
     fn take_tail(&self, out: &mut Batches) {
         for batch in self.tail_from(out.next) {
-            if batch.base >= out.until || !out.takes(batch.bytes.len()) {
+            if batch.base >= out.until {
+                break;
+            }
+            if !out.fits(batch.bytes.len()) {
+                out.too_large = BatchHeader::decode(&batch.bytes);
                 break;
             }
             out.push(batch.bytes.clone(), batch.next);

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quipu_types::Offset;
-use quipu_types::record::{HEADER_BYTES, ValidatedBatch};
+use quipu_types::record::{BatchHeader, HEADER_BYTES, ValidatedBatch};
 
 use crate::window::widen;
 
@@ -18,14 +18,15 @@ pub(crate) struct Batches {
     pub(crate) next: Offset,
     /// Where to stop, exclusive.
     pub(crate) until: Offset,
-    is_full: bool,
+    /// The header of the batch that did not fit, which ends the read.
+    pub(crate) too_large: Option<BatchHeader>,
 }
 
 impl Batches {
     pub(crate) fn new(from: Offset, until: Offset, bytes_max: usize) -> Self {
         let batches = Vec::new();
         let (next, is_first_exempt) = (from, true);
-        Self { batches, bytes: 0, bytes_max, is_first_exempt, next, until, is_full: false }
+        Self { batches, bytes: 0, bytes_max, is_first_exempt, next, until, too_large: None }
     }
 
     /// Like [`Self::new`], but the first batch must also fit.
@@ -39,13 +40,10 @@ impl Batches {
         self.batches.is_empty() && !self.is_first_exempt
     }
 
-    /// Whether another batch of this size fits. If it does not, the read is marked as full and
-    /// ends.
-    pub(crate) fn takes(&mut self, length: usize) -> bool {
+    /// Whether another batch of this size fits.
+    pub(crate) fn fits(&self, length: usize) -> bool {
         let is_exempt = self.batches.is_empty() && self.is_first_exempt;
-        let fits = is_exempt || self.bytes + length <= self.bytes_max;
-        self.is_full |= !fits;
-        fits
+        is_exempt || self.bytes + length <= self.bytes_max
     }
 
     pub(crate) fn push(&mut self, batch: Bytes, next: Offset) {
@@ -71,11 +69,11 @@ impl Batches {
 
     /// Whether the read ended because a batch did not fit.
     pub(crate) fn is_full(&self) -> bool {
-        self.is_full
+        self.too_large.is_some()
     }
 
     pub(crate) fn is_done(&self) -> bool {
-        self.is_full || self.next >= self.until
+        self.is_full() || self.next >= self.until
     }
 
     pub(crate) fn finish(self) -> Vec<Bytes> {

@@ -68,6 +68,16 @@ impl SegmentReader {
         self.gather(Batches::within(from, until, bytes_max.min(limits::FETCH_RESPONSE_BYTES_MAX)))
     }
 
+    /// Reads only the header of the batch that contains `at`. Its checksum is not verified.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub fn header_at(&self, at: Offset) -> Result<BatchHeader, ReadError> {
+        let mut out = Batches::within(at, at.plus(1), 0);
+        self.read_segment(&mut out)?;
+        out.too_large.ok_or_else(|| self.out_of_range(at))
+    }
+
     fn gather(&self, mut out: Batches) -> Result<Vec<Bytes>, ReadError> {
         let from = out.next;
         while !out.is_done() {
@@ -261,7 +271,8 @@ fn read_run(file: &dyn DiskFile, run: &Run<'_>, out: &mut Batches) -> Result<(),
     while position < run.end && offset < out.until {
         let found = scan::find(&mut window, position, offset)?;
         if found.next > out.next {
-            if !out.takes(found.length) {
+            if !out.fits(found.length) {
+                out.too_large = Some(found.header);
                 break;
             }
             if std::mem::take(&mut is_probing) {

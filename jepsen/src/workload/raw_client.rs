@@ -117,6 +117,7 @@ impl RawClient {
             partition: place.index,
             offset: from,
             max_bytes: FETCH_BYTES,
+            ..<_>::default()
         };
         let request = v1::FetchRequest {
             request_id: 1,

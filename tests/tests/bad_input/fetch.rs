@@ -49,7 +49,7 @@ pub(crate) async fn trim(bench: &Bench, topic: &Topic, before: u64) -> Result<()
 }
 
 fn position(topic: &Topic, offset: u64) -> v1::FetchPosition {
-    v1::FetchPosition { topic_id: topic.id.clone(), partition: 0, offset, max_bytes: 0 }
+    v1::FetchPosition { topic_id: topic.id.clone(), partition: 0, offset, ..<_>::default() }
 }
 
 async fn ranges(bench: &Bench, catalogue: &mut Catalogue, topic: &Topic) -> Result<()> {

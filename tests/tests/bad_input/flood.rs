@@ -96,7 +96,7 @@ async fn abandoned(
             topic_id: victim.topic.id.clone(),
             partition: 0,
             offset: victim.end,
-            max_bytes: 0,
+            ..<_>::default()
         };
         let request = quipu_proto::v1::FetchRequest {
             max_wait_ms: 30_000,

@@ -24,7 +24,7 @@ pub(crate) async fn everywhere(
     let found = call::offset(channel, query).await?;
 
     let id = topic_id.clone();
-    let position = v1::FetchPosition { topic_id: id, partition: 0, offset: 0, max_bytes: 0 };
+    let position = v1::FetchPosition { topic_id: id, partition: 0, offset: 0, ..<_>::default() };
     let fetched = call::fetch_one(channel, position).await?;
 
     let request = v1::MetadataRequest { topic_ids: vec![topic_id], ..Default::default() };

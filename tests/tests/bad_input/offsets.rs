@@ -114,7 +114,7 @@ async fn deletions(bench: &Bench, catalogue: &mut Catalogue, topic: &Topic) -> R
         topic_id: topic.id.clone(),
         partition: 0,
         offset,
-        max_bytes: 0,
+        ..<_>::default()
     };
     let last = async |node| call::fetch_one(&node, position(END - 1)).await;
     let reply = bench.at_leader(topic, 0, last).await?;

@@ -64,7 +64,7 @@ impl Probe {
         bench: &Bench,
     ) -> Result<crate::bad_input::refusal::Reply<v1::FetchedPartition>> {
         let (topic_id, partition) = (self.id.clone(), self.partition);
-        let position = v1::FetchPosition { topic_id, partition, offset: 0, max_bytes: 0 };
+        let position = v1::FetchPosition { topic_id, partition, offset: 0, ..<_>::default() };
         bench.patiently(async || call::fetch_one(bench.any(), position.clone()).await).await
     }
 

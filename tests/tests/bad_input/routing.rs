@@ -38,7 +38,7 @@ pub(crate) async fn run(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> 
                 ask.is_redirected(catalogue, from(verb), call).await;
             }
             let topic_id = topic.id.clone();
-            let position = v1::FetchPosition { topic_id, partition, offset: 0, max_bytes: 0 };
+            let position = v1::FetchPosition { topic_id, partition, offset: 0, ..<_>::default() };
             let call = async |node| call::fetch_one(&node, position.clone()).await;
             ask.is_redirected(catalogue, from("fetch from"), call).await;
             for (what, at) in [

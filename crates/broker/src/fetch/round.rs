@@ -54,6 +54,17 @@ pub(crate) struct Reader<R> {
     bytes: usize,
     /// Whether the last read stopped before the end because the next batch did not fit.
     is_full: bool,
+    previous_checksum: Option<u32>,
+}
+
+impl Reader<PartitionHandle> {
+    /// Reads the checksum of the batch before the first one to read. Blocks.
+    pub(super) fn look_back(&mut self) -> Result<(), FetchError> {
+        // An offset above the end must fail now, or the log could grow past it unchecked.
+        self.survey()?;
+        self.previous_checksum = self.source.checksum_before(self.next);
+        Ok(())
+    }
 }
 
 impl<R: Readable> Reader<R> {
@@ -71,6 +82,7 @@ impl<R: Readable> Reader<R> {
             batches: Vec::new(),
             bytes: 0,
             is_full: false,
+            previous_checksum: None,
         }
     }
 
@@ -143,14 +155,18 @@ impl<R: Readable> Reader<R> {
         Ok(read)
     }
 
-    /// Whether batches were read or the partition's bounds changed during the fetch.
+    /// Whether anything was read or the partition's bounds changed during the fetch.
     pub(super) fn has_news(&self) -> bool {
-        !self.batches.is_empty() || self.seen != self.first_seen
+        !self.batches.is_empty() || self.previous_checksum.is_some() || self.seen != self.first_seen
     }
 
     /// This partition's part of the response.
     pub(super) fn finish(self) -> FetchedBatches {
-        FetchedBatches { progress: self.seen, batches: self.batches }
+        FetchedBatches {
+            progress: self.seen,
+            batches: self.batches,
+            previous_checksum: self.previous_checksum,
+        }
     }
 }
 

@@ -274,6 +274,7 @@ impl Fetcher {
                 partition: id.index.get(),
                 offset: partition.position,
                 max_bytes: 0,
+                wants_previous_checksum: partition.checked_on != node.link.id(),
             });
         }
         let request = v1::FetchRequest {

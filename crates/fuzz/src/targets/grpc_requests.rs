@@ -80,8 +80,13 @@ fn produce() -> v1::ProduceRequest {
 }
 
 fn fetch() -> v1::FetchRequest {
-    let position =
-        v1::FetchPosition { topic_id: topic_id(), partition: 1, offset: 9, max_bytes: 1 << 20 };
+    let position = v1::FetchPosition {
+        topic_id: topic_id(),
+        partition: 1,
+        offset: 9,
+        max_bytes: 1 << 20,
+        ..<_>::default()
+    };
     v1::FetchRequest {
         request_id: 6,
         max_wait_ms: 500,

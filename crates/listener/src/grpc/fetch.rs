@@ -154,6 +154,7 @@ pub(super) fn positions(positions: &[v1::FetchPosition]) -> Result<Vec<FetchPosi
                 0 => usize::MAX,
                 bytes => validate::bytes(bytes),
             },
+            wants_previous_checksum: position.wants_previous_checksum,
         });
     }
     Ok(checked)
@@ -176,6 +177,7 @@ fn partition(fetched: FetchedPartition) -> v1::FetchedPartition {
         Ok(batches) => v1::FetchedPartition {
             log_start: batches.progress.log_start().get(),
             high_watermark: batches.progress.high_watermark().get(),
+            previous_checksum: batches.previous_checksum,
             records: concatenate(batches.batches),
             ..plain
         },

@@ -111,6 +111,7 @@ fn positions(topics: &[FetchTopic], ids: &[Result<TopicId, KafkaError>]) -> Vec<
             // A negative offset becomes one above every high watermark.
             offset: Offset::new(partition.fetch_offset.cast_unsigned()),
             bytes_max: bytes(partition.partition_max_bytes),
+            wants_previous_checksum: false,
         }));
     }
     positions
@@ -122,7 +123,7 @@ fn bytes(count: i32) -> usize {
 
 fn partition_data(partition_index: i32, result: Batches) -> PartitionData {
     match result {
-        Ok(FetchedBatches { progress, batches }) => PartitionData {
+        Ok(FetchedBatches { progress, batches, .. }) => PartitionData {
             partition_index,
             high_watermark: wire_offset(progress.high_watermark()),
             // Without transactions, every committed record is stable.

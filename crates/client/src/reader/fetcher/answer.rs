@@ -71,13 +71,19 @@ impl Fetcher {
         for fetched in response.partitions {
             let Some(topic) = TopicId::from_slice(&fetched.topic_id) else { continue };
             let id = PartitionId::new(topic, PartitionIndex::new(fetched.partition));
-            if let Some(generation) = silent.remove(&id) {
-                self.on_fetched((id, generation), fetched, address, output)?;
+            let Some(generation) = silent.remove(&id) else { continue };
+            let served = self.current((id, generation)).filter(|_| fetched.error.is_none());
+            match served.map(|it| it.check_history(id.index, link, fetched.previous_checksum)) {
+                Some(Err(error)) => self.stop(id, error, output)?,
+                Some(Ok(())) | None => {
+                    self.on_fetched((id, generation), fetched, address, output)?;
+                }
             }
         }
         for asked in silent {
             if let Some(partition) = self.current(asked) {
                 partition.succeeded();
+                partition.checked_on = Some(link);
             }
         }
         Ok(())
@@ -123,6 +129,8 @@ impl Fetcher {
             }
         };
         partition.position = next;
+        let last = batches.back().map(ValidatedBatch::header);
+        partition.previous_checksum = last.filter(|it| !it.has_gaps()).map(|it| it.crc);
         partition.last_records_at = now;
         let (end, address) = (partition.end, address.clone());
         output.put(Chunk { id, topic, generation, batches, from, next, end, address, room: None });
@@ -197,6 +205,7 @@ impl Fetcher {
             OutOfRange::Latest => out_of_range.high_watermark,
         };
         partition.position = goes_on_at;
+        (partition.previous_checksum, partition.checked_on) = (None, None);
         #[cfg(feature = "sim")]
         if quipu_failpoint::is_planted("plant.client.skips-silently") {
             return Ok(());

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_types::{Effect, NodeId};
+use quipu_types::{Effect, ErrorCode, NodeId, PartitionIndex};
 
 use super::super::plan::PlannedPartition;
 use crate::error::TimeoutError;
+use crate::link::LinkId;
 use crate::{Error, Result, backoff};
 
 #[derive(Debug)]
@@ -18,6 +19,11 @@ pub(super) struct Partition {
     pub(super) is_parked: bool,
     /// The next offset to fetch.
     pub(super) position: u64,
+    /// The checksum of the batch that contains the offset before `position`, if it is known.
+    pub(super) previous_checksum: Option<u32>,
+    /// The stream on which that checksum was last compared. A stream ends with its node's process,
+    /// so the log cannot be replaced while it is open.
+    pub(super) checked_on: Option<LinkId>,
     pub(super) end: Option<u64>,
     /// Whether `position` and `end` have been resolved.
     pub(super) has_bounds: bool,
@@ -46,6 +52,8 @@ impl Partition {
             generation: wanted.generation,
             is_parked: false,
             position: wanted.bounds.map_or(0, |bounds| bounds.start),
+            previous_checksum: None,
+            checked_on: None,
             end: wanted.bounds.and_then(|bounds| bounds.end),
             has_bounds: wanted.bounds.is_some(),
             is_in_flight: false,
@@ -62,6 +70,28 @@ impl Partition {
 
     pub(super) fn is_done(&self) -> bool {
         self.is_parked || self.end.is_some_and(|end| self.position >= end)
+    }
+
+    /// Checks that a node has the log that was read so far. `stored` is the node's checksum of the
+    /// batch before the position.
+    pub(super) fn check_history(
+        &mut self,
+        index: PartitionIndex,
+        link: LinkId,
+        stored: Option<u32>,
+    ) -> Result<()> {
+        if self.previous_checksum.zip(stored).is_some_and(|(read, stored)| read != stored) {
+            let text = format!(
+                "{}/{index} has other events before offset {} than this reader saw: the cluster \
+                 was restored to an earlier state; start again from a position that the restored \
+                 state had",
+                self.topic, self.position
+            );
+            return Err(Error::local(ErrorCode::LogReplaced, text));
+        }
+        self.previous_checksum = self.previous_checksum.or(stored);
+        self.checked_on = Some(link);
+        Ok(())
     }
 
     /// Forgets the leader after a failure. The next attempt looks it up in the cached metadata.

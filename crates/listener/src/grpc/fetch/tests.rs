@@ -5,7 +5,7 @@ fn position(topic_bytes: usize) -> v1::FetchPosition {
         topic_id: Bytes::from(vec![7; topic_bytes]),
         partition: 3,
         offset: 42,
-        max_bytes: 0,
+        ..<_>::default()
     }
 }
 
