@@ -3,6 +3,7 @@
 
 mod consumer;
 mod delete;
+mod failover;
 mod membership;
 mod native;
 mod offsets;

@@ -17,7 +17,8 @@
 //! In a stable group, it receives the same assignment without a rebalance. A static member that
 //! does not rejoin within the rebalance timeout stays in the group until its session expires.
 //!
-//! This state is not replicated. It exists only in the memory of the coordinating node.
+//! Only the coordinating node runs this state machine. It replicates a [`SavedGroup`], from which
+//! the next coordinator continues.
 //!
 //! - Must not know: clocks, randomness, tasks. Times and new member ids are parameters.
 //! - Invariants: a generation has at most one assignment; every accepted join or sync request gets
@@ -33,6 +34,7 @@ mod group;
 mod member;
 mod rejection;
 mod request;
+mod saved;
 
 pub use description::{Description, MemberDescription, Phase};
 pub use group::Group;
@@ -41,6 +43,8 @@ pub use request::{
     Generation, Identity, Join, Joined, JoinedMember, Output, Protocol, Removal, RequestId,
     SyncRequest, Synced,
 };
+pub use saved::SavedGroup;
+pub(crate) use saved::SavedGroups;
 
 #[cfg(test)]
 mod tests;

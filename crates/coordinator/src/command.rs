@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quipu_types::{LeaderEpoch, MetadataVersion, Offset, PartitionId, TopicId, TopicName};
+use quipu_types::{LeaderEpoch, MetadataVersion, Offset, PartitionId, Term, TopicId, TopicName};
 use serde::{Deserialize, Serialize};
 
+use crate::classic::SavedGroup;
 use crate::refusal::Refusal;
 use crate::{GroupEpoch, GroupName, MemberId, by_topic};
 
@@ -34,6 +35,10 @@ pub enum Command {
         /// update removes no topic from any member.
         #[serde(default)]
         image: MetadataVersion,
+        /// Whether the group keeps its subscription while it has no members, and reads from their
+        /// beginning the topics that the subscription selects later. Set from format level 6.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        remember: bool,
     },
     /// Members confirm that they have released partitions. The epoch does not change.
     Confirm {
@@ -80,6 +85,21 @@ pub enum Command {
         retention_ms: u64,
         /// Topics that were deleted.
         gone: Vec<TopicId>,
+    },
+    /// Stores the members of a classic group for its next coordinator. It needs format level 6.
+    SaveClassic {
+        /// The group.
+        group: GroupName,
+        /// Its state, or `None` if it has become empty.
+        saved: Option<SavedGroup>,
+    },
+    /// A command that relies on the leader's memory, and so is valid only in the leader's term. It
+    /// needs format level 6.
+    InTerm {
+        /// The term in which the leader checked the command.
+        term: Term,
+        /// The command.
+        command: Box<Command>,
     },
 }
 
@@ -252,6 +272,8 @@ pub enum Outcome {
     Reset,
     /// The group or the positions were deleted.
     Deleted,
+    /// The classic group was saved.
+    Saved,
     /// The numbers of groups and positions that were deleted.
     Swept {
         /// Groups.
@@ -277,13 +299,17 @@ impl Command {
     /// The group whose assignment may change when this is applied. Commits change no assignment,
     /// and sweeps affect only groups without members.
     #[must_use]
-    pub const fn reassigns(&self) -> Option<&GroupName> {
+    pub fn reassigns(&self) -> Option<&GroupName> {
         match self {
             Self::Update { group, .. }
             | Self::Confirm { group, .. }
             | Self::Reset { group, .. }
             | Self::Delete { group } => Some(group),
-            Self::Commit { .. } | Self::DeleteOffsets { .. } | Self::Sweep { .. } => None,
+            Self::InTerm { command, .. } => command.reassigns(),
+            Self::Commit { .. }
+            | Self::DeleteOffsets { .. }
+            | Self::Sweep { .. }
+            | Self::SaveClassic { .. } => None,
         }
     }
 

@@ -4,6 +4,7 @@ mod assignment;
 mod check;
 mod ownership;
 mod positions;
+mod subscription;
 mod update;
 
 use std::collections::BTreeMap;
@@ -20,6 +21,7 @@ pub use assignment::Assignment;
 use assignment::AssignmentCache;
 pub use ownership::Owner;
 pub use positions::CommittedOffset;
+use subscription::Subscription;
 pub(crate) use update::Update;
 
 /// A consumer group.
@@ -43,6 +45,9 @@ pub struct Group {
     last_change: String,
     changed_at: TimestampMs,
     rebalances: u64,
+    /// What the group subscribed to when it last had members. `None` below format level 6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    subscription: Option<Subscription>,
     /// Cache derived from the members, the target and the owners.
     #[serde(skip)]
     shares: AssignmentCache,

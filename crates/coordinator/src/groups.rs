@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quipu_types::{TimestampMs, TopicId, limits};
+use quipu_types::{Term, TimestampMs, TopicId, limits};
 
+use crate::classic::{SavedGroup, SavedGroups};
 use crate::command::{Answer, Command, Outcome};
 use crate::group::{Group, Update};
 use crate::refusal::Refusal;
@@ -15,6 +16,7 @@ use crate::{GroupEpoch, GroupName, InvalidRow, RowKey};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Groups {
     groups: BTreeMap<GroupName, Group>,
+    classic: SavedGroups,
     /// The highest epoch of any deleted group. A new group starts at this epoch, so that it
     /// recognizes messages for an earlier group with the same name as stale.
     floor: GroupEpoch,
@@ -28,7 +30,7 @@ impl Groups {
     /// # Errors
     /// If a row cannot be decoded.
     pub fn open(rows: impl IntoIterator<Item = (RowKey, Bytes)>) -> Result<Self, InvalidRow> {
-        let mut opened = Self::default();
+        let (mut opened, mut classic) = (Self::default(), BTreeMap::new());
         for (key, row) in rows {
             match key {
                 RowKey::Floor => opened.floor = row::decode::<FloorRow>(&row)?.floor,
@@ -36,20 +38,36 @@ impl Groups {
                     let row: GroupRow<Group> = row::decode(&row)?;
                     opened.groups.insert(name, row.group);
                 }
+                RowKey::Classic(name) => {
+                    classic.insert(name, row::decode::<GroupRow<SavedGroup>>(&row)?.group);
+                }
             }
         }
-        Ok(opened)
+        Ok(Self { classic: SavedGroups::new(classic), ..opened })
     }
 
-    /// Applies a command. `now` is the coordinator's time when it proposed the command.
+    /// Applies the command of a log entry that has the term `current`.
+    pub fn apply_in_term(&mut self, current: Term, now: TimestampMs, command: Command) -> Answer {
+        if let Command::InTerm { term, command } = command {
+            return if term == current {
+                self.apply(now, *command)
+            } else {
+                Answer(Err(Refusal::OtherTerm))
+            };
+        }
+        self.apply(now, command)
+    }
+
+    /// Applies a command that names no term. `now` is the coordinator's time when it proposed the
+    /// command.
     pub fn apply(&mut self, now: TimestampMs, command: Command) -> Answer {
         Answer(self.run(now, command))
     }
 
     fn run(&mut self, now: TimestampMs, command: Command) -> Result<Outcome, Refusal> {
         match command {
-            Command::Update { group, joins, leaves, subscriptions, topics, image } => {
-                let update = Update { joins, leaves, subscriptions, topics, image };
+            Command::Update { group, joins, leaves, subscriptions, topics, image, remember } => {
+                let update = Update { joins, leaves, subscriptions, topics, image, remember };
                 let may_begin = !update.joins.is_empty();
                 let epoch = self
                     .change(now, group, may_begin, |found, name| found.update(name, now, update))?;
@@ -70,9 +88,11 @@ impl Groups {
                 Ok(Outcome::Committed { refused })
             }
             Command::Reset { group, offsets, fence } => {
-                self.change(now, group, true, |found, name| {
+                self.change(now, group.clone(), true, |found, name| {
                     found.reset(name, now, offsets, fence)
                 })?;
+                // Fenced members must not return with the next coordinator.
+                self.save_classic(group, None);
                 Ok(Outcome::Reset)
             }
             Command::DeleteOffsets { group, partitions } => {
@@ -85,12 +105,24 @@ impl Groups {
                 self.group(&group)
                     .ok_or_else(|| Refusal::UnknownGroup { group: group.clone() })?
                     .check_empty(&group)?;
-                self.remove(group);
+                self.remove(group.clone());
+                self.save_classic(group, None);
                 Ok(Outcome::Deleted)
             }
             Command::Sweep { retention_ms, gone } => {
                 Ok(self.sweep(now, retention_ms, &gone.into_iter().collect()))
             }
+            Command::SaveClassic { group, saved } => {
+                self.save_classic(group, saved);
+                Ok(Outcome::Saved)
+            }
+            Command::InTerm { .. } => Err(Refusal::OtherTerm),
+        }
+    }
+
+    fn save_classic(&mut self, name: GroupName, saved: Option<SavedGroup>) {
+        if self.classic.set(&name, saved) {
+            self.stale.insert(RowKey::Classic(name));
         }
     }
 
@@ -162,12 +194,19 @@ impl Groups {
         self.groups.keys()
     }
 
+    /// The saved classic groups. Such a group is among [`Self::names`] only after its first commit.
+    #[must_use]
+    pub const fn classic(&self) -> &BTreeMap<GroupName, SavedGroup> {
+        self.classic.all()
+    }
+
     /// The rows that differ from the last checkpoint. `None` means that the row is deleted.
     #[must_use]
     pub fn stale_rows(&self) -> Vec<(RowKey, Option<Bytes>)> {
         let row = |key: &RowKey| match key {
             RowKey::Floor => Some(row::floor(self.floor)),
             RowKey::Group(name) => self.groups.get(name).map(row::group),
+            RowKey::Classic(name) => self.classic().get(name).map(row::group),
         };
         self.stale.iter().map(|key| (key.clone(), row(key))).collect()
     }
@@ -183,7 +222,7 @@ impl Groups {
     /// Never: every group has a JSON form.
     #[must_use]
     pub fn export(&self) -> Bytes {
-        row::document(self.floor, &self.groups)
+        row::document(self.floor, &self.groups, self.classic().clone())
     }
 
     /// Loads the groups from a snapshot document. An empty document has no groups.
@@ -194,8 +233,8 @@ impl Groups {
         if document.is_empty() {
             return Ok(Self::default());
         }
-        let Document { floor, group: groups, .. } = row::decode(document)?;
-        Ok(Self { groups, floor, stale: BTreeSet::new() })
+        let Document { floor, group: groups, classic, .. } = row::decode(document)?;
+        Ok(Self { groups, classic: SavedGroups::new(classic), floor, stale: BTreeSet::new() })
     }
 
     /// Replaces the state with that of a snapshot. All rows become stale, including those of
@@ -203,6 +242,9 @@ impl Groups {
     pub fn replace(&mut self, imported: Self) {
         let names = self.groups.keys().chain(imported.groups.keys()).cloned();
         self.stale.extend(names.map(RowKey::Group).chain([RowKey::Floor]));
-        (self.groups, self.floor) = (imported.groups, imported.floor);
+        let saved = self.classic.all().keys().chain(imported.classic().keys()).cloned();
+        self.stale.extend(saved.map(RowKey::Classic));
+        (self.groups, self.classic, self.floor) =
+            (imported.groups, imported.classic, imported.floor);
     }
 }

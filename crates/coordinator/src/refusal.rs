@@ -105,6 +105,9 @@ pub enum Refusal {
         /// The maximum number of groups per shard.
         limit: usize,
     },
+    /// The command was proposed in another term than the one that it names.
+    #[error("the group's coordinator has changed, so nothing was changed: retry")]
+    OtherTerm,
 }
 
 impl Refusal {
@@ -120,6 +123,7 @@ impl Refusal {
             }
             Self::InstanceInUse { .. } => ErrorCode::InstanceInUse,
             Self::GroupFull { .. } | Self::TooManyGroups { .. } => ErrorCode::GroupFull,
+            Self::OtherTerm => ErrorCode::LeaderUnknown,
         }
     }
 
@@ -129,6 +133,7 @@ impl Refusal {
         match self {
             // A retry can succeed once the member has received the assignment that is in flight.
             Self::FutureEpoch { .. } | Self::NotOwner { .. } => Retry::After(RETRY_SOON),
+            Self::OtherTerm => Retry::After(RETRY_SOON),
             Self::UnknownGroup { .. }
             | Self::GroupNotEmpty { .. }
             | Self::UnknownMember { .. }

@@ -1,15 +1,18 @@
-//! The stored form of groups: one row per group, one row for the epoch floor (the epoch at which
-//! new groups start), and a snapshot document that contains all of these.
+//! The stored form of groups: one row per group, one per saved classic group, one for the epoch
+//! floor (the epoch at which new groups start), and a snapshot document that contains all of these.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::classic::SavedGroup;
 use crate::{Group, GroupEpoch, GroupName, InvalidGroupName};
 
 /// The format version, the only one so far. It is stored on disk, so never reuse a number.
 const VERSION: u32 = 1;
+/// Precedes the name in the key of a saved classic group. A name has no control characters.
+const CLASSIC_PREFIX: char = '\u{1}';
 
 /// Identifies a row.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,24 +21,31 @@ pub enum RowKey {
     Floor,
     /// A group.
     Group(GroupName),
+    /// The members of a classic group. They have their own row, so that commits do not rewrite it.
+    Classic(GroupName),
 }
 
 impl RowKey {
     /// Parses a key from its text.
     ///
     /// # Errors
-    /// If the text is neither empty nor a valid group name.
+    /// If the text is not empty and has no valid group name.
     pub fn new(text: &str) -> Result<Self, InvalidGroupName> {
-        if text.is_empty() { Ok(Self::Floor) } else { GroupName::new(text).map(Self::Group) }
+        match text.strip_prefix(CLASSIC_PREFIX) {
+            Some(name) => GroupName::new(name).map(Self::Classic),
+            None if text.is_empty() => Ok(Self::Floor),
+            None => GroupName::new(text).map(Self::Group),
+        }
     }
 
-    /// The key's text, which is the group's name. The floor uses the empty string, which is not a
+    /// The key's text, which has the group's name. The floor uses the empty string, which is not a
     /// valid group name.
     #[must_use]
-    pub fn as_str(&self) -> &str {
+    pub fn text(&self) -> String {
         match self {
-            Self::Floor => "",
-            Self::Group(name) => name.as_str(),
+            Self::Floor => String::new(),
+            Self::Group(name) => name.as_str().to_owned(),
+            Self::Classic(name) => format!("{CLASSIC_PREFIX}{}", name.as_str()),
         }
     }
 }
@@ -45,7 +55,7 @@ impl RowKey {
 #[error("a consumer group row is damaged or was written by a newer release: {0}")]
 pub struct InvalidRow(String);
 
-/// The row of a group.
+/// The row of a group, or of a saved classic group.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct GroupRow<T> {
@@ -69,9 +79,11 @@ pub(crate) struct Document<T> {
     #[serde(default)]
     pub(crate) floor: GroupEpoch,
     pub(crate) group: T,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) classic: BTreeMap<GroupName, SavedGroup>,
 }
 
-pub(crate) fn group(group: &Group) -> Bytes {
+pub(crate) fn group(group: &impl Serialize) -> Bytes {
     encode(&GroupRow { v: VERSION, group })
 }
 
@@ -79,8 +91,12 @@ pub(crate) fn floor(floor: GroupEpoch) -> Bytes {
     encode(&FloorRow { v: VERSION, floor })
 }
 
-pub(crate) fn document(floor: GroupEpoch, groups: &BTreeMap<GroupName, Group>) -> Bytes {
-    encode(&Document { v: VERSION, floor, group: groups })
+pub(crate) fn document(
+    floor: GroupEpoch,
+    groups: &BTreeMap<GroupName, Group>,
+    classic: BTreeMap<GroupName, SavedGroup>,
+) -> Bytes {
+    encode(&Document { v: VERSION, floor, group: groups, classic })
 }
 
 fn encode(row: &impl Serialize) -> Bytes {
@@ -105,11 +121,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_key_of_the_floor_is_no_name_of_a_group() {
-        for key in [RowKey::Floor, RowKey::Group(GroupName::new("sms").unwrap())] {
-            assert_eq!(RowKey::new(key.as_str()), Ok(key));
+    fn only_the_key_of_a_group_is_a_name_of_a_group() {
+        let name = GroupName::new("sms").unwrap();
+        for key in [RowKey::Floor, RowKey::Group(name.clone()), RowKey::Classic(name)] {
+            assert_eq!(GroupName::new(&key.text()).is_ok(), matches!(key, RowKey::Group(_)));
+            assert_eq!(RowKey::new(&key.text()), Ok(key));
         }
-        assert!(GroupName::new(RowKey::Floor.as_str()).is_err());
         assert!(RowKey::new(".").is_err());
     }
 }

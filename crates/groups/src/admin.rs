@@ -8,6 +8,7 @@ use quipu_runtime::Deadline;
 use quipu_types::{Offset, PartitionId, ShardId, TimestampMs, TopicName, dead_letters};
 
 use crate::classic::{Leadership, check_empty};
+use crate::command::{decode_outcome, encode_in_term};
 use crate::description::{DescribedGroup, DescribedMember, DescribedPartition, GroupSummary};
 use crate::lag::{ReaderLag, reader_lags};
 use crate::offsets::{CommitPosition, checked};
@@ -163,14 +164,16 @@ impl Coordinator {
             self.wait_for_members((&shard, &group), deadline).await?;
         }
         // A fenced member must not rejoin and read the old positions before the reset is applied.
-        let _block = self.classic.block_joins((Leadership::of(&shard), &group), |classic| {
+        let leadership = Leadership::of(&shard);
+        let _block = self.classic.block_joins((leadership, &group), |classic| {
             if fence {
                 classic.fence(self.node.clock.monotonic());
             }
             check_empty(&group, classic)
         })?;
         let command = Command::Reset { group, offsets, fence };
-        self.propose_group(&shard, &command, deadline).await.map(drop)
+        let command = encode_in_term(&self.node, leadership.term, command)?;
+        decode_outcome(&shard.change_groups(command, deadline).await?).map(drop)
     }
 
     /// Deletes a group and its positions. Dropping the future does not cancel it.
@@ -183,9 +186,11 @@ impl Coordinator {
         }
         let (group, shard) = self.coordinated(group)?;
         self.wait_for_members((&shard, &group), deadline).await?;
-        let key = (Leadership::of(&shard), &group);
-        let _block = self.classic.block_joins(key, |classic| check_empty(&group, classic))?;
-        self.propose_group(&shard, &Command::Delete { group }, deadline).await.map(drop)
+        let leadership = Leadership::of(&shard);
+        let _block =
+            self.classic.block_joins((leadership, &group), |it| check_empty(&group, it))?;
+        let command = encode_in_term(&self.node, leadership.term, Command::Delete { group })?;
+        decode_outcome(&shard.change_groups(command, deadline).await?).map(drop)
     }
 }
 

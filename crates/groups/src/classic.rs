@@ -1,15 +1,16 @@
 //! Groups whose members use Kafka's classic protocol.
 //!
-//! The members exist only in the memory of the coordinating node (`table`). If another node becomes
-//! the coordinator, they join again, which costs one rebalance. Positions are replicated like those
-//! of a native group. To the replicated state, a classic group therefore looks like an empty group
-//! that receives commits from outside.
+//! The protocol runs in the memory of the coordinating node (`table`). That node saves the members
+//! in each step of a rebalance (`storage`), and the next coordinator continues with them. Positions
+//! are replicated like those of a native group. To the state machine of native groups, a classic
+//! group therefore looks like an empty group that receives commits from outside.
 //!
 //! A group has either classic or native members, never both. An empty group accepts either kind and
 //! keeps its positions.
 
 mod delete_offsets;
 mod offsets;
+mod storage;
 mod table;
 mod takeover;
 mod view;
@@ -24,8 +25,9 @@ pub use offsets::{ClassicCommit, ClassicPosition};
 pub use quipu_coordinator::MemberId;
 pub use quipu_coordinator::classic::{
     Description, Generation, Identity, Join, Joined, MemberDescription, Phase, Protocol, Rejection,
-    SyncRequest, Synced,
+    SyncRequest, Synced, consumer,
 };
+pub(crate) use storage::ShardStorage;
 pub(crate) use table::{Leadership, Table};
 pub(crate) use takeover::Takeovers;
 pub(crate) use view::ClassicView;

@@ -58,12 +58,14 @@ impl Coordinator {
         &self.live
     }
 
-    /// The node that coordinates a group, whether or not the group exists.
+    /// The node that coordinates a group, whether or not the group exists. It waits briefly for an
+    /// election.
     ///
     /// # Errors
     /// If the name is invalid, or the group's shard has no reachable leader. A leader that cannot
     /// reach a quorum does not name itself, because another node may have replaced it.
-    pub fn find_coordinator(&self, group: &str) -> Result<NodeId, GroupError> {
+    pub async fn find_coordinator(&self, group: &str) -> Result<NodeId, GroupError> {
+        self.wait_for_election(group).await;
         let shard = self.node.image().coordinator_shard(GroupName::new(group)?.as_str());
         let shard = shard.ok_or(GroupError::NotFormed)?;
         let has_majority = |shard: Shard| self.node.consensus.has_majority(shard.group());
@@ -71,6 +73,12 @@ impl Coordinator {
             *leader != self.node.id || self.node.shards.get(shard).is_some_and(has_majority)
         });
         leader.ok_or(GroupError::NotCoordinator { leader: None })
+    }
+
+    /// Waits briefly if the group's shard is electing a leader.
+    pub(crate) async fn wait_for_election(&self, group: &str) {
+        let shard = self.node.image().coordinator_shard(group);
+        self.node.wait_for_leaders(&shard.into_iter().collect()).await;
     }
 
     /// Whether this node has become the leader of a shard with groups and cannot serve it yet. No

@@ -8,6 +8,7 @@ use quipu_shard::Shard;
 use quipu_types::ShardId;
 use tokio::sync::mpsc;
 
+use crate::classic::ShardStorage;
 use crate::{Coordinator, keeper, meter, worker};
 
 impl ShardDuty for Coordinator {
@@ -15,7 +16,8 @@ impl ShardDuty for Coordinator {
     fn start(self: Arc<Self>, shard: &Shard, tasks: &TaskGroup) {
         let (inbox, changes) = mpsc::channel(worker::CHANGES_MAX);
         self.inboxes().insert(shard.id(), inbox);
-        self.classic.open(shard.id());
+        let storage = ShardStorage { node: Arc::clone(&self.node), shard: shard.clone() };
+        self.classic.open(shard.id(), Arc::new(storage), self.node.clock.clone());
         let work = worker::run(Arc::clone(&self), shard.clone(), changes);
         tasks.spawn("group-changes", OnExit::StopNode, work);
         let keep = keeper::run(Arc::clone(&self), shard.clone());

@@ -96,6 +96,7 @@ impl Keeper {
             // Force another refresh of the subscriptions, because a join that was in flight during
             // the last refresh may have been resolved against an older metadata image.
             led.image = MetadataVersion::new(0);
+            self.coordinator.classic.delete_unused(leadership);
             self.keep_dead_letters().await;
             self.sweep().await;
         }

@@ -6,7 +6,7 @@
 //! changes into commands (`worker`), one that handles timeouts (`keeper`), and one that measures
 //! lag (`meter`).
 //!
-//! The members of groups that use Kafka's classic protocol are not replicated; see [`classic`].
+//! Groups that use Kafka's classic protocol are replicated in another way; see [`classic`].
 //!
 //! - Must not know: sockets, protocols, how shards are opened.
 //! - Architecture invariant: a heartbeat is acknowledged only while a majority of the shard's
@@ -15,6 +15,7 @@
 
 mod admin;
 pub mod classic;
+mod command;
 mod coordinator;
 mod description;
 mod duty;

@@ -221,6 +221,13 @@ impl Coordinator {
         member: &MemberId,
         subscription: &Subscription,
     ) -> Result<(), GroupError> {
+        // A topic that this node learns of only after the join would be read from its beginning.
+        let image = self.node.image();
+        let is_known =
+            |name| image.names.topics_of(name).iter().all(|it| image.topic(it).is_some());
+        if !subscription.wanted.topics.iter().all(is_known) {
+            self.node.confirm_image(Deadline::after(&self.node.clock, MAJORITY_WAIT)).await;
+        }
         let resolved = self.resolve(&subscription.wanted).await?;
         let holder = subscription.instance.as_ref().and_then(|instance| {
             shard.groups().read(|groups| {

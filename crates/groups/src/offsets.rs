@@ -11,10 +11,10 @@ use quipu_runtime::Deadline;
 use quipu_types::{LeaderEpoch, Offset, PartitionId, limits};
 
 use crate::classic::{Leadership, check_empty};
+use crate::command::{decode_outcome, encode_command, encode_in_term};
 use crate::lag::{confirmed_end, reader_lags};
 use crate::membership::member_id;
 use crate::session::CommitOrder;
-use crate::worker::{decode_outcome, encode_command};
 use crate::{Coordinator, GroupError};
 
 /// How long the leaders may take to report the ends of partitions.
@@ -132,7 +132,13 @@ impl Coordinator {
         };
         let ordered = member.clone().filter(|by| command.sequence != 0 && is_valid(by));
         let is_member = member.is_some();
-        let commit = encode_command(&Command::Commit { group: group.clone(), member, offsets })?;
+        let leadership = Leadership::of(&shard);
+        let commit = Command::Commit { group: group.clone(), member, offsets };
+        let commit = if is_member {
+            encode_command(&commit)?
+        } else {
+            encode_in_term(&self.node, leadership.term, commit)?
+        };
         quipu_failpoint::hit("broker.commit.propose.before");
         let propose = || shard.change_groups(commit, deadline);
         let proposed = match ordered {
@@ -142,7 +148,7 @@ impl Coordinator {
                 self.sessions.commit_in_order((&group, &member), order, now, propose)?
             }
             None if is_member => propose(),
-            None => self.classic.update((Leadership::of(&shard), &group), |classic| {
+            None => self.classic.update((leadership, &group), |classic| {
                 check_empty(&group, classic).map(|()| propose())
             })?,
         };
@@ -164,6 +170,7 @@ impl Coordinator {
             | Outcome::Confirmed
             | Outcome::Reset
             | Outcome::Deleted
+            | Outcome::Saved
             | Outcome::Swept { .. } => Err(GroupError::Control(quipu_shard::ControlError::Reply)),
         }
     }

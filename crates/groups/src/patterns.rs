@@ -159,9 +159,8 @@ pub(crate) fn compile(patterns: &[String]) -> Result<RegexSet, GroupError> {
 }
 
 fn matching(patterns: RegexSet, image: &Image) -> Arc<[TopicId]> {
-    let is_meant = |name: &str| !name.starts_with("__") && patterns.is_match(name);
-    let topics = image.topics.iter().filter(|(name, _)| is_meant(name.as_str()));
-    let mut found: Vec<TopicId> = topics.map(|(_, topic)| topic.id).collect();
+    let topics = image.listed_topics().filter(|topic| patterns.is_match(topic.name.as_str()));
+    let mut found: Vec<TopicId> = topics.map(|topic| topic.id).collect();
     found.sort();
     found.into()
 }

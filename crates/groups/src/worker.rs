@@ -8,19 +8,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use quipu_coordinator::{
-    Answer, Command, Confirmation, Group, GroupName, Join, Leave, LeaveReason, Member, MemberId,
-    Outcome, Subscribed,
+    Command, Confirmation, Group, GroupName, Join, Leave, LeaveReason, Member, MemberId, Outcome,
+    Subscribed,
 };
 use quipu_node::error::RouteError;
 use quipu_runtime::Deadline;
 use quipu_shard::Shard;
-use quipu_types::{TopicId, limits};
+use quipu_types::{FormatLevel, TopicId, limits};
 use tokio::sync::{mpsc, oneshot};
 
+use crate::command::{decode_outcome, encode_command};
 use crate::{Coordinator, GroupError, subscription};
 
 /// Maximum number of queued changes. Beyond this, back-pressure is applied to the members' streams.
@@ -84,22 +84,6 @@ impl Coordinator {
     ) -> Result<Outcome, GroupError> {
         decode_outcome(&shard.change_groups(encode_command(command)?, deadline).await?)
     }
-}
-
-/// Encodes a command and checks that it fits into one log entry.
-pub(crate) fn encode_command(command: &Command) -> Result<Bytes, GroupError> {
-    let (bytes, limit) = (command.encode(), limits::GROUP_COMMAND_BYTES_MAX);
-    if bytes.len() > limit {
-        return Err(GroupError::TooLarge { actual: bytes.len(), limit });
-    }
-    Ok(bytes)
-}
-
-/// Decodes the response of the groups' state machine.
-pub(crate) fn decode_outcome(answer: &[u8]) -> Result<Outcome, GroupError> {
-    let answer = Answer::decode(answer)
-        .map_err(|_| GroupError::Control(quipu_shard::ControlError::Reply))?;
-    answer.0.map_err(GroupError::Refused)
 }
 
 /// Turns changes into commands until the queue is closed. One task runs per shard.
@@ -248,7 +232,8 @@ async fn command(
         topics.extend(lists.into_iter().flatten());
     });
     let topics = subscription::counted(&topics, &image);
-    Ok(Command::Update { group, joins, leaves, subscriptions, topics, image: image.version })
+    let (remember, image) = (image.level >= FormatLevel::V0_1, image.version);
+    Ok(Command::Update { group, joins, leaves, subscriptions, topics, image, remember })
 }
 
 #[cfg(test)]

@@ -146,7 +146,9 @@ impl Members {
             partitions: topic.partition_count(),
         });
         let (group, topics) = (group.clone(), topics.collect());
-        self.apply(Command::Update { group, joins, leaves, subscriptions, topics, image }).map(drop)
+        let remember = true;
+        self.apply(Command::Update { group, joins, leaves, subscriptions, topics, image, remember })
+            .map(drop)
     }
 }
 

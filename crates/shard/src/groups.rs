@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError, RwLock};
 
 use quipu_coordinator::{Answer, Command, GroupName, Groups};
-use quipu_types::TimestampMs;
+use quipu_types::{Term, TimestampMs};
 use tokio::sync::watch;
 
 /// The consumer groups of a shard, shared between the state machine, which modifies them, and all
@@ -45,9 +45,9 @@ impl GroupTable {
         change(&mut self.groups.write().unwrap_or_else(PoisonError::into_inner))
     }
 
-    pub(crate) fn apply(&self, proposed_at: TimestampMs, command: Command) -> Answer {
+    pub(crate) fn apply(&self, term: Term, proposed_at: TimestampMs, command: Command) -> Answer {
         let group = command.reassigns().cloned();
-        let answer = self.write(|groups| groups.apply(proposed_at, command));
+        let answer = self.write(|groups| groups.apply_in_term(term, proposed_at, command));
         let mut watched = self.watched();
         let is_watched = |group: &GroupName| watched.groups.contains_key(group);
         let changed = group.filter(is_watched);
@@ -86,7 +86,7 @@ mod tests {
         let name = |name| GroupName::new(name).unwrap();
         let (mut billing, mut sms) = (table.changes(&name("billing")), table.changes(&name("sms")));
         let reset = Command::Reset { group: name("sms"), offsets: Vec::new(), fence: false };
-        assert!(table.apply(TimestampMs::new(0), reset).0.is_ok());
+        assert!(table.apply(Term::new(1), TimestampMs::new(0), reset).0.is_ok());
         table.publish();
         let woken = |one: &mut watch::Receiver<u64>| {
             let is_woken = one.has_changed().unwrap();

@@ -281,10 +281,9 @@ impl ShardStateMachine {
                 let command =
                     groups.next().expect("every group command of the bundle was decoded above");
                 // Offset commits change no assignment, so no watcher needs to be woken.
-                let is_commit = matches!(command, quipu_coordinator::Command::Commit { .. });
-                self.is_group_touched |= !is_commit;
+                self.is_group_touched |= command.reassigns().is_some();
                 quipu_failpoint::hit("shard.group.apply.before");
-                let answer = self.env.groups.apply(proposed_at, command);
+                let answer = self.env.groups.apply(id.term, proposed_at, command);
                 quipu_failpoint::hit("shard.group.apply.after");
                 Ok(Outcome::Group(answer.encode()))
             }

@@ -70,7 +70,9 @@ impl Model {
             Command::Group(bytes) => {
                 let command = quipu_coordinator::Command::decode(bytes)
                     .expect("the simulator encoded this command");
-                Outcome::Group(Arc::make_mut(&mut self.groups).apply(now, command).encode())
+                Outcome::Group(
+                    Arc::make_mut(&mut self.groups).apply_in_term(id.term, now, command).encode(),
+                )
             }
         }
     }

@@ -49,8 +49,8 @@ async fn groups_and_positions_are_deleted_only_while_no_member_uses_them() -> Re
 }
 
 #[tokio::test]
-async fn a_new_coordinator_does_not_delete_a_group_whose_members_have_yet_to_rejoin() -> Result<()>
-{
+async fn a_new_coordinator_does_not_delete_a_large_group_whose_members_have_yet_to_rejoin()
+-> Result<()> {
     const REJOIN_TIME: Duration = Duration::from_secs(8);
     let mut cluster = Cluster::prepare(ClusterOptions { nodes: 1, ..ClusterOptions::default() })?;
     let port = free_ports(1)?[0];
@@ -64,6 +64,10 @@ async fn a_new_coordinator_does_not_delete_a_group_whose_members_have_yet_to_rej
         Ok(())
     })
     .await?;
+    // The members of this group are too large to be saved.
+    let mut large = join_request();
+    large.protocols[0].metadata = vec![0; 7 << 19].into();
+    ensure!(Consumer::connect_to(port).await?.join(large).await?.error_code == KafkaError::None);
 
     cluster.kill_all()?;
     let restarted = Instant::now();

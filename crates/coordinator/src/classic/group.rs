@@ -1,6 +1,7 @@
 //! One classic group: its members, their sessions, and its phase.
 
 mod join;
+mod save;
 mod sync;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -9,7 +9,7 @@ use crate::MemberId;
 /// A rejected request of a classic group's member.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Rejection {
-    /// The member left, expired, was fenced, or joined at a previous coordinator.
+    /// The member left, expired or was fenced, or a previous coordinator did not save it.
     #[error("the group does not know the member: join again without a member id")]
     UnknownMember,
     /// Another member has joined with the sender's instance id.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quipu_types::limits;
+use serde::{Deserialize, Serialize};
 
 use super::rejection::Rejection;
 use crate::MemberId;
@@ -25,7 +26,8 @@ impl RequestId {
 }
 
 /// Numbers the rebalances of a group, starting at 1.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(transparent)]
 pub struct Generation(i32);
 
 impl Generation {
@@ -48,11 +50,13 @@ impl Generation {
 }
 
 /// A protocol that a member supports. For consumers, this is an assignor and a subscription.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Protocol {
     /// Its name, such as `range`.
     pub name: String,
     /// Opaque input for the leader.
+    #[serde(with = "as_base64")]
     pub metadata: Bytes,
 }
 
@@ -221,4 +225,21 @@ pub enum Output {
     Synced(RequestId, Result<Synced, Rejection>),
     /// Report that a member was removed.
     Removed(MemberId, Removal),
+}
+
+/// Opaque bytes as a JSON string.
+pub(super) mod as_base64 {
+    use base64::Engine;
+    use base64::engine::general_purpose::STANDARD;
+    use bytes::Bytes;
+    use serde::de::Error;
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub(crate) fn serialize<S: Serializer>(bytes: &Bytes, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_str(&STANDARD.encode(bytes))
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Bytes, D::Error> {
+        STANDARD.decode(String::deserialize(from)?).map(Bytes::from).map_err(D::Error::custom)
+    }
 }

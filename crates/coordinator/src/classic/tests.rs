@@ -1,6 +1,7 @@
 mod limits;
 mod phases;
 mod random;
+mod saved;
 mod static_members;
 mod timeouts;
 

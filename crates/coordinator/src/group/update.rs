@@ -17,6 +17,7 @@ pub(crate) struct Update {
     pub(crate) subscriptions: Vec<Subscribed>,
     pub(crate) topics: Vec<TopicPartitions>,
     pub(crate) image: MetadataVersion,
+    pub(crate) remember: bool,
 }
 
 impl Group {
@@ -29,7 +30,7 @@ impl Group {
         update: Update,
     ) -> Result<GroupEpoch, Refusal> {
         self.check_update(name, &update)?;
-        let Update { joins, leaves, subscriptions, topics, image } = update;
+        let Update { joins, leaves, subscriptions, topics, image, remember } = update;
         let is_behind = image < self.image;
         self.image = self.image.max(image);
         let mut words = Vec::new();
@@ -48,8 +49,11 @@ impl Group {
                 member.subscribe(subscribed, is_behind);
             }
         }
-        if self.count(topics, now) && words.is_empty() {
+        if self.count(&topics, now) && words.is_empty() {
             words.push("the subscribed partitions changed".to_owned());
+        }
+        if remember {
+            self.remember_subscription(&topics, now);
         }
         if !words.is_empty() {
             let since = || self.empty_since.unwrap_or_else(|| self.last_used(now));
@@ -68,9 +72,9 @@ impl Group {
     /// Partitions that are added while the group is subscribed to the topic are read from their
     /// beginning, regardless of the members' start settings. Otherwise the group would miss records
     /// that are written before any member looks up a start offset.
-    fn count(&mut self, topics: Vec<TopicPartitions>, now: TimestampMs) -> bool {
+    fn count(&mut self, topics: &[TopicPartitions], now: TimestampMs) -> bool {
         let mut counts: BTreeMap<TopicId, u32> =
-            topics.into_iter().map(|topic| (topic.topic, topic.partitions)).collect();
+            topics.iter().map(|topic| (topic.topic, topic.partitions)).collect();
         let is_listed = |topic: &TopicId| counts.contains_key(topic);
         let read: BTreeSet<TopicId> = if self.topics.keys().all(is_listed) {
             BTreeSet::new()

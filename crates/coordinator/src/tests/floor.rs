@@ -23,6 +23,7 @@ fn update(groups: &mut Groups, name: &str, is_join: bool) -> u64 {
         subscriptions: Vec::new(),
         topics: Vec::new(),
         image: MetadataVersion::new(1),
+        remember: false,
     };
     match groups.apply(TimestampMs::new(0), command).0 {
         Ok(Outcome::Updated { epoch }) => epoch.get(),

@@ -32,8 +32,15 @@ pub(super) fn join(number: usize, instance: Option<&str>, replaces: Option<usize
 fn update(groups: &mut Groups, joins: Vec<Join>, leaves: Vec<Leave>) -> Answer {
     let (subscriptions, topics) = (Vec::new(), Vec::new());
     let image = MetadataVersion::new(1);
-    let command =
-        Command::Update { group: group("billing"), joins, leaves, subscriptions, topics, image };
+    let command = Command::Update {
+        group: group("billing"),
+        joins,
+        leaves,
+        subscriptions,
+        topics,
+        image,
+        remember: false,
+    };
     groups.apply(TimestampMs::new(0), command)
 }
 

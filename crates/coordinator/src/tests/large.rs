@@ -35,7 +35,8 @@ fn update_of(
     let counted = |number| TopicPartitions { topic: topic(number), name: name.clone(), partitions };
     let (group, topics) = (group("billing"), (0..topics).map(counted).collect());
     let (subscriptions, image) = (Vec::new(), MetadataVersion::new(1));
-    let command = Command::Update { group, joins, leaves, subscriptions, topics, image };
+    let command =
+        Command::Update { group, joins, leaves, subscriptions, topics, image, remember: false };
     assert!(groups.apply(TimestampMs::new(0), command).0.is_ok());
 }
 

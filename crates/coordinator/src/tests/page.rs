@@ -1,6 +1,6 @@
 //! Checks that docs/formats/groups.md matches the actual encoding.
 
-use quipu_types::TimestampMs;
+use quipu_types::{Term, TimestampMs};
 
 use crate::{Answer, Command, Groups, RowKey};
 
@@ -20,7 +20,7 @@ fn apply(commands: &[&str]) -> (Groups, Vec<Answer>) {
     let mut answers = Vec::new();
     for (at, example) in (1..).zip(commands) {
         let command = Command::decode(example.as_bytes()).unwrap();
-        answers.push(groups.apply(TimestampMs::new(at * 1_000), command));
+        answers.push(groups.apply_in_term(Term::new(7), TimestampMs::new(at * 1_000), command));
     }
     (groups, answers)
 }
@@ -40,12 +40,24 @@ fn each_command_of_the_page_is_what_is_written() {
             Command::DeleteOffsets { .. } => "delete_offsets",
             Command::Delete { .. } => "delete",
             Command::Sweep { .. } => "sweep",
+            Command::SaveClassic { .. } => "save_classic",
+            Command::InTerm { .. } => "in_term",
         });
     }
     kinds.dedup();
     assert_eq!(
         kinds,
-        ["update", "confirm", "commit", "reset", "delete_offsets", "delete", "sweep"]
+        [
+            "update",
+            "confirm",
+            "commit",
+            "reset",
+            "delete_offsets",
+            "delete",
+            "sweep",
+            "save_classic",
+            "in_term"
+        ]
     );
 }
 
@@ -80,6 +92,29 @@ fn each_row_of_the_page_is_what_is_written() {
     let exported = opened.export();
     assert_eq!([std::str::from_utf8(&exported).unwrap()], *examples("Snapshot"));
     assert_eq!(Groups::import(&exported), Ok(opened));
+}
+
+#[test]
+fn a_saved_classic_group_survives_a_restart_and_a_snapshot_until_it_is_fenced() {
+    let commands = examples("Commands");
+    let of_kind = |kind| *commands.iter().find(|it| it.contains(kind)).unwrap();
+    let (mut groups, _) = apply(&[of_kind("save_classic")]);
+    let [(key, Some(row))] = &groups.stale_rows()[..] else { panic!("one row is written") };
+    let document = groups.export();
+    assert_eq!(vec![row.clone(), document.clone()], examples("Saved classic groups"));
+    groups.note_durable();
+    assert_eq!(Groups::open([(key.clone(), row.clone())]).as_ref(), Ok(&groups));
+
+    let mut replica = Groups::default();
+    replica.replace(Groups::import(&document).unwrap());
+    assert!(replica.stale_rows().contains(&(key.clone(), Some(row.clone()))));
+    replica.note_durable();
+    assert_eq!(replica, groups);
+    replica.replace(Groups::default());
+    assert!(replica.stale_rows().contains(&(key.clone(), None)));
+
+    groups.apply(TimestampMs::new(0), Command::decode(of_kind("reset").as_bytes()).unwrap());
+    assert!(groups.stale_rows().contains(&(key.clone(), None)));
 }
 
 #[test]

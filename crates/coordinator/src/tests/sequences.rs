@@ -165,7 +165,7 @@ impl Run {
         self.groups = other;
         self.checkpoint()?;
         let keys = self.rows.keys().filter(|key| **key != RowKey::Floor);
-        if !keys.map(RowKey::as_str).eq(self.model.groups.keys().map(GroupName::as_str)) {
+        if !keys.map(RowKey::text).eq(self.model.groups.keys().map(GroupName::as_str)) {
             return Err("the stored rows do not match the groups after a snapshot".to_owned());
         }
         Ok(())

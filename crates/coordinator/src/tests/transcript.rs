@@ -169,7 +169,15 @@ fn update(words: &[&str]) -> Command {
             subscriptions.push(Subscribed { member, topics, patterns, resolved });
         }
     }
-    Command::Update { group: group(), joins, leaves, subscriptions, topics: counts, image }
+    Command::Update {
+        group: group(),
+        joins,
+        leaves,
+        subscriptions,
+        topics: counts,
+        image,
+        remember: false,
+    }
 }
 
 fn confirm(words: &[&str]) -> Command {
@@ -223,6 +231,7 @@ impl Stage {
             }
             Ok(Outcome::Reset) => writeln!(answers, "reset"),
             Ok(Outcome::Deleted) => writeln!(answers, "deleted"),
+            Ok(Outcome::Saved) => writeln!(answers, "saved"),
             Ok(Outcome::Swept { groups, offsets }) => {
                 writeln!(answers, "swept {groups} groups, {offsets} offsets")
             }

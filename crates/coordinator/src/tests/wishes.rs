@@ -108,7 +108,7 @@ impl Cluster {
             }
         }
         let image = MetadataVersion::new(image);
-        Command::Update { group, joins, leaves, subscriptions, topics, image }
+        Command::Update { group, joins, leaves, subscriptions, topics, image, remember: false }
     }
 
     /// The topics that have subscribers after the update. Sometimes the list deliberately has too

@@ -31,7 +31,9 @@ pub(crate) fn is_within_limits(command: &Command) -> bool {
         Command::Update { topics, .. } => {
             topics.iter().all(|topic| topic.partitions <= PARTITIONS_MAX)
         }
+        Command::InTerm { command, .. } => is_within_limits(command),
         Command::Confirm { .. }
+        | Command::SaveClassic { .. }
         | Command::Commit { .. }
         | Command::Reset { .. }
         | Command::DeleteOffsets { .. }
@@ -137,7 +139,15 @@ fn topics(partitions: u32) -> Vec<TopicPartitions> {
 
 fn update(joins: Vec<Join>, leaves: Vec<Leave>, subscriptions: Vec<Subscribed>) -> Command {
     let image = MetadataVersion::new(4);
-    Command::Update { group: group(), joins, leaves, subscriptions, topics: topics(4), image }
+    Command::Update {
+        group: group(),
+        joins,
+        leaves,
+        subscriptions,
+        topics: topics(4),
+        image,
+        remember: false,
+    }
 }
 
 /// A command in which a member joins and subscribes to a topic with `partitions` partitions.
@@ -157,7 +167,15 @@ pub(super) fn join(id: &str, partitions: u32) -> Command {
     }];
     let (group, image) = (group(), MetadataVersion::new(3));
     let (leaves, subscriptions) = (Vec::new(), Vec::new());
-    Command::Update { group, joins, leaves, subscriptions, topics: topics(partitions), image }
+    Command::Update {
+        group,
+        joins,
+        leaves,
+        subscriptions,
+        topics: topics(partitions),
+        image,
+        remember: false,
+    }
 }
 
 /// A command in which a member commits a position.

@@ -7,7 +7,7 @@ use quipu_runtime::Deadline;
 use quipu_types::{FormatLevel, PartitionId, TopicId, dead_letters};
 
 use super::{Leadership, check_empty};
-use crate::worker::{decode_outcome, encode_command};
+use crate::command::{decode_outcome, encode_in_term};
 use crate::{Coordinator, GroupError};
 
 impl Coordinator {
@@ -34,31 +34,33 @@ impl Coordinator {
         let native: BTreeSet<TopicId> = shard.groups().read(|groups| {
             groups.group(&name).into_iter().flat_map(|it| it.topics().keys().copied()).collect()
         });
-        let key = (Leadership::of(&shard), &name);
-        let (results, has_members, proposed) = self.classic.update(key, |group| {
-            let classic = group.subscribed_topics();
-            if classic.is_none() {
-                check_empty(&name, group)?;
-            }
-            let classic = classic.unwrap_or_default();
-            let mut deleted = BTreeMap::<_, BTreeSet<_>>::new();
-            let check = |id: &PartitionId| {
-                known.route(id.topic, id.index)?;
-                if let Some(topic) = known.image.topic_by_id(&id.topic)
-                    && (native.contains(&id.topic) || classic.contains(&topic.name))
-                {
-                    return Err(GroupError::Subscribed { topic: topic.name.clone() });
+        let leadership = Leadership::of(&shard);
+        let (results, has_members, proposed) =
+            self.classic.update((leadership, &name), |group| {
+                let classic = group.subscribed_topics();
+                if classic.is_none() {
+                    check_empty(&name, group)?;
                 }
-                deleted.entry(id.topic).or_default().insert(id.index.get());
-                Ok(())
-            };
-            let results: Vec<_> = partitions.iter().map(check).collect();
-            let command = Command::DeleteOffsets { group: name.clone(), partitions: deleted };
-            let proposed = shard.change_groups(encode_command(&command)?, deadline);
-            Ok((results, group.member_count() > 0, proposed))
-        })?;
+                let classic = classic.unwrap_or_default();
+                let mut deleted = BTreeMap::<_, BTreeSet<_>>::new();
+                let check = |id: &PartitionId| {
+                    known.route(id.topic, id.index)?;
+                    if let Some(topic) = known.image.topic_by_id(&id.topic)
+                        && (native.contains(&id.topic) || classic.contains(&topic.name))
+                    {
+                        return Err(GroupError::Subscribed { topic: topic.name.clone() });
+                    }
+                    deleted.entry(id.topic).or_default().insert(id.index.get());
+                    Ok(())
+                };
+                let results: Vec<_> = partitions.iter().map(check).collect();
+                let command = Command::DeleteOffsets { group: name.clone(), partitions: deleted };
+                let command = encode_in_term(&self.node, leadership.term, command)?;
+                let proposed = shard.change_groups(command, deadline);
+                Ok((results, group.member_count() > 0, proposed))
+            })?;
         match decode_outcome(&proposed.await?) {
-            // A classic group has no replicated state before its first offset commit.
+            // A classic group has no positions before its first offset commit.
             Err(GroupError::Refused(Refusal::UnknownGroup { .. })) if has_members => Ok(results),
             outcome => outcome.map(|_| results),
         }

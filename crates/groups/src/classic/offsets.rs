@@ -11,9 +11,9 @@ use quipu_shard::Shard;
 use quipu_types::{LeaderEpoch, PartitionId};
 
 use super::{Leadership, MemberIds, member_id};
+use crate::command::{decode_outcome, encode_in_term};
 use crate::lag::reader_lags;
 use crate::offsets::CommitPosition;
-use crate::worker::{decode_outcome, encode_command};
 use crate::{Coordinator, GroupError};
 
 /// Kafka's numbers for the end and the start of a partition.
@@ -65,6 +65,8 @@ impl Coordinator {
         commit: ClassicCommit,
         deadline: Deadline,
     ) -> Result<Vec<Result<(), GroupError>>, GroupError> {
+        // Other nodes name a new coordinator before it is ready, and librdkafka retries only once.
+        self.wait_for_election(&commit.group).await;
         let (name, shard) = self.coordinated_with_quorum(&commit.group)?;
         let member = match &commit.member {
             Some((ids, generation)) => {
@@ -86,10 +88,11 @@ impl Coordinator {
 
         let offsets: Vec<_> = offsets.into_iter().collect();
         let is_needed = !offsets.is_empty();
-        let command =
-            encode_command(&Command::Commit { group: name.clone(), member: None, offsets })?;
+        let leadership = Leadership::of(&shard);
+        let command = Command::Commit { group: name.clone(), member: None, offsets };
+        let command = encode_in_term(&self.node, leadership.term, command)?;
         let now = self.node.clock.monotonic();
-        let proposed = self.classic.update((Leadership::of(&shard), &name), |group| {
+        let proposed = self.classic.update((leadership, &name), |group| {
             match &member {
                 Some((.., generation)) if generation.get() < 0 && group.member_count() == 0 => {}
                 Some((member, instance, generation)) => {

@@ -1,18 +1,25 @@
 //! The classic groups in this node's memory, and the requests that wait for them.
+//!
+//! A group is saved whenever its phase or its generation changes, and when a static member replaces
+//! another. A response to a join or sync request waits for the latest save. So the next coordinator
+//! knows every member id, generation and assignment that a client has received.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures::FutureExt;
 use quipu_coordinator::GroupName;
 use quipu_coordinator::classic::{
-    Group, Join, Joined, Output, Rejection, Removal, RequestId, SyncRequest, Synced,
+    Group, Join, Joined, Output, Phase, Rejection, Removal, RequestId, SyncRequest, Synced,
 };
 use quipu_node::error::RouteError;
+use quipu_runtime::Clock;
 use quipu_shard::Shard;
 use quipu_types::{ShardId, Term, limits};
 use tokio::sync::oneshot;
 
+use super::storage::{Saving, Storage};
 use crate::GroupError;
 use crate::session::Overdue;
 
@@ -23,12 +30,12 @@ const NOT_COORDINATOR: GroupError = GroupError::NotCoordinator { leader: None };
 /// so that one client cannot keep all others out.
 const HOST_SHARE_DIVISOR: usize = 4;
 
-/// The term in which this node leads a shard. Members do not outlive it, because another node may
-/// have coordinated their group between two terms.
+/// The term in which this node leads a shard. Groups are loaded again in each term, because another
+/// node may have coordinated them in between.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Leadership {
     shard: ShardId,
-    term: Term,
+    pub(crate) term: Term,
 }
 
 impl Leadership {
@@ -57,8 +64,11 @@ struct State {
     blocked: BTreeMap<GroupName, usize>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct ShardGroups {
+    storage: Arc<dyn Storage>,
+    clock: Clock,
+    /// The term in which the groups were loaded.
     term: Option<Term>,
     groups: BTreeMap<GroupName, Entry>,
     /// The sum of [`Group::bytes`].
@@ -73,9 +83,14 @@ struct Entry {
     /// The host of the client that created the group.
     host: String,
     requests: u64,
-    joins: BTreeMap<RequestId, oneshot::Sender<Result<Joined, Rejection>>>,
-    syncs: BTreeMap<RequestId, oneshot::Sender<Result<Synced, Rejection>>>,
+    joins: BTreeMap<RequestId, oneshot::Sender<Response<Joined>>>,
+    syncs: BTreeMap<RequestId, oneshot::Sender<Response<Synced>>>,
+    /// The latest save. `None` below the format level that has saved groups.
+    saving: Option<Saving>,
 }
+
+/// A response, and the save that it must wait for.
+type Response<T> = (Result<T, Rejection>, Option<Saving>);
 
 /// Keeps classic members out of a group until it is dropped. It covers the replication of a command
 /// that is valid only while the group has no classic members.
@@ -97,8 +112,10 @@ impl Table {
     }
 
     /// Accepts groups for a shard. The caller must call [`Self::expire`] periodically from now on.
-    pub(crate) fn open(&self, shard: ShardId) {
-        self.lock().shards.insert(shard, ShardGroups::default());
+    pub(crate) fn open(&self, shard: ShardId, storage: Arc<dyn Storage>, clock: Clock) {
+        let (groups, host_bytes) = (BTreeMap::new(), BTreeMap::new());
+        let opened = ShardGroups { storage, clock, term: None, groups, bytes: 0, host_bytes };
+        self.lock().shards.insert(shard, opened);
     }
 
     /// Drops the groups of a shard, and accepts no more.
@@ -106,10 +123,28 @@ impl Table {
         self.lock().shards.remove(&shard);
     }
 
-    /// Drops the groups of a shard that this node no longer leads.
+    /// Drops the groups of a shard if the leadership in which they were loaded has ended.
     pub(crate) fn clear(&self, shard: ShardId) {
-        if let Some(shard) = self.lock().shards.get_mut(&shard) {
-            *shard = ShardGroups { term: shard.term, ..ShardGroups::default() };
+        if let Some(shard) = self.lock().shards.get_mut(&shard)
+            && shard.term.is_some_and(|term| !shard.storage.is_leader(term))
+        {
+            shard.clear();
+        }
+    }
+
+    /// Deletes the saved groups that have no members here. Their deletion has failed, or they were
+    /// saved without members and none has returned.
+    pub(crate) fn delete_unused(&self, leadership: Leadership) {
+        let mut state = self.lock();
+        let Ok(shard) = state.shard(leadership) else { return };
+        let mut unused = Vec::new();
+        shard.storage.read(&mut |name, _| {
+            if !shard.groups.contains_key(name) {
+                unused.push(name.clone());
+            }
+        });
+        for name in unused {
+            drop(shard.storage.save(leadership.term, &name, &Group::default()));
         }
     }
 
@@ -141,7 +176,7 @@ impl Table {
         if has_native_members() {
             return Err(GroupError::OtherProtocol { group: name.clone(), members: "Quipu" });
         }
-        let bytes_max = self.group_bytes_max(&state, (leadership, name), &join.host);
+        let bytes_max = self.group_bytes_max(&mut state, (leadership, name), &join.host)?;
         state.shard(leadership)?.update(name, |entry| {
             if entry.group.bytes() == 0 {
                 entry.host.clone_from(&join.host);
@@ -162,7 +197,7 @@ impl Table {
         sync: SyncRequest,
     ) -> Result<impl Future<Output = Result<Synced, GroupError>> + use<>, GroupError> {
         let mut state = self.lock();
-        let bytes_max = self.group_bytes_max(&state, (leadership, name), "");
+        let bytes_max = self.group_bytes_max(&mut state, (leadership, name), "")?;
         state.shard(leadership)?.update(name, |entry| {
             let request = entry.next_request();
             entry.group.sync(now, request, sync, bytes_max).map_err(rejected)?;
@@ -174,13 +209,19 @@ impl Table {
 
     /// The size to which a group may grow. If it does not exist, `creator` is the host that would
     /// create it.
-    fn group_bytes_max(&self, state: &State, (leadership, name): Key<'_>, creator: &str) -> usize {
+    fn group_bytes_max(
+        &self,
+        state: &mut State,
+        (leadership, name): Key<'_>,
+        creator: &str,
+    ) -> Result<usize, GroupError> {
+        state.shard(leadership)?;
         let entry = state.shards.get(&leadership.shard).and_then(|shard| shard.groups.get(name));
         let (host, bytes) = entry.map_or((creator, 0), |it| (it.host.as_str(), it.group.bytes()));
         let of_host = state.shards.values().filter_map(|shard| shard.host_bytes.get(host)).sum();
         let host_free = (self.bytes_max / HOST_SHARE_DIVISOR).saturating_sub(of_host);
         let free = self.bytes_max.saturating_sub(state.bytes()).min(host_free);
-        (bytes + free).min(limits::CLASSIC_GROUP_BYTES_MAX)
+        Ok((bytes + free).min(limits::CLASSIC_GROUP_BYTES_MAX))
     }
 
     /// Calls `change` with a group, which is empty if it does not exist. No other request reaches
@@ -205,7 +246,8 @@ impl Table {
         Ok(JoinBlock { table: self, group: name.clone() })
     }
 
-    /// Applies the timeouts of a shard's groups. With `grant`, all timers restart first.
+    /// Applies the timeouts of a shard's groups, and saves the groups that are not saved. With
+    /// `grant`, all timers restart first.
     ///
     /// A native join whose caller stopped waiting can be applied after its [`JoinBlock`] was
     /// dropped. Classic members that joined in between are fenced here.
@@ -218,6 +260,9 @@ impl Table {
     ) {
         let mut state = self.lock();
         let Ok(shard) = state.shard(leadership) else { return };
+        for (name, entry) in shard.groups.iter_mut().filter(|(_, entry)| entry.is_unsaved()) {
+            entry.saving = shard.storage.save(leadership.term, name, &entry.group);
+        }
         for name in shard.groups.keys().cloned().collect::<Vec<_>>() {
             shard.update(&name, |Entry { group, .. }| {
                 if has_native_members(&name) {
@@ -265,25 +310,59 @@ impl State {
         self.shards.values().map(|shard| shard.bytes).sum()
     }
 
-    /// The groups of a shard. Those of an earlier term are dropped.
+    /// The groups of a shard. The first call in a term loads them.
     fn shard(&mut self, leadership: Leadership) -> Result<&mut ShardGroups, GroupError> {
-        let term = Some(leadership.term);
-        let shard = self.shards.get_mut(&leadership.shard).filter(|shard| shard.term <= term);
-        let shard = shard.ok_or(NOT_COORDINATOR)?;
-        if shard.term < term {
-            *shard = ShardGroups { term, ..ShardGroups::default() };
+        let shard = self.shards.get_mut(&leadership.shard).ok_or(NOT_COORDINATOR)?;
+        if shard.term != Some(leadership.term) {
+            if !shard.storage.is_leader(leadership.term) {
+                return Err(NOT_COORDINATOR);
+            }
+            shard.load(leadership.term);
         }
         Ok(shard)
     }
 }
 
 impl ShardGroups {
+    fn clear(&mut self) {
+        self.groups.clear();
+        self.host_bytes.clear();
+        (self.term, self.bytes) = (None, 0);
+    }
+
+    /// Replaces the groups with the saved ones. They may exceed the node's memory for groups, which
+    /// then only keeps groups from growing.
+    fn load(&mut self, term: Term) {
+        self.clear();
+        self.term = Some(term);
+        let now = self.clock.monotonic();
+        self.storage.read(&mut |name, saved| {
+            let Some(host) = saved.host().map(str::to_owned) else { return };
+            let group = Group::load(saved, now);
+            self.bytes += group.bytes();
+            *self.host_bytes.entry(host.clone()).or_default() += group.bytes();
+            let saving = Some(std::future::ready(true).boxed().shared());
+            self.groups.insert(name.clone(), Entry { group, host, saving, ..Entry::default() });
+        });
+    }
+
     /// Changes a group and carries out its outputs. A group is kept only while it is in use.
     fn update<T>(&mut self, name: &GroupName, change: impl FnOnce(&mut Entry) -> T) -> T {
         let entry = self.groups.entry(name.clone()).or_default();
         let (bytes, generation) = (entry.group.bytes(), entry.group.generation());
+        let phase = entry.group.phase();
         let changed = change(entry);
-        entry.deliver(name);
+        let outputs = entry.group.take_outputs();
+        // During a rebalance, the new id of a static member is saved with the next generation.
+        let is_replaced = phase == Phase::Stable
+            && outputs.iter().any(|it| matches!(it, Output::Removed(_, Removal::Replaced)));
+        if let Some(term) = self.term
+            && (is_replaced
+                || (phase, generation) != (entry.group.phase(), entry.group.generation()))
+        {
+            entry.saving = self.storage.save(term, name, &entry.group);
+        }
+        entry.deliver(name, outputs);
         if entry.group.generation() != generation {
             let (generation, members) =
                 (entry.group.generation().get(), entry.group.member_count());
@@ -314,15 +393,23 @@ impl Entry {
         RequestId::new(self.requests)
     }
 
+    /// Whether the group has members, and its latest save has failed or it has had none.
+    fn is_unsaved(&self) -> bool {
+        self.group.member_count() > 0
+            && self.saving.clone().is_none_or(|saving| saving.now_or_never() == Some(false))
+    }
+
     /// Sends responses. One may have no receiver, because its client has disconnected.
-    fn deliver(&mut self, name: &GroupName) {
-        for output in self.group.take_outputs() {
+    fn deliver(&mut self, name: &GroupName, outputs: Vec<Output>) {
+        for output in outputs {
             match output {
                 Output::Joined(request, joined) => {
-                    drop(self.joins.remove(&request).map(|sender| sender.send(joined)));
+                    let response = (joined, self.saving.clone());
+                    drop(self.joins.remove(&request).map(|sender| sender.send(response)));
                 }
                 Output::Synced(request, synced) => {
-                    drop(self.syncs.remove(&request).map(|sender| sender.send(synced)));
+                    let response = (synced, self.saving.clone());
+                    drop(self.syncs.remove(&request).map(|sender| sender.send(response)));
                 }
                 Output::Removed(member, why) => {
                     let group = name.as_str();
@@ -347,8 +434,15 @@ fn rejected(rejection: Rejection) -> GroupError {
     if is_node_full { GroupError::MemoryFull } else { rejection.into() }
 }
 
-async fn response<T>(receiver: oneshot::Receiver<Result<T, Rejection>>) -> Result<T, GroupError> {
-    Ok(receiver.await.map_err(|_| NOT_COORDINATOR)??)
+async fn response<T>(receiver: oneshot::Receiver<Response<T>>) -> Result<T, GroupError> {
+    let (result, saving) = receiver.await.map_err(|_| NOT_COORDINATOR)?;
+    let accepted = result?;
+    if let Some(saving) = saving
+        && !saving.await
+    {
+        return Err(NOT_COORDINATOR);
+    }
+    Ok(accepted)
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! Delays operations that need an empty group while it is unknown whether the group is empty.
 //!
-//! A new coordinator does not know the classic members of a group until they rejoin. Such an
-//! operation waits instead of failing, because librdkafka's admin client does not retry it.
+//! Members are not saved below format level 6, or if their group is too large. A new coordinator
+//! then does not know them until they rejoin. Such an operation waits instead of failing, because
+//! librdkafka's admin client does not retry it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -13,6 +14,7 @@ use quipu_shard::Shard;
 use quipu_types::{ShardId, Term};
 
 use super::{Leadership, has_native_members};
+use crate::command::saves_members;
 use crate::{Coordinator, GroupError};
 
 /// The time that members get to rejoin. It covers two heartbeats at the clients' default interval
@@ -30,7 +32,7 @@ struct Takeover {
     term: Term,
     /// The end of [`REJOIN_TIME`], on the monotonic clock.
     end: Duration,
-    /// The groups that may have had classic members.
+    /// The groups that may have had classic members that were not saved.
     groups: BTreeSet<GroupName>,
 }
 
@@ -70,6 +72,10 @@ impl Coordinator {
         let Some(leadership) = shard.group().leadership() else { return };
         self.takeovers.record((shard.id(), leadership.term()), self.node.clock.monotonic(), || {
             shard.groups().read(|groups| {
+                if saves_members(&self.node) {
+                    let too_large = groups.classic().iter().filter(|(_, it)| it.host().is_none());
+                    return too_large.map(|(name, _)| name.clone()).collect();
+                }
                 let names = groups.names();
                 names
                     .filter(|name| groups.group(name).is_some_and(may_be_classic))

@@ -77,6 +77,8 @@ suite! {
         members_share_the_partitions_and_take_over_from_each_other,
         a_group_reads_new_topics_and_new_partitions,
         a_group_can_start_at_the_end,
+        a_group_that_starts_at_the_end_misses_no_topic_created_while_it_was_down,
+        a_group_that_starts_at_the_end_misses_nothing_of_a_topic_created_again,
         a_reset_with_a_fence_delivers_records_again,
         the_positions_in_a_topic_are_deleted_unless_a_member_reads_it,
         an_instance_id_has_one_holder_and_survives_a_restart,

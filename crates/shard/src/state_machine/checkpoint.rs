@@ -100,7 +100,7 @@ impl ShardStateMachine {
         }
         self.env.groups.write(|groups| {
             for (group, row) in groups.stale_rows() {
-                let key = Key::ConsumerGroup(self.shard, group.as_str().into());
+                let key = Key::ConsumerGroup(self.shard, group.text().into());
                 match row {
                     Some(row) => rows.put(&key, row),
                     None => rows.delete(&key),

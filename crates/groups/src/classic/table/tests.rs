@@ -1,7 +1,7 @@
 use bytes::Bytes;
 use futures::FutureExt;
 use quipu_coordinator::MemberId;
-use quipu_coordinator::classic::{Identity, Protocol};
+use quipu_coordinator::classic::{Generation, Identity, Protocol, SavedGroup};
 
 use super::*;
 
@@ -16,11 +16,87 @@ fn name() -> GroupName {
     GroupName::new("sms").unwrap()
 }
 
+/// A shard's replicated state.
+#[derive(Debug, Default)]
+struct Replica(Mutex<ReplicaState>);
+
+#[derive(Debug, Default)]
+struct ReplicaState {
+    /// This node has led the shard in no later term. It leads in none if this is `u64::MAX`.
+    term: u64,
+    saved: BTreeMap<GroupName, SavedGroup>,
+    /// The outcome of each save. `None` below the format level of saved groups.
+    is_applied: Option<bool>,
+}
+
+impl Replica {
+    fn state(&self) -> MutexGuard<'_, ReplicaState> {
+        self.0.lock().unwrap()
+    }
+}
+
+impl Storage for Replica {
+    fn is_leader(&self, term: Term) -> bool {
+        let mut state = self.state();
+        state.term = state.term.max(term.get());
+        state.term == term.get()
+    }
+
+    fn read(&self, visit: &mut dyn FnMut(&GroupName, &SavedGroup)) {
+        self.state().saved.iter().for_each(|(name, saved)| visit(name, saved));
+    }
+
+    fn save(&self, _: Term, name: &GroupName, group: &Group) -> Option<Saving> {
+        let mut state = self.state();
+        let is_applied = state.is_applied?;
+        if is_applied {
+            state.saved.remove(name);
+            state.saved.extend(group.save().map(|saved| (name.clone(), saved)));
+        }
+        Some(std::future::ready(is_applied).boxed().shared())
+    }
+}
+
+fn open(table: &Table, shard: u32) -> Arc<Replica> {
+    let replica = Arc::new(Replica::default());
+    table.open(ShardId::new(shard), Arc::<Replica>::clone(&replica), Clock::system());
+    replica
+}
+
 fn table(bytes_max: usize) -> Table {
     let table = Table { bytes_max, ..Table::default() };
-    table.open(ShardId::new(1));
-    table.open(ShardId::new(2));
+    open(&table, 1);
+    open(&table, 2);
     table
+}
+
+/// A table whose shard 1 saves groups.
+fn saving_table() -> (Table, Arc<Replica>) {
+    let table = Table::default();
+    let replica = open(&table, 1);
+    replica.state().is_applied = Some(true);
+    (table, replica)
+}
+
+/// The result of the sync request of the only member `a`, in generation 1.
+fn sync(table: &Table, leadership: Leadership) -> Result<(), GroupError> {
+    let request = SyncRequest {
+        member: MemberId::new("a").unwrap(),
+        instance: None,
+        generation: Generation::new(1),
+        protocol_type: None,
+        protocol: None,
+        assignments: Vec::new(),
+    };
+    table.sync((leadership, &name()), NOW, request)?.now_or_never().unwrap().map(drop)
+}
+
+/// The phase and the members of the group in a term.
+fn group_in(table: &Table, term: u64) -> Option<(Phase, String)> {
+    table.read((led(1, term), &name()), |group| {
+        let members = group.describe(NOW).members;
+        (group.phase(), members.iter().map(|member| member.id.as_str()).collect())
+    })
 }
 
 fn request(member: &str, metadata_bytes: usize) -> Join {
@@ -49,21 +125,74 @@ fn join(table: &Table, leadership: Leadership, join: Join) -> Option<Result<(), 
 
 #[test]
 fn a_waiting_join_ends_when_this_node_stops_coordinating() {
-    let ends: [fn(&Table); 3] = [
-        |table| table.clear(ShardId::new(1)),
-        |table| table.close(ShardId::new(1)),
-        |table| table.expire(led(1, 6), NOW, false, |_| false),
+    let ends: [fn(&Table, &Replica); 3] = [
+        |table, replica| {
+            replica.state().term = u64::MAX;
+            table.clear(ShardId::new(1));
+        },
+        |table, _| table.close(ShardId::new(1)),
+        |table, _| table.expire(led(1, 6), NOW, false, |_| false),
     ];
     for end in ends {
-        let table = table(usize::MAX / 2);
+        let table = Table::default();
+        let replica = open(&table, 1);
         assert_eq!(join(&table, led(1, 5), request("a", 0)), Some(Ok(())));
         let waiting = table.join((led(1, 5), &name()), NOW, request("b", 0), || false);
         let mut waiting = Box::pin(waiting.unwrap());
-        assert_eq!((&mut waiting).now_or_never(), None);
-        end(&table);
+        table.clear(ShardId::new(1));
+        assert_eq!((&mut waiting).now_or_never(), None, "it is still the leader");
+        end(&table, &replica);
         assert_eq!(waiting.now_or_never(), Some(Err(NOT_COORDINATOR)));
         assert_eq!(table.lock().bytes(), 0);
     }
+}
+
+#[test]
+fn the_next_term_knows_what_the_members_were_told() {
+    let (table, replica) = saving_table();
+    let red = |member| Join { instance: Some("red".to_owned()), ..request(member, 0) };
+    assert_eq!(join(&table, led(1, 1), red("a")), Some(Ok(())));
+    let first = replica.state().saved.clone();
+    assert_eq!(sync(&table, led(1, 1)), Ok(()));
+    let bytes = table.lock().bytes();
+    assert_eq!(group_in(&table, 2), Some((Phase::Stable, "a".to_owned())));
+    assert_eq!(table.lock().bytes(), bytes);
+
+    assert_eq!(join(&table, led(1, 2), red("b")), Some(Ok(())));
+    assert_eq!(group_in(&table, 3), Some((Phase::Stable, "b".to_owned())));
+    table.expire(led(1, 3), 2 * SESSION, false, |_| false);
+    assert_eq!(group_in(&table, 4), None);
+
+    replica.state().saved = first;
+    assert_eq!(group_in(&table, 5), Some((Phase::Preparing, "a".to_owned())), "before the sync");
+}
+
+#[test]
+fn no_member_gets_its_assignment_until_a_save_has_succeeded() {
+    let (table, replica) = saving_table();
+    assert_eq!(join(&table, led(1, 1), request("a", 0)), Some(Ok(())));
+    replica.state().is_applied = Some(false);
+    for _ in 0..2 {
+        assert_eq!(sync(&table, led(1, 1)), Err(NOT_COORDINATOR));
+    }
+    replica.state().is_applied = Some(true);
+    table.expire(led(1, 1), NOW, false, |_| false);
+    assert_eq!(sync(&table, led(1, 1)), Ok(()));
+    assert_eq!(group_in(&table, 2), Some((Phase::Stable, "a".to_owned())));
+}
+
+#[test]
+fn a_running_group_is_saved_once_the_format_level_allows_it() {
+    let (table, replica) = saving_table();
+    replica.state().is_applied = None;
+    assert_eq!(join(&table, led(1, 1), request("a", 0)), Some(Ok(())));
+    assert_eq!(sync(&table, led(1, 1)), Ok(()));
+    replica.state().is_applied = Some(true);
+    table.expire(led(1, 1), NOW, false, |_| false);
+    replica.state().saved.insert(GroupName::new("unused").unwrap(), SavedGroup::default());
+    table.delete_unused(led(1, 1));
+    assert_eq!(replica.state().saved.len(), 1);
+    assert_eq!(group_in(&table, 2), Some((Phase::Stable, "a".to_owned())));
 }
 
 #[test]
@@ -90,7 +219,7 @@ fn a_request_for_an_earlier_term_or_a_closed_shard_is_rejected() {
 #[test]
 fn memory_is_limited_per_host_and_per_node_and_expiry_frees_it() {
     let table = table(1 << 20);
-    (3..=6).for_each(|shard| table.open(ShardId::new(shard)));
+    (3..=6).for_each(|shard| drop(open(&table, shard)));
     let from = |host: &str, shard| {
         join(&table, led(shard, 1), Join { host: host.to_owned(), ..request("a", 220 << 10) })
     };

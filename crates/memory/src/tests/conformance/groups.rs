@@ -106,6 +106,44 @@ pub(super) async fn a_group_can_start_at_the_end(it: &Fixture) -> Result<()> {
     Ok(())
 }
 
+pub(super) async fn a_group_that_starts_at_the_end_misses_no_topic_created_while_it_was_down(
+    it: &Fixture,
+) -> Result<()> {
+    let pattern = it.client.subscribe_glob(&format!("{}.*", it.topic));
+    let member = pattern.group(&it.group).start_at(Start::Latest);
+    // The pattern matches nothing at first, so the group has no position.
+    member.clone().join().await?.shutdown(WAIT).await?;
+    for suffix in ["a", "b"] {
+        let name = format!("{}.{suffix}", it.topic);
+        it.client.admin().create_topic(NewTopic::new(&name)).await?;
+        it.client.publish(NewRecord::new(name, suffix)).await?;
+        let mut consumer = member.clone().join().await?;
+        assert_eq!(process(&mut consumer).await?, suffix);
+        consumer.shutdown(WAIT).await?;
+    }
+    Ok(())
+}
+
+pub(super) async fn a_group_that_starts_at_the_end_misses_nothing_of_a_topic_created_again(
+    it: &Fixture,
+) -> Result<()> {
+    let (admin, other) = (it.client.admin(), format!("{}.other", it.topic));
+    it.create(1).await?;
+    it.subscribe().start_at(Start::Latest).join().await?.shutdown(WAIT).await?;
+    admin.delete_topic(&it.topic).await?;
+    it.create(1).await?;
+    it.publish(0, &["again"]).await?;
+    // The start setting still applies to a topic that the group names for the first time.
+    admin.create_topic(NewTopic::new(&other)).await?;
+    it.client.publish(NewRecord::new(other.as_str(), "old")).await?;
+    let both = it.client.subscribe([&it.topic, &other]).group(&it.group);
+    let mut consumer = both.start_at(Start::Latest).join().await?;
+    assert_eq!(process(&mut consumer).await?, "again");
+    it.client.publish(NewRecord::new(other, "new")).await?;
+    assert_eq!(process(&mut consumer).await?, "new");
+    Ok(())
+}
+
 pub(super) async fn a_reset_with_a_fence_delivers_records_again(it: &Fixture) -> Result<()> {
     it.create(1).await?;
     it.publish(0, &["a", "b"]).await?;

@@ -1,0 +1,126 @@
+//! The replicated form of classic groups, from which a new coordinator continues them.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::request::{Generation, Protocol, as_base64};
+use crate::{GroupName, MemberId};
+
+/// Maximum encoded size of one saved group. It is rewritten in each step of a rebalance.
+const GROUP_BYTES_MAX: usize = 4 << 20;
+/// Maximum encoded size of the saved groups of one shard. Every replica keeps them in memory.
+const SHARD_BYTES_MAX: usize = 64 << 20;
+
+/// A classic group without its sessions and its waiting requests. The default has no members, and
+/// stands for a group whose members were too large to save.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SavedGroup {
+    pub(super) generation: Generation,
+    /// Whether the generation has its assignment, and no rebalance has started since.
+    pub(super) is_stable: bool,
+    pub(super) protocol_type: String,
+    pub(super) protocol: String,
+    pub(super) leader: Option<MemberId>,
+    pub(super) members: BTreeMap<MemberId, SavedMember>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct SavedMember {
+    pub(super) instance: Option<String>,
+    pub(super) client: String,
+    pub(super) host: String,
+    pub(super) session_timeout_ms: u32,
+    pub(super) rebalance_timeout_ms: u32,
+    pub(super) protocols: Vec<Protocol>,
+    #[serde(with = "as_base64")]
+    pub(super) assignment: Bytes,
+}
+
+impl SavedGroup {
+    /// The host of one of its members. `None` if the members were too large to save.
+    #[must_use]
+    pub fn host(&self) -> Option<&str> {
+        self.members.values().next().map(|member| member.host.as_str())
+    }
+
+    /// Omits the members if the group exceeds the limit of one group.
+    pub(super) fn limited(self) -> Self {
+        // Adding up the opaque parts avoids encoding a group that is far too large.
+        let opaque = self.members.values().map(|member| {
+            member.assignment.len()
+                + member.protocols.iter().map(|it| it.metadata.len()).sum::<usize>()
+        });
+        if opaque.sum::<usize>() > GROUP_BYTES_MAX || self.bytes() > GROUP_BYTES_MAX {
+            Self::default()
+        } else {
+            self
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        serde_json::to_vec(self).expect("a saved group has a JSON form").len()
+    }
+}
+
+/// The saved groups of a shard.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct SavedGroups {
+    groups: BTreeMap<GroupName, SavedGroup>,
+    /// The sum of their encoded sizes.
+    bytes: usize,
+}
+
+impl SavedGroups {
+    pub(crate) fn new(groups: BTreeMap<GroupName, SavedGroup>) -> Self {
+        let bytes = groups.values().map(SavedGroup::bytes).sum();
+        Self { groups, bytes }
+    }
+
+    pub(crate) const fn all(&self) -> &BTreeMap<GroupName, SavedGroup> {
+        &self.groups
+    }
+
+    /// Replaces or, with `None`, deletes a group. It is stored without its members if they exceed
+    /// the limit of the shard. Returns whether a row was written or deleted.
+    pub(crate) fn set(&mut self, name: &GroupName, group: Option<SavedGroup>) -> bool {
+        let previous = self.groups.remove(name);
+        self.bytes -= previous.as_ref().map_or(0, SavedGroup::bytes);
+        let Some(mut group) = group else { return previous.is_some() };
+        let mut bytes = group.bytes();
+        if self.bytes + bytes > SHARD_BYTES_MAX {
+            group = SavedGroup::default();
+            bytes = group.bytes();
+        }
+        self.bytes += bytes;
+        self.groups.insert(name.clone(), group);
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn of_size(bytes: usize) -> SavedGroup {
+        SavedGroup { protocol: "x".repeat(bytes), ..SavedGroup::default() }
+    }
+
+    #[test]
+    fn a_group_beyond_the_limit_of_the_shard_is_saved_without_members() {
+        let [first, second] = ["first", "second"].map(|name| GroupName::new(name).unwrap());
+        let mut groups = SavedGroups { bytes: SHARD_BYTES_MAX - 3_000, ..SavedGroups::default() };
+        for name in [&first, &first, &second] {
+            assert!(groups.set(name, Some(of_size(2_000))));
+        }
+        assert_eq!(groups.all()[&first], of_size(2_000));
+        assert_eq!(groups.all()[&second], SavedGroup::default());
+
+        assert!(groups.set(&first, None) && !groups.set(&first, None));
+        groups.set(&second, Some(of_size(2_000)));
+        assert_eq!(groups.all()[&second], of_size(2_000));
+    }
+}

@@ -1,0 +1,81 @@
+//! Saves classic groups in their shard's replicated state, and loads them from there.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::{BoxFuture, Shared};
+use quipu_consensus::Role;
+use quipu_coordinator::classic::{Group, SavedGroup};
+use quipu_coordinator::{Command, GroupName};
+use quipu_node::Node;
+use quipu_runtime::Deadline;
+use quipu_shard::Shard;
+use quipu_types::Term;
+
+use crate::command::{decode_outcome, encode_in_term, saves_members};
+
+/// Timeout of a save. It is below the default timeout of a client's request.
+const SAVE_WAIT: Duration = Duration::from_secs(10);
+
+/// Resolves to whether a save was applied. Dropping it does not cancel the save.
+pub(crate) type Saving = Shared<BoxFuture<'static, bool>>;
+
+/// The replicated state of one shard's classic groups.
+pub(crate) trait Storage: fmt::Debug + Send + Sync {
+    /// Whether this node leads the shard in `term`, and has applied the entries of earlier terms.
+    fn is_leader(&self, term: Term) -> bool;
+
+    /// Calls `visit` with each saved group.
+    fn read(&self, visit: &mut dyn FnMut(&GroupName, &SavedGroup));
+
+    /// Queues the command that saves a group, or deletes it if it is empty. Returns `None` if the
+    /// cluster's format level has no such command.
+    fn save(&self, term: Term, name: &GroupName, group: &Group) -> Option<Saving>;
+}
+
+/// The [`Storage`] of an open shard.
+pub(crate) struct ShardStorage {
+    pub(crate) node: Arc<Node>,
+    pub(crate) shard: Shard,
+}
+
+impl fmt::Debug for ShardStorage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ShardStorage").field("shard", &self.shard.id()).finish_non_exhaustive()
+    }
+}
+
+impl Storage for ShardStorage {
+    fn is_leader(&self, term: Term) -> bool {
+        let status = self.shard.group().status();
+        let status = status.borrow();
+        status.term == term && status.role == Role::Leader { is_ready: true }
+    }
+
+    fn read(&self, visit: &mut dyn FnMut(&GroupName, &SavedGroup)) {
+        self.shard.groups().read(|groups| {
+            groups.classic().iter().for_each(|(name, saved)| visit(name, saved));
+        });
+    }
+
+    fn save(&self, term: Term, name: &GroupName, group: &Group) -> Option<Saving> {
+        if !saves_members(&self.node) {
+            return None;
+        }
+        let command = Command::SaveClassic { group: name.clone(), saved: group.save() };
+        let deadline = Deadline::after(&self.node.clock, SAVE_WAIT);
+        let proposed = encode_in_term(&self.node, term, command)
+            .map(|command| self.shard.change_groups(command, deadline));
+        let name = name.clone();
+        let saving = async move {
+            let saved = async { decode_outcome(&proposed?.await?) }.await;
+            if let Err(error) = &saved {
+                tracing::debug!(group = name.as_str(), %error, "cannot save the group's members");
+            }
+            saved.is_ok()
+        };
+        Some(saving.boxed().shared())
+    }
+}

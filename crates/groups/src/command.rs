@@ -1,0 +1,46 @@
+//! Encodes the commands for a shard's groups, and decodes their results.
+
+use bytes::Bytes;
+use quipu_coordinator::{Answer, Command, Outcome, Refusal};
+use quipu_node::Node;
+use quipu_types::{FormatLevel, Term, limits};
+
+use crate::GroupError;
+
+/// Encodes a command and checks that it fits into one log entry.
+pub(crate) fn encode_command(command: &Command) -> Result<Bytes, GroupError> {
+    let (bytes, limit) = (command.encode(), limits::GROUP_COMMAND_BYTES_MAX);
+    if bytes.len() > limit {
+        return Err(GroupError::TooLarge { actual: bytes.len(), limit });
+    }
+    Ok(bytes)
+}
+
+/// Decodes the response of the groups' state machine.
+pub(crate) fn decode_outcome(answer: &[u8]) -> Result<Outcome, GroupError> {
+    let answer = Answer::decode(answer)
+        .map_err(|_| GroupError::Control(quipu_shard::ControlError::Reply))?;
+    match answer.0 {
+        Err(Refusal::OtherTerm) => Err(GroupError::NotCoordinator { leader: None }),
+        result => result.map_err(GroupError::Refused),
+    }
+}
+
+/// Whether the cluster's format level has saved groups, and commands that name a term.
+pub(crate) fn saves_members(node: &Node) -> bool {
+    node.image().level >= FormatLevel::V0_1
+}
+
+/// Encodes a command that was checked against the classic members that this node has in `term`.
+/// A shard's queue can outlive a term, and another node may have changed the members in between.
+pub(crate) fn encode_in_term(
+    node: &Node,
+    term: Term,
+    command: Command,
+) -> Result<Bytes, GroupError> {
+    if saves_members(node) {
+        encode_command(&Command::InTerm { term, command: Box::new(command) })
+    } else {
+        encode_command(&command)
+    }
+}
