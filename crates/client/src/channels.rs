@@ -15,10 +15,11 @@ use quipu_proto::v1::groups_client::GroupsClient;
 use quipu_proto::v1::log_client::LogClient;
 use quipu_proto::v1::schemas_client::SchemasClient;
 use quipu_types::limits::GRPC_MESSAGE_BYTES_MAX;
+use tokio::runtime::Runtime;
 use tonic::Code;
 
-use crate::Error;
 use crate::transport::{Channel, Transport};
+use crate::{Error, tasks};
 
 /// The class of traffic that a connection carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -28,12 +29,26 @@ pub(crate) enum Class {
     Fetch,
 }
 
+/// A connection is driven by the runtime that opened it, so the background runtime has its own.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Key {
+    address: String,
+    class: Class,
+    is_in_background: bool,
+}
+
+impl Key {
+    fn new(address: &str, class: Class) -> Self {
+        Self { address: address.to_owned(), class, is_in_background: tasks::is_in_background() }
+    }
+}
+
 /// The open connections by address.
 #[derive(Debug)]
 pub(crate) struct Channels {
     connect_timeout: Duration,
     transport: Arc<dyn Transport>,
-    open: Mutex<HashMap<(String, Class), Channel>>,
+    open: Mutex<HashMap<Key, Channel>>,
     /// The cluster id of the first node that responded. The client connects to no other cluster.
     pub(crate) cluster: OnceLock<String>,
 }
@@ -48,10 +63,16 @@ impl Channels {
         Self { connect_timeout, transport, open: Mutex::default(), cluster }
     }
 
+    /// The runtime for calls that must not wait for the application's threads, if the transport
+    /// allows one.
+    pub(crate) fn background(&self) -> Option<&'static Runtime> {
+        self.transport.allows_threads().then(tasks::background).flatten()
+    }
+
     /// Returns the connection to `address`, and opens it if necessary. The node must belong to this
     /// client's cluster, because the address may have been reassigned.
     pub(crate) async fn get(&self, address: &str, class: Class) -> Result<Channel, Error> {
-        let key = (address.to_owned(), class);
+        let key = Key::new(address, class);
         if let Some(channel) = self.lock().get(&key) {
             return Ok(channel.clone());
         }
@@ -100,10 +121,10 @@ impl Channels {
 
     /// Drops a failed connection. The next call reconnects and resolves the host name again.
     pub(crate) fn forget(&self, address: &str, class: Class) {
-        self.lock().remove(&(address.to_owned(), class));
+        self.lock().remove(&Key::new(address, class));
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<(String, Class), Channel>> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<Key, Channel>> {
         self.open.lock().expect("nothing panics while it holds this lock")
     }
 }

@@ -23,7 +23,7 @@ use tonic::{Response, Status, Streaming};
 
 use crate::channels::{Class, groups_service, log_service};
 use crate::shared::Shared;
-use crate::tasks::{Task, spawn_owned};
+use crate::tasks::{Task, spawn_on, spawn_owned};
 use crate::token::Renewal;
 use crate::transport::Channel;
 use crate::{Error, backoff};
@@ -42,6 +42,8 @@ pub(crate) trait Protocol: Send + 'static {
     /// Whether a request depends on the earlier requests of its stream. The owner must then replace
     /// the link after [`LinkEvent::Expiring`].
     const HAS_STATE: bool = false;
+    /// Whether the stream must work while the application blocks its threads.
+    const IS_IN_BACKGROUND: bool = false;
 
     fn open(
         channel: Channel,
@@ -112,6 +114,7 @@ impl Protocol for Join {
     const CLASS: Class = Class::Control;
     const ACTION: &'static str = "join a group at";
     const HAS_STATE: bool = true;
+    const IS_IN_BACKGROUND: bool = true;
 
     async fn open(
         channel: Channel,
@@ -168,11 +171,16 @@ impl<P: Protocol> Link<P> {
         events: mpsc::Sender<LinkEvent<P::Response>>,
     ) -> Self {
         let (requests, waiting) = mpsc::channel(LINK_REQUESTS_MAX);
-        let task = spawn_owned(async move {
+        let runtime = P::IS_IN_BACKGROUND.then(|| client.channels.background()).flatten();
+        let running = async move {
             let down = run::<P>(&client, id, waiting, &events).await;
             // The owner may already have been dropped.
             let _ = events.send(down).await;
-        });
+        };
+        let task = match runtime {
+            Some(runtime) => spawn_on(runtime, running),
+            None => spawn_owned(running),
+        };
         Self { id, requests: Some(requests), _task: task }
     }
 
@@ -183,6 +191,11 @@ impl<P: Protocol> Link<P> {
             mpsc::error::TrySendError::Full(request)
             | mpsc::error::TrySendError::Closed(request) => request,
         })
+    }
+
+    /// A second way to queue requests, which does not keep the stream open.
+    pub(crate) fn queue(&self) -> Option<mpsc::WeakSender<P::Request>> {
+        self.requests.as_ref().map(mpsc::Sender::downgrade)
     }
 
     /// Finishes sending. Queued requests are still sent, and responses are still received.

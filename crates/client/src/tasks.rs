@@ -3,8 +3,31 @@
 //! the handle that started it.
 
 use std::future::Future;
+use std::sync::LazyLock;
 
+use tokio::runtime::{Builder, Runtime};
 use tokio::task::{JoinError, JoinHandle};
+
+const BACKGROUND_THREAD: &str = "quipu-groups";
+
+/// The runtime for the heartbeats and commits of all consumers of the process, which must continue
+/// while the application blocks its own threads. It has one thread, started at first use. `None` if
+/// it cannot be created.
+///
+/// Source: `docs/adr/2026-12-28-heartbeats-on-their-own-thread.md`.
+pub(crate) fn background() -> Option<&'static Runtime> {
+    static RUNTIME: LazyLock<Option<Runtime>> = LazyLock::new(|| {
+        let mut builder = Builder::new_multi_thread();
+        let built = builder.worker_threads(1).thread_name(BACKGROUND_THREAD).enable_all().build();
+        built.inspect_err(|error| tracing::warn!(%error, "cannot start the heartbeat thread")).ok()
+    });
+    RUNTIME.as_ref()
+}
+
+/// Whether the caller runs on [`background`].
+pub(crate) fn is_in_background() -> bool {
+    std::thread::current().name() == Some(BACKGROUND_THREAD)
+}
 
 /// A task that is aborted when its handle is dropped.
 #[derive(Debug)]
@@ -36,6 +59,14 @@ impl<T> Drop for Task<T> {
 /// Starts a task that is stopped when the returned handle is dropped.
 pub fn spawn_owned<T: Send + 'static>(future: impl Future<Output = T> + Send + 'static) -> Task<T> {
     Task(spawn(future))
+}
+
+/// Like [`spawn_owned`], on another runtime.
+pub(crate) fn spawn_on<T: Send + 'static>(
+    runtime: &Runtime,
+    future: impl Future<Output = T> + Send + 'static,
+) -> Task<T> {
+    Task(runtime.spawn(future))
 }
 
 /// Starts a task that runs until it finishes on its own.

@@ -33,6 +33,12 @@ const PING_TIMEOUT: Duration = Duration::from_secs(10);
 pub trait Transport: fmt::Debug + Send + Sync {
     /// Connects to `host:port`. The caller applies the timeout.
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Channel>>;
+
+    /// Whether connections may be used from a thread of the client's own, which runs in real time.
+    /// That is not so in a simulation or in a test with paused time.
+    fn allows_threads(&self) -> bool {
+        false
+    }
 }
 
 type Calling = BoxFuture<'static, Result<Response<Body>, Status>>;
@@ -135,5 +141,9 @@ impl Tcp {
 impl Transport for Tcp {
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Channel>> {
         self.clone().dial(address.to_owned()).map(|it| it.map_err(io::Error::other)).boxed()
+    }
+
+    fn allows_threads(&self) -> bool {
+        true
     }
 }

@@ -23,7 +23,8 @@ pub enum StartAt {
     /// Start at this position. `Latest` and times are resolved when the subscription starts.
     /// Partitions that appear later, or that were added since the group last read the topic, start
     /// at their beginning, because all of their events are new to the group. So does a topic that
-    /// was appended to an alias.
+    /// was created again, was appended to an alias or newly matches a pattern, even if no member
+    /// was running at the time.
     Position(Start),
     /// No start position: a partition in which the group has no position causes
     /// `Error::NoPosition`. The exception is a partition that is new to the group, which starts at

@@ -18,6 +18,7 @@ use super::config::Config;
 use super::table::{NewlyAssigned, Table};
 use crate::clock::FOREVER;
 use crate::error::{AckError, ProcessingTimeout, TimeoutError};
+use crate::record::TopicPartition;
 use crate::shared::Shared;
 use crate::stall::StallWarning;
 use crate::tasks::Task;
@@ -28,6 +29,7 @@ mod closing;
 mod committing;
 mod origin;
 mod session;
+mod stand_in;
 
 use closing::Closing;
 use committing::Committing;
@@ -86,6 +88,8 @@ pub(super) struct Member {
     committing: Committing,
     /// Whether the member left after a processing timeout. It rejoins on `Command::Rejoin`.
     is_stuck: bool,
+    /// How often the membership was lost.
+    losses: u64,
     closing: Option<Closing>,
     next_tick: Instant,
     stall: StallWarning,
@@ -114,6 +118,7 @@ impl Member {
             starting: FuturesUnordered::new(),
             committing: Committing::new(now),
             is_stuck: false,
+            losses: 0,
             closing: None,
             next_tick: now,
             stall: StallWarning::default(),
@@ -216,13 +221,46 @@ impl Member {
         self.session.start_over();
     }
 
+    /// Like [`Self::drop_everything`], for a membership that has ended against the member's will.
+    /// Events are repeated after that, so it reports the cause.
+    fn lose_membership(&mut self, why: &AckError, cause: &str) {
+        self.losses += 1;
+        let paused = self.session.take_pause(Instant::now());
+        let blocked = if paused.is_zero() {
+            String::new()
+        } else {
+            format!(
+                "; the runtime was blocked or suspended for {} s: run blocking work in \
+                 tokio::task::spawn_blocking",
+                paused.as_secs()
+            )
+        };
+        tracing::warn!(
+            group = %self.config.group, times = self.losses,
+            "lost the membership, so events that are not committed are delivered again: \
+             {cause}{blocked}"
+        );
+        // `check_processing` does not see a message that was acknowledged before this task could
+        // run again. A worker counts the loss as a crash instead.
+        let is_overdue = paused >= self.config.processing_timeout && !self.config.is_worker;
+        let repeated = self.table.first_uncommitted().filter(|_| is_overdue);
+        self.drop_everything(why);
+        if let Some((name, offset)) = repeated {
+            self.table.output.interrupt(self.overdue(name, offset));
+        }
+    }
+
+    fn overdue(&self, name: TopicPartition, offset: u64) -> Error {
+        let (TopicPartition { topic, partition }, limit) = (name, self.config.processing_timeout);
+        Error::ProcessingTimeout(Arc::new(ProcessingTimeout { topic, partition, offset, limit }))
+    }
+
     fn check_session(&mut self, now: Instant) {
         self.session.note_running(now);
         if self.session.is_expired(now, self.config.session_timeout) {
-            let group = &self.config.group;
-            tracing::warn!(%group, "no heartbeat response within the session timeout");
-            self.drop_everything(&AckError::Expired);
-            self.session.disconnect(now, "no heartbeat response within the session timeout");
+            let cause = "no heartbeat response within the session timeout";
+            self.lose_membership(&AckError::Expired, cause);
+            self.session.disconnect(now, cause);
             self.coordinator = None;
         }
     }
@@ -249,12 +287,7 @@ impl Member {
         if now.saturating_duration_since(since) < limit {
             return;
         }
-        let error = Error::ProcessingTimeout(Arc::new(ProcessingTimeout {
-            topic: name.topic,
-            partition: name.partition,
-            offset,
-            limit,
-        }));
+        let error = self.overdue(name, offset);
         tracing::warn!(group = %self.config.group, %error, "leaving the group");
         self.leave(quipu_proto::v1::Leaving::Stuck);
         self.session.retire();

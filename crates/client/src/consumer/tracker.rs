@@ -30,6 +30,7 @@ enum Waiting {
 pub(crate) struct Tracker {
     /// The delivered messages from the position on. All earlier messages are acknowledged.
     handed_out: BTreeMap<u64, HandedOut>,
+    start: u64,
     /// Every offset below this one was delivered or does not exist.
     next: u64,
     /// Entries in state [`Waiting::Held`].
@@ -42,7 +43,12 @@ pub(crate) struct Tracker {
 
 impl Tracker {
     pub(crate) fn new(start: u64) -> Self {
-        Self { handed_out: BTreeMap::new(), next: start, held: 0, acked: 0, dropped: 0 }
+        Self { handed_out: BTreeMap::new(), start, next: start, held: 0, acked: 0, dropped: 0 }
+    }
+
+    /// The offset at which reading began.
+    pub(crate) fn start(&self) -> u64 {
+        self.start
     }
 
     /// The offset to commit: nothing below it waits for an acknowledgement.

@@ -38,6 +38,34 @@ async fn handlers_that_block_the_only_thread_keep_their_membership_and_repeat_no
     assert_eq!(cluster.lock().groups.joins(), 1);
 }
 
+#[expect(clippy::disallowed_methods, reason = "the test imitates a handler that blocks its thread")]
+#[test]
+fn heartbeats_continue_while_a_handler_blocks_the_only_thread() {
+    let servers = Runtime::new().unwrap();
+    let cluster = servers.block_on(Cluster::start(1, 1));
+    let coordinator = cluster.clone();
+    let handler = move |_: Attempt| {
+        let received = || coordinator.lock().groups.requests.len();
+        // Heartbeats that were sent earlier may still be in flight.
+        std::thread::sleep(Duration::from_secs(1));
+        let before = received();
+        let has_heartbeat = (0..200).any(|_| {
+            std::thread::sleep(Duration::from_millis(100));
+            received() > before
+        });
+        async move { if has_heartbeat { Ok(()) } else { Err(Nack::dead_letter("no heartbeat")) } }
+    };
+    let application = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    application.block_on(async {
+        let client = cluster.client().await;
+        fill(&client, 0, 1, 1).await;
+        let worker = Worker::new(member(&client).session_timeout(Duration::from_secs(6)));
+        Box::pin(worker.run_until(handler, cluster.until_stored(0, 1))).await.unwrap();
+    });
+    let state = cluster.lock();
+    assert_eq!((state.groups.joins(), state.topics.len()), (1, 1), "no rejoin, no dead letter");
+}
+
 #[tokio::test]
 async fn an_acknowledgement_after_a_dropped_message_fails_immediately() {
     let cluster = Cluster::start(1, 1).await;

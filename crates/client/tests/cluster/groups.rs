@@ -31,6 +31,8 @@ pub(crate) struct Groups {
     /// The error to return for the next request.
     pub(crate) refuse: Option<ErrorCode>,
     pub(crate) stored: BTreeMap<u32, u64>,
+    /// Whether the group also has a position in a topic other than `fees`.
+    pub(crate) has_other_topic: bool,
     /// The metadata stored with the positions.
     notes: BTreeMap<u32, String>,
     /// The received commits, each as the member epoch and the positions by partition.
@@ -55,6 +57,7 @@ impl Groups {
             is_silent: false,
             refuse: None,
             stored: BTreeMap::new(),
+            has_other_topic: false,
             notes: BTreeMap::new(),
             commits: Vec::new(),
             stale: BTreeSet::new(),
@@ -241,7 +244,8 @@ impl v1::groups_server::Groups for Node {
             metadata: groups.notes.get(partition).cloned().unwrap_or_default(),
             committed_at_ms: 5,
         });
-        let offsets = offsets.collect();
+        let other = v1::StoredOffset { topic_id: vec![8; 16].into(), ..Default::default() };
+        let offsets = offsets.chain(groups.has_other_topic.then_some(other)).collect();
         Ok(Response::new(v1::FetchOffsetsResponse { offsets, error: None }))
     }
 

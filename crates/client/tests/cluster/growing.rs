@@ -141,6 +141,17 @@ async fn a_group_that_was_away_misses_nothing_of_what_was_added_meanwhile() {
     cluster.until_stored(2, 1).await;
 }
 
+/// The coordinator does not know the patterns of a principal that may read only some topics.
+#[tokio::test]
+async fn a_group_with_positions_reads_a_matching_topic_without_one_from_its_beginning() {
+    let cluster = Cluster::start(1, 1).await;
+    let client = cluster.client().await;
+    fill(&client, 0, 10, 5).await;
+    cluster.lock().groups.has_other_topic = true;
+    let member = client.subscribe_glob("f*").group("sms").start_at(Start::Last(1));
+    assert_eq!(next(&mut member.join().await.unwrap()).await.offset, 0);
+}
+
 /// The opposite case: for a group that has never read, the latest offset is the actual end of each
 /// partition.
 #[tokio::test]

@@ -4,7 +4,7 @@ use std::io::Write;
 use std::sync::{Mutex, Once};
 use std::time::Duration;
 
-use quipu_client::{Client, NewRecord};
+use quipu_client::{Client, Error, ErrorCode, Message, NewRecord, RunError};
 use tracing_subscriber::filter::LevelFilter;
 
 use crate::fake::Cluster;
@@ -79,6 +79,29 @@ async fn a_consumer_warns_about_a_partition_without_leader_and_a_missing_coordin
     cluster.break_join().await;
     until_logged(&["could not read fees/7 for", "still retrying"]).await;
     until_logged(&["could not reach the coordinator for", "group=stalled"]).await;
+}
+
+#[expect(clippy::disallowed_methods, reason = "the test imitates a handler that blocks its thread")]
+#[tokio::test]
+async fn a_handler_that_blocks_until_the_membership_is_lost_is_reported_and_not_repeated() {
+    capture();
+    let cluster = Cluster::start(1, 1).await;
+    let client = cluster.client().await;
+    client.publish(NewRecord::new("fees", "0")).await.unwrap();
+    let member = client.subscribe(["fees"]).group("blocked");
+    let member = member.processing_timeout(Duration::from_secs(1));
+    let mut consumer = member.commit_interval(Duration::from_secs(600)).join().await.unwrap();
+    let handler = |_: Message| {
+        std::thread::sleep(Duration::from_millis(1_500));
+        cluster.lock().groups.refuse = Some(ErrorCode::UnknownMember);
+        async { Ok::<(), Error>(()) }
+    };
+    let ended = consumer.run_until(handler, tokio::time::sleep(Duration::from_secs(30))).await;
+    assert!(
+        matches!(&ended, Err(RunError::Consumer(Error::ProcessingTimeout(it))) if it.offset == 0),
+        "{ended:?}"
+    );
+    assert!(is_logged(&["lost the membership", "runtime was blocked", "group=blocked", "times=1"]));
 }
 
 #[tokio::test]

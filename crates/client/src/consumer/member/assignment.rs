@@ -11,6 +11,7 @@ use super::{LookupResults, Member, NewlyAssigned};
 use crate::consumer::Rebalance;
 use crate::error::AckError;
 use crate::metrics::Consuming;
+use crate::position::Start;
 use crate::record::TopicPartition;
 
 /// The latest assignment from the coordinator.
@@ -85,6 +86,10 @@ impl Member {
         for (taken, found) in looked {
             match found {
                 Some(Ok(start)) => {
+                    // After a crash, a start that is not stored yet would resolve to a later offset.
+                    if start.committed.is_none() && self.config.start != Start::Earliest.into() {
+                        self.committing.end_interval();
+                    }
                     self.table.start(&taken, start.offset, (start.committed, start.crashes));
                 }
                 Some(Err(error)) => self.table.output.put_failure(taken.id, error),

@@ -17,6 +17,7 @@ use crate::consumer::Rebalance;
 use crate::consumer::table::{Commit, Dirty};
 use crate::error::AckError;
 use crate::shared::Shared;
+use crate::tasks::spawn_on;
 use crate::{Error, Result, backoff};
 
 /// A commit is retried if the coordinator does not respond within this time.
@@ -71,6 +72,11 @@ impl Committing {
         self.assignment = Assignment::default();
     }
 
+    /// Makes the next regular commit due immediately.
+    pub(super) fn end_interval(&mut self) {
+        self.next_regular = Instant::now();
+    }
+
     pub(super) fn is_idle(&self) -> bool {
         self.in_flight.is_none()
     }
@@ -103,8 +109,16 @@ impl Member {
             // After a failure, send to any node, which redirects to the current coordinator.
             let known = self.coordinator.filter(|_| self.committing.failures == 0);
             let target = self.committing.redirected.or(known);
-            self.committing.in_flight =
-                Some(Box::pin(send(self.client.clone(), target, request, commits)));
+            let mut sending: BoxFuture<'static, Done> =
+                Box::pin(send(self.client.clone(), target, request, commits));
+            // Between handlers that block the thread, there is too little time for a whole call.
+            if let Some(runtime) = self.client.channels.background() {
+                let mut task = spawn_on(runtime, sending);
+                sending = Box::pin(async move {
+                    task.result().await.expect("the background runtime is never shut down")
+                });
+            }
+            self.committing.in_flight = Some(sending);
         }
     }
 
@@ -175,7 +189,7 @@ impl Member {
         let code = error.code();
         tracing::debug!(group = %self.config.group, %error, "commit positions");
         if matches!(code, Some(ErrorCode::UnknownMember | ErrorCode::StaleMemberEpoch)) {
-            self.drop_everything(&AckError::AssignmentLost);
+            self.lose_membership(&AckError::AssignmentLost, &error.to_string());
             self.session.retire();
             self.session.retry_at(now);
             return;

@@ -1,7 +1,7 @@
 //! Determines where reading starts: at the group's positions, or else at the subscription's start
 //! position, as resolved when the subscription began.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -115,13 +115,15 @@ impl Origin {
                 self.forget_added(id, topic.partitions_first.max(*read));
             }
         }
-        // An alias may have been switched while the group had no members. Unless the group is new,
-        // each topic of an alias in which it has no position is therefore new to it.
-        for (name, topics) in config.topics.iter().zip(named) {
-            if client.view.alias(name).is_some() && !read.is_empty() {
-                for topic in topics.iter().filter(|topic| !read.contains_key(&topic.id)) {
-                    self.forget_added(topic.id, 0);
-                }
+        // While the group had no members, an alias may have been switched, or a matching topic
+        // created. Unless the group is new, a topic without a position is therefore new to it if
+        // the subscription does not name that topic itself.
+        let direct =
+            named.iter().flatten().filter(|it| config.topics.iter().any(|name| **name == *it.name));
+        let direct: BTreeSet<TopicId> = direct.map(|topic| topic.id).collect();
+        for (id, known) in &mut self.topics {
+            if !read.is_empty() && !read.contains_key(id) && !direct.contains(id) {
+                known.partitions = 0;
             }
         }
         Ok(())

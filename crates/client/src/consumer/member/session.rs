@@ -10,6 +10,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::assignment::held;
+use super::stand_in::StandIn;
 use super::{EVENTS_MAX, Member};
 use crate::error::AckError;
 use crate::link::{Join, Link, LinkEvent, LinkId};
@@ -34,6 +35,8 @@ pub(super) struct Session {
     pub(super) events: mpsc::Receiver<LinkEvent<v1::JoinResponse>>,
     event_sender: mpsc::Sender<LinkEvent<v1::JoinResponse>>,
     link: Option<Link<Join>>,
+    /// It belongs to the latest link, and ends with it.
+    stand_in: Option<StandIn>,
     generation: u64,
     /// The member epoch. 0 means that the consumer is not a member.
     epoch: u64,
@@ -49,6 +52,8 @@ pub(super) struct Session {
     last_run_at: Instant,
     /// When this task resumed after its last long pause.
     resumed_at: Instant,
+    /// The longest pause that no acknowledged heartbeat has followed yet.
+    paused: Duration,
     reported: Vec<PartitionId>,
     not_before: Instant,
     failures: u32,
@@ -63,6 +68,7 @@ impl Session {
             events,
             event_sender,
             link: None,
+            stand_in: None,
             generation: 0,
             epoch: 0,
             is_accepted: false,
@@ -72,6 +78,7 @@ impl Session {
             last_acked_heartbeat: now,
             last_run_at: now,
             resumed_at: now,
+            paused: Duration::ZERO,
             reported: Vec::new(),
             not_before: now,
             failures: 0,
@@ -114,10 +121,17 @@ impl Session {
     /// reads no responses. After a pause, the task gets extra time to contact the coordinator
     /// before it treats the session as expired.
     pub(super) fn note_running(&mut self, now: Instant) {
-        if now.saturating_duration_since(self.last_run_at) >= PAUSE_THRESHOLD {
-            self.resumed_at = now;
+        let gap = now.saturating_duration_since(self.last_run_at);
+        if gap >= PAUSE_THRESHOLD {
+            (self.resumed_at, self.paused) = (now, self.paused.max(gap));
         }
         self.last_run_at = now;
+    }
+
+    /// The length of the pause that may have ended the session, or zero.
+    pub(super) fn take_pause(&mut self, now: Instant) -> Duration {
+        self.note_running(now);
+        std::mem::take(&mut self.paused)
     }
 
     /// Whether the coordinator may have removed this member from the group.
@@ -142,7 +156,7 @@ impl Session {
     }
 
     fn fail(&mut self, now: Instant, error: Option<Error>, why: Arc<str>) {
-        self.link = None;
+        (self.link, self.stand_in) = (None, None);
         self.is_accepted = false;
         self.unanswered.clear();
         self.failures += 1;
@@ -153,6 +167,7 @@ impl Session {
 
     /// Sends nothing more on the stream, but lets its last request go out.
     pub(super) fn retire(&mut self) {
+        self.stand_in = None;
         self.is_accepted = false;
         self.unanswered.clear();
         let Some(mut link) = self.link.take() else { return };
@@ -177,6 +192,9 @@ impl Session {
         if is_sent {
             self.unanswered.push_back(now);
             self.last_sent = now;
+            if let Some(stand_in) = &self.stand_in {
+                stand_in.note_sent(self.epoch);
+            }
         }
         is_sent
     }
@@ -200,8 +218,13 @@ impl Session {
     /// heartbeat.
     fn answered(&mut self, has_assignment: bool) {
         let is_news = has_assignment && self.is_accepted;
-        if !is_news && let Some(sent) = self.unanswered.pop_front() {
+        let is_own = !is_news
+            && (has_assignment || !self.stand_in.as_ref().is_some_and(StandIn::takes_response));
+        if is_own && let Some(sent) = self.unanswered.pop_front() {
             self.last_acked_heartbeat = self.last_acked_heartbeat.max(sent);
+            if sent >= self.resumed_at {
+                self.paused = Duration::ZERO;
+            }
         }
         self.is_accepted = true;
         self.broken = None;
@@ -250,7 +273,11 @@ impl Member {
         self.session.generation += 1;
         let id = LinkId { node, generation: self.session.generation };
         let events = self.session.event_sender.clone();
-        self.session.link = Some(Link::open(self.client.clone(), id, events));
+        let link = Link::open(self.client.clone(), id, events);
+        let background = self.client.channels.background().zip(link.queue());
+        self.session.stand_in =
+            background.map(|(runtime, queue)| StandIn::start(runtime, self.config.clone(), queue));
+        self.session.link = Some(link);
         self.session.is_accepted = false;
         let held = self.table.ids();
         let request = v1::JoinRequest {
@@ -351,7 +378,7 @@ impl Member {
         let is_fenced =
             matches!(code, Some(ErrorCode::UnknownMember | ErrorCode::StaleMemberEpoch));
         if is_fenced && self.session.epoch != 0 {
-            self.drop_everything(&AckError::AssignmentLost);
+            self.lose_membership(&AckError::AssignmentLost, &why);
             self.session.fail(now, Some(error), why);
             self.session.not_before = now;
             return Ok(());

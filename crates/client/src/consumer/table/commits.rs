@@ -6,6 +6,7 @@ use tokio::time::Instant;
 
 use super::{Crashes, LossReason, Owned, Phase, Table};
 use crate::error::AckError;
+use crate::record::TopicPartition;
 
 /// One position that is being committed.
 #[derive(Clone, Debug)]
@@ -51,6 +52,14 @@ impl Table {
     /// Whether a partition has a position that is not committed yet.
     pub(in crate::consumer) fn is_dirty(&self, id: PartitionId, now: Instant) -> bool {
         self.lock().owned.get(&id).is_some_and(|owned| owned.dirty(now) != Dirty::Clean)
+    }
+
+    /// The first delivered offset that the stored position does not cover, in any one partition.
+    pub(in crate::consumer) fn first_uncommitted(&self) -> Option<(TopicPartition, u64)> {
+        self.lock().owned.iter().find_map(|(id, owned)| {
+            let first = owned.committed.unwrap_or_else(|| owned.tracker.start());
+            (first < owned.tracker.next()).then(|| (owned.name(*id), first))
+        })
     }
 
     /// Records that the group has stored this position.

@@ -9,8 +9,8 @@
 //! event that was running in isolation. From then on that event always runs in isolation, until the
 //! position has passed it.
 //!
-//! A lost membership also counts as a crash. Otherwise a handler that blocks all threads for longer
-//! than the session timeout would be called with the same event forever.
+//! A lost membership also counts as a crash. Otherwise a handler that blocks all threads until
+//! the session expires would be called with the same event forever.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

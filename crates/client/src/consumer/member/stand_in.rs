@@ -1,0 +1,85 @@
+//! Sends heartbeats from the background thread while the membership task cannot run, because the
+//! application blocks the threads of its runtime.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use quipu_proto::v1;
+use tokio::runtime::Runtime;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, timeout};
+
+use crate::consumer::config::Config;
+use crate::tasks::{Task, spawn_on};
+
+/// The stand-in for the membership task on one stream. Dropping it stops it.
+pub(super) struct StandIn {
+    /// The epoch of the member's last request. Each request counts as a change.
+    epoch: watch::Sender<u64>,
+    /// The number of its heartbeats whose responses the member has not read yet.
+    unanswered: Arc<AtomicU32>,
+    _task: Task,
+}
+
+impl StandIn {
+    pub(super) fn start(
+        runtime: &Runtime,
+        config: Arc<Config>,
+        queue: mpsc::WeakSender<v1::JoinRequest>,
+    ) -> Self {
+        let ((epoch, epochs), unanswered) = (watch::channel(0), Arc::<AtomicU32>::default());
+        let task = spawn_on(runtime, run(config, queue, epochs, Arc::clone(&unanswered)));
+        Self { epoch, unanswered, _task: task }
+    }
+
+    /// Records that the member itself has sent a request.
+    pub(super) fn note_sent(&self, epoch: u64) {
+        self.epoch.send_replace(epoch);
+    }
+
+    /// Counts a response as its own, if it is waiting for one. Such a response may be old, so it
+    /// must not acknowledge a later heartbeat of the member.
+    pub(super) fn takes_response(&self) -> bool {
+        // Only this function decrements, so the count cannot reach zero in between.
+        let is_waiting = self.unanswered.load(Ordering::Relaxed) > 0;
+        self.unanswered.fetch_sub(u32::from(is_waiting), Ordering::Relaxed);
+        is_waiting
+    }
+}
+
+/// Stands in for at most the processing timeout, so that a process that hangs loses its partitions.
+async fn run(
+    config: Arc<Config>,
+    queue: mpsc::WeakSender<v1::JoinRequest>,
+    mut epochs: watch::Receiver<u64>,
+    unanswered: Arc<AtomicU32>,
+) {
+    // The member itself sends a heartbeat at least three times per session timeout.
+    let interval = config.session_timeout / 2;
+    let mut last_sent = Instant::now();
+    loop {
+        match timeout(interval, epochs.changed()).await {
+            Ok(Ok(())) => last_sent = Instant::now(),
+            Ok(Err(_)) => return,
+            Err(_) if last_sent.elapsed() < config.processing_timeout + interval => {
+                let Some(queue) = queue.upgrade() else { return };
+                if let Ok(slot) = queue.try_reserve() {
+                    unanswered.fetch_add(1, Ordering::Relaxed);
+                    slot.send(v1::JoinRequest { epoch: *epochs.borrow(), ..Default::default() });
+                };
+            }
+            Err(_) => {
+                tracing::warn!(
+                    group = %config.group,
+                    "the runtime has been blocked or suspended for longer than the processing \
+                     timeout of {} s; no more heartbeats are sent until it resumes",
+                    config.processing_timeout.as_secs()
+                );
+                if epochs.changed().await.is_err() {
+                    return;
+                }
+                last_sent = Instant::now();
+            }
+        }
+    }
+}
