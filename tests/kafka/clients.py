@@ -10,7 +10,8 @@ consume GROUP TOPIC…    Reads from the earliest offset as a member of the grou
                         partition, offset, timestamp, key, value and headers. Null is printed as NULL.
                         confluent-kafka and Java also report each rebalance on standard error, as
                         `revoked TIME` and `assigned TIME PARTITION…`. They are static members if
-                        KAFKA_INSTANCE is set.
+                        KAFKA_INSTANCE is set. If KAFKA_SYNC_COMMITS is set, they commit synchronously,
+                        and report each result as `committed TIME` or `failed TIME ERROR`.
 count TOPIC KEY         Sends the numbers 0, 1, 2, … to each partition with an idempotent producer, until
                         the file TOPIC.stop exists. For each acknowledgement, it prints the partition,
                         the number, the offset and the time. It exits at the first failed delivery

@@ -4,6 +4,7 @@ import bisect
 import json
 import statistics
 import time
+from contextlib import contextmanager
 from itertools import pairwise
 from typing import NamedTuple
 
@@ -11,9 +12,11 @@ import clients
 from clients import Program
 from cluster import NODES, Cluster
 from node import assert_equal, until
-from scenarios import assignment, rebalances
+from scenarios import assignment
 
 KILLS = 100
+# A client that is told "no leader" during the election pauses for a second.
+PAUSE_MEDIAN_MAX_MS = 300
 # One partition in each shard.
 PARTITIONS = 6
 
@@ -109,7 +112,7 @@ def assert_stored_once(cluster: Cluster, topic: str, counters: list[Counter]) ->
 def idempotent_producers_lose_and_repeat_nothing_in_100_leader_kills(cluster: Cluster, programs: dict) -> None:
     cluster.quipu("topic", "create", "numbers", f"--partitions={PARTITIONS}")
     counters = [Counter(cluster, client, "numbers", name) for name, client in programs.items()]
-    kills, victims = [], []
+    kills, restarts, victims = [], [], []
     for counter in counters:
         counter.wait_for_progress()
     for kill in range(KILLS):
@@ -119,6 +122,9 @@ def idempotent_producers_lose_and_repeat_nothing_in_100_leader_kills(cluster: Cl
         kills.append(now())
         cluster.kill(victim)
         assert cluster.leader_of("numbers", partition) != victim
+        for counter in counters:
+            counter.wait_for_progress()
+        restarts.append(now())
         cluster.start_node(victim)
         cluster.wait_healthy()
         for counter in counters:
@@ -127,7 +133,11 @@ def idempotent_producers_lose_and_repeat_nothing_in_100_leader_kills(cluster: Cl
     assert_stored_once(cluster, "numbers", counters)
     print(f"      {len(kills)} kills; of the nodes 1, 2 and 3: {[victims.count(node) for node in NODES]}")
     for counter in counters:
-        print(f"      {counter.key}: {len(counter.acks)} records; pause after a kill: {summary(counter.pauses(kills))}")
+        pauses = counter.pauses(sorted(kills + restarts))
+        print(f"      {counter.key}: {len(counter.acks)} records; pause after a kill: {summary(pauses[::2])}")
+        # This includes the client's backoff before it connects to the node again.
+        print(f"      {counter.key}: pause after the node's return: {summary(pauses[1::2])}")
+        assert counter.key == "java" or statistics.median(pauses[::2]) < PAUSE_MEDIAN_MAX_MS, pauses
 
 
 class Workload:
@@ -142,7 +152,9 @@ class Workload:
         cluster.wait_healthy()
         cluster.quipu("topic", "create", name, f"--partitions={PARTITIONS}")
         self.counter = Counter(cluster, python, name, "counter")
-        self.members = [client.consume(cluster, name, [name]) for client in (java, python, python)]
+        self.members = [it.consume(cluster, name, [name], KAFKA_SYNC_COMMITS="1") for it in (java, python, python)]
+        # For each member in each call of `undisturbed`, the longest time between two commits.
+        self.pauses: list[int] = []
         self.running = list(self.members)
         # One line per sample. It is empty if the command failed.
         sample = f"quipu group describe {name} -o json | tr -d '\\n'; echo"
@@ -165,6 +177,19 @@ class Workload:
         self.counter.wait_for_progress()
         until("the group to commit new records", lambda: self.has_committed(self.counter.acks) and self.is_balanced())
 
+    @contextmanager
+    def undisturbed(self):
+        """Checks that no member loses a partition or fails to commit, until the group has made progress."""
+        began = now()
+        yield
+        self.wait_for_progress()
+        for member in self.running:
+            lines = [it.split() for it in member.read("err").split("\n")[:-1]]
+            problems = [it for it in lines if it[:1] in (["revoked"], ["assigned"], ["failed"]) and int(it[1]) >= began]
+            assert_equal(problems, [])
+            commits = [int(it[1]) for it in lines if it[:1] == ["committed"]]
+            self.pauses.append(max(later - earlier for earlier, later in pairwise(commits) if later >= began))
+
     def finish(self) -> None:
         """Checks that every record was read, and that no position went back."""
         stop_counters([self.counter])
@@ -182,15 +207,16 @@ class Workload:
         for earlier, later in pairwise(samples):
             assert all(later.get(it, 0) >= earlier[it] for it in earlier), f"{earlier} went back to {later}"
         print(f"      {len(expected)} records, {len(lines) - len(expected)} read again; {len(samples)} samples")
+        print(f"      pause of a member's commits: {summary(self.pauses)}")
 
 
 def a_group_survives_kills_of_its_coordinator_a_member_and_another_node(cluster: Cluster, programs: dict) -> None:
     def kill_and_restart(node: int) -> None:
-        cluster.kill(node)
-        workload.wait_for_progress()
-        cluster.start_node(node)
-        cluster.wait_healthy()
-        workload.wait_for_progress()
+        with workload.undisturbed():
+            cluster.kill(node)
+            workload.wait_for_progress()
+            cluster.start_node(node)
+            cluster.wait_healthy()
 
     workload = Workload(cluster, programs, "kills")
     kill_and_restart(workload.coordinator())
@@ -205,14 +231,15 @@ def a_group_survives_a_rolling_restart(cluster: Cluster, programs: dict) -> None
     workload = Workload(cluster, programs, "rolling")
     began = now()
     for node in NODES:
-        cluster.quipu("node", "drain", str(node), "--until-restart")
-        cluster.stop(node)
+        with workload.undisturbed():
+            cluster.quipu("node", "drain", str(node), "--until-restart")
+            cluster.stop(node)
+            cluster.start_node(node)
+            cluster.wait_healthy()
+    # Without a drain, the coordinator transfers its shards while it stops.
+    with workload.undisturbed():
+        cluster.stop(node := workload.coordinator())
         cluster.start_node(node)
         cluster.wait_healthy()
-        workload.wait_for_progress()
     workload.finish()
-    for name, member in zip(("java", "confluent-kafka", "confluent-kafka"), workload.members):
-        changes = [(kind, int(at)) for kind, at, *_ in rebalances(member) if int(at) >= began]
-        lengths = [end - start for (_, start), (kind, end) in pairwise(changes) if kind == "assigned"]
-        print(f"      {name}: {len(lengths)} rebalances; milliseconds without partitions: {lengths}")
     print(f"      the producer's longest pause: {workload.counter.pauses([began])[0]} ms")

@@ -90,9 +90,9 @@ def rskafka() -> Path:
     return cached(f"rskafka-{RSKAFKA}", [], build)
 
 
-def connect() -> list:
-    """The command that starts a worker of Kafka Connect in distributed mode."""
-    jars = install.jars(HERE / "connect/pom.xml", KAFKA)
+def connect(project: str = "connect") -> list:
+    """The command that starts a worker of Kafka Connect in distributed mode, with a project's connectors."""
+    jars = install.jars(HERE / project / "pom.xml", KAFKA)
     options = [*install.JVM, "-Xmx256m", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn"]
     return ["java", *options, "-cp", jars, "org.apache.kafka.connect.cli.ConnectDistributed"]
 

@@ -23,9 +23,9 @@ def http(program: Process, url: str, body: dict | None = None) -> str:
     return ""
 
 
-def connect_copies_every_line_while_each_node_is_killed_in_turn(cluster: Cluster, connect: list) -> None:
-    """Killing every node once covers the leaders of all topics and the coordinators of both groups."""
-    source, sink, address = cluster.home / "source.txt", cluster.home / "sink.txt", cluster.reserve_address()
+def configure_worker(cluster: Cluster) -> str:
+    """Writes worker.properties for Kafka Connect, and returns the address of its REST API."""
+    address = cluster.reserve_address()
     settings = {
         "bootstrap.servers": cluster.servers,
         "group.id": "connect",
@@ -41,6 +41,12 @@ def connect_copies_every_line_while_each_node_is_killed_in_turn(cluster: Cluster
         **{f"{it}.storage.topic": f"connect-{it}" for it in ("config", "offset", "status")},
     }
     (cluster.home / "worker.properties").write_text("".join(f"{key}={value}\n" for key, value in settings.items()))
+    return address
+
+
+def connect_copies_every_line_while_each_node_is_killed_in_turn(cluster: Cluster, connect: list) -> None:
+    """Killing every node once covers the leaders of all topics and the coordinators of both groups."""
+    source, sink, address = cluster.home / "source.txt", cluster.home / "sink.txt", configure_worker(cluster)
     connectors = {
         "source": {"connector.class": "FileStreamSource", "file": str(source), "topic": "lines"},
         "sink": {"connector.class": "FileStreamSink", "file": str(sink), "topics": "lines"},

@@ -23,6 +23,8 @@ import traceback
 from typing import Callable, NamedTuple
 
 import clients
+import compatibility
+import debezium
 import documents
 import failover
 import foreign_apache
@@ -33,6 +35,7 @@ import scenarios
 import oauth
 import secure
 import serializers
+import streams
 from cluster import Cluster
 from install import NotInstalled
 from node import Fixture, Node
@@ -94,6 +97,7 @@ SUITES = {
     "serializers-secure": Suite(
         serializers.python, [serializers.a_serializer_logs_in_with_its_token_over_tls], secure.secure_cluster
     ),
+    "compatibility": Suite(compatibility.readers, compatibility.TESTS, Node),
     "failover": Suite(
         failover.both_clients, [failover.idempotent_producers_lose_and_repeat_nothing_in_100_leader_kills]
     ),
@@ -104,11 +108,13 @@ SUITES = {
             failover.a_group_survives_a_rolling_restart,
         ],
     ),
+    "streams": Suite(streams.java, streams.TESTS),
     "readme": Suite(clients.confluent, [documents.the_readme_program_reads_its_event], Node),
     "healthcare": Suite(documents.healthcare, [documents.the_healthcare_platform_works_while_a_node_is_killed]),
     "court-cases": Suite(documents.court_cases, [documents.cases_filed_during_an_outage_are_evaluated_once], Node),
     "policy-updates": Suite(documents.policy_updates, [documents.every_service_gets_every_policy_update], Node),
     "connect": Suite(foreign_build.connect, [foreign_tools.connect_copies_every_line_while_each_node_is_killed_in_turn]),
+    "debezium": Suite(debezium.tools, [debezium.debezium_delivers_every_row_and_heartbeats_while_a_node_is_killed]),
     "kafka-exporter": Suite(foreign_build.kafka_exporter, [foreign_tools.kafka_exporter_shows_the_lag_of_each_partition]),
     "librdkafka": Suite(
         foreign_build.librdkafka, [foreign_suites.librdkafka_passes_its_own_tests], foreign_suites.librdkafka_cluster

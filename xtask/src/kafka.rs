@@ -9,7 +9,7 @@ use crate::{packages, run};
 pub(crate) fn kafka(words: &[String]) -> Result<()> {
     packages::install()?;
     packages::install_kafka_clients();
-    run::cargo(&[&["build", "--bin", "quipu"], run::DEBUG_FEATURES].concat())?;
+    run::cargo(&[&["build", "--workspace", "--bin", "quipu"], run::DEBUG_FEATURES].concat())?;
     suites(words)
 }
 

@@ -13,10 +13,10 @@ use tokio::sync::Semaphore;
 
 use crate::audit::Recorder;
 use crate::fetch::FetchMemory;
-use crate::init_producer::ProducerIds;
 use crate::quotas::Accounts;
 use crate::schemas::Compiler;
 use crate::search::SharedIndex;
+use crate::stand_ins::StandIns;
 
 /// The operations of a node. Clients reach them through a [`Caller`](crate::Caller). Cheap to clone.
 #[derive(Clone)]
@@ -38,11 +38,11 @@ pub(crate) struct Inner {
     pub(crate) log_control: OnceLock<LogControl>,
     /// Set if this node records an audit log.
     pub(crate) audit: OnceLock<Arc<Recorder>>,
-    pub(crate) producer_ids: ProducerIds,
     pub(crate) fetch_memory: FetchMemory,
     pub(crate) accounts: Accounts,
     pub(crate) compiler: Compiler,
     pub(crate) search_index: SharedIndex,
+    pub(crate) stand_ins: StandIns,
     /// When the broker's counters started, in milliseconds since 1970.
     pub(crate) counting_since_ms: i64,
 }

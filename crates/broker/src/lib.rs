@@ -6,8 +6,8 @@
 //! operations only through that caller, which checks their permissions.
 //!
 //! - Must not know: sockets, gRPC, Kafka's wire format. It accepts and returns plain values.
-//! - Tasks: `producer-ids` (prefetches producer ids), and those of the audit log.
-//!   At most two threads compile and compare schemas.
+//! - Tasks: `stand-ins`, and those of the audit log. At most two threads compile and compare
+//!   schemas.
 //! - Architecture invariants: the batches of one request reach their shards in the order in which
 //!   the caller submitted them; a leader serves requests only after it has applied the first entry
 //!   of its term.
@@ -26,7 +26,6 @@ mod error_tests;
 pub mod fetch;
 mod gate;
 pub mod health;
-pub mod init_producer;
 mod issuer_keys;
 mod jwts;
 mod kafka_addresses;
@@ -38,10 +37,12 @@ pub mod names;
 pub mod nodes;
 pub mod policies;
 pub mod produce;
+mod producer_id;
 pub mod quorum;
 pub mod quotas;
 pub mod schemas;
 pub mod search;
+mod stand_ins;
 mod start;
 pub mod topics;
 pub mod transfer;

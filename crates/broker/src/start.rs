@@ -12,10 +12,10 @@ use tokio::sync::Semaphore;
 
 use crate::broker::{Broker, Inner};
 use crate::fetch::FetchMemory;
-use crate::init_producer::{self, ProducerIds};
 use crate::list_offsets::own_bounds;
 use crate::quotas::Accounts;
 use crate::schemas::Compiler;
+use crate::stand_ins::{self, StandIns};
 use crate::transfer::transfer_own;
 
 impl Broker {
@@ -43,20 +43,16 @@ impl Broker {
             reporter: OnceLock::new(),
             log_control: OnceLock::new(),
             audit: OnceLock::new(),
-            producer_ids: ProducerIds::default(),
             fetch_memory: FetchMemory::default(),
             accounts: Accounts::default(),
             compiler: Compiler::default(),
             search_index: Arc::default(),
+            stand_ins: StandIns::default(),
             counting_since_ms: node.clock.wall_ms(),
         });
         let broker = Self { node, inner };
         crate::audit::serve_peers(&broker);
-        // Fixed metadata cannot allocate producer ids.
-        if !broker.node.metadata.is_fixed() {
-            let producer_ids = init_producer::run(broker.clone());
-            broker.node.tasks.spawn("producer-ids", OnExit::StopNode, producer_ids);
-        }
+        broker.node.tasks.spawn("stand-ins", OnExit::StopNode, stand_ins::run(broker.clone()));
         broker
     }
 }

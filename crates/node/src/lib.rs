@@ -11,6 +11,7 @@
 //! - Start reading at [`Node`].
 
 pub mod calls;
+mod elections;
 pub mod error;
 mod first_record;
 mod freshness;

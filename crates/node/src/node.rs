@@ -9,6 +9,7 @@ use quipu_runtime::{Clock, Deadline, TaskGroup};
 use quipu_shard::{Shard, Shards};
 use quipu_types::{NodeId, PartitionId, ShardId, TimestampMs};
 
+use crate::elections::Elections;
 use crate::freshness::Freshness;
 use crate::metrics::NodeMetrics;
 use crate::trusted_time::TrustedTime;
@@ -51,6 +52,7 @@ pub struct Node {
     pub metrics: NodeMetrics,
     pub(crate) trusted_time: TrustedTime,
     pub(crate) freshness: Freshness,
+    pub(crate) elections: Elections,
 }
 
 /// Starts the background tasks of an open shard. They stop when the shard closes.
@@ -77,6 +79,7 @@ impl Node {
             tasks: tasks.child("broker"),
             metrics: NodeMetrics::default(),
             freshness: Freshness::default(),
+            elections: Elections::default(),
         });
         node.on_call(calls::METADATA_VERSION, |node, _| async move {
             let deadline = Deadline::after(&node.clock, calls::WAIT_MAX);

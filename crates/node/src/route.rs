@@ -85,10 +85,11 @@ fn shard_of(topic: &TopicRecord, index: PartitionIndex) -> Result<ShardId, Route
 }
 
 impl Node {
-    /// The leader of a shard, if this node can reach it.
+    /// The leader of a shard, if it sends messages to this node. Clients may be able to reach it
+    /// even if this node cannot.
     pub fn leader_of(&self, shard: ShardId) -> Option<NodeId> {
         let leader = self.known_leader_of(shard);
-        leader.filter(|node| self.consensus.is_alive(*node))
+        leader.filter(|node| self.consensus.is_heard(*node))
     }
 
     /// The leader of a shard as far as this node knows. It uses whichever information has the
@@ -105,8 +106,8 @@ impl Node {
         own.max(from_peers).and_then(|(_, node)| node)
     }
 
-    /// The leader of a shard, if it is another node that this node can reach. A client whose
-    /// request this node rejected can retry there.
+    /// The leader of a shard, if it is another node. A client whose request this node rejected can
+    /// retry there.
     pub fn leader_elsewhere(&self, shard: ShardId) -> Option<NodeId> {
         self.leader_of(shard).filter(|node| *node != self.id)
     }

@@ -1,4 +1,4 @@
-//! Shutdown, in reverse order of startup: stop accepting clients, transfer leaderships, stop Raft
+//! Shutdown, in reverse order of startup: transfer leaderships, stop accepting clients, stop Raft
 //! groups, flush, close.
 
 use std::collections::BTreeSet;
@@ -20,9 +20,13 @@ const TASKS_WAIT: Duration = Duration::from_secs(10);
 /// make failover quick.
 pub(crate) async fn stop(node: Node, config: &Config, tasks: &TaskGroup) -> anyhow::Result<()> {
     service_manager::stopping();
+    // A Kafka client looks up the leaders when its connection closes. If this node is still among
+    // them, librdkafka looks again only a second or two later.
+    let _ = tokio::time::timeout(TRANSFER_WAIT, hand_over(&node)).await;
     node.listeners.cancel();
     tracing::info!("clients are no longer accepted");
     node.broker.stop_audit().await;
+    // The first attempt may have timed out, or the controller may have moved a leadership back.
     hand_over(&node).await;
     node.broker.close_audit().await;
     let Node { consensus, journal, checkpointing, spans, .. } = node;
@@ -60,7 +64,7 @@ async fn hand_over(node: &Node) {
         let target = group
             .replication()
             .into_iter()
-            .filter(|(replica, at, _)| *replica != own && node.consensus.is_alive(*at))
+            .filter(|(replica, at, _)| *replica != own && node.consensus.is_mutual(*at))
             .filter(|(replica, _, _)| voters.contains(replica))
             .max_by_key(|(_, _, matched)| *matched);
         let Some((replica, to, _)) = target else { continue };

@@ -18,6 +18,7 @@ import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.clients.producer.RecordMetadata;
+import org.apache.kafka.common.KafkaException;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.serialization.StringDeserializer;
 import org.apache.kafka.common.serialization.StringSerializer;
@@ -146,10 +147,13 @@ public final class Main {
         if (System.getenv("KAFKA_INSTANCE") != null) {
             settings.putAll(Map.of("group.instance.id", System.getenv("KAFKA_INSTANCE"), "session.timeout.ms", 120_000));
         }
+        boolean commitsItself = System.getenv("KAFKA_SYNC_COMMITS") != null;
+        settings.put("enable.auto.commit", !commitsItself);
         var consumer = consumer(settings);
         consumer.subscribe(topics, new RebalanceLog());
         while (true) {
-            for (var record : consumer.poll(POLL)) {
+            var records = consumer.poll(POLL);
+            for (var record : records) {
                 var headers = new StringJoiner(",");
                 for (var header : record.headers()) {
                     headers.add(header.key() + "=" + new String(header.value(), StandardCharsets.UTF_8));
@@ -158,6 +162,18 @@ public final class Main {
                         record.topic(), record.partition(), record.offset(), record.timestamp(),
                         record.key(), Objects.requireNonNullElse(record.value(), "NULL"), headers);
             }
+            if (commitsItself && !records.isEmpty()) {
+                commit(consumer);
+            }
+        }
+    }
+
+    private static void commit(KafkaConsumer<String, String> consumer) {
+        try {
+            consumer.commitSync();
+            System.err.println("committed " + System.currentTimeMillis());
+        } catch (KafkaException error) {
+            System.err.println("failed " + System.currentTimeMillis() + " " + error);
         }
     }
 }

@@ -88,14 +88,28 @@ def consume(group, *topics):
     def assigned(_, partitions):
         sys.stderr.write(f"assigned {now()} {' '.join(str(it.partition) for it in partitions)}\n")
 
-    consumer = Consumer(settings)
+    commits_itself = "KAFKA_SYNC_COMMITS" in os.environ
+    consumer = Consumer({**settings, "enable.auto.commit": not commits_itself})
     consumer.subscribe(list(topics), on_assign=assigned, on_revoke=lambda *_: sys.stderr.write(f"revoked {now()}\n"))
     while True:
-        record = poll(consumer)
-        value = "NULL" if record.value() is None else record.value().decode()
-        headers = ",".join(f"{name}={text.decode()}" for name, text in record.headers() or [])
-        place = (record.topic(), record.partition(), record.offset())
-        print(*place, record.timestamp()[1], record.key().decode(), value, headers, sep="\t")
+        records = consumer.consume(1000, 0.1) if commits_itself else [consumer.poll()]
+        for record in records:
+            if record.error():
+                raise KafkaException(record.error())
+            value = "NULL" if record.value() is None else record.value().decode()
+            headers = ",".join(f"{name}={text.decode()}" for name, text in record.headers() or [])
+            place = (record.topic(), record.partition(), record.offset())
+            print(*place, record.timestamp()[1], record.key().decode(), value, headers, sep="\t")
+        if commits_itself and records:
+            commit(consumer)
+
+
+def commit(consumer):
+    try:
+        consumer.commit(asynchronous=False)
+        sys.stderr.write(f"committed {now()}\n")
+    except KafkaException as error:
+        sys.stderr.write(f"failed {now()} {error}\n")
 
 
 def expect(code, call, text=""):

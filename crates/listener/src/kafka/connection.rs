@@ -12,7 +12,7 @@ use quipu_connections::{Connection, ConnectionHandle};
 use quipu_kafka_wire::{ApiKey, Request, Response};
 use quipu_tls::{Stream, close_after_reply};
 use tokio::io::{AsyncBufReadExt, BufReader, ReadHalf, WriteHalf};
-use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
+use tokio::sync::{Semaphore, SemaphorePermit, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::closed::Closed;
@@ -123,6 +123,7 @@ impl<'a> Reader<'a, '_, '_> {
             biased;
             () = stopping.cancelled() => return Err(Closed::Ended),
             _ = self.session.login.caller().ended() => return Err(Closed::CredentialEnded),
+            () = changed(self.session.stand_ins_ended.as_mut()) => return Err(Closed::Ended),
             started = frame::start(&mut self.socket) => started?,
         };
         self.session.login.admit(started.api()).await?;
@@ -212,6 +213,14 @@ async fn write(
         }
     }
     Ok(())
+}
+
+/// Resolves when a value changes, if there is one. Cancel-safe.
+async fn changed(value: Option<&mut watch::Receiver<()>>) {
+    match value {
+        Some(value) => drop(value.changed().await),
+        None => pending().await,
+    }
 }
 
 /// Resolves when the client disconnects without having sent another request.

@@ -11,6 +11,7 @@ use quipu_broker::fetch::{FetchPermit, FetchQuota};
 use quipu_broker::{Caller, metrics};
 use quipu_kafka_wire::{ApiKey, Frame, Request, RequestHeader, Response};
 use quipu_types::{ErrorCode, limits};
+use tokio::sync::watch;
 
 use super::call::Call;
 use super::closed::Closed;
@@ -34,6 +35,8 @@ pub(super) struct Session<'a> {
     fetch_quota: Option<FetchQuota>,
     /// Why the connection closes after the latest response.
     closing: Option<Closed>,
+    /// Set for a client that gets stand-ins for absent nodes. A change closes the connection.
+    pub(super) stand_ins_ended: Option<watch::Receiver<()>>,
 }
 
 /// The result of handling a request.
@@ -91,7 +94,7 @@ impl<'a> Session<'a> {
         tls: Option<Arc<quipu_tls::Session>>,
     ) -> Self {
         let login = Login::new(&env.gate, peer.ip(), tls);
-        Self { env, log, peer, login, fetch_quota: None, closing: None }
+        Self { env, log, peer, login, fetch_quota: None, closing: None, stand_ins_ended: None }
     }
 
     pub(super) const fn env(&self) -> &'a KafkaEnv {
@@ -166,12 +169,15 @@ impl<'a> Session<'a> {
             Request::ListOffsets(request) => list_offsets::handle(call, request).await.into(),
             Request::Metadata(request) => {
                 let response;
-                (response, self.closing) = metadata::handle(call, request).await;
+                let needs_stand_ins = self.stand_ins_ended.is_some();
+                (response, self.closing) = metadata::handle(call, request, needs_stand_ins).await;
                 response.into()
             }
             Request::DescribeCluster(_) => metadata::describe_cluster(call).await.into(),
             Request::ApiVersions(request) => {
                 self.log.software(call.peer, &request);
+                self.stand_ins_ended = metadata::needs_stand_ins(call.client_id, &request)
+                    .then(|| call.caller.broker().stand_ins_ended());
                 api_versions::response().into()
             }
             Request::CreateTopics(request) => topics::create(call, request).await.into(),

@@ -10,8 +10,9 @@ use quipu_broker::cluster::{
 use quipu_broker::topics::{CreateTopic, CreateTopicError, LookupError, YieldBudget};
 use quipu_kafka_wire::KafkaError;
 use quipu_kafka_wire::api::{
-    DescribeClusterBroker, DescribeClusterResponse, MetadataRequest, MetadataRequestTopic,
-    MetadataResponse, MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
+    ApiVersionsRequest, DescribeClusterBroker, DescribeClusterResponse, MetadataRequest,
+    MetadataRequestTopic, MetadataResponse, MetadataResponseBroker, MetadataResponsePartition,
+    MetadataResponseTopic,
 };
 use quipu_types::{ErrorCode, NodeId, TopicId};
 
@@ -24,21 +25,28 @@ pub(super) const CREATED_TOPICS_MAX: usize = 100;
 const CREATE_WAIT_MS: i32 = 1_000;
 
 /// Handles a request. A topic that is listed more than once is described once. Also returns the
-/// reason to close the connection after the response.
+/// reason to close the connection after the response. It waits briefly for elections.
 pub(super) async fn handle(
     call: &Call<'_>,
     request: MetadataRequest,
+    needs_stand_ins: bool,
 ) -> (MetadataResponse, Option<Closed>) {
     let may_create = call.config.creates_topics && request.allow_auto_topic_creation;
+    // The admin client takes the addresses of nodes only from responses without topics.
+    let needs_stand_ins = needs_stand_ins && request.topics.as_ref().is_some_and(Vec::is_empty);
     let filter = filter(request.topics, call.version);
     let mut metadata = call.caller.cluster_metadata(&filter, call.deadline(0)).await;
     let created = if may_create { create(call, &metadata.topics).await } else { HashMap::new() };
     if !created.is_empty() {
         metadata = call.caller.cluster_metadata(&filter, call.deadline(0)).await;
     }
+    call.caller.broker().wait_for_leaders(&mut metadata).await;
     let alive: Vec<NodeId> =
         metadata.nodes.iter().filter(|node| node.is_alive).map(|node| node.node).collect();
-    let (brokers, controller_id) = brokers(call, &metadata);
+    let (mut brokers, controller_id) = brokers(call, &metadata);
+    if needs_stand_ins {
+        add_stand_ins(call, &mut brokers);
+    }
     let closing = call.caller.broker().is_isolated().then_some(Closed::Isolated);
     let mut budget = YieldBudget::default();
     let mut topics = Vec::with_capacity(metadata.topics.len());
@@ -79,6 +87,27 @@ fn brokers(call: &Call<'_>, metadata: &ClusterMetadata) -> (Vec<MetadataResponse
     let controller = metadata.controller.map(broker_id);
     let controller = controller.filter(|id| brokers.iter().any(|broker| broker.node_id == *id));
     (brokers, controller.unwrap_or_else(|| broker_id(call.caller.node())))
+}
+
+/// Whether a client is Java's admin client in a version that caches leaders. Only the client id
+/// tells it from a producer or a consumer. The default id has `admin` in it, and so have those of
+/// Kafka Streams and Kafka Connect.
+pub(super) fn needs_stand_ins(client_id: &str, software: &ApiVersionsRequest) -> bool {
+    let major = software.client_software_version.split('.').next().and_then(|it| it.parse().ok());
+    software.client_software_name == "apache-kafka-java"
+        && major.is_some_and(|major: u32| major >= 4)
+        && client_id.to_ascii_lowercase().contains("admin")
+}
+
+/// Lists the absent nodes at this node's address.
+fn add_stand_ins(call: &Call<'_>, brokers: &mut Vec<MetadataResponseBroker>) {
+    let own = &call.config.advertised;
+    for node_id in call.caller.broker().stand_in().into_iter().map(broker_id) {
+        if brokers.iter().all(|broker| broker.node_id != node_id) {
+            let (host, port) = (own.host.clone(), i32::from(own.port));
+            brokers.push(MetadataResponseBroker { node_id, host, port, rack: None });
+        }
+    }
 }
 
 /// Handles DescribeCluster, whose response is that of Metadata without topics.
