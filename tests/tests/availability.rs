@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use quipu_client::{Client, NewRecord, NewTopic};
+use quipu_client::{Client, NewRecord, NewTopic, NodeChange, NodeId};
 use quipu_testkit::{Cluster, ClusterOptions, read_all, until};
 use quipu_types::{Effect, ErrorCode};
 
@@ -160,6 +160,50 @@ async fn nodes_whose_log_pipe_is_closed_elect_a_leader() -> Result<()> {
         }
         cluster.node(node).start()?;
         cluster.wait_healthy().await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn health_reports_partitions_with_fewer_live_replicas_than_min_insync() -> Result<()> {
+    let (mut cluster, client) = cluster().await?;
+    client
+        .admin()
+        .create_topic(NewTopic::new("strict").partitions(1).set("min-insync", "3"))
+        .await?;
+    cluster.node(3).kill()?;
+    until("the partition to be reported", Duration::from_secs(60), || async {
+        let problems = client.admin().describe_cluster().await?.problems;
+        let expected = "than min-insync requires: 1 partition accepts no records";
+        let count = problems.iter().filter(|problem| problem.contains("min-insync")).count();
+        ensure!(count == 1 && problems.iter().any(|it| it.ends_with(expected)), "{problems:?}");
+        Ok(())
+    })
+    .await
+}
+
+/// The node cannot distinguish its own isolation from the loss of the other nodes.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_without_a_majority_reports_its_own_isolation_and_advises_no_recovery() -> Result<()>
+{
+    let (mut cluster, _) = cluster().await?;
+    let hurried = Client::builder(&cluster.url()).request_timeout(Duration::from_secs(3));
+    let admin = hurried.connect().await?.admin();
+    cluster.node(2).kill()?;
+    cluster.node(3).kill()?;
+    let expected = "node 1 is cut off from the majority";
+    until("the isolation to be reported", Duration::from_secs(60), || async {
+        let seen = admin.describe_cluster().await?;
+        ensure!(seen.is_isolated && seen.problems[0].starts_with(expected), "{seen:?}");
+        Ok(())
+    })
+    .await?;
+    let removal = admin.change_node(NodeId::new(3), NodeChange::Decommission).await.err();
+    for error in [removal, admin.preview_rebalance().await.err()] {
+        let error = error.context("the node relied on its own view")?;
+        let text = error.to_string();
+        ensure!(error.code() == Some(ErrorCode::NodeIsolated), "{error}");
+        ensure!(text.contains("nodes 2, 3") && !text.contains("recover"), "{error}");
     }
     Ok(())
 }

@@ -45,6 +45,29 @@ async fn every_first_node_leaves_and_nothing_is_lost() -> Result<()> {
     field.end().await
 }
 
+/// A removed node runs for some seconds, during which all other nodes appear to it to be down.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: five nodes"]
+async fn a_node_that_was_just_removed_does_not_fail_the_next_decommission() -> Result<()> {
+    let mut cluster = Cluster::start_with(ClusterOptions { nodes: 5, ..<_>::default() }).await?;
+    let admin = cluster.client().await?.admin();
+    admin.create_topic(NewTopic::new("fees").partitions(6)).await?;
+    admin.change_node(NodeId::new(1), NodeChange::Decommission).await?;
+    until("node 1 to notice its removal", MOVE_WAIT, async || {
+        let seen = admin.describe_cluster_at(NodeId::new(1)).await?;
+        ensure!(seen.nodes.iter().filter(|node| node.is_alive).count() <= 1, "{:?}", seen.nodes);
+        Ok(())
+    })
+    .await?;
+    let removed = cluster.node(1).client_address().to_string();
+    let admin = quipu_client::Client::builder(&removed).connect().await?.admin();
+    admin.change_node(NodeId::new(2), NodeChange::Decommission).await?;
+    let seen = admin.describe_cluster().await?;
+    ensure!(seen.removed_nodes.contains(&1) && seen.controller.is_some(), "{seen:?}");
+    cluster.retire(1)?;
+    cluster.retire(2)
+}
+
 /// Groups that were created on a single node survive its loss once the cluster has three nodes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: it waits for timers"]

@@ -1,5 +1,6 @@
 //! Descriptions of the cluster: routing metadata for clients, and an overview for operators.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quipu_metadata::{Image, NodeState, TopicRecord};
@@ -29,6 +30,8 @@ pub struct ClusterMetadata {
     pub topics: Vec<Result<TopicView, TopicMissing>>,
     /// Increases with every metadata change.
     pub version: MetadataVersion,
+    /// Whether this node was removed, or is cut off from the majority.
+    pub is_isolated: bool,
 }
 
 /// One node.
@@ -107,6 +110,8 @@ pub struct ClusterDescription {
     pub cluster: ClusterId,
     /// The node that produced this description.
     pub answering: NodeId,
+    /// Whether that node was removed, or is cut off from the majority.
+    pub is_isolated: bool,
     /// The leader of the metadata group, if that group has a leader and a majority.
     pub controller: Option<NodeId>,
     /// Every node, by id.
@@ -217,7 +222,23 @@ impl Broker {
             nodes: self.node_views(&image),
             topics,
             version: image.version,
+            is_isolated: self.check_isolation(&image).is_err(),
         }
+    }
+
+    /// Waits briefly for the elections of the shards in `metadata`, and updates its leaders and
+    /// nodes.
+    pub async fn wait_for_leaders(&self, metadata: &mut ClusterMetadata) {
+        let partitions = metadata.topics.iter().flatten().flat_map(|topic| &topic.partitions);
+        let shards: BTreeSet<ShardId> = partitions.map(|partition| partition.shard).collect();
+        self.node.wait_for_leaders(&shards).await;
+        let leaders: BTreeMap<_, _> =
+            shards.into_iter().map(|shard| (shard, self.node.leader_of(shard))).collect();
+        for partition in metadata.topics.iter_mut().flatten().flat_map(|it| &mut it.partitions) {
+            partition.leader = leaders[&partition.shard];
+        }
+        metadata.controller = self.node.leader_of(ShardId::METADATA);
+        metadata.nodes = self.node_views(&self.image());
     }
 
     /// Describes the cluster, excluding its topics.
@@ -227,15 +248,17 @@ impl Broker {
         let data = image.shards.keys().filter(|shard| **shard != ShardId::METADATA).copied();
         let shards = std::iter::once(ShardId::METADATA).chain(data);
         let (bytes_in, bytes_out) = self.node.metrics.bytes();
+        let survey = self.survey(&image);
         ClusterDescription {
             cluster: image.cluster,
             answering: self.node.id,
+            is_isolated: survey.isolation.is_some(),
             controller: self.controller(),
             nodes: self.node_views(&image),
             shards: shards.map(|shard| self.shard_view(&image, shard)).collect(),
             topics: image.listed_topics().count(),
             partitions: image.listed_topics().map(|topic| topic.partitions.len()).sum(),
-            problems: self.survey(&image).problems(),
+            problems: survey.problems(),
             planned: self.planned_moves(),
             removed: image.removed.keys().copied().collect(),
             level: image.level,

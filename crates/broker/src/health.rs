@@ -12,11 +12,14 @@ use quipu_types::marker::problem::{
 };
 use quipu_types::{NodeId, ShardId};
 
+use crate::quorum::Isolation;
 use crate::{Broker, metrics};
 
 /// The inputs to the cluster health check, as this node sees them at one moment.
 #[derive(Debug, Default)]
 pub(crate) struct HealthSnapshot {
+    /// Why the other fields may not describe the cluster.
+    pub(crate) isolation: Option<Isolation>,
     /// Nodes that do not respond to this node, with their addresses.
     pub(crate) down: BTreeMap<NodeId, String>,
     /// The reason why a node is unreachable, where it is known.
@@ -58,6 +61,8 @@ pub(crate) struct ShardHealth {
     pub(crate) voters: Vec<NodeId>,
     /// If this node is the leader, the followers from which it has received no response.
     pub(crate) silent: Vec<NodeId>,
+    /// Number of partitions whose `min-insync` is above the number of live voters.
+    pub(crate) below_min_insync: usize,
 }
 
 impl HealthSnapshot {
@@ -101,7 +106,10 @@ impl HealthSnapshot {
 
     /// All current problems, one sentence each.
     pub(crate) fn problems(&self) -> Vec<String> {
-        let mut problems = Vec::new();
+        let mut problems = Vec::from_iter(self.isolation.as_ref().map(Isolation::to_string));
+        if matches!(self.isolation, Some(Isolation::Removed { .. })) {
+            return problems;
+        }
         if !self.has_controller {
             problems.push(match &self.missing_voters {
                 Some(missing) => {
@@ -126,18 +134,7 @@ impl HealthSnapshot {
             });
         }
         problems.extend(self.rejections.iter().cloned());
-        for (id, shard) in self.shards.iter().filter(|(_, shard)| !self.is_led(shard)) {
-            let (lack, one, many) = if shard.has_leader {
-                (NO_MAJORITY, "accepts no records", "accept no records")
-            } else {
-                (NO_LEADER, "is not served", "are not served")
-            };
-            problems.push(match shard.partitions {
-                0 => format!("shard {id} {lack}"),
-                1 => format!("shard {id} {lack}: 1 partition {one}"),
-                count => format!("shard {id} {lack}: {count} partitions {many}"),
-            });
-        }
+        problems.extend(self.shards.iter().filter_map(|(id, shard)| self.outage(*id, shard)));
         match self.under_replicated_partitions() {
             0 => {}
             1 => problems.push(format!("1 partition has {FEWER_REPLICAS} it should")),
@@ -151,6 +148,25 @@ impl HealthSnapshot {
         }
         problems.extend(self.own_problems());
         problems
+    }
+
+    /// Why clients cannot write to some partitions of a shard.
+    fn outage(&self, id: ShardId, shard: &ShardHealth) -> Option<String> {
+        let rejecting = ("accepts no records", "accept no records");
+        let (lack, partitions, (one, many)) = if !shard.has_leader {
+            (NO_LEADER, shard.partitions, ("is not served", "are not served"))
+        } else if !self.is_led(shard) {
+            (NO_MAJORITY, shard.partitions, rejecting)
+        } else if shard.below_min_insync > 0 {
+            ("has fewer live replicas than min-insync requires", shard.below_min_insync, rejecting)
+        } else {
+            return None;
+        };
+        Some(match partitions {
+            0 => format!("shard {id} {lack}"),
+            1 => format!("shard {id} {lack}: 1 partition {one}"),
+            count => format!("shard {id} {lack}: {count} partitions {many}"),
+        })
     }
 
     /// Problems that prevent this node itself from working.
@@ -198,6 +214,7 @@ impl Broker {
         let unregistered = image.founders.keys().filter(|node| !is_known(node));
         let shards = image.shards.keys().filter(|shard| **shard != ShardId::METADATA);
         HealthSnapshot {
+            isolation: self.check_isolation(image).err(),
             down: down.map(|(node, record)| (*node, record.address_peer.clone())).collect(),
             unregistered: unregistered.copied().collect(),
             reasons,
@@ -230,11 +247,22 @@ impl Broker {
         let silent = silent
             .into_iter()
             .filter(|(_, node, matched)| matched.is_none() && *node != self.node.id);
+        let voters = self.voters(image, shard);
+        let live = voters.iter().filter(|node| self.node.consensus.is_alive(**node)).count();
+        let below_min_insync = if live < voters.len() {
+            let partitions = image.partitions_of(shard);
+            partitions
+                .filter(|(_, topic)| usize::from(self.min_insync(topic, shard)) > live)
+                .count()
+        } else {
+            0
+        };
         ShardHealth {
             // A leader counts even if this node cannot reach it, as long as other nodes can.
             has_leader: self.node.known_leader_of(shard).is_some(),
             partitions: image.partition_count(shard),
-            voters: self.voters(image, shard),
+            voters,
+            below_min_insync,
             silent: silent.map(|(_, node, _)| node).collect(),
         }
     }
@@ -297,7 +325,7 @@ mod tests {
             has_leader,
             partitions,
             voters: replicas.iter().map(|node| NodeId::new(*node)).collect(),
-            silent: Vec::new(),
+            ..ShardHealth::default()
         };
         HealthSnapshot {
             shards: BTreeMap::from([
@@ -327,6 +355,14 @@ mod tests {
                 "4 partitions have fewer replicas than they should"
             ]
         );
+    }
+
+    #[test]
+    fn a_removed_node_reports_its_removal_and_nothing_about_the_cluster() {
+        let mut survey = survey();
+        survey.down.extend([2, 3].map(|node| (NodeId::new(node), String::new())));
+        survey.isolation = Some(Isolation::Removed { node: NodeId::new(1) });
+        assert_eq!(survey.problems(), ["node 1 was removed from the cluster: use another node"]);
     }
 
     #[test]

@@ -10,8 +10,8 @@ use quipu_runtime::Deadline;
 use quipu_types::{Effect, ErrorCode, NodeId, Retry, ShardId};
 
 use crate::Broker;
-use crate::error::OperationError;
-use crate::quorum::LostMajority;
+use crate::error::{OperationError, RETRY_LATER};
+use crate::quorum::{Isolation, LostMajority};
 
 /// The maximum drain duration: longer than any maintenance, but short enough that a forgotten drain
 /// ends.
@@ -68,6 +68,9 @@ pub enum ClusterChangeError {
     /// The change could never complete, because shards have no majority.
     #[error(transparent)]
     NoMajority(#[from] LostMajority),
+    /// This node cannot know which nodes are alive.
+    #[error(transparent)]
+    Isolated(#[from] Isolation),
     /// The drain duration is too short or too long.
     #[error("a drain of {given:?} is out of bounds: use 1 s to {DRAIN_MAX:?}")]
     InvalidDrain {
@@ -88,6 +91,7 @@ impl OperationError for ClusterChangeError {
             Self::Metadata(error) => error.classify(),
             Self::Alive { .. } => (ErrorCode::NodeInUse, Effect::None, Retry::Never),
             Self::NoMajority(_) => (ErrorCode::InvalidPlacement, Effect::None, Retry::Never),
+            Self::Isolated(_) => (ErrorCode::NodeIsolated, Effect::None, Retry::After(RETRY_LATER)),
             Self::InvalidDrain { .. } | Self::InvalidAtOnce { .. } => {
                 (ErrorCode::Malformed, Effect::None, Retry::Never)
             }
@@ -98,7 +102,7 @@ impl OperationError for ClusterChangeError {
         match self {
             Self::Metadata(error) => error.fields(),
             Self::Alive { node } => vec![("node", node.to_string())],
-            Self::NoMajority(_) => Vec::new(),
+            Self::NoMajority(_) | Self::Isolated(_) => Vec::new(),
             Self::InvalidDrain { given } => vec![
                 ("field", "drain_for_ms".to_owned()),
                 ("actual", given.as_millis().to_string()),
@@ -151,6 +155,7 @@ impl Broker {
                 NodeState::Decommissioning
             }
             NodeChange::Replace => {
+                self.check_isolation(&self.image())?;
                 if self.node.consensus.is_alive(node) {
                     return Err(ClusterChangeError::Alive { node });
                 }
@@ -159,6 +164,7 @@ impl Broker {
             }
             NodeChange::Expel => {
                 let image = self.image();
+                self.check_isolation(&image)?;
                 let shards = image
                     .shards_on(node)
                     .map(|(shard, _)| shard)
@@ -182,10 +188,11 @@ impl Broker {
 
     /// Checks that a node's replicas can be moved. Empty shards need no majority, because they are
     /// removed instead.
-    fn check_can_leave(&self, node: NodeId) -> Result<(), LostMajority> {
+    fn check_can_leave(&self, node: NodeId) -> Result<(), ClusterChangeError> {
         let image = self.image();
+        self.check_isolation(&image)?;
         let shards = image.shards_on(node).map(|(shard, _)| shard);
-        self.check_majorities(&image, shards.filter(|shard| !image.is_idle(*shard)))
+        Ok(self.check_majorities(&image, shards.filter(|shard| !image.is_idle(*shard)))?)
     }
 
     /// When a drain of this length ends, in milliseconds since 1970.
@@ -209,6 +216,7 @@ impl Broker {
         deadline: Deadline,
     ) -> Result<(), ClusterChangeError> {
         let image = self.image();
+        self.check_isolation(&image)?;
         self.check_majorities(&image, image.shards.contains_key(&shard).then_some(shard))?;
         let to = ReplicaMove { shard, to };
         self.node.metadata.propose(Command::MoveReplicas(to), deadline).await?;
@@ -216,12 +224,15 @@ impl Broker {
     }
 
     /// The moves that would balance replicas over the nodes, as far as this node knows.
-    #[must_use]
-    pub(crate) fn preview_rebalance(&self) -> Vec<MoveView> {
+    ///
+    /// # Errors
+    /// `Isolated` if this node cannot know which nodes are alive.
+    pub(crate) fn preview_rebalance(&self) -> Result<Vec<MoveView>, ClusterChangeError> {
         let image = self.image();
+        self.check_isolation(&image)?;
         let answers = |node| self.node.consensus.is_alive(node);
         let moves = balance::plan(&image, answers);
-        moves.iter().map(|planned| view(&image, planned)).collect()
+        Ok(moves.iter().map(|planned| view(&image, planned)).collect())
     }
 
     /// Plans the moves that balance replicas over the nodes, replacing any earlier plan. Returns
@@ -238,7 +249,7 @@ impl Broker {
         if at_once > AT_ONCE_MAX {
             return Err(ClusterChangeError::InvalidAtOnce { given: at_once });
         }
-        let views = self.preview_rebalance();
+        let views = self.preview_rebalance()?;
         let moves = views
             .iter()
             .map(|view| ReplicaMove { shard: view.shard, to: view.to.clone() })

@@ -1,15 +1,41 @@
-//! The voters of a shard, and the shards whose members cannot change because they have no majority.
+//! The voters of a shard, the shards whose members cannot change because they have no majority, and
+//! whether this node is in a position to judge that.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
 use quipu_metadata::Image;
+use quipu_types::marker::problem::UNREACHABLE;
+use quipu_types::marker::rejection::REMOVED;
 use quipu_types::{NodeId, ShardId, TopicName};
 
 use crate::Broker;
 
 /// Maximum number of shards, nodes or topics that the message lists, to keep it readable.
 const NAMED_MAX: usize = 20;
+
+/// Why this node's view of the other nodes is not that of the cluster.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Isolation {
+    /// The other nodes no longer accept this node.
+    #[error("node {node} {REMOVED}: use another node")]
+    Removed {
+        /// This node.
+        node: NodeId,
+    },
+    /// This node lacks a majority of the metadata group, and cannot know which side has failed.
+    #[error(
+        "node {node} is cut off from the majority, or the majority {UNREACHABLE}: a connection to \
+         or from {} is missing; `quipu doctor` compares the views of all nodes",
+        named("node", .missing)
+    )]
+    CutOff {
+        /// This node.
+        node: NodeId,
+        /// The voters that it lacks.
+        missing: BTreeSet<NodeId>,
+    },
+}
 
 /// Shards that have no reachable majority. Displays as an error message with the remedies.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,7 +53,8 @@ impl fmt::Display for LostMajority {
         write!(
             f,
             "replicas cannot be moved without a majority, and there is none in {}: start {} \
-             again. After a permanent loss, stop the remaining nodes and run `quipu recover`",
+             again. This is the view of one node. If `quipu doctor` confirms it and the loss is \
+             permanent, stop the remaining nodes and run `quipu recover`",
             named("shard", &self.shards),
             named("node", &self.down),
         )?;
@@ -68,6 +95,27 @@ impl Broker {
             voters = record.voter_nodes().collect();
         }
         voters.into_iter().collect()
+    }
+
+    /// Checks that this node belongs to the majority of the metadata group. Call it before acting
+    /// on which nodes are alive: to an isolated node, all other nodes appear to be down.
+    pub(crate) fn check_isolation(&self, image: &Image) -> Result<(), Isolation> {
+        let (node, consensus) = (self.node.id, &self.node.consensus);
+        if image.is_shut_out(node) {
+            return Err(Isolation::Removed { node });
+        }
+        let voters = self.voters(image, ShardId::METADATA);
+        let missing: BTreeSet<NodeId> =
+            voters.iter().copied().filter(|voter| !consensus.is_mutual(*voter)).collect();
+        if missing.is_empty() || 2 * missing.len() < voters.len() {
+            return Ok(());
+        }
+        // A node usually loses its connections before it has applied its own removal.
+        let mut rejections = consensus.peers().into_iter().filter_map(|peer| peer.rejected_by);
+        if rejections.any(|why| why.contains(REMOVED)) {
+            return Err(Isolation::Removed { node });
+        }
+        Err(Isolation::CutOff { node, missing })
     }
 
     /// Checks that this node can reach a majority of the voters of each of these shards. The

@@ -79,6 +79,7 @@ fn show_moves(global: &Global, moves: &[ReplicaMove]) -> anyhow::Result<()> {
 
 async fn info(global: &Global, admin: &Admin) -> anyhow::Result<()> {
     let mut cluster = admin.describe_cluster().await?;
+    warn_if_isolated(&cluster);
     crate::leaders::complete_shards(admin, &mut cluster).await;
     if global.output == Format::Raw {
         return output::line(&cluster.cluster_id);
@@ -141,6 +142,17 @@ fn info_tables(cluster: &ClusterDescription, builds: &Builds) -> anyhow::Result<
     });
     let header = ["shard", "leader", "term", "replicas", "partitions", "committed", "applied"];
     output::table(&header, shards)
+}
+
+/// Warns that a description is not the view of the cluster's majority.
+pub(crate) fn warn_if_isolated(cluster: &ClusterDescription) {
+    if cluster.is_isolated {
+        output::note(&format!(
+            "warning: no node with a majority responded. This is the view of node {}, so nodes \
+             that are shown as down may be running",
+            cluster.answering_node
+        ));
+    }
 }
 
 /// A value, or a dash.

@@ -92,6 +92,7 @@ struct Row<'a> {
 }
 
 fn list(global: &Global, cluster: &ClusterDescription) -> anyhow::Result<()> {
+    crate::cluster::warn_if_isolated(cluster);
     let data = || cluster.shards.iter().filter(|shard| shard.shard != 0);
     let rows = cluster.nodes.iter().map(|node| {
         let id = node.node_id;

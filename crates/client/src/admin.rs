@@ -234,7 +234,8 @@ impl Admin {
         }
     }
 
-    /// Nodes, shards and health, as the responding node sees them.
+    /// Nodes, shards and health, as the responding node sees them. A node that is cut off from the
+    /// majority is used only if no other node responds.
     ///
     /// # Errors
     /// If no server responds.

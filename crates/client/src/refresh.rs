@@ -17,8 +17,8 @@ pub(crate) use answers::HedgedMetadataRequest;
 
 /// Minimum interval between refreshes, regardless of how many are requested.
 const GAP: Duration = Duration::from_millis(50);
-/// After one server reports a topic as unknown, how long to wait for another server that may know
-/// it.
+/// After one server reports a topic as unknown or itself as isolated, how long to wait for a better
+/// response from another server.
 const OTHERS_WAIT: Duration = Duration::from_secs(1);
 /// Maximum interval between refreshes of a client that uses an alias. A change of the alias is then
 /// followed within 30 s, even if one refresh gets stale metadata.

@@ -239,6 +239,20 @@ impl Consensus {
         self.peers.is_alive(node)
     }
 
+    /// Whether a node has sent a message recently, even if this node cannot connect to it. Always
+    /// true for this node.
+    #[must_use]
+    pub fn is_heard(&self, node: NodeId) -> bool {
+        self.peers.is_heard(node)
+    }
+
+    /// Whether a node is alive and can also connect to this node, as a leader must. Always true for
+    /// this node.
+    #[must_use]
+    pub fn is_mutual(&self, node: NodeId) -> bool {
+        self.peers.is_mutual(node)
+    }
+
     /// The number of a Raft group's voters that this node can reach, and the total number of
     /// voters.
     #[must_use]

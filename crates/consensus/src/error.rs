@@ -189,8 +189,8 @@ pub enum TransferError {
     /// The target is not a voter of this Raft group.
     #[error("replica {0} is not a voter")]
     NotVoter(ReplicaId),
-    /// The target's node is unreachable.
-    #[error("replica {0} is unreachable")]
+    /// The connection to or from the target's node is missing.
+    #[error("replica {0} is unreachable, or cannot connect to the leader")]
     NotAlive(ReplicaId),
     /// The target is too far behind.
     #[error("replica {replica} is {entries} entries behind")]

@@ -1,11 +1,12 @@
 //! Node heartbeats, and fast elections when a leader's node is known to be dead.
 //!
-//! A node considers a peer *lost* once both connections between them are broken or the peer is
-//! silent. Each node reports its lost peers to all other nodes. When a majority of a Raft group's
-//! voters consider the leader's node lost, the live voters campaign without waiting for their
-//! election timeouts. They start one after another, in the order of their replica ids (their
-//! *rank*). A voter that also considers the leader lost ignores that leader's lease. Raft's own
-//! timeouts cover all other cases. Safety does not depend on this mechanism.
+//! A node considers a peer *lost* once both connections between them are broken, the peer is
+//! silent, or the peer accepts no connection although it sends messages. Each node reports its lost
+//! peers to all other nodes. When a majority of a Raft group's voters consider the leader's node
+//! lost, the live voters campaign without waiting for their election timeouts. They start one after
+//! another, in the order of their replica ids (their *rank*). A voter that also considers the
+//! leader lost ignores that leader's lease. Raft's own timeouts cover all other cases. Safety does
+//! not depend on this mechanism.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,4 +1,15 @@
 //! The table of peers: their connections, their liveness and the shards that they lead.
+//!
+//! Each of two nodes opens its own connection to the other, and a firewall may block only one of the
+//! two. What a peer can be used for depends on which of them work:
+//!
+//! | connection | predicate | the peer can |
+//! |---|---|---|
+//! | either | [`Peers::is_heard`] | be named to clients as a leader |
+//! | from this node | [`Peers::is_alive`] | receive entries and calls |
+//! | both | [`Peers::is_mutual`] | take over a leadership |
+//!
+//! A peer that was heard and is not alive is *lost*, and its leaderships are taken from it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
@@ -305,6 +316,17 @@ impl Peers {
         node == self.node() || self.peer(node).is_some_and(|peer| answers(&peer))
     }
 
+    /// Whether `node` is this node, or has recently sent a message on either connection.
+    pub(crate) fn is_heard(&self, node: NodeId) -> bool {
+        node == self.node() || self.peer(node).is_some_and(|peer| self.hears(&peer))
+    }
+
+    /// Whether `node` is alive and also has its own connection to this node.
+    pub(crate) fn is_mutual(&self, node: NodeId) -> bool {
+        let has_dialed = |peer: Arc<Peer>| peer.health().incoming > 0;
+        self.is_alive(node) && (node == self.node() || self.peer(node).is_some_and(has_dialed))
+    }
+
     /// Records that a voter refused to vote for this node's replica because the voter's log is more
     /// up to date.
     pub(crate) fn note_longer_log(&self, shard: ShardId, term: Term) {
@@ -318,10 +340,18 @@ impl Peers {
         longer_logs.get(&shard).is_some_and(|term| *term > lost)
     }
 
-    /// Whether a previously reachable node is now unreachable: both connections are broken, or it
-    /// is silent.
+    /// Whether a previously heard node is now unreachable: both connections are broken, it is
+    /// silent, or this node has been unable to connect to it for as long as it may be silent.
     pub(crate) fn is_lost(&self, node: NodeId) -> bool {
-        self.peer(node).is_some_and(|peer| peer.was_heard() && !self.hears(&peer))
+        self.peer(node).is_some_and(|peer| self.has_lost(&peer))
+    }
+
+    fn has_lost(&self, peer: &Peer) -> bool {
+        let since = peer.health().one_way_since;
+        let is_one_way = since.is_some_and(|since| {
+            self.clock.monotonic().saturating_sub(since) > self.config.silence_max
+        });
+        peer.was_heard() && (is_one_way || !self.hears(peer))
     }
 
     fn hears(&self, peer: &Peer) -> bool {
@@ -336,7 +366,7 @@ impl Peers {
     /// The previously reachable nodes that are now unreachable.
     pub(crate) fn lost(&self) -> BTreeSet<NodeId> {
         let all = self.all();
-        let lost = all.iter().filter(|peer| peer.was_heard() && !self.hears(peer));
+        let lost = all.iter().filter(|peer| self.has_lost(peer));
         lost.map(|peer| peer.node()).collect()
     }
 

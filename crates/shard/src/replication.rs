@@ -96,7 +96,7 @@ pub(crate) struct RaftReplication {
 }
 
 impl RaftReplication {
-    /// The leader's node, if it is another replica, is known and is reachable.
+    /// The leader's node, if it is another replica, is known and sends messages.
     fn leader(&self) -> Option<NodeId> {
         let own = self.group.replica();
         let known = self.group.status().borrow().leader;
@@ -104,7 +104,7 @@ impl RaftReplication {
             Some((replica, node)) => (replica != own).then_some(node),
             None => self.consensus.leader_hint(self.shard).map(|hint| hint.node),
         };
-        leader.filter(|node| self.consensus.is_alive(*node))
+        leader.filter(|node| self.consensus.is_heard(*node))
     }
 }
 

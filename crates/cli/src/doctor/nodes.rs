@@ -67,20 +67,26 @@ fn silent(views: &Views, node: &NodeDescription) -> Option<Finding> {
 fn isolated(views: &Views) -> Vec<Finding> {
     let mut by_speaker: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
     for (listener, view) in &views.responses {
+        if !views.is_trusted(view) {
+            by_speaker.entry(*listener).or_default();
+            continue;
+        }
         let unheard = view.cluster.nodes.iter().filter(|node| !node.is_alive);
         for node in unheard.filter(|node| views.responses.contains_key(&node.node_id)) {
             by_speaker.entry(node.node_id).or_default().push(*listener);
         }
     }
     let found = by_speaker.into_iter().map(|(speaker, listeners)| {
+        let what = if listeners.is_empty() {
+            "cannot reach the majority".to_owned()
+        } else {
+            format!("is unreachable from {}", named("node", &listeners))
+        };
         Finding::new(
             Severity::Error,
             "node-isolated",
             format!("node {speaker}"),
-            format!(
-                "responds to this command, but is unreachable from {}",
-                named("node", &listeners)
-            ),
+            format!("responds to this command, but {what}"),
             "check the network between these nodes, and listeners.peer-advertise of the \
              unreachable node; the logs of both show the address that they try",
         )
@@ -256,6 +262,13 @@ mod tests {
         let found = only(&views);
         assert_eq!((found.kind, found.place.as_str()), ("node-isolated", "node 3"));
         assert_eq!(found.what, "responds to this command, but is unreachable from nodes 1, 2");
+    }
+
+    #[test]
+    fn the_nodes_that_an_isolated_node_cannot_reach_are_not_blamed() {
+        let mut views = samples::views(3);
+        samples::isolate(&mut views, 3);
+        assert_eq!(only(&views).place, "node 3");
     }
 
     #[test]

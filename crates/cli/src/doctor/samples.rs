@@ -38,6 +38,7 @@ pub(crate) fn cluster(nodes: u64) -> ClusterDescription {
     ClusterDescription {
         cluster_id: "c".to_owned(),
         answering_node: 1,
+        is_isolated: false,
         controller: Some(1),
         nodes: ids.iter().map(node).collect(),
         shards: shards.map(shard).collect(),
@@ -76,6 +77,16 @@ pub(crate) fn kill(views: &mut Views, node: u64) {
             shard.leader = Some(other);
         }
     }
+}
+
+/// Cuts a node off from all other nodes. It still responds to the command.
+pub(crate) fn isolate(views: &mut Views, node: u64) {
+    let others: Vec<u64> = views.responses.keys().copied().filter(|it| *it != node).collect();
+    for other in others {
+        mark_unreachable(views, other, node);
+        mark_unreachable(views, node, other);
+    }
+    views.responses.get_mut(&node).expect("the node responded").cluster.is_isolated = true;
 }
 
 /// Makes `node` see `other` as down.

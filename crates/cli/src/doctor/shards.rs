@@ -99,7 +99,8 @@ pub(super) fn remedy_for_loss(views: &Views, nodes: &[u64]) -> String {
     let blocking: Vec<u32> = shards.filter(blocks).map(|shard| shard.shard).collect();
     match nodes {
         _ if !blocking.is_empty() => format!(
-            "quipu recover (a node cannot be replaced while there is no quorum in {})",
+            "quipu recover (a node cannot be replaced while there is no quorum in {}; check on the \
+             machines first that the cause is not the network)",
             named("shard", &blocking)
         ),
         [node] => format!("quipu node replace {node} (add a new node first if none is spare)"),
@@ -109,8 +110,8 @@ pub(super) fn remedy_for_loss(views: &Views, nodes: &[u64]) -> String {
 
 /// Whether any responding node knows of a leader that is alive.
 fn has_leader(views: &Views, shard: u32) -> bool {
-    let known = views.responses.values().filter_map(|view| {
-        view.cluster.shards.iter().find(|it| it.shard == shard).and_then(|it| it.leader)
+    let known = views.trusted().filter_map(|cluster| {
+        cluster.shards.iter().find(|it| it.shard == shard).and_then(|it| it.leader)
     });
     let mut known =
         known.filter(|node| views.responses.contains_key(node) || views.is_seen_alive(*node));

@@ -4,11 +4,20 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use quipu_client::{Admin, ClusterDescription, NodeDescription, NodeId};
+use quipu_types::marker::problem;
 
 /// How long a node may take to respond.
 pub(crate) const NODE_WAIT: Duration = Duration::from_secs(4);
 /// How long to wait for the first response from any node.
 pub(crate) const CLUSTER_WAIT: Duration = Duration::from_secs(8);
+
+/// Fragments of the problems that a node infers from which nodes it can reach.
+const INFERRED: [&str; 4] = [
+    problem::NO_LEADER,
+    problem::NO_MAJORITY,
+    problem::NO_METADATA_MAJORITY,
+    problem::FEWER_REPLICAS,
+];
 
 /// One node's view of the cluster.
 #[derive(Clone, Debug)]
@@ -54,6 +63,17 @@ impl Views {
         Ok(views)
     }
 
+    /// Whether a view counts as evidence about other nodes. That of an isolated node counts only if
+    /// there is no better one.
+    pub(crate) fn is_trusted(&self, view: &View) -> bool {
+        !view.cluster.is_isolated || self.responses.values().all(|it| it.cluster.is_isolated)
+    }
+
+    /// The views that count as evidence about other nodes.
+    pub(crate) fn trusted(&self) -> impl Iterator<Item = &ClusterDescription> {
+        self.responses.values().filter(|view| self.is_trusted(view)).map(|view| &view.cluster)
+    }
+
     /// Every node, according to the most up-to-date view.
     pub(crate) fn nodes(&self) -> Vec<&NodeDescription> {
         self.best().map(|cluster| cluster.nodes.iter().collect()).unwrap_or_default()
@@ -62,19 +82,14 @@ impl Views {
     /// The view to use for state on which all nodes should agree: the controller's, or else the
     /// first node's.
     pub(crate) fn best(&self) -> Option<&ClusterDescription> {
-        let controller = self
-            .responses
-            .values()
-            .find(|view| view.cluster.controller == Some(view.cluster.answering_node));
-        controller.or_else(|| self.responses.values().next()).map(|view| &view.cluster)
+        let controller = self.trusted().find(|it| it.controller == Some(it.answering_node));
+        controller.or_else(|| self.trusted().next())
     }
 
-    /// Whether a majority of the responding nodes see a node as alive. The node's own view counts
-    /// too.
+    /// Whether a node is alive in a majority of the trusted views, which may include its own.
     pub(crate) fn is_seen_alive(&self, node: u64) -> bool {
-        let words = self.responses.values();
-        let words = words.filter_map(|view| {
-            view.cluster.nodes.iter().find(|it| it.node_id == node).map(|it| it.is_alive)
+        let words = self.trusted().filter_map(|cluster| {
+            cluster.nodes.iter().find(|it| it.node_id == node).map(|it| it.is_alive)
         });
         let (yes, no): (Vec<bool>, Vec<bool>) = words.partition(|is_alive| *is_alive);
         yes.len() > no.len()
@@ -84,7 +99,10 @@ impl Views {
     pub(crate) fn reported_problems(&self) -> Vec<(&str, Vec<u64>)> {
         let mut told: Vec<(&str, Vec<u64>)> = Vec::new();
         for (node, view) in &self.responses {
-            for problem in &view.cluster.problems {
+            let is_trusted = self.is_trusted(view);
+            let counts =
+                |it: &&String| is_trusted || !INFERRED.iter().any(|part| it.contains(part));
+            for problem in view.cluster.problems.iter().filter(counts) {
                 match told.iter_mut().find(|(known, _)| known == problem) {
                     Some((_, by)) => by.push(*node),
                     None => told.push((problem, vec![*node])),
@@ -168,6 +186,23 @@ mod tests {
         assert_eq!(views.behind(1, &committed), Some(BTreeMap::new()));
         assert_eq!(views.behind(2, &committed), Some(BTreeMap::from([(1, 10)])));
         assert_eq!(views.behind(9, &committed), None);
+    }
+
+    #[test]
+    fn an_isolated_node_is_no_evidence_about_the_others() {
+        let mut views = samples::views(3);
+        samples::isolate(&mut views, 1);
+        samples::all(&mut views, |cluster| {
+            if cluster.is_isolated {
+                cluster.problems = vec!["shard 2 has no leader".into(), "node 1 is cut off".into()];
+            }
+        });
+        assert_eq!(views.best().map(|cluster| cluster.answering_node), Some(2));
+        assert_eq!(views.reported_problems(), [("node 1 is cut off", vec![1])]);
+        views.responses.remove(&3);
+        assert!(views.is_seen_alive(3), "node 2 reaches it");
+        views.responses.remove(&2);
+        assert_eq!(views.reported_problems().len(), 2, "there is no better view");
     }
 
     #[test]

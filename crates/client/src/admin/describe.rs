@@ -67,6 +67,9 @@ pub struct ClusterDescription {
     pub cluster_id: String,
     /// The node that produced this description.
     pub answering_node: u64,
+    /// Whether that node was removed, or is cut off from the majority. Nodes and leaders that it
+    /// reports as missing may then be working.
+    pub is_isolated: bool,
     /// The leader of the metadata group.
     pub controller: Option<u64>,
     /// All nodes.
@@ -304,6 +307,7 @@ impl ClusterDescription {
         Self {
             cluster_id: cluster.cluster_id,
             answering_node: cluster.answering_node,
+            is_isolated: cluster.is_isolated,
             controller: cluster.controller_node,
             nodes: cluster.nodes.into_iter().map(node).collect(),
             shards: cluster.shards.into_iter().map(shard).collect(),

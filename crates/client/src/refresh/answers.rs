@@ -7,8 +7,11 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use quipu_proto::v1;
+use tokio::time::{Instant, timeout_at};
 
+use super::OTHERS_WAIT;
 use crate::channels::cluster_service;
+use crate::clock::FOREVER;
 use crate::shared::Shared;
 use crate::{Error, Result};
 
@@ -57,17 +60,23 @@ impl<'a> HedgedMetadataRequest<'a> {
     }
 
     /// The first successful response and its address; if there is none, the error of each address.
+    /// The response of an isolated node is returned only if no other node responds soon after it.
     pub(crate) async fn first_good(
         mut self,
     ) -> Result<(String, v1::MetadataResponse), Vec<(String, Error)>> {
         let mut failed = Vec::new();
-        while let Some((address, answer)) = self.next().await {
+        let (mut isolated, mut until) = (None, Instant::now() + FOREVER);
+        while let Ok(Some((address, answer))) = timeout_at(until, self.next()).await {
             match answer {
+                Ok(answer) if answer.is_isolated => {
+                    until = until.min(Instant::now() + OTHERS_WAIT);
+                    isolated.get_or_insert((address, answer));
+                }
                 Ok(answer) => return Ok((address, answer)),
                 Err(error) => failed.push((address, error)),
             }
         }
-        Err(failed)
+        isolated.ok_or(failed)
     }
 
     fn ask_next(&mut self) -> Option<String> {

@@ -25,6 +25,8 @@ pub(crate) type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send
 pub(crate) enum Act {
     Normal,
     Refuse(ErrorCode, v1::Effect, Option<v1::Retry>),
+    /// Denies this producer id, as one of another principal.
+    DenyProducer(i64),
     /// Rejects an uncompressed batch in which a value is `bad`, and names only the first such record.
     Validate,
     /// Stores the batch, then ends the stream without a response.
@@ -65,6 +67,8 @@ pub(crate) struct State {
     pub(crate) ignorant: Vec<u64>,
     /// Isolated nodes, which still consider themselves leaders and receive no updates.
     pub(crate) deposed: Vec<u64>,
+    /// Nodes that report that they are cut off from the majority.
+    pub(crate) isolated: Vec<u64>,
     /// Nodes that host no replicas.
     pub(crate) without_replicas: Vec<u64>,
     /// Nodes that never respond to offset queries.
@@ -167,6 +171,7 @@ impl Cluster {
             lost: Vec::new(),
             ignorant: Vec::new(),
             deposed: Vec::new(),
+            isolated: Vec::new(),
             without_replicas: Vec::new(),
             without_offsets: Vec::new(),
             without_ids: Vec::new(),
@@ -470,16 +475,21 @@ impl Node {
         let mut results = Vec::new();
         for batch in &request.batches {
             let act = self.note(batch);
+            let failed = |error| v1::ProduceResult {
+                topic_id: batch.topic_id.clone(),
+                partition: batch.partition,
+                error: Some(error),
+                ..Default::default()
+            };
             let done = match act {
                 Act::Normal | Act::StoreAndBreak | Act::Hold => {
                     Some(self.cluster.lock().produce(self.id, batch))
                 }
-                Act::Refuse(code, effect, retry) => Some(v1::ProduceResult {
-                    topic_id: batch.topic_id.clone(),
-                    partition: batch.partition,
-                    error: Some(error(code, effect, retry, &[])),
-                    ..Default::default()
-                }),
+                Act::Refuse(code, effect, retry) => Some(failed(error(code, effect, retry, &[]))),
+                Act::DenyProducer(id) => {
+                    let fields = [("producer", id.cast_unsigned())];
+                    Some(failed(error(ErrorCode::Denied, v1::Effect::None, None, &fields)))
+                }
                 Act::Validate => Some(
                     invalid_record(batch)
                         .unwrap_or_else(|| self.cluster.lock().produce(self.id, batch)),
@@ -704,6 +714,7 @@ impl v1::cluster_server::Cluster for Node {
             nodes: nodes.collect(),
             topics: names.iter().map(|name| state.metadata(self.id, name)).collect(),
             version: 1,
+            is_isolated: state.isolated.contains(&self.id),
             aliases: Vec::new(),
         }))
     }

@@ -25,6 +25,18 @@ async fn the_next_address_is_tried_when_one_does_not_answer() {
     client.publish(NewRecord::new("fees", "0")).await.unwrap();
 }
 
+#[tokio::test]
+async fn an_isolated_node_is_used_only_if_there_is_no_other() {
+    let cluster = Cluster::start(3, 1).await;
+    cluster.lock().isolated = vec![1, 2];
+    let admin = Client::connect(&cluster.address(1)).await.unwrap().admin();
+    for _ in 0..6 {
+        assert_eq!(admin.describe_cluster().await.unwrap().answering_node, 3);
+    }
+    cluster.lock().isolated.push(3);
+    admin.describe_cluster().await.expect("an isolated node responds");
+}
+
 /// A suspended process accepts connections but never responds.
 #[tokio::test]
 async fn a_new_client_works_at_once_while_the_first_node_hangs() {

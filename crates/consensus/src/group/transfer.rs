@@ -41,7 +41,8 @@ impl RaftGroup {
         let members = self.members();
         let member = members.iter().find(|member| member.replica == to && member.is_voter);
         let member = member.ok_or(TransferError::NotVoter(to))?;
-        if !self.inner.peers.is_alive(member.node) {
+        // A follower needs no connection of its own, but a candidate cannot request votes without.
+        if !self.inner.peers.is_mutual(member.node) {
             return Err(TransferError::NotAlive(to));
         }
         let last = self.positions().last.map_or(0, |last| last.index.get() + 1);

@@ -67,6 +67,8 @@ pub(super) struct Health {
     /// Number of open streams that the peer initiated to this node.
     pub(super) incoming: usize,
     pub(super) last_heard: Option<Duration>,
+    /// Since when the peer has been sending messages while this node has no connection to it.
+    pub(super) one_way_since: Option<Duration>,
     /// The identity of the process that was last accepted.
     identity: Option<PeerIdentity>,
     /// The nodes that the peer reports as unreachable.
@@ -157,12 +159,14 @@ impl Peer {
     /// process has been replaced by another process of the peer. A replaced process may resume
     /// after a long suspension, and its messages must then be ignored.
     pub(crate) fn heard(&self, start: StartId, at: Duration) -> bool {
+        let is_one_way = self.link().is_none();
         let mut health = self.health();
         let present = health.identity.as_ref().map(|identity| identity.starts.current());
         if present.is_some_and(|present| present != start) {
             return false;
         }
         health.last_heard = Some(at);
+        health.one_way_since = is_one_way.then_some(health.one_way_since.unwrap_or(at));
         true
     }
 
@@ -254,6 +258,7 @@ impl Peer {
         health.incoming -= 1;
         if health.incoming == 0 {
             health.lost.clear();
+            health.one_way_since = None;
         }
     }
 

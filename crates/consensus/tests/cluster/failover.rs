@@ -1,11 +1,14 @@
 //! Failover from a dead leader, and leadership transfer.
 
-use bytes::Bytes;
-use quipu_consensus::{Config, ProposeError, Role};
-use quipu_runtime::Clock;
-use quipu_types::ReplicaId;
+use std::net::SocketAddr;
+use std::sync::Arc;
 
-use crate::cluster::{Cluster, PATIENCE, commands, until, until_async};
+use bytes::Bytes;
+use quipu_consensus::{Config, ProposeError, Role, TransferError};
+use quipu_runtime::Clock;
+use quipu_types::{NodeId, ReplicaId};
+
+use crate::cluster::{Cluster, PATIENCE, commands, steady, until, until_async};
 
 /// With two of three nodes, committed entries survive and writes continue. Prints the time without
 /// a leader.
@@ -78,6 +81,48 @@ async fn leadership_is_handed_over_on_request() {
     cluster.agree_on(&["before", "after"].map(|it| Bytes::from_static(it.as_bytes()))).await;
     let to_nobody = cluster.group(to).transfer_leadership(ReplicaId::new(99)).await;
     assert!(to_nobody.is_err());
+}
+
+/// The leader's own connections keep working, so its followers' election timers never expire.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_accepts_no_connections_is_replaced() {
+    let config = Config { silence_max: Config::default().silence_max, ..steady() };
+    let mut cluster = Cluster::start(config).await;
+    cluster.write("before").await;
+    let blocked = cluster.leader().await;
+    let (id, closed) = (cluster.node(blocked).id(), SocketAddr::from(([127, 0, 0, 1], 1)));
+    cluster.plan_of(blocked).addresses.set(id, closed);
+    let others = [blocked % 3 + 1, (blocked + 1) % 3 + 1];
+    // A restart ends the connection that a follower already has.
+    for other in others {
+        cluster.kill(other);
+        cluster.start_node(other).await;
+    }
+    until("another leader", || {
+        let is_replaced = others.iter().any(|other| cluster.group(*other).leadership().is_some());
+        (is_replaced && cluster.group(blocked).leadership().is_none()).then_some(())
+    })
+    .await;
+    cluster.write("after").await;
+}
+
+/// A transfer cannot be taken back, so it would block writes until the next election.
+#[tokio::test(flavor = "multi_thread")]
+async fn leadership_is_not_handed_to_a_node_that_cannot_open_connections() {
+    let mut cluster = Cluster::plan(steady());
+    cluster.plan_of(3).addresses = Arc::default();
+    for number in 1..=3 {
+        cluster.start_node(number).await;
+    }
+    let address = cluster.plan_of(3).addresses.get(NodeId::new(3)).unwrap();
+    cluster.plan_of(1).addresses.set(NodeId::new(3), address);
+    cluster.form(3).await;
+    cluster.write("before").await;
+    cluster.agree_on(&[Bytes::from_static(b"before")]).await;
+    let (leader, successor) = (cluster.group(cluster.leader().await), ReplicaId::new(3));
+    let refused = leader.transfer_leadership(successor).await;
+    assert_eq!(refused, Err(TransferError::NotAlive(successor)));
+    assert!(leader.leadership().is_some());
 }
 
 /// A leader that reaches only a minority commits nothing.

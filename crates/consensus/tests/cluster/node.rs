@@ -32,7 +32,7 @@ impl Addresses {
         self.0.lock().unwrap().insert(node, address);
     }
 
-    fn get(&self, node: NodeId) -> Option<SocketAddr> {
+    pub(crate) fn get(&self, node: NodeId) -> Option<SocketAddr> {
         self.0.lock().unwrap().get(&node).copied()
     }
 }

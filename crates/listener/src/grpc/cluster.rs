@@ -28,6 +28,7 @@ pub(super) async fn describe(
         build_digest: build_digest.unwrap_or_default(),
         cluster_id: cluster.cluster.to_string(),
         answering_node: cluster.answering.get(),
+        is_isolated: cluster.is_isolated,
         controller_node: cluster.controller.map(NodeId::get),
         nodes: cluster.nodes.into_iter().map(metadata::node).collect(),
         shards: cluster.shards.into_iter().map(shard).collect(),

@@ -32,6 +32,7 @@ pub(super) async fn handle(
         nodes: metadata.nodes.into_iter().map(node).collect(),
         topics,
         version: metadata.version.get(),
+        is_isolated: metadata.is_isolated,
         aliases: aliases.iter().map(names::alias).collect(),
     })
 }

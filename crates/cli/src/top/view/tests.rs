@@ -36,6 +36,7 @@ fn cluster() -> ClusterDescription {
     ClusterDescription {
         cluster_id: "c".to_owned(),
         answering_node: 1,
+        is_isolated: false,
         controller: Some(1),
         nodes: vec![node(1, true), node(2, false)],
         shards: vec![shard(0, Some(1)), shard(1, Some(1)), shard(2, None)],
