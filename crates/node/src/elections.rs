@@ -3,18 +3,16 @@
 //! A Kafka client that is told "no leader" may ask again only after a second, although an election
 //! takes a fraction of that.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use quipu_types::ShardId;
 
-use crate::Node;
-
 /// How long requests wait for one election. It covers the campaigns of several voters.
 const WAIT_MAX: Duration = Duration::from_millis(500);
 /// Interval between the checks of a waiting request.
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// For each shard that is electing a leader, when a request first saw that.
 #[derive(Debug, Default)]
@@ -22,39 +20,13 @@ pub(crate) struct Elections(Mutex<BTreeMap<ShardId, Duration>>);
 
 impl Elections {
     /// Records whether a shard is electing a leader, and returns whether requests wait for it.
-    fn observe(&self, shard: ShardId, is_electing: bool, now: Duration) -> bool {
+    pub(crate) fn observe(&self, shard: ShardId, is_electing: bool, now: Duration) -> bool {
         let mut since = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if !is_electing {
             since.remove(&shard);
             return false;
         }
         now < *since.entry(shard).or_insert(now) + WAIT_MAX
-    }
-}
-
-impl Node {
-    /// Waits until these shards have leaders, but at most until 500 ms after the first request that
-    /// found one missing. It does not wait for a shard that lacks a majority. Cancel-safe.
-    pub async fn wait_for_leaders(&self, shards: &BTreeSet<ShardId>) {
-        loop {
-            let now = self.clock.monotonic();
-            // Each round checks all shards, because a node that stops loses them one by one.
-            let waits = |it: &&ShardId| self.elections.observe(**it, self.is_electing(**it), now);
-            if shards.iter().filter(waits).count() == 0 {
-                return;
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    }
-
-    /// Whether a shard has no leader that serves it, but enough live replicas to elect one.
-    fn is_electing(&self, shard: ShardId) -> bool {
-        let is_served = |leader| leader != self.id || self.led_shard(shard).is_ok();
-        if self.leader_of(shard).is_some_and(is_served) {
-            return false;
-        }
-        let replicas = self.image().replica_nodes(shard);
-        2 * replicas.iter().filter(|node| self.consensus.is_alive(**node)).count() > replicas.len()
     }
 }
 

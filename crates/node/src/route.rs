@@ -1,5 +1,6 @@
 //! Routes a topic and partition index to the shard and to its leader.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quipu_consensus::Role;
@@ -9,8 +10,8 @@ use quipu_runtime::Deadline;
 use quipu_shard::{ControlError, Outcome, PartitionControl, Shard, control_at};
 use quipu_types::{MoveId, NodeId, PartitionId, PartitionIndex, ShardId, TopicId};
 
-use crate::Node;
 use crate::error::RouteError;
+use crate::{Node, elections};
 
 /// The location of a partition.
 #[derive(Clone, Debug)]
@@ -90,6 +91,30 @@ impl Node {
     pub fn leader_of(&self, shard: ShardId) -> Option<NodeId> {
         let leader = self.known_leader_of(shard);
         leader.filter(|node| self.consensus.is_heard(*node))
+    }
+
+    /// Waits until these shards have leaders, but at most until 500 ms after the first request that
+    /// found one missing. It does not wait for a shard that lacks a majority. Cancel-safe.
+    pub async fn wait_for_leaders(&self, shards: &BTreeSet<ShardId>) {
+        loop {
+            let now = self.clock.monotonic();
+            // Each round checks all shards, because a node that stops loses them one by one.
+            let waits = |it: &&ShardId| self.elections.observe(**it, self.is_electing(**it), now);
+            if shards.iter().filter(waits).count() == 0 {
+                return;
+            }
+            tokio::time::sleep(elections::POLL_INTERVAL).await;
+        }
+    }
+
+    /// Whether a shard has no leader that serves it, but enough live replicas to elect one.
+    fn is_electing(&self, shard: ShardId) -> bool {
+        let is_served = |leader| leader != self.id || self.led_shard(shard).is_ok();
+        if self.leader_of(shard).is_some_and(is_served) {
+            return false;
+        }
+        let replicas = self.image().replica_nodes(shard);
+        2 * replicas.iter().filter(|node| self.consensus.is_alive(**node)).count() > replicas.len()
     }
 
     /// The leader of a shard as far as this node knows. It uses whichever information has the
