@@ -1,5 +1,7 @@
 //! Reads and parses the PEM files of certificates, keys and revocation lists.
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -132,10 +134,37 @@ impl Pem {
         Ok(roots)
     }
 
+    /// Like [`Self::roots`], without the CAs that these lists revoke and those that depend on them.
+    /// The verifier does not check a trusted CA against the lists.
+    pub(crate) fn unrevoked_roots(
+        &self,
+        lists: &[CertificateRevocationListDer<'_>],
+    ) -> Result<RootCertStore, FileError> {
+        let lists = lists.iter().filter_map(|der| CertificateRevocationList::from_der(der).ok());
+        let lists = Vec::from_iter(lists.map(|(_, list)| list));
+        let is_listed = |ca: &Certificate| {
+            let own = lists.iter().filter(|list| list.issuer().to_string() == ca.issuer);
+            own.flat_map(|list| list.iter_revoked_certificates())
+                .any(|it| it.raw_serial() == ca.serial)
+        };
+        let mut trusted = Vec::from_iter(self.certificates()?.into_iter().zip(self.roots()?.roots));
+        let mut revoked = Vec::from_iter(trusted.extract_if(.., |(ca, _)| is_listed(ca)));
+        while let Some((signer, _)) = revoked.pop() {
+            revoked.extend(trusted.extract_if(.., |(ca, _)| ca.issuer == signer.subject));
+        }
+        Ok(trusted.into_iter().map(|(_, root)| root).collect())
+    }
+
+    /// The lists, newest first, because the verifier reads only the first list of each CA.
     pub(crate) fn revocation_lists(
         &self,
     ) -> Result<Vec<CertificateRevocationListDer<'static>>, FileError> {
-        self.objects("X509 CRL")
+        let mut lists: Vec<CertificateRevocationListDer<'_>> = self.objects("X509 CRL")?;
+        lists.sort_by_cached_key(|der| {
+            let (_, list) = CertificateRevocationList::from_der(der).ok()?;
+            Some(Reverse((list.crl_number().cloned(), list.last_update())))
+        });
+        Ok(lists)
     }
 
     /// Rejects a revocation list whose number is below that of the same CA's list in `other`, because
@@ -146,8 +175,9 @@ impl Pem {
             Some((list.issuer().as_raw().to_vec(), list.crl_number()?.clone()))
         };
         let known: Vec<_> = other.revocation_lists()?.iter().filter_map(numbered).collect();
-        let mut lists = self.revocation_lists()?.into_iter().filter_map(|der| numbered(&der));
-        if lists.any(|(ca, number)| known.iter().any(|it| it.0 == ca && it.1 > number)) {
+        let newest: BTreeMap<_, _> =
+            self.revocation_lists()?.iter().rev().filter_map(numbered).collect();
+        if known.iter().any(|(ca, number)| newest.get(ca).is_some_and(|it| it < number)) {
             return Err(self.error("this list is older than the one in use: copy the latest list"));
         }
         Ok(())

@@ -324,12 +324,12 @@ impl Contents {
 
     fn verifier(&self, is_optional: bool) -> Result<Verifier, FileError> {
         let Some(ca) = &self.ca else { return Ok(None) };
-        let lists = self.crl.as_ref().map(Pem::revocation_lists).transpose()?;
-        let builder =
-            WebPkiClientVerifier::builder_with_provider(Arc::new(ca.roots()?), provider())
-                .with_crls(lists.unwrap_or_default())
-                // Otherwise a CA without a list, such as a new one, would lock out all its clients.
-                .allow_unknown_revocation_status();
+        let lists = self.crl.as_ref().map(Pem::revocation_lists).transpose()?.unwrap_or_default();
+        let roots = Arc::new(ca.unrevoked_roots(&lists)?);
+        let builder = WebPkiClientVerifier::builder_with_provider(roots, provider())
+            .with_crls(lists)
+            // Otherwise a CA without a list, such as a new one, would lock out all its clients.
+            .allow_unknown_revocation_status();
         let builder = if is_optional { builder.allow_unauthenticated() } else { builder };
         let invalid = |error| self.crl.as_ref().unwrap_or(ca).error(format!("{error}"));
         builder.build().map(Some).map_err(invalid)

@@ -139,7 +139,9 @@ async fn revoking_a_certificate_ends_its_open_connections() {
     dialed.flush().await.unwrap();
     assert_eq!(accepted.read_u8().await.unwrap(), b'a');
 
-    std::fs::write(&crl, ca.1.revoke(Some(&list), &first(&two), now).unwrap()).unwrap();
+    // The newer list counts even if it was appended to the older one.
+    let newer = ca.1.revoke(Some(&list), &first(&two), now).unwrap();
+    std::fs::write(&crl, format!("{list}{newer}")).unwrap();
     assert_eq!(reload(&server, now), Ok(true));
     assert!(accepted.read_u8().await.unwrap_err().to_string().contains("Revoked"));
     let earlier = PortTls::load(Files { crl: Some(crl.clone()), ..three }, peers(3, "prod"), now);
@@ -244,4 +246,20 @@ async fn revoking_a_certificate_that_has_expired_still_ends_its_open_connections
     std::fs::write(&crl, ca.1.revoke(Some(&list), &first(&two), now).unwrap()).unwrap();
     assert_eq!(reload(&server, now), Ok(true));
     assert!(accepted.read_u8().await.unwrap_err().to_string().contains("Revoked"));
+}
+
+#[test]
+fn a_revoked_intermediate_ca_is_not_trusted_although_the_ca_file_has_it() {
+    let (dir, now) = (tempfile::tempdir().unwrap(), Timestamp::now());
+    let (mut root, intermediate) = root_and_intermediate();
+    let signer = Authority::open(&root).unwrap();
+    root.certificate.push_str(&intermediate.certificate);
+    let files = write_node(dir.path(), &(root, Authority::open(&intermediate).unwrap()), 1);
+    PortTls::load(files.clone(), peers(1, "prod"), now).unwrap();
+    let revoked = read_certificates(files.ca.as_ref().unwrap()).unwrap().remove(1);
+    let crl = dir.path().join("crl");
+    std::fs::write(&crl, signer.revoke(None, &revoked, now).unwrap()).unwrap();
+    let error =
+        PortTls::load(Files { crl: Some(crl), ..files }, peers(1, "prod"), now).unwrap_err();
+    assert!(error.reason.contains("would reject this certificate"), "{error}");
 }
