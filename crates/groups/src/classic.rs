@@ -128,6 +128,25 @@ impl Coordinator {
         Ok(members.iter().map(leave).collect())
     }
 
+    /// The hosts of the members, classic or native, that have this member id or this instance id.
+    /// Empty unless this node coordinates the group.
+    #[must_use]
+    pub fn hosts_of(&self, group: &str, member: &str, instance: Option<&str>) -> Vec<String> {
+        let Ok((group, shard)) = self.coordinated(group) else { return Vec::new() };
+        let (key, member) = ((Leadership::of(&shard), &group), MemberId::new(member).ok());
+        let native = || {
+            shard.groups().read(|groups| {
+                let group = groups.group(&group)?;
+                let holder =
+                    instance.and_then(|_| group.members().find(|it| it.instance() == instance));
+                let named = member.iter().filter_map(|id| group.member(id)).chain(holder);
+                Some(named.map(|it| it.host().to_owned()).collect())
+            })
+        };
+        let classic = self.classic.read(key, |group| group.hosts_of(member.as_ref(), instance));
+        classic.or_else(native).unwrap_or_default()
+    }
+
     /// The group's shard, if this node leads it and can reach a quorum. Without a quorum, another
     /// node may already coordinate the group and assign the same partitions.
     fn coordinated_with_quorum(&self, group: &str) -> Result<(GroupName, Shard), GroupError> {

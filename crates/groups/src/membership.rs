@@ -274,13 +274,6 @@ impl Coordinator {
         Ok(matched.iter().filter_map(|id| Some(image.topic_by_id(id)?.name.clone())).collect())
     }
 
-    /// The host with which a member joined, if this node coordinates its group.
-    #[must_use]
-    pub fn host_of(&self, group: &str, member: &str) -> Option<String> {
-        let ((group, shard), member) = (self.coordinated(group).ok()?, MemberId::new(member).ok()?);
-        shard.groups().read(|groups| Some(groups.group(&group)?.member(&member)?.host().to_owned()))
-    }
-
     /// Resolves a member's subscription to the topics that it currently matches.
     async fn resolve(&self, wanted: &TopicSelection) -> Result<Vec<TopicId>, GroupError> {
         let (image, patterns) = (self.node.image(), &self.patterns);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quipu_access::{AccessError, Action, Permission, Verdict};
 use quipu_groups::classic::{
-    ClassicCommit, Description, Generation, Join, Joined, MemberIds, SyncRequest, Synced,
+    ClassicCommit, Description, Generation, Identity, Join, Joined, MemberIds, SyncRequest, Synced,
 };
 use quipu_groups::{
     Assignment, CommitCommand, CommitPosition, Coordinator, DescribedGroup, GroupError,
@@ -92,11 +92,8 @@ impl Caller {
         if group == dead_letters::GROUP {
             return Err(GroupError::Reserved { group: dead_letters::GROUP });
         }
-        self.check_owner(&group, &command.member)?;
-        if self.credential() != Credential::None {
-            command.subscription.host =
-                format!("{}@{}", self.principal(), command.subscription.host);
-        }
+        self.check_owner(&group, &command.member, command.subscription.instance.as_deref())?;
+        self.add_owner(&mut command.subscription.host);
         let membership = self.groups().join_group(command).await?;
         Ok(Member { caller: self.clone(), membership, group, wanted, limited_at })
     }
@@ -118,7 +115,7 @@ impl Caller {
         }
         self.require(Action::Join, &command.group).await.map_err(refused)?;
         if let Some((member, _)) = &command.member {
-            self.check_owner(&command.group, member)?;
+            self.check_owner(&command.group, member, None)?;
         }
         for check in self.check_topics(Action::Subscribe, topics.into_iter()).await {
             // A member commits only what it owns, and may do so for a topic that was just deleted.
@@ -280,14 +277,18 @@ impl Caller {
     }
 
     /// Kafka's `JoinGroup`. Needs `join`.
-    pub async fn join_classic(&self, group: &str, join: Join) -> Result<Joined> {
+    pub async fn join_classic(&self, group: &str, mut join: Join) -> Result<Joined> {
         self.require(Action::Join, group).await.map_err(refused)?;
+        let (Identity::Known(id) | Identity::New(id) | Identity::Reserve(id)) = &join.identity;
+        self.check_owner(group, id.as_str(), join.instance.as_deref())?;
+        self.add_owner(&mut join.host);
         self.groups().join_classic(group, join).await
     }
 
     /// Kafka's `SyncGroup`. Needs `join`.
     pub async fn sync_classic(&self, group: &str, sync: SyncRequest) -> Result<Synced> {
         self.require(Action::Join, group).await.map_err(refused)?;
+        self.check_owner(group, sync.member.as_str(), None)?;
         self.groups().sync_classic(group, sync).await
     }
 
@@ -299,16 +300,23 @@ impl Caller {
         generation: Generation,
     ) -> Result<()> {
         self.require(Action::Join, group).await.map_err(refused)?;
+        self.check_owner(group, &member.member, None)?;
         self.groups().heartbeat_classic(group, member, generation)
     }
 
-    /// Kafka's `LeaveGroup`, with one result per member. Needs `join`.
+    /// Kafka's `LeaveGroup`, with one result per member. Needs `join`, and `reset` or `forget` to
+    /// remove a member of another principal.
     pub async fn leave_classic(
         &self,
         group: &str,
         members: &[MemberIds],
     ) -> Result<Vec<Result<()>>> {
         self.require(Action::Join, group).await.map_err(refused)?;
+        if !self.rights().map_err(refused)?.administers(group) {
+            for MemberIds { member, instance } in members {
+                self.check_owner(group, member, instance.as_deref())?;
+            }
+        }
         self.groups().leave_classic(group, members)
     }
 
@@ -320,6 +328,9 @@ impl Caller {
         deadline: Deadline,
     ) -> Result<Vec<Result<()>>> {
         self.require(Action::Join, &commit.group).await.map_err(refused)?;
+        if let Some((ids, _)) = &commit.member {
+            self.check_owner(&commit.group, &ids.member, None)?;
+        }
         let topics: Vec<_> = commit.positions.iter().map(|it| it.partition.topic).collect();
         let checks = self.check_topics(Action::Subscribe, topics.into_iter()).await;
         commit.positions = passed(commit.positions, &checks);
@@ -344,21 +355,31 @@ impl Caller {
             .collect::<Result<(), _>>()?)
     }
 
-    /// Checks that a member does not belong to another principal. The host of an authenticated
-    /// member is stored as `principal@address` (`docs/formats/groups.md`).
-    fn check_owner(&self, group: &str, member: &str) -> Result<()> {
-        let host =
-            self.gate.requires_login().then(|| self.groups().host_of(group, member)).flatten();
-        match host.as_deref().and_then(|host| host.rsplit_once('@')) {
-            Some((owner, _)) if owner != self.principal().as_str() => {
-                let permission = Box::new(Permission { action: Action::Join, name: group.into() });
-                let reason = format!("member {member} of the group belongs to another principal");
-                self.record_denial(&permission, Verdict::NoRule, &reason);
-                let principal = self.principal().clone();
-                Err(refused(AccessError::Denied { principal, permission, reason }))
-            }
-            Some(_) | None => Ok(()),
+    /// The host of an authenticated member is stored as `principal@address`
+    /// (`docs/formats/groups.md`).
+    fn add_owner(&self, host: &mut String) {
+        if self.credential() != Credential::None {
+            *host = format!("{}@{host}", self.principal());
         }
+    }
+
+    /// Checks that neither id names a member of another principal.
+    fn check_owner(&self, group: &str, member: &str, instance: Option<&str>) -> Result<()> {
+        let is_foreign = |host: &String| {
+            host.rsplit_once('@').is_some_and(|(owner, _)| owner != self.principal().as_str())
+        };
+        if !self.gate.requires_login()
+            || !self.groups().hosts_of(group, member, instance).iter().any(is_foreign)
+        {
+            return Ok(());
+        }
+        let permission = Box::new(Permission { action: Action::Join, name: group.into() });
+        let name = instance.unwrap_or(member);
+        let reason =
+            format!("member {name:.255} belongs to another principal until it leaves or times out");
+        self.record_denial(&permission, Verdict::NoRule, &reason);
+        let principal = self.principal().clone();
+        Err(refused(AccessError::Denied { principal, permission, reason }))
     }
 
     /// Checks a subscription. Unless the caller may read all topics, its patterns are replaced by

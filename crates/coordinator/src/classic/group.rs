@@ -153,6 +153,13 @@ impl Group {
         &self.protocol_type
     }
 
+    /// The hosts of the members that have this id or this instance id.
+    #[must_use]
+    pub fn hosts_of(&self, member: Option<&MemberId>, instance: Option<&str>) -> Vec<String> {
+        let ids = member.into_iter().chain(instance.and_then(|it| self.instances.get(it)));
+        ids.filter_map(|id| Some(self.members.get(id)?.host.clone())).collect()
+    }
+
     /// The number of members.
     #[must_use]
     pub fn member_count(&self) -> usize {

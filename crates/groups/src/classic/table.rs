@@ -405,7 +405,9 @@ impl Entry {
             match output {
                 Output::Joined(request, joined) => {
                     let response = (joined, self.saving.clone());
-                    drop(self.joins.remove(&request).map(|sender| sender.send(response)));
+                    if let Some(sender) = self.joins.remove(&request) {
+                        drop(sender.send(response));
+                    }
                 }
                 Output::Synced(request, synced) => {
                     let response = (synced, self.saving.clone());

@@ -31,6 +31,7 @@ async fn the_kafka_port_requires_a_login_and_applies_the_rules() -> Result<()> {
         a_login_without_headers_works
         a_user_without_rules_gets_nothing_from_any_api
         a_producer_id_works_only_for_the_principal_that_received_it
+        only_its_principal_acts_as_a_member_on_both_ports
         rules_apply_immediately_and_a_revoked_token_closes_its_connections
         a_group_shows_only_the_topics_that_the_caller_may_see_on_both_ports
     }
@@ -341,5 +342,53 @@ async fn a_group_shows_only_the_topics_that_the_caller_may_see_on_both_ports(
     let named = v1::TopicPartitions { topic_id: sealed, partitions: vec![0], ..<_>::default() };
     let by_id = v1::FetchOffsetsRequest { partitions: vec![named], ..requests::offsets("shared") };
     denied(viewer.call(by_id).await, "describe:court.sealed")?;
+    Ok(())
+}
+
+async fn only_its_principal_acts_as_a_member_on_both_ports(site: &Site) -> Result<()> {
+    let rules = ["join:team.*", "subscribe:secrets"];
+    let (ana, mal) = (site.user("ana", &rules, &[]).await?, site.user("mal", &rules, &[]).await?);
+    let join = |member: &str| {
+        let mut join = requests::join("team.native", TOPIC);
+        join.subscription.get_or_insert_default().instance_id = "red".into();
+        v1::JoinRequest { member_id: member.into(), ..join }
+    };
+    ana.call(join("first")).await?;
+    denied(mal.call(join("second")).await, "join:team.native")?;
+
+    let (group, red) = (|| "team.classic".to_owned(), || Some("red".to_owned()));
+    let join = JoinGroupRequest {
+        group_id: group(),
+        group_instance_id: red(),
+        session_timeout_ms: 120_000,
+        rebalance_timeout_ms: 120_000,
+        protocol_type: "connect".into(),
+        protocols: vec![JoinGroupRequestProtocol { name: "a".into(), ..<_>::default() }],
+        ..<_>::default()
+    };
+    let mut ana = log_in(site, "ana", &site.token("ana").await?).await?;
+    let JoinGroupResponse { member_id, generation_id, .. } = ana.call(5, join.clone()).await?;
+    let id = || member_id.clone();
+    let sync =
+        SyncGroupRequest { group_id: group(), member_id: id(), generation_id, ..<_>::default() };
+    let beat =
+        HeartbeatRequest { group_id: group(), member_id: id(), generation_id, ..<_>::default() };
+    let leave = LeaveGroupRequest { group_id: group(), member_id: id(), ..<_>::default() };
+    let topics =
+        vec![OffsetCommitRequestTopic { name: TOPIC.into(), partitions: vec![<_>::default()] }];
+    let commit =
+        OffsetCommitRequest { group_id: group(), member_id: id(), topics, ..<_>::default() };
+    let mut mal = log_in(site, "mal", &site.token("mal").await?).await?;
+    let codes = [
+        mal.call(3, sync.clone()).await?.error_code,
+        mal.call(3, beat).await?.error_code,
+        mal.call(7, commit).await?.topics[0].partitions[0].error_code,
+        mal.call(2, leave.clone()).await?.error_code,
+        mal.call(5, join).await?.error_code,
+    ];
+    ensure!(codes == [KafkaError::GroupAuthorizationFailed; 5], "{codes:?}");
+    ensure!(ana.call(3, sync).await?.error_code == KafkaError::None);
+    site.set_rules("mal", &["join:team.*", "reset:team.*"], &[]).await?;
+    ensure!(mal.call(2, leave).await?.error_code == KafkaError::None);
     Ok(())
 }
