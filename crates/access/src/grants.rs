@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quipu_types::dead_letters::TOPIC_SUFFIX;
+use quipu_types::dead_letters::{GROUP, TOPIC_SUFFIX};
 use quipu_types::limits::TOPIC_NAME_BYTES_MAX;
 
 use crate::rule::{Placeholders, Target};
@@ -224,8 +224,7 @@ impl Grants {
     fn includes(&self, rule: &Rule, action: Action, target: Target<'_>) -> bool {
         use Action::{Describe, Govern, Inspect, Join, Operate, Publish, Subscribe};
         let holds = |target| self.holds(rule, target);
-        let is_own_group =
-            || matches!(target, Target::Name(name) if name == self.principal.as_str());
+        let is_own_group = || matches!(target, Target::Name(name) if name == self.principal.as_str() && name != GROUP);
         match (rule.action, action) {
             // Without the next two cases, a missing rule would show only when the first dead letter
             // stops a service, or when it starts to consume.

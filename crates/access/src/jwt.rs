@@ -26,7 +26,9 @@ const REJECTED_HEADERS: [&str; 4] = ["crit", "jku", "x5u", "jwk"];
 /// The claims in which Keycloak, Amazon Cognito and others name the type of a token.
 const TYPE_CLAIMS: [&str; 2] = ["typ", "token_use"];
 /// The values of these claims that an access token may have, in lower case.
-const ACCESS_TYPES: [&str; 6] = ["bearer", "dpop", "access", "access_token", "at+jwt", "jwt"];
+const ACCESS_TYPES: [&str; 5] = ["bearer", "access", "access_token", "at+jwt", "jwt"];
+/// The usual claims with scopes. Microsoft Entra ID and Okta use the second.
+const SCOPE_CLAIMS: [&str; 2] = ["scope", "scp"];
 /// Only ID tokens have these claims (OpenID Connect Core §3.1.3.6 and §3.3.2.11, FAPI).
 const ID_TOKEN_CLAIMS: [&str; 3] = ["at_hash", "c_hash", "s_hash"];
 
@@ -155,9 +157,13 @@ impl Jwt {
                 issuer.audiences
             )));
         }
+        // The provider relies on the proof of the key, which a node does not check (RFC 9449 §7.2).
+        if self.claim("cnf").is_some() {
+            return Err(rejected("the JWT is bound to a key (claim cnf): request a bearer token"));
+        }
         self.check_type(issuer)?;
         self.check_required(issuer)?;
-        let scopes = self.scopes(or(&issuer.scope_claim, self.usual_scope_claim()))?;
+        let scopes = self.scopes(issuer)?;
         let groups_claim = or(&issuer.groups_claim, "groups");
         let granted = scopes.iter().filter(|rule| issuer.may_grant && rule.is_grantable());
         let claims = Claims {
@@ -185,7 +191,7 @@ impl Jwt {
         // Keycloak before version 25 and Azure AD B2C copy the nonce into access tokens.
         let is_marked = self.media_type.ends_with("at+jwt")
             || TYPE_CLAIMS.into_iter().any(has)
-            || has(self.usual_scope_claim());
+            || SCOPE_CLAIMS.into_iter().any(has);
         let id_claim = ID_TOKEN_CLAIMS.into_iter().chain((!is_marked).then_some("nonce"));
         // The access tokens of some providers, such as Dex, cannot be told from their ID tokens.
         let wants_id_tokens = issuer.required_claims.iter().any(|it| it == "at_hash");
@@ -216,11 +222,6 @@ impl Jwt {
         let missing = (issuer.required_claims.iter().find(|it| !is_met(it)))
             .or_else(|| scopes.filter(|it| self.claim(it).is_none()));
         missing.map_or(Ok(()), |it| Err(rejected(format!("the issuer requires the claim {it}"))))
-    }
-
-    /// Microsoft Entra ID and Okta call it `scp`.
-    fn usual_scope_claim(&self) -> &'static str {
-        if self.claim("scope").is_some() { "scope" } else { "scp" }
     }
 
     fn claim(&self, name: &str) -> Option<&Value> {
@@ -255,14 +256,15 @@ impl Jwt {
         };
         let (subject, name) = (text("sub")?, text(claim)?);
         // Many issuers let a person enter any address or number, and some copy it to other claims.
-        for contact in ["email", "phone_number"] {
+        for (contact, sign) in [("email", '@'), ("phone_number", '+')] {
             let flag = format!("{contact}_verified");
-            let is_selected = claim.ends_with(contact);
+            let is_selected = claim.to_ascii_lowercase().ends_with(contact);
             let own = self.claim(&format!("{claim}_verified")).filter(|_| is_selected);
             let verified = own.or_else(|| self.claim(&flag));
             let is_copy = verified.is_some()
                 && name != subject
-                && text(contact).is_ok_and(|it| it.eq_ignore_ascii_case(name));
+                && text(contact)
+                    .map_or_else(|_| name.contains(sign), |it| it.eq_ignore_ascii_case(name));
             let is_true = |it: &Value| it.as_bool() == Some(true) || it.as_str() == Some("true");
             if (is_selected || is_copy) && !verified.is_some_and(is_true) {
                 return Err(rejected(format!(
@@ -292,8 +294,15 @@ impl Jwt {
 
     /// Scopes that name no action, such as `openid`, are for other programs. A malformed rule is not
     /// skipped, because a JWT without scopes is not limited at all.
-    fn scopes(&self, claim: &str) -> Result<Vec<Rule>, InvalidJwt> {
-        let words = self.texts(claim)?.into_iter().flat_map(str::split_whitespace);
+    fn scopes(&self, issuer: &Issuer) -> Result<Vec<Rule>, InvalidJwt> {
+        let [claim, other] = SCOPE_CLAIMS.map(|usual| or(&issuer.scope_claim, usual));
+        let more = if other == claim { Vec::new() } else { self.texts(other)? };
+        let words = self.texts(claim)?.into_iter().chain(more).flat_map(str::split_whitespace);
+        // Amazon Cognito puts the name of the resource before each scope.
+        let words = words.map(|word| {
+            let bare = |audience: &String| word.strip_prefix(audience.as_str())?.strip_prefix('/');
+            issuer.audiences.iter().find_map(bare).unwrap_or(word)
+        });
         let words = words.map(|word| word.strip_prefix("scope:").unwrap_or(word));
         let names_action =
             |word: &&str| Action::all().any(|it| word.split(':').next() == Some(it.name()));

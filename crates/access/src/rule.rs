@@ -4,6 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use quipu_types::TopicName;
+use quipu_types::dead_letters::TOPIC_SUFFIX;
 use serde::{Deserialize, Serialize};
 
 use crate::{Action, InvalidAccess};
@@ -110,6 +111,10 @@ impl Rule {
             }
             _ => false,
         };
+        let mut placeholders = self.parts.iter().filter(|part| !matches!(part, Part::Text(_)));
+        let is_suffix = |part: &Part| {
+            part.text(values).is_some_and(|it| it.rsplit('.').next() == TOPIC_SUFFIX.get(1..))
+        };
         let why = if self.lacks_separator() {
             "a placeholder is not followed by a separator"
         } else if self.parts.windows(2).any(contains_separator) {
@@ -118,6 +123,10 @@ impl Rule {
             && RESERVED.iter().any(|prefix| name.starts_with(prefix))
         {
             "names that start with __, quipu. or schema. are reserved"
+        } else if TopicName::is_reserved(name) && placeholders.next().is_some() {
+            "a placeholder cannot complete the name of an internal topic"
+        } else if name.ends_with(TOPIC_SUFFIX) && placeholders.any(is_suffix) {
+            "a placeholder cannot stand for the ending .dlq"
         } else {
             return None;
         };

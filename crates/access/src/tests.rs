@@ -179,17 +179,27 @@ fn a_placeholder_without_a_separator_is_rejected_and_allows_nothing_if_it_is_sto
 
 #[test]
 fn a_placeholder_does_not_stand_for_a_reserved_name() {
-    let allow =
-        ["delete:{tenant}.*", "join:{user}.*", "subscribe:{user}", "create:schema.{user}.*"];
+    let allow = [
+        "delete:{tenant}.*",
+        "join:{user}.*",
+        "subscribe:{user}",
+        "alter:__{tenant}",
+        "alter:fees.{user}",
+        "create:schema.{user}.*",
+    ];
     for (name, denied) in [
         ("schema", "delete:schema.south.x-value"),
         ("quipu", "delete:quipu.canary"),
         ("quipu", "join:quipu.dlq"),
         ("__audit", "subscribe:__audit"),
+        ("audit", "alter:__audit"),
+        ("dlq", "alter:fees.dlq"),
     ] {
         let own = format!("create:schema.{name}.x");
         assert_verdicts(&grants_of(name, &allow, &[]), &[&own], &[denied]);
     }
+    assert_verdicts(&grants_of("ana.dlq", &allow, &[]), &[], &["subscribe:ana.dlq"]);
+    assert_verdicts(&grants_of("quipu.dlq", &allow, &[]), &[], &["join:quipu.dlq"]);
 }
 
 #[test]

@@ -264,6 +264,13 @@ impl Compatibility {
     pub const fn is_transitive(self) -> bool {
         matches!(self, Self::BackwardTransitive | Self::ForwardTransitive | Self::FullTransitive)
     }
+
+    /// Whether this level makes all the checks of `other`.
+    #[must_use]
+    pub fn includes(self, other: Self) -> bool {
+        let checks = [Self::is_backward, Self::is_forward, Self::is_transitive];
+        checks.iter().all(|has| has(self) || !has(other))
+    }
 }
 
 named! {

@@ -244,6 +244,7 @@ impl Caller {
             [Credential::Certificate, Credential::Token(id)].contains(&self.credential());
         if !own.is_some_and(|token| may_revoke || token.parent.is_some()) {
             self.rights()?.check(Govern, "")?;
+            self.deny_browser_token()?;
         }
         self.change_tokens("RevokeToken", vec![Change::RevokeToken(id)], deadline).await
     }

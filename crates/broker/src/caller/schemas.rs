@@ -99,6 +99,12 @@ impl Caller {
         }
         self.audited(Act::new("RegisterSchema", Action::Create, &name), async {
             rights.check(Action::Create, &name)?;
+            if let Some(initial) = request.initial_compatibility {
+                let registry = self.broker().current_registry(deadline).await?;
+                if !initial.includes(registry.effective_settings(None).compatibility) {
+                    rights.check(Action::Alter, &name)?;
+                }
+            }
             self.require_references(source).await?;
             Box::pin(self.broker().register_schema(request, deadline)).await
         })

@@ -35,6 +35,12 @@ async fn a_user_sees_and_refers_to_only_the_subjects_of_its_rules() -> Result<()
     let source = Some(v1::SchemaSource { references: vec![reference], ..avro("int") });
     let referring = v1::RegisterSchemaRequest { source, ..requests::register_schema("court.fee") };
     denied(writer.call(referring).await, "describe:schema.payroll")?;
+    let with_level = |level: &str| v1::RegisterSchemaRequest {
+        initial_compatibility: Some(level.into()),
+        ..requests::register_schema("court.fine")
+    };
+    denied(writer.call(with_level("NONE")).await, "alter:schema.court.fine")?;
+    writer.call(with_level("FULL")).await?;
     site.end();
     Ok(())
 }

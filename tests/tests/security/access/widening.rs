@@ -38,6 +38,8 @@ async fn a_browser_token_cannot_create_tokens_or_change_access(site: &Site) -> R
         denied(browser.call(requests::new_token(name)).await, "govern")?;
     }
     denied(browser.call(requests::change(vec![user("thief", &["admin"])])).await, "govern")?;
+    let other = site.token("desk").await?;
+    denied(browser.call(requests::revoke(super::token_id(&other)?)).await, "govern")?;
     browser.call(v1::ListAccessRequest {}).await?;
     browser.call(requests::revoke(&login.token.context("no token")?.id)).await?;
     Ok(())

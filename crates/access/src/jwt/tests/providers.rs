@@ -49,7 +49,7 @@ fn an_issuer_can_require_claims_and_their_values() {
     let requiring = |claim: &str| Issuer { required_claims: vec![claim.to_owned()], ..issuer() };
     for (required, good, bad) in [
         ("azp", json!({"azp": "a"}), json!({})),
-        ("typ=Bearer", json!({"typ": "Bearer"}), json!({"typ": "DPoP"})),
+        ("typ=Bearer", json!({"typ": "Bearer"}), json!({"typ": "access"})),
         ("/a/amr=mfa", json!({"a": {"amr": ["pwd", "mfa"]}}), json!({"a": {"amr": ["pwd"]}})),
         ("ver=1", json!({"ver": 1}), json!({})),
         ("at_hash", json!({"at_hash": "h", "nonce": "n"}), json!({})),
@@ -80,8 +80,10 @@ fn a_credential_without_a_groups_claim_has_the_deny_rules_of_all_groups() {
 
 #[test]
 fn scopes_limit_a_jwt_under_both_usual_names_and_a_named_scope_claim_is_required() {
-    let jwt = with(&json!({"groups": "clerks", "scp": ["publish:a"]})).unwrap();
-    assert_rights(&directory(&["publish:*"], &[]), &jwt, &["publish:a"], &["publish:b"]);
+    for (scope, scp) in [("openid", "publish:a"), ("quipu/publish:a other/publish:b", "")] {
+        let jwt = with(&json!({"groups": "clerks", "scope": scope, "scp": [scp]})).unwrap();
+        assert_rights(&directory(&["publish:*"], &[]), &jwt, &["publish:a"], &["publish:b"]);
+    }
     let named = Issuer { scope_claim: "permissions".into(), ..issuer() };
     assert!(of_issuer(&named, &json!({"permissions": []})).is_ok());
     assert_rejected(of_issuer(&named, &json!({})), "requires the claim permissions");
@@ -98,6 +100,7 @@ fn an_address_is_a_name_only_if_it_is_verified_however_its_claim_is_named() {
             ("/user/email", json!({"user": {"email": "a@b", "email_verified": it}})),
             ("https://x/email", json!({"https://x/email": "a@b", "email_verified": it})),
             ("name", json!({"name": "a@b", "email": "A@b", "email_verified": it})),
+            ("mail", json!({"mail": "a@b", "email_verified": it})),
             ("phone_number", json!({"phone_number": "+1", "phone_number_verified": it})),
         ] {
             assert_eq!(login(claim, claims).is_ok(), it, "{claim}");
@@ -105,4 +108,10 @@ fn an_address_is_a_name_only_if_it_is_verified_however_its_claim_is_named() {
     }
     assert_rejected(login("email", json!({"email": "a@b"})), "email_verified");
     assert!(login("name", json!({"name": "a", "email": "a@b", "email_verified": false})).is_ok());
+}
+
+#[test]
+fn a_token_that_is_bound_to_a_key_does_not_work_as_a_bearer_token() {
+    assert_rejected(with(&json!({"typ": "DPoP", "cnf": {"jkt": "k"}})), "bound to a key");
+    assert_rejected(with(&json!({"cnf": {"x5t#S256": "c"}})), "bound to a key");
 }
