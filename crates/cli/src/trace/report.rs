@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_client::{FoundEvent, Record, SearchKey, TopicPartition};
+use quipu_types::dead_letters::TOPIC_SUFFIX;
 use quipu_worker::{DeadLetter, REDRIVE_GROUP, REDRIVE_ORIGIN};
 use serde::Serialize;
 
@@ -70,6 +71,9 @@ pub(super) struct Letter {
     pub(super) partition: u32,
     pub(super) offset: u64,
     pub(super) is_settled: bool,
+    /// Whether it is outside the event's own dead-letter topic, where a user without any right on
+    /// the event may have written it.
+    pub(super) is_unverified: bool,
     pub(super) attempts: Option<u32>,
     pub(super) error: Option<String>,
 }
@@ -181,13 +185,16 @@ fn groups(
         let is_committed = positions.get(&record.partition).is_some_and(|at| *at > record.offset);
         groups.insert(name.clone(), (if is_committed { committed } else { State::Waiting }, None));
     }
+    let own = format!("{}{TOPIC_SUFFIX}", record.topic);
     // The letters are sorted by time, so a group's latest is shown.
     for DeadLetter { record, group, attempts, error, .. } in letters {
         let stored = TopicPartition::new(&*record.topic, record.partition);
         let settled = findings.dead_letters.as_ref().and_then(|all| all.get(&stored));
         let is_settled = settled.is_some_and(|settled| settled.is_settled(record.offset));
         let (topic, partition, offset) = position(&record);
-        let letter = Letter { topic, partition, offset, is_settled, attempts, error };
+        let is_unverified = topic != own;
+        let letter =
+            Letter { topic, partition, offset, is_settled, is_unverified, attempts, error };
         groups.insert(group.unwrap_or_default(), (State::DeadLetter, Some(letter)));
     }
     let group = |(group, (state, dead_letter))| Group { group, state, dead_letter };

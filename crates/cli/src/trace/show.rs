@@ -73,7 +73,8 @@ fn state(group: &Group) -> String {
     };
     let letter = group.dead_letter.as_ref().map(|it| {
         let settled = if it.is_settled { " (settled)" } else { "" };
-        format!(" {}/{}@{}{settled}", escaped(&it.topic), it.partition, it.offset)
+        let doubt = if it.is_unverified { " (unverified)" } else { "" };
+        format!(" {}/{}@{}{settled}{doubt}", escaped(&it.topic), it.partition, it.offset)
     });
     format!("{}: {state}{}", cell(&group.group), letter.unwrap_or_default())
 }

@@ -141,6 +141,14 @@ fn a_dead_letter_of_another_topic_does_not_change_the_state_of_an_event() {
 }
 
 #[test]
+fn a_dead_letter_that_any_publisher_could_have_written_is_marked() {
+    let mut letter = dead_letter("ahead");
+    letter.record.topic = "failures".into();
+    let groups = rows(findings(vec![event(0, "a", None), letter]), &[5]).remove(0);
+    assert!(groups.contains("ahead: dead letter failures/0@9 (unverified)"), "{groups}");
+}
+
+#[test]
 fn a_dead_letter_whose_event_was_not_found_is_shown_unless_another_topic_was_selected() {
     let found = || findings(vec![dead_letter("failing")]);
     assert_eq!(rows(found(), &[3, 6]), ["fees.dlq/0@9 dead letter of fees/0@0"]);
