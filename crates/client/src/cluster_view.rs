@@ -92,7 +92,8 @@ pub struct Topic {
     pub requires_keys: bool,
     /// Whether the topic validates schemas.
     pub requires_schemas: bool,
-    pub(crate) has_log_append_time: bool,
+    /// Whether the leader replaces timestamps, or allows them more than an hour ahead.
+    pub(crate) accepts_future_timestamps: bool,
     /// Number of consecutive responses that reported the topic as unknown.
     pub(crate) missed: u8,
 }
@@ -313,7 +314,8 @@ impl ClusterView {
             max_batch_bytes: limit.and_then(|it| u32::try_from(it.get()).ok()).unwrap_or(0),
             requires_keys: setting("cleanup-policy").contains("compact"),
             requires_schemas: matches!(setting("schema-validation"), "id" | "full"),
-            has_log_append_time: setting("timestamp-type") == "log-append",
+            accepts_future_timestamps: setting("timestamp-type") == "log-append"
+                || !matches!(setting("timestamp-ahead-max"), "" | "1h"),
             ..v1::TopicMetadata::default()
         };
         self.update(|view| merge_topic_metadata(view, &topic, &[]));
@@ -406,7 +408,7 @@ fn merge_topic_metadata(view: &mut View, topic: &v1::TopicMetadata, alive: &[u64
         batch_bytes_max,
         requires_keys: topic.requires_keys,
         requires_schemas: topic.requires_schemas,
-        has_log_append_time: topic.has_log_append_time,
+        accepts_future_timestamps: topic.has_log_append_time || topic.accepts_future_timestamps,
         missed: 0,
     };
     view.topics.insert(name, Arc::new(known));

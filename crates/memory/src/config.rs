@@ -9,7 +9,7 @@ use quipu_types::{ByteCount, ErrorCode, limits};
 use crate::refusal::{Refusal, Result};
 
 /// Every setting with its default on a cluster of three nodes.
-const DEFAULTS: [(&str, &str); 15] = [
+const DEFAULTS: [(&str, &str); 16] = [
     ("min-insync", "2"),
     ("min-acks", "none"),
     ("max-batch-bytes", "1MiB"),
@@ -25,6 +25,7 @@ const DEFAULTS: [(&str, &str); 15] = [
     ("schema-validation", "off"),
     ("schema-subject", ""),
     ("event-types", ""),
+    ("timestamp-ahead-max", "1h"),
 ];
 
 /// The settings that decide which batches a topic accepts, and the text of those that were set.

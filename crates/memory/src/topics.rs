@@ -228,6 +228,7 @@ impl Topic {
             requires_keys: self.config.requires_keys,
             // The setting is accepted, but this broker does not validate.
             requires_schemas: false,
+            accepts_future_timestamps: false,
             has_log_append_time: self.config.timestamps == TimestampType::LogAppend,
         }
     }

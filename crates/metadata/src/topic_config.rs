@@ -56,6 +56,9 @@ pub struct TopicConfig {
     /// `compaction-lag-max`: older records are compacted even if little space is gained. Unit:
     /// milliseconds.
     pub compaction_lag_max_ms: u64,
+    /// `timestamp-ahead-max`: how far a timestamp may be ahead of the leader's clock. Unit:
+    /// milliseconds.
+    pub timestamp_ahead_max_ms: u64,
     /// `schema-validation`: what the leader checks before it stores a record.
     pub validation: Validation,
     /// `schema-subject`: the subject of the topic's schemas, instead of `TOPIC-value`.
@@ -116,6 +119,7 @@ impl TopicConfig {
             tombstone_ms: quantity::DAY_MS,
             compaction_lag_min_ms: 0,
             compaction_lag_max_ms: 7 * quantity::DAY_MS,
+            timestamp_ahead_max_ms: limits::TIMESTAMP_AHEAD_MS_MAX.unsigned_abs(),
             validation: Validation::Off,
             schema_subject: None,
             event_types: None,
@@ -137,6 +141,7 @@ impl TopicConfig {
             Setting::TombstoneRetention(ms) => self.tombstone_ms = *ms,
             Setting::CompactionLagMin(ms) => self.compaction_lag_min_ms = *ms,
             Setting::CompactionLagMax(ms) => self.compaction_lag_max_ms = *ms,
+            Setting::TimestampAheadMax(ms) => self.timestamp_ahead_max_ms = *ms,
             Setting::SchemaValidation(validation) => self.validation = *validation,
             Setting::SchemaSubject(subject) => self.schema_subject.clone_from(subject),
             Setting::RequireTicket(_) => {}
@@ -180,6 +185,7 @@ impl TopicConfig {
             ConfigKey::TombstoneRetention => Setting::TombstoneRetention(self.tombstone_ms),
             ConfigKey::CompactionLagMin => Setting::CompactionLagMin(self.compaction_lag_min_ms),
             ConfigKey::CompactionLagMax => Setting::CompactionLagMax(self.compaction_lag_max_ms),
+            ConfigKey::TimestampAheadMax => Setting::TimestampAheadMax(self.timestamp_ahead_max_ms),
             ConfigKey::SchemaValidation => Setting::SchemaValidation(self.validation),
             ConfigKey::SchemaSubject => Setting::SchemaSubject(self.schema_subject.clone()),
             ConfigKey::RequireTicket => Setting::RequireTicket(false),
@@ -247,10 +253,12 @@ fn range(least: u8, most: u8) -> String {
 impl From<TopicConfig> for BTreeMap<String, String> {
     fn from(config: TopicConfig) -> Self {
         let defaults = TopicConfig::default();
-        // The keys of compaction and validation were added later. Omit them when they have their
+        // The optional keys were added later. Omit them when they have their
         // default values, so that older releases can read topics that do not use them.
         let is_stored = |key: &ConfigKey| {
-            let is_optional = key.is_of_compaction() || key.is_of_validation();
+            let is_optional = key.is_of_compaction()
+                || key.is_of_validation()
+                || *key == ConfigKey::TimestampAheadMax;
             !is_optional || config.get(*key) != defaults.get(*key)
         };
         let keys = ConfigKey::all().filter(is_stored);

@@ -25,8 +25,8 @@ impl Limits {
     }
 }
 
-/// How far a record's timestamp may be in the future. `quipu_broker` rejects later timestamps, so a
-/// stored timestamp beyond this limit came from a wrong clock. Unit: milliseconds.
+/// A timestamp that is further in the future says nothing about the age of its segment. Unit:
+/// milliseconds.
 const AHEAD_MAX_MS: i64 = 3_600_000;
 
 /// When to seal an active segment that receives no writes.

@@ -29,7 +29,8 @@ pub(super) fn batch(
         return Err(ProduceError::RecordTooLarge { actual, limit });
     }
     let batch = inspected.as_mut().ok().and_then(|found| found.corrected.take()).unwrap_or(batch);
-    let batch = match (batch.check_from_producer(now), config.timestamp_type) {
+    let checked = batch.check_from_producer(now, config.timestamp_ahead_max_ms);
+    let batch = match (checked, config.timestamp_type) {
         // The leader's time replaces the producer's timestamps.
         (Ok(()) | Err(InvalidBatch::FutureTimestamp { .. }), TimestampType::LogAppend) => {
             batch.with_log_append_time(now)
@@ -150,6 +151,8 @@ mod tests {
         let (max, latest) = (ahead(1), ahead(0));
         let expected = InvalidBatch::FutureTimestamp { max, latest };
         assert_eq!(refused, Err(ProduceError::Invalid(expected)));
+        let raised = TopicConfig { timestamp_ahead_max_ms: 3_600_001, ..config() };
+        assert!(batch(batch_at(max), &raised, Acks::Quorum, NOW).is_ok());
         assert!(batch(batch_at(TimestampMs::new(0)), &config(), Acks::Quorum, NOW).is_ok());
     }
 

@@ -84,7 +84,8 @@ impl TopicState {
             let text = format!("topic {name:?} is compacted: its records need a key");
             return Err(Error::local(ErrorCode::KeyRequired, text));
         }
-        let Some(timestamp) = record.timestamp.filter(|_| !self.known.has_log_append_time) else {
+        let Some(timestamp) = record.timestamp.filter(|_| !self.known.accepts_future_timestamps)
+        else {
             return Ok(());
         };
         // Allow an extra day, because the leader's clock is authoritative and the local clock may
@@ -164,7 +165,7 @@ mod tests {
             batch_bytes_max: 1 << 20,
             requires_keys: false,
             requires_schemas: false,
-            has_log_append_time: false,
+            accepts_future_timestamps: false,
             missed: 0,
         };
         TopicState::new(Arc::new(topic), "test")
@@ -199,9 +200,9 @@ mod tests {
     #[test]
     fn what_the_leader_would_refuse_does_not_get_into_a_batch() {
         let state = state(1);
-        let with = |requires_keys, has_log_append_time| {
+        let with = |requires_keys, accepts_future_timestamps| {
             let known = Topic::clone(&state.known);
-            state.renewed(Arc::new(Topic { requires_keys, has_log_append_time, ..known }))
+            state.renewed(Arc::new(Topic { requires_keys, accepts_future_timestamps, ..known }))
         };
         let code = |state: &TopicState, record: &NewRecord| {
             state.check(record).err().and_then(|error| error.code())

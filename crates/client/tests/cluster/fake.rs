@@ -326,6 +326,7 @@ impl State {
             partitions_first: topic.first,
             requires_keys: false,
             requires_schemas: false,
+            accepts_future_timestamps: false,
             has_log_append_time: false,
         }
     }

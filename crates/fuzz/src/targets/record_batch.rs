@@ -52,7 +52,7 @@ fn check(bytes: &[u8]) -> Verdict {
     header_is_written_the_same(&batch);
     changes_keep_it_valid(&batch);
     for now in [i64::MIN, 0, samples::NOON, i64::MAX] {
-        let _ = batch.check_from_producer(TimestampMs::new(now));
+        let _ = batch.check_from_producer(TimestampMs::new(now), 3_600_000);
     }
     records(&batch);
     Verdict::Accepted

@@ -6,6 +6,7 @@ use quipu_broker::nodes::NodeState;
 use quipu_broker::topics::{Validation, YieldBudget};
 use quipu_proto::v1;
 use quipu_types::NodeId;
+use quipu_types::limits::TIMESTAMP_AHEAD_MS_MAX;
 use quipu_types::record::TimestampType;
 
 use super::context::Context;
@@ -80,6 +81,8 @@ fn topic(topic: Result<TopicView, TopicMissing>) -> v1::TopicMetadata {
             partitions_first: topic.partitions_first,
             requires_keys: topic.config.cleanup.is_compacted(),
             requires_schemas: topic.config.validation != Validation::Off,
+            accepts_future_timestamps: topic.config.timestamp_ahead_max_ms
+                > TIMESTAMP_AHEAD_MS_MAX.unsigned_abs(),
             has_log_append_time: topic.config.timestamp_type == TimestampType::LogAppend,
         },
         Err(TopicMissing::Name { name, error }) => v1::TopicMetadata {

@@ -67,7 +67,7 @@ pub(super) const TOPIC_SETTINGS: &[(&str, Kind, Meaning)] = &[
     ("max.message.bytes", Kind::Int, Meaning::Setting(ConfigKey::MaxBatchBytes)),
     ("message.downconversion.enable", Kind::Boolean, Meaning::Ignored("false")),
     ("message.format.version", Kind::String, Meaning::Ignored("3.0-IV1")),
-    ("message.timestamp.after.max.ms", Kind::Long, Meaning::Ignored("3600000")),
+    ("message.timestamp.after.max.ms", Kind::Long, Meaning::Setting(ConfigKey::TimestampAheadMax)),
     ("message.timestamp.before.max.ms", Kind::Long, Meaning::Ignored(LONG_MAX)),
     ("message.timestamp.difference.max.ms", Kind::Long, Meaning::Ignored(LONG_MAX)),
     ("message.timestamp.type", Kind::String, Meaning::Setting(ConfigKey::TimestampType)),
@@ -86,9 +86,6 @@ pub(super) const TOPIC_SETTINGS: &[(&str, Kind, Meaning)] = &[
     ("segment.ms", Kind::Long, Meaning::Setting(ConfigKey::SegmentTime)),
     ("unclean.leader.election.enable", Kind::Boolean, Meaning::Ignored("false")),
 ];
-
-const _: () =
-    assert!(limits::TIMESTAMP_AHEAD_MS_MAX == 3_600_000, "message.timestamp.after.max.ms");
 
 /// A setting as Kafka clients see it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -263,7 +260,8 @@ fn from_kafka(key: ConfigKey, value: &str, replication: u8) -> Result<String, St
         | ConfigKey::SegmentTime
         | ConfigKey::TombstoneRetention
         | ConfigKey::CompactionLagMin
-        | ConfigKey::CompactionLagMax => Ok(format!("{}ms", bounded(key, number()?)?)),
+        | ConfigKey::CompactionLagMax
+        | ConfigKey::TimestampAheadMax => Ok(format!("{}ms", bounded(key, number()?)?)),
     }
 }
 
@@ -315,7 +313,8 @@ pub(super) fn to_kafka(setting: &Setting) -> String {
         | Setting::SegmentTime(number)
         | Setting::TombstoneRetention(number)
         | Setting::CompactionLagMin(number)
-        | Setting::CompactionLagMax(number) => {
+        | Setting::CompactionLagMax(number)
+        | Setting::TimestampAheadMax(number) => {
             i64::try_from(number).unwrap_or(i64::MAX).to_string()
         }
     }

@@ -58,10 +58,12 @@ pub(crate) fn require_settings(
     set: &[Setting],
     reset: &[ConfigKey],
 ) -> Result<(), Refusal> {
-    if set.contains(&Setting::CleanupPolicy(Cleanup::None)) {
+    let mut keys = set.iter().map(Setting::key).chain(reset.iter().copied());
+    if set.contains(&Setting::CleanupPolicy(Cleanup::None))
+        || keys.clone().any(|key| key == ConfigKey::TimestampAheadMax)
+    {
         return require(image, FormatLevel::V0_1);
     }
-    let mut keys = set.iter().map(Setting::key).chain(reset.iter().copied());
     if keys.clone().any(|key| key == ConfigKey::RequireTicket) {
         return require(image, FormatLevel::AUDIT);
     }

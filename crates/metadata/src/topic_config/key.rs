@@ -57,6 +57,8 @@ pub enum ConfigKey {
     RequireTicket,
     /// `event-types`
     EventTypes,
+    /// `timestamp-ahead-max`
+    TimestampAheadMax,
 }
 
 /// The documentation of one key: its allowed values and its purpose.
@@ -192,6 +194,13 @@ pub const KEYS: &[KeyDoc] = &[
         values: "event types separated by commas, up to 4KiB, or empty",
         doc: "The event types that validation accepts, each with the schemas of its own subject. It \
              has no effect while `schema-validation` is `off`.",
+    },
+    KeyDoc {
+        key: ConfigKey::TimestampAheadMax,
+        name: "timestamp-ahead-max",
+        values: "duration, 1h to 36500d",
+        doc: "How far the timestamp of a record may be in the future. While a segment has one that \
+             is more than an hour ahead, its age counts from the time when it was written.",
     },
 ];
 

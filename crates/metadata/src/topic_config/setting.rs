@@ -40,6 +40,8 @@ pub enum Setting {
     CompactionLagMin(u64),
     /// `compaction-lag-max`, in milliseconds
     CompactionLagMax(u64),
+    /// `timestamp-ahead-max`, in milliseconds
+    TimestampAheadMax(u64),
     /// `schema-validation`
     SchemaValidation(Validation),
     /// `schema-subject`
@@ -105,6 +107,8 @@ const RETENTION_BYTES: RangeInclusive<u64> = 1 << 20..=u64::MAX;
 const SEGMENT_BYTES: RangeInclusive<u64> = 1 << 20..=1 << 30;
 const SEGMENT_MS: RangeInclusive<u64> = 10_000..=365 * DAY_MS;
 const COMPACTION_MS: RangeInclusive<u64> = 1_000..=36_500 * DAY_MS;
+const AHEAD_MS: RangeInclusive<u64> =
+    limits::TIMESTAMP_AHEAD_MS_MAX.unsigned_abs()..=36_500 * DAY_MS;
 const LAG_MIN_MS: RangeInclusive<u64> = 0..=36_500 * DAY_MS;
 
 impl ConfigKey {
@@ -120,6 +124,7 @@ impl ConfigKey {
             Self::SegmentTime => Some(SEGMENT_MS),
             Self::TombstoneRetention | Self::CompactionLagMax => Some(COMPACTION_MS),
             Self::CompactionLagMin => Some(LAG_MIN_MS),
+            Self::TimestampAheadMax => Some(AHEAD_MS),
             Self::MinInsync
             | Self::MinAcks
             | Self::TimestampType
@@ -163,6 +168,9 @@ impl Setting {
             ConfigKey::CompactionLagMin => {
                 parse_span(value, &LAG_MIN_MS).map(Self::CompactionLagMin)
             }
+            ConfigKey::TimestampAheadMax => {
+                parse_span(value, &AHEAD_MS).map(Self::TimestampAheadMax)
+            }
             ConfigKey::CompactionLagMax => {
                 parse_span(value, &COMPACTION_MS).map(Self::CompactionLagMax)
             }
@@ -202,6 +210,7 @@ impl Setting {
             Self::TombstoneRetention(_) => ConfigKey::TombstoneRetention,
             Self::CompactionLagMin(_) => ConfigKey::CompactionLagMin,
             Self::CompactionLagMax(_) => ConfigKey::CompactionLagMax,
+            Self::TimestampAheadMax(_) => ConfigKey::TimestampAheadMax,
             Self::SchemaValidation(_) => ConfigKey::SchemaValidation,
             Self::SchemaSubject(_) => ConfigKey::SchemaSubject,
             Self::RequireTicket(_) => ConfigKey::RequireTicket,
@@ -229,7 +238,8 @@ impl Setting {
             Self::SegmentTime(ms)
             | Self::TombstoneRetention(ms)
             | Self::CompactionLagMin(ms)
-            | Self::CompactionLagMax(ms) => print_duration(*ms),
+            | Self::CompactionLagMax(ms)
+            | Self::TimestampAheadMax(ms) => print_duration(*ms),
             Self::RequireTicket(is_required) => is_required.to_string(),
             Self::SchemaValidation(validation) => validation.name().to_owned(),
             Self::SchemaSubject(text) | Self::EventTypes(text) => {

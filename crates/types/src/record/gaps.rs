@@ -333,9 +333,9 @@ mod tests {
     fn no_producer_may_send_gaps() {
         let now = TimestampMs::new(2000);
         let empty = gaps(&batch(3), |_, _| false).unwrap();
-        assert_eq!(empty.check_from_producer(now), Err(InvalidBatch::NotAllowed));
+        assert_eq!(empty.check_from_producer(now, 0), Err(InvalidBatch::NotAllowed));
         let thinned = gaps(&batch(3), |offset, _| offset.get() == 71).unwrap();
-        assert_eq!(thinned.check_from_producer(now), Err(InvalidBatch::NotAllowed));
+        assert_eq!(thinned.check_from_producer(now, 0), Err(InvalidBatch::NotAllowed));
         // A gap is also rejected in a batch that is not marked as having gaps.
         let header = BatchHeader { attributes: 0, ..*thinned.header() };
         let mut bytes = thinned.bytes().to_vec();

@@ -176,16 +176,15 @@ impl ValidatedBatch {
     }
 
     /// Applies the additional checks for batches from producers: the batch must hold only user
-    /// records, and no timestamp may be more than [`limits::TIMESTAMP_AHEAD_MS_MAX`] ahead of the
-    /// leader's clock `now`.
+    /// records, and no timestamp may be more than `ahead_ms` ahead of the leader's clock `now`.
     ///
     /// # Errors
     /// [`InvalidBatch::NotAllowed`], [`InvalidBatch::FutureTimestamp`].
-    pub fn check_from_producer(&self, now: TimestampMs) -> Result<(), InvalidBatch> {
+    pub fn check_from_producer(&self, now: TimestampMs, ahead_ms: u64) -> Result<(), InvalidBatch> {
         if self.header.attributes & SYSTEM_ATTRIBUTES != 0 {
             return Err(InvalidBatch::NotAllowed);
         }
-        let latest = now.get().saturating_add(limits::TIMESTAMP_AHEAD_MS_MAX);
+        let latest = now.get().saturating_add_unsigned(ahead_ms);
         let (max, latest) = (self.header.max_timestamp, TimestampMs::new(latest));
         if max > latest { Err(InvalidBatch::FutureTimestamp { max, latest }) } else { Ok(()) }
     }

@@ -322,13 +322,13 @@ fn only_the_system_sets_the_attributes_of_the_system() {
     for attributes in [0x08, 0x10, 0x20, 0x40, 0x80, 0xF8] {
         let bytes = with_header(|header| header.attributes = attributes);
         let batch = ValidatedBatch::parse(Bytes::from(bytes)).unwrap();
-        let refused = batch.check_from_producer(now);
+        let refused = batch.check_from_producer(now, 3_600_000);
         assert_eq!(refused, Err(InvalidBatch::NotAllowed), "{attributes:#04x}");
     }
     for codec in 0..=4 {
         let bytes = with_header(|header| header.attributes = codec);
         let batch = ValidatedBatch::parse(Bytes::from(bytes)).unwrap();
-        assert_eq!(batch.check_from_producer(now), Ok(()), "codec {codec}");
+        assert_eq!(batch.check_from_producer(now, 3_600_000), Ok(()), "codec {codec}");
     }
 }
 
@@ -341,7 +341,8 @@ fn a_producer_may_be_an_hour_ahead_and_no_more() {
     {
         let max = TimestampMs::new(max);
         let bytes = with_header(|header| header.max_timestamp = max);
-        let checked = ValidatedBatch::parse(Bytes::from(bytes)).unwrap().check_from_producer(now);
+        let checked =
+            ValidatedBatch::parse(Bytes::from(bytes)).unwrap().check_from_producer(now, 3_600_000);
         let refused = InvalidBatch::FutureTimestamp { max, latest };
         assert_eq!(refused.code(), ErrorCode::InvalidTimestamp);
         assert_eq!(checked, if is_accepted { Ok(()) } else { Err(refused) }, "{max}");

@@ -58,6 +58,7 @@ fn the_whole_range_that_kafka_accepts_is_accepted() {
         ("cleanup.policy", "", ""),
         ("cleanup.policy", "compact,compact", "compact"),
         ("max.message.bytes", "10485760", "8388608"),
+        ("message.timestamp.after.max.ms", "86400000", "86400000"),
         ("min.insync.replicas", "4", "3"),
         ("retention.bytes", "-2", "-1"),
         ("retention.ms", "3153600000001", "-1"),
