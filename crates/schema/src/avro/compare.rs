@@ -221,8 +221,9 @@ impl<'a> Resolver<'a> {
         let (chosen, writer) = (candidates[index], &writers[written]);
         if let Some(first) = earlier_match(readers, candidates, chosen, writer) {
             self.steps += own.len();
-            // If the writer's own union has the same flaw, the change is not the cause.
-            if earlier_match(writers, own, written, writer).is_none() {
+            // If the writer's own union has the same flaw, the change is not the cause. But a
+            // value that is read as another named type is lost, and that starts with the first change.
+            if writer.name().is_some() || earlier_match(writers, own, written, writer).is_none() {
                 let [chosen, first] = [chosen, first].map(|id| quote(Shown(readers, id)));
                 let cure = format!(
                     "some readers take the first branch that matches; put {chosen} before \

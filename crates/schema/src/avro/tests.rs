@@ -380,6 +380,8 @@ fn a_new_branch_must_not_take_the_values_of_a_later_branch() {
     assert!(backward(&json!(["long", "int"]), &json!("int")).is_empty());
     assert!(backward(&json!(["double", "long", "null"]), &rounding).is_empty());
     assert_eq!(backward(&json!([fixed("y.F", 1), fixed("x.F", 1)]), &fixed("x.F", 1)), ambiguous);
+    let namesakes = json!([fixed("y.F", 1), fixed("x.F", 1)]);
+    assert_eq!(backward(&json!([namesakes[0], namesakes[1], "null"]), &namesakes), ambiguous);
 }
 
 #[test]

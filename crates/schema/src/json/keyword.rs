@@ -18,8 +18,16 @@ pub(super) enum Draft {
 
 impl Draft {
     /// The draft that `$schema` names. The default is draft 7, as in Confluent's registry.
+    /// Pydantic writes draft 2020-12 without naming it, and Python's readers assume that draft.
     pub(super) fn of(document: &Value) -> Self {
         let uri = document.get("$schema").and_then(Value::as_str).unwrap_or_default();
+        let is_later = |name: &str, _: &Value| {
+            name == "$defs" || KEYWORDS.iter().any(|it| it.0 == name && it.2 > Self::V7)
+        };
+        let is_earlier = |name: &str, value: &Value| name == "items" && value.is_array();
+        if uri.is_empty() && has_member(document, is_later) && !has_member(document, is_earlier) {
+            return Self::V2020;
+        }
         let drafts = [
             ("/draft-04/", Self::V4),
             ("/draft-06/", Self::V6),
@@ -28,6 +36,13 @@ impl Draft {
         ];
         drafts.into_iter().find(|(name, _)| uri.contains(name)).map_or(Self::V7, |it| it.1)
     }
+}
+
+/// Whether an object at any depth has such a member. The parser has bounded the depth.
+fn has_member(value: &Value, is_wanted: fn(&str, &Value) -> bool) -> bool {
+    let mut members = value.as_object().into_iter().flatten();
+    members.any(|(name, it)| is_wanted(name, it) || has_member(it, is_wanted))
+        || value.as_array().into_iter().flatten().any(|it| has_member(it, is_wanted))
 }
 
 /// What the argument of a keyword must be.

@@ -70,7 +70,7 @@ fn an_invalid_value_is_reported_with_its_path_and_the_rule() {
 #[test]
 fn each_draft_is_read_with_its_own_rules() {
     let draft_4 = "http://json-schema.org/draft-04/schema#";
-    let sibling = json!({"$ref": "#/$defs/any", "type": "string", "$defs": {"any": {}}});
+    let sibling = json!({"$ref": "#/definitions/a", "type": "string", "definitions": {"a": {}}});
     let mut sibling_2020 = sibling.clone();
     sibling_2020["$schema"] = DRAFT_2020.into();
     let parts = json!([{"properties": {"a": true}}, {"anyOf": [{"properties": {"b": true}}, {}]}]);
@@ -93,6 +93,8 @@ fn each_draft_is_read_with_its_own_rules() {
             json!({"b": 1}),
         ),
         (json!({"dependencies": {"a": ["b"]}}), json!({"b": 1}), json!({"a": 1})),
+        (json!({"prefixItems": [{"type": "integer"}]}), json!([1]), json!(["a"])),
+        (json!({"$ref": "#/$defs/a", "maximum": 1, "$defs": {"a": {}}}), json!(1), json!(2)),
         (sibling_2020, json!("a"), json!(1)),
         (
             json!({"$schema": DRAFT_2020, "allOf": parts, "unevaluatedProperties": false}),

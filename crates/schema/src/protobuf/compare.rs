@@ -110,8 +110,14 @@ impl Comparison<'_> {
         for written in &writer.fields {
             let read = reader.field_or_extension(written.number);
             let namesake = by_name.get(&written.name).copied();
-            let moved = namesake
-                .filter(|it| it.number != written.number && it.type_name == written.type_name);
+            // A new number is the usual way to change a type, unless another field had either number.
+            let is_misread = |it: &Field| read.is_some() || writer.field(it.number).is_some();
+            let are_enums =
+                |it: &Field| matches!((it.range, written.range), (Range::Enum(_), Range::Enum(_)));
+            let moved = namesake.filter(|it| {
+                it.number != written.number
+                    && (it.type_name == written.type_name || are_enums(it) || is_misread(it))
+            });
             let finding = match read {
                 None if written.label == Label::Required => Some((
                     "REQUIRED_FIELD_REMOVED",

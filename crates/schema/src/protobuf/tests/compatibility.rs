@@ -34,6 +34,12 @@ fn a_field_must_keep_its_number() {
         fields("string a = 1; string b = 2;", "string b = 1; string a = 2;"),
         ["FIELD_NUMBER_CHANGED #/M/2", "FIELD_NUMBER_CHANGED #/M/1"]
     );
+    for (old, new) in [
+        ("int32 a = 1; int32 b = 2;", "int64 b = 1; int64 a = 2;"),
+        ("enum E { X = 0; } E a = 1;", "enum F { X = 0; } F a = 2;"),
+    ] {
+        assert_eq!(fields(old, new)[0], "FIELD_NUMBER_CHANGED #/M/2");
+    }
     assert!(fields("string a = 1;", "reserved 1; int64 a = 2;").is_empty());
 }
 
