@@ -137,8 +137,9 @@ impl Coordinator {
         let native = || {
             shard.groups().read(|groups| {
                 let group = groups.group(&group)?;
-                let holder =
-                    instance.and_then(|_| group.members().find(|it| it.instance() == instance));
+                let holder = instance.and_then(|_| {
+                    group.members().find(|it| it.instance().map(String::as_str) == instance)
+                });
                 let named = member.iter().filter_map(|id| group.member(id)).chain(holder);
                 Some(named.map(|it| it.host().to_owned()).collect())
             })
