@@ -88,8 +88,7 @@ fn check_limits(batch: &ValidatedBatch, config: &Config, acks: v1::Acks) -> Resu
 /// Validates the records. Returns the batch with the timestamps that the topic stores.
 fn check_records(batch: ValidatedBatch, config: &Config) -> Result<ValidatedBatch> {
     let (now, has_leader_time) = (wall(), config.timestamps == TimestampType::LogAppend);
-    match batch.check_from_producer(now, quipu_types::limits::TIMESTAMP_AHEAD_MS_MAX.unsigned_abs())
-    {
+    match batch.check_from_producer(now, limits::TIMESTAMP_AHEAD_MS_MAX.unsigned_abs()) {
         Err(InvalidBatch::FutureTimestamp { .. }) if has_leader_time => {}
         checked => checked.map_err(invalid)?,
     }

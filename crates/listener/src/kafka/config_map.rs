@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use quipu_broker::topics::{Cleanup, ConfigKey, ConfigTexts, Origin, Setting, TopicConfig};
+use quipu_types::NodeId;
 use quipu_types::record::TimestampType;
-use quipu_types::{NodeId, limits};
 
 use super::env::Config;
 
