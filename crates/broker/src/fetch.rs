@@ -370,12 +370,14 @@ impl<R: Readable> Fetch<R> {
     /// Continues reading every partition, starting at the index `first`. Blocks.
     fn read(&mut self) {
         let mut total = self.bytes();
-        let mut misses = 0;
+        let (mut misses, mut is_first) = (0, !self.readers().any(|reader| reader.has_records));
         let (head, tail) = self.positions.split_at_mut(self.first);
         for position in tail.iter_mut().chain(head) {
             let Ok(reader) = &mut position.state else { continue };
             let left = self.bytes_max.saturating_sub(total);
-            match reader.read(left, total == 0) {
+            let read = reader.read(left, is_first);
+            is_first &= !reader.has_records;
+            match read {
                 Ok(0) if reader.is_full() => misses += 1,
                 Ok(bytes) => total += bytes,
                 Err(error) => position.state = Err(error),

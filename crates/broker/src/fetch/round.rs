@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quipu_partition::PartitionHandle;
-use quipu_types::record::BatchHeader;
+use quipu_types::record::{BatchHeader, HEADER_BYTES};
 use quipu_types::{Offset, Progress, ShardId};
 use tokio::sync::watch;
 
@@ -39,6 +39,9 @@ impl Readable for PartitionHandle {
     }
 }
 
+/// How often one round reads on to find a batch that has records.
+const EMPTY_READS_MAX: usize = 64;
+
 /// A partition and the batches read from it so far.
 pub(crate) struct Reader<R> {
     pub(super) shard: ShardId,
@@ -52,6 +55,8 @@ pub(crate) struct Reader<R> {
     seen: Progress,
     batches: Vec<Bytes>,
     bytes: usize,
+    /// False while it has read only batches that compaction has emptied.
+    pub(super) has_records: bool,
     /// Whether the last read stopped before the end because the next batch did not fit.
     is_full: bool,
     previous_checksum: Option<u32>,
@@ -81,6 +86,7 @@ impl<R: Readable> Reader<R> {
             seen,
             batches: Vec::new(),
             bytes: 0,
+            has_records: false,
             is_full: false,
             previous_checksum: None,
         }
@@ -139,10 +145,20 @@ impl<R: Readable> Reader<R> {
             self.next = second;
         }
         let mut read = 0;
-        for batch in self.source.read(self.next, limit, is_first)? {
-            self.next = end_of(&batch).unwrap_or(self.next);
-            read += batch.len();
-            self.batches.push(batch);
+        // KafkaJS does not advance past a response that has only batches without records, so these do
+        // not count as the first batch.
+        for _ in 0..EMPTY_READS_MAX {
+            for buffer in self.source.read(self.next, limit.saturating_sub(read), is_first)? {
+                for (header, length) in headers(&buffer) {
+                    self.next = header.end_offset();
+                    self.has_records |= length > HEADER_BYTES;
+                }
+                read += buffer.len();
+                self.batches.push(buffer);
+            }
+            if !is_first || self.has_records || self.next >= self.seen.high_watermark() {
+                break;
+            }
         }
         self.bytes += read;
         self.is_full = self.next < self.seen.high_watermark();
@@ -170,13 +186,13 @@ impl<R: Readable> Reader<R> {
     }
 }
 
-/// The offset after the last of several concatenated batches.
-fn end_of(mut batches: &[u8]) -> Option<Offset> {
-    let mut end = None;
-    while let Some(header) = BatchHeader::decode(batches) {
-        end = Some(header.end_offset());
-        let length = usize::try_from(header.batch_length).ok()?;
-        batches = batches.get(BatchHeader::LENGTH_PREFIX_BYTES + length..)?;
-    }
-    end
+/// The header and the length of each of several concatenated batches.
+fn headers(mut batches: &[u8]) -> impl Iterator<Item = (BatchHeader, usize)> {
+    std::iter::from_fn(move || {
+        let header = BatchHeader::decode(batches)?;
+        let length =
+            BatchHeader::LENGTH_PREFIX_BYTES + usize::try_from(header.batch_length).ok()?;
+        batches = batches.get(length..)?;
+        Some((header, length))
+    })
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use quipu_runtime::Clock;
-use quipu_types::record::{BatchBuilder, Record};
+use quipu_types::record::{BatchBuilder, HEADER_BYTES, Record};
 use quipu_types::{LeaderEpoch, TimestampMs};
 
 use super::*;
@@ -261,4 +261,19 @@ async fn memory_is_reserved_only_for_partitions_with_unread_data() {
         fetch.survey();
         assert_eq!(fetch.bytes_wanted(), expected, "{unread} partitions have data");
     }
+}
+
+#[tokio::test]
+async fn batches_that_compaction_has_emptied_do_not_keep_a_large_batch_out_of_the_response() {
+    let [(mut emptied, _first), (mut large, _second)] = [1, 3].map(|count| partition(count, 1_000));
+    let mut header = large.batches[&0][..HEADER_BYTES].to_vec();
+    // The length, which excludes the first 12 bytes.
+    header[8..12].copy_from_slice(&49_i32.to_be_bytes());
+    for fake in [&mut emptied, &mut large] {
+        fake.batches.insert(0, header.clone().into());
+    }
+    let mut fetch = fetch((1, 500), 0, vec![(emptied, 0), (large, 0)]);
+    fetch.survey();
+    fetch.read();
+    assert_eq!(counts(fetch), [(0, 1), (1, 2)]);
 }
