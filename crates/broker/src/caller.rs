@@ -33,7 +33,6 @@ use quipu_types::{Effect, Enforcement, ErrorCode, NodeId, Retry, TopicId};
 
 use crate::Broker;
 use crate::audit::Actor;
-use crate::denials::Denial;
 use crate::error::{OperationError, RouteError};
 use crate::fetch::FetchQuota;
 use crate::gate::{CONFIRM_WAIT, Gate};
@@ -424,16 +423,10 @@ impl Rights<'_> {
         if verdict.is_allowed() {
             return Ok(());
         }
-        let Caller { gate, login, address, .. } = self.caller;
         // The name may be as long as the request, and one error is built per partition.
         let permission = Permission { action, name: format!("{name:.300}") };
-        let denial = Denial {
-            principal: login.principal.clone(),
-            address: *address,
-            permission: permission.clone(),
-        };
-        gate.0.denials.record(denial, self.caller.clock().wall_ms());
         if !self.enforces(action) {
+            self.caller.list_denial(&permission);
             return Ok(());
         }
         self.caller.record_denial(&permission, verdict, &grants.explain(verdict, &permission));

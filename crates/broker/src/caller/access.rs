@@ -288,6 +288,13 @@ impl Caller {
         Ok(self.gate.0.denials.list())
     }
 
+    /// Adds an entry to [`Self::denials`].
+    pub(super) fn list_denial(&self, permission: &Permission) {
+        let (principal, permission) = (self.principal().clone(), permission.clone());
+        let denial = Denial { principal, address: self.address, permission };
+        self.gate.0.denials.record(denial, self.clock().wall_ms());
+    }
+
     /// The directory with every change made before the call, unless the metadata group is
     /// unavailable.
     pub(super) async fn current_directory(&self, deadline: Deadline) -> Arc<Directory> {

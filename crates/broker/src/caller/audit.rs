@@ -234,6 +234,7 @@ impl Caller {
 
     /// Counts and records that a permission was denied, by this verdict or for this reason.
     pub(super) fn record_denial(&self, permission: &Permission, verdict: Verdict<'_>, why: &str) {
+        self.list_denial(permission);
         crate::metrics::denied(permission.action);
         let Some((recorder, actor)) = self.audit() else { return };
         recorder.add_failure(Record {
