@@ -14,7 +14,7 @@ use crate::Broker;
 use crate::error::RouteError;
 use crate::nodes::MoveView;
 use crate::topics::{LookupError, YieldBudget};
-use quipu_consensus::Full;
+use quipu_consensus::{Consensus, Full};
 
 /// The metadata that a client uses to route requests.
 #[derive(Clone, Debug)]
@@ -218,8 +218,8 @@ impl Broker {
         let image = self.image();
         ClusterMetadata {
             cluster: image.cluster,
-            controller: self.node.leader_of(ShardId::METADATA),
-            nodes: self.node_views(&image),
+            controller: self.node.leader_for_clients(ShardId::METADATA),
+            nodes: self.node_views(&image, Consensus::is_up),
             topics,
             version: image.version,
             is_isolated: self.check_isolation(&image).is_err(),
@@ -233,12 +233,12 @@ impl Broker {
         let shards: BTreeSet<ShardId> = partitions.map(|partition| partition.shard).collect();
         self.node.wait_for_leaders(&shards).await;
         let leaders: BTreeMap<_, _> =
-            shards.into_iter().map(|shard| (shard, self.node.leader_of(shard))).collect();
+            shards.into_iter().map(|shard| (shard, self.node.leader_for_clients(shard))).collect();
         for partition in metadata.topics.iter_mut().flatten().flat_map(|it| &mut it.partitions) {
             partition.leader = leaders[&partition.shard];
         }
-        metadata.controller = self.node.leader_of(ShardId::METADATA);
-        metadata.nodes = self.node_views(&self.image());
+        metadata.controller = self.node.leader_for_clients(ShardId::METADATA);
+        metadata.nodes = self.node_views(&self.image(), Consensus::is_up);
     }
 
     /// Describes the cluster, excluding its topics.
@@ -254,7 +254,7 @@ impl Broker {
             answering: self.node.id,
             is_isolated: survey.isolation.is_some(),
             controller: self.controller(),
-            nodes: self.node_views(&image),
+            nodes: self.node_views(&image, Consensus::is_alive),
             shards: shards.map(|shard| self.shard_view(&image, shard)).collect(),
             topics: image.listed_topics().count(),
             partitions: image.listed_topics().map(|topic| topic.partitions.len()).sum(),
@@ -281,7 +281,7 @@ impl Broker {
     pub(crate) fn topic_view(&self, image: &Image, topic: &Arc<TopicRecord>) -> TopicView {
         let partitions = topic.placed().map(|(_, shard)| PartitionView {
             shard,
-            leader: self.node.leader_of(shard),
+            leader: self.node.leader_for_clients(shard),
             replicas: image.replica_nodes(shard),
         });
         TopicView { topic: Arc::clone(topic), partitions: partitions.collect() }
@@ -297,12 +297,13 @@ impl Broker {
         Some((handle.progress(), handle.size_bytes()))
     }
 
-    fn node_views(&self, image: &Image) -> Vec<NodeView> {
+    /// Clients get every node that runs. An operator gets this node's own view, to find broken links.
+    fn node_views(&self, image: &Image, is_alive: fn(&Consensus, NodeId) -> bool) -> Vec<NodeView> {
         let view = |(node, record): (&NodeId, &quipu_metadata::NodeRecord)| NodeView {
             node: *node,
             address: record.address_client.clone(),
             rack: record.rack.clone(),
-            is_alive: self.node.consensus.is_alive(*node),
+            is_alive: is_alive(&self.node.consensus, *node),
             version: record.version.clone(),
             levels: record.levels,
             state: record.state,

@@ -156,7 +156,7 @@ impl Broker {
             }
             NodeChange::Replace => {
                 self.check_isolation(&self.image())?;
-                if self.node.consensus.is_alive(node) {
+                if self.node.consensus.is_up(node) {
                     return Err(ClusterChangeError::Alive { node });
                 }
                 self.check_can_leave(node)?;

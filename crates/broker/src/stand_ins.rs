@@ -36,8 +36,7 @@ impl Broker {
     pub fn stand_in(&self) -> BTreeSet<NodeId> {
         let image = self.image();
         let nodes = image.nodes.keys().copied();
-        let mut absent: BTreeSet<_> =
-            nodes.filter(|it| !self.node.consensus.is_alive(*it)).collect();
+        let mut absent: BTreeSet<_> = nodes.filter(|it| !self.node.consensus.is_up(*it)).collect();
         self.inner.stand_ins.absent.send_modify(|all| all.extend(&absent));
         absent.extend(image.removed.keys());
         absent
@@ -58,7 +57,7 @@ pub(crate) async fn run(broker: Broker) {
         tokio::time::sleep(POLL_INTERVAL).await;
         let has_returned = absent.send_if_modified(|absent| {
             let before = absent.len();
-            absent.retain(|node| !broker.node.consensus.is_alive(*node));
+            absent.retain(|node| !broker.node.consensus.is_up(*node));
             absent.len() < before
         });
         if has_returned {

@@ -246,6 +246,13 @@ impl Consensus {
         self.peers.is_heard(node)
     }
 
+    /// Whether a node runs, by this node's own evidence or by that of a peer. Clients may reach it
+    /// although one link between two nodes is broken.
+    #[must_use]
+    pub fn is_up(&self, node: NodeId) -> bool {
+        self.peers.is_up(node)
+    }
+
     /// Whether a node is alive and can also connect to this node, as a leader must. Always true for
     /// this node.
     #[must_use]

@@ -57,7 +57,10 @@ fn beat(consensus: &Consensus) -> proto::Beat {
         let leadership = group.leadership()?;
         Some(proto::LeaderHint { shard: leadership.shard().get(), term: leadership.term().get() })
     });
+    let (heard, relayed) = consensus.peer_table().heard_and_relayed();
     proto::Beat {
+        heard,
+        relayed,
         lost: consensus.peer_table().lost().into_iter().map(NodeId::get).collect(),
         leads: leads.collect(),
         is_short_of_disk: consensus.disk().measured_state() != DiskState::Enough,

@@ -5,7 +5,8 @@
 //!
 //! | connection | predicate | the peer can |
 //! |---|---|---|
-//! | either | [`Peers::is_heard`] | be named to clients as a leader |
+//! | any, also to another peer | [`Peers::is_up`] | be named to clients as a leader |
+//! | either | [`Peers::is_heard`] | lead a replica of this node |
 //! | from this node | [`Peers::is_alive`] | receive entries and calls |
 //! | both | [`Peers::is_mutual`] | take over a leadership |
 //!
@@ -33,6 +34,7 @@ use crate::status::LeaderHint;
 use crate::throttle::TransferThrottle;
 
 mod peer;
+mod reports;
 #[cfg(test)]
 mod tests;
 
@@ -370,44 +372,6 @@ impl Peers {
         lost.map(|peer| peer.node()).collect()
     }
 
-    /// Whether `witness` reported that it can no longer reach `node`.
-    pub(crate) fn reports_lost(&self, witness: NodeId, node: NodeId) -> bool {
-        self.peer(witness).is_some_and(|peer| peer.health().lost.contains(&node))
-    }
-
-    /// Processes a heartbeat from a peer.
-    pub(crate) fn take_beat(
-        &self,
-        peer: &Peer,
-        (lost, is_short_of_disk): (BTreeSet<NodeId>, bool),
-        leads: impl Iterator<Item = Leads>,
-    ) {
-        let is_news = {
-            let mut health = peer.health();
-            let is_news = health.lost != lost;
-            health.lost = lost;
-            health.is_short_of_disk = is_short_of_disk;
-            is_news
-        };
-        let mut hints = self.hints.lock().unwrap_or_else(PoisonError::into_inner);
-        for Leads { shard, term } in leads {
-            let hint = LeaderHint { node: peer.node(), term };
-            let known = hints.entry(shard).or_insert(hint);
-            if term >= known.term {
-                *known = hint;
-            }
-        }
-        drop(hints);
-        if is_news {
-            self.changed.notify_one();
-        }
-    }
-
-    /// The last reported leader of a shard.
-    pub(crate) fn hint(&self, shard: ShardId) -> Option<LeaderHint> {
-        self.hints.lock().unwrap_or_else(PoisonError::into_inner).get(&shard).copied()
-    }
-
     /// Signals that a connection was opened or closed.
     pub(crate) fn note_change(&self) {
         self.changed.notify_one();
@@ -433,10 +397,4 @@ impl Peers {
         let now = self.clock.monotonic();
         self.all().iter().map(|peer| peer.status(now)).collect()
     }
-}
-
-/// A shard that a peer reports leading.
-pub(crate) struct Leads {
-    pub(crate) shard: ShardId,
-    pub(crate) term: Term,
 }

@@ -69,7 +69,7 @@ impl Coordinator {
         let shard = self.node.image().coordinator_shard(GroupName::new(group)?.as_str());
         let shard = shard.ok_or(GroupError::NotFormed)?;
         let has_majority = |shard: Shard| self.node.consensus.has_majority(shard.group());
-        let leader = self.node.leader_of(shard).filter(|leader| {
+        let leader = self.node.leader_for_clients(shard).filter(|leader| {
             *leader != self.node.id || self.node.shards.get(shard).is_some_and(has_majority)
         });
         leader.ok_or(GroupError::NotCoordinator { leader: None })

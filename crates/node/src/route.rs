@@ -86,8 +86,12 @@ fn shard_of(topic: &TopicRecord, index: PartitionIndex) -> Result<ShardId, Route
 }
 
 impl Node {
-    /// The leader of a shard, if it sends messages to this node. Clients may be able to reach it
-    /// even if this node cannot.
+    /// The leader of a shard, if it runs. Clients may be able to reach it even if this node cannot.
+    pub fn leader_for_clients(&self, shard: ShardId) -> Option<NodeId> {
+        self.known_leader_of(shard).filter(|node| self.consensus.is_up(*node))
+    }
+
+    /// The leader of a shard, if it sends messages to this node.
     pub fn leader_of(&self, shard: ShardId) -> Option<NodeId> {
         let leader = self.known_leader_of(shard);
         leader.filter(|node| self.consensus.is_heard(*node))
@@ -110,7 +114,7 @@ impl Node {
     /// Whether a shard has no leader that serves it, but enough live replicas to elect one.
     fn is_electing(&self, shard: ShardId) -> bool {
         let is_served = |leader| leader != self.id || self.led_shard(shard).is_ok();
-        if self.leader_of(shard).is_some_and(is_served) {
+        if self.leader_for_clients(shard).is_some_and(is_served) {
             return false;
         }
         let replicas = self.image().replica_nodes(shard);
@@ -134,7 +138,7 @@ impl Node {
     /// The leader of a shard, if it is another node. A client whose request this node rejected can
     /// retry there.
     pub fn leader_elsewhere(&self, shard: ShardId) -> Option<NodeId> {
-        self.leader_of(shard).filter(|node| *node != self.id)
+        self.leader_for_clients(shard).filter(|node| *node != self.id)
     }
 
     /// Returns the shard if this node is its leader and is ready to serve it.

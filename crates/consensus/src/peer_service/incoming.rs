@@ -12,7 +12,6 @@ use openraft::raft::AppendEntriesRequest;
 use quipu_proto::peer as proto;
 use quipu_proto::peer::appended::Result as Outcome;
 use quipu_proto::peer::message::Body;
-use quipu_types::{NodeId, ShardId, Term};
 use tokio::sync::mpsc;
 
 use crate::bounds;
@@ -23,7 +22,7 @@ use crate::frame::{Outgoing, frame_bytes};
 use crate::group::RaftGroup;
 use crate::identity::PeerIdentity;
 use crate::link::message;
-use crate::peers::{Leads, Peer};
+use crate::peers::Peer;
 use crate::type_config::TypeConfig;
 use crate::wire;
 
@@ -168,12 +167,7 @@ impl Incoming {
             // the cluster.
             return;
         }
-        let lost: BTreeSet<NodeId> = beat.lost.iter().copied().map(NodeId::new).collect();
-        let leads = beat
-            .leads
-            .iter()
-            .map(|hint| Leads { shard: ShardId::new(hint.shard), term: Term::new(hint.term) });
-        self.consensus.peer_table().take_beat(&self.peer, (lost, beat.is_short_of_disk), leads);
+        self.consensus.peer_table().take_beat(&self.peer, beat);
     }
 }
 

@@ -73,6 +73,8 @@ pub(super) struct Health {
     identity: Option<PeerIdentity>,
     /// The nodes that the peer reports as unreachable.
     pub(super) lost: BTreeSet<NodeId>,
+    /// The nodes from which the peer reports recent messages.
+    pub(super) heard: BTreeSet<NodeId>,
     pub(super) is_short_of_disk: bool,
     rejected_by: Option<String>,
     rejected: Option<String>,
@@ -258,6 +260,7 @@ impl Peer {
         health.incoming -= 1;
         if health.incoming == 0 {
             health.lost.clear();
+            health.heard.clear();
             health.one_way_since = None;
         }
     }

@@ -186,3 +186,31 @@ async fn a_paused_leader_is_replaced_and_acknowledges_nothing_when_it_wakes() {
     );
     cluster.agree_on(&["before", "after"].map(|it| Bytes::from_static(it.as_bytes()))).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_learns_from_a_peer_that_the_leader_behind_a_broken_link_runs() {
+    let mut cluster = Cluster::plan(steady());
+    for number in 1..=3 {
+        cluster.plan_of(number).addresses = Arc::default();
+        cluster.start_node(number).await;
+    }
+    let link = async |cluster: &mut Cluster, from: usize, to: usize| {
+        let id = cluster.node(to).id();
+        let address = cluster.plan_of(to).addresses.get(id).unwrap();
+        cluster.plan_of(from).addresses.set(id, address);
+        cluster.node(from).connect(id).await;
+    };
+    link(&mut cluster, 1, 2).await;
+    link(&mut cluster, 2, 1).await;
+    cluster.form(2).await;
+    let leader = cluster.leader().await;
+    let (id, shard) = (cluster.node(leader).id(), cluster.group(leader).shard());
+    for (from, to) in [(3, 3 - leader), (3 - leader, 3)] {
+        link(&mut cluster, from, to).await;
+    }
+    let third = Arc::clone(&cluster.node(3).consensus);
+    until("the relayed leader", || third.leader_hint(shard).filter(|it| it.node == id)).await;
+    assert!(third.is_up(id) && !third.is_heard(id));
+    cluster.kill(leader);
+    until("the relayed death", || (!third.is_up(id)).then_some(())).await;
+}
