@@ -9,7 +9,7 @@ use quipu_metadata::Image;
 use quipu_node::Node;
 use quipu_runtime::{Clock, LogLimiter};
 use quipu_types::{NodeId, TopicId, TopicName};
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 
 use crate::audit::Recorder;
 use crate::fetch::FetchMemory;
@@ -43,6 +43,7 @@ pub(crate) struct Inner {
     pub(crate) compiler: Compiler,
     pub(crate) search_index: SharedIndex,
     pub(crate) stand_ins: StandIns,
+    pub(crate) isolated: Notify,
     /// When the broker's counters started, in milliseconds since 1970.
     pub(crate) counting_since_ms: i64,
 }

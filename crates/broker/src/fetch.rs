@@ -137,14 +137,19 @@ impl Broker {
                     permit.grow(room, fetch.bytes());
                 }
             }
+            if !fetch.is_done() && !command.deadline.is_past(self.clock()) && self.is_isolated() {
+                self.end_without_majority(&mut fetch);
+            }
             if fetch.is_done() {
                 break;
             }
             let watches = fetch.positions.iter_mut().filter_map(Position::watch);
             let woken =
                 long_poll::wait(watches, &mut status_watches, self.clock(), command.deadline);
-            if woken.await == long_poll::Woken::Deadline {
-                break;
+            tokio::select! {
+                biased;
+                woken = woken => if woken == long_poll::Woken::Deadline { break },
+                () = self.next_isolation() => {}
             }
             self.recheck(&mut fetch, &mut status_watches);
         }
@@ -214,6 +219,17 @@ impl Broker {
                 status
             })
             .collect()
+    }
+
+    /// Ends the wait for the partitions that can get no records here, but may on another node.
+    fn end_without_majority(&self, fetch: &mut Fetch<PartitionHandle>) {
+        for position in &mut fetch.positions {
+            let waiting = position.state.as_ref().ok().filter(|reader| reader.is_empty());
+            let shard = waiting.and_then(|reader| self.node.shards.get(reader.shard));
+            if shard.is_some_and(|shard| !self.node.consensus.has_majority(shard.group())) {
+                position.state = Err(RouteError::NotLeader { leader: None }.into());
+            }
+        }
     }
 
     /// Stops reading the partitions that this node may no longer serve.

@@ -12,14 +12,6 @@ impl Broker {
         can_route(&self.image())
     }
 
-    /// Whether this node lacks a connection to or from a majority of the nodes. It then does not
-    /// know which nodes are down, and the others may have elected new leaders.
-    #[must_use]
-    pub fn is_isolated(&self) -> bool {
-        let nodes = &self.image().nodes;
-        2 * nodes.keys().filter(|node| self.node.consensus.is_mutual(**node)).count() <= nodes.len()
-    }
-
     /// The `host:port` of each node that has published one for a listener.
     #[must_use]
     pub fn kafka_addresses(&self, listener: &str) -> Vec<(NodeId, String)> {

@@ -6,8 +6,8 @@
 //! operations only through that caller, which checks their permissions.
 //!
 //! - Must not know: sockets, gRPC, Kafka's wire format. It accepts and returns plain values.
-//! - Tasks: `stand-ins`, and those of the audit log. At most two threads compile and compare
-//!   schemas.
+//! - Tasks: `stand-ins`, `isolation`, and those of the audit log. At most two threads compile and
+//!   compare schemas.
 //! - Architecture invariants: the batches of one request reach their shards in the order in which
 //!   the caller submitted them; a leader serves requests only after it has applied the first entry
 //!   of its term.
@@ -26,6 +26,7 @@ mod error_tests;
 pub mod fetch;
 mod gate;
 pub mod health;
+mod isolation;
 mod issuer_keys;
 mod jwts;
 mod kafka_addresses;

@@ -8,7 +8,7 @@ use quipu_hosting::Hosting;
 use quipu_node::{Node, Payload, calls};
 use quipu_runtime::{Deadline, LogLimiter, OnExit};
 use quipu_types::limits;
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 
 use crate::broker::{Broker, Inner};
 use crate::fetch::FetchMemory;
@@ -48,11 +48,17 @@ impl Broker {
             compiler: Compiler::default(),
             search_index: Arc::default(),
             stand_ins: StandIns::default(),
+            isolated: Notify::new(),
             counting_since_ms: node.clock.wall_ms(),
         });
         let broker = Self { node, inner };
         crate::audit::serve_peers(&broker);
         broker.node.tasks.spawn("stand-ins", OnExit::StopNode, stand_ins::run(broker.clone()));
+        broker.node.tasks.spawn(
+            "isolation",
+            OnExit::StopNode,
+            crate::isolation::run(broker.clone()),
+        );
         broker
     }
 }

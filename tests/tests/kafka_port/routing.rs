@@ -2,9 +2,12 @@
 
 use std::net::SocketAddr;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
+use futures::StreamExt;
 use quipu_kafka_wire::KafkaError;
 use quipu_kafka_wire::api::*;
+use quipu_proto::v1;
+use quipu_proto::v1::log_client::LogClient;
 use quipu_runtime::free_ports;
 use quipu_testkit::{Cluster, ClusterOptions, KafkaConnection, until};
 
@@ -103,6 +106,39 @@ async fn a_decommissioned_node_that_still_runs_makes_clients_ask_another() -> Re
     lists(port, &[port.to_string()]).await?;
     Operator::of(&cluster)?.run(&["node", "decommission", "4", "--yes"]).await?.good()?;
     closes_after_metadata(port).await?;
+    cluster.end();
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_leader_that_loses_its_majority_ends_the_waits_of_clients_on_both_ports() -> Result<()> {
+    let (mut cluster, port) = (Cluster::prepare(ClusterOptions::default())?, free_ports(1)?[0]);
+    cluster.node(1).set_flag(&format!("listeners.kafka={port}"));
+    cluster.start_all()?;
+    cluster.wait_healthy().await?;
+    let mut kafka = KafkaConnection::connect(port).await?;
+    create(&mut kafka, CreatableTopic { num_partitions: PARTITIONS, ..new_topic("fees", &[]) })
+        .await?;
+    let position = until("a partition on node 1", WAIT, async || {
+        let mut kafka = KafkaConnection::connect(port).await?;
+        let topic = kafka.call(12, metadata_request(["fees"])).await?.topics.remove(0);
+        let index = topic.partitions.iter().position(|it| it.leader_id == 1).context("none")?;
+        let (topic_id, partition) = (topic.topic_id.as_bytes().to_vec().into(), index.try_into()?);
+        Ok(v1::FetchPosition { topic_id, partition, ..<_>::default() })
+    })
+    .await?;
+    let poll =
+        v1::FetchRequest { max_wait_ms: 30_000, positions: vec![position], ..<_>::default() };
+    let mut log =
+        LogClient::connect(format!("http://{}", cluster.node(1).client_address())).await?;
+    let requests = futures::stream::iter([poll]).chain(futures::stream::pending());
+    let mut responses = log.fetch(requests).await?.into_inner();
+
+    cluster.node(2).pause()?;
+    cluster.node(3).pause()?;
+    let response = responses.message().await?.context("no response")?;
+    ensure!(response.partitions.iter().any(|it| it.error.is_some()), "{response:?}");
+    kafka.closed().await?;
     cluster.end();
     Ok(())
 }

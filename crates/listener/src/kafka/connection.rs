@@ -92,8 +92,11 @@ async fn exchange(
             }
         }
     };
-    match tokio::try_join!(reading, write(output, &handle, env, queue)) {
-        Ok((closed, ())) | Err(closed) => closed,
+    let serving = async { tokio::try_join!(reading, write(output, &handle, env, queue)) };
+    tokio::select! {
+        ended = serving => match ended { Ok((closed, ())) | Err(closed) => closed },
+        // A client would wait for its timeout before it sends a pending batch to the new leader.
+        () = env.gate.broker().next_isolation() => Closed::Isolated,
     }
 }
 

@@ -1,0 +1,36 @@
+//! Notices when this node is cut off, so that no client keeps waiting here while the other nodes
+//! have new leaders.
+
+use std::time::Duration;
+
+use crate::Broker;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+impl Broker {
+    /// Whether this node lacks a connection to or from a majority of the nodes. It then does not
+    /// know which nodes are down, and the others may have elected new leaders.
+    #[must_use]
+    pub fn is_isolated(&self) -> bool {
+        let nodes = &self.image().nodes;
+        2 * nodes.keys().filter(|node| self.node.consensus.is_mutual(**node)).count() <= nodes.len()
+    }
+
+    /// Resolves the next time that this node becomes isolated. Cancel-safe.
+    pub async fn next_isolation(&self) {
+        self.inner.isolated.notified().await;
+    }
+}
+
+/// Reports each start of an isolation, until cancelled.
+pub(crate) async fn run(broker: Broker) {
+    let mut was_isolated = true;
+    loop {
+        let is_isolated = broker.is_isolated();
+        if is_isolated && !was_isolated {
+            broker.inner.isolated.notify_waiters();
+        }
+        was_isolated = is_isolated;
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
