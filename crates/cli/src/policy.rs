@@ -45,12 +45,15 @@ pub(crate) fn run(global: &Global, verb: PolicyVerb) -> anyhow::Result<()> {
                 }
             }
             PolicyVerb::Delete { pattern, yes, dry_run } => {
+                let what = "makes topics fall back to other policies or the defaults; a shorter \
+                            retention there deletes events permanently";
                 if dry_run {
+                    confirm_or_warn(&pattern, true, what)?;
                     show(global, &[admin.preview_delete_policy(&pattern).await?])?;
                     nothing_changed(true);
                     return Ok(());
                 }
-                confirm(&pattern, yes, "makes topics fall back to other policies or the defaults")?;
+                confirm(&pattern, yes, what)?;
                 let deleted = admin.delete_policy(&pattern).await?;
                 output::note(&format!(
                     "policy {} is deleted; {} topics had a setting from it",
