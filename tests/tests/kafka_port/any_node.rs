@@ -38,11 +38,14 @@ async fn every_node_accepts_changes_and_only_leaders_and_coordinators_serve() ->
     let leader = until("E6 from the followers", WAIT, async || deletions(&ports).await).await?;
 
     // A consumer discards its position after E1, so a leader without a quorum must not return it.
-    let mut kafka = KafkaConnection::connect(ports[leader]).await?;
     for (id, _) in (1..).zip(&ports).filter(|(_, port)| **port != ports[leader]) {
         cluster.node(id).kill()?;
     }
-    let fetched = fetch(&mut kafka, fetch_request(TOPIC, 1)).await?;
+    // The node closes its connections once, when it notices the loss.
+    let fetched = until("a response", WAIT, async || {
+        fetch(&mut KafkaConnection::connect(ports[leader]).await?, fetch_request(TOPIC, 1)).await
+    })
+    .await?;
     ensure!(fetched.error_code == KafkaError::NotLeaderOrFollower, "{fetched:?}");
     Ok(())
 }
