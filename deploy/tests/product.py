@@ -135,7 +135,7 @@ class Product:
     @cached_property
     def routes(self) -> frozenset[str]:
         """Paths that the metrics listener serves, excluding those of test builds."""
-        source = (self.root / "crates/server/src/http.rs").read_text()
+        source = (self.root / "crates/server/server/src/http.rs").read_text()
         return frozenset(re.findall(r'\.route\(\s*"([^"]+)"', source)) - {"/failpoints"}
 
     @cached_property

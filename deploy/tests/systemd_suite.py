@@ -38,7 +38,7 @@ def analyze(text: str, context: Context, *words: str) -> subprocess.CompletedPro
 
 def notifies() -> bool:
     """Whether the server notifies systemd that it is ready."""
-    return any("sd_notify" in source.read_text() or "NOTIFY_SOCKET" in source.read_text() for source in (ROOT / "crates/server").rglob("*.rs"))
+    return any("sd_notify" in source.read_text() or "NOTIFY_SOCKET" in source.read_text() for source in (ROOT / "crates/server/server").rglob("*.rs"))
 
 
 def problems(text: str, context: Context) -> list[str]:
@@ -66,7 +66,7 @@ def problems(text: str, context: Context) -> list[str]:
         wrong.append(f"runs as {unit['User']}, which quipu.sysusers does not make")
     if (unit["Type"][0] == "notify") != notifies():
         wrong.append(f"Type={unit['Type'][0]}, but the server {'tells' if notifies() else 'does not tell'} systemd that it is ready")
-    usage = re.search(r"pub const USAGE: u8 = (\d+);", (ROOT / "crates/cli/src/exit.rs").read_text())[1]
+    usage = re.search(r"pub const USAGE: u8 = (\d+);", (ROOT / "crates/apps/cli/src/exit.rs").read_text())[1]
     if unit["RestartPreventExitStatus"] != [usage]:
         wrong.append(f"settings that cannot be read end with {usage}, not {unit['RestartPreventExitStatus']}")
     return wrong

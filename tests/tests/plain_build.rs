@@ -39,6 +39,6 @@ fn a_build_of_the_whole_workspace_cannot_arm_failpoints() -> Result<()> {
     assert_eq!(with_failpoints(&["--workspace"])?, ["quipu-failpoint"]);
     let search = ["-rlw", "--include=*.rs", "IS_BUILT_IN", "crates"];
     let files = printed(Command::new("grep").args(search))?;
-    ensure!(files.lines().all(|file| file.starts_with("crates/failpoint/")), "{files}");
+    ensure!(files.lines().all(|file| file.starts_with("crates/base/failpoint/")), "{files}");
     Ok(())
 }

@@ -1,11 +1,12 @@
 //! Determines which packages a change can affect, using the list of layers in ARCHITECTURE.md.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use anyhow::Result;
 
+use crate::run;
 use crate::suites::Choice;
-use crate::{run, tidy};
+use crate::tidy::{self, Folders, Manifests};
 
 /// Packages outside `crates/` that run the `quipu` command and therefore depend on all of its
 /// crates.
@@ -26,7 +27,7 @@ pub(crate) fn changed() -> Result<Choice> {
     let tracked = run::git_paths(&["diff", "--name-only", "--no-renames", &base])?;
     let new = run::git_paths(&["ls-files", "--others", "--exclude-standard"])?;
     let files: Vec<&str> = tracked.iter().chain(&new).map(String::as_str).collect();
-    let packages = reached(&files, &tidy::listed_layers()?);
+    let packages = reached(&files, &tidy::listed_layers()?, &tidy::folders()?);
     let names = Vec::from_iter(packages.iter().map(String::as_str)).join(", ");
     run::say(&format!("files that differ from {branch}: {}", files.len()));
     run::say(&format!("affected packages: {}", if names.is_empty() { "none" } else { &names }));
@@ -34,18 +35,16 @@ pub(crate) fn changed() -> Result<Choice> {
 }
 
 /// Returns the packages whose test results the files can affect.
-fn reached(files: &[&str], layers: &BTreeMap<String, BTreeSet<String>>) -> BTreeSet<String> {
+fn reached(files: &[&str], layers: &Manifests, folders: &Folders) -> BTreeSet<String> {
     let mut crates: BTreeSet<&str> = BTreeSet::new();
     let mut packages = BTreeSet::new();
     for file in files {
         let mut parts = file.split('/');
         match (parts.next().unwrap_or_default(), parts.next()) {
-            ("crates", Some(name)) => {
-                crates.insert(name);
-            }
+            ("crates", Some(_folder)) => crates.extend(parts.next()),
             // Tests run the commands and examples in documents, and compare the generated pages.
             ("docs", _) | ("README.md", None) => {
-                packages.extend(["tests", "crates/cli"].map(str::to_owned));
+                packages.extend(["tests", "crates/apps/cli"].map(str::to_owned));
             }
             ("examples", _) => {
                 packages.insert("tests".to_owned());
@@ -84,7 +83,8 @@ fn reached(files: &[&str], layers: &BTreeMap<String, BTreeSet<String>>) -> BTree
     if crates.contains("cli") || crates.contains("testkit") {
         packages.extend(RUN_QUIPU.iter().map(|&name| name.to_owned()));
     }
-    packages.extend(crates.iter().map(|name| format!("crates/{name}")));
+    let existing = crates.iter().filter_map(|name| folders.get_key_value(*name));
+    packages.extend(existing.map(|(name, folder)| format!("crates/{folder}/{name}")));
     packages
 }
 
@@ -100,14 +100,18 @@ mod tests {
                 (name.to_owned(), below)
             })
             .into();
-        let reached = |files: &[&str]| reached(files, &layers).into_iter().collect::<Vec<_>>();
-        assert_eq!(reached(&["crates/client/src/lib.rs"]), ["crates/client"]);
+        let folders =
+            [("types", "base"), ("journal", "storage"), ("client", "sdk"), ("cli", "apps")]
+                .map(|(name, folder)| (name.to_owned(), folder.to_owned()))
+                .into();
+        let reached = |files: &[&str]| Vec::from_iter(reached(files, &layers, &folders));
+        assert_eq!(reached(&["crates/sdk/client/src/lib.rs"]), ["crates/sdk/client"]);
         assert_eq!(
-            reached(&["crates/journal/src/lib.rs"]),
-            ["crates/cli", "crates/journal", "deploy", "jepsen", "tests"]
+            reached(&["crates/storage/journal/src/lib.rs"]),
+            ["crates/apps/cli", "crates/storage/journal", "deploy", "jepsen", "tests"]
         );
         assert_eq!(reached(&["xtask/src/main.rs", "LICENSE"]), ["xtask"]);
-        assert_eq!(reached(&["docs/tutorial.md"]), ["crates/cli", "tests"]);
+        assert_eq!(reached(&["docs/tutorial.md"]), ["crates/apps/cli", "tests"]);
         assert_eq!(reached(&["Cargo.lock"]).len(), 7);
         assert_eq!(reached(&[".cargo/config.toml"]).len(), 7);
     }

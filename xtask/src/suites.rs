@@ -60,7 +60,7 @@ pub(crate) enum Choice {
     Quick,
     /// The long tests too. Run these before resolving an issue and before a release.
     All,
-    /// The quick tests of these packages (`crates/shard`, `tests`, `deploy`, …).
+    /// The quick tests of these packages (`crates/cluster/shard`, `tests`, `deploy`, …).
     Packages(BTreeSet<String>),
 }
 
@@ -208,7 +208,7 @@ fn other_checks(choice: &Choice, has_passed: bool) -> Vec<Job> {
         (choice.has("tests"), "Kafka clients", Box::new(move || kafka::check(is_all))),
         (choice.has("deploy"), "deploy", Box::new(move || deploy::check(is_all))),
         (
-            !has_passed && choice.has("crates/client"),
+            !has_passed && choice.has("crates/sdk/client"),
             "examples in documentation",
             Box::new(doctests),
         ),
@@ -357,7 +357,7 @@ mod tests {
         let message = |is_test: bool| {
             serde_json::json!({
                 "reason": "compiler-artifact",
-                "manifest_path": run::root().join("crates/types/Cargo.toml"),
+                "manifest_path": run::root().join("crates/base/types/Cargo.toml"),
                 "target": { "kind": ["test"], "name": "record" },
                 "profile": { "test": is_test },
                 "executable": "/target/debug/deps/record-1",
@@ -367,7 +367,7 @@ mod tests {
             .expect("the message describes a test binary");
         assert_eq!(
             (suite.package.as_str(), suite.name.as_str()),
-            ("crates/types", "crates/types: record")
+            ("crates/base/types", "crates/base/types: record")
         );
         assert!(Suite::of_message(&message(false), Tests::Quick).is_none());
     }

@@ -31,7 +31,8 @@ const NOT_IN_STATE_MACHINES: &[&str] = &["HashMap", "SystemTime", "Instant::", "
 /// Checks all rules and reports every violation.
 pub(crate) fn tidy() -> Result<()> {
     let mut breaches = Vec::new();
-    let manifests = manifests()?;
+    let folders = folders()?;
+    let manifests = manifests(&folders)?;
     layers(&manifests, &mut breaches)?;
     check_exclusive_dependencies(&manifests, &mut breaches);
     for dir in ["crates", "tests", "jepsen"] {
@@ -39,8 +40,8 @@ pub(crate) fn tidy() -> Result<()> {
             source(&file, &mut breaches)?;
         }
     }
-    for name in manifests.keys() {
-        structure::check(name, &mut breaches)?;
+    for (name, folder) in &folders {
+        structure::check(&format!("{folder}/{name}"), &mut breaches)?;
     }
     adr_index(&mut breaches)?;
     links::check(&mut breaches)?;
@@ -56,16 +57,27 @@ pub(crate) fn tidy() -> Result<()> {
 /// Maps each crate's name to the names of its normal dependencies.
 pub(crate) type Manifests = BTreeMap<String, BTreeSet<String>>;
 
-fn manifests() -> Result<Manifests> {
-    let mut manifests = Manifests::new();
-    for entry in std::fs::read_dir(run::root().join("crates"))? {
-        let dir = entry?.path();
-        let text = std::fs::read_to_string(dir.join("Cargo.toml"))
-            .with_context(|| format!("read the manifest of {}", dir.display()))?;
-        let name = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        manifests.insert(name, dependencies(&text));
+/// Maps each crate's name to its folder in `crates/`.
+pub(crate) type Folders = BTreeMap<String, String>;
+
+pub(crate) fn folders() -> Result<Folders> {
+    let mut folders = Folders::new();
+    for path in run::files()? {
+        if let ["crates", folder, name, "Cargo.toml"] = Vec::from_iter(path.split('/'))[..] {
+            folders.insert(name.to_owned(), folder.to_owned());
+        }
     }
-    Ok(manifests)
+    Ok(folders)
+}
+
+fn manifests(folders: &Folders) -> Result<Manifests> {
+    let read = |(name, folder): (&String, &String)| {
+        let path = run::root().join(format!("crates/{folder}/{name}/Cargo.toml"));
+        let text =
+            std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
+        Ok((name.clone(), dependencies(&text)))
+    };
+    folders.iter().map(read).collect()
 }
 
 fn dependencies(manifest: &str) -> BTreeSet<String> {
@@ -100,7 +112,7 @@ fn layers(manifests: &Manifests, breaches: &mut Vec<String>) -> Result<()> {
         match listed.get(name) {
             Some(expected) if *expected == ours => {}
             expected => breaches.push(format!(
-                "crates/{name}/Cargo.toml depends on {ours:?}, but ARCHITECTURE.md lists \
+                "the crate {name} depends on {ours:?}, but ARCHITECTURE.md lists \
                  {expected:?}: remove the dependency, or list it there and give the reason in the \
                  commit message"
             )),
@@ -115,14 +127,13 @@ fn check_exclusive_dependencies(manifests: &Manifests, breaches: &mut Vec<String
             .iter()
             .filter(|(name, dependencies)| name != door && dependencies.contains(*package));
         for (name, _) in others {
-            breaches.push(format!("crates/{name} uses {package}: go through crates/{door}"));
+            breaches.push(format!("the crate {name} uses {package}: go through {door}"));
         }
     }
     for (package, instead) in TEST_DEPENDENCIES {
         for (name, _) in manifests.iter().filter(|(_, uses)| uses.contains(*package)) {
-            breaches.push(format!(
-                "crates/{name} uses {package} outside its tests: use crates/{instead}"
-            ));
+            breaches
+                .push(format!("the crate {name} uses {package} outside its tests: use {instead}"));
         }
     }
 }

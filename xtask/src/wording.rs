@@ -42,12 +42,12 @@ const EXEMPT: &[&str] = &[
     // These list the rejected phrases.
     "docs/style.md",
     "xtask/src/wording.rs",
-    // `nobody` is a keyword of the transcripts in `crates/coordinator/testdata`.
-    "crates/coordinator/src/tests/transcript.rs",
+    // `nobody` is a keyword of the transcripts in `crates/model/coordinator/testdata`.
+    "crates/model/coordinator/src/tests/transcript.rs",
     // `mending` is the name of a file on disk.
-    "crates/segment/src/prefix/names.rs",
-    "crates/segment/src/tests/compaction.rs",
-    "crates/segment/src/tests/prefixes.rs",
+    "crates/storage/segment/src/prefix/names.rs",
+    "crates/storage/segment/src/tests/compaction.rs",
+    "crates/storage/segment/src/tests/prefixes.rs",
     "tests/tests/damage/compacted.rs",
 ];
 

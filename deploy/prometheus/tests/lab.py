@@ -4,7 +4,7 @@ temporary directory.
 The workload: a steady load on court.case.filed with a group that keeps up; a group that read part of
 fees and left, which gives a constant lag; manually deleted records in audit, and a group that read
 the rest; a service that publishes orders and mails their customers
-(crates/testkit/src/bin/orders-service.rs); and simulated metrics of future features (standin.py).
+(crates/testing/testkit/src/bin/orders-service.rs); and simulated metrics of future features (standin.py).
 """
 
 import json

@@ -67,7 +67,7 @@ def exported(lab):
 def missing(lab, lacks):
     lists = offline.expected()
     nodes, service = exported(lab)
-    sources = (offline.ROOT / f"crates/{name}/src/metrics.rs" for name in ("client", "worker"))
+    sources = (offline.ROOT / f"crates/sdk/{name}/src/metrics.rs" for name in ("client", "worker"))
     client = {name for source in sources for name in offline.METRIC.findall(source.read_text())}
     histograms = {name for name, kind in (nodes | service).items() if kind == "histogram"}
     for name, places in sorted(offline.named().items()):

@@ -50,7 +50,7 @@ def expected():
 def in_source():
     """Every name in the node and client code that looks like a metric name, excluding tests."""
     names = set()
-    for path in (ROOT / "crates").glob("*/src/**/*.rs"):
+    for path in (ROOT / "crates").glob("*/*/src/**/*.rs"):
         code = path.read_text().split("#[cfg(test)]")[0]
         for text in re.findall(r'"(?:[^"\\]|\\.)*"', code, re.S):
             names.update(METRIC.findall(text))
@@ -160,8 +160,8 @@ def commands(text):
 
 def command_words():
     """The commands and their subcommands, as declared in the code."""
-    code = "".join(path.read_text() for path in sorted((ROOT / "crates/cli/src/args").glob("*.rs")))
-    code = (ROOT / "crates/cli/src/args.rs").read_text() + code
+    code = "".join(path.read_text() for path in sorted((ROOT / "crates/apps/cli/src/args").glob("*.rs")))
+    code = (ROOT / "crates/apps/cli/src/args.rs").read_text() + code
     enums = {
         name: [kebab(variant) for variant in re.findall(r"^    ([A-Z]\w*)(?:\(|,| \{)", body, re.M)]
         for name, body in re.findall(r"pub enum (\w+) \{\n(.*?)^\}", code, re.S | re.M)

@@ -14,14 +14,14 @@ const LINES_MAX: usize = 500;
 /// Maximum number of files in one dependency cycle.
 const CYCLE_FILES_MAX: usize = 4;
 /// Files that are one long table, and so may exceed [`LINES_MAX`].
-const TABLES: &[&str] = &["metadata/src/refusal.rs"];
+const TABLES: &[&str] = &["cluster/metadata/src/refusal.rs"];
 
 /// The path of a module or an item, from the root of its crate.
 type Name = Vec<String>;
 /// For each module with a file of its own, the names that it uses.
 type Uses = BTreeMap<Name, Vec<Name>>;
 
-/// Checks the crate in `crates/<name>`.
+/// Checks the crate in `crates/<name>`, where the name includes the folder.
 pub(super) fn check(name: &str, breaches: &mut Vec<String>) -> Result<()> {
     let root = crate::run::root().join("crates").join(name).join("src");
     let mut files = BTreeMap::new();

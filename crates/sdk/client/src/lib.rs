@@ -1,0 +1,135 @@
+//! The client library for Quipu: publish, read, replay and administer.
+//!
+//! ```no_run
+//! use futures::TryStreamExt;
+//! use quipu_client::{Client, End, NewRecord, Start};
+//!
+//! # async fn example() -> quipu_client::Result<()> {
+//! let client = Client::builder("quipu://127.0.0.1:9192,127.0.0.1:9193")
+//!     .service("sms-service")
+//!     .connect()
+//!     .await?;
+//!
+//! // On the disks of a quorum when this returns.
+//! let receipt = client.publish(NewRecord::new("fees", r#"{"amount":120}"#).key("T-1")).await?;
+//! assert!(receipt.offset.is_some());
+//!
+//! let mut replay = client.replay("fees").from(Start::Earliest).until(End::Latest).open().await?;
+//! while let Some(record) = replay.try_next().await? {
+//!     assert_eq!(&*record.topic, "fees");
+//! }
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! - Must not know: anything about the server except `proto/`.
+//! - The defaults are safe: quorum acknowledgement, idempotence, linger 5 ms, batches of 64 KiB,
+//!   and reading from the earliest event. (Kafka's default, the latest event, makes a new service
+//!   miss its first events.) The topic limits the size of an event, by default to 1 MiB. The
+//!   limit includes key, headers and about 80 bytes of framing, so a value must be a little smaller.
+//!   Store larger blobs elsewhere and send a reference.
+//! - Tasks: one that refreshes metadata, one per producer and per reader that owns its state, two
+//!   per consumer (membership, fetching), one per stream to a node. They stop when their handle is
+//!   dropped or closed.
+//! - Invariants: records of one partition are stored in the order in which they were enqueued; a
+//!   retry of an idempotent producer never stores a duplicate; every [`Error`] reports whether the
+//!   operation may have taken effect and what to do next.
+//! - There are three ways to read, each built on the previous one: a [`Reader`] without a group, a
+//!   [`Consumer`] that acknowledges, and a `Worker` (crate `quipu-worker`) that retries and stores
+//!   dead letters.
+//! - Start reading at [`Client`], then `producer/queue.rs`, which decides what is sent when.
+
+mod address;
+mod admin;
+mod backoff;
+mod call;
+mod channels;
+mod client;
+mod clock;
+mod cluster_view;
+mod consumer;
+mod convert;
+mod error;
+#[doc(hidden)]
+pub mod framework;
+mod link;
+mod metrics;
+mod partitioner;
+mod position;
+mod producer;
+mod reader;
+mod record;
+mod refresh;
+pub mod schemas;
+mod security;
+mod shared;
+mod signals;
+#[cfg(feature = "sim")]
+pub mod sim;
+mod stall;
+mod tasks;
+mod token;
+mod trace;
+#[doc(hidden)]
+pub mod transport;
+
+pub use address::{Bootstrap, InvalidBootstrap};
+pub use admin::access::{AccessChange, Denial, Identity, NewToken, Role, Token, User, Verdict};
+pub use admin::approval::{Approval, Ticket};
+pub use admin::audit::{AuditDescription, AuditHead};
+pub use admin::issuers::{Issuer, UserGroup};
+pub use admin::names::{Alias, Names};
+pub use admin::quotas::Quota;
+pub use admin::search::{FoundEvent, Search, SearchKey, SearchPage};
+pub use admin::{
+    Admin, ClusterDescription, ConfigEntry, FinalizedLevel, Group, GroupDescription, GroupMember,
+    GroupOffset, GroupPartition, GrownTopic, NewTopic, NodeChange, NodeDescription, NodeWarning,
+    OffsetAt, OffsetFound, PartitionChecksum, PartitionDescription, Policy, ReplicaDescription,
+    ReplicaMove, ShardDescription, SnapshotReceipt, StorageFull, TopicChange, TopicDescription,
+    Traffic,
+};
+pub use client::{Client, ClientBuilder};
+pub use cluster_view::ConnectionState;
+pub use consumer::{
+    Assignor, Batch, Consumer, ConsumerBuilder, ConsumerEvent, ConsumerState, Message, Rebalance,
+    StartAt,
+};
+pub use convert::{IntoName, IntoPayload};
+pub use error::{
+    AckError, ConnectError, Corrupt, Error, NoPosition, OffsetOutOfRange, ProcessingTimeout,
+    RunError, ServerError, TimeoutError, TooLarge, TransportError,
+};
+#[doc(hidden)]
+pub use metrics::describe as describe_metrics;
+pub use partitioner::partition_for_key;
+pub use position::{End, InvalidPosition, Start};
+pub use producer::{Delivery, Producer, ProducerBuilder, TryEnqueueError};
+pub use quipu_types::record::{Codec, RecordHeader};
+pub use quipu_types::{
+    Acks, Effect, ErrorCode, NodeId, Retry, Secret, ShardId, TimestampMs, TopicId,
+};
+pub use reader::{OutOfRange, Reader, ReaderBuilder};
+pub use record::{NewRecord, Receipt, Record, TopicPartition};
+pub use security::Security;
+pub use signals::stop_signal;
+pub use token::{TokenCallback, TokenSource};
+pub use trace::{
+    CAUSATION_ID, CORRELATION_ID, InvalidTraceParent, SpanContext, TRACEPARENT, TRACESTATE,
+    TraceContext,
+};
+
+/// What calls of this crate return.
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// Compiles the code examples in the documentation as doctests.
+#[cfg(doctest)]
+mod shown {
+    #[doc = include_str!("../../../../README.md")]
+    mod readme {}
+    #[doc = include_str!("../../../../docs/how-to/dead-letters.md")]
+    mod dead_letters {}
+    #[doc = include_str!("../../../../docs/how-to/secure.md")]
+    mod secure {}
+    #[doc = include_str!("../../../../docs/monitoring.md")]
+    mod monitoring {}
+}

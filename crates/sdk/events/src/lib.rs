@@ -1,0 +1,82 @@
+//! Typed events for services: publish a Rust type, and handle events by their type.
+//!
+//! ```no_run
+//! use quipu_events::{Bus, Event};
+//! use serde::{Deserialize, Serialize};
+//!
+//! #[derive(Event, Serialize, Deserialize)]
+//! #[event(topic = "court.case.filed", key = case_id)]
+//! struct CaseFiled {
+//!     case_id: String,
+//! }
+//!
+//! # async fn example() -> Result<(), quipu_events::BusError> {
+//! let bus = Bus::from_env("court-filing").await?;
+//! // On the disks of a quorum when this returns.
+//! let published = bus.publish(CaseFiled { case_id: "A-1".into() }).user("ana").await?;
+//! println!("published {}", published.id);
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! - An event is a record whose value is JSON and whose headers are the attributes of
+//!   `CloudEvents` 1.0 (binary mode of the Kafka binding), so any Kafka client can read it.
+//!   [`AnyEvent::read`] also accepts records without these headers.
+//! - Must not know: the wire protocol. It reaches a cluster only through the client.
+//! - Tasks: one per running [`Service`], one per call of a handler, one per health probe,
+//!   and one per [`Bus`] that announces its types for `quipu catalog build`.
+//! - Invariants: every envelope that it writes can be read back; a record has the same event id at
+//!   every delivery; an event of a newer version than the reader's type is an error, and is never
+//!   skipped.
+//! - Start reading at [`Event`](trait@Event), then [`Bus`] and [`Service`].
+
+// The code that the derive generates names this crate, also in this crate's own tests.
+#[cfg(test)]
+extern crate self as quipu_events;
+
+mod announcer;
+mod batch;
+mod bus;
+mod envelope;
+mod error;
+mod event;
+mod handled;
+mod handler;
+mod members;
+#[cfg(feature = "memory")]
+mod memory;
+mod outgoing;
+mod prepare;
+mod registry;
+mod service;
+mod stream;
+mod window;
+
+pub use batch::{Add, BatchPublisher};
+pub use bus::{Bus, Delivery, Publish, Published};
+pub use envelope::{AnyEvent, EventId, Meta, add_envelope, has_envelope};
+pub use error::{BatchError, BusError, DecodeError, EnvelopeError, FailedEvent, StreamError};
+#[doc(hidden)]
+pub use event::derive as __derive;
+pub use event::{AsEvent, Event, Kind};
+pub use handler::{
+    Arguments, Call, FromEvent, Handler, Incoming, Next, Outcome, Reply, State, Stopping,
+};
+pub use prepare::EventTypes;
+pub use quipu_client::{End, Start, TimestampMs};
+pub use quipu_macros::Event;
+#[cfg(feature = "memory")]
+pub use quipu_memory::MemoryBroker;
+pub use quipu_worker::{Attempt, Nack, Retries};
+pub use service::{Running, Service, ServiceError, ServiceState, StartProblem, UnknownTypes};
+pub use stream::EventStream;
+pub use window::{Tumbling, Window, Windows};
+
+/// Compiles the code examples in the documentation as doctests.
+#[cfg(doctest)]
+mod shown {
+    #[doc = include_str!("../../../../docs/how-to/typed-events.md")]
+    mod typed_events {}
+    #[doc = include_str!("../../../../docs/tutorial.md")]
+    mod tutorial {}
+}
