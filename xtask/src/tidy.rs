@@ -19,6 +19,18 @@ pub(crate) const GENERATED: &[(&str, &[&str])] = &[
     ("docs/reference/kafka.md", &["kafka-reference"]),
 ];
 
+/// The folders of `crates/`, each with the other folders that its crates may depend on.
+const FOLDERS: &[(&str, &[&str])] = &[
+    ("base", &[]),
+    ("model", &["base"]),
+    ("storage", &["base"]),
+    ("cluster", &["base", "model", "storage"]),
+    ("server", &["base", "model", "storage", "cluster"]),
+    ("sdk", &["base", "model"]),
+    ("apps", &["base", "model", "storage", "server", "sdk"]),
+    ("testing", &["base", "model", "storage", "cluster", "server", "sdk", "apps"]),
+];
+
 /// External packages, each with the only crate that may use it.
 const EXCLUSIVE_DEPENDENCIES: &[(&str, &str)] = &[("openraft", "consensus"), ("rocksdb", "kv")];
 
@@ -34,6 +46,7 @@ pub(crate) fn tidy() -> Result<()> {
     let folders = folders()?;
     let manifests = manifests(&folders)?;
     layers(&manifests, &mut breaches)?;
+    check_directions(&manifests, &folders, &mut breaches);
     check_exclusive_dependencies(&manifests, &mut breaches);
     for dir in ["crates", "tests", "jepsen"] {
         for file in sources(&run::root().join(dir))? {
@@ -121,6 +134,25 @@ fn layers(manifests: &Manifests, breaches: &mut Vec<String>) -> Result<()> {
     Ok(())
 }
 
+/// Checks that every dependency stays in its folder, or points to one that [`FOLDERS`] allows.
+fn check_directions(manifests: &Manifests, folders: &Folders, breaches: &mut Vec<String>) {
+    for (name, folder) in folders {
+        let Some((_, allowed)) = FOLDERS.iter().find(|(known, _)| known == folder) else {
+            breaches.push(format!("crates/{folder} is not a layer: see ARCHITECTURE.md"));
+            continue;
+        };
+        let ours = manifests[name].iter().filter_map(|it| it.strip_prefix("quipu-"));
+        for (used, its_folder) in ours.filter_map(|used| folders.get_key_value(used)) {
+            if its_folder != folder && !allowed.contains(&its_folder.as_str()) {
+                breaches.push(format!(
+                    "crates/{folder}/{name} depends on crates/{its_folder}/{used}, but {folder} \
+                     may depend only on {allowed:?}: move the shared code to one of those"
+                ));
+            }
+        }
+    }
+}
+
 fn check_exclusive_dependencies(manifests: &Manifests, breaches: &mut Vec<String>) {
     for (package, door) in EXCLUSIVE_DEPENDENCIES {
         let others = manifests
@@ -193,4 +225,22 @@ fn adr_index(breaches: &mut Vec<String>) -> Result<()> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_crate_may_not_depend_on_the_sdk() {
+        let crates =
+            [("types", "base", ""), ("client", "sdk", "types"), ("broker", "server", "client")];
+        let folders = crates.map(|(name, folder, _)| (name.to_owned(), folder.to_owned())).into();
+        let uses =
+            |(name, _, used): (&str, _, _)| (name.to_owned(), [format!("quipu-{used}")].into());
+        let mut breaches = Vec::new();
+        check_directions(&crates.map(uses).into(), &folders, &mut breaches);
+        assert_eq!(breaches.len(), 1, "{breaches:?}");
+        assert!(breaches[0].starts_with("crates/server/broker depends on crates/sdk/client"));
+    }
 }
