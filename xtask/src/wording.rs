@@ -42,8 +42,8 @@ const EXEMPT: &[&str] = &[
     // These list the rejected phrases.
     "docs/style.md",
     "xtask/src/wording.rs",
-    // `nobody` is a keyword of the transcripts in `crates/model/coordinator/testdata`.
-    "crates/model/coordinator/src/tests/transcript.rs",
+    // `nobody` is a keyword of the transcripts in `crates/model/group-state/testdata`.
+    "crates/model/group-state/src/tests/transcript.rs",
     // `mending` is the name of a file on disk.
     "crates/storage/segment/src/prefix/names.rs",
     "crates/storage/segment/src/tests/compaction.rs",

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use quipu_coordinator::classic::{self, consumer};
-use quipu_coordinator::{Command, Group, GroupName, GroupState, Member, MemberId};
+use quipu_group_state::classic::{self, consumer};
+use quipu_group_state::{Command, Group, GroupName, GroupState, Member, MemberId};
 use quipu_runtime::Deadline;
 use quipu_types::{Offset, PartitionId, ShardId, TimestampMs, TopicName, dead_letters};
 
@@ -76,7 +76,7 @@ impl Coordinator {
         let confirmed = shard.group().ensure_linearizable(deadline).await;
         confirmed.map_err(GroupError::Unconfirmed)?;
         let group = shard.groups().read(|groups| groups.group(&name).cloned());
-        let unknown = || quipu_coordinator::Refusal::UnknownGroup { group: name.clone() };
+        let unknown = || quipu_group_state::Refusal::UnknownGroup { group: name.clone() };
         let classic = self.classic_view(&shard, &name);
         // A classic group has no replicated state before its first offset commit.
         let group = group.or_else(|| classic.is_some().then(Group::default)).ok_or_else(unknown)?;

@@ -15,15 +15,15 @@ mod table;
 mod takeover;
 mod view;
 
-use quipu_coordinator::{Group, GroupName, Refusal, classic};
+use quipu_group_state::{Group, GroupName, Refusal, classic};
 use quipu_shard::Shard;
 use quipu_types::dead_letters;
 
 use crate::{Coordinator, GroupError};
 
 pub use offsets::{ClassicCommit, ClassicPosition};
-pub use quipu_coordinator::MemberId;
-pub use quipu_coordinator::classic::{
+pub use quipu_group_state::MemberId;
+pub use quipu_group_state::classic::{
     Description, Generation, Identity, Join, Joined, MemberDescription, Phase, Protocol, Rejection,
     SyncRequest, Synced, consumer,
 };

@@ -1,7 +1,7 @@
 //! Encodes the commands for a shard's groups, and decodes their results.
 
 use bytes::Bytes;
-use quipu_coordinator::{Answer, Command, Outcome, Refusal};
+use quipu_group_state::{Answer, Command, Outcome, Refusal};
 use quipu_node::Node;
 use quipu_types::{FormatLevel, Term, limits};
 

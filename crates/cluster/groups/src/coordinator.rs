@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use quipu_coordinator::GroupName;
+use quipu_group_state::GroupName;
 use quipu_node::{Node, calls};
 use quipu_shard::Shard;
 use quipu_types::{NodeId, ShardId};

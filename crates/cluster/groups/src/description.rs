@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use quipu_coordinator::classic::Phase;
-use quipu_coordinator::{GroupName, MemberId};
+use quipu_group_state::classic::Phase;
+use quipu_group_state::{GroupName, MemberId};
 use quipu_types::{NodeId, Offset, PartitionId, TimestampMs, TopicName};
 
 /// The summary of a group, as shown in listings.

@@ -1,8 +1,8 @@
 //! Errors of consumer group operations.
 
 use quipu_consensus::ReadIndexError;
-use quipu_coordinator::classic::Rejection;
-use quipu_coordinator::{GroupName, InvalidGroupName, InvalidMemberId, Refusal};
+use quipu_group_state::classic::Rejection;
+use quipu_group_state::{GroupName, InvalidGroupName, InvalidMemberId, Refusal};
 use quipu_node::error::{
     OperationError, RETRY_LATER, RETRY_SOON, RouteError, not_leader_code, not_leader_fields,
     not_leader_retry,

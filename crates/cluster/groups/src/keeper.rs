@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use quipu_coordinator::{
+use quipu_group_state::{
     Command, Group, GroupName, Leave, LeaveReason, Member, Outcome, Refusal, Subscribed,
 };
 use quipu_metadata::Image;

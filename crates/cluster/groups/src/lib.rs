@@ -1,7 +1,7 @@
 //! The consumer group coordinator. A group is coordinated by the leader of the shard that stores
 //! it.
 //!
-//! Decisions are replicated ([`quipu_coordinator`]), but heartbeat times are not, so a new
+//! Decisions are replicated ([`quipu_group_state`]), but heartbeat times are not, so a new
 //! coordinator grants every member a full session timeout. Each shard has one task that turns
 //! changes into commands (`worker`), one that handles timeouts (`keeper`), and one that measures
 //! lag (`meter`).
@@ -38,5 +38,5 @@ pub use live::{LiveGroup, LiveGroups};
 pub use membership::{Heartbeat, Held, JoinCommand, Leaving, Membership, Subscription};
 pub use meter::describe as describe_metrics;
 pub use offsets::{CommitCommand, CommitPosition, StoredOffset};
-pub use quipu_coordinator::{Assignment, Assignor, Refusal};
+pub use quipu_group_state::{Assignment, Assignor, Refusal};
 pub use subscription::TopicSelection;

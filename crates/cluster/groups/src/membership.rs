@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_consensus::RaftGroupStatus;
-use quipu_coordinator::{
+use quipu_group_state::{
     Assignment, Assignor, Confirmation, GroupEpoch, GroupName, Join, Leave, LeaveReason, MemberId,
     Refusal, Subscribed,
 };
@@ -232,7 +232,7 @@ impl Coordinator {
         let holder = subscription.instance.as_ref().and_then(|instance| {
             shard.groups().read(|groups| {
                 let members = groups.group(group)?.members();
-                let holds = |found: &&quipu_coordinator::Member| found.instance() == Some(instance);
+                let holds = |found: &&quipu_group_state::Member| found.instance() == Some(instance);
                 members.into_iter().find(holds).map(|found| found.id().clone())
             })
         });

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use metrics::{Counter, Gauge, counter, gauge};
-use quipu_coordinator::{Group, GroupName};
+use quipu_group_state::{Group, GroupName};
 use quipu_node::Known;
 use quipu_runtime::Deadline;
 use quipu_shard::Shard;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quipu_coordinator::{
+use quipu_group_state::{
     Command, CommittedOffset, Committer, GroupEpoch, GroupName, NewOffset, Outcome, Refusal,
 };
 use quipu_node::Known;

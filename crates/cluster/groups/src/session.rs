@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use quipu_coordinator::{Group, GroupEpoch, GroupName, Member, MemberId};
+use quipu_group_state::{Group, GroupEpoch, GroupName, Member, MemberId};
 
 use crate::GroupError;
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quipu_coordinator::TopicPartitions;
+use quipu_group_state::TopicPartitions;
 use quipu_metadata::Image;
 use quipu_types::{TopicId, TopicName, limits};
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
-use quipu_coordinator::{
+use quipu_group_state::{
     Command, Confirmation, Group, GroupName, Join, Leave, LeaveReason, Member, MemberId, Outcome,
     Subscribed,
 };
@@ -240,7 +240,7 @@ async fn command(
 mod tests {
     use std::sync::Mutex;
 
-    use quipu_coordinator::Refusal;
+    use quipu_group_state::Refusal;
 
     use super::*;
 

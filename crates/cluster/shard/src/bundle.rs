@@ -76,7 +76,7 @@ pub enum Command {
     },
     /// Change which partitions the shard hosts, or their state.
     Control(PartitionControl),
-    /// Change a consumer group: a command of `quipu_coordinator`, opaque here.
+    /// Change a consumer group: a command of `quipu_group_state`, opaque here.
     Group(Bytes),
 }
 

@@ -17,7 +17,7 @@ pub enum StateMachineOpenError {
     Row(#[from] InvalidRow),
     /// A consumer group's row is damaged.
     #[error("read consumer groups: {0}")]
-    Groups(#[from] quipu_coordinator::InvalidRow),
+    Groups(#[from] quipu_group_state::InvalidRow),
     /// A partition cannot be opened.
     #[error("open partition {partition}: {reason}")]
     Partition {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError, RwLock};
 
-use quipu_coordinator::{Answer, Command, GroupName, Groups};
+use quipu_group_state::{Answer, Command, GroupName, Groups};
 use quipu_types::{Term, TimestampMs};
 use tokio::sync::watch;
 

@@ -15,7 +15,7 @@ use quipu_consensus::{
     AppliedState, CheckpointCleanup, CheckpointJob, CommandCheck, InvalidCommand, Payload, Reply,
     SnapshotReceiver, SnapshotSource, StateMachine, StateMachineError,
 };
-use quipu_coordinator::{Groups, RowKey};
+use quipu_group_state::{Groups, RowKey};
 use quipu_kv::{Key, KeyPrefix, Store};
 use quipu_partition::{Partition, PartitionCheckpoint, PartitionEnv, SegmentConfig};
 use quipu_types::{EntryId, LogIndex, MoveId, PartitionId, ShardId, TimestampMs};
@@ -258,7 +258,7 @@ impl ShardStateMachine {
         id: EntryId,
         proposed_at: TimestampMs,
         command: &Command,
-        groups: &mut impl Iterator<Item = quipu_coordinator::Command>,
+        groups: &mut impl Iterator<Item = quipu_group_state::Command>,
     ) -> Result<Outcome, StateMachineError> {
         match command {
             Command::Append { partition, batch } => {
@@ -392,9 +392,9 @@ impl ShardStateMachine {
 /// The consumer group commands of a bundle, in order.
 fn decode_groups(
     bundle: &Bundle,
-) -> Result<Vec<quipu_coordinator::Command>, quipu_coordinator::UndecodableCommand> {
+) -> Result<Vec<quipu_group_state::Command>, quipu_group_state::UndecodableCommand> {
     let commands = bundle.commands.iter().filter_map(|command| match command {
-        Command::Group(bytes) => Some(quipu_coordinator::Command::decode(bytes)),
+        Command::Group(bytes) => Some(quipu_group_state::Command::decode(bytes)),
         Command::Append { .. } | Command::Import { .. } | Command::Control(_) => None,
     });
     commands.collect()

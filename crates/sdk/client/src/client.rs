@@ -272,7 +272,7 @@ impl ClientBuilder {
         Self { cluster_id: Some(id.into()), ..self }
     }
 
-    /// Connects through `transport` instead of TCP. For simulators and `quipu-memory`.
+    /// Connects through `transport` instead of TCP. For simulators and `quipu-test-broker`.
     #[doc(hidden)]
     pub fn transport(self, transport: impl Transport + 'static) -> Self {
         Self { transport: Some(Arc::new(transport)), ..self }

@@ -1,5 +1,5 @@
 //! How gRPC calls reach a node: HTTP/2 over TCP, the network of a simulator, or a function call
-//! to the broker of `quipu-memory`.
+//! to the broker of `quipu-test-broker`.
 
 use std::error::Error as _;
 use std::future::poll_fn;

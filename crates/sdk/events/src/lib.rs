@@ -66,7 +66,7 @@ pub use prepare::EventTypes;
 pub use quipu_client::{End, Start, TimestampMs};
 pub use quipu_macros::Event;
 #[cfg(feature = "memory")]
-pub use quipu_memory::MemoryBroker;
+pub use quipu_test_broker::MemoryBroker;
 pub use quipu_worker::{Attempt, Nack, Retries};
 pub use service::{Running, Service, ServiceError, ServiceState, StartProblem, UnknownTypes};
 pub use stream::EventStream;

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use quipu_client::{Client, Record, Start};
-use quipu_memory::MemoryBroker;
+use quipu_test_broker::MemoryBroker;
 use quipu_worker::DeadLetters;
 
 use crate::bus::Bus;

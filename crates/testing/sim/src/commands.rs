@@ -1,7 +1,7 @@
 //! Bundles of random commands, valid or not.
 
 use bytes::Bytes;
-use quipu_coordinator::{
+use quipu_group_state::{
     Assignor, Command as GroupCommand, Committer, GroupEpoch, GroupName, Join, Leave, LeaveReason,
     MemberId, NewOffset, TopicPartitions,
 };

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quipu_coordinator::Groups;
+use quipu_group_state::Groups;
 use quipu_shard::sim::SimView;
 use quipu_shard::{Bundle, Command, Outcome, PartitionControl};
 use quipu_types::{EntryId, PartitionId, Term, TimestampMs};
@@ -68,7 +68,7 @@ impl Model {
             }
             Command::Control(control) => self.apply_control(id, control),
             Command::Group(bytes) => {
-                let command = quipu_coordinator::Command::decode(bytes)
+                let command = quipu_group_state::Command::decode(bytes)
                     .expect("the simulator encoded this command");
                 Outcome::Group(
                     Arc::make_mut(&mut self.groups).apply_in_term(id.term, now, command).encode(),

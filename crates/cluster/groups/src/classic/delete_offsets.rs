@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quipu_coordinator::{Command, Refusal};
+use quipu_group_state::{Command, Refusal};
 use quipu_runtime::Deadline;
 use quipu_types::{FormatLevel, PartitionId, TopicId, dead_letters};
 

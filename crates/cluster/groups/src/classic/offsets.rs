@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use quipu_coordinator::classic::{Generation, Rejection};
-use quipu_coordinator::{Command, GroupName, NewOffset, Refusal};
+use quipu_group_state::classic::{Generation, Rejection};
+use quipu_group_state::{Command, GroupName, NewOffset, Refusal};
 use quipu_node::Known;
 use quipu_node::error::RouteError;
 use quipu_runtime::Deadline;

@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::FutureExt;
-use quipu_coordinator::GroupName;
-use quipu_coordinator::classic::{
+use quipu_group_state::GroupName;
+use quipu_group_state::classic::{
     Group, Join, Joined, Output, Phase, Rejection, Removal, RequestId, SyncRequest, Synced,
 };
 use quipu_node::error::RouteError;

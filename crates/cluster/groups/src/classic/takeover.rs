@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use quipu_coordinator::{Group, GroupName};
+use quipu_group_state::{Group, GroupName};
 use quipu_runtime::Deadline;
 use quipu_shard::Shard;
 use quipu_types::{ShardId, Term};

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quipu_coordinator::classic::consumer::{self, Partitions};
-use quipu_coordinator::classic::{Description, Generation, MemberDescription};
-use quipu_coordinator::{Group, GroupName, GroupState, Member, MemberId};
+use quipu_group_state::classic::consumer::{self, Partitions};
+use quipu_group_state::classic::{Description, Generation, MemberDescription};
+use quipu_group_state::{Group, GroupName, GroupState, Member, MemberId};
 use quipu_metadata::Image;
 use quipu_shard::Shard;
 use quipu_types::{PartitionId, TimestampMs, limits};

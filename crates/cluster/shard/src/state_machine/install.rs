@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quipu_consensus::{AppliedState, StateMachineError};
-use quipu_coordinator::Groups;
+use quipu_group_state::Groups;
 use quipu_partition::PartitionCheckpoint;
 use quipu_types::record::ValidatedBatch;
 use quipu_types::{Offset, PartitionId};

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quipu_coordinator::MemberId;
-use quipu_coordinator::classic::{
+use quipu_group_state::MemberId;
+use quipu_group_state::classic::{
     Generation, Group, Identity, Join, Output, Phase, Protocol, RequestId, SyncRequest, consumer,
 };
 use quipu_types::{PartitionIndex, TopicName};

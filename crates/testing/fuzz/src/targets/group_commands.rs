@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quipu_coordinator::{
+use quipu_group_state::{
     Answer, Assignor, Command, Committer, Confirmation, GroupEpoch, GroupName, Groups, Join, Leave,
     LeaveReason, MemberId, NewOffset, RowKey, Subscribed, TopicPartitions,
 };

@@ -1,6 +1,6 @@
 //! Rows and snapshots of consumer groups, with commands applied to the loaded state.
 
-use quipu_coordinator::{GroupName, Groups, RowKey};
+use quipu_group_state::{GroupName, Groups, RowKey};
 use quipu_types::TimestampMs;
 
 use super::group_commands::{Log, commit, join, later, lines};

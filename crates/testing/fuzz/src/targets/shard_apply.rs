@@ -54,7 +54,7 @@ fn is_within_bounds(bytes: &Bytes) -> bool {
     let Ok(bundle) = Bundle::decode(bytes.clone()) else { return true };
     bundle.commands.iter().all(|command| match command {
         Command::Group(bytes) => {
-            let command = quipu_coordinator::Command::decode(bytes);
+            let command = quipu_group_state::Command::decode(bytes);
             !command.is_ok_and(|command| !group_commands::is_within_limits(&command))
         }
         Command::Append { .. } | Command::Import { .. } | Command::Control(_) => true,

@@ -98,7 +98,7 @@ pub(super) fn checkpoint(shard: &mut SimShard, index: u64) {
 pub(super) fn view(shard: &SimShard) -> (Vec<(String, Progress)>, Bytes) {
     let partitions = shard.view.partitions().into_iter();
     let partitions = partitions.map(|handle| (handle.id().to_string(), handle.progress()));
-    (partitions.collect(), shard.view.groups().read(quipu_coordinator::Groups::export))
+    (partitions.collect(), shard.view.groups().read(quipu_group_state::Groups::export))
 }
 
 /// Checks that a restart finds the checkpointed state.

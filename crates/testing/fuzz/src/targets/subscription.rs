@@ -1,6 +1,6 @@
 //! Names and patterns of a subscription.
 
-use quipu_coordinator::{GroupName, MemberId};
+use quipu_group_state::{GroupName, MemberId};
 use quipu_groups::TopicSelection;
 use quipu_types::{TopicName, limits};
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use quipu_coordinator::{
+use quipu_group_state::{
     Answer, Command as GroupCommand, Confirmation, Group, Groups, Join, Leave, Outcome as Done,
     Owner,
 };

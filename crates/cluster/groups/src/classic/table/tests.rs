@@ -1,7 +1,7 @@
 use bytes::Bytes;
 use futures::FutureExt;
-use quipu_coordinator::MemberId;
-use quipu_coordinator::classic::{Generation, Identity, Protocol, SavedGroup};
+use quipu_group_state::MemberId;
+use quipu_group_state::classic::{Generation, Identity, Protocol, SavedGroup};
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! Transcript tests: lines of commands, a blank line, and the expected results.
 //!
-//! `UPDATE_EXPECT=1 cargo test -p quipu-coordinator` records the actual results.
+//! `UPDATE_EXPECT=1 cargo test -p quipu-group-state` records the actual results.
 //!
 //! A transcript consists of pairs of paragraphs. A command paragraph has these lines:
 //! - `at MS`: sets the clock

@@ -1,12 +1,12 @@
 //! The members of consumer groups: their sessions, and the commands that they cause in the state
-//! machine of `quipu-coordinator`.
+//! machine of `quipu-group-state`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use quipu_client::framework::wall;
-use quipu_coordinator::{
+use quipu_group_state::{
     Assignment, Assignor, Command, GroupName, Groups, Join, Leave, LeaveReason, Member, MemberId,
     Outcome, Subscribed, TopicPartitions,
 };
@@ -162,7 +162,7 @@ pub(crate) fn member_id(id: &str) -> Result<MemberId> {
 
 pub(crate) fn unknown_member((group, member): &MemberKey) -> Refusal {
     let (group, member) = (group.clone(), member.to_string());
-    quipu_coordinator::Refusal::UnknownMember { group, member }.into()
+    quipu_group_state::Refusal::UnknownMember { group, member }.into()
 }
 
 /// Validates a subscription against the limits in `groups.proto`.

@@ -30,8 +30,8 @@ impl Refusal {
     }
 }
 
-impl From<quipu_coordinator::Refusal> for Refusal {
-    fn from(refusal: quipu_coordinator::Refusal) -> Self {
+impl From<quipu_group_state::Refusal> for Refusal {
+    fn from(refusal: quipu_group_state::Refusal) -> Self {
         Self { retry: refusal.retry(), ..Self::new(refusal.code(), refusal) }
     }
 }

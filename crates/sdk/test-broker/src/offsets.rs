@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quipu_client::framework::wall;
-use quipu_coordinator::{
+use quipu_group_state::{
     Command, Committer, Group, GroupEpoch, GroupName, Member, NewOffset, Outcome,
 };
 use quipu_proto::v1;
@@ -162,7 +162,7 @@ pub(crate) fn describe(
     request: v1::DescribeGroupRequest,
 ) -> Result<v1::DescribeGroupResponse> {
     let name = group_name(&request.group)?;
-    let unknown = || quipu_coordinator::Refusal::UnknownGroup { group: name.clone() };
+    let unknown = || quipu_group_state::Refusal::UnknownGroup { group: name.clone() };
     let group = state.members.groups.group(&name).ok_or_else(unknown)?;
     let owned = group.owners().map(|(id, _)| id);
     let read: BTreeSet<PartitionId> = owned.chain(group.offsets().map(|(id, _)| id)).collect();

@@ -6,7 +6,7 @@
 //!
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> quipu_client::Result<()> {
-//! let client = quipu_memory::MemoryBroker::new().client("permit-office");
+//! let client = quipu_test_broker::MemoryBroker::new().client("permit-office");
 //! client.admin().create_topic(NewTopic::new("fees")).await?;
 //! assert_eq!(client.publish(NewRecord::new("fees", "120")).await?.offset, Some(0));
 //! # Ok(())

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
-use quipu_coordinator::{Assignment, Command, Confirmation, GroupEpoch, LeaveReason};
+use quipu_group_state::{Assignment, Command, Confirmation, GroupEpoch, LeaveReason};
 use quipu_proto::v1;
 use quipu_types::TopicId;
 use tokio::time::Instant;
