@@ -60,7 +60,7 @@ def dockerfile_problems(text: str, context: Context) -> list[str]:
     if re.findall(r"--features[ =](\S+)", build) != ["otel"]:
         wrong.append("cargo build with other features than otel, the release's")
     package = re.search(r"--package (\S+)", build)
-    if not package or f'name = "{package[1]}"' not in (ROOT / "crates/apps/cli/Cargo.toml").read_text():
+    if not package or f'name = "{package[1]}"' not in (ROOT / "crates/apps/quipu/Cargo.toml").read_text():
         wrong.append("builds another package than the command's")
     needed = set(re.findall(r'\("([a-z+-]+)", &\[', (ROOT / "xtask/src/packages.rs").read_text().split("NETWORK")[0]))
     # The base image has g++, and only the tests run openssl.

@@ -20,7 +20,7 @@ pub(crate) fn bench(rest: &[String]) -> Result<()> {
     let bin = run::target_dir().join("release");
     let needs_server = !rest.iter().any(|word| matches!(word.as_str(), "--help" | "-h" | "list"));
     if needs_server && std::env::var_os("QUIPU_BIN").is_none() {
-        run::cargo(&["build", "--release", "--package", "quipu-cli", "--bin", "quipu"])?;
+        run::cargo(&["build", "--release", "--package", "quipu", "--bin", "quipu"])?;
     }
     let program = bin.join("quipu-compare");
     let mut command = run::command(program.to_str().context("the target path is not valid UTF-8")?);

@@ -24,7 +24,7 @@ pub(crate) fn chaos(rest: &[String]) -> Result<()> {
 fn build() -> Result<PathBuf> {
     packages::install()?;
     packages::install_network_tools()?;
-    let packages: &[&str] = &["build", "--package", "quipu-cli", "--package", "quipu-jepsen"];
+    let packages: &[&str] = &["build", "--package", "quipu", "--package", "quipu-jepsen"];
     let programs: &[&str] = &["--bin", "quipu", "--bin", "quipu-chaos", "--bin", "chaos-service"];
     run::cargo(&[packages, programs, DEBUG_FEATURES].concat())?;
     Ok(run::target_dir().join("debug"))

@@ -12,7 +12,7 @@ const BUILD: &[&str] = &[
     "demo",
     "--no-default-features",
     "-p",
-    "quipu-cli",
+    "quipu",
     "-p",
     "quipu-tests",
     "--bin",

@@ -144,7 +144,7 @@ fn fix() -> Result<()> {
 fn docs() -> Result<()> {
     packages::install()?;
     for (page, words) in tidy::GENERATED {
-        let program: &[&str] = &["run", "--quiet", "--package", "quipu-cli", "--bin", "quipu"];
+        let program: &[&str] = &["run", "--quiet", "--package", "quipu", "--bin", "quipu"];
         let mut line = [program, DEBUG_FEATURES, &["--"]].concat();
         line.extend(words.iter().copied());
         std::fs::write(run::root().join(page), run::cargo_output(&line)?)?;

@@ -80,7 +80,7 @@ fn reached(files: &[&str], layers: &Manifests, folders: &Folders) -> BTreeSet<St
     if crates.contains("worker") {
         crates.insert("client");
     }
-    if crates.contains("cli") || crates.contains("testkit") {
+    if crates.contains("quipu") || crates.contains("testkit") {
         packages.extend(RUN_QUIPU.iter().map(|&name| name.to_owned()));
     }
     let existing = crates.iter().filter_map(|name| folders.get_key_value(*name));
@@ -94,21 +94,22 @@ mod tests {
 
     #[test]
     fn a_change_affects_its_dependents_and_nothing_else() {
-        let layers = [("types", ""), ("journal", "types"), ("client", "types"), ("cli", "journal")]
-            .map(|(name, below)| {
-                let below = below.split_whitespace().map(str::to_owned).collect();
-                (name.to_owned(), below)
-            })
-            .into();
+        let layers =
+            [("types", ""), ("journal", "types"), ("client", "types"), ("quipu", "journal")]
+                .map(|(name, below)| {
+                    let below = below.split_whitespace().map(str::to_owned).collect();
+                    (name.to_owned(), below)
+                })
+                .into();
         let folders =
-            [("types", "base"), ("journal", "storage"), ("client", "sdk"), ("cli", "apps")]
+            [("types", "base"), ("journal", "storage"), ("client", "sdk"), ("quipu", "apps")]
                 .map(|(name, folder)| (name.to_owned(), folder.to_owned()))
                 .into();
         let reached = |files: &[&str]| Vec::from_iter(reached(files, &layers, &folders));
         assert_eq!(reached(&["crates/sdk/client/src/lib.rs"]), ["crates/sdk/client"]);
         assert_eq!(
             reached(&["crates/storage/journal/src/lib.rs"]),
-            ["crates/apps/cli", "crates/storage/journal", "deploy", "jepsen", "tests"]
+            ["crates/apps/quipu", "crates/storage/journal", "deploy", "jepsen", "tests"]
         );
         assert_eq!(reached(&["xtask/src/main.rs", "LICENSE"]), ["xtask"]);
         assert_eq!(reached(&["docs/tutorial.md"]), ["crates/apps/cli", "tests"]);

@@ -55,7 +55,7 @@ pub(crate) fn release(words: &[String]) -> Result<()> {
     release.check_out()?;
     if release.binary.as_os_str().is_empty() {
         packages::install()?;
-        let quipu = ["--package", "quipu-cli", "--features", "otel", "--bin", "quipu"];
+        let quipu = ["--package", "quipu", "--features", "otel", "--bin", "quipu"];
         let build = [&["build", "--release", "--locked"], &quipu[..]].concat();
         run::cargo(&build)?;
         release.binary = run::target_dir().join("release/quipu");

@@ -13,7 +13,7 @@ use crate::{clones, rocksdb};
 
 /// The features of all debug builds. Using the same set everywhere avoids compiling anything twice.
 /// Releases have no failpoints.
-pub(crate) const DEBUG_FEATURES: &[&str] = &["--features", "quipu-cli/failpoints,quipu-cli/otel"];
+pub(crate) const DEBUG_FEATURES: &[&str] = &["--features", "quipu/failpoints,quipu/otel"];
 
 /// The cargo subcommands that compile.
 const COMPILING: &[&str] = &["bench", "build", "clippy", "doc", "run", "test"];

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 const MANIFEST: &str = r#"
 [package]
-name = "quipu-cli"
+name = "quipu"
 edition = "2024"
 [features]
 failpoints = []
@@ -22,7 +22,7 @@ otel = []
 const TEST: &str = r#"
 #[test]
 fn name() {
-    println!("\nlibrary {}", quipu_cli::name());
+    println!("\nlibrary {}", quipu::name());
     std::io::stdin().read_line(&mut String::new()).unwrap();
 }
 "#;

@@ -24,7 +24,7 @@ pub(super) fn bill(release: &Release) -> Result<String> {
     let mut components = Vec::new();
     for package in packages {
         let it = named(package)?;
-        if it.0 != "quipu-cli" && linked.contains(&it) {
+        if it.0 != "quipu" && linked.contains(&it) {
             components.push((it.clone(), component(package, &it, sums.get(&it))?));
         }
     }
@@ -49,7 +49,7 @@ pub(super) fn bill(release: &Release) -> Result<String> {
             "timestamp": timestamp(release)?,
             "component": {
                 "type": "application",
-                "bom-ref": reference(&("quipu-cli".to_owned(), env!("CARGO_PKG_VERSION").to_owned())),
+                "bom-ref": reference(&("quipu".to_owned(), env!("CARGO_PKG_VERSION").to_owned())),
                 "name": "quipu",
                 "version": release.version,
                 "licenses": [{ "expression": "Apache-2.0" }],
@@ -64,7 +64,7 @@ pub(super) fn bill(release: &Release) -> Result<String> {
 /// Lists the crates that are linked into the binary, excluding procedural macros and build and test
 /// dependencies.
 fn linked() -> Result<BTreeSet<Crate>> {
-    let tree = ["tree", "--locked", "--package", "quipu-cli", "--edges", "normal,no-proc-macro"];
+    let tree = ["tree", "--locked", "--package", "quipu", "--edges", "normal,no-proc-macro"];
     let form = ["--prefix", "none", "--no-dedupe", "--format", "{p}"];
     let said = String::from_utf8(run::cargo_output(&[&tree[..], &form[..]].concat())?)?;
     let line = |line: &str| {

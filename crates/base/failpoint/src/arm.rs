@@ -14,7 +14,7 @@ const CRASH: &str = "crash";
 pub enum ArmError {
     /// The build does not have the `failpoints` feature.
     #[error(
-        "{VARIABLE} is set, but this build has no failpoints: unset it, or build quipu-cli with the feature `failpoints`"
+        "{VARIABLE} is set, but this build has no failpoints: unset it, or build quipu with the feature `failpoints`"
     )]
     NotBuiltIn,
     /// The text does not have the form `name=action`.
