@@ -123,8 +123,10 @@ async fn careless_headers_are_repaired_and_a_retry_is_stored_once() -> Result<()
     for (sequence, offset) in [(0, 6), (3, 9), (0, 6)] {
         ensure!(append(&mut kafka, TOPIC, at_sequence(sequence)).await? == offset, "{sequence}");
     }
-    let gap = produce(&mut kafka, produce_request(TOPIC, Some(at_sequence(7)))).await?;
-    ensure!(gap.error_code == KafkaError::OutOfOrderSequenceNumber, "{gap:?}");
+    for code in [KafkaError::NotLeaderOrFollower, KafkaError::OutOfOrderSequenceNumber] {
+        let gap = produce(&mut kafka, produce_request(TOPIC, Some(at_sequence(7)))).await?;
+        ensure!(gap.error_code == code, "{gap:?}");
+    }
     let other_records = Batch::with_values(&["a", "b", "c"]);
     let later =
         (6..=37).map(|sequence| Batch::of(1).producer((id.producer_id, 0), sequence).done());

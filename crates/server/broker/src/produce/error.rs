@@ -130,6 +130,16 @@ impl ProduceError {
     pub fn invalid_records(&self) -> &[InvalidRecord] {
         if let Self::InvalidRecords(records) = self { records } else { &[] }
     }
+
+    /// Whether the batch was rejected because earlier sequences of its producer are missing.
+    #[must_use]
+    pub const fn is_gap(&self) -> bool {
+        use AppendRefused::{OutOfOrderSequence, UnknownProducer};
+        matches!(
+            self,
+            Self::Append(AppendError::Refused(OutOfOrderSequence { .. } | UnknownProducer))
+        )
+    }
 }
 
 fn invalid_message(records: &[InvalidRecord]) -> String {

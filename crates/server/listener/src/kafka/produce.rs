@@ -100,18 +100,21 @@ impl Submitted {
         };
         let partitions = responses.iter_mut().flat_map(|topic| &mut topic.partition_responses);
         for (response, sequence) in partitions.zip(sequences) {
+            let mut is_gap = false;
             if response.error_code == KafkaError::None {
                 let result = match &mut results {
                     Ok(results) => results.next().expect("one result per valid batch"),
                     Err(error) => Err(error.clone()),
                 };
+                is_gap = result.as_ref().is_err_and(ProduceError::is_gap);
                 *response = match result {
                     Ok(produced) => stored(response.index, &produced),
                     Err(error) => rejected(call, response.index, &error),
                 };
             }
             if let Some((stream, sequence)) = sequence {
-                response.error_code = rejections.report(stream, sequence, response.error_code);
+                response.error_code =
+                    rejections.report(stream, sequence, response.error_code, is_gap);
             }
         }
         if acks != Acks::None {

@@ -1,9 +1,13 @@
-//! Keeps a retriable error from turning into a fatal one for the batches that follow it.
+//! Reports a gap in a producer's sequence only if resending cannot close it.
 //!
 //! An idempotent producer has several batches in flight. If the first is rejected, for example
 //! because its partition is still being opened, the next one arrives with a gap in its sequence.
-//! librdkafka can treat the resulting `UNKNOWN_PRODUCER_ID` as fatal. Such a batch therefore gets
-//! the error of the first one, and the producer resends both.
+//! After a change of leader, librdkafka can also send a batch before it has requeued the previous
+//! one, which failed on another connection.
+//!
+//! librdkafka treats `UNKNOWN_PRODUCER_ID` as fatal, or starts a new epoch. It does the latter after
+//! `OUT_OF_ORDER_SEQUENCE_NUMBER` too, in all partitions, and then stores every batch again whose
+//! response it has missed. A batch behind a gap therefore first gets a retriable error.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -34,13 +38,12 @@ impl Stream {
     }
 }
 
-/// The first batch of a stream that the producer must resend.
+/// A stream in which the producer must resend a batch.
 #[derive(Debug)]
 struct Rejected {
-    sequence: Sequence,
     code: KafkaError,
-    /// The first later batch that got `code` instead of its own error. If it arrives again before
-    /// the rejected batch does, that batch went to another node, and the gap is a real one.
+    /// The first batch that got `code` instead of its own error. If it arrives again before an
+    /// earlier batch does, the gap is a real one.
     follower: Option<Sequence>,
 }
 
@@ -50,14 +53,15 @@ pub(in crate::kafka) struct Rejections(HashMap<Stream, Rejected>);
 
 impl Rejections {
     /// Records the result `code` of the batch at `sequence`, and returns the code to report.
+    /// `is_gap` is whether the batch was rejected because earlier sequences are missing.
     pub(super) fn report(
         &mut self,
         stream: Stream,
         sequence: Sequence,
         code: KafkaError,
+        is_gap: bool,
     ) -> KafkaError {
         use KafkaError as K;
-        let is_gap = matches!(code, K::UnknownProducerId | K::OutOfOrderSequenceNumber);
         let is_retriable = matches!(
             code,
             K::NotLeaderOrFollower
@@ -68,16 +72,20 @@ impl Rejections {
         );
         let has_space = self.0.len() < limits::REQUEST_PARTITIONS_MAX;
         match self.0.get_mut(&stream) {
-            Some(first)
-                if is_gap && first.sequence != sequence && first.follower != Some(sequence) =>
-            {
+            Some(first) if is_gap && first.follower != Some(sequence) => {
                 first.follower.get_or_insert(sequence);
                 return first.code;
             }
             Some(first) if is_retriable => first.follower = None,
             Some(_) => drop(self.0.remove(&stream)),
             None if is_retriable && has_space => {
-                self.0.insert(stream, Rejected { sequence, code, follower: None });
+                self.0.insert(stream, Rejected { code, follower: None });
+            }
+            // Not `UnknownProducerId`: librdkafka survives it only at the first attempt.
+            None if is_gap && code == K::OutOfOrderSequenceNumber && has_space => {
+                let code = K::NotLeaderOrFollower;
+                self.0.insert(stream, Rejected { code, follower: Some(sequence) });
+                return code;
             }
             None => {}
         }
@@ -96,7 +104,10 @@ mod tests {
     /// The codes that are reported for batches with these sequences and results.
     fn reported<const N: usize>(batches: [(i32, KafkaError); N]) -> [KafkaError; N] {
         let mut rejections = Rejections::default();
-        batches.map(|(at, code)| rejections.report(Stream::default(), Sequence::new(at), code))
+        batches.map(|(at, code)| {
+            let is_gap = matches!(code, UnknownProducerId | OutOfOrderSequenceNumber);
+            rejections.report(Stream::default(), Sequence::new(at), code, is_gap)
+        })
     }
 
     #[test]
@@ -106,9 +117,9 @@ mod tests {
             (1, NotLeaderOrFollower),
             (2, UnknownProducerId),
             (0, None),
-            (2, OutOfOrderSequenceNumber),
+            (2, UnknownProducerId),
         ]);
-        assert_eq!(codes[2..], [NotLeaderOrFollower, None, OutOfOrderSequenceNumber]);
+        assert_eq!(codes[2..], [NotLeaderOrFollower, None, UnknownProducerId]);
     }
 
     #[test]
@@ -119,10 +130,25 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_is_reported_if_resending_cannot_close_it() {
-        let codes = reported([(5, InvalidRecord), (6, OutOfOrderSequenceNumber)]);
-        assert_eq!(codes[1], OutOfOrderSequenceNumber);
-        let codes = reported([(5, NotLeaderOrFollower), (5, UnknownProducerId)]);
-        assert_eq!(codes[1], UnknownProducerId);
+    fn a_batch_that_overtakes_the_retry_of_an_earlier_one_is_resent_in_the_same_epoch() {
+        let (gap, next) = ((6, OutOfOrderSequenceNumber), (7, OutOfOrderSequenceNumber));
+        let codes = reported([gap, next, (5, NotLeaderOrFollower), gap, next]);
+        assert_eq!(codes, [NotLeaderOrFollower; 5]);
+    }
+
+    #[test]
+    fn a_gap_is_reported_if_resending_does_not_close_it() {
+        let gap = (6, OutOfOrderSequenceNumber);
+        let codes = reported([(5, InvalidRecord), gap, gap]);
+        assert_eq!(codes[1..], [NotLeaderOrFollower, OutOfOrderSequenceNumber]);
+    }
+
+    /// librdkafka counts a batch that awaits its retry as stored once a later batch is.
+    #[test]
+    fn a_sequence_that_has_other_records_never_gets_a_retriable_error() {
+        let (mut rejections, stream) = (Rejections::default(), Stream::default());
+        for code in [OutOfOrderSequenceNumber, NotLeaderOrFollower, OutOfOrderSequenceNumber] {
+            assert_eq!(rejections.report(stream, Sequence::new(5), code, false), code);
+        }
     }
 }
