@@ -5,7 +5,7 @@ import json
 import statistics
 import time
 from contextlib import contextmanager
-from itertools import pairwise
+from itertools import pairwise, zip_longest
 from typing import NamedTuple
 
 import clients
@@ -98,15 +98,17 @@ def stop_counters(counters: list[Counter]) -> None:
 def assert_stored_once(cluster: Cluster, topic: str, counters: list[Counter]) -> None:
     """The topic has exactly the acknowledged records, at their offsets and in the order of their numbers."""
     events = cluster.events(topic)
-    assert_equal(len(events), sum(len(it.acks) for it in counters))
     for counter in counters:
         for partition in range(counter.partitions):
             place = f"{counter.key}, partition {partition}"
             stored = [it for it in events if it["key"] == counter.key and it["partition"] == partition]
             acks = [it for it in counter.acks if it.partition == partition]
-            for number, (event, ack) in enumerate(zip(stored, acks, strict=True)):
-                assert int(event["value"]) == ack.number == number, f"{place}: expected {number}, got {event}, {ack}"
-                assert event["offset"] == ack.offset, f"{place}: {ack} is stored as {event}"
+            for number, (event, ack) in enumerate(zip_longest(stored, acks)):
+                if not (event and ack and int(event["value"]) == ack.number == number and event["offset"] == ack.offset):
+                    near = slice(max(number - 2, 0), number + 3)
+                    offsets = [(it["value"], it["offset"]) for it in stored[near]]
+                    raise AssertionError(f"{place}, record {number}: stored as {offsets}, acknowledged as {acks[near]}")
+    assert_equal(len(events), sum(len(it.acks) for it in counters))
 
 
 def idempotent_producers_lose_and_repeat_nothing_in_100_leader_kills(cluster: Cluster, programs: dict) -> None:
