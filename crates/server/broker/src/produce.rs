@@ -24,6 +24,7 @@ use quipu_types::{Acks, MoveId, PartitionId, PartitionIndex, ShardId, TimestampM
 use crate::Broker;
 use crate::error::RouteError;
 
+use duplicate::SentBatch;
 pub use error::{InvalidRecord, ProduceError};
 pub use future::{ProduceFuture, Produced};
 use inspect::Inspected;
@@ -333,16 +334,13 @@ impl Broker {
         let is_moving = topic.moves.contains_key(&partition.index);
         let (acks, min_insync) =
             if is_moving && acks == Acks::Leader { (Acks::Quorum, 1) } else { (acks, min_insync) };
-        let (broker, shard_id, sent) = (self.clone(), shard.id(), batch.clone());
+        let sent = batch.header().is_idempotent().then(|| SentBatch {
+            broker: self.clone(),
+            shard: shard.id(),
+            partition,
+            batch: batch.clone(),
+        });
         let request = AppendRequest { partition, batch, acks, min_insync, deadline, begun };
-        let append = shard.append_admitted(request, permit);
-        let confirmed = async move {
-            let appended = append.await.map_err(ProduceError::Append)?;
-            if let Some(offset) = appended.base_offset.filter(|_| appended.is_duplicate) {
-                Box::pin(broker.confirm_duplicate(shard_id, partition, sent, offset)).await?;
-            }
-            Ok(appended)
-        };
-        ProduceFuture::waiting(confirmed, counted, is_expired)
+        ProduceFuture::waiting(shard.append_admitted(request, permit), sent, counted, is_expired)
     }
 }

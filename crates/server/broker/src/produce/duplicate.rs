@@ -5,7 +5,7 @@
 
 use quipu_partition::{PartitionHandle, ReadError};
 use quipu_runtime::run_blocking;
-use quipu_shard::AppendError;
+use quipu_shard::{AppendError, Appended};
 use quipu_types::record::ValidatedBatch;
 use quipu_types::{Offset, PartitionId, ShardId};
 
@@ -15,19 +15,25 @@ use crate::Broker;
 /// The batch may be stored, and a retry finds the partition's new place or its repaired segment.
 const UNKNOWN: ProduceError = ProduceError::Append(AppendError::LeadershipLost);
 
-impl Broker {
-    /// Compares a batch with the one at `offset`, which has its producer id, epoch and sequence.
-    pub(super) async fn confirm_duplicate(
-        &self,
-        shard: ShardId,
-        partition: PartitionId,
-        sent: ValidatedBatch,
-        offset: Offset,
-    ) -> Result<(), ProduceError> {
+/// A batch of an idempotent producer, kept until it is known whether it is a duplicate.
+#[derive(Debug)]
+pub(super) struct SentBatch {
+    pub(super) broker: Broker,
+    pub(super) shard: ShardId,
+    pub(super) partition: PartitionId,
+    pub(super) batch: ValidatedBatch,
+}
+
+impl SentBatch {
+    /// Compares the batch with the stored one that has its producer id, epoch and sequence.
+    pub(super) async fn confirm(self, duplicate: Appended) -> Result<Appended, ProduceError> {
+        let Self { broker, shard, partition, batch } = self;
+        let Some(offset) = duplicate.base_offset else { return Ok(duplicate) };
         let log =
-            self.node.shards.get(shard).and_then(|it| it.partition(partition)).ok_or(UNKNOWN)?;
-        let _turn = self.inner.inspecting.acquire().await;
-        run_blocking(move || compare(&log, &sent, offset)).await.unwrap_or(Err(UNKNOWN))
+            broker.node.shards.get(shard).and_then(|it| it.partition(partition)).ok_or(UNKNOWN)?;
+        let _turn = broker.inner.inspecting.acquire().await;
+        run_blocking(move || compare(&log, &batch, offset)).await.unwrap_or(Err(UNKNOWN))?;
+        Ok(duplicate)
     }
 }
 

@@ -6,10 +6,10 @@ use std::task::{Context, Poll, ready};
 
 use futures::future::BoxFuture;
 use quipu_node::metrics::Appending;
-use quipu_shard::Appended;
+use quipu_shard::{AppendFuture, Appended};
 use quipu_types::{Effect, TopicName};
 
-use super::ProduceError;
+use super::{ProduceError, SentBatch};
 use crate::audit::Publishing;
 use crate::error::OperationError;
 
@@ -29,7 +29,10 @@ enum State {
     /// queried.
     Unknown(Pending<ProduceError>),
     Waiting {
-        append: Pending<Result<Appended, ProduceError>>,
+        append: AppendFuture,
+        sent: Option<SentBatch>,
+        /// The comparison with the stored batch, after the append has found a duplicate.
+        confirming: Option<Pending<Result<Appended, ProduceError>>>,
         counted: Appending,
         is_expired: bool,
         audit: Option<Box<Publishing>>,
@@ -57,12 +60,12 @@ impl ProduceFuture {
 
     /// A future that waits for the shard's append.
     pub(super) fn waiting(
-        append: impl Future<Output = Result<Appended, ProduceError>> + Send + 'static,
+        append: AppendFuture,
+        sent: Option<SentBatch>,
         counted: Appending,
         is_expired: bool,
     ) -> Self {
-        let append = Pending(Box::pin(append));
-        Self(State::Waiting { append, counted, is_expired, audit: None })
+        Self(State::Waiting { append, sent, confirming: None, counted, is_expired, audit: None })
     }
 
     /// Records the batch in the audit log if it was submitted to its shard.
@@ -95,8 +98,18 @@ impl Future for ProduceFuture {
                 Poll::Ready(Err(error.take().expect("a future is not polled after it was ready")))
             }
             State::Unknown(Pending(reason)) => reason.as_mut().poll(context).map(Err),
-            State::Waiting { append, counted, audit, .. } => {
-                let answer = ready!(append.0.as_mut().poll(context));
+            State::Waiting { append, sent, confirming, counted, audit, .. } => {
+                let answer = loop {
+                    if let Some(Pending(confirming)) = confirming {
+                        break ready!(confirming.as_mut().poll(context));
+                    }
+                    match (ready!(Pin::new(&mut *append).poll(context)), sent.take()) {
+                        (Ok(appended), Some(sent)) if appended.is_duplicate => {
+                            *confirming = Some(Pending(Box::pin(sent.confirm(appended))));
+                        }
+                        (answer, _) => break answer.map_err(ProduceError::Append),
+                    }
+                };
                 if let Ok(appended) = &answer {
                     counted.done(appended.is_duplicate);
                 }
