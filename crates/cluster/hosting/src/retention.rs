@@ -16,6 +16,7 @@ use quipu_partition::PartitionHandle;
 use quipu_partition::retention::{Cut, Limits, SealRule};
 use quipu_runtime::run_blocking;
 use quipu_shard::{PartitionControl, Shard};
+use quipu_types::limits::TIMESTAMP_AHEAD_MS_MAX;
 use quipu_types::{Offset, PartitionId, TimestampMs};
 
 use crate::reconcile;
@@ -116,9 +117,11 @@ fn kept(image: &Image, shard: &Shard) -> Vec<(PartitionHandle, Rules)> {
 
 fn rules(config: &TopicConfig) -> Rules {
     let limits = if config.cleanup.is_deleted() {
-        Limits { age_ms: config.retention_ms, bytes: config.retention_bytes }
+        let ahead_ms = config.timestamp_ahead_max_ms;
+        Limits { age_ms: config.retention_ms, bytes: config.retention_bytes, ahead_ms }
     } else {
-        Limits::default()
+        // A future timestamp must not delay compaction, which merges the small segments again.
+        Limits { ahead_ms: TIMESTAMP_AHEAD_MS_MAX.unsigned_abs(), ..Limits::default() }
     };
     let is_compacted = config.cleanup.is_compacted();
     let age_ms = (is_compacted || limits.age_ms.is_some()).then(|| segment_age_ms(config));
@@ -126,7 +129,7 @@ fn rules(config: &TopicConfig) -> Rules {
     let has_limit = is_compacted || !limits.is_unlimited();
     let bytes = if has_limit { config.segment_bytes_in_effect() } else { u64::MAX };
     let bytes = limits.bytes.map_or(bytes, |kept| kept.min(bytes));
-    Rules { limits, seal: Some(SealRule { bytes, age_ms }) }
+    Rules { limits, seal: Some(SealRule { bytes, age_ms, ahead_ms: limits.ahead_ms }) }
 }
 
 /// The age at which a segment is sealed if it no longer receives writes.

@@ -277,7 +277,13 @@ impl PartitionHandle {
         let find_cut = || {
             let mut extents = self.log.extents();
             let written = |segment: &Extent| self.log.written_at(segment.base);
-            retention::correct_future_timestamps(&mut extents, now, idle_since, written);
+            retention::correct_future_timestamps(
+                &mut extents,
+                now,
+                limits.ahead_ms,
+                idle_since,
+                written,
+            );
             retention::cut(&extents, progress, limits, now, aged_max)
         };
         let found = find_cut();

@@ -15,6 +15,9 @@ pub struct Limits {
     pub age_ms: Option<u64>,
     /// Data beyond this size is deleted. `None` means no size limit. Unit: bytes.
     pub bytes: Option<u64>,
+    /// A timestamp that is further in the future comes from a wrong clock, and says nothing about
+    /// the age of its segment. Unit: milliseconds.
+    pub ahead_ms: u64,
 }
 
 impl Limits {
@@ -25,10 +28,6 @@ impl Limits {
     }
 }
 
-/// A timestamp that is further in the future says nothing about the age of its segment. Unit:
-/// milliseconds.
-const AHEAD_MAX_MS: i64 = 3_600_000;
-
 /// When to seal an active segment that receives no writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SealRule {
@@ -37,6 +36,9 @@ pub struct SealRule {
     /// Seal the segment if its newest record is older than this. `None` means that age is ignored.
     /// Unit: milliseconds.
     pub age_ms: Option<u64>,
+    /// Unless age is ignored, also seal the segment if a timestamp is further in the future than
+    /// this. Unit: milliseconds.
+    pub ahead_ms: u64,
 }
 
 /// Minimum space to reclaim that justifies copying the retained part of a segment. Unit: bytes.
@@ -95,8 +97,8 @@ pub fn cut(
     })
 }
 
-/// Corrects the largest timestamp of each segment in which that timestamp is too far in the future.
-/// The replacement is the first of these that is available:
+/// Corrects the largest timestamp of each segment in which that timestamp is more than `ahead_ms`
+/// in the future. The replacement is the first of these that is available:
 /// 1. The modification time of the segment's file, unless that is also in the future.
 /// 2. The earliest of `idle_since` and the valid timestamps of later segments, because the segment
 ///    was written before those times. `idle_since` is the time since which the partition has
@@ -107,22 +109,24 @@ pub fn cut(
 pub fn correct_future_timestamps(
     segments: &mut [Extent],
     now: TimestampMs,
+    ahead_ms: u64,
     idle_since: Option<TimestampMs>,
     written: impl Fn(&Extent) -> Option<TimestampMs>,
 ) {
     let mut bound = idle_since;
     for segment in segments.iter_mut().rev() {
         let Some(youngest) = segment.max_timestamp else { continue };
-        if is_ahead(youngest, now) {
-            segment.max_timestamp = written(segment).filter(|at| !is_ahead(*at, now)).or(bound);
+        if is_ahead(youngest, now, ahead_ms) {
+            let written = written(segment).filter(|at| !is_ahead(*at, now, ahead_ms));
+            segment.max_timestamp = written.or(bound);
         } else {
             bound = Some(bound.map_or(youngest, |bound| bound.min(youngest)));
         }
     }
 }
 
-fn is_ahead(stamp: TimestampMs, now: TimestampMs) -> bool {
-    stamp.get() > now.get().saturating_add(AHEAD_MAX_MS)
+fn is_ahead(stamp: TimestampMs, now: TimestampMs, ahead_ms: u64) -> bool {
+    stamp.get() > now.get().saturating_add_unsigned(ahead_ms)
 }
 
 /// Whether the active segment should be sealed now. Only a sealed segment can be deleted by size or
@@ -132,7 +136,8 @@ fn is_ahead(stamp: TimestampMs, now: TimestampMs) -> bool {
 pub fn wants_seal(active: &Extent, log_start: Offset, rule: SealRule, now: TimestampMs) -> bool {
     let trimmed = log_start.get().saturating_sub(active.base.get());
     let is_trimmed = trimmed * 2 >= active.next.get() - active.base.get();
-    let is_due = |youngest| is_ahead(youngest, now) || is_aged(active, rule.age_ms, now);
+    let is_due =
+        |youngest| is_ahead(youngest, now, rule.ahead_ms) || is_aged(active, rule.age_ms, now);
     let is_old = rule.age_ms.is_some() && active.max_timestamp.is_some_and(is_due);
     let is_worth = is_trimmed && trimmed > 0 && active.bytes >= 2 * GAIN_MIN;
     !active.is_sealed && (active.bytes > rule.bytes || is_old || is_worth)
@@ -161,6 +166,8 @@ fn above_size(segments: &[Extent], limit: Option<u64>) -> usize {
 mod tests {
     use super::*;
 
+    const HOUR_MS: u64 = 3_600_000;
+
     /// Segments of ten records and 100 bytes each. The n-th has a timestamp of `n` seconds, and the
     /// last one is active.
     fn segments(count: u64) -> Vec<Extent> {
@@ -188,11 +195,11 @@ mod tests {
     }
 
     fn age(seconds: u64) -> Limits {
-        Limits { age_ms: Some(seconds * 1_000), bytes: None }
+        Limits { age_ms: Some(seconds * 1_000), ..Limits::default() }
     }
 
     fn size(bytes: u64) -> Limits {
-        Limits { age_ms: None, bytes: Some(bytes) }
+        Limits { bytes: Some(bytes), ..Limits::default() }
     }
 
     #[test]
@@ -217,7 +224,7 @@ mod tests {
 
     #[test]
     fn both_limits_act_and_each_is_counted() {
-        let limits = Limits { age_ms: Some(10_000), bytes: Some(150) };
+        let limits = Limits { bytes: Some(150), ..age(10) };
         let cut = cut(&segments(5), progress(5, 50), limits, seconds(11), 100).unwrap();
         assert_eq!(cut.to, Offset::new(30));
         assert_eq!((cut.records_by_age, cut.bytes_by_age), (15, 200));
@@ -249,13 +256,31 @@ mod tests {
         };
         assert_eq!(to(&log, 1_000), Some(10), "without the correction");
         let mut doubted = log.clone();
-        correct_future_timestamps(&mut doubted, seconds(1_000), None, |_| None);
+        correct_future_timestamps(&mut doubted, seconds(1_000), HOUR_MS, None, |_| None);
         assert_eq!(to(&doubted, 1_000), Some(40), "the second-to-last segment bounds the age");
         let mut doubted = log.clone();
-        correct_future_timestamps(&mut doubted, seconds(1_000), Some(seconds(995)), |_| None);
+        correct_future_timestamps(
+            &mut doubted,
+            seconds(1_000),
+            HOUR_MS,
+            Some(seconds(995)),
+            |_| None,
+        );
         assert_eq!(to(&doubted, 1_000), Some(40), "the last write was five seconds ago");
-        correct_future_timestamps(&mut log, seconds(1_000), Some(seconds(900)), |_| None);
+        correct_future_timestamps(&mut log, seconds(1_000), HOUR_MS, Some(seconds(900)), |_| None);
         assert_eq!(to(&log, 1_000), Some(50));
+    }
+
+    #[test]
+    fn a_future_timestamp_that_the_topic_allows_counts_like_any_other() {
+        let (ahead_ms, due) = (48 * HOUR_MS, 86_400);
+        let mut log = segments(1);
+        log[0].max_timestamp = Some(seconds(due));
+        correct_future_timestamps(&mut log, seconds(1_000), ahead_ms, None, |_| Some(seconds(0)));
+        let is_cut = |now| cut(&log, progress(0, 10), age(10), seconds(now), 100).is_some();
+        assert_eq!([1_000, due + 9, due + 10].map(is_cut), [false, false, true]);
+        let rule = SealRule { bytes: 100, age_ms: Some(10_000), ahead_ms };
+        assert!(!wants_seal(&log[0], Offset::new(0), rule, seconds(1_000)));
     }
 
     #[test]
@@ -264,7 +289,7 @@ mod tests {
         log[0].max_timestamp = Some(seconds(30 * 86_400));
         log[1].max_timestamp = Some(seconds(1));
         let now = seconds(1_000);
-        correct_future_timestamps(&mut log, now, None, |_| Some(seconds(995)));
+        correct_future_timestamps(&mut log, now, HOUR_MS, None, |_| Some(seconds(995)));
         assert_eq!(
             cut(&log, progress(0, 20), age(10), now, 100),
             None,
@@ -277,7 +302,11 @@ mod tests {
     #[test]
     fn an_idle_active_segment_is_sealed_when_retention_or_compaction_needs_it() {
         let active = segments(1)[0];
-        let rule = |bytes, age: Option<u64>| SealRule { bytes, age_ms: age.map(|age| age * 1_000) };
+        let rule = |bytes, age: Option<u64>| SealRule {
+            bytes,
+            age_ms: age.map(|age| age * 1_000),
+            ahead_ms: HOUR_MS,
+        };
         let start = Offset::new(0);
         let wants = |rule, now| wants_seal(&active, start, rule, seconds(now));
         assert!(wants(rule(99, None), 0), "the segment exceeds the new size limit");

@@ -199,8 +199,9 @@ pub const KEYS: &[KeyDoc] = &[
         key: ConfigKey::TimestampAheadMax,
         name: "timestamp-ahead-max",
         values: "duration, 1h to 36500d",
-        doc: "How far the timestamp of a record may be in the future. While a segment has one that \
-             is more than an hour ahead, its age counts from the time when it was written.",
+        doc: "How far the timestamp of a record may be in the future. `retention-time` counts from \
+             that timestamp, so such a record also keeps all later records. If a stored timestamp \
+             exceeds this limit, the age of its segment counts from the time when it was written.",
     },
 ];
 

@@ -93,6 +93,7 @@ pub(crate) fn deletes_sooner(before: &TopicConfig, after: &TopicConfig) -> bool 
             config.retention_bytes.unwrap_or(u64::MAX),
             config.compaction_lag_min_ms,
             config.tombstone_ms,
+            config.timestamp_ahead_max_ms,
             u64::from(!config.cleanup.is_deleted()),
             u64::from(!config.cleanup.is_compacted()),
         ]
@@ -105,6 +106,13 @@ mod tests {
     use quipu_metadata::ConfigKey;
 
     use super::*;
+
+    #[test]
+    fn lowering_the_limit_of_future_timestamps_deletes_sooner() {
+        let strict = TopicConfig::default();
+        let lenient = TopicConfig { timestamp_ahead_max_ms: 86_400_000, ..strict.clone() };
+        assert!(deletes_sooner(&lenient, &strict) && !deletes_sooner(&strict, &lenient));
+    }
 
     #[test]
     fn keys_to_reset_are_known_or_refused_with_a_suggestion() {

@@ -303,7 +303,7 @@ fn a_snapshot_that_does_not_fit_is_refused() {
 /// Seals, checkpoints and compacts, as a node's periodic rounds do.
 fn round(partition: &mut Partition, now: i64) -> u64 {
     let (handle, now) = (partition.handle(), TimestampMs::new(now));
-    let rule = SealRule { bytes: u64::MAX, age_ms: Some(10_000) };
+    let rule = SealRule { bytes: u64::MAX, age_ms: Some(10_000), ahead_ms: 3_600_000 };
     if handle.wants_seal(rule, now).unwrap() {
         partition.apply_cut().unwrap();
     }

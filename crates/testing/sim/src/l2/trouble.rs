@@ -117,7 +117,7 @@ impl Trouble {
     fn trim_by_wall_clock(&self, node: NodeId) {
         let Some(process) = self.env.host(node).process() else { return };
         let age_ms = self.env.broker_env.plan.topics.iter().find_map(|topic| topic.age_ms);
-        let limits = Limits { age_ms, bytes: None };
+        let limits = Limits { age_ms, bytes: None, ahead_ms: 3_600_000 };
         let far = TimestampMs::new(self.env.broker_env.now_ms() + 600_000);
         let shards: Vec<_> = self.env.cluster_env.shards().collect();
         let hosted = shards.into_iter().filter_map(|shard| process.hosted(shard));
