@@ -114,7 +114,8 @@ impl Shared {
                 ))
             };
             let Some(tried) = bounded(deadline, attempt).await else {
-                let effect = if call.is_repeatable { Effect::None } else { Effect::Unknown };
+                let effect =
+                    if call.is_repeatable && !is_unknown { Effect::None } else { Effect::Unknown };
                 return Err(call.timed_out(begun, attempts, effect, last));
             };
             let error = match tried {
@@ -122,6 +123,8 @@ impl Shared {
                 Err(error) => error,
             };
             is_unknown |= error.effect() == Effect::Unknown;
+            // The rejection of a retry says nothing about the effect of the earlier attempts.
+            let error = if is_unknown { error.with_unknown_effect() } else { error };
             let stops = is_unknown && !call.is_repeatable;
             // A call for a group's coordinator or a shard's leader is retried as usual. No metadata
             // request precedes it, so the response may be that of a proxy that has no route yet.

@@ -37,6 +37,8 @@ pub(crate) struct Groups {
     notes: BTreeMap<u32, String>,
     /// The received commits, each as the member epoch and the positions by partition.
     pub(crate) commits: Vec<(u64, BTreeMap<u32, u64>)>,
+    /// The errors for the next commits, in order.
+    pub(crate) commit_errors: Vec<v1::Error>,
     /// Partitions whose commits are rejected.
     pub(crate) stale: BTreeSet<u32>,
     /// Other calls that were received: resets and deletions.
@@ -60,6 +62,7 @@ impl Groups {
             has_other_topic: false,
             notes: BTreeMap::new(),
             commits: Vec::new(),
+            commit_errors: Vec::new(),
             stale: BTreeSet::new(),
             calls: Vec::new(),
             stream: None,
@@ -203,6 +206,10 @@ impl v1::groups_server::Groups for Node {
         let groups = &mut state.groups;
         if self.id != groups.coordinator {
             let error = Some(not_leader(Some(groups.coordinator)));
+            return Ok(Response::new(v1::CommitOffsetsResponse { results: vec![], error }));
+        }
+        if !groups.commit_errors.is_empty() {
+            let error = Some(groups.commit_errors.remove(0));
             return Ok(Response::new(v1::CommitOffsetsResponse { results: vec![], error }));
         }
         let mut taken = BTreeMap::new();

@@ -9,7 +9,7 @@ use tokio::net::TcpListener;
 use tokio::time::Instant;
 
 use crate::consuming::{member, next};
-use crate::fake::Cluster;
+use crate::fake::{self, Cluster};
 
 /// An address with no listener.
 async fn closed_address() -> String {
@@ -35,6 +35,25 @@ async fn an_isolated_node_is_used_only_if_there_is_no_other() {
     }
     cluster.lock().isolated.push(3);
     admin.describe_cluster().await.expect("an isolated node responds");
+}
+
+#[tokio::test]
+async fn a_rejected_retry_keeps_the_unknown_effect_of_an_earlier_attempt() {
+    use quipu_proto::v1;
+    use quipu_types::Effect;
+
+    let cluster = Cluster::start(1, 1).await;
+    let admin = cluster.client().await.admin();
+    for (first, effect) in
+        [(v1::Effect::None, Effect::None), (v1::Effect::Unknown, Effect::Unknown)]
+    {
+        cluster.lock().groups.commit_errors = vec![
+            fake::error(ErrorCode::LeadershipLost, first, fake::soon(), &[]),
+            fake::refusal(ErrorCode::GroupNotEmpty),
+        ];
+        let error = admin.commit_offsets("sms", [("fees", 0, 0)]).await.unwrap_err();
+        assert_eq!((error.code(), error.effect()), (Some(ErrorCode::GroupNotEmpty), effect));
+    }
 }
 
 /// A suspended process accepts connections but never responds.
