@@ -57,6 +57,9 @@ pub struct FetchCommand {
     /// Whether the response also lists the partitions that have nothing to report, so that it has
     /// one entry per position, in order. Kafka clients require this.
     pub lists_all: bool,
+    /// Whether to keep waiting if compaction has removed all records from the offsets that were
+    /// read. KafkaJS does not advance past them, and would repeat its request without a pause.
+    pub waits_for_records: bool,
 }
 
 /// The position from which to read a partition.
@@ -332,6 +335,7 @@ pub(crate) struct Fetch<R> {
     first: usize,
     is_cut_short: bool,
     lists_all: bool,
+    waits_for_records: bool,
 }
 
 impl<R: Readable> Fetch<R> {
@@ -344,6 +348,7 @@ impl<R: Readable> Fetch<R> {
             bytes_max,
             is_cut_short: false,
             lists_all: command.lists_all,
+            waits_for_records: command.waits_for_records,
         }
     }
 
@@ -406,9 +411,9 @@ impl<R: Readable> Fetch<R> {
 
     /// Whether there is nothing left to wait for.
     fn is_done(&self) -> bool {
-        let bytes = self.bytes();
+        let is_useful = !self.waits_for_records || self.readers().any(|it| it.has_new_records);
         self.is_cut_short
-            || bytes >= self.bytes_min
+            || (is_useful && self.bytes() >= self.bytes_min)
             || self.readers().any(Reader::is_full)
             || self.positions.is_empty()
             || self.positions.iter().any(|position| position.state.is_err())

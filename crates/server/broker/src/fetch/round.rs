@@ -57,6 +57,8 @@ pub(crate) struct Reader<R> {
     bytes: usize,
     /// False while it has read only batches that compaction has emptied.
     pub(super) has_records: bool,
+    /// False while all records that it has read may precede the requested offset.
+    pub(super) has_new_records: bool,
     /// Whether the last read stopped before the end because the next batch did not fit.
     is_full: bool,
     previous_checksum: Option<u32>,
@@ -87,6 +89,7 @@ impl<R: Readable> Reader<R> {
             batches: Vec::new(),
             bytes: 0,
             has_records: false,
+            has_new_records: false,
             is_full: false,
             previous_checksum: None,
         }
@@ -150,8 +153,10 @@ impl<R: Readable> Reader<R> {
         for _ in 0..EMPTY_READS_MAX {
             for buffer in self.source.read(self.next, limit.saturating_sub(read), is_first)? {
                 for (header, length) in headers(&buffer) {
+                    let is_entered = header.has_gaps() && header.base_offset < self.next;
                     self.next = header.end_offset();
                     self.has_records |= length > HEADER_BYTES;
+                    self.has_new_records |= length > HEADER_BYTES && !is_entered;
                 }
                 read += buffer.len();
                 self.batches.push(buffer);

@@ -79,6 +79,7 @@ fn fetch(bytes: (usize, usize), first: usize, positions: Vec<(Fake, u64)>) -> Fe
         first,
         share: FetchQuota::default(),
         lists_all: false,
+        waits_for_records: false,
     };
     let positions = (0..).zip(positions).map(|(index, (fake, from))| Position {
         topic: TopicId::from_bytes([1; 16]),
@@ -276,4 +277,22 @@ async fn batches_that_compaction_has_emptied_do_not_keep_a_large_batch_out_of_th
     fetch.survey();
     fetch.read();
     assert_eq!(counts(fetch), [(0, 1), (1, 2)]);
+}
+
+#[tokio::test]
+async fn a_kafka_fetch_waits_at_a_tail_that_compaction_has_emptied() {
+    for waits_for_records in [false, true] {
+        let (mut fake, published) = partition(2, 10);
+        let mut header = fake.batches[&0][..HEADER_BYTES].to_vec();
+        header[8..12].copy_from_slice(&49_i32.to_be_bytes());
+        fake.batches.insert(0, header.into());
+        let mut fetch = Fetch { waits_for_records, ..fetch((1, 500), 0, vec![(fake, 0)]) };
+        let is_done = [1, 2].map(|end| {
+            published.send_replace(bounds(0, end));
+            fetch.survey();
+            fetch.read();
+            fetch.is_done()
+        });
+        assert_eq!(is_done, [!waits_for_records, true]);
+    }
 }

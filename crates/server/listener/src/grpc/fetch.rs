@@ -132,6 +132,7 @@ fn command(
         first: usize::try_from(request.request_id).unwrap_or_default(),
         share,
         lists_all: false,
+        waits_for_records: false,
     })
 }
 

@@ -60,6 +60,7 @@ pub(super) async fn handle(
         first: 0,
         share: quota.clone(),
         lists_all: true,
+        waits_for_records: true,
     };
     let Fetched { partitions, permit } = call.caller.fetch(command).await;
     // Without an error, a consumer would keep waiting here while a new leader has records.
