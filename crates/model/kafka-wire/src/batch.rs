@@ -5,7 +5,7 @@
 
 use bytes::{Bytes, BytesMut};
 use quipu_types::record::{BatchHeader, InvalidBatch, ValidatedBatch};
-use quipu_types::{ProducerEpoch, Sequence};
+use quipu_types::{ProducerEpoch, Sequence, TimestampMs};
 
 /// A valid batch from a Kafka producer.
 #[derive(Clone, Debug)]
@@ -16,27 +16,31 @@ pub struct ParsedBatch {
     pub is_repaired: bool,
 }
 
-/// Like [`ValidatedBatch::parse`], but repairs two defects of the header:
+/// Like [`ValidatedBatch::parse`], but repairs three defects of the header:
 ///
 /// - An epoch or a sequence without a producer id is set to -1. KafkaJS sends 0 for both.
 /// - A `max_timestamp` below `base_timestamp` is raised to it. Older versions of Sarama send -1.
+/// - A batch without timestamps, in which both fields are -1, gets the time `now`.
 ///
 /// The records are not read, so they may still have timestamps above `max_timestamp`. The broker
 /// corrects that when it inspects them, so that a batch is decompressed only once.
 ///
 /// # Errors
 /// The batch has another defect. A batch with a wrong checksum is never repaired.
-pub fn parse_batch(bytes: Bytes) -> Result<ParsedBatch, InvalidBatch> {
+pub fn parse_batch(
+    bytes: Bytes,
+    now: impl FnOnce() -> TimestampMs,
+) -> Result<ParsedBatch, InvalidBatch> {
     match ValidatedBatch::parse(bytes.clone()) {
         Err(InvalidBatch::Producer { .. } | InvalidBatch::Timestamps { .. }) => {
-            let batch = ValidatedBatch::parse(repair(&bytes)?)?;
+            let batch = ValidatedBatch::parse(repair(&bytes, now)?)?;
             Ok(ParsedBatch { batch, is_repaired: true })
         }
         parsed => parsed.map(|batch| ParsedBatch { batch, is_repaired: false }),
     }
 }
 
-fn repair(bytes: &[u8]) -> Result<Bytes, InvalidBatch> {
+fn repair(bytes: &[u8], now: impl FnOnce() -> TimestampMs) -> Result<Bytes, InvalidBatch> {
     let mut header =
         BatchHeader::decode(bytes).ok_or(InvalidBatch::Short { actual: bytes.len() })?;
     let mut copy = BytesMut::from(bytes);
@@ -48,6 +52,9 @@ fn repair(bytes: &[u8]) -> Result<Bytes, InvalidBatch> {
     if header.producer_id.get() == -1 {
         header.producer_epoch = ProducerEpoch::new(-1);
         header.base_sequence = Sequence::new(-1);
+    }
+    if header.base_timestamp.get() == -1 && header.max_timestamp.get() == -1 {
+        header.base_timestamp = now();
     }
     header.max_timestamp = header.max_timestamp.max(header.base_timestamp);
     header.encode_into(&mut copy);

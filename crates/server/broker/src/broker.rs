@@ -8,7 +8,7 @@ use quipu_hosting::Hosting;
 use quipu_metadata::Image;
 use quipu_node::Node;
 use quipu_runtime::{Clock, LogLimiter};
-use quipu_types::{NodeId, TopicId, TopicName};
+use quipu_types::{NodeId, TimestampMs, TopicId, TopicName};
 use tokio::sync::{Notify, Semaphore};
 
 use crate::audit::Recorder;
@@ -71,6 +71,12 @@ impl Broker {
     #[must_use]
     pub fn clock(&self) -> &Clock {
         &self.node.clock
+    }
+
+    /// The time on which a majority of the nodes' clocks agree.
+    #[must_use]
+    pub fn cluster_time(&self) -> TimestampMs {
+        self.node.cluster_time()
     }
 
     /// The name of the topic with this id, for a caller that may already use the id.

@@ -4,7 +4,11 @@ use bytes::Bytes;
 use quipu_types::record::{BatchBuilder, BatchHeader, InvalidBatch, Record};
 use quipu_types::{ProducerEpoch, ProducerId, Sequence, TimestampMs};
 
-use crate::parse_batch;
+use crate::ParsedBatch;
+
+fn parse_batch(bytes: Bytes) -> Result<ParsedBatch, InvalidBatch> {
+    crate::parse_batch(bytes, || TimestampMs::new(900))
+}
 
 /// A batch of one record at time 500, with a changed header and a matching checksum.
 fn batch(change: impl FnOnce(&mut BatchHeader)) -> Bytes {
@@ -55,6 +59,15 @@ fn a_missing_max_timestamp_is_set_and_the_producer_is_kept() {
         header.max_timestamp = TimestampMs::new(-1);
     });
     assert_eq!(repaired(sent), batch(producer(7, 1, 20)));
+}
+
+#[test]
+fn a_batch_without_timestamps_gets_the_current_time() {
+    let at = |time| {
+        let time = TimestampMs::new(time);
+        batch(|header| (header.base_timestamp, header.max_timestamp) = (time, time))
+    };
+    assert_eq!(repaired(at(-1)), at(900));
 }
 
 #[test]

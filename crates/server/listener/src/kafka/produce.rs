@@ -55,7 +55,7 @@ pub(super) async fn submit(call: &Call<'_>, request: ProduceRequest) -> Submitte
         let topic_hash = rejections::hash(&name);
         let partitions =
             partition_data.into_iter().map(|PartitionProduceData { index, records }| {
-                let batch = parse(records.unwrap_or_default());
+                let batch = parse(call, records.unwrap_or_default());
                 let header = batch.as_ref().ok().map(ValidatedBatch::header);
                 sequences.push(header.and_then(|header| Stream::of(topic_hash, index, header)));
                 match (&topic, batch) {
@@ -150,8 +150,9 @@ fn check_request(call: &Call<'_>, acks: i16) -> Result<(), Failure> {
     Ok(())
 }
 
-fn parse(records: Bytes) -> Result<ValidatedBatch, InvalidBatch> {
-    let ParsedBatch { batch, is_repaired } = parse_batch(records)?;
+fn parse(call: &Call<'_>, records: Bytes) -> Result<ValidatedBatch, InvalidBatch> {
+    let ParsedBatch { batch, is_repaired } =
+        parse_batch(records, || call.caller.broker().cluster_time())?;
     if is_repaired {
         metrics::kafka_repaired();
     }

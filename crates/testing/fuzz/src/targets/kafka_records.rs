@@ -13,7 +13,8 @@ pub(crate) fn run(input: &[u8]) -> Verdict {
 
 fn check(bytes: &[u8]) -> Verdict {
     let strict = ValidatedBatch::parse(shared(bytes));
-    let ParsedBatch { batch, is_repaired } = match parse_batch(shared(bytes)) {
+    let now = TimestampMs::new(samples::NOON);
+    let ParsedBatch { batch, is_repaired } = match parse_batch(shared(bytes), || now) {
         Ok(parsed) => parsed,
         Err(error) => {
             assert!(strict.is_err(), "a valid batch was rejected: {error}");
@@ -35,6 +36,9 @@ fn check(bytes: &[u8]) -> Verdict {
     if !sent.is_idempotent() {
         expected.producer_epoch = ProducerEpoch::new(-1);
         expected.base_sequence = Sequence::new(-1);
+    }
+    if (sent.base_timestamp.get(), sent.max_timestamp.get()) == (-1, -1) {
+        expected.base_timestamp = now;
     }
     assert_eq!(stored, expected);
     assert!(stored.max_timestamp >= sent.max_timestamp);
