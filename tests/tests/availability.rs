@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use quipu_client::{Client, NewRecord, NewTopic, NodeChange, NodeId};
-use quipu_testkit::{Cluster, ClusterOptions, read_all, until};
+use quipu_testkit::{Cluster, ClusterOptions, metrics, read_all, until};
 use quipu_types::{Effect, ErrorCode};
 
 const TOPIC: &str = "policy.updated";
@@ -198,6 +198,8 @@ async fn a_node_without_a_majority_reports_its_own_isolation_and_advises_no_reco
         Ok(())
     })
     .await?;
+    let ready = metrics::get(cluster.nodes()[0].metrics_address(), "/health/ready").await?;
+    ensure!(ready.starts_with("HTTP/1.1 503") && ready.contains(expected), "{ready}");
     let removal = admin.change_node(NodeId::new(3), NodeChange::Decommission).await.err();
     for error in [removal, admin.preview_rebalance().await.err()] {
         let error = error.context("the node relied on its own view")?;

@@ -87,7 +87,8 @@ fn local_address(listener: SocketAddr) -> SocketAddr {
 
 /// The client's warnings about long waits. The commands report skipped records themselves.
 const SHOWN_WARNINGS: &str = "quipu_client::producer=warn,quipu_client::consumer::member=warn,\
-    quipu_client::token=warn,quipu_client::reader::fetcher=warn,quipu_client::reader::fetcher::answer=off";
+    quipu_client::cluster_view=warn,quipu_client::token=warn,\
+    quipu_client::reader::fetcher=warn,quipu_client::reader::fetcher::answer=off";
 
 /// Runs the asynchronous part of a subcommand on a small runtime.
 ///

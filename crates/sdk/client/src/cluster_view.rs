@@ -136,6 +136,8 @@ struct Contacts {
     latest: Option<String>,
     /// Addresses that did not respond to their last request, and the time of that failure.
     silent: BTreeMap<String, Instant>,
+    /// Whether the latest metadata came from an isolated node.
+    is_isolated: bool,
 }
 
 impl ClusterView {
@@ -214,6 +216,18 @@ impl ClusterView {
     pub(crate) fn set_connection(&self, state: ConnectionState) {
         if self.connection.send_if_modified(|known| std::mem::replace(known, state) != state) {
             tracing::info!(?state, "the connection to the cluster changed");
+        }
+    }
+
+    /// Records the best response to a request for metadata, and warns once if it may be stale.
+    pub(crate) fn note_source(&self, address: &str, is_isolated: bool) {
+        let was_isolated = std::mem::replace(&mut self.contacts().is_isolated, is_isolated);
+        if is_isolated && !was_isolated {
+            tracing::warn!(
+                %address,
+                "only a node that is cut off from the majority responds: what it reports may be \
+                 out of date"
+            );
         }
     }
 

@@ -273,12 +273,14 @@ impl Broker {
         self.survey(&self.image()).problems()
     }
 
-    /// Why this node is not ready for clients: see [`Hosting::ready_problems`].
+    /// Why this node is not ready for clients: it is isolated, or has [`Hosting::ready_problems`].
     ///
     /// [`Hosting::ready_problems`]: quipu_hosting::Hosting::ready_problems
     #[must_use]
     pub fn ready_problems(&self) -> Vec<String> {
-        self.inner.hosting.ready_problems()
+        let mut problems = self.inner.hosting.ready_problems();
+        problems.extend(self.check_isolation(&self.image()).err().map(|why| why.to_string()));
+        problems
     }
 
     /// Updates the gauges that are computed on demand. Call this before a scrape.

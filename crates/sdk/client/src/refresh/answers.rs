@@ -72,11 +72,14 @@ impl<'a> HedgedMetadataRequest<'a> {
                     until = until.min(Instant::now() + OTHERS_WAIT);
                     isolated.get_or_insert((address, answer));
                 }
-                Ok(answer) => return Ok((address, answer)),
+                Ok(answer) => {
+                    self.client.view.note_source(&address, false);
+                    return Ok((address, answer));
+                }
                 Err(error) => failed.push((address, error)),
             }
         }
-        isolated.ok_or(failed)
+        isolated.ok_or(failed).inspect(|(address, _)| self.client.view.note_source(address, true))
     }
 
     fn ask_next(&mut self) -> Option<String> {

@@ -67,6 +67,19 @@ async fn a_member_warns_only_if_its_leave_request_is_not_confirmed() {
 }
 
 #[tokio::test]
+async fn a_client_warns_that_the_view_of_an_isolated_node_may_be_stale() {
+    capture();
+    let cluster = Cluster::start(1, 1).await;
+    let admin = cluster.client().await.admin();
+    let address = format!("address={}", cluster.address(1));
+    for isolated in [vec![], vec![1]] {
+        cluster.lock().isolated.clone_from(&isolated);
+        admin.describe_cluster().await.unwrap();
+        assert_eq!(is_logged(&["cut off from the majority", &address]), !isolated.is_empty());
+    }
+}
+
+#[tokio::test]
 async fn a_consumer_warns_about_a_partition_without_leader_and_a_missing_coordinator() {
     capture();
     let cluster = Cluster::start(1, 8).await;
