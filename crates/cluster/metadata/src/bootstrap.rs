@@ -31,7 +31,7 @@ use std::time::Duration;
 use quipu_consensus::{Consensus, InitializeError, OpenRaftGroupError, PeerStatus, RaftGroup};
 use quipu_journal::RaftGroupJournal;
 use quipu_runtime::{Clock, Deadline, OnExit, TaskGroup};
-use quipu_types::marker::rejection::{DUPLICATE_NODE, REMOVED, TRY_AGAIN};
+use quipu_types::marker::rejection::{DUPLICATE_NODE, TRY_AGAIN};
 use quipu_types::{ClusterId, NodeId, ReplicaId, ShardId};
 
 use crate::admission::Admission;
@@ -292,14 +292,13 @@ impl Node {
         let now = self.clock.monotonic();
         let others = self.others(image);
         let rejection = |peer: PeerStatus| Some((peer.node, peer.rejected_by?));
-        let rejections: Vec<(NodeId, String)> = self
-            .consensus
-            .peers()
-            .into_iter()
-            .filter(|peer| others.contains(&peer.node))
-            .filter_map(rejection)
-            .filter(|(_, why)| !why.contains(TRY_AGAIN))
-            .collect();
+        let mut peers = self.consensus.peers();
+        peers.retain(|peer| {
+            others.contains(&peer.node)
+                && peer.rejected_by.as_ref().is_some_and(|why| !why.contains(TRY_AGAIN))
+        });
+        let is_removed = peers.iter().all(PeerStatus::reports_removal);
+        let rejections: Vec<(NodeId, String)> = peers.into_iter().filter_map(rejection).collect();
         let since = |node: &NodeId| self.rejected.get(node).copied().unwrap_or(now);
         self.rejected = rejections.iter().map(|(node, _)| (*node, since(node))).collect();
         let is_permanent =
@@ -313,7 +312,6 @@ impl Node {
             return Err(BootstrapError::Duplicate { why: why.clone() });
         }
         let permanent_rejections = rejections.iter().filter(|(node, _)| is_permanent(node)).count();
-        let is_removed = rejections.iter().all(|(_, why)| why.contains(REMOVED));
         let stage = if is_removed { NodeStage::Removed } else { stage };
         match rejections.into_iter().next() {
             Some((node, why)) if stage.must_stop(permanent_rejections, others.len()) => {

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use quipu_consensus::PeerStatus;
 use quipu_metadata::Image;
 use quipu_types::marker::problem::UNREACHABLE;
 use quipu_types::marker::rejection::REMOVED;
@@ -111,8 +112,7 @@ impl Broker {
             return Ok(());
         }
         // A node usually loses its connections before it has applied its own removal.
-        let mut rejections = consensus.peers().into_iter().filter_map(|peer| peer.rejected_by);
-        if rejections.any(|why| why.contains(REMOVED)) {
+        if consensus.peers().iter().any(PeerStatus::reports_removal) {
             return Err(Isolation::Removed { node });
         }
         Err(Isolation::CutOff { node, missing })

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
+use quipu_types::marker::rejection::REMOVED;
 use quipu_types::{Incarnation, NodeId, StartId};
 use tokio::sync::Notify;
 
@@ -45,6 +46,12 @@ impl PeerStatus {
             || self.unreachable.is_some()
             || self.rejected_by.is_some()
             || self.rejected.is_some()
+    }
+
+    /// Whether the peer rejects this node because it was removed from the cluster.
+    #[must_use]
+    pub fn reports_removal(&self) -> bool {
+        self.rejected_by.as_ref().is_some_and(|why| why.contains(REMOVED))
     }
 }
 
