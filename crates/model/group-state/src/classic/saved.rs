@@ -70,14 +70,17 @@ impl SavedGroup {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SavedGroups {
     groups: BTreeMap<GroupName, SavedGroup>,
-    /// The sum of their encoded sizes.
+    /// The encoded size of each group.
+    sizes: BTreeMap<GroupName, usize>,
+    /// The sum of these sizes.
     bytes: usize,
 }
 
 impl SavedGroups {
     pub(crate) fn new(groups: BTreeMap<GroupName, SavedGroup>) -> Self {
-        let bytes = groups.values().map(SavedGroup::bytes).sum();
-        Self { groups, bytes }
+        let sizes: BTreeMap<_, _> =
+            groups.iter().map(|(name, group)| (name.clone(), group.bytes())).collect();
+        Self { groups, bytes: sizes.values().sum(), sizes }
     }
 
     pub(crate) const fn all(&self) -> &BTreeMap<GroupName, SavedGroup> {
@@ -88,7 +91,7 @@ impl SavedGroups {
     /// the limit of the shard. Returns whether a row was written or deleted.
     pub(crate) fn set(&mut self, name: &GroupName, group: Option<SavedGroup>) -> bool {
         let previous = self.groups.remove(name);
-        self.bytes -= previous.as_ref().map_or(0, SavedGroup::bytes);
+        self.bytes -= self.sizes.remove(name).unwrap_or(0);
         let Some(mut group) = group else { return previous.is_some() };
         let mut bytes = group.bytes();
         if self.bytes + bytes > SHARD_BYTES_MAX {
@@ -96,6 +99,7 @@ impl SavedGroups {
             bytes = group.bytes();
         }
         self.bytes += bytes;
+        self.sizes.insert(name.clone(), bytes);
         self.groups.insert(name.clone(), group);
         true
     }
