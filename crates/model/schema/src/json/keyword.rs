@@ -25,7 +25,7 @@ impl Draft {
             name == "$defs" || KEYWORDS.iter().any(|it| it.0 == name && it.2 > Self::V7)
         };
         let is_earlier = |name: &str, value: &Value| name == "items" && value.is_array();
-        if uri.is_empty() && has_member(document, is_later) && !has_member(document, is_earlier) {
+        if uri.is_empty() && has_keyword(document, is_later) && !has_keyword(document, is_earlier) {
             return Self::V2020;
         }
         let drafts = [
@@ -38,11 +38,19 @@ impl Draft {
     }
 }
 
-/// Whether an object at any depth has such a member. The parser has bounded the depth.
-fn has_member(value: &Value, is_wanted: fn(&str, &Value) -> bool) -> bool {
-    let mut members = value.as_object().into_iter().flatten();
-    members.any(|(name, it)| is_wanted(name, it) || has_member(it, is_wanted))
-        || value.as_array().into_iter().flatten().any(|it| has_member(it, is_wanted))
+/// Whether a schema has such a keyword at any depth. The name of a property is not a keyword, and
+/// neither is a member of a value such as a default. The parser has bounded the depth.
+fn has_keyword(schema: &Value, is_wanted: fn(&str, &Value) -> bool) -> bool {
+    let is_within = |schema: &Value| has_keyword(schema, is_wanted);
+    let is_in_argument = |name: &str, argument: &Value| match name {
+        "const" | "default" | "enum" | "example" | "examples" | "dependentRequired" => false,
+        "$defs" | "definitions" | "properties" | "patternProperties" | "dependencies"
+        | "dependentSchemas" => argument.as_object().is_some_and(|it| it.values().any(is_within)),
+        _ => is_within(argument),
+    };
+    let mut members = schema.as_object().into_iter().flatten();
+    members.any(|(name, it)| is_wanted(name, it) || is_in_argument(name, it))
+        || schema.as_array().into_iter().flatten().any(is_within)
 }
 
 /// What the argument of a keyword must be.

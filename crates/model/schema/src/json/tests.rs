@@ -68,6 +68,16 @@ fn an_invalid_value_is_reported_with_its_path_and_the_rule() {
 }
 
 #[test]
+fn neither_a_value_nor_the_name_of_a_property_selects_the_draft() {
+    let pair = json!({"prefixItems": [{"type": "integer"}], "examples": [[{"items": []}]]});
+    assert_ne!(verdict(&parse(&pair).unwrap(), &json!(["a"])), "ok");
+    // Only draft 7 ignores `type` next to `$ref`.
+    let named = json!({"minContains": {"$ref": "#/definitions/any", "type": "string"}});
+    let schema = json!({"properties": named, "definitions": {"any": {}}});
+    assert_eq!(verdict(&parse(&schema).unwrap(), &json!({"minContains": 1})), "ok");
+}
+
+#[test]
 fn each_draft_is_read_with_its_own_rules() {
     let draft_4 = "http://json-schema.org/draft-04/schema#";
     let sibling = json!({"$ref": "#/definitions/a", "type": "string", "definitions": {"a": {}}});
