@@ -9,6 +9,8 @@ use crate::error::{InvalidSchema, quote};
 const STEPS_MAX: usize = 1_000_000;
 /// The default of a record includes the defaults of the fields that it omits, which can form a cycle.
 const DEPTH_MAX: usize = 128;
+/// Such a default can include one long text any number of times.
+const TEXT_BYTES_PER_STEP: usize = 16;
 
 /// The defaults of one text. They are checked last, because a default may be of a record that is not
 /// yet complete.
@@ -43,7 +45,7 @@ impl Defaults {
     }
 
     fn is_readable(&mut self, types: &[Type], id: Id, value: &Value, depth: usize) -> bool {
-        self.steps += 1;
+        self.steps += 1 + value.as_str().map_or(0, str::len) / TEXT_BYTES_PER_STEP;
         if self.steps > STEPS_MAX || depth > DEPTH_MAX {
             return false;
         }

@@ -395,6 +395,18 @@ fn a_new_field_needs_a_default_that_readers_can_build() {
 }
 
 #[test]
+fn a_long_text_counts_each_time_that_a_default_includes_it() {
+    let inner =
+        record("Inner", json!([{"name": "a", "type": "bytes", "default": "x".repeat(1 << 19)}]));
+    let added = |count| {
+        let new = with_default(array(inner.clone()), json!(vec![json!({}); count]));
+        backward(&new, &record("R", json!([])))
+    };
+    assert!(added(2).is_empty());
+    assert_eq!(added(100), ["UNREADABLE_DEFAULT_VALUE #/fields/f"]);
+}
+
+#[test]
 fn a_logical_type_must_not_change_what_old_values_mean() {
     let logical = |base: &str, name: &str| json!({"type": base, "logicalType": name});
     let (millis, long) = (logical("long", "timestamp-millis"), json!("long"));
