@@ -41,6 +41,18 @@ async fn a_user_sees_and_refers_to_only_the_subjects_of_its_rules() -> Result<()
     };
     denied(writer.call(with_level("NONE")).await, "alter:schema.court.fine")?;
     writer.call(with_level("FULL")).await?;
+    // The subject has a version now, so initial settings have no effect.
+    writer.call(with_level("NONE")).await?;
+
+    let lenient = |subject| v1::RegisterSchemaRequest {
+        initial_policy: Some("LENIENT".into()),
+        ..requests::register_schema(subject)
+    };
+    writer.call(lenient("court.typed")).await?;
+    let set = Some(v1::SchemaSettings { policy: Some("STRICT".into()), ..<_>::default() });
+    admin.call(v1::ChangeSchemaSettingsRequest { set, ..<_>::default() }).await?;
+    denied(writer.call(lenient("court.later")).await, "alter:schema.court.later")?;
+    writer.call(lenient("court.typed")).await?;
     site.end();
     Ok(())
 }

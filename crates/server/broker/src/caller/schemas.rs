@@ -8,8 +8,8 @@ use quipu_metadata::schemas::{Registry, SchemaChange, SchemaRecord, Version};
 use quipu_runtime::Deadline;
 use quipu_types::ErrorCode;
 use quipu_types::schema::{
-    EffectiveSettings, SchemaFormat, SchemaId, SchemaMode, SchemaSettingKey, SchemaSettings,
-    Subject, VersionAt,
+    CompatibilityPolicy, EffectiveSettings, SchemaFormat, SchemaId, SchemaMode, SchemaSettingKey,
+    SchemaSettings, Subject, VersionAt,
 };
 
 use super::audit::Act;
@@ -99,9 +99,9 @@ impl Caller {
         }
         self.audited(Act::new("RegisterSchema", Action::Create, &name), async {
             rights.check(Action::Create, &name)?;
-            if let Some(initial) = request.initial_compatibility {
+            if request.initial_compatibility.is_some() || request.initial_policy.is_some() {
                 let registry = self.broker().current_registry(deadline).await?;
-                if !initial.includes(registry.effective_settings(None).compatibility) {
+                if weakens_checks(request, &registry) {
                     rights.check(Action::Alter, &name)?;
                 }
             }
@@ -317,6 +317,19 @@ impl Caller {
         })
         .await
     }
+}
+
+/// Whether a subject would get initial settings that omit a check of the registry's settings. Typed
+/// services request the policy `LENIENT`, so it counts only if the operator has chosen `STRICT`.
+fn weakens_checks(request: &RegisterSchema, registry: &Registry) -> bool {
+    let (own, general) =
+        (registry.own_settings(Some(&request.subject)), registry.own_settings(None));
+    let level = request.initial_compatibility.filter(|_| own.compatibility.is_none());
+    let policy = request.initial_policy.filter(|_| own.policy.is_none());
+    let is_weaker = level.is_some_and(|it| !it.includes(general.or_defaults().compatibility))
+        || (policy == Some(CompatibilityPolicy::Lenient)
+            && general.policy == Some(CompatibilityPolicy::Strict));
+    is_weaker && registry.versions(request.subject.as_str(), false).next().is_none()
 }
 
 fn summary(
