@@ -144,8 +144,10 @@ impl Pem {
         let lists = Vec::from_iter(lists.map(|(_, list)| list));
         let is_listed = |ca: &Certificate| {
             let own = lists.iter().filter(|list| list.issuer().to_string() == ca.issuer);
-            own.flat_map(|list| list.iter_revoked_certificates())
-                .any(|it| it.raw_serial() == ca.serial)
+            let mut entries = own.flat_map(|list| list.iter_revoked_certificates());
+            // A root does not revoke itself, but may have given its own serial number to another
+            // certificate.
+            ca.issuer != ca.subject && entries.any(|it| it.raw_serial() == ca.serial)
         };
         let mut trusted = Vec::from_iter(self.certificates()?.into_iter().zip(self.roots()?.roots));
         let mut revoked = Vec::from_iter(trusted.extract_if(.., |(ca, _)| is_listed(ca)));

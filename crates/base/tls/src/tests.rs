@@ -263,3 +263,17 @@ fn a_revoked_intermediate_ca_is_not_trusted_although_the_ca_file_has_it() {
         PortTls::load(Files { crl: Some(crl), ..files }, peers(1, "prod"), now).unwrap_err();
     assert!(error.reason.contains("would reject this certificate"), "{error}");
 }
+
+#[test]
+fn a_root_stays_trusted_if_a_revoked_certificate_has_its_serial_number() {
+    let (dir, now) = (tempfile::tempdir().unwrap(), Timestamp::now());
+    let (root, _) = root_and_intermediate();
+    let signer = Authority::open(&root).unwrap();
+    let ca = (root, signer);
+    let files = write_node(dir.path(), &ca, 1);
+    let mut revoked = read_certificates(&files.certificate).unwrap().remove(0);
+    revoked.serial = read_certificates(files.ca.as_ref().unwrap()).unwrap().remove(0).serial;
+    let crl = dir.path().join("crl");
+    std::fs::write(&crl, ca.1.revoke(None, &revoked, now).unwrap()).unwrap();
+    PortTls::load(Files { crl: Some(crl), ..files }, peers(1, "prod"), now).unwrap();
+}
