@@ -55,6 +55,8 @@ pub struct Directory {
     /// The quotas of users and tenants.
     #[serde(default, skip_serializing_if = "Quotas::is_empty")]
     pub quotas: Quotas,
+    #[serde(skip)]
+    group_denials: logins::GroupDenials,
 }
 
 /// A change of the directory. Applying it twice in a row gives the same rights as applying it once.
@@ -206,7 +208,7 @@ impl Directory {
                 }
             }
             if claims.is_none_or(|claims| claims.lacks_groups) {
-                roles.extend(self.denials_of_any_group(principal));
+                roles.extend_from_slice(self.denials_of_any_group(principal));
             }
             roles
         };

@@ -1,8 +1,8 @@
 //! The part of the directory that concerns issuers, user groups and browser tokens.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use super::{Directory, at_most};
 use crate::claims::{GROUP_NAME_BYTES_MAX, is_group_name};
@@ -14,6 +14,28 @@ const GROUPS_MAX: usize = 10_000;
 /// Browser tokens have their own limits, so that logins cannot use up the space for API tokens.
 const BROWSER_TOKENS_MAX: usize = 2_000;
 const PRINCIPAL_BROWSER_TOKENS_MAX: usize = 10;
+
+type NamedRole = (Arc<str>, Arc<Role>);
+
+/// The deny rules of all user groups, by issuer. They are collected once for each directory, because
+/// a request must not walk thousands of groups. They are not part of the directory's value.
+#[derive(Debug, Default)]
+pub(super) struct GroupDenials(OnceLock<BTreeMap<Arc<str>, Vec<NamedRole>>>);
+
+impl Clone for GroupDenials {
+    /// A directory is cloned in order to change it.
+    fn clone(&self) -> Self {
+        Self::default()
+    }
+}
+
+impl PartialEq for GroupDenials {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for GroupDenials {}
 
 pub(super) fn prefix(name: &str) -> &str {
     name.split_once('/').map_or("", |(prefix, _)| prefix)
@@ -36,8 +58,14 @@ impl Directory {
 
     /// The deny rules of all user groups of a principal's issuer. They apply to a credential that
     /// does not state its groups, which would otherwise escape them.
-    pub(super) fn denials_of_any_group(&self, principal: &Principal) -> Vec<(Arc<str>, Arc<Role>)> {
-        let groups = self.groups_of(prefix(principal.as_str()));
+    pub(super) fn denials_of_any_group(&self, principal: &Principal) -> &[NamedRole] {
+        let of_issuer = |name: &Arc<str>| (Arc::clone(name), self.collect_denials(name));
+        let all = self.group_denials.0.get_or_init(|| self.issuers.keys().map(of_issuer).collect());
+        all.get(prefix(principal.as_str())).map_or(&[], Vec::as_slice)
+    }
+
+    fn collect_denials(&self, issuer: &str) -> Vec<NamedRole> {
+        let groups = self.groups_of(issuer);
         let names: BTreeSet<&Arc<str>> =
             groups.flat_map(|(_, roles)| roles.iter()).filter(|it| self.denies(it)).collect();
         let denial = |name: &Arc<str>| {

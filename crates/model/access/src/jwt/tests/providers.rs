@@ -76,6 +76,8 @@ fn a_credential_without_a_groups_claim_has_the_deny_rules_of_all_groups() {
     assert!(directory.relevant(&ana, &unknown.claims).lacks_groups, "a browser token");
     let of_api_token = directory.grants(&ana, false, Arc::default());
     assert!(!of_api_token.judge(Action::Subscribe, "sealed").is_allowed());
+    let lifted = directory.changed(vec![Change::DeleteGroup("corp/clerks".into())]).unwrap();
+    assert_rights(&lifted, &unknown, &["subscribe:sealed"], &[]);
 }
 
 #[test]
