@@ -71,6 +71,10 @@ impl Rule {
             }
     }
 
+    pub(crate) fn has_tenant(&self) -> bool {
+        self.parts.contains(&Part::Tenant)
+    }
+
     /// Whether the rule, as an allow rule, matches all names of the target. For a caller without a
     /// tenant, a rule with `{tenant}` matches nothing.
     pub(crate) fn covers(&self, values: Placeholders<'_>, target: Target<'_>) -> bool {
@@ -91,7 +95,7 @@ impl Rule {
             let parts = self.parts.iter().filter_map(|part| part.text(values));
             parts.collect::<String>().starts_with(prefix)
         };
-        (values.tenant.is_none() && self.parts.contains(&Part::Tenant))
+        (values.tenant.is_none() && self.has_tenant())
             || self.rest(values, name).is_some_and(|rest| self.is_prefix || rest.is_empty())
             || matches!(target, Target::Prefix(prefix) if is_within(prefix))
     }

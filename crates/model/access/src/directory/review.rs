@@ -1,12 +1,15 @@
 //! Reviews the changes of an administrator before they are proposed, so that no change gives rights
 //! as a side effect. Apply does not repeat this, because it depends on the settings of a node.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::logins::prefix;
 use super::{Change, Directory, User};
-use crate::{InvalidAccess, Principal};
+use crate::{InvalidAccess, Principal, Rule};
+
+/// The claims in which Keycloak lists only the roles that are in the scope of the client.
+const FILTERED_CLAIMS: [&str; 2] = ["/realm_access/", "/resource_access/"];
 
 impl Directory {
     /// The changes, together with those that they entail. `is_reserved` is whether the node's
@@ -14,7 +17,8 @@ impl Directory {
     ///
     /// # Errors
     /// Describes the first change that is invalid, that would lift a restriction by deleting
-    /// something, or that would give the rights of existing users to a new issuer.
+    /// something, or that would give the rights of existing users to a new issuer. Also fails if two
+    /// issuers would share tenants by accident, or a JWT could escape the deny rules of a group.
     pub fn reviewed(
         &self,
         changes: Vec<Change>,
@@ -34,6 +38,10 @@ impl Directory {
             all.push(change);
             all[first..].iter().try_for_each(|change| after.apply(change.clone()))?;
         }
+        // An existing flaw does not block other changes.
+        if let Some(why) = after.flaws().difference(&self.flaws()).next() {
+            return Err(InvalidAccess::Invalid(why.clone()));
+        }
         // A browser token does not list the groups that had no roles when it was created.
         let known: BTreeSet<_> = self.denying_groups().collect();
         let added = after.denying_groups().filter(|group| !known.contains(group));
@@ -43,6 +51,53 @@ impl Directory {
         });
         all.extend(outdated.map(|(id, _)| Change::RevokeToken(*id)));
         Ok(all)
+    }
+
+    /// The combinations of issuers and roles that would allow more than they appear to.
+    fn flaws(&self) -> BTreeSet<String> {
+        self.shared_tenants().chain(self.escapable_denials()).collect()
+    }
+
+    /// A tenant has no prefix, so a role with `{tenant}` gives the same names to all its issuers.
+    fn shared_tenants(&self) -> impl Iterator<Item = String> {
+        let roles = self.roles.iter().filter(|(_, role)| role.allow.iter().any(Rule::has_tenant));
+        let mut holders: BTreeMap<&Arc<str>, BTreeSet<&Arc<str>>> =
+            roles.map(|(name, _)| (name, BTreeSet::new())).collect();
+        for (issuer, _) in self.issuers.iter().filter(|(_, it)| !it.tenant_claim.is_empty()) {
+            for role in self.roles_of(issuer) {
+                if let Some(issuers) = holders.get_mut(role) {
+                    issuers.insert(issuer);
+                }
+            }
+        }
+        holders.into_iter().filter(|(_, issuers)| issuers.len() > 1).flat_map(|(role, issuers)| {
+            issuers.into_iter().map(move |issuer| {
+                format!(
+                    "issuer {issuer} and another issuer would both have role {role}, and with its \
+                     {{tenant}} each could reach the tenants of the other: give each issuer its \
+                     own role, with a rule such as subscribe:_{issuer}.{{tenant}}.*, or with the \
+                     same rules if they are meant to share their tenants"
+                )
+            })
+        })
+    }
+
+    /// A node cannot detect that a list of groups is incomplete, so the operator must name a client
+    /// whose JWTs list them all.
+    fn escapable_denials(&self) -> impl Iterator<Item = String> {
+        self.denying_groups().filter_map(|group| {
+            let issuer = self.issuers.get(prefix(group))?;
+            let is_filtered = FILTERED_CLAIMS.iter().any(|it| issuer.groups_claim.starts_with(it));
+            let has_one_client = issuer.required_claims.iter().any(|it| it.starts_with("azp="));
+            (is_filtered && !has_one_client).then(|| {
+                format!(
+                    "a JWT could escape the deny rules of user group {group}, because Keycloak \
+                     lists only the roles in the scope of a client: take the groups from a Group \
+                     Membership mapper, or accept only a client that has Full scope allowed, with \
+                     `quipu issuer set --require-claim azp=CLIENT`"
+                )
+            })
+        })
     }
 
     fn objection(&self, change: &Change, is_reserved: impl Fn(&str) -> bool) -> Option<String> {
@@ -63,9 +118,7 @@ impl Directory {
             Change::DeleteIssuer(name) => {
                 // Its scopes would allow again what the deleted deny rules forbid.
                 self.issuers.get(name).filter(|issuer| issuer.may_grant)?;
-                let of_groups = self.groups_of(name).flat_map(|(_, roles)| roles.iter());
-                let of_users = self.users_of(name).flat_map(|(_, user)| &user.roles);
-                let role = of_groups.chain(of_users).find(|role| self.denies(role))?;
+                let role = self.roles_of(name).find(|role| self.denies(role))?;
                 Some(format!(
                     "the deny rules of role {role} limit what issuer {name} grants, and would be \
                      missing if it is set again: stop its JWTs with `quipu issuer suspend {name}`, \
@@ -118,6 +171,12 @@ impl Directory {
     fn users_of(&self, issuer: &str) -> impl Iterator<Item = (&Principal, &Arc<User>)> {
         let is_of = move |name: &Principal| !issuer.is_empty() && prefix(name.as_str()) == issuer;
         self.users.iter().filter(move |(name, _)| is_of(name))
+    }
+
+    /// The roles of an issuer's user groups and users.
+    fn roles_of(&self, issuer: &str) -> impl Iterator<Item = &Arc<str>> {
+        let of_groups = self.groups_of(issuer).flat_map(|(_, roles)| roles.iter());
+        of_groups.chain(self.users_of(issuer).flat_map(|(_, user)| &user.roles))
     }
 
     /// The user groups that have deny rules.

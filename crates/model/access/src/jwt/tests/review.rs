@@ -94,3 +94,39 @@ fn a_browser_token_does_not_escape_a_deny_rule_of_a_group_that_is_set_later() {
         assert_eq!(reviewed(&directory, vec![set]).unwrap().tokens[&id].is_revoked, is_revoked);
     }
 }
+
+#[test]
+fn two_issuers_share_tenants_only_if_each_has_its_own_role_for_them() {
+    let corp = directory(&["subscribe:{tenant}.*"], &[]);
+    let town = Issuer { iss: "https://town.example.org".into(), ..issuer() };
+    let give = |role: &str| Change::SetGroup("town/clerks".into(), [role.into()].into());
+    let without_tenants = Issuer { tenant_claim: String::new(), ..town.clone() };
+    let harmless =
+        reviewed(&corp, vec![set_issuer("town", without_tenants), give("clerk")]).unwrap();
+    let town = set_issuer("town", town);
+    for (directory, changes) in [
+        (&corp, vec![town.clone(), give("clerk")]),
+        (&corp, vec![town.clone(), SetUser(user("town/ana"), ["clerk".into()].into())]),
+        (&harmless, vec![town.clone()]),
+    ] {
+        let error = reviewed(directory, changes).unwrap_err();
+        assert!(error.contains("would both have role clerk"), "{error}");
+    }
+    let copy = Change::SetRole("copy".into(), Role::clone(&corp.roles["clerk"]));
+    reviewed(&corp, vec![town.clone(), copy, give("copy")]).unwrap();
+    let flawed = harmless.changed(vec![town]).unwrap();
+    reviewed(&flawed, vec![SetDisabled(user("town/ana"), true)]).unwrap();
+}
+
+#[test]
+fn a_keycloak_role_has_deny_rules_only_if_the_issuer_names_its_client() {
+    let by_roles = Issuer { groups_claim: "/realm_access/roles".into(), ..issuer() };
+    let of_client = Issuer { required_claims: vec!["azp=portal".into()], ..by_roles.clone() };
+    let by_roles = set_issuer("corp", by_roles);
+    let allowing = reviewed(&directory(&["inspect"], &[]), vec![by_roles.clone()]).unwrap();
+    let deny = Change::SetRole("clerk".into(), Role::clone(&restricted().roles["clerk"]));
+    for error in [reviewed(&allowing, vec![deny]), reviewed(&restricted(), vec![by_roles])] {
+        assert!(error.unwrap_err().contains("escape the deny rules of user group corp/clerks"));
+    }
+    reviewed(&restricted(), vec![set_issuer("corp", of_client)]).unwrap();
+}
