@@ -4,6 +4,7 @@ use anyhow::{Result, ensure};
 use quipu_client::{NewRecord, NewTopic};
 use quipu_proto::v1;
 use quipu_testkit::read_all;
+use quipu_types::dead_letters::GROUP;
 
 use super::commands::{quipu, try_quipu, with_token};
 use super::connection::{denied, refused};
@@ -15,6 +16,7 @@ async fn a_reader_neither_controls_dead_letters_nor_reaches_other_topics_with_th
     cases! {
         site;
         a_reader_creates_only_the_dead_letter_topic_of_a_topic_as_the_cluster_chooses
+        a_publisher_cannot_mark_an_ordinary_topic_as_holding_dead_letters
         a_redrive_sends_only_to_sources_that_are_accepted
         a_redrive_sends_nothing_that_it_could_not_settle
     }
@@ -47,6 +49,19 @@ async fn a_reader_creates_only_the_dead_letter_topic_of_a_topic_as_the_cluster_c
     denied(reader.call(requests::create("orders.dlq.dlq.dlq")).await, "create:orders.dlq.dlq.dlq")?;
     site.client.admin().delete_topic("orders").await?;
     refused(reader.call(create()).await, "TOPIC_EXISTS")?;
+    Ok(())
+}
+
+async fn a_publisher_cannot_mark_an_ordinary_topic_as_holding_dead_letters(
+    site: &Site,
+) -> Result<()> {
+    let (plain, named) = (site.topic("lab.tests").await?, site.topic("lab.dlq.tests").await?);
+    let lab = site.user("lab", &["create:lab.*", "publish:lab.*"], &[]).await?;
+    denied(lab.call(requests::commit(GROUP, &plain, 0)).await, "join:quipu.dlq")?;
+    lab.call(requests::commit(GROUP, &named, 0)).await?;
+    ensure!(quipu(site, "dlq list -o raw").await? == "lab.dlq.tests\n");
+    site.set_rules("lab", &["publish:lab.*", "join:quipu.dlq"], &[]).await?;
+    lab.call(requests::commit(GROUP, &plain, 0)).await?;
     Ok(())
 }
 

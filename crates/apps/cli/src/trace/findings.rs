@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quipu_client::{FoundEvent, SearchKey, TimestampMs, TopicPartition};
+use quipu_client::{FoundEvent, Record, SearchKey, TimestampMs, TopicPartition};
 use quipu_types::dead_letters::{Settled, TOPIC_SUFFIX};
 use serde::Serialize;
 
@@ -59,9 +59,18 @@ impl Findings {
 
     /// Whether a dead-letter topic belongs to a topic other than `topic`. `T.dlq` is taken to hold
     /// only dead letters of `T`, if that topic exists.
-    pub(super) fn is_for_another(&self, dead_letters: &str, topic: &str) -> bool {
+    fn is_for_another(&self, dead_letters: &str, topic: &str) -> bool {
         let source = dead_letters.strip_suffix(TOPIC_SUFFIX);
         source.is_some_and(|source| source != topic && self.visible.contains(source))
+    }
+
+    /// Whether a record can be a dead letter of an event in `topic`. Its headers do not prove that,
+    /// because any publisher can set them.
+    pub(super) fn may_be_dead_letter(&self, record: &Record, topic: &str) -> bool {
+        let partition = TopicPartition::new(&*record.topic, record.partition);
+        let is_marked = self.dead_letters.as_ref().is_none_or(|all| all.contains_key(&partition));
+        record.topic.strip_suffix(TOPIC_SUFFIX) == Some(topic)
+            || (is_marked && !self.is_for_another(&record.topic, topic))
     }
 
     /// Whether every partition that can hold dead letters of a topic's events was searched.

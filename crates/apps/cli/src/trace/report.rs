@@ -158,9 +158,7 @@ fn take_dead_letters(
         let letter = read(event);
         let is_kept =
             is_selected(&event.record.topic) || letter.topic.as_deref().is_some_and(is_selected);
-        // Any consumer of `T` can write to `T.dlq`, and must not change the state of other events.
-        let is_possible =
-            |origin: &Position| !findings.is_for_another(&event.record.topic, &origin.0);
+        let is_possible = |origin: &Position| findings.may_be_dead_letter(&event.record, &origin.0);
         let of_event = origin(&letter).filter(is_possible).and_then(|it| letters.get_mut(&it));
         let Some(of_event) = of_event else { return is_kept };
         of_event.push(letter);

@@ -141,10 +141,20 @@ fn a_dead_letter_of_another_topic_does_not_change_the_state_of_an_event() {
 }
 
 #[test]
+fn a_record_outside_the_dead_letter_topics_does_not_change_the_state_of_an_event() {
+    let mut forged = dead_letter("ahead");
+    forged.record.topic = "fines".into();
+    assert!(rows(findings(vec![event(0, "a", None), forged]), &[5])[0].contains("ahead: handled"));
+}
+
+#[test]
 fn a_dead_letter_that_any_publisher_could_have_written_is_marked() {
     let mut letter = dead_letter("ahead");
     letter.record.topic = "failures".into();
-    let groups = rows(findings(vec![event(0, "a", None), letter]), &[5]).remove(0);
+    let mut found = findings(vec![event(0, "a", None), letter]);
+    let partition = TopicPartition::new("failures", 0);
+    found.dead_letters.as_mut().unwrap().insert(partition, Settled::default());
+    let groups = rows(found, &[5]).remove(0);
     assert!(groups.contains("ahead: dead letter failures/0@9 (unverified)"), "{groups}");
 }
 

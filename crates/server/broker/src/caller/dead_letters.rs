@@ -16,6 +16,12 @@ fn settings() -> ConfigTexts {
     ])
 }
 
+/// Whether a name has the word `dlq`, as `fees.dlq` and `court.dlq.fees` do. A rule that allows
+/// publishing to any other topic must not turn its events into open dead letters.
+pub(super) fn is_named_for_dead_letters(topic: &str) -> bool {
+    topic.split(['.', '-', '_']).any(|word| word.eq_ignore_ascii_case("dlq"))
+}
+
 impl Rights<'_> {
     /// Whether the caller may create the topic `T.dlq` only because it reads the topic `T`.
     fn creates_as_reader(&self, name: &str, source: &str) -> bool {

@@ -16,6 +16,7 @@ use quipu_types::{
 };
 
 use super::audit::Act;
+use super::dead_letters::is_named_for_dead_letters;
 use super::{Caller, Credential, Rights, merged, passed};
 use crate::error::RouteError;
 
@@ -131,7 +132,8 @@ impl Caller {
     }
 
     /// Marks partitions as holding dead letters, which is done by storing the position 0. A worker
-    /// may do this for a topic to which it may publish. It cannot change a stored position.
+    /// may do this for a topic to which it may publish, and needs `join` only if the topic's name does
+    /// not show its purpose. It cannot change a stored position.
     async fn register_dead_letters(
         &self,
         mut command: CommitCommand,
@@ -139,7 +141,11 @@ impl Caller {
         deadline: Deadline,
     ) -> Result<Vec<Result<(), Refusal>>> {
         let results = vec![Ok(()); topics.len()];
-        self.require_topics(Action::Publish, topics).await?;
+        self.require_topics(Action::Publish, topics.clone()).await?;
+        let rights = self.rights().map_err(refused)?;
+        if !topics.iter().all(|id| rights.name_of(*id).is_some_and(is_named_for_dead_letters)) {
+            self.require(Action::Join, dead_letters::GROUP).await.map_err(refused)?;
+        }
         let stored = self.groups().fetch_offsets(&command.group, None, deadline).await?;
         command.positions.retain(|new| stored.iter().all(|old| old.partition != new.partition));
         if !command.positions.is_empty() {
