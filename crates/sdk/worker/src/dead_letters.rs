@@ -112,7 +112,8 @@ impl DeadLetters {
 
     /// Allows redriving the dead letters that name one of these topics as their source. Any writer of
     /// a dead-letter topic can forge that name, so by default only `T` is accepted in `T.dlq`, and
-    /// no source in a topic with another name.
+    /// no source in a topic with another name. Every consumer of `T` can write to `T.dlq`, so if the
+    /// cluster enforces access rules, `T` must by default also still have the same event.
     #[must_use]
     pub fn sources(self, topics: impl IntoIterator<Item = impl Into<String>>) -> Self {
         Self { sources: topics.into_iter().map(Into::into).collect(), ..self }
@@ -181,7 +182,8 @@ impl DeadLetters {
     /// Before anything is sent: `UNKNOWN_GROUP` if the group does not exist or does not read the
     /// topic, because the events would not be handled. [`Error::Invalid`] for a dead letter whose
     /// source topic is unknown or compacted, or is not accepted (see [`Self::sources`]), unless
-    /// `audience` names a topic. `DENIED` if the caller may not settle dead letters.
+    /// `audience` names a topic. `DENIED` if the caller may not settle dead letters, or read their source
+    /// to compare them.
     ///
     /// A dead letter that could not be sent stays open, and the dead letters that were sent are
     /// settled. If settling fails, some dead letters may have been sent but still be open.
@@ -285,17 +287,29 @@ impl DeadLetters {
     /// Reads the event of a dead letter that has only its location. Returns `None` if the event is
     /// no longer there.
     async fn with_event(&self, letter: &DeadLetter) -> Result<Option<DeadLetter>> {
+        Ok(self.original(letter).await?.and_then(|event| letter.with_event(&event)))
+    }
+
+    /// The record at the location that a dead letter names, if there is one.
+    async fn original(&self, letter: &DeadLetter) -> Result<Option<Record>> {
         let (Some(topic), Some(partition), Some(offset)) =
             (&letter.topic, letter.partition, letter.offset)
         else {
             return Ok(None);
         };
-        let replay = self.client.replay(topic).partitions([partition]).from(Start::Offset(offset));
-        let event = async { replay.open().await?.next().await.transpose() };
+        let event = async {
+            if partition >= framework::topic(&self.client, topic).await?.partitions() {
+                return Ok(None);
+            }
+            let replay = self.client.replay(topic).partitions([partition]).fetch_bytes(1);
+            let replay =
+                replay.from(Start::Offset(offset)).until(End::Offset(offset.saturating_add(1)));
+            replay.open().await?.next().await.transpose()
+        };
         match event.await {
-            Err(Error::OffsetOutOfRange(_)) => Ok(None),
+            Err(Error::OffsetOutOfRange(_) | Error::Undecodable(_)) => Ok(None),
             Err(error) if error.is_not_found() => Ok(None),
-            event => Ok(event?.and_then(|event| letter.with_event(&event))),
+            event => event,
         }
     }
 
@@ -345,7 +359,7 @@ impl DeadLetters {
         let mut readers = self.readers(audience);
         for letter in letters {
             match readers.why_unread(letter).await? {
-                Some(unread @ Unread::OtherSource { .. }) => {
+                Some(unread @ (Unread::OtherSource { .. } | Unread::NotInSource { .. })) => {
                     return Err(Error::invalid(format!(
                         "{unread}: check the event, and then accept its source or discard it"
                     )));

@@ -1,14 +1,17 @@
 //! What a user that may only read can do to the dead letters of others.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use quipu_client::{NewRecord, NewTopic};
 use quipu_proto::v1;
-use quipu_testkit::read_all;
+use quipu_testkit::{read_all, until};
 use quipu_types::dead_letters::GROUP;
+use quipu_worker::{Attempt, Nack, Worker};
 
 use super::commands::{quipu, try_quipu, with_token};
 use super::connection::{denied, refused};
+use super::consumers::client;
 use super::{Site, requests};
+use crate::security::secured::WAIT;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_reader_neither_controls_dead_letters_nor_reaches_other_topics_with_them() -> Result<()> {
@@ -19,6 +22,7 @@ async fn a_reader_neither_controls_dead_letters_nor_reaches_other_topics_with_th
         a_publisher_cannot_mark_an_ordinary_topic_as_holding_dead_letters
         a_redrive_sends_only_to_sources_that_are_accepted
         a_redrive_sends_nothing_that_it_could_not_settle
+        a_consumer_cannot_publish_through_a_redrive
     }
     site.end();
     Ok(())
@@ -111,12 +115,47 @@ async fn a_redrive_sends_nothing_that_it_could_not_settle(site: &Site) -> Result
     store(site, "bills.dlq", &["bills"]).await?;
     site.set_rules("support", &["subscribe:bills.dlq", "publish:bills"], &[]).await?;
     let token = site.token("support").await?;
-    let ended = with_token(site, &token, "dlq redrive bills.dlq").await?;
+    let ended = with_token(site, &token, "dlq redrive bills.dlq --source bills").await?;
     ensure!(ended.code == Some(4) && ended.stderr.contains("join:quipu.dlq"), "{ended:?}");
     ensure!(read_all(&site.client, "bills").await?.len() == 1);
     let rules = "--allow subscribe:bills.dlq --allow publish:bills --allow join:quipu.dlq";
     quipu(site, &format!("role set support {rules}")).await?;
-    with_token(site, &token, "dlq redrive bills.dlq").await?.good()?;
+    with_token(site, &token, "dlq redrive bills.dlq --source bills").await?.good()?;
     ensure!(read_all(&site.client, "bills").await?.len() == 2);
+    Ok(())
+}
+
+async fn a_consumer_cannot_publish_through_a_redrive(site: &Site) -> Result<()> {
+    site.topic("refunds").await?;
+    let desk = client(site, "desk", &["subscribe:refunds"], &[]).await?;
+    let reject = |_: Attempt| async { Err(Nack::dead_letter("the bank is closed")) };
+    let first = || async { read_all(&site.client, "refunds.dlq").await?.pop().context("none yet") };
+    let stop = async { drop(until("the dead letter", WAIT, first).await) };
+    Box::pin(Worker::new(desk.subscribe(["refunds"]).group("desk")).run_until(reject, stop))
+        .await?;
+    let genuine = first().await?;
+    let copy =
+        NewRecord { headers: genuine.headers, ..NewRecord::new("refunds.dlq", super::EVENT) };
+    let with = |key: &str, value: &'static str| {
+        let mut forged = copy.clone();
+        forged.headers.retain(|header| header.key() != key);
+        forged.header(key.to_owned(), value)
+    };
+    for forged in [
+        NewRecord { value: Some("9999".into()), ..copy.clone() },
+        with("approved-by", "judge"),
+        with("quipu-dlq-offset", "7"),
+        with("quipu-dlq-partition", "7"),
+        with("quipu-dlq-offset", "unknown"),
+    ] {
+        desk.publish(forged).await?;
+    }
+    let ended = try_quipu(site, "dlq redrive refunds.dlq --for-all").await?;
+    ensure!(ended.stdout == "redriven 1 dead letter to refunds\n", "{ended:?}");
+    ensure!(
+        ended.code != Some(0) && ended.stderr.contains("5 dead letters stay open"),
+        "{ended:?}"
+    );
+    ensure!(read_all(&site.client, "refunds").await?.len() == 2);
     Ok(())
 }

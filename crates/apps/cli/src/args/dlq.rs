@@ -24,7 +24,8 @@ pub enum DlqVerb {
         #[command(flatten)]
         letters: DeadLetterArgs,
         /// Accept this original topic; may be repeated. Any writer of a dead letter can forge its
-        /// origin, so without this flag only T is accepted, and only in the topic T.dlq.
+        /// origin, so without this flag only T is accepted, and only in the topic T.dlq. With
+        /// access control, T must then also still have the same event.
         #[arg(long = "source", value_name = "TOPIC")]
         sources: Vec<String>,
         /// Send the events to this topic instead of their original one, for all of its consumers.

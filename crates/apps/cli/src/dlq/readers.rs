@@ -58,7 +58,7 @@ impl<'a> Readers<'a> {
 
 const fn hint(why: &Unread) -> &'static str {
     match why {
-        Unread::OtherSource { .. } => {
+        Unread::OtherSource { .. } | Unread::NotInSource { .. } => {
             "Check them with `quipu dlq show`, and then accept their source (--source TOPIC) or \
              discard them"
         }

@@ -118,15 +118,26 @@ impl DeadLetter {
     /// Adds the event to a dead letter that has only its location. Returns `None` if `event` is
     /// another one: the topic may have been created again, or the dead letter may be forged.
     pub(super) fn with_event(&self, event: &Record) -> Option<Self> {
-        let is_same = self.offset == Some(event.offset)
-            && self.timestamp == Some(event.happened_at())
-            && self.record.key == event.key
-            && number(&self.record, TOO_LARGE) == Some(content_bytes(event));
+        let is_same =
+            self.refers_to(event) && number(&self.record, TOO_LARGE) == Some(content_bytes(event));
         let mut whole = is_same.then(|| self.clone())?;
         whole.record.value.clone_from(&event.value);
         whole.record.headers.retain(|header| header.key() != TOO_LARGE);
         whole.record.headers.extend(own_headers(event));
         Some(whole)
+    }
+
+    /// Whether a redrive would publish nothing but `event`.
+    pub(super) fn is_copy_of(&self, event: &Record) -> bool {
+        self.refers_to(event)
+            && self.record.value == event.value
+            && own_headers(&self.record) == own_headers(event)
+    }
+
+    fn refers_to(&self, event: &Record) -> bool {
+        self.offset == Some(event.offset)
+            && self.timestamp == Some(event.happened_at())
+            && self.record.key == event.key
     }
 
     /// The group that is to handle the redriven event. `None` means every group that reads the

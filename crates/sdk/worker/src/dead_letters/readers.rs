@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quipu_client::{GroupDescription, Result};
-use quipu_types::ErrorCode;
+use quipu_types::{Enforcement, ErrorCode};
 
 use super::{Audience, DeadLetter, DeadLetters};
 
@@ -32,6 +32,8 @@ pub struct Readers<'a> {
     dead_letters: DeadLetters,
     audience: Audience<'a>,
     known: BTreeMap<String, Option<GroupDescription>>,
+    /// Whether the cluster enforces access rules, once that is known.
+    is_enforced: Option<bool>,
 }
 
 /// The reason why an event would not be handled if it were redriven now.
@@ -42,6 +44,16 @@ pub enum Unread {
     OtherSource {
         /// The dead-letter topic.
         stored_in: Arc<str>,
+        /// The source that the dead letter names.
+        topic: Arc<str>,
+    },
+    /// The source is not [accepted](DeadLetters::sources), and does not have the dead letter's event
+    /// at the location that it names. The event was deleted, or the dead letter is forged.
+    #[error(
+        "topic {topic:?} does not have the original event, so any consumer of it could have forged \
+         the dead letter"
+    )]
+    NotInSource {
         /// The source that the dead letter names.
         topic: Arc<str>,
     },
@@ -63,14 +75,14 @@ pub enum Unread {
 
 impl<'a> Readers<'a> {
     pub(super) fn new(dead_letters: DeadLetters, audience: Audience<'a>) -> Self {
-        Self { dead_letters, audience, known: BTreeMap::new() }
+        Self { dead_letters, audience, known: BTreeMap::new(), is_enforced: None }
     }
 
     /// The reason why the event of this dead letter would not be handled. Returns `None` if it
     /// would be handled, or if it is meant for all groups that read the topic.
     ///
     /// # Errors
-    /// Fails if the group's coordinator does not respond.
+    /// Fails if the group's coordinator does not respond, or the source cannot be read.
     pub async fn why_unread(&mut self, letter: &DeadLetter) -> Result<Option<Unread>> {
         let Some(topic) = &letter.topic else { return Ok(None) };
         // An event that was too large for its dead letter is read from the source.
@@ -78,6 +90,13 @@ impl<'a> Readers<'a> {
         if uses_source && !self.dead_letters.trusts(letter) {
             let (stored_in, topic) = (Arc::clone(&letter.record.topic), Arc::clone(topic));
             return Ok(Some(Unread::OtherSource { stored_in, topic }));
+        }
+        if uses_source
+            && letter.has_event()
+            && !self.dead_letters.sources.contains(&**topic)
+            && Box::pin(self.may_be_forged(letter)).await?
+        {
+            return Ok(Some(Unread::NotInSource { topic: Arc::clone(topic) }));
         }
         let Some(group) = letter.reader(self.audience) else { return Ok(None) };
         if !self.known.contains_key(group) {
@@ -99,5 +118,18 @@ impl<'a> Readers<'a> {
             }
             Some(_) => None,
         })
+    }
+
+    /// Whether a redrive could publish an event for a user that may only read.
+    async fn may_be_forged(&mut self, letter: &DeadLetter) -> Result<bool> {
+        if self.is_enforced.is_none() {
+            self.is_enforced = Some(match self.dead_letters.client.admin().who_am_i().await {
+                // The server has no access control.
+                Err(error) if error.code() == Some(ErrorCode::LevelUnsupported) => false,
+                identity => identity?.enforcement == Enforcement::Require.to_string(),
+            });
+        }
+        Ok(self.is_enforced == Some(true)
+            && !self.dead_letters.original(letter).await?.is_some_and(|it| letter.is_copy_of(&it)))
     }
 }
