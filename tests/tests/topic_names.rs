@@ -84,7 +84,7 @@ async fn commands_and_kafka_clients_obey_the_rule_and_report_aliases() -> Result
     for (line, code, message) in [
         ("topic,alias,all,a.b.v1", 2, "removes Old from the alias"),
         ("topic,delete,Old,--yes", 1, "belongs to alias all"),
-        ("topic,describe,all", 1, "all is an alias of Old, a.b.v1"),
+        ("topic,describe,all", 1, "all is an alias, and a topic is required"),
         ("topic,unalias,none,--yes", 3, "there is no alias none"),
     ] {
         let refused = run(line).await?;

@@ -78,13 +78,13 @@ pub enum NameRefusal {
         /// The topic.
         name: TopicName,
     },
-    /// An alias was given where a topic is required.
-    #[error("{name} is an alias of {}, and a topic is required here: name a topic", joined(topics))]
+    /// An alias was given where a topic is required. The caller may not be allowed to see its topics.
+    #[error(
+        "{name} is an alias, and a topic is required here: `quipu topic aliases` lists its topics"
+    )]
     IsAlias {
         /// The alias.
         name: TopicName,
-        /// Its topics.
-        topics: Vec<TopicName>,
     },
     /// A new alias has the name of a topic.
     #[error("{name} is the name of a topic: choose another name for the alias")]
@@ -120,10 +120,6 @@ pub enum NameRefusal {
     },
 }
 
-fn joined(topics: &[TopicName]) -> String {
-    topics.iter().map(TopicName::as_str).collect::<Vec<_>>().join(", ")
-}
-
 impl Names {
     /// Whether there is neither a rule nor an alias.
     #[must_use]
@@ -148,12 +144,10 @@ impl Names {
     /// # Errors
     /// [`NameRefusal::IsAlias`].
     pub fn check_not_alias(&self, name: &TopicName) -> Result<(), NameRefusal> {
-        match self.aliases.get(name) {
-            Some(topics) => {
-                Err(NameRefusal::IsAlias { name: name.clone(), topics: topics.clone() })
-            }
-            None => Ok(()),
+        if self.aliases.contains_key(name) {
+            return Err(NameRefusal::IsAlias { name: name.clone() });
         }
+        Ok(())
     }
 }
 
@@ -219,11 +213,9 @@ impl NameRefusal {
                 vec![("topic", name.to_string())]
             }
             Self::ListsItself { name }
+            | Self::IsAlias { name }
             | Self::TakenByAlias { name }
             | Self::UnknownAlias { name } => vec![("alias", name.to_string())],
-            Self::IsAlias { name, topics } => {
-                vec![("alias", name.to_string()), ("topics", joined(topics))]
-            }
             Self::Aliased { name, alias } => {
                 vec![("topic", name.to_string()), ("alias", alias.to_string())]
             }

@@ -402,10 +402,27 @@ impl Rights<'_> {
         self.check_with(action, name, |grants| grants.judge(action, name))
     }
 
+    /// Like [`Self::check`], for a topic that the caller has reached by its id or through an alias.
+    /// Without `describe`, the error has neither the name nor the deciding rule, which would show it.
+    fn check_unnamed(&self, action: Action, name: &str) -> Result<(), AccessError> {
+        self.check(action, name).map_err(|error| {
+            if self.allow(Action::Describe, name) {
+                return error;
+            }
+            let principal = self.caller.principal().clone();
+            let permission = Box::new(Permission { action, name: "(a hidden topic)".to_owned() });
+            let reason = format!(
+                "{principal} lacks {permission}; `quipu access denied` shows an administrator its \
+                 name"
+            );
+            AccessError::Denied { principal, permission, reason }
+        })
+    }
+
     /// An unknown id fails here, because the operation could find the topic in a later image.
     fn check_topic(&self, action: Action, id: TopicId) -> Result<(), RouteError> {
         match self.name_of(id) {
-            Some(name) => Ok(self.check(action, name)?),
+            Some(name) => Ok(self.check_unnamed(action, name)?),
             None if self.is_enforced() => Err(self.known.missing(id)),
             None => Ok(()),
         }

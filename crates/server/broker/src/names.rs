@@ -2,6 +2,8 @@
 
 mod rule;
 
+use std::sync::Arc;
+
 use quipu_metadata::MetadataError;
 use quipu_metadata::names::NameChange;
 use quipu_runtime::{Deadline, run_blocking};
@@ -18,8 +20,9 @@ use rule::Rule;
 pub struct Alias {
     /// Its name.
     pub name: TopicName,
-    /// Its topics. Producers write to the last one, and consumers read all of them.
-    pub topics: Vec<TopicName>,
+    /// Its topics. Producers write to the last one, and consumers read all of them. A topic that
+    /// the caller may not see has the name `__quipu.hidden`.
+    pub topics: Vec<Arc<str>>,
 }
 
 /// Why a name was rejected, or a change of an alias or the rule failed or has an unknown outcome.

@@ -71,6 +71,11 @@ pub(super) fn denied<T: Debug>(reply: Reply<T>, permission: &str) -> Result<Refu
     Ok(refusal)
 }
 
+/// Checks that an action was denied on a topic that the caller did not name and may not see.
+pub(super) fn denied_unnamed<T: Debug>(reply: Reply<T>, action: &str) -> Result<Refusal> {
+    denied(reply, &format!("{action}:(a hidden topic)"))
+}
+
 /// Decodes a response. An error of the request, or of any of its items, becomes the result.
 pub(super) fn decoded<C: Call>(bytes: Bytes) -> Reply<C::Answer> {
     let answer = C::Answer::decode(bytes).map_err(|it| Status::data_loss(it.to_string()))?;

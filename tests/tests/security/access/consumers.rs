@@ -200,7 +200,10 @@ async fn a_pattern_matches_the_topics_that_are_allowed_now() -> Result<()> {
     match timeout(WAIT, consumer.next()).await?.context("the consumer has ended")? {
         Ok(event) => ensure!(*event.topic == *"court.last", "it read {}", event.topic),
         Err(error) => {
-            ensure!(error.is_denied() && error.to_string().contains("subscribe:fees"), "{error}");
+            ensure!(
+                error.is_denied() && error.to_string().contains("subscribe:(a hidden topic)"),
+                "{error}"
+            );
             let read = read_until(&mut consumer, "court.last", EVENT).await?;
             ensure!(read.iter().eq(["court.last"]), "{read:?}");
         }

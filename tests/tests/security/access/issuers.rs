@@ -8,7 +8,7 @@ use serde_json::json;
 use tokio::time::timeout;
 
 use super::commands::{quipu, try_quipu, with_token};
-use super::connection::{EXPIRED, denied, refused};
+use super::connection::{EXPIRED, denied_unnamed, refused};
 use super::streams::long_poll;
 use super::{PROMPT, Site};
 use crate::security::issuer::{Behaviour, Issuer};
@@ -68,7 +68,7 @@ async fn changes_of_a_group_or_an_issuer_end_streams_and_an_export_restores_them
     quipu(site, "cluster export -f logins.yaml").await?;
     let mut poll = long_poll(&clerk, &id).await?;
     quipu(site, "user-group delete corp/clerks --yes").await?;
-    denied(timeout(PROMPT, poll.failure::<Fetch>()).await?, "subscribe:north.fees")?;
+    denied_unnamed(timeout(PROMPT, poll.failure::<Fetch>()).await?, "subscribe")?;
     quipu(site, "cluster apply -f logins.yaml --yes").await?;
     let mut poll = long_poll(&clerk, &id).await?;
     quipu(site, "issuer delete corp --yes").await?;

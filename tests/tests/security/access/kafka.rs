@@ -10,7 +10,7 @@ use quipu_proto::v1;
 use quipu_runtime::free_ports;
 use quipu_testkit::{KafkaConnection, read_all};
 
-use super::connection::denied;
+use super::connection::{denied, denied_unnamed};
 use super::{EVENT, Site, requests};
 use crate::bad_input::batch::Batch;
 use crate::kafka_port::requests::*;
@@ -343,7 +343,7 @@ async fn a_group_shows_only_the_topics_that_the_caller_may_see_on_both_ports(
     ensure!(stored.iter().map(|it| &it.topic_id).eq([&open]), "{stored:?}");
     let named = v1::TopicPartitions { topic_id: sealed, partitions: vec![0], ..<_>::default() };
     let by_id = v1::FetchOffsetsRequest { partitions: vec![named], ..requests::offsets("shared") };
-    denied(viewer.call(by_id).await, "describe:court.sealed")?;
+    denied_unnamed(viewer.call(by_id).await, "describe")?;
     Ok(())
 }
 

@@ -9,7 +9,7 @@ use quipu_client::AccessChange::{DeleteUser, DisableUser, EnableUser};
 use quipu_proto::v1;
 use quipu_testkit::metrics;
 
-use super::connection::{Connection, EXPIRED, UNAUTHENTICATED, denied, refused};
+use super::connection::{Connection, EXPIRED, UNAUTHENTICATED, denied, denied_unnamed, refused};
 use super::requests::{self, WHO_AM_I};
 use super::{Site, texts, token_id, user};
 use crate::security::secured::Secured;
@@ -182,7 +182,7 @@ async fn scopes_only_reduce_rights(site: &Site) -> Result<()> {
     };
     let desk = scoped("desk", &["publish:fees", "subscribe:fees"]).await?;
     desk.call(requests::produce(&[&fees])).await?;
-    denied(desk.call(requests::produce(&[&fines])).await, "publish:fines")?;
+    denied_unnamed(desk.call(requests::produce(&[&fines])).await, "publish")?;
     denied(desk.call(requests::fetch(&fees, 0)).await, "subscribe:fees")?;
     denied(scoped("desk", &["govern"]).await?.call(v1::ListAccessRequest {}).await, "govern")?;
     let limited_admin = scoped("admin", &["subscribe:fees"]).await?;

@@ -15,7 +15,7 @@ use quipu_runtime::free_ports;
 use quipu_testkit::{Cluster, ClusterOptions, Image, KafkaConnection, metrics, read_all, until};
 use quipu_types::{NodeId, TimestampMs};
 
-use super::connection::{Connection, UNAUTHENTICATED, denied, refused};
+use super::connection::{Connection, UNAUTHENTICATED, denied, denied_unnamed, refused};
 use super::{Site, requests, role, token_id, user};
 use crate::kafka_port::requests as kafka;
 use crate::security::secured::WAIT;
@@ -110,7 +110,7 @@ async fn case_114_repeated_denials_are_merged(site: &Site) -> Result<()> {
     let id = site.topic("sealed").await?;
     let noisy = site.user("noisy", &["publish:*"], &["publish:sealed"]).await?;
     for _ in 0..5 {
-        denied(noisy.call(requests::produce(&[&id])).await, "publish:sealed")?;
+        denied_unnamed(noisy.call(requests::produce(&[&id])).await, "publish")?;
     }
     let denials = records_of(site, "noisy", Kind::Denial).await?;
     ensure!((denials.len(), total(&denials)) == (2, 5), "{denials:?}");
@@ -207,7 +207,7 @@ async fn case_107_no_client_changes_the_audit_topic(site: &Site) -> Result<()> {
 async fn only_a_rule_that_names_the_audit_topic_allows_reading_it(site: &Site) -> Result<()> {
     let id = audit_id(&site.as_admin(1).await?).await?;
     let reader = site.user("reader", &["subscribe:*", "describe:*"], &[]).await?;
-    denied(reader.call(requests::fetch(&id, 0)).await, "subscribe:__audit")?;
+    denied_unnamed(reader.call(requests::fetch(&id, 0)).await, "subscribe")?;
     denied(reader.call(v1::DescribeAuditRequest::default()).await, "subscribe:__audit")?;
     ensure!(site.client.admin().list_topics().await?.iter().all(|topic| topic.name != AUDIT));
 

@@ -5,7 +5,7 @@ use quipu_client::AccessChange::DisableUser;
 use quipu_proto::v1;
 use quipu_testkit::until;
 
-use super::connection::{EXPIRED, denied, refused};
+use super::connection::{EXPIRED, denied, denied_unnamed, refused};
 use super::requests::{self, WHO_AM_I};
 use super::{Site, user};
 use crate::security::secured::WAIT;
@@ -38,7 +38,7 @@ async fn roles_users_and_tokens_survive_a_crash_and_a_restart() -> Result<()> {
         refused(first.with_token(&disabled).call(WHO_AM_I).await, EXPIRED).context("disabled")?;
         let desk = first.with_token(&valid);
         desk.call(requests::produce(&[&fees])).await?;
-        denied(desk.call(requests::produce(&[&fines])).await, "publish:fines")?;
+        denied_unnamed(desk.call(requests::produce(&[&fines])).await, "publish")?;
         ensure!((admin.list_access().await?, admin.list_tokens().await?) == before);
     }
     site.end();

@@ -7,7 +7,7 @@ use quipu_proto::v1::{self, FetchRequest, JoinRequest, ProduceRequest};
 use quipu_testkit::{read_all, until};
 use quipu_types::dead_letters;
 
-use super::connection::{Connection, DENIED, Refusal, denied, refused};
+use super::connection::{Connection, DENIED, Refusal, denied, denied_unnamed, refused};
 use super::requests::{self, Call};
 use super::streams::long_poll;
 use super::{PROMPT, Site, role, user};
@@ -22,6 +22,7 @@ async fn rules_allow_what_they_name_and_nothing_else() -> Result<()> {
         a_deny_rule_covers_dead_letters
         a_denial_does_not_reveal_what_exists
         lists_show_only_what_is_allowed
+        no_id_alias_or_policy_reveals_the_name_of_a_topic
         a_deleted_role_ends_a_long_poll_and_a_membership
         names_match_exactly
         group_names_are_taken_literally
@@ -42,7 +43,9 @@ async fn rules_allow_what_they_name_and_nothing_else() -> Result<()> {
 /// Case 90.
 async fn deny_wins(site: &Site) -> Result<()> {
     let (open, sealed) = (site.topic("case.open").await?, site.topic("case.sealed").await?);
-    let clerk = site.user("clerk", &["publish:case.*"], &["publish:case.sealed"]).await?;
+    let clerk = site
+        .user("clerk", &["publish:case.*", "describe:case.*"], &["publish:case.sealed"])
+        .await?;
     site.change(role("judge", &["publish:case.sealed"], &[])).await?;
     for roles in [&["clerk"][..], &["clerk", "judge"], &["admin", "clerk"]] {
         site.change(user("clerk", roles)).await?;
@@ -59,7 +62,7 @@ async fn a_deny_rule_covers_dead_letters(site: &Site) -> Result<()> {
     let (open, sealed) = (site.topic("case.open.dlq").await?, site.topic("case.sealed.dlq").await?);
     let press = site.user("press", &["subscribe:case.*"], &["subscribe:case.sealed"]).await?;
     press.call(requests::fetch(&open, 0)).await?;
-    denied(press.call(requests::fetch(&sealed, 0)).await, "subscribe:case.sealed.dlq")?;
+    denied_unnamed(press.call(requests::fetch(&sealed, 0)).await, "subscribe")?;
     Ok(())
 }
 
@@ -106,6 +109,39 @@ async fn lists_show_only_what_is_allowed(site: &Site) -> Result<()> {
     Ok(())
 }
 
+async fn no_id_alias_or_policy_reveals_the_name_of_a_topic(site: &Site) -> Result<()> {
+    let (id, admin) = (site.topic("deal.secret").await?, site.as_admin(1).await?);
+    site.topic("deal.open").await?;
+    site.client.admin().set_alias("deal.all", ["deal.open", "deal.secret"]).await?;
+    for pattern in ["deal.secret", "*.open"] {
+        admin.call(requests::policy(pattern)).await?;
+    }
+    let (allow, deny) = (["inspect", "subscribe:deal.*"], ["subscribe:deal.secret"]);
+    let trader = site.user("trader", &allow, &deny).await?;
+    let by_id = v1::MetadataRequest { topic_ids: vec![id.clone()], ..<_>::default() };
+    let aliases = trader.call(v1::DescribeNamesRequest {}).await?.aliases;
+    ensure!(aliases.iter().flat_map(|it| &it.topics).eq(["deal.open", "__quipu.hidden"]));
+    let policies = format!("{:?}", trader.call(v1::ListPoliciesRequest {}).await?);
+    ensure!(policies.contains("*.open"), "{policies}");
+    let join = trader.call(requests::join("trader", "deal.all")).await;
+    for text in [
+        policies,
+        format!("{:?}", denied_unnamed(trader.call(by_id).await, "describe")?),
+        format!("{:?}", denied_unnamed(trader.call(requests::fetch(&id, 0)).await, "subscribe")?),
+        format!("{:?}", denied_unnamed(join, "subscribe")?),
+        format!("{:?}", trader.call(requests::metadata("deal.all")).await?),
+        format!(
+            "{:?}",
+            refused(trader.call(requests::describe(&["deal.all"])).await, "INVALID_ALIAS")?
+        ),
+    ] {
+        ensure!(!text.contains("secret"), "{text}");
+    }
+    let outsider = site.user("outsider", &["join:outsider"], &[]).await?;
+    denied(outsider.call(requests::join("outsider", "deal.all")).await, "subscribe:deal.all")?;
+    Ok(())
+}
+
 /// Case 92.
 async fn a_deleted_role_ends_a_long_poll_and_a_membership(site: &Site) -> Result<()> {
     let id = site.topic("polled").await?;
@@ -120,13 +156,13 @@ async fn a_deleted_role_ends_a_long_poll_and_a_membership(site: &Site) -> Result
     let ended =
         async { (fetches.next::<FetchRequest>().await, member.failure::<JoinRequest>().await) };
     let (poll, membership) = tokio::time::timeout(PROMPT, ended).await?;
-    denied(poll, "subscribe:polled")?;
+    denied_unnamed(poll, "subscribe")?;
     denied(membership, "join:poller")?;
     // The streams are still open, and remember no earlier verdict.
     fetches.send(&requests::fetch(&id, 0))?;
-    denied(fetches.next::<FetchRequest>().await, "subscribe:polled")?;
+    denied_unnamed(fetches.next::<FetchRequest>().await, "subscribe")?;
     appends.send(&requests::produce(&[&id]))?;
-    denied(appends.next::<ProduceRequest>().await, "publish:polled")?;
+    denied_unnamed(appends.next::<ProduceRequest>().await, "publish")?;
     Ok(())
 }
 

@@ -9,7 +9,7 @@ use quipu_client::{Client, NewRecord};
 use quipu_proto::v1::FetchRequest;
 use tokio::time::{Instant, timeout};
 
-use super::connection::denied;
+use super::connection::denied_unnamed;
 use super::consumers::client;
 use super::floods::during_flood;
 use super::streams::{long_poll, revoke_and_disable};
@@ -51,7 +51,7 @@ async fn a_deleted_role_ends_a_long_poll(site: &Site) -> Result<()> {
         let mut poll = long_poll(&poller, &id).await?;
         let begun = Instant::now();
         site.change(DeleteRole("poller".into())).await?;
-        denied(timeout(PROMPT, poll.next::<FetchRequest>()).await?, "subscribe:polled")?;
+        denied_unnamed(timeout(PROMPT, poll.next::<FetchRequest>()).await?, "subscribe")?;
         within_a_second("the long poll of a deleted role ended", begun.elapsed())
     })
     .await

@@ -226,9 +226,12 @@ impl Probe {
 
     /// Checks the response to a caller that lacks this rule.
     fn is_denied(&self, reply: Reply<bool>, rule: &str) -> Result<()> {
+        let names_topic = self.request.windows(TOPIC.len()).any(|it| it == TOPIC.as_bytes());
+        let is_by_id = !names_topic || self.path == v1::SearchRequest::PATH;
         let permission = match self.path {
             v1::InitProducerRequest::PATH => "publish:(any topic)",
             v1::GetSchemaRequest::PATH => "describe:(a subject or topic with schema 1)",
+            _ if is_by_id => &rule.replace(":fees", ":(a hidden topic)"),
             _ => rule,
         };
         denied(reply, permission)?;

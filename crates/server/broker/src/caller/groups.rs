@@ -68,7 +68,7 @@ impl Rights<'_> {
 
     fn check_member(&self, group: &str, wanted: &TopicSelection) -> Result<(), AccessError> {
         self.check(Action::Join, group)?;
-        self.named(wanted).try_for_each(|topic| self.check(Action::Subscribe, topic))
+        wanted.topics.iter().try_for_each(|name| self.check_subscription(name.as_str()))
     }
 
     /// The topics that a subscription names, directly or through an alias.

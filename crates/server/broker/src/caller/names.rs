@@ -1,6 +1,8 @@
 //! The permissions for aliases and the naming rule. An alias grants nothing: clients read and write
 //! its topics, and need the permissions on those.
 
+use std::sync::Arc;
+
 use quipu_access::{AccessError, Action};
 use quipu_runtime::Deadline;
 use quipu_types::TopicName;
@@ -10,13 +12,28 @@ use super::{Caller, Guarded, Rights};
 use crate::cluster::{ClusterMetadata, TopicFilter};
 use crate::names::{Alias, NameError};
 
+/// Replaces the topics of an alias that the caller may not see. If they were omitted, a client would
+/// write to an older topic, or skip one. The name is reserved, so that its lookup is denied.
+const HIDDEN: &str = "__quipu.hidden";
+
 impl Rights<'_> {
     /// The alias with this name, if the caller has `describe` on the name or on one of its topics.
     fn alias(&self, name: &str) -> Option<Alias> {
         let (name, topics) = self.known.image.names.aliases.get_key_value(name)?;
         let may_see = |name: &TopicName| self.allow(Action::Describe, name.as_str());
+        let shown = |it: &TopicName| Arc::from(if may_see(it) { it.as_str() } else { HIDDEN });
         (may_see(name) || topics.iter().any(may_see))
-            .then(|| Alias { name: name.clone(), topics: topics.clone() })
+            .then(|| Alias { name: name.clone(), topics: topics.iter().map(shown).collect() })
+    }
+
+    /// Checks `subscribe` on a topic, or on each topic of an alias. An alias that the caller may not
+    /// see is denied like any other name.
+    pub(super) fn check_subscription(&self, name: &str) -> Result<(), AccessError> {
+        if self.alias(name).is_none() {
+            self.check(Action::Subscribe, name)?;
+        }
+        let mut topics = self.known.image.names.alias(name).unwrap_or_default().iter();
+        topics.try_for_each(|topic| self.check_unnamed(Action::Subscribe, topic.as_str()))
     }
 }
 
@@ -46,7 +63,7 @@ impl Caller {
         let (mut aliases, mut resolved) = (Vec::new(), filter.clone());
         let Ok(rights) = self.rights() else { return (aliases, resolved) };
         resolved.names.retain(|name| rights.alias(name).map(|it| aliases.push(it)).is_none());
-        for last in aliases.iter().filter_map(|alias| alias.topics.last()).map(TopicName::as_str) {
+        for last in aliases.iter().filter_map(|alias| alias.topics.last()).map(|it| &**it) {
             if rights.allow(Action::Describe, last) && resolved.names.iter().all(|it| it != last) {
                 resolved.names.push(last.to_owned());
             }
@@ -87,7 +104,7 @@ impl Caller {
             self.refresh_metadata(deadline).await;
             let rights = self.rights()?;
             for topic in rights.known.image.names.alias(name).unwrap_or_default() {
-                rights.check(Action::Alter, topic.as_str())?;
+                rights.check_unnamed(Action::Alter, topic.as_str())?;
             }
             topics.iter().try_for_each(|topic| rights.check(Action::Alter, topic))?;
             self.broker().set_alias(name, topics, deadline).await.map_err(Guarded::Failed)

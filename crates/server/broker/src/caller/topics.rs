@@ -268,7 +268,8 @@ impl Caller {
         .await
     }
 
-    /// All policies, sorted by pattern. Needs `inspect`.
+    /// The policies, sorted by pattern. Needs `inspect`. A pattern shows names, so its policy is listed
+    /// only with `describe` on the pattern itself, or on a topic that it matches.
     ///
     /// # Errors
     /// If the permission is missing.
@@ -277,7 +278,14 @@ impl Caller {
         deadline: Deadline,
     ) -> Result<Vec<PolicyDescription>, AccessError> {
         self.require(Action::Inspect, "").await?;
-        Ok(self.broker().policies(deadline).await)
+        let mut policies = self.broker().policies(deadline).await;
+        let rights = self.rights()?;
+        let sees = |name: &str| rights.allow(Action::Describe, name);
+        policies.retain(|PolicyDescription { policy, .. }| {
+            let mut names = rights.known.image.topics.values().map(|topic| topic.name.as_str());
+            sees(policy.pattern.as_str()) || names.any(|it| policy.pattern.is_match(it) && sees(it))
+        });
+        Ok(policies)
     }
 
     async fn check_names(&self, names: &[impl AsRef<str>]) -> Vec<Result<(), AccessError>> {

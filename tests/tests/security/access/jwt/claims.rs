@@ -7,7 +7,7 @@ use quipu_proto::v1::access_change::Change;
 use serde_json::json;
 use tokio::time::timeout;
 
-use super::super::connection::{EXPIRED, denied, refused};
+use super::super::connection::{EXPIRED, denied, denied_unnamed, refused};
 use super::super::requests::{self, WHO_AM_I};
 use super::super::streams::long_poll;
 use super::super::{PROMPT, role, texts, user};
@@ -40,19 +40,19 @@ pub(super) async fn scopes_grant_only_if_their_issuer_may_grant(site: &Site) -> 
     let (fees, fines) = (site.topic("FeeUpdated").await?, site.topic("FineIssued").await?);
     let (issuer, port) = trusted(site, "bus").await?;
     let scoped = port.with_token(&issuer.jwt(json!({"scope": "openid publish:FeeUpdated"})));
-    denied(scoped.call(requests::produce(&[&fees])).await, "publish:FeeUpdated")?;
+    denied_unnamed(scoped.call(requests::produce(&[&fees])).await, "publish")?;
 
     trust(site, &issuer, v1::Issuer { may_grant: true, ..issuer.settings("bus") }).await?;
     scoped.call(requests::produce(&[&fees])).await?;
     denied(scoped.call(requests::fetch(&fees, 0)).await, "subscribe:FeeUpdated")?;
-    denied(scoped.call(requests::produce(&[&fines])).await, "publish:FineIssued")?;
+    denied_unnamed(scoped.call(requests::produce(&[&fines])).await, "publish")?;
 
     // Scopes limit what a role allows, and a deny rule overrides them.
     site.change(role("bus", &["publish:*"], &["publish:FeeUpdated"])).await?;
     site.change(user("bus/ana", &["bus"])).await?;
     port.with_token(&issuer.jwt(json!({}))).call(requests::produce(&[&fines])).await?;
-    denied(scoped.call(requests::produce(&[&fines])).await, "publish:FineIssued")?;
-    denied(scoped.call(requests::produce(&[&fees])).await, "publish:FeeUpdated").map(drop)
+    denied_unnamed(scoped.call(requests::produce(&[&fines])).await, "publish")?;
+    denied_unnamed(scoped.call(requests::produce(&[&fees])).await, "publish").map(drop)
 }
 
 pub(super) async fn groups_give_roles_and_tenants_select_topics(site: &Site) -> Result<()> {
@@ -69,7 +69,7 @@ pub(super) async fn groups_give_roles_and_tenants_select_topics(site: &Site) -> 
     let me = clerk.call(WHO_AM_I).await?;
     ensure!(me.roles == ["clerk"] && me.tenant == "north", "{me:?}");
     clerk.call(requests::fetch(&north, 0)).await?;
-    denied(clerk.call(requests::fetch(&south, 0)).await, "subscribe:south.cases")?;
+    denied_unnamed(clerk.call(requests::fetch(&south, 0)).await, "subscribe")?;
     let other = Issuer::start(&site.secured).await?;
     let settings = v1::Issuer { tenant_claim: "/org/id".into(), ..other.settings("town") };
     trust(site, &other, settings).await?;
@@ -79,7 +79,7 @@ pub(super) async fn groups_give_roles_and_tenants_select_topics(site: &Site) -> 
         other.jwt(claims),
     ] {
         let reply = port.with_token(&jwt).call(requests::fetch(&north, 0)).await;
-        denied(reply, "subscribe:north.cases")?;
+        denied_unnamed(reply, "subscribe")?;
     }
 
     // A user that exists only in its issuer can be locked out too.

@@ -46,7 +46,7 @@ fn a_command_that_conflicts_with_an_alias_is_refused_and_changes_nothing() {
     for (command, code, message) in [
         (alias("a", &["v1", "a"]), InvalidAlias, "alias a lists itself"),
         (alias("v1", &["v1"]), InvalidAlias, "alias v1 lists itself"),
-        (alias("a", &["all"]), InvalidAlias, "all is an alias of v1, v2"),
+        (alias("a", &["all"]), InvalidAlias, "all is an alias, and"),
         (alias("all", &["v1", "v3"]), UnknownTopic, "there is no topic v3"),
         (alias("a", &["v1", "v2", "v1"]), InvalidAlias, "topic v1 is listed twice"),
         (alias("a", &[]), InvalidAlias, "an alias has 1 to 16 topics, not 0"),
@@ -54,7 +54,7 @@ fn a_command_that_conflicts_with_an_alias_is_refused_and_changes_nothing() {
         (alias("v1", &["v2"]), TopicExists, "v1 is the name of a topic"),
         (topic("all", 3, 1, None), TopicExists, "all is the name of an alias"),
         (delete("v1"), InvalidAlias, "topic v1 belongs to alias all"),
-        (delete("all"), InvalidAlias, "all is an alias of v1, v2"),
+        (delete("all"), InvalidAlias, "all is an alias, and"),
         (unalias("v1"), UnknownAlias, "there is no alias v1"),
         (set_rule(Some(&long)), InvalidConfig, "the topic-name-rule has 1025 bytes"),
     ] {
