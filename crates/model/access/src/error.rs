@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Permission, Principal};
 
+/// How many of its own tokens a principal without `govern` may create or revoke on one node.
+pub const TOKEN_CHANGES_PER_MINUTE: u64 = 30;
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 const AUDIT_PAUSE: Duration = Duration::from_secs(1);
 const ISSUER_PAUSE: Duration = Duration::from_millis(500);
@@ -54,8 +56,8 @@ pub enum AccessError {
     AuditFull,
     /// A principal without `govern` creates or revokes its tokens too often.
     #[error(
-        "the caller is at its limit of 30 created or revoked tokens per minute on this node: reuse \
-         a token, or slow down"
+        "the caller is at its limit of {TOKEN_CHANGES_PER_MINUTE} created or revoked tokens per \
+         minute on this node: reuse a token, or slow down"
     )]
     TooManyTokenChanges {
         /// How long the client should wait: at most 2 s.

@@ -28,7 +28,7 @@ pub use action::{Action, Permission};
 pub use certificate_names::{CertificateNames, Names};
 pub use claims::Claims;
 pub use directory::{Change, Directory, User};
-pub use error::{AccessError, InvalidAccess};
+pub use error::{AccessError, InvalidAccess, TOKEN_CHANGES_PER_MINUTE};
 pub use grants::{Grants, Verdict};
 pub use issuer::Issuer;
 pub use jwt::{InvalidJwt, Jwt, VerifiedJwt};

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quipu_access::{AccessError, Bucket, Limit, Principal, QuotaTarget};
+use quipu_access::{AccessError, Bucket, Limit, Principal, QuotaTarget, TOKEN_CHANGES_PER_MINUTE};
 use quipu_node::metrics::OTHER;
 use quipu_runtime::{Clock, Deadline, LogLimiter, lock};
 use quipu_types::{Effect, ErrorCode, Retry};
@@ -34,9 +34,9 @@ const CONNECTION_ACCOUNTS_MAX: usize = 32;
 /// Unused accounts are not removed from a table that is smaller than this.
 const SWEEP_MIN: usize = 64;
 /// A principal may change its own tokens once in this many seconds, on average.
-const TOKEN_CHANGE_SECONDS: u64 = 2;
-/// The debt up to which such changes pass. It allows 30 in a burst.
-const TOKEN_DEBT_MAX: Duration = Duration::from_secs(29 * TOKEN_CHANGE_SECONDS);
+const TOKEN_CHANGE_SECONDS: u64 = 60 / TOKEN_CHANGES_PER_MINUTE;
+/// The debt up to which such changes pass. It allows the changes of a minute in one burst.
+const TOKEN_DEBT_MAX: Duration = Duration::from_secs(60 - TOKEN_CHANGE_SECONDS);
 
 /// A request or a connection was rejected because of a quota. It had no effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -78,8 +78,9 @@ struct Account {
     target: QuotaTarget,
     /// Held by the first waiting request. The lock is fair, so no stream is starved.
     queues: [tokio::sync::Mutex<()>; 4],
-    /// The last bucket counts the changes of the user's own tokens.
-    buckets: Mutex<[Bucket; 5]>,
+    buckets: Mutex<[Bucket; 4]>,
+    /// Counts the changes of the user's own tokens.
+    token_changes: Mutex<Bucket>,
     connections: AtomicU64,
 }
 
@@ -131,7 +132,7 @@ impl Accounts {
         now: Duration,
     ) -> Result<(), AccessError> {
         let account = self.get(&QuotaTarget::User(principal.clone()), now);
-        let [.., bucket] = &mut *lock(&account.buckets);
+        let mut bucket = lock(&account.token_changes);
         let pause = bucket.pause(1, now).saturating_sub(TOKEN_DEBT_MAX);
         if !pause.is_zero() {
             return Err(AccessError::TooManyTokenChanges { pause });
@@ -149,6 +150,7 @@ impl Accounts {
             table.accounts.retain(|_, account| {
                 Arc::strong_count(account) > 1
                     || !lock(&account.buckets).iter().all(|bucket| bucket.is_full(now))
+                    || !lock(&account.token_changes).is_full(now)
             });
             table.sweep_at = SWEEP_MIN.max(2 * table.accounts.len());
         }
@@ -156,6 +158,7 @@ impl Accounts {
             target: target.clone(),
             queues: Default::default(),
             buckets: Mutex::default(),
+            token_changes: Mutex::default(),
             connections: AtomicU64::new(0),
         });
         table.accounts.insert(target.clone(), Arc::clone(&account));
