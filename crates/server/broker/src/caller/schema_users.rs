@@ -13,6 +13,10 @@ use super::{Caller, Rights};
 use crate::produce::InvalidRecord;
 use crate::topics::ConfigTexts;
 
+/// The number of schemas whose details one produce request may get. The check of each walks all
+/// versions and all topics.
+const DETAILED_SCHEMAS_MAX: usize = 16;
+
 impl Rights<'_> {
     /// Whether the rules allow reading a schema, even if they are not enforced yet.
     fn reads_schema(&self, id: SchemaId) -> bool {
@@ -27,7 +31,11 @@ impl Caller {
         let mut readable = BTreeMap::new();
         for report in reports {
             let Some(id) = report.schema.filter(|_| report.path.is_some()) else { continue };
-            let reads = || self.rights().is_ok_and(|it| !it.is_enforced() || it.reads_schema(id));
+            let is_checked = readable.len() < DETAILED_SCHEMAS_MAX;
+            let reads = || {
+                self.rights()
+                    .is_ok_and(|it| !it.is_enforced() || (is_checked && it.reads_schema(id)))
+            };
             if !*readable.entry(id).or_insert_with(reads) {
                 report.message = format!(
                     "the value does not match schema {id}: the details need describe on its subject"
