@@ -90,3 +90,22 @@ impl Announcement {
 pub fn subject_of(event_type: &str, version: u32) -> String {
     if version > 1 { format!("{event_type}.v{version}") } else { event_type.to_owned() }
 }
+
+/// The inverse of [`subject_of`].
+#[must_use]
+pub fn event_type_of(subject: &str) -> &str {
+    let versioned = subject.rsplit_once(".v").filter(|(_, version)| version.parse::<u32>().is_ok());
+    versioned.map_or(subject, |(name, _)| name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_subject_of_each_version_leads_back_to_its_event_type() {
+        for (name, version) in [("Fee", 1), ("Fee", 2), ("a.value", 1), ("a.value", 10)] {
+            assert_eq!(event_type_of(&subject_of(name, version)), name);
+        }
+    }
+}

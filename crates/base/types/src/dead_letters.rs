@@ -27,6 +27,19 @@ pub const REDRIVE_COUNT: &str = "quipu-redrive-count";
 /// headers to an event that may already have had the maximum size.
 pub const REDRIVE_HEADER_BYTES_MAX: usize = 1 << 10;
 
+/// The settings of a new dead-letter topic. The cluster allows exactly these to a caller that only
+/// reads the source.
+#[must_use]
+pub fn topic_settings() -> [(&'static str, String); 3] {
+    [
+        // A dead letter is larger than its event, which may already have the maximum size.
+        ("max-batch-bytes", BATCH_BYTES_MAX.to_string()),
+        // Dead letters are kept until they are settled, regardless of any retention policy.
+        ("retention-time", "unlimited".to_owned()),
+        ("retention-bytes", "unlimited".to_owned()),
+    ]
+}
+
 /// The size limit of a batch that contains only an event with these headers, in a topic whose
 /// `max-batch-bytes` is `limit`.
 #[must_use]

@@ -11,6 +11,10 @@ pub const BATCH_BYTES_MAX: usize = 8 << 20;
 pub const PRODUCE_REQUEST_BYTES_MAX: usize = 16 << 20;
 /// Maximum size of a fetch response, regardless of the size requested.
 pub const FETCH_RESPONSE_BYTES_MAX: usize = 16 << 20;
+/// The number of search calls that a client keeps in flight. A node searches one page at a time, so
+/// more would only wait. Together their pages cost one second of quota, so that their debt does not
+/// end the fetch streams of the same principal.
+pub const SEARCH_CALLS_MAX: usize = 8;
 /// Maximum size of a gRPC message in either direction: the payload plus the fields around it.
 pub const GRPC_MESSAGE_BYTES_MAX: usize = (16 << 20) + (1 << 20);
 /// Maximum number of partitions in one request.

@@ -11,11 +11,10 @@ use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use quipu_client::{Admin, Error, ErrorCode, GroupDescription, TopicPartition};
 use quipu_types::TopicName;
 use quipu_types::dead_letters::{GROUP, Settled};
+use quipu_types::limits::SEARCH_CALLS_MAX;
 
 use super::findings::{Findings, Query, Stop};
 
-/// The number of calls in flight. A node searches one page at a time, so more would only wait.
-const CALLS_MAX: usize = 8;
 /// The length of one partition on the progress bar.
 const STEPS: u64 = 1_000;
 
@@ -74,7 +73,7 @@ impl<'a> Search<'a> {
         self.bar.set_length(STEPS * u64::try_from(partitions.len())?);
         let searches = stream::iter(partitions)
             .map(|(partition, shard)| Box::pin(self.search(partition, shard)))
-            .buffer_unordered(CALLS_MAX);
+            .buffer_unordered(SEARCH_CALLS_MAX);
         Ok(searches.try_collect::<()>().await?)
     }
 
@@ -92,7 +91,7 @@ impl<'a> Search<'a> {
                 Err(error) => self.add_problem(format!("group {name}"), &error),
             }
         };
-        stream::iter(names).for_each_concurrent(CALLS_MAX, read).await;
+        stream::iter(names).for_each_concurrent(SEARCH_CALLS_MAX, read).await;
     }
 
     fn add_group(&self, name: &str, group: GroupDescription) {

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 
 use quipu_client::{Client, Error, NewTopic, Producer, Record, Result, TopicPartition, framework};
-use quipu_types::dead_letters::GROUP;
-use quipu_types::limits::{BATCH_BYTES_MAX, RECORD_HEADERS_MAX};
+use quipu_types::dead_letters::{GROUP, topic_settings};
+use quipu_types::limits::RECORD_HEADERS_MAX;
 use quipu_types::{ErrorCode, TimestampMs};
 
 use super::{letter, producer, stored};
@@ -64,13 +64,8 @@ impl Writer {
 
     async fn prepare(&self, name: &str) -> Result<()> {
         let admin = self.client.admin();
-        // The cluster allows exactly these settings to a caller that only reads the source.
-        // A dead letter is larger than its event, which may already have the maximum size.
-        let topic = NewTopic::new(name)
-            .set("max-batch-bytes", BATCH_BYTES_MAX.to_string())
-            // Keep dead letters until they are settled, regardless of any retention policy.
-            .set("retention-time", "unlimited")
-            .set("retention-bytes", "unlimited");
+        let settings = topic_settings().into_iter();
+        let topic = settings.fold(NewTopic::new(name), |topic, (key, value)| topic.set(key, value));
         match admin.create_topic(topic).await {
             Err(error) if error.code() != Some(ErrorCode::TopicExists) => return Err(error),
             _ => {}

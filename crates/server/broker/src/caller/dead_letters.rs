@@ -1,20 +1,10 @@
 //! What a reader of a topic may do about its dead letters without a rule for that.
 
 use quipu_access::Action;
-use quipu_types::dead_letters::TOPIC_SUFFIX;
-use quipu_types::limits::BATCH_BYTES_MAX;
+use quipu_types::dead_letters::{TOPIC_SUFFIX, topic_settings};
 
 use super::{Caller, Rights};
 use crate::topics::{ConfigTexts, CreateTopic};
-
-/// The settings of a dead-letter topic that a reader creates. A worker requests the same ones.
-fn settings() -> ConfigTexts {
-    ConfigTexts::from([
-        ("max-batch-bytes".to_owned(), BATCH_BYTES_MAX.to_string()),
-        ("retention-time".to_owned(), "unlimited".to_owned()),
-        ("retention-bytes".to_owned(), "unlimited".to_owned()),
-    ])
-}
 
 /// Whether a name has the word `dlq`, as `fees.dlq` and `court.dlq.fees` do. A rule that allows
 /// publishing to any other topic must not turn its events into open dead letters.
@@ -39,8 +29,10 @@ impl Caller {
     /// The topic to create in place of `request`, if only the caller's `subscribe` allows it. All
     /// consumers of the source share that topic, so the cluster chooses its size and its settings.
     pub(super) async fn dead_letter_topic(&self, request: &CreateTopic) -> Option<CreateTopic> {
-        let (name, config) = (request.name.as_str(), settings());
+        let name = request.name.as_str();
         let source = name.strip_suffix(TOPIC_SUFFIX)?;
+        let config =
+            ConfigTexts::from(topic_settings().map(|(key, value)| (key.to_owned(), value)));
         // A worker may read dead letters, but each new topic must not allow yet another one.
         let is_chain =
             source.strip_suffix(TOPIC_SUFFIX).is_some_and(|it| it.ends_with(TOPIC_SUFFIX));

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use quipu_access::{AccessError, Action, Permission, Verdict};
 use quipu_runtime::Deadline;
+use quipu_types::limits::SEARCH_CALLS_MAX;
 use quipu_types::{Enforcement, ProducerEpoch, ProducerId};
 
 use super::{Caller, Credential, Rights, merged, passed};
@@ -13,10 +14,6 @@ use crate::list_offsets::{FoundOffset, ListOffsetsError, OffsetQuery};
 use crate::produce::{self, ProduceCommand, ProduceEntry, ProduceError, ProduceFuture};
 use crate::producer_id;
 use crate::search::{SearchCommand, SearchError, SearchPage};
-
-/// The number of search pages that one second of quota pays for. `quipu trace` has this many calls in
-/// flight, and their debt must not be so large that it ends the principal's fetch streams.
-const SEARCH_PAGES_PER_SECOND: usize = 8;
 
 /// A command whose allowed batches have been inspected and have capacity in their shards' queues.
 pub struct Admitted {
@@ -147,7 +144,7 @@ impl Caller {
         let topic = std::iter::once(command.partition.topic);
         self.check_topics(Action::Subscribe, topic).await.into_iter().try_for_each(|it| it)?;
         let partition = command.partition;
-        let bytes_max = self.fetch_bytes_max(usize::MAX).div_ceil(SEARCH_PAGES_PER_SECOND);
+        let bytes_max = self.fetch_bytes_max(usize::MAX).div_ceil(SEARCH_CALLS_MAX);
         let page = self.broker().search(command, bytes_max, deadline).await?;
         self.charge_read([page.bytes_read]);
         self.record_found(partition, &page);

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_access::{AccessError, Action, Grants, Verdict};
 use quipu_metadata::{ConfigKey, Image, Setting};
+use quipu_types::announcement::event_type_of;
 use quipu_types::dead_letters::TOPIC_SUFFIX;
 use quipu_types::schema::SchemaId;
 
@@ -113,18 +114,12 @@ fn topic_of<'a>(subject: &'a str, record: Option<&str>) -> Option<&'a str> {
     (is_record || matches!(end, "key" | "value")).then_some(topic)
 }
 
-/// The inverse of [`quipu_types::announcement::subject_of`].
-fn event_type_of(subject: &str) -> &str {
-    let versioned = subject.rsplit_once(".v").filter(|(_, version)| version.parse::<u32>().is_ok());
-    versioned.map_or(subject, |(name, _)| name)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_subject_belongs_to_the_topic_and_the_event_type_that_it_is_named_after() {
+    fn a_subject_belongs_to_the_topic_that_it_is_named_after() {
         for (subject, topic) in [
             ("late-fees-value", Some("late-fees")),
             ("fees-key", Some("fees")),
@@ -134,6 +129,5 @@ mod tests {
         ] {
             assert_eq!(topic_of(subject, Some("Fee")), topic, "{subject}");
         }
-        assert_eq!(["Fee", "Fee.v2", "a.value"].map(event_type_of), ["Fee", "Fee", "a.value"]);
     }
 }
