@@ -5,15 +5,10 @@
 //! - Invariants: only flushed records leave the node, so a crash never forks a chain; a head is
 //!   reported only after its record is in the topic.
 
-mod failures;
-mod recorder;
-mod spool;
 mod tasks;
 mod topic;
-mod traffic;
 mod warnings;
 
-pub(crate) use recorder::{Actor, Publishing, Recorder};
-pub use recorder::{AuditConfig, WhenFull};
+pub use quipu_security::audit::{AuditConfig, WhenFull};
 pub use tasks::AuditDescription;
 pub(crate) use tasks::serve_peers;

@@ -9,9 +9,9 @@ use quipu_metadata::Image;
 use quipu_node::Node;
 use quipu_runtime::{Clock, LogLimiter};
 use quipu_types::{NodeId, TimestampMs, TopicId, TopicName};
+use quipu_security::audit::{Recorder};
 use tokio::sync::{Notify, Semaphore};
 
-use crate::audit::Recorder;
 use crate::fetch::FetchMemory;
 use crate::quotas::Accounts;
 use crate::schemas::Compiler;

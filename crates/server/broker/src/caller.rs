@@ -29,14 +29,14 @@ use quipu_access::{AccessError, Action, Claims, Grants, Permission, Principal, T
 use quipu_metadata::Image;
 use quipu_node::Known;
 use quipu_runtime::{Clock, Deadline};
+use quipu_security::audit::Actor;
+use quipu_security::jwts::Accepted;
 use quipu_types::{Effect, Enforcement, ErrorCode, NodeId, Retry, TopicId};
 
 use crate::Broker;
-use crate::audit::Actor;
 use crate::error::{OperationError, RouteError};
 use crate::fetch::FetchQuota;
 use crate::gate::{CONFIRM_WAIT, Gate};
-use crate::jwts::Accepted;
 
 pub use access::{AccessChangeError, Identity, NewToken};
 pub use announcements::AnnounceError;

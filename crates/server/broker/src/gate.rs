@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use quipu_access::{AccessError, CertificateNames, Digest, Jwt, Names, Parent, Principal, Token};
 use quipu_runtime::{Deadline, LogLimiter};
+use quipu_security::jwts::Jwts;
 use quipu_tls::{Certificate, PeerNames};
 use quipu_types::Enforcement;
 
 use crate::caller::{Caller, Credential, Login};
 use crate::denials::Denials;
-use crate::jwts::Jwts;
 use crate::{Broker, metrics};
 
 /// The default of `cluster.name`.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use metrics::{counter, gauge, histogram};
-use quipu_access::{Action, Limit};
+use quipu_access::Action;
 use quipu_consensus::Role;
 use quipu_groups::LiveGroups;
 use quipu_metadata::Image;
@@ -14,16 +14,6 @@ use quipu_types::{ErrorCode, NodeId};
 
 const AUTH_FAILURES: &str = "quipu_auth_failures_total";
 const DENIED: &str = "quipu_authz_denied_total";
-const QUOTA_DELAYED: &str = "quipu_quota_delayed_total";
-const QUOTA_REJECTED: &str = "quipu_quota_rejected_total";
-const JWT_CHECKS: &str = "quipu_jwt_signature_checks_total";
-const KEY_FETCHES: &str = "quipu_issuer_key_fetches_total";
-const ISSUERS_FAILING: &str = "quipu_issuers_failing";
-const AUDIT_RECORDS: &str = "quipu_audit_records_total";
-const AUDIT_LOST: &str = "quipu_audit_lost_records_total";
-const AUDIT_WAITING: &str = "quipu_audit_waiting_bytes";
-const AUDIT_FULL: &str = "quipu_audit_full";
-const AUDIT_STALLED: &str = "quipu_audit_stalled_seconds";
 const REQUESTS: &str = "quipu_requests_total";
 const REQUEST_SECONDS: &str = "quipu_request_duration_seconds";
 pub(crate) const LEADERLESS: &str = "quipu_cluster_leaderless_partitions";
@@ -66,7 +56,6 @@ pub fn describe() {
          unconfirmed (the metadata group was unavailable), invalid (the signature or a claim of a JWT), \
          no-keys (the keys of a JWT's issuer cannot be fetched)."
     );
-    describe_jwts();
     describe_counter!(
         DENIED,
         Unit::Count,
@@ -79,20 +68,6 @@ pub fn describe() {
     }
     for action in Action::all() {
         metrics::counter!(DENIED, "operation" => action.name()).increment(0);
-    }
-    describe_counter!(
-        QUOTA_DELAYED,
-        Unit::Count,
-        "Requests that had to wait because of a quota, by account (user:NAME or tenant:NAME; only the \
-         first 100 have their own label) and quota: publish, fetch, requests."
-    );
-    describe_counter!(
-        QUOTA_REJECTED,
-        Unit::Count,
-        "Requests that waited too long for a quota and connections above one, by account and quota."
-    );
-    for name in [QUOTA_DELAYED, QUOTA_REJECTED] {
-        counter!(name, "account" => OTHER, "quota" => Limit::Requests.name()).increment(0);
     }
     describe_counter!(
         REQUESTS,
@@ -155,59 +130,8 @@ pub fn describe() {
         "Requests that failed because of a bug in the server (a panic), by api."
     );
     describe_node();
-    describe_audit();
+    quipu_security::metrics::describe();
     begin_at_zero();
-}
-
-fn describe_audit() {
-    use metrics::{Unit, describe_counter, describe_gauge};
-    describe_counter!(
-        AUDIT_RECORDS,
-        Unit::Count,
-        "Audit records that the node stored, by kind: login, denial, admin, access, publish, read, \
-         commit, node, lost."
-    );
-    describe_counter!(
-        AUDIT_LOST,
-        Unit::Count,
-        "Audit records and offset ranges that the node could not store."
-    );
-    describe_gauge!(
-        AUDIT_WAITING,
-        Unit::Bytes,
-        "Audit records in the node's file that are not yet in the topic __audit. The limit is \
-         audit.file-bytes."
-    );
-    describe_gauge!(
-        AUDIT_FULL,
-        Unit::Count,
-        "1 while the node's audit file is full or cannot be written."
-    );
-    describe_gauge!(
-        AUDIT_STALLED,
-        Unit::Seconds,
-        "For how long the node has failed to append its audit records to the topic __audit."
-    );
-    counter!(AUDIT_RECORDS, "kind" => "admin").increment(0);
-    audit_lost(0);
-    audit_file(0, false);
-    audit_stalled(Duration::ZERO);
-}
-
-pub(crate) fn audit_recorded(kind: quipu_audit::Kind) {
-    counter!(AUDIT_RECORDS, "kind" => kind.to_string()).increment(1);
-}
-
-pub(crate) fn audit_lost(count: u64) {
-    counter!(AUDIT_LOST).increment(count);
-}
-
-pub(crate) fn audit_file(waiting_bytes: usize, is_full: bool) {
-    set(&[(AUDIT_WAITING, waiting_bytes), (AUDIT_FULL, is_full.into())]);
-}
-
-pub(crate) fn audit_stalled(lasted: Duration) {
-    gauge!(AUDIT_STALLED).set(lasted.as_secs_f64());
 }
 
 fn describe_node() {
@@ -222,31 +146,6 @@ fn describe_node() {
         "How far this node's clock is ahead of the median of all nodes' clocks; negative if it is \
          behind. Measured every 10 s."
     );
-}
-
-fn describe_jwts() {
-    use metrics::{Unit, describe_counter, describe_gauge};
-    describe_counter!(
-        JWT_CHECKS,
-        Unit::Count,
-        "JWTs whose signature was checked. A valid JWT is remembered, and not checked for each request."
-    );
-    describe_counter!(
-        KEY_FETCHES,
-        Unit::Count,
-        "Attempts to fetch the keys of an issuer of JWTs, by result: ok, failed (the previous keys \
-         stay in use)."
-    );
-    describe_gauge!(
-        ISSUERS_FAILING,
-        Unit::Count,
-        "Issuers of JWTs whose keys this node could not fetch at its last attempt."
-    );
-    counter!(JWT_CHECKS).increment(0);
-    for result in ["ok", "failed"] {
-        counter!(KEY_FETCHES, "result" => result).increment(0);
-    }
-    issuers_failing(0);
 }
 
 /// Initializes counters, so that the rate of an event that never happened is 0 instead of missing.
@@ -340,34 +239,9 @@ pub(crate) fn set(gauges: &[(&'static str, usize)]) {
     }
 }
 
-/// Counts a request that has to wait because of a quota.
-pub(crate) fn quota_delayed(account: String, limit: Limit) {
-    counter!(QUOTA_DELAYED, "account" => account, "quota" => limit.name()).increment(1);
-}
-
-/// Counts a request or a connection that was rejected because of a quota.
-pub(crate) fn quota_rejected(account: String, limit: Limit) {
-    counter!(QUOTA_REJECTED, "account" => account, "quota" => limit.name()).increment(1);
-}
-
 /// Counts a request that failed authentication.
 pub(crate) fn auth_failed(mechanism: &'static str, reason: &'static str) {
     metrics::counter!(AUTH_FAILURES, "mechanism" => mechanism, "reason" => reason).increment(1);
-}
-
-/// Counts a JWT whose signature is checked.
-pub(crate) fn jwt_checked() {
-    counter!(JWT_CHECKS).increment(1);
-}
-
-/// Counts an attempt to fetch the keys of an issuer.
-pub(crate) fn issuer_keys_fetched(is_ok: bool) {
-    counter!(KEY_FETCHES, "result" => if is_ok { "ok" } else { "failed" }).increment(1);
-}
-
-/// Sets the number of issuers whose keys cannot be fetched.
-pub(crate) fn issuers_failing(count: usize) {
-    set(&[(ISSUERS_FAILING, count)]);
 }
 
 /// Counts a permission that was denied.

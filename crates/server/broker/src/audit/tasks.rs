@@ -9,12 +9,12 @@ use quipu_audit::{ChainId, Head, Kind, Outcome, Record};
 use quipu_metadata::MetadataError;
 use quipu_node::calls;
 use quipu_runtime::{Deadline, OnExit, Rng, run_blocking};
+use quipu_security::audit::{AuditConfig, Limit, Recorder, STALL_WARNING, Spool, WhenFull};
+use quipu_security::metrics;
 use quipu_types::{FormatLevel, NodeId, TimestampMs};
 
-use super::recorder::{AuditConfig, Recorder, STALL_WARNING, WhenFull};
-use super::spool::{Limit, Spool};
 use super::topic::{self, Appender};
-use crate::{Broker, metrics};
+use crate::Broker;
 
 /// Records that no caller waits for share one flush in this time.
 const WRITE_PAUSE: Duration = Duration::from_millis(100);

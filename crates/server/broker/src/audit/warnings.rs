@@ -1,8 +1,8 @@
 //! What `quipu doctor` reports about the audit log.
 
+use quipu_security::audit::{STALL_WARNING, WhenFull};
 use quipu_types::FormatLevel;
 
-use super::recorder::{STALL_WARNING, WhenFull};
 use crate::{Broker, NodeWarning};
 
 impl Broker {

@@ -9,11 +9,12 @@ use quipu_audit::{Kind, Outcome, Record};
 use quipu_groups::GroupError;
 use quipu_metadata::MetadataError;
 use quipu_runtime::Deadline;
+use quipu_security::audit::{Actor, Publishing, Recorder};
 use quipu_types::record::BatchHeader;
 use quipu_types::{Effect, ErrorCode, PartitionId, TopicName};
 
 use super::{Caller, Guarded};
-use crate::audit::{Actor, AuditDescription, Publishing, Recorder};
+use crate::audit::AuditDescription;
 use crate::error::{OperationError, RouteError};
 use crate::fetch::{Fetched, FetchedBatches};
 use crate::produce::{self, ProduceEntry, ProduceFuture};

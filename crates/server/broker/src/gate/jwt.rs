@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use quipu_access::{AccessError, Issuer, KeySet};
 use quipu_runtime::Deadline;
+use quipu_security::jwts::{Accepted, JwtFailure};
 
 use super::{CONFIRM_WAIT, Failure, Gate, Login, NodeWarning, invalid};
-use crate::jwts::{Accepted, JwtFailure};
 
 fn reserved(issuer: &str) -> String {
     format!(

@@ -7,10 +7,10 @@ use std::task::{Context, Poll, ready};
 use futures::future::BoxFuture;
 use quipu_node::metrics::Appending;
 use quipu_shard::{AppendFuture, Appended};
+use quipu_security::audit::{Publishing};
 use quipu_types::{Effect, TopicName};
 
 use super::{ProduceError, SentBatch};
-use crate::audit::Publishing;
 use crate::error::OperationError;
 
 /// The content of an acknowledgement.

@@ -31,8 +31,9 @@ pub struct Occurrences {
     pub last_ms: i64,
 }
 
+/// The denials that a node remembers.
 #[derive(Debug, Default)]
-pub(crate) struct Denials(Mutex<BTreeMap<Denial, Occurrences>>);
+pub struct Denials(Mutex<BTreeMap<Denial, Occurrences>>);
 
 impl Denials {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Denial, Occurrences>> {
@@ -41,7 +42,7 @@ impl Denials {
 
     /// Records a denial. If the table is full, the caller with the most entries loses its older
     /// half, so that one client cannot hide the others.
-    pub(crate) fn record(&self, mut denial: Denial, now_ms: i64) {
+    pub fn record(&self, mut denial: Denial, now_ms: i64) {
         denial.permission.name = format!("{:.NAME_CHARS_MAX$}", denial.permission.name);
         let mut entries = self.lock();
         if entries.len() >= ENTRIES_MAX && !entries.contains_key(&denial) {
@@ -63,7 +64,8 @@ impl Denials {
         *seen = Occurrences { count: seen.count + 1, last_ms: now_ms };
     }
 
-    pub(crate) fn list(&self) -> Vec<(Denial, Occurrences)> {
+    /// All entries, sorted by principal.
+    pub fn list(&self) -> Vec<(Denial, Occurrences)> {
         self.lock().clone().into_iter().collect()
     }
 }

@@ -19,19 +19,24 @@ const QUEUES: u64 = 256;
 
 /// A JWT with a valid signature, and what it was verified with.
 #[derive(Debug)]
-pub(crate) struct Accepted {
-    pub(crate) jwt: VerifiedJwt,
+pub struct Accepted {
+    /// What it states.
+    pub jwt: VerifiedJwt,
     /// The name of its issuer.
     name: Arc<str>,
-    pub(crate) issuer: Arc<Issuer>,
+    /// Its issuer, as it was at the time of the check.
+    pub issuer: Arc<Issuer>,
     set: Arc<KeySet>,
 }
 
 /// Why a JWT was not accepted. The texts are for the log.
 #[derive(Debug)]
-pub(crate) enum JwtFailure {
+pub enum JwtFailure {
+    /// It cannot be decoded.
     Malformed(String),
+    /// No issuer has its `iss`.
     UnknownIssuer(String),
+    /// Its signature or one of its claims is wrong.
     Invalid(String),
     /// The node cannot decide, because it cannot fetch the issuer's keys.
     NoKeys(String),
@@ -41,8 +46,9 @@ pub(crate) enum JwtFailure {
 /// Each address has at most one JWT that waits for that thread, so a flood from one address delays
 /// the login of another by one check.
 #[derive(Debug)]
-pub(crate) struct Jwts {
-    pub(crate) keys: IssuerKeys,
+pub struct Jwts {
+    /// The keys of the issuers.
+    pub keys: IssuerKeys,
     cache: Mutex<Cache>,
     queues: Vec<Semaphore>,
     hasher: RandomState,
@@ -73,7 +79,7 @@ impl Cache {
 
 impl Accepted {
     /// Whether its issuer still exists and has not been changed.
-    pub(crate) fn has_issuer(&self, directory: &Directory) -> bool {
+    pub fn has_issuer(&self, directory: &Directory) -> bool {
         directory.issuers.get(&self.name) == Some(&self.issuer)
     }
 
@@ -97,7 +103,7 @@ impl Default for Jwts {
 
 impl Jwts {
     /// Checks everything but the JWT's times. Cancel-safe.
-    pub(crate) async fn verify(
+    pub async fn verify(
         &self,
         text: &str,
         address: Option<IpAddr>,

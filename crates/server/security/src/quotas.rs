@@ -9,11 +9,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quipu_access::{AccessError, Bucket, Limit, Principal, QuotaTarget, TOKEN_CHANGES_PER_MINUTE};
+use quipu_node::error::OperationError;
 use quipu_node::metrics::OTHER;
 use quipu_runtime::{Clock, Deadline, LogLimiter, lock};
 use quipu_types::{Effect, ErrorCode, Retry};
 
-use crate::error::OperationError;
 use crate::metrics;
 
 #[cfg(test)]
@@ -86,7 +86,7 @@ struct Account {
 
 /// The accounts that are in use or have recently been charged.
 #[derive(Debug, Default)]
-pub(crate) struct Accounts {
+pub struct Accounts {
     table: Mutex<Table>,
     labelled: Mutex<HashSet<QuotaTarget>>,
     log: LogLimiter,
@@ -113,20 +113,23 @@ impl Drop for CountedConnection {
 }
 
 /// One limit of one caller.
-pub(crate) struct Meter<'a, F> {
-    pub(crate) accounts: &'a Accounts,
-    pub(crate) clock: &'a Clock,
+pub struct Meter<'a, F> {
+    /// The node's accounts.
+    pub accounts: &'a Accounts,
+    /// The node's clock.
+    pub clock: &'a Clock,
     /// The caller's user, then its tenant. The fixed order prevents deadlocks between queues.
-    pub(crate) targets: Vec<QuotaTarget>,
-    pub(crate) limit: Limit,
+    pub targets: Vec<QuotaTarget>,
+    /// What is limited.
+    pub limit: Limit,
     /// Returns the current value of the limit for a target.
-    pub(crate) value_of: F,
+    pub value_of: F,
 }
 
 impl Accounts {
     /// Charges a change of a principal's own tokens. That needs no permission, but each change adds
     /// an entry to the metadata log and a record to the audit log. `now` is from the monotonic clock.
-    pub(crate) fn admit_token_change(
+    pub fn admit_token_change(
         &self,
         principal: &Principal,
         now: Duration,
@@ -176,12 +179,12 @@ impl Accounts {
 
 impl<F: Fn(&QuotaTarget) -> Option<u64>> Meter<'_, F> {
     /// The lowest value that applies.
-    pub(crate) fn value(&self) -> Option<u64> {
+    pub fn value(&self) -> Option<u64> {
         self.targets.iter().filter_map(&self.value_of).min()
     }
 
     /// Waits until no account has a debt, then charges `amount`. Dropping the future charges nothing.
-    pub(crate) async fn take(&self, amount: u64, deadline: Deadline) -> Result<(), Throttled> {
+    pub async fn take(&self, amount: u64, deadline: Deadline) -> Result<(), Throttled> {
         let accounts = self.limited();
         let mut turns = Vec::with_capacity(accounts.len());
         for (account, value) in &accounts {
@@ -198,7 +201,7 @@ impl<F: Fn(&QuotaTarget) -> Option<u64>> Meter<'_, F> {
     }
 
     /// Charges `amount` without waiting.
-    pub(crate) fn charge(&self, amount: u64) {
+    pub fn charge(&self, amount: u64) {
         for (account, rate) in self.limited() {
             lock(&account.buckets)[self.limit as usize].charge(
                 amount,
@@ -209,14 +212,14 @@ impl<F: Fn(&QuotaTarget) -> Option<u64>> Meter<'_, F> {
     }
 
     /// How long the client should wait before its next request.
-    pub(crate) fn pause(&self) -> Duration {
+    pub fn pause(&self) -> Duration {
         let debts = self.limited().into_iter().map(|(account, _)| self.debt(&account));
         debts.max().unwrap_or_default().min(PAUSE_MAX)
     }
 
     /// Counts a connection for the accounts that do not count it yet. It is counted even without a
     /// limit, because one may be set later.
-    pub(crate) fn connect(&self, connection: &ConnectionAccounts) -> Result<(), Throttled> {
+    pub fn connect(&self, connection: &ConnectionAccounts) -> Result<(), Throttled> {
         let mut counted = lock(&connection.0);
         let mut added = Vec::new();
         for target in &self.targets {

@@ -25,7 +25,7 @@ const LOGIN_WAIT: Duration = Duration::from_secs(5);
 
 /// The keys of all issuers.
 #[derive(Debug, Default)]
-pub(crate) struct IssuerKeys(Mutex<Vec<Arc<Keys>>>);
+pub struct IssuerKeys(Mutex<Vec<Arc<Keys>>>);
 
 /// The keys of one version of one issuer. A changed issuer starts without keys.
 #[derive(Debug)]
@@ -61,7 +61,7 @@ impl IssuerKeys {
     }
 
     /// Keeps the keys of the issuers in the latest image up to date. Never returns.
-    pub(crate) async fn keep<F: Future<Output = Result<KeySet, String>>>(
+    pub async fn keep<F: Future<Output = Result<KeySet, String>>>(
         &self,
         mut images: watch::Receiver<Arc<Image>>,
         clock: &Clock,
@@ -91,7 +91,7 @@ impl IssuerKeys {
     }
 
     /// The issuers whose last fetch failed, each with the reason and with whether it still has keys.
-    pub(crate) fn failures(&self, clock: &Clock) -> Vec<(Arc<str>, String, bool)> {
+    pub fn failures(&self, clock: &Clock) -> Vec<(Arc<str>, String, bool)> {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let failure = |keys: &Arc<Keys>| {
             let error = keys.state.borrow().error.clone()?;

@@ -27,7 +27,7 @@ const LOGIN_PERIOD: Duration = Duration::from_secs(3_600);
 /// If more callers log in within one period, some are recorded more than once.
 const LOGINS_MAX: usize = 50_000;
 /// A shorter stall, such as an election, is not reported.
-pub(super) const STALL_WARNING: Duration = Duration::from_secs(30);
+pub const STALL_WARNING: Duration = Duration::from_secs(30);
 
 /// The `audit.*` settings of a node that records.
 #[derive(Clone, Debug)]
@@ -53,10 +53,13 @@ pub enum WhenFull {
 
 /// A caller as records name it.
 #[derive(Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Actor {
-    pub(crate) principal: Principal,
-    pub(crate) credential: String,
-    pub(crate) address: Option<IpAddr>,
+pub struct Actor {
+    /// Its name.
+    pub principal: Principal,
+    /// How it was authenticated.
+    pub credential: String,
+    /// Where it connected from.
+    pub address: Option<IpAddr>,
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
@@ -82,23 +85,26 @@ struct Queue {
 }
 
 /// The audit log of a node. It records nothing below the format level `AUDIT`.
-pub(crate) struct Recorder {
+pub struct Recorder {
     node: Arc<Node>,
-    pub(super) config: AuditConfig,
+    /// The node's `audit.*` settings.
+    pub config: AuditConfig,
     queue: Mutex<Queue>,
     failures: Mutex<Failures>,
     traffic: Mutex<Traffic<TrafficKey>>,
     logins: Mutex<HashMap<Arc<Actor>, Seen>>,
     /// Wakes the task that writes the file.
-    pub(super) has_work: Notify,
+    pub has_work: Notify,
     spool: Arc<tokio::sync::Mutex<Spool>>,
-    pub(super) status: watch::Sender<Status>,
+    /// The progress of the local file.
+    pub status: watch::Sender<Status>,
     /// Since when, on the monotonic clock, the topic accepts no records, and why.
-    pub(super) stall: watch::Sender<Option<(Duration, String)>>,
+    pub stall: watch::Sender<Option<(Duration, String)>>,
 }
 
 impl Recorder {
-    pub(super) fn new(node: Arc<Node>, config: AuditConfig, spool: Spool) -> Self {
+    /// Creates a recorder that writes to `spool`.
+    pub fn new(node: Arc<Node>, config: AuditConfig, spool: Spool) -> Self {
         Self {
             node,
             config,
@@ -113,16 +119,18 @@ impl Recorder {
         }
     }
 
-    pub(super) fn is_active(&self) -> bool {
+    /// Whether the cluster's format level allows recording.
+    pub fn is_active(&self) -> bool {
         self.node.image().level >= FormatLevel::AUDIT
     }
 
-    pub(crate) fn now(&self) -> TimestampMs {
+    /// The time for a new record.
+    pub fn now(&self) -> TimestampMs {
         TimestampMs::new(self.node.clock.wall_ms())
     }
 
     /// A record of the current time, which names the actor if there is one.
-    pub(crate) fn describe(&self, actor: Option<&Actor>, kind: Kind, outcome: Outcome) -> Record {
+    pub fn describe(&self, actor: Option<&Actor>, kind: Kind, outcome: Outcome) -> Record {
         Record {
             principal: actor.map(|actor| actor.principal.to_string()),
             credential: actor.map(|actor| actor.credential.clone()),
@@ -132,7 +140,7 @@ impl Recorder {
     }
 
     /// Queues a record. It is on disk after the next [`Self::write`].
-    pub(crate) fn add(&self, record: Record) {
+    pub fn add(&self, record: Record) {
         if !self.is_active() {
             return;
         }
@@ -146,14 +154,14 @@ impl Recorder {
     }
 
     /// Records a failure, merged with its repetitions. Returns whether a record was queued.
-    pub(crate) fn add_failure(&self, record: Record) -> bool {
+    pub fn add_failure(&self, record: Record) -> bool {
         let now = self.node.clock.monotonic();
         let first = self.is_active().then(|| lock(&self.failures).add(record, now)).flatten();
         first.map(|record| self.add(record)).is_some()
     }
 
     /// Records a rejected login. `principal` is known if the credential is genuine but no longer valid.
-    pub(crate) fn add_failed_login(
+    pub fn add_failed_login(
         &self,
         principal: Option<Principal>,
         mechanism: &str,
@@ -170,7 +178,7 @@ impl Recorder {
     }
 
     /// Checks that an administrative call or a new login may proceed.
-    pub(crate) fn admit(&self) -> Result<(), AccessError> {
+    pub fn admit(&self) -> Result<(), AccessError> {
         if self.config.when_full == WhenFull::Refuse && self.status.borrow().is_full {
             return Err(AccessError::AuditFull);
         }
@@ -179,7 +187,7 @@ impl Recorder {
 
     /// With `refuse`, stores that an administrative call starts, and rejects the call if that fails.
     /// A crash or a full disk can then lose the call's outcome, but not the call. Cancel-safe.
-    pub(crate) async fn announce(self: &Arc<Self>, act: &Record) -> Result<(), AccessError> {
+    pub async fn announce(self: &Arc<Self>, act: &Record) -> Result<(), AccessError> {
         if self.config.when_full != WhenFull::Refuse || !self.is_active() {
             return Ok(());
         }
@@ -193,7 +201,7 @@ impl Recorder {
 
     /// Records a login, unless the same one was recorded recently. While logins are refused, known
     /// callers and nodes still pass, so that events continue to flow.
-    pub(crate) fn log_in(&self, actor: &Arc<Actor>) -> Result<(), AccessError> {
+    pub fn log_in(&self, actor: &Arc<Actor>) -> Result<(), AccessError> {
         let now = self.node.clock.monotonic();
         let mut logins = lock(&self.logins);
         if let Some(seen) = logins.get_mut(actor) {
@@ -215,7 +223,7 @@ impl Recorder {
     }
 
     /// Notes offsets that a caller read, or with a group, that it committed.
-    pub(crate) fn add_consumed(
+    pub fn add_consumed(
         &self,
         actor: &Arc<Actor>,
         group: Option<&Arc<str>>,
@@ -263,7 +271,7 @@ impl Recorder {
 
     /// Flushes the queued records to disk, and with `ends_interval` also the offset ranges and the
     /// repeated failures. Concurrent calls share one flush. Cancel-safe.
-    pub(crate) async fn write(self: &Arc<Self>, ends_interval: bool) {
+    pub async fn write(self: &Arc<Self>, ends_interval: bool) {
         let this = Arc::clone(self);
         self.with_spool(move |spool| {
             let Queue { mut records, lost } = std::mem::take(&mut *lock(&this.queue));
@@ -289,7 +297,7 @@ impl Recorder {
 
     /// Runs `work` on the blocking pool. If it fails, the node stops, as after a failed flush of the
     /// journal.
-    pub(super) async fn with_spool<T: Send + 'static>(
+    pub async fn with_spool<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&mut Spool) -> io::Result<T> + Send + 'static,
     ) -> Option<T> {
@@ -325,14 +333,17 @@ impl fmt::Debug for Recorder {
 /// A batch that was submitted to its shard. It is recorded when this is dropped, so a client cannot
 /// avoid the record by disconnecting before the acknowledgement.
 #[derive(Debug)]
-pub(crate) struct Publishing {
-    pub(crate) recorder: Arc<Recorder>,
-    pub(crate) actor: Arc<Actor>,
-    pub(crate) partition: PartitionId,
+pub struct Publishing {
+    /// The audit log that gets the record.
+    pub recorder: Arc<Recorder>,
+    /// The publisher.
+    pub actor: Arc<Actor>,
+    /// Where the batch is appended.
+    pub partition: PartitionId,
     /// The number of events; 0 once it is certain that none was stored.
-    pub(crate) count: u64,
+    pub count: u64,
     /// The offset of the first event, once it is known.
-    pub(crate) base: Option<Offset>,
+    pub base: Option<Offset>,
 }
 
 impl Drop for Publishing {

@@ -21,24 +21,29 @@ const BATCH_BYTES_MAX: usize = 2 * LINE_BYTES_MAX;
 
 /// How many bytes may wait, and which records may exceed that.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Limit {
-    pub(super) bytes: usize,
+pub struct Limit {
+    /// The limit for the records that are not yet in the topic.
+    pub bytes: usize,
     /// Logins and acts are rejected while the file is full, so only those in progress exceed it.
-    pub(super) keeps_admitted: bool,
+    pub keeps_admitted: bool,
 }
 
 /// The progress of a spool. The counts of bytes only grow while the process runs.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Status {
-    pub(super) written: usize,
-    pub(super) shipped: usize,
-    pub(super) is_full: bool,
+pub struct Status {
+    /// The bytes that were flushed to the file.
+    pub written: usize,
+    /// The bytes that are in the topic.
+    pub shipped: usize,
+    /// Whether the file is at its limit, or cannot be written.
+    pub is_full: bool,
     /// The last record of each chain that is known to be in the topic.
-    pub(super) heads: BTreeMap<ChainId, Head>,
+    pub heads: BTreeMap<ChainId, Head>,
 }
 
+/// The local file of audit records.
 #[derive(Debug)]
-pub(super) struct Spool {
+pub struct Spool {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     file: Box<dyn DiskFile>,
@@ -63,7 +68,7 @@ impl Spool {
     /// Opens or creates the files in `dir`, and removes a torn write. The chain continues unless
     /// records of it may be missing from the file; then `new_chain` starts. `reported` are heads
     /// that are in the topic. Also returns why records are missing, if some may be.
-    pub(super) fn open(
+    pub fn open(
         (disk, dir): (Arc<dyn Disk>, &Path),
         limit: Limit,
         new_chain: ChainId,
@@ -200,7 +205,7 @@ impl Spool {
     }
 
     /// The oldest lines that are not in the topic, without their line ends.
-    pub(super) fn unshipped(&self) -> io::Result<Vec<Bytes>> {
+    pub fn unshipped(&self) -> io::Result<Vec<Bytes>> {
         let mut bytes = vec![0; BATCH_BYTES_MAX.min(self.end - self.shipped)];
         self.file.read_exact_at(&mut bytes, wide(self.shipped))?;
         let bytes = Bytes::from(bytes);
@@ -213,7 +218,7 @@ impl Spool {
     ///
     /// # Errors
     /// The file may have been replaced. The spool must not be used again.
-    pub(super) fn mark_shipped(&mut self, lines: &[Bytes]) -> io::Result<()> {
+    pub fn mark_shipped(&mut self, lines: &[Bytes]) -> io::Result<()> {
         let Some(last) = lines.last() else { return Ok(()) };
         self.shipped += lines.iter().map(|line| line.len() + 1).sum::<usize>();
         let heads: Vec<Head> =
