@@ -3,9 +3,9 @@
 
 use proptest::collection::vec;
 use proptest::prelude::*;
-use quipu_types::ErrorCode;
 use quipu_types::TimestampMs;
 use quipu_types::record::{BatchBuilder, Record};
+use quipu_types::{ErrorCode, OperationError};
 
 use super::*;
 

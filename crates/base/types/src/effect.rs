@@ -35,6 +35,12 @@ pub enum Retry {
     At(NodeId),
 }
 
+impl From<Duration> for Retry {
+    fn from(delay: Duration) -> Self {
+        Self::After(delay)
+    }
+}
+
 impl fmt::Display for Retry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -8,6 +8,9 @@
 //!   end.
 //! - Start reading at [`record`].
 
+// The code that `#[derive(OperationError)]` generates names this crate.
+extern crate self as quipu_types;
+
 pub mod announcement;
 pub mod dead_letters;
 pub mod effect;
@@ -18,6 +21,7 @@ pub mod limits;
 pub mod marker;
 mod name;
 mod offset;
+mod operation_error;
 mod raft;
 pub mod record;
 pub mod schema;
@@ -34,6 +38,8 @@ pub use ids::{
 pub use level::{FormatLevel, LEVEL, LevelRange, MIN_LEVEL};
 pub use name::{InvalidTopicName, TopicName};
 pub use offset::{Acks, LeaderEpoch, Offset, Progress};
+pub use operation_error::{OperationError, comma_separated};
+pub use quipu_derive::OperationError;
 pub use raft::{EntryId, LogIndex, Term};
 pub use security::{Enforcement, Secret};
 pub use start_history::StartHistory;

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::FormatLevel;
 use crate::limits::TOPIC_NAME_BYTES_MAX;
+use crate::{FormatLevel, OperationError};
 
 /// The prefix for internal topics of later releases.
 const RESERVED_PREFIX: &str = "__quipu";
@@ -23,20 +23,24 @@ const RESERVED: [&str; 5] =
 pub struct TopicName(Arc<str>);
 
 /// The reason why a string is not a valid topic name.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
 #[non_exhaustive]
+#[op(no_effect)]
 pub enum InvalidTopicName {
     /// The name is empty.
     #[error("a topic name is empty: use 1 to {TOPIC_NAME_BYTES_MAX} of A-Z a-z 0-9 . _ -")]
+    #[op(InvalidTopicName)]
     Empty,
     /// Too long.
     #[error("a topic name has {actual} bytes; at most {TOPIC_NAME_BYTES_MAX} are allowed")]
+    #[op(InvalidTopicName)]
     TooLong {
         /// Its length in bytes.
         actual: usize,
     },
     /// The name contains a character that is not allowed.
     #[error("topic name {name:?} has {found:?} at byte {at}: use only A-Z a-z 0-9 . _ -")]
+    #[op(InvalidTopicName)]
     Character {
         /// The name as given.
         name: String,
@@ -47,12 +51,14 @@ pub enum InvalidTopicName {
     },
     /// `.` or `..`.
     #[error("topic name {name:?} is a path component; choose another")]
+    #[op(InvalidTopicName)]
     Path {
         /// The name as given.
         name: String,
     },
     /// The name is reserved for internal topics.
     #[error("topic name {name:?} is reserved for internal topics; choose another")]
+    #[op(TopicProtected)]
     Protected {
         /// The name as given.
         name: String,

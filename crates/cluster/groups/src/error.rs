@@ -3,21 +3,20 @@
 use quipu_consensus::ReadIndexError;
 use quipu_group_state::classic::Rejection;
 use quipu_group_state::{GroupName, InvalidGroupName, InvalidMemberId, Refusal};
-use quipu_node::error::{
-    OperationError, RETRY_LATER, RETRY_SOON, RouteError, not_leader_code, not_leader_fields,
-    not_leader_retry,
-};
+use quipu_node::error::{RETRY_LATER, RETRY_SOON, RouteError, not_leader};
 use quipu_shard::ControlError;
-use quipu_types::{Effect, ErrorCode, FormatLevel, NodeId, PartitionId, Retry, TopicName};
+use quipu_types::{FormatLevel, NodeId, OperationError, PartitionId, TopicName};
 
 /// A failure of a group's operation.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
 pub enum GroupError {
     /// The group name is invalid.
     #[error(transparent)]
+    #[op(InvalidGroup, effect = None)]
     InvalidGroup(#[from] InvalidGroupName),
     /// The member id is invalid.
     #[error("{field}: {source}")]
+    #[op(InvalidGroup, effect = None, field)]
     InvalidMember {
         /// Which field.
         field: &'static str,
@@ -26,9 +25,11 @@ pub enum GroupError {
     },
     /// The subscription is invalid.
     #[error("{0}")]
+    #[op(InvalidSubscription, effect = None)]
     InvalidSubscription(String),
     /// A value is out of its bounds.
     #[error("{field} is {actual}; it must be {bounds}")]
+    #[op(Malformed, effect = None, field, actual, limit = bounds)]
     OutOfBounds {
         /// Which field.
         field: &'static str,
@@ -42,12 +43,14 @@ pub enum GroupError {
         "group {group:?} records which dead letters are settled: without it, open dead letters \
          would no longer be visible and settled ones would be sent again"
     )]
+    #[op(InvalidGroup, effect = None, group)]
     Reserved {
         /// The group.
         group: &'static str,
     },
     /// A position that cannot be stored.
     #[error("position in partition {partition}: {reason}")]
+    #[op(InvalidCommit, effect = None, partition)]
     InvalidCommit {
         /// The partition.
         partition: PartitionId,
@@ -59,6 +62,7 @@ pub enum GroupError {
         "commit {sequence} of member {member} in epoch {epoch} is not newer than its last accepted \
          commit: send the current positions with a higher sequence number"
     )]
+    #[op(StaleCommit, effect = None, member)]
     StaleCommit {
         /// The member.
         member: String,
@@ -69,6 +73,7 @@ pub enum GroupError {
     },
     /// The change does not fit into one log entry.
     #[error("the group change is {actual} bytes; the limit is {limit}")]
+    #[op(RequestTooLarge, effect = None, actual, limit)]
     TooLarge {
         /// Its size.
         actual: usize,
@@ -77,6 +82,7 @@ pub enum GroupError {
     },
     /// Another node coordinates the group, or the group currently has no coordinator.
     #[error("{}", not_coordinator(*.leader))]
+    #[op(as not_leader(*leader))]
     NotCoordinator {
         /// The coordinator, if known.
         leader: Option<NodeId>,
@@ -86,6 +92,7 @@ pub enum GroupError {
     Route(RouteError),
     /// The cluster is being formed.
     #[error("the cluster is being formed: it has no coordinator yet")]
+    #[op(ControllerUnavailable, effect = None, retry = RETRY_LATER)]
     NotFormed,
     /// The group's state machine rejected the change.
     #[error(transparent)]
@@ -99,6 +106,7 @@ pub enum GroupError {
          cannot share a group: stop those members first, or use another group",
         group.as_str()
     )]
+    #[op(InvalidGroup, effect = None, group)]
     OtherProtocol {
         /// The group.
         group: GroupName,
@@ -107,33 +115,47 @@ pub enum GroupError {
     },
     /// A position cannot be deleted while the group reads its topic.
     #[error("a member of the group subscribes to topic {topic}: stop it first")]
+    #[op(GroupNotEmpty, effect = None)]
     Subscribed {
         /// The topic.
         topic: TopicName,
     },
     /// The request timed out before it was known whether the group has classic members.
     #[error("the coordinator does not know yet whether Kafka clients use the group: retry")]
+    #[op(DeadlineExceeded, effect = None, retry = RETRY_SOON)]
     MembersUnknown,
     /// The command belongs to a format level that the cluster has not reached.
     #[error(
         "this requires format level {required}: upgrade all nodes, then run `quipu cluster upgrade \
          finalize`"
     )]
+    #[op(LevelUnsupported, effect = None)]
     LevelRequired {
         /// The level that introduced the command.
         required: FormatLevel,
     },
     /// The node, or the share of one client host, has no memory left for classic groups.
     #[error("the memory for the groups of Kafka clients is used up: retry when members have left")]
+    #[op(Overloaded, effect = None, retry = RETRY_LATER)]
     MemoryFull,
     /// Proposing the change failed or returned no result.
     #[error("change the group: {0}")]
+    #[op(as _0)]
     Control(ControlError),
     /// Leadership could not be confirmed.
     #[error("confirm that this node coordinates the group: {0}")]
+    #[op(
+        ReadIndexError::NotLeader { leader } => not_leader(*leader).code(),
+        effect = None,
+        retry = not_leader(*leader).retry()
+    )]
+    #[op(ReadIndexError::NoQuorum => LeadershipLost, effect = None, retry = RETRY_SOON)]
+    #[op(ReadIndexError::Deadline => DeadlineExceeded, effect = None, retry = RETRY_SOON)]
+    #[op(ReadIndexError::Stopped => Stopping, effect = None, retry = RETRY_SOON)]
     Unconfirmed(ReadIndexError),
     /// Another stream of the same member took over.
     #[error("another stream of member {member} took over")]
+    #[op(UnknownMember, effect = None, member)]
     Superseded {
         /// The member.
         member: String,
@@ -170,91 +192,6 @@ impl From<ControlError> for GroupError {
             | ControlError::Overloaded
             | ControlError::Stopping
             | ControlError::Reply => Self::Control(error),
-        }
-    }
-}
-
-impl OperationError for GroupError {
-    fn classify(&self) -> (ErrorCode, Effect, Retry) {
-        match self {
-            Self::InvalidGroup(_)
-            | Self::InvalidMember { .. }
-            | Self::Reserved { .. }
-            | Self::OtherProtocol { .. } => (ErrorCode::InvalidGroup, Effect::None, Retry::Never),
-            Self::InvalidSubscription(_) => {
-                (ErrorCode::InvalidSubscription, Effect::None, Retry::Never)
-            }
-            Self::OutOfBounds { .. } => (ErrorCode::Malformed, Effect::None, Retry::Never),
-            Self::InvalidCommit { .. } => (ErrorCode::InvalidCommit, Effect::None, Retry::Never),
-            Self::StaleCommit { .. } => (ErrorCode::StaleCommit, Effect::None, Retry::Never),
-            Self::TooLarge { .. } => (ErrorCode::RequestTooLarge, Effect::None, Retry::Never),
-            Self::NotCoordinator { leader }
-            | Self::Unconfirmed(ReadIndexError::NotLeader { leader }) => {
-                (not_leader_code(*leader), Effect::None, not_leader_retry(*leader))
-            }
-            Self::Route(error) => error.classify(),
-            Self::NotFormed => {
-                (ErrorCode::ControllerUnavailable, Effect::None, Retry::After(RETRY_LATER))
-            }
-            Self::Refused(refusal) => (refusal.code(), Effect::None, refusal.retry()),
-            Self::Classic(rejection) => (rejection.code(), Effect::None, Retry::Never),
-            Self::Subscribed { .. } => (ErrorCode::GroupNotEmpty, Effect::None, Retry::Never),
-            Self::LevelRequired { .. } => (ErrorCode::LevelUnsupported, Effect::None, Retry::Never),
-            Self::MemoryFull => (ErrorCode::Overloaded, Effect::None, Retry::After(RETRY_LATER)),
-            Self::Control(error) => {
-                let code = match error {
-                    ControlError::Deadline => ErrorCode::DeadlineExceeded,
-                    ControlError::Overloaded => ErrorCode::Overloaded,
-                    ControlError::Stopping => ErrorCode::Stopping,
-                    ControlError::LeadershipLost
-                    | ControlError::NotLeader { .. }
-                    | ControlError::Reply => ErrorCode::LeadershipLost,
-                };
-                (code, error.effect(), error.retry())
-            }
-            Self::Unconfirmed(ReadIndexError::NoQuorum) => {
-                (ErrorCode::LeadershipLost, Effect::None, Retry::After(RETRY_SOON))
-            }
-            Self::MembersUnknown | Self::Unconfirmed(ReadIndexError::Deadline) => {
-                (ErrorCode::DeadlineExceeded, Effect::None, Retry::After(RETRY_SOON))
-            }
-            Self::Unconfirmed(ReadIndexError::Stopped) => {
-                (ErrorCode::Stopping, Effect::None, Retry::After(RETRY_SOON))
-            }
-            Self::Superseded { .. } => (ErrorCode::UnknownMember, Effect::None, Retry::Never),
-        }
-    }
-
-    fn fields(&self) -> Vec<(&'static str, String)> {
-        match self {
-            Self::OutOfBounds { field, actual, bounds } => vec![
-                ("field", (*field).to_owned()),
-                ("actual", actual.to_string()),
-                ("limit", bounds.clone()),
-            ],
-            Self::TooLarge { actual, limit } => {
-                vec![("actual", actual.to_string()), ("limit", limit.to_string())]
-            }
-            Self::Reserved { group } => vec![("group", (*group).to_owned())],
-            Self::OtherProtocol { group, .. } => vec![("group", group.to_string())],
-            Self::InvalidCommit { partition, .. } => vec![("partition", partition.to_string())],
-            Self::NotCoordinator { leader } => not_leader_fields(*leader),
-            Self::Route(error) => error.fields(),
-            Self::InvalidMember { field, .. } => vec![("field", (*field).to_owned())],
-            Self::Superseded { member } | Self::StaleCommit { member, .. } => {
-                vec![("member", member.clone())]
-            }
-            Self::InvalidGroup(_)
-            | Self::InvalidSubscription(_)
-            | Self::NotFormed
-            | Self::Refused(_)
-            | Self::Classic(_)
-            | Self::Subscribed { .. }
-            | Self::LevelRequired { .. }
-            | Self::MembersUnknown
-            | Self::MemoryFull
-            | Self::Control(_)
-            | Self::Unconfirmed(_) => Vec::new(),
         }
     }
 }

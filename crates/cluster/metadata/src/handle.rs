@@ -143,7 +143,7 @@ impl Metadata {
     /// Dropping the future does not cancel the change.
     ///
     /// # Errors
-    /// [`MetadataError::effect`] reports whether the change may have been applied.
+    /// The error's effect reports whether the change may have been applied.
     pub async fn propose(
         &self,
         command: Command,

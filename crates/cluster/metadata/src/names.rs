@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quipu_types::{ErrorCode, Retry, TopicName};
+use quipu_types::{OperationError, TopicName};
 use serde::{Deserialize, Serialize};
 
 /// Maximum number of aliases in a cluster. Every checkpoint of the metadata writes all of them.
@@ -46,34 +46,41 @@ pub enum NameChange {
 }
 
 /// Why a command conflicts with the aliases or the naming rule.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError, Serialize, Deserialize)]
+#[op(no_effect)]
 pub enum NameRefusal {
     /// The rule is too long.
     #[error("the topic-name-rule has {actual} bytes; at most {NAME_RULE_BYTES_MAX} are allowed")]
+    #[op(InvalidConfig, limit = NAME_RULE_BYTES_MAX, actual)]
     RuleTooLong {
         /// Its length in bytes.
         actual: usize,
     },
     /// The name of a new topic was not matched against the current rule.
     #[error("the topic-name-rule has just changed: retry the request")]
+    #[op(ControllerUnavailable, retry = Duration::from_millis(100))]
     RuleChanged,
     /// An alias has too few or too many topics.
     #[error("an alias has 1 to {ALIAS_TOPICS_MAX} topics, not {actual}")]
+    #[op(InvalidAlias, limit = ALIAS_TOPICS_MAX, actual)]
     TopicCount {
         /// The requested number.
         actual: usize,
     },
     /// The cluster has the maximum number of aliases.
     #[error("the limit of {ALIASES_MAX} aliases is reached: remove one first")]
+    #[op(InvalidAlias, limit = ALIASES_MAX)]
     TooManyAliases,
     /// An alias lists its own name.
     #[error("alias {name} lists itself: give the alias a name that none of its topics has")]
+    #[op(InvalidAlias, alias = name)]
     ListsItself {
         /// The alias.
         name: TopicName,
     },
     /// An alias lists a topic twice.
     #[error("topic {name} is listed twice: list each topic once, and the one to write last")]
+    #[op(InvalidAlias, topic = name)]
     ListedTwice {
         /// The topic.
         name: TopicName,
@@ -82,12 +89,14 @@ pub enum NameRefusal {
     #[error(
         "{name} is an alias, and a topic is required here: `quipu topic aliases` lists its topics"
     )]
+    #[op(InvalidAlias, alias = name)]
     IsAlias {
         /// The alias.
         name: TopicName,
     },
     /// A new alias has the name of a topic.
     #[error("{name} is the name of a topic: choose another name for the alias")]
+    #[op(TopicExists, topic = name)]
     TakenByTopic {
         /// The name.
         name: TopicName,
@@ -97,6 +106,7 @@ pub enum NameRefusal {
         "{name} is the name of an alias: choose another name for the topic, or run `quipu topic \
          unalias {name}` first"
     )]
+    #[op(TopicExists, alias = name)]
     TakenByAlias {
         /// The name.
         name: TopicName,
@@ -106,6 +116,7 @@ pub enum NameRefusal {
         "topic {name} belongs to alias {alias}: first run `quipu topic alias {alias}` with the \
          other topics, or `quipu topic unalias {alias}`"
     )]
+    #[op(InvalidAlias, topic = name, alias)]
     Aliased {
         /// The topic.
         name: TopicName,
@@ -114,6 +125,7 @@ pub enum NameRefusal {
     },
     /// No alias has the name.
     #[error("there is no alias {name}: `quipu topic aliases` lists them")]
+    #[op(UnknownAlias, alias = name)]
     UnknownAlias {
         /// The name.
         name: TopicName,
@@ -165,60 +177,6 @@ impl NameChange {
                 Err(NameRefusal::TopicCount { actual: topics.len() })
             }
             Self::SetRule(_) | Self::SetAlias { .. } | Self::DeleteAlias(_) => Ok(()),
-        }
-    }
-}
-
-impl NameRefusal {
-    /// The stable code.
-    #[must_use]
-    pub const fn code(&self) -> ErrorCode {
-        match self {
-            Self::RuleTooLong { .. } => ErrorCode::InvalidConfig,
-            Self::RuleChanged => ErrorCode::ControllerUnavailable,
-            Self::TopicCount { .. }
-            | Self::TooManyAliases
-            | Self::ListsItself { .. }
-            | Self::ListedTwice { .. }
-            | Self::IsAlias { .. }
-            | Self::Aliased { .. } => ErrorCode::InvalidAlias,
-            Self::TakenByTopic { .. } | Self::TakenByAlias { .. } => ErrorCode::TopicExists,
-            Self::UnknownAlias { .. } => ErrorCode::UnknownAlias,
-        }
-    }
-
-    /// Whether and when the caller may retry.
-    #[must_use]
-    pub const fn retry(&self) -> Retry {
-        if matches!(self, Self::RuleChanged) {
-            Retry::After(Duration::from_millis(100))
-        } else {
-            Retry::Never
-        }
-    }
-
-    /// The values in the message as named fields, for programs.
-    #[must_use]
-    pub fn fields(&self) -> Vec<(&'static str, String)> {
-        match self {
-            Self::RuleTooLong { actual } => {
-                vec![("limit", NAME_RULE_BYTES_MAX.to_string()), ("actual", actual.to_string())]
-            }
-            Self::RuleChanged => Vec::new(),
-            Self::TopicCount { actual } => {
-                vec![("limit", ALIAS_TOPICS_MAX.to_string()), ("actual", actual.to_string())]
-            }
-            Self::TooManyAliases => vec![("limit", ALIASES_MAX.to_string())],
-            Self::ListedTwice { name } | Self::TakenByTopic { name } => {
-                vec![("topic", name.to_string())]
-            }
-            Self::ListsItself { name }
-            | Self::IsAlias { name }
-            | Self::TakenByAlias { name }
-            | Self::UnknownAlias { name } => vec![("alias", name.to_string())],
-            Self::Aliased { name, alias } => {
-                vec![("topic", name.to_string()), ("alias", alias.to_string())]
-            }
         }
     }
 }

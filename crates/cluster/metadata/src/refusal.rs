@@ -6,8 +6,8 @@ use std::time::Duration;
 use quipu_access::InvalidAccess;
 use quipu_types::marker::rejection::REMOVED;
 use quipu_types::{
-    ClusterId, DirectoryId, ErrorCode, FormatLevel, Incarnation, LevelRange, MoveId, NodeId,
-    PartitionIndex, Retry, ShardId, TopicId, TopicName, limits,
+    ClusterId, DirectoryId, FormatLevel, Incarnation, LevelRange, MoveId, NodeId, OperationError,
+    PartitionIndex, ShardId, TopicId, TopicName, comma_separated, limits,
 };
 use serde::{Deserialize, Serialize};
 
@@ -21,13 +21,15 @@ use crate::topic_config::InvalidConfig;
 const SOON: Duration = Duration::from_millis(100);
 
 /// Why a command was rejected. Sent between nodes as JSON; the variant names are never persisted.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError, Serialize, Deserialize)]
+#[op(no_effect)]
 pub enum Refusal {
     /// A change of roles, users or tokens is invalid.
     #[error(transparent)]
     Access(#[from] InvalidAccess),
     /// The topic cannot be approved.
     #[error(transparent)]
+    #[op(InvalidApproval)]
     Approval(#[from] ApprovalRefusal),
     /// The schema registry rejects the change.
     #[error(transparent)]
@@ -37,6 +39,7 @@ pub enum Refusal {
         "this requires format level {required}, but the cluster is at level {known}: upgrade all \
          nodes, then run `quipu cluster upgrade finalize`"
     )]
+    #[op(LevelUnsupported, actual = known, expected = required)]
     LevelRequired {
         /// The level that introduced the command.
         required: FormatLevel,
@@ -48,24 +51,28 @@ pub enum Refusal {
     Name(#[from] NameRefusal),
     /// The name is taken.
     #[error("topic {name} already exists")]
+    #[op(TopicExists, topic = name)]
     TopicExists {
         /// The name.
         name: TopicName,
     },
     /// A topic with a different name already has this id.
     #[error("topic id {id} is taken by another topic")]
+    #[op(Internal, topic_id = id)]
     TopicIdTaken {
         /// The id.
         id: TopicId,
     },
     /// No topic has the name.
     #[error("there is no topic {name}")]
+    #[op(UnknownTopic, topic = name)]
     UnknownTopic {
         /// The name.
         name: TopicName,
     },
     /// The name now belongs to a different topic.
     #[error("topic {name} was deleted and created again: its id is no longer {given}")]
+    #[op(UnknownTopicId, topic = name, actual = given, topic_id = known)]
     StaleTopicId {
         /// The name.
         name: TopicName,
@@ -78,6 +85,7 @@ pub enum Refusal {
     #[error(
         "there is no topic with id {id}: it was deleted, and may have been recreated under the same name"
     )]
+    #[op(UnknownTopicId, topic_id = id)]
     UnknownTopicId {
         /// The id.
         id: TopicId,
@@ -87,6 +95,7 @@ pub enum Refusal {
         "topic {name} has {existing} partitions and cannot have fewer: specify a higher count, \
          not {given}"
     )]
+    #[op(InvalidPartitions, topic = name, actual = given, existing)]
     FewerPartitions {
         /// The topic's name.
         name: TopicName,
@@ -97,6 +106,7 @@ pub enum Refusal {
     },
     /// Too few or too many partitions for one topic.
     #[error("a topic has 1 to {} partitions, not {given}", limits::TOPIC_PARTITIONS_MAX)]
+    #[op(InvalidPartitions, limit = limits::TOPIC_PARTITIONS_MAX, actual = given)]
     InvalidPartitions {
         /// The requested count.
         given: u32,
@@ -106,6 +116,7 @@ pub enum Refusal {
         "the cluster has {existing} of at most {} partitions; {given} more do not fit",
         limits::CLUSTER_PARTITIONS_MAX
     )]
+    #[op(InvalidPartitions, limit = limits::CLUSTER_PARTITIONS_MAX, actual = given, existing)]
     TooManyPartitions {
         /// The requested count.
         given: u32,
@@ -114,6 +125,7 @@ pub enum Refusal {
     },
     /// The replication factor is out of range for the cluster.
     #[error("replication {given} is out of range: use 1 to {max}{}", because(*nodes))]
+    #[op(InvalidReplication, limit = max, actual = given, nodes)]
     InvalidReplication {
         /// The requested factor.
         given: u8,
@@ -127,18 +139,22 @@ pub enum Refusal {
     InvalidConfig(InvalidConfig),
     /// No policy has the pattern.
     #[error("there is no policy for {pattern}")]
+    #[op(UnknownPolicy, pattern)]
     UnknownPolicy {
         /// The pattern.
         pattern: TopicPattern,
     },
     /// The number of policies is limited, because every topic is matched against every pattern.
     #[error("the limit of {POLICIES_MAX} policies is reached: delete one first")]
+    #[op(InvalidPolicy, limit = POLICIES_MAX)]
     TooManyPolicies,
     /// The cluster has no shards yet.
     #[error("the cluster is being formed: not all of its nodes have registered yet")]
+    #[op(ControllerUnavailable, retry = SOON)]
     NotFormed,
     /// The requested block of producer ids is empty or too large.
     #[error("a block of {given} producer ids is out of bounds: use 1 to {max}")]
+    #[op(Malformed, limit = max, actual = given)]
     InvalidBlock {
         /// The requested size.
         given: u64,
@@ -151,6 +167,7 @@ pub enum Refusal {
          swapped. Start the node on its own directory; if that is permanently lost, {}",
         replacement_steps(*node)
     )]
+    #[op(WrongNode, node, expected = known, found = given)]
     NodeIdTaken {
         /// The node.
         node: NodeId,
@@ -166,6 +183,7 @@ pub enum Refusal {
          is permanently lost, {}",
         replacement_steps(*node)
     )]
+    #[op(WrongNode, node, expected = known, found = given)]
     OldDirectory {
         /// The node.
         node: NodeId,
@@ -179,6 +197,7 @@ pub enum Refusal {
         "data directory {directory} belongs to node {known}, not to node {given}: give the node \
          its own id, or an empty directory"
     )]
+    #[op(WrongNode, directory, expected = known, found = given)]
     DirectoryTaken {
         /// The directory.
         directory: DirectoryId,
@@ -189,6 +208,7 @@ pub enum Refusal {
     },
     /// No node has the id.
     #[error("there is no node {node}")]
+    #[op(UnknownNode, node)]
     UnknownNode {
         /// The id.
         node: NodeId,
@@ -198,6 +218,7 @@ pub enum Refusal {
         "node {node} {REMOVED}, and its id is never used again: start a new node with another id \
          and an empty directory"
     )]
+    #[op(WrongNode, node)]
     NodeRemoved {
         /// The node.
         node: NodeId,
@@ -207,6 +228,7 @@ pub enum Refusal {
         "node {node} holds replicas of {shards} shards: decommission it, and it is removed \
          automatically once they have moved"
     )]
+    #[op(NodeInUse, node, shards)]
     NodeInUse {
         /// The node.
         node: NodeId,
@@ -215,6 +237,7 @@ pub enum Refusal {
     },
     /// Too few nodes would remain for the replicas.
     #[error("{}", too_few_nodes_message(*node, *left, topics, *topics_total))]
+    #[op(InvalidPlacement, node, actual = left, topics = comma_separated(topics))]
     TooFewNodes {
         /// The node to decommission.
         node: NodeId,
@@ -230,6 +253,7 @@ pub enum Refusal {
         "shard {shard} has {replicas} replica(s), one of them on node {node}: the others are not \
          a majority without it, so it cannot be rebuilt from them"
     )]
+    #[op(InvalidPlacement, node, shard, actual = replicas, required = 3)]
     TooFewReplicas {
         /// The node that is to be rebuilt.
         node: NodeId,
@@ -243,6 +267,7 @@ pub enum Refusal {
         "of the {replicas} replicas of shard {shard} only {whole} are intact without node {node}: \
          another node is being rebuilt, which must finish first"
     )]
+    #[op(InvalidPlacement, retry = SOON, node, shard, actual = whole, required = replicas / 2 + 1)]
     TooFewWhole {
         /// The node that is to be rebuilt.
         node: NodeId,
@@ -255,18 +280,21 @@ pub enum Refusal {
     },
     /// The node was assigned more replicas while the quorums of its shards were being confirmed.
     #[error("the shards of node {node} have just changed: retry the request")]
+    #[op(InvalidPlacement, retry = SOON, node)]
     ShardsChanged {
         /// The node.
         node: NodeId,
     },
     /// No shard has the id.
     #[error("there is no shard {shard}")]
+    #[op(UnknownShard, shard)]
     UnknownShard {
         /// The id.
         shard: ShardId,
     },
     /// The requested placement of a shard is invalid.
     #[error("invalid placement for shard {shard}: {reason}")]
+    #[op(InvalidPlacement, shard, reason)]
     InvalidPlacement {
         /// The shard.
         shard: ShardId,
@@ -275,6 +303,7 @@ pub enum Refusal {
     },
     /// The topic has no such partition.
     #[error("topic {name} has partitions 0 to {}, not {given}", partitions.saturating_sub(1))]
+    #[op(UnknownPartition, topic = name, partition = given, existing = partitions)]
     UnknownPartition {
         /// The topic's name.
         name: TopicName,
@@ -285,6 +314,7 @@ pub enum Refusal {
     },
     /// The move is no longer in progress.
     #[error("move {by} of partition {partition} of topic {name} was cancelled")]
+    #[op(InvalidPlacement, topic = name, partition, move = by)]
     MoveCalledOff {
         /// The topic's name.
         name: TopicName,
@@ -299,6 +329,7 @@ pub enum Refusal {
         "the cluster is finalized at format level {known}, node {node} reads and writes {levels}: \
          start it with a release that supports level {known}, like the other nodes"
     )]
+    #[op(LevelUnsupported, node, expected = known, found = levels)]
     LevelNotRead {
         /// The node.
         node: NodeId,
@@ -313,6 +344,7 @@ pub enum Refusal {
          it, or remove nodes that are permanently lost",
         describe_unsupported_nodes(behind)
     )]
+    #[op(LevelUnsupported, actual = given, nodes = comma_separated(behind.iter().map(|it| it.0)))]
     LevelNotEverywhere {
         /// The requested level.
         given: FormatLevel,
@@ -321,6 +353,7 @@ pub enum Refusal {
     },
     /// The finalized level cannot be lowered.
     #[error("the cluster is finalized at format level {known} and cannot be lowered to {given}")]
+    #[op(LevelUnsupported, actual = given, expected = known)]
     LevelFalls {
         /// The requested level.
         given: FormatLevel,
@@ -329,6 +362,7 @@ pub enum Refusal {
     },
     /// The cluster has a different id.
     #[error("this cluster is {known}, not {given}")]
+    #[op(WrongCluster, expected = known, found = given)]
     WrongCluster {
         /// The cluster's id.
         known: ClusterId,
@@ -381,227 +415,5 @@ fn because(nodes: usize) -> String {
 impl From<InvalidConfig> for Refusal {
     fn from(invalid: InvalidConfig) -> Self {
         Self::InvalidConfig(invalid)
-    }
-}
-
-impl Refusal {
-    /// The stable code.
-    #[must_use]
-    pub const fn code(&self) -> ErrorCode {
-        match self {
-            Self::Access(invalid) => invalid.code(),
-            Self::Approval(_) => ErrorCode::InvalidApproval,
-            Self::Schema(refusal) => refusal.code(),
-            Self::Name(refusal) => refusal.code(),
-            Self::TopicExists { .. } => ErrorCode::TopicExists,
-            Self::TopicIdTaken { .. } => ErrorCode::Internal,
-            Self::UnknownTopic { .. } => ErrorCode::UnknownTopic,
-            Self::StaleTopicId { .. } | Self::UnknownTopicId { .. } => ErrorCode::UnknownTopicId,
-            Self::FewerPartitions { .. }
-            | Self::InvalidPartitions { .. }
-            | Self::TooManyPartitions { .. } => ErrorCode::InvalidPartitions,
-            Self::InvalidReplication { .. } => ErrorCode::InvalidReplication,
-            Self::InvalidConfig(_) => ErrorCode::InvalidConfig,
-            Self::UnknownPolicy { .. } => ErrorCode::UnknownPolicy,
-            Self::TooManyPolicies => ErrorCode::InvalidPolicy,
-            Self::NotFormed => ErrorCode::ControllerUnavailable,
-            Self::InvalidBlock { .. } => ErrorCode::Malformed,
-            Self::NodeIdTaken { .. } | Self::OldDirectory { .. } | Self::DirectoryTaken { .. } => {
-                ErrorCode::WrongNode
-            }
-            Self::WrongCluster { .. } => ErrorCode::WrongCluster,
-            Self::UnknownNode { .. } => ErrorCode::UnknownNode,
-            Self::NodeRemoved { .. } => ErrorCode::WrongNode,
-            Self::NodeInUse { .. } => ErrorCode::NodeInUse,
-            Self::TooFewNodes { .. }
-            | Self::TooFewReplicas { .. }
-            | Self::TooFewWhole { .. }
-            | Self::ShardsChanged { .. }
-            | Self::InvalidPlacement { .. }
-            | Self::MoveCalledOff { .. } => ErrorCode::InvalidPlacement,
-            Self::UnknownPartition { .. } => ErrorCode::UnknownPartition,
-            Self::UnknownShard { .. } => ErrorCode::UnknownShard,
-            Self::LevelNotRead { .. }
-            | Self::LevelRequired { .. }
-            | Self::LevelNotEverywhere { .. }
-            | Self::LevelFalls { .. } => ErrorCode::LevelUnsupported,
-        }
-    }
-
-    /// Whether and when the caller may retry.
-    #[must_use]
-    pub const fn retry(&self) -> Retry {
-        match self {
-            Self::Name(refusal) => refusal.retry(),
-            Self::Schema(SchemaRefusal::Stale { .. }) => Retry::After(SOON),
-            Self::NotFormed | Self::TooFewWhole { .. } | Self::ShardsChanged { .. } => {
-                Retry::After(SOON)
-            }
-            Self::TopicExists { .. }
-            | Self::TopicIdTaken { .. }
-            | Self::UnknownTopic { .. }
-            | Self::StaleTopicId { .. }
-            | Self::UnknownTopicId { .. }
-            | Self::FewerPartitions { .. }
-            | Self::InvalidPartitions { .. }
-            | Self::TooManyPartitions { .. }
-            | Self::InvalidReplication { .. }
-            | Self::InvalidConfig(_)
-            | Self::UnknownPolicy { .. }
-            | Self::TooManyPolicies
-            | Self::Access(_)
-            | Self::Approval(_)
-            | Self::Schema(_)
-            | Self::InvalidBlock { .. }
-            | Self::NodeIdTaken { .. }
-            | Self::OldDirectory { .. }
-            | Self::DirectoryTaken { .. }
-            | Self::WrongCluster { .. }
-            | Self::UnknownNode { .. }
-            | Self::NodeRemoved { .. }
-            | Self::NodeInUse { .. }
-            | Self::TooFewNodes { .. }
-            | Self::TooFewReplicas { .. }
-            | Self::UnknownShard { .. }
-            | Self::UnknownPartition { .. }
-            | Self::MoveCalledOff { .. }
-            | Self::LevelNotRead { .. }
-            | Self::LevelRequired { .. }
-            | Self::LevelNotEverywhere { .. }
-            | Self::LevelFalls { .. }
-            | Self::InvalidPlacement { .. } => Retry::Never,
-        }
-    }
-
-    /// The values in the message as named fields, for programs.
-    #[must_use]
-    pub fn fields(&self) -> Vec<(&'static str, String)> {
-        match self {
-            Self::Name(refusal) => refusal.fields(),
-            Self::TopicExists { name } | Self::UnknownTopic { name } => {
-                vec![("topic", name.to_string())]
-            }
-            Self::TopicIdTaken { id } | Self::UnknownTopicId { id } => {
-                vec![("topic_id", id.to_string())]
-            }
-            Self::StaleTopicId { name, given, known } => vec![
-                ("topic", name.to_string()),
-                ("actual", given.to_string()),
-                ("topic_id", known.to_string()),
-            ],
-            Self::FewerPartitions { name, given, existing } => vec![
-                ("topic", name.to_string()),
-                ("actual", given.to_string()),
-                ("existing", existing.to_string()),
-            ],
-            Self::InvalidPartitions { given } => vec![
-                ("limit", limits::TOPIC_PARTITIONS_MAX.to_string()),
-                ("actual", given.to_string()),
-            ],
-            Self::TooManyPartitions { given, existing } => vec![
-                ("limit", limits::CLUSTER_PARTITIONS_MAX.to_string()),
-                ("actual", given.to_string()),
-                ("existing", existing.to_string()),
-            ],
-            Self::InvalidReplication { given, max, nodes } => vec![
-                ("limit", max.to_string()),
-                ("actual", given.to_string()),
-                ("nodes", nodes.to_string()),
-            ],
-            Self::Schema(refusal) => refusal.fields(),
-            Self::InvalidConfig(invalid) => config_fields(invalid),
-            Self::UnknownPolicy { pattern } => vec![("pattern", pattern.to_string())],
-            Self::TooManyPolicies => vec![("limit", POLICIES_MAX.to_string())],
-            Self::NotFormed | Self::Access(_) | Self::Approval(_) => Vec::new(),
-            Self::InvalidBlock { given, max } => {
-                vec![("limit", max.to_string()), ("actual", given.to_string())]
-            }
-            Self::NodeIdTaken { node, known, given } => vec![
-                ("node", node.to_string()),
-                ("expected", known.to_string()),
-                ("found", given.to_string()),
-            ],
-            Self::OldDirectory { node, known, given } => vec![
-                ("node", node.to_string()),
-                ("expected", known.to_string()),
-                ("found", given.to_string()),
-            ],
-            Self::DirectoryTaken { directory, known, given } => vec![
-                ("directory", directory.to_string()),
-                ("expected", known.to_string()),
-                ("found", given.to_string()),
-            ],
-            Self::UnknownNode { node }
-            | Self::NodeRemoved { node }
-            | Self::ShardsChanged { node } => {
-                vec![("node", node.to_string())]
-            }
-            Self::NodeInUse { node, shards } => {
-                vec![("node", node.to_string()), ("shards", shards.to_string())]
-            }
-            Self::TooFewNodes { node, left, topics, .. } => vec![
-                ("node", node.to_string()),
-                ("actual", left.to_string()),
-                ("topics", topics.iter().map(TopicName::as_str).collect::<Vec<_>>().join(",")),
-            ],
-            Self::TooFewReplicas { node, shard, replicas } => vec![
-                ("node", node.to_string()),
-                ("shard", shard.to_string()),
-                ("actual", replicas.to_string()),
-                ("required", "3".to_owned()),
-            ],
-            Self::TooFewWhole { node, shard, whole, replicas } => vec![
-                ("node", node.to_string()),
-                ("shard", shard.to_string()),
-                ("actual", whole.to_string()),
-                ("required", (usize::from(*replicas) / 2 + 1).to_string()),
-            ],
-            Self::UnknownShard { shard } => vec![("shard", shard.to_string())],
-            Self::InvalidPlacement { shard, reason } => {
-                vec![("shard", shard.to_string()), ("reason", reason.clone())]
-            }
-            Self::UnknownPartition { name, given, partitions } => vec![
-                ("topic", name.to_string()),
-                ("partition", given.to_string()),
-                ("existing", partitions.to_string()),
-            ],
-            Self::MoveCalledOff { name, partition, by } => vec![
-                ("topic", name.to_string()),
-                ("partition", partition.to_string()),
-                ("move", by.to_string()),
-            ],
-            Self::LevelNotRead { node, known, levels } => vec![
-                ("node", node.to_string()),
-                ("expected", known.to_string()),
-                ("found", levels.to_string()),
-            ],
-            Self::LevelNotEverywhere { given, behind } => {
-                let nodes: Vec<String> = behind.iter().map(|(node, _)| node.to_string()).collect();
-                vec![("actual", given.to_string()), ("nodes", nodes.join(","))]
-            }
-            Self::LevelFalls { given, known }
-            | Self::LevelRequired { known: given, required: known } => {
-                vec![("actual", given.to_string()), ("expected", known.to_string())]
-            }
-            Self::WrongCluster { known, given } => {
-                vec![("expected", known.to_string()), ("found", given.to_string())]
-            }
-        }
-    }
-}
-
-fn config_fields(invalid: &InvalidConfig) -> Vec<(&'static str, String)> {
-    match invalid {
-        InvalidConfig::UnknownKey { key, suggestion } => {
-            let suggestion = suggestion.iter().map(|key| ("suggestion", key.clone()));
-            std::iter::once(("key", key.clone())).chain(suggestion).collect()
-        }
-        InvalidConfig::Value { key, value, rule } => {
-            vec![("key", key.to_string()), ("value", value.clone()), ("rule", rule.clone())]
-        }
-        InvalidConfig::SetAndReset { key } | InvalidConfig::NotByPolicy { key } => {
-            vec![("key", key.to_string())]
-        }
-        InvalidConfig::EmptyPolicy => Vec::new(),
     }
 }

@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use quipu_partition::AppendRefused;
 use quipu_runtime::{Clock, Deadline};
 use quipu_types::record::ValidatedBatch;
-use quipu_types::{Acks, Effect, NodeId, Offset, PartitionId, Retry, TimestampMs};
+use quipu_types::{Acks, NodeId, Offset, OperationError, PartitionId, Retry, TimestampMs};
 use tokio::sync::oneshot;
 
 /// Backoff before a retry that waits for an election or for a partition to open.
@@ -52,33 +52,41 @@ pub struct Appended {
 }
 
 /// Why an append was not acknowledged.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
 pub enum AppendError {
     /// Another node leads the shard, or there is currently no leader. Not proposed.
     #[error("not the leader of the shard{}", leader_hint(*.leader))]
+    #[op(Some(node) => NotLeader, effect = None, retry = Retry::At(*node), leader = node)]
+    #[op(None => LeaderUnknown, effect = None, retry = RETRY_SOON)]
     NotLeader {
         /// The leader, if known.
         leader: Option<NodeId>,
     },
     /// Leadership was lost after the append was proposed.
     #[error("leadership was lost while the append was in flight")]
+    #[op(LeadershipLost, effect = Unknown, retry = RETRY_SOON)]
     LeadershipLost,
     /// Fewer replicas are alive than are required to store the batch. Not proposed.
     #[error("only {live} replica(s) are alive, and {required} are required")]
+    #[op(NotEnoughReplicas, effect = None, retry = RETRY_LATER, live, required)]
     NotEnoughReplicas {
         /// The number of reachable replicas.
         live: usize,
         /// Replicas that must have the batch on disk.
         required: usize,
     },
-    /// The shard does not host the partition any more.
+    /// The shard does not host the partition any more. It may have moved to another shard since it
+    /// was routed, so a retry can succeed.
     #[error("the shard does not host the partition")]
+    #[op(PartitionNotReady, effect = None, retry = RETRY_SOON)]
     UnknownPartition,
     /// The shard does not host the partition yet. Not proposed.
     #[error("the partition is being opened")]
+    #[op(PartitionNotReady, effect = None, retry = RETRY_SOON)]
     PartitionNotReady,
     /// The batch is larger than any bundle may be.
     #[error("batch of {bytes} bytes is above the limit of {limit}")]
+    #[op(RecordTooLarge, effect = None, actual = bytes, limit)]
     TooLarge {
         /// Bytes of the batch.
         bytes: usize,
@@ -90,58 +98,20 @@ pub enum AppendError {
     Refused(AppendRefused),
     /// The deadline passed; the append may still happen.
     #[error("the deadline passed before the append was acknowledged")]
+    #[op(DeadlineExceeded, effect = Unknown, retry = RETRY_LATER)]
     Deadline,
     /// The shard's queue is full. Not proposed.
     #[error("the shard's queue is full")]
+    #[op(Overloaded, effect = None, retry = RETRY_LATER)]
     Overloaded,
     /// The node is shutting down. Not proposed.
     #[error("the node is shutting down")]
+    #[op(Stopping, effect = None, retry = RETRY_LATER)]
     Stopping,
 }
 
 fn leader_hint(leader: Option<NodeId>) -> String {
     leader.map_or_else(String::new, |node| format!(", node {node} is"))
-}
-
-impl AppendError {
-    /// Whether the batch may be stored.
-    #[must_use]
-    pub const fn effect(&self) -> Effect {
-        match self {
-            // With `DuplicateSequence`, the batch is stored although its offset is no longer known,
-            // so a caller must not count the batch as lost.
-            Self::LeadershipLost
-            | Self::Deadline
-            | Self::Refused(AppendRefused::DuplicateSequence) => Effect::Unknown,
-            Self::NotLeader { .. }
-            | Self::NotEnoughReplicas { .. }
-            | Self::UnknownPartition
-            | Self::PartitionNotReady
-            | Self::TooLarge { .. }
-            | Self::Refused(
-                AppendRefused::OutOfOrderSequence { .. }
-                | AppendRefused::ProducerFenced { .. }
-                | AppendRefused::UnknownProducer,
-            )
-            | Self::Overloaded
-            | Self::Stopping => Effect::None,
-        }
-    }
-
-    /// Whether and when the caller may retry.
-    #[must_use]
-    pub const fn retry(&self) -> Retry {
-        match self {
-            Self::NotLeader { leader: Some(node) } => Retry::At(*node),
-            Self::NotLeader { leader: None } | Self::LeadershipLost | Self::PartitionNotReady => {
-                Retry::After(RETRY_SOON)
-            }
-            Self::NotEnoughReplicas { .. } | Self::Deadline | Self::Overloaded | Self::Stopping => {
-                Retry::After(RETRY_LATER)
-            }
-            Self::UnknownPartition | Self::TooLarge { .. } | Self::Refused(_) => Retry::Never,
-        }
-    }
 }
 
 /// The channel on which a waiting append receives its result.
@@ -186,43 +156,5 @@ impl Future for AppendFuture {
 impl std::fmt::Debug for AppendFuture {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("AppendFuture").finish_non_exhaustive()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use quipu_types::{ProducerEpoch, Sequence};
-
-    use super::*;
-
-    #[test]
-    fn every_error_has_the_expected_effect_and_retry() {
-        let soon = Retry::After(RETRY_SOON);
-        let later = Retry::After(RETRY_LATER);
-        let node = NodeId::new(3);
-        let out_of_order = AppendRefused::OutOfOrderSequence {
-            expected: Sequence::new(1),
-            found: Sequence::new(2),
-        };
-        let fenced = AppendRefused::ProducerFenced { current: ProducerEpoch::new(2) };
-        let table = [
-            (AppendError::NotLeader { leader: Some(node) }, Effect::None, Retry::At(node)),
-            (AppendError::NotLeader { leader: None }, Effect::None, soon),
-            (AppendError::LeadershipLost, Effect::Unknown, soon),
-            (AppendError::NotEnoughReplicas { live: 1, required: 2 }, Effect::None, later),
-            (AppendError::UnknownPartition, Effect::None, Retry::Never),
-            (AppendError::PartitionNotReady, Effect::None, soon),
-            (AppendError::TooLarge { bytes: 9, limit: 8 }, Effect::None, Retry::Never),
-            (AppendError::Refused(out_of_order), Effect::None, Retry::Never),
-            (AppendError::Refused(fenced), Effect::None, Retry::Never),
-            (AppendError::Refused(AppendRefused::UnknownProducer), Effect::None, Retry::Never),
-            (AppendError::Refused(AppendRefused::DuplicateSequence), Effect::Unknown, Retry::Never),
-            (AppendError::Deadline, Effect::Unknown, later),
-            (AppendError::Overloaded, Effect::None, later),
-            (AppendError::Stopping, Effect::None, later),
-        ];
-        for (error, effect, retry) in table {
-            assert_eq!((error.effect(), error.retry()), (effect, retry), "{error}");
-        }
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quipu_consensus::{Consensus, ProposeError};
 use quipu_runtime::{Clock, Deadline};
-use quipu_types::{Effect, NodeId, Retry, ShardId, TimestampMs};
+use quipu_types::{NodeId, OperationError, Retry, ShardId, TimestampMs};
 use tokio::sync::oneshot;
 
 use crate::bundle::{Bundle, Command, PartitionControl};
@@ -14,55 +14,37 @@ use crate::reply::{self, Outcome};
 /// Backoff before a retry.
 const RETRY_SOON: Duration = Duration::from_millis(100);
 
-/// Why a control command returned no outcome.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+/// Why a control command returned no outcome. Every control command is safe to repeat.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
 pub enum ControlError {
     /// Another node leads the shard, or there is currently no leader. Not proposed.
     #[error("not the leader of the shard")]
+    #[op(Some(node) => NotLeader, effect = None, retry = Retry::At(*node), leader = node)]
+    #[op(None => LeaderUnknown, effect = None, retry = RETRY_SOON)]
     NotLeader {
         /// The leader, if known.
         leader: Option<NodeId>,
     },
     /// Leadership was lost after the command was proposed.
     #[error("leadership was lost while the command was in flight")]
+    #[op(LeadershipLost, effect = Unknown, retry = RETRY_SOON)]
     LeadershipLost,
     /// The deadline passed; the command may still be applied.
     #[error("the deadline passed before the command was applied")]
+    #[op(DeadlineExceeded, effect = Unknown, retry = RETRY_SOON)]
     Deadline,
     /// The shard's queue is full. Not proposed.
     #[error("the shard's queue is full")]
+    #[op(Overloaded, effect = None, retry = RETRY_SOON)]
     Overloaded,
     /// The node is shutting down. Not proposed.
     #[error("the node is shutting down")]
+    #[op(Stopping, effect = None, retry = RETRY_SOON)]
     Stopping,
     /// The response does not match the command, because the other node runs a different release.
     #[error("the reply to the command could not be read")]
+    #[op(LeadershipLost, effect = Unknown)]
     Reply,
-}
-
-impl ControlError {
-    /// Whether the command may have been applied.
-    #[must_use]
-    pub const fn effect(&self) -> Effect {
-        match self {
-            Self::NotLeader { .. } | Self::Overloaded | Self::Stopping => Effect::None,
-            Self::LeadershipLost | Self::Deadline | Self::Reply => Effect::Unknown,
-        }
-    }
-
-    /// Whether and when the caller may retry. Every control command is safe to repeat.
-    #[must_use]
-    pub const fn retry(&self) -> Retry {
-        match self {
-            Self::NotLeader { leader: Some(node) } => Retry::At(*node),
-            Self::NotLeader { leader: None }
-            | Self::LeadershipLost
-            | Self::Deadline
-            | Self::Overloaded
-            | Self::Stopping => Retry::After(RETRY_SOON),
-            Self::Reply => Retry::Never,
-        }
-    }
 }
 
 /// The channel on which a waiting control command receives its result.

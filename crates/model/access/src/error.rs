@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use quipu_types::marker::credential;
-use quipu_types::{Effect, ErrorCode, Retry};
+use quipu_types::OperationError;
+use quipu_types::marker::credential::{EXPIRED, REASON_FIELD};
 use serde::{Deserialize, Serialize};
 
 use crate::{Permission, Principal};
@@ -15,7 +15,8 @@ const AUDIT_PAUSE: Duration = Duration::from_secs(1);
 const ISSUER_PAUSE: Duration = Duration::from_millis(500);
 
 /// Why a request was not admitted. It had no effect.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
+#[op(no_effect)]
 pub enum AccessError {
     /// The credential is missing or invalid. The text is the same for all causes, so that it does
     /// not help an attacker.
@@ -23,29 +24,35 @@ pub enum AccessError {
         "the client is not authenticated: connect with TLS and a valid token or client \
          certificate; the node's log has the reason"
     )]
+    #[op(Unauthenticated)]
     Unauthenticated,
     /// The token is unknown to this node, which may not have the latest metadata.
     #[error(
         "this node cannot check the token, because the metadata group is currently unavailable"
     )]
+    #[op(ControllerUnavailable, retry = RETRY_AFTER)]
     Unconfirmed,
     /// The node lacks the key for a JWT, and its last attempt to fetch the issuer's keys failed.
     #[error(
         "this node cannot check the JWT, because it cannot fetch the keys of its issuer; \
          `quipu doctor` shows the reason"
     )]
+    #[op(IssuerUnavailable, retry = ISSUER_PAUSE)]
     IssuerUnavailable,
     /// The credential has reached the end of its lifetime.
     #[error("the credential has expired: get a new one")]
+    #[op(CredentialExpired, REASON_FIELD = EXPIRED)]
     Expired,
     /// The credential was valid once, and an administrator has withdrawn it.
     #[error("the credential was revoked, or its user is disabled: ask an administrator")]
+    #[op(CredentialExpired)]
     Revoked,
     /// The credential of an open stream or connection is no longer valid. The client may have a
     /// newer one.
     #[error(
         "the credential of this connection is no longer valid: connect again with a current one"
     )]
+    #[op(CredentialExpired, retry = RETRY_AFTER)]
     Ended,
     /// The node could not record the request.
     #[error(
@@ -53,18 +60,21 @@ pub enum AccessError {
          audit.when-full is refuse: make the topic __audit writable again, or restart the node \
          with audit.when-full = continue"
     )]
+    #[op(AuditFull, retry = AUDIT_PAUSE)]
     AuditFull,
     /// A principal without `govern` creates or revokes its tokens too often.
     #[error(
         "the caller is at its limit of {TOKEN_CHANGES_PER_MINUTE} created or revoked tokens per \
          minute on this node: reuse a token, or slow down"
     )]
+    #[op(Throttled, retry = *pause, quota = "token-changes")]
     TooManyTokenChanges {
         /// How long the client should wait: at most 2 s.
         pause: Duration,
     },
     /// The principal lacks a permission.
     #[error("denied: {reason}")]
+    #[op(Denied, principal, permission)]
     Denied {
         /// The caller.
         principal: Principal,
@@ -75,45 +85,17 @@ pub enum AccessError {
     },
 }
 
-impl AccessError {
-    /// The code, the effect and the retry advice.
-    #[must_use]
-    pub const fn classify(&self) -> (ErrorCode, Effect, Retry) {
-        let (code, retry) = match self {
-            Self::Unauthenticated => (ErrorCode::Unauthenticated, Retry::Never),
-            Self::Unconfirmed => (ErrorCode::ControllerUnavailable, Retry::After(RETRY_AFTER)),
-            Self::IssuerUnavailable => (ErrorCode::IssuerUnavailable, Retry::After(ISSUER_PAUSE)),
-            Self::Expired | Self::Revoked => (ErrorCode::CredentialExpired, Retry::Never),
-            Self::Ended => (ErrorCode::CredentialExpired, Retry::After(RETRY_AFTER)),
-            Self::AuditFull => (ErrorCode::AuditFull, Retry::After(AUDIT_PAUSE)),
-            Self::TooManyTokenChanges { pause } => (ErrorCode::Throttled, Retry::After(*pause)),
-            Self::Denied { .. } => (ErrorCode::Denied, Retry::Never),
-        };
-        (code, Effect::None, retry)
-    }
-
-    /// The values in the message as named fields, for programs.
-    #[must_use]
-    pub fn fields(&self) -> Vec<(&'static str, String)> {
-        if *self == Self::Expired {
-            return vec![(credential::REASON_FIELD, credential::EXPIRED.to_owned())];
-        }
-        if matches!(self, Self::TooManyTokenChanges { .. }) {
-            return vec![("quota", "token-changes".to_owned())];
-        }
-        let Self::Denied { principal, permission, .. } = self else { return Vec::new() };
-        vec![("principal", principal.to_string()), ("permission", permission.to_string())]
-    }
-}
-
 /// Why a name, a rule or a change of the directory was rejected. Nothing was changed.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError, Serialize, Deserialize)]
+#[op(no_effect)]
 pub enum InvalidAccess {
     /// What is wrong, and what would be valid.
     #[error("{0}")]
+    #[op(InvalidAccess)]
     Invalid(String),
     /// An entry of the directory does not exist.
     #[error("there is no {kind} {name:?}; `quipu {kind} list` shows those that exist")]
+    #[op(UnknownAccessEntry)]
     Unknown {
         /// `user`, `role`, `token`, `issuer` or `user-group`.
         kind: String,
@@ -127,14 +109,5 @@ impl InvalidAccess {
     #[must_use]
     pub fn unknown(kind: &str, name: &impl ToString) -> Self {
         Self::Unknown { kind: kind.to_owned(), name: name.to_string() }
-    }
-
-    /// The stable code.
-    #[must_use]
-    pub const fn code(&self) -> ErrorCode {
-        match self {
-            Self::Invalid(_) => ErrorCode::InvalidAccess,
-            Self::Unknown { .. } => ErrorCode::UnknownAccessEntry,
-        }
     }
 }

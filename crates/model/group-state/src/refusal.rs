@@ -2,21 +2,24 @@
 
 use std::time::Duration;
 
-use quipu_types::{ErrorCode, PartitionId, Retry};
+use quipu_types::{OperationError, PartitionId};
 use serde::{Deserialize, Serialize};
 
 use crate::{GroupEpoch, GroupName, MemberId};
 
-/// Delay before a retry that depends on an updated assignment.
+/// Delay before a retry, which can succeed once the member has received the assignment that is in
+/// flight.
 const RETRY_SOON: Duration = Duration::from_millis(100);
 
 /// Why a command was rejected. A rejected command changes nothing, and the error message describes
 /// what to do.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error, OperationError)]
 #[serde(rename_all = "snake_case")]
+#[op(no_effect)]
 pub enum Refusal {
     /// No group with this name exists.
     #[error("there is no consumer group {:?}", group.as_str())]
+    #[op(UnknownGroup)]
     UnknownGroup {
         /// The name.
         group: GroupName,
@@ -26,6 +29,7 @@ pub enum Refusal {
         "consumer group {:?} has {members} member(s), so nothing was changed: stop them first",
         group.as_str()
     )]
+    #[op(GroupNotEmpty)]
     GroupNotEmpty {
         /// The group.
         group: GroupName,
@@ -38,6 +42,7 @@ pub enum Refusal {
          release all partitions and join again with epoch 0",
         group.as_str()
     )]
+    #[op(UnknownMember)]
     UnknownMember {
         /// The group.
         group: GroupName,
@@ -46,6 +51,7 @@ pub enum Refusal {
     },
     /// The member claims an epoch that the group has not reached.
     #[error("member {member} sent epoch {given}, but the group is at epoch {current}")]
+    #[op(StaleMemberEpoch, retry = RETRY_SOON)]
     FutureEpoch {
         /// The member.
         member: MemberId,
@@ -59,6 +65,7 @@ pub enum Refusal {
         "partition {partition} is not owned by member {member} in epoch {epoch}: another member \
          may have continued from the last position"
     )]
+    #[op(StaleMemberEpoch, retry = RETRY_SOON)]
     NotOwner {
         /// The partition.
         partition: PartitionId,
@@ -72,6 +79,7 @@ pub enum Refusal {
         "member {member} joined again with epoch {current}: the membership to be ended, which \
          began in epoch {given}, is already over"
     )]
+    #[op(StaleMemberEpoch)]
     StaleLeave {
         /// The member.
         member: MemberId,
@@ -85,6 +93,7 @@ pub enum Refusal {
         "instance {instance:?} is held by member {holder}, which is alive: give each running \
          instance its own id"
     )]
+    #[op(InstanceInUse)]
     InstanceInUse {
         /// The instance id.
         instance: String,
@@ -93,6 +102,7 @@ pub enum Refusal {
     },
     /// The group has too many members.
     #[error("consumer group {:?} has {limit} members, the most a group may have", group.as_str())]
+    #[op(GroupFull)]
     GroupFull {
         /// The group.
         group: GroupName,
@@ -101,46 +111,13 @@ pub enum Refusal {
     },
     /// The shard has too many groups.
     #[error("the shard has reached its limit of {limit} consumer groups: delete unused groups")]
+    #[op(GroupFull)]
     TooManyGroups {
         /// The maximum number of groups per shard.
         limit: usize,
     },
     /// The command was proposed in another term than the one that it names.
     #[error("the group's coordinator has changed, so nothing was changed: retry")]
+    #[op(LeaderUnknown, retry = RETRY_SOON)]
     OtherTerm,
-}
-
-impl Refusal {
-    /// The stable code.
-    #[must_use]
-    pub const fn code(&self) -> ErrorCode {
-        match self {
-            Self::UnknownGroup { .. } => ErrorCode::UnknownGroup,
-            Self::GroupNotEmpty { .. } => ErrorCode::GroupNotEmpty,
-            Self::UnknownMember { .. } => ErrorCode::UnknownMember,
-            Self::FutureEpoch { .. } | Self::NotOwner { .. } | Self::StaleLeave { .. } => {
-                ErrorCode::StaleMemberEpoch
-            }
-            Self::InstanceInUse { .. } => ErrorCode::InstanceInUse,
-            Self::GroupFull { .. } | Self::TooManyGroups { .. } => ErrorCode::GroupFull,
-            Self::OtherTerm => ErrorCode::LeaderUnknown,
-        }
-    }
-
-    /// Whether and how the caller may retry.
-    #[must_use]
-    pub const fn retry(&self) -> Retry {
-        match self {
-            // A retry can succeed once the member has received the assignment that is in flight.
-            Self::FutureEpoch { .. } | Self::NotOwner { .. } => Retry::After(RETRY_SOON),
-            Self::OtherTerm => Retry::After(RETRY_SOON),
-            Self::UnknownGroup { .. }
-            | Self::GroupNotEmpty { .. }
-            | Self::UnknownMember { .. }
-            | Self::StaleLeave { .. }
-            | Self::InstanceInUse { .. }
-            | Self::GroupFull { .. }
-            | Self::TooManyGroups { .. } => Retry::Never,
-        }
-    }
 }

@@ -7,7 +7,7 @@ use futures::{StreamExt, TryStreamExt};
 use quipu_client::framework::wall;
 use quipu_proto::v1;
 use quipu_types::record::{InvalidBatch, TimestampType, ValidatedBatch};
-use quipu_types::{ErrorCode, dead_letters, limits};
+use quipu_types::{ErrorCode, OperationError, dead_letters, limits};
 use tonic::{Status, Streaming};
 
 use crate::config::Config;

@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 use prost::Message;
 use quipu_proto::v1;
-use quipu_types::{ErrorCode, Retry};
+use quipu_types::{ErrorCode, OperationError, Retry};
 use tonic::{Code, Status};
 
 pub(crate) type Result<T> = std::result::Result<T, Refusal>;

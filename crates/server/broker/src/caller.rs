@@ -29,12 +29,12 @@ use quipu_access::{AccessError, Action, Claims, Grants, Permission, Principal, T
 use quipu_metadata::Image;
 use quipu_node::Known;
 use quipu_runtime::{Clock, Deadline};
-use quipu_security::audit::Actor;
-use quipu_security::jwts::Accepted;
-use quipu_types::{Effect, Enforcement, ErrorCode, NodeId, Retry, TopicId};
+use quipu_security::audit::{Actor};
+use quipu_security::jwts::{Accepted};
+use quipu_types::{Enforcement, NodeId, TopicId, OperationError};
 
 use crate::Broker;
-use crate::error::{OperationError, RouteError};
+use crate::error::{RouteError};
 use crate::fetch::FetchQuota;
 use crate::gate::{CONFIRM_WAIT, Gate};
 
@@ -120,7 +120,7 @@ pub struct Caller {
 }
 
 /// The error of an operation that needs a permission.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
 pub enum Guarded<E> {
     /// The operation was not attempted.
     #[error(transparent)]
@@ -128,22 +128,6 @@ pub enum Guarded<E> {
     /// The operation failed.
     #[error(transparent)]
     Failed(E),
-}
-
-impl<E: OperationError> OperationError for Guarded<E> {
-    fn classify(&self) -> (ErrorCode, Effect, Retry) {
-        match self {
-            Self::Access(error) => error.classify(),
-            Self::Failed(error) => error.classify(),
-        }
-    }
-
-    fn fields(&self) -> Vec<(&'static str, String)> {
-        match self {
-            Self::Access(error) => error.fields(),
-            Self::Failed(error) => error.fields(),
-        }
-    }
 }
 
 /// A caller's rights as of one image.

@@ -4,14 +4,15 @@ use quipu_hosting::KEYS_MAX;
 use quipu_node::Route;
 use quipu_partition::ReadError;
 use quipu_runtime::{Deadline, run_blocking};
-use quipu_types::{Effect, ErrorCode, NodeId, PartitionIndex, Progress, Retry};
+use quipu_types::{NodeId, OperationError, PartitionIndex, Progress, Retry, comma_separated};
 
 use crate::Broker;
-use crate::error::{OperationError, RETRY_LATER, RouteError};
+use crate::error::{RETRY_LATER, RouteError};
 use crate::topics::LookupError;
 
 /// The reason why a checksum could not be computed. Reads have no side effects.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
+#[op(no_effect)]
 pub enum ChecksumError {
     /// There is no such topic.
     #[error(transparent)]
@@ -23,49 +24,29 @@ pub enum ChecksumError {
     #[error(
         "this node has no replica of the partition; send the request to one of the nodes {nodes:?}"
     )]
+    #[op(
+        WrongNode,
+        retry = nodes.first().map_or(Retry::Never, |node| Retry::At(*node)),
+        nodes = comma_separated(nodes)
+    )]
     NoReplica {
         /// The nodes that have a replica.
         nodes: Vec<NodeId>,
     },
     /// Stored bytes failed their checksum.
     #[error("stored bytes are damaged: {words}")]
+    #[op(DataCorrupt)]
     Corrupt {
         /// The file, the position, and the expected and actual values.
         words: String,
     },
     /// The disk failed.
     #[error("reading failed: {words}")]
+    #[op(Internal, retry = RETRY_LATER)]
     Io {
         /// The operating system's error message.
         words: String,
     },
-}
-
-impl OperationError for ChecksumError {
-    fn classify(&self) -> (ErrorCode, Effect, Retry) {
-        match self {
-            Self::Lookup(error) => error.classify(),
-            Self::Route(error) => error.classify(),
-            Self::NoReplica { nodes } => {
-                let retry = nodes.first().map_or(Retry::Never, |node| Retry::At(*node));
-                (ErrorCode::WrongNode, Effect::None, retry)
-            }
-            Self::Corrupt { .. } => (ErrorCode::DataCorrupt, Effect::None, Retry::Never),
-            Self::Io { .. } => (ErrorCode::Internal, Effect::None, Retry::After(RETRY_LATER)),
-        }
-    }
-
-    fn fields(&self) -> Vec<(&'static str, String)> {
-        match self {
-            Self::Lookup(error) => error.fields(),
-            Self::Route(error) => error.fields(),
-            Self::NoReplica { nodes } => {
-                let nodes: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
-                vec![("nodes", nodes.join(","))]
-            }
-            Self::Corrupt { .. } | Self::Io { .. } => Vec::new(),
-        }
-    }
 }
 
 impl Broker {

@@ -5,15 +5,10 @@ use quipu_node::metrics::DeletionReason;
 use quipu_node::{Payload, Route, calls};
 use quipu_runtime::Deadline;
 use quipu_shard::{ControlError, Outcome, PartitionControl};
-use quipu_types::{
-    Effect, ErrorCode, NodeId, Offset, PartitionId, PartitionIndex, Progress, Retry, ShardId,
-};
+use quipu_types::{NodeId, Offset, OperationError, PartitionId, PartitionIndex, Progress, ShardId};
 
 use crate::Broker;
-use crate::error::{
-    OperationError, RETRY_LATER, RETRY_SOON, RouteError, not_leader, not_leader_code,
-    not_leader_fields, not_leader_retry,
-};
+use crate::error::{RETRY_LATER, RETRY_SOON, RouteError, not_leader};
 use crate::list_offsets::{ListOffsetsError, own_bounds};
 use crate::topics::{LookupError, check_changeable};
 
@@ -29,7 +24,7 @@ pub struct DeleteRecordsTarget {
 }
 
 /// Why a prefix was not removed.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
 pub enum DeleteRecordsError {
     /// There is no such topic.
     #[error(transparent)]
@@ -39,6 +34,7 @@ pub enum DeleteRecordsError {
     Route(#[from] RouteError),
     /// The offset is above the high watermark.
     #[error("offset {asked} is out of range: the partition has {log_start} up to {high_watermark}")]
+    #[op(OffsetOutOfRange, effect = None, offset = asked, log_start, high_watermark)]
     OffsetOutOfRange {
         /// The requested offset.
         asked: Offset,
@@ -50,8 +46,10 @@ pub enum DeleteRecordsError {
     /// This node is the leader, but a quorum did not confirm its leadership.
     #[error(transparent)]
     Bounds(ListOffsetsError),
-    /// The request to the leader for the partition's bounds failed.
+    /// The request to the leader for the partition's bounds failed. It only reads.
     #[error("query node {node}, the partition's leader: {source}")]
+    #[op(CallError::Deadline => DeadlineExceeded, effect = None, retry = RETRY_LATER, node)]
+    #[op(_ => LeaderUnknown, effect = None, retry = RETRY_LATER, node)]
     Call {
         /// The leader.
         node: NodeId,
@@ -60,70 +58,20 @@ pub enum DeleteRecordsError {
     },
     /// The shard did not execute the command.
     #[error("{}", control_message(.0))]
+    #[op(ControlError::NotLeader { leader } => as not_leader(*leader))]
+    #[op(ControlError::LeadershipLost => LeadershipLost, effect = Unknown, retry = RETRY_SOON)]
+    #[op(ControlError::Deadline => DeadlineExceeded, effect = Unknown, retry = RETRY_SOON)]
+    #[op(ControlError::Overloaded => Overloaded, effect = None, retry = RETRY_LATER)]
+    #[op(ControlError::Stopping => Stopping, effect = None, retry = RETRY_LATER)]
+    #[op(ControlError::Reply => Internal, effect = Unknown, retry = RETRY_SOON)]
     Control(ControlError),
 }
 
 fn control_message(error: &ControlError) -> String {
     if let ControlError::NotLeader { leader } = error {
-        not_leader(*leader)
+        not_leader(*leader).to_string()
     } else {
         error.to_string()
-    }
-}
-
-impl OperationError for DeleteRecordsError {
-    fn classify(&self) -> (ErrorCode, Effect, Retry) {
-        match self {
-            Self::Lookup(error) => error.classify(),
-            Self::Route(error) => error.classify(),
-            Self::Bounds(error) => error.classify(),
-            Self::OffsetOutOfRange { .. } => {
-                (ErrorCode::OffsetOutOfRange, Effect::None, Retry::Never)
-            }
-            // The failed call only reads the bounds from the leader, so it had no effect.
-            Self::Call { source: CallError::Deadline, .. } => {
-                (ErrorCode::DeadlineExceeded, Effect::None, Retry::After(RETRY_LATER))
-            }
-            Self::Call { .. } => {
-                (ErrorCode::LeaderUnknown, Effect::None, Retry::After(RETRY_LATER))
-            }
-            Self::Control(error) => {
-                let (soon, later) = (Retry::After(RETRY_SOON), Retry::After(RETRY_LATER));
-                let (code, retry) = match error {
-                    ControlError::NotLeader { leader } => {
-                        (not_leader_code(*leader), not_leader_retry(*leader))
-                    }
-                    ControlError::LeadershipLost => (ErrorCode::LeadershipLost, soon),
-                    ControlError::Deadline => (ErrorCode::DeadlineExceeded, soon),
-                    ControlError::Overloaded => (ErrorCode::Overloaded, later),
-                    ControlError::Stopping => (ErrorCode::Stopping, later),
-                    ControlError::Reply => (ErrorCode::Internal, soon),
-                };
-                (code, error.effect(), retry)
-            }
-        }
-    }
-
-    fn fields(&self) -> Vec<(&'static str, String)> {
-        match self {
-            Self::Lookup(error) => error.fields(),
-            Self::Route(error) => error.fields(),
-            Self::Bounds(error) => error.fields(),
-            Self::OffsetOutOfRange { asked, log_start, high_watermark } => vec![
-                ("offset", asked.to_string()),
-                ("log_start", log_start.to_string()),
-                ("high_watermark", high_watermark.to_string()),
-            ],
-            Self::Call { node, .. } => vec![("node", node.to_string())],
-            Self::Control(ControlError::NotLeader { leader }) => not_leader_fields(*leader),
-            Self::Control(
-                ControlError::LeadershipLost
-                | ControlError::Deadline
-                | ControlError::Overloaded
-                | ControlError::Stopping
-                | ControlError::Reply,
-            ) => Vec::new(),
-        }
     }
 }
 

@@ -5,14 +5,17 @@ pub use quipu_consensus::Role;
 use quipu_node::Route;
 use quipu_runtime::Deadline;
 use quipu_shard::SnapshotProgress;
-use quipu_types::{Effect, ErrorCode, NodeId, PartitionIndex, Progress, Retry, ShardId};
+use quipu_types::{
+    NodeId, OperationError, PartitionIndex, Progress, Retry, ShardId, comma_separated,
+};
 
 use crate::Broker;
-use crate::error::{OperationError, RouteError};
+use crate::error::RouteError;
 use crate::topics::LookupError;
 
 /// The reason why a replica cannot be described. The request has no side effects.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
+#[op(no_effect)]
 pub enum DescribeReplicaError {
     /// There is no such topic.
     #[error(transparent)]
@@ -24,34 +27,15 @@ pub enum DescribeReplicaError {
     #[error(
         "this node has no replica of the partition; send the request to one of the nodes {nodes:?}"
     )]
+    #[op(
+        WrongNode,
+        retry = nodes.first().map_or(Retry::Never, |node| Retry::At(*node)),
+        nodes = comma_separated(nodes)
+    )]
     NoReplica {
         /// The nodes that have a replica.
         nodes: Vec<NodeId>,
     },
-}
-
-impl OperationError for DescribeReplicaError {
-    fn classify(&self) -> (ErrorCode, Effect, Retry) {
-        match self {
-            Self::Lookup(error) => error.classify(),
-            Self::Route(error) => error.classify(),
-            Self::NoReplica { nodes } => {
-                let retry = nodes.first().map_or(Retry::Never, |node| Retry::At(*node));
-                (ErrorCode::WrongNode, Effect::None, retry)
-            }
-        }
-    }
-
-    fn fields(&self) -> Vec<(&'static str, String)> {
-        match self {
-            Self::Lookup(error) => error.fields(),
-            Self::Route(error) => error.fields(),
-            Self::NoReplica { nodes } => {
-                let nodes: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
-                vec![("nodes", nodes.join(","))]
-            }
-        }
-    }
 }
 
 /// A replica of a partition.

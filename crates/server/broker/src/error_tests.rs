@@ -9,13 +9,13 @@ use quipu_partition::AppendRefused;
 use quipu_shard::{AppendError, ControlError};
 use quipu_types::record::{Codec, InvalidBatch, RecordError};
 use quipu_types::{
-    Acks, Effect, ErrorCode, NodeId, Offset, PartitionIndex, ProducerEpoch, ReplicaId, Retry,
-    Sequence, ShardId, TopicId, TopicName,
+    Acks, Effect, ErrorCode, NodeId, Offset, OperationError, PartitionIndex, ProducerEpoch,
+    ReplicaId, Retry, Sequence, ShardId, TopicId, TopicName,
 };
 
 use crate::checksum::ChecksumError;
 use crate::delete_records::DeleteRecordsError;
-use crate::error::{OperationError, RETRY_LATER, RETRY_SOON, RouteError};
+use crate::error::{RETRY_LATER, RETRY_SOON, RouteError};
 use crate::fetch::FetchError;
 use crate::list_offsets::ListOffsetsError;
 use crate::policies::PolicyError;

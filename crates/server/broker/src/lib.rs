@@ -50,5 +50,6 @@ pub use caller::Caller;
 pub use gate::{AuthConfig, CLUSTER_NAME_DEFAULT, Gate, NodeWarning, Presented};
 pub use metrics::describe as describe_metrics;
 pub use quipu_consensus::Full;
-pub use quipu_node::error::{self, OperationError, RouteError};
+pub use quipu_node::error::{self, RouteError};
 pub use quipu_security::{denials, quotas};
+pub use quipu_types::{OperationError};

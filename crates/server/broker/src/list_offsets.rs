@@ -7,15 +7,11 @@ use quipu_node::{Known, Node};
 use quipu_partition::{PartitionHandle, ReadError};
 use quipu_runtime::{Deadline, run_blocking};
 use quipu_types::{
-    Effect, ErrorCode, Offset, PartitionId, PartitionIndex, Progress, Retry, ShardId, TimestampMs,
-    TopicId,
+    Offset, OperationError, PartitionId, PartitionIndex, Progress, ShardId, TimestampMs, TopicId,
 };
 
 use crate::Broker;
-use crate::error::{
-    OperationError, RETRY_LATER, RETRY_SOON, RouteError, not_leader, not_leader_code,
-    not_leader_fields, not_leader_retry,
-};
+use crate::error::{RETRY_LATER, RETRY_SOON, RouteError, not_leader};
 
 /// The kind of offset to look up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,22 +45,29 @@ pub struct FoundOffset {
 }
 
 /// The reason why an offset lookup failed. Reads have no side effects.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
+#[op(no_effect)]
 pub enum ListOffsetsError {
     /// The request could not be routed to the partition's leader.
     #[error(transparent)]
     Route(#[from] RouteError),
     /// Leadership could not be confirmed.
     #[error("{}", confirm_message(.0))]
+    #[op(ReadIndexError::NotLeader { leader } => as not_leader(*leader))]
+    #[op(ReadIndexError::NoQuorum => LeadershipLost, retry = RETRY_SOON)]
+    #[op(ReadIndexError::Deadline => DeadlineExceeded, retry = RETRY_SOON)]
+    #[op(ReadIndexError::Stopped => Stopping, retry = RETRY_LATER)]
     Unconfirmed(ReadIndexError),
     /// Stored bytes failed their checksum.
     #[error("stored bytes are damaged: {words}")]
+    #[op(DataCorrupt)]
     Corrupt {
         /// The file, the position, and the expected and actual values.
         words: String,
     },
     /// The disk failed.
     #[error("reading failed: {words}")]
+    #[op(Internal, retry = RETRY_LATER)]
     Io {
         /// The operating system's error message.
         words: String,
@@ -73,43 +76,9 @@ pub enum ListOffsetsError {
 
 fn confirm_message(error: &ReadIndexError) -> String {
     match error {
-        ReadIndexError::NotLeader { leader } => not_leader(*leader),
+        ReadIndexError::NotLeader { leader } => not_leader(*leader).to_string(),
         ReadIndexError::NoQuorum | ReadIndexError::Deadline | ReadIndexError::Stopped => {
             format!("confirm leadership: {error}")
-        }
-    }
-}
-
-impl OperationError for ListOffsetsError {
-    fn classify(&self) -> (ErrorCode, Effect, Retry) {
-        match self {
-            Self::Route(error) => error.classify(),
-            Self::Unconfirmed(ReadIndexError::NotLeader { leader }) => {
-                (not_leader_code(*leader), Effect::None, not_leader_retry(*leader))
-            }
-            Self::Unconfirmed(ReadIndexError::NoQuorum) => {
-                (ErrorCode::LeadershipLost, Effect::None, Retry::After(RETRY_SOON))
-            }
-            Self::Unconfirmed(ReadIndexError::Deadline) => {
-                (ErrorCode::DeadlineExceeded, Effect::None, Retry::After(RETRY_SOON))
-            }
-            Self::Unconfirmed(ReadIndexError::Stopped) => {
-                (ErrorCode::Stopping, Effect::None, Retry::After(RETRY_LATER))
-            }
-            Self::Corrupt { .. } => (ErrorCode::DataCorrupt, Effect::None, Retry::Never),
-            Self::Io { .. } => (ErrorCode::Internal, Effect::None, Retry::After(RETRY_LATER)),
-        }
-    }
-
-    fn fields(&self) -> Vec<(&'static str, String)> {
-        match self {
-            Self::Route(error) => error.fields(),
-            Self::Unconfirmed(ReadIndexError::NotLeader { leader }) => not_leader_fields(*leader),
-            Self::Unconfirmed(
-                ReadIndexError::NoQuorum | ReadIndexError::Deadline | ReadIndexError::Stopped,
-            )
-            | Self::Corrupt { .. }
-            | Self::Io { .. } => Vec::new(),
         }
     }
 }

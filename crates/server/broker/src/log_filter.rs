@@ -3,10 +3,9 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use quipu_types::{Effect, ErrorCode, Retry};
+use quipu_types::OperationError;
 
 use crate::Broker;
-use crate::error::OperationError;
 
 /// Maximum length of a filter, in bytes.
 const FILTER_BYTES_MAX: usize = 1_024;
@@ -14,31 +13,21 @@ const FILTER_BYTES_MAX: usize = 1_024;
 const DURATIONS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(86_400);
 
 /// The reason why the log filter was not changed.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
+#[op(no_effect)]
 pub enum LogFilterError {
     /// The filter is too long.
     #[error("the log filter has {0} bytes; the limit is {FILTER_BYTES_MAX}")]
+    #[op(InvalidConfig, field = "filter")]
     TooLong(usize),
     /// The time is out of bounds.
     #[error("a log filter can be set for 1s to 24h, not for {0:?}")]
+    #[op(InvalidConfig, field = "duration_ms")]
     Duration(Duration),
     /// The filter was rejected for the given reason.
     #[error("cannot set the log filter: {0}")]
+    #[op(InvalidConfig, field = "filter")]
     Rejected(String),
-}
-
-impl OperationError for LogFilterError {
-    fn classify(&self) -> (ErrorCode, Effect, Retry) {
-        (ErrorCode::InvalidConfig, Effect::None, Retry::Never)
-    }
-
-    fn fields(&self) -> Vec<(&'static str, String)> {
-        let field = match self {
-            Self::TooLong(_) | Self::Rejected(_) => "filter",
-            Self::Duration(_) => "duration_ms",
-        };
-        vec![("field", field.to_owned())]
-    }
 }
 
 impl Broker {

@@ -8,11 +8,10 @@ use quipu_metadata::MetadataError;
 use quipu_metadata::names::NameChange;
 use quipu_runtime::{Deadline, run_blocking};
 use quipu_types::limits::TOPIC_NAME_BYTES_MAX;
-use quipu_types::{Effect, ErrorCode, InvalidTopicName, Retry, TopicName};
+use quipu_types::{InvalidTopicName, OperationError, TopicName};
 
 use crate::Broker;
-use crate::error::{OperationError, RETRY_LATER};
-use crate::topics::name_code;
+use crate::error::RETRY_LATER;
 use rule::Rule;
 
 /// A name that stands for a list of topics.
@@ -26,13 +25,14 @@ pub struct Alias {
 }
 
 /// Why a name was rejected, or a change of an alias or the rule failed or has an unknown outcome.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
 pub enum NameError {
     /// The name of an alias or a topic is invalid.
     #[error(transparent)]
     Name(#[from] InvalidTopicName),
     /// The rule cannot be used.
     #[error("the topic-name-rule is not valid: {reason}")]
+    #[op(InvalidConfig, effect = None, reason)]
     InvalidRule {
         /// What is wrong with it.
         reason: String,
@@ -42,6 +42,7 @@ pub enum NameError {
         "topic name {name:?} does not match the topic-name-rule `{rule}`: choose a name that \
          matches it completely"
     )]
+    #[op(TopicNameNotAllowed, effect = None, topic = name, rule)]
     Mismatch {
         /// The name as given.
         name: String,
@@ -50,31 +51,11 @@ pub enum NameError {
     },
     /// The node is shutting down.
     #[error("the node is shutting down")]
+    #[op(Stopping, effect = None, retry = RETRY_LATER)]
     Stopping,
     /// The metadata group rejected the change or did not respond.
     #[error(transparent)]
     Metadata(#[from] MetadataError),
-}
-
-impl OperationError for NameError {
-    fn classify(&self) -> (ErrorCode, Effect, Retry) {
-        match self {
-            Self::Name(error) => (name_code(error), Effect::None, Retry::Never),
-            Self::InvalidRule { .. } => (ErrorCode::InvalidConfig, Effect::None, Retry::Never),
-            Self::Mismatch { .. } => (ErrorCode::TopicNameNotAllowed, Effect::None, Retry::Never),
-            Self::Stopping => (ErrorCode::Stopping, Effect::None, Retry::After(RETRY_LATER)),
-            Self::Metadata(error) => error.classify(),
-        }
-    }
-
-    fn fields(&self) -> Vec<(&'static str, String)> {
-        match self {
-            Self::Name(_) | Self::Stopping => Vec::new(),
-            Self::InvalidRule { reason } => vec![("reason", reason.clone())],
-            Self::Mismatch { name, rule } => vec![("topic", name.clone()), ("rule", rule.clone())],
-            Self::Metadata(error) => error.fields(),
-        }
-    }
 }
 
 /// Compiles a rule and calls `work` with it, on a blocking thread because compiling can be slow.

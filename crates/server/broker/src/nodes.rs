@@ -7,10 +7,10 @@ use quipu_metadata::{
     Command, Image, MetadataError, NodeRecord, PlannedMoves, ReplicaMove, balance,
 };
 use quipu_runtime::Deadline;
-use quipu_types::{Effect, ErrorCode, NodeId, Retry, ShardId};
+use quipu_types::{NodeId, OperationError, ShardId};
 
 use crate::Broker;
-use crate::error::{OperationError, RETRY_LATER};
+use crate::error::RETRY_LATER;
 use crate::quorum::{Isolation, LostMajority};
 
 /// The maximum drain duration: longer than any maintenance, but short enough that a forgotten drain
@@ -52,7 +52,7 @@ pub struct MoveView {
 }
 
 /// The reason why a change to nodes or replicas failed.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
 pub enum ClusterChangeError {
     /// The metadata group rejected the change or did not respond.
     #[error(transparent)]
@@ -61,60 +61,36 @@ pub enum ClusterChangeError {
     #[error(
         "node {node} still responds: to remove a live node from the cluster, decommission it, or pass --force if it is compromised"
     )]
+    #[op(NodeInUse, effect = None, node)]
     Alive {
         /// The node.
         node: NodeId,
     },
     /// The change could never complete, because shards have no majority.
     #[error(transparent)]
+    #[op(InvalidPlacement, effect = None)]
     NoMajority(#[from] LostMajority),
     /// This node cannot know which nodes are alive.
     #[error(transparent)]
+    #[op(NodeIsolated, effect = None, retry = RETRY_LATER)]
     Isolated(#[from] Isolation),
     /// The drain duration is too short or too long.
     #[error("a drain of {given:?} is out of bounds: use 1 s to {DRAIN_MAX:?}")]
+    #[op(
+        Malformed, effect = None,
+        field = "drain_for_ms", actual = given.as_millis(), limit = DRAIN_MAX.as_millis()
+    )]
     InvalidDrain {
         /// The requested duration.
         given: Duration,
     },
     /// Too many concurrent moves were requested.
     #[error("{given} concurrent moves are too many: use 1 to {AT_ONCE_MAX}")]
+    #[op(Malformed, effect = None, field = "at_once", actual = given, limit = AT_ONCE_MAX)]
     InvalidAtOnce {
         /// The requested number.
         given: u32,
     },
-}
-
-impl OperationError for ClusterChangeError {
-    fn classify(&self) -> (ErrorCode, Effect, Retry) {
-        match self {
-            Self::Metadata(error) => error.classify(),
-            Self::Alive { .. } => (ErrorCode::NodeInUse, Effect::None, Retry::Never),
-            Self::NoMajority(_) => (ErrorCode::InvalidPlacement, Effect::None, Retry::Never),
-            Self::Isolated(_) => (ErrorCode::NodeIsolated, Effect::None, Retry::After(RETRY_LATER)),
-            Self::InvalidDrain { .. } | Self::InvalidAtOnce { .. } => {
-                (ErrorCode::Malformed, Effect::None, Retry::Never)
-            }
-        }
-    }
-
-    fn fields(&self) -> Vec<(&'static str, String)> {
-        match self {
-            Self::Metadata(error) => error.fields(),
-            Self::Alive { node } => vec![("node", node.to_string())],
-            Self::NoMajority(_) | Self::Isolated(_) => Vec::new(),
-            Self::InvalidDrain { given } => vec![
-                ("field", "drain_for_ms".to_owned()),
-                ("actual", given.as_millis().to_string()),
-                ("limit", DRAIN_MAX.as_millis().to_string()),
-            ],
-            Self::InvalidAtOnce { given } => vec![
-                ("field", "at_once".to_owned()),
-                ("actual", given.to_string()),
-                ("limit", AT_ONCE_MAX.to_string()),
-            ],
-        }
-    }
 }
 
 impl Broker {

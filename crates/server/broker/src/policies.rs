@@ -2,14 +2,12 @@
 
 use quipu_metadata::policy::InvalidPattern;
 use quipu_metadata::{
-    Image, InvalidConfig, MetadataError, Policy, PolicyChange, Refusal, TopicPattern,
-    parse_settings,
+    Image, InvalidConfig, MetadataError, Policy, PolicyChange, TopicPattern, parse_settings,
 };
 use quipu_runtime::Deadline;
-use quipu_types::{Effect, ErrorCode, Retry};
+use quipu_types::OperationError;
 
 use crate::Broker;
-use crate::error::OperationError;
 use crate::topics::{ConfigTexts, deletes_sooner};
 
 /// A request to create a policy, or to replace the policy with the same pattern.
@@ -35,10 +33,11 @@ pub struct PolicyDescription {
 }
 
 /// The reason why a policy change failed or has an unknown outcome.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
 pub enum PolicyError {
     /// The pattern is invalid.
     #[error(transparent)]
+    #[op(InvalidPolicy, effect = None)]
     Pattern(#[from] InvalidPattern),
     /// A setting is invalid.
     #[error(transparent)]
@@ -46,24 +45,6 @@ pub enum PolicyError {
     /// The metadata group rejected the change or did not respond.
     #[error(transparent)]
     Metadata(#[from] MetadataError),
-}
-
-impl OperationError for PolicyError {
-    fn classify(&self) -> (ErrorCode, Effect, Retry) {
-        match self {
-            Self::Pattern(_) => (ErrorCode::InvalidPolicy, Effect::None, Retry::Never),
-            Self::Config(_) => (ErrorCode::InvalidConfig, Effect::None, Retry::Never),
-            Self::Metadata(error) => error.classify(),
-        }
-    }
-
-    fn fields(&self) -> Vec<(&'static str, String)> {
-        match self {
-            Self::Pattern(_) => Vec::new(),
-            Self::Config(error) => Refusal::InvalidConfig(error.clone()).fields(),
-            Self::Metadata(error) => error.fields(),
-        }
-    }
 }
 
 impl Broker {

@@ -14,11 +14,11 @@ use std::sync::Arc;
 
 use quipu_partition::{PartitionHandle, ReadError};
 use quipu_runtime::{Deadline, run_blocking};
-use quipu_types::{Effect, ErrorCode, Offset, PartitionId, Retry, TimestampMs};
+use quipu_types::{Offset, OperationError, PartitionId, TimestampMs};
 use tokio::sync::Mutex;
 
 use crate::Broker;
-use crate::error::{OperationError, RETRY_LATER, RouteError};
+use crate::error::{RETRY_LATER, RouteError};
 use crate::fetch::FetchError;
 use crate::list_offsets::{ListOffsetsError, own_bounds};
 
@@ -103,7 +103,8 @@ pub struct FoundEvent {
 }
 
 /// The reason why a page could not be searched. Searches have no side effects.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
+#[op(no_effect)]
 pub enum SearchError {
     /// The request could not be routed to the partition's leader.
     #[error(transparent)]
@@ -116,27 +117,8 @@ pub enum SearchError {
     Read(#[from] FetchError),
     /// The deadline passed while the search waited for other searches.
     #[error("the node is busy with other searches, and runs one at a time; retry later")]
+    #[op(Overloaded, retry = RETRY_LATER)]
     Busy,
-}
-
-impl OperationError for SearchError {
-    fn classify(&self) -> (ErrorCode, Effect, Retry) {
-        match self {
-            Self::Route(error) => error.classify(),
-            Self::Bounds(error) => error.classify(),
-            Self::Read(error) => error.classify(),
-            Self::Busy => (ErrorCode::Overloaded, Effect::None, Retry::After(RETRY_LATER)),
-        }
-    }
-
-    fn fields(&self) -> Vec<(&'static str, String)> {
-        match self {
-            Self::Route(error) => error.fields(),
-            Self::Bounds(error) => error.fields(),
-            Self::Read(error) => error.fields(),
-            Self::Busy => Vec::new(),
-        }
-    }
 }
 
 impl Broker {

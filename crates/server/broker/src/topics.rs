@@ -23,7 +23,7 @@ pub use create::{CreateTopic, CreateTopicError};
 pub use delete::DeleteTopicError;
 pub use describe::{PartitionDescription, TopicDescription};
 pub use lookup::LookupError;
-pub(crate) use lookup::{check_changeable, name_code};
+pub(crate) use lookup::check_changeable;
 pub use relocate::{ChangeTopicError, Destination, MovePartitions};
 pub use yield_budget::YieldBudget;
 

@@ -4,25 +4,24 @@ use quipu_consensus::{CallError, TransferError};
 use quipu_metadata::Image;
 use quipu_node::{Node, Payload, calls};
 use quipu_runtime::Deadline;
-use quipu_types::{Effect, ErrorCode, NodeId, Retry, ShardId};
+use quipu_types::{ErrorCode, NodeId, OperationError, ShardId};
 
 use crate::Broker;
-use crate::error::{
-    OperationError, RETRY_LATER, RETRY_SOON, not_leader, not_leader_code, not_leader_fields,
-    not_leader_retry,
-};
+use crate::error::{RETRY_LATER, RETRY_SOON, not_leader};
 
 /// The reason why a leadership transfer failed.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
 pub enum TransferLeaderError {
     /// There is no such shard.
     #[error("there is no shard {shard}")]
+    #[op(Malformed, effect = None, field = "shard", shard)]
     UnknownShard {
         /// The requested shard.
         shard: ShardId,
     },
     /// The node has no voting replica of the shard.
     #[error("node {node} has no voting replica of shard {shard}")]
+    #[op(Malformed, effect = None, field = "to_node", shard, node)]
     NoReplica {
         /// The shard.
         shard: ShardId,
@@ -31,9 +30,19 @@ pub enum TransferLeaderError {
     },
     /// The Raft group did not perform the transfer.
     #[error("{}", group_message(.0))]
+    #[op(TransferError::NotLeader { leader } => as not_leader(*leader))]
+    #[op(TransferError::NotVoter(_) => Malformed, effect = None)]
+    #[op(TransferError::NotAlive(_) => NotEnoughReplicas, effect = None, retry = RETRY_LATER)]
+    #[op(
+        TransferError::Behind { entries, .. } => NotEnoughReplicas,
+        effect = None, retry = RETRY_LATER, entries
+    )]
+    #[op(TransferError::TimedOut(_) => DeadlineExceeded, effect = Unknown, retry = RETRY_SOON)]
+    #[op(TransferError::Stopped => Stopping, effect = None, retry = RETRY_LATER)]
     Group(TransferError),
     /// The shard's leader is another node, and the request to it failed.
     #[error("send the request to node {node}, the shard's leader: {source}")]
+    #[op(call_code(source), effect = source.effect(), retry = RETRY_LATER, node)]
     Call {
         /// The leader.
         node: NodeId,
@@ -42,69 +51,21 @@ pub enum TransferLeaderError {
     },
 }
 
-fn group_message(error: &TransferError) -> String {
-    if let TransferError::NotLeader { leader } = error {
-        not_leader(*leader)
-    } else {
-        error.to_string()
+const fn call_code(error: &CallError) -> ErrorCode {
+    match error {
+        CallError::Deadline => ErrorCode::DeadlineExceeded,
+        CallError::Refused(_) => ErrorCode::NotEnoughReplicas,
+        CallError::Unreachable { .. } | CallError::Lost { .. } | CallError::NoHandler { .. } => {
+            ErrorCode::LeaderUnknown
+        }
     }
 }
 
-impl OperationError for TransferLeaderError {
-    fn classify(&self) -> (ErrorCode, Effect, Retry) {
-        match self {
-            Self::UnknownShard { .. }
-            | Self::NoReplica { .. }
-            | Self::Group(TransferError::NotVoter(_)) => {
-                (ErrorCode::Malformed, Effect::None, Retry::Never)
-            }
-            Self::Group(TransferError::NotLeader { leader }) => {
-                (not_leader_code(*leader), Effect::None, not_leader_retry(*leader))
-            }
-            Self::Group(TransferError::NotAlive(_) | TransferError::Behind { .. }) => {
-                (ErrorCode::NotEnoughReplicas, Effect::None, Retry::After(RETRY_LATER))
-            }
-            Self::Group(TransferError::TimedOut(_)) => {
-                (ErrorCode::DeadlineExceeded, Effect::Unknown, Retry::After(RETRY_SOON))
-            }
-            Self::Group(TransferError::Stopped) => {
-                (ErrorCode::Stopping, Effect::None, Retry::After(RETRY_LATER))
-            }
-            Self::Call { source, .. } => {
-                let code = match source {
-                    CallError::Deadline => ErrorCode::DeadlineExceeded,
-                    CallError::Refused(_) => ErrorCode::NotEnoughReplicas,
-                    CallError::Unreachable { .. }
-                    | CallError::Lost { .. }
-                    | CallError::NoHandler { .. } => ErrorCode::LeaderUnknown,
-                };
-                (code, source.effect(), Retry::After(RETRY_LATER))
-            }
-        }
-    }
-
-    fn fields(&self) -> Vec<(&'static str, String)> {
-        match self {
-            Self::UnknownShard { shard } => {
-                vec![("field", "shard".to_owned()), ("shard", shard.to_string())]
-            }
-            Self::NoReplica { shard, node } => vec![
-                ("field", "to_node".to_owned()),
-                ("shard", shard.to_string()),
-                ("node", node.to_string()),
-            ],
-            Self::Group(TransferError::NotLeader { leader }) => not_leader_fields(*leader),
-            Self::Group(TransferError::Behind { entries, .. }) => {
-                vec![("entries", entries.to_string())]
-            }
-            Self::Group(
-                TransferError::NotVoter(_)
-                | TransferError::NotAlive(_)
-                | TransferError::TimedOut(_)
-                | TransferError::Stopped,
-            ) => Vec::new(),
-            Self::Call { node, .. } => vec![("node", node.to_string())],
-        }
+fn group_message(error: &TransferError) -> String {
+    if let TransferError::NotLeader { leader } = error {
+        not_leader(*leader).to_string()
+    } else {
+        error.to_string()
     }
 }
 

@@ -12,7 +12,7 @@ use quipu_access::{AccessError, Bucket, Limit, Principal, QuotaTarget, TOKEN_CHA
 use quipu_node::error::OperationError;
 use quipu_node::metrics::OTHER;
 use quipu_runtime::{Clock, Deadline, LogLimiter, lock};
-use quipu_types::{Effect, ErrorCode, Retry};
+use quipu_types::OperationError;
 
 use crate::metrics;
 
@@ -39,7 +39,7 @@ const TOKEN_CHANGE_SECONDS: u64 = 60 / TOKEN_CHANGES_PER_MINUTE;
 const TOKEN_DEBT_MAX: Duration = Duration::from_secs(60 - TOKEN_CHANGE_SECONDS);
 
 /// A request or a connection was rejected because of a quota. It had no effect.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
 #[error(
     "{account} is at its limit of {} on {} for this node: {}, or raise the limit with `quipu quota \
      set`",
@@ -47,6 +47,7 @@ const TOKEN_DEBT_MAX: Duration = Duration::from_secs(60 - TOKEN_CHANGE_SECONDS);
     limit.name(),
     if *limit == Limit::Connections { "close other connections" } else { "slow down" }
 )]
+#[op(Throttled, effect = None, retry = *pause, account, quota = limit.name(), limit = value)]
 pub struct Throttled {
     /// The user or tenant.
     pub account: QuotaTarget,
@@ -56,20 +57,6 @@ pub struct Throttled {
     pub value: u64,
     /// How long the client should wait: 1 ms to 2 s.
     pub pause: Duration,
-}
-
-impl OperationError for Throttled {
-    fn classify(&self) -> (ErrorCode, Effect, Retry) {
-        (ErrorCode::Throttled, Effect::None, Retry::After(self.pause))
-    }
-
-    fn fields(&self) -> Vec<(&'static str, String)> {
-        vec![
-            ("account", self.account.to_string()),
-            ("quota", self.limit.name().to_owned()),
-            ("limit", self.value.to_string()),
-        ]
-    }
 }
 
 /// The usage of one user or tenant. The arrays are indexed by [`Limit`].

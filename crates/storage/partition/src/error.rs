@@ -3,16 +3,17 @@
 use std::time::Duration;
 
 use quipu_segment::{Corruption, FileFailure, WriteError};
-use quipu_types::{Effect, Offset, ProducerEpoch, Retry, Sequence};
+use quipu_types::{Effect, Offset, OperationError, ProducerEpoch, Retry, Sequence};
 
 /// Backoff before retrying a partition that is being replaced.
 const RETRY_SOON: Duration = Duration::from_millis(100);
 
 /// Why a batch was not appended. The result is the same on every replica.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
 pub enum AppendRefused {
     /// Batches before this one are missing.
     #[error("sequence {found} is out of order, expected {expected}")]
+    #[op(OutOfOrderSequence, effect = None, expected, found)]
     OutOfOrderSequence {
         /// The next sequence of this producer.
         expected: Sequence,
@@ -21,6 +22,7 @@ pub enum AppendRefused {
     },
     /// The producer has a newer epoch.
     #[error("producer is fenced: its current epoch is {current}")]
+    #[op(ProducerFenced, effect = None, current)]
     ProducerFenced {
         /// The newest epoch.
         current: ProducerEpoch,
@@ -28,35 +30,13 @@ pub enum AppendRefused {
     /// The producer is unknown: it never wrote to this partition, or it was evicted from the full
     /// producer table.
     #[error("producer is unknown or was evicted from the producer table")]
+    #[op(UnknownProducer, effect = None)]
     UnknownProducer,
-    /// The batch is a duplicate, but too old for its offset to be known.
+    /// The batch is a duplicate, but too old for its offset to be known. It is stored, so a caller
+    /// must not count it as lost.
     #[error("batch was already appended, but its offset is no longer known")]
+    #[op(DuplicateSequence, effect = Unknown)]
     DuplicateSequence,
-}
-
-impl AppendRefused {
-    /// Whether the batch may be in the log. A rejected batch is not, except for an old duplicate,
-    /// which was appended earlier.
-    #[must_use]
-    pub const fn effect(&self) -> Effect {
-        match self {
-            Self::OutOfOrderSequence { .. }
-            | Self::ProducerFenced { .. }
-            | Self::UnknownProducer => Effect::None,
-            Self::DuplicateSequence => Effect::Unknown,
-        }
-    }
-
-    /// Never retriable: the same batch would be rejected again.
-    #[must_use]
-    pub const fn retry(&self) -> Retry {
-        match self {
-            Self::OutOfOrderSequence { .. }
-            | Self::ProducerFenced { .. }
-            | Self::UnknownProducer
-            | Self::DuplicateSequence => Retry::Never,
-        }
-    }
 }
 
 /// The partition's files cannot be written. This is fatal for the process, which replays from its

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use super::Codec;
-use crate::{ErrorCode, TimestampMs};
+use crate::{OperationError, TimestampMs};
 
 /// A part of a record, named in errors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -46,17 +46,20 @@ impl fmt::Display for RecordField {
 
 /// The reason why the records of a batch cannot be decoded. `position` is a byte offset from the
 /// start of the first record, after decompression.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
 #[non_exhaustive]
+#[op(no_effect)]
 pub enum RecordError {
     /// The records must be decompressed first.
     #[error("records are compressed with {codec}; decompress them first")]
+    #[op(UnsupportedCodec)]
     Compressed {
         /// The batch's codec.
         codec: Codec,
     },
     /// The data ends in the middle of a field.
     #[error("{field} at byte {position} needs {needed} bytes, {available} are left")]
+    #[op(CorruptBatch)]
     Truncated {
         /// Where the field starts.
         position: usize,
@@ -69,6 +72,7 @@ pub enum RecordError {
     },
     /// A varint exceeds its maximum length.
     #[error("varint of {field} at byte {position} is longer than {bytes_max} bytes")]
+    #[op(CorruptBatch)]
     VarintTooLong {
         /// Where the varint starts.
         position: usize,
@@ -79,6 +83,7 @@ pub enum RecordError {
     },
     /// A varint has more bits than its field.
     #[error("varint of {field} at byte {position} overflows")]
+    #[op(CorruptBatch)]
     VarintOverflow {
         /// Where the varint starts.
         position: usize,
@@ -87,6 +92,7 @@ pub enum RecordError {
     },
     /// A length or count below zero (below −1 where null is allowed).
     #[error("{field} at byte {position} has the negative length {length}")]
+    #[op(CorruptBatch)]
     NegativeLength {
         /// Where the length starts.
         position: usize,
@@ -97,6 +103,7 @@ pub enum RecordError {
     },
     /// A record has bytes after its last header.
     #[error("record at byte {position} declares {declared} bytes but uses {used}")]
+    #[op(CorruptBatch)]
     RecordLength {
         /// Where the record starts.
         position: usize,
@@ -107,6 +114,7 @@ pub enum RecordError {
     },
     /// Offset deltas are not 0, 1, 2, …
     #[error("offset delta at byte {position} is {found}, expected {expected}")]
+    #[op(CorruptBatch)]
     OffsetDelta {
         /// Where the delta starts.
         position: usize,
@@ -119,6 +127,7 @@ pub enum RecordError {
     #[error(
         "timestamp delta {delta} at byte {position} gives a timestamp outside the range 0 to {max}"
     )]
+    #[op(InvalidTimestamp)]
     Timestamp {
         /// Where the delta starts.
         position: usize,
@@ -129,6 +138,7 @@ pub enum RecordError {
     },
     /// A record has unknown attribute bits set.
     #[error("record attributes {attributes:#04x} at byte {position} have unknown bits set")]
+    #[op(CorruptBatch)]
     Attributes {
         /// Where the attributes are.
         position: usize,
@@ -137,6 +147,7 @@ pub enum RecordError {
     },
     /// More headers than the limit.
     #[error("{count} headers at byte {position} are above the limit of {limit}")]
+    #[op(CorruptBatch)]
     TooManyHeaders {
         /// Where the count starts.
         position: usize,
@@ -147,12 +158,14 @@ pub enum RecordError {
     },
     /// A header's key is not UTF-8.
     #[error("header key at byte {position} is not UTF-8")]
+    #[op(CorruptBatch)]
     HeaderKeyUtf8 {
         /// Where the key starts.
         position: usize,
     },
     /// The batch has trailing bytes after its last record.
     #[error("{count} records end at byte {position}, {trailing} bytes follow")]
+    #[op(CorruptBatch)]
     TrailingBytes {
         /// Where the last record ends.
         position: usize,
@@ -163,6 +176,7 @@ pub enum RecordError {
     },
     /// The batch has fewer records than its header declares.
     #[error("records end at byte {position} after {found} of {count}")]
+    #[op(CorruptBatch)]
     TooFewRecords {
         /// Where the bytes end.
         position: usize,
@@ -173,34 +187,14 @@ pub enum RecordError {
     },
 }
 
-impl RecordError {
-    /// The stable code of this error.
-    #[must_use]
-    pub const fn code(&self) -> ErrorCode {
-        match self {
-            Self::Timestamp { .. } => ErrorCode::InvalidTimestamp,
-            Self::Compressed { .. } => ErrorCode::UnsupportedCodec,
-            Self::Truncated { .. }
-            | Self::VarintTooLong { .. }
-            | Self::VarintOverflow { .. }
-            | Self::NegativeLength { .. }
-            | Self::RecordLength { .. }
-            | Self::OffsetDelta { .. }
-            | Self::Attributes { .. }
-            | Self::TooManyHeaders { .. }
-            | Self::HeaderKeyUtf8 { .. }
-            | Self::TrailingBytes { .. }
-            | Self::TooFewRecords { .. } => ErrorCode::CorruptBatch,
-        }
-    }
-}
-
 /// The reason why a record cannot be added to a batch. The batch is unchanged.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
 #[non_exhaustive]
+#[op(no_effect)]
 pub enum PushError {
     /// The batch would hold more bytes than a reader accepts.
     #[error("batch would have {actual} bytes, the limit is {limit}")]
+    #[op(RecordTooLarge)]
     TooLarge {
         /// The size of the batch including the record.
         actual: usize,
@@ -209,12 +203,14 @@ pub enum PushError {
     },
     /// The batch already has the maximum number of records.
     #[error("batch has {limit} records, which is the limit")]
+    #[op(RecordTooLarge)]
     TooManyRecords {
         /// The limit.
         limit: u32,
     },
     /// The record has too many headers.
     #[error("record has {actual} headers, the limit is {limit}")]
+    #[op(RecordTooLarge)]
     TooManyHeaders {
         /// Headers of the record.
         actual: usize,
@@ -223,21 +219,9 @@ pub enum PushError {
     },
     /// The record's timestamp is before 1970.
     #[error("timestamp {timestamp} is before 1970")]
+    #[op(InvalidTimestamp)]
     Timestamp {
         /// The record's timestamp.
         timestamp: TimestampMs,
     },
-}
-
-impl PushError {
-    /// The stable code of this error.
-    #[must_use]
-    pub const fn code(&self) -> ErrorCode {
-        match self {
-            Self::TooLarge { .. } | Self::TooManyRecords { .. } | Self::TooManyHeaders { .. } => {
-                ErrorCode::RecordTooLarge
-            }
-            Self::Timestamp { .. } => ErrorCode::InvalidTimestamp,
-        }
-    }
 }

@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::header::{BATCH_HAS_GAPS, BatchHeader, Codec, HEADER_BYTES, MAGIC, TimestampType, at};
 use crate::{
-    ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, TimestampMs, limits,
+    LeaderEpoch, Offset, OperationError, ProducerEpoch, ProducerId, Sequence, TimestampMs, limits,
 };
 
 const LENGTH_PREFIX: usize = BatchHeader::LENGTH_PREFIX_BYTES;
@@ -24,17 +24,20 @@ pub struct ValidatedBatch {
 }
 
 /// The reason why bytes are not a valid record batch.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
 #[non_exhaustive]
+#[op(no_effect)]
 pub enum InvalidBatch {
     /// Fewer bytes than a header.
     #[error("record batch has {actual} bytes, but the header alone needs {HEADER_BYTES}")]
+    #[op(CorruptBatch, actual)]
     Short {
         /// The number of bytes received.
         actual: usize,
     },
     /// The length field does not match the actual size.
     #[error("batch length field declares {declared} bytes in total, but {actual} were received")]
+    #[op(CorruptBatch, declared, actual)]
     Length {
         /// The total size that the length field declares, including the field itself.
         declared: i64,
@@ -43,12 +46,14 @@ pub enum InvalidBatch {
     },
     /// Not format 2.
     #[error("batch format (magic) {found} is not supported; send format 2")]
+    #[op(UnsupportedCodec, found)]
     Magic {
         /// The format byte.
         found: u8,
     },
     /// The checksum does not match.
     #[error("batch checksum is {found:#010x}, but the computed checksum is {expected:#010x}")]
+    #[op(CorruptBatch, expected, found)]
     Checksum {
         /// The computed checksum.
         expected: u32,
@@ -57,18 +62,21 @@ pub enum InvalidBatch {
     },
     /// The codec is unknown.
     #[error("compression codec {bits} is unknown; use none, gzip, snappy, lz4 or zstd")]
+    #[op(UnsupportedCodec, codec = bits)]
     UnknownCodec {
         /// Attribute bits 0–2.
         bits: i16,
     },
     /// Unknown attribute bits are set.
     #[error("attributes {attributes:#06x} have unknown bits set")]
+    #[op(CorruptBatch, attributes)]
     Attributes {
         /// All attribute bits.
         attributes: i16,
     },
     /// Count and offset delta contradict each other, or the count is not positive.
     #[error("record count {count} and last offset delta {last_offset_delta} are inconsistent")]
+    #[op(CorruptBatch, count, last_offset_delta)]
     Count {
         /// The count field.
         count: i32,
@@ -77,6 +85,7 @@ pub enum InvalidBatch {
     },
     /// The record count exceeds the limit, or what the size of the batch allows.
     #[error("record count {count} is above the limit of {limit}")]
+    #[op(CorruptBatch, actual = count, limit)]
     TooManyRecords {
         /// The count field.
         count: i32,
@@ -85,6 +94,7 @@ pub enum InvalidBatch {
     },
     /// The timestamps are inconsistent or before 1970.
     #[error("timestamps are not valid: first {base}, largest {max}")]
+    #[op(InvalidTimestamp)]
     Timestamps {
         /// Timestamp of the first record.
         base: TimestampMs,
@@ -93,6 +103,7 @@ pub enum InvalidBatch {
     },
     /// Producer id, epoch and sequence are not all set or all unset.
     #[error("producer id {id}, epoch {epoch} and sequence {sequence} must be set together")]
+    #[op(CorruptBatch)]
     Producer {
         /// Producer id.
         id: i64,
@@ -107,6 +118,7 @@ pub enum InvalidBatch {
          the producer's clock is ahead, or the time is not in milliseconds",
         max.get().saturating_sub(latest.get()) / 1_000
     )]
+    #[op(InvalidTimestamp, timestamp = max, latest)]
     FutureTimestamp {
         /// Largest timestamp of the batch.
         max: TimestampMs,
@@ -119,26 +131,8 @@ pub enum InvalidBatch {
         "transactional, control, log-append-time, delete-horizon and compacted batches are not \
          accepted from producers"
     )]
+    #[op(CorruptBatch)]
     NotAllowed,
-}
-
-impl InvalidBatch {
-    /// The stable code of this error.
-    #[must_use]
-    pub const fn code(&self) -> ErrorCode {
-        match self {
-            Self::Magic { .. } | Self::UnknownCodec { .. } => ErrorCode::UnsupportedCodec,
-            Self::Timestamps { .. } | Self::FutureTimestamp { .. } => ErrorCode::InvalidTimestamp,
-            Self::Short { .. }
-            | Self::Length { .. }
-            | Self::Checksum { .. }
-            | Self::Attributes { .. }
-            | Self::Count { .. }
-            | Self::TooManyRecords { .. }
-            | Self::Producer { .. }
-            | Self::NotAllowed => ErrorCode::CorruptBatch,
-        }
-    }
 }
 
 impl ValidatedBatch {

@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 use quipu_types::record::{BatchHeader, HEADER_BYTES, InvalidBatch, ValidatedBatch};
-use quipu_types::{ErrorCode, ProducerEpoch, ProducerId, Sequence, TimestampMs, limits};
+use quipu_types::{
+    ErrorCode, OperationError, ProducerEpoch, ProducerId, Sequence, TimestampMs, limits,
+};
 
 use crate::sample::{BASE_MS, Parts, batch_header, batch_of, records, sealed, varint};
 

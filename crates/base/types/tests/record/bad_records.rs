@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quipu_types::record::{BatchHeader, Codec, RecordError, RecordField, ValidatedBatch};
-use quipu_types::{ErrorCode, TimestampMs, limits};
+use quipu_types::{ErrorCode, OperationError, TimestampMs, limits};
 
 use crate::sample::{
     BASE_MS, Parts, as_i64, batch_header, batch_of, records, sealed, sized, varint,

@@ -11,7 +11,9 @@ use quipu_consensus::MembersChange;
 use quipu_node::{Node, Payload, calls, impl_payload};
 use quipu_runtime::{Deadline, run_blocking};
 use quipu_shard::{HostedPartition, Outcome, PartitionControl};
-use quipu_types::{Effect, LogIndex, MoveId, NodeId, Offset, PartitionId, Progress, ShardId};
+use quipu_types::{
+    Effect, LogIndex, MoveId, NodeId, Offset, OperationError, PartitionId, Progress, ShardId,
+};
 use tokio::sync::Mutex;
 
 use super::bring::{IncomingMove, MoveError};

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quipu_consensus::Consensus;
 use quipu_runtime::{Clock, Deadline};
-use quipu_types::{NodeId, ReplicaId, Retry, ShardId};
+use quipu_types::{NodeId, OperationError, ReplicaId, Retry, ShardId};
 
 use super::request::{RebuildRequest, RebuildResponse};
 use crate::calls;

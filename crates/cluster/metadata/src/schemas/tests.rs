@@ -1,6 +1,6 @@
 use quipu_types::limits::{REGISTRY_BYTES_MAX, SCHEMA_TEXT_BYTES_MAX, SUBJECT_VERSIONS_MAX};
 use quipu_types::schema::{Compatibility, NUMBER_MAX, SchemaMode, SchemaSettingKey};
-use quipu_types::{ErrorCode, FormatLevel, MetadataVersion};
+use quipu_types::{ErrorCode, FormatLevel, MetadataVersion, OperationError};
 
 use super::*;
 use crate::command::Command;

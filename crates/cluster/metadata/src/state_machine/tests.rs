@@ -2,7 +2,8 @@ use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 use quipu_types::{
-    ClusterId, DirectoryId, FormatLevel, Incarnation, LevelRange, StartHistory, StartId, TopicId,
+    ClusterId, DirectoryId, FormatLevel, Incarnation, LevelRange, OperationError, StartHistory,
+    StartId, TopicId,
 };
 
 use super::*;

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use quipu_types::record::TimestampType;
-use quipu_types::{Acks, ByteCount, limits};
+use quipu_types::{Acks, ByteCount, OperationError, limits};
 use serde::{Deserialize, Serialize};
 
 use super::Cleanup;
@@ -53,10 +53,12 @@ pub enum Setting {
 }
 
 /// An invalid setting and the rule that it violates.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError, Serialize, Deserialize)]
+#[op(no_effect)]
 pub enum InvalidConfig {
     /// There is no such key.
     #[error("there is no topic setting {key:?}{}", hint(suggestion.as_deref()))]
+    #[op(InvalidConfig, key, suggestion?)]
     UnknownKey {
         /// The key as given.
         key: String,
@@ -65,6 +67,7 @@ pub enum InvalidConfig {
     },
     /// The value breaks the key's rule.
     #[error("{key} = {value:?}: {rule}")]
+    #[op(InvalidConfig, key, value, rule)]
     Value {
         /// The key.
         key: ConfigKey,
@@ -75,15 +78,18 @@ pub enum InvalidConfig {
     },
     /// A policy sets a key that can only be set per topic.
     #[error("{key} can only be set per topic: a policy may set {}", policy_key_names())]
+    #[op(InvalidConfig, key)]
     NotByPolicy {
         /// The key.
         key: ConfigKey,
     },
     /// A policy has no settings.
     #[error("a policy sets nothing: give it one of {}, or delete it", policy_key_names())]
+    #[op(InvalidConfig)]
     EmptyPolicy,
     /// One request both sets and resets a key.
     #[error("{key} is set and reset by the same request: keep one of the two")]
+    #[op(InvalidConfig, key)]
     SetAndReset {
         /// The key.
         key: ConfigKey,

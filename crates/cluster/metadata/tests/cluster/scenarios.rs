@@ -1,7 +1,7 @@
 use std::time::Duration;
 
 use quipu_metadata::{BootstrapError, MetadataError, NewTopic, Refusal, Setting, TopicRecord};
-use quipu_types::{ErrorCode, NodeId, ShardId, TopicName};
+use quipu_types::{ErrorCode, NodeId, OperationError, ShardId, TopicName};
 
 use crate::idle::Idle;
 use crate::node::{Node, Site, eventually};

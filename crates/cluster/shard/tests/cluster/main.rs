@@ -10,7 +10,7 @@ use quipu_shard::{
     AppendError, AppendRequest, Appended, ControlError, Outcome, PartitionConfig, PartitionControl,
     Shard,
 };
-use quipu_types::{Acks, Effect, NodeId, Offset, PartitionId, Progress};
+use quipu_types::{Acks, Effect, NodeId, Offset, OperationError, PartitionId, Progress};
 
 use batches::{batch, of_producer, partition};
 use node::{Cluster, eventually};

@@ -18,8 +18,8 @@ use std::fmt::Write;
 use std::path::PathBuf;
 
 use quipu_types::{
-    LeaderEpoch, MetadataVersion, Offset, PartitionId, PartitionIndex, TimestampMs, TopicId,
-    TopicName,
+    LeaderEpoch, MetadataVersion, Offset, OperationError, PartitionId, PartitionIndex, TimestampMs,
+    TopicId, TopicName,
 };
 
 use crate::{

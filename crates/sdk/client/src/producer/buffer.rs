@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use quipu_types::OperationError;
 use quipu_types::record::{BatchBuilder, Record};
 
 use super::delivery::{BatchResultReceiver, BatchResultSender, Delivery, cell};

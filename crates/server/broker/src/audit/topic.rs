@@ -9,11 +9,10 @@ use quipu_node::{Payload, calls};
 use quipu_runtime::Deadline;
 use quipu_types::record::{BatchBuilder, Record, ValidatedBatch};
 use quipu_types::{
-    Acks, ErrorCode, PartitionIndex, ProducerEpoch, ProducerId, Sequence, TopicId, TopicName,
-    limits,
+    Acks, ErrorCode, OperationError, PartitionIndex, ProducerEpoch, ProducerId, Sequence, TopicId,
+    TopicName, limits,
 };
 
-use crate::error::OperationError;
 use crate::produce::{ProduceCommand, ProduceEntry};
 use crate::{Broker, producer_id};
 

@@ -6,49 +6,30 @@ use quipu_access::{AccessError, Action};
 use quipu_metadata::MetadataError;
 use quipu_runtime::Deadline;
 use quipu_types::announcement::{Announcement, InvalidAnnouncement, PER_REQUEST_MAX};
-use quipu_types::{Effect, ErrorCode, InvalidTopicName, Retry};
+use quipu_types::{InvalidTopicName, OperationError};
 
 use super::{Caller, Guarded, Rights, passed};
-use crate::error::OperationError;
 
 const DAY_MS: i64 = 24 * 3_600_000;
 
 /// The reason why announcements were not stored, or have an unknown outcome.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
 pub enum AnnounceError {
     /// The request has this many announcements.
     #[error("the request has {0} announcements: send at most {PER_REQUEST_MAX} per request")]
+    #[op(Malformed, effect = None, limit = PER_REQUEST_MAX, actual = _0)]
     TooMany(usize),
     /// The name of a topic is invalid.
     #[error(transparent)]
+    #[op(Malformed, effect = None)]
     Topic(#[from] InvalidTopicName),
     /// Another field is invalid.
     #[error(transparent)]
+    #[op(Malformed, effect = None)]
     Invalid(#[from] InvalidAnnouncement),
     /// The metadata group rejected the change or did not respond.
     #[error(transparent)]
     Metadata(#[from] MetadataError),
-}
-
-impl OperationError for AnnounceError {
-    fn classify(&self) -> (ErrorCode, Effect, Retry) {
-        match self {
-            Self::TooMany(_) | Self::Topic(_) | Self::Invalid(_) => {
-                (ErrorCode::Malformed, Effect::None, Retry::Never)
-            }
-            Self::Metadata(error) => error.classify(),
-        }
-    }
-
-    fn fields(&self) -> Vec<(&'static str, String)> {
-        match self {
-            Self::TooMany(actual) => {
-                vec![("limit", PER_REQUEST_MAX.to_string()), ("actual", actual.to_string())]
-            }
-            Self::Topic(_) | Self::Invalid(_) => Vec::new(),
-            Self::Metadata(error) => error.fields(),
-        }
-    }
 }
 
 impl Caller {

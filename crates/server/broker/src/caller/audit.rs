@@ -11,11 +11,11 @@ use quipu_metadata::MetadataError;
 use quipu_runtime::Deadline;
 use quipu_security::audit::{Actor, Publishing, Recorder};
 use quipu_types::record::BatchHeader;
-use quipu_types::{Effect, ErrorCode, PartitionId, TopicName};
+use quipu_types::{Effect, ErrorCode, OperationError, PartitionId, TopicName};
 
 use super::{Caller, Guarded};
-use crate::audit::AuditDescription;
-use crate::error::{OperationError, RouteError};
+use crate::audit::{AuditDescription};
+use crate::error::{RouteError};
 use crate::fetch::{Fetched, FetchedBatches};
 use crate::produce::{self, ProduceEntry, ProduceFuture};
 use crate::schemas::SchemaError;

@@ -6,15 +6,14 @@ use std::sync::Arc;
 use quipu_access::Action;
 use quipu_metadata::schemas::{Registry, SchemaChange, SchemaRecord, Version};
 use quipu_runtime::Deadline;
-use quipu_types::ErrorCode;
 use quipu_types::schema::{
     CompatibilityPolicy, EffectiveSettings, SchemaFormat, SchemaId, SchemaMode, SchemaSettingKey,
     SchemaSettings, Subject, VersionAt,
 };
+use quipu_types::{ErrorCode, OperationError};
 
 use super::audit::Act;
 use super::{Caller, Rights};
-use crate::error::OperationError;
 use crate::schemas::{
     CheckSchema, Checked, ReadOptions, RegisterSchema, SchemaError, SchemaKey, Source,
     VersionedSchema,

@@ -3,21 +3,23 @@
 use std::time::Duration;
 
 use quipu_partition::ReadError;
-use quipu_types::{Effect, ErrorCode, Offset, Retry};
+use quipu_types::{Offset, OperationError, Retry};
 
-use crate::error::{OperationError, RETRY_LATER, RouteError};
+use crate::error::{RETRY_LATER, RouteError};
 
 /// Roughly how long it takes to copy a segment from a peer.
 const RETRY_AFTER_REPAIR: Duration = Duration::from_secs(1);
 
 /// The reason why a partition cannot be read. Reads have no side effects.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
+#[op(no_effect)]
 pub enum FetchError {
     /// The request could not be routed to the partition's leader.
     #[error(transparent)]
     Route(#[from] RouteError),
     /// The offset is below the log start or above the high watermark.
     #[error("offset {asked} is out of range: the partition has {log_start} up to {high_watermark}")]
+    #[op(OffsetOutOfRange, offset = asked, log_start, high_watermark)]
     OffsetOutOfRange {
         /// The requested offset.
         asked: Offset,
@@ -28,6 +30,7 @@ pub enum FetchError {
     },
     /// Stored bytes failed their checksum; they are never served.
     #[error("stored bytes are damaged: {words}")]
+    #[op(DataCorrupt, retry = if *is_mending { RETRY_AFTER_REPAIR.into() } else { Retry::Never })]
     Corrupt {
         /// The file, the position, and the expected and actual values.
         words: String,
@@ -38,6 +41,7 @@ pub enum FetchError {
     },
     /// The disk failed.
     #[error("reading failed: {words}")]
+    #[op(Internal, retry = RETRY_LATER)]
     Io {
         /// The operating system's error message.
         words: String,
@@ -56,34 +60,6 @@ impl FetchError {
             ReadError::Closed => Self::Route(RouteError::NotReady),
             ReadError::Corrupt(_) => Self::Corrupt { words, asked, is_mending: false },
             ReadError::Io(_) => Self::Io { words },
-        }
-    }
-}
-
-impl OperationError for FetchError {
-    fn classify(&self) -> (ErrorCode, Effect, Retry) {
-        match self {
-            Self::Route(error) => error.classify(),
-            Self::OffsetOutOfRange { .. } => {
-                (ErrorCode::OffsetOutOfRange, Effect::None, Retry::Never)
-            }
-            Self::Corrupt { is_mending: true, .. } => {
-                (ErrorCode::DataCorrupt, Effect::None, Retry::After(RETRY_AFTER_REPAIR))
-            }
-            Self::Corrupt { .. } => (ErrorCode::DataCorrupt, Effect::None, Retry::Never),
-            Self::Io { .. } => (ErrorCode::Internal, Effect::None, Retry::After(RETRY_LATER)),
-        }
-    }
-
-    fn fields(&self) -> Vec<(&'static str, String)> {
-        match self {
-            Self::Route(error) => error.fields(),
-            Self::OffsetOutOfRange { asked, log_start, high_watermark } => vec![
-                ("offset", asked.to_string()),
-                ("log_start", log_start.to_string()),
-                ("high_watermark", high_watermark.to_string()),
-            ],
-            Self::Corrupt { .. } | Self::Io { .. } => Vec::new(),
         }
     }
 }

@@ -8,10 +8,9 @@ use futures::future::BoxFuture;
 use quipu_node::metrics::Appending;
 use quipu_shard::{AppendFuture, Appended};
 use quipu_security::audit::{Publishing};
-use quipu_types::{Effect, TopicName};
+use quipu_types::{Effect, TopicName, OperationError};
 
 use super::{ProduceError, SentBatch};
-use crate::error::OperationError;
 
 /// The content of an acknowledgement.
 pub type Produced = Appended;

@@ -6,12 +6,12 @@ use quipu_access::AccessError;
 use quipu_metadata::schemas::SchemaRefusal;
 use quipu_metadata::{MetadataError, Refusal};
 use quipu_schema::{Finding, InvalidSchema};
+use quipu_types::OperationError;
 use quipu_types::schema::{
     Compatibility, InvalidSubject, InvalidValue, SchemaGuid, SchemaId, Subject,
 };
-use quipu_types::{Effect, ErrorCode, Retry};
 
-use crate::error::{OperationError, RETRY_LATER};
+use crate::error::RETRY_LATER;
 
 /// Maximum number of findings in the message of an error. A check returns more.
 const FINDINGS_SHOWN_MAX: usize = 100;
@@ -39,22 +39,27 @@ impl fmt::Display for VersionFinding {
 }
 
 /// Why an operation of the schema registry failed or has an unknown outcome.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
 pub enum SchemaError {
     /// The caller may not make the request.
     #[error(transparent)]
     Access(#[from] AccessError),
     /// The name of a subject is invalid.
     #[error(transparent)]
+    #[op(InvalidSubject, effect = None)]
     Subject(#[from] InvalidSubject),
     /// A level, a policy, a mode or the name of a setting is unknown.
     #[error(transparent)]
+    #[op(InvalidConfig, effect = None)]
     Setting(#[from] InvalidValue),
     /// The schema is invalid.
     #[error("the schema is invalid: {0}")]
+    #[op(InvalidSchema::TooLarge { .. } => SchemaTooLarge, effect = None)]
+    #[op(_ => InvalidSchema, effect = None)]
     Invalid(#[from] InvalidSchema),
     /// A registered schema does not compile, because an earlier release had other rules.
     #[error("this release cannot compile the registered schema {id}: {reason}")]
+    #[op(InvalidSchema, effect = None, id)]
     Stored {
         /// The registered schema.
         id: SchemaId,
@@ -66,6 +71,7 @@ pub enum SchemaError {
         "the schema is incompatible with subject \"{subject}\" at the level {compatibility}:{}",
         lines(.findings)
     )]
+    #[op(IncompatibleSchema, effect = None, subject, compatibility)]
     Incompatible {
         /// The subject.
         subject: Subject,
@@ -76,18 +82,22 @@ pub enum SchemaError {
     },
     /// No schema has the id, as confirmed by the metadata group.
     #[error("no schema has the id {0}")]
+    #[op(UnknownSchema, effect = None, id = _0)]
     UnknownId(SchemaId),
     /// No schema has the GUID, as confirmed by the metadata group.
     #[error("no schema has the GUID {0}")]
+    #[op(UnknownSchema, effect = None, guid = _0)]
     UnknownGuid(SchemaGuid),
     /// No version of the subject has the schema.
     #[error("subject \"{0}\" has no version with this schema")]
+    #[op(UnknownSchema, effect = None, subject = _0)]
     NotRegistered(Subject),
     /// No version of the subject has the schema, and the caller asked to respect `auto_register`.
     #[error(
         "subject \"{0}\" has no version with this schema, and automatic registration is off: \
          register the schema with `quipu schema register`"
     )]
+    #[op(UnknownSchema, effect = None, subject = _0)]
     NotAutomatic(Subject),
     /// The registry rejected the request, or the metadata group did not respond.
     #[error(transparent)]
@@ -96,13 +106,16 @@ pub enum SchemaError {
     #[error(
         "this node cannot confirm that its schemas are current: the metadata group is unavailable"
     )]
+    #[op(ControllerUnavailable, effect = None, retry = RETRY_LATER)]
     Unconfirmed,
     /// Too many requests are waiting, or the deadline passed while schemas were being compiled or
     /// compared.
     #[error("the node is busy compiling and comparing schemas; retry later")]
+    #[op(Overloaded, effect = None, retry = RETRY_LATER)]
     Busy,
     /// A thread could not be started, or it panicked.
     #[error("the thread that compiles schemas failed: see the node's log for details")]
+    #[op(Internal, effect = None)]
     Lost,
 }
 
@@ -127,49 +140,5 @@ impl SchemaError {
 impl From<SchemaRefusal> for SchemaError {
     fn from(refusal: SchemaRefusal) -> Self {
         Self::Metadata(Refusal::Schema(refusal).into())
-    }
-}
-
-impl OperationError for SchemaError {
-    fn classify(&self) -> (ErrorCode, Effect, Retry) {
-        let never = |code| (code, Effect::None, Retry::Never);
-        let later = |code| (code, Effect::None, Retry::After(RETRY_LATER));
-        match self {
-            Self::Access(error) => error.classify(),
-            Self::Subject(_) => never(ErrorCode::InvalidSubject),
-            Self::Setting(_) => never(ErrorCode::InvalidConfig),
-            Self::Invalid(InvalidSchema::TooLarge { .. }) => never(ErrorCode::SchemaTooLarge),
-            Self::Invalid(_) | Self::Stored { .. } => never(ErrorCode::InvalidSchema),
-            Self::Incompatible { .. } => never(ErrorCode::IncompatibleSchema),
-            Self::UnknownId(_)
-            | Self::UnknownGuid(_)
-            | Self::NotRegistered(_)
-            | Self::NotAutomatic(_) => never(ErrorCode::UnknownSchema),
-            Self::Metadata(error) => error.classify(),
-            Self::Unconfirmed => later(ErrorCode::ControllerUnavailable),
-            Self::Busy => later(ErrorCode::Overloaded),
-            Self::Lost => never(ErrorCode::Internal),
-        }
-    }
-
-    fn fields(&self) -> Vec<(&'static str, String)> {
-        match self {
-            Self::Access(error) => error.fields(),
-            Self::Metadata(error) => error.fields(),
-            Self::Stored { id, .. } | Self::UnknownId(id) => vec![("id", id.to_string())],
-            Self::UnknownGuid(guid) => vec![("guid", guid.to_string())],
-            Self::Incompatible { subject, compatibility, .. } => {
-                vec![("subject", subject.to_string()), ("compatibility", compatibility.to_string())]
-            }
-            Self::NotRegistered(subject) | Self::NotAutomatic(subject) => {
-                vec![("subject", subject.to_string())]
-            }
-            Self::Subject(_)
-            | Self::Setting(_)
-            | Self::Invalid(_)
-            | Self::Unconfirmed
-            | Self::Busy
-            | Self::Lost => Vec::new(),
-        }
     }
 }

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use quipu_metadata::MetadataError;
 use quipu_runtime::Deadline;
-use quipu_types::{Effect, ErrorCode, Retry, TopicName};
+use quipu_types::{OperationError, TopicName};
 
 use super::{LookupError, TopicDescription};
 use crate::Broker;
-use crate::error::{OperationError, RETRY_LATER};
+use crate::error::RETRY_LATER;
 
 /// A request to raise a topic's partition count.
 #[derive(Clone, Debug, Default)]
@@ -39,7 +39,7 @@ impl GrownTopic {
 }
 
 /// The reason why no partitions were added, or why not all of them are served yet.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
 pub enum AddPartitionsError {
     /// The topic name could not be resolved.
     #[error(transparent)]
@@ -51,6 +51,9 @@ pub enum AddPartitionsError {
     #[error(
         "topic {name} has {partitions} partitions now, but {waiting} of them are not served yet"
     )]
+    #[op(
+        DeadlineExceeded, effect = Unknown, retry = RETRY_LATER, topic = name, waiting, partitions
+    )]
     NotServed {
         /// The topic's name.
         name: TopicName,
@@ -59,30 +62,6 @@ pub enum AddPartitionsError {
         /// Total number of partitions.
         partitions: usize,
     },
-}
-
-impl OperationError for AddPartitionsError {
-    fn classify(&self) -> (ErrorCode, Effect, Retry) {
-        match self {
-            Self::Lookup(error) => error.classify(),
-            Self::Metadata(error) => error.classify(),
-            Self::NotServed { .. } => {
-                (ErrorCode::DeadlineExceeded, Effect::Unknown, Retry::After(RETRY_LATER))
-            }
-        }
-    }
-
-    fn fields(&self) -> Vec<(&'static str, String)> {
-        match self {
-            Self::Lookup(error) => error.fields(),
-            Self::Metadata(error) => error.fields(),
-            Self::NotServed { name, waiting, partitions } => vec![
-                ("topic", name.to_string()),
-                ("waiting", waiting.to_string()),
-                ("partitions", partitions.to_string()),
-            ],
-        }
-    }
 }
 
 impl Broker {

@@ -2,15 +2,12 @@
 
 use std::sync::Arc;
 
-use quipu_metadata::{
-    InvalidConfig, MetadataError, Refusal, TopicConfig, parse_keys, parse_settings,
-};
+use quipu_metadata::{InvalidConfig, MetadataError, TopicConfig, parse_keys, parse_settings};
 use quipu_runtime::Deadline;
-use quipu_types::{Effect, ErrorCode, InvalidTopicName, Retry, TopicName};
+use quipu_types::{InvalidTopicName, OperationError, TopicName};
 
-use super::{ConfigTexts, TopicDescription, name_code};
+use super::{ConfigTexts, TopicDescription};
 use crate::Broker;
-use crate::error::OperationError;
 
 /// A set of changes to a topic's settings, which is applied atomically.
 #[derive(Clone, Debug, Default)]
@@ -26,7 +23,7 @@ pub struct AlterTopic {
 }
 
 /// The reason why a change failed or has an unknown outcome.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
 pub enum AlterTopicError {
     /// The topic name is invalid.
     #[error(transparent)]
@@ -37,24 +34,6 @@ pub enum AlterTopicError {
     /// The metadata group rejected the change or did not respond.
     #[error(transparent)]
     Metadata(#[from] MetadataError),
-}
-
-impl OperationError for AlterTopicError {
-    fn classify(&self) -> (ErrorCode, Effect, Retry) {
-        match self {
-            Self::Name(error) => (name_code(error), Effect::None, Retry::Never),
-            Self::Config(_) => (ErrorCode::InvalidConfig, Effect::None, Retry::Never),
-            Self::Metadata(error) => error.classify(),
-        }
-    }
-
-    fn fields(&self) -> Vec<(&'static str, String)> {
-        match self {
-            Self::Name(_) => Vec::new(),
-            Self::Config(error) => Refusal::InvalidConfig(error.clone()).fields(),
-            Self::Metadata(error) => error.fields(),
-        }
-    }
 }
 
 impl Broker {

@@ -8,11 +8,11 @@ use quipu_metadata::{
     InvalidConfig, MetadataError, NewTopic, Refusal, TopicRecord, parse_settings,
 };
 use quipu_runtime::Deadline;
-use quipu_types::{Effect, ErrorCode, InvalidTopicName, Retry, TopicId, TopicName, limits};
+use quipu_types::{InvalidTopicName, OperationError, TopicId, TopicName, limits};
 
-use super::{ConfigTexts, TopicDescription, name_code};
+use super::{ConfigTexts, TopicDescription};
 use crate::Broker;
-use crate::error::{OperationError, RETRY_LATER};
+use crate::error::RETRY_LATER;
 use crate::names::{NameError, check_name};
 
 /// A topic to create.
@@ -33,7 +33,7 @@ pub struct CreateTopic {
 }
 
 /// Why a topic was not created, or is not served yet.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
 pub enum CreateTopicError {
     /// The topic name is invalid.
     #[error(transparent)]
@@ -46,6 +46,7 @@ pub enum CreateTopicError {
     Config(#[from] InvalidConfig),
     /// The replication factor is above the limit.
     #[error("replication {given} is out of bounds: use 1 to {}", limits::REPLICATION_MAX)]
+    #[op(InvalidReplication, effect = None, actual = given, limit = limits::REPLICATION_MAX)]
     Replication {
         /// The requested replication factor.
         given: u32,
@@ -57,6 +58,9 @@ pub enum CreateTopicError {
     #[error(
         "topic {name} was created, but {waiting} of its {partitions} partitions are not served yet"
     )]
+    #[op(
+        DeadlineExceeded, effect = Unknown, retry = RETRY_LATER, topic = name, waiting, partitions
+    )]
     NotServed {
         /// Its name.
         name: TopicName,
@@ -65,38 +69,6 @@ pub enum CreateTopicError {
         /// Total number of partitions.
         partitions: usize,
     },
-}
-
-impl OperationError for CreateTopicError {
-    fn classify(&self) -> (ErrorCode, Effect, Retry) {
-        match self {
-            Self::Name(error) => (name_code(error), Effect::None, Retry::Never),
-            Self::NameRule(error) => error.classify(),
-            Self::Config(_) => (ErrorCode::InvalidConfig, Effect::None, Retry::Never),
-            Self::Replication { .. } => (ErrorCode::InvalidReplication, Effect::None, Retry::Never),
-            Self::Metadata(error) => error.classify(),
-            Self::NotServed { .. } => {
-                (ErrorCode::DeadlineExceeded, Effect::Unknown, Retry::After(RETRY_LATER))
-            }
-        }
-    }
-
-    fn fields(&self) -> Vec<(&'static str, String)> {
-        match self {
-            Self::Name(_) => Vec::new(),
-            Self::NameRule(error) => error.fields(),
-            Self::Config(error) => Refusal::InvalidConfig(error.clone()).fields(),
-            Self::Replication { given } => {
-                vec![("actual", given.to_string()), ("limit", limits::REPLICATION_MAX.to_string())]
-            }
-            Self::Metadata(error) => error.fields(),
-            Self::NotServed { name, waiting, partitions } => vec![
-                ("topic", name.to_string()),
-                ("waiting", waiting.to_string()),
-                ("partitions", partitions.to_string()),
-            ],
-        }
-    }
 }
 
 impl Broker {

@@ -2,14 +2,12 @@
 
 use quipu_metadata::MetadataError;
 use quipu_runtime::Deadline;
-use quipu_types::{Effect, ErrorCode, InvalidTopicName, Retry, TopicId, TopicName};
+use quipu_types::{InvalidTopicName, OperationError, TopicId, TopicName};
 
-use super::name_code;
 use crate::Broker;
-use crate::error::OperationError;
 
 /// The reason why a topic deletion failed or has an unknown outcome.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
 pub enum DeleteTopicError {
     /// The topic name is invalid.
     #[error(transparent)]
@@ -17,22 +15,6 @@ pub enum DeleteTopicError {
     /// The metadata group rejected the change or did not respond.
     #[error(transparent)]
     Metadata(#[from] MetadataError),
-}
-
-impl OperationError for DeleteTopicError {
-    fn classify(&self) -> (ErrorCode, Effect, Retry) {
-        match self {
-            Self::Name(error) => (name_code(error), Effect::None, Retry::Never),
-            Self::Metadata(error) => error.classify(),
-        }
-    }
-
-    fn fields(&self) -> Vec<(&'static str, String)> {
-        match self {
-            Self::Name(_) => Vec::new(),
-            Self::Metadata(error) => error.fields(),
-        }
-    }
 }
 
 impl Broker {

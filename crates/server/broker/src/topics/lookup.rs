@@ -7,15 +7,14 @@ use quipu_metadata::TopicRecord;
 use quipu_metadata::names::NameRefusal;
 use quipu_node::Route;
 use quipu_runtime::Deadline;
-use quipu_types::{
-    Effect, ErrorCode, InvalidTopicName, PartitionId, PartitionIndex, Retry, TopicName,
-};
+use quipu_types::{InvalidTopicName, OperationError, PartitionId, PartitionIndex, TopicName};
 
 use crate::Broker;
-use crate::error::{OperationError, RETRY_LATER, RouteError};
+use crate::error::{RETRY_LATER, RouteError};
 
 /// The reason why a topic name could not be resolved. The request had no effect.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
+#[op(no_effect)]
 pub enum LookupError {
     /// The caller may not see the topic, which may or may not exist.
     #[error(transparent)]
@@ -28,50 +27,20 @@ pub enum LookupError {
     Alias(#[from] NameRefusal),
     /// No topic has this name, as confirmed by the metadata group.
     #[error("topic \"{name}\" does not exist")]
+    #[op(UnknownTopic, topic = name)]
     Unknown {
         /// The requested name.
         name: TopicName,
     },
     /// This node could not find out whether the topic exists.
     #[error("the topic is unknown to this node, and the metadata group is currently unavailable")]
+    #[op(ControllerUnavailable, retry = RETRY_LATER)]
     MetadataUnavailable,
-}
-
-/// The error code for an invalid name.
-pub(crate) fn name_code(error: &InvalidTopicName) -> ErrorCode {
-    if matches!(error, InvalidTopicName::Protected { .. }) {
-        ErrorCode::TopicProtected
-    } else {
-        ErrorCode::InvalidTopicName
-    }
 }
 
 /// Rejects the name of an internal topic, which a lookup finds because it may be read.
 pub(crate) fn check_changeable(name: &str) -> Result<(), LookupError> {
     Ok(TopicName::new(name).map(drop)?)
-}
-
-impl OperationError for LookupError {
-    fn classify(&self) -> (ErrorCode, Effect, Retry) {
-        match self {
-            Self::Access(error) => error.classify(),
-            Self::Invalid(error) => (name_code(error), Effect::None, Retry::Never),
-            Self::Alias(refusal) => (refusal.code(), Effect::None, Retry::Never),
-            Self::Unknown { .. } => (ErrorCode::UnknownTopic, Effect::None, Retry::Never),
-            Self::MetadataUnavailable => {
-                (ErrorCode::ControllerUnavailable, Effect::None, Retry::After(RETRY_LATER))
-            }
-        }
-    }
-
-    fn fields(&self) -> Vec<(&'static str, String)> {
-        match self {
-            Self::Access(error) => error.fields(),
-            Self::Alias(refusal) => refusal.fields(),
-            Self::Unknown { name } => vec![("topic", name.to_string())],
-            Self::Invalid(_) | Self::MetadataUnavailable => Vec::new(),
-        }
-    }
 }
 
 impl Broker {

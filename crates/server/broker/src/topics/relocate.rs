@@ -6,11 +6,10 @@ use std::sync::Arc;
 
 use quipu_metadata::MetadataError;
 use quipu_runtime::Deadline;
-use quipu_types::{Effect, ErrorCode, PartitionIndex, Retry, ShardId};
+use quipu_types::{OperationError, PartitionIndex, ShardId};
 
 use super::{LookupError, TopicDescription};
 use crate::Broker;
-use crate::error::OperationError;
 
 /// A request to move partitions of a topic.
 #[derive(Clone, Debug)]
@@ -34,7 +33,7 @@ pub enum Destination {
 }
 
 /// The reason why a move of partitions or the approval of a topic failed, or has an unknown outcome.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
 pub enum ChangeTopicError {
     /// The topic name could not be resolved.
     #[error(transparent)]
@@ -42,22 +41,6 @@ pub enum ChangeTopicError {
     /// The metadata group rejected the change or did not respond.
     #[error(transparent)]
     Metadata(#[from] MetadataError),
-}
-
-impl OperationError for ChangeTopicError {
-    fn classify(&self) -> (ErrorCode, Effect, Retry) {
-        match self {
-            Self::Lookup(error) => error.classify(),
-            Self::Metadata(error) => error.classify(),
-        }
-    }
-
-    fn fields(&self) -> Vec<(&'static str, String)> {
-        match self {
-            Self::Lookup(error) => error.fields(),
-            Self::Metadata(error) => error.fields(),
-        }
-    }
 }
 
 impl Broker {

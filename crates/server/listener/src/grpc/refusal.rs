@@ -1,17 +1,17 @@
 //! Why a request is rejected as a whole, before it reaches the broker.
 
 use quipu_access::AccessError;
-use quipu_broker::OperationError;
-use quipu_types::{Effect, ErrorCode, Retry};
+use quipu_types::{ErrorCode, OperationError};
 
 /// A protocol-level error. The request was not executed.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
 pub(crate) enum Refusal {
     /// The caller may not make the request.
     #[error(transparent)]
     Access(#[from] AccessError),
     /// A field has an invalid value.
     #[error("{field}: {reason}")]
+    #[op(Malformed, effect = None, field)]
     Malformed {
         /// The field's path, such as `batches[3].topic_id`.
         field: String,
@@ -20,6 +20,7 @@ pub(crate) enum Refusal {
     },
     /// A size or count exceeds its limit.
     #[error("{field}: {actual} is above the limit of {limit}")]
+    #[op(RequestTooLarge, effect = None, field, actual, limit)]
     TooLarge {
         /// The field's path.
         field: String,
@@ -30,12 +31,14 @@ pub(crate) enum Refusal {
     },
     /// The acknowledgement level is unknown.
     #[error("acks: {found} is unknown; use 1 (none), 2 (leader), 3 (quorum)")]
+    #[op(InvalidAcks, effect = None, field = "acks", found)]
     Acks {
         /// The value received.
         found: i32,
     },
     /// The handler panicked, which is a bug in the server.
     #[error("the server failed on this request: see its log for details")]
+    #[op(Internal, effect = Unknown)]
     Panicked,
 }
 
@@ -51,33 +54,5 @@ impl Refusal {
     /// Creates the error for a field with an invalid value.
     pub(crate) fn malformed(field: impl Into<String>, reason: impl Into<String>) -> Self {
         Self::Malformed { field: field.into(), reason: reason.into() }
-    }
-}
-
-impl OperationError for Refusal {
-    fn classify(&self) -> (ErrorCode, Effect, Retry) {
-        match self {
-            Self::Access(error) => error.classify(),
-            Self::Malformed { .. } => (ErrorCode::Malformed, Effect::None, Retry::Never),
-            Self::TooLarge { .. } => (ErrorCode::RequestTooLarge, Effect::None, Retry::Never),
-            Self::Acks { .. } => (ErrorCode::InvalidAcks, Effect::None, Retry::Never),
-            Self::Panicked => (ErrorCode::Internal, Effect::Unknown, Retry::Never),
-        }
-    }
-
-    fn fields(&self) -> Vec<(&'static str, String)> {
-        match self {
-            Self::Access(error) => error.fields(),
-            Self::Malformed { field, .. } => vec![("field", field.clone())],
-            Self::TooLarge { field, actual, limit } => vec![
-                ("field", field.clone()),
-                ("actual", actual.to_string()),
-                ("limit", limit.to_string()),
-            ],
-            Self::Acks { found } => {
-                vec![("field", "acks".to_owned()), ("found", found.to_string())]
-            }
-            Self::Panicked => Vec::new(),
-        }
     }
 }

@@ -11,7 +11,7 @@ use quipu_broker::{Caller, Gate, Presented};
 use quipu_kafka_wire::api::{SaslAuthenticateResponse, SaslHandshakeResponse};
 use quipu_kafka_wire::{ApiKey, KafkaError};
 use quipu_tls::Session;
-use quipu_types::Retry;
+use quipu_types::{OperationError, Retry};
 
 use super::closed::Closed;
 use super::sasl::{Mechanism, Message};
@@ -126,7 +126,7 @@ impl<'a> Login<'a> {
                 let response = SaslAuthenticateResponse { session_lifetime_ms, ..<_>::default() };
                 return Ok((response, None));
             }
-            Err(error) if error.classify().2 != Retry::Never => return Err(Closed::LoginFailed),
+            Err(error) if error.retry() != Retry::Never => return Err(Closed::LoginFailed),
             Err(error @ (AccessError::Expired | AccessError::Revoked)) => error.to_string(),
             Err(_) => format!(
                 "the login failed: use TLS, {}; the node's log has the reason",

@@ -3,6 +3,8 @@ use std::cell::Cell;
 use futures::future::join_all;
 use tokio::time::Instant;
 
+use quipu_types::{Effect, ErrorCode, Retry};
+
 use super::*;
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -3,10 +3,9 @@ use quipu_compression::compress;
 use quipu_metadata::TopicConfig;
 use quipu_types::limits::TIMESTAMP_AHEAD_MS_MAX;
 use quipu_types::record::{BatchBuilder, BatchHeader, Codec, HEADER_BYTES, Record};
-use quipu_types::{Acks, ErrorCode, TimestampMs};
+use quipu_types::{Acks, ErrorCode, OperationError, TimestampMs};
 
 use super::*;
-use crate::error::OperationError;
 use crate::produce::check;
 
 const CODECS: [Codec; 4] = [Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd];
