@@ -1,14 +1,9 @@
-//! The errors of this crate, with their effects and retry advice.
-
-use std::time::Duration;
+//! The errors of this crate.
 
 use quipu_types::marker::problem::REMEDY;
-use quipu_types::{Effect, EntryId, NodeId, ReplicaId, Retry, ShardId};
+use quipu_types::{Effect, EntryId, NodeId, ReplicaId, ShardId};
 
 use crate::state_machine::StateMachineError;
-
-/// Retry delay that is long enough for an election after a node failure has been detected.
-const SOON: Duration = Duration::from_millis(50);
 
 /// A proposal failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -58,18 +53,6 @@ impl ProposeError {
             Self::LeadershipLost | Self::Deadline | Self::Stopped => Effect::Unknown,
         }
     }
-
-    /// Whether and how the caller may retry.
-    #[must_use]
-    pub const fn retry(&self) -> Retry {
-        match self {
-            Self::NotLeader { leader: Some(node) } => Retry::At(*node),
-            Self::NotLeader { leader: None } | Self::LeadershipLost | Self::Deadline => {
-                Retry::After(SOON)
-            }
-            Self::TooLarge { .. } | Self::Invalid { .. } | Self::Stopped => Retry::Never,
-        }
-    }
 }
 
 /// Leadership could not be confirmed for a read. Reads have no effect.
@@ -90,26 +73,6 @@ pub enum ReadIndexError {
     /// The Raft group has stopped.
     #[error("the group has stopped")]
     Stopped,
-}
-
-impl ReadIndexError {
-    /// Always `Effect::None`, because nothing was written.
-    #[must_use]
-    pub const fn effect(&self) -> Effect {
-        Effect::None
-    }
-
-    /// Whether and how the caller may retry.
-    #[must_use]
-    pub const fn retry(&self) -> Retry {
-        match self {
-            Self::NotLeader { leader: Some(node) } => Retry::At(*node),
-            Self::NotLeader { leader: None } | Self::NoQuorum | Self::Deadline => {
-                Retry::After(SOON)
-            }
-            Self::Stopped => Retry::Never,
-        }
-    }
 }
 
 /// A replica stopped at an entry that it cannot apply. Its node and the other shards keep running.
@@ -208,33 +171,6 @@ pub enum TransferError {
     Stopped,
 }
 
-impl TransferError {
-    /// Whether leadership may have moved, or may still move, despite the error.
-    #[must_use]
-    pub const fn effect(&self) -> Effect {
-        match self {
-            Self::NotLeader { .. }
-            | Self::NotVoter(_)
-            | Self::NotAlive(_)
-            | Self::Behind { .. } => Effect::None,
-            Self::TimedOut(_) | Self::Stopped => Effect::Unknown,
-        }
-    }
-
-    /// Whether and how the caller may retry.
-    #[must_use]
-    pub const fn retry(&self) -> Retry {
-        match self {
-            Self::NotLeader { leader: Some(node) } => Retry::At(*node),
-            Self::NotLeader { leader: None }
-            | Self::NotAlive(_)
-            | Self::Behind { .. }
-            | Self::TimedOut(_) => Retry::After(SOON),
-            Self::NotVoter(_) | Self::Stopped => Retry::Never,
-        }
-    }
-}
-
 /// A Raft group could not be initialized.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InitializeError {
@@ -267,27 +203,6 @@ pub enum ChangeMembersError {
     /// The Raft group has stopped.
     #[error("the group has stopped")]
     Stopped,
-}
-
-impl ChangeMembersError {
-    /// Whether the membership may have changed, or may still change.
-    #[must_use]
-    pub const fn effect(&self) -> Effect {
-        match self {
-            Self::NotLeader { .. } | Self::Refused(_) => Effect::None,
-            Self::LeadershipLost | Self::Stopped => Effect::Unknown,
-        }
-    }
-
-    /// Whether and how the caller may retry.
-    #[must_use]
-    pub const fn retry(&self) -> Retry {
-        match self {
-            Self::NotLeader { leader: Some(node) } => Retry::At(*node),
-            Self::NotLeader { leader: None } | Self::LeadershipLost => Retry::After(SOON),
-            Self::Refused(_) | Self::Stopped => Retry::Never,
-        }
-    }
 }
 
 /// A call to another node failed.
@@ -328,15 +243,6 @@ impl CallError {
         match self {
             Self::Unreachable { .. } | Self::NoHandler { .. } => Effect::None,
             Self::Lost { .. } | Self::Refused(_) | Self::Deadline => Effect::Unknown,
-        }
-    }
-
-    /// Whether and how the caller may retry.
-    #[must_use]
-    pub const fn retry(&self) -> Retry {
-        match self {
-            Self::Unreachable { .. } | Self::Lost { .. } | Self::Deadline => Retry::After(SOON),
-            Self::NoHandler { .. } | Self::Refused(_) => Retry::Never,
         }
     }
 }

@@ -4,7 +4,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use quipu_types::{Effect, LogIndex, Retry, ShardId};
+use quipu_types::{LogIndex, ShardId};
 
 use crate::{JournalFileId, JournalPosition};
 
@@ -20,19 +20,6 @@ pub struct FlushFailed {
 impl FlushFailed {
     pub(crate) fn new(reason: impl Into<Arc<str>>) -> Self {
         Self { reason: reason.into() }
-    }
-
-    /// Always `Effect::Unknown`, because the entry may be on disk and be recovered at the next
-    /// start.
-    #[must_use]
-    pub const fn effect(&self) -> Effect {
-        Effect::Unknown
-    }
-
-    /// Always `Retry::Never`, because a failed flush must not be repeated in this process.
-    #[must_use]
-    pub const fn retry(&self) -> Retry {
-        Retry::Never
     }
 }
 
@@ -64,20 +51,6 @@ pub enum ReadError {
         /// The I/O error.
         source: io::Error,
     },
-}
-
-impl ReadError {
-    /// Always `Effect::None`, because reading changes nothing.
-    #[must_use]
-    pub const fn effect(&self) -> Effect {
-        Effect::None
-    }
-
-    /// Always `Retry::Never`, because a retry would fail in the same way.
-    #[must_use]
-    pub const fn retry(&self) -> Retry {
-        Retry::Never
-    }
 }
 
 /// What is wrong with stored bytes.
@@ -196,17 +169,5 @@ impl OpenError {
             Self::Damaged { .. } | Self::Missing { .. } | Self::NewestLost { .. } => true,
             Self::Format { .. } | Self::Config(_) | Self::Io { .. } => false,
         }
-    }
-
-    /// Always `Effect::None`, because opening acknowledges nothing.
-    #[must_use]
-    pub const fn effect(&self) -> Effect {
-        Effect::None
-    }
-
-    /// Always `Retry::Never`, because an operator must investigate first.
-    #[must_use]
-    pub const fn retry(&self) -> Retry {
-        Retry::Never
     }
 }

@@ -1,12 +1,7 @@
 //! The error types, one per operation.
 
-use std::time::Duration;
-
 use quipu_segment::{Corruption, FileFailure, WriteError};
-use quipu_types::{Effect, Offset, OperationError, ProducerEpoch, Retry, Sequence};
-
-/// Backoff before retrying a partition that is being replaced.
-const RETRY_SOON: Duration = Duration::from_millis(100);
+use quipu_types::{Offset, OperationError, ProducerEpoch, Sequence};
 
 /// Why a batch was not appended. The result is the same on every replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
@@ -54,25 +49,6 @@ pub enum StorageError {
     },
 }
 
-impl StorageError {
-    /// The effect is always unknown, because the write may be partial. The next open truncates a
-    /// partial write.
-    #[must_use]
-    pub const fn effect(&self) -> Effect {
-        match self {
-            Self::Log(_) | Self::Snapshot { .. } => Effect::Unknown,
-        }
-    }
-
-    /// Failed writes are never retried.
-    #[must_use]
-    pub const fn retry(&self) -> Retry {
-        match self {
-            Self::Log(_) | Self::Snapshot { .. } => Retry::Never,
-        }
-    }
-}
-
 /// Why a read failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
@@ -95,25 +71,4 @@ pub enum ReadError {
     /// The partition was closed or replaced after the handle was obtained.
     #[error("partition was closed")]
     Closed,
-}
-
-impl ReadError {
-    /// The effect is always none, because reading changes nothing.
-    #[must_use]
-    pub const fn effect(&self) -> Effect {
-        match self {
-            Self::OffsetOutOfRange { .. } | Self::Corrupt(_) | Self::Io(_) | Self::Closed => {
-                Effect::None
-            }
-        }
-    }
-
-    /// Only `Closed` is retriable, because the partition may be reopened soon.
-    #[must_use]
-    pub const fn retry(&self) -> Retry {
-        match self {
-            Self::OffsetOutOfRange { .. } | Self::Corrupt(_) | Self::Io(_) => Retry::Never,
-            Self::Closed => Retry::After(RETRY_SOON),
-        }
-    }
 }

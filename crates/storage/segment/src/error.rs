@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use quipu_types::{Effect, Offset, Retry};
+use quipu_types::Offset;
 
 use crate::metrics;
 
@@ -101,22 +101,4 @@ pub enum ReadError {
     /// The operating system reported an error.
     #[error(transparent)]
     Io(#[from] FileFailure),
-}
-
-impl ReadError {
-    /// The effect is always none, because reading changes nothing.
-    #[must_use]
-    pub const fn effect(&self) -> Effect {
-        match self {
-            Self::OutOfRange { .. } | Self::Corruption(_) | Self::Io(_) => Effect::None,
-        }
-    }
-
-    /// Never retriable: reading the same offset again gives the same result.
-    #[must_use]
-    pub const fn retry(&self) -> Retry {
-        match self {
-            Self::OutOfRange { .. } | Self::Corruption(_) | Self::Io(_) => Retry::Never,
-        }
-    }
 }
