@@ -13,16 +13,14 @@ use quipu_types::{
     ReplicaId, Retry, Sequence, ShardId, TopicId, TopicName,
 };
 
+use crate::AdminError;
 use crate::checksum::ChecksumError;
 use crate::delete_records::DeleteRecordsError;
 use crate::error::{RETRY_LATER, RETRY_SOON, RouteError};
 use crate::fetch::FetchError;
 use crate::list_offsets::ListOffsetsError;
-use crate::policies::PolicyError;
 use crate::produce::ProduceError;
-use crate::topics::{
-    AddPartitionsError, AlterTopicError, CreateTopicError, DeleteTopicError, LookupError,
-};
+use crate::topics::LookupError;
 use crate::transfer::TransferLeaderError;
 use quipu_consensus::Full;
 
@@ -263,43 +261,33 @@ fn topics() {
     let config = || InvalidConfig::UnknownKey { key: "x".to_owned(), suggestion: None };
     let later = MetadataError::Deadline.retry();
     check(&[
-        (CreateTopicError::Name(bad_name()), ErrorCode::InvalidTopicName, NO, NEVER),
-        (CreateTopicError::Config(config()), ErrorCode::InvalidConfig, NO, NEVER),
-        (CreateTopicError::Replication { given: 300 }, ErrorCode::InvalidReplication, NO, NEVER),
-        (CreateTopicError::Metadata(refused()), ErrorCode::TopicExists, NO, NEVER),
+        (AdminError::Name(bad_name()), ErrorCode::InvalidTopicName, NO, NEVER),
+        (AdminError::Config(config()), ErrorCode::InvalidConfig, NO, NEVER),
+        (AdminError::Replication { given: 300 }, ErrorCode::InvalidReplication, NO, NEVER),
+        (AdminError::Metadata(refused()), ErrorCode::TopicExists, NO, NEVER),
+        (AdminError::Metadata(MetadataError::Deadline), ErrorCode::DeadlineExceeded, MAYBE, later),
         (
-            CreateTopicError::Metadata(MetadataError::Deadline),
-            ErrorCode::DeadlineExceeded,
-            MAYBE,
-            later,
-        ),
-        (
-            CreateTopicError::NotServed { name: name(), waiting: 1, partitions: 3 },
+            AdminError::CreatedNotServed { name: name(), waiting: 1, partitions: 3 },
             ErrorCode::DeadlineExceeded,
             MAYBE,
             LATER,
         ),
     ]);
     let unavailable = || MetadataError::ControllerUnavailable;
-    check(&[
-        (AlterTopicError::Name(bad_name()), ErrorCode::InvalidTopicName, NO, NEVER),
-        (AlterTopicError::Config(config()), ErrorCode::InvalidConfig, NO, NEVER),
-        (
-            AlterTopicError::Metadata(unavailable()),
-            ErrorCode::ControllerUnavailable,
-            NO,
-            unavailable().retry(),
-        ),
-    ]);
+    check(&[(
+        AdminError::Metadata(unavailable()),
+        ErrorCode::ControllerUnavailable,
+        NO,
+        unavailable().retry(),
+    )]);
     let empty = quipu_metadata::TopicPattern::new("").expect_err("empty");
     let pattern = quipu_metadata::TopicPattern::new("a*").expect("valid");
     let no_policy = Refusal::UnknownPolicy { pattern };
     check(&[
-        (PolicyError::Pattern(empty), ErrorCode::InvalidPolicy, NO, NEVER),
-        (PolicyError::Config(config()), ErrorCode::InvalidConfig, NO, NEVER),
-        (PolicyError::Metadata(no_policy.into()), ErrorCode::UnknownPolicy, NO, NEVER),
+        (AdminError::Pattern(empty), ErrorCode::InvalidPolicy, NO, NEVER),
+        (AdminError::Metadata(no_policy.into()), ErrorCode::UnknownPolicy, NO, NEVER),
         (
-            PolicyError::Metadata(Refusal::TooManyPolicies.into()),
+            AdminError::Metadata(Refusal::TooManyPolicies.into()),
             ErrorCode::InvalidPolicy,
             NO,
             NEVER,
@@ -309,21 +297,18 @@ fn topics() {
     let fewer = Refusal::FewerPartitions { name: name(), given: 2, existing: 3 };
     let gone = Refusal::UnknownTopicId { id: TopicId::from_bytes([7; 16]) };
     check(&[
-        (AddPartitionsError::Lookup(unknown), ErrorCode::UnknownTopic, NO, NEVER),
-        (AddPartitionsError::Metadata(fewer.into()), ErrorCode::InvalidPartitions, NO, NEVER),
-        (AddPartitionsError::Metadata(gone.into()), ErrorCode::UnknownTopicId, NO, NEVER),
+        (AdminError::Lookup(unknown), ErrorCode::UnknownTopic, NO, NEVER),
+        (AdminError::Metadata(fewer.into()), ErrorCode::InvalidPartitions, NO, NEVER),
+        (AdminError::Metadata(gone.into()), ErrorCode::UnknownTopicId, NO, NEVER),
         (
-            AddPartitionsError::NotServed { name: name(), waiting: 1, partitions: 3 },
+            AdminError::AddedNotServed { name: name(), waiting: 1, partitions: 3 },
             ErrorCode::DeadlineExceeded,
             MAYBE,
             LATER,
         ),
     ]);
     let unknown = MetadataError::Refused(Refusal::UnknownTopic { name: name() });
-    check(&[
-        (DeleteTopicError::Name(bad_name()), ErrorCode::InvalidTopicName, NO, NEVER),
-        (DeleteTopicError::Metadata(unknown), ErrorCode::UnknownTopic, NO, NEVER),
-    ]);
+    check(&[(AdminError::Metadata(unknown), ErrorCode::UnknownTopic, NO, NEVER)]);
 }
 
 #[test]

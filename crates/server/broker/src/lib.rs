@@ -1,9 +1,9 @@
 //! Protocol-independent operations: produce, fetch, topic management, and cluster descriptions.
 //!
 //! The broker finds the shard of a partition in the metadata image (this node's copy of the cluster
-//! metadata), runs the checks that depend on the topic, and passes the operation to the shard. Each
-//! operation has one error type. A front end gets a [`Caller`] from the [`Gate`], and reaches the
-//! operations only through that caller, which checks their permissions.
+//! metadata), runs the checks that depend on the topic, and passes the operation to the shard. A
+//! front end gets a [`Caller`] from the [`Gate`], and reaches the operations only through that
+//! caller, which checks their permissions.
 //!
 //! - Must not know: sockets, gRPC, Kafka's wire format. It accepts and returns plain values.
 //! - Tasks: `stand-ins`, `isolation`, and those of the audit log. At most two threads compile and
@@ -13,6 +13,7 @@
 //!   of its term.
 //! - Start reading at [`Caller`], then [`produce`], then [`fetch`].
 
+mod admin_error;
 mod audit;
 mod broker;
 pub mod caller;
@@ -44,6 +45,7 @@ mod start;
 pub mod topics;
 pub mod transfer;
 
+pub use admin_error::AdminError;
 pub use audit::{AuditConfig, AuditDescription, WhenFull};
 pub use broker::Broker;
 pub use caller::Caller;

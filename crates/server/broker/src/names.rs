@@ -2,16 +2,13 @@
 
 mod rule;
 
-use std::sync::Arc;
-
-use quipu_metadata::MetadataError;
+use std::sync::{Arc};
 use quipu_metadata::names::NameChange;
 use quipu_runtime::{Deadline, run_blocking};
+use quipu_types::TopicName;
 use quipu_types::limits::TOPIC_NAME_BYTES_MAX;
-use quipu_types::{InvalidTopicName, OperationError, TopicName};
 
-use crate::Broker;
-use crate::error::RETRY_LATER;
+use crate::{AdminError, Broker};
 use rule::Rule;
 
 /// A name that stands for a list of topics.
@@ -24,53 +21,19 @@ pub struct Alias {
     pub topics: Vec<Arc<str>>,
 }
 
-/// Why a name was rejected, or a change of an alias or the rule failed or has an unknown outcome.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
-pub enum NameError {
-    /// The name of an alias or a topic is invalid.
-    #[error(transparent)]
-    Name(#[from] InvalidTopicName),
-    /// The rule cannot be used.
-    #[error("the topic-name-rule is not valid: {reason}")]
-    #[op(InvalidConfig, effect = None, reason)]
-    InvalidRule {
-        /// What is wrong with it.
-        reason: String,
-    },
-    /// The name of a new topic does not match the rule.
-    #[error(
-        "topic name {name:?} does not match the topic-name-rule `{rule}`: choose a name that \
-         matches it completely"
-    )]
-    #[op(TopicNameNotAllowed, effect = None, topic = name, rule)]
-    Mismatch {
-        /// The name as given.
-        name: String,
-        /// The rule.
-        rule: String,
-    },
-    /// The node is shutting down.
-    #[error("the node is shutting down")]
-    #[op(Stopping, effect = None, retry = RETRY_LATER)]
-    Stopping,
-    /// The metadata group rejected the change or did not respond.
-    #[error(transparent)]
-    Metadata(#[from] MetadataError),
-}
-
 /// Compiles a rule and calls `work` with it, on a blocking thread because compiling can be slow.
 async fn with_rule<T: Send + 'static>(
     text: &str,
     work: impl FnOnce(Rule) -> T + Send + 'static,
-) -> Result<T, NameError> {
+) -> Result<T, AdminError> {
     let text = text.to_owned();
     let done = run_blocking(move || Rule::new(&text).map(work)).await;
-    done.map_err(|_| NameError::Stopping)?.map_err(|reason| NameError::InvalidRule { reason })
+    done.map_err(|_| AdminError::Stopping)?.map_err(|reason| AdminError::InvalidRule { reason })
 }
 
 /// Checks the name of a new topic against a rule. A name that is too long for any topic passes, so
 /// that it is never matched or quoted.
-pub(crate) async fn check_name(name: &str, rule: &str) -> Result<(), NameError> {
+pub(crate) async fn check_name(name: &str, rule: &str) -> Result<(), AdminError> {
     if name.len() > TOPIC_NAME_BYTES_MAX {
         return Ok(());
     }
@@ -78,7 +41,7 @@ pub(crate) async fn check_name(name: &str, rule: &str) -> Result<(), NameError> 
     if with_rule(rule, move |rule| rule.allows(&owned)).await? {
         return Ok(());
     }
-    Err(NameError::Mismatch { name: name.to_owned(), rule: rule.to_owned() })
+    Err(AdminError::Mismatch { name: name.to_owned(), rule: rule.to_owned() })
 }
 
 impl Broker {
@@ -90,7 +53,7 @@ impl Broker {
         rule: Option<String>,
         is_validate_only: bool,
         deadline: Deadline,
-    ) -> Result<Vec<TopicName>, NameError> {
+    ) -> Result<Vec<TopicName>, AdminError> {
         self.node.confirm_for_reader(deadline).await;
         let mismatched = match &rule {
             Some(text) => self.mismatched_topics(text).await?,
@@ -106,14 +69,14 @@ impl Broker {
     }
 
     /// Validates a new rule, and returns the existing topics that do not match it.
-    async fn mismatched_topics(&self, text: &str) -> Result<Vec<TopicName>, NameError> {
+    async fn mismatched_topics(&self, text: &str) -> Result<Vec<TopicName>, AdminError> {
         let image = self.image();
         let found = with_rule(text, move |rule| {
             let names = image.listed_topics().map(|topic| &topic.name);
             let names = names.filter(|name| !rule.allows(name.as_str()));
             (rule.matches_any_name() != Some(false)).then(|| names.cloned().collect::<Vec<_>>())
         });
-        found.await?.ok_or_else(|| NameError::InvalidRule {
+        found.await?.ok_or_else(|| AdminError::InvalidRule {
             reason: format!(
                 "no name can match `{text}`: it must match a whole name of 1 to \
                  {TOPIC_NAME_BYTES_MAX} of A-Z a-z 0-9 . _ -"
@@ -129,7 +92,7 @@ impl Broker {
         name: &str,
         topics: &[String],
         deadline: Deadline,
-    ) -> Result<(), NameError> {
+    ) -> Result<(), AdminError> {
         let name = TopicName::new(name)?;
         let topics = topics.iter().map(|topic| TopicName::new(topic)).collect::<Result<_, _>>()?;
         Ok(self.node.metadata.change_names(NameChange::SetAlias { name, topics }, deadline).await?)
@@ -142,7 +105,7 @@ impl Broker {
         &self,
         name: &str,
         deadline: Deadline,
-    ) -> Result<(), NameError> {
+    ) -> Result<(), AdminError> {
         let change = NameChange::DeleteAlias(TopicName::new(name)?);
         Ok(self.node.metadata.change_names(change, deadline).await?)
     }

@@ -1,14 +1,10 @@
 //! Policies: settings that topics inherit based on their names.
 
-use quipu_metadata::policy::InvalidPattern;
-use quipu_metadata::{
-    Image, InvalidConfig, MetadataError, Policy, PolicyChange, TopicPattern, parse_settings,
-};
+use quipu_metadata::{Image, Policy, PolicyChange, TopicPattern, parse_settings};
 use quipu_runtime::Deadline;
-use quipu_types::OperationError;
 
-use crate::Broker;
 use crate::topics::{ConfigTexts, deletes_sooner};
+use crate::{AdminError, Broker};
 
 /// A request to create a policy, or to replace the policy with the same pattern.
 #[derive(Clone, Debug, Default)]
@@ -32,21 +28,6 @@ pub struct PolicyDescription {
     pub shortened_topics: usize,
 }
 
-/// The reason why a policy change failed or has an unknown outcome.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
-pub enum PolicyError {
-    /// The pattern is invalid.
-    #[error(transparent)]
-    #[op(InvalidPolicy, effect = None)]
-    Pattern(#[from] InvalidPattern),
-    /// A setting is invalid.
-    #[error(transparent)]
-    Config(#[from] InvalidConfig),
-    /// The metadata group rejected the change or did not respond.
-    #[error(transparent)]
-    Metadata(#[from] MetadataError),
-}
-
 impl Broker {
     /// Creates a policy, or replaces the policy with the same pattern. Returns the policy and the
     /// number of topics that it then affects.
@@ -54,12 +35,12 @@ impl Broker {
     /// The change may still take effect if the future is dropped.
     ///
     /// # Errors
-    /// [`PolicyError`]. The call is always safe to retry.
+    /// [`AdminError`]. The call is always safe to retry.
     pub(crate) async fn set_policy(
         &self,
         request: &SetPolicy,
         deadline: Deadline,
-    ) -> Result<PolicyDescription, PolicyError> {
+    ) -> Result<PolicyDescription, AdminError> {
         let pattern = TopicPattern::new(&request.pattern)?;
         let policy = Policy::new(pattern, parse_settings(&request.settings)?)?;
         let metadata = &self.node.metadata;
@@ -83,13 +64,13 @@ impl Broker {
     /// The change may still take effect if the future is dropped.
     ///
     /// # Errors
-    /// [`PolicyError`].
+    /// [`AdminError`].
     pub(crate) async fn delete_policy(
         &self,
         pattern: &str,
         is_validate_only: bool,
         deadline: Deadline,
-    ) -> Result<PolicyDescription, PolicyError> {
+    ) -> Result<PolicyDescription, AdminError> {
         let pattern = TopicPattern::new(pattern)?;
         let metadata = &self.node.metadata;
         let topics = self.image().topics_under(&pattern);

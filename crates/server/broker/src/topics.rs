@@ -16,15 +16,14 @@ use std::collections::BTreeMap;
 pub use quipu_metadata::topic_config::Cleanup;
 pub use quipu_metadata::{ConfigKey, Origin, Setting, TopicConfig, TopicRecord, Validation};
 
-pub use add_partitions::{AddPartitions, AddPartitionsError, GrownTopic};
+pub use add_partitions::{AddPartitions, GrownTopic};
+pub use alter::AlterTopic;
 pub(crate) use alter::deletes_sooner;
-pub use alter::{AlterTopic, AlterTopicError};
-pub use create::{CreateTopic, CreateTopicError};
-pub use delete::DeleteTopicError;
+pub use create::CreateTopic;
 pub use describe::{PartitionDescription, TopicDescription};
 pub use lookup::LookupError;
 pub(crate) use lookup::check_changeable;
-pub use relocate::{ChangeTopicError, Destination, MovePartitions};
+pub use relocate::{Destination, MovePartitions};
 pub use yield_budget::YieldBudget;
 
 /// Settings in their textual form, sorted by key.

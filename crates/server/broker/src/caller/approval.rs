@@ -4,32 +4,27 @@ use std::sync::Arc;
 
 use quipu_access::{AccessError, Action, Principal};
 use quipu_metadata::approval::{ApprovalRefusal, Ticket, TicketId};
-use quipu_metadata::{ConfigKey, Refusal, Setting, TopicPattern};
+use quipu_metadata::{ConfigKey, Setting, TopicPattern};
 use quipu_runtime::Deadline;
 use quipu_types::{Enforcement, FormatLevel};
 
 use super::audit::Act;
 use super::{Caller, Guarded};
-use crate::topics::{ChangeTopicError, TopicDescription};
-
-impl From<ApprovalRefusal> for ChangeTopicError {
-    fn from(refusal: ApprovalRefusal) -> Self {
-        Self::Metadata(Refusal::from(refusal).into())
-    }
-}
+use crate::AdminError;
+use crate::topics::TopicDescription;
 
 impl Caller {
     /// Approves a topic that waits for a change ticket. Needs `approve`, and the caller must not be
     /// the topic's creator. Dropping the future does not cancel the approval.
     ///
     /// # Errors
-    /// [`ChangeTopicError`]. The call is always safe to retry.
+    /// [`AdminError`]. The call is always safe to retry.
     pub async fn approve_topic(
         &self,
         name: &str,
         ticket: &str,
         deadline: Deadline,
-    ) -> Result<TopicDescription, Guarded<ChangeTopicError>> {
+    ) -> Result<TopicDescription, Guarded<AdminError>> {
         let broker = self.broker();
         let approving = async {
             let id = TicketId::try_from(ticket.to_owned())?;

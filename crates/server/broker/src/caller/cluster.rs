@@ -10,6 +10,7 @@ use quipu_types::{FormatLevel, NodeId, PartitionIndex, Progress, ShardId};
 
 use super::audit::Act;
 use super::{Caller, Guarded};
+use crate::AdminError;
 use crate::checksum::ChecksumError;
 use crate::cluster::ClusterDescription;
 use crate::describe_replica::{DescribeReplicaError, ReplicaView};
@@ -17,7 +18,7 @@ use crate::gate::NodeWarning;
 use crate::levels::FinalizedLevel;
 use crate::log_filter::LogFilterError;
 use crate::nodes::{ClusterChangeError, MoveView, NodeChange};
-use crate::topics::{ChangeTopicError, MovePartitions, TopicDescription};
+use crate::topics::{MovePartitions, TopicDescription};
 use crate::transfer::TransferLeaderError;
 
 type Changed<T> = Result<T, Guarded<ClusterChangeError>>;
@@ -104,12 +105,12 @@ impl Caller {
     /// Starts moving partitions to other shards.
     ///
     /// # Errors
-    /// [`ChangeTopicError`]. The call is always safe to retry.
+    /// [`AdminError`]. The call is always safe to retry.
     pub async fn move_partitions(
         &self,
         request: &MovePartitions,
         deadline: Deadline,
-    ) -> Result<TopicDescription, Guarded<ChangeTopicError>> {
+    ) -> Result<TopicDescription, Guarded<AdminError>> {
         let act = Act::new("MovePartitions", Operate, "")
             .detail(format!("topic {:?} to {:?}", request.name, request.to))
             .dry_run(request.is_validate_only);

@@ -9,8 +9,9 @@ use quipu_types::TopicName;
 
 use super::audit::Act;
 use super::{Caller, Guarded, Rights};
+use crate::AdminError;
 use crate::cluster::{ClusterMetadata, TopicFilter};
-use crate::names::{Alias, NameError};
+use crate::names::Alias;
 
 /// Replaces the topics of an alias that the caller may not see. If they were omitted, a client would
 /// write to an older topic, or skip one. The name is reserved, so that its lookup is denied.
@@ -91,13 +92,13 @@ impl Caller {
     /// its current and new topics. Dropping the future does not cancel the change.
     ///
     /// # Errors
-    /// [`NameError`]. The call is always safe to retry.
+    /// [`AdminError`]. The call is always safe to retry.
     pub async fn set_alias(
         &self,
         name: &str,
         topics: &[String],
         deadline: Deadline,
-    ) -> Result<(), Guarded<NameError>> {
+    ) -> Result<(), Guarded<AdminError>> {
         let act = Act::new("SetAlias", Action::Create, name).detail(format!("topics {topics:?}"));
         self.audited(act, async {
             self.require(Action::Create, name).await?;
@@ -115,12 +116,12 @@ impl Caller {
     /// Removes an alias. Needs `delete` on its name. Dropping the future does not cancel the change.
     ///
     /// # Errors
-    /// [`NameError`].
+    /// [`AdminError`].
     pub async fn delete_alias(
         &self,
         name: &str,
         deadline: Deadline,
-    ) -> Result<(), Guarded<NameError>> {
+    ) -> Result<(), Guarded<AdminError>> {
         let act = Act::new("DeleteAlias", Action::Delete, name);
         self.perform(act, self.broker().delete_alias(name, deadline)).await
     }
@@ -129,13 +130,13 @@ impl Caller {
     /// match the rule and that the caller may see. Dropping the future does not cancel the change.
     ///
     /// # Errors
-    /// [`NameError`]. The call is always safe to retry.
+    /// [`AdminError`]. The call is always safe to retry.
     pub async fn set_name_rule(
         &self,
         rule: Option<String>,
         is_validate_only: bool,
         deadline: Deadline,
-    ) -> Result<Vec<TopicName>, Guarded<NameError>> {
+    ) -> Result<Vec<TopicName>, Guarded<AdminError>> {
         let detail = rule.clone().unwrap_or_else(|| "no rule".to_owned());
         let act = Act::new("SetTopicNameRule", Action::Operate, "")
             .detail(detail)

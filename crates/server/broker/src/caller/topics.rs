@@ -10,12 +10,13 @@ use quipu_types::{Offset, TopicId};
 
 use super::audit::Act;
 use super::{Caller, Guarded, Rights, merged, passed};
+use crate::AdminError;
 use crate::cluster::{ClusterMetadata, TopicFilter, TopicMissing};
 use crate::delete_records::{DeleteRecordsError, DeleteRecordsTarget};
-use crate::policies::{PolicyDescription, PolicyError, SetPolicy};
+use crate::policies::{PolicyDescription, SetPolicy};
 use crate::topics::{
-    AddPartitions, AddPartitionsError, AlterTopic, AlterTopicError, CreateTopic, CreateTopicError,
-    DeleteTopicError, GrownTopic, LookupError, TopicDescription, deletes_sooner,
+    AddPartitions, AlterTopic, CreateTopic, GrownTopic, LookupError, TopicDescription,
+    deletes_sooner,
 };
 
 impl Caller {
@@ -24,12 +25,12 @@ impl Caller {
     /// subjects that its settings name, and `operate` for a dry run with another naming rule.
     ///
     /// # Errors
-    /// After `NotServed`, and after the future was dropped, the topic may exist.
+    /// After `CreatedNotServed`, and after the future was dropped, the topic may exist.
     pub async fn create_topic(
         &self,
         request: &CreateTopic,
         deadline: Deadline,
-    ) -> Result<TopicDescription, Guarded<CreateTopicError>> {
+    ) -> Result<TopicDescription, Guarded<AdminError>> {
         let of_reader = self.dead_letter_topic(request).await;
         let request = of_reader.as_ref().unwrap_or(request);
         let CreateTopic { partitions, replication, config, .. } = request;
@@ -58,12 +59,12 @@ impl Caller {
     /// Deletes a topic. Needs `delete`. Dropping the future does not cancel the deletion.
     ///
     /// # Errors
-    /// [`DeleteTopicError`].
+    /// [`AdminError`].
     pub async fn delete_topic(
         &self,
         name: &str,
         deadline: Deadline,
-    ) -> Result<TopicId, Guarded<DeleteTopicError>> {
+    ) -> Result<TopicId, Guarded<AdminError>> {
         let act = Act::new("DeleteTopic", Action::Delete, name);
         self.perform(act, self.broker().delete_topic(name, deadline)).await
     }
@@ -87,12 +88,12 @@ impl Caller {
     /// Adds partitions, and returns once each has a serving leader. Needs `alter`.
     ///
     /// # Errors
-    /// After `NotServed`, and after the future was dropped, the partitions may exist.
+    /// After `AddedNotServed`, and after the future was dropped, the partitions may exist.
     pub async fn add_partitions(
         &self,
         request: &AddPartitions,
         deadline: Deadline,
-    ) -> Result<GrownTopic, Guarded<AddPartitionsError>> {
+    ) -> Result<GrownTopic, Guarded<AdminError>> {
         let act = Act::new("AddPartitions", Action::Alter, &request.name)
             .detail(format!("{} partitions", request.total))
             .dry_run(request.is_validate_only);
@@ -103,12 +104,12 @@ impl Caller {
     /// name, and `delete` if events would be deleted sooner.
     ///
     /// # Errors
-    /// [`AlterTopicError`]. The call is always safe to retry.
+    /// [`AdminError`]. The call is always safe to retry.
     pub async fn alter_topic(
         &self,
         request: &AlterTopic,
         deadline: Deadline,
-    ) -> Result<TopicDescription, Guarded<AlterTopicError>> {
+    ) -> Result<TopicDescription, Guarded<AdminError>> {
         let act = Act::new("AlterTopic", Action::Alter, &request.name)
             .detail(format!("set {:?}, reset {:?}", request.set, request.reset))
             .dry_run(request.is_validate_only);
@@ -230,12 +231,12 @@ impl Caller {
     /// match, and also `approve` to change `require-ticket`.
     ///
     /// # Errors
-    /// [`PolicyError`]. The call is always safe to retry.
+    /// [`AdminError`]. The call is always safe to retry.
     pub async fn set_policy(
         &self,
         request: &SetPolicy,
         deadline: Deadline,
-    ) -> Result<PolicyDescription, Guarded<PolicyError>> {
+    ) -> Result<PolicyDescription, Guarded<AdminError>> {
         let act = Act::new("SetPolicy", Action::Alter, &request.pattern)
             .detail(format!("settings {:?}", request.settings))
             .dry_run(request.is_validate_only);
@@ -250,13 +251,13 @@ impl Caller {
     /// Removes the policy of a pattern. Needs the same as [`Self::set_policy`].
     ///
     /// # Errors
-    /// [`PolicyError`].
+    /// [`AdminError`].
     pub async fn delete_policy(
         &self,
         pattern: &str,
         is_validate_only: bool,
         deadline: Deadline,
-    ) -> Result<PolicyDescription, Guarded<PolicyError>> {
+    ) -> Result<PolicyDescription, Guarded<AdminError>> {
         let act = Act::new("DeletePolicy", Action::Alter, pattern).dry_run(is_validate_only);
         self.audited(act, async {
             self.require_for_policy(pattern, None, deadline).await?;

@@ -2,13 +2,10 @@
 
 use std::sync::Arc;
 
-use quipu_metadata::MetadataError;
 use quipu_runtime::Deadline;
-use quipu_types::{OperationError, TopicName};
 
-use super::{LookupError, TopicDescription};
-use crate::Broker;
-use crate::error::RETRY_LATER;
+use super::TopicDescription;
+use crate::{AdminError, Broker};
 
 /// A request to raise a topic's partition count.
 #[derive(Clone, Debug, Default)]
@@ -38,32 +35,6 @@ impl GrownTopic {
     }
 }
 
-/// The reason why no partitions were added, or why not all of them are served yet.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
-pub enum AddPartitionsError {
-    /// The topic name could not be resolved.
-    #[error(transparent)]
-    Lookup(#[from] LookupError),
-    /// The metadata group rejected the change or did not respond.
-    #[error(transparent)]
-    Metadata(#[from] MetadataError),
-    /// The partitions were added, but not all of them are served yet.
-    #[error(
-        "topic {name} has {partitions} partitions now, but {waiting} of them are not served yet"
-    )]
-    #[op(
-        DeadlineExceeded, effect = Unknown, retry = RETRY_LATER, topic = name, waiting, partitions
-    )]
-    NotServed {
-        /// The topic's name.
-        name: TopicName,
-        /// Number of new partitions that have no serving leader.
-        waiting: usize,
-        /// Total number of partitions.
-        partitions: usize,
-    },
-}
-
 impl Broker {
     /// Adds partitions to a topic. Returns once every new partition has a serving leader. A topic
     /// that already has the requested number is left unchanged.
@@ -74,12 +45,12 @@ impl Broker {
     /// The partitions may still be added if the future is dropped.
     ///
     /// # Errors
-    /// [`AddPartitionsError`]; after `NotServed` the partitions exist.
+    /// [`AdminError`]; after `AddedNotServed` the partitions exist.
     pub(crate) async fn add_partitions(
         &self,
         request: &AddPartitions,
         deadline: Deadline,
-    ) -> Result<GrownTopic, AddPartitionsError> {
+    ) -> Result<GrownTopic, AdminError> {
         super::check_changeable(&request.name)?;
         // Use the id, so that a topic that is recreated under the same name in the meantime is not
         // affected.
@@ -91,7 +62,7 @@ impl Broker {
             let (record, before) = metadata.add_partitions(id, request.total, deadline).await?;
             let present = usize::try_from(before).expect("32 bits fit in a usize");
             let waited = self.wait_served(record.placed().skip(present).collect(), deadline).await;
-            waited.map_err(|waiting| AddPartitionsError::NotServed {
+            waited.map_err(|waiting| AdminError::AddedNotServed {
                 name: record.name.clone(),
                 waiting,
                 partitions: record.partitions.len(),

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use quipu_metadata::{InvalidConfig, MetadataError, TopicConfig, parse_keys, parse_settings};
+use quipu_metadata::{TopicConfig, parse_keys, parse_settings};
 use quipu_runtime::Deadline;
-use quipu_types::{InvalidTopicName, OperationError, TopicName};
+use quipu_types::TopicName;
 
 use super::{ConfigTexts, TopicDescription};
-use crate::Broker;
+use crate::{AdminError, Broker};
 
 /// A set of changes to a topic's settings, which is applied atomically.
 #[derive(Clone, Debug, Default)]
@@ -22,32 +22,18 @@ pub struct AlterTopic {
     pub is_validate_only: bool,
 }
 
-/// The reason why a change failed or has an unknown outcome.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
-pub enum AlterTopicError {
-    /// The topic name is invalid.
-    #[error(transparent)]
-    Name(#[from] InvalidTopicName),
-    /// A setting is invalid.
-    #[error(transparent)]
-    Config(#[from] InvalidConfig),
-    /// The metadata group rejected the change or did not respond.
-    #[error(transparent)]
-    Metadata(#[from] MetadataError),
-}
-
 impl Broker {
     /// Changes settings of a topic and returns the updated topic.
     ///
     /// The change may still take effect if the future is dropped.
     ///
     /// # Errors
-    /// [`AlterTopicError`]. The call is always safe to retry.
+    /// [`AdminError`]. The call is always safe to retry.
     pub(crate) async fn alter_topic(
         &self,
         request: &AlterTopic,
         deadline: Deadline,
-    ) -> Result<TopicDescription, AlterTopicError> {
+    ) -> Result<TopicDescription, AdminError> {
         let name = TopicName::new(&request.name)?;
         let set = parse_settings(&request.set)?;
         let reset = parse_keys(&request.reset)?;

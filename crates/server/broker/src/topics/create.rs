@@ -4,16 +4,13 @@ use std::sync::Arc;
 
 use quipu_access::Principal;
 use quipu_metadata::names::NameRefusal;
-use quipu_metadata::{
-    InvalidConfig, MetadataError, NewTopic, Refusal, TopicRecord, parse_settings,
-};
+use quipu_metadata::{MetadataError, NewTopic, Refusal, TopicRecord, parse_settings};
 use quipu_runtime::Deadline;
-use quipu_types::{InvalidTopicName, OperationError, TopicId, TopicName, limits};
+use quipu_types::{TopicId, TopicName, limits};
 
 use super::{ConfigTexts, TopicDescription};
-use crate::Broker;
-use crate::error::RETRY_LATER;
-use crate::names::{NameError, check_name};
+use crate::names::check_name;
+use crate::{AdminError, Broker};
 
 /// A topic to create.
 #[derive(Clone, Debug, Default)]
@@ -32,45 +29,6 @@ pub struct CreateTopic {
     pub assumed_name_rule: Option<String>,
 }
 
-/// Why a topic was not created, or is not served yet.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
-pub enum CreateTopicError {
-    /// The topic name is invalid.
-    #[error(transparent)]
-    Name(#[from] InvalidTopicName),
-    /// The topic name does not match the naming rule.
-    #[error(transparent)]
-    NameRule(#[from] NameError),
-    /// A setting is invalid.
-    #[error(transparent)]
-    Config(#[from] InvalidConfig),
-    /// The replication factor is above the limit.
-    #[error("replication {given} is out of bounds: use 1 to {}", limits::REPLICATION_MAX)]
-    #[op(InvalidReplication, effect = None, actual = given, limit = limits::REPLICATION_MAX)]
-    Replication {
-        /// The requested replication factor.
-        given: u32,
-    },
-    /// The metadata group rejected the change or did not respond.
-    #[error(transparent)]
-    Metadata(#[from] MetadataError),
-    /// The topic exists, but not all of it is served yet.
-    #[error(
-        "topic {name} was created, but {waiting} of its {partitions} partitions are not served yet"
-    )]
-    #[op(
-        DeadlineExceeded, effect = Unknown, retry = RETRY_LATER, topic = name, waiting, partitions
-    )]
-    NotServed {
-        /// Its name.
-        name: TopicName,
-        /// Number of partitions that have no serving leader.
-        waiting: usize,
-        /// Total number of partitions.
-        partitions: usize,
-    },
-}
-
 impl Broker {
     /// Creates a topic. Returns once every partition has a serving leader. `requester` is the creator,
     /// if it may not approve the topic.
@@ -78,13 +36,13 @@ impl Broker {
     /// The topic may still be created if the future is dropped.
     ///
     /// # Errors
-    /// [`CreateTopicError`]; after `NotServed` the topic exists.
+    /// [`AdminError`]; after `CreatedNotServed` the topic exists.
     pub(crate) async fn create_topic(
         &self,
         request: &CreateTopic,
         requester: Option<Principal>,
         deadline: Deadline,
-    ) -> Result<TopicDescription, CreateTopicError> {
+    ) -> Result<TopicDescription, AdminError> {
         if request.is_validate_only {
             match request.assumed_name_rule.as_deref() {
                 None => drop(self.check_new_name(&request.name, deadline).await?),
@@ -97,7 +55,7 @@ impl Broker {
         }
         let created = self.propose_topic(request, requester, deadline).await?;
         let waited = self.wait_served(created.placed().collect(), deadline).await;
-        waited.map_err(|waiting| CreateTopicError::NotServed {
+        waited.map_err(|waiting| AdminError::CreatedNotServed {
             name: created.name.clone(),
             waiting,
             partitions: created.partitions.len(),
@@ -111,7 +69,7 @@ impl Broker {
         request: &CreateTopic,
         requester: Option<Principal>,
         deadline: Deadline,
-    ) -> Result<TopicRecord, CreateTopicError> {
+    ) -> Result<TopicRecord, AdminError> {
         let stale = MetadataError::Refused(NameRefusal::RuleChanged.into());
         loop {
             let rule = self.check_new_name(&request.name, deadline).await?;
@@ -128,7 +86,7 @@ impl Broker {
         &self,
         name: &str,
         deadline: Deadline,
-    ) -> Result<Option<String>, CreateTopicError> {
+    ) -> Result<Option<String>, AdminError> {
         let Some(rule) = self.image().names.rule.clone() else { return Ok(None) };
         if check_name(name, &rule).await.is_ok() {
             return Ok(Some(rule));
@@ -151,11 +109,11 @@ impl Broker {
         &self,
         request: &CreateTopic,
         requested_by: Option<Principal>,
-    ) -> Result<NewTopic, CreateTopicError> {
+    ) -> Result<NewTopic, AdminError> {
         let given = request.replication;
         let replication =
             u8::try_from(given).ok().filter(|count| *count <= limits::REPLICATION_MAX);
-        let replication = replication.ok_or(CreateTopicError::Replication { given })?;
+        let replication = replication.ok_or(AdminError::Replication { given })?;
         Ok(NewTopic {
             name: TopicName::new(&request.name)?,
             id: TopicId::new(uuid::Uuid::new_v4()),

@@ -4,12 +4,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quipu_metadata::MetadataError;
 use quipu_runtime::Deadline;
-use quipu_types::{OperationError, PartitionIndex, ShardId};
+use quipu_types::{PartitionIndex, ShardId};
 
-use super::{LookupError, TopicDescription};
-use crate::Broker;
+use super::TopicDescription;
+use crate::{AdminError, Broker};
 
 /// A request to move partitions of a topic.
 #[derive(Clone, Debug)]
@@ -32,17 +31,6 @@ pub enum Destination {
     Replication(u8),
 }
 
-/// The reason why a move of partitions or the approval of a topic failed, or has an unknown outcome.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
-pub enum ChangeTopicError {
-    /// The topic name could not be resolved.
-    #[error(transparent)]
-    Lookup(#[from] LookupError),
-    /// The metadata group rejected the change or did not respond.
-    #[error(transparent)]
-    Metadata(#[from] MetadataError),
-}
-
 impl Broker {
     /// Starts moving partitions. Returns once the decision is committed. The topic's description
     /// shows which partitions are still moving.
@@ -50,12 +38,12 @@ impl Broker {
     /// The moves may still start if the future is dropped.
     ///
     /// # Errors
-    /// [`ChangeTopicError`]. The call is always safe to retry.
+    /// [`AdminError`]. The call is always safe to retry.
     pub(crate) async fn move_partitions(
         &self,
         request: &MovePartitions,
         deadline: Deadline,
-    ) -> Result<TopicDescription, ChangeTopicError> {
+    ) -> Result<TopicDescription, AdminError> {
         if matches!(request.to, Destination::Replication(_)) {
             super::lookup::check_changeable(&request.name)?;
         }

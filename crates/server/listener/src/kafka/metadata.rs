@@ -3,11 +3,12 @@
 use std::collections::{HashMap, HashSet};
 
 use futures::future::join_all;
+use quipu_broker::AdminError;
 use quipu_broker::caller::Guarded;
 use quipu_broker::cluster::{
     ClusterMetadata, NodeView, PartitionView, TopicFilter, TopicMissing, TopicView,
 };
-use quipu_broker::topics::{CreateTopic, CreateTopicError, LookupError, YieldBudget};
+use quipu_broker::topics::{CreateTopic, LookupError, YieldBudget};
 use quipu_kafka_wire::KafkaError;
 use quipu_kafka_wire::api::{
     ApiVersionsRequest, DescribeClusterBroker, DescribeClusterResponse, MetadataRequest,
@@ -148,7 +149,7 @@ fn filter(topics: Option<Vec<MetadataRequestTopic>>, version: i16) -> TopicFilte
 async fn create(
     call: &Call<'_>,
     topics: &[Result<TopicView, TopicMissing>],
-) -> HashMap<String, Result<(), Guarded<CreateTopicError>>> {
+) -> HashMap<String, Result<(), Guarded<AdminError>>> {
     let deadline = call.deadline(CREATE_WAIT_MS);
     let mut creations = Vec::new();
     for topic in topics {
