@@ -26,6 +26,7 @@ mod announcements;
 mod audit;
 mod kafka;
 mod names;
+mod replies;
 mod schemas;
 mod topics;
 
@@ -264,9 +265,7 @@ impl Metadata {
     ) -> Result<Policy, MetadataError> {
         // A node of an earlier release cannot decode a setting that it does not know.
         state_machine::levels::require_settings(&self.image(), &policy.settings, &[])?;
-        let outcome = self.propose(Command::SetPolicy(policy), deadline).await?;
-        let Outcome::PolicySet(policy) = outcome else { return Err(unexpected()) };
-        Ok(policy)
+        self.propose(Command::SetPolicy(policy), deadline).await?.try_into()
     }
 
     /// Removes the policy of a pattern and returns it.
@@ -283,8 +282,7 @@ impl Metadata {
         let command = Command::DeletePolicy { pattern: pattern.clone() };
         let unknown = MetadataError::Refused(Refusal::UnknownPolicy { pattern: pattern.clone() });
         match (self.settle(command, deadline).await, known) {
-            (Ok(Outcome::PolicyDeleted(policy)), _) => Ok(policy),
-            (Ok(_), _) => Err(unexpected()),
+            (Ok(outcome), _) => outcome.try_into(),
             // An earlier attempt deleted the policy.
             (Err(failed), Some(settings)) if failed.may_have_applied && failed.error == unknown => {
                 Ok(Policy { pattern, settings })
@@ -303,34 +301,7 @@ impl Metadata {
             PolicyChange::Set(policy) => Command::SetPolicy(policy),
             PolicyChange::Delete(pattern) => Command::DeletePolicy { pattern },
         })?;
-        match outcome {
-            Outcome::PolicySet(policy) | Outcome::PolicyDeleted(policy) => {
-                Ok((state.image, policy))
-            }
-            Outcome::Formed
-            | Outcome::Registered
-            | Outcome::ShardsCreated(_)
-            | Outcome::TopicCreated(_)
-            | Outcome::TopicDeleted { .. }
-            | Outcome::TopicAltered(_)
-            | Outcome::PartitionsAdded { .. }
-            | Outcome::ProducerIds { .. }
-            | Outcome::NodeStateSet
-            | Outcome::NodeRemoved
-            | Outcome::ShardRemoved
-            | Outcome::NodeRebuilding { .. }
-            | Outcome::ReplicasMoving(_)
-            | Outcome::ShardSettled(_)
-            | Outcome::MovesPlanned
-            | Outcome::NamesChanged
-            | Outcome::PartitionsMoving(_)
-            | Outcome::PartitionArrived
-            | Outcome::AccessChanged
-            | Outcome::SchemasChanged(_)
-            | Outcome::Announced
-            | Outcome::AuditHeadRecorded
-            | Outcome::LevelFinalized { .. } => Err(unexpected()),
-        }
+        Ok((state.image, outcome.try_into()?))
     }
 
     /// Allows nodes to write the formats of `level`. Returns the previously finalized level.
@@ -342,9 +313,7 @@ impl Metadata {
         level: FormatLevel,
         deadline: Deadline,
     ) -> Result<FormatLevel, MetadataError> {
-        let outcome = self.propose(Command::FinalizeLevel { level }, deadline).await?;
-        let Outcome::LevelFinalized { before } = outcome else { return Err(unexpected()) };
-        Ok(before)
+        self.propose(Command::FinalizeLevel { level }, deadline).await?.try_into()
     }
 
     /// Dry run of [`Self::finalize_level`] against the local image.
@@ -352,9 +321,7 @@ impl Metadata {
     /// # Errors
     /// The refusal that the metadata group would return.
     pub fn preview_finalize_level(&self, level: FormatLevel) -> Result<FormatLevel, MetadataError> {
-        let outcome = self.check(Command::FinalizeLevel { level })?;
-        let Outcome::LevelFinalized { before } = outcome else { return Err(unexpected()) };
-        Ok(before)
+        self.check(Command::FinalizeLevel { level })?.try_into()
     }
 
     /// Returns the outcome that a command would have.
@@ -386,7 +353,7 @@ impl Metadata {
         let (node, incarnation) = (registration.node, registration.incarnation);
         if self.propose(Command::RegisterNode(registration), deadline).await? != Outcome::Registered
         {
-            return Err(unexpected());
+            return Err(replies::unexpected());
         }
         let is_applied =
             self.image().nodes.get(&node).is_some_and(|it| it.incarnation >= incarnation);
@@ -416,8 +383,4 @@ fn named_leader(error: &ProposeError, asked: NodeId) -> Option<NodeId> {
         | ProposeError::Deadline
         | ProposeError::Stopped => None,
     }
-}
-
-fn unexpected() -> MetadataError {
-    MetadataError::Unreadable("it is the response to a different command".to_owned())
 }

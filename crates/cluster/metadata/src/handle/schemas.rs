@@ -3,8 +3,9 @@
 use quipu_runtime::Deadline;
 use quipu_types::FormatLevel;
 
-use super::{Metadata, unexpected};
-use crate::command::{Command, Outcome};
+use super::Metadata;
+use super::replies::unexpected;
+use crate::command::Command;
 use crate::error::MetadataError;
 use crate::schemas::{Registered, Registration, SchemaChange};
 use crate::state_machine::levels;
@@ -36,8 +37,6 @@ impl Metadata {
         deadline: Deadline,
     ) -> Result<Option<Registered>, MetadataError> {
         levels::require(&self.image(), FormatLevel::SCHEMAS)?;
-        let outcome = self.propose(Command::ChangeSchemas(change), deadline).await?;
-        let Outcome::SchemasChanged(registered) = outcome else { return Err(unexpected()) };
-        Ok(registered)
+        self.propose(Command::ChangeSchemas(change), deadline).await?.try_into()
     }
 }

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use quipu_runtime::Deadline;
 use quipu_types::{FormatLevel, MoveId, PartitionId, PartitionIndex, ShardId, TopicId, TopicName};
 
-use super::{Metadata, unexpected};
+use super::Metadata;
 use crate::approval::Ticket;
-use crate::command::{Command, NewTopic, Outcome};
+use crate::command::{Command, NewTopic};
 use crate::error::MetadataError;
 use crate::image::TopicRecord;
 use crate::placement::Rule;
@@ -31,9 +31,7 @@ impl Metadata {
     ) -> Result<TopicRecord, MetadataError> {
         // A node of an earlier release cannot decode a setting that it does not know.
         levels::require_settings(&self.image(), &topic.config, &[])?;
-        let outcome = self.propose(creation(topic, name_rule), deadline).await?;
-        let Outcome::TopicCreated(topic) = outcome else { return Err(unexpected()) };
-        Ok(topic)
+        self.propose(creation(topic, name_rule), deadline).await?.try_into()
     }
 
     /// Dry run of [`Self::create_topic`] against the local image. It ignores the naming rule.
@@ -41,9 +39,7 @@ impl Metadata {
     /// # Errors
     /// The refusal that the metadata group would return.
     pub fn preview_create_topic(&self, topic: NewTopic) -> Result<TopicRecord, MetadataError> {
-        let outcome = self.check(creation(topic, self.image().names.rule.clone()))?;
-        let Outcome::TopicCreated(topic) = outcome else { return Err(unexpected()) };
-        Ok(topic)
+        self.check(creation(topic, self.image().names.rule.clone()))?.try_into()
     }
 
     /// Approves a topic that waits for a change ticket, and returns the updated topic.
@@ -57,9 +53,7 @@ impl Metadata {
         deadline: Deadline,
     ) -> Result<TopicRecord, MetadataError> {
         levels::require(&self.image(), FormatLevel::AUDIT)?;
-        let outcome = self.propose(Command::ApproveTopic { topic, ticket }, deadline).await?;
-        let Outcome::TopicAltered(topic) = outcome else { return Err(unexpected()) };
-        Ok(topic)
+        self.propose(Command::ApproveTopic { topic, ticket }, deadline).await?.try_into()
     }
 
     /// Increases the partition count of a topic to `total`. Returns the updated topic and the
@@ -74,9 +68,7 @@ impl Metadata {
         deadline: Deadline,
     ) -> Result<(TopicRecord, u32), MetadataError> {
         let command = Command::AddPartitions { topic, total, rule: Rule::LeastLoaded };
-        let outcome = self.propose(command, deadline).await?;
-        let Outcome::PartitionsAdded { topic, before } = outcome else { return Err(unexpected()) };
-        Ok((topic, before))
+        self.propose(command, deadline).await?.try_into()
     }
 
     /// Dry run of [`Self::add_partitions`] against the local image.
@@ -89,9 +81,7 @@ impl Metadata {
         total: u32,
     ) -> Result<(TopicRecord, u32), MetadataError> {
         let command = Command::AddPartitions { topic, total, rule: Rule::LeastLoaded };
-        let outcome = self.check(command)?;
-        let Outcome::PartitionsAdded { topic, before } = outcome else { return Err(unexpected()) };
-        Ok((topic, before))
+        self.check(command)?.try_into()
     }
 
     /// Starts moving the given partitions of a topic to other shards. Either all of the moves start
@@ -106,7 +96,7 @@ impl Metadata {
         to: BTreeMap<PartitionIndex, ShardId>,
         deadline: Deadline,
     ) -> Result<TopicRecord, MetadataError> {
-        moving(self.propose(Command::MovePartitions { topic, to }, deadline).await?)
+        self.propose(Command::MovePartitions { topic, to }, deadline).await?.try_into()
     }
 
     /// Dry run of [`Self::move_partitions`] against the local image.
@@ -118,7 +108,7 @@ impl Metadata {
         topic: TopicId,
         to: BTreeMap<PartitionIndex, ShardId>,
     ) -> Result<TopicRecord, MetadataError> {
-        moving(self.check(Command::MovePartitions { topic, to })?)
+        self.check(Command::MovePartitions { topic, to })?.try_into()
     }
 
     /// Records that a partition has arrived at its target shard.
@@ -148,7 +138,7 @@ impl Metadata {
         deadline: Deadline,
     ) -> Result<TopicRecord, MetadataError> {
         let command = Command::SetReplication { topic, replication, rule: Rule::LeastLoaded };
-        moving(self.propose(command, deadline).await?)
+        self.propose(command, deadline).await?.try_into()
     }
 
     /// Dry run of [`Self::set_replication`] against the local image.
@@ -161,7 +151,7 @@ impl Metadata {
         replication: u8,
     ) -> Result<TopicRecord, MetadataError> {
         let command = Command::SetReplication { topic, replication, rule: Rule::LeastLoaded };
-        moving(self.check(command)?)
+        self.check(command)?.try_into()
     }
 
     /// Deletes the topic that currently has this name, never a later topic with the same name.
@@ -185,8 +175,7 @@ impl Metadata {
             )
         };
         match (self.settle(command, deadline).await, known) {
-            (Ok(Outcome::TopicDeleted { id }), _) => Ok(id),
-            (Ok(_), _) => Err(unexpected()),
+            (Ok(outcome), _) => outcome.try_into(),
             // The topic no longer exists or was recreated, so an earlier attempt deleted it.
             (Err(failed), Some(id)) if failed.may_have_applied && is_gone(&failed.error) => Ok(id),
             (Err(failed), _) => Err(failed.error),
@@ -206,9 +195,7 @@ impl Metadata {
     ) -> Result<TopicRecord, MetadataError> {
         levels::require_settings(&self.image(), &set, &reset)?;
         let command = Command::AlterTopic { name, set, reset };
-        let outcome = self.propose(command, deadline).await?;
-        let Outcome::TopicAltered(topic) = outcome else { return Err(unexpected()) };
-        Ok(topic)
+        self.propose(command, deadline).await?.try_into()
     }
 
     /// Dry run of [`Self::alter_topic`] against the local image.
@@ -221,9 +208,7 @@ impl Metadata {
         set: Vec<Setting>,
         reset: Vec<ConfigKey>,
     ) -> Result<TopicRecord, MetadataError> {
-        let outcome = self.check(Command::AlterTopic { name, set, reset })?;
-        let Outcome::TopicAltered(topic) = outcome else { return Err(unexpected()) };
-        Ok(topic)
+        self.check(Command::AlterTopic { name, set, reset })?.try_into()
     }
 }
 
@@ -233,9 +218,4 @@ fn creation(topic: NewTopic, name_rule: Option<String>) -> Command {
         Some(name_rule) => Command::CreateTopicUnderRule { topic, rule, name_rule },
         None => Command::CreateTopic { topic, rule },
     }
-}
-
-fn moving(outcome: Outcome) -> Result<TopicRecord, MetadataError> {
-    let Outcome::PartitionsMoving(topic) = outcome else { return Err(unexpected()) };
-    Ok(topic)
 }
