@@ -10,14 +10,13 @@ use quipu_proto::peer::message::Body;
 use quipu_proto::peer::peer_server::{Peer as PeerRpc, PeerServer};
 use quipu_runtime::{Deadline, OnExit};
 use quipu_tls::Session;
-use quipu_types::{NodeId, ShardId, limits};
+use quipu_types::{ShardId, limits};
 use tokio::sync::Semaphore;
 use tokio_stream::StreamExt;
 use tonic::{Extensions, Request, Response, Status, Streaming};
 
 use crate::config::Config;
 use crate::consensus::Consensus;
-use crate::error::ProposeError;
 use crate::exchange::Frames;
 use crate::identity::{Hello, PeerIdentity, PeerRequest};
 use crate::link::message;
@@ -179,13 +178,8 @@ impl PeerRpc for Service {
         let from = request.fence.map(|fence| (sender.node, fence));
         let replied = self.consensus.propose_here(shard, request.command, from, deadline).await;
         let result = match replied {
-            Ok(Ok(reply)) => proto::forward_reply::Result::Reply(reply.0),
-            Ok(Err(error)) => proto::forward_reply::Result::Failure(to_failure(&error)),
-            Err(accepted) => proto::forward_reply::Result::Failure(proto::ForwardFailure {
-                reason: proto::forward_failure::Reason::Fenced.into(),
-                fence: Some(accepted),
-                ..<_>::default()
-            }),
+            Ok(reply) => proto::forward_reply::Result::Reply(reply.0),
+            Err(failure) => proto::forward_reply::Result::Failure(failure),
         };
         Ok(Response::new(proto::ForwardReply { result: Some(result) }))
     }
@@ -204,27 +198,5 @@ impl PeerRpc for Service {
             Err(why) => proto::call_reply::Result::Refused(why),
         };
         Ok(Response::new(proto::CallReply { result: Some(result) }))
-    }
-}
-
-fn to_failure(error: &ProposeError) -> proto::ForwardFailure {
-    use proto::forward_failure::Reason;
-    let failure =
-        |reason: Reason| proto::ForwardFailure { reason: reason.into(), ..<_>::default() };
-    match error {
-        ProposeError::NotLeader { leader } => proto::ForwardFailure {
-            leader: leader.map_or(0, NodeId::get),
-            ..failure(Reason::NotLeader)
-        },
-        ProposeError::LeadershipLost => failure(Reason::LeadershipLost),
-        ProposeError::TooLarge { bytes, .. } => proto::ForwardFailure {
-            bytes: u64::try_from(*bytes).unwrap_or(u64::MAX),
-            ..failure(Reason::TooLarge)
-        },
-        ProposeError::Invalid { why } => {
-            proto::ForwardFailure { why: why.clone(), ..failure(Reason::InvalidCommand) }
-        }
-        ProposeError::Deadline => failure(Reason::Deadline),
-        ProposeError::Stopped => failure(Reason::Stopped),
     }
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quipu_proto::peer as proto;
+use quipu_proto::peer::forward_failure::Reason;
 use quipu_runtime::Deadline;
 use quipu_types::{Effect, NodeId, ShardId};
 use tonic::{Code, Status};
@@ -84,8 +85,7 @@ impl Consensus {
         deadline: Deadline,
     ) -> Result<Reply, ProposeError> {
         if node == self.peers.node() {
-            let proposed = self.propose_here(shard, command, None, deadline).await;
-            return proposed.expect("a command without a fence is not fenced");
+            return self.propose_here(shard, command, None, deadline).await.map_err(from_failure);
         }
         if command.len() > COMMAND_BYTES_MAX {
             return Err(ProposeError::TooLarge { bytes: command.len(), max: COMMAND_BYTES_MAX });
@@ -134,34 +134,30 @@ impl Consensus {
     }
 
     /// Proposes on the local replica, if it is the leader. If the sender's fence is out of date,
-    /// returns the fence that would be accepted.
+    /// the failure has the fence that would be accepted.
     pub(crate) async fn propose_here(
         &self,
         shard: ShardId,
         command: Bytes,
         from: Option<(NodeId, proto::Fence)>,
         deadline: Deadline,
-    ) -> Result<Result<Reply, ProposeError>, proto::Fence> {
+    ) -> Result<Reply, proto::ForwardFailure> {
         let Some(group) = self.group(shard) else {
             let own = self.peers.node();
             let hint = self.peers.hint(shard).map(|hint| hint.node);
-            return Ok(Err(ProposeError::NotLeader { leader: hint.filter(|node| *node != own) }));
+            let leader = hint.filter(|node| *node != own);
+            return Err(to_failure(ProposeError::NotLeader { leader }));
         };
-        let leadership = match group.check_forwarded(&command) {
-            Ok(leadership) => leadership,
-            Err(error) => return Ok(Err(error)),
-        };
+        let leadership = group.check_forwarded(&command).map_err(to_failure)?;
         let propose = || group.propose(leadership, command, None);
         let proposed = match from {
             Some((sender, fence)) => {
-                self.fences.admit(sender, fence, leadership.term(), propose)?
+                self.fences.admit(sender, fence, leadership.term(), propose).map_err(fenced)?
             }
             None => propose(),
         };
-        Ok(match deadline.timeout(self.peers.clock(), proposed).await {
-            Ok(result) => result.map(|proposed| proposed.reply),
-            Err(_) => Err(ProposeError::Deadline),
-        })
+        let proposed = deadline.timeout(self.peers.clock(), proposed).await;
+        Ok(proposed.unwrap_or(Err(ProposeError::Deadline)).map_err(to_failure)?.reply)
     }
 }
 
@@ -176,14 +172,43 @@ fn was_rejected(status: &Status) -> bool {
     matches!(status.code(), Code::FailedPrecondition | Code::InvalidArgument)
 }
 
+fn failure(reason: Reason) -> proto::ForwardFailure {
+    proto::ForwardFailure { reason: reason.into(), ..<_>::default() }
+}
+
+fn fenced(accepted: proto::Fence) -> proto::ForwardFailure {
+    proto::ForwardFailure { fence: Some(accepted), ..failure(Reason::Fenced) }
+}
+
+fn to_failure(error: ProposeError) -> proto::ForwardFailure {
+    match error {
+        ProposeError::NotLeader { leader } => proto::ForwardFailure {
+            leader: leader.map_or(0, NodeId::get),
+            ..failure(Reason::NotLeader)
+        },
+        ProposeError::LeadershipLost => failure(Reason::LeadershipLost),
+        ProposeError::TooLarge { bytes, .. } => proto::ForwardFailure {
+            bytes: u64::try_from(bytes).unwrap_or(u64::MAX),
+            ..failure(Reason::TooLarge)
+        },
+        ProposeError::Invalid { why } => {
+            proto::ForwardFailure { why, ..failure(Reason::InvalidCommand) }
+        }
+        ProposeError::Deadline => failure(Reason::Deadline),
+        ProposeError::Stopped => failure(Reason::Stopped),
+    }
+}
+
 fn from_forwarded(reply: proto::ForwardReply) -> Result<Reply, ProposeError> {
-    use proto::forward_failure::Reason;
-    let failure = match reply.result {
-        Some(proto::forward_reply::Result::Reply(reply)) => return Ok(Reply(reply)),
-        Some(proto::forward_reply::Result::Failure(failure)) => failure,
-        None => return Err(ProposeError::LeadershipLost),
-    };
-    Err(match failure.reason() {
+    match reply.result {
+        Some(proto::forward_reply::Result::Reply(reply)) => Ok(Reply(reply)),
+        Some(proto::forward_reply::Result::Failure(failure)) => Err(from_failure(failure)),
+        None => Err(ProposeError::LeadershipLost),
+    }
+}
+
+fn from_failure(failure: proto::ForwardFailure) -> ProposeError {
+    match failure.reason() {
         Reason::NotLeader => {
             let leader = (failure.leader != 0).then(|| NodeId::new(failure.leader));
             ProposeError::NotLeader { leader }
@@ -197,5 +222,5 @@ fn from_forwarded(reply: proto::ForwardReply) -> Result<Reply, ProposeError> {
         Reason::Deadline => ProposeError::Deadline,
         Reason::Stopped => ProposeError::Stopped,
         Reason::LeadershipLost | Reason::Unspecified => ProposeError::LeadershipLost,
-    })
+    }
 }
