@@ -2,8 +2,10 @@
 //! committed offsets are durable.
 
 mod absences;
+mod bad_input;
 mod churn;
 pub(crate) mod crew;
+mod dead_letters;
 mod fairness;
 mod faults;
 mod growth;

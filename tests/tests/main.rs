@@ -1,45 +1,11 @@
-//! End-to-end tests of Quipu's guarantees on real processes on loopback, with one file per
-//! guarantee, built as one program.
+//! End-to-end tests of Quipu's guarantees on real processes on loopback, with one folder per
+//! feature, built as one program.
 
-mod acceptance;
-mod availability;
-mod bad_groups;
-mod bad_input;
-mod bad_kafka;
-mod bad_start;
-mod catch_up;
-mod compaction;
-mod crash_points;
-mod damage;
-mod dead_letters;
-mod demo;
-mod disk_guard;
-mod durability;
-mod elasticity;
-mod event_search;
-mod full_disk;
+mod api;
+mod cli;
+mod cluster;
 mod groups;
-mod idle_connections;
-mod kafka_groups;
-mod kafka_port;
-mod lab;
-mod many_partitions;
-mod membership;
-mod nothing_dropped;
-mod operator;
-mod plain_build;
-mod power_loss;
-mod rebuild;
-mod recover;
-mod reference;
-mod restarts;
-mod restore;
-mod retention;
+mod kafka;
 mod schemas;
 mod security;
-mod strangers;
-mod topic_names;
-mod trace;
-mod tutorial;
-mod typed_examples;
-mod wrong_clock;
+mod storage;

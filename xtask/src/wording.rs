@@ -48,7 +48,7 @@ const EXEMPT: &[&str] = &[
     "crates/storage/segment/src/prefix/names.rs",
     "crates/storage/segment/src/tests/compaction.rs",
     "crates/storage/segment/src/tests/prefixes.rs",
-    "tests/tests/damage/compacted.rs",
+    "tests/tests/storage/damage/compacted.rs",
 ];
 
 /// Checks every Rust, Protobuf and Markdown file of the checkout.

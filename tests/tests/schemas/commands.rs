@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use quipu_testkit::SharedCluster;
 use serde_json::{Value, json};
 
-use crate::operator::quipu::{Ended, Operator};
+use crate::cli::operator::{Ended, Operator};
 
 /// An operator whose schema is in the file `SUBJECT.avsc`.
 struct Author {

@@ -14,7 +14,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 
-use crate::operator::quipu::Operator;
+use crate::cli::operator::Operator;
 
 const WAIT: Duration = Duration::from_secs(60);
 

@@ -12,8 +12,8 @@ use quipu_testkit::{DevNode, KafkaConnection, SharedCluster, metrics, read_all, 
 use quipu_types::record::{BatchBuilder, Record};
 use quipu_types::{TimestampMs, limits};
 
-use crate::kafka_port::requests::{produce, produce_request};
-use crate::operator::quipu::Operator;
+use crate::cli::operator::Operator;
+use crate::kafka::requests::{produce, produce_request};
 
 const WAIT: Duration = Duration::from_secs(60);
 const CASE: &str = r#"{"title": "CaseFiled", "type": "object", "required": ["case_id"],

@@ -8,7 +8,7 @@ use quipu_client::{Client, Security, TokenSource};
 use quipu_testkit::{Cluster, ClusterOptions, until};
 use quipu_types::Secret;
 
-use crate::operator::quipu::{Ended, Operator};
+use crate::cli::operator::{Ended, Operator};
 
 /// The cluster's name in its certificates.
 pub(crate) const NAME: &str = "test";

@@ -1,4 +1,5 @@
 mod clients;
+mod commands;
 mod floor;
 mod full;
 mod large;
@@ -8,4 +9,3 @@ mod page;
 pub(crate) mod random;
 mod sequences;
 mod transcript;
-mod wishes;

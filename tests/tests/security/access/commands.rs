@@ -11,10 +11,10 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::connection::{EXPIRED, UNAUTHENTICATED, denied, refused};
-use super::jwt::trusted;
 use super::requests::{self, WHO_AM_I};
 use super::{Site, token_id, user};
-use crate::operator::quipu::Ended;
+use crate::cli::operator::Ended;
+use crate::security::jwt::trusted;
 use crate::security::secured::{Secured, WAIT};
 
 const TOPOLOGY: &str = r#"apiVersion: quipu/v1
@@ -29,15 +29,15 @@ users:
 "#;
 
 /// Runs a command as the administrator, and returns its output if it succeeds.
-pub(super) async fn quipu(site: &Site, command: &str) -> Result<String> {
+pub(crate) async fn quipu(site: &Site, command: &str) -> Result<String> {
     Ok(try_quipu(site, command).await?.good().context(command.to_owned())?.stdout)
 }
 
-pub(super) async fn try_quipu(site: &Site, command: &str) -> Result<Ended> {
+pub(crate) async fn try_quipu(site: &Site, command: &str) -> Result<Ended> {
     site.secured.as_admin(&command.split(' ').collect::<Vec<_>>()).await
 }
 
-pub(super) async fn with_token(site: &Site, token: &str, command: &str) -> Result<Ended> {
+pub(crate) async fn with_token(site: &Site, token: &str, command: &str) -> Result<Ended> {
     site.secured.run(&command.split(' ').collect::<Vec<_>>(), &[("QUIPU_TOKEN", token)]).await
 }
 

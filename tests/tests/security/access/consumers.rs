@@ -13,7 +13,7 @@ use super::{EVENT, Site};
 use crate::security::secured::WAIT;
 
 /// Creates a user with these rules, and a client with a token of that user.
-pub(super) async fn client(
+pub(crate) async fn client(
     site: &Site,
     name: &str,
     allow: &[&str],

@@ -12,8 +12,8 @@ use quipu_testkit::{KafkaConnection, read_all};
 
 use super::connection::{denied, denied_unnamed};
 use super::{EVENT, Site, requests};
-use crate::bad_input::batch::Batch;
-use crate::kafka_port::requests::*;
+use crate::api::bad_input::batch::Batch;
+use crate::kafka::requests::*;
 
 const TOPIC: &str = "secrets";
 const GROUP: &str = "auditors";
@@ -39,7 +39,7 @@ async fn the_kafka_port_requires_a_login_and_applies_the_rules() -> Result<()> {
     Ok(())
 }
 
-pub(super) async fn connect(site: &Site) -> Result<KafkaConnection> {
+pub(crate) async fn connect(site: &Site) -> Result<KafkaConnection> {
     let address = site.secured.cluster.nodes()[0].flag("listeners.kafka").context("no port")?;
     KafkaConnection::connect(address.parse::<SocketAddr>()?).await
 }
@@ -57,7 +57,7 @@ fn plain(user: &str, token: &str) -> SaslAuthenticateRequest {
     SaslAuthenticateRequest { auth_bytes: format!("\0{user}\0{token}").into() }
 }
 
-pub(super) async fn log_in(site: &Site, user: &str, token: &str) -> Result<KafkaConnection> {
+pub(crate) async fn log_in(site: &Site, user: &str, token: &str) -> Result<KafkaConnection> {
     let (mut kafka, _) = choose(site, 1, "PLAIN").await?;
     let response = kafka.call(2, plain(user, token)).await?;
     ensure!(response.error_code == KafkaError::None, "{response:?}");

@@ -8,10 +8,10 @@ use quipu_testkit::{FakeClock, failpoints, until};
 use serde_json::json;
 
 use super::connection::{EXPIRED, denied, refused};
-use super::jwt::trusted;
 use super::requests::{self, WHO_AM_I};
 use super::{EVENT, PROMPT, Site, role, user};
 use crate::security::issuer::now;
+use crate::security::jwt::trusted;
 use crate::security::secured::{Secured, WAIT, best_of_three};
 
 /// Each node takes each place once, because the controller cannot lag behind the others.

@@ -8,8 +8,8 @@ use quipu_proto::v1;
 use super::Site;
 use super::connection::denied;
 use super::consumers::client;
-use super::recording::recorded;
 use super::requests::{self, avro};
+use crate::security::audit::recording::recorded;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_user_sees_and_refers_to_only_the_subjects_of_its_rules() -> Result<()> {

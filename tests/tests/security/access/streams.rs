@@ -21,10 +21,10 @@ const NODES: [usize; 3] = [1, 2, 3];
 const ADMIN_TOKEN: &str = "0123456789abcdef0123456789abcdef";
 /// Lifetimes of a credential in seconds. The next is tried if the machine was too busy to use the
 /// credential in time.
-pub(super) const LIFETIMES: [u64; 3] = [3, 12, 48];
+pub(crate) const LIFETIMES: [u64; 3] = [3, 12, 48];
 
 /// Opens a fetch stream, and returns once the node waits for the second event of a topic.
-pub(super) async fn long_poll(caller: &Connection, topic: &Bytes) -> Result<Stream> {
+pub(crate) async fn long_poll(caller: &Connection, topic: &Bytes) -> Result<Stream> {
     let mut stream = caller.open::<FetchRequest>().await?;
     stream.send(&requests::fetch(topic, 1))?;
     // A node takes the requests of a stream in order.
@@ -129,7 +129,7 @@ async fn a_revoked_token_and_a_disabled_user_lose_their_streams(site: &Site) -> 
 
 /// Creates a user and a topic called `name`, and opens streams on three nodes. Returns how long it
 /// took to end the 90 streams of a token by revoking it, and the other 1,002 by disabling the user.
-pub(super) async fn revoke_and_disable(site: &Site, name: &str) -> Result<(Duration, Duration)> {
+pub(crate) async fn revoke_and_disable(site: &Site, name: &str) -> Result<(Duration, Duration)> {
     let id = site.topic(name).await?;
     site.set_rules(name, &[&format!("subscribe:{name}")], &[]).await?;
     let (leaked, kept) = (site.token(name).await?, site.token(name).await?);
@@ -182,7 +182,7 @@ async fn streams_end_when_their_credential_expires() -> Result<()> {
         site.connect(1, site.secured.certificate("user-brief")).await
     };
 
-    let (issuer, port) = super::jwt::trusted(&site, "corp").await?;
+    let (issuer, port) = crate::security::jwt::trusted(&site, "corp").await?;
     site.change(user("corp/ana", &["brief"])).await?;
     let by_jwt = async |seconds| {
         Ok(port.with_token(&issuer.jwt_lasting("ana", Duration::from_secs(seconds))))

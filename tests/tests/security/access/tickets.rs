@@ -13,7 +13,7 @@ use super::commands::{quipu, with_token};
 use super::connection::{denied, refused};
 use super::consumers::client;
 use super::{Site, kafka, requests};
-use crate::kafka_port::requests::{metadata_request, produce, produce_request};
+use crate::kafka::requests::{metadata_request, produce, produce_request};
 use crate::security::secured::WAIT;
 
 const DEVELOPER: &[&str] =

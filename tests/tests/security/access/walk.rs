@@ -10,9 +10,9 @@ use quipu_proto::v1;
 use tonic::Code;
 
 use super::connection::{Connection, DENIED, Reply, UNAUTHENTICATED, decoded, denied, refused};
-use super::recording::recorded;
 use super::requests::{self, Call};
 use super::{EVENT, Site, token_id, user};
+use crate::security::audit::recording::recorded;
 
 const TOPIC: &str = "fees";
 const GROUP: &str = "billing";

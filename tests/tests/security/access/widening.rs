@@ -10,10 +10,10 @@ use tokio::time::timeout;
 
 use super::commands::{quipu, try_quipu, with_token};
 use super::connection::{EXPIRED, UNAUTHENTICATED, denied, refused};
-use super::jwt::trusted;
 use super::requests::{self, WHO_AM_I};
 use super::streams::long_poll;
 use super::{PROMPT, Site, user};
+use crate::security::jwt::trusted;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_credential_and_no_deletion_widens_access() -> Result<()> {

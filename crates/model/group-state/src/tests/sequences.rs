@@ -6,9 +6,9 @@ use bytes::Bytes;
 use quipu_types::TimestampMs;
 
 use super::clients::{Clients, confirmation};
+use super::commands::Cluster;
 use super::model::Model;
 use super::random::Random;
-use super::wishes::Cluster;
 use crate::{Answer, Command, GroupName, GroupState, Groups, RowKey};
 
 const SEQUENCES_QUICK: u64 = 16_000;

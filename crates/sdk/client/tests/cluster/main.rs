@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
 mod careless;
+mod connecting;
 mod consuming;
 mod consuming_handlers;
 mod consuming_sessions;
@@ -12,5 +13,4 @@ mod growing;
 mod invalid_records;
 mod producing;
 mod reading;
-mod talking;
 mod warnings;

@@ -1,0 +1,19 @@
+//! The `quipu` command on clusters of real processes, and the documents that show its output.
+
+mod builds;
+mod canary;
+mod demo;
+mod doctor;
+mod groups;
+mod health;
+mod mistakes;
+pub(crate) mod operator;
+mod pub_sub;
+mod reference;
+mod rolling;
+mod running;
+mod service_manager;
+mod top;
+mod topology;
+mod tutorial;
+mod upgrade;

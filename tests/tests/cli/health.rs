@@ -1,0 +1,54 @@
+//! `quipu node health` queries a node directly and reports the result as its exit code.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use quipu_testkit::{Cluster, until};
+
+use crate::cli::operator::Operator;
+
+/// The exit code for a cluster that is unreachable or does not respond in time.
+const UNAVAILABLE: Option<i32> = Some(5);
+const WAIT: Duration = Duration::from_secs(120);
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_node_says_whether_it_serves_clients() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    let operator = Operator::of(&cluster)?;
+    let words = ["node", "health", "-o", "json", "--timeout"];
+    // Use a long timeout, so that a healthy node responds even on a busy machine.
+    let ask = [&words[..], &["30s"]].concat();
+    until("the nodes to report that they serve clients", WAIT, async || {
+        let rows = operator.run(&ask).await?.good()?.json()?;
+        let all = rows.as_array().is_some_and(|rows| rows.len() == 3 && rows.iter().all(serves));
+        ensure!(all, "{rows}");
+        Ok(())
+    })
+    .await?;
+
+    // Locate the node through its own settings.
+    let address = cluster.nodes()[1].client_address().to_string();
+    let own = format!("listeners.client={address}");
+    let local = ["--local", "--set=node.id=2", "--set=node.data-dir=d", "--set", &own];
+    let rows = operator.run(&[&ask[..], &local[..]].concat()).await?.good()?.json()?;
+    ensure!(rows[0]["address"] == address && serves(&rows[0]), "{rows}");
+
+    cluster.node(2).kill()?;
+    let asked = operator.run(&ask).await?;
+    ensure!(asked.code == UNAVAILABLE, "{asked:?}");
+    let rows = asked.json()?;
+    ensure!(!serves(&rows[1]) && rows[1]["problem"].is_string(), "{rows}");
+    ensure!(serves(&rows[0]) && serves(&rows[2]), "the other nodes must be healthy: {rows}");
+
+    // A paused node accepts connections but never responds.
+    cluster.node(3).pause()?;
+    let silent = cluster.nodes()[2].client_address().to_string();
+    let asked = operator.run(&[&words[..], &["300ms", "--servers", &silent]].concat()).await?;
+    cluster.node(3).resume()?;
+    ensure!(asked.code == UNAVAILABLE && asked.stdout.contains("within 0.3 s"), "{asked:?}");
+    Ok(())
+}
+
+fn serves(row: &serde_json::Value) -> bool {
+    row["is_serving"] == true && row["problem"].is_null()
+}

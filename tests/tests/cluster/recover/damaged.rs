@@ -1,0 +1,184 @@
+//! Journals that are damaged where no other node can repair them. The intact data is kept, and each
+//! lost event is reported.
+
+use std::path::Path;
+
+use anyhow::{Context, Result, ensure};
+use quipu_client::NewTopic;
+use quipu_testkit::{metrics, read_all, replicas, until};
+use serde_json::Value;
+
+use super::{TOPIC, WAIT, counts, data, publish, recover, said, started, started_with};
+use crate::storage::bad_start::journal::{flip, newest, used_bytes};
+
+/// The first bytes of an entry's frame (`docs/formats/journal.md`).
+const ENTRY: &[u8] = b"QJF\xB1\x02";
+/// The distance from the start of a frame to its payload.
+const HEADER_BYTES: usize = 64;
+
+/// In the first case a checkpoint covers everything that is damaged. In the second, the damaged
+/// events exist only in the journal.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_only_node_goes_on_after_a_byte_of_its_journal_flipped() -> Result<()> {
+    let mut cluster = started_with(1, &["storage.checkpoint-interval=300ms"]).await?;
+    let client = cluster.client().await?;
+    client.admin().create_topic(NewTopic::new(TOPIC)).await?;
+    publish(&client, 0..200).await?;
+    client.admin().commit_offsets("desk", [(TOPIC, 0, 150)]).await?;
+    until("a checkpoint of all events", WAIT, async || {
+        let debt = metrics::sum(&cluster, "quipu_shard_checkpoint_debt_bytes", &[]).await?;
+        ensure!(debt == 0.0, "{debt} bytes are not covered by a checkpoint");
+        Ok(())
+    })
+    .await?;
+    cluster.node(1).kill()?;
+    let data = data(&mut cluster, 1);
+    damage(&data, 2, 3)?;
+    cluster.node(1).start()?;
+    ensure!(
+        !cluster.node(1).wait_exit(WAIT).await?.success(),
+        "the node must not start with a damaged journal"
+    );
+    ensure!(cluster.node(1).log().contains("quipu recover --dir"), "{}", cluster.tails());
+
+    let report = look(&[&data])?;
+    let why = report["survivors"][0]["damage"].as_str().unwrap_or_default();
+    ensure!(why.contains("is damaged at byte"), "{report}");
+    let of_events = lost(&report)?;
+    ensure!(of_events.is_empty(), "{report}");
+    // Wherever the command is interrupted, it can be run again.
+    for point in ["journal.replace.before", "journal.replace.after"] {
+        let killed = recover(&[&data], &["--yes"], Some(&format!("{point}=crash")))?;
+        ensure!(killed.status.code().is_none(), "{point}: {}", said(&killed));
+    }
+    let done = recover(&[&data], &["--yes"], None)?;
+    ensure!(done.status.success(), "{}", said(&done));
+
+    cluster.node(1).set_flag("storage.checkpoint-interval=10m");
+    cluster.start_all()?;
+    cluster.wait_healthy().await?;
+    let client = cluster.client().await?;
+    ensure!(
+        read_all(&client, TOPIC).await?.len() == 200,
+        "all events must survive, because a checkpoint covered them"
+    );
+    let group = client.admin().describe_group("desk").await?;
+    ensure!(group.partitions.first().and_then(|it| it.committed) == Some(150), "{group:?}");
+    for begin in (200..500).step_by(20) {
+        publish(&client, begin..begin + 20).await?;
+    }
+    cluster.node(1).kill()?;
+    damage(&data, 3, 4)?;
+    let report = look(&[&data])?;
+    let lost = lost(&report)?;
+    let [(_, kept, readable)] = lost.as_slice() else { anyhow::bail!("{report}") };
+    ensure!((200..500).contains(kept) && *readable > 0 && kept + readable < 500, "{report}");
+    let saved = data.with_file_name("saved.jsonl");
+    let words = ["--yes", "--save-events", saved.to_str().context("the path is not valid UTF-8")?];
+    let done = recover(&[&data], &words, None)?;
+    ensure!(done.status.success(), "{}", said(&done));
+    cluster.start_all()?;
+    cluster.wait_healthy().await?;
+    let client = cluster.client().await?;
+    let mut values = Vec::new();
+    for record in read_all(&client, TOPIC).await? {
+        values.push(String::from_utf8(record.value.context("the event has no value")?.to_vec())?);
+    }
+    ensure!(u64::try_from(values.len())? == *kept, "{} events, not {kept}", values.len());
+    let saved = std::fs::read_to_string(saved)?;
+    ensure!(u64::try_from(saved.lines().count())? == *readable, "{saved}");
+    for line in saved.lines() {
+        let event: Value = serde_json::from_str(line)?;
+        values.push(event["value"].as_str().context("the event has no value")?.to_owned());
+    }
+    // The values are in order, without those of the damaged batch.
+    let mut numbers = values.iter().map(|value| value.parse::<u64>());
+    ensure!(
+        numbers.try_fold(0, |next, it| it.map(|it| if it >= next { it + 1 } else { 999 }))? == 500
+    );
+    publish(&client, 500..520).await?;
+
+    // Now lose the journal's disk, so that only the last checkpoint remains.
+    cluster.node(1).kill()?;
+    std::fs::remove_dir_all(data.join("journal"))?;
+    let refused = recover(&[&data], &["--yes"], None)?;
+    ensure!(said(&refused).contains("--without-journal"), "{}", said(&refused));
+    let done = recover(&[&data], &["--yes", "--without-journal"], None)?;
+    ensure!(done.status.success(), "{}", said(&done));
+    cluster.start_all()?;
+    cluster.wait_healthy().await?;
+    let left = read_all(&cluster.client().await?, TOPIC).await?.len();
+    ensure!((200..=520).contains(&left), "{left} events");
+    cluster.end();
+    Ok(())
+}
+
+/// Each journal is damaged at a different position, and no node can rebuild another.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: half a minute; a quick test recovers one damaged node"]
+async fn three_nodes_whose_journals_are_all_damaged_go_on_with_the_best_of_each_shard() -> Result<()>
+{
+    let mut cluster = started(3).await?;
+    let client = cluster.client().await?;
+    client.admin().create_topic(NewTopic::new(TOPIC).partitions(3).replication(3)).await?;
+    for begin in (0..300).step_by(20) {
+        publish(&client, begin..begin + 20).await?;
+    }
+    replicas::are_identical(&cluster, TOPIC, 3).await?;
+    let mut expected = counts(&client).await?;
+    let mut dirs = Vec::new();
+    for node in 1..=3 {
+        cluster.node(node).kill()?;
+        dirs.push(data(&mut cluster, node));
+    }
+    for (dir, part) in dirs.iter().zip([3, 4, 5]) {
+        damage(dir, part, 6)?;
+    }
+    let dirs: Vec<_> = dirs.iter().collect();
+    let report = look(&dirs)?;
+    ensure!(report["lost_nodes"] == serde_json::json!([]), "{report}");
+    for (partition, kept, _) in lost(&report)? {
+        expected.insert(partition, usize::try_from(kept)?);
+    }
+    let done = recover(&dirs, &["--yes"], None)?;
+    ensure!(done.status.success(), "{}", said(&done));
+    cluster.start_all()?;
+    cluster.wait_healthy().await?;
+    let client = cluster.client().await?;
+    let found = counts(&client).await?;
+    ensure!(found == expected, "{found:?}, not {expected:?}");
+    publish(&client, 300..320).await?;
+    cluster.end();
+    Ok(())
+}
+
+/// Flips a byte of an entry at about `part`/`of` of the way through the newest journal file.
+fn damage(data: &Path, part: usize, of: usize) -> Result<()> {
+    let journal = newest(data)?;
+    let bytes = std::fs::read(&journal)?;
+    let about = usize::try_from(used_bytes(&journal)?)? / of * part;
+    let entry = bytes[about..].windows(ENTRY.len()).position(|window| window == ENTRY);
+    let entry = about + entry.context("no entry follows the position")?;
+    flip(&journal, u64::try_from(entry + HEADER_BYTES + 1)?)
+}
+
+/// Returns the command's dry-run report.
+fn look(dirs: &[&std::path::PathBuf]) -> Result<Value> {
+    let looked = recover(dirs, &["--dry-run", "-o", "json"], None)?;
+    ensure!(looked.status.success(), "{}", said(&looked));
+    Ok(serde_json::from_slice(&looked.stdout)?)
+}
+
+/// Lists the partitions that lost events: the index, the first lost offset, and the number of
+/// further events that are still readable.
+fn lost(report: &Value) -> Result<Vec<(u32, u64, u64)>> {
+    let shards = report["shards"].as_array().context("shards")?;
+    let lost = shards.iter().filter_map(|shard| shard["lost"]["partitions"].as_array());
+    let events = lost.flatten().map(|it| {
+        let name = it["partition"].as_str().context("the partition has no name")?;
+        let index = name.rsplit('/').next().context("topic/index")?.parse()?;
+        let number = |key: &str| it[key].as_u64().context("the field is not a number");
+        Ok((index, number("first_offset")?, number("readable")?))
+    });
+    events.collect()
+}

@@ -1,0 +1,4 @@
+//! The audit log.
+
+mod commands;
+pub(crate) mod recording;

@@ -1,0 +1,14 @@
+//! What a node keeps on its disk, under crashes, damage, full disks and wrong clocks.
+
+pub(crate) mod bad_start;
+mod compaction;
+mod crash_points;
+mod damage;
+mod disk_guard;
+mod durability;
+mod full_disk;
+mod power_loss;
+mod restarts;
+mod restore;
+mod retention;
+mod wrong_clock;
