@@ -1,5 +1,4 @@
-//! A basic streaming example: publish three events, stream them from the start, then stream new
-//! events.
+//! A replay starts at the earliest offset, the latest or a given one, and follows new events.
 
 use std::time::Duration;
 
@@ -19,16 +18,16 @@ fn fee(amount: u32) -> NewRecord {
 async fn earliest_shows_three_and_latest_only_what_is_new() -> Result<()> {
     let cluster =
         Cluster::start_with(ClusterOptions { nodes: 1, ..ClusterOptions::default() }).await?;
-    follow_lab(&cluster.client().await?).await
+    publish_and_replay(&cluster.client().await?).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_lab_works_with_tls_and_logins() -> Result<()> {
+async fn a_replay_works_with_tls_and_logins() -> Result<()> {
     let secured = Secured::start(1, &[]).await?;
-    follow_lab(&secured.admin_client().await?).await
+    publish_and_replay(&secured.admin_client().await?).await
 }
 
-async fn follow_lab(client: &Client) -> Result<()> {
+async fn publish_and_replay(client: &Client) -> Result<()> {
     client.admin().create_topic(NewTopic::new(TOPIC)).await?;
     let producer = client.producer().build()?;
     for amount in [120, 125, 135] {

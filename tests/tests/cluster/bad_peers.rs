@@ -163,7 +163,7 @@ async fn publish(cluster: &Cluster, count: usize) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn strangers_on_the_peer_port_end_no_node_and_leave_nothing_behind() -> Result<()> {
+async fn unknown_clients_on_the_peer_port_end_no_node_and_leave_nothing_behind() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let admin = cluster.client().await?.admin();
     admin.create_topic(NewTopic::new(TOPIC).partitions(6)).await?;

@@ -1,7 +1,7 @@
 //! Bad input on the Kafka port gets Kafka's error code, or closes only its own connection.
 //! Afterwards the node serves other requests and holds no memory for the bad ones.
 //!
-//! `kafka_groups` covers invalid group requests. The idle timeout of ten minutes is tested with a
+//! `kafka::groups` covers invalid group requests. The idle timeout of ten minutes is tested with a
 //! paused clock in the listener crate. `tests/FAULTS.md` lists the cases.
 
 mod changes;
