@@ -63,6 +63,8 @@ async fn the_page_of_metrics_has_what_a_node_exports_and_nothing_else() -> Resul
     let described = described();
     // A scrape is not atomic, so it may have only some of the series that appear together.
     let exported = until("every documented metric", WAIT, async || {
+        let round_trips = metrics::at(address, "quipu_canary_roundtrip_seconds_count", &[]).await?;
+        ensure!(round_trips > 0.0, "the canary has not read an event back");
         let page = metrics::scrape(address).await?;
         let missing: Vec<_> = described
             .keys()
