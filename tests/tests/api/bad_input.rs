@@ -8,10 +8,10 @@
 mod acks;
 pub(crate) mod batch;
 mod batches;
-mod bench;
+pub(crate) mod bench;
 mod bodies;
 mod call;
-mod catalogue;
+pub(crate) mod catalogue;
 mod config;
 mod connections;
 mod fetch;
@@ -25,7 +25,7 @@ mod partitions;
 mod protobuf;
 mod raw;
 mod records;
-mod refusal;
+pub(crate) mod refusal;
 mod routing;
 mod sizes;
 mod topics;
@@ -39,7 +39,6 @@ use quipu_testkit::read_all;
 use crate::api::bad_input::bench::Bench;
 use crate::api::bad_input::catalogue::Catalogue;
 
-/// The minimum number of cases. A lower count would mean that a family of cases did not run.
 const CASES_MIN: usize = 400;
 
 /// Runs the families in sequence. A family that aborts does not prevent the others from running.
@@ -66,14 +65,7 @@ async fn every_bad_input_is_rejected_with_its_code_and_does_no_harm() -> Result<
     catalogue.family("afterwards");
     catalogue.note("the nodes", bench.is_unharmed().await);
     catalogue.note("publish and read", publish_and_read(&bench).await);
-    catalogue.verdict()?;
-    let count = catalogue.count();
-    ensure!(
-        count >= CASES_MIN,
-        "only {count} cases ran, expected at least {CASES_MIN}: {}",
-        catalogue.summary()
-    );
-    Ok(())
+    catalogue.verdict(CASES_MIN)
 }
 
 /// Checks that a well-behaved client still works after all cases.

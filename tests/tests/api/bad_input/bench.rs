@@ -11,10 +11,10 @@ use quipu_testkit::{Cluster, metrics, until};
 use tonic::transport::{Channel, Endpoint};
 
 use crate::api::bad_input::call;
-use crate::api::bad_input::refusal::{Refusal, Reply};
+use crate::api::bad_input::refusal::{Reply, settle};
 
 /// Timeout for an election or for opening a partition on a busy machine.
-const WAIT: Duration = Duration::from_secs(40);
+pub(crate) const WAIT: Duration = Duration::from_secs(40);
 /// Maximum resident memory of a node, regardless of its input.
 const RESIDENT_BYTES_MAX: f64 = 300e6;
 
@@ -77,7 +77,7 @@ impl Bench {
             ..v1::CreateTopicRequest::default()
         };
         let created = call::create(self.any(), request).await?;
-        let topic = created.map_err(|refusal| anyhow!("create topic {name}: {refusal}"))?;
+        let topic = created.with_context(|| format!("create topic {name}"))?;
         Ok(Topic { name: name.to_owned(), id: topic.topic_id })
     }
 
@@ -106,23 +106,9 @@ impl Bench {
         until("a response from the leader", WAIT, || async {
             let leader = self.leader(topic, partition).await?;
             match call(self.channel(leader).clone()).await? {
-                Err(refusal) if refusal.is_transient() || refusal.code() == "QP2001" => {
+                Err(refusal) if refusal.is_transient() || refusal.is_redirect() => {
                     Err(anyhow!("{refusal}"))
                 }
-                reply => Ok(reply),
-            }
-        })
-        .await
-    }
-
-    /// Retries a call until it no longer fails with a transient error such as an election.
-    pub(crate) async fn patiently<T>(
-        &self,
-        call: impl AsyncFn() -> Result<Reply<T>>,
-    ) -> Result<Reply<T>> {
-        until("a response", WAIT, || async {
-            match call().await? {
-                Err(refusal) if refusal.is_transient() => Err(anyhow!("{refusal}")),
                 reply => Ok(reply),
             }
         })
@@ -135,7 +121,7 @@ impl Bench {
         let query = v1::OffsetQuery { topic_id: topic.id.clone(), partition, at };
         let reply =
             self.at_leader(topic, partition, async |node| call::offset(&node, query.clone()).await);
-        let answer = reply.await?.map_err(|refusal| anyhow!("list offsets: {refusal}"))?;
+        let answer = reply.await?.context("list offsets")?;
         answer.offset.context("the response has no latest offset")
     }
 
@@ -143,7 +129,7 @@ impl Bench {
     pub(crate) async fn producer(&self) -> Result<(i64, i16)> {
         until("a producer id", WAIT, || async {
             let answer = call::log(self.any()).init_producer(v1::InitProducerRequest {}).await;
-            let answer = call::settle(answer).map_err(|refusal: Refusal| anyhow!("{refusal}"))?;
+            let answer = settle(answer)?;
             Ok((answer.producer_id, i16::try_from(answer.producer_epoch)?))
         })
         .await

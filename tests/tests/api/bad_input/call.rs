@@ -1,7 +1,5 @@
 //! Individual calls on one connection, with responses classified as successes or errors.
 
-use std::time::Duration;
-
 use anyhow::{Context, Result, anyhow};
 use futures::{Stream, StreamExt};
 use quipu_proto::v1;
@@ -13,9 +11,8 @@ use tokio::sync::oneshot;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status, Streaming};
 
-use crate::api::bad_input::refusal::{Answer, Refusal, Reply, only};
-
-const WAIT: Duration = Duration::from_secs(40);
+use crate::api::bad_input::bench::WAIT;
+use crate::api::bad_input::refusal::{Answer, Refusal, Reply, only, settle};
 
 /// Applies a timeout to a call. A timeout fails the whole family.
 pub(crate) async fn bounded<T>(what: &str, call: impl Future<Output = T>) -> Result<T> {
@@ -26,9 +23,12 @@ pub(crate) async fn bounded<T>(what: &str, call: impl Future<Output = T>) -> Res
 
 /// Retries a call until it no longer fails with a transient error such as an election. A timeout
 /// applies here too.
-async fn settled<T>(what: &str, call: impl AsyncFn() -> Reply<T>) -> Result<Reply<T>> {
+pub(crate) async fn patiently<T>(
+    what: &str,
+    call: impl AsyncFn() -> Result<Reply<T>>,
+) -> Result<Reply<T>> {
     until(what, WAIT, || async {
-        match call().await {
+        match call().await? {
             Err(refusal) if refusal.is_transient() => Err(anyhow!("{refusal}")),
             reply => Ok(reply),
         }
@@ -51,11 +51,6 @@ pub(crate) fn admin(channel: &Channel) -> AdminClient<Channel> {
 /// The cluster service.
 pub(crate) fn cluster(channel: &Channel) -> ClusterClient<Channel> {
     ClusterClient::new(channel.clone())
-}
-
-/// Converts the result of a unary call to a `Reply`, extracting any error in the response.
-pub(crate) fn settle<T: Answer>(outcome: Result<Response<T>, Status>) -> Reply<T> {
-    outcome.map_err(Refusal::from)?.into_inner().reply()
 }
 
 /// Returns the first response of a stream.
@@ -161,9 +156,9 @@ pub(crate) async fn delete_records(
     target: v1::DeleteRecordsTarget,
 ) -> Result<Reply<v1::DeleteRecordsResult>> {
     let request = v1::DeleteRecordsRequest { targets: vec![target], timeout_ms: 20_000 };
-    settled("delete records", async || {
-        let answer = admin(channel).delete_records(request.clone()).await?;
-        only(answer.into_inner().results)
+    patiently("delete records", async || {
+        let answer = admin(channel).delete_records(request.clone()).await.map_err(Refusal::from);
+        Ok(answer.and_then(|it| only(it.into_inner().results)))
     })
     .await
 }
@@ -171,9 +166,9 @@ pub(crate) async fn delete_records(
 /// Describes one topic.
 pub(crate) async fn describe(channel: &Channel, name: &str) -> Result<Reply<v1::TopicDescription>> {
     let request = v1::DescribeTopicsRequest { names: vec![name.to_owned()] };
-    settled("describe", async || {
-        let answer = admin(channel).describe_topics(request.clone()).await?;
-        only(answer.into_inner().topics)
+    patiently("describe", async || {
+        let answer = admin(channel).describe_topics(request.clone()).await.map_err(Refusal::from);
+        Ok(answer.and_then(|it| only(it.into_inner().topics)))
     })
     .await
 }
@@ -189,9 +184,9 @@ pub(crate) async fn metadata(
     channel: &Channel,
     request: v1::MetadataRequest,
 ) -> Result<Reply<v1::TopicMetadata>> {
-    settled("metadata", async || {
-        let answer = cluster(channel).metadata(request.clone()).await?;
-        only(answer.into_inner().topics)
+    patiently("metadata", async || {
+        let answer = cluster(channel).metadata(request.clone()).await.map_err(Refusal::from);
+        Ok(answer.and_then(|it| only(it.into_inner().topics)))
     })
     .await
 }
@@ -203,9 +198,8 @@ pub(crate) async fn checksum(
     partition: u32,
 ) -> Result<Reply<v1::PartitionChecksumResponse>> {
     let request = v1::PartitionChecksumRequest { topic: topic.to_owned(), partition };
-    settled("checksum", async || {
-        let answered = cluster(channel).partition_checksum(request.clone()).await;
-        settle(answered)
+    patiently("checksum", async || {
+        Ok(settle(cluster(channel).partition_checksum(request.clone()).await))
     })
     .await
 }

@@ -11,19 +11,26 @@ use tonic::Code;
 use crate::api::bad_input::refusal::{Refusal, Reply};
 
 /// The expected result of a case.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Want {
     /// A successful response.
     Accepted,
-    /// A typed error. The request had no effect, or was a duplicate of an earlier one.
-    Refused(ErrorCode),
+    /// A typed error whose message contains this text. The request had no effect, or was a
+    /// duplicate of an earlier one.
+    Refused(ErrorCode, String),
     /// An error from gRPC itself, because the message could not be turned into a request.
     Grpc(Code),
 }
 
 impl From<ErrorCode> for Want {
     fn from(code: ErrorCode) -> Self {
-        Self::Refused(code)
+        Self::Refused(code, String::new())
+    }
+}
+
+impl<T: Into<String>> From<(ErrorCode, T)> for Want {
+    fn from((code, text): (ErrorCode, T)) -> Self {
+        Self::Refused(code, text.into())
     }
 }
 
@@ -55,7 +62,7 @@ impl Catalogue {
         want: impl Into<Want>,
         seen: &Reply<T>,
     ) {
-        self.judge(name, verdict(want.into(), seen));
+        self.judge(name, verdict(&want.into(), seen));
     }
 
     /// Adds a case that expects an error, and also checks the error's fields.
@@ -76,7 +83,7 @@ impl Catalogue {
             }
             Ok(())
         };
-        let judged = verdict(code.into(), seen).and_then(|()| match seen {
+        let judged = verdict(&code.into(), seen).and_then(|()| match seen {
             Err(refusal) => fields_fit(refusal),
             Ok(_) => Ok(()),
         });
@@ -102,51 +109,38 @@ impl Catalogue {
         }
     }
 
-    /// The number of cases so far.
-    pub(crate) fn count(&self) -> usize {
-        self.names.len()
-    }
-
-    /// Formats the number of cases per family.
-    pub(crate) fn summary(&self) -> String {
-        let families: Vec<String> =
-            self.counts.iter().map(|(name, count)| format!("{name} {count}")).collect();
-        format!("{} cases ({})", self.count(), families.join(", "))
-    }
-
-    /// Returns an error that lists every failed case.
-    pub(crate) fn verdict(&self) -> Result<()> {
-        if self.failures.is_empty() {
-            return Ok(());
-        }
-        let (count, list) = (self.failures.len(), self.failures.join("\n  "));
-        bail!("{count} of {} failed:\n  {list}", self.summary())
+    /// Returns an error that lists every failed case. Fewer than `cases_min` cases mean that a
+    /// family did not run.
+    pub(crate) fn verdict(&self, cases_min: usize) -> Result<()> {
+        let (count, families) = (self.names.len(), &self.counts);
+        let (failed, list) = (self.failures.len(), self.failures.join("\n  "));
+        ensure!(failed == 0, "{failed} of {count} cases ({families:?}) failed:\n  {list}");
+        ensure!(count >= cases_min, "{count} cases ran, not {cases_min} or more: {families:?}");
+        Ok(())
     }
 }
 
-fn verdict<T: Debug>(want: Want, seen: &Reply<T>) -> Result<()> {
+fn verdict<T: Debug>(want: &Want, seen: &Reply<T>) -> Result<()> {
     match (want, seen) {
         (Want::Accepted, Ok(_)) => Ok(()),
-        (Want::Refused(code), Err(Refusal::Typed(error))) => is_refusal(code, error),
-        (Want::Grpc(code), Err(Refusal::Grpc(found, _))) if code == *found => Ok(()),
-        (want, Ok(answer)) => bail!("wanted {want:?}, was accepted: {}", short(answer)),
+        (Want::Refused(code, text), Err(Refusal::Typed(error))) => is_refusal(*code, text, error),
+        (Want::Grpc(code), Err(Refusal::Grpc(found, _))) if code == found => Ok(()),
+        (want, Ok(answer)) => {
+            bail!("wanted {want:?}, was accepted: {:.200}", format!("{answer:?}"))
+        }
         (want, Err(refusal)) => bail!("wanted {want:?}, saw {refusal}"),
     }
 }
 
-fn is_refusal(code: ErrorCode, error: &v1::Error) -> Result<()> {
+fn is_refusal(code: ErrorCode, text: &str, error: &v1::Error) -> Result<()> {
     let as_code = (code.to_string(), code.name().to_owned());
     let found = (error.code.clone(), error.name.clone());
     ensure!(found == as_code, "wanted {as_code:?}, saw {found:?}: {}", error.message);
     ensure!(!error.message.is_empty(), "{code} has no message");
+    ensure!(error.message.contains(text), "wanted {text:?} in {:?}", error.message);
     // If a batch is known to be stored, its error must not report the effect `none`.
     let is_stored = code == ErrorCode::DuplicateSequence;
     let effect = if is_stored { v1::Effect::Unknown } else { v1::Effect::None };
     ensure!(error.effect == i32::from(effect), "effect is {}, not {effect:?}", error.effect);
     Ok(())
-}
-
-fn short(answer: &impl Debug) -> String {
-    let text = format!("{answer:?}");
-    text.chars().take(200).collect()
 }

@@ -7,6 +7,7 @@ use quipu_types::ErrorCode::{self, InvalidTopicName, TopicProtected};
 use crate::api::bad_input::bench::Bench;
 use crate::api::bad_input::call;
 use crate::api::bad_input::catalogue::{Catalogue, Want};
+use crate::api::bad_input::refusal::settle;
 
 pub(crate) async fn run(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> {
     catalogue.family("name");
@@ -82,11 +83,11 @@ async fn elsewhere(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> {
         let name = name.to_owned();
         let request = v1::DeleteTopicRequest { name: name.clone(), timeout_ms: 0 };
         let reply = call::bounded("delete", call::admin(bench.any()).delete_topic(request)).await?;
-        catalogue.case(format!("delete with {what}"), code, &call::settle(reply));
+        catalogue.case(format!("delete with {what}"), code, &settle(reply));
 
         let request = v1::AlterTopicRequest { name: name.clone(), ..Default::default() };
         let reply = call::bounded("alter", call::admin(bench.any()).alter_topic(request)).await?;
-        catalogue.case(format!("alter with {what}"), code, &call::settle(reply));
+        catalogue.case(format!("alter with {what}"), code, &settle(reply));
 
         let reply = call::describe(bench.any(), &name).await?;
         catalogue.case(format!("describe with {what}"), code, &reply);

@@ -10,6 +10,7 @@ use crate::api::bad_input::batch::Batch;
 use crate::api::bad_input::bench::{Bench, Topic};
 use crate::api::bad_input::call;
 use crate::api::bad_input::catalogue::Catalogue;
+use crate::api::bad_input::refusal::settle;
 
 pub(crate) async fn run(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> {
     catalogue.family("partition");
@@ -56,7 +57,7 @@ impl Probe {
         let records = Batch::of(1).done().into();
         let batch = v1::ProduceBatch { topic_id, partition, records };
         let call = async || call::append(bench.any(), v1::Acks::Quorum.into(), batch.clone()).await;
-        bench.patiently(call).await
+        call::patiently("a response", call).await
     }
 
     async fn fetch(
@@ -65,7 +66,8 @@ impl Probe {
     ) -> Result<crate::api::bad_input::refusal::Reply<v1::FetchedPartition>> {
         let (topic_id, partition) = (self.id.clone(), self.partition);
         let position = v1::FetchPosition { topic_id, partition, offset: 0, ..<_>::default() };
-        bench.patiently(async || call::fetch_one(bench.any(), position.clone()).await).await
+        call::patiently("a response", async || call::fetch_one(bench.any(), position.clone()).await)
+            .await
     }
 
     async fn end(
@@ -74,7 +76,7 @@ impl Probe {
     ) -> Result<crate::api::bad_input::refusal::Reply<v1::OffsetAnswer>> {
         let at = Some(At::Latest(v1::Latest {}));
         let query = v1::OffsetQuery { topic_id: self.id.clone(), partition: self.partition, at };
-        bench.patiently(async || call::offset(bench.any(), query.clone()).await).await
+        call::patiently("a response", async || call::offset(bench.any(), query.clone()).await).await
     }
 
     async fn is_unknown(&self, bench: &Bench, catalogue: &mut Catalogue, what: &str) -> Result<()> {
@@ -119,6 +121,6 @@ async fn stale(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> {
 async fn delete(bench: &Bench, name: &str) -> Result<()> {
     let request = v1::DeleteTopicRequest { name: name.to_owned(), timeout_ms: 20_000 };
     let answered = call::bounded("delete", call::admin(bench.any()).delete_topic(request)).await?;
-    call::settle(answered).map_err(|refusal| anyhow!("delete {name}: {refusal}"))?;
+    settle(answered).map_err(|refusal| anyhow!("delete {name}: {refusal}"))?;
     Ok(())
 }

@@ -4,7 +4,7 @@ use std::fmt;
 
 use prost::Message;
 use quipu_proto::v1;
-use tonic::{Code, Status};
+use tonic::{Code, Response, Status};
 
 /// A successful response, or the reason for the failure.
 pub(crate) type Reply<T> = Result<T, Refusal>;
@@ -16,39 +16,50 @@ pub(crate) enum Refusal {
     Typed(Box<v1::Error>),
     /// A plain gRPC status without a typed error.
     Grpc(Code, String),
+    /// The stream ended without an error.
+    Ended,
+    /// No response arrived in time.
+    Silent(String),
 }
 
 impl Refusal {
-    /// The stable code as text, if it is typed.
-    pub(crate) fn code(&self) -> &str {
-        match self {
-            Self::Typed(error) => &error.code,
-            Self::Grpc(..) => "",
-        }
+    fn typed(&self) -> Option<&v1::Error> {
+        if let Self::Typed(error) = self { Some(error) } else { None }
+    }
+
+    /// Whether another node is the leader or the coordinator.
+    pub(crate) fn is_redirect(&self) -> bool {
+        self.typed().is_some_and(|error| error.code == "QP2001")
+    }
+
+    /// The node to which the call was redirected, if the responding node knows it.
+    pub(crate) fn redirected_to(&self) -> Option<u64> {
+        self.typed().filter(|_| self.is_redirect())?.retry?.node_id
     }
 
     /// A field of the error.
     pub(crate) fn field(&self, name: &str) -> Option<&str> {
-        match self {
-            Self::Typed(error) => error.fields.get(name).map(String::as_str),
-            Self::Grpc(..) => None,
-        }
+        self.typed()?.fields.get(name).map(String::as_str)
     }
 
-    /// Whether the error is transient and had no effect, so that the call may succeed later. Such
-    /// errors come from an election or from a partition that is being opened. On a busy machine
-    /// they can occur at any time.
+    /// Whether the call had no effect and may succeed later. Such errors come from an election or
+    /// from a partition that is being opened. On a busy machine they can occur at any time.
     pub(crate) fn is_transient(&self) -> bool {
-        const PASSING: [&str; 6] = ["QP2002", "QP2006", "QP2009", "QP3001", "QP3003", "QP3005"];
-        match self {
-            Self::Typed(error) => {
-                PASSING.contains(&error.code.as_str())
-                    && error.effect == i32::from(v1::Effect::None)
-            }
-            Self::Grpc(..) => false,
-        }
+        self.is_one_of(&["QP2002", "QP2006", "QP2009", "QP3001", "QP3003", "QP3005"])
+    }
+
+    /// The same for a call to a group, whose coordinator may also be another node.
+    pub(crate) fn is_transient_for_group(&self) -> bool {
+        self.is_one_of(&["QP2001", "QP2002", "QP2006", "QP2009", "QP3003", "QP3005"])
+    }
+
+    fn is_one_of(&self, codes: &[&str]) -> bool {
+        let none = i32::from(v1::Effect::None);
+        self.typed().is_some_and(|it| codes.contains(&it.code.as_str()) && it.effect == none)
     }
 }
+
+impl std::error::Error for Refusal {}
 
 impl From<Status> for Refusal {
     fn from(status: Status) -> Self {
@@ -56,12 +67,6 @@ impl From<Status> for Refusal {
             Ok(error) if !error.code.is_empty() => Self::Typed(Box::new(error)),
             _ => Self::Grpc(status.code(), status.message().to_owned()),
         }
-    }
-}
-
-impl From<v1::Error> for Refusal {
-    fn from(error: v1::Error) -> Self {
-        Self::Typed(Box::new(error))
     }
 }
 
@@ -73,6 +78,8 @@ impl fmt::Display for Refusal {
                 write!(f, " (effect {}, fields {:?})", error.effect, error.fields)
             }
             Self::Grpc(code, message) => write!(f, "gRPC {code:?}: {message}"),
+            Self::Ended => f.write_str("the stream ended without an error"),
+            Self::Silent(reason) => write!(f, "no response: {reason}"),
         }
     }
 }
@@ -85,7 +92,7 @@ pub(crate) trait Answer: Sized {
     /// Returns the response, or the error that it contains.
     fn reply(mut self) -> Reply<Self> {
         match self.take_error() {
-            Some(error) => Err(error.into()),
+            Some(error) => Err(Refusal::Typed(Box::new(error))),
             None => Ok(self),
         }
     }
@@ -105,7 +112,13 @@ answers! {
     ProduceResponse ProduceResult FetchResponse FetchedPartition OffsetAnswer InitProducerResponse
     CreateTopicResponse DeleteTopicResponse AlterTopicResponse AddPartitionsResponse
     TopicDescription TopicMetadata DeleteRecordsResult PartitionChecksumResponse
-    TransferLeaderResponse
+    TransferLeaderResponse JoinResponse CommitOffsetsResponse CommitResult FetchOffsetsResponse
+    DescribeGroupResponse ResetOffsetsResponse DeleteGroupResponse
+}
+
+/// Converts the result of a unary call to a `Reply`, extracting any error in the response.
+pub(crate) fn settle<T: Answer>(outcome: Result<Response<T>, Status>) -> Reply<T> {
+    outcome?.into_inner().reply()
 }
 
 /// Returns the single item of a response to a request for one item.

@@ -11,7 +11,7 @@ use crate::api::bad_input::bench::Bench;
 use crate::api::bad_input::call;
 use crate::api::bad_input::catalogue::{Catalogue, Want};
 use crate::api::bad_input::config;
-use crate::api::bad_input::refusal::Reply;
+use crate::api::bad_input::refusal::{Reply, settle};
 
 pub(crate) async fn run(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> {
     catalogue.family("topic");
@@ -92,7 +92,7 @@ async fn alter(
     request: v1::AlterTopicRequest,
 ) -> Result<Reply<v1::AlterTopicResponse>> {
     let answered = call::bounded("alter", call::admin(bench.any()).alter_topic(request)).await?;
-    Ok(call::settle(answered))
+    Ok(settle(answered))
 }
 
 async fn existing(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> {
@@ -193,7 +193,7 @@ async fn grow(
     let request = v1::AddPartitionsRequest { name, total, validate_only, timeout_ms: 30_000 };
     let mut admin = call::admin(bench.any());
     let answered = call::bounded("add partitions", admin.add_partitions(request)).await?;
-    Ok(call::settle(answered))
+    Ok(settle(answered))
 }
 
 async fn unknown(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> {
@@ -201,7 +201,7 @@ async fn unknown(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> {
     let admin = || call::admin(bench.any());
     let request = v1::DeleteTopicRequest { name: name(), timeout_ms: 0 };
     let reply = call::bounded("delete", admin().delete_topic(request)).await?;
-    catalogue.case("delete an unknown topic", UnknownTopic, &call::settle(reply));
+    catalogue.case("delete an unknown topic", UnknownTopic, &settle(reply));
     let request = v1::AlterTopicRequest { name: name(), ..Default::default() };
     catalogue.case("alter an unknown topic", UnknownTopic, &alter(bench, request).await?);
     let reply = call::describe(bench.any(), &name()).await?;
@@ -228,7 +228,7 @@ async fn transfers(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> {
             let reply = call::bounded("transfer", client.transfer_leader(request)).await?;
             let which = if shard < 4_000_000 { "a shard".to_owned() } else { shard.to_string() };
             let name = format!("transfer {which} to node {to_node}, sent to node {node}");
-            catalogue.case(name, Malformed, &call::settle(reply));
+            catalogue.case(name, Malformed, &settle(reply));
         }
     }
     Ok(())

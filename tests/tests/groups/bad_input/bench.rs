@@ -1,34 +1,28 @@
-//! The cluster the cases run against, and what must hold after them.
+//! The cluster and the topic that the cases run against.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Result, anyhow};
 use bytes::Bytes;
 use quipu_proto::v1;
-use quipu_proto::v1::admin_client::AdminClient;
-use quipu_testkit::{Cluster, metrics, until};
-use tonic::transport::{Channel, Endpoint};
+use quipu_testkit::{metrics, until};
+use tonic::transport::Channel;
 
-use crate::groups::bad_input::refusal::{Refusal, Reply, settle};
+use crate::api::bad_input::bench::Bench as Nodes;
+use crate::api::bad_input::refusal::{Refusal, Reply};
 
 /// How long a case may take.
-pub(crate) const WAIT: Duration = Duration::from_secs(60);
+const WAIT: Duration = Duration::from_secs(60);
 /// The topic of all cases.
 pub(crate) const TOPIC: &str = "bad.groups";
 /// The number of partitions of the topic.
 pub(crate) const PARTITIONS: u32 = 4;
-/// Timeout for creating the first topic on a busy machine.
-const TOPIC_WAIT: Duration = Duration::from_secs(40);
 
-/// Three nodes, a connection to each, and a topic.
+/// Three nodes and a topic.
 pub(crate) struct Bench {
-    pub(crate) cluster: Cluster,
-    /// The topic's id.
-    pub(crate) topic_id: Bytes,
-    pids: Vec<Option<u32>>,
-    channels: BTreeMap<u64, Channel>,
+    pub(crate) nodes: Nodes,
+    topic_id: Bytes,
 }
 
 /// Waits for a response with a timeout, and reports a timeout as a `Refusal`.
@@ -40,37 +34,9 @@ pub(crate) async fn within<T>(what: &str, answer: impl Future<Output = Reply<T>>
 impl Bench {
     /// Starts the nodes and creates the topic.
     pub(crate) async fn start() -> Result<Self> {
-        let cluster = Cluster::start().await?;
-        let pids = cluster.nodes().iter().map(|node| node.pid()).collect();
-        let mut channels = BTreeMap::new();
-        for node in cluster.nodes() {
-            let address = format!("http://{}", node.client_address());
-            channels.insert(node.id(), Endpoint::from_shared(address)?.connect_lazy());
-        }
-        let mut bench = Self { cluster, topic_id: Bytes::new(), pids, channels };
-        bench.topic_id = bench.create_topic().await?;
-        Ok(bench)
-    }
-
-    async fn create_topic(&self) -> Result<Bytes> {
-        let request = v1::CreateTopicRequest {
-            name: TOPIC.to_owned(),
-            partitions: PARTITIONS,
-            timeout_ms: 30_000,
-            ..v1::CreateTopicRequest::default()
-        };
-        let channel = self.channel(1);
-        let created = until("the topic", TOPIC_WAIT, || async {
-            let mut admin = AdminClient::new(channel.clone());
-            let created = settle(admin.create_topic(request.clone()).await);
-            created.map_err(|refusal| anyhow!("{refusal}"))
-        });
-        Ok(created.await?.topic.context("the response has neither a topic nor an error")?.topic_id)
-    }
-
-    /// The connection to a node.
-    pub(crate) fn channel(&self, node: u64) -> &Channel {
-        self.channels.get(&node).expect("the node is in the cluster")
+        let nodes = Nodes::start().await?;
+        let topic = until("the topic", WAIT, || nodes.topic(TOPIC, PARTITIONS, &[])).await?;
+        Ok(Self { nodes, topic_id: topic.id })
     }
 
     /// Sends a call to the group's coordinator, following redirects from other nodes. Transient
@@ -78,9 +44,9 @@ impl Bench {
     pub(crate) async fn ask<T>(&self, call: impl AsyncFn(Channel) -> Reply<T>) -> Reply<T> {
         let node = Cell::new(1_u64);
         let asked = until("a response from the coordinator", WAIT, || async {
-            match call(self.channel(node.get()).clone()).await {
-                Err(refusal) if refusal.is_transient() => {
-                    node.set(refusal.coordinator().unwrap_or_else(|| node.get()));
+            match call(self.nodes.channel(node.get()).clone()).await {
+                Err(refusal) if refusal.is_transient_for_group() => {
+                    node.set(refusal.redirected_to().unwrap_or_else(|| node.get()));
                     Err(anyhow!("{refusal}"))
                 }
                 reply => Ok(reply),
@@ -104,23 +70,12 @@ impl Bench {
         v1::TopicPartitions { topic_id: self.topic_id.clone(), topic: String::new(), partitions }
     }
 
-    /// Checks that no node has died or restarted.
-    pub(crate) fn is_unharmed(&mut self) -> Result<()> {
-        let pids: Vec<Option<u32>> = self.cluster.nodes().iter().map(|node| node.pid()).collect();
-        ensure!(pids == self.pids, "the process ids are {pids:?}, expected {:?}", self.pids);
-        for id in self.channels.keys() {
-            ensure!(!self.cluster.node(*id).has_died(), "node {id} died");
-        }
-        Ok(())
-    }
-
     /// Waits until some node exports the metric for the group.
     pub(crate) async fn has_metric(&self, metric: &str, group: &str) -> Result<()> {
         let label = format!("group=\"{group}\"");
         until("a metric", WAIT, || async {
-            for node in self.cluster.nodes() {
-                let page = metrics::scrape(node.metrics_address()).await;
-                let page = page.with_context(|| format!("scrape node {}", node.id()))?;
+            for node in self.nodes.cluster.nodes() {
+                let page = metrics::scrape(node.metrics_address()).await?;
                 let is_it = |line: &str| line.starts_with(metric) && line.contains(&label);
                 if page.lines().any(is_it) {
                     return Ok(());

@@ -5,9 +5,9 @@ use bytes::Bytes;
 use quipu_proto::v1;
 use quipu_types::ErrorCode::{InvalidGroup, Malformed, RequestTooLarge, UnknownGroup};
 
+use crate::api::bad_input::catalogue::{Catalogue, Want};
 use crate::groups::bad_input::bench::{Bench, TOPIC};
 use crate::groups::bad_input::call;
-use crate::groups::bad_input::catalogue::{Catalogue, Want};
 use crate::groups::bad_input::seat::{joining, subscribing};
 
 const GROUP: &str = "bad.bounds";

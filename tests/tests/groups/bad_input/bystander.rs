@@ -1,11 +1,10 @@
 //! A well-behaved member in its own group, which runs while the other clients misbehave.
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Context, Result, ensure};
 use quipu_proto::v1;
 
 use crate::groups::bad_input::bench::{Bench, PARTITIONS};
 use crate::groups::bad_input::call;
-use crate::groups::bad_input::refusal::{Refusal, Reply};
 use crate::groups::bad_input::seat::{Seat, joining};
 
 const GROUP: &str = "good.bystander";
@@ -25,8 +24,8 @@ pub(crate) struct Bystander {
 impl Bystander {
     /// Joins and waits for all partitions.
     pub(crate) async fn sit(bench: &Bench) -> Result<Self> {
-        let mut seat = fine("join", call::join(bench, request(bench, 0)).await)?;
-        fine("wait for all partitions", seat.owns(PARTITIONS).await)?;
+        let mut seat = call::join(bench, request(bench, 0)).await.context("join")?;
+        seat.owns(PARTITIONS).await.context("wait for all partitions")?;
         let epoch = seat.epoch;
         Ok(Self { seat, epoch, offset: 0 })
     }
@@ -36,11 +35,11 @@ impl Bystander {
     pub(crate) async fn is_unmoved(&mut self, bench: &Bench) -> Result<()> {
         match self.seat.beat().await {
             // The coordinator has moved to another node, which is not a failure.
-            Err(refusal) if refusal.is_transient() => {
+            Err(refusal) if refusal.is_transient_for_group() => {
                 let again = call::join(bench, request(bench, self.epoch)).await;
-                self.seat = fine("rejoin at the new coordinator", again)?;
+                self.seat = again.context("rejoin at the new coordinator")?;
             }
-            beat => fine("heartbeat", beat)?,
+            beat => beat.context("heartbeat")?,
         }
         let (epoch, partitions) = (self.seat.epoch, self.seat.partitions());
         ensure!(epoch == self.epoch, "epoch {epoch}, not {}", self.epoch);
@@ -49,11 +48,10 @@ impl Bystander {
         self.offset += 1;
         let offsets = (0..PARTITIONS).map(|partition| bench.position(partition, self.offset));
         let commit = call::committing(GROUP, Some((MEMBER, epoch)), offsets.collect());
-        fine("commit", call::commit(bench, commit).await)?;
-        let stored = fine("fetch", call::fetch(bench, GROUP, Vec::new()).await)?;
-        let stored: Vec<u64> = stored.offsets.iter().map(|stored| stored.offset).collect();
-        ensure!(stored == vec![self.offset; all.len()], "stored {stored:?}, not {}", self.offset);
-        let group = fine("describe", call::describe(bench, GROUP).await)?;
+        call::commit(bench, commit).await.context("commit")?;
+        let offsets: Vec<_> = all.iter().map(|partition| (*partition, self.offset)).collect();
+        call::stores(bench, GROUP, &offsets).await?;
+        let group = call::describe(bench, GROUP).await.context("describe")?;
         let members: Vec<_> =
             group.members.iter().map(|it| (it.member_id.as_str(), it.is_connected)).collect();
         ensure!(members == [(MEMBER, true)], "members {members:?}");
@@ -68,8 +66,4 @@ fn request(bench: &Bench, epoch: u64) -> v1::JoinRequest {
     }
     let partitions = if epoch == 0 { Vec::new() } else { vec![bench.partitions(0..PARTITIONS)] };
     v1::JoinRequest { epoch, held: Some(v1::HeldPartitions { partitions }), ..request }
-}
-
-fn fine<T>(what: &str, reply: Reply<T>) -> Result<T> {
-    reply.map_err(|refusal: Refusal| anyhow!("{what}: {refusal}"))
 }

@@ -1,15 +1,24 @@
 //! Individual group calls, each sent to the group's coordinator.
 
+use anyhow::{Context, Result, ensure};
 use quipu_proto::v1;
 use quipu_proto::v1::groups_client::GroupsClient;
 use tonic::transport::Channel;
 
+use crate::api::bad_input::refusal::{Answer, Reply, settle};
 use crate::groups::bad_input::bench::Bench;
-use crate::groups::bad_input::refusal::{Answer, Reply, settle};
 use crate::groups::bad_input::seat::Seat;
 
 /// The server-side timeout, which is shorter than the timeout of a case.
 const TIMEOUT_MS: u32 = 30_000;
+
+/// Calls a unary method of the service `Groups`.
+macro_rules! call {
+    ($bench:ident, $method:ident, $request:ident) => {
+        $bench
+            .ask(async |it: Channel| settle(GroupsClient::new(it).$method($request.clone()).await))
+    };
+}
 
 /// Joins a group.
 pub(crate) async fn join(bench: &Bench, request: v1::JoinRequest) -> Reply<Seat> {
@@ -39,10 +48,7 @@ pub(crate) async fn commit_each(
     bench: &Bench,
     request: v1::CommitOffsetsRequest,
 ) -> Reply<Vec<Reply<v1::CommitResult>>> {
-    let call = async |channel: Channel| {
-        settle(GroupsClient::new(channel).commit_offsets(request.clone()).await)
-    };
-    let answer = bench.ask(call).await?;
+    let answer = call!(bench, commit_offsets, request).await?;
     Ok(answer.results.into_iter().map(Answer::reply).collect())
 }
 
@@ -59,19 +65,21 @@ pub(crate) async fn fetch(
 ) -> Reply<v1::FetchOffsetsResponse> {
     let group = group.to_owned();
     let request = v1::FetchOffsetsRequest { group, partitions, timeout_ms: TIMEOUT_MS };
-    let call = async |channel: Channel| {
-        settle(GroupsClient::new(channel).fetch_offsets(request.clone()).await)
-    };
-    bench.ask(call).await
+    call!(bench, fetch_offsets, request).await
+}
+
+/// Checks a group's committed offsets, each with its partition.
+pub(crate) async fn stores(bench: &Bench, group: &str, offsets: &[(u32, u64)]) -> Result<()> {
+    let stored = fetch(bench, group, Vec::new()).await.context("fetch")?.offsets;
+    let stored: Vec<_> = stored.iter().map(|at| (at.partition, at.offset)).collect();
+    ensure!(stored == offsets, "stored {stored:?}, not {offsets:?}");
+    Ok(())
 }
 
 /// Describes a group.
 pub(crate) async fn describe(bench: &Bench, group: &str) -> Reply<v1::DescribeGroupResponse> {
     let request = v1::DescribeGroupRequest { group: group.to_owned(), timeout_ms: TIMEOUT_MS };
-    let call = async |channel: Channel| {
-        settle(GroupsClient::new(channel).describe_group(request.clone()).await)
-    };
-    bench.ask(call).await
+    call!(bench, describe_group, request).await
 }
 
 /// Resets committed offsets manually.
@@ -83,17 +91,11 @@ pub(crate) async fn reset(
 ) -> Reply<v1::ResetOffsetsResponse> {
     let group = group.to_owned();
     let request = v1::ResetOffsetsRequest { group, offsets, fence, timeout_ms: TIMEOUT_MS };
-    let call = async |channel: Channel| {
-        settle(GroupsClient::new(channel).reset_offsets(request.clone()).await)
-    };
-    bench.ask(call).await
+    call!(bench, reset_offsets, request).await
 }
 
 /// Deletes a group.
 pub(crate) async fn delete(bench: &Bench, group: &str) -> Reply<v1::DeleteGroupResponse> {
     let request = v1::DeleteGroupRequest { group: group.to_owned(), timeout_ms: TIMEOUT_MS };
-    let call = async |channel: Channel| {
-        settle(GroupsClient::new(channel).delete_group(request.clone()).await)
-    };
-    bench.ask(call).await
+    call!(bench, delete_group, request).await
 }

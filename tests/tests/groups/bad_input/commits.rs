@@ -1,6 +1,6 @@
 //! Tests: offsets that cannot be committed.
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow};
 use bytes::Bytes;
 use quipu_proto::v1;
 use quipu_types::ErrorCode::{
@@ -8,10 +8,10 @@ use quipu_types::ErrorCode::{
     UnknownGroup, UnknownMember, UnknownPartition, UnknownTopicId,
 };
 
+use crate::api::bad_input::catalogue::{Catalogue, Want};
+use crate::api::bad_input::refusal::Reply;
 use crate::groups::bad_input::bench::{Bench, PARTITIONS};
-use crate::groups::bad_input::call::{self, committing};
-use crate::groups::bad_input::catalogue::{Catalogue, Want};
-use crate::groups::bad_input::refusal::{Refusal, Reply};
+use crate::groups::bad_input::call::{self, committing, stores};
 use crate::groups::bad_input::seat::{Seat, joining};
 
 const GROUP: &str = "bad.commits";
@@ -19,9 +19,8 @@ const ALONE: &str = "bad.commits.alone";
 
 pub(crate) async fn run(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> {
     catalogue.family("commit");
-    let mut one = seated(bench, "one").await?;
-    let owned = one.owns(PARTITIONS).await;
-    owned.map_err(|refusal| anyhow!("wait for all partitions: {refusal}"))?;
+    let mut one = call::join(bench, joining(GROUP, "one")).await.context("join")?;
+    one.owns(PARTITIONS).await.context("wait for all partitions")?;
     of_members(bench, catalogue, one.epoch).await;
     for (what, offsets, want) in positions(bench) {
         let commit = committing(GROUP, Some(("one", one.epoch)), offsets);
@@ -30,19 +29,6 @@ pub(crate) async fn run(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> 
     catalogue.note("no rejected offset is stored", stores(bench, GROUP, &[]).await);
     of_two(bench, catalogue, &mut one).await?;
     outside(bench, catalogue).await;
-    Ok(())
-}
-
-async fn seated(bench: &Bench, member: &str) -> Result<Seat> {
-    let joined = call::join(bench, joining(GROUP, member)).await;
-    joined.map_err(|refusal: Refusal| anyhow!("join as {member}: {refusal}"))
-}
-
-async fn stores(bench: &Bench, group: &str, offsets: &[(u32, u64)]) -> Result<()> {
-    let stored = call::fetch(bench, group, Vec::new()).await;
-    let stored = stored.map_err(|refusal| anyhow!("fetch: {refusal}"))?.offsets;
-    let stored: Vec<_> = stored.iter().map(|at| (at.partition, at.offset)).collect();
-    ensure!(stored == offsets, "stored {stored:?}, not {offsets:?}");
     Ok(())
 }
 
@@ -141,16 +127,16 @@ fn nowhere() -> Bytes {
 /// commit at all.
 async fn of_two(bench: &Bench, catalogue: &mut Catalogue, one: &mut Seat) -> Result<()> {
     // The first member releases nothing, so the second owns nothing yet.
-    let mut two = seated(bench, "two").await?;
+    let mut two = call::join(bench, joining(GROUP, "two")).await.context("join")?;
     let theirs = committing(GROUP, Some(("two", two.epoch)), vec![bench.position(0, 7)]);
     let words = format!("-0 is not owned by member two in epoch {}", two.epoch);
     let reply = call::commit(bench, theirs.clone()).await;
     catalogue.case("a partition of another member", (StaleMemberEpoch, words), &reply);
     let mixed = vec![bench.position(2, 8), bench.position(9, 8), bench.position(3, 8)];
     let mixed = committing(GROUP, Some(("one", one.epoch)), mixed);
-    let results = call::commit_each(bench, mixed).await;
-    let results = results
-        .map_err(|refusal| anyhow!("commit owned and unowned partitions together: {refusal}"))?;
+    let results = call::commit_each(bench, mixed)
+        .await
+        .context("commit owned and unowned partitions together")?;
     let [second, ninth, third] = <[Reply<v1::CommitResult>; 3]>::try_from(results)
         .map_err(|found| anyhow!("{} results for three positions", found.len()))?;
     catalogue.case("an owned partition before an unowned one", Want::Accepted, &second);

@@ -2,9 +2,9 @@
 
 use anyhow::{Context, Result};
 
+use crate::api::bad_input::catalogue::{Catalogue, Want};
 use crate::groups::bad_input::bench::{Bench, PARTITIONS};
 use crate::groups::bad_input::call;
-use crate::groups::bad_input::catalogue::{Catalogue, Want};
 
 const GROUP: &str = "bad.far";
 const FARTHEST: u64 = u64::MAX >> 1;

@@ -1,25 +1,19 @@
 //! Tests: two clients that claim the same identity.
 
-use anyhow::{Result, anyhow};
+use anyhow::Result;
 use quipu_proto::v1;
 use quipu_types::ErrorCode::{InstanceInUse, UnknownMember};
 
+use crate::api::bad_input::catalogue::{Catalogue, Want};
 use crate::groups::bad_input::bench::{Bench, TOPIC};
 use crate::groups::bad_input::call;
-use crate::groups::bad_input::catalogue::{Catalogue, Want};
-use crate::groups::bad_input::refusal::Refusal;
-use crate::groups::bad_input::seat::{Seat, joining, subscribing};
+use crate::groups::bad_input::seat::{joining, subscribing};
 
 pub(crate) async fn run(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> {
     catalogue.family("instance");
     held(bench, catalogue).await?;
     superseded(bench, catalogue).await?;
     fenced(bench, catalogue).await
-}
-
-async fn seated(bench: &Bench, request: v1::JoinRequest) -> Result<Seat> {
-    let joined = call::join(bench, request).await;
-    joined.map_err(|refusal: Refusal| anyhow!("join: {refusal}"))
 }
 
 /// An instance id has one live holder.
@@ -29,7 +23,7 @@ async fn held(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> {
         let subscription = v1::Subscription { topics, instance_id, ..Default::default() };
         subscribing("bad.instances", member, subscription)
     };
-    let mut first = seated(bench, desk("one")).await?;
+    let mut first = call::join(bench, desk("one")).await?;
     let words = "instance \"desk-1\" is held by member one, which is alive: give each running \
                  instance its own id";
     let reply = call::join(bench, desk("two")).await;
@@ -49,9 +43,9 @@ async fn held(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> {
 /// A member has only one stream: the newest stream replaces any older stream.
 async fn superseded(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> {
     const GROUP: &str = "bad.instances.streams";
-    let mut old = seated(bench, joining(GROUP, "one")).await?;
+    let mut old = call::join(bench, joining(GROUP, "one")).await?;
     let again = v1::JoinRequest { epoch: old.epoch, ..joining(GROUP, "one") };
-    let mut new = seated(bench, again).await?;
+    let mut new = call::join(bench, again).await?;
     let want = (UnknownMember, "another stream of member one took over");
     catalogue.case("the older of two streams", want, &old.beat().await);
     catalogue.case("the newer of two streams", Want::Accepted, &new.beat().await);
@@ -61,7 +55,7 @@ async fn superseded(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> {
 /// A fenced member is notified and can no longer commit.
 async fn fenced(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> {
     const GROUP: &str = "bad.instances.fenced";
-    let mut seat = seated(bench, joining(GROUP, "one")).await?;
+    let mut seat = call::join(bench, joining(GROUP, "one")).await?;
     let epoch = seat.epoch;
     let reset = call::reset(bench, GROUP, vec![bench.position(0, 5)], true).await;
     catalogue.case("a reset that fences", Want::Accepted, &reset);
@@ -75,9 +69,7 @@ async fn fenced(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> {
     );
     let commit = call::committing(GROUP, Some(("one", epoch)), vec![bench.position(0, 9)]);
     catalogue.case("a commit by the fenced member", want, &call::commit(bench, commit).await);
-    let stored = call::fetch(bench, GROUP, Vec::new()).await.map_err(|it| anyhow!("{it}"))?;
-    let stored: Vec<u64> = stored.offsets.iter().map(|stored| stored.offset).collect();
-    let judged = if stored == [5] { Ok(()) } else { Err(anyhow!("stored {stored:?}")) };
-    catalogue.judge("the position stays where it was set", judged);
+    catalogue
+        .judge("the position stays where it was set", call::stores(bench, GROUP, &[(0, 5)]).await);
     Ok(())
 }

@@ -1,15 +1,15 @@
 //! Tests: requests from a member after it has joined.
 
-use anyhow::{Result, anyhow};
+use anyhow::{Context, Result};
 use bytes::Bytes;
 use quipu_proto::v1;
 use quipu_types::ErrorCode::{
     InvalidSubscription, Malformed, RequestTooLarge, UnknownGroup, UnknownMember,
 };
 
+use crate::api::bad_input::catalogue::{Catalogue, Want};
 use crate::groups::bad_input::bench::Bench;
 use crate::groups::bad_input::call;
-use crate::groups::bad_input::catalogue::{Catalogue, Want};
 use crate::groups::bad_input::seat::joining;
 
 const GROUP: &str = "bad.members";
@@ -19,8 +19,7 @@ pub(crate) async fn run(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> 
     unknown(bench, catalogue).await?;
     for (at, (what, request, want)) in requests(bench).into_iter().enumerate() {
         let member = format!("m-{at}");
-        let joined = call::join(bench, joining(GROUP, &member)).await;
-        let mut seat = joined.map_err(|refusal| anyhow!("join before {what}: {refusal}"))?;
+        let mut seat = call::join(bench, joining(GROUP, &member)).await.context(what.clone())?;
         catalogue.case(&what, want, &seat.say(request).await);
         catalogue.case(format!("the stream ends after {what}"), Want::Accepted, &seat.last().await);
         // Despite the invalid request, the client remains a member for as long as its session
@@ -42,8 +41,7 @@ async fn unknown(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> {
     let reply = call::describe(bench, GROUP).await;
     let want = (UnknownGroup, "there is no consumer group \"bad.members\"");
     catalogue.case("the rejected join did not create the group", want, &reply);
-    let joined = call::join(bench, joining(GROUP, "known")).await;
-    let mut seat = joined.map_err(|refusal| anyhow!("join: {refusal}"))?;
+    let mut seat = call::join(bench, joining(GROUP, "known")).await.context("join")?;
     for epoch in [1, u64::MAX] {
         let reply = call::join(bench, ghost(epoch)).await;
         catalogue.case(

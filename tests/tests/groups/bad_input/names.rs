@@ -3,9 +3,9 @@
 use anyhow::Result;
 use quipu_types::ErrorCode::InvalidGroup;
 
+use crate::api::bad_input::catalogue::{Catalogue, Want};
 use crate::groups::bad_input::bench::Bench;
 use crate::groups::bad_input::call;
-use crate::groups::bad_input::catalogue::{Catalogue, Want};
 use crate::groups::bad_input::seat::joining;
 
 pub(crate) async fn run(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> {

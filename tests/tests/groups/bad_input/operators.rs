@@ -1,6 +1,6 @@
 //! Tests: administrative requests for groups.
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use quipu_proto::v1;
 use quipu_types::ErrorCode::{
@@ -8,9 +8,9 @@ use quipu_types::ErrorCode::{
     UnknownTopicId,
 };
 
+use crate::api::bad_input::catalogue::{Catalogue, Want};
 use crate::groups::bad_input::bench::Bench;
 use crate::groups::bad_input::call;
-use crate::groups::bad_input::catalogue::{Catalogue, Want};
 use crate::groups::bad_input::seat::joining;
 
 const GROUP: &str = "bad.operators";
@@ -18,8 +18,7 @@ const NONE: &str = "bad.operators.none";
 
 pub(crate) async fn run(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> {
     catalogue.family("operator");
-    let joined = call::join(bench, joining(GROUP, "one")).await;
-    let mut seat = joined.map_err(|refusal| anyhow!("join: {refusal}"))?;
+    let mut seat = call::join(bench, joining(GROUP, "one")).await.context("join")?;
     let not_empty = || {
         (
             GroupNotEmpty,
@@ -96,8 +95,7 @@ async fn unknown(bench: &Bench, catalogue: &mut Catalogue) {
 
 /// Fetching the offsets of a group that has none returns an empty list, not an error.
 async fn is_empty(bench: &Bench, partitions: Vec<v1::TopicPartitions>) -> Result<()> {
-    let fetched = call::fetch(bench, NONE, partitions).await;
-    let stored = fetched.map_err(|refusal| anyhow!("{refusal}"))?.offsets;
+    let stored = call::fetch(bench, NONE, partitions).await?.offsets;
     ensure!(stored.is_empty(), "stored {stored:?}");
     Ok(())
 }

@@ -7,8 +7,8 @@ use tokio::sync::mpsc;
 use tonic::Streaming;
 use tonic::transport::Channel;
 
+use crate::api::bad_input::refusal::{Answer, Refusal, Reply};
 use crate::groups::bad_input::bench::{TOPIC, within};
-use crate::groups::bad_input::refusal::{Answer, Refusal, Reply};
 
 /// Capacity of the request queue. A case sends one request at a time.
 const REQUESTS_MAX: usize = 4;

@@ -4,9 +4,9 @@ use anyhow::Result;
 use quipu_proto::v1;
 use quipu_types::ErrorCode::{InvalidSubscription, Malformed, UnknownGroup};
 
+use crate::api::bad_input::catalogue::{Catalogue, Want};
 use crate::groups::bad_input::bench::Bench;
 use crate::groups::bad_input::call;
-use crate::groups::bad_input::catalogue::{Catalogue, Want};
 use crate::groups::bad_input::seat::subscribing;
 
 const GROUP: &str = "bad.subscriptions";
