@@ -6,6 +6,7 @@ mod cli;
 mod cluster;
 mod groups;
 mod kafka;
+mod load;
 mod schemas;
 mod security;
 mod storage;

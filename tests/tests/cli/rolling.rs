@@ -14,6 +14,7 @@ use tokio::task::JoinHandle;
 
 use crate::cli::operator::{Ended, Operator};
 use crate::kafka::requests::metadata_request;
+use crate::load::paced;
 
 const TOPIC: &str = "permits";
 const DELIVERY_WAIT: Duration = Duration::from_secs(60);
@@ -120,7 +121,9 @@ impl Load {
         client.admin().create_topic(NewTopic::new(TOPIC).partitions(6)).await?;
         let ledger = Arc::new(Ledger::new(TOPIC, dataset::lines(64)?));
         let (stop, stopped) = watch::channel(false);
-        let task = tokio::spawn(publish(client.clone(), Arc::clone(&ledger), stopped));
+        let producer = client.producer().delivery_timeout(DELIVERY_WAIT).build()?;
+        let pace = Duration::from_millis(5);
+        let task = tokio::spawn(paced(producer, Arc::clone(&ledger), pace, stopped));
         Ok(Self { ledger, stop, task })
     }
 
@@ -134,27 +137,6 @@ impl Load {
         ensure!(verdict.duplicated == 0 && verdict.read == verdict.acked, "{verdict:?}");
         Ok(())
     }
-}
-
-async fn publish(
-    client: Client,
-    ledger: Arc<Ledger>,
-    stopped: watch::Receiver<bool>,
-) -> Result<()> {
-    let producer = client.producer().delivery_timeout(DELIVERY_WAIT).build()?;
-    let mut pace = tokio::time::interval(Duration::from_millis(5));
-    let mut settling = tokio::task::JoinSet::new();
-    while !*stopped.borrow() {
-        pace.tick().await;
-        let (number, record) = ledger.record();
-        let delivery = producer.enqueue(record).await?;
-        let ledger = Arc::clone(&ledger);
-        settling.spawn(async move { ledger.settle(number, delivery).await });
-        while settling.try_join_next().is_some() {}
-    }
-    producer.close(DELIVERY_WAIT).await?;
-    settling.join_all().await;
-    Ok(())
 }
 
 /// Waits until the cluster is healthy and every node is active. The responding node may be the last

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use quipu_client::{Codec, NewRecord, NewTopic, NodeId};
+use quipu_client::{Client, Codec, NewRecord, NewTopic, NodeId};
 use quipu_testkit::replicas::preferred_leader;
 use quipu_testkit::{Cluster, ClusterOptions, metrics, until};
 use serde_json::Value;
@@ -18,16 +18,31 @@ const RECORDS: usize = 600;
 const ALL_BYTES: f64 = (RECORD_BYTES * RECORDS) as f64;
 const WAIT: Duration = Duration::from_secs(120);
 
-fn settings() -> Vec<String> {
-    let settings = [
-        "cluster.shards-per-node=1",
-        "journal.file-bytes=4MiB",
-        "storage.checkpoint-interval=1s",
-        "storage.journal-entries-kept=0",
-        "limits.catch-up-rate=3MiB",
-        "log.format=text",
-    ];
-    settings.map(str::to_owned).into()
+const SETTINGS: [&str; 6] = [
+    "cluster.shards-per-node=1",
+    "journal.file-bytes=4MiB",
+    "storage.checkpoint-interval=1s",
+    "storage.journal-entries-kept=0",
+    "limits.catch-up-rate=3MiB",
+    "log.format=text",
+];
+
+/// Starts a cluster, kills a follower and publishes all records. Also returns that node's id.
+async fn with_a_node_behind() -> Result<(Cluster, Client, u64)> {
+    let options = ClusterOptions { settings: SETTINGS.map(str::to_owned).into(), ..<_>::default() };
+    let mut cluster = Cluster::start_with(options).await?;
+    let client = cluster.client().await?;
+    client.admin().create_topic(NewTopic::new(TOPIC).partitions(1)).await?;
+    let first = until("a leader", WAIT, || preferred_leader(&client, TOPIC)).await?;
+    let behind = (1..=3).find(|node| *node != first).context("the cluster has no other node")?;
+    cluster.node(behind).kill()?;
+    let producer = client.producer().compression(Codec::None).delivery_timeout(WAIT).build()?;
+    for number in 0..RECORDS {
+        // One Raft entry per record.
+        let value = vec![u8::try_from(number % 251)?; RECORD_BYTES];
+        producer.publish(NewRecord::new(TOPIC, value).partition(0)).await?;
+    }
+    Ok((cluster, client, behind))
 }
 
 /// Bytes of snapshots that a node received.
@@ -63,18 +78,7 @@ fn replica(described: &Value, node: u64) -> Result<Value> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: a minute"]
 async fn a_lagging_replica_shows_its_progress_until_it_is_in_sync() -> Result<()> {
-    let options = ClusterOptions { settings: settings(), ..<_>::default() };
-    let mut cluster = Cluster::start_with(options).await?;
-    let client = cluster.client().await?;
-    client.admin().create_topic(NewTopic::new(TOPIC).partitions(1)).await?;
-    let first = until("a leader", WAIT, || preferred_leader(&client, TOPIC)).await?;
-    let behind = (1..=3).find(|node| *node != first).context("the cluster has no other node")?;
-    cluster.node(behind).kill()?;
-    let producer = client.producer().compression(Codec::None).delivery_timeout(WAIT).build()?;
-    for number in 0..RECORDS {
-        let value = vec![u8::try_from(number % 251)?; RECORD_BYTES];
-        producer.publish(NewRecord::new(TOPIC, value).partition(0)).await?;
-    }
+    let (mut cluster, _, behind) = Box::pin(with_a_node_behind()).await?;
     let away = replica(&described(&cluster).await?, behind)?;
     ensure!(away["state"] == "unreachable" && away["problem"].is_string(), "{away}");
     cluster.node(behind).start()?;
@@ -136,19 +140,7 @@ async fn probe(cluster: &Cluster, node: u64) -> Result<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: half a minute"]
 async fn a_snapshot_transfer_resumes_with_another_sender() -> Result<()> {
-    let options = ClusterOptions { settings: settings(), ..<_>::default() };
-    let mut cluster = Cluster::start_with(options).await?;
-    let client = cluster.client().await?;
-    client.admin().create_topic(NewTopic::new(TOPIC).partitions(1)).await?;
-    let first = until("a leader", WAIT, || preferred_leader(&client, TOPIC)).await?;
-    let behind = (1..=3).find(|node| *node != first).context("the cluster has no other node")?;
-    cluster.node(behind).kill()?;
-    let producer = client.producer().compression(Codec::None).delivery_timeout(WAIT).build()?;
-    for number in 0..RECORDS {
-        // One Raft entry per record.
-        let value = vec![u8::try_from(number % 251)?; RECORD_BYTES];
-        producer.publish(NewRecord::new(TOPIC, value).partition(0)).await?;
-    }
+    let (mut cluster, client, behind) = Box::pin(with_a_node_behind()).await?;
     let sender = until("a leader", WAIT, || preferred_leader(&client, TOPIC)).await?;
     ensure!(sender != behind, "the leader is the node that is down");
     cluster.node(behind).start()?;

@@ -6,30 +6,12 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use quipu_client::{Client, NewTopic};
 use quipu_testkit::{Cluster, Ledger, dataset, replicas, until};
-use tokio::task::JoinHandle;
 use tokio::time::MissedTickBehavior;
+
+use crate::load;
 
 const TOPIC: &str = "court.case.filed";
 const PARTITIONS: u32 = 6;
-
-/// Publishes `count` records as fast as the cluster accepts them.
-fn publish(client: Client, ledger: Arc<Ledger>, count: usize) -> JoinHandle<Result<()>> {
-    tokio::spawn(async move {
-        let producer = client.producer().delivery_timeout(Duration::from_secs(120)).build()?;
-        let mut settling = tokio::task::JoinSet::new();
-        for _ in 0..count {
-            let (number, record) = ledger.record();
-            let delivery = producer.enqueue(record).await?;
-            let ledger = Arc::clone(&ledger);
-            settling.spawn(async move { ledger.settle(number, delivery).await });
-            while settling.try_join_next().is_some() {}
-        }
-        producer.flush().await?;
-        while settling.join_next().await.is_some() {}
-        producer.close(Duration::from_secs(10)).await?;
-        Ok(())
-    })
-}
 
 async fn topic(client: &Client) -> Result<()> {
     client.admin().create_topic(NewTopic::new(TOPIC).partitions(PARTITIONS)).await?;
@@ -61,7 +43,7 @@ async fn kill_leaders(kills: usize, records: usize) -> Result<()> {
     let client = cluster.client().await?;
     topic(&client).await?;
     let ledger = Arc::new(Ledger::new(TOPIC, dataset::lines(records)?));
-    let publishing = publish(client.clone(), Arc::clone(&ledger), records);
+    let publishing = load::burst(client.clone(), Arc::clone(&ledger), records);
     let mut rhythm = tokio::time::interval(Duration::from_secs(5));
     // Give the next leader its full five seconds even if the previous round took long.
     rhythm.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -90,7 +72,7 @@ async fn all_nodes_killed_at_once_under_load_lose_nothing() -> Result<()> {
     let client = cluster.client().await?;
     topic(&client).await?;
     let ledger = Arc::new(Ledger::new(TOPIC, dataset::lines(100_000)?));
-    let publishing = publish(client.clone(), Arc::clone(&ledger), 100_000);
+    let publishing = load::burst(client.clone(), Arc::clone(&ledger), 100_000);
     for round in 1..=3 {
         let enough = 20_000 * round;
         until("records to be acknowledged", Duration::from_secs(180), async || {

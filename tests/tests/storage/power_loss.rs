@@ -9,6 +9,8 @@ use anyhow::{Result, ensure};
 use quipu_client::NewTopic;
 use quipu_testkit::{Cluster, ClusterOptions, Image, Ledger, dataset, replicas, until};
 
+use crate::load;
+
 const TOPIC: &str = "healthtech.patient.events";
 const PARTITIONS: u32 = 3;
 const RECORDS: usize = 60_000;
@@ -24,23 +26,7 @@ async fn power_loss_of_all_nodes_loses_nothing_acknowledged_needs_root() -> Resu
     let client = cluster.client().await?;
     client.admin().create_topic(NewTopic::new(TOPIC).partitions(PARTITIONS)).await?;
     let ledger = Arc::new(Ledger::new(TOPIC, dataset::lines(RECORDS)?));
-    let publishing = tokio::spawn({
-        let (client, ledger) = (client.clone(), Arc::clone(&ledger));
-        async move {
-            let producer = client.producer().delivery_timeout(Duration::from_secs(120)).build()?;
-            let mut settling = tokio::task::JoinSet::new();
-            for _ in 0..RECORDS {
-                let (number, record) = ledger.record();
-                let delivery = producer.enqueue(record).await?;
-                let ledger = Arc::clone(&ledger);
-                settling.spawn(async move { ledger.settle(number, delivery).await });
-                while settling.try_join_next().is_some() {}
-            }
-            producer.flush().await?;
-            while settling.join_next().await.is_some() {}
-            anyhow::Ok(())
-        }
-    });
+    let publishing = load::burst(client.clone(), Arc::clone(&ledger), RECORDS);
     until("half of the records", Duration::from_secs(60), async || {
         ensure!(ledger.acked() >= RECORDS / 2, "{} are acknowledged", ledger.acked());
         Ok(())

@@ -12,7 +12,8 @@ use quipu_client::{
 use quipu_testkit::{Cluster, ClusterOptions, Ledger, dataset, failpoints, until};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::MissedTickBehavior;
+
+use crate::load::paced;
 
 /// Timeout for replicas to move on a busy machine.
 pub(crate) const MOVE_WAIT: Duration = Duration::from_secs(120);
@@ -74,7 +75,9 @@ impl Field {
         client.admin().create_topic(NewTopic::new(TOPIC).partitions(PARTITIONS)).await?;
         let ledger = Arc::new(Ledger::new(TOPIC, lines));
         let (stop, stopped) = watch::channel(false);
-        let load = tokio::spawn(publish(client.clone(), Arc::clone(&ledger), stopped));
+        let producer =
+            client.producer().compression(Codec::None).delivery_timeout(DELIVERY_WAIT).build()?;
+        let load = tokio::spawn(paced(producer, Arc::clone(&ledger), PACE, stopped));
         let mut field = Self { cluster, client, ledger, stop, load };
         field.goes_on().await?;
         Ok(field)
@@ -262,27 +265,4 @@ impl Field {
         })
         .await
     }
-}
-
-async fn publish(
-    client: Client,
-    ledger: Arc<Ledger>,
-    mut stopped: watch::Receiver<bool>,
-) -> Result<()> {
-    let producer =
-        client.producer().compression(Codec::None).delivery_timeout(DELIVERY_WAIT).build()?;
-    let mut pace = tokio::time::interval(PACE);
-    pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut settling = tokio::task::JoinSet::new();
-    while !*stopped.borrow_and_update() {
-        pace.tick().await;
-        let (number, record) = ledger.record();
-        let delivery = producer.enqueue(record).await?;
-        let ledger = Arc::clone(&ledger);
-        settling.spawn(async move { ledger.settle(number, delivery).await });
-        while settling.try_join_next().is_some() {}
-    }
-    producer.close(DELIVERY_WAIT).await?;
-    settling.join_all().await;
-    Ok(())
 }

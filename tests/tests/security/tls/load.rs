@@ -10,8 +10,8 @@ use quipu_client::{Client, Consumer, Rebalance, Start};
 use quipu_testkit::{Ledger, dataset, until};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::MissedTickBehavior;
 
+use crate::load::paced;
 use crate::security::secured::WAIT;
 
 pub(super) struct Load {
@@ -20,7 +20,7 @@ pub(super) struct Load {
     consumed: Arc<AtomicUsize>,
     /// How often the consumer had to give up partitions.
     rebalances: Arc<AtomicUsize>,
-    is_publishing: watch::Sender<bool>,
+    stop: watch::Sender<bool>,
     /// The producer and the consumer. The consumer ends only with an error.
     tasks: JoinSet<Result<()>>,
 }
@@ -35,11 +35,13 @@ impl Load {
         let group = group.on_rebalance(move |change| {
             counter.fetch_add((!matches!(change, Rebalance::Assigned(_))).into(), Ordering::SeqCst);
         });
-        let is_publishing = watch::Sender::new(true);
+        let stop = watch::Sender::new(false);
         let mut tasks = JoinSet::new();
         tasks.spawn(consume(group.join().await?, Arc::clone(&consumed)));
-        tasks.spawn(publish(client.clone(), Arc::clone(&ledger), is_publishing.subscribe()));
-        let mut load = Self { client, ledger, consumed, rebalances, is_publishing, tasks };
+        let producer = client.producer().delivery_timeout(WAIT).build()?;
+        let pace = Duration::from_millis(10);
+        tasks.spawn(paced(producer, Arc::clone(&ledger), pace, stop.subscribe()));
+        let mut load = Self { client, ledger, consumed, rebalances, stop, tasks };
         load.progresses().await?;
         Ok(load)
     }
@@ -66,7 +68,7 @@ impl Load {
     /// Stops the service, and checks that every record was stored once and consumed once, without
     /// an error and without a rebalance.
     pub(super) async fn end(mut self) -> Result<()> {
-        self.is_publishing.send_replace(false);
+        self.stop.send_replace(true);
         self.tasks.join_next().await.context("the producer")???;
         let failed = self.ledger.failed();
         ensure!(failed.is_empty(), "{} records failed: {:?}", failed.len(), failed.first());
@@ -77,27 +79,6 @@ impl Load {
         ensure!(rebalances == 0, "the consumer gave up its partitions {rebalances} times");
         Ok(())
     }
-}
-
-async fn publish(
-    client: Client,
-    ledger: Arc<Ledger>,
-    is_publishing: watch::Receiver<bool>,
-) -> Result<()> {
-    let producer = client.producer().delivery_timeout(WAIT).build()?;
-    let mut pace = tokio::time::interval(Duration::from_millis(10));
-    pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut settling = JoinSet::new();
-    while *is_publishing.borrow() {
-        pace.tick().await;
-        let (number, record) = ledger.record();
-        let (delivery, ledger) = (producer.enqueue(record).await?, Arc::clone(&ledger));
-        settling.spawn(async move { ledger.settle(number, delivery).await });
-        while settling.try_join_next().is_some() {}
-    }
-    producer.close(WAIT).await?;
-    settling.join_all().await;
-    Ok(())
 }
 
 async fn consume(mut consumer: Consumer, consumed: Arc<AtomicUsize>) -> Result<()> {
