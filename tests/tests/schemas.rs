@@ -1,5 +1,4 @@
-//! The schema registry and what builds on it. `tests/FAULTS.md` lists the cases that each test
-//! covers.
+//! The schema registry and what builds on it.
 
 mod commands;
 mod gateway;

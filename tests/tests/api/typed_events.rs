@@ -1,14 +1,13 @@
-//! The table in `tests/ACCEPTANCE.md`, and its checks that belong to no other file.
+//! Typed events and their services, as an operator sees them.
 
 mod timed;
 
-use std::fs;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use quipu_client::{Client, NewTopic};
 use quipu_events::{Bus, Event, Nack, Service};
-use quipu_testkit::{Cluster, ClusterOptions, package_dir, read_all, until};
+use quipu_testkit::{Cluster, ClusterOptions, read_all, until};
 use serde::{Deserialize, Serialize};
 
 use crate::cli::operator::Operator;
@@ -20,22 +19,6 @@ const WAIT: Duration = Duration::from_secs(60);
 #[event(topic = "cases")]
 struct CaseFiled {
     case_id: String,
-}
-
-#[test]
-fn every_check_in_the_table_exists() -> Result<()> {
-    let table = fs::read_to_string(package_dir().join("ACCEPTANCE.md"))?;
-    for row in table.lines().filter(|line| line.starts_with("| ")).skip(1) {
-        let checks = row.split('`').filter_map(|quoted| quoted.split_once("::"));
-        let checks: Vec<_> = checks.collect();
-        ensure!(!checks.is_empty(), "no check in {row}");
-        for (file, name) in checks {
-            let source =
-                fs::read_to_string(package_dir().join("..").join(file)).context(file.to_owned())?;
-            ensure!(source.contains(&format!(" {name}(")), "{file} has no function {name}");
-        }
-    }
-    Ok(())
 }
 
 #[tokio::test]

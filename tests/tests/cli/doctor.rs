@@ -241,6 +241,7 @@ fn content(dir: &std::path::Path) -> Result<Vec<(PathBuf, usize, u32)>> {
     Ok(found)
 }
 
+/// `quipu cluster health` does not report it, because the cluster serves all requests.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: every flush takes 300 ms"]
 async fn a_disk_on_which_every_flush_is_slow_is_reported() -> Result<()> {

@@ -108,6 +108,8 @@ async fn a_group_stops_if_its_unread_events_are_deleted_during_the_run() -> Resu
     tokio::try_join!(read, Box::pin(delete))?.0.good().map(drop)
 }
 
+/// Unlike the metrics, the command includes partitions without a position. The metrics omit them
+/// because a Kafka client may read only some partitions on purpose.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lag_covers_whole_topics_until_they_are_forgotten_or_deleted() -> Result<()> {
     let bench = Bench::start().await?;

@@ -85,6 +85,7 @@ async fn a_closed_standard_error_does_not_change_the_exit_code() -> Result<()> {
     Ok(())
 }
 
+/// Otherwise any client could make the nodes send a JWT file to its own server.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_issuer_can_be_set_while_logins_are_off() -> Result<()> {
     let cluster = quipu_testkit::SharedCluster::join().await?;

@@ -263,6 +263,7 @@ async fn undecodable_batches_are_rejected_and_stored_ones_block_no_reader() -> R
     Ok(())
 }
 
+/// A redriven event that no group reads would be deleted by retention unnoticed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn letters_wait_for_a_group_that_reads_them() -> Result<()> {
     let (cluster, client) = one_node().await?;
@@ -399,7 +400,7 @@ async fn a_groups_position_is_never_set_behind_the_end() -> Result<()> {
 }
 
 /// A clock that is years behind gives events timestamps that are older than their topic's retention
-/// time.
+/// time. They are still accepted, because importing history is legitimate.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_producer_is_told_that_its_events_are_older_than_their_topic_keeps() -> Result<()> {
     let (cluster, client) = one_node().await?;

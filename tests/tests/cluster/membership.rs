@@ -158,6 +158,7 @@ async fn the_second_of_two_nodes_may_be_lost_and_replaced() -> Result<()> {
     Ok(())
 }
 
+/// Such a removal could never finish, and would hide the missing majority from `quipu doctor`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_node_is_not_removed_while_its_shards_have_no_majority() -> Result<()> {
     let mut cluster = grown(2).await?;

@@ -16,6 +16,7 @@ const TOPIC: &str = "permits";
 /// General timeout, long enough for a busy machine.
 const WAIT: Duration = Duration::from_secs(120);
 
+/// `quipu recover` must not form a second cluster while a majority is still alive.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_last_of_three_disks_becomes_a_cluster_again_with_all_events_it_held() -> Result<()> {
     let mut cluster = started(3).await?;

@@ -2,7 +2,7 @@
 //! Afterwards the node serves other requests and holds no memory for the bad ones.
 //!
 //! `kafka::groups` covers invalid group requests. The idle timeout of ten minutes is tested with a
-//! paused clock in the listener crate. `tests/FAULTS.md` lists the cases.
+//! paused clock in the listener crate.
 
 mod changes;
 mod fetch;

@@ -1,4 +1,4 @@
-//! Quotas (case 115). A check of time is always a lower bound, which a busy machine cannot violate.
+//! Quotas. A check of time is always a lower bound, which a busy machine cannot violate.
 
 use std::fs;
 use std::sync::Arc;

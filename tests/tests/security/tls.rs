@@ -1,5 +1,4 @@
-//! TLS on the client port and between nodes. The numbers in comments are those of the cases in
-//! `tests/FAULTS.md`.
+//! TLS on the client port and between nodes.
 
 mod chain;
 mod client;

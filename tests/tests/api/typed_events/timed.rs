@@ -1,5 +1,5 @@
-//! The capabilities that promise a time. Each test bounds a percentile, so that one scheduling delay
-//! does not fail it, and prints what it has measured.
+//! Latencies of typed events. Each test bounds a percentile, so that one scheduling delay does not
+//! fail it, and prints what it has measured.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

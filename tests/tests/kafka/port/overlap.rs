@@ -13,6 +13,7 @@ use crate::kafka::requests::*;
 const REQUESTS: i32 = 200;
 const FLUSHES: &str = "quipu_journal_flushes_total";
 
+/// The producer is not idempotent, so only the node keeps its first batches in order.
 #[tokio::test]
 async fn pipelined_requests_share_flushes_and_are_answered_in_order() -> Result<()> {
     let port = free_ports(1)?[0];

@@ -229,7 +229,6 @@ async fn no_secret_reaches_logs_metrics_exports_or_the_disk() -> Result<()> {
         Ok(audit)
     });
     shown.push(audit.await?);
-    // Case 117.
     for flag in ["--token", "--token-file"] {
         let as_flag = site.secured.run(&["topic", "list", flag, &token], &[]).await?;
         ensure!(as_flag.code == Some(2), "{as_flag:?}");

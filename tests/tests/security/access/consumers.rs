@@ -170,7 +170,6 @@ async fn a_worker_needs_only_subscribe(site: &Site) -> Result<()> {
     Ok(())
 }
 
-/// Case 103.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pattern_matches_the_topics_that_are_allowed_now() -> Result<()> {
     let site = Site::start(1, &[]).await?;

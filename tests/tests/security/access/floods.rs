@@ -34,7 +34,6 @@ async fn connect_from(host: u8, to: SocketAddr) -> std::io::Result<TcpStream> {
     socket.connect(to).await
 }
 
-/// 116
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: it waits for a timeout of 30 s"]
 async fn a_principal_that_does_not_read_holds_a_quarter_of_the_memory_for_30_s() -> Result<()> {

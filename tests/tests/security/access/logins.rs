@@ -45,7 +45,6 @@ async fn principal(connection: &Connection) -> Result<String> {
     Ok(connection.call(WHO_AM_I).await?.principal)
 }
 
-/// Cases 12, 79, 80, 81 and 83.
 async fn every_wrong_credential_gets_the_same_text(site: &Site) -> Result<()> {
     site.set_rules("sms", &[], &[]).await?;
     let token = site.token("sms").await?;
@@ -98,7 +97,6 @@ async fn every_wrong_credential_gets_the_same_text(site: &Site) -> Result<()> {
     Ok(())
 }
 
-/// Case 77.
 async fn oversized_headers_are_rejected_before_the_login(site: &Site) -> Result<()> {
     let oversized = site.as_admin(1).await?.with_token(&"a".repeat(17 << 10));
     let refusal = oversized.call(WHO_AM_I).await.err().context("the call was served")?;
@@ -145,7 +143,7 @@ async fn a_node_certificate_has_only_the_rights_of_a_node(site: &Site) -> Result
     Ok(())
 }
 
-/// Case 78, for new calls on connections that are already open.
+/// Covers new calls on connections that are already open.
 async fn revoked_tokens_and_disabled_users_are_rejected(site: &Site) -> Result<()> {
     site.set_rules("ana", &["inspect"], &[]).await?;
     let (old, new) = (site.token("ana").await?, site.token("ana").await?);

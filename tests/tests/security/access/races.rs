@@ -46,7 +46,7 @@ async fn lag(site: &Site, node: usize) -> Result<()> {
     failpoints::arm(address, "metadata.apply.before=1*sleep(400)").await
 }
 
-/// Case 93.
+/// A node that lags by more than 1 s responds with `DENIED`, like a node that is cut off.
 async fn a_new_token_and_a_new_rule_work_on_a_node_that_lags(site: &Site) -> Result<()> {
     for [here, there, _] in ORDERS {
         let admin = site.as_admin(here).await?;
@@ -102,7 +102,8 @@ async fn a_topic_is_approved_through_another_node(site: &Site) -> Result<()> {
     Ok(())
 }
 
-/// Case 87, for new logins on node 3.
+/// Covers new logins on node 3. They are checked by the time of most nodes, so an expired
+/// credential does log in again if most clocks are set back.
 async fn a_clock_that_is_set_back_revives_no_credential(
     site: &Site,
     clock: &FakeClock,

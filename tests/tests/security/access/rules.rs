@@ -40,7 +40,6 @@ async fn rules_allow_what_they_name_and_nothing_else() -> Result<()> {
     Ok(())
 }
 
-/// Case 90.
 async fn deny_wins(site: &Site) -> Result<()> {
     let (open, sealed) = (site.topic("case.open").await?, site.topic("case.sealed").await?);
     let clerk = site
@@ -66,7 +65,6 @@ async fn a_deny_rule_covers_dead_letters(site: &Site) -> Result<()> {
     Ok(())
 }
 
-/// Case 91.
 async fn a_denial_does_not_reveal_what_exists(site: &Site) -> Result<()> {
     const NAME: &str = "merger";
     async fn ask(spy: &Connection) -> Result<Vec<Refusal>> {
@@ -142,7 +140,6 @@ async fn no_id_alias_or_policy_reveals_the_name_of_a_topic(site: &Site) -> Resul
     Ok(())
 }
 
-/// Case 92.
 async fn a_deleted_role_ends_a_long_poll_and_a_membership(site: &Site) -> Result<()> {
     let id = site.topic("polled").await?;
     let poller = site.user("poller", &["subscribe:polled", "publish:polled"], &[]).await?;
@@ -166,7 +163,6 @@ async fn a_deleted_role_ends_a_long_poll_and_a_membership(site: &Site) -> Result
     Ok(())
 }
 
-/// Cases 94, 95 and 101.
 async fn names_match_exactly(site: &Site) -> Result<()> {
     let maker = site.user("maker", &["create:court.*", "create:fees"], &[]).await?;
     for name in ["court.case", "fees"] {
@@ -179,7 +175,6 @@ async fn names_match_exactly(site: &Site) -> Result<()> {
     Ok(())
 }
 
-/// Cases 99 and 100.
 async fn group_names_are_taken_literally(site: &Site) -> Result<()> {
     let (composed, decomposed) = ("caf\u{e9}", "cafe\u{301}");
     let id = site.topic("orders").await?;
@@ -194,7 +189,7 @@ async fn group_names_are_taken_literally(site: &Site) -> Result<()> {
     Ok(())
 }
 
-/// Case 102. No credential has a tenant yet.
+/// No credential has a tenant yet.
 async fn placeholders_stand_for_the_caller(site: &Site) -> Result<()> {
     let eva = site.user("eva", &["create:{user}.*", "create:{tenant}.*"], &[]).await?;
     eva.call(requests::create("eva.notes")).await?;
@@ -206,7 +201,6 @@ async fn placeholders_stand_for_the_caller(site: &Site) -> Result<()> {
     Ok(())
 }
 
-/// Cases 96, 97 and 98.
 async fn an_invalid_change_changes_nothing(site: &Site) -> Result<()> {
     let admin = site.as_admin(1).await?;
     let before = admin.call(v1::ListAccessRequest {}).await?;
@@ -229,7 +223,6 @@ async fn an_invalid_change_changes_nothing(site: &Site) -> Result<()> {
     Ok(())
 }
 
-/// Case 104.
 async fn each_batch_is_judged_on_its_own(site: &Site) -> Result<()> {
     let (theirs, ours) = (site.topic("theirs").await?, site.topic("ours").await?);
     let mixer = site.user("mixer", &["publish:ours", "subscribe:ours"], &[]).await?;
@@ -257,7 +250,6 @@ async fn each_batch_is_judged_on_its_own(site: &Site) -> Result<()> {
     Ok(())
 }
 
-/// Case 105.
 async fn rules_follow_the_name_of_a_recreated_topic(site: &Site) -> Result<()> {
     let old = site.topic("phoenix").await?;
     let writer = site.user("writer", &["publish:phoenix"], &[]).await?;
@@ -296,7 +288,7 @@ async fn destroying_events_needs_delete(site: &Site) -> Result<()> {
     Ok(())
 }
 
-/// Case 107. The topic `__audit` does not exist yet, so nothing can be published to it.
+/// The topic `__audit` does not exist yet, so nothing can be published to it.
 async fn internal_topics_are_protected(site: &Site) -> Result<()> {
     let owner = site.user("owner", &["create:*", "delete:*"], &[]).await?;
     denied(owner.call(requests::create("__audit")).await, "create:__audit")?;
@@ -307,7 +299,6 @@ async fn internal_topics_are_protected(site: &Site) -> Result<()> {
     Ok(())
 }
 
-/// Case 108.
 async fn settling_dead_letters_needs_join_and_subscribe(site: &Site) -> Result<()> {
     let id = site.topic("bills.dlq").await?;
     let settle = |offset| requests::commit(dead_letters::GROUP, &id, offset);
@@ -331,7 +322,6 @@ async fn settling_dead_letters_needs_join_and_subscribe(site: &Site) -> Result<(
     Ok(())
 }
 
-/// Case 84.
 async fn a_member_belongs_to_its_principal(site: &Site) -> Result<()> {
     let id = site.topic("jobs").await?;
     let rules = ["subscribe:jobs", "join:crew"];
@@ -359,7 +349,6 @@ async fn a_member_belongs_to_its_principal(site: &Site) -> Result<()> {
     Ok(())
 }
 
-/// Case 106.
 async fn no_rule_locks_out_the_admins_of_the_settings(site: &Site) -> Result<()> {
     site.change(user("clerk", &[])).await?;
     let chief = site.user("chief", &["govern"], &[]).await?;

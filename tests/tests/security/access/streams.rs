@@ -108,7 +108,6 @@ async fn a_change_of_access_takes_effect_on_every_node() -> Result<()> {
     Ok(())
 }
 
-/// Case 93.
 async fn what_one_node_grants_the_next_allows_at_once(site: &Site) -> Result<()> {
     let nodes = try_join_all(NODES.map(|node| site.as_admin(node))).await?;
     for round in 0..9 {
@@ -122,7 +121,6 @@ async fn what_one_node_grants_the_next_allows_at_once(site: &Site) -> Result<()>
     Ok(())
 }
 
-/// Case 78.
 async fn a_revoked_token_and_a_disabled_user_lose_their_streams(site: &Site) -> Result<()> {
     revoke_and_disable(site, "sms").await.map(drop)
 }
@@ -188,14 +186,13 @@ async fn streams_end_when_their_credential_expires() -> Result<()> {
         Ok(port.with_token(&issuer.jwt_lasting("ana", Duration::from_secs(seconds))))
     };
 
-    // Case 85.
     let of_jwt = Box::pin(outlive(&id, by_jwt, async || Ok(())));
     let of_token = Box::pin(outlive(&id, by_token, async || Ok(())));
     let of_certificate = Box::pin(outlive(&id, by_certificate, async || Ok(())));
     for expired in <[_; 3]>::from(tokio::try_join!(of_token, of_certificate, of_jwt)?) {
         refused(expired.call(WHO_AM_I).await, EXPIRED)?;
     }
-    // Case 86: some of these tokens expire before the login, some after it.
+    // Some of these tokens expire before the login, some after it.
     for lasts_ms in (0..100).step_by(10) {
         let check = async |caller: Connection| match caller.open::<ProduceRequest>().await {
             Ok(stream) => timeout(PROMPT, Open::Log(stream).ended()).await?,
@@ -204,7 +201,7 @@ async fn streams_end_when_their_credential_expires() -> Result<()> {
         check(expiring_token(&site, lasts_ms).await?).await?;
         check(port.with_token(&issuer.jwt_lasting("ana", Duration::from_millis(lasts_ms)))).await?;
     }
-    // Case 87.
+    // The clock is set back. Building the fake clock needs a C compiler.
     if let Some(clock) = clock {
         let admin = site.as_admin(1).await?;
         let set_clock = async |seconds: i64| {

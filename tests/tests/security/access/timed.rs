@@ -30,7 +30,6 @@ async fn streams_end_within_1_s_of_a_change_of_access() -> Result<()> {
     Ok(())
 }
 
-/// Case 78 and §10.5.
 async fn a_revoked_token_and_a_disabled_user_lose_their_streams(site: &Site) -> Result<()> {
     best_of_three(async |round| {
         let (revoked, disabled) = revoke_and_disable(site, &format!("sms-{round}")).await?;
@@ -40,7 +39,6 @@ async fn a_revoked_token_and_a_disabled_user_lose_their_streams(site: &Site) -> 
     .await
 }
 
-/// Case 92.
 async fn a_deleted_role_ends_a_long_poll(site: &Site) -> Result<()> {
     let id = site.topic("polled").await?;
     best_of_three(async |_| {
@@ -72,8 +70,8 @@ async fn throughput_max(client: &Client) -> Result<f64> {
     Ok(f64::from(stored) / begun.elapsed().as_secs_f64())
 }
 
-/// §10.7. The target is 0.9, but runs differ by more than a tenth, and the attacker uses the same
-/// cores as the node and the client. `docs/benchmarks.md` has the figure of a release build.
+/// The target is 0.9, but runs differ by more than a tenth, and the attacker uses the same cores as
+/// the node and the client. `docs/benchmarks.md` has the figure of a release build.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: it compares throughputs for 40 s"]
 async fn a_client_at_saturation_keeps_most_of_its_throughput_during_a_flood() -> Result<()> {

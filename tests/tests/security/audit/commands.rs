@@ -150,7 +150,6 @@ fn longest_chain(export: &str) -> Result<Vec<&str>> {
     chain.with_context(|| format!("the chains are short: {export}"))
 }
 
-/// Cases 109 to 112, in a file.
 async fn a_tampered_file_names_the_chain_and_the_number(site: &Site) -> Result<()> {
     let export = read(site, "all.jsonl")?;
     let chain = longest_chain(&export)?;
@@ -201,7 +200,6 @@ async fn only_independent_heads_expose_a_forger_that_recomputes_the_hashes(
     quipu(site, "audit verify --heads nodes.log").await.map(drop)
 }
 
-/// Case 113.
 async fn tail_filters_follows_and_escapes(site: &Site) -> Result<()> {
     let mallory = site.user("mallory", &[], &[]).await?;
     let forget = async |group: &str| {
@@ -282,7 +280,7 @@ fn rewrite(segment: &mut [u8], replacements: &[(&str, String)]) -> Result<()> {
     Ok(())
 }
 
-/// Cases 109 to 112, by an attacker who can write the node's disk.
+/// The attacker can write the node's disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn verify_names_the_records_that_were_tampered_with_in_a_segment() -> Result<()> {
     let mut site =

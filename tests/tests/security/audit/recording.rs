@@ -352,7 +352,7 @@ async fn a_full_file_loses_and_counts_records_or_refuses_logins_and_acts() -> Re
     Ok(())
 }
 
-/// T59. Only the audit file is on the full disk, so the cluster could still store the change.
+/// Only the audit file is on the full disk, so the cluster could still store the change.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: it mounts a file system and restarts the node"]
 async fn a_change_that_a_full_disk_cannot_record_has_no_effect_needs_root() -> Result<()> {
@@ -391,7 +391,7 @@ async fn a_change_that_a_full_disk_cannot_record_has_no_effect_needs_root() -> R
     Ok(())
 }
 
-/// Case 114. The queries alternate between two topics, so that each query is judged on its own.
+/// The queries alternate between two topics, so that each query is judged on its own.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: a million denials"]
 async fn a_million_denials_become_two_records_for_each_topic() -> Result<()> {

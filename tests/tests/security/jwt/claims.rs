@@ -15,7 +15,6 @@ use crate::security::issuer::{Issuer, now};
 use crate::security::requests::{self, WHO_AM_I};
 use crate::security::{PROMPT, role, texts, user};
 
-/// Cases 73 and 76.
 pub(super) async fn the_subject_admin_and_the_scope_govern_grant_nothing(
     site: &Site,
 ) -> Result<()> {
@@ -91,7 +90,6 @@ pub(super) async fn groups_give_roles_and_tenants_select_topics(site: &Site) -> 
     refused(clerk.call(WHO_AM_I).await, EXPIRED).map(drop)
 }
 
-/// Case 88.
 pub(super) async fn a_browser_token_ends_with_its_parent(site: &Site) -> Result<()> {
     let id = site.topic("news").await?;
     site.set_rules("reader", &["subscribe:news"], &[]).await?;

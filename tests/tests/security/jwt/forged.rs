@@ -19,7 +19,6 @@ fn with_hmac(id: &str, secret: &[u8], claims: &Value) -> String {
     format!("{message}.{}", encode(tag))
 }
 
-/// Cases 56 to 59.
 pub(super) async fn each_algorithm_works_with_its_key_and_no_other(site: &Site) -> Result<()> {
     let issuer = Issuer::start(&site.secured).await?;
     let rsa = Key::generate("rsa", "RS256");
@@ -35,17 +34,17 @@ pub(super) async fn each_algorithm_works_with_its_key_and_no_other(site: &Site) 
 
     let claims = issuer.claims(json!({}));
     let mut forged = vec![
-        ("58: an oct key", with_hmac("oct", &shared, &claims)),
-        ("59: another algorithm than the key's", misused.sign(&claims)),
+        ("an oct key", with_hmac("oct", &shared, &claims)),
+        ("another algorithm than the key's", misused.sign(&claims)),
     ];
     for key in &keys {
         let valid = key.sign(&claims);
         ensure!(principal(&port, &valid).await.context(key.algorithm)? == "algorithms/ana");
         for name in ["none", "None"] {
             let header = changed(key.header(), json!({"alg": name}));
-            forged.push(("56: alg none", format!("{}.", unsigned(&header, &claims))));
+            forged.push(("alg none", format!("{}.", unsigned(&header, &claims))));
         }
-        forged.push(("57: HS256, public key", with_hmac(&key.id, key.public_bytes(), &claims)));
+        forged.push(("HS256, public key", with_hmac(&key.id, key.public_bytes(), &claims)));
         let signature = valid.rsplit('.').next().context("no signature")?;
         let other = unsigned(&key.header(), &issuer.claims(json!({"sub": "zoe"})));
         forged.push(("the signature of other claims", format!("{other}.{signature}")));
@@ -57,7 +56,6 @@ pub(super) async fn each_algorithm_works_with_its_key_and_no_other(site: &Site) 
     Ok(())
 }
 
-/// Cases 61 to 68, 74 and 75.
 pub(super) async fn every_invalid_jwt_gets_the_same_text(site: &Site) -> Result<()> {
     let issuer = Issuer::start(&site.secured).await?;
     let settings = v1::Issuer { tenant_claim: "tenant".into(), ..issuer.settings("strict") };
@@ -74,25 +72,25 @@ pub(super) async fn every_invalid_jwt_gets_the_same_text(site: &Site) -> Result<
 
     let expected = refused(principal(&port, "wrong").await, UNAUTHENTICATED)?;
     for (case, jwt) in [
-        ("61: nbf ahead", issuer.jwt(json!({"nbf": now() + 1_800.0}))),
-        ("62: no exp", issuer.jwt(json!({"exp": null}))),
-        ("62: exp as a text", issuer.jwt(json!({"exp": "99999999999"}))),
-        ("63: no aud", issuer.jwt(json!({"aud": null}))),
-        ("63: another aud", issuer.jwt(json!({"aud": ["mail", "quipu2"]}))),
-        ("64: iss with a slash", issuer.jwt(json!({"iss": format!("{}/", issuer.url)}))),
-        ("65: the key of another issuer", other.key().sign(&claims)),
+        ("nbf ahead", issuer.jwt(json!({"nbf": now() + 1_800.0}))),
+        ("no exp", issuer.jwt(json!({"exp": null}))),
+        ("exp as a text", issuer.jwt(json!({"exp": "99999999999"}))),
+        ("no aud", issuer.jwt(json!({"aud": null}))),
+        ("another aud", issuer.jwt(json!({"aud": ["mail", "quipu2"]}))),
+        ("iss with a slash", issuer.jwt(json!({"iss": format!("{}/", issuer.url)}))),
+        ("the key of another issuer", other.key().sign(&claims)),
         ("an unknown issuer", attacker.jwt(json!({}))),
-        ("66: crit", with_header(&key, json!({"crit": ["b64"], "b64": true}))),
-        ("67: a claim twice", key.sign_texts(&header, &text.replacen('{', r#"{"sub":"zoe","#, 1))),
-        ("68: jku", with_header(&attacker.key(), json!({"jku": offered}))),
-        ("68: x5u", with_header(&attacker.key(), json!({"x5u": offered}))),
-        ("68: jwk", with_header(&attacker.key(), json!({"jwk": attacker.key().public()}))),
-        ("74: no sub", issuer.jwt(json!({"sub": null}))),
-        ("74: a newline in sub", issuer.jwt(json!({"sub": "ana\nadmin"}))),
-        ("74: a slash in sub", issuer.jwt(json!({"sub": "node/1"}))),
-        ("74: a star in sub", issuer.jwt(json!({"sub": "a*"}))),
-        ("75: the tenant *", issuer.jwt(json!({"tenant": "*"}))),
-        ("75: the tenant a.b", issuer.jwt(json!({"tenant": "a.b"}))),
+        ("crit", with_header(&key, json!({"crit": ["b64"], "b64": true}))),
+        ("a claim twice", key.sign_texts(&header, &text.replacen('{', r#"{"sub":"zoe","#, 1))),
+        ("jku", with_header(&attacker.key(), json!({"jku": offered}))),
+        ("x5u", with_header(&attacker.key(), json!({"x5u": offered}))),
+        ("jwk", with_header(&attacker.key(), json!({"jwk": attacker.key().public()}))),
+        ("no sub", issuer.jwt(json!({"sub": null}))),
+        ("a newline in sub", issuer.jwt(json!({"sub": "ana\nadmin"}))),
+        ("a slash in sub", issuer.jwt(json!({"sub": "node/1"}))),
+        ("a star in sub", issuer.jwt(json!({"sub": "a*"}))),
+        ("the tenant *", issuer.jwt(json!({"tenant": "*"}))),
+        ("the tenant a.b", issuer.jwt(json!({"tenant": "a.b"}))),
         ("claims that are no object", key.sign_texts(&header, "[]")),
         ("three empty parts", "..".to_owned()),
     ] {
@@ -101,13 +99,12 @@ pub(super) async fn every_invalid_jwt_gets_the_same_text(site: &Site) -> Result<
         let is_logged = jwt.len() > 2 && site.secured.cluster.nodes()[0].log().contains(&jwt);
         ensure!(!is_logged, "{case}: the JWT is in the log");
     }
-    ensure!(attacker.requests("/") == 0, "case 68: the node followed a URL in a JWT");
+    ensure!(attacker.requests("/") == 0, "the node followed a URL in a JWT");
     let valid = json!({"nbf": now() + 20.0, "aud": ["mail", "quipu"], "tenant": "a"});
     ensure!(principal(&port, &issuer.jwt(valid)).await? == "strict/ana");
     Ok(())
 }
 
-/// Case 60.
 pub(super) async fn a_jwt_is_accepted_until_30_s_after_its_expiry(site: &Site) -> Result<()> {
     let (issuer, port) = trusted(site, "late").await?;
     principal(&port, &issuer.jwt(json!({"exp": now() - 1.0}))).await?;
@@ -119,7 +116,6 @@ pub(super) async fn a_jwt_is_accepted_until_30_s_after_its_expiry(site: &Site) -
     refused(principal(&port, &forged).await, UNAUTHENTICATED).map(drop)
 }
 
-/// Case 77.
 pub(super) async fn a_large_jwt_passes_up_to_the_limit_of_the_headers(site: &Site) -> Result<()> {
     let (issuer, port) = trusted(site, "large").await?;
     let padded = |kib: usize| issuer.jwt(json!({"picture": "x".repeat((kib << 10) / 4 * 3)}));

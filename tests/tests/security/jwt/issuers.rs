@@ -17,6 +17,8 @@ use crate::security::{PROMPT, Site};
 
 type Fetch = quipu_proto::v1::FetchRequest;
 
+/// `quipu issuer set` must keep the settings that it omits, because resetting them could rename all
+/// principals and admit a disabled user again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_operator_manages_issuers_with_commands_and_files() -> Result<()> {
     let site = Site::start(1, &[]).await?;

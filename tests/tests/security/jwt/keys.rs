@@ -37,12 +37,10 @@ pub(super) async fn a_key_that_was_replaced_under_its_id_is_fetched(site: &Site)
     refused(principal(&port, &old).await, UNAUTHENTICATED).map(drop)
 }
 
-/// Case 69, with fewer key ids.
 pub(super) async fn hundreds_of_unknown_key_ids_cause_one_fetch(site: &Site) -> Result<()> {
     unknown_key_ids(site, 200).await
 }
 
-/// Case 69.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: 10,000 logins"]
 async fn ten_thousand_unknown_key_ids_cause_one_fetch() -> Result<()> {
@@ -68,7 +66,6 @@ async fn unknown_key_ids(site: &Site, count: usize) -> Result<()> {
     Ok(principal(&port, &issuer.jwt(json!({"sub": "zoe"}))).await.map(drop)?)
 }
 
-/// Case 70.
 pub(super) async fn keys_are_never_fetched_without_tls(site: &Site) -> Result<()> {
     let admin = site.as_admin(1).await?;
     for (iss, keys_url) in [("https://id.test", "http://id.test/keys"), ("http://id.test", "")] {
@@ -85,7 +82,6 @@ pub(super) async fn keys_are_never_fetched_without_tls(site: &Site) -> Result<()
     Ok(())
 }
 
-/// Cases 71 and 72.
 pub(super) async fn an_issuer_that_misbehaves_keeps_its_old_keys(site: &Site) -> Result<()> {
     use Behaviour::{Oversized, Redirect, Silent, Unavailable};
     let node = &site.secured.cluster.nodes()[0];

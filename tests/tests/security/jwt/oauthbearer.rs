@@ -39,7 +39,6 @@ async fn session(site: &Site, jwts: &[&str]) -> Result<(KafkaConnection, i64)> {
     Ok((kafka, lifetime_ms))
 }
 
-/// Case 85 on the Kafka port.
 pub(super) async fn a_kafka_client_logs_in_again_before_its_session_ends(
     site: &Site,
 ) -> Result<()> {
@@ -61,7 +60,7 @@ pub(super) async fn a_kafka_client_logs_in_again_before_its_session_ends(
         expiring.closed().await?;
         ensure!(append(&mut renewed, "tolls", requests::batch().into()).await? == 1);
 
-        // Case 86: an expired JWT does not give a session without an end (KAFKA-13848).
+        // An expired JWT does not give a session without an end (KAFKA-13848).
         let expired = issuer.jwt(json!({"exp": 1}));
         let response = log_in(&mut renewed, &expired).await?;
         ensure!(response.error_code == KafkaError::SaslAuthenticationFailed, "{response:?}");
@@ -93,7 +92,7 @@ pub(super) async fn a_kafka_login_is_renewed_only_by_its_user_and_mechanism(
     Ok(())
 }
 
-/// Case 86. The JWT is valid when it arrives, and expires while the node fetches its key.
+/// The JWT is valid when it arrives, and expires while the node fetches its key.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: it waits for a slow issuer"]
 async fn a_jwt_that_expires_during_its_check_is_rejected_on_both_ports() -> Result<()> {

@@ -51,7 +51,6 @@ async fn clients_continue_after_an_expiry_unless_their_jwt_is_fixed() -> Result<
     Ok(())
 }
 
-/// §10.5.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: 10 minutes"]
 async fn jwts_of_60_s_carry_a_worker_for_10_minutes() -> Result<()> {
@@ -298,7 +297,6 @@ async fn a_source_may_fail_and_hang_past_the_expiry(site: &Site, issuer: &Issuer
         .map(drop)
 }
 
-/// Case 85.
 async fn a_fixed_jwt_ends_with_an_error_that_names_the_remedy(
     site: &Site,
     issuer: &Issuer,

@@ -28,6 +28,7 @@ async fn error_with(secured: &Secured, openssl: &OpenSsl, bundle: &str) -> Resul
     Ok(ended.stderr)
 }
 
+/// The server is `openssl s_server`, because a node does not start with such certificates.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: it needs a default route"]
 async fn a_client_rejects_a_wrong_server_certificate_and_explains_why() -> Result<()> {
@@ -41,16 +42,16 @@ async fn a_client_rejects_a_wrong_server_certificate_and_explains_why() -> Resul
     cert(&secured, &format!("node 1 --host {host} --dir certs/other")).await?;
 
     let cases: [(&str, &[&str]); 4] = [
-        ("named", &[&format!("not valid for name \"{host}\""), "quipu-1.example"]), // 19
-        (&host, &[&format!("not valid for name \"{host}\""), "common name does not count"]), // 20
-        ("other/node-1", &["no trusted CA signed"]),                                // 21
-        ("expired", &["certificate expired", "renew"]),                             // 22
+        ("named", &[&format!("not valid for name \"{host}\""), "quipu-1.example"]),
+        (&host, &[&format!("not valid for name \"{host}\""), "common name does not count"]),
+        ("other/node-1", &["no trusted CA signed"]),
+        ("expired", &["certificate expired", "renew"]),
     ];
     for (bundle, parts) in cases {
         mentions(&error_with(&secured, &openssl, bundle).await?, parts)?;
     }
 
-    // 18. No DNS name is sure to resolve to this machine, so call the client's handshake directly.
+    // No DNS name is sure to resolve to this machine, so call the client's handshake directly.
     let tls = admin_tls(&secured)?;
     let (_server, address) = openssl.serve(host.parse()?, &using("named")).await?;
     let wrong = Box::pin(tls.connect(TcpStream::connect(address).await?, "quipu-2.example")).await;

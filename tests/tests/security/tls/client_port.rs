@@ -41,7 +41,7 @@ async fn issue(secured: &Secured, openssl: &OpenSsl) -> Result<()> {
     openssl.run(&format!("ca -config ca.cnf -gencrl {period} -out overdue.crl")).await
 }
 
-/// A load balancer's probe is not a failure. Plain text (1) and garbage (15) are.
+/// A load balancer's probe is not a failure. Plain text and garbage are.
 async fn rejects_what_is_not_tls(secured: &Secured, node: &NodeProcess) -> Result<()> {
     let address = node.client_address();
     let before = metrics::of(node, HANDSHAKE_FAILURES, &[CLIENT]).await?;
@@ -70,10 +70,10 @@ async fn rejects_what_is_not_tls(secured: &Secured, node: &NodeProcess) -> Resul
 async fn rejects_bad_handshakes(openssl: &OpenSsl, address: SocketAddr) -> Result<()> {
     for (arguments, alert) in [
         // rustls first misses the signature algorithms, which TLS 1.1 does not have.
-        ("-tls1_1 -cipher DEFAULT@SECLEVEL=0", Alert::HandshakeFailure), // 2
-        ("-tls1_2 -cipher ECDHE-ECDSA-AES128-SHA", Alert::HandshakeFailure), // 3
+        ("-tls1_1 -cipher DEFAULT@SECLEVEL=0", Alert::HandshakeFailure),
+        ("-tls1_2 -cipher ECDHE-ECDSA-AES128-SHA", Alert::HandshakeFailure),
         ("-tls1_3 -ciphersuites TLS_AES_128_CCM_SHA256", Alert::HandshakeFailure),
-        ("-alpn http/1.1", Alert::NoApplicationProtocol), // 4
+        ("-alpn http/1.1", Alert::NoApplicationProtocol),
         ("-alpn quipu-x1", Alert::NoApplicationProtocol),
     ] {
         openssl.is_rejected(address, arguments, alert).await?;
@@ -82,11 +82,11 @@ async fn rejects_bad_handshakes(openssl: &OpenSsl, address: SocketAddr) -> Resul
         let arguments = format!("{version} -alpn h2 {}", using("good"));
         mentions(&openssl.is_accepted(address, &arguments).await?, &[name, "ALPN protocol: h2"])?;
         for (bundle, alert) in [
-            ("other/user-admin", Alert::UnknownCa),    // 5
-            ("expired", Alert::CertificateExpired),    // 6
-            ("early", Alert::CertificateExpired),      // 7
-            ("revoked", Alert::CertificateRevoked),    // 8, 9
-            ("server", Alert::UnsupportedCertificate), // 10
+            ("other/user-admin", Alert::UnknownCa),
+            ("expired", Alert::CertificateExpired),
+            ("early", Alert::CertificateExpired),
+            ("revoked", Alert::CertificateRevoked),
+            ("server", Alert::UnsupportedCertificate),
         ] {
             openssl.is_rejected(address, &format!("{version} {}", using(bundle)), alert).await?;
         }
@@ -94,7 +94,7 @@ async fn rejects_bad_handshakes(openssl: &OpenSsl, address: SocketAddr) -> Resul
     Ok(())
 }
 
-/// The node issues no session (16), and ignores a ticket and early data (17).
+/// The node issues no session, and ignores a ticket and early data.
 async fn resumes_no_session(secured: &Secured, openssl: &OpenSsl) -> Result<()> {
     let address = secured.cluster.nodes()[0].client_address();
     openssl.is_accepted(address, "-tls1_3 -sess_out issued").await?;
@@ -111,7 +111,6 @@ async fn logs_in_known_names_only(secured: &Secured) -> Result<()> {
     let client = secured.client(secured.certificate("good")).await?;
     let identity = client.admin().who_am_i().await?;
     ensure!(identity.principal == "admin", "{identity:?}");
-    // 12
     for security in [secured.certificate("admin"), secured.anonymous()] {
         let error = secured.client(security).await.err().context("the client logged in")?;
         let code = error.downcast_ref().and_then(quipu_client::Error::code);
@@ -120,7 +119,6 @@ async fn logs_in_known_names_only(secured: &Secured) -> Result<()> {
     Ok(())
 }
 
-/// 13
 async fn closes_half_a_handshake(address: SocketAddr) -> Result<()> {
     let began = Instant::now();
     response_to(address, HALF_HELLO).await?;
@@ -153,11 +151,9 @@ async fn the_client_port_rejects_bad_handshakes_and_certificates() -> Result<()>
         closes_half_a_handshake(address),
         closes_half_a_handshake(node.peer_address())
     )?;
-    // 9
     let due = metrics::of(node, "quipu_tls_crl_next_update_seconds", &[CLIENT]).await?;
     ensure!(due == LIST_DUE, "{due}");
 
-    // 11
     let node = secured.cluster.node(1);
     node.kill()?;
     node.set_flag("auth.client-certificate=required");

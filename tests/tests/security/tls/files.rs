@@ -21,17 +21,17 @@ const FILES: [&str; 2] = ["tls.key", "tls.crt"];
 type Mistake = (&'static str, &'static str, &'static [&'static str]);
 
 const MISTAKES: [Mistake; 13] = [
-    ("missing", "tls.crt", &["No such file", "check the path"]), // 31
-    ("empty", "tls.key", &["is empty", "copy it again"]),        // 32
+    ("missing", "tls.crt", &["No such file", "check the path"]),
+    ("empty", "tls.key", &["is empty", "copy it again"]),
     // Root may read every file, so a directory takes the place of the key.
     ("unreadable", "tls.key", &["Is a directory", "may read the file"]),
     ("truncated", "tls.crt", &["damaged or incomplete", "copy the file again"]),
-    ("mixed", "tls.key", &["does not belong to", "issued together"]), // 33
-    ("public", "tls.key", &["every user may read", "chmod 600"]),     // 34
-    ("expired", "tls.crt", &["expired at 2021-01-01T00:00:00Z", "renew"]), // 35
-    ("elsewhere", "tls.crt", &["quipu-9.example", "--host quipu-1.example"]), // 36
-    ("staging", "tls.crt", &["spiffe://staging/node/1", "cluster.name"]), // 37
-    ("early", "tls.crt", &["from 2098-01-01T00:00:00Z", "clock shows 20", "correct"]), // 40
+    ("mixed", "tls.key", &["does not belong to", "issued together"]),
+    ("public", "tls.key", &["every user may read", "chmod 600"]),
+    ("expired", "tls.crt", &["expired at 2021-01-01T00:00:00Z", "renew"]),
+    ("elsewhere", "tls.crt", &["quipu-9.example", "--host quipu-1.example"]),
+    ("staging", "tls.crt", &["spiffe://staging/node/1", "cluster.name"]),
+    ("early", "tls.crt", &["from 2098-01-01T00:00:00Z", "clock shows 20", "correct"]),
     ("server", "tls.crt", &["\"client auth\"", "private CA"]),
     ("second", "tls.crt", &["is for node 2", "quipu cert node 1"]),
     ("foreign", "tls.crt", &["other nodes would reject", "contains its CA"]),
@@ -111,6 +111,7 @@ async fn a_node_with_a_wrong_file_does_not_start_and_names_the_file_and_the_reme
     Ok(())
 }
 
+/// In particular, a secured node that restarts without its `[tls]` section must not serve data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_is_open_to_other_machines_only_if_its_operator_chose_that() -> Result<()> {
     let mut secured = Secured::prepare(1, &["listeners.insecure=false"]).await?;
@@ -181,7 +182,7 @@ async fn a_wrong_file_at_a_reload_is_reported_and_the_previous_files_stay_in_use
     let (node, client) = (&secured.cluster.nodes()[0], secured.admin_client().await?);
     let good = certificate_in(&secured, "good")?;
 
-    // 38. The node now advertises a loopback address, for which any host name will do.
+    // The node now advertises a loopback address, for which any host name will do.
     for (bundle, file, parts) in MISTAKES.iter().filter(|it| it.0 != "elsewhere") {
         let failed = metrics::of(node, RELOADS, &["failed"]).await?;
         mount(&secured, bundle)?;
@@ -195,7 +196,6 @@ async fn a_wrong_file_at_a_reload_is_reported_and_the_previous_files_stay_in_use
     reports(&client, &[]).await?;
     until("the first certificate", WAIT, || presents(&secured, node, &good)).await?;
 
-    // 39
     cert(&secured, "node 1 --out certs/renewed --valid-for 400d").await?;
     let renewed = certificate_in(&secured, "renewed")?;
     replace(&mounted.join("tls.crt"), &std::fs::read(secured.path("renewed/tls.crt"))?)?;

@@ -12,7 +12,7 @@ use crate::security::secured::{Secured, WAIT};
 const TOPIC: &str = "permits";
 const CONNECTED: &str = "quipu_peer_connected";
 
-/// 30. The nodes share one certificate, as the pods of a chart may.
+/// The nodes share one certificate, as the pods of a chart may.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_without_tls_gets_no_link_and_logs_and_health_name_the_setting() -> Result<()> {
     let mut secured = Secured::prepare(3, &["tls.peer-names=spiffe://test/node"]).await?;
@@ -44,7 +44,6 @@ async fn a_node_without_tls_gets_no_link_and_logs_and_health_name_the_setting() 
     Ok(())
 }
 
-/// 27
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_running_node_that_is_replaced_by_force_loses_its_links_and_its_id() -> Result<()> {
     let secured = Secured::start(4, &["cluster.shards-per-node=1"]).await?;

@@ -125,13 +125,12 @@ async fn rejects_wrong_names(secured: &Secured, node: &NodeProcess) -> Result<()
     mentions(&greet(secured, node, "node-2", 2).await?, &["welcome"])?;
     let error = call(caller(secured, address, "node-2")?, hello(2, node)).await?;
     mentions(&error, &["NOT_ALLOWED", "not registered"])?;
-    // 24
     let wrong_id = ["WRONG_NODE", "for node 2, not for node 3"];
     mentions(&greet(secured, node, "node-2", 3).await?, &wrong_id)?;
     mentions(&call(caller(secured, address, "node-2")?, hello(3, node)).await?, &wrong_id)?;
     for (bundle, parts) in [
-        ("staging", ["WRONG_CLUSTER", "spiffe://staging/node/2"]), // 25
-        ("user-admin", ["WRONG_NODE", "spiffe://test/user/admin"]), // 26
+        ("staging", ["WRONG_CLUSTER", "spiffe://staging/node/2"]),
+        ("user-admin", ["WRONG_NODE", "spiffe://test/user/admin"]),
         // The shared certificate counts only if tls.peer-names has its name.
         ("nodes", ["WRONG_NODE", "tls.peer-names"]),
         ("padded", ["spiffe://test/node/02", "tls.peer-names"]),
@@ -145,7 +144,6 @@ async fn rejects_wrong_names(secured: &Secured, node: &NodeProcess) -> Result<()
     Ok(())
 }
 
-/// 29
 async fn rejects_plain_text(node: &NodeProcess) -> Result<()> {
     let address = node.peer_address();
     let refusal = exchange(TcpStream::connect(address).await?, hello(2, node)).await?;
@@ -246,7 +244,7 @@ async fn sent_to(listener: &TcpListener, tls: &PortTls) -> Result<Vec<u8>> {
     }
 }
 
-/// 28. The test listens at the address of node 2. `accept` is the setting that is the most likely
+/// The test listens at the address of node 2. `accept` is the setting that is the most likely
 /// to fall back to plain text.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_sends_nothing_to_a_wrong_certificate_and_reports_plain_text() -> Result<()> {

@@ -62,7 +62,8 @@ fn peak_kib(node: &NodeProcess) -> Result<u64> {
     Ok(line.trim_end_matches("kB").trim().parse()?)
 }
 
-/// 14
+/// The best of three rounds counts. The node closes the handshakes that exceed its share of
+/// descriptors.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: it needs 12,000 open files, and checks a response time"]
 async fn a_client_logs_in_within_1_s_during_ten_thousand_unfinished_handshakes() -> Result<()> {

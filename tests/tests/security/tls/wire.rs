@@ -145,7 +145,7 @@ async fn a_proxy_on_every_link_sees_no_plain_text() -> Result<()> {
     Ok(())
 }
 
-/// Shows that the proxies would see plain text, and checks that a client with TLS sends none (23).
+/// Shows that the proxies would see plain text, and checks that a client with TLS sends none.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_proxy_reads_the_records_of_an_open_cluster_which_a_tls_client_refuses() -> Result<()> {
     let mut tapped = Tapped::prepare().await?;
