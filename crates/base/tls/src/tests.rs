@@ -123,6 +123,7 @@ fn a_node_name_has_one_spelling() {
     }
 }
 
+/// An older revocation list must not undo a revocation.
 #[tokio::test]
 async fn revoking_a_certificate_ends_its_open_connections() {
     let (dir, ca, now) = (tempfile::tempdir().unwrap(), authority(), Timestamp::now());

@@ -68,6 +68,7 @@ mod tests {
         leader.admit(NodeId::new(sender), fence, Term::new(term), || ())
     }
 
+    /// The first copy of a forwarded command could otherwise be applied after later changes.
     #[test]
     fn a_delayed_command_is_rejected_once_its_retry_has_arrived() {
         let (sender, leader) = (Fences::default(), Fences::default());

@@ -430,6 +430,7 @@ mod tests {
         is_proposed
     }
 
+    /// A commit that timed out in the client would otherwise move the position back.
     #[test]
     fn a_commit_that_arrives_after_a_later_one_of_its_member_is_rejected() {
         let (group, member) = names();

@@ -332,6 +332,7 @@ fn a_name_from_an_external_ca_always_gets_a_prefix() {
     }
 }
 
+/// During an upgrade, such a rule would stop the replicas that run the older release.
 #[test]
 fn a_rule_that_an_older_release_cannot_decode_needs_the_new_level() {
     use quipu_types::FormatLevel;

@@ -147,7 +147,6 @@ fn the_examples_of_the_formats_page_are_what_the_code_writes() {
     }
 }
 
-/// Case 113.
 #[test]
 fn any_name_stays_within_one_line_of_printable_ascii() {
     let name = "a\n\r\0\x1b[2J\x7f\u{85}\u{2028}\u{202e}😀\",\"hash\":\"";
@@ -199,7 +198,6 @@ fn interleaved_chains_and_exact_repeats_are_intact() {
     assert_eq!(chains, [(2, 0), (6, 6)]);
 }
 
-/// Case 109.
 #[test]
 fn a_change_of_any_byte_is_reported_with_the_chain_and_the_number() {
     for (seq, index) in [(1, 0), (3, 2), (6, 5)] {
@@ -219,7 +217,6 @@ fn a_change_of_any_byte_is_reported_with_the_chain_and_the_number() {
     assert_eq!(found(&verify(&lines, NOTHING_DELETED)), [(Changed, 3, 3)]);
 }
 
-/// Cases 110, 111 and 112.
 #[test]
 fn removed_swapped_and_cut_records_are_told_apart() {
     let check = |numbers: &[usize]| found(&verify(&pick(numbers), NOTHING_DELETED));

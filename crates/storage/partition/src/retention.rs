@@ -271,6 +271,7 @@ mod tests {
         assert_eq!(to(&log, 1_000), Some(50));
     }
 
+    /// An import of old events must not make retention delete events that were just stored.
     #[test]
     fn a_future_timestamp_that_the_topic_allows_counts_like_any_other() {
         let (ahead_ms, due) = (48 * HOUR_MS, 86_400);

@@ -47,6 +47,7 @@ fn a_measurement_closes_it_and_another_opens_it() {
     assert_eq!((space.full(), space.admit(1)), (None, Ok(())));
 }
 
+/// Deleting data takes a small entry, and must be possible on a disk that is nearly full.
 #[test]
 fn small_entries_are_admitted_while_events_are_rejected() {
     let space = DiskSpace::default();

@@ -397,6 +397,7 @@ async fn flush_does_not_linger_and_close_delivers() {
     assert!(matches!(refused, Error::Closed), "{refused}");
 }
 
+/// A caller with its own timeout must wait again, because a second `publish` is a second event.
 #[tokio::test]
 async fn a_caller_waits_for_one_delivery_several_times_and_flushes_the_client() {
     let cluster = Cluster::start(1, 1).await;

@@ -181,7 +181,6 @@ fn session_lifetime_ms(left: Option<Duration>) -> i64 {
 mod tests {
     use super::*;
 
-    /// Case 86.
     #[test]
     fn only_a_token_that_never_expires_has_a_session_without_an_end() {
         let left = [None, Some(Duration::ZERO), Some(Duration::from_secs(60)), Some(Duration::MAX)];

@@ -89,6 +89,7 @@ async fn a_connection_counts_once_until_it_is_dropped() {
     node.meter("ana", Limit::Connections).connect(&third).unwrap();
 }
 
+/// Without the limit, a user without roles could fill the audit log by creating tokens.
 #[test]
 fn a_principal_changes_30_tokens_in_a_burst_and_is_then_throttled() {
     let accounts = Accounts::default();

@@ -31,6 +31,7 @@ fn settle(state: &mut State, replicas: &[ReplicaId]) -> Result<Outcome, Refusal>
     run(state, settlement(state, ShardId::new(1), replicas))
 }
 
+/// The settlement could be mistaken for that of a later move to the same nodes.
 #[test]
 fn a_delayed_settlement_of_an_earlier_move_removes_no_replica() {
     let mut state = four();

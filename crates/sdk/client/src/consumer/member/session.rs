@@ -429,6 +429,7 @@ impl Member {
 mod tests {
     use super::*;
 
+    /// Otherwise the member would detect a lost session too late.
     #[tokio::test]
     async fn an_unsolicited_assignment_does_not_acknowledge_a_heartbeat() {
         let begun = Instant::now();
