@@ -10,7 +10,8 @@ use crate::run;
 
 /// The directories whose Markdown files are checked, and additional individual files.
 const DIRECTORIES: &[&str] = &["docs", "deploy", "jepsen"];
-const FILES: &[&str] = &["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md"];
+const FILES: &[&str] =
+    &["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md", "tests/README.md"];
 /// The table of contents of the book.
 pub(crate) const SUMMARY: &str = "docs/SUMMARY.md";
 
