@@ -44,7 +44,8 @@ fn reached(files: &[&str], layers: &Manifests, folders: &Folders) -> BTreeSet<St
             ("crates", Some(_folder)) => crates.extend(parts.next()),
             // Tests run the commands and examples in documents, and compare the generated pages.
             ("docs", _) | ("README.md", None) => {
-                packages.extend(["tests", "crates/apps/cli"].map(str::to_owned));
+                packages
+                    .extend(["tests", "crates/apps/cli", "crates/apps/quipu"].map(str::to_owned));
             }
             ("examples", _) => {
                 packages.insert("tests".to_owned());
@@ -112,7 +113,10 @@ mod tests {
             ["crates/apps/quipu", "crates/storage/journal", "deploy", "jepsen", "tests"]
         );
         assert_eq!(reached(&["xtask/src/main.rs", "LICENSE"]), ["xtask"]);
-        assert_eq!(reached(&["docs/tutorial.md"]), ["crates/apps/cli", "tests"]);
+        assert_eq!(
+            reached(&["docs/tutorial.md"]),
+            ["crates/apps/cli", "crates/apps/quipu", "tests"]
+        );
         assert_eq!(reached(&["Cargo.lock"]).len(), 7);
         assert_eq!(reached(&[".cargo/config.toml"]).len(), 7);
     }

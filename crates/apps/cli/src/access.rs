@@ -12,10 +12,10 @@ use crate::exit::{DENIED, Failure};
 use crate::output::list;
 use crate::{connect, output, start_point};
 
-pub(crate) use issuers::{issuer, user_group};
+pub use issuers::{issuer, user_group};
 
 /// Runs `quipu role`.
-pub(crate) fn role(global: &Global, verb: RoleVerb) -> anyhow::Result<()> {
+pub fn role(global: &Global, verb: RoleVerb) -> anyhow::Result<()> {
     with_admin(global, async |admin| match verb {
         RoleVerb::Set { name, allow, deny } => {
             let done =
@@ -49,7 +49,7 @@ pub(crate) fn role(global: &Global, verb: RoleVerb) -> anyhow::Result<()> {
 }
 
 /// Runs `quipu user`.
-pub(crate) fn user(global: &Global, verb: UserVerb) -> anyhow::Result<()> {
+pub fn user(global: &Global, verb: UserVerb) -> anyhow::Result<()> {
     with_admin(global, async |admin| {
         let (done, requested) = match verb {
             UserVerb::Set { name, roles: Roles { role: roles } } => {
@@ -93,7 +93,7 @@ pub(crate) fn user(global: &Global, verb: UserVerb) -> anyhow::Result<()> {
 }
 
 /// Runs `quipu token`.
-pub(crate) fn token(global: &Global, verb: TokenVerb) -> anyhow::Result<()> {
+pub fn token(global: &Global, verb: TokenVerb) -> anyhow::Result<()> {
     with_admin(global, async |admin| match verb {
         TokenVerb::Create { user, expires, scope } => {
             let lasts =
@@ -136,7 +136,7 @@ pub(crate) fn token(global: &Global, verb: TokenVerb) -> anyhow::Result<()> {
 }
 
 /// Runs `quipu access`.
-pub(crate) fn access(global: &Global, verb: AccessVerb) -> anyhow::Result<()> {
+pub fn access(global: &Global, verb: AccessVerb) -> anyhow::Result<()> {
     with_admin(global, async |admin| match verb {
         AccessVerb::Whoami => {
             let me = admin.who_am_i().await?;

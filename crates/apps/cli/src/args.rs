@@ -50,19 +50,12 @@ pub use top::TopArgs;
 pub use topic::{PartitionVerb, PolicyVerb, ShardVerb, TopicVerb};
 pub use trace::{FindArgs, SearchArgs, TraceArgs};
 
-/// The output of `--version`. It shows whether this build can arm failpoints.
-const VERSION: &str = if crate::failpoints::ARE_ENABLED {
-    concat!(env!("CARGO_PKG_VERSION"), " (with failpoints, for tests only)")
-} else {
-    env!("CARGO_PKG_VERSION")
-};
-
 /// The default directory for local clusters.
-pub(crate) const LOCAL_DIR: &str = ".quipu";
+pub const LOCAL_DIR: &str = ".quipu";
 
 /// Quipu: a replicated event log.
 #[derive(Debug, Parser)]
-#[command(name = "quipu", version = VERSION, propagate_version = true, max_term_width = 100)]
+#[command(name = "quipu", version, propagate_version = true, max_term_width = 100)]
 #[command(
     after_help = "Quick start:\n  quipu dev                            one node, data deleted on exit\n  \
          quipu local up --nodes 3             three real processes on this machine\n  quipu pub \
@@ -87,7 +80,18 @@ impl Invocation {
     where
         W: Into<OsString> + Clone,
     {
-        let matches = Self::command().try_get_matches_from(words)?;
+        Self::with_version(env!("CARGO_PKG_VERSION"), words)
+    }
+
+    /// Like [`Self::of`], with the text that `--version` prints.
+    pub fn with_version<W>(
+        version: &'static str,
+        words: impl IntoIterator<Item = W>,
+    ) -> Result<Self, clap::Error>
+    where
+        W: Into<OsString> + Clone,
+    {
+        let matches = Self::command().version(version).try_get_matches_from(words)?;
         let mut invocation = Self::from_arg_matches(&matches)?;
         invocation.global.choose(&matches)?;
         unused::reject(&matches, invocation.global.output)?;
@@ -154,7 +158,7 @@ impl Global {
 }
 
 /// Quotes an argument for a shell.
-pub(crate) fn quoted(word: &str) -> String {
+pub fn quoted(word: &str) -> String {
     let is_plain = |it: char| it.is_alphanumeric() || "-_./:,@%+=".contains(it);
     if !word.is_empty() && word.chars().all(is_plain) {
         return word.to_owned();
@@ -429,7 +433,7 @@ pub enum ContextVerb {
 }
 
 /// Prints the completion script of a shell.
-pub(crate) fn completion(shell: clap_complete::Shell) -> anyhow::Result<()> {
+pub fn completion(shell: clap_complete::Shell) -> anyhow::Result<()> {
     clap_complete::generate(shell, &mut Invocation::command(), "quipu", &mut std::io::stdout());
     Ok(())
 }

@@ -12,7 +12,7 @@ mod tail;
 mod verify;
 
 /// Runs `quipu audit …`.
-pub(crate) fn run(global: &Global, verb: AuditVerb) -> anyhow::Result<()> {
+pub fn run(global: &Global, verb: AuditVerb) -> anyhow::Result<()> {
     match verb {
         AuditVerb::Tail(args) => tail::run(global, &args),
         AuditVerb::Verify(args) => verify::run(global, &args),

@@ -21,7 +21,7 @@ use load::{Load, Outcome};
 use nodes::Counters;
 
 /// Runs the subcommand.
-pub(crate) fn run(global: &Global, args: BenchArgs) -> anyhow::Result<()> {
+pub fn run(global: &Global, args: BenchArgs) -> anyhow::Result<()> {
     let load = parse(&args)?;
     connect::block_on(async {
         let client = connect::client(global).await?;

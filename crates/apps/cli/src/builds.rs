@@ -1,51 +1,14 @@
-//! Build digests: that of this command for `quipu --version`, and those of a cluster's nodes.
+//! The build digests of a cluster's nodes.
 
 use std::collections::BTreeMap;
 
-use anyhow::Context;
-use clap::Parser;
-use clap::error::ErrorKind;
 use quipu_client::{Admin, NodeDescription, NodeId};
 
-use crate::args::Format;
 use crate::doctor::finding::named;
 use crate::doctor::views::NODE_WAIT;
-use crate::output;
 
 /// The number of digits of a digest that tables and messages show.
 const SHOWN_DIGITS: usize = 16;
-
-/// `quipu --version -o FORMAT`. The main parser stops at `--version` and ignores the format.
-#[derive(Parser)]
-struct VersionArgs {
-    #[arg(short = 'V', long, required = true)]
-    version: bool,
-    #[arg(short, long, value_enum)]
-    output: Format,
-}
-
-/// Prints the version for scripts. Returns `None` unless the command line asks for that. An
-/// invalid format ends the process.
-pub(crate) fn version(words: &[std::ffi::OsString]) -> Option<anyhow::Result<()>> {
-    let args = match VersionArgs::try_parse_from(words) {
-        Err(error) if error.kind() == ErrorKind::InvalidValue => error.exit(),
-        args => args.ok()?,
-    };
-    match args.output {
-        Format::Table => None,
-        Format::Raw => Some(output::line(env!("CARGO_PKG_VERSION"))),
-        Format::Json => {
-            let digest = quipu_server::build_digest().context("read the file of this command");
-            Some(digest.and_then(|digest| {
-                output::json(&serde_json::json!({
-                    "version": env!("CARGO_PKG_VERSION"),
-                    "build_digest": digest,
-                    "has_failpoints": crate::failpoints::ARE_ENABLED,
-                }))
-            }))
-        }
-    }
-}
 
 /// The digests that nodes reported, by node id.
 #[derive(Debug, Default)]

@@ -25,7 +25,7 @@ const DAY_MS: i64 = 24 * 3_600_000;
 const REQUESTS_MAX: usize = 8;
 
 /// Runs the subcommand.
-pub(crate) fn run(global: &Global, verb: CatalogVerb) -> anyhow::Result<()> {
+pub fn run(global: &Global, verb: CatalogVerb) -> anyhow::Result<()> {
     let CatalogVerb::Build { out, title, days } = verb;
     let catalog = connect::block_on(async {
         let client = connect::client(global).await?;

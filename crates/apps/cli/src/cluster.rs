@@ -9,14 +9,18 @@ mod quota_spec;
 mod topology;
 mod upgrade;
 
-use crate::args::{ClusterVerb, Format, Global};
+use crate::args::{ClusterVerb, Format, Global, RollingArgs};
 use crate::builds::{self, Builds};
 use crate::confirm::confirm;
-use crate::{connect, local, output, waiting};
+use crate::{connect, output, waiting};
+use futures::future::LocalBoxFuture;
 use quipu_client::{Admin, ClusterDescription, ReplicaMove};
 
+/// Restarts the nodes of a cluster on this machine, one at a time.
+pub type RollingRestart = fn(&RollingArgs) -> LocalBoxFuture<'_, anyhow::Result<()>>;
+
 /// Runs the subcommand.
-pub(crate) fn run(global: &Global, verb: ClusterVerb) -> anyhow::Result<()> {
+pub fn run(global: &Global, verb: ClusterVerb, restart: RollingRestart) -> anyhow::Result<()> {
     let admin = async || anyhow::Ok(connect::client(global).await?.admin());
     connect::block_on(async {
         match verb {
@@ -39,7 +43,7 @@ pub(crate) fn run(global: &Global, verb: ClusterVerb) -> anyhow::Result<()> {
             }
             ClusterVerb::TopicNameRule(verb) => name_rule::run(global, &admin().await?, verb).await,
             ClusterVerb::Upgrade(verb) => upgrade::run(global, &admin().await?, verb).await,
-            ClusterVerb::RollingRestart(args) => Box::pin(local::rolling_restart(&args)).await,
+            ClusterVerb::RollingRestart(args) => restart(&args).await,
         }
     })
 }
@@ -165,8 +169,16 @@ pub(crate) fn join(ids: &[u64]) -> String {
     ids.iter().map(u64::to_string).collect::<Vec<_>>().join(",")
 }
 
-/// The error from parsing a text as a topology, if any.
 #[cfg(test)]
-pub(crate) fn not_a_topology(text: &str) -> Option<String> {
-    topology::Topology::parse(text).err().map(|error| error.to_string())
+mod tests {
+    #[test]
+    fn topologies_that_are_shown_are_topologies() {
+        let found = quipu_testkit::document::blocks_in("yaml");
+        // The Helm chart's values are checked by the chart's own test suite.
+        for (place, block) in found.iter().filter(|(place, _)| !place.starts_with("deploy/helm/")) {
+            let error = super::topology::Topology::parse(&block.text).err();
+            assert_eq!(error.map(|error| error.to_string()), None, "{place}");
+        }
+        assert!(!found.is_empty());
+    }
 }

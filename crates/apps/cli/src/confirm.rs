@@ -14,7 +14,7 @@ pub(crate) fn confirm_or_warn(name: &str, is_dry_run: bool, what: &str) -> anyho
 }
 
 /// Asks the user to type the name before a destructive operation.
-pub(crate) fn confirm(name: &str, yes: bool, what: &str) -> anyhow::Result<()> {
+pub fn confirm(name: &str, yes: bool, what: &str) -> anyhow::Result<()> {
     if yes {
         return Ok(());
     }

@@ -1,17 +1,13 @@
 //! Connects to a cluster.
 
 use std::future::Future;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use quipu_client::{Client, ClientBuilder, NodeId, Security, TokenSource};
-use quipu_server::config::{Config, SecurityConfig};
-use quipu_tls::read_certificates;
+use quipu_client::{Client, ClientBuilder, NodeId, Security};
 use tracing_subscriber::EnvFilter;
 
-use crate::args::Global;
+use crate::args::{Global, ServeArgs};
 use crate::context;
 
 /// The service name of the command line, in the logs of nodes and as the source of typed events.
@@ -19,46 +15,17 @@ pub(crate) const SERVICE: &str = "quipu-cli";
 
 /// A cluster, and how to connect to it.
 #[derive(Clone, Debug)]
-pub(crate) struct Target {
+pub struct Target {
     /// Its nodes, in the form of `--servers`.
-    pub(crate) servers: String,
-    pub(crate) security: Security,
+    pub servers: String,
+    pub security: Security,
     /// The id that it must have.
-    pub(crate) cluster_id: Option<String>,
+    pub cluster_id: Option<String>,
 }
 
 impl Target {
-    /// The client port of the node with these settings, from the node's own machine. The client
-    /// logs in with the node's certificate, or with the admin token if clients cannot use that
-    /// certificate.
-    pub(crate) fn of_node(config: &Config) -> anyhow::Result<Self> {
-        let SecurityConfig { client, peer, admin_token, auth, .. } = &config.security;
-        let ca = client.as_ref().and_then(|port| port.files.ca.clone());
-        let own = peer.as_ref().map(|port| &port.files);
-        let own = own.filter(|own| ca.as_ref().is_some_and(|ca| has_issued(ca, &own.certificate)));
-        let token = admin_token.as_ref().filter(|_| own.is_none_or(|files| files.ca != ca));
-        let token = token.map(|source| source.read()).transpose()?.map(TokenSource::Text);
-        let own = own.filter(|_| token.is_none());
-        let security = Security {
-            certificate: own.map(|files| files.certificate.clone()),
-            key: own.map(|files| files.key.clone()),
-            ca,
-            token,
-            is_insecure: auth.is_insecure,
-            trusts_system: true,
-            accepts_plain: !config.security.requires_tls(),
-        };
-        let local = local_address(config.listeners.client);
-        let servers = match client {
-            None => format!("quipu://{local}"),
-            Some(_) if local.ip().is_loopback() => format!("quipus://{local}"),
-            // The certificate need not name the address of the listener.
-            Some(_) => format!("quipus://{}", config.listeners.client_advertise),
-        };
-        Ok(Self { servers, security, cluster_id: None })
-    }
-
-    pub(crate) fn builder(&self, service: &str) -> ClientBuilder {
+    /// A client of this cluster, which reports this name to the nodes.
+    pub fn builder(&self, service: &str) -> ClientBuilder {
         let builder =
             Client::builder(&self.servers).service(service).security(self.security.clone());
         match &self.cluster_id {
@@ -68,22 +35,8 @@ impl Target {
     }
 }
 
-/// Whether a CA file names the issuer of a certificate chain. A port rejects the handshake of a client
-/// with any other certificate, even for calls that need no login.
-fn has_issued(ca: &Path, chain: &Path) -> bool {
-    let [cas, chain] = [ca, chain].map(|file| read_certificates(file).unwrap_or_default());
-    chain.iter().any(|link| cas.iter().any(|ca| ca.subject == link.issuer))
-}
-
-/// The address at which a listener is reachable from its own machine.
-fn local_address(listener: SocketAddr) -> SocketAddr {
-    let address: IpAddr = match listener.ip() {
-        named if !named.is_unspecified() => named,
-        IpAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
-        IpAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
-    };
-    SocketAddr::new(address, listener.port())
-}
+/// Finds the id and the client port of the node on this machine, from the node's settings.
+pub type OwnNode = fn(&ServeArgs) -> anyhow::Result<(NodeId, Target)>;
 
 /// The client's warnings about long waits. The commands report skipped records themselves.
 const SHOWN_WARNINGS: &str = "quipu_client::producer=warn,quipu_client::consumer::member=warn,\
@@ -94,7 +47,7 @@ const SHOWN_WARNINGS: &str = "quipu_client::producer=warn,quipu_client::consumer
 ///
 /// # Errors
 /// If the runtime cannot be created, or the future fails.
-pub(crate) fn block_on<T>(part: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+pub fn block_on<T>(part: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     // The client may retry for minutes, so print its warnings in the meantime. A node's canary does
     // not use this subscriber; it writes to the node's log.
     let filter = EnvFilter::try_from_default_env();
@@ -128,7 +81,7 @@ pub(crate) async fn client(global: &Global) -> anyhow::Result<Client> {
 ///
 /// # Errors
 /// As [`client`].
-pub(crate) async fn to(target: &Target) -> anyhow::Result<Client> {
+pub async fn to(target: &Target) -> anyhow::Result<Client> {
     Ok(target.builder(SERVICE).connect().await?)
 }
 
@@ -137,7 +90,7 @@ pub(crate) async fn to(target: &Target) -> anyhow::Result<Client> {
 ///
 /// # Errors
 /// The cluster's problems, or the reason why it cannot be queried.
-pub(crate) async fn healthy(target: &Target, nodes: &[u64]) -> anyhow::Result<()> {
+pub async fn healthy(target: &Target, nodes: &[u64]) -> anyhow::Result<()> {
     let client = to(target).await?;
     let removed = client.admin().describe_cluster().await?.removed_nodes;
     let nodes = || nodes.iter().copied().filter(|node| !removed.contains(node));
@@ -151,18 +104,4 @@ pub(crate) async fn healthy(target: &Target, nodes: &[u64]) -> anyhow::Result<()
         }
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_wildcard_listener_is_reached_on_loopback() {
-        for (listener, local) in
-            [("0.0.0.0:4", "127.0.0.1:4"), ("[::]:1", "[::1]:1"), ("127.0.0.9:4", "127.0.0.9:4")]
-        {
-            assert_eq!(local_address(listener.parse().unwrap()).to_string(), local);
-        }
-    }
 }

@@ -31,7 +31,7 @@ struct Contexts {
 /// A context. It holds paths and commands, never a key or a token.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
-pub(crate) struct Entry {
+pub struct Entry {
     servers: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     cluster_id: Option<String>,
@@ -41,13 +41,13 @@ pub(crate) struct Entry {
 
 impl Entry {
     /// The context of a cluster on this machine. With credentials, it uses TLS.
-    pub(crate) fn local(servers: &str, credentials: Option<Credentials>) -> Self {
+    pub fn local(servers: &str, credentials: Option<Credentials>) -> Self {
         let scheme = if credentials.is_some() { "quipus://" } else { "" };
         Self { servers: format!("{scheme}{servers}"), cluster_id: None, credentials }
     }
 
     /// The cluster, with the saved credentials only.
-    pub(crate) fn target(self) -> Target {
+    pub fn target(self) -> Target {
         let security = security(self.credentials.unwrap_or_default());
         Target { servers: self.servers, security, cluster_id: self.cluster_id }
     }
@@ -127,7 +127,7 @@ fn add(global: &Global, name: &str, servers: String) -> anyhow::Result<()> {
 }
 
 /// Runs the subcommand.
-pub(crate) fn run(global: &Global, verb: ContextVerb) -> anyhow::Result<()> {
+pub fn run(global: &Global, verb: ContextVerb) -> anyhow::Result<()> {
     match verb {
         ContextVerb::Add { name, servers } => add(global, &name, servers),
         ContextVerb::Use { name } => {
@@ -149,7 +149,7 @@ pub(crate) fn run(global: &Global, verb: ContextVerb) -> anyhow::Result<()> {
 }
 
 /// Saves a cluster as a context and makes it the current one.
-pub(crate) fn remember(name: &str, entry: Entry) -> anyhow::Result<()> {
+pub fn remember(name: &str, entry: Entry) -> anyhow::Result<()> {
     let mut contexts = load()?;
     contexts.contexts.insert(name.to_owned(), entry);
     contexts.current = Some(name.to_owned());
@@ -159,7 +159,7 @@ pub(crate) fn remember(name: &str, entry: Entry) -> anyhow::Result<()> {
 /// Saves a cluster as a context, and makes it the current one unless another context is already
 /// current. In that case the current context is kept and its name is returned, so that the user's
 /// other terminals and jobs do not switch clusters unexpectedly.
-pub(crate) fn offer(name: &str, entry: Entry) -> anyhow::Result<Option<String>> {
+pub fn offer(name: &str, entry: Entry) -> anyhow::Result<Option<String>> {
     let mut contexts = load()?;
     contexts.contexts.insert(name.to_owned(), entry);
     let other = contexts.current.clone().filter(|current| current != name);
@@ -171,7 +171,7 @@ pub(crate) fn offer(name: &str, entry: Entry) -> anyhow::Result<Option<String>> 
 }
 
 /// Whether a context exists and its first address accepts connections.
-pub(crate) fn is_in_use(name: &str) -> bool {
+pub fn is_in_use(name: &str) -> bool {
     let address = || {
         let servers: Bootstrap = load().ok()?.contexts.get(name)?.servers.parse().ok()?;
         servers.addresses().first()?.to_socket_addrs().ok()?.next()
@@ -180,7 +180,7 @@ pub(crate) fn is_in_use(name: &str) -> bool {
 }
 
 /// Removes a context, if it exists.
-pub(crate) fn forget(name: &str) -> anyhow::Result<()> {
+pub fn forget(name: &str) -> anyhow::Result<()> {
     let mut contexts = load()?;
     contexts.contexts.remove(name);
     contexts.current.take_if(|current| *current == name);

@@ -28,7 +28,7 @@ const REDRIVES_MAX: u32 = 3;
 const NAMED_MAX: usize = 20;
 
 /// Runs the subcommand.
-pub(crate) fn run(global: &Global, verb: DlqVerb) -> anyhow::Result<()> {
+pub fn run(global: &Global, verb: DlqVerb) -> anyhow::Result<()> {
     connect::block_on(async {
         let client = connect::client(global).await?;
         let dead = DeadLetters::new(&client);

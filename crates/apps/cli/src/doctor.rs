@@ -1,8 +1,7 @@
 //! `quipu doctor`: what is wrong, where, and what to do.
 
 mod cluster;
-mod data_dir;
-pub(crate) mod finding;
+pub mod finding;
 mod groups;
 mod nodes;
 mod racks;
@@ -10,7 +9,9 @@ mod report;
 #[cfg(test)]
 pub(crate) mod samples;
 mod shards;
-pub(crate) mod views;
+pub mod views;
+
+use std::path::Path;
 
 use anyhow::Context;
 use quipu_client::Client;
@@ -22,10 +23,13 @@ use crate::{connect, context, start_point};
 use cluster::Sample;
 use finding::{Finding, Severity};
 
+/// Checks the data directory of a stopped node. The flag asks for a read of every segment.
+pub type ExamineDir = fn(&Path, bool) -> anyhow::Result<Vec<Finding>>;
+
 /// Runs the subcommand.
-pub(crate) fn run(global: &Global, args: &DoctorArgs) -> anyhow::Result<()> {
+pub fn run(global: &Global, args: &DoctorArgs, examine_dir: ExamineDir) -> anyhow::Result<()> {
     let mut findings = match &args.dir {
-        Some(dir) => data_dir::examine(dir, args.thorough)?,
+        Some(dir) => examine_dir(dir, args.thorough)?,
         None => connect::block_on(Box::pin(examine(global, args)))?,
     };
     for finding in &mut findings {

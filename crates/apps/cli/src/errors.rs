@@ -5,7 +5,7 @@ use quipu_types::ErrorCode;
 use crate::output;
 
 /// Prints the page.
-pub(crate) fn run() -> anyhow::Result<()> {
+pub fn run() -> anyhow::Result<()> {
     output::lines("# Error codes\n")?;
     output::lines(
         "Every error carries its code, whether the operation may have happened (`effect`), and what \

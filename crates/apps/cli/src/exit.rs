@@ -43,7 +43,7 @@ impl Failure {
 }
 
 /// Prints the error and returns its exit code.
-pub(crate) fn report(global: &Global, error: &anyhow::Error) -> ExitCode {
+pub fn report(global: &Global, error: &anyhow::Error) -> ExitCode {
     if error.is::<output::ReaderGone>() {
         return ExitCode::SUCCESS;
     }
@@ -64,7 +64,7 @@ pub(crate) fn report(global: &Global, error: &anyhow::Error) -> ExitCode {
 }
 
 /// The exit code of a failure.
-pub(crate) fn code_of(error: &anyhow::Error) -> u8 {
+pub fn code_of(error: &anyhow::Error) -> u8 {
     error.chain().find_map(known_code).unwrap_or(FAILED)
 }
 

@@ -16,7 +16,7 @@ use crate::exit::{CONFLICT, Failure, NOT_FOUND};
 use crate::{connect, leaders, output, start_point, top};
 
 /// Runs the subcommand.
-pub(crate) fn run(global: &Global, verb: GroupVerb) -> anyhow::Result<()> {
+pub fn run(global: &Global, verb: GroupVerb) -> anyhow::Result<()> {
     connect::block_on(async {
         let client = connect::client(global).await?;
         let admin = client.admin();

@@ -14,7 +14,7 @@ use crate::output;
 const SOURCE: &str = concat!("Quipu ", env!("CARGO_PKG_VERSION"));
 
 /// Prints the reference, or writes the pages.
-pub(crate) fn run(pages: Option<&Path>) -> anyhow::Result<()> {
+pub fn run(pages: Option<&Path>) -> anyhow::Result<()> {
     let mut program = Invocation::command();
     program.build();
     match pages {
@@ -31,12 +31,13 @@ fn verbs(command: &Command) -> impl Iterator<Item = &Command> {
 /// Writes one page for the program and one for each subcommand, with nested names such as
 /// `quipu-topic-create.1`.
 fn write_pages(command: &Command, dir: &Path) -> anyhow::Result<()> {
-    // The version of a build with failpoints mentions them, but a man page describes the release.
-    // Use the plain version.
-    let page = command.clone().version(env!("CARGO_PKG_VERSION"));
-    let name = page.get_display_name().unwrap_or_else(|| page.get_name()).to_owned();
+    let name = command.get_display_name().unwrap_or_else(|| command.get_name()).to_owned();
     let mut bytes = Vec::new();
-    clap_mangen::Man::new(page).date("").source(SOURCE).manual("Quipu").render(&mut bytes)?;
+    clap_mangen::Man::new(command.clone())
+        .date("")
+        .source(SOURCE)
+        .manual("Quipu")
+        .render(&mut bytes)?;
     let path = dir.join(format!("{name}.1"));
     std::fs::write(&path, bytes).with_context(|| format!("write {}", path.display()))?;
     verbs(command).try_for_each(|verb| write_pages(verb, dir))

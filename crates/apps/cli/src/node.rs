@@ -9,15 +9,16 @@ use serde::Serialize;
 
 use crate::args::{DecommissionArgs, Format, Global, NodeLeave, NodeVerb};
 use crate::confirm::confirm;
+use crate::connect::OwnNode;
 use crate::{connect, output, waiting};
 
 /// Runs the subcommand.
-pub(crate) fn run(global: &Global, verb: NodeVerb) -> anyhow::Result<()> {
+pub fn run(global: &Global, verb: NodeVerb, own_node: OwnNode) -> anyhow::Result<()> {
     connect::block_on(async {
         match verb {
             NodeVerb::List => list(global, &admin(global).await?.describe_cluster().await?),
-            NodeVerb::Health(args) => health::run(global, args).await,
-            NodeVerb::Drain(args) => drain::run(global, args).await,
+            NodeVerb::Health(args) => health::run(global, args, own_node).await,
+            NodeVerb::Drain(args) => drain::run(global, args, own_node).await,
             NodeVerb::LogLevel(args) => log_level::run(global, args).await,
             NodeVerb::Undrain { node } => {
                 let admin = admin(global).await?;

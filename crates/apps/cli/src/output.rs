@@ -16,7 +16,7 @@ use crate::escape::{escaped, escaped_lines};
 ///
 /// # Errors
 /// If standard output has been closed.
-pub(crate) fn line(text: &str) -> anyhow::Result<()> {
+pub fn line(text: &str) -> anyhow::Result<()> {
     written(writeln!(std::io::stdout().lock(), "{}", escaped(text)))
 }
 
@@ -24,12 +24,12 @@ pub(crate) fn line(text: &str) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If standard output has been closed.
-pub(crate) fn lines(text: &str) -> anyhow::Result<()> {
+pub fn lines(text: &str) -> anyhow::Result<()> {
     written(writeln!(std::io::stdout().lock(), "{}", escaped_lines(text)))
 }
 
 /// Prints rows as a table, or their first column with `-o raw`.
-pub(crate) fn rows(
+pub fn rows(
     global: &Global,
     header: &[&str],
     rows: impl IntoIterator<Item = Vec<String>>,
@@ -41,14 +41,14 @@ pub(crate) fn rows(
 }
 
 /// A number with its noun, such as `1 node` or `3 nodes`.
-pub(crate) fn counted(count: impl ToString, noun: &str) -> String {
+pub fn counted(count: impl ToString, noun: &str) -> String {
     let count = count.to_string();
     let plural = if count == "1" { "" } else { "s" };
     format!("{count} {noun}{plural}")
 }
 
 /// Prints items as JSON, as their first column, or as a table.
-pub(crate) fn list<T: Serialize>(
+pub fn list<T: Serialize>(
     global: &Global,
     items: &[T],
     header: &[&str],
@@ -84,7 +84,7 @@ pub(crate) async fn reader_gone() {
 ///
 /// # Errors
 /// [`ReaderGone`] if standard output has been closed.
-pub(crate) fn written(outcome: std::io::Result<()>) -> anyhow::Result<()> {
+pub fn written(outcome: std::io::Result<()>) -> anyhow::Result<()> {
     outcome.map_err(|error| {
         if error.kind() == std::io::ErrorKind::BrokenPipe {
             ReaderGone.into()
@@ -98,7 +98,7 @@ pub(crate) fn written(outcome: std::io::Result<()>) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If standard output has been closed.
-pub(crate) fn json(document: &impl Serialize) -> anyhow::Result<()> {
+pub fn json(document: &impl Serialize) -> anyhow::Result<()> {
     lines(&serde_json::to_string_pretty(document)?)
 }
 
@@ -106,10 +106,7 @@ pub(crate) fn json(document: &impl Serialize) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If standard output has been closed.
-pub(crate) fn table(
-    header: &[&str],
-    rows: impl IntoIterator<Item = Vec<String>>,
-) -> anyhow::Result<()> {
+pub fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> anyhow::Result<()> {
     table_of_lines(header, rows.into_iter().map(escaped_cells))
 }
 
@@ -134,7 +131,7 @@ pub(crate) fn table_of_lines(
 
 /// Prints a human-readable message to stderr. A failed write is ignored: it cannot be reported, and
 /// must not interrupt the command or change its exit code. The message may have several lines.
-pub(crate) fn note(text: &str) {
+pub fn note(text: &str) {
     let _ = writeln!(std::io::stderr().lock(), "{}", escaped_lines(text));
 }
 

@@ -18,7 +18,7 @@ use crate::{connect, output, waiting};
 const REPLICA_WAIT: Duration = Duration::from_secs(4);
 
 /// Runs the subcommand.
-pub(crate) fn run(global: &Global, verb: PartitionVerb) -> anyhow::Result<()> {
+pub fn run(global: &Global, verb: PartitionVerb) -> anyhow::Result<()> {
     connect::block_on(async {
         let admin = connect::client(global).await?.admin();
         match verb {

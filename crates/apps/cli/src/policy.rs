@@ -8,7 +8,7 @@ use crate::topic::pairs;
 use crate::{connect, output};
 
 /// Runs the subcommand.
-pub(crate) fn run(global: &Global, verb: PolicyVerb) -> anyhow::Result<()> {
+pub fn run(global: &Global, verb: PolicyVerb) -> anyhow::Result<()> {
     connect::block_on(async {
         let admin = connect::client(global).await?.admin();
         match verb {

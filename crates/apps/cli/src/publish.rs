@@ -31,7 +31,7 @@ use lines::Lines;
 const DELIVERIES_IN_FLIGHT: usize = 20_000;
 
 /// Runs the subcommand.
-pub(crate) fn run(global: &Global, args: PubArgs) -> anyhow::Result<()> {
+pub fn run(global: &Global, args: PubArgs) -> anyhow::Result<()> {
     connect::block_on(async {
         let client = connect::client(global).await?;
         if args.create {

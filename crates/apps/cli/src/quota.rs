@@ -13,7 +13,7 @@ use crate::{connect, output};
 const CLIENT_CONNECTIONS: u64 = 3;
 
 /// Runs the subcommand.
-pub(crate) fn run(global: &Global, verb: QuotaVerb) -> anyhow::Result<()> {
+pub fn run(global: &Global, verb: QuotaVerb) -> anyhow::Result<()> {
     connect::block_on(async {
         let admin = connect::client(global).await?.admin();
         match verb {

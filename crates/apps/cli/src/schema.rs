@@ -18,7 +18,7 @@ use crate::exit::{CONFLICT, Failure};
 use crate::{connect, output};
 
 /// Runs the subcommand.
-pub(crate) fn run(global: &Global, verb: SchemaVerb) -> anyhow::Result<()> {
+pub fn run(global: &Global, verb: SchemaVerb) -> anyhow::Result<()> {
     connect::block_on(Box::pin(dispatch(global, verb)))
 }
 

@@ -6,7 +6,7 @@ use crate::args::{Global, ShardVerb};
 use crate::{connect, output, waiting};
 
 /// Runs the subcommand.
-pub(crate) fn run(global: &Global, verb: ShardVerb) -> anyhow::Result<()> {
+pub fn run(global: &Global, verb: ShardVerb) -> anyhow::Result<()> {
     connect::block_on(async {
         let admin = connect::client(global).await?.admin();
         match verb {

@@ -27,7 +27,7 @@ use group_end::GroupEnd;
 use taken::Printed;
 
 /// Follows a topic. By default it starts at the current end and runs indefinitely.
-pub(crate) fn run(global: &Global, args: SubArgs) -> anyhow::Result<()> {
+pub fn run(global: &Global, args: SubArgs) -> anyhow::Result<()> {
     match args.group {
         Some(group) => consume_as_group(global, args.range, &group),
         None => print(global, args.range, Start::Latest, End::Never),
@@ -35,7 +35,7 @@ pub(crate) fn run(global: &Global, args: SubArgs) -> anyhow::Result<()> {
 }
 
 /// Prints a range of past events, by default everything up to the current end.
-pub(crate) fn replay(global: &Global, args: RangeArgs) -> anyhow::Result<()> {
+pub fn replay(global: &Global, args: RangeArgs) -> anyhow::Result<()> {
     print(global, args, Start::Earliest, End::Latest)
 }
 
@@ -243,7 +243,7 @@ fn write(out: &mut impl Write, format: Format, record: &Record) -> std::io::Resu
 
 /// The JSON form of a record, from which the record can be reconstructed.
 #[derive(Serialize)]
-pub(crate) struct Document<'r> {
+pub struct Document<'r> {
     topic: &'r str,
     partition: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -273,7 +273,7 @@ impl<'r> Document<'r> {
     }
 
     /// The JSON form of a record that has no offset in its partition.
-    pub(crate) fn unplaced(record: &'r Record) -> Self {
+    pub fn unplaced(record: &'r Record) -> Self {
         Self { offset: None, ..Self::of(record) }
     }
 }

@@ -22,7 +22,7 @@ use view::View;
 const EVERY_MIN: Duration = Duration::from_millis(100);
 
 /// Runs the subcommand.
-pub(crate) fn run(global: &Global, args: &TopArgs) -> anyhow::Result<()> {
+pub fn run(global: &Global, args: &TopArgs) -> anyhow::Result<()> {
     let every = every(&args.every)?;
     connect::block_on(async {
         let client = connect::client(global).await?;

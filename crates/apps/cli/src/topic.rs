@@ -17,7 +17,7 @@ use crate::exit::Failure;
 use crate::{connect, leaders, output, waiting};
 
 /// Runs the subcommand.
-pub(crate) fn run(global: &Global, verb: TopicVerb) -> anyhow::Result<()> {
+pub fn run(global: &Global, verb: TopicVerb) -> anyhow::Result<()> {
     connect::block_on(async {
         let admin = connect::client(global).await?.admin();
         match verb {

@@ -25,12 +25,12 @@ pub(crate) use search::find_events;
 const ID_BYTES_MAX: usize = 512;
 
 /// Runs `quipu trace`.
-pub(crate) fn run(global: &Global, args: TraceArgs) -> anyhow::Result<()> {
+pub fn run(global: &Global, args: TraceArgs) -> anyhow::Result<()> {
     search_and_show(global, SearchKey::CorrelationId(checked(args.correlation_id)?), args.search)
 }
 
 /// Runs `quipu find`.
-pub(crate) fn find(global: &Global, args: FindArgs) -> anyhow::Result<()> {
+pub fn find(global: &Global, args: FindArgs) -> anyhow::Result<()> {
     search_and_show(global, SearchKey::EventId(checked(args.id)?), args.search)
 }
 

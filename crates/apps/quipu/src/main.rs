@@ -1,6 +1,33 @@
-//! The `quipu` command.
+//! The `quipu` binary: the commands of `quipu-cli`, and those that run a node or read its files.
+//!
+//! This is the only crate that uses both the server and the client. Clients of the cluster that run
+//! inside a node's process, such as the gateway and the canary, are started here.
+
+mod canary;
+mod cert;
+mod config;
+mod data_dir;
+mod dev;
+#[cfg(test)]
+mod documents;
+mod failpoints;
+mod gateway;
+mod journal;
+mod local;
+mod metrics;
+mod own_node;
+mod recover;
+mod serve;
+mod version;
 
 use std::process::ExitCode;
+
+use clap::error::ErrorKind;
+use quipu_cli::args::{self, Command, Invocation};
+use quipu_cli::{
+    access, audit, bench, catalog, cluster, context, dlq, doctor, errors, exit, group, manual,
+    node, output, partition, policy, publish, quota, schema, shard, subscribe, top, topic, trace,
+};
 
 /// jemalloc handles large batches and RocksDB better than the system allocator. It saves about 5%
 /// of the time.
@@ -9,5 +36,71 @@ use std::process::ExitCode;
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
-    quipu_cli::main(&std::env::args_os().collect::<Vec<_>>())
+    let arguments = Vec::from_iter(std::env::args_os());
+    match Invocation::with_version(version::TEXT, &arguments) {
+        Ok(invocation) => run(invocation),
+        Err(error) if error.kind() != ErrorKind::DisplayVersion => error.exit(),
+        Err(text) => match version::for_scripts(&arguments).unwrap_or_else(|| text.exit()) {
+            Ok(()) => ExitCode::SUCCESS,
+            Err(error) => {
+                output::note(&format!("error: {error:#}"));
+                ExitCode::from(exit::code_of(&error))
+            }
+        },
+    }
+}
+
+/// Runs one invocation and prints the error if it fails.
+fn run(invocation: Invocation) -> ExitCode {
+    let Invocation { global, command } = invocation;
+    if let Err(error) = failpoints::arm() {
+        return exit::report(&global, &error);
+    }
+    let outcome = match command {
+        Command::Serve(args) => serve::run(&args),
+        Command::Dev(args) => dev::run(&global, &args),
+        Command::Local(verb) => local::run(&global, verb),
+        Command::Topic(verb) => topic::run(&global, verb),
+        Command::Partition(verb) => partition::run(&global, verb),
+        Command::Policy(verb) => policy::run(&global, verb),
+        Command::Schema(verb) => schema::run(&global, verb),
+        Command::Catalog(verb) => catalog::run(&global, verb),
+        Command::Group(verb) => group::run(&global, verb),
+        Command::Dlq(verb) => dlq::run(&global, verb),
+        Command::Cluster(verb) => {
+            cluster::run(&global, verb, |it| Box::pin(local::rolling_restart(it)))
+        }
+        Command::Doctor(args) => doctor::run(&global, &args, data_dir::examine),
+        Command::Recover(args) => recover::run(&global, &args),
+        Command::Top(args) => top::run(&global, &args),
+        Command::Node(verb) => node::run(&global, verb, own_node::of_args),
+        Command::Shard(verb) => shard::run(&global, verb),
+        Command::Pub(args) => publish::run(&global, args),
+        Command::Sub(args) => subscribe::run(&global, args),
+        Command::Replay(args) => subscribe::replay(&global, args),
+        Command::Trace(args) => trace::run(&global, args),
+        Command::Find(args) => trace::find(&global, args),
+        Command::Bench(args) => bench::run(&global, args),
+        Command::Journal(verb) => journal::run(&global, verb),
+        Command::Config(verb) => config::run(&global, verb),
+        Command::Context(verb) => context::run(&global, verb),
+        Command::Cert(verb) => cert::run(&global, verb),
+        Command::Role(verb) => access::role(&global, verb),
+        Command::User(verb) => access::user(&global, verb),
+        Command::Issuer(verb) => access::issuer(&global, verb),
+        Command::UserGroup(verb) => access::user_group(&global, verb),
+        Command::Token(verb) => access::token(&global, verb),
+        Command::Quota(verb) => quota::run(&global, verb),
+        Command::Access(verb) => access::access(&global, verb),
+        Command::Audit(verb) => audit::run(&global, verb),
+        Command::Errors => errors::run(),
+        Command::Manual { pages } => manual::run(pages.as_deref()),
+        Command::Metrics => metrics::run(),
+        Command::KafkaReference => output::lines(quipu_server::kafka_reference().trim_end()),
+        Command::Completion { shell } => args::completion(shell),
+    };
+    match outcome {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => exit::report(&global, &error),
+    }
 }

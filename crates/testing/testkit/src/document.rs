@@ -25,11 +25,7 @@ pub struct Shown {
 
 /// Lists the documents of a checkout that show commands: everything in `docs/`, and the main and
 /// deployment READMEs.
-///
-/// # Panics
-/// Panics if the checkout cannot be read.
-#[must_use]
-pub fn documents(root: &Path) -> Vec<PathBuf> {
+fn documents(root: &Path) -> Vec<PathBuf> {
     let beside = ["README.md", "deploy/README.md", "deploy/helm/quipu/README.md"];
     let mut found: Vec<PathBuf> = beside.iter().map(|it| root.join(it)).collect();
     let mut dirs = vec![root.join("docs")];
@@ -44,6 +40,25 @@ pub fn documents(root: &Path) -> Vec<PathBuf> {
         }
     }
     found.sort();
+    found
+}
+
+/// Every block of the documentation in this language, with its place as `path:line`. The caller
+/// must be a test of a crate in `crates/`.
+///
+/// # Panics
+/// Panics if the checkout cannot be read.
+#[must_use]
+pub fn blocks_in(language: &str) -> Vec<(String, Block)> {
+    let root = crate::package_dir().join("../../..");
+    let mut found = Vec::new();
+    for path in documents(&root) {
+        let text = std::fs::read_to_string(&path).expect("a document can be read");
+        let page = path.strip_prefix(&root).unwrap_or(&path).display();
+        let is_wanted = |block: &Block| block.language.split(',').next() == Some(language);
+        let wanted = blocks(&text).into_iter().filter(is_wanted);
+        found.extend(wanted.map(|block| (format!("{page}:{}", block.line), block)));
+    }
     found
 }
 

@@ -17,7 +17,7 @@ const FILE_BYTES_MAX: u64 = 512 << 10;
 const FETCHING: &str = "each node now fetches its keys; run `quipu doctor` to check that";
 
 /// Runs `quipu issuer`.
-pub(crate) fn issuer(global: &Global, verb: IssuerVerb) -> anyhow::Result<()> {
+pub fn issuer(global: &Global, verb: IssuerVerb) -> anyhow::Result<()> {
     with_admin(global, async |admin| match verb {
         IssuerVerb::Set(args) => {
             let resets = args.reset_omitted;
@@ -87,7 +87,7 @@ pub(crate) fn issuer(global: &Global, verb: IssuerVerb) -> anyhow::Result<()> {
 }
 
 /// Runs `quipu user-group`.
-pub(crate) fn user_group(global: &Global, verb: UserGroupVerb) -> anyhow::Result<()> {
+pub fn user_group(global: &Global, verb: UserGroupVerb) -> anyhow::Result<()> {
     with_admin(global, async |admin| match verb {
         UserGroupVerb::Set { name, roles: Roles { role: roles } } => {
             let done = if roles.is_empty() {

@@ -5,7 +5,7 @@ use serde::Serialize;
 /// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum Severity {
+pub enum Severity {
     /// Something does not work.
     Error,
     /// Something works, but in a degraded state.
@@ -26,18 +26,18 @@ impl Severity {
 
 /// What is wrong, where, and what to do. Field names are those of the JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(super) struct Finding {
-    pub(super) severity: Severity,
+pub struct Finding {
+    pub severity: Severity,
     /// A stable identifier for scripts. Its meaning never changes.
-    pub(super) kind: &'static str,
+    pub kind: &'static str,
     /// Where the problem is, such as `node 3`, `shards 1, 2`, `group sms`, or a file.
-    pub(super) place: String,
-    pub(super) what: String,
-    pub(super) advice: String,
+    pub place: String,
+    pub what: String,
+    pub advice: String,
 }
 
 impl Finding {
-    pub(super) fn new(
+    pub fn new(
         severity: Severity,
         kind: &'static str,
         place: impl Into<String>,

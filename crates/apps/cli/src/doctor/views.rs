@@ -7,9 +7,9 @@ use quipu_client::{Admin, ClusterDescription, NodeDescription, NodeId};
 use quipu_types::marker::problem;
 
 /// How long a node may take to respond.
-pub(crate) const NODE_WAIT: Duration = Duration::from_secs(4);
+pub const NODE_WAIT: Duration = Duration::from_secs(4);
 /// How long to wait for the first response from any node.
-pub(crate) const CLUSTER_WAIT: Duration = Duration::from_secs(8);
+pub const CLUSTER_WAIT: Duration = Duration::from_secs(8);
 
 /// Fragments of the problems that a node infers from which nodes it can reach.
 const INFERRED: [&str; 4] = [
@@ -21,21 +21,21 @@ const INFERRED: [&str; 4] = [
 
 /// One node's view of the cluster.
 #[derive(Clone, Debug)]
-pub(crate) struct View {
-    pub(crate) cluster: ClusterDescription,
+pub struct View {
+    pub cluster: ClusterDescription,
     /// How far the node's clock is ahead of this machine's, with an uncertainty of half of
     /// `round_trip`.
-    pub(crate) clock_ahead_ms: i64,
-    pub(crate) round_trip: Duration,
+    pub clock_ahead_ms: i64,
+    pub round_trip: Duration,
 }
 
 /// The views of all nodes.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Views {
+pub struct Views {
     /// The views of the nodes that responded, by node id.
-    pub(crate) responses: BTreeMap<u64, View>,
+    pub responses: BTreeMap<u64, View>,
     /// Nodes that did not respond, with the reason.
-    pub(crate) silent: BTreeMap<u64, String>,
+    pub silent: BTreeMap<u64, String>,
 }
 
 impl Views {
@@ -43,7 +43,7 @@ impl Views {
     ///
     /// # Errors
     /// If no node responds.
-    pub(crate) async fn collect(admin: &Admin) -> quipu_client::Result<Self> {
+    pub async fn collect(admin: &Admin) -> quipu_client::Result<Self> {
         let known = admin.describe_cluster().await?;
         let asked = known.nodes.iter().map(|node| ask(admin, node.node_id));
         let mut views = Self::default();
@@ -65,29 +65,29 @@ impl Views {
 
     /// Whether a view counts as evidence about other nodes. That of an isolated node counts only if
     /// there is no better one.
-    pub(crate) fn is_trusted(&self, view: &View) -> bool {
+    pub fn is_trusted(&self, view: &View) -> bool {
         !view.cluster.is_isolated || self.responses.values().all(|it| it.cluster.is_isolated)
     }
 
     /// The views that count as evidence about other nodes.
-    pub(crate) fn trusted(&self) -> impl Iterator<Item = &ClusterDescription> {
+    pub fn trusted(&self) -> impl Iterator<Item = &ClusterDescription> {
         self.responses.values().filter(|view| self.is_trusted(view)).map(|view| &view.cluster)
     }
 
     /// Every node, according to the most up-to-date view.
-    pub(crate) fn nodes(&self) -> Vec<&NodeDescription> {
+    pub fn nodes(&self) -> Vec<&NodeDescription> {
         self.best().map(|cluster| cluster.nodes.iter().collect()).unwrap_or_default()
     }
 
     /// The view to use for state on which all nodes should agree: the controller's, or else the
     /// first node's.
-    pub(crate) fn best(&self) -> Option<&ClusterDescription> {
+    pub fn best(&self) -> Option<&ClusterDescription> {
         let controller = self.trusted().find(|it| it.controller == Some(it.answering_node));
         controller.or_else(|| self.trusted().next())
     }
 
     /// Whether a node is alive in a majority of the trusted views, which may include its own.
-    pub(crate) fn is_seen_alive(&self, node: u64) -> bool {
+    pub fn is_seen_alive(&self, node: u64) -> bool {
         let words = self.trusted().filter_map(|cluster| {
             cluster.nodes.iter().find(|it| it.node_id == node).map(|it| it.is_alive)
         });
@@ -96,7 +96,7 @@ impl Views {
     }
 
     /// Each reported problem, with the nodes that report it.
-    pub(crate) fn reported_problems(&self) -> Vec<(&str, Vec<u64>)> {
+    pub fn reported_problems(&self) -> Vec<(&str, Vec<u64>)> {
         let mut told: Vec<(&str, Vec<u64>)> = Vec::new();
         for (node, view) in &self.responses {
             let is_trusted = self.is_trusted(view);
@@ -113,7 +113,7 @@ impl Views {
     }
 
     /// The committed index of each shard, as its leader reports it.
-    pub(crate) fn committed(&self) -> BTreeMap<u32, u64> {
+    pub fn committed(&self) -> BTreeMap<u32, u64> {
         let led = self.responses.iter().flat_map(|(node, view)| {
             let led = view.cluster.shards.iter().filter(|shard| shard.leader == Some(*node));
             led.filter_map(|shard| Some((shard.shard, shard.committed_index?)))
@@ -128,11 +128,7 @@ impl Views {
 
     /// The shards in which a node's replica is behind `committed`, with the number of missing
     /// entries. Returns `None` if the node does not respond.
-    pub(crate) fn behind(
-        &self,
-        node: u64,
-        committed: &BTreeMap<u32, u64>,
-    ) -> Option<BTreeMap<u32, u64>> {
+    pub fn behind(&self, node: u64, committed: &BTreeMap<u32, u64>) -> Option<BTreeMap<u32, u64>> {
         let cluster = &self.responses.get(&node)?.cluster;
         let held = cluster.shards.iter().filter(|shard| shard.replicas.contains(&node));
         let behind = held.filter_map(|shard| {
@@ -167,7 +163,7 @@ fn now() -> Instant {
 }
 
 /// This machine's clock, milliseconds since 1970.
-pub(crate) fn wall_ms() -> i64 {
+pub fn wall_ms() -> i64 {
     jiff::Timestamp::now().as_millisecond()
 }
 

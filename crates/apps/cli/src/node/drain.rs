@@ -9,8 +9,9 @@ use anyhow::Context;
 use quipu_client::{Admin, ClusterDescription, NodeChange, NodeId};
 
 use crate::args::{DrainArgs, Global};
+use crate::connect::OwnNode;
 use crate::exit::{Failure, UNAVAILABLE};
-use crate::{config, connect, context, output, start_point, waiting};
+use crate::{connect, context, output, start_point, waiting};
 use left::RemainingLeaderships;
 
 /// Default duration of a drain, in case the operator forgets to end it.
@@ -28,11 +29,11 @@ struct Target {
 }
 
 /// Runs the subcommand.
-pub(super) async fn run(global: &Global, args: DrainArgs) -> anyhow::Result<()> {
+pub(super) async fn run(global: &Global, args: DrainArgs, own_node: OwnNode) -> anyhow::Result<()> {
     let limit = args.timeout.as_deref().map(start_point::duration).transpose();
     let limit = limit.context("--timeout")?;
     let change = change(&args)?;
-    let target = target(global, &args)?;
+    let target = target(global, &args, own_node)?;
     let left = RefCell::new(None);
     let drained = drained(&target, change, args.no_wait, &left);
     let Some(limit) = limit else { return drained.await };
@@ -52,14 +53,10 @@ fn change(args: &DrainArgs) -> anyhow::Result<NodeChange> {
     })
 }
 
-fn target(global: &Global, args: &DrainArgs) -> anyhow::Result<Target> {
+fn target(global: &Global, args: &DrainArgs, own_node: OwnNode) -> anyhow::Result<Target> {
     let Some(node) = args.node else {
-        let config = config::parse(&args.settings)?;
-        return Ok(Target {
-            node: config.node.id,
-            cluster: connect::Target::of_node(&config)?,
-            is_local: true,
-        });
+        let (node, cluster) = own_node(&args.settings)?;
+        return Ok(Target { node, cluster, is_local: true });
     };
     Ok(Target { node: NodeId::new(node), cluster: context::target(global)?, is_local: false })
 }

@@ -10,9 +10,9 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
 use crate::args::{Format, Global, HealthArgs};
-use crate::connect::Target;
+use crate::connect::OwnNode;
 use crate::exit::{Failure, UNAVAILABLE};
-use crate::{config, context, output, start_point};
+use crate::{context, output, start_point};
 
 /// The result for one node.
 #[derive(Debug, PartialEq, Eq, Serialize)]
@@ -24,13 +24,13 @@ struct Row {
 }
 
 /// Runs the subcommand.
-pub(super) async fn run(global: &Global, args: HealthArgs) -> anyhow::Result<()> {
+pub(super) async fn run(
+    global: &Global,
+    args: HealthArgs,
+    own_node: OwnNode,
+) -> anyhow::Result<()> {
     let limit = start_point::duration(&args.timeout)?;
-    let target = if args.local {
-        Target::of_node(&config::parse(&args.settings)?)?
-    } else {
-        context::target(global)?
-    };
+    let target = if args.local { own_node(&args.settings)?.1 } else { context::target(global)? };
     let (bootstrap, transport) = target.builder("quipu-cli").prepare().await?;
     let addresses = bootstrap.addresses().iter().cloned();
     let rows = join_all(addresses.map(|address| asked(&*transport, address, limit))).await;

@@ -12,6 +12,9 @@ use std::time::Duration;
 use anyhow::Context;
 use jiff::Timestamp;
 use quipu_access::Principal;
+use quipu_cli::args::{CaDir, CertVerb, Credentials, Global, IssueArgs, quoted};
+use quipu_cli::exit::{CONFLICT, Failure, NOT_FOUND};
+use quipu_cli::{output, start_point};
 use quipu_runtime::Clock;
 use quipu_server::config::check_cluster_name;
 use quipu_server::security::Security;
@@ -20,9 +23,7 @@ use quipu_tls::read_certificates;
 use quipu_types::NodeId;
 use serde::Serialize;
 
-use crate::args::{CaDir, CertVerb, Credentials, Global, IssueArgs, quoted};
-use crate::exit::{CONFLICT, Failure, NOT_FOUND};
-use crate::{config, output, start_point};
+use crate::config;
 
 const CA_LASTS: Duration = Duration::from_secs(3_650 * 86_400);
 /// Long, because an expired certificate is the most common cause of outages with TLS.

@@ -5,6 +5,8 @@ use std::num::NonZero;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
+use quipu_cli::context::Entry;
+use quipu_cli::exit::{CONFLICT, Failure};
 use quipu_runtime::free_ports;
 use serde::{Deserialize, Serialize};
 
@@ -12,8 +14,6 @@ use super::kafka::{self, Ports};
 use super::{process, schema_registry};
 use crate::cert::{Bundle, Ca};
 use crate::config;
-use crate::context::Entry;
-use crate::exit::{CONFLICT, Failure};
 
 /// A local cluster.
 #[derive(Debug, Serialize, Deserialize)]

@@ -1,32 +1,11 @@
-//! Checks that the program accepts the command lines, settings and topologies that the
-//! documentation shows.
+//! Checks that the program accepts the command lines and settings that the documentation shows.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use clap::Parser as _;
+use quipu_cli::args::{Command, ConfigVerb, Invocation, LocalVerb};
 use quipu_server::config::{Config, Layers};
-use quipu_testkit::document::{self, Block};
-
-use crate::args::{Command, ConfigVerb, Invocation, LocalVerb};
-use crate::cluster;
-
-fn root() -> PathBuf {
-    quipu_testkit::package_dir().join("../../..")
-}
-
-/// Every code block in the given language, with its location.
-fn blocks(language: &str) -> Vec<(String, Block)> {
-    let mut found = Vec::new();
-    for path in document::documents(&root()) {
-        let text = std::fs::read_to_string(&path).unwrap();
-        for block in document::blocks(&text) {
-            if block.language.split(',').next() == Some(language) {
-                found.push((format!("{}:{}", path.display(), block.line), block));
-            }
-        }
-    }
-    found
-}
+use quipu_testkit::document::blocks_in;
 
 /// Splits a shell line into the arguments of each command. Variables and substitutions are not
 /// expanded.
@@ -112,7 +91,7 @@ fn settings(command: Command) -> Vec<String> {
 fn every_command_line_that_is_shown_is_understood() {
     let mut count = 0;
     let mut wrong = Vec::new();
-    for (place, block) in blocks("console") {
+    for (place, block) in blocks_in("console") {
         for shown in block.commands() {
             for words in programs(&shown.command) {
                 let Some(words) = ours(&words) else { continue };
@@ -153,7 +132,7 @@ fn what_is_wrong_in_a_command_line_is_found() {
 
 #[test]
 fn settings_that_are_shown_are_settings() {
-    for (place, block) in blocks("toml") {
+    for (place, block) in blocks_in("toml") {
         // A fragment of a file is enough, because the required settings may be set elsewhere.
         let known = Layers::defaults()
             .flags(["node.id=1", "node.data-dir=/var/lib/quipu"])
@@ -166,25 +145,13 @@ fn settings_that_are_shown_are_settings() {
 }
 
 #[test]
-fn topologies_that_are_shown_are_topologies() {
-    let found = blocks("yaml");
-    for (place, block) in &found {
-        // The Helm chart's values are checked by the chart's own test suite.
-        if !place.contains("deploy/helm/") {
-            assert_eq!(cluster::not_a_topology(&block.text), None, "{place}");
-        }
-    }
-    assert!(!found.is_empty());
-}
-
-#[test]
 fn rust_that_is_shown_is_compiled() {
     let tested = concat!(
         include_str!("../../../sdk/client/src/lib.rs"),
         include_str!("../../../sdk/events/src/lib.rs")
     );
-    for (place, block) in blocks("rust") {
-        let path = place.split("../../../").nth(1).unwrap().split(':').next().unwrap();
+    for (place, block) in blocks_in("rust") {
+        let path = place.split(':').next().unwrap();
         let is_listed = tested.contains(&format!("/{path}\")]"));
         assert!(is_listed, "list {path} in the lib.rs of crates/sdk/client or crates/sdk/events");
         assert!(!block.language.contains("ignore"), "{place} is not compiled");

@@ -12,12 +12,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 
-use crate::args::{Format, Global, LOCAL_DIR, LocalNode, LocalVerb, quoted};
 use crate::cert::Bundle;
-use crate::exit::{CONFLICT, Failure, NOT_FOUND};
-use crate::{connect, context, output};
 pub(crate) use kafka::login_hint as kafka_login_hint;
 use layout::{Layout, Node};
+use quipu_cli::args::{Format, Global, LOCAL_DIR, LocalNode, LocalVerb, quoted};
+use quipu_cli::exit::{CONFLICT, Failure, NOT_FOUND};
+use quipu_cli::{connect, context, output};
 pub(crate) use rolling::restart as rolling_restart;
 
 /// How long a node may take to become ready.

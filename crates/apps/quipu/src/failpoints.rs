@@ -1,8 +1,7 @@
 //! Arms failpoints before a command runs, if the build has them.
 
+use quipu_cli::exit::Failure;
 use quipu_failpoint::{ArmError, VARIABLE};
-
-use crate::exit::Failure;
 
 /// Whether failpoints can be armed. The feature of `quipu-failpoint` must not decide this, because
 /// cargo also enables it when it builds the simulator together with this crate.

@@ -2,11 +2,10 @@
 
 use std::path::Path;
 
+use quipu_cli::args::{ConfigVerb, Format, Global, ServeArgs};
+use quipu_cli::exit::Failure;
+use quipu_cli::output;
 use quipu_server::config::{Config, Layers, Resolved, setting};
-
-use crate::args::{ConfigVerb, Format, Global, ServeArgs};
-use crate::exit::Failure;
-use crate::output;
 
 /// Runs the subcommand.
 pub(crate) fn run(global: &Global, verb: ConfigVerb) -> anyhow::Result<()> {

@@ -17,8 +17,8 @@ use quipu_runtime::Clock;
 use quipu_server::config::Config;
 use tokio::time::MissedTickBehavior;
 
-use crate::connect::Target;
 use ledger::{Ledger, Observation, UNREAD_MAX};
+use quipu_cli::connect::Target;
 
 /// The canary's topic.
 const TOPIC: &str = "quipu.canary";
@@ -86,7 +86,7 @@ pub(crate) fn start(config: &Config) {
 
 fn start_thread(config: &Config) -> anyhow::Result<()> {
     let canary = Canary {
-        target: Target::of_node(config)?,
+        target: crate::own_node::target(config)?,
         node: config.node.id,
         interval: config.canary.interval,
     };

@@ -5,15 +5,14 @@ use std::io::{BufWriter, Write};
 use std::path::Path;
 
 use anyhow::{Context, bail};
+use quipu_cli::args::{Format, Global, RecoverArgs};
+use quipu_cli::confirm::confirm;
+use quipu_cli::output;
+use quipu_cli::subscribe::Document;
 use quipu_client::Record;
 use quipu_server::recover::{LostEvents, LostTail, Missing, Report, ShardReport, Survivors};
 use quipu_types::limits::DECOMPRESSED_BYTES_MAX;
 use quipu_types::{LogIndex, NodeId};
-
-use crate::args::{Format, Global, RecoverArgs};
-use crate::confirm::confirm;
-use crate::output;
-use crate::subscribe::Document;
 
 /// Maximum number of rows for partitions that lost events. `-o json` lists all of them.
 const PARTITIONS_SHOWN: usize = 20;

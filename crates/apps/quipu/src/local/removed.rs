@@ -6,11 +6,11 @@
 use std::time::Duration;
 
 use anyhow::Context;
+use quipu_cli::connect;
 use quipu_client::NodeId;
 
 use super::layout::Layout;
 use super::process;
-use crate::connect;
 
 /// How long the nodes may take to respond.
 const WAIT: Duration = Duration::from_secs(3);

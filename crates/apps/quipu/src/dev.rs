@@ -4,15 +4,16 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use quipu_cli::args::{DevArgs, Global};
+use quipu_cli::context::Entry;
+use quipu_cli::exit::{Failure, USAGE};
+use quipu_cli::{context, output};
 use quipu_server::Ready;
 use quipu_server::config::{Config, ConfigError, Layers};
 use uuid::Uuid;
 
-use crate::args::{DevArgs, Global};
 use crate::cert::{Bundle, Ca};
-use crate::context::Entry;
-use crate::exit::{Failure, USAGE};
-use crate::{canary, context, gateway, local, output};
+use crate::{canary, gateway, local};
 
 const SCRATCH_PREFIX: &str = "quipu-dev-";
 const ABANDONED_AFTER: Duration = Duration::from_secs(60);

@@ -7,8 +7,6 @@ use quipu_server::config::Config;
 use quipu_server::startup::SchemaRegistryPort;
 use quipu_types::Enforcement;
 
-use crate::connect::Target;
-
 /// Serves the port until `tasks` is cancelled, and returns its URL. Stops the node if the gateway
 /// cannot start.
 pub(crate) fn start(config: &Config, port: SchemaRegistryPort, tasks: &TaskGroup) -> String {
@@ -37,7 +35,7 @@ fn start_thread(config: &Config, port: SchemaRegistryPort, tasks: TaskGroup) -> 
 
 /// A gateway without the node's own login.
 fn gateway(config: &Config) -> anyhow::Result<Gateway> {
-    let (mut target, security) = (Target::of_node(config)?, &config.security);
+    let (mut target, security) = (crate::own_node::target(config)?, &config.security);
     target.security.token = None;
     if !security.requires_certificate {
         (target.security.certificate, target.security.key) = (None, None);

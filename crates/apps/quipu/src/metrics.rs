@@ -8,7 +8,9 @@ use metrics::{
     with_local_recorder,
 };
 
-use crate::{canary, output};
+use quipu_cli::output;
+
+use crate::canary;
 
 /// Prints the page.
 pub(crate) fn run() -> anyhow::Result<()> {

@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use indicatif::{ProgressBar, ProgressDrawTarget};
+use quipu_cli::doctor::finding::{Finding, Severity};
+use quipu_cli::exit::{CONFLICT, Failure};
+use quipu_cli::output;
 use quipu_disk::Disk;
 use quipu_server::inspect::IdentityError;
 use quipu_types::{ByteCount, Offset, Progress};
-
-use super::finding::{Finding, Severity};
-use crate::exit::{CONFLICT, Failure};
-use crate::output;
 
 /// What to do about a segment that is damaged, short or missing.
 const SEGMENT_ADVICE: &str = "if a volume is not mounted, mount it. Otherwise start the node: it \
@@ -18,7 +17,7 @@ const SEGMENT_ADVICE: &str = "if a volume is not mounted, mount it. Otherwise st
     replica, only a backup has these events; to continue without them, trim or delete the topic";
 
 /// Checks a data directory.
-pub(super) fn examine(dir: &Path, reads_all: bool) -> anyhow::Result<Vec<Finding>> {
+pub(crate) fn examine(dir: &Path, reads_all: bool) -> anyhow::Result<Vec<Finding>> {
     let disk = quipu_disk::real();
     refuse_running(&*disk, dir)?;
     let (mut found, mut is_rebuilding) = (Vec::new(), false);

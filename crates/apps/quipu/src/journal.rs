@@ -1,9 +1,8 @@
 //! `quipu journal`: inspects a node's journal files.
 
+use quipu_cli::args::{Format, Global, JournalVerb};
+use quipu_cli::output;
 use quipu_journal::DumpLine;
-
-use crate::args::{Format, Global, JournalVerb};
-use crate::output;
 
 /// Runs the subcommand.
 pub(crate) fn run(global: &Global, verb: JournalVerb) -> anyhow::Result<()> {

@@ -6,15 +6,15 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
+use quipu_cli::args::{RollingArgs, quoted};
+use quipu_cli::doctor::views::Views;
+use quipu_cli::exit::{Failure, NOT_FOUND};
+use quipu_cli::{connect, output, start_point};
 use quipu_client::{Admin, NodeChange, NodeId};
 use serde::{Deserialize, Serialize};
 
 use super::layout::{Layout, Node};
 use super::{command, existing, now, process, removed};
-use crate::args::{RollingArgs, quoted};
-use crate::doctor::views::Views;
-use crate::exit::{Failure, NOT_FOUND};
-use crate::{connect, output, start_point};
 
 /// The progress file, next to `cluster.json`, from which the next invocation resumes.
 const PROGRESS: &str = "rolling-restart.json";

@@ -7,9 +7,9 @@
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
 use anyhow::Context;
+use quipu_cli::args::quoted;
 
 use super::layout::{Layout, Node, put};
-use crate::args::quoted;
 use crate::cert::Bundle;
 
 const FIRST_PORT: u16 = 9092;

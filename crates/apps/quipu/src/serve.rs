@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
+use quipu_cli::args::ServeCommand;
+use quipu_cli::exit::{Failure, code_of};
 use quipu_server::Ready;
 
-use crate::args::ServeCommand;
-use crate::exit::{Failure, code_of};
 use crate::{canary, config, gateway};
 
 /// Runs until a signal or a fatal error stops the node.
