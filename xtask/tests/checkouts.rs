@@ -27,8 +27,8 @@ fn name() {
 }
 "#;
 
-const LIBRARY: &str = "crates/cli/src/lib.rs";
-const BINARY: &str = "crates/cli/src/bin/quipu.rs";
+const LIBRARY: &str = "crates/apps/cli/src/lib.rs";
+const BINARY: &str = "crates/apps/cli/src/bin/quipu.rs";
 const RUN_TEST: &[&str] = &["test", "--test", "name", "--", "--nocapture"];
 
 /// A directory with its own `.cache`, and checkouts side by side.
@@ -49,14 +49,14 @@ impl Home {
         let checkout = Checkout { root: self.0.path().join(name), home: self.0.path().to_owned() };
         let library = format!("pub fn name() -> &'static str {{ {name:?} }}");
         for (path, text) in [
-            ("Cargo.toml", "[workspace]\nresolver = \"3\"\nmembers = [\"crates/cli\"]"),
+            ("Cargo.toml", "[workspace]\nresolver = \"3\"\nmembers = [\"crates/apps/cli\"]"),
             ("ARCHITECTURE.md", "```layers\ncli ->\n```"),
             (".gitignore", "Cargo.lock\n.cargo"),
-            ("crates/cli/Cargo.toml", MANIFEST),
+            ("crates/apps/cli/Cargo.toml", MANIFEST),
             (LIBRARY, &library),
             (BINARY, "fn main() {}"),
-            ("crates/cli/src/bin/orders-service.rs", "fn main() {}"),
-            ("crates/cli/tests/name.rs", TEST),
+            ("crates/apps/cli/src/bin/orders-service.rs", "fn main() {}"),
+            ("crates/apps/cli/tests/name.rs", TEST),
         ] {
             checkout.write(path, text)?;
         }
@@ -132,7 +132,7 @@ fn a_checkout_tests_its_own_code_after_a_failed_or_interrupted_build_of_another(
     // The build script kills xtask, and cargo continues.
     let kill = r#"fn main() { std::process::Command::new("sh").arg("-c")
         .arg("kill -9 $(ps -o ppid= $(ps -o ppid= $PPID))").status().unwrap(); }"#;
-    second.write("crates/cli/build.rs", kill)?;
+    second.write("crates/apps/cli/build.rs", kill)?;
     assert_eq!(second.xtask(RUN_TEST).output()?.status.code(), None);
     assert_eq!(first.tested_library()?, "first");
     Ok(())
@@ -179,11 +179,13 @@ fn changes_are_found_on_a_new_branch_after_a_move_and_with_any_name() -> Result<
     assert!(changed()?.ends_with("affected packages: none\n"));
     assert!(!checkout.target().exists(), "nothing is built");
     // The workspace no longer builds, so that no suite runs.
-    checkout.shell("git rm -q crates/cli/src/bin/orders-service.rs && git commit -qm broken")?;
-    for change in ["git mv crates/cli/tests/name.rs name.rs", "touch crates/cli/café.rs"] {
+    checkout
+        .shell("git rm -q crates/apps/cli/src/bin/orders-service.rs && git commit -qm broken")?;
+    for change in ["git mv crates/apps/cli/tests/name.rs name.rs", "touch crates/apps/cli/café.rs"]
+    {
         checkout.shell(&format!("git switch -qC new main && {change}"))?;
         checkout.shell("git add -A && git commit -qm change")?;
-        assert!(changed()?.contains("affected packages: crates/cli"), "{change}");
+        assert!(changed()?.contains("affected packages: crates/apps/cli"), "{change}");
     }
     Ok(())
 }
