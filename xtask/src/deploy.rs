@@ -10,8 +10,8 @@ use crate::run;
 pub(crate) fn deploy(words: &[String]) -> Result<()> {
     let build: &[&str] = &["build", "--workspace", "--bin", "quipu", "--bin", "orders-service"];
     run::cargo(&[build, run::DEBUG_FEATURES].concat())?;
-    run::python_suite("deploy/tests/run.py", words)?;
-    run::python_suite("deploy/prometheus/tests/run.py", &[])
+    run::python_suite("deploy/tests/run.py", words, run::LONG_TIMEOUT)?;
+    run::python_suite("deploy/prometheus/tests/run.py", &[], run::LONG_TIMEOUT)
 }
 
 /// Runs the checks in `deploy/` with the existing binary. The quick set skips the checks that take
@@ -24,10 +24,15 @@ pub(crate) fn check(is_all: bool) -> Result<()> {
         // The checks with `_notice` in their names test the other checks.
         (words(&["helm", "compose", "systemd", "--skip", "_notice"]), words(&["--offline"]))
     };
-    run::python_suite("deploy/tests/run.py", &quick)?;
+    let timeout = if is_all { run::LONG_TIMEOUT } else { run::QUICK_TIMEOUT };
+    run::python_suite("deploy/tests/run.py", &quick, timeout)?;
     if !is_all {
         // A new package in the workspace can break the build of the image.
-        run::python_suite("deploy/tests/run.py", &words(&["image", "--only", "check_ignore"]))?;
+        run::python_suite(
+            "deploy/tests/run.py",
+            &words(&["image", "--only", "check_ignore"]),
+            timeout,
+        )?;
     }
-    run::python_suite("deploy/prometheus/tests/run.py", &offline)
+    run::python_suite("deploy/prometheus/tests/run.py", &offline, timeout)
 }

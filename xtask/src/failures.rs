@@ -24,6 +24,14 @@ pub(crate) fn summary(printed: &str) -> String {
     summary.concat()
 }
 
+/// The tests that the harness reported as slow, and that have no result.
+pub(crate) fn unfinished(printed: &str) -> Vec<&str> {
+    let slow = printed.lines().filter_map(|line| {
+        line.strip_prefix("test ")?.strip_suffix(" has been running for over 60 seconds")
+    });
+    slow.filter(|test| !printed.contains(&format!("test {test} ... "))).collect()
+}
+
 /// The test whose output starts after this line.
 fn test_of(line: &str) -> Option<&str> {
     line.strip_prefix("---- ")?.strip_suffix(" stdout ----")

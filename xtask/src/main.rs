@@ -83,8 +83,10 @@ fn dispatch(verb: &str, rest: &[String]) -> Result<bool> {
     let is_help = |word: &str| matches!(word, "--help" | "-h");
     let wants_help = verb == "help" || is_help(verb) || rest.iter().any(|word| is_help(word));
     match verb {
-        "kafka" if wants_help => run::python_suite("tests/kafka/run.py", rest)?,
-        "deploy" if wants_help => run::python_suite("deploy/tests/run.py", rest)?,
+        "kafka" if wants_help => run::python_suite("tests/kafka/run.py", rest, run::QUICK_TIMEOUT)?,
+        "deploy" if wants_help => {
+            run::python_suite("deploy/tests/run.py", rest, run::QUICK_TIMEOUT)?
+        }
         _ if wants_help && !["chaos", "bench", "release"].contains(&verb) => run::say(USAGE),
         "demo" => demo::demo(rest)?,
         "chaos" => chaos::chaos(rest)?,

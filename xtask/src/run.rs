@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
@@ -20,6 +21,14 @@ const COMPILING: &[&str] = &["bench", "build", "clippy", "doc", "run", "test"];
 
 /// The exit code with which a Python suite reports that it could not install its tools.
 const NOT_CHECKED: i32 = 3;
+
+/// The exit code of `timeout` for a program that it had to stop.
+const TIMED_OUT: i32 = 124;
+
+/// The time after which a quick test is taken to hang. The slowest needs about two minutes.
+pub(crate) const QUICK_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+/// The same for a long test. The slowest needs about half an hour.
+pub(crate) const LONG_TIMEOUT: Duration = Duration::from_secs(90 * 60);
 
 /// The root of the checkout. It is read from cargo's environment at run time, because clones that
 /// share a target directory also share this program.
@@ -132,11 +141,13 @@ pub(crate) fn lock(path: &Path, holder: &str) -> Result<File> {
 }
 
 /// Runs a test suite written in Python against the debug build of `quipu`.
-pub(crate) fn python_suite(program: &str, words: &[String]) -> Result<()> {
+pub(crate) fn python_suite(program: &str, words: &[String], timeout: Duration) -> Result<()> {
     say(&format!("python3 {program} {}", words.join(" ")));
     let binary = target_dir().join("debug/quipu");
-    let mut suite = command("python3");
-    suite.arg(program).args(words).env("QUIPU_BIN", binary);
+    let mut suite = command("timeout");
+    // An interrupt lets the suite stop the nodes that it started.
+    suite.args(["--foreground", "--signal=INT", "--kill-after=60", &timeout.as_secs().to_string()]);
+    suite.args(["python3", program]).args(words).env("QUIPU_BIN", binary);
     let status = suite.status().context("start python3")?;
     match status.code() {
         Some(0) => Ok(()),
@@ -146,6 +157,7 @@ pub(crate) fn python_suite(program: &str, words: &[String]) -> Result<()> {
             ));
             Ok(())
         }
+        Some(TIMED_OUT) => bail!("{program} was stopped after {timeout:?}"),
         _ => bail!("{program} failed: {status}"),
     }
 }

@@ -7,8 +7,9 @@ use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use serde_json::Value;
@@ -93,6 +94,14 @@ impl Tests {
             Self::Quick => None,
             Self::Long => Some("--ignored"),
             Self::All => Some("--include-ignored"),
+        }
+    }
+
+    /// A program that finishes no test for this long is taken to hang, and is killed.
+    const fn timeout(self) -> Duration {
+        match self {
+            Self::Quick => run::QUICK_TIMEOUT,
+            Self::Long | Self::All => run::LONG_TIMEOUT,
         }
     }
 }
@@ -280,7 +289,7 @@ impl Suite {
         if self.name == PROCESSES && has_few && std::env::var_os("RUST_TEST_THREADS").is_none() {
             command.arg(format!("--test-threads={PROCESSES_THREADS_MIN}"));
         }
-        let (passed, printed) = watched(&mut command)
+        let (passed, printed) = watched(&mut command, self.tests.timeout())
             .unwrap_or_else(|error| (false, format!("{}: {error:#}\n", self.program.display())));
         let seconds = began.elapsed().as_secs_f64();
         let tests: Vec<TestFigures> = printed.lines().filter_map(TestFigures::of_line).collect();
@@ -297,27 +306,34 @@ impl Suite {
     }
 }
 
-/// Runs a test binary and reports each failing test immediately. Returns whether the binary
-/// succeeded, and its complete output.
-fn watched(command: &mut Command) -> Result<(bool, String)> {
+/// Runs a test binary and reports each failing test immediately. Kills it if it prints nothing
+/// within the timeout. Returns whether the binary succeeded, and its complete output.
+fn watched(command: &mut Command, timeout: Duration) -> Result<(bool, String)> {
     let (reader, writer) = std::io::pipe()?;
     command.stdout(writer.try_clone()?).stderr(writer);
     let mut program = command.spawn()?;
     // Drop the command's copies of the pipe's write end, or the reader would wait forever.
     command.stdout(Stdio::null()).stderr(Stdio::null());
-    let mut printed = Vec::new();
-    let mut reader = BufReader::new(reader);
+    let (sender, lines) = mpsc::sync_channel(1);
+    // The thread is not joined, because a process that a killed test started may keep the pipe open.
+    thread::spawn(move || BufReader::new(reader).split(b'\n').try_for_each(|it| sender.send(it)));
+    let mut printed = String::new();
     loop {
-        let begun = printed.len();
-        if reader.read_until(b'\n', &mut printed)? == 0 {
-            break;
-        }
-        let line = String::from_utf8_lossy(&printed[begun..]);
+        let line = match lines.recv_timeout(timeout) {
+            Ok(line) => String::from_utf8_lossy(&line?).into_owned(),
+            Err(RecvTimeoutError::Disconnected) => return Ok((program.wait()?.success(), printed)),
+            Err(RecvTimeoutError::Timeout) => {
+                program.kill()?;
+                program.wait()?;
+                let unfinished = failures::unfinished(&printed).join(", ");
+                return Ok((false, format!("{printed}killed after {timeout:?}: {unfinished}\n")));
+            }
+        };
         if line.starts_with("test ") && line.contains("FAILED <") {
-            run::say(line.trim_end());
+            run::say(&line);
         }
+        printed.extend([&line, "\n"]);
     }
-    Ok((program.wait()?.success(), String::from_utf8_lossy(&printed).into_owned()))
 }
 
 /// Compiles the tests and returns their binaries.
@@ -350,6 +366,15 @@ mod tests {
         let ran = run::in_parallel(&["false", "true", "no-such-program"].map(suite), 2, Suite::run);
         let passed: Vec<bool> = ran.iter().map(|suite| suite.passed).collect();
         assert_eq!(passed, [false, true, false]);
+    }
+
+    #[test]
+    fn a_suite_that_hangs_is_killed_and_its_unfinished_test_is_named() {
+        let script = "echo 'test a has been running for over 60 seconds'; echo 'test a ... ok <61s>'; \
+                      echo 'test b has been running for over 60 seconds'; exec sleep 600";
+        let ran = watched(Command::new("sh").args(["-c", script]), Duration::from_secs(3));
+        let (passed, printed) = ran.expect("the shell starts");
+        assert!(!passed && printed.ends_with("killed after 3s: b\n"), "{printed}");
     }
 
     #[test]
