@@ -22,8 +22,7 @@ pub(crate) fn chaos(rest: &[String]) -> Result<()> {
 
 /// Builds the suite and the server, and returns the directory of the binaries.
 fn build() -> Result<PathBuf> {
-    packages::install()?;
-    packages::install_network_tools()?;
+    packages::install_for_chaos()?;
     let packages: &[&str] = &["build", "--package", "quipu", "--package", "quipu-jepsen"];
     let programs: &[&str] = &["--bin", "quipu", "--bin", "quipu-chaos", "--bin", "chaos-service"];
     run::cargo(&[packages, programs, DEBUG_FEATURES].concat())?;

@@ -43,7 +43,7 @@ Usage: cargo xtask <verb>
   check   check formatting, lints and project rules; changes nothing. --quick: without the lints
           of test code, as the gate does
   gate    run .ci/run on a fresh clone of the last commit, unless that commit already passed
-  ci      run check --quick, then test, as .ci/run does
+  ci      run check --quick and test together, as .ci/run does
   setup   install the build dependencies and compile RocksDB, so that plain cargo works
   fix     format the code and apply the fixes that the lints suggest
   docs    write the generated reference pages and build the book
@@ -100,7 +100,7 @@ fn dispatch(verb: &str, rest: &[String]) -> Result<bool> {
         // The remaining verbs take no arguments.
         _ if !rest.is_empty() => return Ok(false),
         "check" => check(lints::Targets::All)?,
-        "ci" => check(lints::Targets::WithoutTests).and_then(|()| test(&[]))?,
+        "ci" => check_text().and_then(|()| suites::run_all(&Choice::Gate))?,
         "gate" => gate::gate()?,
         "setup" => packages::install()?,
         "fix" => fix()?,
@@ -131,10 +131,15 @@ fn test(words: &[String]) -> Result<()> {
 }
 
 fn check(targets: lints::Targets) -> Result<()> {
+    check_text()?;
     packages::install()?;
-    run::cargo(&["fmt", "--all", "--check"])?;
-    tidy::tidy()?;
     lints::check(targets)
+}
+
+/// The checks that compile nothing.
+fn check_text() -> Result<()> {
+    run::cargo(&["fmt", "--all", "--check"])?;
+    tidy::tidy()
 }
 
 fn fix() -> Result<()> {

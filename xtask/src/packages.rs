@@ -57,7 +57,7 @@ pub(crate) fn install_for_tests() -> Result<()> {
         say(&format!("some tests may fail: {error:#}"));
     }
     install_kafka_clients();
-    install_network_tools()
+    install_for_chaos()
 }
 
 /// Whether tests can mount disk images. Even root cannot in a container without privileges.
@@ -93,9 +93,10 @@ fn has_own_llvm() -> bool {
     std::env::var_os("LIBCLANG_PATH").is_some()
 }
 
-/// Installs any missing tools for the chaos suite. Without them, the suite skips some faults and
-/// reports that.
-pub(crate) fn install_network_tools() -> Result<()> {
+/// Installs any missing build dependencies, and the tools of the chaos suite. Without the tools, the
+/// suite skips some faults and reports that.
+pub(crate) fn install_for_chaos() -> Result<()> {
+    install()?;
     if !is_root() {
         return Ok(());
     }

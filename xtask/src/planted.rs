@@ -29,8 +29,7 @@ struct Search {
 /// Plants each bug in turn, or only the named ones, and runs the suite until it detects the bug.
 pub(crate) fn planted(words: &[String]) -> Result<()> {
     let plants = chosen(words)?;
-    packages::install()?;
-    packages::install_network_tools()?;
+    packages::install_for_chaos()?;
     // The build of `cargo xtask test`, which includes the chaos suite, so nothing is compiled twice.
     run::cargo(&[suites::BUILD, DEBUG_FEATURES].concat())?;
     let bin = run::target_dir().join("debug");

@@ -164,8 +164,10 @@ pub(crate) fn python_suite(program: &str, words: &[String], timeout: Duration) -
 
 /// Cargo with these arguments.
 pub(crate) fn cargo_command(words: &[&str]) -> Command {
-    let mut command = command("cargo");
-    command.args(words);
+    // Tests with deadlines may be running at the same time, and get the processors first.
+    let only_compiles = words.first().is_some_and(|verb| ["build", "clippy", "doc"].contains(verb));
+    let mut command = command("nice");
+    command.args(["-n", if only_compiles { "19" } else { "0" }, "cargo"]).args(words);
     let release = words.iter().any(|word| ["-r", "--release", "--profile=release"].contains(word))
         || words.windows(2).any(|pair| pair == ["--profile", "release"]);
     if !release {

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::LazyLock;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -22,6 +23,10 @@ use crate::{demo, deploy, failures, gate, kafka, lints, packages};
 /// gives them the same dependencies and features, so nothing is compiled twice.
 pub(crate) const BUILD: &[&str] =
     &["build", "--workspace", "--tests", "--bin", "quipu", "--bin", "orders-service"];
+
+/// The part of [`BUILD`] that the suite [`PROCESSES`] needs.
+const BUILD_PROCESSES: &[&str] =
+    &["build", "--workspace", "--test=processes", "--bin", "quipu", "--bin", "orders-service"];
 
 /// Tests of the test suites, of this program and of the Rust examples. They are compiled and run
 /// only with the long set (`test = false` in their manifests).
@@ -57,8 +62,10 @@ const ALONE: [(&str, &str); 2] =
 /// Which tests to run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Choice {
-    /// The tests that are most likely to catch a bug in the product. The gate runs these.
+    /// The tests that are most likely to catch a bug in the product.
     Quick,
+    /// The quick tests, and the lints of the product's code.
+    Gate,
     /// The long tests too. Run these before resolving an issue and before a release.
     All,
     /// The quick tests of these packages (`crates/cluster/shard`, `tests`, `deploy`, …).
@@ -68,7 +75,7 @@ pub(crate) enum Choice {
 impl Choice {
     fn has(&self, package: &str) -> bool {
         match self {
-            Self::Quick | Self::All => true,
+            Self::Quick | Self::Gate | Self::All => true,
             Self::Packages(packages) => packages.contains(package),
         }
     }
@@ -134,7 +141,6 @@ impl Job {
     /// suites run beside them.
     fn rank(&self, is_all: bool) -> u8 {
         match self {
-            Self::Suite(suite) if suite.name == PROCESSES => 0,
             Self::Suite(suite) if suite.name == CHAOS && is_all => 0,
             Self::Suite(suite) if suite.package.starts_with("crates/") => 1,
             Self::Other(..) => 2,
@@ -172,35 +178,56 @@ pub(crate) fn run_all(choice: &Choice) -> Result<()> {
         (true, true) => Tests::Long,
         (true, false) => Tests::All,
     };
-    let mut suites = built(&[BUILD, DEBUG_FEATURES].concat(), tests)?;
-    if is_all {
-        run::cargo(&[EXAMPLES, DEBUG_FEATURES].concat())?;
-        let more = built(&[LONG, DEBUG_FEATURES].concat(), Tests::All)?;
-        let known: BTreeSet<PathBuf> = suites.iter().map(|suite| suite.program.clone()).collect();
-        suites.extend(more.into_iter().filter(|suite| !known.contains(&suite.program)));
-    }
-    suites.retain(|suite| choice.has(&suite.package));
-    let alone = if is_all { split_off_alone(&mut suites) } else { Vec::new() };
-    if !packages::can_mount() {
-        for suite in suites.iter_mut().filter(|suite| suite.name == PROCESSES) {
-            suite.filter.extend(["--skip", NEEDS_ROOT]);
-            figures.not_run = format!(
-                "\nNOT run: the tests named `*{NEEDS_ROOT}`, which mount disk images. Run them as \
-                 root, and in a container with `--privileged`.\n"
-            );
+    let mut alone = Vec::new();
+    let mut chosen = |mut suites: Vec<Suite>| {
+        suites.retain(|suite| choice.has(&suite.package));
+        if is_all {
+            alone.extend(split_off_alone(&mut suites));
         }
+        suites
+    };
+    let mut processes = chosen(built(BUILD_PROCESSES, tests)?).pop();
+    if let Some(suite) = processes.as_mut().filter(|_| !packages::can_mount()) {
+        suite.filter.extend(["--skip", NEEDS_ROOT]);
+        figures.not_run = format!(
+            "\nNOT run: the tests named `*{NEEDS_ROOT}`, which mount disk images. Run them as \
+             root, and in a container with `--privileged`.\n"
+        );
     }
-    figures.built();
-    let mut jobs: Vec<Job> = suites.into_iter().map(Job::Suite).collect();
-    jobs.extend(other_checks(choice, has_passed));
-    jobs.sort_by_key(|job| job.rank(is_all));
-    let mut ran = run::in_parallel(&jobs, if is_all { 3 } else { 2 }, Job::run);
+    // That suite takes longest and mostly waits, so it starts while the others are still compiled.
+    // It then counts as the first job.
+    let started = LazyLock::new(|| processes.as_ref().map(Suite::run));
+    let mut ran = thread::scope(|scope| {
+        scope.spawn(|| LazyLock::force(&started));
+        let suites = chosen(other_suites(is_all, tests)?);
+        figures.built();
+        let mut jobs: Vec<Job> = suites.into_iter().map(Job::Suite).collect();
+        jobs.extend(other_checks(choice, has_passed));
+        jobs.sort_by_key(|job| job.rank(is_all));
+        let jobs = Vec::from_iter([None].into_iter().chain(jobs.iter().map(Some)));
+        let run = |job: &Option<&Job>| job.map_or_else(|| started.clone(), |job| Some(job.run()));
+        let ran = run::in_parallel(&jobs, if is_all { 3 } else { 2 }, run);
+        anyhow::Ok(Vec::from_iter(ran.into_iter().flatten()))
+    })?;
     ran.extend(alone.iter().map(Suite::run));
     let failed: Vec<String> =
         ran.iter().filter(|suite| !suite.passed).map(|suite| suite.name.clone()).collect();
     figures.suites = ran;
     figures.report(choice, has_passed)?;
     if failed.is_empty() { Ok(()) } else { bail!("failed: {}", failed.join(", ")) }
+}
+
+/// Compiles and returns every suite except [`PROCESSES`].
+fn other_suites(is_all: bool, tests: Tests) -> Result<Vec<Suite>> {
+    let mut suites = built(BUILD, tests)?;
+    if is_all {
+        run::cargo(&[EXAMPLES, DEBUG_FEATURES].concat())?;
+        let known: BTreeSet<PathBuf> = suites.iter().map(|suite| suite.program.clone()).collect();
+        let more = built(LONG, Tests::All)?;
+        suites.extend(more.into_iter().filter(|suite| !known.contains(&suite.program)));
+    }
+    suites.retain(|suite| suite.name != PROCESSES);
+    Ok(suites)
 }
 
 /// The chosen checks that are not test binaries.
@@ -213,7 +240,7 @@ fn other_checks(choice: &Choice, has_passed: bool) -> Vec<Job> {
             &[("RUSTDOCFLAGS", "-D warnings -A rustdoc::private-intra-doc-links")],
         )
     };
-    let checks: [(bool, &str, Check); 6] = [
+    let checks: [(bool, &str, Check); 7] = [
         (choice.has("tests"), "Kafka clients", Box::new(move || kafka::check(is_all))),
         (choice.has("deploy"), "deploy", Box::new(move || deploy::check(is_all))),
         (
@@ -221,6 +248,7 @@ fn other_checks(choice: &Choice, has_passed: bool) -> Vec<Job> {
             "examples in documentation",
             Box::new(doctests),
         ),
+        (*choice == Choice::Gate, "lints", Box::new(|| lints::check(lints::Targets::WithoutTests))),
         (is_all, "lints of tests", Box::new(|| lints::check(lints::Targets::All))),
         (is_all, "documentation of private items", Box::new(private_docs)),
         // No other check builds with its profile, its features and its copy of RocksDB.
@@ -339,7 +367,7 @@ fn watched(command: &mut Command, timeout: Duration) -> Result<(bool, String)> {
 /// Compiles the tests and returns their binaries.
 fn built(words: &[&str], tests: Tests) -> Result<Vec<Suite>> {
     let format: &[&str] = &["--message-format", "json-render-diagnostics"];
-    let messages = run::cargo_output(&[words, format].concat())?;
+    let messages = run::cargo_output(&[words, DEBUG_FEATURES, format].concat())?;
     let messages = String::from_utf8(messages)?;
     let messages: Vec<Value> =
         messages.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;

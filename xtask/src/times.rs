@@ -114,7 +114,7 @@ impl Figures {
     /// Formats the suites that took at least ten seconds, the slowest tests, and the slow waits.
     fn table(&self, total: f64) -> String {
         let mut text = format!(
-            "{total:.0} s in all, {:.0} s of them compiling\n\n| seconds | suite | tests |\n|---:|---|---:|\n",
+            "{total:.0} s in all, {:.0} s until all was compiled\n\n| seconds | suite | tests |\n|---:|---|---:|\n",
             self.building
         );
         for suite in self.suites.iter().filter(|suite| suite.seconds >= 10.0) {
