@@ -10,6 +10,7 @@ mod clones;
 mod demo;
 mod deploy;
 mod failures;
+mod fuzz;
 mod gate;
 mod kafka;
 mod links;
@@ -51,6 +52,7 @@ Usage: cargo xtask <verb>
   chaos   build, inject faults into a cluster under load, and check the history.
           --help builds the suite, then lists its options
   kafka   build, then run Kafka clients in Python, Node, Java and Go against real nodes; see --help
+  fuzz    run fuzz targets under libFuzzer: [--seconds N] [TARGET…]. Default: all, 120 s each
   bench   build and benchmark against other systems. micro: benchmarks inside a node.
           --help builds the benchmark, then lists its options
   planted enable each planted defect in turn and check that the suites detect it; --only NAME
@@ -91,6 +93,7 @@ fn dispatch(verb: &str, rest: &[String]) -> Result<bool> {
         "demo" => demo::demo(rest)?,
         "chaos" => chaos::chaos(rest)?,
         "kafka" => kafka::kafka(rest)?,
+        "fuzz" => fuzz::fuzz(rest)?,
         "bench" => bench::bench(rest)?,
         "planted" => planted::planted(rest)?,
         "release" => release::release(rest)?,

@@ -17,7 +17,7 @@ use crate::{clones, rocksdb};
 pub(crate) const DEBUG_FEATURES: &[&str] = &["--features", "quipu/failpoints,quipu/otel"];
 
 /// The cargo subcommands that compile.
-const COMPILING: &[&str] = &["bench", "build", "clippy", "doc", "run", "test"];
+const COMPILING: &[&str] = &["bench", "build", "clippy", "doc", "fuzz", "run", "test"];
 
 /// The exit code with which a Python suite reports that it could not install its tools.
 const NOT_CHECKED: i32 = 3;

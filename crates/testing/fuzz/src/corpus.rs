@@ -6,7 +6,7 @@ use std::fs;
 use std::io;
 use std::path::PathBuf;
 
-use crate::{TARGETS, Target};
+use crate::Target;
 
 /// The directory of all corpora, in the checkout from which Cargo runs this program.
 ///
@@ -33,22 +33,4 @@ pub fn load(target: &Target) -> io::Result<Vec<(String, Vec<u8>)>> {
     }
     inputs.sort();
     Ok(inputs)
-}
-
-/// Writes the inputs produced by the product's own encoders and returns their number. Other inputs
-/// are kept.
-///
-/// # Errors
-/// When a file cannot be written.
-pub fn write_seeds() -> io::Result<usize> {
-    let mut written = 0;
-    for target in TARGETS {
-        let dir = corpus_dir().join(target.name);
-        fs::create_dir_all(&dir)?;
-        for (name, bytes) in (target.seeds)() {
-            fs::write(dir.join(name), bytes)?;
-            written += 1;
-        }
-    }
-    Ok(written)
 }

@@ -57,7 +57,7 @@ impl Mutator {
     }
 
     /// A random index below `bound`, or 0 if `bound` is 0.
-    pub fn below(&mut self, bound: usize) -> usize {
+    fn below(&mut self, bound: usize) -> usize {
         let bound = u64::try_from(bound).unwrap_or(u64::MAX);
         usize::try_from(self.rng.below(bound)).expect("the result is below a usize bound")
     }

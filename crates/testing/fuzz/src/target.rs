@@ -33,8 +33,6 @@ pub type Seed = (&'static str, Vec<u8>);
 pub struct Target {
     /// Its name, and the name of its corpus.
     pub name: &'static str,
-    /// What it covers.
-    pub covers: &'static str,
     /// Panics if an invariant is violated.
     pub run: fn(&[u8]) -> Verdict,
     /// Inputs that are accepted.
@@ -42,106 +40,107 @@ pub struct Target {
 }
 
 macro_rules! targets {
-    ($($name:literal, $covers:literal, $run:path, $seeds:path;)+) => {
+    ($($name:literal, $run:path, $seeds:path;)+) => {
         /// Every target.
         pub const TARGETS: &[Target] = &[
-            $(Target { name: $name, covers: $covers, run: $run, seeds: $seeds }),+
+            $(Target { name: $name, run: $run, seeds: $seeds }),+
         ];
     };
 }
 
 targets! {
-    "record_batch", "a batch as a producer sends it: layout, checksum, records",
-        t::record_batch::run, t::record_batch::seeds;
-    "batch_run", "batches back to back, as a fetch returns them",
-        t::batch_run::run, t::batch_run::seeds;
-    "decompress_gzip", "gzip streams under a limit",
-        t::decompress::gzip, t::decompress::gzip_seeds;
-    "decompress_snappy", "snappy streams under a limit",
-        t::decompress::snappy, t::decompress::snappy_seeds;
-    "decompress_lz4", "LZ4 frames under a limit",
-        t::decompress::lz4, t::decompress::lz4_seeds;
-    "decompress_zstd", "Zstandard frames under a limit",
-        t::decompress::zstd, t::decompress::zstd_seeds;
-    "journal_files", "recovery of a journal from files with arbitrary bytes",
-        t::journal_files::run, t::journal_files::seeds;
-    "journal_damage", "recovery of a journal that was written and then damaged",
-        t::journal_damage::run, t::journal_damage::seeds;
-    "segment_files", "opening a log from files and a checkpoint with arbitrary bytes",
-        t::segment_files::run, t::segment_files::seeds;
-    "segment_damage", "opening a log that was written and then damaged",
-        t::segment_damage::run, t::segment_damage::seeds;
-    "segment_index", "arbitrary index files next to an intact log",
-        t::segment_index::run, t::segment_index::seeds;
-    "compaction", "compaction of a log that contains an arbitrary batch",
-        t::compaction::run, t::compaction::seeds;
-    "partition_checkpoint", "the state of a partition",
-        t::partition_checkpoint::run, t::partition_checkpoint::seeds;
-    "kv_key", "keys of the tables",
-        t::kv_key::run, t::kv_key::seeds;
-    "shard_rows", "a shard's checkpoint: its rows in the tables",
-        t::shard_rows::run, t::shard_rows::seeds;
-    "bundle", "a bundle of commands, and the reply to one",
-        t::bundle::run, t::bundle::seeds;
-    "shard_apply", "bundles applied to a shard",
-        t::shard_apply::run, t::shard_apply::seeds;
-    "shard_snapshot", "a shard's snapshot: manifest, chunks, installation",
-        t::shard_snapshot::run, t::shard_snapshot::seeds;
-    "group_commands", "commands of consumer groups, decoded and applied",
-        t::group_commands::run, t::group_commands::seeds;
-    "group_state", "rows and snapshots of consumer groups, followed by commands",
-        t::group_state::run, t::group_state::seeds;
-    "raft_stored", "votes, committed marks, entries and memberships in the journal",
-        t::raft_stored::run, t::raft_stored::seeds;
-    "raft_exchange", "frames between nodes, as raw bytes from their connection",
-        t::raft_exchange::run, t::raft_exchange::seeds;
-    "raft_frames", "messages between nodes",
-        t::raft_frames::run, t::raft_frames::seeds;
-    "grpc_requests", "client requests, decoded up to the point where the broker gets them",
-        t::grpc_requests::run, t::grpc_requests::seeds;
-    "kafka_request", "one request of the Kafka protocol",
-        t::kafka_request::run, t::kafka_request::seeds;
-    "kafka_records", "a batch from a Kafka producer, and the repair of its header",
-        t::kafka_records::run, t::kafka_records::seeds;
-    "kafka_connection", "frames of the Kafka protocol, however their bytes arrive",
-        t::kafka_connection::run, t::kafka_connection::seeds;
-    "classic_group", "requests of Kafka's classic group protocol, in any order",
-        t::classic_group::run, t::classic_group::seeds;
-    "topic_requests", "topic requests, from decoding to the metadata state machine",
-        t::topic_requests::run, t::topic_requests::seeds;
-    "subscription", "names and patterns of a subscription",
-        t::subscription::run, t::subscription::seeds;
-    "metadata_commands", "commands of the metadata group, decoded and applied",
-        t::metadata_commands::run, t::metadata_commands::seeds;
-    "metadata_state", "rows and snapshots of the metadata, followed by commands",
-        t::metadata_state::run, t::metadata_state::seeds;
-    "identity_file", "the VERSION file of a data directory",
-        t::identity_file::run, t::identity_file::seeds;
-    "config_toml", "configuration files",
-        t::config_toml::run, t::config_toml::seeds;
-    "access_texts", "tokens, access rules, certificates and the mapping of their names",
-        t::access_texts::run, t::access_texts::seeds;
-    "jwt", "JWTs and the key sets of their issuers", t::jwt::run, t::jwt::seeds;
-    "audit_file", "audit records, exports and heads",
-        t::audit_file::run, t::audit_file::seeds;
-    "envelope", "the headers and the value of a typed event",
-        t::envelope::run, t::envelope::seeds;
-    "schema_avro", "Avro schemas, compiled and compared",
-        t::schema::avro, t::schema::avro_seeds;
-    "value_avro", "Avro values, validated against a schema",
-        t::schema::avro_value, t::schema::avro_value_seeds;
-    "schema_json", "JSON schemas, compiled and compared",
-        t::schema::json, t::schema::json_seeds;
-    "value_json", "JSON values, validated against a schema",
-        t::schema::json_value, t::schema::json_value_seeds;
-    "schema_protobuf", "Protobuf schemas, compiled and compared",
-        t::schema::protobuf, t::schema::protobuf_seeds;
-    "value_protobuf", "Protobuf values, validated against a schema",
-        t::schema::protobuf_value, t::schema::protobuf_value_seeds;
-    "cli_values", "sizes, durations, positions and addresses as people write them",
-        t::cli_values::run, t::cli_values::seeds;
-    "cli_args", "command lines",
-        t::cli_args::run, t::cli_args::seeds;
+    // A batch as a producer sends it: layout, checksum, records.
+    "record_batch", t::record_batch::run, t::record_batch::seeds;
+    // Batches back to back, as a fetch returns them.
+    "batch_run", t::batch_run::run, t::batch_run::seeds;
+    // Gzip streams under a limit.
+    "decompress_gzip", t::decompress::gzip, t::decompress::gzip_seeds;
+    // Snappy streams under a limit.
+    "decompress_snappy", t::decompress::snappy, t::decompress::snappy_seeds;
+    // LZ4 frames under a limit.
+    "decompress_lz4", t::decompress::lz4, t::decompress::lz4_seeds;
+    // Zstandard frames under a limit.
+    "decompress_zstd", t::decompress::zstd, t::decompress::zstd_seeds;
+    // Recovery of a journal from files with arbitrary bytes.
+    "journal_files", t::journal_files::run, t::journal_files::seeds;
+    // Recovery of a journal that was written and then damaged.
+    "journal_damage", t::journal_damage::run, t::journal_damage::seeds;
+    // Opening a log from files and a checkpoint with arbitrary bytes.
+    "segment_files", t::segment_files::run, t::segment_files::seeds;
+    // Opening a log that was written and then damaged.
+    "segment_damage", t::segment_damage::run, t::segment_damage::seeds;
+    // Arbitrary index files next to an intact log.
+    "segment_index", t::segment_index::run, t::segment_index::seeds;
+    // Compaction of a log that contains an arbitrary batch.
+    "compaction", t::compaction::run, t::compaction::seeds;
+    // The state of a partition.
+    "partition_checkpoint", t::partition_checkpoint::run, t::partition_checkpoint::seeds;
+    // Keys of the tables.
+    "kv_key", t::kv_key::run, t::kv_key::seeds;
+    // A shard's checkpoint: its rows in the tables.
+    "shard_rows", t::shard_rows::run, t::shard_rows::seeds;
+    // A bundle of commands, and the reply to one.
+    "bundle", t::bundle::run, t::bundle::seeds;
+    // Bundles applied to a shard.
+    "shard_apply", t::shard_apply::run, t::shard_apply::seeds;
+    // A shard's snapshot: manifest, chunks, installation.
+    "shard_snapshot", t::shard_snapshot::run, t::shard_snapshot::seeds;
+    // Commands of consumer groups, decoded and applied.
+    "group_commands", t::group_commands::run, t::group_commands::seeds;
+    // Rows and snapshots of consumer groups, followed by commands.
+    "group_state", t::group_state::run, t::group_state::seeds;
+    // Votes, committed marks, entries and memberships in the journal.
+    "raft_stored", t::raft_stored::run, t::raft_stored::seeds;
+    // Frames between nodes, as raw bytes from their connection.
+    "raft_exchange", t::raft_exchange::run, t::raft_exchange::seeds;
+    // Messages between nodes.
+    "raft_frames", t::raft_frames::run, t::raft_frames::seeds;
+    // Client requests, decoded up to the point where the broker gets them.
+    "grpc_requests", t::grpc_requests::run, t::grpc_requests::seeds;
+    // One request of the Kafka protocol.
+    "kafka_request", t::kafka_request::run, t::kafka_request::seeds;
+    // A batch from a Kafka producer, and the repair of its header.
+    "kafka_records", t::kafka_records::run, t::kafka_records::seeds;
+    // Frames of the Kafka protocol, however their bytes arrive.
+    "kafka_connection", t::kafka_connection::run, t::kafka_connection::seeds;
+    // Requests of Kafka's classic group protocol, in any order.
+    "classic_group", t::classic_group::run, t::classic_group::seeds;
+    // Topic requests, from decoding to the metadata state machine.
+    "topic_requests", t::topic_requests::run, t::topic_requests::seeds;
+    // Names and patterns of a subscription.
+    "subscription", t::subscription::run, t::subscription::seeds;
+    // Commands of the metadata group, decoded and applied.
+    "metadata_commands", t::metadata_commands::run, t::metadata_commands::seeds;
+    // Rows and snapshots of the metadata, followed by commands.
+    "metadata_state", t::metadata_state::run, t::metadata_state::seeds;
+    // The VERSION file of a data directory.
+    "identity_file", t::identity_file::run, t::identity_file::seeds;
+    // Configuration files.
+    "config_toml", t::config_toml::run, t::config_toml::seeds;
+    // Tokens, access rules, certificates and the mapping of their names.
+    "access_texts", t::access_texts::run, t::access_texts::seeds;
+    // JWTs and the key sets of their issuers.
+    "jwt", t::jwt::run, t::jwt::seeds;
+    // Audit records, exports and heads.
+    "audit_file", t::audit_file::run, t::audit_file::seeds;
+    // The headers and the value of a typed event.
+    "envelope", t::envelope::run, t::envelope::seeds;
+    // Avro schemas, compiled and compared.
+    "schema_avro", t::schema::avro, t::schema::avro_seeds;
+    // Avro values, validated against a schema.
+    "value_avro", t::schema::avro_value, t::schema::avro_value_seeds;
+    // JSON schemas, compiled and compared.
+    "schema_json", t::schema::json, t::schema::json_seeds;
+    // JSON values, validated against a schema.
+    "value_json", t::schema::json_value, t::schema::json_value_seeds;
+    // Protobuf schemas, compiled and compared.
+    "schema_protobuf", t::schema::protobuf, t::schema::protobuf_seeds;
+    // Protobuf values, validated against a schema.
+    "value_protobuf", t::schema::protobuf_value, t::schema::protobuf_value_seeds;
+    // Sizes, durations, positions and addresses as people write them.
+    "cli_values", t::cli_values::run, t::cli_values::seeds;
+    // Command lines.
+    "cli_args", t::cli_args::run, t::cli_args::seeds;
 }
 
 /// Looks up a target by name.

@@ -15,6 +15,13 @@ fn inputs(target: &Target) -> Vec<(String, Vec<u8>)> {
     load(target).unwrap_or_else(|error| panic!("corpus of {}: {error}", target.name))
 }
 
+fn write_missing_seeds(target: &Target) -> std::io::Result<()> {
+    let dir = corpus_dir().join(target.name);
+    std::fs::create_dir_all(&dir)?;
+    let mut missing = (target.seeds)().into_iter().filter(|(name, _)| !dir.join(name).exists());
+    missing.try_for_each(|(name, input)| std::fs::write(dir.join(name), input))
+}
+
 #[test]
 fn every_target_has_a_small_corpus_and_every_corpus_a_target() {
     let mut bytes = 0;
@@ -38,10 +45,13 @@ fn every_target_has_a_small_corpus_and_every_corpus_a_target() {
 }
 
 /// Corpus inputs from older releases are still accepted, and so is the output of the current
-/// encoders.
+/// encoders. `UPDATE_EXPECT=1` writes that output to the corpus, and never changes an existing file.
 #[test]
 fn every_corpus_reaches_beyond_the_first_check() {
     for target in TARGETS {
+        if std::env::var_os("UPDATE_EXPECT").is_some() {
+            write_missing_seeds(target).expect("the corpus is writable");
+        }
         let mut accepted = 0;
         for (name, input) in inputs(target) {
             let verdict = caught(|| (target.run)(&input));

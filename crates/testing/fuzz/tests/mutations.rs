@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use quipu_fuzz::{Mutator, TARGETS, Target, caught, find, load, shrink};
+use quipu_fuzz::{Mutator, TARGETS, Target, caught, find, load};
 
 /// A fixed seed, so that every run uses the same inputs.
 const SEED: u64 = 20_261_121;
@@ -89,9 +89,8 @@ fn mutate(name: &str, count: usize) {
 }
 
 fn fail(target: &Target, input: &[u8], words: &str) -> ! {
-    let smallest = shrink(target, input, words);
     let file = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("found-{}", target.name));
-    std::fs::write(&file, smallest).expect("save the failing input");
+    std::fs::write(&file, input).expect("save the failing input");
     let (name, file) = (target.name, file.display());
-    panic!("{words}\nreplay: cargo run -p quipu-fuzz -- {name} --replay {file}");
+    panic!("{words}\nto keep the input as a test, copy {file} to corpus/{name}/");
 }
