@@ -34,7 +34,6 @@ pub(crate) struct Findings {
 
 impl Findings {
     /// Records an anomaly. A 0 in `lines` means "no line" and is ignored.
-    #[expect(clippy::too_many_arguments, reason = "the arguments are the fields of a finding")]
     pub(crate) fn report(
         &mut self,
         anomaly: Anomaly,

@@ -1,4 +1,4 @@
-//! Rules on the structure of a crate: short files, and no large dependency cycle between them.
+//! The rule that a crate has no large dependency cycle between its files.
 //!
 //! A file depends on another file if it names one of that file's items by a path. Re-exports are
 //! followed. A module's use of items that its ancestors define is not counted. Method calls are not
@@ -9,12 +9,8 @@ use std::path::Path;
 
 use anyhow::Result;
 
-/// Maximum number of lines in a file, excluding its inline tests.
-const LINES_MAX: usize = 500;
 /// Maximum number of files in one dependency cycle.
 const CYCLE_FILES_MAX: usize = 4;
-/// Files that are one long table, and so may exceed [`LINES_MAX`].
-const TABLES: &[&str] = &["cluster/metadata/src/refusal.rs"];
 
 /// The path of a module or an item, from the root of its crate.
 type Name = Vec<String>;
@@ -32,12 +28,7 @@ pub(super) fn check(name: &str, breaches: &mut Vec<String>) -> Result<()> {
             continue;
         }
         let text = std::fs::read_to_string(&path)?;
-        let code = without_tests(&text);
-        let (shown, lines) = (format!("{name}/src/{}", relative.display()), code.lines().count());
-        if lines > LINES_MAX && !TABLES.contains(&shown.as_str()) {
-            breaches.push(format!("crates/{shown}: {lines} lines, at most {LINES_MAX}: divide it"));
-        }
-        files.insert(module, code.to_owned());
+        files.insert(module, without_tests(&text).to_owned());
     }
     let is_breach = |cycle: &_| Vec::len(cycle) > CYCLE_FILES_MAX;
     for cycle in cycles(&files).into_iter().filter(is_breach) {

@@ -5,7 +5,6 @@
 //! - [`DESCRIPTORS`] feeds gRPC reflection.
 
 #![allow(
-    missing_docs,
     unreachable_pub,
     unused_qualifications,
     elided_lifetimes_in_paths,

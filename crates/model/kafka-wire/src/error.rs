@@ -6,7 +6,6 @@ use crate::ApiKey;
 ///
 /// The server closes the connection, unless [`DecodeError::response`] returns a response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the variants and their fields")]
 pub enum DecodeError {
     #[error("API key {key} is not supported")]
     UnknownApi { key: i16 },

@@ -12,7 +12,6 @@ const FRAME_BYTES_MIN: usize = 10;
 
 /// Why a frame was rejected from its first bytes. The server closes the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the variants and their fields")]
 pub enum FrameError {
     #[error("the client sent HTTP or gRPC, but this port serves the Kafka protocol")]
     Http,

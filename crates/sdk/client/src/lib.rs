@@ -39,6 +39,8 @@
 //!   dead letters.
 //! - Start reading at [`Client`], then `producer/queue.rs`, which decides what is sent when.
 
+#![warn(missing_docs)]
+
 mod address;
 mod admin;
 mod backoff;

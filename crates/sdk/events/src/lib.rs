@@ -30,6 +30,8 @@
 //!   skipped.
 //! - Start reading at [`Event`](trait@Event), then [`Bus`] and [`Service`].
 
+#![warn(missing_docs)]
+
 // The code that the derive generates names this crate, also in this crate's own tests.
 #[cfg(test)]
 extern crate self as quipu_events;

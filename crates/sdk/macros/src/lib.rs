@@ -3,6 +3,8 @@
 //! - Invariant: it generates only the `impl Event` and compile-time checks. Nothing registers
 //!   itself at link time.
 
+#![warn(missing_docs)]
+
 use proc_macro2::TokenStream;
 use quote::{ToTokens, quote, quote_spanned};
 use syn::ext::IdentExt;

@@ -28,6 +28,8 @@
 //! - Invariant: every case in `tests/conformance.rs` passes on this broker and on a cluster.
 //! - Start reading at [`MemoryBroker`], then `service.rs`, which lists the calls.
 
+#![warn(missing_docs)]
+
 mod broker;
 mod config;
 mod fetch;

@@ -11,6 +11,8 @@
 //! - Tests against fake servers are in `crates/sdk/client/tests/cluster`, where those servers are.
 //! - Start reading at [`Worker`].
 
+#![warn(missing_docs)]
+
 mod breaker;
 mod dead_letters;
 mod metrics;

@@ -12,7 +12,6 @@ pub(super) const IMPORTED_ID_MAX: u32 = 2_000_000_000;
 
 /// Why the registry rejects a request. Sent between nodes as JSON, and never persisted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the message of each variant describes it and its fields")]
 #[op(no_effect)]
 pub enum SchemaRefusal {
     #[error(
