@@ -103,6 +103,11 @@ impl Partition {
 
     fn around(id: PartitionId, log: SegmentLog, checkpoint: PartitionCheckpoint) -> Self {
         let PartitionCheckpoint { progress, end, producers } = checkpoint;
+        debug_assert_eq!(
+            log.end().next,
+            progress.high_watermark(),
+            "the log ends at its checkpoint"
+        );
         let published = watch::Sender::new(progress);
         let handle = PartitionHandle::new(id, published.subscribe(), log.reader());
         Self {
@@ -138,6 +143,11 @@ impl Partition {
                 return Ok(Err(refused));
             }
             Ok(SequenceCheck::Duplicate(before)) => {
+                debug_assert!(
+                    before.base_offset.plus(before.record_count.into())
+                        <= self.progress.high_watermark(),
+                    "a duplicate repeats a batch that is stored"
+                );
                 metrics::count_duplicate();
                 let mut appended = self.appended(before.base_offset, before.max_timestamp);
                 if quipu_failpoint::is_planted("plant.dedupe.new-offset") {
@@ -148,8 +158,15 @@ impl Partition {
             Ok(SequenceCheck::Append) => {}
         }
         let base = self.progress.high_watermark();
+        debug_assert_eq!(base, self.log.end().next, "the base offset is the end of the log");
         self.log.append(base, epoch, batch, header.max_timestamp)?;
         self.record_append(batch, base);
+        debug_assert_eq!(self.progress.high_watermark(), self.log.end().next, "offsets are dense");
+        debug_assert!(
+            !header.is_idempotent()
+                || matches!(self.producers.check(header), Ok(SequenceCheck::Duplicate(kept)) if kept.base_offset == base),
+            "a retry gets the offset of the first attempt"
+        );
         Ok(Ok(self.appended(base, header.max_timestamp)))
     }
 
@@ -192,6 +209,11 @@ impl Partition {
     /// [`StorageError`], fatal.
     pub fn apply_cut(&mut self) -> Result<Progress, StorageError> {
         self.log.cut()?;
+        debug_assert_eq!(
+            self.log.end().segment,
+            self.progress.high_watermark(),
+            "a segment begins at the cut"
+        );
         self.is_dirty = true;
         Ok(self.progress)
     }
@@ -201,6 +223,14 @@ impl Partition {
     pub fn publish(&mut self) {
         let progress = self.progress;
         self.published.send_if_modified(|published| {
+            debug_assert!(
+                published.high_watermark() <= progress.high_watermark(),
+                "readers never see the high watermark fall"
+            );
+            debug_assert!(
+                published.log_start() <= progress.log_start(),
+                "readers never see the log start fall"
+            );
             let is_changed = *published != progress;
             *published = progress;
             is_changed
@@ -229,6 +259,12 @@ impl Partition {
     }
 
     fn state_at(&mut self, end: LogEnd) -> PartitionCheckpoint {
+        debug_assert_eq!(
+            end.next,
+            self.progress.high_watermark(),
+            "a checkpoint covers every batch"
+        );
+        debug_assert!(self.checkpointed_end.next <= end.next, "checkpoints never go back");
         self.is_dirty = false;
         self.checkpointed = self.progress.log_start();
         self.checkpointed_end = end;
@@ -251,6 +287,10 @@ impl Partition {
     /// segments that it sealed eligible for compaction. Call this after that checkpoint is stored
     /// durably. If the call is skipped, the next open deletes the segments.
     pub fn checkpoint_is_durable(&mut self) {
+        debug_assert!(
+            self.checkpointed <= self.progress.log_start(),
+            "only trimmed records are deleted"
+        );
         self.log.settle(self.checkpointed_end);
         // While a reader holds the log's files, trimmed segments are not deleted. Mark the
         // partition dirty so that the next checkpoint tries again.
@@ -345,6 +385,12 @@ impl Partition {
             )));
         }
         self.progress.advance_log_start_to(target.log_start());
+        debug_assert_eq!(self.progress, target, "the replica has the offsets of the snapshot");
+        debug_assert_eq!(
+            self.log.end().next,
+            target.high_watermark(),
+            "the log ends with the snapshot"
+        );
         self.producers = state.producers;
         self.is_dirty = true;
         Ok(())

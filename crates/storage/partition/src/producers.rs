@@ -87,6 +87,10 @@ impl Producers {
         if !header.is_idempotent() {
             return;
         }
+        debug_assert!(
+            self.by_last_offset.last_key_value().is_none_or(|(last, _)| *last < base_offset),
+            "batches are recorded in offset order"
+        );
         let batch = KeptBatch {
             base_sequence: header.base_sequence,
             record_count: u32::try_from(header.record_count)
@@ -98,8 +102,15 @@ impl Producers {
             .take(header.producer_id)
             .unwrap_or_else(|| Producer { epoch: header.producer_epoch, batches: VecDeque::new() });
         producer.push(header.producer_epoch, batch, batches_kept(self.by_id.len() + 1));
+        debug_assert!(producer.is_valid(), "the kept batches have consecutive sequences");
         self.put(header.producer_id, producer);
         self.evict_idle();
+        debug_assert_eq!(
+            self.by_id.len(),
+            self.by_last_offset.len(),
+            "both maps have every producer"
+        );
+        debug_assert!(self.by_id.len() <= self.kept_max, "the producer table is bounded");
     }
 
     fn take(&mut self, id: ProducerId) -> Option<Producer> {
@@ -182,6 +193,10 @@ impl Producer {
     }
 
     fn push(&mut self, epoch: ProducerEpoch, batch: KeptBatch, kept: usize) {
+        debug_assert!(
+            epoch >= self.epoch || quipu_failpoint::is_planted("plant.producer.stale-epoch"),
+            "a producer epoch never falls"
+        );
         if epoch != self.epoch {
             self.epoch = epoch;
             self.batches.clear();

@@ -5,6 +5,7 @@ use quipu_segment::{
     CompactionReport, CompactionRule, Extent, HandoverError, Hold, Prefix, Repair, RepairError,
     SegmentReader,
 };
+use quipu_types::record::BatchHeader;
 use quipu_types::{Offset, PartitionId, Progress, TimestampMs};
 use tokio::sync::watch;
 
@@ -62,6 +63,7 @@ impl PartitionHandle {
             return Err(out_of_range(from, progress));
         }
         let read = self.log.read(from, progress.high_watermark(), bytes_max);
+        debug_assert!(read.iter().all(|batches| is_published(batches, progress)));
         read.map_err(|error| self.map_read_error(error, from))
     }
 
@@ -76,6 +78,7 @@ impl PartitionHandle {
             return Err(out_of_range(from, progress));
         }
         let read = self.log.read_within(from, progress.high_watermark(), bytes_max);
+        debug_assert!(read.iter().all(|batches| is_published(batches, progress)));
         read.map_err(|error| self.map_read_error(error, from))
     }
 
@@ -96,7 +99,9 @@ impl PartitionHandle {
         if from == progress.high_watermark() {
             return Ok(Some(Vec::new()));
         }
-        Ok(self.log.read_in_memory(from, progress.high_watermark(), bytes_max))
+        let read = self.log.read_in_memory(from, progress.high_watermark(), bytes_max);
+        debug_assert!(read.iter().all(|batches| is_published(batches, progress)));
+        Ok(read)
     }
 
     /// The checksum of the batch that contains the offset before `from`, by which a reader
@@ -373,6 +378,12 @@ impl PartitionHandle {
             }
         }
     }
+}
+
+/// Whether a reader may see the last of these batches.
+fn is_published(batches: &[Bytes], progress: Progress) -> bool {
+    let last = batches.last().and_then(|batch| BatchHeader::decode(batch));
+    last.is_none_or(|header| header.base_offset < progress.high_watermark())
 }
 
 fn out_of_range(from: Offset, progress: Progress) -> ReadError {

@@ -85,6 +85,10 @@ pub fn cut(
     let is_aged = |segment: &&Extent| is_aged(segment, limits.age_ms, now);
     let aged = segments.iter().take_while(is_aged).take(aged_max).count();
     let large = aged + above_size(&segments[aged..], limits.bytes);
+    debug_assert!(
+        segments[aged..large].iter().all(|segment| segment.is_sealed),
+        "the active segment is never deleted by size"
+    );
     let to = segments[..large].last()?.next.min(progress.high_watermark());
     let aged_to = segments[..aged].last().map_or(log_start, |last| last.next.min(to));
     let bytes = |segments: &[Extent]| segments.iter().map(|segment| segment.bytes).sum();
