@@ -23,10 +23,16 @@ pub(crate) fn assign(
     topics: &BTreeMap<TopicId, u32>,
     previous: &Target,
 ) -> Target {
-    match assignor {
+    let target = match assignor {
         Assignor::Uniform => uniform::assign(members, topics, previous),
         Assignor::Range => range::assign(members, topics),
-    }
+    };
+    debug_assert_eq!(
+        target.len() as u64,
+        readers(members.values(), topics).keys().map(|topic| u64::from(topics[topic])).sum::<u64>(),
+        "every partition with a subscriber is assigned"
+    );
+    target
 }
 
 /// The subscribers of each existing topic, as ascending indexes into `members`.

@@ -2,6 +2,7 @@
 
 mod assignment;
 mod check;
+mod invariants;
 mod ownership;
 mod positions;
 mod subscription;

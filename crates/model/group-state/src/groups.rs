@@ -136,7 +136,7 @@ impl Groups {
         change: impl FnOnce(&mut Group, &GroupName) -> Result<T, Refusal>,
     ) -> Result<T, Refusal> {
         if let Some(group) = self.groups.get_mut(&name) {
-            let changed = change(group, &name)?;
+            let changed = group.checked(|group| change(group, &name))?;
             self.stale.insert(RowKey::Group(name));
             return Ok(changed);
         }
@@ -148,13 +148,21 @@ impl Groups {
             return Err(Refusal::TooManyGroups { limit });
         }
         let mut group = Group::new(now, self.floor);
-        let changed = change(&mut group, &name)?;
+        let changed = group.checked(|group| change(group, &name))?;
+        debug_assert!(
+            group.epoch() >= self.floor,
+            "a new group continues the epochs of deleted ones"
+        );
         self.groups.insert(name.clone(), group);
         self.stale.insert(RowKey::Group(name));
         Ok(changed)
     }
 
     fn remove(&mut self, name: GroupName) {
+        debug_assert!(
+            self.group(&name).is_some_and(|group| group.members().next().is_none()),
+            "only an empty group is deleted"
+        );
         let epoch = self.groups.remove(&name).map_or(self.floor, |group| group.epoch());
         self.stale.insert(RowKey::Group(name));
         if epoch > self.floor {

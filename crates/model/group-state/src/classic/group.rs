@@ -229,6 +229,7 @@ impl Group {
     ) -> Result<(), Rejection> {
         self.check_instance(sender)?;
         let member = self.members.get_mut(sender.0).ok_or(Rejection::UnknownMember)?;
+        debug_assert_ne!(self.phase, Phase::Empty, "an empty group has no members");
         if generation != self.generation {
             return Err(Rejection::IllegalGeneration);
         }
@@ -272,6 +273,15 @@ impl Group {
 
     /// Starts a rebalance after a change of the members, or continues the one in progress.
     fn rebalance(&mut self, now: Duration, change: String) {
+        debug_assert_eq!(
+            self.member_bytes,
+            self.members.values().map(Member::bytes).sum::<usize>(),
+            "the memory of every member is counted once"
+        );
+        debug_assert!(
+            self.instances.values().all(|id| self.members.contains_key(id)),
+            "an instance id is held by a member"
+        );
         (self.last_change, self.changed_at) = (change, now);
         if self.members.is_empty() {
             (self.phase, self.delay_end) = (Phase::Empty, None);

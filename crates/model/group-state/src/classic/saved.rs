@@ -92,6 +92,7 @@ impl SavedGroups {
     pub(crate) fn set(&mut self, name: &GroupName, group: Option<SavedGroup>) -> bool {
         let previous = self.groups.remove(name);
         self.bytes -= self.sizes.remove(name).unwrap_or(0);
+        debug_assert_eq!(self.groups.is_empty(), self.bytes == 0, "every saved group is counted");
         let Some(mut group) = group else { return previous.is_some() };
         let mut bytes = group.bytes();
         if self.bytes + bytes > SHARD_BYTES_MAX {

@@ -95,6 +95,10 @@ impl Group {
                 None => {}
             }
         }
+        debug_assert!(
+            self.topics.iter().all(|(topic, known)| counts.get(topic).is_none_or(|it| it >= known)),
+            "a partition count never falls"
+        );
         let is_new = counts != self.topics;
         self.topics = counts;
         is_new

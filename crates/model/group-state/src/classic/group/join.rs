@@ -208,6 +208,7 @@ impl Group {
         (id, previous_id): (&MemberId, MemberId),
         can_skip: bool,
     ) {
+        debug_assert_eq!(self.phase, Phase::Stable, "only a complete assignment is resumed");
         let mut joined = self.joined(id);
         if joined.leader == *id && can_skip {
             joined.skip_assignment = true;
@@ -235,6 +236,10 @@ impl Group {
         }
         let mut requests = Vec::new();
         for (id, member) in &self.members {
+            debug_assert!(
+                matches!(member.status, Status::Joining(_) | Status::Idle),
+                "a rebalance ends the requests of the previous generation"
+            );
             if let Status::Joining(request) = member.status {
                 requests.push((request, id));
             } else if member.instance.is_none() || now < self.deadline {
@@ -247,6 +252,10 @@ impl Group {
             self.leader.take().filter(|leader| requests.iter().any(|(_, id)| *id == leader));
         let leader = leader.unwrap_or_else(|| (*first).clone());
         self.protocol = self.elect_protocol(&self.members[&leader]);
+        debug_assert!(
+            self.members.values().all(|member| member.metadata(&self.protocol).is_some()),
+            "every member supports the elected protocol"
+        );
         self.leader = Some(leader);
         self.generation = self.generation.next();
         let joined = |(request, id)| Output::Joined(request, Ok(self.joined(id)));

@@ -57,6 +57,7 @@ impl Group {
         assignments: Vec<(MemberId, Bytes)>,
         bytes_max: usize,
     ) -> Result<(), Rejection> {
+        debug_assert_eq!(self.phase, Phase::Completing, "a generation has one assignment");
         let assignments: BTreeMap<MemberId, Bytes> =
             assignments.into_iter().filter(|(id, _)| self.members.contains_key(id)).collect();
         let freed = self.members.values().map(|member| member.assignment.len()).sum();
@@ -74,6 +75,10 @@ impl Group {
 
     /// Responds to every sync request that is waiting.
     fn complete_sync(&mut self, now: Duration) {
+        debug_assert!(
+            self.members.values().all(|member| !matches!(member.status, Status::Joining(_))),
+            "no join waits in a stable group"
+        );
         for member in self.members.values_mut() {
             let Status::Syncing(request) = member.status else { continue };
             (member.status, member.last_seen) = (Status::Idle, now);
