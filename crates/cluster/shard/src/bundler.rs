@@ -113,6 +113,10 @@ impl<R: Replication> Bundler<R> {
         let mut holding = Holding::new();
         let mut becoming_ready: Option<BoxFuture<'static, ()>> = None;
         loop {
+            debug_assert!(
+                in_flight.len() <= BUNDLES_IN_FLIGHT_MAX,
+                "the bundles in flight are bounded"
+            );
             let can_propose = becoming_ready.is_none() && in_flight.len() < BUNDLES_IN_FLIGHT_MAX;
             tokio::select! {
                 biased;
@@ -176,6 +180,12 @@ impl<R: Replication> Bundler<R> {
         if commands.is_empty() {
             return None;
         }
+        debug_assert!(commands.len() <= BUNDLE_COMMANDS_MAX, "every replica can decode the bundle");
+        debug_assert_eq!(
+            commands.len(),
+            waiters.len(),
+            "outcomes are matched to callers by position"
+        );
         let proposed_at = TimestampMs::new(self.clock.wall_ms());
         let appends = self.appends(&commands, &waiters);
         let bytes = Bundle { proposed_at, commands }.encode();

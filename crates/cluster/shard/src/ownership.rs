@@ -100,6 +100,10 @@ impl Ownership {
 
     /// The first byte of the stored form; [`Self::put_moves`] writes the rest.
     pub(crate) fn flags(self) -> u8 {
+        debug_assert!(
+            self.stage != Stage::Receiving || self.arrived_by.is_some(),
+            "only a move makes a partition incomplete"
+        );
         let arrived = if self.arrived_by.is_some() { flag::ARRIVED } else { 0 };
         let stage = match self.stage {
             Stage::Open => 0,

@@ -87,6 +87,9 @@ impl<T> FairQueue<T> {
             }
             self.bytes -= bytes;
             self.len -= 1;
+            debug_assert_eq!(self.ring.len(), self.lanes.len(), "every lane gets its turn");
+            debug_assert_eq!(self.is_empty(), self.lanes.is_empty(), "every item is counted");
+            debug_assert!(!self.is_empty() || self.bytes == 0, "an empty queue has no bytes");
             return Some((bytes, item));
         }
     }

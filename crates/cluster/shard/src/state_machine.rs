@@ -33,6 +33,7 @@ use crate::table::{self, CheckpointDebt, PartitionTable, leader_epoch};
 
 mod checkpoint;
 mod install;
+mod invariants;
 mod moving;
 #[cfg(test)]
 mod tests;
@@ -206,6 +207,10 @@ impl ShardStateMachine {
 
     /// Adds or replaces a partition. Readers see it after the next [`Self::publish`].
     fn host(&mut self, partition: PartitionId, hosted: PartitionEntry) {
+        debug_assert!(
+            !self.garbage.contains(&(partition, hosted.generation)),
+            "a directory that awaits removal is not reused"
+        );
         self.hosted.insert(partition, hosted);
         self.controlled.insert(partition);
     }
@@ -248,8 +253,14 @@ impl ShardStateMachine {
         let mut groups = groups.into_iter();
         let mut outcomes = Vec::with_capacity(bundle.commands.len());
         for command in &bundle.commands {
-            outcomes.push(self.apply_command(id, bundle.proposed_at, command, &mut groups)?);
+            let before = cfg!(debug_assertions).then(|| self.summary(command.partition()));
+            let outcome = self.apply_command(id, bundle.proposed_at, command, &mut groups)?;
+            if let Some(before) = before {
+                self.check_transition(before, command, &outcome);
+            }
+            outcomes.push(outcome);
         }
+        debug_assert_eq!(groups.len(), 0, "every group command is applied");
         Ok(Reply(reply::encode(&outcomes)))
     }
 

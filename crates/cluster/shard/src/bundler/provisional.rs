@@ -50,6 +50,7 @@ impl Provisional {
     pub(super) fn give_back(&self, mut waiters: Vec<Waiter>) -> Vec<Waiter> {
         for (place, (answer, _)) in std::mem::take(&mut *self.lock()) {
             if let Some(Waiter { answer: Responder::Append(waiter), .. }) = waiters.get_mut(place) {
+                debug_assert!(waiter.answer.is_none(), "an append has one response channel");
                 waiter.answer = Some(answer);
             }
         }

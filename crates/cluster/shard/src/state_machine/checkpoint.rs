@@ -93,6 +93,10 @@ impl ShardStateMachine {
             hosted.is_row_stale = false;
             partitions.push((*partition, hosted.generation));
         }
+        debug_assert!(
+            !self.hosted.values().any(PartitionEntry::is_changed),
+            "a checkpoint has the row of every changed partition"
+        );
         for (partition, _) in &self.garbage {
             if !self.hosted.contains_key(partition) {
                 rows.delete(&Key::PartitionCheckpoint(self.shard, *partition));
@@ -148,6 +152,13 @@ impl ShardStateMachine {
     /// Prepares the removal of the directories in `forgotten`, which the durable checkpoint no
     /// longer references.
     pub(super) fn removal(&self, forgotten: &BTreeSet<(PartitionId, u32)>) -> Removal {
+        debug_assert!(
+            self.garbage.iter().all(|(partition, generation)| self
+                .hosted
+                .get(partition)
+                .is_none_or(|hosted| hosted.generation != *generation)),
+            "a directory in use is never removed"
+        );
         Removal {
             disk: Arc::clone(&self.env.partitions.disk),
             root: self.env.partitions.root_dir.clone(),

@@ -71,6 +71,10 @@ impl ShardStateMachine {
             reader.is_at_end(),
             "the receiver accepted only batches of partitions in the manifest"
         );
+        debug_assert!(
+            self.hosted.keys().eq(manifest.rows.iter().map(|row| &row.partition)),
+            "the replica has exactly the partitions of the snapshot"
+        );
         quipu_failpoint::hit("shard.install.partitions-filled");
         self.env.groups.replace(groups);
         self.is_group_touched = true;
@@ -108,6 +112,7 @@ impl ShardStateMachine {
             Some(hosted) => hosted,
             None => self.open_new(id, row.opened, (row.epoch_base, row.ownership), row.config)?,
         };
+        debug_assert_eq!(hosted.opened, row.opened, "data of an earlier instance is not continued");
         hosted.epoch_base = row.epoch_base;
         hosted.ownership = row.ownership;
         hosted.reconfigure(&self.env.partitions.segment, row.config);
@@ -162,5 +167,6 @@ fn source_partition(partition: PartitionId, hosted: &PartitionEntry) -> SourcePa
         state: hosted.partition.handover().encode(),
     };
     let handle = hosted.partition.handle();
+    debug_assert_eq!(handle.progress(), progress, "every applied change was published");
     SourcePartition { row, _hold: handle.hold(), handle }
 }

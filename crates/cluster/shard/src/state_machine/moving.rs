@@ -111,6 +111,11 @@ impl ShardStateMachine {
             .install(state, &mut std::iter::once(Ok::<_, Infallible>(batch.clone())))
             .map_err(|error| failed("import into partition", partition, error))?;
         let progress = hosted.partition.progress();
+        debug_assert_eq!(
+            progress,
+            Progress::new(start, end),
+            "an imported batch keeps its offsets"
+        );
         self.touched.insert(partition);
         quipu_failpoint::hit("shard.move.import.after");
         Ok(Outcome::Imported(progress))
@@ -193,6 +198,10 @@ impl ShardStateMachine {
         let term = leader_epoch(0, id.term);
         let base = epoch_after.get().saturating_add(1).saturating_sub(term.get());
         hosted.epoch_base = hosted.epoch_base.max(base);
+        debug_assert!(
+            leader_epoch(hosted.epoch_base, id.term).get() >= epoch_after.get().saturating_add(1),
+            "the target shard continues with a higher leader epoch"
+        );
         hosted.ownership.stage = Stage::Open;
         hosted.is_row_stale = true;
         quipu_failpoint::hit("shard.move.adopt.after");
