@@ -435,6 +435,10 @@ impl Image {
 
     /// Removes an empty shard.
     pub fn remove_shard(&mut self, id: ShardId) {
+        debug_assert!(
+            !self.shards.contains_key(&id) || self.is_idle(id),
+            "only an empty shard is removed"
+        );
         self.shards.remove(&id);
         self.hosted.remove(&id);
     }
@@ -443,6 +447,11 @@ impl Image {
     /// more partitions than the new one.
     pub fn insert_topic(&mut self, topic: Arc<TopicRecord>) {
         if let Some(before) = self.topics.get(&topic.name).cloned() {
+            debug_assert_eq!(before.id, topic.id, "a topic keeps its id");
+            debug_assert!(
+                before.partitions.len() <= topic.partitions.len(),
+                "partitions are only added"
+            );
             self.forget_moves(&before);
             // Most changes move no partition, so the per-shard partition maps stay shared with
             // earlier images.
@@ -462,12 +471,22 @@ impl Image {
         }
         self.topic_ids.insert(topic.id, Arc::clone(&topic));
         self.topics.insert(topic.name.clone(), topic);
+        debug_assert_eq!(
+            self.topics.len(),
+            self.topic_ids.len(),
+            "a topic has one name and one id"
+        );
     }
 
     /// Removes a topic with all its partitions.
     pub fn remove_topic(&mut self, name: &TopicName) -> Option<Arc<TopicRecord>> {
         let topic = self.topics.remove(name)?;
         self.topic_ids.remove(&topic.id);
+        debug_assert_eq!(
+            self.topics.len(),
+            self.topic_ids.len(),
+            "a topic has one name and one id"
+        );
         self.forget_moves(&topic);
         for (partition, shard) in topic.placed() {
             self.remove_hosted(partition, shard);

@@ -76,6 +76,10 @@ pub fn shards(
                 made.push(set);
             }
             load.even_out(&mut made);
+            debug_assert!(
+                made.iter().all(|set| BTreeSet::from_iter(set).len() == usize::from(class)),
+                "the replicas of a shard are on different nodes"
+            );
             made
         }
     }
@@ -121,6 +125,10 @@ pub fn replace(
     {
         to.swap(0, first);
     }
+    debug_assert!(
+        !to.iter().any(|node| gone.contains(node)),
+        "no replica stays on a node that is gone"
+    );
     Some(to)
 }
 
@@ -247,6 +255,10 @@ pub fn partitions(rule: Rule, loads: &[(ShardId, usize)], count: u32) -> Vec<Sha
                 chosen.push(shard);
                 heap.push(Reverse((load + 1, shard)));
             }
+            debug_assert!(
+                loads.is_empty() || chosen.len() as u64 == u64::from(count),
+                "every partition gets a shard"
+            );
             chosen
         }
     }

@@ -17,6 +17,7 @@ use crate::policy::{POLICIES_MAX, Policy};
 use crate::refusal::Refusal;
 use crate::topic_config::{ConfigKey, InvalidConfig, Setting, TopicConfig};
 
+mod invariants;
 pub(crate) mod levels;
 mod moves;
 mod names;
@@ -55,6 +56,19 @@ impl Default for State {
 /// # Errors
 /// [`Refusal`]: every replica rejects the command in the same way.
 pub fn apply(
+    state: &mut State,
+    version: MetadataVersion,
+    command: Command,
+) -> Result<Outcome, Refusal> {
+    let before = cfg!(debug_assertions).then(|| invariants::Summary::of(state));
+    let result = execute(state, version, command);
+    if let Some(before) = before {
+        before.check_transition(invariants::Summary::of(state), version, result.is_err());
+    }
+    result
+}
+
+fn execute(
     state: &mut State,
     version: MetadataVersion,
     command: Command,
@@ -292,6 +306,7 @@ pub(crate) fn placed(image: &Image) -> Vec<Placed> {
 }
 
 pub(crate) fn add_shard(state: &mut State, class: u8, set: &[NodeId]) -> ShardId {
+    debug_assert_eq!(set.len(), usize::from(class), "a new shard has the replicas of its class");
     let id = ShardId::new(state.next_shard);
     state.next_shard += 1;
     let replicas = set.iter().map(|node| (next_replica(state), *node)).collect();

@@ -151,6 +151,9 @@ impl Core {
                     "topic {name} is on shard {shard}, which does not exist"
                 )));
             }
+            if image.topic(&topic.name).or_else(|| image.topic_by_id(&topic.id)).is_some() {
+                return Err(InvalidRow(format!("topic {} repeats a name or an id", topic.name)));
+            }
             image.insert_topic(Arc::new(topic));
         }
         if image.topics.len() != self.topics {

@@ -217,6 +217,19 @@ fn a_shard_on_an_unknown_node_is_noticed() {
 }
 
 #[test]
+fn a_topic_that_repeats_a_name_or_an_id_is_noticed() {
+    let mut bench = Bench::new();
+    bench.run(create("fees", 1));
+    bench.run(create("fines", 2));
+    let document = String::from_utf8(encode_state(&bench.machine.state).to_vec()).unwrap();
+    let id = |byte| serde_json::to_string(&TopicId::from_bytes([byte; 16])).unwrap();
+    for repeated in [document.replace("fines", "fees"), document.replace(&id(2), &id(1))] {
+        let refused = stored::decode_state(repeated.as_bytes()).unwrap_err();
+        assert!(refused.to_string().ends_with("repeats a name or an id"), "{refused}");
+    }
+}
+
+#[test]
 fn a_snapshot_replaces_what_a_lagging_node_has() {
     let mut ahead = Bench::new();
     for id in 0..40 {

@@ -38,6 +38,14 @@ pub(super) fn redirect(state: &mut State, to: &ReplicaMove) -> ShardRecord {
         .collect();
     let stays = |replica: &(ReplicaId, NodeId)| record.replicas.contains(replica);
     record.leaving = before.into_iter().filter(|replica| !stays(replica)).collect();
+    debug_assert_eq!(record.nodes(), to.to, "the first node of a move is the preferred leader");
+    debug_assert!(
+        state.image.shards[&shard]
+            .replicas
+            .iter()
+            .all(|old| record.replicas.contains(old) != record.leaving.contains(old)),
+        "a replica stays or is outgoing until the shard is settled"
+    );
     let class = u8::try_from(to.to.len()).expect("the replica count was validated");
     if class != record.class {
         record.class_before.get_or_insert(record.class);

@@ -32,6 +32,10 @@ pub(super) fn set_state(
             let replication = u8::try_from(left.len()).expect("it is below the topic's factor");
             state.image.insert_topic(Arc::new(topic.with_replication(replication)));
         }
+        debug_assert!(
+            wider_than(&state.image, left.len()).is_empty(),
+            "every topic fits the remaining nodes"
+        );
         fit_shards(state, &left);
     }
     let image = &mut state.image;

@@ -136,6 +136,11 @@ fn put(
     known: &TopicRecord,
     topic: TopicRecord,
 ) -> Outcome {
+    debug_assert_eq!(
+        topic.partitions, known.partitions,
+        "a partition changes its shard only when it has arrived"
+    );
+    debug_assert_eq!(topic.arrived, known.arrived, "only a finished move is recorded as arrived");
     if topic != *known {
         image.insert_topic(Arc::new(topic.clone()));
         image.version = version;

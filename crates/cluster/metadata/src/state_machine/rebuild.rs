@@ -34,6 +34,11 @@ pub(super) fn rebuild(state: &mut State, request: &NodeRebuild) -> Result<Outcom
         let Some(record) = state.image.shards.get(&shard) else { continue };
         let mut record = record.clone();
         replace(state, &mut record, node);
+        debug_assert_eq!(
+            record.nodes(),
+            state.image.replica_nodes(shard),
+            "a rebuild moves no replica to another node"
+        );
         state.image.shards.insert(shard, record);
     }
     if let Some(record) = state.image.nodes.get_mut(&node) {

@@ -1,0 +1,94 @@
+//! How a command may change the metadata. Debug builds check this at every command.
+
+use quipu_types::{ClusterId, FormatLevel, MetadataVersion};
+
+use super::State;
+
+/// The counters and sizes of a state. Taking them scans no topics.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Summary {
+    version: MetadataVersion,
+    visible: Visible,
+    is_formed: bool,
+    shards: usize,
+    slices: usize,
+    next_shard: u32,
+    next_replica: u64,
+    next_producer: i64,
+    last_schema: u32,
+}
+
+/// What readers must not miss. They get a new image only if its version differs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Visible {
+    cluster: ClusterId,
+    level: FormatLevel,
+    nodes: usize,
+    removed: usize,
+    expelled: usize,
+    topics: usize,
+    partitions: usize,
+    partitions_moving: usize,
+    policies: usize,
+}
+
+impl Summary {
+    pub(super) fn of(state: &State) -> Self {
+        let image = &state.image;
+        Self {
+            version: image.version,
+            visible: Visible {
+                cluster: image.cluster,
+                level: image.level,
+                nodes: image.nodes.len(),
+                removed: image.removed.len(),
+                expelled: image.expelled.len(),
+                topics: image.topics.len(),
+                partitions: image.partitions_total(),
+                partitions_moving: image.partitions_moving(),
+                policies: image.policies.len(),
+            },
+            is_formed: image.is_formed(),
+            shards: image.shards.len(),
+            slices: image.slices.len(),
+            next_shard: state.next_shard,
+            next_replica: state.next_replica,
+            next_producer: state.next_producer,
+            last_schema: image.schemas.last_id,
+        }
+    }
+
+    /// Asserts the invariants of the entry `version`, which led from `self` to `after`.
+    pub(super) fn check_transition(self, after: Self, version: MetadataVersion, is_refused: bool) {
+        let (old, new) = (self.visible, after.visible);
+        if is_refused {
+            debug_assert_eq!(after, self, "a refusal has no effect");
+        }
+        if after.version != version {
+            debug_assert_eq!(after.version, self.version, "a version is the index of its entry");
+            debug_assert_eq!(new, old, "a visible change has a new version");
+        }
+        if self.is_formed {
+            debug_assert_eq!(new.cluster, old.cluster, "a cluster is formed once");
+            debug_assert!(new.level >= old.level, "the format level never falls");
+        }
+        debug_assert!(after.next_shard >= self.next_shard, "shard ids are never reused");
+        debug_assert!(
+            after.shards <= self.shards || after.next_shard > self.next_shard,
+            "a new shard has a new id"
+        );
+        debug_assert!(after.next_replica >= self.next_replica, "replica ids are never reused");
+        debug_assert!(after.next_producer >= self.next_producer, "producer ids are never reused");
+        debug_assert!(after.last_schema >= self.last_schema, "schema ids are never reused");
+        debug_assert!(new.removed >= old.removed, "a removed node stays removed");
+        debug_assert!(new.expelled >= old.expelled, "an expelled node stays expelled");
+        debug_assert!(
+            self.slices == 0 || after.slices == self.slices,
+            "consumer groups stay on their shards"
+        );
+        debug_assert!(
+            new.partitions >= old.partitions || new.topics < old.topics,
+            "partitions are deleted only with their topic"
+        );
+    }
+}
