@@ -258,7 +258,7 @@ impl ConfigKey {
         }
         KEYS.iter()
             .chain(POLICY_ONLY)
-            .map(|doc| (edit_distance(&folded, doc.name), doc.name))
+            .map(|doc| (strsim::levenshtein(&folded, doc.name), doc.name))
             .filter(|(distance, _)| *distance <= 1 + folded.len() / 4)
             .min()
             .map(|(_, name)| name)
@@ -285,21 +285,6 @@ const ALIASES: &[(&str, &str)] = &[
     ("validation", "schema-validation"),
     ("confluent-value-schema-validation", "schema-validation"),
 ];
-
-/// Levenshtein distance.
-fn edit_distance(a: &str, b: &str) -> usize {
-    let mut row: Vec<usize> = (0..=b.chars().count()).collect();
-    for (i, x) in a.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, y) in b.chars().enumerate() {
-            let substituted = diagonal + usize::from(x != y);
-            diagonal = row[j + 1];
-            row[j + 1] = substituted.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row.last().copied().unwrap_or_default()
-}
 
 impl fmt::Display for ConfigKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
