@@ -35,7 +35,7 @@ pub fn end(text: &str) -> anyhow::Result<End> {
 /// # Errors
 /// If the text is not a valid duration, or is negative.
 pub fn duration(text: &str) -> anyhow::Result<Duration> {
-    let parsed = quipu_server::config::parse_duration(text);
+    let parsed = quipu_types::parse_duration(text);
     parsed
         .ok_or_else(|| Failure::usage(format!("{text:?} is not a duration, for example 30s or 2m")))
 }

@@ -13,6 +13,7 @@ extern crate self as quipu_types;
 
 pub mod announcement;
 pub mod dead_letters;
+mod duration;
 pub mod effect;
 pub mod error_code;
 mod ids;
@@ -29,6 +30,7 @@ mod security;
 mod start_history;
 mod units;
 
+pub use duration::{parse_duration, parse_duration_ms, print_duration};
 pub use effect::{Effect, Retry};
 pub use error_code::ErrorCode;
 pub use ids::{

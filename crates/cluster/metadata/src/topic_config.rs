@@ -4,7 +4,6 @@
 //! messages and the reference page all use it.
 
 mod key;
-mod quantity;
 mod setting;
 #[cfg(test)]
 mod tests;
@@ -19,7 +18,6 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use key::POLICY_KEYS;
 pub use key::{ConfigKey, KEYS, KeyDoc};
-pub use quantity::{parse_duration, print_duration};
 pub use setting::{InvalidConfig, Setting};
 pub use validation::Validation;
 
@@ -114,11 +112,11 @@ impl TopicConfig {
             retention_ms: None,
             retention_bytes: None,
             segment_bytes: 128 << 20,
-            segment_ms: 7 * quantity::DAY_MS,
+            segment_ms: 7 * setting::DAY_MS,
             cleanup: Cleanup::Delete,
-            tombstone_ms: quantity::DAY_MS,
+            tombstone_ms: setting::DAY_MS,
             compaction_lag_min_ms: 0,
-            compaction_lag_max_ms: 7 * quantity::DAY_MS,
+            compaction_lag_max_ms: 7 * setting::DAY_MS,
             timestamp_ahead_max_ms: limits::TIMESTAMP_AHEAD_MS_MAX.unsigned_abs(),
             validation: Validation::Off,
             schema_subject: None,

@@ -3,9 +3,9 @@
 use std::str::FromStr;
 use std::time::Duration;
 
+use jiff::Timestamp;
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
-use jiff::{Span, SpanRelativeTo, Timestamp, Unit};
 use quipu_types::TimestampMs;
 
 /// The first record to read, in each partition.
@@ -147,7 +147,8 @@ enum Time {
 impl Time {
     fn parse(text: &str) -> Result<Self, String> {
         if let Some(age) = text.strip_prefix('-') {
-            return Self::age(age).map(Self::Ago);
+            let age = quipu_types::parse_duration(age).map(Self::Ago);
+            return age.ok_or_else(|| "the age needs a unit, such as 90s, 5m, 1h or 2d".to_owned());
         }
         if let Ok(ms) = text.parse::<i64>() {
             return Ok(Self::At(TimestampMs::new(ms.max(0))));
@@ -160,14 +161,6 @@ impl Time {
             Some(midnight) => Ok(Self::At(TimestampMs::new(midnight.timestamp().as_millisecond()))),
             None => Err("the time needs a date and a zone, such as 2026-01-01T00:00Z".to_owned()),
         }
-    }
-
-    fn age(text: &str) -> Result<Duration, String> {
-        let invalid = || "the age needs a unit, such as 90s, 5m, 1h or 2d".to_owned();
-        let span: Span = text.parse().map_err(|_| invalid())?;
-        let days = SpanRelativeTo::days_are_24_hours();
-        let seconds = span.total((Unit::Second, days)).map_err(|_| invalid())?;
-        Duration::try_from_secs_f64(seconds).map_err(|_| invalid())
     }
 }
 

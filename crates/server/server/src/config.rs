@@ -19,7 +19,6 @@ use quipu_listener::kafka::Address;
 use quipu_types::{LogIndex, NodeId, ShardId};
 
 pub use layers::{ConfigError, Layers, Origin, Resolved};
-pub use reader::parse_duration;
 pub use security::{PortConfig, SecretSource, SecurityConfig, check_cluster_name};
 
 /// The parsed and validated settings of a node. Built once at startup and passed down by value.

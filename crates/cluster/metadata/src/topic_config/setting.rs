@@ -4,12 +4,11 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use quipu_types::record::TimestampType;
-use quipu_types::{Acks, ByteCount, OperationError, limits};
+use quipu_types::{Acks, ByteCount, OperationError, limits, parse_duration_ms, print_duration};
 use serde::{Deserialize, Serialize};
 
 use super::Cleanup;
 use super::key::{ConfigKey, KEYS, policy_key_names};
-use super::quantity::{DAY_MS, parse_duration, print_duration};
 use super::validation::{Validation, parse_event_types, parse_subject};
 
 /// One setting, validated in isolation.
@@ -106,6 +105,7 @@ fn hint(suggestion: Option<&str>) -> String {
     }
 }
 
+pub(super) const DAY_MS: u64 = 86_400_000;
 const UNLIMITED: &str = "unlimited";
 const MAX_BATCH_BYTES: RangeInclusive<u64> = 1 << 10..=limits::BATCH_BYTES_MAX as u64;
 const RETENTION_MS: RangeInclusive<u64> = 60_000..=36_500 * DAY_MS;
@@ -309,7 +309,7 @@ fn parse_size(value: &str, bounds: &RangeInclusive<u64>) -> Result<u64, String> 
 }
 
 fn parse_span(value: &str, bounds: &RangeInclusive<u64>) -> Result<u64, String> {
-    let ms = parse_duration(value).ok_or("expected a duration such as 7d, 24h, 1h30m or 30s")?;
+    let ms = parse_duration_ms(value).ok_or("expected a duration such as 7d, 24h, 1h30m or 30s")?;
     if bounds.contains(&ms) {
         return Ok(ms);
     }
@@ -341,9 +341,25 @@ impl From<Setting> for Written {
 }
 
 impl TryFrom<Written> for Setting {
-    type Error = InvalidConfig;
+    type Error = Box<dyn std::error::Error>;
 
-    fn try_from(written: Written) -> Result<Self, InvalidConfig> {
-        Self::parse(&written.key, &written.value)
+    fn try_from(written: Written) -> Result<Self, Self::Error> {
+        let setting = Self::parse(&written.key, &written.value)?;
+        // Releases may accept more spellings from users, but must agree on which commands decode.
+        let is_duration = matches!(
+            setting,
+            Self::RetentionTime(_)
+                | Self::SegmentTime(_)
+                | Self::TombstoneRetention(_)
+                | Self::CompactionLagMin(_)
+                | Self::CompactionLagMax(_)
+                | Self::TimestampAheadMax(_)
+        );
+        if is_duration && written.value != setting.value() {
+            return Err(
+                format!("{} = {:?} is not in its stored form", written.key, written.value).into()
+            );
+        }
+        Ok(setting)
     }
 }

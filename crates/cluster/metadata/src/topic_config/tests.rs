@@ -102,8 +102,8 @@ fn what_is_refused_is_refused_with_key_value_and_rule() {
         ),
         (
             "retention-time",
-            "7 days",
-            r#"retention-time = "7 days": expected a duration such as 7d, 24h, 1h30m or 30s, or unlimited"#,
+            "1 month",
+            r#"retention-time = "1 month": expected a duration such as 7d, 24h, 1h30m or 30s, or unlimited"#,
         ),
         (
             "retention-time",
@@ -158,6 +158,8 @@ fn what_is_accepted_is_shown_as_it_would_be_written() {
         ("retention-time", "1m", "1m"),
         ("retention-time", "90d", "90d"),
         ("retention-time", "1h30m", "90m"),
+        ("retention-time", "1.5h", "90m"),
+        ("retention-time", "2 weeks", "14d"),
         ("retention-time", "unlimited", "unlimited"),
         ("retention-bytes", "1 GB", "1000000000B"),
         ("retention-bytes", "unlimited", "unlimited"),
@@ -328,4 +330,15 @@ fn the_default_segment_size_is_capped_by_retention_bytes() {
     assert_eq!(in_effect(&[("retention-bytes", "1MiB")]), 1 << 20);
     assert_eq!(in_effect(&[("retention-bytes", "10GiB")]), 128 << 20);
     assert_eq!(in_effect(&[("retention-bytes", "50MiB"), ("segment-bytes", "64MiB")]), 64 << 20);
+}
+
+#[test]
+fn a_command_has_a_duration_only_in_its_printed_form() {
+    let decode = |value: &str| {
+        let written = serde_json::json!({ "key": "retention-time", "value": value });
+        serde_json::from_value::<Setting>(written).ok()
+    };
+    assert_eq!(decode("90m"), Some(Setting::RetentionTime(Some(5_400_000))));
+    assert_eq!(decode("unlimited"), Some(Setting::RetentionTime(None)));
+    assert_eq!(decode("1.5h"), None);
 }

@@ -80,15 +80,7 @@ impl Reader<'_> {
     }
 }
 
-/// Parses a duration such as `150ms`, `1.5s` or `90d`. Returns `None` if it is invalid or negative.
-#[must_use]
-pub fn parse_duration(text: &str) -> Option<Duration> {
-    // The syntax of topic settings has days, which jiff's lacks.
-    let whole = quipu_metadata::topic_config::parse_duration(text).map(Duration::from_millis);
-    whole.or_else(|| text.trim().parse::<jiff::SignedDuration>().ok()?.try_into().ok())
-}
-
 pub(super) fn parse_duration_ms(text: &str) -> Result<u64, String> {
-    let ms = parse_duration(text).and_then(|duration| duration.as_millis().try_into().ok());
+    let ms = quipu_types::parse_duration_ms(text);
     ms.ok_or_else(|| "not a duration, for example 150ms, 30s or 5m".to_owned())
 }

@@ -1,6 +1,7 @@
 //! The table of settings.
 
-use quipu_metadata::topic_config::{KEYS, print_duration};
+use quipu_metadata::topic_config::KEYS;
+use quipu_types::print_duration;
 
 mod audit;
 mod nearest;
@@ -441,6 +442,11 @@ pub fn reference() -> String {
         "# Settings\n\nFile < environment < flag. A key `section.key` is written `[section] key = …` in \
          `quipu.toml`, `QUIPU_SECTION__KEY` in the environment (dashes become underscores) and \
          `--set section.key=…` on the command line. All take effect at start.\n\n\
+         A duration is written in the same way in node settings, topic settings, flags and \
+         positions: numbers with the units `w`, `d`, `h`, `m`, `s` and `ms`, largest first, as in \
+         `250ms`, `1h30m` or `2 weeks`. The last number may have a fraction if its unit is `h` or \
+         smaller, as in `1.5h`. ISO 8601 (`PT90M`) is accepted too. A day has 24 hours, and there \
+         are no months or years. Settings are rounded down to milliseconds.\n\n\
          | Key | Value | Default | Meaning |\n|---|---|---|---|\n",
     );
     for setting in all() {
