@@ -6,7 +6,8 @@ use std::process::{ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use quipu_failpoint::{Finder, Nodes, PLANTS, Plant, VARIABLE};
+use quipu_failpoint::VARIABLE;
+use quipu_failpoint_names::{Finder, Nodes, PLANTS, Plant};
 
 use crate::run::DEBUG_FEATURES;
 use crate::{packages, run, suites};

@@ -11,7 +11,7 @@ use std::process::{Command, Output};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::Result;
-use quipu_failpoint::Plant;
+use quipu_failpoint_names::Plant;
 use serde_json::Value;
 use tempfile::TempDir;
 

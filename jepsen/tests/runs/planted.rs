@@ -3,7 +3,7 @@
 //! `cargo xtask test` builds.
 
 use anyhow::{Result, bail};
-use quipu_failpoint::{Finder, PLANTS, Plant};
+use quipu_failpoint_names::{Finder, PLANTS, Plant};
 use serde_json::Value;
 
 use super::start;

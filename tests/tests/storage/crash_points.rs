@@ -16,7 +16,7 @@ mod trimmed;
 use std::collections::BTreeSet;
 
 use anyhow::{Result, ensure};
-use quipu_failpoint::POINTS;
+use quipu_failpoint_names::POINTS;
 use quipu_testkit::quipu_binary;
 
 use crate::storage::crash_points::cases::{

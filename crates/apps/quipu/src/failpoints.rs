@@ -13,7 +13,7 @@ pub(crate) const ARE_ENABLED: bool = cfg!(feature = "failpoints");
 pub(crate) fn arm() -> anyhow::Result<()> {
     let Some(words) = std::env::var_os(VARIABLE) else { return Ok(()) };
     let armed = if ARE_ENABLED {
-        quipu_failpoint::arm(&words.to_string_lossy())
+        quipu_failpoint::arm(&words.to_string_lossy(), quipu_failpoint_names::is_known)
     } else {
         Err(ArmError::NotBuiltIn)
     };

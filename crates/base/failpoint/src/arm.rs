@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::{BENDS, IS_BUILT_IN, PLANTS, POINTS, reach};
+use crate::{IS_BUILT_IN, reach};
 
 /// The environment variable that arms a node's failpoints at startup.
 pub const VARIABLE: &str = "QUIPU_FAILPOINTS";
@@ -46,12 +46,13 @@ pub enum ArmError {
 /// The actions are those of the `fail` crate: `return` activates a planted defect or a bend (a
 /// failpoint that makes the node impersonate another kind of node), and `off` deactivates it. There
 /// are two additional actions: `crash` terminates the process immediately, and `N*off->crash`
-/// terminates it after N hits have passed. Nothing is armed if any part is invalid.
+/// terminates it after N hits have passed. Nothing is armed if any part is invalid, or has
+/// a name that `is_known` rejects.
 ///
 /// # Errors
 /// [`ArmError`], whose message is addressed to the user that set the variable.
-pub fn arm(words: &str) -> Result<(), ArmError> {
-    for (name, action) in read(IS_BUILT_IN, words)? {
+pub fn arm(words: &str, is_known: fn(&str) -> bool) -> Result<(), ArmError> {
+    for (name, action) in read(IS_BUILT_IN, words, is_known)? {
         let armed = match action {
             Action::Crash { after } => fail::cfg_callback(name, crash_after(after)),
             Action::Other(action) => fail::cfg(name, action),
@@ -69,19 +70,22 @@ enum Action<'a> {
     Other(&'a str),
 }
 
-fn read(is_built_in: bool, words: &str) -> Result<Vec<(&str, Action<'_>)>, ArmError> {
+fn read(
+    is_built_in: bool,
+    words: &str,
+    is_known: fn(&str) -> bool,
+) -> Result<Vec<(&str, Action<'_>)>, ArmError> {
     if !is_built_in {
         return Err(ArmError::NotBuiltIn);
     }
     let parts = words.split(';').map(str::trim).filter(|part| !part.is_empty());
-    parts.map(read_one).collect()
+    parts.map(|part| read_one(part, is_known)).collect()
 }
 
-fn read_one(words: &str) -> Result<(&str, Action<'_>), ArmError> {
+fn read_one(words: &str, is_known: fn(&str) -> bool) -> Result<(&str, Action<'_>), ArmError> {
     let (name, action) =
         words.split_once('=').ok_or_else(|| ArmError::Malformed { words: words.to_owned() })?;
-    let is_plant = PLANTS.iter().any(|plant| plant.name == name);
-    if !is_plant && !POINTS.contains(&name) && !BENDS.contains(&name) {
+    if !is_known(name) {
         return Err(ArmError::Unknown { name: name.to_owned() });
     }
     Ok((name, read_action(name, action)?))
@@ -127,12 +131,18 @@ fn crash() -> ! {
 mod tests {
     use super::*;
 
+    const POINTS: [&str; 2] = ["journal.flush.after", "journal.flush.before"];
+
+    fn read(is_built_in: bool, words: &str) -> Result<Vec<(&str, Action<'_>)>, ArmError> {
+        super::read(is_built_in, words, |name| POINTS.contains(&name))
+    }
+
     #[test]
     fn a_specification_is_parsed_or_rejected_with_a_reason() {
-        let [first, second, ..] = POINTS else { panic!("at least two points exist") };
+        let [first, second] = POINTS;
         let words = format!("{first}=crash; {second}=3*off->crash;");
         let expected =
-            vec![(*first, Action::Crash { after: 0 }), (*second, Action::Crash { after: 3 })];
+            vec![(first, Action::Crash { after: 0 }), (second, Action::Crash { after: 3 })];
         assert_eq!(read(true, &words), Ok(expected));
         assert_eq!(read(true, ""), Ok(Vec::new()));
         for (words, part) in [
@@ -149,6 +159,6 @@ mod tests {
     fn a_build_without_failpoints_refuses_every_word() {
         assert_eq!(read(false, "journal.flush.before=crash"), Err(ArmError::NotBuiltIn));
         assert_eq!(read(false, ""), Err(ArmError::NotBuiltIn));
-        assert_eq!(arm("").is_ok(), IS_BUILT_IN);
+        assert_eq!(arm("", |_| true).is_ok(), IS_BUILT_IN);
     }
 }

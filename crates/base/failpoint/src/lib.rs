@@ -11,23 +11,15 @@
 //!
 //! - Without the `failpoints` feature, failpoints cost nothing and cannot be armed. Releases are
 //!   built without it.
-//! - Every name appears both in a table ([`POINTS`], [`PLANTS`], [`BENDS`]) and in the code. A test
-//!   compares the two.
-//! - A name gives the component and the boundary, as in `journal.flush.before`.
+//! - `quipu-failpoint-names` lists every name.
 //! - Must not know: what the code at a failpoint does. This is the only crate that uses the `fail`
 //!   crate.
 //! - Start reading at [`hit`].
 
 mod arm;
-mod bends;
-mod plants;
-mod points;
 mod reach;
 
 pub use arm::{ArmError, VARIABLE, arm};
-pub use bends::BENDS;
-pub use plants::{Finder, Nodes, PLANTS, Plant};
-pub use points::POINTS;
 pub use reach::{hit, hold, is_bent, is_planted};
 
 /// Whether this build has failpoints.

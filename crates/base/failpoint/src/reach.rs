@@ -70,12 +70,13 @@ fn is_armed() -> bool {
 }
 
 /// Arms failpoints from the environment when the first one is reached. The tests of a single crate
-/// need this, because they do not run the `quipu` command, which arms failpoints at startup.
+/// need this, because they do not run the `quipu` command, which checks the names and arms
+/// failpoints at startup.
 fn arm_from_environment() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         if let Ok(words) = std::env::var(crate::VARIABLE) {
-            crate::arm(&words)
+            crate::arm(&words, |_| true)
                 .expect("the environment variable lists valid failpoints and actions");
         }
     });

@@ -129,7 +129,8 @@ async fn answer_once(
 }
 
 async fn arm(words: String) -> Result<(), (StatusCode, String)> {
-    quipu_failpoint::arm(&words).map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))
+    quipu_failpoint::arm(&words, quipu_failpoint_names::is_known)
+        .map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))
 }
 
 async fn metrics_text(State(routes): State<Routes>) -> impl IntoResponse {

@@ -72,7 +72,7 @@ impl Plant {
         Self::SettledUnseen,
     ];
 
-    /// The fault's name in `quipu_failpoint::PLANTS`, if it is planted in the product code.
+    /// The fault's name in `quipu_failpoint_names::PLANTS`, if it is planted in the product code.
     pub(crate) const fn of_the_product(self) -> Option<&'static str> {
         match self {
             Self::ClosedGroupGoesOn => Some("plant.group.works-after-close"),

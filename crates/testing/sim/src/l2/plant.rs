@@ -76,7 +76,7 @@ impl Plant {
         Self::RetentionFollowsTheWall,
     ];
 
-    /// The name in `quipu_failpoint::PLANTS`, if the bug is planted in product code.
+    /// The name in `quipu_failpoint_names::PLANTS`, if the bug is planted in product code.
     pub(super) const fn of_the_product(self) -> Option<&'static str> {
         match self {
             Self::CommitsAreUnfenced => Some("plant.commit.unfenced"),

@@ -20,7 +20,7 @@ use crate::trace::Trace;
 /// Panics if a thread cannot be spawned.
 pub fn run_seed(seed: u64, trace: &Trace, plant: Option<Plant>) -> Result<Passed, Failure> {
     if let Some(name) = plant.and_then(Plant::of_the_product) {
-        quipu_failpoint::arm(&format!("{name}=return"))
+        quipu_failpoint::arm(&format!("{name}=return"), quipu_failpoint_names::is_known)
             .expect("the planted bug is a known failpoint");
     }
     run_one(Layer::L2, seed, trace, plant.map(Into::into))

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use quipu_failpoint::{BENDS, PLANTS, POINTS};
+use quipu_failpoint_names::{BENDS, PLANTS, POINTS};
 
 /// Counts the uses of each failpoint name in the product, for the given function call.
 fn places(call: &str) -> BTreeMap<String, usize> {

@@ -1,7 +1,7 @@
 //! All points, grouped by component. A point is a failpoint at which a test can terminate the
 //! process.
 
-/// Every name that [`hit`](crate::hit) is called with, in order.
+/// Every name that `quipu_failpoint::hit` is called with, in order.
 pub const POINTS: &[&str] = &[
     "broker.commit.answer.before",
     "broker.commit.propose.before",

@@ -3,7 +3,7 @@
 /// A defect that can be injected into the product (*planted*).
 #[derive(Clone, Copy, Debug)]
 pub struct Plant {
-    /// The name that is passed to [`is_planted`](crate::is_planted).
+    /// The name that is passed to `quipu_failpoint::is_planted`.
     pub name: &'static str,
     /// How the product behaves with the defect.
     pub does: &'static str,
