@@ -186,31 +186,8 @@ impl TrustedTime {
         let clocks: Vec<i64> = clocks.chain([wall_ms]).collect();
         let previous_ms = self.majority_time(clock).get();
         let majority_ms = if state.compared_with == 0 {
-            // This is the first comparison. Prefer the other nodes' trusted time to their wall
-            // clocks, because those clocks have been read only once. If the other nodes have also
-            // just started, they have no trusted time, and all clocks may show the same wrong time.
-            // In that case use the time recorded on this disk as the reference.
-            let elapsed_ms = millis(seen.saturating_sub(state.began));
-            let noted = state.noted.map(|noted| noted.saturating_add(elapsed_ms));
-            let trusted = found.iter().filter_map(|(_, reading)| reading.trusted_origin_ms);
-            let trusted = trusted.map(|origin_ms| origin_ms.saturating_add(millis(seen))).collect();
-            let trusted = median(trusted, noted);
-            let reference = trusted.or(noted);
-            let later_ms = median(clocks.clone(), Some(i64::MAX)).unwrap_or(wall_ms);
-            let majority_ms = median(clocks, reference).unwrap_or(wall_ms);
-            if reference.is_none() && later_ms.saturating_sub(majority_ms) > millis(DRIFT_MAX) {
-                // Either half of the clocks may be wrong, so the next comparison is the first again.
-                state.began = seen;
-                self.follow(seen, wall_ms, majority_ms);
-                let timestamp_ms = if state.was_alone { wall_ms } else { later_ms };
-                let origin_ms = timestamp_ms.saturating_sub(millis(seen));
-                self.timestamp_origin_ms.store(origin_ms, Ordering::Relaxed);
-                return;
-            }
-            if !found.is_empty() {
-                let first = trusted.unwrap_or_else(|| at_start(noted, majority_ms));
-                state.steady = SteadyClock::starting(seen, first);
-            }
+            let first = self.compare_first(&mut state, &found, clocks, seen, wall_ms);
+            let Some(majority_ms) = first else { return };
             majority_ms
         } else if state.others.is_empty() {
             // This node cannot reach any other node. Keep the previous time and do not fall back to
@@ -232,6 +209,42 @@ impl TrustedTime {
         self.follow(seen, wall_ms, majority_ms);
     }
 
+    /// Returns the majority's time in the first comparison, or `None` if it is unknown which half
+    /// of the clocks is wrong. The next comparison is then the first again.
+    fn compare_first(
+        &self,
+        state: &mut State,
+        found: &[(NodeId, ClockReading)],
+        clocks: Vec<i64>,
+        seen: Duration,
+        wall_ms: i64,
+    ) -> Option<i64> {
+        // Prefer the other nodes' trusted time to their wall clocks, because those clocks have been
+        // read only once. If the other nodes have also just started, they have no trusted time, and
+        // all clocks may show the same wrong time. In that case use the time recorded on this disk.
+        let elapsed_ms = millis(seen.saturating_sub(state.began));
+        let noted = state.noted.map(|noted| noted.saturating_add(elapsed_ms));
+        let trusted = found.iter().filter_map(|(_, reading)| reading.trusted_origin_ms);
+        let trusted = trusted.map(|origin_ms| origin_ms.saturating_add(millis(seen))).collect();
+        let trusted = median(trusted, noted);
+        let reference = trusted.or(noted);
+        let (_, later_ms) = middle(clocks.clone())?;
+        let majority_ms = median(clocks, reference)?;
+        if reference.is_none() && later_ms.saturating_sub(majority_ms) > millis(DRIFT_MAX) {
+            state.began = seen;
+            self.follow(seen, wall_ms, majority_ms);
+            let timestamp_ms = if state.was_alone { wall_ms } else { later_ms };
+            let origin_ms = timestamp_ms.saturating_sub(millis(seen));
+            self.timestamp_origin_ms.store(origin_ms, Ordering::Relaxed);
+            return None;
+        }
+        if !found.is_empty() {
+            let first = trusted.unwrap_or_else(|| at_start(noted, majority_ms));
+            state.steady = SteadyClock::starting(seen, first);
+        }
+        Some(majority_ms)
+    }
+
     /// Stores the majority's time at the monotonic instant `seen`, when this clock showed `wall_ms`.
     fn follow(&self, seen: Duration, wall_ms: i64, majority_ms: i64) {
         self.ahead_ms.store(majority_ms.saturating_sub(wall_ms), Ordering::Relaxed);
@@ -250,15 +263,19 @@ fn at_start(noted: Option<i64>, now: i64) -> i64 {
 /// middle values. The later value is used instead if the earlier one is far from the `expected`
 /// time and the later one is closer to it. This prevents a single slow clock from determining the
 /// result while a node is down.
-fn median(mut times: Vec<i64>, expected: Option<i64>) -> Option<i64> {
-    times.sort_unstable();
-    let earlier = *times.get(times.len().checked_sub(1)? / 2)?;
-    let later = *times.get(times.len() / 2)?;
+fn median(times: Vec<i64>, expected: Option<i64>) -> Option<i64> {
+    let (earlier, later) = middle(times)?;
     let prefers_later = expected.is_some_and(|expected| {
         let distance = earlier.abs_diff(expected);
         u128::from(distance) > DRIFT_MAX.as_millis() && later.abs_diff(expected) < distance
     });
     Some(if prefers_later { later } else { earlier })
+}
+
+/// The two middle values of the times. With an odd count, they are the same.
+fn middle(mut times: Vec<i64>) -> Option<(i64, i64)> {
+    times.sort_unstable();
+    Some((times[times.len().checked_sub(1)? / 2], times[times.len() / 2]))
 }
 
 impl Node {
