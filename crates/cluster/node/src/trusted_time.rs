@@ -165,6 +165,15 @@ impl TrustedTime {
         })
     }
 
+    /// The pause before the next comparison with `others` nodes, `elapsed` after the first attempt.
+    fn interval(&self, others: usize, elapsed: Duration) -> Duration {
+        let state = self.state();
+        let has_response = state.compared_with > 0 || !state.others.is_empty();
+        // Stop waiting for nodes that remain unreachable, and for clocks that keep disagreeing.
+        let is_done = state.compared_with >= others || (has_response && elapsed > READING_TTL);
+        if is_done { INTERVAL } else { INTERVAL_FIRST }
+    }
+
     /// Records that this is the only node of its cluster, so that it follows its own clock.
     fn note_alone(&self) {
         let mut state = self.state();
@@ -303,11 +312,8 @@ impl Node {
         loop {
             let found = join_all(others.iter().map(|node| self.query_clock(*node))).await;
             self.trusted_time.note(&self.clock, found.into_iter().flatten().collect());
-            let compared_with = self.trusted_time.state().compared_with;
-            // Stop waiting for nodes that remain unreachable.
-            let is_late = self.clock.monotonic().saturating_sub(began) > READING_TTL;
-            let is_done = compared_with >= count || (compared_with > 0 && is_late);
-            tokio::time::sleep(if is_done { INTERVAL } else { INTERVAL_FIRST }).await;
+            let elapsed = self.clock.monotonic().saturating_sub(began);
+            tokio::time::sleep(self.trusted_time.interval(count, elapsed)).await;
         }
     }
 
@@ -392,6 +398,18 @@ mod tests {
 
     fn days(time: Option<TimestampMs>) -> Option<i64> {
         time.map(|time| time.get() / DAY_MS)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn two_new_nodes_whose_clocks_keep_disagreeing_compare_them_less_often() {
+        let clock = Clock::fixed(NOW_MS);
+        let time = TrustedTime::new(&clock, None);
+        let late = 2 * READING_TTL;
+        assert_eq!(time.interval(1, late), INTERVAL_FIRST, "no node has responded");
+        time.note(&clock, vec![reading(&clock, 2, 30 * DAY_MS)]);
+        assert_eq!(time.now(&clock, false), None, "either clock may be wrong");
+        assert_eq!(time.interval(1, INTERVAL), INTERVAL_FIRST);
+        assert_eq!(time.interval(1, late), INTERVAL);
     }
 
     #[tokio::test(start_paused = true)]
