@@ -57,7 +57,6 @@ fn repair(bytes: &[u8], now: impl FnOnce() -> TimestampMs) -> Result<Bytes, Inva
         header.base_timestamp = now();
     }
     header.max_timestamp = header.max_timestamp.max(header.base_timestamp);
-    header.encode_into(&mut copy);
-    BatchHeader::seal_checksum(&mut copy);
+    header.seal(&mut copy);
     Ok(copy.freeze())
 }

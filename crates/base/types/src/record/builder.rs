@@ -192,9 +192,7 @@ impl BatchBuilder {
 fn seal(header: BatchHeader, mut bytes: BytesMut) -> ValidatedBatch {
     let batch_length = i32::try_from(bytes.len() - BatchHeader::LENGTH_PREFIX_BYTES)
         .expect("bounded by DECOMPRESSED_BYTES_MAX");
-    let mut header = BatchHeader { batch_length, ..header };
-    header.encode_into(&mut bytes);
-    header.crc = BatchHeader::seal_checksum(&mut bytes);
+    let header = BatchHeader { batch_length, ..header }.seal(&mut bytes);
     ValidatedBatch::built(bytes.freeze(), header)
 }
 

@@ -182,9 +182,7 @@ impl ValidatedBatch {
 fn seal(header: BatchHeader, mut bytes: BytesMut) -> (Bytes, BatchHeader) {
     let length = bytes.len() - BatchHeader::LENGTH_PREFIX_BYTES;
     let batch_length = i32::try_from(length).expect("a gap is not larger than a record");
-    let mut header = BatchHeader { batch_length, ..header };
-    header.encode_into(&mut bytes);
-    header.crc = BatchHeader::seal_checksum(&mut bytes);
+    let header = BatchHeader { batch_length, ..header }.seal(&mut bytes);
     (bytes.freeze(), header)
 }
 

@@ -160,6 +160,15 @@ impl BatchHeader {
         put(out, at::RECORD_COUNT, self.record_count.to_be_bytes());
     }
 
+    /// Writes this header and a new checksum into a whole batch, and returns the header as written.
+    ///
+    /// # Panics
+    /// Panics if `batch` is shorter than a header.
+    pub fn seal(self, batch: &mut [u8]) -> Self {
+        self.encode_into(batch);
+        Self { crc: Self::seal_checksum(batch), ..self }
+    }
+
     /// Computes the checksum of a whole batch, writes it into its field and returns it.
     ///
     /// # Panics

@@ -264,10 +264,8 @@ impl ValidatedBatch {
         let mut bytes = std::mem::take(&mut self.bytes)
             .try_into_mut()
             .unwrap_or_else(|shared| BytesMut::from(&shared[..]));
-        header.encode_into(&mut bytes);
-        let crc = BatchHeader::seal_checksum(&mut bytes);
+        self.header = header.seal(&mut bytes);
         self.bytes = bytes.freeze();
-        self.header = BatchHeader { crc, ..header };
     }
 }
 

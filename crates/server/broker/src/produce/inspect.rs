@@ -174,8 +174,7 @@ fn correct_max_timestamp(batch: &ValidatedBatch, section: &[u8]) -> Result<Findi
         }
     }
     let mut bytes = BytesMut::from(&batch.bytes()[..]);
-    header.encode_into(&mut bytes);
-    BatchHeader::seal_checksum(&mut bytes);
+    header.seal(&mut bytes);
     let corrected = ValidatedBatch::parse(bytes.freeze());
     let corrected = corrected.expect("a higher max_timestamp keeps a header valid");
     Ok(Findings { first_without_key, corrected: Some(corrected) })
