@@ -20,6 +20,18 @@ pub const GROUP: &str = "quipu.dlq";
 /// The default dead-letter topic of a topic has the topic's name followed by this suffix.
 pub const TOPIC_SUFFIX: &str = ".dlq";
 
+/// The place where an event was first stored, as a redriven event names it.
+#[must_use]
+pub fn origin(topic: &str, partition: u32, offset: u64) -> String {
+    format!("{topic}/{partition}@{offset}")
+}
+
+/// The topic in an [`origin`].
+#[must_use]
+pub fn origin_topic(origin: &str) -> &str {
+    origin.split_once('/').map_or(origin, |(topic, _)| topic)
+}
+
 /// The header that counts how often an event has been redriven.
 pub const REDRIVE_COUNT: &str = "quipu-redrive-count";
 

@@ -24,6 +24,20 @@ pub const NUMBER_MAX: u32 = i32::MAX.unsigned_abs();
 pub struct SchemaId(u32);
 
 impl SchemaId {
+    const URI_PATH: &str = "/schemas/ids/";
+
+    /// The value of the header `ce_dataschema` that names this schema.
+    #[must_use]
+    pub fn uri(self) -> String {
+        format!("{}{self}", Self::URI_PATH)
+    }
+
+    /// The id in a URI that ends as [`Self::uri`] does, whatever its host is.
+    #[must_use]
+    pub fn from_uri(uri: &str) -> Option<Self> {
+        uri.rsplit_once(Self::URI_PATH)?.1.parse().ok().map(Self)
+    }
+
     /// Wraps an id.
     #[must_use]
     pub const fn new(value: u32) -> Self {

@@ -186,9 +186,7 @@ fn class_to_grow(image: &Image) -> Option<u8> {
 
 #[cfg(test)]
 mod tests {
-    use quipu_types::ShardId;
-
-    use quipu_types::NodeId;
+    use quipu_types::{NodeId, ShardId};
 
     use super::*;
     use crate::image::tests::node_record;

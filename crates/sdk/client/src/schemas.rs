@@ -31,7 +31,7 @@ pub use values::{
 /// The value of the header `ce_dataschema` that names the registered schema with this id.
 #[must_use]
 pub fn schema_uri(id: u32) -> String {
-    format!("/schemas/ids/{id}")
+    quipu_types::schema::SchemaId::new(id).uri()
 }
 
 /// The schema registry. A *subject* is a named sequence of *versions*, and each version is a schema.

@@ -10,6 +10,7 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, Stream, StreamExt};
 use quipu_client::framework::REDRIVE_TIMESTAMP;
 use quipu_client::{End, Error, Reader, Record, Start};
+use quipu_types::dead_letters::origin_topic;
 
 use crate::bus::Bus;
 use crate::envelope::{AnyEvent, origin_of};
@@ -113,7 +114,7 @@ impl<E: Event> EventStream<E> {
 
 /// Returns `None` for a record that the stream skips.
 fn decode<E: Event>(record: &Record) -> Result<Option<E>, StreamError> {
-    let first_topic = origin_of(record).and_then(|origin| origin.split('/').next());
+    let first_topic = origin_of(record).map(origin_topic);
     let is_from_here = first_topic.is_none_or(|topic| topic == &*record.topic);
     if record.header(REDRIVE_TIMESTAMP).is_some() && is_from_here {
         return Ok(None);

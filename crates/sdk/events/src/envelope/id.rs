@@ -6,6 +6,7 @@ use std::fmt;
 use bytes::Bytes;
 use quipu_client::framework::wall;
 use quipu_client::{Record, TimestampMs};
+use quipu_types::dead_letters::origin;
 use quipu_worker::REDRIVE_ORIGIN;
 use uuid::Uuid;
 
@@ -47,8 +48,7 @@ impl EventId {
     }
 
     pub(super) fn of_position(record: &Record) -> Self {
-        let own =
-            || Self(format!("{}/{}@{}", record.topic, record.partition, record.offset).into());
+        let own = || Self(origin(&record.topic, record.partition, record.offset).into());
         origin_of(record).map_or_else(own, Self::of_text)
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use quipu_client::framework::{REDRIVE_TIMESTAMP, Undecodable};
 use quipu_client::{Error, NewRecord, Record, Result};
 use quipu_types::TimestampMs;
-use quipu_types::dead_letters::REDRIVE_COUNT as REDRIVES;
+use quipu_types::dead_letters::{REDRIVE_COUNT as REDRIVES, origin};
 use quipu_types::record::RecordHeader;
 
 use super::{Audience, FailureDetails};
@@ -178,7 +178,7 @@ impl DeadLetter {
             && let (Some(topic), Some(partition), Some(offset)) =
                 (&self.topic, self.partition, self.offset)
         {
-            headers.push(header(REDRIVE_ORIGIN, format!("{topic}/{partition}@{offset}")));
+            headers.push(header(REDRIVE_ORIGIN, origin(topic, partition, offset)));
         }
         headers.push(header(REDRIVES, self.redrives.saturating_add(1)));
         if let Some(group) = self.reader(audience) {

@@ -12,8 +12,6 @@ use quipu_types::schema::{SchemaFormat, SchemaGuid, SchemaId};
 
 use crate::produce::InvalidRecord;
 
-/// `ce_dataschema` names a schema if it ends with this text and an id.
-const SCHEMA_PATH: &str = "/schemas/ids/";
 /// The message indexes that select the first message of a Protobuf schema.
 const FIRST_MESSAGE: &[u8] = &[0];
 /// With these two limits, the response to a request with the most batches fits into one message.
@@ -95,7 +93,7 @@ impl<'a> Rules<'a> {
     pub(super) fn named(&self, record: &Record, value: &'a [u8]) -> Result<Named<'a>, Problem> {
         let key = header(record, wire::VALUE_HEADER);
         let uri = text(record, "ce_dataschema").filter(|_| key.is_none());
-        let of_uri = uri.and_then(|uri| uri.rsplit_once(SCHEMA_PATH)?.1.parse::<u32>().ok());
+        let of_uri = uri.and_then(SchemaId::from_uri).map(SchemaId::get);
         if let Some(id) = of_uri.filter(|id| !value.starts_with(&wire::prefix(*id))) {
             let mut named = self.find(SchemaKey::Id(id), value.into())?;
             if named.schema.format == SchemaFormat::Protobuf {
