@@ -184,6 +184,9 @@ impl Template {
 
 /// Adds the envelope. It declares the value to be JSON unless the user gave a content type.
 fn typed(record: NewRecord, event_type: &str) -> anyhow::Result<NewRecord> {
+    if event_type.is_empty() {
+        return Err(Failure::usage("--type is empty: name a type such as CaseFiled, or omit it"));
+    }
     let has_content_type = record.headers.iter().any(|header| header.key() == "content-type");
     if let Some(value) = record.value.as_deref().filter(|_| !has_content_type) {
         serde_json::from_slice::<&RawValue>(value).map_err(|error| {
@@ -400,7 +403,7 @@ mod tests {
         assert!(record(&["FeeUpdated", "-H", "content-type=text/plain"], "{").is_ok());
         let wrong: [(&[&str], &str, &str); 3] = [
             (&["FeeUpdated"], "{", "--type needs JSON events"),
-            (&[""], "{}", "attribute type is null or empty"),
+            (&[""], "{}", "--type is empty: name a type such as CaseFiled"),
             (&["FeeUpdated", "-H", "ce_eventversion=0"], "{}", "a number from 1"),
         ];
         for (flags, event, expected) in wrong {
