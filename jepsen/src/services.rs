@@ -10,10 +10,11 @@ use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use parking_lot::Mutex;
 use quipu_client::{Client, NewTopic};
 use quipu_testkit::{signal, until};
 use quipu_worker::DeadLetters;
@@ -123,7 +124,7 @@ impl Services {
 
     /// Pauses or resumes the second process of each service.
     pub(crate) fn set_paused(&self, is_paused: bool) -> Result<()> {
-        for process in lock(&self.processes).iter_mut().skip(1).step_by(2) {
+        for process in self.processes.lock().iter_mut().skip(1).step_by(2) {
             process.is_paused = is_paused;
             if let Some(child) = &process.child {
                 let change = if is_paused { signal::pause } else { signal::resume };
@@ -154,12 +155,12 @@ impl Services {
     }
 
     async fn end(&self, is_selected: impl Fn(Habit) -> bool) -> Result<()> {
-        for process in lock(&self.processes).iter_mut().filter(|it| is_selected(it.habit)) {
+        for process in self.processes.lock().iter_mut().filter(|it| is_selected(it.habit)) {
             process.is_wanted = false;
             process.terminate()?;
         }
         until("services to stop", STOP_WAIT, async || {
-            let processes = lock(&self.processes);
+            let processes = self.processes.lock();
             let late = processes.iter().find(|it| !it.is_wanted && it.child.is_some());
             ensure!(late.is_none(), "{:?}", late.map(|it| it.habit.name));
             Ok(())
@@ -203,10 +204,6 @@ fn seen(name: &str, note: Note) -> Event {
     Event::Service(ServiceSeen { name: name.to_owned(), note })
 }
 
-fn lock(processes: &Mutex<Vec<Process>>) -> MutexGuard<'_, Vec<Process>> {
-    processes.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Records the services' output, and sends SIGTERM to one process after another.
 async fn watch(processes: Arc<Mutex<Vec<Process>>>, recorder: Recorder, servers: Servers) {
     let mut client = None;
@@ -215,7 +212,7 @@ async fn watch(processes: Arc<Mutex<Vec<Process>>>, recorder: Recorder, servers:
         // Fetch the offsets before reading the output, so that the events that led to an offset are
         // recorded before it.
         let asked = tokio::time::timeout(ASK_WAIT, positions(&mut client, &servers)).await;
-        let mut processes = lock(&processes);
+        let mut processes = processes.lock();
         for (place, process) in (0..).zip(processes.iter_mut()) {
             let is_old = process.started.elapsed() > LIFE + place * LIFE_MORE;
             let asked = if is_old { process.terminate() } else { Ok(()) };

@@ -13,10 +13,11 @@ mod unflushed;
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use fuser::{BackgroundSession, Config, MountOption, SessionACL, spawn_mount};
+use parking_lot::{Mutex, MutexGuard};
 use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -62,7 +63,7 @@ impl State {
 
 impl Shared {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 
@@ -137,7 +138,7 @@ impl Layer {
     }
 
     fn session(&self) -> MutexGuard<'_, Option<BackgroundSession>> {
-        self.session.lock().unwrap_or_else(PoisonError::into_inner)
+        self.session.lock()
     }
 }
 

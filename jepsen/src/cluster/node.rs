@@ -5,10 +5,10 @@ use std::fs::File;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use parking_lot::Mutex;
 use quipu_testkit::{FakeClock, signal, until};
 
 use super::JOURNAL_FILE_BYTES;
@@ -208,7 +208,7 @@ impl Node {
         signal::terminate(self.pid().with_context(|| format!("node {} is not running", self.id))?)?;
         let child = Mutex::new(&mut self.child);
         let ended = until("the node to exit", wait, || async {
-            let mut child = child.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut child = child.lock();
             let running = child.as_mut().context("the process is not running")?;
             running.try_wait()?.context("the process is still running")?;
             **child = None;
@@ -251,7 +251,7 @@ impl Node {
     pub(crate) async fn ends_within(&mut self, wait: Duration) -> bool {
         let node = Mutex::new(self);
         let ended = until("the node to exit", wait, || async {
-            let mut node = node.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut node = node.lock();
             ensure!(!node.runs() || node.has_died(), "the process is still running");
             Ok(())
         });

@@ -3,11 +3,12 @@
 use std::fs::File;
 use std::io::{self, BufWriter};
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 
+use parking_lot::Mutex;
 use quipu_runtime::Clock;
 
 use super::{Call, Effect, Event, Failure, Line, Outcome, Start, Writer};
@@ -80,7 +81,7 @@ impl Recorder {
     }
 
     fn note(&self, process: u64, node: Option<u64>, event: Event) {
-        let queue = self.shared.queue.lock().unwrap_or_else(PoisonError::into_inner);
+        let queue = self.shared.queue.lock();
         let at = u64::try_from(self.shared.clock.monotonic().as_nanos()).unwrap_or(u64::MAX);
         // The queue is closed only if the writer failed, and `Recording::finish` reports that
         // error.

@@ -1,12 +1,12 @@
 //! `quipu metrics`: the reference of the metrics of nodes and clients.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
 use metrics::{
     Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit,
     with_local_recorder,
 };
+use parking_lot::Mutex;
 
 use quipu_cli::output;
 
@@ -41,7 +41,7 @@ fn table(describe: fn()) -> anyhow::Result<()> {
     let described = Described::default();
     with_local_recorder(&described, describe);
     output::lines("| Metric | Kind | Meaning |\n|---|---|---|")?;
-    let metrics = described.0.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let metrics = described.0.into_inner();
     for (name, (kind, about)) in metrics {
         output::lines(&format!("| `{name}` | {kind} | {about} |"))?;
     }
@@ -54,7 +54,7 @@ struct Described(Mutex<BTreeMap<String, (&'static str, String)>>);
 
 impl Described {
     fn keep(&self, kind: &'static str, name: &KeyName, about: &SharedString) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         all.insert(name.as_str().to_owned(), (kind, about.to_string()));
     }
 }

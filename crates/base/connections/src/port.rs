@@ -4,10 +4,11 @@ use std::any::Any;
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
+use parking_lot::{Mutex, MutexGuard};
 use quipu_runtime::{Clock, LogLimiter};
 use quipu_tls::Encryption;
 use socket2::{SockRef, TcpKeepalive};
@@ -146,7 +147,7 @@ fn is_of_one_connection(error: &io::Error) -> bool {
 
 impl Registry {
     fn lock(&self) -> MutexGuard<'_, Admission<TcpStream>> {
-        self.admission.lock().unwrap_or_else(PoisonError::into_inner)
+        self.admission.lock()
     }
 
     fn show(&self) {

@@ -1,7 +1,8 @@
 //! Limits log lines that a remote client can trigger.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use crate::Clock;
 
@@ -23,8 +24,7 @@ impl LogLimiter {
     /// If a line may be written now, returns the number of lines that were suppressed since the
     /// previous one.
     pub fn admit(&self, clock: &Clock) -> Option<u64> {
-        let (now, mut window) =
-            (clock.monotonic(), self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let (now, mut window) = (clock.monotonic(), self.0.lock());
         if now >= window.start + WINDOW {
             (window.start, window.lines) = (now, 0);
         }

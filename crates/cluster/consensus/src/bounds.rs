@@ -4,10 +4,11 @@
 //! message. Such a message can result from a bug, or come from a different release or an unknown
 //! node.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use openraft::raft::AppendEntriesRequest;
+use parking_lot::Mutex;
 use quipu_journal::RaftGroupJournal;
 use quipu_types::{EntryId, ShardId};
 
@@ -62,7 +63,7 @@ impl Terms {
     /// Checks a term before it can be stored.
     pub(crate) fn check(&self, given: u64) -> Result<(), Implausible> {
         let own = {
-            let vote = self.vote.lock().unwrap_or_else(PoisonError::into_inner);
+            let vote = self.vote.lock();
             vote.as_ref().map_or(0, |vote| vote.leader_id.term)
         };
         check_term(own, given, || {

@@ -2,10 +2,11 @@
 
 use std::collections::HashMap;
 use std::future::Future;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use parking_lot::RwLock;
 use quipu_types::NodeId;
 
 /// Handles one kind of call.
@@ -33,11 +34,11 @@ pub(crate) struct Handlers(RwLock<HashMap<u32, Arc<dyn CallHandler>>>);
 impl Handlers {
     /// Sets the handler for a kind, replacing any previous one.
     pub(crate) fn set(&self, kind: u32, handler: Arc<dyn CallHandler>) {
-        self.0.write().unwrap_or_else(PoisonError::into_inner).insert(kind, handler);
+        self.0.write().insert(kind, handler);
     }
 
     /// The handler of a kind.
     pub(crate) fn get(&self, kind: u32) -> Option<Arc<dyn CallHandler>> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).get(&kind).cloned()
+        self.0.read().get(&kind).cloned()
     }
 }

@@ -3,12 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
 #[cfg(feature = "sim")]
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use openraft::Raft;
+use parking_lot::RwLock;
 use quipu_journal::{RaftGroupJournal, RaftGroupState};
 use quipu_proto::peer as proto;
 use quipu_runtime::{Clock, OnExit, TaskGroup};
@@ -193,20 +194,20 @@ impl Consensus {
         self.restores_leaders.store(true, Ordering::Relaxed);
     }
 
-    fn write_groups(&self) -> std::sync::RwLockWriteGuard<'_, BTreeMap<ShardId, RaftGroup>> {
-        self.groups.write().unwrap_or_else(PoisonError::into_inner)
+    fn write_groups(&self) -> parking_lot::RwLockWriteGuard<'_, BTreeMap<ShardId, RaftGroup>> {
+        self.groups.write()
     }
 
     /// The local replica of a shard, if it is open.
     #[must_use]
     pub fn group(&self, shard: ShardId) -> Option<RaftGroup> {
-        self.groups.read().unwrap_or_else(PoisonError::into_inner).get(&shard).cloned()
+        self.groups.read().get(&shard).cloned()
     }
 
     /// All open replicas, in order of shard.
     #[must_use]
     pub fn groups(&self) -> Vec<RaftGroup> {
-        self.groups.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+        self.groups.read().values().cloned().collect()
     }
 
     /// Closes a replica and keeps its journal.

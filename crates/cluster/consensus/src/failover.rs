@@ -9,9 +9,10 @@
 //! not depend on this mechanism.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quipu_proto::peer as proto;
 use quipu_proto::peer::message::Body;
 use quipu_runtime::{OnExit, Rng};
@@ -171,11 +172,11 @@ struct Campaigning(Mutex<BTreeSet<ShardId>>);
 
 impl Campaigning {
     fn begin(&self, shard: ShardId) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(shard)
+        self.0.lock().insert(shard)
     }
 
     fn end(&self, shard: ShardId) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&shard);
+        self.0.lock().remove(&shard);
     }
 }
 

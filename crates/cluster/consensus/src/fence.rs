@@ -8,8 +8,8 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use quipu_proto::peer::Fence;
 use quipu_types::{NodeId, Term};
 
@@ -49,7 +49,7 @@ impl Fences {
         term: Term,
         propose: impl FnOnce() -> T,
     ) -> Result<T, Fence> {
-        let mut received = self.received.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut received = self.received.lock();
         if received.len() >= SENDERS_MAX {
             received.clear();
         }

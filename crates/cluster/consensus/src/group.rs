@@ -1,11 +1,12 @@
 //! The local replica of one Raft group: proposals, reads, leadership transfers and checkpoints.
 
 use std::fmt;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use openraft::Raft;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::Fatal;
+use parking_lot::Mutex;
 use quipu_journal::RaftGroupJournal;
 use quipu_types::{NodeId, ReplicaId, ShardId};
 use tokio::sync::watch;

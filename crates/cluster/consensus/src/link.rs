@@ -1,9 +1,10 @@
 //! A persistent connection to a peer: the outgoing queues and the callers waiting for responses.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use quipu_proto::peer as proto;
 use tokio::sync::{mpsc, oneshot};
 
@@ -120,14 +121,14 @@ impl Link {
     }
 
     fn register(&self, number: u64, waiter: Waiter) -> Result<(), Disconnected> {
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.waiting.lock();
         waiting.as_mut().ok_or(Disconnected)?.insert(number, waiter);
         Ok(())
     }
 
     /// Unregisters a request or session whose response is no longer awaited.
     pub(crate) fn forget(&self, number: u64) {
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.waiting.lock();
         if let Some(waiting) = waiting.as_mut() {
             waiting.remove(&number);
         }
@@ -137,7 +138,7 @@ impl Link {
     /// dropped.
     pub(crate) fn dispatch(&self, body: proto::message::Body) {
         use proto::message::Body;
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.waiting.lock();
         let Some(waiting) = waiting.as_mut() else { return };
         match body {
             Body::Appended(appended) => {
@@ -169,7 +170,7 @@ impl Link {
 
     /// Closes the link and wakes all waiters.
     pub(crate) fn close(&self) {
-        drop(self.waiting.lock().unwrap_or_else(PoisonError::into_inner).take());
+        drop(self.waiting.lock().take());
     }
 }
 

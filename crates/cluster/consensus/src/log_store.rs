@@ -8,11 +8,12 @@
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds, RangeInclusive};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use futures::{Stream, stream};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
+use parking_lot::Mutex;
 use quipu_journal::{JournalEntry, RaftGroupJournal};
 use quipu_runtime::run_blocking;
 use quipu_types::{LogIndex, limits};
@@ -167,7 +168,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn read_vote(&mut self) -> Result<Option<RaftVote>, io::Error> {
-        Ok(*self.vote.lock().expect("no code panics while holding this lock"))
+        Ok(*self.vote.lock())
     }
 
     async fn limited_get_log_entries(
@@ -227,7 +228,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             vote::encode(vote),
             Box::new(move |result| drop(done.send(result.map_err(io::Error::other)))),
         );
-        *self.vote.lock().expect("no code panics while holding this lock") = Some(*vote);
+        *self.vote.lock() = Some(*vote);
         if quipu_failpoint::is_planted("plant.vote.before-flush") {
             return Ok(());
         }
@@ -269,7 +270,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             }
             stored.push(encode(&entry));
         }
-        self.log_size.lock().expect("no code panics while holding this lock").append(&stored);
+        self.log_size.lock().append(&stored);
         self.journal.append(
             stored,
             Box::new(move |result| {
@@ -285,10 +286,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn truncate_after(&mut self, last_kept: Option<LogId>) -> Result<(), io::Error> {
         let last_kept = last_kept.map(|id| entry_id(&id).index);
-        self.log_size
-            .lock()
-            .expect("no code panics while holding this lock")
-            .truncate_after(last_kept);
+        self.log_size.lock().truncate_after(last_kept);
         quipu_failpoint::hit("consensus.log.truncate.before");
         self.journal.truncate_after(last_kept);
         quipu_failpoint::hit("consensus.log.truncate.after");
@@ -297,7 +295,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
         let upto = entry_id(&upto);
-        self.log_size.lock().expect("no code panics while holding this lock").purge(upto.index);
+        self.log_size.lock().purge(upto.index);
         quipu_failpoint::hit("consensus.log.purge.before");
         self.journal.purge(upto);
         quipu_failpoint::hit("consensus.log.purge.after");

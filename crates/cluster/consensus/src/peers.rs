@@ -13,9 +13,10 @@
 //! A peer that was heard and is not alive is *lost*, and its leaderships are taken from it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use quipu_runtime::{Clock, OnExit, TaskGroup};
 use quipu_types::{ClusterId, NodeId, ReplicaId, ShardId, Term};
 use tokio::sync::Notify;
@@ -116,7 +117,7 @@ impl Peers {
     }
 
     fn learners(&self) -> MutexGuard<'_, BTreeSet<(ShardId, ReplicaId)>> {
-        self.learners.lock().unwrap_or_else(PoisonError::into_inner)
+        self.learners.lock()
     }
 
     /// The free space on this node's disk.
@@ -157,11 +158,11 @@ impl Peers {
     }
 
     pub(crate) fn set_policy(&self, policy: Arc<dyn HelloPolicy>) {
-        *self.policy.write().unwrap_or_else(PoisonError::into_inner) = policy;
+        *self.policy.write() = policy;
     }
 
     pub(crate) fn set_connector(&self, connector: Arc<dyn Connector>) {
-        *self.connector.write().unwrap_or_else(PoisonError::into_inner) = connector;
+        *self.connector.write() = connector;
     }
 
     /// A new connection to the listener at `address`.
@@ -170,7 +171,7 @@ impl Peers {
         node: NodeId,
         address: String,
     ) -> impl Future<Output = Result<PeerChannel, String>> + Send + use<> {
-        let connector = self.connector.read().unwrap_or_else(PoisonError::into_inner);
+        let connector = self.connector.read();
         connector.connect(node, address, &self.config)
     }
 
@@ -243,7 +244,7 @@ impl Peers {
     }
 
     pub(crate) fn policy(&self) -> Arc<dyn HelloPolicy> {
-        Arc::clone(&self.policy.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.policy.read())
     }
 
     /// Returns the peer for a node that opened a stream to this node. For a node outside the
@@ -283,12 +284,12 @@ impl Peers {
 
     /// The peer for a node, if a connection to it is being maintained.
     pub(crate) fn peer(&self, node: NodeId) -> Option<Arc<Peer>> {
-        self.known.read().unwrap_or_else(PoisonError::into_inner).get(&node).cloned()
+        self.known.read().get(&node).cloned()
     }
 
     /// Every peer, in order of node id.
     pub(crate) fn all(&self) -> Vec<Arc<Peer>> {
-        self.known.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+        self.known.read().values().cloned().collect()
     }
 
     /// Maintains a connection to a node from now on. Returns `None` for this node.
@@ -299,7 +300,7 @@ impl Peers {
         if let Some(peer) = self.peer(node) {
             return Some(peer);
         }
-        let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.write();
         if let Some(peer) = known.get(&node) {
             return Some(Arc::clone(peer));
         }
@@ -332,13 +333,13 @@ impl Peers {
     /// Records that a voter refused to vote for this node's replica because the voter's log is more
     /// up to date.
     pub(crate) fn note_longer_log(&self, shard: ShardId, term: Term) {
-        self.longer_logs.lock().unwrap_or_else(PoisonError::into_inner).insert(shard, term);
+        self.longer_logs.lock().insert(shard, term);
     }
 
     /// Whether this replica's campaign to replace the leader of term `lost` was refused by a voter
     /// with a longer log. Further campaigns would then fail too.
     pub(crate) fn has_seen_longer_log(&self, shard: ShardId, lost: Term) -> bool {
-        let longer_logs = self.longer_logs.lock().unwrap_or_else(PoisonError::into_inner);
+        let longer_logs = self.longer_logs.lock();
         longer_logs.get(&shard).is_some_and(|term| *term > lost)
     }
 

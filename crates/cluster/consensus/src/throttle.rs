@@ -1,9 +1,9 @@
 //! Rate limiting of outgoing snapshots, so that catch-up transfers leave capacity for live traffic.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use ::metrics::Gauge;
+use parking_lot::{Mutex, MutexGuard};
 use quipu_runtime::Clock;
 
 use crate::metrics;
@@ -116,7 +116,7 @@ impl TransferThrottle {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 
@@ -186,7 +186,7 @@ mod tests {
     }
 
     fn state(rate: u64) -> State {
-        TransferThrottle::new(rate).state.into_inner().unwrap()
+        TransferThrottle::new(rate).state.into_inner()
     }
 
     #[test]

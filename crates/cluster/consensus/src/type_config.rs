@@ -67,24 +67,24 @@ pub(crate) struct Command {
     pub(crate) encoded: Payload,
     /// The hook that the log store of the proposing node calls after the flush. The hook is never
     /// cloned or sent to another node.
-    pub(crate) on_flushed: std::sync::Mutex<Option<FlushHook>>,
+    pub(crate) on_flushed: parking_lot::Mutex<Option<FlushHook>>,
 }
 
 impl Command {
     /// Creates a command to propose. The bytes are copied once, to prefix them with the kind.
     pub(crate) fn propose(command: &[u8], on_flushed: Option<FlushHook>) -> Self {
         let encoded = entry::encode_command(command);
-        Self { encoded, on_flushed: std::sync::Mutex::new(on_flushed) }
+        Self { encoded, on_flushed: parking_lot::Mutex::new(on_flushed) }
     }
 
     /// Wraps a command read from the journal or received from a peer.
     pub(crate) const fn stored(encoded: Payload) -> Self {
-        Self { encoded, on_flushed: std::sync::Mutex::new(None) }
+        Self { encoded, on_flushed: parking_lot::Mutex::new(None) }
     }
 
     /// Takes the hook out.
     pub(crate) fn take_hook(&self) -> Option<FlushHook> {
-        self.on_flushed.lock().expect("no code panics while holding this lock").take()
+        self.on_flushed.lock().take()
     }
 }
 

@@ -1,10 +1,11 @@
 //! The state that the tasks and the operations of this crate share.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use quipu_group_state::GroupName;
 use quipu_node::{Node, calls};
 use quipu_shard::Shard;
@@ -91,7 +92,7 @@ impl Coordinator {
     }
 
     pub(crate) fn inboxes(&self) -> MutexGuard<'_, BTreeMap<ShardId, Inbox>> {
-        self.inboxes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inboxes.lock()
     }
 
     pub(crate) fn next_stream(&self) -> u64 {

@@ -1,7 +1,9 @@
 //! Which metric series of consumer groups this node exports.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// The groups whose metrics this node exports, with the topics that each group reads. When another
 /// node becomes the leader of a group's shard, that node exports the group's metrics instead.
@@ -35,7 +37,7 @@ impl LiveGroups {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<(String, Option<String>), usize>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -6,9 +6,10 @@
 //! fraction of one processor.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use quipu_metadata::Image;
 use quipu_node::error::RouteError;
 use quipu_runtime::{Clock, run_blocking};
@@ -58,7 +59,7 @@ impl Drop for Permit {
 
 impl Patterns {
     fn known(&self) -> MutexGuard<'_, BTreeMap<Vec<String>, Known>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock()
     }
 
     /// The topics that match any of the patterns, sorted. Internal topics never match.

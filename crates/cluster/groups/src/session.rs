@@ -2,9 +2,9 @@
 //! the coordinator.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use quipu_group_state::{Group, GroupEpoch, GroupName, Member, MemberId};
 
 use crate::GroupError;
@@ -147,7 +147,7 @@ type Groups = BTreeMap<GroupName, BTreeMap<MemberId, Session>>;
 
 impl Sessions {
     fn lock(&self) -> MutexGuard<'_, Groups> {
-        self.groups.lock().unwrap_or_else(PoisonError::into_inner)
+        self.groups.lock()
     }
 
     /// Makes a stream the member's current one, superseding any older stream of that member.

@@ -238,8 +238,7 @@ async fn command(
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
-
+    use parking_lot::Mutex;
     use quipu_group_state::Refusal;
 
     use super::*;
@@ -256,12 +255,12 @@ mod tests {
     ) -> (Vec<Result<(), GroupError>>, usize) {
         let proposals = Mutex::new(0);
         let results = halving(changes, &|part| {
-            *proposals.lock().unwrap() += 1;
+            *proposals.lock() += 1;
             let result = judge(part);
             async { result }.boxed()
         })
         .await;
-        (results, proposals.into_inner().unwrap())
+        (results, proposals.into_inner())
     }
 
     #[tokio::test]

@@ -7,10 +7,11 @@
 //! are not tracked.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quipu_node::{Node, Payload, calls};
 use quipu_runtime::Deadline;
 use quipu_shard::Shard;
@@ -43,7 +44,7 @@ enum Stage {
 impl CatchingUp {
     /// Describes the remaining work, one sentence per item.
     pub(crate) fn problems(&self) -> Vec<String> {
-        match &*self.0.lock().unwrap_or_else(PoisonError::into_inner) {
+        match &*self.0.lock() {
             Stage::Asking => {
                 vec!["this node is querying the progress of its shards' leaders".to_owned()]
             }
@@ -58,7 +59,7 @@ impl CatchingUp {
     }
 
     fn set(&self, stage: Stage) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = stage;
+        *self.0.lock() = stage;
     }
 }
 

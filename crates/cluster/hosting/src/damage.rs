@@ -10,10 +10,11 @@ mod replace;
 mod scrub;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use quipu_metadata::Image;
 use quipu_node::{Node, calls};
 use quipu_partition::{PartitionHandle, ReadError};
@@ -42,7 +43,7 @@ pub(crate) struct Damages {
 
 impl Damages {
     fn places(&self) -> MutexGuard<'_, BTreeMap<(PartitionId, Offset), Option<String>>> {
-        self.places.lock().unwrap_or_else(PoisonError::into_inner)
+        self.places.lock()
     }
 
     /// Records that the stored batches at `at` are corrupt.
@@ -89,7 +90,7 @@ impl Damages {
     }
 
     fn replaced(&self) -> MutexGuard<'_, BTreeSet<PartitionId>> {
-        self.replaced.lock().unwrap_or_else(PoisonError::into_inner)
+        self.replaced.lock()
     }
 
     /// Whether a partition's data is being replaced.

@@ -1,9 +1,9 @@
 //! The age of the oldest record of each partition that this node leads.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use quipu_node::first_record;
 use quipu_partition::PartitionHandle;
 use quipu_runtime::run_blocking;
@@ -74,6 +74,6 @@ impl OldestRecords {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<PartitionId, Found>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

@@ -1,8 +1,8 @@
 //! Which shards of this node are not open, and why.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use quipu_consensus::StoppedAt;
 use quipu_node::Node;
 use quipu_types::{ReplicaId, ShardId};
@@ -22,11 +22,11 @@ pub(crate) struct Opening {
 impl Opening {
     /// Shards that could not be opened, with the reason.
     pub(crate) fn failures(&self) -> BTreeMap<ShardId, String> {
-        self.failures.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.failures.lock().clone()
     }
 
     pub(crate) fn has_ended(&self, shard: ShardId, replica: ReplicaId) -> bool {
-        let mut ended = self.ended.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ended = self.ended.lock();
         match ended.get(&shard) {
             Some((known, _)) if *known == replica => true,
             // The shard now has a new replica on this node, whose log starts without that entry, so
@@ -37,12 +37,12 @@ impl Opening {
     }
 
     pub(crate) fn set_ended(&self, replica: ReplicaId, stopped: StoppedAt) {
-        let mut ended = self.ended.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ended = self.ended.lock();
         ended.insert(stopped.shard, (replica, stopped));
     }
 
     pub(crate) fn set(&self, shard: ShardId, failure: Option<String>) {
-        let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failures = self.failures.lock();
         match failure {
             Some(reason) => failures.insert(shard, reason),
             None => failures.remove(&shard),
@@ -54,7 +54,7 @@ impl Opening {
     pub(crate) fn ended_shards(&self, local: &Node) -> BTreeMap<ShardId, StoppedAt> {
         let groups = local.consensus.groups().into_iter();
         let running = groups.filter_map(|group| group.stopped_at().cloned());
-        let ended = self.ended.lock().unwrap_or_else(PoisonError::into_inner);
+        let ended = self.ended.lock();
         let all = running.chain(ended.values().map(|(_, stopped)| stopped.clone()));
         all.map(|stopped| (stopped.shard, stopped)).collect()
     }

@@ -1,8 +1,8 @@
 //! Decides which nodes are accepted as peers.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use quipu_consensus::{Hello, HelloPolicy, PeerIdentity, PeerRequest, Rejection};
 use quipu_types::marker::rejection::TRY_AGAIN;
 use quipu_types::{ClusterId, DirectoryId, NodeId};
@@ -70,7 +70,7 @@ impl Admission {
         let (node, given) = (sender.node, sender.incarnation);
         let image = self.images.image();
         let registered = image.nodes.get(&node).map(|record| (record.incarnation, record.start));
-        let mut latest_starts = self.latest_starts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut latest_starts = self.latest_starts.lock();
         // Ignore a later start that was seen but never registered, if the sender is the registered
         // process or the later start was made from a copy of its directory. That copy only happened
         // to connect first.
@@ -256,7 +256,7 @@ mod tests {
         for node in 100..200 {
             assert_eq!(send_hello(&admission, ClusterId::default(), node, 4, 1), Ok(()));
         }
-        assert!(admission.latest_starts.lock().unwrap().is_empty());
+        assert!(admission.latest_starts.lock().is_empty());
         assert!(admission.is_known(NodeId::new(2)) && admission.is_known(NodeId::new(3)));
         assert!(!admission.is_known(NodeId::new(100)));
     }

@@ -16,8 +16,9 @@ mod tests;
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use quipu_consensus::PeerIdentity;
 use quipu_disk::{Disk, LockGuard, write_atomic};
 use quipu_types::{ClusterId, DirectoryId, FormatLevel, Incarnation, NodeId, StartId};
@@ -122,7 +123,7 @@ impl Identity {
     }
 
     fn file(&self) -> MutexGuard<'_, VersionFile> {
-        self.inner.file.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.file.lock()
     }
 
     fn write(&self, file: &VersionFile) -> Result<(), IdentityError> {

@@ -4,9 +4,9 @@
 //! takes a fraction of that.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quipu_types::ShardId;
 
 /// How long requests wait for one election. It covers the campaigns of several voters.
@@ -21,7 +21,7 @@ pub(crate) struct Elections(Mutex<BTreeMap<ShardId, Duration>>);
 impl Elections {
     /// Records whether a shard is electing a leader, and returns whether requests wait for it.
     pub(crate) fn observe(&self, shard: ShardId, is_electing: bool, now: Duration) -> bool {
-        let mut since = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut since = self.0.lock();
         if !is_electing {
             since.remove(&shard);
             return false;

@@ -5,10 +5,10 @@
 //! the node reports that or acts on it, it requests the controller's current version (a
 //! linearizable read, Raft §6.4) and waits until its own image reaches that version.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quipu_metadata::Image;
 use quipu_runtime::Deadline;
 use quipu_types::{MetadataVersion, PartitionId, ShardId, TopicId};
@@ -43,11 +43,11 @@ impl Default for Freshness {
 
 impl Freshness {
     fn requested_at(&self) -> Option<Duration> {
-        *self.requested_at.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.requested_at.lock()
     }
 
     fn note(&self, requested_at: Duration) {
-        *self.requested_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(requested_at);
+        *self.requested_at.lock() = Some(requested_at);
     }
 }
 

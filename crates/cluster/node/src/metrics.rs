@@ -2,10 +2,11 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use metrics::{Counter, counter, gauge};
+use parking_lot::{Mutex, RwLock};
 use quipu_metadata::{Image, TopicRecord};
 use quipu_types::TopicId;
 use quipu_types::record::ValidatedBatch;
@@ -130,7 +131,7 @@ impl NodeMetrics {
     }
 
     fn counters(&self, id: TopicId, name: &str) -> TopicMetrics {
-        let known = self.topics.read().unwrap_or_else(PoisonError::into_inner);
+        let known = self.topics.read();
         if let Some(metrics) = known.get(&id) {
             return metrics.clone();
         }
@@ -141,7 +142,7 @@ impl NodeMetrics {
             return self.others.get_or_init(others).clone();
         }
         let metrics = TopicMetrics::new(name, Arc::clone(&self.all));
-        let mut known = self.topics.write().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.topics.write();
         known.insert(id, metrics.clone());
         metrics
     }
@@ -166,10 +167,10 @@ impl NodeMetrics {
         if census.topics_in_cluster <= IDLE_TOPICS_MAX {
             self.counters(id, name);
         }
-        if self.topics.read().unwrap_or_else(PoisonError::into_inner).contains_key(&id) {
+        if self.topics.read().contains_key(&id) {
             return Gauges::All;
         }
-        let mut gauged = self.gauged.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut gauged = self.gauged.lock();
         if census.bytes_led > 0.0 || census.has_group {
             gauged.insert(id);
         }
@@ -185,10 +186,10 @@ impl NodeMetrics {
     /// Releases the instruments of deleted topics. The broker omits their series from the metrics
     /// page.
     pub fn retain(&self, image: &Image) {
-        let mut known = self.topics.write().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.topics.write();
         known.retain(|topic, _| image.topic_by_id(topic).is_some());
         drop(known);
-        let mut gauged = self.gauged.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut gauged = self.gauged.lock();
         gauged.retain(|topic| image.topic_by_id(topic).is_some());
     }
 }

@@ -15,12 +15,13 @@
 //!   previous process recorded on disk.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use parking_lot::{Mutex, MutexGuard};
 use quipu_runtime::{Clock, Deadline};
 use quipu_types::{NodeId, TimestampMs};
 
@@ -121,7 +122,7 @@ impl TrustedTime {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// The time to use for deletion decisions. Returns `None` if there are other nodes and none of

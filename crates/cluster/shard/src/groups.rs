@@ -1,8 +1,8 @@
 //! The table through which readers access the consumer groups of a shard.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError, RwLock};
 
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use quipu_group_state::{Answer, Command, GroupName, Groups};
 use quipu_types::{Term, TimestampMs};
 use tokio::sync::watch;
@@ -27,7 +27,7 @@ struct Watched {
 impl GroupTable {
     /// Reads the groups as applied so far.
     pub fn read<T>(&self, look: impl FnOnce(&Groups) -> T) -> T {
-        look(&self.groups.read().unwrap_or_else(PoisonError::into_inner))
+        look(&self.groups.read())
     }
 
     /// Returns a receiver that is notified when the assignments of a group's members may have
@@ -38,11 +38,11 @@ impl GroupTable {
     }
 
     fn watched(&self) -> MutexGuard<'_, Watched> {
-        self.watched.lock().unwrap_or_else(PoisonError::into_inner)
+        self.watched.lock()
     }
 
     pub(crate) fn write<T>(&self, change: impl FnOnce(&mut Groups) -> T) -> T {
-        change(&mut self.groups.write().unwrap_or_else(PoisonError::into_inner))
+        change(&mut self.groups.write())
     }
 
     pub(crate) fn apply(&self, term: Term, proposed_at: TimestampMs, command: Command) -> Answer {

@@ -6,8 +6,8 @@
 //! batches.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use quipu_types::PartitionId;
 use tokio::sync::{Notify, OwnedSemaphorePermit};
 
@@ -186,7 +186,7 @@ impl<T> Queue<T> {
         self.take(usize::MAX, usize::MAX)
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, State<T>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> parking_lot::MutexGuard<'_, State<T>> {
+        self.state.lock()
     }
 }

@@ -1,8 +1,9 @@
 //! The shards of a node.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::RwLock;
 use quipu_types::ShardId;
 
 use crate::Shard;
@@ -23,22 +24,22 @@ impl Shards {
     /// The shard of this id, if this node has a replica of it.
     #[must_use]
     pub fn get(&self, shard: ShardId) -> Option<Shard> {
-        self.shards.read().unwrap_or_else(PoisonError::into_inner).get(&shard).cloned()
+        self.shards.read().get(&shard).cloned()
     }
 
     /// Adds a shard that was opened.
     pub fn insert(&self, shard: Shard) {
-        self.shards.write().unwrap_or_else(PoisonError::into_inner).insert(shard.id(), shard);
+        self.shards.write().insert(shard.id(), shard);
     }
 
     /// Removes a shard from the set. The caller must close it.
     pub fn remove(&self, shard: ShardId) -> Option<Shard> {
-        self.shards.write().unwrap_or_else(PoisonError::into_inner).remove(&shard)
+        self.shards.write().remove(&shard)
     }
 
     /// Every shard, in order of id.
     #[must_use]
     pub fn all(&self) -> Vec<Shard> {
-        self.shards.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+        self.shards.read().values().cloned().collect()
     }
 }

@@ -1,9 +1,10 @@
 //! The progress of the snapshot that this replica is receiving.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use metrics::Gauge;
+use parking_lot::{Mutex, MutexGuard};
 use quipu_runtime::Clock;
 
 /// The progress of an incoming snapshot.
@@ -47,7 +48,7 @@ impl SnapshotProgressTracker {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Starts tracking a new transfer.

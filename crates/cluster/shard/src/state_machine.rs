@@ -6,11 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quipu_consensus::{
     AppliedState, CheckpointCleanup, CheckpointJob, CommandCheck, InvalidCommand, Payload, Reply,
     SnapshotReceiver, SnapshotSource, StateMachine, StateMachineError,

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
+use parking_lot::{RwLock, RwLockReadGuard};
 use quipu_partition::PartitionHandle;
 use quipu_types::{LeaderEpoch, LogIndex, PartitionId, Progress, Term};
 
@@ -84,7 +84,7 @@ impl PartitionTable {
         &self,
         changes: impl Iterator<Item = (PartitionId, Option<HostedPartition>)>,
     ) {
-        let mut rows = self.rows.write().unwrap_or_else(PoisonError::into_inner);
+        let mut rows = self.rows.write();
         for (partition, row) in changes {
             match row {
                 Some(row) => rows.insert(partition, row),
@@ -94,7 +94,7 @@ impl PartitionTable {
     }
 
     fn read(&self) -> RwLockReadGuard<'_, BTreeMap<PartitionId, HostedPartition>> {
-        self.rows.read().unwrap_or_else(PoisonError::into_inner)
+        self.rows.read()
     }
 }
 

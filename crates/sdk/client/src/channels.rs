@@ -4,9 +4,10 @@
 //! acknowledgement of a small produce.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quipu_proto::v1;
 use quipu_proto::v1::access_client::AccessClient;
 use quipu_proto::v1::admin_client::AdminClient;
@@ -124,8 +125,8 @@ impl Channels {
         self.lock().remove(&Key::new(address, class));
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<Key, Channel>> {
-        self.open.lock().expect("nothing panics while it holds this lock")
+    fn lock(&self) -> parking_lot::MutexGuard<'_, HashMap<Key, Channel>> {
+        self.open.lock()
     }
 }
 

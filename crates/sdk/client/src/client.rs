@@ -1,9 +1,10 @@
 //! The entry point of the crate: connect once, then clone the handle.
 
 use std::str::FromStr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use quipu_proto::v1;
 use tokio::sync::watch;
 
@@ -229,7 +230,7 @@ impl Client {
     }
 
     fn held_producer(&self) -> MutexGuard<'_, Option<Producer>> {
-        self.default_producer.lock().unwrap_or_else(PoisonError::into_inner)
+        self.default_producer.lock()
     }
 }
 

@@ -6,11 +6,12 @@
 //! short delay: see [`crate::refresh::HedgedMetadataRequest`].
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use parking_lot::{Mutex, MutexGuard};
 use quipu_proto::v1;
 use quipu_types::{ByteCount, ErrorCode, NodeId, TopicId, limits};
 use tokio::sync::{Notify, watch};
@@ -232,7 +233,7 @@ impl ClusterView {
     }
 
     fn contacts(&self) -> MutexGuard<'_, Contacts> {
-        self.contacts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.contacts.lock()
     }
 
     /// The addresses to try, in order. First come the known nodes, round-robin. Then come the

@@ -1,8 +1,9 @@
 //! The state behind every handle of a client: settings, connections and the view of the cluster.
 
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quipu_types::{Effect, NodeId};
 use tokio::time::Instant;
 
@@ -109,7 +110,7 @@ impl Shared {
     /// Starts the task that refreshes the view. Restarts it if its runtime has shut down, as
     /// happens in tests, which each have their own runtime.
     pub(crate) fn keep_fresh(&self) {
-        let mut refresher = self.refresher.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut refresher = self.refresher.lock();
         let is_running = refresher.as_ref().is_some_and(|task| !task.is_finished());
         if !is_running && tokio::runtime::Handle::try_current().is_ok() {
             let interval = self.settings.metadata_refresh;
@@ -195,12 +196,12 @@ impl Shared {
             }),
             None => error,
         };
-        *self.unreached.lock().unwrap_or_else(PoisonError::into_inner) = Some(error.clone());
+        *self.unreached.lock() = Some(error.clone());
         Err(error)
     }
 
     /// The most recent error from connecting to a node, if any.
     pub(crate) fn last_connect_error(&self) -> Option<Error> {
-        self.unreached.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.unreached.lock().clone()
     }
 }

@@ -2,10 +2,11 @@
 
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::ready;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
 tokio::task_local! {
@@ -22,8 +23,7 @@ pub struct Process {
 impl Process {
     /// Suspends the process: none of its tasks is polled for `duration`.
     pub fn suspend(&self, duration: Duration) {
-        *self.resumes_at.lock().unwrap_or_else(PoisonError::into_inner) =
-            Some(Instant::now() + duration);
+        *self.resumes_at.lock() = Some(Instant::now() + duration);
     }
 
     /// Runs `future` as part of this process.
@@ -31,7 +31,7 @@ impl Process {
         let mut future = Box::pin(CURRENT.scope(self.clone(), future));
         let mut resumed = pin!(sleep_until(Instant::now()));
         let polled = poll_fn(|context| {
-            let resumes_at = *self.resumes_at.lock().unwrap_or_else(PoisonError::into_inner);
+            let resumes_at = *self.resumes_at.lock();
             if let Some(at) = resumes_at.filter(|at| Instant::now() < *at) {
                 resumed.as_mut().reset(at);
                 ready!(resumed.as_mut().poll(context));

@@ -1,7 +1,9 @@
 //! The services that were started on one bus.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
+
+use parking_lot::Mutex;
 
 use crate::event::EventType;
 
@@ -43,7 +45,7 @@ impl Member {
 impl Members {
     /// Adds a service. Returns the topic in which it conflicts with a running one, if there is any.
     pub(crate) fn add(&self, member: &Arc<Member>) -> Option<&'static str> {
-        let mut members = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut members = self.0.lock();
         members.retain(|it| it.strong_count() > 0);
         let conflict = members.iter().find_map(|other| member.conflict_with(&*other.upgrade()?));
         members.push(Arc::downgrade(member));
@@ -53,7 +55,7 @@ impl Members {
     /// A line for each service that has failed.
     #[cfg(feature = "memory")]
     pub(crate) fn failures(&self) -> String {
-        let members = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let members = self.0.lock();
         let line = |member: Arc<Member>| {
             Some(format!("group {}: {}\n", member.group, member.end.get()?.as_ref()?))
         };

@@ -2,9 +2,10 @@
 
 use std::any::{Any, TypeId};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quipu_client::{Client, Record, Start};
 use quipu_test_broker::MemoryBroker;
 use quipu_worker::DeadLetters;
@@ -25,7 +26,7 @@ pub(crate) struct Streams(Mutex<HashMap<TypeId, Arc<dyn Any + Send + Sync>>>);
 
 impl Streams {
     fn of<E: Event>(&self, bus: &Bus) -> Arc<tokio::sync::Mutex<EventStream<E>>> {
-        let mut streams = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut streams = self.0.lock();
         let stream = streams.entry(TypeId::of::<E>()).or_insert_with(|| {
             // The stream gets a bus of its own, because it would keep the bus that owns it alive.
             let own = Bus::new(bus.client().clone()).topic_prefix(&bus.prefix);

@@ -2,9 +2,10 @@
 
 use std::any::TypeId;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quipu_client::schemas::{
     Compatibility, CompatibilityPolicy, NewSchema, SchemaFormat, SchemaSource, Schemas, schema_uri,
 };
@@ -44,13 +45,13 @@ impl Registry {
         topic: &str,
         event_type: &EventType,
     ) -> Result<SchemaUri, BusError> {
-        let registration = Arc::clone(locked(&self.published).entry(event_type.id).or_default());
+        let registration = Arc::clone(self.published.lock().entry(event_type.id).or_default());
         if let Some(uri) = registration.uri.get() {
             return Ok(uri.clone());
         }
-        let earlier = locked(&registration.failure).clone();
+        let earlier = registration.failure.lock().clone();
         let attempt = async {
-            let latest = locked(&registration.failure).clone();
+            let latest = registration.failure.lock().clone();
             let is_earlier =
                 |latest: &_| earlier.as_ref().is_some_and(|it| Arc::ptr_eq(it, latest));
             if let Some(shared) = latest.filter(|latest| !is_earlier(latest)) {
@@ -59,7 +60,7 @@ impl Registry {
             let registered = Box::pin(register(client.schemas(), event_type)).await;
             match &registered {
                 Ok(_) => self.announcer.add(client, topic, event_type, false),
-                Err(error) => *locked(&registration.failure) = Some(Arc::new(error.clone())),
+                Err(error) => *registration.failure.lock() = Some(Arc::new(error.clone())),
             }
             registered
         };
@@ -70,10 +71,6 @@ impl Registry {
     pub(crate) fn add_handled(&self, client: &Client, topic: &str, event_type: &EventType) {
         self.announcer.add(client, topic, event_type, true);
     }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 async fn register(schemas: Schemas, event_type: &EventType) -> Result<SchemaUri, BusError> {

@@ -5,9 +5,10 @@
 //! requirements.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use quipu_client::{Client, IntoName};
 use tokio::time::Instant;
 
@@ -288,7 +289,7 @@ impl Inner {
     }
 
     fn lock(&self) -> MutexGuard<'_, Circuit> {
-        self.circuit.lock().expect("no code panics while it holds this lock")
+        self.circuit.lock()
     }
 }
 

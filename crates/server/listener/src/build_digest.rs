@@ -2,8 +2,8 @@
 
 use std::fs::File;
 use std::io;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
 /// Returns the digest as 64 hexadecimal digits, as `sha256sum` prints it.
@@ -15,7 +15,7 @@ use sha2::{Digest, Sha256};
 /// If the executable cannot be read.
 pub fn build_digest() -> io::Result<String> {
     static KNOWN: Mutex<Option<String>> = Mutex::new(None);
-    let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut known = KNOWN.lock();
     if let Some(digest) = &*known {
         return Ok(digest.clone());
     }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use quipu_access::{Permission, Principal};
 
 /// Maximum number of entries.
@@ -37,7 +37,7 @@ pub struct Denials(Mutex<BTreeMap<Denial, Occurrences>>);
 
 impl Denials {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Denial, Occurrences>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Records a denial. If the table is full, the caller with the most entries loses its older

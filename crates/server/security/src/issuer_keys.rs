@@ -1,9 +1,10 @@
 //! The keys of the issuers of JWTs, as this node knows them, and when they are fetched.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use parking_lot::Mutex;
 use quipu_access::{Directory, Issuer, KeySet};
 use quipu_metadata::Image;
 use quipu_runtime::{Clock, Deadline};
@@ -51,7 +52,7 @@ struct State {
 impl IssuerKeys {
     /// The keys of this version of an issuer.
     pub(crate) fn of(&self, name: &Arc<str>, issuer: &Arc<Issuer>, clock: &Clock) -> Arc<Keys> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         if let Some(keys) = all.iter().find(|keys| keys.name == *name && keys.issuer == *issuer) {
             return Arc::clone(keys);
         }
@@ -92,7 +93,7 @@ impl IssuerKeys {
 
     /// The issuers whose last fetch failed, each with the reason and with whether it still has keys.
     pub fn failures(&self, clock: &Clock) -> Vec<(Arc<str>, String, bool)> {
-        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = self.0.lock();
         let failure = |keys: &Arc<Keys>| {
             let error = keys.state.borrow().error.clone()?;
             Some((Arc::clone(&keys.name), error, keys.current(clock).is_some()))
@@ -103,7 +104,7 @@ impl IssuerKeys {
     /// Forgets the keys of deleted and changed issuers, and returns those of the current ones.
     fn retain(&self, directory: &Directory, clock: &Clock) -> Vec<Arc<Keys>> {
         let is_current = |keys: &Arc<Keys>| directory.issuers.get(&keys.name) == Some(&keys.issuer);
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).retain(is_current);
+        self.0.lock().retain(is_current);
         metrics::issuers_failing(self.failures(clock).len());
         directory.issuers.iter().map(|(name, issuer)| self.of(name, issuer, clock)).collect()
     }

@@ -3,8 +3,9 @@
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quipu_access::{Digest, Directory, InvalidJwt, Issuer, Jwt, KeySet, VerifiedJwt};
 use quipu_runtime::{Clock, run_blocking};
 use tokio::sync::Semaphore;
@@ -111,7 +112,7 @@ impl Jwts {
         clock: &Clock,
     ) -> Result<Arc<Accepted>, JwtFailure> {
         let digest = Digest::of(text);
-        let cached = self.cache.lock().unwrap_or_else(PoisonError::into_inner).get(&digest);
+        let cached = self.cache.lock().get(&digest);
         if let Some(accepted) =
             cached.filter(|it| it.has_issuer(directory) && it.has_keys(&self.keys, clock))
         {
@@ -134,7 +135,7 @@ impl Jwts {
         }
         let invalid = |error| JwtFailure::Invalid(format!("issuer {name}: {error}"));
         let accepted = Arc::new(checked.map_err(invalid)?);
-        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.cache.lock();
         cache.insert(digest, text.len(), Arc::clone(&accepted));
         Ok(accepted)
     }

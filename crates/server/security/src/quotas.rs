@@ -4,15 +4,16 @@
 //! full. Requests wait before they reserve any memory that other clients need.
 
 use std::collections::{HashMap, HashSet, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quipu_access::{AccessError, Bucket, Limit, Principal, QuotaTarget, TOKEN_CHANGES_PER_MINUTE};
-use quipu_node::error::OperationError;
+use quipu_node::error::{OperationError};
+use parking_lot::{Mutex};
 use quipu_node::metrics::OTHER;
-use quipu_runtime::{Clock, Deadline, LogLimiter, lock};
-use quipu_types::OperationError;
+use quipu_runtime::{Clock, Deadline, LogLimiter};
+use quipu_types::{OperationError};
 
 use crate::metrics;
 
@@ -122,7 +123,7 @@ impl Accounts {
         now: Duration,
     ) -> Result<(), AccessError> {
         let account = self.get(&QuotaTarget::User(principal.clone()), now);
-        let mut bucket = lock(&account.token_changes);
+        let mut bucket = account.token_changes.lock();
         let pause = bucket.pause(1, now).saturating_sub(TOKEN_DEBT_MAX);
         if !pause.is_zero() {
             return Err(AccessError::TooManyTokenChanges { pause });
@@ -132,15 +133,15 @@ impl Accounts {
     }
 
     fn get(&self, target: &QuotaTarget, now: Duration) -> Arc<Account> {
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock();
         if let Some(account) = table.accounts.get(target) {
             return Arc::clone(account);
         }
         if table.accounts.len() >= table.sweep_at {
             table.accounts.retain(|_, account| {
                 Arc::strong_count(account) > 1
-                    || !lock(&account.buckets).iter().all(|bucket| bucket.is_full(now))
-                    || !lock(&account.token_changes).is_full(now)
+                    || !account.buckets.lock().iter().all(|bucket| bucket.is_full(now))
+                    || !account.token_changes.lock().is_full(now)
             });
             table.sweep_at = SWEEP_MIN.max(2 * table.accounts.len());
         }
@@ -156,7 +157,7 @@ impl Accounts {
     }
 
     fn label(&self, target: &QuotaTarget) -> String {
-        let mut labelled = lock(&self.labelled);
+        let mut labelled = self.labelled.lock();
         if labelled.len() < LABELS_MAX {
             labelled.insert(target.clone());
         }
@@ -190,7 +191,7 @@ impl<F: Fn(&QuotaTarget) -> Option<u64>> Meter<'_, F> {
     /// Charges `amount` without waiting.
     pub fn charge(&self, amount: u64) {
         for (account, rate) in self.limited() {
-            lock(&account.buckets)[self.limit as usize].charge(
+            account.buckets.lock()[self.limit as usize].charge(
                 amount,
                 rate,
                 self.clock.monotonic(),
@@ -207,7 +208,7 @@ impl<F: Fn(&QuotaTarget) -> Option<u64>> Meter<'_, F> {
     /// Counts a connection for the accounts that do not count it yet. It is counted even without a
     /// limit, because one may be set later.
     pub fn connect(&self, connection: &ConnectionAccounts) -> Result<(), Throttled> {
-        let mut counted = lock(&connection.0);
+        let mut counted = connection.0.lock();
         let mut added = Vec::new();
         for target in &self.targets {
             if counted.iter().any(|it| it.0.target == *target) {
@@ -240,7 +241,7 @@ impl<F: Fn(&QuotaTarget) -> Option<u64>> Meter<'_, F> {
     /// How long it takes an account to pay its debt.
     fn debt(&self, account: &Account) -> Duration {
         let Some(rate) = (self.value_of)(&account.target) else { return Duration::ZERO };
-        lock(&account.buckets)[self.limit as usize].pause(rate, self.clock.monotonic())
+        account.buckets.lock()[self.limit as usize].pause(rate, self.clock.monotonic())
     }
 
     async fn turn<'a>(&self, account: &'a Account) -> tokio::sync::MutexGuard<'a, ()> {

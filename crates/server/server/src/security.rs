@@ -3,11 +3,12 @@
 
 use std::fs::File;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use anyhow::{Context, bail};
 use jiff::{SignedDuration, Timestamp};
 use metrics::{counter, gauge};
+use parking_lot::Mutex;
 use quipu_access::Digest;
 use quipu_broker::{AuthConfig, Broker, Gate, NodeWarning};
 use quipu_journal::Journal;
@@ -159,7 +160,7 @@ impl Security {
 impl Watched {
     fn record_reload(&self, result: Result<bool, FileError>) {
         let listener = self.name;
-        let mut rejected = self.rejected.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut rejected = self.rejected.lock();
         match &result {
             Ok(false) => {}
             Ok(true) => {
@@ -195,7 +196,7 @@ impl Watched {
 
     fn findings(&self, now: Timestamp) -> Vec<NodeWarning> {
         let name = self.name;
-        let rejected = self.rejected.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let rejected = self.rejected.lock().clone();
         let mut findings = Vec::from_iter(rejected.map(|error| {
             warning(
                 format!("the {name} port still uses its previous TLS files: {error}"),

@@ -10,8 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use quipu_runtime::Rng;
 
 use self::faults::{Counts, FaultDecision, Operation, input_output_error, power_is_cut};
@@ -59,7 +60,7 @@ impl FaultyDisk {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Replaces the planned faults and resets the counters that they refer to.
@@ -263,7 +264,7 @@ impl fmt::Debug for FaultyLock {
 
 impl Drop for FaultyLock {
     fn drop(&mut self) {
-        let mut state = self.state.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut state = self.state.lock();
         state.locked.remove(&self.path);
     }
 }

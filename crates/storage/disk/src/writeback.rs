@@ -37,7 +37,8 @@ impl Writeback {
 mod tests {
     use std::io::{self, IoSlice};
     use std::ops::Range;
-    use std::sync::Mutex;
+
+    use parking_lot::Mutex;
 
     use super::*;
 
@@ -74,7 +75,7 @@ mod tests {
         }
 
         fn begin_writeback(&self, range: Range<u64>) {
-            self.0.lock().expect("no panic").push(range);
+            self.0.lock().push(range);
         }
     }
 
@@ -85,7 +86,7 @@ mod tests {
         for end in (0..=3 * PIECE_BYTES).step_by(100_000) {
             writeback.grown(&file, end);
         }
-        let begun = file.0.into_inner().expect("no panic");
+        let begun = file.0.into_inner();
         assert_eq!(begun.len(), 2, "{begun:?}");
         assert_eq!(begun[0].start, 10);
         assert_eq!(begun[0].end, begun[1].start);

@@ -3,10 +3,11 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use quipu_types::{EntryId, LogIndex, ShardId};
 
 use crate::index::{Index, Slot};
@@ -87,7 +88,7 @@ impl RaftGroup {
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, RaftGroupInner> {
-        self.state.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

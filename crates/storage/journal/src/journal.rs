@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 
+use parking_lot::Mutex;
 use quipu_disk::Disk;
 use quipu_types::{EntryId, ShardId};
 
@@ -170,7 +171,7 @@ impl Journal {
     pub fn step(&self) -> bool {
         match &self.drive {
             Driver::Steps(writer) => {
-                let has_written = writer.lock().unwrap_or_else(PoisonError::into_inner).step();
+                let has_written = writer.lock().step();
                 self.preparer.work() || has_written
             }
             Driver::Threads { .. } | Driver::Closed => false,
@@ -210,9 +211,7 @@ impl Journal {
                 let _ = preparer.join();
                 result.unwrap_or_else(|_| Err(FlushFailed::new("the journal's writer panicked")))
             }
-            Driver::Steps(writer) => {
-                writer.into_inner().unwrap_or_else(PoisonError::into_inner).finish()
-            }
+            Driver::Steps(writer) => writer.into_inner().finish(),
             Driver::Closed => Ok(()),
         }
     }

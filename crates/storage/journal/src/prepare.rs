@@ -14,9 +14,10 @@
 use std::collections::VecDeque;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use quipu_disk::{Disk, DiskFile, OpenMode, PAGE_BYTES};
 
 use crate::width::{to_u64, to_usize};
@@ -135,11 +136,7 @@ impl Preparer {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
-    }
-
-    fn wait<'a>(&self, state: MutexGuard<'a, State>) -> MutexGuard<'a, State> {
-        self.changed.wait(state).unwrap_or_else(std::sync::PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Takes the next file, creating it now if none is ready.
@@ -149,7 +146,7 @@ impl Preparer {
         state.new = if is_small { Blocks::Zeros } else { Blocks::Reserved };
         state.is_filling_slowly = !last.filled_quickly;
         while state.ready.is_empty() && state.is_creating {
-            state = self.wait(state);
+            self.changed.wait(&mut state);
         }
         let prepared = match state.ready.pop_front() {
             Some(prepared) => prepared,
@@ -227,7 +224,7 @@ impl Preparer {
     pub(crate) fn run(&self) {
         loop {
             while self.work() {}
-            let state = self.state();
+            let mut state = self.state();
             if state.is_stopping {
                 return;
             }
@@ -235,12 +232,11 @@ impl Preparer {
                 continue;
             }
             if state.spares.is_empty() && !state.has_failed {
-                drop(self.wait(state));
+                self.changed.wait(&mut state);
                 continue;
             }
             // Other writers may fill the disk or free space in the meantime.
-            let waited = self.changed.wait_timeout(state, FREE_SPACE_POLL_INTERVAL);
-            let (mut state, _) = waited.unwrap_or_else(std::sync::PoisonError::into_inner);
+            self.changed.wait_for(&mut state, FREE_SPACE_POLL_INTERVAL);
             state.has_failed &= !self.has_free_space();
         }
     }

@@ -6,10 +6,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use quipu_types::{EntryId, LogIndex, ShardId};
 
 use crate::group::RaftGroup;
@@ -123,7 +124,7 @@ struct QueueState {
 
 impl Queue {
     fn state(&self) -> MutexGuard<'_, QueueState> {
-        self.state.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Enqueues an operation. If the journal is closed, returns the operation as the error.
@@ -165,18 +166,12 @@ impl Queue {
                 return Work::Stop;
             }
             state.is_writer_waiting = true;
-            let mut is_late = false;
-            state = match timeout {
+            let is_late = match timeout {
                 None => {
-                    let woken = self.arrived.wait(state);
-                    woken.unwrap_or_else(std::sync::PoisonError::into_inner)
+                    self.arrived.wait(&mut state);
+                    false
                 }
-                Some(timeout) => {
-                    let woken = self.arrived.wait_timeout(state, timeout);
-                    let (state, result) = woken.unwrap_or_else(std::sync::PoisonError::into_inner);
-                    is_late = result.timed_out();
-                    state
-                }
+                Some(timeout) => self.arrived.wait_for(&mut state, timeout).timed_out(),
             };
             state.is_writer_waiting = false;
             if is_late && state.ops.is_empty() && !state.is_stopping {

@@ -1,10 +1,11 @@
 //! State shared by the handles, the writer and the journal.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use quipu_disk::DiskFile;
 use quipu_runtime::Clock;
 use quipu_types::ShardId;
@@ -83,7 +84,7 @@ impl Shared {
     }
 
     fn groups(&self) -> MutexGuard<'_, BTreeMap<ShardId, Arc<RaftGroup>>> {
-        self.groups.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        self.groups.lock()
     }
 
     pub(crate) fn group(&self, shard: ShardId) -> Arc<RaftGroup> {
@@ -120,7 +121,7 @@ impl Shared {
 
 impl OpenFiles {
     fn files(&self) -> MutexGuard<'_, BTreeMap<JournalFileId, OpenFile>> {
-        self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(crate) fn get(&self, id: JournalFileId) -> Option<Arc<dyn DiskFile>> {

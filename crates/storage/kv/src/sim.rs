@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::mem;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::engine::RawRow;
 use crate::write_batch::Change;
@@ -97,7 +98,7 @@ impl SimTables {
     }
 
     fn lock(&self) -> MutexGuard<'_, Tables> {
-        self.rows.lock().unwrap_or_else(PoisonError::into_inner)
+        self.rows.lock()
     }
 }
 

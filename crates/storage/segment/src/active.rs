@@ -1,9 +1,10 @@
 //! The active segment.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use quipu_types::record::BatchHeader;
 use quipu_types::{Offset, TimestampMs};
 
@@ -111,11 +112,11 @@ impl Active {
     }
 
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, State> {
-        self.state.read().unwrap_or_else(PoisonError::into_inner)
+        self.state.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, State> {
-        self.state.write().unwrap_or_else(PoisonError::into_inner)
+        self.state.write()
     }
 
     /// Adds a stored batch to the tail.
@@ -203,7 +204,7 @@ impl Active {
         if is_covered(&self.read()) {
             return Ok(());
         }
-        let _guard = self.scanning.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.scanning.lock();
         let Some(part) = self.read().unscanned else { return Ok(()) };
         let mut index = self.scan(part)?;
         let mut state = self.write();

@@ -6,9 +6,10 @@ use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use quipu_disk::{Disk, DiskFile, OpenMode, PAGE_BYTES, PageBuffer, Writeback};
 
 use crate::index::SparseIndex;
@@ -136,7 +137,7 @@ impl OpenFiles {
 
     /// Runs `act` with an empty pooled buffer.
     pub(crate) fn with_buffer<T>(&self, act: impl FnOnce(&mut PageBuffer) -> T) -> T {
-        let buffers = || self.shared.buffers.lock().unwrap_or_else(PoisonError::into_inner);
+        let buffers = || self.shared.buffers.lock();
         let mut buffer = buffers().pop().unwrap_or_default();
         let done = act(&mut buffer);
         buffer.clear(PAGE_BUFFER_BYTES);
@@ -153,7 +154,7 @@ impl OpenFiles {
     }
 
     fn reads(&self) -> MutexGuard<'_, Reads> {
-        self.shared.reads.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.reads.lock()
     }
 }
 

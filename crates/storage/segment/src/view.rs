@@ -2,10 +2,11 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use quipu_types::Offset;
 
 use crate::active::Active;
@@ -210,8 +211,8 @@ impl Shared {
         self.store(view);
     }
 
-    pub(crate) fn lock(&self) -> std::sync::MutexGuard<'_, ()> {
-        self.changing.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn lock(&self) -> parking_lot::MutexGuard<'_, ()> {
+        self.changing.lock()
     }
 
     fn store(&self, view: View) {

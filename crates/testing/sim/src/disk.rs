@@ -4,10 +4,11 @@
 mod file;
 
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::{fmt, io};
 
+use parking_lot::Mutex;
 use quipu_disk::{DirEntry, Disk, DiskFile, FaultyDisk, LockGuard, OpenMode, Space};
 
 use self::file::SimFile;
@@ -122,7 +123,7 @@ impl SimDisk {
 
     /// Performs the deferred flushes.
     pub(crate) fn flush_deferred(&self) -> io::Result<()> {
-        let mut deferred = self.witness.deferred.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut deferred = self.witness.deferred.lock();
         deferred.drain(..).try_for_each(|file| {
             let flushed = file.sync_data();
             self.witness.seen(format_args!("deferred flush"), Path::new(""), flushed)

@@ -1,8 +1,9 @@
 //! One run of the simulated process, from start to exit, and the storage that it has opened.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quipu_disk::{Disk, Faults, FaultyDisk};
 use quipu_journal::{Journal, OpenError};
 use quipu_kv::{FaultHook, SimTables, Store};
@@ -172,7 +173,7 @@ impl Node {
     /// Makes the journal write and flush all pending records.
     pub(crate) fn step_journal(&self) -> Step {
         while self.journal.step() {}
-        let fatal = self.fatal.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let fatal = self.fatal.lock().clone();
         fatal.map_or(Ok(()), |reason| Err(self.stop(reason)))
     }
 
@@ -195,6 +196,6 @@ fn gate(disk: &SimDisk) -> FaultHook {
 fn on_fatal(fatal: &Arc<Mutex<Option<String>>>) -> Arc<dyn Fn(String) + Send + Sync> {
     let fatal = Arc::clone(fatal);
     Arc::new(move |reason| {
-        *fatal.lock().unwrap_or_else(PoisonError::into_inner) = Some(reason);
+        *fatal.lock() = Some(reason);
     })
 }

@@ -4,8 +4,9 @@ mod checkpoint;
 mod install;
 mod log;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use quipu_consensus::{AppliedState, Payload, StateMachine};
 use quipu_journal::{FlushCallback, RaftGroupJournal};
 use quipu_runtime::Rng;
@@ -258,7 +259,7 @@ impl Replica {
         self.callbacks += 1;
         let flush_acks = Arc::clone(&self.flush_acks);
         Box::new(move |result| {
-            let mut flush_acks = flush_acks.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut flush_acks = flush_acks.lock();
             flush_acks.is_out_of_order |= flush_acks.next != number;
             flush_acks.next = number + 1;
             if result.is_ok() {
@@ -268,7 +269,7 @@ impl Replica {
     }
 
     fn flush_acks(&self) -> MutexGuard<'_, FlushAcks> {
-        self.flush_acks.lock().unwrap_or_else(PoisonError::into_inner)
+        self.flush_acks.lock()
     }
 }
 

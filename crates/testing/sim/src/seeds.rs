@@ -3,7 +3,8 @@
 use std::fmt;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 use crate::panics::caught;
 use crate::plant::Plant;
@@ -130,13 +131,13 @@ pub(crate) fn run_all(
                     }
                     if let Err(failure) = run(seed) {
                         is_over.store(true, Ordering::Relaxed);
-                        let mut all = failures.lock().unwrap_or_else(PoisonError::into_inner);
+                        let mut all = failures.lock();
                         all.push(failure);
                     }
                 }
             });
         }
     });
-    let failures = failures.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let failures = failures.into_inner();
     failures.into_iter().min_by_key(|failure| failure.seed).map_or(Ok(()), Err)
 }

@@ -1,7 +1,9 @@
 //! The events of a run, as a hash and optionally as text.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// FNV-1a.
 const HASH_START: u64 = 0xCBF2_9CE4_8422_2325;
@@ -78,7 +80,7 @@ impl Trace {
 
     fn lock(&self) -> Option<MutexGuard<'_, Inner>> {
         let inner = self.inner.as_ref()?;
-        Some(inner.lock().unwrap_or_else(PoisonError::into_inner))
+        Some(inner.lock())
     }
 }
 

@@ -1,12 +1,12 @@
 //! Tracks acknowledged records and verifies that the log still contains them.
 
 use std::collections::HashMap;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quipu_client::{Client, Delivery, End, NewRecord, Record, Start};
 use quipu_types::Effect;
 
@@ -87,14 +87,14 @@ impl Ledger {
             Ok(receipt) => {
                 let offset = receipt.offset.expect("a receipt for acks=quorum has an offset");
                 let place = (receipt.partition, offset);
-                self.acked.lock().expect("not poisoned").insert(number, place);
+                self.acked.lock().insert(number, place);
                 Some(receipt.partition)
             }
             Err(error) => {
                 if error.effect() == Effect::None {
-                    self.refused.lock().expect("not poisoned").push(number);
+                    self.refused.lock().push(number);
                 }
-                self.failed.lock().expect("not poisoned").push(format!("{number}: {error}"));
+                self.failed.lock().push(format!("{number}: {error}"));
                 None
             }
         }
@@ -105,7 +105,7 @@ impl Ledger {
     /// # Panics
     /// If another thread panicked while holding one of the ledger's locks.
     pub fn acked(&self) -> usize {
-        self.acked.lock().expect("not poisoned").len()
+        self.acked.lock().len()
     }
 
     /// Descriptions of the failed deliveries.
@@ -113,7 +113,7 @@ impl Ledger {
     /// # Panics
     /// If another thread panicked while holding one of the ledger's locks.
     pub fn failed(&self) -> Vec<String> {
-        self.failed.lock().expect("not poisoned").clone()
+        self.failed.lock().clone()
     }
 
     /// Reads the whole topic and compares it with the ledger. Every acknowledged record must be at
@@ -143,8 +143,8 @@ impl Ledger {
     pub async fn compare(&self, client: &Client) -> Result<Verdict> {
         let records =
             until("the topic to be read", READ_WAIT, || read_all(client, &self.topic)).await?;
-        let acked = self.acked.lock().expect("not poisoned").clone();
-        let refused = self.refused.lock().expect("not poisoned").clone();
+        let acked = self.acked.lock().clone();
+        let refused = self.refused.lock().clone();
         let mut verdict = Verdict {
             acked: u64::try_from(acked.len())?,
             read: u64::try_from(records.len())?,

@@ -2,10 +2,10 @@
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use fuser::Errno;
+use parking_lot::Mutex;
 
 /// The kind of a file, determined by its directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,7 +63,7 @@ impl Class {
 
 impl Troubles {
     pub(super) fn set(&self, trouble: Option<Trouble>) {
-        *self.current.lock().unwrap_or_else(PoisonError::into_inner) = trouble;
+        *self.current.lock() = trouble;
         self.struck.store(0, Ordering::Relaxed);
     }
 
@@ -73,7 +73,7 @@ impl Troubles {
 
     /// Applies the current fault to an operation: lets it pass, delays it or fails it.
     pub(super) fn meet(&self, operation: Operation, class: Class) -> Result<(), Errno> {
-        let current = *self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let current = *self.current.lock();
         let strikes = |it: &Trouble| {
             it.operation == operation && it.class.is_none_or(|wanted| wanted == class)
         };

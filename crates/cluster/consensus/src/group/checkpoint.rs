@@ -93,8 +93,7 @@ impl RaftGroup {
 
     async fn purge_behind(&self, covered: LogIndex) -> Result<(), CheckpointError> {
         let heavy = {
-            let log_size =
-                self.inner.log_size.lock().expect("no code panics while holding this lock");
+            let log_size = self.inner.log_size.lock();
             log_size.tail_start(self.inner.config.bytes_kept).map_or(0, LogIndex::get)
         };
         let many = covered.get().saturating_sub(self.inner.config.entries_kept);

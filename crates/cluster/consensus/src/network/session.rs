@@ -6,15 +6,15 @@
 
 use std::collections::VecDeque;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures::Stream;
 use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+use parking_lot::Mutex;
 use quipu_proto::peer as proto;
 use quipu_proto::peer::message::Body;
-use quipu_runtime::lock;
 use quipu_types::{ReplicaId, ShardId, limits};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, Sleep};
@@ -113,7 +113,7 @@ impl<S> Session<S> {
 
     fn send(&mut self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), Disconnected> {
         self.sent += 1;
-        lock(&self.acked).lead(&request.vote);
+        self.acked.lock().lead(&request.vote);
         let (append, bytes) = wire::to_append(request, self.target, self.session, self.sent);
         let overdue_at = Instant::now() + self.request_timeout;
         let last = request.entries.last().map(|entry| &entry.log_id);
@@ -179,7 +179,7 @@ impl<S> Session<S> {
         if let Err(why) = self.check(&result) {
             return Err(self.fail(why));
         }
-        if let Some(lost) = lock(&self.acked).note(&result) {
+        if let Some(lost) = self.acked.lock().note(&result) {
             tracing::error!(shard = self.target.shard, replica = self.target.replica, %lost);
         }
         Ok(result)

@@ -1,10 +1,11 @@
 //! The state of one peer: the connection to it and its liveness.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_types::marker::rejection::REMOVED;
+use quipu_types::marker::rejection::{REMOVED};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use quipu_types::{Incarnation, NodeId, StartId};
 use tokio::sync::Notify;
 
@@ -141,18 +142,18 @@ impl Peer {
     }
 
     pub(super) fn health(&self) -> MutexGuard<'_, Health> {
-        self.health.lock().unwrap_or_else(PoisonError::into_inner)
+        self.health.lock()
     }
 
     /// The connection to the peer, if it is open.
     pub(crate) fn link(&self) -> Option<Arc<Link>> {
-        self.link.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.link.read().clone()
     }
 
     pub(crate) fn set_link(&self, link: Option<Arc<Link>>) {
         self.metrics.connected.set(if link.is_some() { 1.0 } else { 0.0 });
         let old = {
-            let mut held = self.link.write().unwrap_or_else(PoisonError::into_inner);
+            let mut held = self.link.write();
             std::mem::replace(&mut *held, link)
         };
         if let Some(old) = old {

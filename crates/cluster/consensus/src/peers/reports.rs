@@ -1,7 +1,6 @@
 //! What peers report in their heartbeats about other nodes and about leaders.
 
 use std::collections::BTreeSet;
-use std::sync::PoisonError;
 
 use quipu_proto::peer as proto;
 use quipu_types::{NodeId, ShardId, Term};
@@ -20,7 +19,7 @@ impl Peers {
         };
         let own = beat.leads.iter().map(|it| (it.shard, it.term, peer.node()));
         let relayed = beat.relayed.iter().map(|it| (it.shard, it.term, NodeId::new(it.node)));
-        let mut hints = self.hints.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut hints = self.hints.lock();
         for (shard, term, node) in own.chain(relayed).filter(|(.., node)| *node != self.node()) {
             let hint = LeaderHint { node, term: Term::new(term) };
             let known = hints.entry(ShardId::new(shard)).or_insert(hint);
@@ -43,7 +42,7 @@ impl Peers {
             peers.iter().any(|peer| peer.node() != **node && !peer.health().heard.contains(node))
         };
         let missed = BTreeSet::from_iter(heard.iter().filter(is_missed));
-        let hints = self.hints.lock().unwrap_or_else(PoisonError::into_inner);
+        let hints = self.hints.lock();
         let relayed = hints.iter().filter(|(_, hint)| missed.contains(&hint.node));
         let relayed = relayed.map(|(shard, hint)| proto::RelayedHint {
             shard: shard.get(),
@@ -73,6 +72,6 @@ impl Peers {
 
     /// The last reported leader of a shard.
     pub(crate) fn hint(&self, shard: ShardId) -> Option<LeaderHint> {
-        self.hints.lock().unwrap_or_else(PoisonError::into_inner).get(&shard).copied()
+        self.hints.lock().get(&shard).copied()
     }
 }

@@ -5,10 +5,11 @@
 //! knows every member id, generation and assignment that a client has received.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use parking_lot::{Mutex, MutexGuard};
 use quipu_group_state::GroupName;
 use quipu_group_state::classic::{
     Group, Join, Joined, Output, Phase, Rejection, Removal, RequestId, SyncRequest, Synced,
@@ -108,7 +109,7 @@ impl Default for Table {
 
 impl Table {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Accepts groups for a shard. The caller must call [`Self::expire`] periodically from now on.

@@ -5,9 +5,9 @@
 //! librdkafka's admin client does not retry it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use quipu_group_state::{Group, GroupName};
 use quipu_runtime::Deadline;
 use quipu_shard::Shard;
@@ -38,7 +38,7 @@ struct Takeover {
 
 impl Takeovers {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<ShardId, Takeover>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Calls `groups` and starts the time to rejoin, unless that was already done for this term.

@@ -7,10 +7,11 @@
 //! which blocks the removal of tombstones. A lease expires if it is not used for `PAUSE_MAX`.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quipu_node::{Node, Payload, impl_payload};
 use quipu_types::{Offset, PartitionId};
 
@@ -37,7 +38,7 @@ struct CopyLease {
 
 impl CopyLeases {
     fn with<T>(&self, now: Duration, look: impl FnOnce(&mut BTreeMap<u64, CopyLease>) -> T) -> T {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.open.lock();
         // Remove expired leases, so that once one caller has seen a lease as expired, every caller
         // does.
         open.retain(|_, lease| now.saturating_sub(lease.used_at) <= PAUSE_MAX);

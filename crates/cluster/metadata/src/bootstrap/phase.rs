@@ -45,8 +45,7 @@ fn missing(peer: &PeerStatus) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
-
+    use parking_lot::Mutex;
     use quipu_types::NodeId;
 
     use super::*;
@@ -74,9 +73,9 @@ mod tests {
     #[test]
     fn a_phase_is_reported_once() {
         let reported = Mutex::new(Vec::new());
-        let report = |phase: &str| reported.lock().unwrap().push(phase.to_owned());
+        let report = |phase: &str| reported.lock().push(phase.to_owned());
         let mut phase = Phase::new(&report);
         ["a", "a", "b"].iter().for_each(|it| phase.enter((*it).to_owned()));
-        assert_eq!(*reported.lock().unwrap(), ["a", "b"]);
+        assert_eq!(*reported.lock(), ["a", "b"]);
     }
 }

@@ -6,8 +6,9 @@
 //! to start, and the command must be run again.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quipu_disk::{Disk, write_atomic};
 use quipu_types::ClusterId;
 

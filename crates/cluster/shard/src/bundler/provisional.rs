@@ -2,8 +2,9 @@
 //! flushed it, before it is committed.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use quipu_types::{Acks, Offset};
 
 use super::{Responder, Waiter};
@@ -58,6 +59,6 @@ impl Provisional {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<usize, (AppendResponder, Appended)>> {
-        self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiters.lock()
     }
 }

@@ -1,9 +1,9 @@
 //! Tests the bundler's decisions against a Raft group that the test controls.
 
 use std::collections::BTreeSet;
-use std::sync::Mutex;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quipu_partition::AppendRefused;
 use quipu_types::{Offset, PartitionId, Progress, ShardId};
 use tokio::sync::{Notify, oneshot, watch};
@@ -51,19 +51,19 @@ impl Replication for FakeReplication {
     }
 
     fn live(&self) -> Live {
-        *self.live.lock().unwrap()
+        *self.live.lock()
     }
 
     fn progress(&self, partition: PartitionId) -> Option<Progress> {
-        self.hosted.lock().unwrap().contains(&partition).then(Progress::default)
+        self.hosted.lock().contains(&partition).then(Progress::default)
     }
 
     fn flushed_by(&self, _index: LogIndex) -> Option<usize> {
-        *self.flushed_by.lock().unwrap()
+        *self.flushed_by.lock()
     }
 
     fn record_latency(&self, bytes: usize, _took: Duration) {
-        self.recorded_bytes.lock().unwrap().push(bytes);
+        self.recorded_bytes.lock().push(bytes);
     }
 
     fn propose(
@@ -74,7 +74,7 @@ impl Replication for FakeReplication {
     ) -> BoxFuture<'static, Applied> {
         let (reply, replied) = oneshot::channel();
         let bundle = Bundle::decode(command).unwrap();
-        self.calls.lock().unwrap().push(Call { bundle, on_flushed, reply });
+        self.calls.lock().push(Call { bundle, on_flushed, reply });
         self.called.notify_one();
         Box::pin(async move { replied.await.unwrap_or(Err(Unproposed::Lost)) })
     }
@@ -153,7 +153,7 @@ impl Bench {
     }
 
     fn next_call(&self) -> Option<Call> {
-        let mut calls = self.fake.calls.lock().unwrap();
+        let mut calls = self.fake.calls.lock();
         (!calls.is_empty()).then(|| calls.remove(0))
     }
 
@@ -196,7 +196,7 @@ async fn a_lone_append_is_proposed_at_once_and_answered_with_its_offset() {
     call.reply.send(applied(7, &[appended(30)])).unwrap();
     assert_eq!(answer(waiting).await.unwrap().base_offset, Some(Offset::new(30)));
     assert_eq!(
-        bench.fake.recorded_bytes.lock().unwrap().len(),
+        bench.fake.recorded_bytes.lock().len(),
         1,
         "the latency is recorded, so that transfers can yield to appends"
     );
@@ -210,7 +210,7 @@ async fn commands_queued_behind_bundles_that_cannot_commit_are_rejected() {
         let waiting = bench.append(1, Acks::Quorum, 2);
         stuck.push((waiting, bench.call().await));
     }
-    *bench.fake.live.lock().unwrap() = Live { live: 1, voters: 3 };
+    *bench.fake.live.lock() = Live { live: 1, voters: 3 };
     let refused = answer(bench.append(1, Acks::Quorum, 2)).await.unwrap_err();
     let is_expected = matches!(refused, AppendError::NotEnoughReplicas { live: 1, required: 2 });
     assert!(is_expected, "{refused:?}");
@@ -235,7 +235,7 @@ async fn the_next_bundle_fills_while_the_maximum_is_in_flight() {
     }
     tokio::task::yield_now().await;
     assert!(
-        bench.fake.calls.lock().unwrap().is_empty(),
+        bench.fake.calls.lock().is_empty(),
         "no more than BUNDLES_IN_FLIGHT_MAX bundles are in flight"
     );
     calls.remove(0).reply.send(applied(1, &[appended(0)])).unwrap();
@@ -294,7 +294,7 @@ async fn nothing_is_proposed_before_the_first_entry_of_the_own_term_is_applied()
     bench.set_role(ProposerRole::LeaderNotReady);
     let waiting = bench.append(1, Acks::Quorum, 1);
     tokio::time::sleep(Duration::from_secs(1)).await;
-    assert!(bench.fake.calls.lock().unwrap().is_empty());
+    assert!(bench.fake.calls.lock().is_empty());
     bench.set_role(ProposerRole::Leader(()));
     bench.call().await.reply.send(applied(1, &[appended(0)])).unwrap();
     answer(waiting).await.unwrap();
@@ -306,7 +306,7 @@ async fn a_leader_that_loses_its_majority_before_its_first_entry_commits_refuses
     bench.set_role(ProposerRole::LeaderNotReady);
     let before = bench.append(1, Acks::Quorum, 2);
     tokio::task::yield_now().await;
-    *bench.fake.live.lock().unwrap() = Live { live: 1, voters: 3 };
+    *bench.fake.live.lock() = Live { live: 1, voters: 3 };
     for waiting in [before, bench.append(1, Acks::Quorum, 2)] {
         let answered = tokio::time::timeout(4 * STUCK_AFTER, answer(waiting)).await;
         let refused = answered.expect("the response arrives within the timeout").unwrap_err();
@@ -337,11 +337,11 @@ async fn a_proposed_command_has_an_unknown_effect_when_leadership_is_lost() {
 #[tokio::test(start_paused = true)]
 async fn too_few_live_replicas_are_refused_before_the_append() {
     let bench = Bench::start();
-    *bench.fake.live.lock().unwrap() = Live { live: 2, voters: 3 };
+    *bench.fake.live.lock() = Live { live: 2, voters: 3 };
     let refused = bench.append(1, Acks::Quorum, 3);
     let expected = AppendError::NotEnoughReplicas { live: 2, required: 3 };
     assert_eq!(answer(refused).await, Err(expected));
-    assert!(bench.fake.calls.lock().unwrap().is_empty());
+    assert!(bench.fake.calls.lock().is_empty());
     let taken = bench.append(1, Acks::Quorum, 2);
     bench.call().await.reply.send(applied(1, &[appended(0)])).unwrap();
     answer(taken).await.unwrap();
@@ -350,7 +350,7 @@ async fn too_few_live_replicas_are_refused_before_the_append() {
 #[tokio::test(start_paused = true)]
 async fn a_minority_without_a_leader_says_that_replicas_are_missing() {
     let bench = Bench::start();
-    *bench.fake.live.lock().unwrap() = Live { live: 1, voters: 3 };
+    *bench.fake.live.lock() = Live { live: 1, voters: 3 };
     bench.set_role(ProposerRole::Follower { leader: None });
     let expected = AppendError::NotEnoughReplicas { live: 1, required: 2 };
     assert_eq!(answer(bench.append(1, Acks::Quorum, 1)).await, Err(expected));
@@ -361,16 +361,16 @@ async fn a_minority_without_a_leader_says_that_replicas_are_missing() {
 #[tokio::test(start_paused = true)]
 async fn more_replicas_than_a_majority_are_waited_for_after_the_apply() {
     let bench = Bench::start();
-    *bench.fake.flushed_by.lock().unwrap() = Some(2);
+    *bench.fake.flushed_by.lock() = Some(2);
     let mut waiting = bench.append(1, Acks::Quorum, 3);
     bench.call().await.reply.send(applied(1, &[appended(0)])).unwrap();
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert!(waiting.try_recv().is_err(), "only two of three replicas have flushed the entry");
-    *bench.fake.flushed_by.lock().unwrap() = Some(3);
+    *bench.fake.flushed_by.lock() = Some(3);
     assert_eq!(answer(waiting).await.unwrap().base_offset, Some(Offset::ZERO));
 
     let waiting = bench.append(1, Acks::Quorum, 3);
-    *bench.fake.flushed_by.lock().unwrap() = None;
+    *bench.fake.flushed_by.lock() = None;
     bench.call().await.reply.send(applied(2, &[appended(1)])).unwrap();
     assert_eq!(answer(waiting).await, Err(AppendError::LeadershipLost));
 }
@@ -451,7 +451,7 @@ async fn imported_batches_are_not_measured_as_appends() {
     call.reply.send(applied(1, &outcomes)).unwrap();
     answer(appending).await.unwrap();
     imported.await.unwrap().unwrap();
-    let recorded_bytes = bench.fake.recorded_bytes.lock().unwrap().clone();
+    let recorded_bytes = bench.fake.recorded_bytes.lock().clone();
     assert!(
         recorded_bytes.len() == 1 && recorded_bytes[0] < 10 << 10,
         "recorded append bytes {recorded_bytes:?}, imported bytes {bytes}"

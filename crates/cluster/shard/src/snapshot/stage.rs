@@ -4,9 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use parking_lot::{Mutex, MutexGuard};
 use quipu_disk::{Disk, DiskFile, OpenMode, Writeback};
 use quipu_types::record::ValidatedBatch;
 use quipu_types::{LogIndex, Offset, PartitionId};
@@ -164,7 +165,7 @@ pub(crate) struct Superseded;
 
 impl StagingSlot {
     fn lock(&self) -> MutexGuard<'_, SlotState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Starts a transfer, superseding any earlier one.

@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quipu_consensus::AppliedState;
 use quipu_disk::Disk;
 use quipu_kv::{Key, Store, WriteBatch};
 use quipu_partition::{Flush, StorageError};
-use quipu_runtime::lock;
 use quipu_types::{PartitionId, ShardId};
 
 use super::{PartitionEntry, ShardStateMachine};
@@ -170,7 +170,7 @@ impl ShardStateMachine {
 
     /// Drops the removed directories from the garbage list.
     pub(super) fn forget_removed(&mut self) {
-        for dir in std::mem::take(&mut *lock(&self.removed)) {
+        for dir in std::mem::take(&mut *self.removed.lock()) {
             self.garbage.remove(&dir);
         }
     }
@@ -214,7 +214,7 @@ impl Removal {
                 Err(error) if self.disk.exists(&parent) => {
                     tracing::warn!(dir = %parent.display(), %error, "cannot flush the removal");
                 }
-                Err(_) | Ok(()) => lock(&self.removed).extend(gone),
+                Err(_) | Ok(()) => self.removed.lock().extend(gone),
             }
         }
     }

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
-use std::sync::Mutex;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quipu_consensus::SnapshotCursor;
 use quipu_disk::{DirEntry, Disk, DiskFile, Faults, FaultyDisk, LockGuard, OpenMode, Space};
 use quipu_partition::{AppendRefused, CompactionRule};
@@ -927,13 +927,13 @@ struct Witness {
 
 impl Witness {
     fn note(&self, path: &Path) {
-        let kv = self.kv.lock().unwrap();
+        let kv = self.kv.lock();
         let is_partition = path.components().any(|part| part.as_os_str() == "partitions");
         let is_there = is_partition && self.disk.exists(path);
         let Some(kv) = kv.as_ref().filter(|_| is_there) else { return };
         let row = kv.get(&Key::ShardCheckpoint(SHARD)).unwrap().unwrap();
         let applied = ShardRow::decode(&row).unwrap().applied.unwrap();
-        self.removals.lock().unwrap().push(applied.index.get());
+        self.removals.lock().push(applied.index.get());
     }
 }
 
@@ -997,7 +997,7 @@ fn nothing_is_removed_before_the_checkpoint_that_forgets_it_is_durable() {
         kv: Mutex::new(None),
         removals: Mutex::new(Vec::new()),
     });
-    let removals = || std::mem::take(&mut *witness.removals.lock().unwrap());
+    let removals = || std::mem::take(&mut *witness.removals.lock());
     let (mut leader, mut replica) = (Replica::new(), Replica::on(witness.clone()));
     for replica in [&mut leader, &mut replica] {
         replica.apply((1..4).map(|index| open_with(index, small())).collect());
@@ -1006,7 +1006,7 @@ fn nothing_is_removed_before_the_checkpoint_that_forgets_it_is_durable() {
         }
     }
     replica.checkpoint();
-    *witness.kv.lock().unwrap() = Some(replica.machine().env.kv.clone());
+    *witness.kv.lock() = Some(replica.machine().env.kv.clone());
 
     replica.apply(vec![trim(1, 18), close(2)]);
     leader.apply(vec![trim(1, 18), close(2)]);
@@ -1024,5 +1024,5 @@ fn nothing_is_removed_before_the_checkpoint_that_forgets_it_is_durable() {
     assert!(seen.len() > 1 && seen.iter().all(|applied| *applied == end), "{seen:?}");
     assert_eq!(replica.view(), leader.view());
     // Close the table before its directory is removed.
-    *witness.kv.lock().unwrap() = None;
+    *witness.kv.lock() = None;
 }

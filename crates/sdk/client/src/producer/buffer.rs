@@ -1,10 +1,11 @@
 //! Records that wait for their batch to be sent.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_types::OperationError;
+use quipu_types::{OperationError};
+use parking_lot::{Mutex, MutexGuard};
 use quipu_types::record::{BatchBuilder, Record};
 
 use super::delivery::{BatchResultReceiver, BatchResultSender, Delivery, cell};
@@ -160,7 +161,7 @@ impl Buffer {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("nothing panics while it holds this lock")
+        self.state.lock()
     }
 }
 

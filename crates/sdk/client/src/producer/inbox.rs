@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
@@ -100,7 +101,7 @@ impl Inbox {
 
     /// The state of a topic, created or updated from `known`.
     pub(crate) fn topic(&self, known: Arc<Topic>, service: &str) -> Arc<TopicState> {
-        let mut topics = lock(&self.topics);
+        let mut topics = self.topics.lock();
         let name = known.name.clone();
         let next = match topics.get(&name) {
             Some(state) if Arc::ptr_eq(state.known(), &known) => return state.clone(),
@@ -119,7 +120,7 @@ impl Inbox {
         joining: &RecordToAppend<'_>,
     ) -> Result<Delivery> {
         let joined = buffer.join(joining, |awaited| {
-            let mut outstanding = lock(&self.outstanding);
+            let mut outstanding = self.outstanding.lock();
             // Check for a close under the lock, because the sender exits as soon as it sees that
             // the producer is closed and no batch is outstanding.
             if self.is_closed() {
@@ -130,7 +131,7 @@ impl Inbox {
             Ok(id)
         })?;
         if joined.announce {
-            lock(&self.announced).push(buffer.clone());
+            self.announced.lock().push(buffer.clone());
             self.wake.notify_one();
             if self.is_abandoned.load(Ordering::Acquire) {
                 self.forget(self.take_announced());
@@ -142,7 +143,7 @@ impl Inbox {
     /// Waits for all current batches.
     pub(crate) async fn flush(&self) -> Result<()> {
         let open: Vec<BatchResultReceiver> = {
-            let outstanding = lock(&self.outstanding);
+            let outstanding = self.outstanding.lock();
             let below = self.next_batch.load(Ordering::Relaxed);
             self.flush_below.fetch_max(below, Ordering::AcqRel);
             outstanding.values().cloned().collect()
@@ -165,12 +166,12 @@ impl Inbox {
 
     /// Abandons the batches that were not delivered within `deadline`.
     pub(crate) fn give_up(&self, deadline: Duration) {
-        *lock(&self.given_up) = Some(deadline);
+        *self.given_up.lock() = Some(deadline);
         self.wake.notify_one();
     }
 
     pub(crate) fn last_error(&self) -> Option<Error> {
-        lock(&self.last_error).clone()
+        self.last_error.lock().clone()
     }
 
     // --- the sender ---
@@ -180,7 +181,7 @@ impl Inbox {
     }
 
     pub(crate) fn take_announced(&self) -> Vec<Arc<Buffer>> {
-        std::mem::take(&mut lock(&self.announced))
+        std::mem::take(&mut self.announced.lock())
     }
 
     pub(crate) fn flush_below(&self) -> u64 {
@@ -192,7 +193,7 @@ impl Inbox {
     }
 
     pub(crate) fn given_up(&self) -> Option<Duration> {
-        *lock(&self.given_up)
+        *self.given_up.lock()
     }
 
     /// Called when the sender ends. Fails every caller that waits for a batch.
@@ -207,25 +208,25 @@ impl Inbox {
     fn forget(&self, buffers: impl IntoIterator<Item = Arc<Buffer>>) {
         for buffer in buffers {
             while let Some(batch) = buffer.take() {
-                lock(&self.outstanding).remove(&batch.id);
+                self.outstanding.lock().remove(&batch.id);
             }
         }
     }
 
     /// Whether no batch is outstanding.
     pub(crate) fn is_settled(&self) -> bool {
-        lock(&self.outstanding).is_empty()
+        self.outstanding.lock().is_empty()
     }
 
     /// Records that a batch is settled, and releases its buffer space.
     pub(crate) fn settled(&self, batch: u64, reserved: usize) {
-        lock(&self.outstanding).remove(&batch);
+        self.outstanding.lock().remove(&batch);
         self.release(reserved);
     }
 
     /// Records a failed batch. A producer that stops at the first failure is closed.
     pub(crate) fn failed(&self, error: &Error) {
-        *lock(&self.last_error) = Some(error.clone());
+        *self.last_error.lock() = Some(error.clone());
         if self.stops_at_failure && self.stopped_by.set(error.clone()).is_ok() {
             self.close();
         }
@@ -239,8 +240,4 @@ impl Inbox {
 
 fn permits(bytes: usize) -> u32 {
     u32::try_from(bytes).expect("bounded by the size of an event")
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("nothing panics while it holds this lock")
 }

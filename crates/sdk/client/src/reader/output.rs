@@ -1,11 +1,12 @@
 //! The buffer between the fetch task and the reader, bounded in bytes.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll};
 
 use futures::task::AtomicWaker;
+use parking_lot::{Mutex, MutexGuard};
 use quipu_types::PartitionId;
 use quipu_types::record::ValidatedBatch;
 use tokio::sync::Notify;
@@ -164,11 +165,11 @@ impl Output {
     }
 
     fn shares(&self) -> MutexGuard<'_, BTreeMap<PartitionId, usize>> {
-        self.shares.lock().expect("nothing panics while it holds this lock")
+        self.shares.lock()
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("nothing panics while it holds this lock")
+        self.state.lock()
     }
 }
 

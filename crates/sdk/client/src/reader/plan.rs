@@ -3,9 +3,10 @@
 //! generation changes.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 
+use parking_lot::{Mutex, MutexGuard};
 use quipu_types::PartitionId;
 use tokio::sync::Notify;
 
@@ -89,6 +90,6 @@ impl Plan {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<PartitionId, PlannedPartition>> {
-        self.wanted.lock().expect("no code panics while holding this lock")
+        self.wanted.lock()
     }
 }

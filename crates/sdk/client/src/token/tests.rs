@@ -1,5 +1,4 @@
-use std::sync::Mutex;
-
+use parking_lot::Mutex;
 use quipu_types::{Retry, Secret};
 use tokio::time::sleep;
 
@@ -16,7 +15,7 @@ impl Script {
         script.set("first");
         let shared = script.clone();
         let source = TokenSource::callback(move || {
-            let mut state = shared.0.lock().unwrap();
+            let mut state = shared.0.lock();
             state.1 += 1;
             let next = state.0;
             async move {
@@ -31,11 +30,11 @@ impl Script {
     }
 
     fn set(&self, next: &'static str) {
-        self.0.lock().unwrap().0 = next;
+        self.0.lock().0 = next;
     }
 
     fn calls(&self) -> u32 {
-        self.0.lock().unwrap().1
+        self.0.lock().1
     }
 }
 

@@ -2,9 +2,10 @@
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quipu_client::framework::{SkipReason, aliases_of, skipped};
 use quipu_worker::{Attempt, Nack};
 use tokio::sync::watch;
@@ -153,7 +154,7 @@ impl Dispatcher {
         match self.unknown_types.unwrap_or(default) {
             UnknownTypes::Skip => {
                 skipped(self.context.bus.service_name(), topic, SkipReason::UnknownType, 1);
-                let mut logged = self.logged_types.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut logged = self.logged_types.lock();
                 if logged.len() < LOGGED_TYPES_MAX && logged.insert(event_type.clone()) {
                     if self.unknown_types.is_some() {
                         tracing::info!(event_type, %topic, partition, offset, "skipping the events of a type that has no handler");

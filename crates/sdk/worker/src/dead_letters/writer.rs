@@ -1,8 +1,8 @@
 //! Writes dead letters. Each is on a quorum of disks before its event counts as processed.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use quipu_client::{Client, Error, NewTopic, Producer, Record, Result, TopicPartition, framework};
 use quipu_types::dead_letters::{GROUP, topic_settings};
 use quipu_types::limits::RECORD_HEADERS_MAX;
@@ -78,8 +78,8 @@ impl Writer {
         framework::store_offsets(&self.client, GROUP, positions).await
     }
 
-    fn ready(&self) -> std::sync::MutexGuard<'_, BTreeSet<String>> {
-        self.ready.lock().unwrap_or_else(PoisonError::into_inner)
+    fn ready(&self) -> parking_lot::MutexGuard<'_, BTreeSet<String>> {
+        self.ready.lock()
     }
 }
 

@@ -4,8 +4,9 @@
 use std::collections::HashMap;
 use std::hash::Hash;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use quipu_access::Principal;
 use quipu_types::limits;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -130,7 +131,7 @@ impl FetchMemory {
     /// Returns the quota of a principal's client at the given address.
     pub(crate) fn share_of(&self, principal: Principal, client: SocketAddr) -> FetchQuota {
         let anonymous = self.share(client);
-        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = self.clients.lock();
         let Clients { principals, principal_small, .. } = &mut *clients;
         FetchQuota {
             principal: shared(principals, principal.clone(), PRINCIPAL_BYTES_MAX),
@@ -141,7 +142,7 @@ impl FetchMemory {
 
     /// Returns the quota of a client without credentials at the given address.
     pub(crate) fn share(&self, client: SocketAddr) -> FetchQuota {
-        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = self.clients.lock();
         let Clients {
             addresses, connections, small, address_requests, connection_requests, ..
         } = &mut *clients;
@@ -340,7 +341,7 @@ mod tests {
         drop((held, small));
         assert_eq!(memory.held(), 0);
         memory.share(([10, 0, 0, 9], 9).into());
-        let clients = memory.clients.lock().expect("the lock is not poisoned");
+        let clients = memory.clients.lock();
         assert_eq!(
             (clients.addresses.len(), clients.connections.len()),
             (1, 1),

@@ -1,10 +1,10 @@
 //! Runs the schema libraries on threads with large stacks, and caches the compiled schemas.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quipu_metadata::schemas::Registry;
-use quipu_runtime::lock;
 use quipu_schema::limits::STACK_BYTES;
 use quipu_schema::{InvalidSchema, Schema};
 use quipu_types::schema::{SchemaGuid, SchemaId};
@@ -87,7 +87,7 @@ impl Compiler {
 
     /// The compiled schema with this GUID, if it is in the cache.
     pub(crate) fn cached(&self, guid: SchemaGuid) -> Option<Arc<Schema>> {
-        lock(&self.cache).get(guid)?.ok()
+        self.cache.lock().get(guid)?.ok()
     }
 
     /// The registered schema with this id, compiled. Cancel-safe.
@@ -101,7 +101,7 @@ impl Compiler {
         id: SchemaId,
     ) -> Result<Arc<Schema>, SchemaError> {
         let record = registry.schema(id).ok_or(SchemaError::UnknownId(id))?;
-        let cached = lock(&self.cache).get(record.guid);
+        let cached = self.cache.lock().get(record.guid);
         let compiled = match cached {
             Some(compiled) => compiled,
             None => {
@@ -109,14 +109,14 @@ impl Compiler {
                 let record = Arc::clone(record);
                 let job = move || {
                     // An earlier job may have compiled the schema while this one was waiting.
-                    let cached = lock(&cache).get(record.guid);
+                    let cached = cache.lock().get(record.guid);
                     cached.unwrap_or_else(|| {
                         let compiled = compile_record(&registry, &record);
                         let weight = compiled.as_ref().map_or(0, |(schema, bytes)| {
                             bytes * WEIGHT_PER_BYTE + schema.pattern_bytes()
                         });
                         let compiled = compiled.map(|(schema, _)| Arc::new(schema));
-                        let evicted = lock(&cache).insert(record.guid, compiled.clone(), weight);
+                        let evicted = cache.lock().insert(record.guid, compiled.clone(), weight);
                         // Freeing a large schema takes time, so the lock is released first.
                         drop(evicted);
                         compiled

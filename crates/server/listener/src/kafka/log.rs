@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quipu_kafka_wire::api::ApiVersionsRequest;
 
 use super::closed::Closed;
@@ -33,7 +33,7 @@ impl ClientLog {
     }
 
     fn may_log_closed(&self, now: Duration) -> bool {
-        let mut closed = self.closed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut closed = self.closed.lock();
         let earlier = if closed.0 == now.as_secs() { closed.1 } else { 0 };
         *closed = (now.as_secs(), earlier.saturating_add(1));
         earlier < CLOSED_PER_SECOND_MAX
@@ -46,7 +46,7 @@ impl ClientLog {
             return;
         }
         let software = format!("{name:.64} {version:.64}");
-        let mut seen = self.software.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.software.lock();
         if seen.len() < SOFTWARE_MAX && seen.insert(software.clone()) {
             tracing::info!(%peer, ?software, "first connection from this Kafka client library");
         }

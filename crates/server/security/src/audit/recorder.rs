@@ -4,14 +4,15 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::ops::Range;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
+use parking_lot::Mutex;
 use quipu_access::{AccessError, Action, Principal};
 use quipu_audit::{Kind, Outcome, Record};
 use quipu_node::Node;
-use quipu_runtime::{lock, run_blocking};
+use quipu_runtime::run_blocking;
 use quipu_types::{FormatLevel, Offset, PartitionId, TimestampMs, TopicId};
 use tokio::sync::{Notify, watch};
 
@@ -144,7 +145,7 @@ impl Recorder {
         if !self.is_active() {
             return;
         }
-        let mut queue = lock(&self.queue);
+        let mut queue = self.queue.lock();
         if queue.records.len() < QUEUE_MAX {
             queue.records.push(record);
         } else {
@@ -156,7 +157,7 @@ impl Recorder {
     /// Records a failure, merged with its repetitions. Returns whether a record was queued.
     pub fn add_failure(&self, record: Record) -> bool {
         let now = self.node.clock.monotonic();
-        let first = self.is_active().then(|| lock(&self.failures).add(record, now)).flatten();
+        let first = self.is_active().then(|| self.failures.lock().add(record, now)).flatten();
         first.map(|record| self.add(record)).is_some()
     }
 
@@ -203,7 +204,7 @@ impl Recorder {
     /// callers and nodes still pass, so that events continue to flow.
     pub fn log_in(&self, actor: &Arc<Actor>) -> Result<(), AccessError> {
         let now = self.node.clock.monotonic();
-        let mut logins = lock(&self.logins);
+        let mut logins = self.logins.lock();
         if let Some(seen) = logins.get_mut(actor) {
             seen.used = now;
             if now.saturating_sub(seen.recorded) < LOGIN_PERIOD || self.admit().is_err() {
@@ -262,7 +263,7 @@ impl Recorder {
                 ..self.describe(Some(&actor), kind, outcome)
             }
         };
-        let mut traffic = lock(&self.traffic);
+        let mut traffic = self.traffic.lock();
         traffic.add(key, events, describe);
         if traffic.is_large() {
             self.has_work.notify_one();
@@ -274,16 +275,16 @@ impl Recorder {
     pub async fn write(self: &Arc<Self>, ends_interval: bool) {
         let this = Arc::clone(self);
         self.with_spool(move |spool| {
-            let Queue { mut records, lost } = std::mem::take(&mut *lock(&this.queue));
+            let Queue { mut records, lost } = std::mem::take(&mut *this.queue.lock());
             spool.count_lost(lost);
             let now = this.now();
             if ends_interval {
                 let monotonic = this.node.clock.monotonic();
-                lock(&this.logins).retain(|_, it| monotonic.saturating_sub(it.used) < LOGIN_PERIOD);
-                records.extend(lock(&this.failures).drain());
+                this.logins.lock().retain(|_, it| monotonic.saturating_sub(it.used) < LOGIN_PERIOD);
+                records.extend(this.failures.lock().drain());
             }
-            if ends_interval || lock(&this.traffic).is_large() {
-                let traffic = std::mem::take(&mut *lock(&this.traffic));
+            if ends_interval || this.traffic.lock().is_large() {
+                let traffic = std::mem::take(&mut *this.traffic.lock());
                 if this.is_active() {
                     let (ranges, lost) = traffic.into_records();
                     records.extend(ranges.into_iter().map(|it| Record { time: now, ..it }));

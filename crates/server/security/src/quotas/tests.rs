@@ -112,7 +112,7 @@ async fn many_principals_leave_bounded_state_and_no_debt_is_forgotten() {
         node.publish(&user, 200).await.unwrap();
         node.publish(&user, 1).await.unwrap();
     }
-    assert!(lock(&node.accounts.table).accounts.len() <= 2 * SWEEP_MIN);
-    assert_eq!(lock(&node.accounts.labelled).len(), LABELS_MAX);
+    assert!(node.accounts.table.lock().accounts.len() <= 2 * SWEEP_MIN);
+    assert_eq!(node.accounts.labelled.lock().len(), LABELS_MAX);
     assert!(node.publish("debtor", 1).await.is_err());
 }

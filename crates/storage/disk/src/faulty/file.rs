@@ -2,7 +2,9 @@
 
 use std::fmt;
 use std::io::{self, IoSlice};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::faults::{FaultDecision, Operation, input_output_error, power_is_cut};
 use super::inode::{Inode, InodeId};
@@ -21,7 +23,7 @@ impl FaultyFile {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn check_writable(&self) -> io::Result<()> {

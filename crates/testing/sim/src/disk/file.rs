@@ -3,8 +3,8 @@
 use std::fmt;
 use std::io::{self, IoSlice};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 
 use quipu_disk::DiskFile;
 
@@ -42,7 +42,7 @@ impl SimFile {
             }
             (Some(Plant::CheckpointBeforeFlush), Area::Segment) => {
                 let deferred = &self.witness.deferred;
-                let mut deferred = deferred.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut deferred = deferred.lock();
                 deferred.push(Arc::clone(&self.file));
                 Ok(())
             }

@@ -1,7 +1,8 @@
 //! The environment that the nodes of a run share.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use quipu_metadata::state_machine::State;
 use quipu_metadata::{Image, NodeRecord, NodeState, sim};
 use quipu_runtime::{OnExit, TaskGroup};
@@ -63,7 +64,7 @@ impl ClusterEnv {
     }
 
     pub(crate) fn lock(&self, shard: ShardId) -> MutexGuard<'_, Oracle> {
-        self.oracle(shard).lock().unwrap_or_else(PoisonError::into_inner)
+        self.oracle(shard).lock()
     }
 
     /// All nodes.

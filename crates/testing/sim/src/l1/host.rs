@@ -1,8 +1,9 @@
 //! A machine: its disk, and the processes that run on it one after another.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use quipu_disk::Faults;
 use quipu_runtime::Rng;
 use quipu_types::{NodeId, ShardId};
@@ -53,7 +54,7 @@ impl Host {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(crate) const fn id(&self) -> NodeId {
@@ -190,7 +191,7 @@ impl Host {
         remains.left(&tables, end, &mut Leaving { rng, trace: context.trace(), plant });
         if context.has(Plant::WipedNodeReturns) && rng.below(3) == 0 {
             *remains = DurableState::new(rng.next_u64());
-            *self.durable.lock().unwrap_or_else(PoisonError::into_inner) = Durable::default();
+            *self.durable.lock() = Durable::default();
         }
         end
     }

@@ -10,9 +10,10 @@ mod connection;
 mod connector;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use quipu_consensus::PeerService;
 use quipu_runtime::{OnExit, Rng, TaskGroup};
 use quipu_types::NodeId;
@@ -87,7 +88,7 @@ impl Net {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.shared.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.state.lock()
     }
 
     fn spawn(&self, name: &str, task: impl Future<Output = ()> + Send + 'static) {

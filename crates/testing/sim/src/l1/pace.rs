@@ -1,8 +1,9 @@
 //! How fast a node's journal is flushed.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quipu_runtime::Rng;
 use tokio::sync::watch;
 
@@ -44,7 +45,7 @@ impl Pace {
     pub(crate) async fn next(&self) {
         let is_slow = *self.is_slow.borrow();
         let within = if is_slow { SLOW_MS } else { QUICK_MS };
-        let drawn = self.rng.lock().unwrap_or_else(PoisonError::into_inner).below(within);
+        let drawn = self.rng.lock().below(within);
         let mut slowness = self.is_slow.subscribe();
         // A disk that recovers is fast again immediately.
         let recovered = slowness.wait_for(|now| is_slow && !now);

@@ -5,9 +5,10 @@ mod opener;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use quipu_broker::Broker;
 use quipu_consensus::{Consensus, PeerIdentity, RaftGroup, Role};
 use quipu_groups::Coordinator;
@@ -138,15 +139,15 @@ impl Process {
     }
 
     fn node(&self) -> MutexGuard<'_, Option<Node>> {
-        self.node.lock().unwrap_or_else(PoisonError::into_inner)
+        self.node.lock()
     }
 
     fn draw(&self) -> u64 {
-        self.rng.lock().unwrap_or_else(PoisonError::into_inner).next_u64()
+        self.rng.lock().next_u64()
     }
 
     pub(crate) fn hosted(&self, shard: ShardId) -> Option<RunningShard> {
-        self.hosted.lock().unwrap_or_else(PoisonError::into_inner).get(&shard).cloned()
+        self.hosted.lock().get(&shard).cloned()
     }
 
     /// The listener's services. `None` if the node has no broker, or if the broker has not started
@@ -235,7 +236,7 @@ impl Process {
         let hosted = self.open_shard(shard, id, durable).await?;
         self.tasks.spawn("role", OnExit::Log, follow_role(hosted.clone()));
         self.misbehave(&hosted).await;
-        let mut all = self.hosted.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.hosted.lock();
         all.insert(shard, hosted.clone());
         self.count.send_replace(all.len());
         Ok(hosted)
@@ -243,7 +244,7 @@ impl Process {
 
     /// Records that a replica was closed permanently.
     fn forget(&self, shard: ShardId) {
-        let gone = self.hosted.lock().unwrap_or_else(PoisonError::into_inner).remove(&shard);
+        let gone = self.hosted.lock().remove(&shard);
         if let Some(gone) = gone {
             gone.replica.has_left.store(true, Ordering::Relaxed);
         }
@@ -286,7 +287,7 @@ impl Process {
     }
 
     fn all_hosted(&self) -> Vec<RunningShard> {
-        self.hosted.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+        self.hosted.lock().values().cloned().collect()
     }
 
     async fn open_shard(
@@ -344,7 +345,7 @@ impl Process {
             let Some(node) = node.as_ref() else { return Ok(()) };
             node.step_journal()?;
         }
-        self.look(&mut durable.lock().unwrap_or_else(PoisonError::into_inner));
+        self.look(&mut durable.lock());
         Ok(())
     }
 

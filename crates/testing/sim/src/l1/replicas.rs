@@ -2,8 +2,9 @@
 //! moves.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use quipu_metadata::{Image, ShardRecord};
 use quipu_types::{EntryId, MetadataVersion, NodeId, ReplicaId, ShardId};
 use tokio::sync::watch;
@@ -51,7 +52,7 @@ impl Replicas {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<ShardId, ReplicaHistory>> {
-        self.shards.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shards.lock()
     }
 
     /// Records an image that a node has published.

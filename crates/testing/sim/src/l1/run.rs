@@ -6,9 +6,10 @@
 use std::ops::Range;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::sync::{Mutex, PoisonError, mpsc};
+use std::sync::mpsc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::runtime::Builder;
 
 use super::census::Census;
@@ -136,11 +137,11 @@ pub(crate) fn run_all_apart(
             let plant = plant.clone();
             Failure { layer, seed, plant, reason }
         })?;
-        all.lock().unwrap_or_else(PoisonError::into_inner).merge(&census);
+        all.lock().merge(&census);
         passed();
         Ok(())
     })?;
-    Ok(all.into_inner().unwrap_or_else(PoisonError::into_inner))
+    Ok(all.into_inner())
 }
 
 /// Runs one seed in a child process and parses the result from its output.

@@ -1,9 +1,10 @@
 //! The state that all parts of a run share: the trace, the verdict and the event counts.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -65,18 +66,18 @@ impl RunContext {
 
     /// Adds an event to the trace, and to the counts.
     pub(crate) fn count(&self, kind: Event, event: fmt::Arguments<'_>) {
-        self.census.lock().unwrap_or_else(PoisonError::into_inner).add(kind);
+        self.census.lock().add(kind);
         self.note(event);
     }
 
     /// How often each kind of event happened.
     pub(crate) fn census(&self) -> Census {
-        self.census.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.census.lock().clone()
     }
 
     /// Reports a violation. The first one ends the run.
     pub(crate) fn violated(&self, what: impl Into<String>) {
-        let mut violation = self.violation.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut violation = self.violation.lock();
         if violation.is_none() {
             let what = what.into();
             self.note(format_args!("VIOLATION {what}"));
@@ -94,7 +95,7 @@ impl RunContext {
 
     /// The first violation, if there was one.
     pub(crate) fn violation(&self) -> Option<String> {
-        self.violation.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.violation.lock().clone()
     }
 
     /// Waits for a violation.

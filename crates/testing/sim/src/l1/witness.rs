@@ -1,10 +1,11 @@
 //! A wrapper that sits between consensus and a shard's real state machine, and checks the behaviour
 //! of both.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use quipu_consensus::{
     AppliedState, CheckpointCleanup, CheckpointJob, CommandCheck, Payload, Reply, SnapshotReceiver,
     SnapshotSource, StateMachine, StateMachineError,
@@ -53,7 +54,7 @@ pub(crate) struct Replica {
 
 impl Replica {
     pub(crate) fn oracle(&self) -> MutexGuard<'_, Oracle> {
-        self.oracle.lock().unwrap_or_else(PoisonError::into_inner)
+        self.oracle.lock()
     }
 
     /// Whether the replica's actions are no longer observed.
@@ -76,7 +77,7 @@ impl Replica {
     }
 
     fn durable(&self) -> MutexGuard<'_, Durable> {
-        self.durable.lock().unwrap_or_else(PoisonError::into_inner)
+        self.durable.lock()
     }
 
     /// Records that the replica became leader in a term.

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use quipu_metadata::topic_config::TopicConfig;
 use quipu_metadata::{Image, NodeRecord, NodeState, ShardRecord, TopicRecord};
 use quipu_runtime::{Clock, Rng};
@@ -64,7 +65,7 @@ impl BrokerSimEnv {
 
     /// The checker's state.
     pub(super) fn checker(&self) -> MutexGuard<'_, Checker> {
-        self.checker.lock().unwrap_or_else(PoisonError::into_inner)
+        self.checker.lock()
     }
 
     /// Returns the observer of a shard's log.
@@ -135,13 +136,13 @@ impl BrokerSimEnv {
     }
 
     fn wall_ms(&self, node: NodeId) -> i64 {
-        let walls = self.walls.lock().unwrap_or_else(PoisonError::into_inner);
+        let walls = self.walls.lock();
         walls.get(&node).map_or(0, |wall| wall.skew_ms + wall.jump_ms) + self.now_ms()
     }
 
     /// Offsets a machine's wall clock by `jump_ms` from now on, in addition to its skew.
     pub(super) fn set_jump(&self, node: NodeId, jump_ms: i64) {
-        let mut walls = self.walls.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut walls = self.walls.lock();
         if let Some(wall) = walls.get_mut(&node) {
             wall.jump_ms = jump_ms;
         }

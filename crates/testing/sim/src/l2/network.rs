@@ -4,13 +4,14 @@
 //! keeps the order of each direction, and a reset arrives after the frames that were sent before
 //! it.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
 use http_body_util::{BodyExt, StreamBody};
+use parking_lot::{Mutex, MutexGuard};
 use quipu_client::Client;
 use quipu_client::transport::{Channel, Transport};
 use quipu_runtime::Rng;
@@ -115,7 +116,7 @@ impl Network {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 
@@ -212,7 +213,7 @@ impl Connection {
         if one_in(&mut self.network.state().rng, BREAK_ONE_IN) {
             self.broken.cancel();
         }
-        let last = &mut self.last.lock().unwrap_or_else(PoisonError::into_inner)[to as usize];
+        let last = &mut self.last.lock()[to as usize];
         *last = self.network.arrival().max(*last);
         *last
     }

@@ -2,8 +2,9 @@
 //! product, from its documented guarantees.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quipu_group_state::{
     Answer, Command as GroupCommand, Confirmation, Group, Groups, Join, Leave, Outcome as Done,
     Owner,
@@ -73,7 +74,7 @@ impl Rules {
 
 impl Watch for Rules {
     fn applied(&mut self, step: &Applied<'_>) -> Result<(), String> {
-        let mut checker = self.checker.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut checker = self.checker.lock();
         match (step.command, step.outcome) {
             (Command::Append { partition, batch }, Outcome::Appended(appended)) => {
                 let base = appended.base_offset.get();

@@ -1,7 +1,8 @@
 //! Checkpoints, and purging of the journal entries that they cover.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quipu_consensus::{AppliedState, StateMachine};
 use quipu_runtime::Rng;
 use quipu_shard::ShardStateMachine;
@@ -66,10 +67,10 @@ impl Replica {
         let flush_acks = Arc::new(Mutex::new(None));
         let answer = Arc::clone(&flush_acks);
         running.journal.barrier(Box::new(move |result| {
-            *answer.lock().unwrap_or_else(PoisonError::into_inner) = Some(result);
+            *answer.lock() = Some(result);
         }));
         node.step_journal()?;
-        match flush_acks.lock().unwrap_or_else(PoisonError::into_inner).take() {
+        match flush_acks.lock().take() {
             Some(Ok(())) => Ok(()),
             Some(Err(error)) => Err(node.stop(error)),
             None => Err(Stop::violation("the journal did not complete a barrier")),

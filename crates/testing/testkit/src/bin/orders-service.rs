@@ -5,11 +5,12 @@
 //! VALUE` on standard input change its behaviour; see [`Knobs`]. It exits at the end of the input.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
+use parking_lot::Mutex;
 use quipu_client::{Client, NewRecord};
 use quipu_worker::{Attempt, Breaker, Nack, Retries, Worker};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -46,12 +47,12 @@ impl Knobs {
     }
 
     fn get(&self, name: &str) -> f64 {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)[name]
+        self.0.lock()[name]
     }
 
     fn set(&self, line: &str) -> Result<()> {
         let (name, value) = line.split_once(' ').context("NAME VALUE")?;
-        let mut values = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut values = self.0.lock();
         *values.get_mut(name).with_context(|| format!("unknown parameter {name}"))? =
             value.parse()?;
         Ok(())

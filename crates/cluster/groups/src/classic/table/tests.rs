@@ -31,7 +31,7 @@ struct ReplicaState {
 
 impl Replica {
     fn state(&self) -> MutexGuard<'_, ReplicaState> {
-        self.0.lock().unwrap()
+        self.0.lock()
     }
 }
 

@@ -1,7 +1,8 @@
 //! Delivers messages, and processes the application's acknowledgements.
 
-use std::sync::{Arc, MutexGuard};
+use std::sync::Arc;
 
+use parking_lot::MutexGuard;
 use quipu_types::PartitionId;
 use tokio::sync::oneshot;
 use tokio::time::Instant;

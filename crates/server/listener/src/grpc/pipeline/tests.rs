@@ -1,6 +1,7 @@
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quipu_runtime::{Clock, Deadline, Fatal, OnExit, TaskGroup};
 use tokio::sync::{Semaphore, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
@@ -33,7 +34,7 @@ impl Pipeline for Gated {
         let (taken, permits) = (Arc::clone(&self.taken), Arc::clone(&self.permits));
         Box::pin(async move {
             permits.acquire().await.expect("open").forget();
-            taken.lock().expect("no panic").push(id);
+            taken.lock().push(id);
             PendingResponse::new(async move {
                 gate.await.expect("the test opens every gate");
                 id
@@ -80,7 +81,7 @@ impl Bench {
     }
 
     fn taken(&self) -> Vec<u32> {
-        self.taken.lock().expect("no panic").clone()
+        self.taken.lock().clone()
     }
 
     /// Lets the stream run until it is idle.

@@ -2,9 +2,10 @@
 //! starts hosting.
 
 use std::future::Future;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quipu_consensus::{ChangeMembersError, InitializeError, RaftGroup};
 use quipu_hosting::Hosting;
 use quipu_metadata::{Images, Metadata, MetadataError, NodeRegistration, sim};

@@ -1,8 +1,9 @@
 //! Opens and evicts shards for a broker.
 
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use quipu_hosting::OpenShard;
 use quipu_runtime::run_blocking;
 use quipu_shard::{LocalReplicas, LocalReplicasError, OpenError, Shard};

@@ -1,9 +1,0 @@
-//! Locks that ignore poisoning.
-
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
-/// Locks a mutex, even if a thread panicked while it held the lock. That panic is reported where it
-/// happened, and must not cause another one in each later caller.
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
