@@ -160,7 +160,7 @@ impl<'a> Nemesis<'a> {
             }
         };
         say(&format!("{:>5.1} s  {}: {}", seconds(begun), step.kind, hit.words));
-        self.note((step.kind, Stage::Injected), &hit, &leads, cluster);
+        self.note(step.kind, Stage::Injected, &hit, &leads, cluster);
         self.active.push(Active { step, fault, hit });
     }
 
@@ -174,12 +174,12 @@ impl<'a> Nemesis<'a> {
         let mut world =
             World { cluster, leads: &leads, out: &out, impaired, services, rng, remarks, recorder };
         fault.heal(&mut world).await?;
-        self.note((step.kind, Stage::Healed), &hit, &leads, cluster);
+        self.note(step.kind, Stage::Healed, &hit, &leads, cluster);
         if matches!(step.kind, Kind::Strangers | Kind::Intruders) {
             // Healing these faults kills all nodes. Record that in the history for the checker.
             let all = Hit::out(&cluster.ids(), true, String::new());
             for stage in [Stage::Injected, Stage::Healed] {
-                self.note((Kind::KillAll, stage), &all, &leads, cluster);
+                self.note(Kind::KillAll, stage, &all, &leads, cluster);
             }
         }
         self.lately.retain(|(ended, _)| ended.elapsed() < AFTERMATH);
@@ -203,7 +203,7 @@ impl<'a> Nemesis<'a> {
         hits.flat_map(|hit| hit.nodes.iter().chain(&hit.out).copied()).collect()
     }
 
-    fn note(&self, (kind, stage): (Kind, Stage), hit: &Hit, leads: &Leads, cluster: &Cluster) {
+    fn note(&self, kind: Kind, stage: Stage, hit: &Hit, leads: &Leads, cluster: &Cluster) {
         let all = cluster.ids().len();
         let out = self.out().union(&hit.out).count();
         self.recorder.observe(

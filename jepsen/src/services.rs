@@ -110,9 +110,11 @@ impl Services {
                 let lives = (2 * place + second) * LIVES_MAX;
                 processes.push(Process::new(
                     habit,
-                    (words, servers.variables()),
+                    words,
+                    servers.variables(),
                     log,
-                    (recorder, lives),
+                    recorder,
+                    lives,
                 )?);
             }
         }
@@ -271,9 +273,11 @@ struct Process {
 impl Process {
     fn new(
         habit: Habit,
-        (words, variables): (Vec<String>, Vec<(&'static str, PathBuf)>),
+        words: Vec<String>,
+        variables: Vec<(&'static str, PathBuf)>,
         path: PathBuf,
-        (recorder, life): (&Recorder, u64),
+        recorder: &Recorder,
+        life: u64,
     ) -> Result<Self> {
         File::create_new(&path)?;
         let mut process = Self {

@@ -102,8 +102,8 @@ impl Workload {
         let mut load = Self { tasks, members, stop, leads, acked };
         load.tasks.spawn(observer.run(stopped.clone()));
         load.tasks.spawn(print_progress(load.acked.clone(), stopped.clone()));
-        load.append(recorder, (&servers, rate), &stopped).await?;
-        load.read(recorder, cluster, (&client, seed), &stopped)?;
+        load.append(recorder, &servers, rate, &stopped).await?;
+        load.read(recorder, cluster, &client, seed, &stopped)?;
         let (grants, recorder) = (Arc::default(), recorder.clone());
         let crew = Crew { servers, recorder, stop: stopped, grants };
         for number in 0..MEMBERS {
@@ -116,7 +116,8 @@ impl Workload {
     async fn append(
         &mut self,
         recorder: &Recorder,
-        (servers, rate): (&Servers, u32),
+        servers: &Servers,
+        rate: u32,
         stopped: &watch::Receiver<bool>,
     ) -> Result<()> {
         let numbers = Arc::new(AtomicU64::new(1));
@@ -142,7 +143,8 @@ impl Workload {
         &mut self,
         recorder: &Recorder,
         cluster: &Cluster,
-        (client, seed): (&Client, u64),
+        client: &Client,
+        seed: u64,
         stopped: &watch::Receiver<bool>,
     ) -> Result<()> {
         let mut rng = Rng::seeded(seed);

@@ -33,7 +33,7 @@ impl Family for Lag {
             (_, Some(Outcome::Polled { partitions })) => {
                 for polled in partitions {
                     let Some(end) = polled.high_watermark else { continue };
-                    self.judge((&polled.partition, end), op, run, out);
+                    self.judge(&polled.partition, end, op, run, out);
                     self.learn(&polled.partition, op, end);
                 }
             }
@@ -52,7 +52,8 @@ impl Lag {
 
     fn judge(
         &self,
-        (partition, end): (&Partition, u64),
+        partition: &Partition,
+        end: u64,
         op: &Completed<'_>,
         run: &Run,
         out: &mut Findings,

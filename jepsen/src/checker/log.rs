@@ -202,7 +202,7 @@ impl Log {
             if before.first_read.is_none() && read.is_some() {
                 slot.value.1 = value.1;
             }
-            self.compare(offset, &before, (value, line, read.is_some()), out);
+            self.compare(offset, &before, value, line, read.is_some(), out);
             if sent.is_none() && before.value.0 != value.0 {
                 self.foreign_values.push((offset, value, line));
             }
@@ -213,7 +213,7 @@ impl Log {
             }
         }
         if let Some(sent) = sent {
-            self.link(sent, offset, (value, line, read.is_some()), out);
+            self.link(sent, offset, value, line, read.is_some(), out);
         }
     }
 
@@ -221,7 +221,9 @@ impl Log {
         &self,
         offset: u64,
         before: &Slot,
-        (value, line, is_read): (Value, u64, bool),
+        value: Value,
+        line: u64,
+        is_read: bool,
         out: &mut Findings,
     ) {
         let lines = [before.line, line];
@@ -241,7 +243,9 @@ impl Log {
         &mut self,
         place: usize,
         offset: u64,
-        (value, line, is_read): (Value, u64, bool),
+        value: Value,
+        line: u64,
+        is_read: bool,
         out: &mut Findings,
     ) {
         let sent = &mut self.sent[place];

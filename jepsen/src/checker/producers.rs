@@ -67,9 +67,9 @@ fn along_the_log(log: &Log, out: &mut Findings) {
             continue;
         };
         match last.get(&stamp.id) {
-            Some(before) => step(log, before, (*offset, slot, stamp), holes, out),
+            Some(before) => step(log, before, *offset, slot, stamp, holes, out),
             None if stamp.sequence != 0 && holes == 0 => {
-                gap(log, (*offset, slot, stamp), 0, out);
+                gap(log, *offset, slot, stamp, 0, out);
             }
             None => {}
         }
@@ -83,7 +83,9 @@ fn along_the_log(log: &Log, out: &mut Findings) {
 fn step(
     log: &Log,
     before: &Last,
-    (offset, slot, stamp): (u64, &Slot, Stamp),
+    offset: u64,
+    slot: &Slot,
+    stamp: Stamp,
     holes: u64,
     out: &mut Findings,
 ) {
@@ -106,11 +108,11 @@ fn step(
             format!("sequence {} of producer {} is stored twice", stamp.sequence, stamp.id)
         });
     } else if before.holes == holes {
-        gap(log, (offset, slot, stamp), before.line, out);
+        gap(log, offset, slot, stamp, before.line, out);
     }
 }
 
-fn gap(log: &Log, (offset, slot, stamp): (u64, &Slot, Stamp), before: u64, out: &mut Findings) {
+fn gap(log: &Log, offset: u64, slot: &Slot, stamp: Stamp, before: u64, out: &mut Findings) {
     out.report(Anomaly::SequenceGap, &log.name, &[offset], &[before, slot.line], || {
         format!("the log has a gap before sequence {} of producer {}", stamp.sequence, stamp.id)
     });

@@ -72,12 +72,7 @@ impl Reads {
         }
     }
 
-    fn asked(
-        &self,
-        open: &Open,
-        done: Moment,
-        (place, name): (usize, &Partition),
-    ) -> PollExpectation {
+    fn asked(&self, open: &Open, done: Moment, place: usize, name: &Partition) -> PollExpectation {
         let Call::Poll { by, reads } = &open.call else { unreachable!("the call is a poll") };
         let fetch = reads.iter().find(|(partition, _)| partition == name).map(|(_, from)| *from);
         let rebalanced = self.rebalanced.get(&open.process).copied().unwrap_or_default();
@@ -92,7 +87,7 @@ impl Reads {
 
     fn poll(&mut self, op: &Completed<'_>, polled: &Polled, run: &mut Run, out: &mut Findings) {
         let place = run.logs.place(&polled.partition);
-        let asked = self.asked(op.open, op.done, (place, &polled.partition));
+        let asked = self.asked(op.open, op.done, place, &polled.partition);
         let is_final = run.course.in_final_reads();
         let log = &mut run.logs.all[place];
         let span = deliver(log, &asked, polled, out);
@@ -100,11 +95,11 @@ impl Reads {
         let Some((first, last)) = span else { return };
         if !asked.is_fetch {
             self.positions.insert((op.open.process, place), last.saturating_add(1));
-            self.count(op.open, place, (first, last), out);
+            self.count(op.open, place, first, last, out);
         }
     }
 
-    fn count(&mut self, open: &Open, place: usize, (first, last): (u64, u64), out: &mut Findings) {
+    fn count(&mut self, open: &Open, place: usize, first: u64, last: u64, out: &mut Findings) {
         let Call::Poll { by: Some(_), .. } = &open.call else { return };
         let highest = self.consumed.entry((open.process, place)).or_default();
         out.note("consumed again by one subscribed process", highest.saturating_sub(first));

@@ -48,13 +48,13 @@ impl Family for Retention {
                 Completion::Ok(Outcome::Offsets { log_start, .. } | Outcome::Deleted { log_start }),
             ) => {
                 self.start(partition, *log_start, op, out);
-                self.stays((partition, *log_start), op, run, out);
+                self.stays(partition, *log_start, op, run, out);
                 run.logs.get_mut(partition).raise_log_start(*log_start);
             }
             (Call::Poll { reads, .. }, Completion::Ok(Outcome::Polled { partitions })) => {
                 for polled in partitions {
                     let asked = reads.iter().find(|(name, _)| *name == polled.partition);
-                    self.read((polled, asked.map(|(_, from)| *from)), op, run, out);
+                    self.read(polled, asked.map(|(_, from)| *from), op, run, out);
                 }
             }
             (Call::Poll { reads, .. }, Completion::Fail(error)) if error.code == OUT_OF_RANGE => {
@@ -114,7 +114,8 @@ impl Retention {
 
     fn read(
         &mut self,
-        (polled, asked): (&Polled, Option<u64>),
+        polled: &Polled,
+        asked: Option<u64>,
         op: &Completed<'_>,
         run: &Run,
         out: &mut Findings,
@@ -148,7 +149,8 @@ impl Retention {
     /// occurred after the record was sent, the age is counted from the last such fault.
     fn stays(
         &self,
-        (partition, log_start): (&Partition, u64),
+        partition: &Partition,
+        log_start: u64,
         op: &Completed<'_>,
         run: &Run,
         out: &mut Findings,

@@ -24,7 +24,7 @@ impl Family for Sends {
                 let Some(base) = log.base_of(append) else { continue };
                 let before = last_of.insert(append.process, (place, base));
                 if let Some((before, before_base)) = before {
-                    between(log, (&log.appends[before], before_base), (append, base), out);
+                    between(log, &log.appends[before], before_base, append, base, out);
                 }
             }
         }
@@ -52,8 +52,10 @@ fn inside(log: &Log, append: &Append, out: &mut Findings) {
 
 fn between(
     log: &Log,
-    (one, one_base): (&Append, u64),
-    (two, two_base): (&Append, u64),
+    one: &Append,
+    one_base: u64,
+    two: &Append,
+    two_base: u64,
     out: &mut Findings,
 ) {
     let same_producer = match (one.producer, two.producer) {

@@ -65,7 +65,7 @@ impl Family for Services {
             Note::Called { event, partition, offset } => {
                 let place = (partition.clone(), *offset);
                 service.places.insert(place.clone(), *event);
-                service.called((name, seen), place, &run.course, out);
+                service.called(name, seen, place, &run.course, out);
             }
             Note::Handled { event } => {
                 service.handled.entry(*event).or_insert(now);
@@ -76,7 +76,7 @@ impl Family for Services {
                 return;
             }
             Note::Position { partition, offset } => {
-                service.moved(name, partition, (*offset, now), out);
+                service.moved(name, partition, *offset, now, out);
                 return;
             }
             Note::Said { .. } => {}
@@ -91,7 +91,7 @@ impl Family for Services {
         for (name, service) in &self.services {
             let waits = service.waits(name, &self.stored, out);
             for (from, to) in &waits {
-                service.judge(name, (*from, *to), &run.course, out);
+                service.judge(name, *from, *to, &run.course, out);
             }
             service.listen(name, &waits, out);
         }
@@ -113,7 +113,8 @@ impl Service {
     /// Checks a handler invocation for an event.
     fn called(
         &mut self,
-        (name, seen): (&str, &Seen<'_>),
+        name: &str,
+        seen: &Seen<'_>,
         place: Place,
         course: &RunTimeline,
         out: &mut Findings,
@@ -150,7 +151,8 @@ impl Service {
         &mut self,
         name: &str,
         partition: &Partition,
-        (position, now): (u64, Moment),
+        position: u64,
+        now: Moment,
         out: &mut Findings,
     ) {
         let before = self.positions.insert(partition.clone(), (position, now));
@@ -193,7 +195,8 @@ impl Service {
     fn judge(
         &self,
         name: &str,
-        (from, to): (Moment, Moment),
+        from: Moment,
+        to: Moment,
         course: &RunTimeline,
         out: &mut Findings,
     ) {

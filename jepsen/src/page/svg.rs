@@ -39,7 +39,7 @@ impl Scale {
         let mut second = 0.0;
         while second <= self.end {
             let (x, y) = (self.x(second), height + 14.0);
-            label(&mut text, (x, y), "middle", &format!("{second} s"));
+            label(&mut text, x, y, "middle", &format!("{second} s"));
             second += step;
         }
         for (phase, at) in &course.phases {
@@ -64,13 +64,13 @@ pub(super) fn faults(course: &Course) -> String {
     let scale = Scale::of(course);
     let mut text = scale.open(course, float(rows) * ROW);
     for (row, name) in names.iter().enumerate() {
-        label(&mut text, (LEFT - 6.0, float(row) * ROW + 13.0), "end", name);
+        label(&mut text, LEFT - 6.0, float(row) * ROW + 13.0, "end", name);
         for span in course.faults.iter().filter(|span| span.name == *name) {
             bar(&mut text, &scale, row, span, FAULT);
         }
     }
     for (row, (partition, spans)) in (names.len()..).zip(&course.leaders) {
-        label(&mut text, (LEFT - 6.0, float(row) * ROW + 13.0), "end", partition);
+        label(&mut text, LEFT - 6.0, float(row) * ROW + 13.0, "end", partition);
         for span in spans {
             let node = span.nodes.first().copied().unwrap_or_default();
             let colour = usize::try_from(node).unwrap_or_default().saturating_sub(1) % NODES.len();
@@ -113,8 +113,8 @@ fn chart(course: &Course, lines: &[Line], unit: f64) -> String {
     let values = lines.iter().flat_map(|(_, value)| course.seconds.iter().map(value));
     let top = whole(values.max().unwrap_or_default()) / unit;
     let top = if top > 0.0 { top } else { 1.0 };
-    label(&mut text, (LEFT - 6.0, 12.0), "end", &format!("{top:.0}"));
-    label(&mut text, (LEFT - 6.0, CHART), "end", "0");
+    label(&mut text, LEFT - 6.0, 12.0, "end", &format!("{top:.0}"));
+    label(&mut text, LEFT - 6.0, CHART, "end", "0");
     for (colour, value) in lines {
         let mut points = String::new();
         for (second, of_second) in course.seconds.iter().enumerate() {
@@ -147,7 +147,7 @@ fn bar(text: &mut String, scale: &Scale, row: usize, span: &Span, colour: &str) 
     );
 }
 
-fn label(text: &mut String, (x, y): (f64, f64), anchor: &str, words: &str) {
+fn label(text: &mut String, x: f64, y: f64, anchor: &str, words: &str) {
     let _infallible = writeln!(
         text,
         "<text x=\"{x:.1}\" y=\"{y:.1}\" font-size=\"11\" fill=\"#555\" \

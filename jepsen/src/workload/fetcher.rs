@@ -55,7 +55,7 @@ impl Fetcher {
         let known = self.raw.leader(place).filter(|_| self.rng.below(RANDOM_NODE_ONE_IN) > 0);
         let random = self.rng.next_u64();
         let Some(node) = known.or_else(|| self.raw.node(random)) else { return };
-        match fetch(&self.session, &self.raw, node, (place, *position), WAIT_MS).await {
+        match fetch(&self.session, &self.raw, node, place, *position, WAIT_MS).await {
             Ok(polled) => *position = next_of(&polled, *position),
             Err(error) => {
                 if let Some(start) = error.log_start.filter(|start| *position < *start) {
@@ -73,12 +73,13 @@ pub(super) async fn fetch(
     session: &Session,
     raw: &RawClient,
     node: u64,
-    (place, from): (&WorkloadPartition, u64),
+    place: &WorkloadPartition,
+    from: u64,
     wait_ms: u32,
 ) -> Result<Polled, Failure> {
     let session = session.at(node);
     let id = session.invoke(Call::Poll { by: None, reads: vec![(place.name(), from)] });
-    let answer = raw.fetch(node, (place, from), wait_ms).await;
+    let answer = raw.fetch(node, place, from, wait_ms).await;
     match &answer {
         Ok(polled) => session.ok(id, Outcome::Polled { partitions: vec![polled.clone()] }),
         Err(error) => session.failed(id, error.clone()),

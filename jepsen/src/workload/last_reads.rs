@@ -62,7 +62,7 @@ async fn step(
     until("a fetch to succeed", READ_WAIT, || async {
         let mut raw = raw.lock().await;
         let node = raw.leader(place).context("no leader")?;
-        match fetch(session, &raw, node, (place, from), AT_ONCE_MS).await {
+        match fetch(session, &raw, node, place, from, AT_ONCE_MS).await {
             Ok(polled) => Ok((next_of(&polled, from), polled.high_watermark)),
             // Retention may delete records between two fetches.
             Err(Failure { log_start: Some(start), .. }) if start > from => Ok((start, None)),

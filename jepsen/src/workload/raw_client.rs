@@ -108,7 +108,8 @@ impl RawClient {
     pub(super) async fn fetch(
         &self,
         node: u64,
-        (place, from): (&WorkloadPartition, u64),
+        place: &WorkloadPartition,
+        from: u64,
         wait_ms: u32,
     ) -> Result<Polled, Failure> {
         let (mut client, topic_id) = self.at(node, place)?;

@@ -181,8 +181,8 @@ async fn a_move_survives_a_crash_at_every_step() -> Result<()> {
     let home = field.nodes_of(shard).await?;
     for case in steps::CASES {
         let away = vec![NodeId::new(new), home[1], home[2]];
-        steps::dies_on_the_way(&mut field, case, (shard, &away)).await?;
-        steps::dies_on_the_way(&mut field, case, (shard, &home)).await?;
+        steps::dies_on_the_way(&mut field, case, shard, &away).await?;
+        steps::dies_on_the_way(&mut field, case, shard, &home).await?;
     }
     field.end().await
 }

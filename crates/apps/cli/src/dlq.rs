@@ -52,7 +52,7 @@ pub fn run(global: &Global, verb: DlqVerb) -> anyhow::Result<()> {
                 if dry_run {
                     return would_redrive(global, &dead, &chosen, readers).await;
                 }
-                redrive(global, &dead, &chosen, (audience, readers)).await
+                redrive(global, &dead, &chosen, audience, readers).await
             }
             DlqVerb::Discard { letters, yes } => {
                 let chosen = Selection::new(letters)?;
@@ -100,7 +100,8 @@ async fn redrive(
     global: &Global,
     dead: &DeadLetters,
     chosen: &Selection,
-    (audience, mut readers): (Audience<'_>, Readers<'_>),
+    audience: Audience<'_>,
+    mut readers: Readers<'_>,
 ) -> anyhow::Result<()> {
     let mut targets = BTreeSet::new();
     let send = async |letters: &[DeadLetter]| {

@@ -199,7 +199,7 @@ async fn open_at(peers: &Arc<Peers>, peer: &Arc<Peer>, address: String) -> Resul
     let (link, outgoing) = Link::new(carrier.clone());
     let hello = message(Body::Hello(wire::to_hello(&peers.hello(peer.node()))));
     let outgoing = outgoing.frames(hello, peers.traffic().sent.clone());
-    let begun = exchange::begin((peer.node(), &address), carrier, outgoing, peers.config()).await;
+    let begun = exchange::begin(peer.node(), &address, carrier, outgoing, peers.config()).await;
     let Exchange { mut frames, mut sending } = begun.map_err(|refused| match refused {
         Refused::ByPeer(why) => End::RejectedBy(why),
         Refused::Absent(why) => End::Absent(why),
@@ -266,7 +266,7 @@ pub(crate) async fn probe_own_address(peers: &Arc<Peers>, address: String) -> Pr
     let (_link, outgoing) = Link::new(carrier.clone());
     let hello = message(Body::Hello(wire::to_hello(&peers.hello(peers.node()))));
     let outgoing = outgoing.frames(hello, peers.traffic().sent.clone());
-    let beginning = exchange::begin((peers.node(), &address), carrier, outgoing, config);
+    let beginning = exchange::begin(peers.node(), &address, carrier, outgoing, config);
     // A suspended process accepts the connection, but does not complete a TLS handshake.
     let Ok(begun) = tokio::time::timeout(config.connect_timeout * 2, beginning).await else {
         return ProbeResult::Silent;

@@ -79,7 +79,8 @@ pub(crate) enum Refused {
 
 /// Starts an exchange with the node at an address. The first frame must be a hello.
 pub(crate) async fn begin(
-    (node, address): (NodeId, &str),
+    node: NodeId,
+    address: &str,
     carrier: PeerChannel,
     outgoing: impl Stream<Item = proto::Frame> + Send + 'static,
     config: &Config,
@@ -96,7 +97,7 @@ pub(crate) async fn begin(
     }
     let absent = |error: std::io::Error| Refused::Absent(format!("connect to {address}: {error}"));
     let stream =
-        secure::connect((node, address), quipu_tls::EXCHANGE, config).await.map_err(absent)?;
+        secure::connect(node, address, quipu_tls::EXCHANGE, config).await.map_err(absent)?;
     let (source, mut target) = tokio::io::split(stream);
     target.write_all(GREETING).await.map_err(absent)?;
     let sending = send(outgoing, target).boxed();

@@ -113,7 +113,7 @@ pub(crate) async fn begin(
     let peer = peers
         .guest(sender.node)
         .ok_or_else(|| Status::internal("a node cannot be its own peer"))?;
-    let (incoming, answers) = Incoming::new(Arc::clone(consensus), (peer, sender), frames);
+    let (incoming, answers) = Incoming::new(Arc::clone(consensus), peer, sender, frames);
     let welcome = message(Body::Welcome(wire::to_identity(&peers.identity())));
     Ok((incoming, answers.frames(welcome, peers.traffic().sent.clone())))
 }

@@ -54,7 +54,8 @@ pub(crate) fn check_sender(
 /// With `tls.peer = accept`, it connects again in plain text if the node responds without TLS. No
 /// other failure leads to plain text.
 pub(crate) async fn connect(
-    (node, address): (NodeId, &str),
+    node: NodeId,
+    address: &str,
     protocol: &[u8],
     config: &Config,
 ) -> io::Result<Stream<TcpStream>> {

@@ -58,7 +58,7 @@ pub(crate) fn connect(node: NodeId, address: String, config: &Config) -> Result<
     let config = config.clone();
     Ok(endpoint.connect_with_connector_lazy(Connector::new(move || {
         let (address, config) = (address.clone(), config.clone());
-        async move { secure::connect((node, &address), HTTP2, &config).await }
+        async move { secure::connect(node, &address, HTTP2, &config).await }
     })))
 }
 

@@ -94,12 +94,7 @@ impl Coordinator {
         let partitions = positions.keys().map(|partition| {
             let topic = known.image.topic_by_id(&partition.topic).map(|topic| topic.name.clone());
             let owner = owners.get(partition).cloned();
-            describe_partition(
-                &group,
-                (*partition, owner),
-                partition_lags.get(partition),
-                (topic, now),
-            )
+            describe_partition(&group, *partition, owner, partition_lags.get(partition), topic, now)
         });
         let described = DescribedGroup {
             summary: summary(&name, &group),
@@ -161,7 +156,7 @@ impl Coordinator {
         let offsets = checked(positions)?;
         self.check_topics(&offsets, deadline).await?;
         if !fence {
-            self.wait_for_members((&shard, &group), deadline).await?;
+            self.wait_for_members(&shard, &group, deadline).await?;
         }
         // A fenced member must not rejoin and read the old positions before the reset is applied.
         let leadership = Leadership::of(&shard);
@@ -185,7 +180,7 @@ impl Coordinator {
             return Err(GroupError::Reserved { group: dead_letters::GROUP });
         }
         let (group, shard) = self.coordinated(group)?;
-        self.wait_for_members((&shard, &group), deadline).await?;
+        self.wait_for_members(&shard, &group, deadline).await?;
         let leadership = Leadership::of(&shard);
         let _block =
             self.classic.block_joins((leadership, &group), |it| check_empty(&group, it))?;
@@ -203,9 +198,11 @@ pub(crate) fn positions(group: &Group) -> BTreeMap<PartitionId, Option<Offset>> 
 
 fn describe_partition(
     group: &Group,
-    (partition, owner): (PartitionId, Option<MemberId>),
+    partition: PartitionId,
+    owner: Option<MemberId>,
     reader_lag: Option<&ReaderLag>,
-    (topic, now): (Option<TopicName>, TimestampMs),
+    topic: Option<TopicName>,
+    now: TimestampMs,
 ) -> DescribedPartition {
     let committed = group.offset(partition);
     let position = committed.map(|committed| committed.offset);

@@ -145,7 +145,7 @@ impl Coordinator {
             Some(Committer { member, epoch }) => {
                 let order = CommitOrder { epoch, sequence: command.sequence };
                 let now = self.node.clock.monotonic();
-                self.sessions.commit_in_order((&group, &member), order, now, propose)?
+                self.sessions.commit_in_order(&group, &member, order, now, propose)?
             }
             None if is_member => propose(),
             None => self.classic.update((leadership, &group), |classic| {

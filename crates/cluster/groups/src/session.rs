@@ -173,7 +173,8 @@ impl Sessions {
     /// for the member if it has none.
     pub(crate) fn commit_in_order<T>(
         &self,
-        (group, member): (&GroupName, &MemberId),
+        group: &GroupName,
+        member: &MemberId,
         order: CommitOrder,
         now: Duration,
         propose: impl FnOnce() -> T,
@@ -424,8 +425,7 @@ mod tests {
         let (group, member) = names();
         let order = CommitOrder { epoch: GroupEpoch::new(epoch), sequence };
         let mut is_proposed = false;
-        let result =
-            sessions.commit_in_order((&group, &member), order, at(0), || is_proposed = true);
+        let result = sessions.commit_in_order(&group, &member, order, at(0), || is_proposed = true);
         assert_eq!(result.is_ok(), is_proposed);
         is_proposed
     }

@@ -150,7 +150,7 @@ fn retention_actions(
     let action = |(handle, rules): (PartitionHandle, Rules)| {
         let partition = handle.id();
         let rests_since = since.get(&partition).copied();
-        let cut = handle.retention_cut(rules.limits, (now, rests_since), AGED_SEGMENTS_MAX);
+        let cut = handle.retention_cut(rules.limits, now, rests_since, AGED_SEGMENTS_MAX);
         let action = match cut {
             Ok(Some(cut)) => Ok(Some(RetentionAction::Trim(cut))),
             Ok(None) => rules

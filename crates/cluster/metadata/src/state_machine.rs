@@ -157,10 +157,10 @@ fn execute(
             return partition_moves::begin(&mut state.image, version, topic, &to);
         }
         Command::FinishPartitionMove { topic, partition, by } => {
-            partition_moves::finish(&mut state.image, topic, (partition, by))?
+            partition_moves::finish(&mut state.image, topic, partition, by)?
         }
         Command::SetReplication { topic, replication, rule } => {
-            return partition_moves::replicate(state, version, (topic, replication), rule);
+            return partition_moves::replicate(state, version, topic, replication, rule);
         }
         Command::ChangeAccess(changes) => {
             levels::require_access(&state.image, &changes)?;

@@ -187,7 +187,7 @@ impl Node {
             (Some(shard), _) => shard.control(command, deadline).await,
             (None, Some(node)) => {
                 let consensus = &self.consensus;
-                control_at(consensus, (node, id), command, &self.clock, deadline).await
+                control_at(consensus, node, id, command, &self.clock, deadline).await
             }
             (None, None) => Err(ControlError::NotLeader { leader: None }),
         }

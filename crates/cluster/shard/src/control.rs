@@ -59,7 +59,8 @@ pub(crate) type ControlResponder = oneshot::Sender<Result<Outcome, ControlError>
 /// [`ControlError`]. `NotLeader` names the node to try next.
 pub async fn control_at(
     consensus: &Consensus,
-    (node, shard): (NodeId, ShardId),
+    node: NodeId,
+    shard: ShardId,
     command: PartitionControl,
     clock: &Clock,
     deadline: Deadline,

@@ -171,9 +171,9 @@ impl Shard {
         if let ProposerRole::Follower { leader: Some(node) } =
             self.inner.replication.proposer_role()
         {
-            let place = (node, self.inner.shard);
+            let shard = self.inner.shard;
             let consensus = &self.inner.replication.consensus;
-            return control_at(consensus, place, command, &self.inner.clock, deadline).await;
+            return control_at(consensus, node, shard, command, &self.inner.clock, deadline).await;
         }
         self.control_as_leader(command, deadline).await
     }
@@ -268,7 +268,8 @@ impl Shard {
     /// may be retried.
     pub fn import(
         &self,
-        (partition, by): (PartitionId, MoveId),
+        partition: PartitionId,
+        by: MoveId,
         log_start: Offset,
         batch: ValidatedBatch,
         deadline: Deadline,

@@ -193,7 +193,8 @@ impl ShardStateMachine {
         &mut self,
         id: PartitionId,
         opened: LogIndex,
-        (epoch_base, ownership): (i32, Ownership),
+        epoch_base: i32,
+        ownership: Ownership,
         config: PartitionConfig,
     ) -> Result<PartitionEntry, StateMachineError> {
         self.forget_removed();
@@ -286,7 +287,7 @@ impl ShardStateMachine {
                 Ok(applied.map_or_else(Outcome::Refused, Outcome::Appended))
             }
             Command::Import { partition, by, log_start, batch } => {
-                self.apply_import((*partition, *by), *log_start, batch)
+                self.apply_import(*partition, *by, *log_start, batch)
             }
             Command::Control(control) => self.apply_control(id, control),
             Command::Group(_) => {
@@ -316,16 +317,16 @@ impl ShardStateMachine {
                 Ok(self.apply_close(partition, arrived_by))
             }
             PartitionControl::Receive { partition, by, is_anew, config } => {
-                self.apply_receive(id, (partition, by), is_anew, config)
+                self.apply_receive(id, partition, by, is_anew, config)
             }
             PartitionControl::Cut { partition } => self.apply_cut(partition),
             PartitionControl::TakeOver { partition, by, progress } => {
-                self.apply_take_over((partition, by), progress)
+                self.apply_take_over(partition, by, progress)
             }
-            PartitionControl::Seal { partition, by } => Ok(self.apply_seal(id, (partition, by))),
-            PartitionControl::Unseal { partition, by } => Ok(self.apply_unseal((partition, by))),
+            PartitionControl::Seal { partition, by } => Ok(self.apply_seal(id, partition, by)),
+            PartitionControl::Unseal { partition, by } => Ok(self.apply_unseal(partition, by)),
             PartitionControl::Adopt { partition, by, epoch_after, ref state } => {
-                self.apply_adopt(id, (partition, by), epoch_after, state)
+                self.apply_adopt(id, partition, by, epoch_after, state)
             }
             PartitionControl::Trim { partition, to } => {
                 let Some(hosted) = self.open_mut(partition) else {
@@ -374,7 +375,7 @@ impl ShardStateMachine {
             return Ok(Outcome::Opened { is_new: false });
         }
         let hosted =
-            self.open_new(partition, id.index, (epoch_base, Ownership::default()), config)?;
+            self.open_new(partition, id.index, epoch_base, Ownership::default(), config)?;
         self.host(partition, hosted);
         quipu_failpoint::hit("shard.partition.open.after");
         Ok(Outcome::Opened { is_new: true })

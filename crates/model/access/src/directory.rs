@@ -306,11 +306,12 @@ impl Directory {
         }
         at_most(token.scopes.len(), LIST_MAX, "scopes of a token")?;
         self.make_space(
-            (USER_TOKENS_MAX, token.created_ms),
+            USER_TOKENS_MAX,
+            token.created_ms,
             |other| other.user == token.user,
             "valid tokens of a user",
         )?;
-        self.make_space((TOKENS_MAX, token.created_ms), |_| true, "valid tokens")?;
+        self.make_space(TOKENS_MAX, token.created_ms, |_| true, "valid tokens")?;
         self.tokens.insert(id, Arc::new(token));
         Ok(())
     }
@@ -318,7 +319,8 @@ impl Directory {
     /// If `limit` API tokens are counted, deletes the oldest of them that is revoked or has expired.
     fn make_space(
         &mut self,
-        (limit, now_ms): (usize, i64),
+        limit: usize,
+        now_ms: i64,
         is_counted: impl Fn(&TokenRecord) -> bool,
         what: &str,
     ) -> Result<(), InvalidAccess> {

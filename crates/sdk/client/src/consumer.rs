@@ -99,7 +99,8 @@ impl Consumer {
         config: Arc<Config>,
         table: Arc<Table>,
         member_id: String,
-        (commands, state): (mpsc::Sender<Command>, watch::Receiver<ConsumerState>),
+        commands: mpsc::Sender<Command>,
+        state: watch::Receiver<ConsumerState>,
     ) -> Self {
         let last_poll = metrics::last_poll(&client.service, &config.group);
         Self {

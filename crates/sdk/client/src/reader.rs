@@ -208,7 +208,7 @@ impl ReaderBuilder {
         bounds.extend(rest.keys().map(|index| (*index, None)));
         let is_growing = self.partitions.is_empty() && self.end == End::Never;
         let rest = Search::new(&self.client, &topic, rest);
-        Ok(Reader::start(&self.client, &topic, (bounds, is_growing), rest, self.config))
+        Ok(Reader::start(&self.client, &topic, bounds, is_growing, rest, self.config))
     }
 
     /// Returns the offset at which each partition would start, without reading any records.
@@ -269,7 +269,8 @@ impl Reader {
     fn start(
         client: &Arc<Shared>,
         topic: &Arc<Topic>,
-        (bounds, is_growing): (BTreeMap<u32, Option<Bounds>>, bool),
+        bounds: BTreeMap<u32, Option<Bounds>>,
+        is_growing: bool,
         rest: Search,
         config: Config,
     ) -> Self {

@@ -232,7 +232,7 @@ impl Worker {
             work.stopping.send_replace(true);
         };
         let process = |message| work.process(message);
-        let worked = consumer.work_until(process, stop, (handlers_wait, is_ending)).await;
+        let worked = consumer.work_until(process, stop, handlers_wait, is_ending).await;
         let ended = worked.map_err(|error| match error {
             RunError::Consumer(error) | RunError::Handler { error, .. } => error,
         });
@@ -273,7 +273,7 @@ where
                 // The partition's new owner handles the event.
                 return Ok(());
             }
-            let pause = self.attempt(&handle, &event, &mut history, (turn, is_alone)).await;
+            let pause = self.attempt(&handle, &event, &mut history, turn, is_alone).await;
             let Some(pause) = pause.map_err(RunError::Consumer)? else { return Ok(()) };
             if !self.wait_for_retry(pause, &handle).await {
                 return Ok(());
@@ -298,7 +298,8 @@ where
         handle: &Handle,
         event: &Record,
         history: &mut FailureHistory,
-        (turn, is_alone): (SemaphorePermit<'_>, bool),
+        turn: SemaphorePermit<'_>,
+        is_alone: bool,
     ) -> Result<Option<Duration>> {
         let called = if self.retries.pause(history.failures).is_some() {
             let attempt = Attempt::numbered(event.clone(), history.failures + 1);

@@ -160,8 +160,9 @@ impl Broker {
         if !preview.is_new {
             return Ok(((preview.version, stored(&registry, preview.version.id)?), false));
         }
-        let rules @ (compatibility, _) = (basis.compatibility, basis.policy);
-        let comparing = self.compare(&registry, &candidate.schema, &basis.versions, rules);
+        let (compatibility, policy) = (basis.compatibility, basis.policy);
+        let comparing =
+            self.compare(&registry, &candidate.schema, &basis.versions, compatibility, policy);
         let findings = self.within(deadline, comparing).await?;
         if !findings.is_empty() {
             let subject = subject.clone();
@@ -213,7 +214,7 @@ impl Broker {
         };
         let candidate = self.compile(&registry, &request.source, deadline).await?;
         let comparing =
-            self.compare(&registry, &candidate.schema, &versions, (compatibility, policy));
+            self.compare(&registry, &candidate.schema, &versions, compatibility, policy);
         Ok(Checked { findings: self.within(deadline, comparing).await?, compatibility, policy })
     }
 
@@ -285,7 +286,8 @@ impl Broker {
         registry: &Arc<Registry>,
         new: &Arc<Schema>,
         versions: &[Version],
-        (level, policy): (Compatibility, CompatibilityPolicy),
+        level: Compatibility,
+        policy: CompatibilityPolicy,
     ) -> Result<Vec<VersionFinding>, SchemaError> {
         let compiler = &self.inner.compiler;
         let policy = match policy {

@@ -44,7 +44,8 @@ pub(crate) struct Routes {
 /// # Errors
 /// Fails if the address cannot be bound, for example because it is in use.
 pub(crate) async fn serve(
-    (address, limits): (SocketAddr, Limits),
+    address: SocketAddr,
+    limits: Limits,
     routes: Routes,
     clock: &Clock,
     tasks: &TaskGroup,

@@ -99,7 +99,7 @@ impl Survivors {
             is_resumed: target.is_some(),
             survivors: disks.iter().map(Disk::survivor).collect(),
             lost_nodes,
-            shards: report::shards(&disks, newest, (&image, &holders))?,
+            shards: report::shards(&disks, newest, &image, &holders)?,
         };
         ensure!(
             target.is_some() || !can_start(&disks, newest, &image)?,

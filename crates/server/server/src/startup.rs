@@ -89,7 +89,7 @@ pub(crate) async fn start(
     let hosts = config.listeners.http_hosts.clone();
     let routes = Routes { metrics, pages: Pages::default(), progress: progress.clone(), hosts };
     let mut shares = Shares::new(descriptors::raise(), config.limits.connections);
-    http::serve((config.listeners.metrics, shares.metrics), routes, clock, tasks).await?;
+    http::serve(config.listeners.metrics, shares.metrics, routes, clock, tasks).await?;
     let listener = bind(config, "listeners.client", config.listeners.client)?;
     let schema_registry = SchemaRegistryPort::bind(config, &mut shares, &security.client, clock)?;
     let client_limits = shares.per_client_port(1 + config.listeners.kafka.len());
@@ -102,10 +102,10 @@ pub(crate) async fn start(
     ports.extend(schema_registry.iter().map(|registry| registry.port.state()));
 
     progress.enter("opening the data directory");
-    let mut local = open((config, &security), clock, tasks, progress).await?;
+    let mut local = open(config, &security, clock, tasks, progress).await?;
     security::note_checked(config)?;
     progress.enter("joining the peers");
-    let consensus = consensus((config, &security), clock, tasks, (&local.identity, &local.images));
+    let consensus = consensus(config, &security, clock, tasks, &local.identity, &local.images);
     serve_peers(&consensus, peer_port, tasks);
     service_manager::up();
     let gauge = DiskGauge {
@@ -213,7 +213,8 @@ fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
 /// Opens the data on disk. If votes or acknowledged entries may have been lost, the data is
 /// quarantined, provided that the other nodes can rebuild this node's replicas.
 async fn open(
-    (config, security): (&Config, &Security),
+    config: &Config,
+    security: &Security,
     clock: &Clock,
     tasks: &TaskGroup,
     progress: &StartProgress,
@@ -232,10 +233,12 @@ async fn open(
 }
 
 fn consensus(
-    (config, security): (&Config, &Security),
+    config: &Config,
+    security: &Security,
     clock: &Clock,
     tasks: &TaskGroup,
-    (identity, images): (&Identity, &Images),
+    identity: &Identity,
+    images: &Images,
 ) -> Arc<Consensus> {
     let raft = quipu_consensus::Config {
         heartbeat_interval: config.raft.heartbeat,

@@ -137,7 +137,7 @@ impl Journal {
         let preparer = Preparer::new(disk, dir.clone(), &config, next, spares);
         let preparer = Arc::new(preparer);
         let parts = (Arc::clone(&shared), Arc::clone(&preparer));
-        let writer = Writer::new(parts.0, parts.1, (config, on_fatal), ledger, newest)
+        let writer = Writer::new(parts.0, parts.1, config, on_fatal, ledger, newest)
             .map_err(|error| failed("start a file in", error))?;
         Ok((Self { shared, preparer, drive: Driver::Closed }, writer, report))
     }

@@ -52,14 +52,15 @@ impl Writer {
     pub(crate) fn new(
         shared: Arc<Shared>,
         preparer: Arc<Preparer>,
-        (config, on_fatal): (Config, OnFatal),
+        config: Config,
+        on_fatal: OnFatal,
         ledger: Ledger,
         newest: Option<Newest>,
     ) -> io::Result<Self> {
         let mut encoder = Encoder::default();
         let (active, torn) = match newest {
             Some(Newest { id, end, rest: Some(resumed) }) => {
-                let active = Active::resumed((id, end), &resumed, config.file_bytes);
+                let active = Active::resumed(id, end, &resumed, config.file_bytes);
                 shared.files.insert(id, Arc::clone(&resumed.file));
                 encoder.resume(resumed.page);
                 (active, None)

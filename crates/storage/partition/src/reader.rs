@@ -275,7 +275,8 @@ impl PartitionHandle {
     pub fn retention_cut(
         &self,
         limits: Limits,
-        (now, idle_since): (TimestampMs, Option<TimestampMs>),
+        now: TimestampMs,
+        idle_since: Option<TimestampMs>,
         aged_max: usize,
     ) -> Result<Option<Cut>, ReadError> {
         let progress = self.progress();

@@ -18,7 +18,9 @@ pub(crate) fn batch(timestamps: &[i64], value_bytes: usize) -> ValidatedBatch {
 /// The batch of an idempotent producer.
 pub(crate) fn from_producer(
     mut batch: ValidatedBatch,
-    (id, epoch, sequence): (i64, i16, i32),
+    id: i64,
+    epoch: i16,
+    sequence: i32,
 ) -> ValidatedBatch {
     let (id, epoch) = (ProducerId::new(id), ProducerEpoch::new(epoch));
     batch.set_producer(id, epoch, Sequence::new(sequence)).unwrap();

@@ -86,7 +86,7 @@ pub(crate) struct FileRun {
 impl Active {
     /// An empty segment.
     pub(crate) fn empty(base: Offset, file: SegmentFile, interval: u64) -> Self {
-        Self::recovered(base, file, interval, (0, base))
+        Self::recovered(base, file, interval, 0, base)
     }
 
     /// A segment whose file is `bytes` long and whose next offset is `next`.
@@ -94,7 +94,8 @@ impl Active {
         base: Offset,
         file: SegmentFile,
         interval: u64,
-        (bytes, next): (u64, Offset),
+        bytes: u64,
+        next: Offset,
     ) -> Self {
         let state = State {
             next,

@@ -47,7 +47,7 @@ impl Batches {
     }
 
     pub(crate) fn push(&mut self, batch: Bytes, next: Offset) {
-        let batch = cut_if_empty(batch, (self.next, self.until));
+        let batch = cut_if_empty(batch, self.next, self.until);
         self.bytes += batch.len();
         self.batches.push(batch);
         self.next = next;
@@ -85,7 +85,7 @@ impl Batches {
 /// of them may cover far more offsets than were requested. Other replicas may store the same
 /// offsets in several batches and segments. Trimming hides that difference from callers that copy a
 /// range.
-fn cut_if_empty(stored: Bytes, (from, until): (Offset, Offset)) -> Bytes {
+fn cut_if_empty(stored: Bytes, from: Offset, until: Offset) -> Bytes {
     if stored.len() != HEADER_BYTES {
         return stored;
     }

@@ -185,7 +185,7 @@ impl SegmentReader {
         report: &mut CompactionReport,
     ) -> Result<(), ReadError> {
         let hasher = KeyHasher::default();
-        let mut last = LastOffsets::new(&hasher, (0, 1), rule.keys_max);
+        let mut last = LastOffsets::new(&hasher, 0, 1, rule.keys_max);
         let (mut end, mut bytes) = (dirty, 0);
         while let Some(next) = candidates.get(end).filter(|_| bytes < ROUND_BYTES_MAX) {
             // If a segment's keys do not all fit, the round ends before that segment. The keys
@@ -205,7 +205,7 @@ impl SegmentReader {
         let mut kept = vec![RemainingContents::default(); end - dirty];
         for pass in 0..passes {
             if passes > 1 {
-                last = LastOffsets::new(&hasher, (pass, passes), usize::MAX);
+                last = LastOffsets::new(&hasher, pass, passes, usize::MAX);
                 note_keys(&mut last, &candidates[dirty].sealed)?;
             }
             for (at, candidate) in candidates[..end].iter_mut().enumerate() {
@@ -268,7 +268,7 @@ impl SegmentReader {
         until: Offset,
         keys_max: usize,
     ) -> Result<u32, ReadError> {
-        keys::checksum(self, (from, until), keys_max)
+        keys::checksum(self, from, until, keys_max)
     }
 }
 

@@ -60,7 +60,7 @@ pub fn inspect(disk: &dyn Disk, dir: &Path, reads_all: bool) -> Result<LogReport
         report.bytes += bytes;
         let path = file_name::path(dir, *base, kind_of(*base));
         let reads = reads_all.then_some(Verify { is_active: next.is_none() });
-        match (walk((disk, &path), *base, *bytes, reads)?, next) {
+        match (walk(disk, &path, *base, *bytes, reads)?, next) {
             (Ok(end), Some(next)) if end != next => {
                 let values = (next.get(), end.get());
                 report.damaged.push(Corruption::new(&path, *bytes, "end", values));
@@ -69,7 +69,7 @@ pub fn inspect(disk: &dyn Disk, dir: &Path, reads_all: bool) -> Result<LogReport
             (Err(damage), Some(_)) => report.damaged.push(damage),
             (Err(damage), None) if damage.field == scan::CHECKSUM => report.damaged.push(damage),
             (Err(torn), None) => {
-                report.end = walk((disk, &path), *base, torn.position, None)?.unwrap_or(*base);
+                report.end = walk(disk, &path, *base, torn.position, None)?.unwrap_or(*base);
                 report.torn = Some(torn);
             }
         }
@@ -83,7 +83,8 @@ struct Verify {
 }
 
 fn walk(
-    (disk, path): (&dyn Disk, &Path),
+    disk: &dyn Disk,
+    path: &Path,
     base: Offset,
     bytes: u64,
     reads: Option<Verify>,

@@ -208,7 +208,7 @@ impl SegmentLog {
         bytes.extend_from_slice(&batch.stamped_prefix(base, epoch));
         bytes.extend_from_slice(&batch.bytes()[PREFIX_BYTES..]);
         let age_ms = self.config.segment_age_ms();
-        self.put(base, epoch, batch, (bytes.freeze(), now, age_ms))
+        self.put(base, epoch, batch, bytes.freeze(), now, age_ms)
     }
 
     /// Appends a batch that already has its offset and leader epoch, such as a batch from a
@@ -226,8 +226,14 @@ impl SegmentLog {
         // Years of data may arrive at once, so start a new segment by age at most once per day of
         // data.
         let age_ms = self.config.segment_age_ms().max(STORED_AGE_MIN_MS);
-        let put = (bytes, header.max_timestamp, age_ms);
-        self.put(header.base_offset, header.leader_epoch, stored, put)
+        self.put(
+            header.base_offset,
+            header.leader_epoch,
+            stored,
+            bytes,
+            header.max_timestamp,
+            age_ms,
+        )
     }
 
     fn put(
@@ -235,7 +241,9 @@ impl SegmentLog {
         base: Offset,
         epoch: LeaderEpoch,
         batch: &ValidatedBatch,
-        (bytes, now, age_ms): (Bytes, TimestampMs, i64),
+        bytes: Bytes,
+        now: TimestampMs,
+        age_ms: i64,
     ) -> Result<(), WriteError> {
         self.check_running()?;
         if self.is_roll_due(bytes.len(), now, age_ms)? {

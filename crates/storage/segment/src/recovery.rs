@@ -288,7 +288,7 @@ impl Opener<'_> {
         if found_bytes > bytes {
             self.cut(file.path(), bytes)?;
         }
-        Ok(Active::recovered(plan.active, file, interval, (bytes, end.next)))
+        Ok(Active::recovered(plan.active, file, interval, bytes, end.next))
     }
 
     /// Truncates data that no checkpoint covers. The truncation is not flushed: if a power cut

@@ -61,7 +61,7 @@ impl Family for Delivery {
                 for (partition, offset) in offsets {
                     self.asked(by, partition, *offset);
                     if *auto {
-                        self.early(open, by, (partition, *offset), out);
+                        self.early(open, by, partition, *offset, out);
                     }
                 }
             }
@@ -78,7 +78,7 @@ impl Family for Delivery {
         match (&op.open.call, outcome) {
             (Call::Poll { by: Some(by), .. }, Outcome::Polled { partitions }) => {
                 for polled in partitions.iter().filter(|polled| !polled.batches.is_empty()) {
-                    self.polled((by, polled), op, run, out);
+                    self.polled(by, polled, op, run, out);
                 }
             }
             (Call::Commit { by, offsets, .. }, Outcome::Committed { refused }) => {
@@ -146,7 +146,8 @@ impl Delivery {
         &self,
         open: &Open,
         by: &Membership,
-        (partition, offset): (&Partition, u64),
+        partition: &Partition,
+        offset: u64,
         out: &mut Findings,
     ) {
         let view = self.views.get(&(open.process, partition.clone()));
@@ -166,7 +167,8 @@ impl Delivery {
 
     fn polled(
         &mut self,
-        (by, polled): (&Membership, &Polled),
+        by: &Membership,
+        polled: &Polled,
         op: &Completed<'_>,
         run: &Run,
         out: &mut Findings,

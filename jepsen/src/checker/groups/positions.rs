@@ -46,11 +46,11 @@ impl Family for Positions {
         match &op.open.call {
             Call::Commit { by, offsets, .. } => {
                 for (partition, offset) in offsets {
-                    self.write(by, partition, (*offset, false), op);
+                    self.write(by, partition, *offset, false, op);
                 }
             }
             Call::Ack { by, partition, offset } => {
-                self.write(by, partition, (offset.saturating_add(1), true), op);
+                self.write(by, partition, offset.saturating_add(1), true, op);
             }
             Call::FetchCommitted { group, .. } => {
                 let Some(Outcome::Positions { offsets }) = op.answer.ok() else { return };
@@ -81,7 +81,8 @@ impl Positions {
         &mut self,
         by: &Membership,
         partition: &Partition,
-        (offset, is_ack): (u64, bool),
+        offset: u64,
+        is_ack: bool,
         op: &Completed<'_>,
     ) {
         let is_refused = match op.answer {

@@ -247,7 +247,7 @@ impl Filesystem for PassthroughFs {
         let mut state = self.shared.state();
         let moved = Self::place(&state, parent, name).and_then(|from| {
             let to = Self::place(&state, newparent, newname)?;
-            state.unflushed.rename((parent.0, from.clone()), (newparent.0, to.clone()))?;
+            state.unflushed.rename(parent.0, from.clone(), newparent.0, to.clone())?;
             state.tree.moved(&from, &to);
             Ok(())
         });

@@ -139,8 +139,10 @@ impl Unflushed {
     /// Renames a directory entry, replacing any entry at the destination.
     pub(super) fn rename(
         &mut self,
-        (from_dir, from): (u64, PathBuf),
-        (to_dir, to): (u64, PathBuf),
+        from_dir: u64,
+        from: PathBuf,
+        to_dir: u64,
+        to: PathBuf,
     ) -> io::Result<()> {
         let replaced = match to.symlink_metadata() {
             Ok(_) => Some(self.move_to_trash(&to)?),

@@ -117,7 +117,7 @@ async fn a_large_partition_moves_without_being_copied() -> Result<()> {
         std::mem::swap(&mut now, &mut next);
     }
     for &(point, is_target) in FILE_STEPS {
-        let ran = dies_on_the_way(&mut field, (point, is_target), (now, next)).await;
+        let ran = dies_on_the_way(&mut field, point, is_target, now, next).await;
         ran.with_context(|| format!("{point}, from {now} to {next}"))?;
         std::mem::swap(&mut now, &mut next);
     }
@@ -202,7 +202,7 @@ async fn a_partition_move_survives_a_crash_at_every_step() -> Result<()> {
     let (mut now, mut next) = (home[0], away[0]);
     let cases = TO_STEPS.iter().map(|step| (*step, true));
     for (point, is_target) in cases.chain(FROM_STEPS.iter().map(|step| (*step, false))) {
-        let ran = dies_on_the_way(&mut field, (point, is_target), (now, next)).await;
+        let ran = dies_on_the_way(&mut field, point, is_target, now, next).await;
         ran.with_context(|| format!("{point}, from {now} to {next}"))?;
         std::mem::swap(&mut now, &mut next);
     }
@@ -213,8 +213,10 @@ async fn a_partition_move_survives_a_crash_at_every_step() -> Result<()> {
 /// move.
 async fn dies_on_the_way(
     field: &mut Field,
-    (point, is_target): (&str, bool),
-    (from, to): (u32, u32),
+    point: &str,
+    is_target: bool,
+    from: u32,
+    to: u32,
 ) -> Result<()> {
     let dies = ShardId::new(if is_target { to } else { from });
     for _ in 0..TRIES {

@@ -33,20 +33,22 @@ pub(crate) const CASES: &[Case] = &[
 pub(crate) async fn dies_on_the_way(
     field: &mut Field,
     case: &Case,
-    (shard, to): (ShardId, &[NodeId]),
+    shard: ShardId,
+    to: &[NodeId],
 ) -> Result<()> {
     let words = match case.skip {
         0 => format!("{}=crash", case.point),
         skip => format!("{}={skip}*off->crash", case.point),
     };
-    let ran = course(field, case, (shard, to), &words).await;
+    let ran = course(field, case, shard, to, &words).await;
     ran.with_context(|| format!("{words}, to {to:?}"))
 }
 
 async fn course(
     field: &mut Field,
     case: &Case,
-    (shard, to): (ShardId, &[NodeId]),
+    shard: ShardId,
+    to: &[NodeId],
     words: &str,
 ) -> Result<()> {
     let home = field.nodes_of(shard).await?;

@@ -65,7 +65,7 @@ impl Field {
         self.client.admin().create_topic(new).await?;
         let mut load = Load::start(&self.client, &topic, size(case.drive))?;
         load.goes_on(1).await?;
-        let target = reach::crash(self, case, role, (&topic, &load)).await?;
+        let target = reach::crash(self, case, role, &topic, &load).await?;
         self.cluster.node(target).start()?;
         load.goes_on(1).await?;
         load.end().await?;

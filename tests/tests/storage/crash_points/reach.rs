@@ -29,7 +29,8 @@ pub(crate) async fn crash(
     field: &mut Field,
     case: &Case,
     role: Role,
-    (topic, load): (&str, &Load),
+    topic: &str,
+    load: &Load,
 ) -> Result<u64> {
     if case.drive == Drive::Trim {
         return trimmed::crash(field, case, role).await;
@@ -40,7 +41,7 @@ pub(crate) async fn crash(
         Drive::Load(_) | Drive::Trim => arm(field, target, &words).await?,
         Drive::Topics => return while_driven(field, target, &words, topics(field)).await,
         Drive::Lead => return while_driven(field, target, &words, lead(field, topic)).await,
-        Drive::Start(_) | Drive::Lag => return tried(field, case, role, (topic, load)).await,
+        Drive::Start(_) | Drive::Lag => return tried(field, case, role, topic, load).await,
         Drive::StartTorn => {
             arm(field, target, "journal.flush.before=crash").await?;
             field.dies(target).await?;
@@ -70,13 +71,14 @@ async fn tried(
     field: &mut Field,
     case: &Case,
     role: Role,
-    (topic, load): (&str, &Load),
+    topic: &str,
+    load: &Load,
 ) -> Result<u64> {
     let words = format!("{}=crash", case.point);
     for _ in 0..TRIES {
         let target = field.pick(case.subject, role, topic).await?;
         if case.drive == Drive::Lag {
-            lag(field, (target, role), (topic, load), &words).await?;
+            lag(field, target, role, topic, load, &words).await?;
         } else {
             load.goes_on(1).await?;
             field.cluster.node(target).kill()?;
@@ -232,8 +234,10 @@ fn others(field: &Field, id: u64) -> Vec<u64> {
 /// receiver.
 async fn lag(
     field: &mut Field,
-    (target, role): (u64, Role),
-    (topic, load): (&str, &Load),
+    target: u64,
+    role: Role,
+    topic: &str,
+    load: &Load,
     words: &str,
 ) -> Result<()> {
     match role {

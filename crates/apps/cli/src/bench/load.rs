@@ -75,7 +75,8 @@ impl Outcome {
 /// Runs every producer. `boundary` is called at the start and at the end of the measurement window.
 pub(super) async fn run(
     load: &Load,
-    (clients, reading): (Vec<Client>, Option<Reading>),
+    clients: Vec<Client>,
+    reading: Option<Reading>,
     topic: &str,
     boundary: impl AsyncFn(Option<Counters>) -> anyhow::Result<Option<Counters>>,
 ) -> anyhow::Result<(Outcome, Option<Counters>)> {
@@ -85,13 +86,13 @@ pub(super) async fn run(
     let mut producers = JoinSet::new();
     for (at, client) in clients.into_iter().enumerate() {
         let (load, topic) = (load.clone(), topic.to_owned());
-        producers.spawn(produce(load, client, topic, u64::try_from(at)?, (begin, from, until)));
+        producers.spawn(produce(load, client, topic, u64::try_from(at)?, begin, from, until));
     }
     let (published, has_published) = oneshot::channel();
     let mut readers = JoinSet::new();
     if let Some(reading) = reading {
         let latency_us = Outcome::new(load.duration)?.latency_us;
-        readers.spawn(reading.measure(latency_us, (begin, from, until), has_published));
+        readers.spawn(reading.measure(latency_us, begin, from, until, has_published));
     }
     tokio::time::sleep_until(from).await;
     let before = boundary(None).await?;
@@ -124,7 +125,9 @@ async fn produce(
     client: Client,
     topic: String,
     seed: u64,
-    (begin, from, until): (Instant, Instant, Instant),
+    begin: Instant,
+    from: Instant,
+    until: Instant,
 ) -> anyhow::Result<Outcome> {
     let producer = client
         .producer()
@@ -140,7 +143,7 @@ async fn produce(
     let payloads = payloads(load.record_bytes, random_bytes, seed);
     let (sent, received) = mpsc::channel(DELIVERIES_MAX);
     #[expect(clippy::disallowed_methods, reason = "the load generator owns its runtime")]
-    let counting = tokio::spawn(count(received, load.duration, (from, until)));
+    let counting = tokio::spawn(count(received, load.duration, from, until));
     let mut lag = Histogram::<u64>::new_with_bounds(1, LATENCY_US_MAX, 3)?;
     let schedule = Schedule { rate: load.rate.max(1), producers: load.producers };
     let mut alarm = if load.rate == 0 { None } else { Some(schedule.alarm(begin, until)?) };
@@ -232,7 +235,8 @@ impl Schedule {
 async fn count(
     mut received: mpsc::Receiver<Sent>,
     duration: Duration,
-    (from, until): (Instant, Instant),
+    from: Instant,
+    until: Instant,
 ) -> anyhow::Result<Outcome> {
     let mut outcome = Outcome::new(duration)?;
     while let Some(Sent { intended, delivery }) = received.recv().await {

@@ -39,7 +39,9 @@ impl Reading {
     pub(super) async fn measure(
         mut self,
         mut latency_us: Histogram<u64>,
-        (begin, from, until): (Instant, Instant, Instant),
+        begin: Instant,
+        from: Instant,
+        until: Instant,
         published: oneshot::Receiver<()>,
     ) -> anyhow::Result<Histogram<u64>> {
         let latest = self.client.reader(&self.topic).from(Start::Latest);

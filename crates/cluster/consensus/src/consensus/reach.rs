@@ -93,7 +93,7 @@ impl Consensus {
         let mut term = self.leader_hint(shard).map_or(0, |hint| hint.term.get());
         for _ in 0..FENCE_ATTEMPTS {
             let fence = self.fences.current(term);
-            let sent = self.send_forward((node, shard), command.clone(), fence, deadline).await;
+            let sent = self.send_forward(node, shard, command.clone(), fence, deadline).await;
             let reply = sent.inspect_err(|error| {
                 if error.effect() == Effect::Unknown {
                     self.fences.abandon(fence);
@@ -108,7 +108,8 @@ impl Consensus {
 
     async fn send_forward(
         &self,
-        (node, shard): (NodeId, ShardId),
+        node: NodeId,
+        shard: ShardId,
         command: Bytes,
         fence: proto::Fence,
         deadline: Deadline,

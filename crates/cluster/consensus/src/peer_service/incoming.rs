@@ -47,7 +47,8 @@ pub(crate) struct Incoming {
 impl Incoming {
     pub(super) fn new(
         consensus: Arc<Consensus>,
-        (peer, sender): (Arc<Peer>, PeerIdentity),
+        peer: Arc<Peer>,
+        sender: PeerIdentity,
         frames: Frames,
     ) -> (Self, Outgoing) {
         // Responses are small and need only one priority, so they all use the urgent queue.

@@ -30,7 +30,7 @@ impl Coordinator {
         if known.image.level < FormatLevel::KAFKA {
             return Err(GroupError::LevelRequired { required: FormatLevel::KAFKA });
         }
-        self.wait_for_members((&shard, &name), deadline).await?;
+        self.wait_for_members(&shard, &name, deadline).await?;
         let native: BTreeSet<TopicId> = shard.groups().read(|groups| {
             groups.group(&name).into_iter().flat_map(|it| it.topics().keys().copied()).collect()
         });

@@ -76,7 +76,7 @@ impl Coordinator {
         };
         let partitions = commit.positions.iter().map(|it| it.partition).collect::<Vec<_>>();
         let known = self.node.image_with_partitions(partitions.into_iter(), deadline).await;
-        let bounds = self.reset_bounds((&shard, &name), &commit.positions, &known, deadline).await;
+        let bounds = self.reset_bounds(&shard, &name, &commit.positions, &known, deadline).await;
         let mut offsets = BTreeMap::new();
         let check = |position: ClassicPosition| {
             let partition = position.partition;
@@ -116,7 +116,8 @@ impl Coordinator {
     /// The bounds of the partitions whose stored position is reset by a negative offset.
     async fn reset_bounds(
         &self,
-        (shard, name): (&Shard, &GroupName),
+        shard: &Shard,
+        name: &GroupName,
         positions: &[ClassicPosition],
         known: &Known,
         deadline: Deadline,

@@ -44,7 +44,8 @@ impl Takeovers {
     /// Calls `groups` and starts the time to rejoin, unless that was already done for this term.
     fn record(
         &self,
-        (shard, term): (ShardId, Term),
+        shard: ShardId,
+        term: Term,
         now: Duration,
         groups: impl FnOnce() -> BTreeSet<GroupName>,
     ) {
@@ -70,7 +71,7 @@ impl Coordinator {
     /// that a group that is created in this term causes no wait.
     pub(crate) fn record_takeover(&self, shard: &Shard) {
         let Some(leadership) = shard.group().leadership() else { return };
-        self.takeovers.record((shard.id(), leadership.term()), self.node.clock.monotonic(), || {
+        self.takeovers.record(shard.id(), leadership.term(), self.node.clock.monotonic(), || {
             shard.groups().read(|groups| {
                 if saves_members(&self.node) {
                     let too_large = groups.classic().iter().filter(|(_, it)| it.host().is_none());
@@ -91,7 +92,8 @@ impl Coordinator {
     /// Expiry is left to the keeper, which detects whether this node was able to receive heartbeats.
     pub(crate) async fn wait_for_members(
         &self,
-        (shard, group): (&Shard, &GroupName),
+        shard: &Shard,
+        group: &GroupName,
         deadline: Deadline,
     ) -> Result<(), GroupError> {
         loop {
@@ -130,13 +132,13 @@ mod tests {
         let (takeovers, shard) = (Takeovers::default(), ShardId::new(1));
         let [old, new] = ["old", "new"].map(|name| GroupName::new(name).unwrap());
         let both = || BTreeSet::from([old.clone(), new.clone()]);
-        takeovers.record((shard, Term::new(5)), Duration::ZERO, || BTreeSet::from([old.clone()]));
-        takeovers.record((shard, Term::new(5)), REJOIN_TIME / 2, both);
+        takeovers.record(shard, Term::new(5), Duration::ZERO, || BTreeSet::from([old.clone()]));
+        takeovers.record(shard, Term::new(5), REJOIN_TIME / 2, both);
         assert!(takeovers.expects_members(shard, &old, REJOIN_TIME / 2));
         assert!(!takeovers.expects_members(shard, &new, REJOIN_TIME / 2));
         assert!(!takeovers.expects_members(shard, &old, REJOIN_TIME));
 
-        takeovers.record((shard, Term::new(6)), REJOIN_TIME, both);
+        takeovers.record(shard, Term::new(6), REJOIN_TIME, both);
         assert!(takeovers.expects_members(shard, &new, REJOIN_TIME));
     }
 }

@@ -92,8 +92,7 @@ impl Coordinator {
             return Ok(None);
         };
         let image = self.node.image();
-        let members =
-            group.members().map(|member| self.as_classic((&name, &group), member, &image));
+        let members = group.members().map(|member| self.as_classic(&name, &group, member, &image));
         let members: Vec<MemberDescription> = members.collect();
         let unchanged_ms = self.node.clock.wall_ms().saturating_sub(group.changed_at().get());
         Ok(Some(Description {
@@ -109,7 +108,8 @@ impl Coordinator {
 
     fn as_classic(
         &self,
-        (name, group): (&GroupName, &Group),
+        name: &GroupName,
+        group: &Group,
         member: &Member,
         image: &Image,
     ) -> MemberDescription {

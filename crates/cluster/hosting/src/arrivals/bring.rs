@@ -168,12 +168,12 @@ impl IncomingMove<'_> {
         let Piece { progress, batches } = self.ask().await?;
         let before = self.next;
         quipu_failpoint::hold("broker.move.import.before");
-        let place = (self.partition, self.moving.id);
+        let (partition, by) = (self.partition, self.moving.id);
         let deadline = self.deadline();
         let bytes = batches.iter().map(|batch| batch.bytes().len()).sum();
         let imports = batches
             .into_iter()
-            .map(|batch| self.shard.import(place, progress.log_start(), batch, deadline));
+            .map(|batch| self.shard.import(partition, by, progress.log_start(), batch, deadline));
         for outcome in futures::future::try_join_all(imports).await? {
             let Outcome::Imported(progress) = outcome else { return Err(MoveError::Over) };
             self.next = progress.high_watermark();
@@ -241,8 +241,8 @@ impl IncomingMove<'_> {
         }
         let node = self.local.leader_of(self.from).ok_or(MoveError::NoSource(self.from))?;
         let consensus = &self.local.consensus;
-        let (place, clock) = ((node, self.from), &self.local.clock);
-        Ok(control_at(consensus, place, command, clock, self.deadline()).await?)
+        let clock = &self.local.clock;
+        Ok(control_at(consensus, node, self.from, command, clock, self.deadline()).await?)
     }
 
     async fn adopt(&self, Sealed { epoch, state, .. }: Sealed) -> Result<(), MoveError> {

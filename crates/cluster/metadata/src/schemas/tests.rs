@@ -55,7 +55,8 @@ fn register(registry: &mut Registry, name: &str, content: u16) -> Result<(u32, u
 
 fn import(
     registry: &mut Registry,
-    (name, content): (&str, u16),
+    name: &str,
+    content: u16,
     version: u32,
     id: u32,
 ) -> Result<(u32, u32), ErrorCode> {
@@ -207,20 +208,20 @@ fn a_version_is_kept_as_long_as_a_schema_that_refers_to_it() {
 fn an_import_keeps_ids_and_versions_and_overwrites_nothing() {
     let (registry, forbidden) = (&mut Registry::default(), ErrorCode::SchemaChangeForbidden);
     register(registry, "old", 1).unwrap();
-    assert_eq!(import(registry, ("a", 2), 5, 100), Err(forbidden));
+    assert_eq!(import(registry, "a", 2, 5, 100), Err(forbidden));
     assert_eq!(configure(registry, None, mode(SchemaMode::Import), false), Err(forbidden));
     configure(registry, Some("a"), mode(SchemaMode::Import), false).unwrap();
     assert_eq!(register(registry, "a", 2), Err(forbidden));
-    assert_eq!(import(registry, ("a", 2), 5, 100), Ok((5, 100)));
-    assert_eq!(import(registry, ("a", 1), 3, 50), Ok((3, 50)), "a second id of one schema");
-    assert_eq!(import(registry, ("a", 3), 6, 100), Err(forbidden));
-    assert_eq!(import(registry, ("a", 3), 5, 101), Err(forbidden));
-    assert_eq!(import(registry, ("a", 3), 0, 101), Err(ErrorCode::InvalidSchemaVersion));
-    assert_eq!(import(registry, ("a", 3), 6, 0), Err(ErrorCode::InvalidSchema));
+    assert_eq!(import(registry, "a", 2, 5, 100), Ok((5, 100)));
+    assert_eq!(import(registry, "a", 1, 3, 50), Ok((3, 50)), "a second id of one schema");
+    assert_eq!(import(registry, "a", 3, 6, 100), Err(forbidden));
+    assert_eq!(import(registry, "a", 3, 5, 101), Err(forbidden));
+    assert_eq!(import(registry, "a", 3, 0, 101), Err(ErrorCode::InvalidSchemaVersion));
+    assert_eq!(import(registry, "a", 3, 6, 0), Err(ErrorCode::InvalidSchema));
     assert_eq!(registry.versions("a", false).map(|it| it.number).collect::<Vec<_>>(), [3, 5]);
     assert_eq!(register(registry, "old", 4), Ok((2, 101)));
-    assert_eq!(import(registry, ("a", 5), 6, NUMBER_MAX), Err(ErrorCode::InvalidSchema));
-    import(registry, ("a", 5), 6, 2_000_000_000).unwrap();
+    assert_eq!(import(registry, "a", 5, 6, NUMBER_MAX), Err(ErrorCode::InvalidSchema));
+    import(registry, "a", 5, 6, 2_000_000_000).unwrap();
     assert_eq!(register(registry, "old", 6), Ok((3, 2_000_000_001)));
     registry.last_id = NUMBER_MAX;
     assert_eq!(register(registry, "old", 7), Err(ErrorCode::RegistryFull));

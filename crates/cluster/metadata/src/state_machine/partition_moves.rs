@@ -41,7 +41,8 @@ pub(super) fn begin(
 pub(super) fn finish(
     image: &mut Image,
     id: TopicId,
-    (index, by): (PartitionIndex, MoveId),
+    index: PartitionIndex,
+    by: MoveId,
 ) -> Result<Outcome, Refusal> {
     let known = find(image, id)?;
     let mut topic = TopicRecord::clone(&known);
@@ -65,7 +66,8 @@ pub(super) fn finish(
 pub(super) fn replicate(
     state: &mut State,
     version: MetadataVersion,
-    (id, replication): (TopicId, u8),
+    id: TopicId,
+    replication: u8,
     rule: Rule,
 ) -> Result<Outcome, Refusal> {
     let known = find(&state.image, id)?;

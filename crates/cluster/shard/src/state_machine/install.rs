@@ -110,7 +110,7 @@ impl ShardStateMachine {
         let id = row.partition;
         let mut hosted = match self.hosted.remove(&id) {
             Some(hosted) => hosted,
-            None => self.open_new(id, row.opened, (row.epoch_base, row.ownership), row.config)?,
+            None => self.open_new(id, row.opened, row.epoch_base, row.ownership, row.config)?,
         };
         debug_assert_eq!(hosted.opened, row.opened, "data of an earlier instance is not continued");
         hosted.epoch_base = row.epoch_base;

@@ -22,7 +22,8 @@ impl ShardStateMachine {
     pub(super) fn apply_receive(
         &mut self,
         id: EntryId,
-        (partition, by): (PartitionId, MoveId),
+        partition: PartitionId,
+        by: MoveId,
         is_anew: bool,
         config: PartitionConfig,
     ) -> Result<Outcome, StateMachineError> {
@@ -34,7 +35,7 @@ impl ShardStateMachine {
                 Claim::Replaces => self.unhost(partition),
             }
         }
-        let hosted = self.open_new(partition, id.index, (0, Ownership::receiving(by)), config)?;
+        let hosted = self.open_new(partition, id.index, 0, Ownership::receiving(by), config)?;
         self.host(partition, hosted);
         quipu_failpoint::hit("shard.move.receive.after");
         Ok(Outcome::Opened { is_new: true })
@@ -58,7 +59,8 @@ impl ShardStateMachine {
     /// no replica has joined since. A replica that joins later starts from a snapshot.
     pub(super) fn apply_take_over(
         &mut self,
-        (partition, by): (PartitionId, MoveId),
+        partition: PartitionId,
+        by: MoveId,
         progress: Progress,
     ) -> Result<Outcome, StateMachineError> {
         let found = self.hosted.get(&partition);
@@ -84,7 +86,8 @@ impl ShardStateMachine {
     /// Imports a batch exactly as it was stored. A batch that is already present is ignored.
     pub(super) fn apply_import(
         &mut self,
-        (partition, by): (PartitionId, MoveId),
+        partition: PartitionId,
+        by: MoveId,
         log_start: Offset,
         batch: &ValidatedBatch,
     ) -> Result<Outcome, StateMachineError> {
@@ -126,7 +129,8 @@ impl ShardStateMachine {
     pub(super) fn apply_seal(
         &mut self,
         id: EntryId,
-        (partition, by): (PartitionId, MoveId),
+        partition: PartitionId,
+        by: MoveId,
     ) -> Outcome {
         let Some(hosted) = self.hosted.get_mut(&partition) else {
             return Outcome::UnknownPartition;
@@ -149,7 +153,7 @@ impl ShardStateMachine {
     }
 
     /// Resumes the partition after its move was cancelled.
-    pub(super) fn apply_unseal(&mut self, (partition, by): (PartitionId, MoveId)) -> Outcome {
+    pub(super) fn apply_unseal(&mut self, partition: PartitionId, by: MoveId) -> Outcome {
         let Some(hosted) = self.hosted.get_mut(&partition) else {
             return Outcome::UnknownPartition;
         };
@@ -169,7 +173,8 @@ impl ShardStateMachine {
     pub(super) fn apply_adopt(
         &mut self,
         id: EntryId,
-        (partition, by): (PartitionId, MoveId),
+        partition: PartitionId,
+        by: MoveId,
         epoch_after: LeaderEpoch,
         state: &Bytes,
     ) -> Result<Outcome, StateMachineError> {

@@ -180,14 +180,14 @@ impl Directory {
         }
         at_most(token.scopes.len(), LIST_MAX, "scopes of a token")?;
         let now_ms = token.created_ms;
-        self.evict((PRINCIPAL_BROWSER_TOKENS_MAX, now_ms), |other| other.user == token.user);
-        self.evict((BROWSER_TOKENS_MAX, now_ms), |_| true);
+        self.evict(PRINCIPAL_BROWSER_TOKENS_MAX, now_ms, |other| other.user == token.user);
+        self.evict(BROWSER_TOKENS_MAX, now_ms, |_| true);
         self.tokens.insert(id, Arc::new(token));
         Ok(())
     }
 
     /// If `limit` browser tokens are counted, deletes one that has ended, or else the oldest.
-    fn evict(&mut self, (limit, now_ms): (usize, i64), is_counted: impl Fn(&TokenRecord) -> bool) {
+    fn evict(&mut self, limit: usize, now_ms: i64, is_counted: impl Fn(&TokenRecord) -> bool) {
         let counted = || self.tokens.iter().filter(|(_, it)| it.parent.is_some() && is_counted(it));
         let first = counted().min_by_key(|(_, it)| (!it.has_ended(now_ms), it.created_ms));
         if let Some(id) = first.map(|(id, _)| *id).filter(|_| counted().count() >= limit) {

@@ -64,7 +64,7 @@ fn message(model: &Model, id: Id, bytes: &[u8], depth: usize) -> Result<(), Mism
             content.map_err(|error| error.within(number))?;
             continue;
         };
-        content.and_then(|content| occurrence(model, field, (wire_type, content), depth)).map_err(
+        content.and_then(|content| occurrence(model, field, wire_type, content, depth)).map_err(
             |error| match (field.label, field.encoding) {
                 (Label::Repeated, Encoding::Message(_) | Encoding::Bytes { .. })
                 | (_, Encoding::Map(_)) => {
@@ -87,7 +87,8 @@ fn message(model: &Model, id: Id, bytes: &[u8], depth: usize) -> Result<(), Mism
 fn occurrence(
     model: &Model,
     field: &Field,
-    (actual, content): (WireType, &[u8]),
+    actual: WireType,
+    content: &[u8],
     depth: usize,
 ) -> Result<(), Mismatch> {
     let expected = match field.encoding {

@@ -234,7 +234,7 @@ impl ConsumerBuilder {
         );
         spawn_detached(member.run());
         let member::Handle { commands, state, joined } = handle;
-        let consumer = Consumer::new(client, config, table, member_id, (commands, state));
+        let consumer = Consumer::new(client, config, table, member_id, commands, state);
         joined.await.unwrap_or(Err(crate::Error::Closed))?;
         Ok(consumer)
     }

@@ -85,7 +85,7 @@ impl Consumer {
         F: Future<Output = Result<(), E>>,
     {
         let patience = self.config.processing_timeout;
-        self.work_until(|message| handle(message, &handler), stop, (patience, || ())).await
+        self.work_until(|message| handle(message, &handler), stop, patience, || ()).await
     }
 
     /// Runs `work` for each message until `stop` resolves or an error occurs. It then calls
@@ -95,7 +95,8 @@ impl Consumer {
         &mut self,
         work: impl Fn(Message) -> F,
         stop: impl Future<Output = T>,
-        (patience, is_ending): (Duration, impl Fn()),
+        patience: Duration,
+        is_ending: impl Fn(),
     ) -> Result<(), RunError<E>>
     where
         F: Future<Output = Result<(), RunError<E>>>,

@@ -163,7 +163,8 @@ impl Table {
         &self,
         taken: &NewlyAssigned,
         start: u64,
-        (committed, crashes): (Option<u64>, Crashes),
+        committed: Option<u64>,
+        crashes: Crashes,
     ) {
         let mut state = self.lock();
         #[cfg(feature = "sim")]

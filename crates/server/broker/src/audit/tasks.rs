@@ -68,7 +68,7 @@ impl Broker {
         let keeps_admitted = config.when_full == WhenFull::Refuse;
         let limit = Limit { bytes: config.file_bytes, keeps_admitted };
         let (dir, heads) = (config.dir.clone(), self.image().audit.values().copied().collect());
-        let opening = move || Spool::open((quipu_disk::real(), &dir), limit, chain, heads);
+        let opening = move || Spool::open(quipu_disk::real(), &dir, limit, chain, heads);
         let (spool, problem) = run_blocking(opening).await.map_err(io::Error::other)??;
         let recorder = Arc::new(Recorder::new(Arc::clone(&self.node), config, spool));
         if let Some(problem) = problem {

@@ -69,7 +69,8 @@ impl Spool {
     /// records of it may be missing from the file; then `new_chain` starts. `reported` are heads
     /// that are in the topic. Also returns why records are missing, if some may be.
     pub fn open(
-        (disk, dir): (Arc<dyn Disk>, &Path),
+        disk: Arc<dyn Disk>,
+        dir: &Path,
         limit: Limit,
         new_chain: ChainId,
         mut reported: Vec<Head>,

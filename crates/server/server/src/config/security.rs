@@ -86,9 +86,9 @@ fn contradiction<T>(reason: &str) -> Result<T, ConfigError> {
 
 impl SecurityConfig {
     pub(super) fn parse(reader: &Reader<'_>) -> Result<Self, ConfigError> {
-        let files = reader.files(("tls.certificate", "tls.key"), reader.path("tls.ca")?)?;
+        let files = reader.files("tls.certificate", "tls.key", reader.path("tls.ca")?)?;
         let peer_ca = reader.path("tls.peer-ca")?.or(reader.path("tls.ca")?);
-        let peer_files = reader.files(("tls.peer-certificate", "tls.peer-key"), peer_ca.clone())?;
+        let peer_files = reader.files("tls.peer-certificate", "tls.peer-key", peer_ca.clone())?;
         let with_files = if files.is_some() { Enforcement::Require } else { Enforcement::Off };
         let client = reader.enforcement("tls.client", with_files)?;
         let has_own_files = peer_files.is_some() && files.is_none();
@@ -232,7 +232,8 @@ impl Reader<'_> {
 
     fn files(
         &self,
-        (certificate, key): (&'static str, &'static str),
+        certificate: &'static str,
+        key: &'static str,
         ca: Option<PathBuf>,
     ) -> Result<Option<Files>, ConfigError> {
         match (self.path(certificate)?, self.path(key)?) {

@@ -119,13 +119,14 @@ pub struct LostEvents {
 pub(super) fn shards(
     disks: &[Disk],
     newest: usize,
-    (image, holders): (&Image, &BTreeMap<ShardId, (ReplicaId, NodeId)>),
+    image: &Image,
+    holders: &BTreeMap<ShardId, (ReplicaId, NodeId)>,
 ) -> anyhow::Result<Vec<ShardReport>> {
     let all = |shard: ShardId| -> anyhow::Result<Vec<Held>> {
         disks.iter().filter_map(|disk| disk.held(shard).transpose()).collect()
     };
     let newest = &disks[newest];
-    let missing = find_missing(disks, (ShardId::METADATA, newest), |is_such| {
+    let missing = find_missing(disks, ShardId::METADATA, newest, |is_such| {
         newest.has_metadata_majority(is_such)
     })?;
     let mut reports = vec![ShardReport {
@@ -136,7 +137,7 @@ pub(super) fn shards(
         held: all(ShardId::METADATA)?,
         newest_on: Some(newest.node),
         missing,
-        lost: lost_tail(image, (ShardId::METADATA, newest), missing)?,
+        lost: lost_tail(image, ShardId::METADATA, newest, missing)?,
     }];
     for (shard, record) in &image.shards {
         let partitions = image.partitions_of(*shard);
@@ -147,10 +148,10 @@ pub(super) fn shards(
             _ if image.is_idle(*shard) => (Missing::Nothing, None),
             None => (Missing::Everything, None),
             Some(holder) => {
-                let missing = find_missing(disks, (*shard, holder), |is_such| {
+                let missing = find_missing(disks, *shard, holder, |is_such| {
                     Ok(record.has_majority_on(is_such))
                 })?;
-                (missing, lost_tail(image, (*shard, holder), missing)?)
+                (missing, lost_tail(image, *shard, holder, missing)?)
             }
         };
         reports.push(ShardReport {
@@ -170,7 +171,8 @@ pub(super) fn shards(
 /// Determines which data the newest replica of a shard may be missing.
 fn find_missing(
     disks: &[Disk],
-    (shard, newest): (ShardId, &Disk),
+    shard: ShardId,
+    newest: &Disk,
     has_majority_on: impl Fn(&dyn Fn(NodeId) -> bool) -> anyhow::Result<bool>,
 ) -> anyhow::Result<Missing> {
     let reached = newest.log(shard).last().map(|last| last.index);
@@ -190,7 +192,8 @@ fn find_missing(
 
 fn lost_tail(
     image: &Image,
-    (shard, holder): (ShardId, &Disk),
+    shard: ShardId,
+    holder: &Disk,
     missing: Missing,
 ) -> anyhow::Result<Option<LostTail>> {
     let Some(lost) = holder.lost(shard).filter(|_| missing != Missing::Nothing) else {

@@ -115,7 +115,7 @@ impl Inode {
         let mut content = self.content.clone();
         content.resize(self.content.len().max(self.durable_len), 0);
         for (order, (sector, versions)) in self.dirty.iter().enumerate() {
-            if let Some(version) = pick(versions, arrival, (order, *sector), rng) {
+            if let Some(version) = pick(versions, arrival, order, *sector, rng) {
                 restore(&mut content, *sector, version);
             }
         }
@@ -186,7 +186,8 @@ impl Inode {
 fn pick<'a>(
     versions: &'a [Sector],
     arrival: PersistedSubset,
-    (order, sector): (usize, usize),
+    order: usize,
+    sector: usize,
     rng: &mut Rng,
 ) -> Option<&'a Sector> {
     let has_arrived = match arrival {

@@ -46,7 +46,7 @@ impl Active {
     }
 
     /// Continues after the data that recovery found and made durable.
-    pub(super) fn resumed((id, end): (JournalFileId, u64), resumed: &Resumed, least: u64) -> Self {
+    pub(super) fn resumed(id: JournalFileId, end: u64, resumed: &Resumed, least: u64) -> Self {
         Self {
             id,
             file: Arc::clone(&resumed.file),

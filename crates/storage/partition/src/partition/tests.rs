@@ -130,8 +130,8 @@ fn a_read_outside_of_the_log_names_both_bounds() {
 fn a_duplicate_writes_nothing_and_returns_the_original_result() {
     let disk = faulty(5);
     let mut partition = new_partition(&disk);
-    let first = from_producer(batch(&[7, 9], 20), (42, 0, 0));
-    let second = from_producer(batch(&[8], 20), (42, 0, 2));
+    let first = from_producer(batch(&[7, 9], 20), 42, 0, 0);
+    let second = from_producer(batch(&[8], 20), 42, 0, 2);
     let original = partition.apply_append(epoch(1), &first).unwrap().unwrap();
     partition.apply_append(epoch(1), &second).unwrap().unwrap();
     partition.checkpoint().unwrap();
@@ -149,8 +149,8 @@ fn a_duplicate_writes_nothing_and_returns_the_original_result() {
 fn deduplication_outlives_the_segments_a_restart_and_a_snapshot() {
     let disk = faulty(6);
     let mut partition = new_partition(&disk);
-    let first = from_producer(batch(&[1], 400), (42, 0, 0));
-    let second = from_producer(batch(&[2], 400), (42, 0, 1));
+    let first = from_producer(batch(&[1], 400), 42, 0, 0);
+    let second = from_producer(batch(&[2], 400), 42, 0, 1);
     partition.apply_append(epoch(1), &first).unwrap().unwrap();
     partition.apply_append(epoch(1), &second).unwrap().unwrap();
     partition.apply_trim(Offset::new(2)).unwrap();
@@ -167,7 +167,7 @@ fn deduplication_outlives_the_segments_a_restart_and_a_snapshot() {
             let again = replica.apply_append(epoch(3), batch).unwrap().unwrap();
             assert_eq!((again.base_offset, again.is_duplicate), (Offset::new(n), true));
         }
-        let third = from_producer(batch(&[3], 4), (42, 0, 2));
+        let third = from_producer(batch(&[3], 4), 42, 0, 2);
         let new = replica.apply_append(epoch(3), &third).unwrap().unwrap();
         assert_eq!(new.base_offset, Offset::new(2));
     }

@@ -42,7 +42,7 @@ pub(super) struct LastOffsets<'a> {
 
 impl<'a> LastOffsets<'a> {
     /// Tracks part `part` of `parts` equal parts of the key space, with at most `keys_max` keys.
-    pub(super) fn new(hasher: &'a KeyHasher, (part, parts): (u64, u64), keys_max: usize) -> Self {
+    pub(super) fn new(hasher: &'a KeyHasher, part: u64, parts: u64, keys_max: usize) -> Self {
         let (part, parts) = (u128::from(part), u128::from(parts));
         Self { hasher, part, parts, keys_max, offsets: HashMap::new(), left_out: 0 }
     }
@@ -81,7 +81,8 @@ impl<'a> LastOffsets<'a> {
 /// See [`SegmentReader::key_checksum`].
 pub(super) fn checksum(
     reader: &SegmentReader,
-    (from, until): (Offset, Offset),
+    from: Offset,
+    until: Offset,
     keys_max: usize,
 ) -> Result<u32, ReadError> {
     let hasher = KeyHasher::default();
@@ -91,7 +92,7 @@ pub(super) fn checksum(
     // after another.
     let (mut sum, mut count) = (0_u64, 0_u64);
     for part in 0..parts {
-        let mut last = LastOffsets::new(&hasher, (part, parts), usize::MAX);
+        let mut last = LastOffsets::new(&hasher, part, parts, usize::MAX);
         each_record(reader, from, until, |offset, record| {
             if let Some(key) = &record.key {
                 last.note(key, offset);

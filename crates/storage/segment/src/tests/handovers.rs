@@ -16,7 +16,8 @@ fn open_target(disk: &FaultyDisk, config: &Config, log_start: u64, end: LogEnd) 
 fn take_over(
     disk: &FaultyDisk,
     config: &Config,
-    (log_start, until): (u64, u64),
+    log_start: u64,
+    until: u64,
 ) -> Result<SegmentLog, OpenError> {
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
     let (log_start, until) = (Offset::new(log_start), Offset::new(until));
@@ -45,7 +46,7 @@ fn a_log_continues_with_the_files_of_another_log() {
     for _ in 0..2 {
         log.reader().hand_over(&waiting.reader(), Offset::new(22)).unwrap();
     }
-    let mut target = take_over(&disk, &config, (5, 22)).unwrap();
+    let mut target = take_over(&disk, &config, 5, 22).unwrap();
     assert_holds(&target, &model, Offset::new(5));
     assert_eq!(target.size_bytes(), log.size_bytes() - log_bytes(&disk, 0), "below the log start");
     // A checkpoint that was already in progress does not cover the takeover.
@@ -120,7 +121,7 @@ fn a_log_that_was_filled_otherwise_keeps_no_files_of_another() {
 fn files_that_are_gone_are_damage() {
     let disk = faulty(4);
     let config = config(500, 0);
-    let target = take_over(&disk, &config, (3, 9)).unwrap();
+    let target = take_over(&disk, &config, 3, 9).unwrap();
     assert_eq!(target.end().next, Offset::new(9));
     let read = target.reader().read(Offset::new(3), Offset::new(9), 1);
     assert!(matches!(read, Err(ReadError::Corruption(_))), "{read:?}");
@@ -144,7 +145,7 @@ fn a_power_cut_leaves_the_files_with_one_or_both() {
         let mut live = || -> Option<()> {
             log.reader().hand_over(&target.reader(), Offset::new(9)).ok()?;
             has_handed_over = true;
-            target = take_over(&disk, &config, (0, 9)).ok()?;
+            target = take_over(&disk, &config, 0, 9).ok()?;
             append(&mut target, model.push(batch(&[900], 30), 4)).ok()?;
             durable = target.flush().ok()?;
             target.trim(Offset::ZERO).ok()?;
@@ -161,7 +162,7 @@ fn a_power_cut_leaves_the_files_with_one_or_both() {
             let found = target.reader().checksum(Offset::ZERO, until).unwrap();
             assert_eq!(found, model.checksum(Offset::ZERO, until));
         } else if has_handed_over {
-            let target = take_over(&disk, &config, (0, 9)).unwrap();
+            let target = take_over(&disk, &config, 0, 9).unwrap();
             assert_holds(&target, &whole, Offset::ZERO);
         }
     });

@@ -119,14 +119,15 @@ pub fn run_seeds(
     plant: Option<Plant>,
     passed: &(dyn Fn() + Sync),
 ) -> Result<Census, Failure> {
-    run_all_apart(Layer::L1, program, (seeds, jobs), plant.map(Planted::L1), passed)
+    run_all_apart(Layer::L1, program, seeds, jobs, plant.map(Planted::L1), passed)
 }
 
 /// Runs seeds of a layer, each in a process of its own.
 pub(crate) fn run_all_apart(
     layer: Layer,
     program: &Path,
-    (seeds, jobs): (Range<u64>, usize),
+    seeds: Range<u64>,
+    jobs: usize,
     plant: Option<Planted>,
     passed: &(dyn Fn() + Sync),
 ) -> Result<Census, Failure> {

@@ -97,7 +97,7 @@ impl Member {
             match change {
                 Rebalance::Assigned(_) => {
                     self.count(Event::Taken, format_args!("is assigned {id}"));
-                    checker.assigned((self.group.name, &self.name), id);
+                    checker.assigned(self.group.name, &self.name, id);
                 }
                 Rebalance::Revoked(_) => {
                     self.count(Event::LetGo, format_args!("has {id} revoked"));
@@ -121,7 +121,8 @@ impl Member {
         cluster_env.context.expect(broker_env.checker().skipped(
             self.group.name,
             id,
-            (*position, *log_start),
+            *position,
+            *log_start,
         ));
     }
 

@@ -60,7 +60,7 @@ impl MemberSlot {
             biased;
             () = over.cancelled() => {}
             () = process.clone().run(work) => {}
-            () = self.inject_faults(member, (&process, &network), &leave) => {
+            () = self.inject_faults(member, &process, &network, &leave) => {
                 member.count(Event::Died, format_args!("dies"));
             }
         }
@@ -74,7 +74,8 @@ impl MemberSlot {
     async fn inject_faults(
         &mut self,
         member: &Member,
-        (process, network): (&Process, &Network),
+        process: &Process,
+        network: &Network,
         leave: &CancellationToken,
     ) {
         loop {

@@ -258,7 +258,7 @@ impl Change<'_> {
             let number = new.metadata.parse().ok();
             let stored = Stored { before: was, after: new.offset.get() };
             let by = (self.name, by.member.as_str(), by.epoch.get());
-            checker.committed(number, by, (*partition, stored))?;
+            checker.committed(number, by, *partition, stored)?;
         }
         let others = |all: &[(PartitionId, u64)]| -> Vec<(PartitionId, u64)> {
             let is_named = |id: &PartitionId| offsets.iter().any(|(named, _)| named == id);

@@ -38,5 +38,5 @@ pub fn run_seeds(
     plant: Option<Plant>,
     passed: &(dyn Fn() + Sync),
 ) -> Result<Census, Failure> {
-    run_all_apart(Layer::L2, program, (seeds, jobs), plant.map(Into::into), passed)
+    run_all_apart(Layer::L2, program, seeds, jobs, plant.map(Into::into), passed)
 }

@@ -99,11 +99,9 @@ async fn fetch_offsets(
             let found =
                 response.offsets.iter().find(|it| partition(&it.topic_id, it.partition) == id);
             let position = found.map_or(0, |stored| stored.offset);
-            env.cluster_env.context.expect(env.broker_env.checker().begins(
-                &group,
-                id,
-                (known, position),
-            ));
+            env.cluster_env
+                .context
+                .expect(env.broker_env.checker().begins(&group, id, known, position));
         }
     }
     Ok(encode(&response))

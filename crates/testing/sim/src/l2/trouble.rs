@@ -126,7 +126,7 @@ impl Trouble {
             for partition in shard.partitions() {
                 let handle = shard.partition(partition);
                 let cut =
-                    handle.and_then(|handle| handle.retention_cut(limits, (far, None), 16).ok()?);
+                    handle.and_then(|handle| handle.retention_cut(limits, far, None, 16).ok()?);
                 let Some(to) = cut.map(|cut| cut.to) else { continue };
                 let (shard, command) = (shard.clone(), PartitionControl::Trim { partition, to });
                 self.env.cluster_env.spawn("wrong retention", async move {

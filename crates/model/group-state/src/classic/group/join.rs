@@ -33,15 +33,15 @@ impl Group {
         let (id, previous_id) = self.identify(now, &join, bytes_max)?;
         let (protocol_type, initial_delay) = (join.protocol_type.clone(), join.initial_delay);
         let can_skip = join.can_skip_assignment;
-        let previous = self.store((&id, &previous_id), Member::new(join, now), bytes_max)?;
+        let previous = self.store(&id, &previous_id, Member::new(join, now), bytes_max)?;
         let is_same_type = protocol_type == self.protocol_type;
         self.protocol_type = protocol_type;
         if let Some(previous) = previous.as_ref().filter(|_| previous_id != id) {
-            self.fence_replaced((&id, &previous_id), previous.status);
+            self.fence_replaced(&id, &previous_id, previous.status);
             let change = format!("member {id} replaced member {previous_id}");
             if is_same_type && self.keeps_assignment(&id, previous) {
                 (self.last_change, self.changed_at) = (change, now);
-                self.resume(request, (&id, previous_id), can_skip);
+                self.resume(request, &id, previous_id, can_skip);
             } else {
                 self.set_status(&id, Status::Joining(request));
                 self.rebalance(now, change);
@@ -159,7 +159,8 @@ impl Group {
     /// replaced member.
     fn store(
         &mut self,
-        (id, previous_id): (&MemberId, &MemberId),
+        id: &MemberId,
+        previous_id: &MemberId,
         mut member: Member,
         bytes_max: usize,
     ) -> Result<Option<Member>, Rejection> {
@@ -180,7 +181,7 @@ impl Group {
     }
 
     /// Rejects the waiting request of a replaced static member, and passes on its leadership.
-    fn fence_replaced(&mut self, (id, previous_id): (&MemberId, &MemberId), status: Status) {
+    fn fence_replaced(&mut self, id: &MemberId, previous_id: &MemberId, status: Status) {
         self.outputs.extend(rejected(status, Rejection::FencedInstance));
         self.outputs.push(Output::Removed(previous_id.clone(), Removal::Replaced));
         if self.leader.as_ref() == Some(previous_id) {
@@ -202,12 +203,7 @@ impl Group {
 
     /// Responds to a restarted static member with the current generation. A leader must not assign
     /// again. If its client cannot be told so, the response names its previous id as the leader.
-    fn resume(
-        &mut self,
-        request: RequestId,
-        (id, previous_id): (&MemberId, MemberId),
-        can_skip: bool,
-    ) {
+    fn resume(&mut self, request: RequestId, id: &MemberId, previous_id: MemberId, can_skip: bool) {
         debug_assert_eq!(self.phase, Phase::Stable, "only a complete assignment is resumed");
         let mut joined = self.joined(id);
         if joined.leader == *id && can_skip {

@@ -90,7 +90,7 @@ impl Member {
                     if start.committed.is_none() && self.config.start != Start::Earliest.into() {
                         self.committing.end_interval();
                     }
-                    self.table.start(&taken, start.offset, (start.committed, start.crashes));
+                    self.table.start(&taken, start.offset, start.committed, start.crashes);
                 }
                 Some(Err(error)) => self.table.output.put_failure(taken.id, error),
                 None => open.push(taken),

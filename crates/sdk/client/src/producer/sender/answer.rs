@@ -46,7 +46,7 @@ impl Sender {
             let result = match (&whole, results.next()) {
                 (Some(error), _) => Err(error.clone()),
                 (None, Some(result)) => {
-                    if self.resend_valid((key, number), link, &result, address) {
+                    if self.resend_valid(key, number, link, &result, address) {
                         continue;
                     }
                     if result.is_expired {
@@ -66,7 +66,8 @@ impl Sender {
     /// the batch is resent.
     fn resend_valid(
         &mut self,
-        (key, number): (Key, u64),
+        key: Key,
+        number: u64,
         link: LinkId,
         result: &v1::ProduceResult,
         address: &str,

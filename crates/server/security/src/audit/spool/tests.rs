@@ -10,7 +10,7 @@ const TINY: Limit = Limit { bytes: 1_000, keeps_admitted: false };
 
 fn try_open(disk: &FaultyDisk, limit: Limit, random: u32) -> io::Result<(Spool, Option<String>)> {
     let chain = ChainId { node: NodeId::new(1), started: NOW, random };
-    Spool::open((Arc::new(disk.clone()), Path::new(DIR)), limit, chain, Vec::new())
+    Spool::open(Arc::new(disk.clone()), Path::new(DIR), limit, chain, Vec::new())
 }
 
 fn spool(disk: &FaultyDisk, limit: Limit) -> Spool {

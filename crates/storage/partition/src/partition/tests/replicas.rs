@@ -175,7 +175,7 @@ impl Workload {
                 sender.sent[usize::try_from(back).unwrap()].clone()
             }
             // An earlier batch was lost.
-            4 => from_producer(plain, (id, sender.epoch, sender.sequence + 3)),
+            4 => from_producer(plain, id, sender.epoch, sender.sequence + 3),
             // A new epoch.
             5 => {
                 sender.epoch += 1;
@@ -183,7 +183,7 @@ impl Workload {
                 sender.send(id, plain)
             }
             // An unknown producer.
-            6 => from_producer(plain, (1000 + id, 0, 5)),
+            6 => from_producer(plain, 1000 + id, 0, 5),
             _ => sender.send(id, plain),
         }
     }
@@ -191,7 +191,7 @@ impl Workload {
 
 impl Sender {
     fn send(&mut self, id: i64, plain: ValidatedBatch) -> ValidatedBatch {
-        let batch = from_producer(plain, (id, self.epoch, self.sequence));
+        let batch = from_producer(plain, id, self.epoch, self.sequence);
         self.sequence += i32::try_from(batch.record_count()).unwrap();
         self.sent.push_back(batch.clone());
         if self.sent.len() > 9 {

@@ -92,7 +92,8 @@ impl Checker {
         &mut self,
         group: &str,
         partition: PartitionId,
-        (from, to): (u64, u64),
+        from: u64,
+        to: u64,
     ) -> Result<(), String> {
         let log_start = self.log_start(partition);
         if to > log_start {
@@ -122,7 +123,8 @@ impl Checker {
         &self,
         group: &str,
         partition: PartitionId,
-        (known, start): (u64, u64),
+        known: u64,
+        start: u64,
     ) -> Result<(), String> {
         let book = self.groups.get(group).and_then(|book| book.partitions.get(&partition));
         let stored = book.map_or(0, |progress| progress.position);
@@ -207,7 +209,8 @@ impl Checker {
         &mut self,
         number: Option<u64>,
         (group, member, epoch): (&str, &str, u64),
-        (partition, position): (PartitionId, Stored),
+        partition: PartitionId,
+        position: Stored,
     ) -> Result<(), String> {
         let found = number.and_then(|number| self.commits.get_mut(&number));
         let Some(commit) = found else {

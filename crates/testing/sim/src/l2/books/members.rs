@@ -51,11 +51,7 @@ impl Checker {
         self.members.remove(member);
     }
 
-    pub(in crate::l2) fn assigned(
-        &mut self,
-        (group, member): (&str, &str),
-        partition: PartitionId,
-    ) {
+    pub(in crate::l2) fn assigned(&mut self, group: &str, member: &str, partition: PartitionId) {
         let known = self.acknowledged_commit(group, partition);
         let partitions = &mut self.members.entry(member.to_owned()).or_default().partitions;
         partitions.insert(partition, Assignment { known, ..Assignment::default() });
