@@ -225,12 +225,12 @@ async fn undecodable_batches_are_rejected_and_stored_ones_block_no_reader() -> R
         ensure!(refused.as_deref() == Some(ErrorCode::CorruptBatch.name()), "{kind}: {refused:?}");
     }
     let node = &cluster.nodes()[0];
-    failpoints::arm(node.metrics_address(), "bend.batches.unseen=return").await?;
+    failpoints::arm(node.metrics_address(), "emulate.batches.unseen=return").await?;
     for (kind, records, stream) in KINDS {
         let refused = send_packed(&cluster, topic, records, stream).await?;
         ensure!(refused.is_none(), "{kind}: {refused:?}");
     }
-    failpoints::arm(node.metrics_address(), "bend.batches.unseen=off").await?;
+    failpoints::arm(node.metrics_address(), "emulate.batches.unseen=off").await?;
     client.publish(NewRecord::new("orders", "after")).await?;
 
     let words = ["sub", "orders", "--from", "start", "--until", "end", "-o", "raw"];

@@ -9,7 +9,7 @@ use quipu_testkit::{Cluster, until};
 
 use crate::cli::operator::{Ended, Operator};
 
-const NEXT: &str = "bend.level.next=return";
+const NEXT: &str = "emulate.level.next=return";
 const WAIT: Duration = Duration::from_secs(60);
 
 async fn restart(cluster: &mut Cluster, node: u64, is_next: bool) -> Result<()> {

@@ -256,7 +256,7 @@ async fn contents(client: &Client) -> Result<Vec<VersionedSchema>> {
 #[tokio::test]
 async fn the_registry_needs_level_4_and_survives_a_crash_and_a_restart() -> Result<()> {
     let mut cluster = Cluster::prepare(ClusterOptions { nodes: 1, ..ClusterOptions::default() })?;
-    cluster.node(1).arm("bend.level.previous=return");
+    cluster.node(1).arm("emulate.level.previous=return");
     cluster.start_all()?;
     cluster.wait_healthy().await?;
     let client = cluster.client().await?;

@@ -187,7 +187,7 @@ fn show(global: &Global, progress: &Progress) -> anyhow::Result<()> {
         vec![
             replica.node.to_string(),
             said.map_or_else(|| "-".to_owned(), |said| said.role.clone()),
-            words(replica.state).to_owned(),
+            state_name(replica.state).to_owned(),
             number(said.and_then(|said| said.high_watermark)),
             number(replica.lag_records),
             number(said.and_then(|said| said.applied_index)),
@@ -207,7 +207,7 @@ fn show(global: &Global, progress: &Progress) -> anyhow::Result<()> {
     Ok(())
 }
 
-const fn words(state: State) -> &'static str {
+const fn state_name(state: State) -> &'static str {
     match state {
         State::Leads => "leads",
         State::InSync => "in sync",

@@ -50,13 +50,13 @@ pub(crate) async fn for_removal(admin: &Admin, node: u64, others: &[NodeId]) -> 
             shard.shard != 0 && (shard.replicas.contains(&node) || shard.leaving.contains(&node))
         };
         let holds = cluster.shards.iter().filter(holds).count();
-        let mut words = format!("node {node} holds replicas of {holds} shards");
+        let mut message = format!("node {node} holds replicas of {holds} shards");
         // List nodes that are down, which may be what blocks the removal: replicas never move to
         // such a node.
         for silent in cluster.nodes.iter().filter(|it| !it.is_alive && it.node_id != node) {
-            words.push_str(&format!("; node {} does not respond", silent.node_id));
+            message.push_str(&format!("; node {} does not respond", silent.node_id));
         }
-        Some((holds + 1, words))
+        Some((holds + 1, message))
     };
     wait_until_done(ask, left).await?;
     output::note(&format!("node {node} is removed: stop it and delete its data"));
@@ -104,7 +104,7 @@ pub(crate) async fn wait_until_done<T, F: Future<Output = quipu_client::Result<T
         match described {
             Ok(described) => {
                 failures = 0;
-                let Some((count, words)) = left(&described) else {
+                let Some((count, message)) = left(&described) else {
                     // Require several such responses in a row: if another node accepted the change,
                     // the responding node may not have seen it yet.
                     clear += 1;
@@ -119,7 +119,7 @@ pub(crate) async fn wait_until_done<T, F: Future<Output = quipu_client::Result<T
                 most = most.max(count);
                 bar.set_length(u64::try_from(most)?);
                 bar.set_position(u64::try_from(most - count)?);
-                bar.set_message(words);
+                bar.set_message(message);
             }
             Err(error) => {
                 failures += 1;

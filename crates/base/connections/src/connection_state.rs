@@ -49,7 +49,7 @@ impl Reason {
         }
     }
 
-    const fn words(self) -> &'static str {
+    const fn message(self) -> &'static str {
         match self {
             Self::NoRequest => "no valid request arrived in time",
             Self::PortFull => "the port has reached its connection limit",
@@ -169,7 +169,7 @@ impl ConnectionState {
         self.task.register(context.waker());
         match self.closed() {
             None => Ok(()),
-            Some(reason) => Err(io::Error::new(io::ErrorKind::ConnectionAborted, reason.words())),
+            Some(reason) => Err(io::Error::new(io::ErrorKind::ConnectionAborted, reason.message())),
         }
     }
 

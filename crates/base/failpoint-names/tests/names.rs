@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use quipu_failpoint_names::{BENDS, PLANTS, POINTS};
+use quipu_failpoint_names::{EMULATIONS, PLANTS, POINTS};
 
 /// Counts the uses of each failpoint name in the product, for the given function call.
 fn places(call: &str) -> BTreeMap<String, usize> {
@@ -50,10 +50,10 @@ fn every_point_is_in_the_code_once_and_every_place_in_the_table() {
 }
 
 #[test]
-fn every_bend_is_in_the_code_and_every_place_in_the_table() {
-    let bent: Vec<String> = places("quipu_failpoint::is_bent(\"").into_keys().collect();
-    assert_eq!(bent, BENDS);
-    assert!(BENDS.iter().all(|name| name.starts_with("bend.")), "{BENDS:?}");
+fn every_emulation_is_in_the_code_and_every_place_in_the_table() {
+    let emulated: Vec<String> = places("quipu_failpoint::is_emulated(\"").into_keys().collect();
+    assert_eq!(emulated, EMULATIONS);
+    assert!(EMULATIONS.iter().all(|name| name.starts_with("emulate.")), "{EMULATIONS:?}");
 }
 
 #[test]

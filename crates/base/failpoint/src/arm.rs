@@ -18,10 +18,10 @@ pub enum ArmError {
     )]
     NotBuiltIn,
     /// The text does not have the form `name=action`.
-    #[error("{VARIABLE}: {words:?} is not name=action")]
+    #[error("{VARIABLE}: {text:?} is not name=action")]
     Malformed {
         /// The invalid text.
-        words: String,
+        text: String,
     },
     /// There is no failpoint with this name.
     #[error("{VARIABLE}: there is no failpoint {name:?}")]
@@ -43,16 +43,17 @@ pub enum ArmError {
 
 /// Arms failpoints from a specification of the form `name=action;name=action`.
 ///
-/// The actions are those of the `fail` crate: `return` activates a planted defect or a bend (a
-/// failpoint that makes the node impersonate another kind of node), and `off` deactivates it. There
-/// are two additional actions: `crash` terminates the process immediately, and `N*off->crash`
-/// terminates it after N hits have passed. Nothing is armed if any part is invalid, or has
-/// a name that `is_known` rejects.
+/// The actions are those of the `fail` crate: `return` activates a planted defect or an emulation,
+/// and `off` deactivates it.
+///
+/// There are two additional actions: `crash` terminates the process immediately, and
+/// `N*off->crash` terminates it after N hits have passed. Nothing is armed if any part is
+/// invalid, or has a name that `is_known` rejects.
 ///
 /// # Errors
 /// [`ArmError`], whose message is addressed to the user that set the variable.
-pub fn arm(words: &str, is_known: fn(&str) -> bool) -> Result<(), ArmError> {
-    for (name, action) in read(IS_BUILT_IN, words, is_known)? {
+pub fn arm(text: &str, is_known: fn(&str) -> bool) -> Result<(), ArmError> {
+    for (name, action) in read(IS_BUILT_IN, text, is_known)? {
         let armed = match action {
             Action::Crash { after } => fail::cfg_callback(name, crash_after(after)),
             Action::Other(action) => fail::cfg(name, action),
@@ -72,19 +73,19 @@ enum Action<'a> {
 
 fn read(
     is_built_in: bool,
-    words: &str,
+    text: &str,
     is_known: fn(&str) -> bool,
 ) -> Result<Vec<(&str, Action<'_>)>, ArmError> {
     if !is_built_in {
         return Err(ArmError::NotBuiltIn);
     }
-    let parts = words.split(';').map(str::trim).filter(|part| !part.is_empty());
+    let parts = text.split(';').map(str::trim).filter(|part| !part.is_empty());
     parts.map(|part| read_one(part, is_known)).collect()
 }
 
-fn read_one(words: &str, is_known: fn(&str) -> bool) -> Result<(&str, Action<'_>), ArmError> {
+fn read_one(text: &str, is_known: fn(&str) -> bool) -> Result<(&str, Action<'_>), ArmError> {
     let (name, action) =
-        words.split_once('=').ok_or_else(|| ArmError::Malformed { words: words.to_owned() })?;
+        text.split_once('=').ok_or_else(|| ArmError::Malformed { text: text.to_owned() })?;
     if !is_known(name) {
         return Err(ArmError::Unknown { name: name.to_owned() });
     }
@@ -133,24 +134,24 @@ mod tests {
 
     const POINTS: [&str; 2] = ["journal.flush.after", "journal.flush.before"];
 
-    fn read(is_built_in: bool, words: &str) -> Result<Vec<(&str, Action<'_>)>, ArmError> {
-        super::read(is_built_in, words, |name| POINTS.contains(&name))
+    fn read(is_built_in: bool, text: &str) -> Result<Vec<(&str, Action<'_>)>, ArmError> {
+        super::read(is_built_in, text, |name| POINTS.contains(&name))
     }
 
     #[test]
     fn a_specification_is_parsed_or_rejected_with_a_reason() {
         let [first, second] = POINTS;
-        let words = format!("{first}=crash; {second}=3*off->crash;");
+        let text = format!("{first}=crash; {second}=3*off->crash;");
         let expected =
             vec![(first, Action::Crash { after: 0 }), (second, Action::Crash { after: 3 })];
-        assert_eq!(read(true, &words), Ok(expected));
+        assert_eq!(read(true, &text), Ok(expected));
         assert_eq!(read(true, ""), Ok(Vec::new()));
-        for (words, part) in [
+        for (text, part) in [
             ("journal.flush.before", "is not name=action"),
             ("journal.flush.sideways=crash", "there is no failpoint \"journal.flush.sideways\""),
             ("journal.flush.before=x*off->crash", "write crash or N*off->crash"),
         ] {
-            let refused = read(true, words).expect_err(words).to_string();
+            let refused = read(true, text).expect_err(text).to_string();
             assert!(refused.contains(part), "{refused}");
         }
     }

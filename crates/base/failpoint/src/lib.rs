@@ -6,8 +6,8 @@
 //! the state after a restart. A *plant* is a defect that is deliberately injected into the product,
 //! to prove that a test suite can detect it.
 //!
-//! A *bend* is a failpoint that makes a node impersonate a different kind of node, such as a node
-//! that runs the next release.
+//! An *emulation* is a failpoint that makes a node impersonate a different kind of node, such
+//! as a node that runs the next release.
 //!
 //! - Without the `failpoints` feature, failpoints cost nothing and cannot be armed. Releases are
 //!   built without it.
@@ -20,7 +20,7 @@ mod arm;
 mod reach;
 
 pub use arm::{ArmError, VARIABLE, arm};
-pub use reach::{hit, hold, is_bent, is_planted};
+pub use reach::{hit, hold, is_emulated, is_planted};
 
 /// Whether this build has failpoints.
 pub const IS_BUILT_IN: bool = cfg!(feature = "failpoints");

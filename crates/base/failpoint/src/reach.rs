@@ -57,8 +57,8 @@ pub fn is_planted(plant: &str) -> bool {
 /// Whether the node should impersonate a different kind of node here.
 #[inline]
 #[must_use]
-pub fn is_bent(bend: &str) -> bool {
-    is_armed() && evaluate(bend)
+pub fn is_emulated(emulation: &str) -> bool {
+    is_armed() && evaluate(emulation)
 }
 
 #[inline]
@@ -75,8 +75,8 @@ fn is_armed() -> bool {
 fn arm_from_environment() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
-        if let Ok(words) = std::env::var(crate::VARIABLE) {
-            crate::arm(&words, |_| true)
+        if let Ok(text) = std::env::var(crate::VARIABLE) {
+            crate::arm(&text, |_| true)
                 .expect("the environment variable lists valid failpoints and actions");
         }
     });

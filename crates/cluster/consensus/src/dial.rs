@@ -164,8 +164,8 @@ async fn open(peers: &Arc<Peers>, peer: &Arc<Peer>) -> Result<Opened, End> {
     let mut absent = Vec::new();
     let mut is_silent = false;
     for address in &addresses {
-        let patience = peers.config().connect_timeout * 2;
-        let opened = tokio::time::timeout(patience, open_at(peers, peer, address.clone())).await;
+        let timeout = peers.config().connect_timeout * 2;
+        let opened = tokio::time::timeout(timeout, open_at(peers, peer, address.clone())).await;
         match opened {
             Ok(Ok(opened)) => {
                 peer.reached(address.clone());

@@ -47,7 +47,7 @@ impl Frames {
         &mut self,
         config: &Config,
     ) -> std::io::Result<Option<proto::Frame>> {
-        let patience = match self {
+        let timeout = match self {
             Self::Socket(_) => config.quiet_max(),
             // HTTP/2 detects a dead peer on its own.
             Self::Call(_) => config.stall_max(),
@@ -58,7 +58,7 @@ impl Frames {
                 Self::Call(frames) => Ok(frames.message().await.ok().flatten()),
             }
         };
-        tokio::time::timeout(patience, next).await.unwrap_or(Ok(None))
+        tokio::time::timeout(timeout, next).await.unwrap_or(Ok(None))
     }
 }
 

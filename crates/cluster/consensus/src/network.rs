@@ -179,10 +179,10 @@ impl NetStreamAppend<TypeConfig> for Client {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         // openraft's timeout suits a heartbeat, but data may have to wait for a busy disk.
-        let patience =
+        let timeout =
             if self.is_urgent { option.hard_ttl() } else { self.peers.config().append_timeout };
         let answers = match self.link() {
-            Ok(link) => Session::open(link, self, patience, input)
+            Ok(link) => Session::open(link, self, timeout, input)
                 .map_or_else(|input| absent(input, unreachable(Disconnected)), StreamExt::boxed),
             Err(why) => absent(input, why),
         };

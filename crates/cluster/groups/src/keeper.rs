@@ -134,8 +134,8 @@ impl Keeper {
                 Overdue::Silent | Overdue::Gone => LeaveReason::SessionExpired,
                 Overdue::Holding => LeaveReason::ProcessingTimeout,
             };
-            let words = why.words();
-            tracing::info!(group = group.as_str(), %member, why = words, "removing a group member");
+            let why_text = why.reason();
+            tracing::info!(group = group.as_str(), %member, why = why_text, "removing a group member");
             let leave = Leave { member: member.clone(), reason, temporary: false, joined };
             let left =
                 self.coordinator.change_group(&self.shard, &group, Change::Leave(leave)).await;

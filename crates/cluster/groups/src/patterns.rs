@@ -139,12 +139,13 @@ impl Patterns {
 /// of them.
 pub(crate) fn compile(patterns: &[String]) -> Result<RegexSet, GroupError> {
     let invalid = GroupError::InvalidSubscription;
-    let words = |error: &str| error.lines().last().unwrap_or("not a regular expression").to_owned();
+    let last_line =
+        |error: &str| error.lines().last().unwrap_or("not a regular expression").to_owned();
     for pattern in patterns {
         // First parse each pattern alone, so that a stray parenthesis cannot escape the group that
         // wraps it. With a size limit of zero the pattern is only parsed, not compiled.
         if let Err(regex::Error::Syntax(error)) = RegexBuilder::new(pattern).size_limit(0).build() {
-            return Err(invalid(format!("pattern {pattern:?}: {}", words(&error))));
+            return Err(invalid(format!("pattern {pattern:?}: {}", last_line(&error))));
         }
     }
     let whole = patterns.iter().map(|pattern| format!("^(?:{pattern})$"));
@@ -154,7 +155,7 @@ pub(crate) fn compile(patterns: &[String]) -> Result<RegexSet, GroupError> {
         invalid(if let regex::Error::CompiledTooBig(limit) = error {
             format!("{what} take more than {limit} bytes when compiled")
         } else {
-            format!("{what}: {}", words(&error.to_string()))
+            format!("{what}: {}", last_line(&error.to_string()))
         })
     })
 }

@@ -82,7 +82,7 @@ impl Overdue {
     }
 
     /// A description for the log.
-    pub(crate) const fn words(self) -> &'static str {
+    pub(crate) const fn reason(self) -> &'static str {
         match self {
             Self::Silent => "it sent no heartbeat within its session timeout",
             Self::Gone => "its client closed the connection and did not reconnect",

@@ -93,9 +93,9 @@ async fn goal(local: &Node, shard: &Shard) -> Option<LogIndex> {
     while !shard.is_ready_leader() && !deadline.is_past(&local.clock) {
         if let Some(node) = local.leader_elsewhere(shard.id()) {
             let question = shard.id().encode();
-            let patience = Deadline::after(&local.clock, ANSWER_WAIT);
+            let answer_by = Deadline::after(&local.clock, ANSWER_WAIT);
             let consensus = &local.consensus;
-            let answer = consensus.call(node, calls::SHARD_APPLIED, question, patience).await;
+            let answer = consensus.call(node, calls::SHARD_APPLIED, question, answer_by).await;
             if let Some(index) = answer.ok().and_then(LogIndex::decode) {
                 return Some(index);
             }

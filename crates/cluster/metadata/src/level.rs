@@ -15,10 +15,10 @@ pub(crate) mod keeper;
 #[must_use]
 pub fn own() -> LevelRange {
     let own = LevelRange::OWN;
-    if quipu_failpoint::is_bent("bend.level.next") {
+    if quipu_failpoint::is_emulated("emulate.level.next") {
         return LevelRange { max: own.max.next(), ..own };
     }
-    if quipu_failpoint::is_bent("bend.level.previous") {
+    if quipu_failpoint::is_emulated("emulate.level.previous") {
         return LevelRange { max: FormatLevel::ACCESS, ..own };
     }
     own

@@ -332,8 +332,8 @@ impl Command {
         let envelope: Envelope<serde_json::Value> =
             serde_json::from_slice(bytes).map_err(undecodable)?;
         if envelope.v != VERSION {
-            let words = format!("version {}, this release knows {VERSION}", envelope.v);
-            return Err(UndecodableCommand(words));
+            let message = format!("version {}, this release knows {VERSION}", envelope.v);
+            return Err(UndecodableCommand(message));
         }
         serde_json::from_value(envelope.command).map_err(undecodable)
     }

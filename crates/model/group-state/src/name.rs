@@ -198,24 +198,24 @@ mod tests {
         let group = |name: &str| GroupName::new(name).map(drop).map_err(|error| error.to_string());
         assert_eq!(group("Straße 7/räume"), Ok(()));
         assert_eq!(group(&"x".repeat(255)), Ok(()));
-        for (name, words) in [
+        for (name, message) in [
             ("", "a group needs a name"),
             (".", "\".\" is not allowed as a group name"),
             ("..", "\"..\" is not allowed as a group name"),
             ("a\nb", "the group name has the control character '\\n' at byte 1"),
             (&"x".repeat(256), "the group name has 256 bytes; at most 255 are allowed"),
         ] {
-            assert_eq!(group(name), Err(words.to_owned()));
+            assert_eq!(group(name), Err(message.to_owned()));
         }
         let member = |id: &str| MemberId::new(id).map(drop).map_err(|error| error.to_string());
         assert_eq!(member("sms-1_A.9"), Ok(()));
-        for (id, words) in [
+        for (id, message) in [
             ("", "it is empty; use 1 to 64 of A-Z a-z 0-9 . _ -"),
             ("a b", "it has ' ' at byte 1; use A-Z a-z 0-9 . _ -"),
             ("é", "it has 'é' at byte 0; use A-Z a-z 0-9 . _ -"),
             (&"x".repeat(65), "it has 65 bytes; at most 64 are allowed"),
         ] {
-            assert_eq!(member(id), Err(words.to_owned()));
+            assert_eq!(member(id), Err(message.to_owned()));
         }
     }
 }

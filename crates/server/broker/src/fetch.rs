@@ -119,9 +119,9 @@ impl Broker {
         let positions = command.positions.iter();
         let partitions = positions.map(|at| PartitionId::new(at.topic, at.partition));
         // Even a fetch that does not wait should be able to detect that its topic was deleted.
-        let patience = command.deadline.max(Deadline::after(self.clock(), CONFIRM_WAIT));
+        let confirm_by = command.deadline.max(Deadline::after(self.clock(), CONFIRM_WAIT));
         // Boxed, so that a waiting fetch does not keep the memory of this large future.
-        let known = Box::pin(self.node.image_with_partitions(partitions, patience)).await;
+        let known = Box::pin(self.node.image_with_partitions(partitions, confirm_by)).await;
         let positions: Vec<_> =
             command.positions.iter().map(|position| self.open(&known, position)).collect();
         let mut fetch = Fetch::new(&command, look_back(&command, positions).await);

@@ -152,8 +152,8 @@ impl Broker {
             if topic.awaits_approval() {
                 // It may have been approved a moment ago through another node.
                 if newer.is_none() {
-                    let patience = deadline.earlier(Deadline::after(self.clock(), CONFIRM_WAIT));
-                    newer = Some(Box::pin(self.clone().newer_image(patience)).await);
+                    let confirm_by = deadline.earlier(Deadline::after(self.clock(), CONFIRM_WAIT));
+                    newer = Some(Box::pin(self.clone().newer_image(confirm_by)).await);
                 }
                 let current = newer.as_ref().and_then(|it| it.image.topic_by_id(&topic.id));
                 if current.is_none_or(|topic| topic.awaits_approval()) {
@@ -227,9 +227,9 @@ impl Broker {
             Err(ProduceError::Route(RouteError::MetadataUnavailable)) => {
                 let newer = newer.get_or_insert_with(|| {
                     let shared = Deadline::after(&self.node.clock, UNKNOWN_WAIT);
-                    let patience =
+                    let confirm_by =
                         if last.is_empty() { deadline } else { deadline.earlier(shared) };
-                    self.clone().newer_image(patience).boxed().shared()
+                    self.clone().newer_image(confirm_by).boxed().shared()
                 });
                 let newer = newer.clone();
                 ProduceFuture::unknown(async move {

@@ -129,8 +129,8 @@ async fn answer_once(
     response.map(|body| Body::new(ResponseBody::new(body, Some(visitor), None)))
 }
 
-async fn arm(words: String) -> Result<(), (StatusCode, String)> {
-    quipu_failpoint::arm(&words, quipu_failpoint_names::is_known)
+async fn arm(text: String) -> Result<(), (StatusCode, String)> {
+    quipu_failpoint::arm(&text, quipu_failpoint_names::is_known)
         .map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))
 }
 

@@ -55,7 +55,7 @@ async fn the_port_opens_at_level_3_and_lists_the_live_nodes_of_each_listener() -
         node.set_flag(&format!("listeners.kafka={}", internal[at]));
         node.set_flag(&format!("listeners.kafka-external={}", external[at]));
         node.set_flag(&format!("listeners.kafka-external-advertise={}", advertised[at]));
-        node.arm("bend.level.previous=return");
+        node.arm("emulate.level.previous=return");
     }
     cluster.start_all()?;
     cluster.wait_healthy().await?;

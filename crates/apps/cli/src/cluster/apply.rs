@@ -190,14 +190,14 @@ async fn make(admin: &Admin, plan: &Plan) -> Vec<Outcome> {
                 Err(error) => Outcome::Failed(error.to_string()),
             }
         };
-        let words = match &result {
+        let message = match &result {
             Outcome::Done => "done".to_owned(),
             Outcome::Failed(reason) => format!("failed: {reason}"),
             Outcome::Skipped => "skipped, because an earlier change failed".to_owned(),
         };
         let (place, count) = (number + 1, plan.changes.len());
         let Change { kind, name, action, .. } = change;
-        output::note(&format!("[{place}/{count}] {action} {kind} {name}: {words}"));
+        output::note(&format!("[{place}/{count}] {action} {kind} {name}: {message}"));
         results.push(result);
     }
     results

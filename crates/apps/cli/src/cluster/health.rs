@@ -24,8 +24,8 @@ pub(super) async fn run(
     match show(global, &Views::collect(admin).await?)? {
         0 => Ok(()),
         count => {
-            let words = format!("the cluster is not healthy: {count} problem(s)");
-            Err(Failure::with_code(FAILED, words))
+            let message = format!("the cluster is not healthy: {count} problem(s)");
+            Err(Failure::with_code(FAILED, message))
         }
     }
 }

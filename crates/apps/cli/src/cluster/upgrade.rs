@@ -62,7 +62,7 @@ impl<'a> Status<'a> {
     }
 
     /// What `finalize` would do.
-    fn words(&self) -> String {
+    fn message(&self) -> String {
         let Self { finalized_level: now, newest_level: newest, .. } = self;
         if now == newest {
             return format!("the cluster is finalized at level {now}: nothing to finalize");
@@ -99,7 +99,7 @@ fn show(global: &Global, status: &Status<'_>) -> anyhow::Result<()> {
     let ready = format!("ready for {}", status.newest_level);
     output::table(&["node", "alive", "version", "levels", &ready], rows)?;
     output::line(&format!("finalized level: {}", status.finalized_level))?;
-    output::note(&global.hint(&status.words()));
+    output::note(&global.hint(&status.message()));
     Ok(())
 }
 
@@ -151,15 +151,19 @@ mod tests {
     fn finalize_is_offered_once_every_node_has_the_newest_level() {
         let mut cluster = samples::cluster(3);
         let same = Status::of(&cluster);
-        assert!(!same.can_finalize && same.words().ends_with("nothing to finalize"));
+        assert!(!same.can_finalize && same.message().ends_with("nothing to finalize"));
         cluster.nodes[0].level_max = 2;
         cluster.nodes[1].level_max = 2;
         let mixed = Status::of(&cluster);
         assert_eq!((mixed.newest_level, &mixed.behind[..]), (2, &[3][..]));
-        assert!(!mixed.can_finalize && mixed.words().ends_with("on node 3"), "{}", mixed.words());
+        assert!(
+            !mixed.can_finalize && mixed.message().ends_with("on node 3"),
+            "{}",
+            mixed.message()
+        );
         cluster.nodes[2].level_max = 2;
         let all = Status::of(&cluster);
-        assert!(all.can_finalize && all.words().contains("from 1 to 2"), "{}", all.words());
+        assert!(all.can_finalize && all.message().contains("from 1 to 2"), "{}", all.message());
         cluster.format_level = 2;
         assert!(!Status::of(&cluster).can_finalize);
     }

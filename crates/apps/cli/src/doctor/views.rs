@@ -88,10 +88,10 @@ impl Views {
 
     /// Whether a node is alive in a majority of the trusted views, which may include its own.
     pub fn is_seen_alive(&self, node: u64) -> bool {
-        let words = self.trusted().filter_map(|cluster| {
+        let reports = self.trusted().filter_map(|cluster| {
             cluster.nodes.iter().find(|it| it.node_id == node).map(|it| it.is_alive)
         });
-        let (yes, no): (Vec<bool>, Vec<bool>) = words.partition(|is_alive| *is_alive);
+        let (yes, no): (Vec<bool>, Vec<bool>) = reports.partition(|is_alive| *is_alive);
         yes.len() > no.len()
     }
 

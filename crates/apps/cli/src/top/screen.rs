@@ -144,8 +144,8 @@ fn draw(frame: &mut Frame<'_>, shown: &Result<View, String>) {
     let view = match shown {
         Ok(view) => view,
         Err(why) => {
-            let words = Paragraph::new(vec![Line::from(why.as_str()), Line::from(HELP)]);
-            return frame.render_widget(words, frame.area());
+            let message = Paragraph::new(vec![Line::from(why.as_str()), Line::from(HELP)]);
+            return frame.render_widget(message, frame.area());
         }
     };
     let tables = view.tables();

@@ -43,7 +43,7 @@ pub(crate) async fn restart(args: &RollingArgs) -> anyhow::Result<()> {
     while let Some(id) = left.first().copied() {
         let node = restarter.node(id)?;
         let place = count - left.len() + 1;
-        let say = |words: &str| output::note(&format!("[{place}/{count}] node {id}: {words}"));
+        let say = |message: &str| output::note(&format!("[{place}/{count}] node {id}: {message}"));
         let restarted = restarter.restart(node, &say).await;
         restarted.map_err(|error| stopped(&layout, node, &left, args, &error))?;
         left.remove(0);

@@ -26,8 +26,8 @@ impl RaftGroup {
         let taken = status.wait_for(|status| {
             status.leader.is_some_and(|(leader, _)| leader == to) || status.role == Role::Stopped
         });
-        let patience = self.inner.config.election_timeout_max * 2;
-        match tokio::time::timeout(patience, taken).await {
+        let timeout = self.inner.config.election_timeout_max * 2;
+        match tokio::time::timeout(timeout, taken).await {
             Ok(Ok(status)) if status.role != Role::Stopped => Ok(()),
             Ok(_) => Err(TransferError::Stopped),
             Err(_) => Err(TransferError::TimedOut(to)),

@@ -13,7 +13,7 @@ use crate::node::{Addresses, Node, Plan};
 pub(crate) const SHARD: ShardId = ShardId::new(1);
 /// A timeout that is longer than any operation in these tests takes. A test that waits this long
 /// has failed.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Configuration for tests that need a stable leader, so that a machine that is busy for a few
 /// seconds causes no election.
@@ -124,12 +124,12 @@ impl Cluster {
                 }
             }
         };
-        tokio::time::timeout(PATIENCE, writing).await.expect("the write completes in time")
+        tokio::time::timeout(TIMEOUT, writing).await.expect("the write completes in time")
     }
 
     /// Waits until every running node has applied exactly these commands.
     pub(crate) async fn agree_on(&self, commands: &[Bytes]) {
-        let agreed = tokio::time::timeout(PATIENCE, async {
+        let agreed = tokio::time::timeout(TIMEOUT, async {
             while self.alive().any(|node| node.commands(SHARD) != commands) {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
@@ -158,9 +158,9 @@ pub(crate) async fn until_async<T, F: Future<Output = Option<T>>>(
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    match tokio::time::timeout(PATIENCE, looking).await {
+    match tokio::time::timeout(TIMEOUT, looking).await {
         Ok(seen) => seen,
-        Err(_) => panic!("waited {PATIENCE:?} for {what}"),
+        Err(_) => panic!("waited {TIMEOUT:?} for {what}"),
     }
 }
 

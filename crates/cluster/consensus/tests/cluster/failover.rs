@@ -8,7 +8,7 @@ use quipu_consensus::{Config, ProposeError, Role, TransferError};
 use quipu_runtime::Clock;
 use quipu_types::{NodeId, ReplicaId};
 
-use crate::cluster::{Cluster, PATIENCE, commands, steady, until, until_async};
+use crate::cluster::{Cluster, TIMEOUT, commands, steady, until, until_async};
 
 /// With two of three nodes, committed entries survive and writes continue. Prints the time without
 /// a leader.
@@ -179,7 +179,7 @@ async fn a_paused_leader_is_replaced_and_acknowledges_nothing_when_it_wakes() {
     let doubtful = group.propose(stale, Bytes::from_static(b"doubtful"), None);
     drop(pause);
     let doubtful =
-        tokio::time::timeout(PATIENCE, doubtful).await.expect("the proposal completes in time");
+        tokio::time::timeout(TIMEOUT, doubtful).await.expect("the proposal completes in time");
     assert!(
         matches!(doubtful, Err(ProposeError::NotLeader { .. } | ProposeError::LeadershipLost)),
         "{doubtful:?}"

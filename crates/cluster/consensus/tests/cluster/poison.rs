@@ -8,7 +8,7 @@ use quipu_consensus::{OpenRaftGroupError, ProposeError, Role, StoppedAt};
 use quipu_runtime::{Clock, Deadline};
 use quipu_types::{Effect, ReplicaId, ShardId};
 
-use crate::cluster::{Cluster, PATIENCE, SHARD, steady, until, until_async};
+use crate::cluster::{Cluster, SHARD, TIMEOUT, steady, until, until_async};
 use crate::ledger::UNDECODABLE;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -18,7 +18,7 @@ async fn a_forwarded_command_that_cannot_be_decoded_is_refused_and_not_proposed(
     let leader = cluster.leader().await;
     let (there, last) = (cluster.node(leader).id(), cluster.group(leader).positions().last);
     for from in [leader, leader % 3 + 1] {
-        let deadline = Deadline::after(&Clock::system(), PATIENCE);
+        let deadline = Deadline::after(&Clock::system(), TIMEOUT);
         let consensus = &cluster.node(from).consensus;
         let command = Bytes::from_static(UNDECODABLE);
         let refused = consensus.forward(there, SHARD, command, deadline).await.unwrap_err();

@@ -9,7 +9,7 @@ use quipu_consensus::{ChangeMembersError, Config, ProposeError, ReadIndexError, 
 use quipu_runtime::{Clock, Deadline};
 use quipu_types::{LogIndex, NodeId, ReplicaId};
 
-use crate::cluster::{Cluster, PATIENCE, SHARD, commands, steady, until, until_async};
+use crate::cluster::{Cluster, SHARD, TIMEOUT, commands, steady, until, until_async};
 
 /// Proposals are ordered by their calls, although no future is polled until all calls have been
 /// made.
@@ -51,7 +51,7 @@ async fn a_follower_knows_its_leader_and_refuses_without_effect() {
     assert_eq!(follower.leadership(), None);
     let refused = follower.propose(leadership, Bytes::from_static(b"x"), None).await;
     assert_eq!(refused, Err(ProposeError::NotLeader { leader: Some(leader) }));
-    let deadline = Deadline::after(&Clock::system(), PATIENCE);
+    let deadline = Deadline::after(&Clock::system(), TIMEOUT);
     let unread = follower.ensure_linearizable(deadline).await;
     assert_eq!(unread, Err(ReadIndexError::NotLeader { leader: Some(leader) }));
     // The same command succeeds when it is forwarded.
@@ -74,8 +74,8 @@ async fn positions_follow_the_commits() {
     let on_flushed = Box::new(move || flushed.send(()).expect("awaited"));
     let proposed = leader.propose(leadership, Bytes::from_static(b"x"), Some(on_flushed)).await;
     let index = proposed.unwrap().id.index;
-    tokio::time::timeout(PATIENCE, hook).await.expect("the hook is called in time").expect("fired");
-    let deadline = Deadline::after(&Clock::system(), PATIENCE);
+    tokio::time::timeout(TIMEOUT, hook).await.expect("the hook is called in time").expect("fired");
+    let deadline = Deadline::after(&Clock::system(), TIMEOUT);
     leader.ensure_linearizable(deadline).await.unwrap();
     assert!(leader.positions().applied.unwrap().index >= index);
     until("all replicas to flush the entry", || {
@@ -117,7 +117,7 @@ async fn calls_reach_their_handler_and_carry_refusals_back() {
     let caller = &cluster.node(1).consensus;
     caller.connect_peer(NodeId::new(2));
     until("a connection", || caller.is_alive(NodeId::new(2)).then_some(())).await;
-    let deadline = Deadline::after(&Clock::system(), PATIENCE);
+    let deadline = Deadline::after(&Clock::system(), TIMEOUT);
     let node = NodeId::new(2);
     let echoed = caller.call(node, 7, Bytes::from_static(b"abc"), deadline).await;
     assert_eq!(echoed, Ok(Bytes::from_static(b"abc")));
@@ -136,7 +136,7 @@ async fn a_panic_in_apply_ends_the_replica_and_not_the_node() {
     let leader = cluster.group(number);
     let leadership = leader.leadership().unwrap();
     let lost = leader.propose(leadership, Bytes::from_static(b"panic"), None);
-    let lost = tokio::time::timeout(PATIENCE, lost).await.expect("the proposal completes in time");
+    let lost = tokio::time::timeout(TIMEOUT, lost).await.expect("the proposal completes in time");
     assert_eq!(lost, Err(ProposeError::LeadershipLost));
     until("the Raft group to stop", || {
         (leader.status().borrow().role == Role::Stopped).then_some(())
@@ -273,7 +273,7 @@ async fn throughput_is_printed() {
             proposed += 1;
         }
         let next = futures::StreamExt::next(&mut under_way);
-        tokio::time::timeout(PATIENCE, next)
+        tokio::time::timeout(TIMEOUT, next)
             .await
             .expect("the proposal completes in time")
             .unwrap()
@@ -305,10 +305,10 @@ async fn a_node_can_forward_after_a_timeout_and_after_a_restart() {
         (result == Err(ProposeError::Deadline)).then_some(())
     };
     until_async("a command to time out", || timed_out()).await;
-    forward(&cluster, PATIENCE).await.unwrap();
+    forward(&cluster, TIMEOUT).await.unwrap();
     cluster.kill(other);
     cluster.start_node(other).await;
     let is_connected = || cluster.node(other).consensus.is_alive(leader).then_some(());
     until("the connection to the leader", is_connected).await;
-    forward(&cluster, PATIENCE).await.unwrap();
+    forward(&cluster, TIMEOUT).await.unwrap();
 }

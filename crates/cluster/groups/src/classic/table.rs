@@ -416,7 +416,7 @@ impl Entry {
                 }
                 Output::Removed(member, why) => {
                     let group = name.as_str();
-                    tracing::info!(group, %member, why = why.words(), "removed a group member");
+                    tracing::info!(group, %member, why = why.reason(), "removed a group member");
                     match why {
                         Removal::SessionExpired => Overdue::Silent.count(),
                         Removal::JoinOverdue | Removal::SyncOverdue => Overdue::Holding.count(),

@@ -258,7 +258,7 @@ impl Group {
     /// Removes members, and starts one rebalance for all of them.
     fn remove(&mut self, now: Duration, removals: Vec<(MemberId, Removal)>) {
         let Some((last, why)) = removals.last() else { return };
-        let change = format!("member {last} {}", why.words());
+        let change = format!("member {last} {}", why.reason());
         for (id, why) in removals {
             let member = self.members.remove(&id).expect("callers name members, each once");
             self.member_bytes -= member.bytes();

@@ -204,7 +204,7 @@ pub enum Removal {
 impl Removal {
     /// A description that follows the member's id in a sentence.
     #[must_use]
-    pub const fn words(self) -> &'static str {
+    pub const fn reason(self) -> &'static str {
         match self {
             Self::Left => "left",
             Self::SessionExpired => "sent no heartbeat within its session timeout",

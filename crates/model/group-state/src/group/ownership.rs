@@ -33,7 +33,7 @@ const CHANGES_SHOWN: usize = 3;
 impl Group {
     /// Starts a new epoch: recomputes the target and grants unowned partitions to their target
     /// members.
-    pub(super) fn change(&mut self, now: TimestampMs, words: Vec<String>) {
+    pub(super) fn change(&mut self, now: TimestampMs, changes: Vec<String>) {
         if !quipu_failpoint::is_planted("plant.group.epoch-kept") {
             self.epoch = self.epoch.next();
         }
@@ -41,8 +41,8 @@ impl Group {
         self.target = assignor::assign(self.assignor(), &self.members, &self.topics, &self.target);
         self.revoke();
         self.grant();
-        let more = words.len().saturating_sub(CHANGES_SHOWN);
-        self.last_change = words.into_iter().take(CHANGES_SHOWN).collect::<Vec<_>>().join(", ");
+        let more = changes.len().saturating_sub(CHANGES_SHOWN);
+        self.last_change = changes.into_iter().take(CHANGES_SHOWN).collect::<Vec<_>>().join(", ");
         if more > 0 {
             self.last_change.push_str(&format!(", and {more} more"));
         }

@@ -33,32 +33,32 @@ impl Group {
         let Update { joins, leaves, subscriptions, topics, image, remember } = update;
         let is_behind = image < self.image;
         self.image = self.image.max(image);
-        let mut words = Vec::new();
+        let mut changes = Vec::new();
         for leave in &leaves {
-            words.extend(self.leave(leave));
+            changes.extend(self.leave(leave));
         }
         if !leaves.is_empty() {
             self.owners.retain(|_, owner| self.members.contains_key(&owner.member));
         }
         for join in joins {
-            words.push(self.join(join));
+            changes.push(self.join(join));
         }
         for subscribed in subscriptions {
             if let Some(member) = self.members.get_mut(&subscribed.member) {
-                words.push(format!("member {} changed its subscription", subscribed.member));
+                changes.push(format!("member {} changed its subscription", subscribed.member));
                 member.subscribe(subscribed, is_behind);
             }
         }
-        if self.count(&topics, now) && words.is_empty() {
-            words.push("the subscribed partitions changed".to_owned());
+        if self.count(&topics, now) && changes.is_empty() {
+            changes.push("the subscribed partitions changed".to_owned());
         }
         if remember {
             self.remember_subscription(&topics, now);
         }
-        if !words.is_empty() {
+        if !changes.is_empty() {
             let since = || self.empty_since.unwrap_or_else(|| self.last_used(now));
             self.empty_since = self.members.is_empty().then(since);
-            self.change(now, words);
+            self.change(now, changes);
         }
         Ok(self.epoch)
     }
@@ -127,7 +127,7 @@ impl Group {
             self.owners.retain(|_, owner| owner.member != id);
         }
         let held = join.instance.as_ref().and_then(|instance| self.holder(instance, &id));
-        let words = match held.map(|holder| holder.id().clone()) {
+        let change = match held.map(|holder| holder.id().clone()) {
             Some(holder) => {
                 self.members.remove(&holder);
                 // The new member inherits its predecessor's partitions. The predecessor's epoch is
@@ -143,6 +143,6 @@ impl Group {
             None => format!("member {id} joined"),
         };
         self.members.insert(id, Member::new(join, epoch));
-        words
+        change
     }
 }

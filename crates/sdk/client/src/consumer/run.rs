@@ -84,18 +84,18 @@ impl Consumer {
     where
         F: Future<Output = Result<(), E>>,
     {
-        let patience = self.config.processing_timeout;
-        self.work_until(|message| handle(message, &handler), stop, patience, || ()).await
+        let timeout = self.config.processing_timeout;
+        self.work_until(|message| handle(message, &handler), stop, timeout, || ()).await
     }
 
     /// Runs `work` for each message until `stop` resolves or an error occurs. It then calls
-    /// `is_ending` and waits up to `patience` for the work that is still running.
+    /// `is_ending` and waits up to `timeout` for the work that is still running.
     #[doc(hidden)]
     pub async fn work_until<E, F, T>(
         &mut self,
         work: impl Fn(Message) -> F,
         stop: impl Future<Output = T>,
-        patience: Duration,
+        timeout: Duration,
         is_ending: impl Fn(),
     ) -> Result<(), RunError<E>>
     where
@@ -115,11 +115,11 @@ impl Consumer {
         loop {
             if end.is_some() {
                 is_ending();
-                let patience = match &end {
+                let timeout = match &end {
                     Some(Err(RunError::Consumer(Error::ProcessingTimeout(_)))) => LOST_WAIT,
-                    Some(Ok(()) | Err(_)) | None => patience,
+                    Some(Ok(()) | Err(_)) | None => timeout,
                 };
-                until.get_or_insert_with(|| Instant::now() + patience);
+                until.get_or_insert_with(|| Instant::now() + timeout);
             }
             if end.is_some() && running.is_empty() {
                 break;

@@ -153,14 +153,14 @@ impl Search {
         self.open.into_iter().map(|(index, requested)| (index, later(requested))).collect()
     }
 
-    /// Collects bounds until all are resolved, or until `patience` has elapsed and at least one is
+    /// Collects bounds until all are resolved, or until `timeout` has elapsed and at least one is
     /// resolved.
-    async fn collect(&mut self, patience: Duration) -> Result<Found> {
+    async fn collect(&mut self, timeout: Duration) -> Result<Found> {
         let mut found = Found::new();
         while !self.open.is_empty() {
             let whole = self.client.settings.request_timeout;
-            let patience = if found.is_empty() { whole } else { patience.min(whole) };
-            match tokio::time::timeout_at(self.begun + patience, self.next()).await {
+            let timeout = if found.is_empty() { whole } else { timeout.min(whole) };
+            match tokio::time::timeout_at(self.begun + timeout, self.next()).await {
                 Ok(more) => found.extend(more.into_iter().flatten()),
                 Err(_) if found.is_empty() => return Err(self.timed_out()),
                 Err(_) => break,

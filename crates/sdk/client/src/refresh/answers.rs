@@ -87,8 +87,8 @@ impl<'a> HedgedMetadataRequest<'a> {
         let (client, asked) = (self.client, address.clone());
         let request = v1::MetadataRequest { names: self.names.clone(), ..Default::default() };
         self.asked.push(Box::pin(async move {
-            let patience = client.attempt_timeout(true);
-            let answer = client.at(&asked, patience, request, |channel, request| async move {
+            let timeout = client.attempt_timeout(true);
+            let answer = client.at(&asked, timeout, request, |channel, request| async move {
                 cluster_service(channel).metadata(request).await
             });
             let answer = answer.await;

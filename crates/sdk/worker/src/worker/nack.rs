@@ -143,10 +143,10 @@ impl Failure {
         let mut open = None;
         let mut cause: Option<&(dyn StdError + 'static)> = Some(&*error);
         while let Some(error) = cause {
-            let words = error.to_string();
+            let message = error.to_string();
             // Many errors already include their cause's message.
-            if !text.ends_with(&words) {
-                text = format!("{text}: {words}");
+            if !text.ends_with(&message) {
+                text = format!("{text}: {message}");
             }
             open = open.or_else(|| error.downcast_ref().map(|Wait(pause)| *pause));
             cause = error.source();

@@ -45,12 +45,12 @@ impl Caller {
     /// reserved for the request. Dropping the future charges no bytes.
     ///
     /// # Errors
-    /// If the request would have to wait for longer than `patience`.
-    pub async fn throttle(&self, usage: Usage, patience: Duration) -> Result<(), Throttled> {
+    /// If the request would have to wait for longer than `timeout`.
+    pub async fn throttle(&self, usage: Usage, timeout: Duration) -> Result<(), Throttled> {
         if !self.has_quotas() {
             return Ok(());
         }
-        let deadline = Deadline::after(self.clock(), patience);
+        let deadline = Deadline::after(self.clock(), timeout);
         for (limit, amount) in usage.charges() {
             // Boxed, so that it does not enlarge the future of every request.
             Box::pin(self.meter(limit).take(amount, deadline)).await?;

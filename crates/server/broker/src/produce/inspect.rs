@@ -133,7 +133,7 @@ fn inspect_on_pool(uninspected: &[UninspectedBatch]) -> Vec<Inspected> {
 /// of the work, in bytes.
 fn inspect(uninspected: &UninspectedBatch, limit: usize) -> (Inspected, usize) {
     // Behave like earlier releases, which accepted compressed batches without inspection.
-    if quipu_failpoint::is_bent("bend.batches.unseen") {
+    if quipu_failpoint::is_emulated("emulate.batches.unseen") {
         return (Ok(Findings::default()), 0);
     }
     let check = |section: &[u8]| {

@@ -64,8 +64,8 @@ pub(super) async fn admit(
     let Some(usage) = usage else { return Ok(None) };
     if usage != Usage::Fetch {
         // With `acks=0`, the client does not resend what a closed connection drops.
-        let patience = if frame.is_unacknowledged() { Duration::MAX } else { MUTE_MAX };
-        return caller.throttle(usage, patience).await.map(|()| None);
+        let timeout = if frame.is_unacknowledged() { Duration::MAX } else { MUTE_MAX };
+        return caller.throttle(usage, timeout).await.map(|()| None);
     }
     let empty = |Throttled { pause, .. }| FetchResponse {
         throttle_time_ms: millis(pause),

@@ -31,7 +31,7 @@ impl Node {
         Meter { accounts: &self.accounts, clock: &self.clock, targets, limit, value_of }
     }
 
-    /// Publishes with a patience of 5 s, and returns the whole seconds that it took.
+    /// Publishes with a timeout of 5 s, and returns the whole seconds that it took.
     async fn publish(&self, user: &str, bytes: u64) -> Result<u64, Throttled> {
         let (begun, deadline) = (Instant::now(), Deadline::after(&self.clock, 5 * SECOND));
         self.meter(user, Limit::Publish).take(bytes, deadline).await?;

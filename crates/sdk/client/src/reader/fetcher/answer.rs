@@ -149,8 +149,8 @@ impl Fetcher {
         let (view, is_fixed) = (&client.view, self.plan.is_fixed());
         let wants_node = self.config.node.is_some();
         let Some(partition) = self.current(asked) else { return Ok(()) };
-        let patience = !is_fixed || partition.failures < UNKNOWN_TOPIC_ATTEMPTS;
-        if error.is_not_found() && patience {
+        let may_retry = !is_fixed || partition.failures < UNKNOWN_TOPIC_ATTEMPTS;
+        if error.is_not_found() && may_retry {
             partition.failed(now, Duration::ZERO, error);
             partition.forget_leader();
             client.want_refresh();
@@ -271,7 +271,7 @@ impl Fetcher {
     /// Checks for streams whose server does not respond, because leadership may have moved or the
     /// server may hang.
     pub(super) fn check_unresponsive(&mut self, now: Duration) {
-        let patience = self.config.max_wait + UNRESPONSIVE_AFTER;
+        let timeout = self.config.max_wait + UNRESPONSIVE_AFTER;
         let silent: Vec<(LinkId, Duration, Vec<RequestedPartition>)> = self
             .nodes
             .values()
@@ -279,7 +279,7 @@ impl Fetcher {
                 let (since, indexes) = node.unanswered.values().next()?;
                 let waited = now.saturating_sub(*since);
                 let link = node.link.id()?;
-                (waited >= patience).then(|| (link, waited, indexes.clone()))
+                (waited >= timeout).then(|| (link, waited, indexes.clone()))
             })
             .collect();
         for (link, waited, indexes) in silent {

@@ -139,15 +139,15 @@ impl Partition {
         Some((self.last_failure_at.saturating_sub(since), self.last_error.as_ref()?))
     }
 
-    /// Fails once the partition has been unreadable for `patience`.
+    /// Fails once the partition has been unreadable for `timeout`.
     pub(super) fn check(
         &self,
         now: Duration,
-        patience: Duration,
+        timeout: Duration,
         action: impl FnOnce() -> String,
     ) -> Result<()> {
         let waited = self.failing_since.map_or(Duration::ZERO, |since| now.saturating_sub(since));
-        if waited < patience || self.failing_since.is_none() {
+        if waited < timeout || self.failing_since.is_none() {
             return Ok(());
         }
         Err(Error::timeout(TimeoutError {
