@@ -163,16 +163,12 @@ pub enum Call {
     },
     /// Requests committed offsets.
     FetchCommitted {
-        /// The group.
         group: String,
         /// The partitions to query.
         partitions: Vec<Partition>,
     },
     /// Requests a group's epoch and partition owners.
-    Describe {
-        /// The group.
-        group: String,
-    },
+    Describe { group: String },
 }
 
 #[cfg(test)]

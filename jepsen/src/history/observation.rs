@@ -61,7 +61,6 @@ pub struct LeaderSeen {
     pub partition: Partition,
     /// Raft term.
     pub term: u64,
-    /// The leader.
     pub leader: u64,
 }
 
@@ -69,7 +68,6 @@ pub struct LeaderSeen {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReplicaSeen {
-    /// The partition.
     pub partition: Partition,
     /// Raft term.
     #[serde(default)]
@@ -139,7 +137,6 @@ pub enum TrimCause {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Trimmed {
-    /// The partition.
     pub partition: Partition,
     /// The new first retained offset.
     pub log_start: u64,
@@ -157,7 +154,6 @@ pub struct Trimmed {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SizeSeen {
-    /// The partition.
     pub partition: Partition,
     /// The size of the partition in bytes.
     pub bytes: u64,
@@ -214,7 +210,6 @@ pub enum Note {
     },
     /// The group's committed offset was fetched.
     Position {
-        /// The partition.
         partition: Partition,
         /// The next record to read.
         offset: u64,
@@ -232,6 +227,5 @@ pub enum Note {
 pub struct Owned {
     /// The member, with the epoch of the assignment.
     pub by: Membership,
-    /// The partitions.
     pub partitions: Vec<Partition>,
 }

@@ -22,7 +22,6 @@ pub struct Batch {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Polled {
-    /// The partition.
     pub partition: Partition,
     /// The log start in the response.
     #[serde(default, skip_serializing_if = "Option::is_none")]

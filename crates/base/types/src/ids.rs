@@ -195,7 +195,6 @@ impl Sequence {
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct PartitionId {
-    /// The topic.
     pub topic: TopicId,
     /// The index within it.
     pub index: PartitionIndex,

@@ -102,7 +102,6 @@ impl RaftGroup {
         &self.inner.machine
     }
 
-    /// The shard.
     #[must_use]
     pub fn shard(&self) -> ShardId {
         self.inner.shard

@@ -31,7 +31,6 @@ pub enum Role {
 /// current positions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RaftGroupStatus {
-    /// The term.
     pub term: Term,
     /// This replica's role in that term.
     pub role: Role,
@@ -100,13 +99,11 @@ impl Leadership {
         Self { shard, term }
     }
 
-    /// The shard.
     #[must_use]
     pub const fn shard(&self) -> ShardId {
         self.shard
     }
 
-    /// The term.
     #[must_use]
     pub const fn term(&self) -> Term {
         self.term
@@ -116,7 +113,6 @@ impl Leadership {
 /// One replica of a Raft group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// The replica.
     pub replica: ReplicaId,
     /// The node that hosts it.
     pub node: NodeId,
@@ -141,7 +137,6 @@ pub enum MembersChange {
 /// The last reported leader of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaderHint {
-    /// The node.
     pub node: NodeId,
     /// The leader's term.
     pub term: Term,

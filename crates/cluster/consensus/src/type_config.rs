@@ -57,7 +57,6 @@ pub(crate) type Entry = openraft::alias::EntryOf<TypeConfig>;
 /// The node that hosts a replica. Its address is looked up separately, so that it can change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ReplicaLocation {
-    /// The node.
     pub(crate) node: NodeId,
 }
 

@@ -9,7 +9,6 @@ use quipu_types::{NodeId, Offset, PartitionId, TimestampMs, TopicName};
 /// The summary of a group, as shown in listings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupSummary {
-    /// Its name.
     pub name: GroupName,
     /// "empty", "stable" or "reconciling".
     pub state: &'static str,
@@ -47,7 +46,6 @@ pub struct DescribedGroup {
 /// A member.
 #[derive(Clone, Debug)]
 pub struct DescribedMember {
-    /// Its id.
     pub id: MemberId,
     /// Its instance id, which persists across restarts.
     pub instance: Option<String>,
@@ -74,7 +72,6 @@ pub struct DescribedMember {
 /// A partition of a group.
 #[derive(Clone, Debug)]
 pub struct DescribedPartition {
-    /// The partition.
     pub partition: PartitionId,
     /// Its topic's name, or `None` if the topic was deleted.
     pub topic: Option<TopicName>,

@@ -44,7 +44,6 @@ pub type Held = BTreeMap<TopicId, Vec<u32>>;
 /// The first request on a member's stream.
 #[derive(Clone, Debug)]
 pub struct JoinCommand {
-    /// The group.
     pub group: String,
     /// The member's own id.
     pub member: String,

@@ -23,7 +23,6 @@ const END_WAIT: Duration = Duration::from_secs(2);
 /// Positions to store.
 #[derive(Clone, Debug)]
 pub struct CommitCommand {
-    /// The group.
     pub group: String,
     /// The committing member and the last epoch that it received. `None` for a commit from outside
     /// the group.
@@ -38,7 +37,6 @@ pub struct CommitCommand {
 /// One position.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommitPosition {
-    /// The partition.
     pub partition: PartitionId,
     /// The next record to read.
     pub offset: u64,
@@ -51,7 +49,6 @@ pub struct CommitPosition {
 /// A stored position.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredOffset {
-    /// The partition.
     pub partition: PartitionId,
     /// What was stored.
     pub committed: CommittedOffset,

@@ -52,7 +52,6 @@ const NODE_ID_MAX: u64 = quipu_types::limits::REPLICA_ID_FIRST - 1;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Founder {
-    /// The node.
     pub node: NodeId,
     /// Its data directory.
     pub directory: DirectoryId,
@@ -144,7 +143,6 @@ impl Identity {
         Ok(())
     }
 
-    /// The node.
     #[must_use]
     pub fn node(&self) -> NodeId {
         self.file().node

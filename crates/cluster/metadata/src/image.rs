@@ -90,7 +90,6 @@ pub struct PlannedMoves {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReplicaMove {
-    /// The shard.
     pub shard: ShardId,
     /// The nodes; the first is the preferred leader.
     pub to: Vec<NodeId>,
@@ -218,7 +217,6 @@ pub struct PartitionMove {
 pub struct TopicRecord {
     /// The topic id. A topic recreated under the same name gets a new id.
     pub id: TopicId,
-    /// Its name.
     pub name: TopicName,
     /// The shard of each partition, by index.
     pub partitions: Vec<ShardId>,

@@ -32,7 +32,6 @@ pub enum Rule {
 /// A node that may hold replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Site {
-    /// The node.
     pub node: NodeId,
     /// Failure domain.
     pub rack: String,
@@ -43,7 +42,6 @@ pub struct Site {
 pub struct Placed {
     /// Its replication factor.
     pub class: u8,
-    /// Its nodes.
     pub nodes: Vec<NodeId>,
 }
 

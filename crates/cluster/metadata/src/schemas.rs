@@ -66,7 +66,6 @@ pub struct SchemaRecord {
 pub struct SchemaReference {
     /// The name that the referring schema uses.
     pub name: String,
-    /// The subject.
     pub subject: Subject,
     /// The number of the version.
     pub version: u32,

@@ -25,7 +25,6 @@ pub struct NodeEnv {
     pub metadata: Metadata,
     /// The open shards, shared with the checkpointer.
     pub shards: Shards,
-    /// The clock.
     pub clock: Clock,
     /// The last trusted time ([`Node::trusted_time`]) that the previous process recorded on this
     /// disk, if any.

@@ -16,9 +16,7 @@ use crate::{Node, elections};
 /// The location of a partition.
 #[derive(Clone, Debug)]
 pub struct Route {
-    /// Its topic.
     pub topic: Arc<TopicRecord>,
-    /// The partition.
     pub partition: PartitionId,
     /// The shard that hosts it.
     pub shard: ShardId,
@@ -41,7 +39,6 @@ impl Route {
 /// An image, and whether it is confirmed to include everything that existed when it was requested.
 #[derive(Clone)]
 pub struct Known {
-    /// The image.
     pub image: Arc<Image>,
     /// Whether it is confirmed that a topic or partition missing from the image does not exist.
     pub is_confirmed: bool,

@@ -101,7 +101,6 @@ impl Action {
 /// An action on one name, written `publish:fees`, or on the cluster, written `inspect`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Permission {
-    /// The action.
     pub action: Action,
     /// The topic or group. It is empty for an action on the cluster.
     pub name: String,

@@ -42,7 +42,6 @@ pub struct User {
 pub struct Directory {
     /// The roles, without the built-in ones.
     pub roles: BTreeMap<Arc<str>, Arc<Role>>,
-    /// The users.
     pub users: BTreeMap<Principal, Arc<User>>,
     /// The tokens. A revoked or expired token is kept until its place is needed.
     pub tokens: BTreeMap<TokenId, Arc<TokenRecord>>,

@@ -31,7 +31,6 @@ pub struct Digest(String);
 /// A well-formed token, without its secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Token {
-    /// Its id.
     pub id: TokenId,
     /// Its hash.
     pub digest: Digest,

@@ -42,11 +42,8 @@ pub struct Event {
     pub topic: String,
     /// The id of its topic.
     pub topic_id: String,
-    /// Its partition.
     pub partition: u32,
-    /// Its offset.
     pub offset: u64,
-    /// Its id.
     pub id: String,
     /// Its type.
     pub r#type: Option<String>,

@@ -34,7 +34,6 @@ pub struct Report {
 /// What was read of one chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct ChainSummary {
-    /// The chain.
     pub chain: ChainId,
     /// The number of its first record that was read. Earlier ones were not checked.
     pub first: u64,

@@ -66,7 +66,6 @@ pub enum GroupState {
 }
 
 impl GroupState {
-    /// Its name.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -84,13 +83,11 @@ impl Group {
         Self { epoch: floor, empty_since: Some(now), changed_at: now, ..Self::default() }
     }
 
-    /// Its epoch.
     #[must_use]
     pub const fn epoch(&self) -> GroupEpoch {
         self.epoch
     }
 
-    /// Its state.
     #[must_use]
     pub fn state(&self) -> GroupState {
         if self.members.is_empty() {

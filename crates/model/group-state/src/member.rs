@@ -66,7 +66,6 @@ impl Member {
         self.instance.as_deref().unwrap_or_else(|| self.id.as_str())
     }
 
-    /// Its id.
     #[must_use]
     pub const fn id(&self) -> &MemberId {
         &self.id

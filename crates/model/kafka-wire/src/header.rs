@@ -10,7 +10,6 @@ use crate::{ApiKey, DecodeError, Frame};
 /// The header of a request. It also determines the header and the version of the response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequestHeader {
-    /// The API.
     pub api: ApiKey,
     /// The version of the request and its response. After decoding, it is in [`ApiKey::versions`].
     pub version: i16,

@@ -19,7 +19,6 @@ use quipu_consensus::{Consensus, Full};
 /// The metadata that a client uses to route requests.
 #[derive(Clone, Debug)]
 pub struct ClusterMetadata {
-    /// The cluster.
     pub cluster: ClusterId,
     /// The leader of the metadata group, when known.
     pub controller: Option<NodeId>,
@@ -56,7 +55,6 @@ pub struct NodeView {
 /// One topic with its leaders.
 #[derive(Clone, Debug)]
 pub struct TopicView {
-    /// The topic.
     pub topic: Arc<TopicRecord>,
     /// The topic's partitions, ordered by index.
     pub partitions: Vec<PartitionView>,
@@ -106,7 +104,6 @@ pub struct TopicFilter {
 /// An overview of the cluster for operators.
 #[derive(Clone, Debug)]
 pub struct ClusterDescription {
-    /// The cluster.
     pub cluster: ClusterId,
     /// The node that produced this description.
     pub answering: NodeId,

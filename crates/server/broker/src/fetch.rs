@@ -65,7 +65,6 @@ pub struct FetchCommand {
 /// The position from which to read a partition.
 #[derive(Clone, Copy, Debug)]
 pub struct FetchPosition {
-    /// The topic.
     pub topic: TopicId,
     /// The partition's index.
     pub partition: PartitionIndex,
@@ -91,7 +90,6 @@ pub struct Fetched {
 /// One partition of a response.
 #[derive(Debug)]
 pub struct FetchedPartition {
-    /// The topic.
     pub topic: TopicId,
     /// The partition's index.
     pub partition: PartitionIndex,

@@ -59,7 +59,6 @@ pub struct ProduceCommand {
 /// One batch and its partition.
 #[derive(Clone, Debug)]
 pub struct ProduceEntry {
-    /// The topic.
     pub topic: TopicId,
     /// The partition's index.
     pub partition: PartitionIndex,

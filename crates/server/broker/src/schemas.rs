@@ -32,7 +32,6 @@ const CONFIRM_PAUSE: Duration = Duration::from_millis(100);
 /// A schema to add to a subject.
 #[derive(Clone, Debug)]
 pub struct RegisterSchema {
-    /// The subject.
     pub subject: Subject,
     /// The schema.
     pub source: Source,
@@ -51,7 +50,6 @@ pub struct RegisterSchema {
 /// A schema to compare with the versions of a subject.
 #[derive(Clone, Debug)]
 pub struct CheckSchema {
-    /// The subject.
     pub subject: Subject,
     /// The schema.
     pub source: Source,

@@ -16,7 +16,6 @@ const NAME_CHARS_MAX: usize = 300;
 pub struct Denial {
     /// The caller.
     pub principal: Principal,
-    /// Its address.
     pub address: Option<IpAddr>,
     /// The permission that it lacks.
     pub permission: Permission,

@@ -13,7 +13,6 @@ use crate::{Damage, JournalFileId, JournalPosition, OpenError};
 /// One frame, or a position at which there is no valid frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DumpLine {
-    /// Its position.
     pub position: JournalPosition,
     /// The frame's header fields, or `None` at the end of a file's frames.
     pub frame: Option<DumpFrame>,

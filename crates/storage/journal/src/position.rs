@@ -46,7 +46,6 @@ impl fmt::Display for JournalFileId {
 /// The first byte of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct JournalPosition {
-    /// The file.
     pub file: JournalFileId,
     /// The byte offset in the file.
     pub byte: u64,

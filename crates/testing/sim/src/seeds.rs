@@ -48,7 +48,6 @@ impl Layer {
 pub struct Failure {
     /// The simulation layer.
     pub layer: Layer,
-    /// The seed.
     pub seed: u64,
     /// The planted bug, if any.
     pub plant: Option<String>,

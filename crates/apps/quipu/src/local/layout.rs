@@ -21,7 +21,6 @@ use crate::config;
 pub(super) struct Layout {
     /// Its directory, absolute.
     pub(super) dir: PathBuf,
-    /// Its nodes.
     pub(super) nodes: Vec<Node>,
     /// Whether it requires TLS and logins.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -35,7 +34,6 @@ pub(super) struct Layout {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Node {
-    /// Its id.
     pub(super) id: u64,
     /// Its directory: `quipu.toml`, `data/`, `log`, `pid`, `kafka`, `schema-registry`.
     pub(super) dir: PathBuf,

@@ -16,7 +16,6 @@ use crate::metrics::PeerMetrics;
 /// The status of a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerStatus {
-    /// The node.
     pub node: NodeId,
     /// Whether this node has a connection to the peer.
     pub is_connected: bool,

@@ -23,7 +23,6 @@ const EARLIEST: i64 = -2;
 /// Positions that a Kafka client stores.
 #[derive(Clone, Debug)]
 pub struct ClassicCommit {
-    /// The group.
     pub group: String,
     /// The committing member and its generation. `None` for a client that is not a member, which
     /// may commit only while the group is empty. So may a former member, with generation −1.
@@ -35,7 +34,6 @@ pub struct ClassicCommit {
 /// One position.
 #[derive(Clone, Debug)]
 pub struct ClassicPosition {
-    /// The partition.
     pub partition: PartitionId,
     /// The next record to read.
     ///

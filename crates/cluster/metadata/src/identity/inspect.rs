@@ -10,9 +10,7 @@ use super::{CONTENTS, Founder, IdentityError, JOURNAL, Rebuild, VERSION_FILE, fi
 /// The contents of a `VERSION` file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IdentityReport {
-    /// The node.
     pub node: NodeId,
-    /// The directory.
     pub directory: DirectoryId,
     /// The cluster; nil until the node belongs to one.
     pub cluster: ClusterId,

@@ -10,7 +10,6 @@ use crate::image::ReplicaMove;
 /// A shard and its weight.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WeightedShard {
-    /// The shard.
     pub shard: ShardId,
     /// Its nodes; the first is its preferred leader.
     pub nodes: Vec<NodeId>,

@@ -24,7 +24,6 @@ pub enum SchemaChange {
     Register(Registration),
     /// Deletes versions of a subject. Versions that are already deleted are ignored.
     Delete {
-        /// The subject.
         subject: Subject,
         /// The numbers of the versions.
         versions: Vec<u32>,
@@ -48,9 +47,7 @@ pub enum SchemaChange {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Registration {
-    /// The subject.
     pub subject: Subject,
-    /// The schema.
     pub schema: Arc<SchemaRecord>,
     /// The id of an imported schema.
     pub id: Option<SchemaId>,
@@ -80,7 +77,6 @@ pub struct Basis {
 /// The version that has a registered schema.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Registered {
-    /// The version.
     pub version: Version,
     /// False if the subject already had the schema.
     pub is_new: bool,

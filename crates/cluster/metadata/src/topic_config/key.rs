@@ -64,7 +64,6 @@ pub enum ConfigKey {
 /// The documentation of one key: its allowed values and its purpose.
 #[derive(Clone, Copy, Debug)]
 pub struct KeyDoc {
-    /// The key.
     pub key: ConfigKey,
     /// The name as users write it.
     pub name: &'static str,

@@ -44,9 +44,7 @@ impl From<GroupState> for Phase {
 /// A classic group at one point in time.
 #[derive(Clone, Debug)]
 pub struct Description {
-    /// Its phase.
     pub phase: Phase,
-    /// Its generation.
     pub generation: Generation,
     /// The kind of group, such as `consumer`.
     pub protocol_type: String,
@@ -63,7 +61,6 @@ pub struct Description {
 /// A member of a classic group.
 #[derive(Clone, Debug)]
 pub struct MemberDescription {
-    /// Its id.
     pub id: MemberId,
     /// Its instance id, if it is static.
     pub instance: Option<String>,

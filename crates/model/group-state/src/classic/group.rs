@@ -135,13 +135,11 @@ impl Group {
         std::mem::take(&mut self.outputs)
     }
 
-    /// Its phase.
     #[must_use]
     pub const fn phase(&self) -> Phase {
         self.phase
     }
 
-    /// Its generation.
     #[must_use]
     pub const fn generation(&self) -> Generation {
         self.generation

@@ -148,7 +148,6 @@ pub struct Joined {
 /// A member of a generation, as its leader sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JoinedMember {
-    /// Its id.
     pub id: MemberId,
     /// Its instance id, if it is static.
     pub instance: Option<String>,
@@ -159,7 +158,6 @@ pub struct JoinedMember {
 /// A sync request.
 #[derive(Clone, Debug)]
 pub struct SyncRequest {
-    /// The member.
     pub member: MemberId,
     /// Its instance id, if it names one.
     pub instance: Option<String>,

@@ -15,7 +15,6 @@ use crate::{GroupEpoch, MemberId};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Owner {
-    /// The member.
     pub member: MemberId,
     /// The group's epoch when the member was granted the partition.
     pub since: GroupEpoch,

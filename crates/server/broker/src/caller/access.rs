@@ -35,7 +35,6 @@ pub struct Identity {
     pub credential: Credential,
     /// When its credential expires, in milliseconds since 1970.
     pub expires_ms: Option<i64>,
-    /// Its roles.
     pub roles: Vec<String>,
     /// Its user groups and its tenant.
     pub claims: Arc<Claims>,

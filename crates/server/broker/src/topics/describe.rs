@@ -13,7 +13,6 @@ use crate::cluster::PartitionView;
 /// The full description of a topic.
 #[derive(Clone, Debug)]
 pub struct TopicDescription {
-    /// The topic.
     pub topic: Arc<TopicRecord>,
     /// The topic's partitions, ordered by index.
     pub partitions: Vec<PartitionDescription>,

@@ -38,7 +38,6 @@ pub struct SecurityConfig {
 pub struct PortConfig {
     /// Whether plain text is rejected.
     pub is_required: bool,
-    /// Its files.
     pub files: Files,
 }
 

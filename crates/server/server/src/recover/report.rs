@@ -32,7 +32,6 @@ pub struct Report {
 /// A surviving node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Survivor {
-    /// The node.
     pub node: NodeId,
     /// Its data directory.
     pub dir: PathBuf,
@@ -45,7 +44,6 @@ pub struct Survivor {
 /// The surviving data of a shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct ShardReport {
-    /// The shard.
     pub shard: ShardId,
     /// Its partitions, as `topic/index`.
     pub partitions: Vec<String>,
@@ -67,7 +65,6 @@ pub struct ShardReport {
 /// The progress of a surviving replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Held {
-    /// Its node.
     pub node: NodeId,
     /// The index of its last entry.
     pub last_entry: LogIndex,
