@@ -349,6 +349,7 @@ impl ShardGroups {
 
     /// Changes a group and carries out its outputs. A group is kept only while it is in use.
     fn update<T>(&mut self, name: &GroupName, change: impl FnOnce(&mut Entry) -> T) -> T {
+        debug_assert!(self.term.is_some(), "the saved groups are loaded before one changes");
         let entry = self.groups.entry(name.clone()).or_default();
         let (bytes, generation) = (entry.group.bytes(), entry.group.generation());
         let phase = entry.group.phase();
@@ -364,6 +365,10 @@ impl ShardGroups {
             entry.saving = self.storage.save(term, name, &entry.group);
         }
         entry.deliver(name, outputs);
+        debug_assert!(
+            entry.joins.len() + entry.syncs.len() <= entry.group.member_count(),
+            "a request waits only for a member, and at most one for each"
+        );
         if entry.group.generation() != generation {
             let (generation, members) =
                 (entry.group.generation().get(), entry.group.member_count());
@@ -380,6 +385,11 @@ impl ShardGroups {
             if let of_host @ 1.. = of_host - bytes + entry.group.bytes() {
                 self.host_bytes.insert(entry.host.clone(), of_host);
             }
+            debug_assert_eq!(
+                self.bytes,
+                self.host_bytes.values().sum::<usize>(),
+                "the memory of every group counts for a host"
+            );
         }
         if entry.group.bytes() == 0 {
             self.groups.remove(name);
