@@ -6,6 +6,7 @@ mod demo;
 mod doctor;
 mod groups;
 mod health;
+mod json;
 mod mistakes;
 pub(crate) mod operator;
 mod pub_sub;
