@@ -8,9 +8,9 @@ use anyhow::{Context, Result};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
-use quipu_proto::peer as proto;
-use quipu_proto::peer::message::Body;
-use quipu_proto::peer::peer_client::PeerClient;
+use quipu_peer_proto as proto;
+use quipu_peer_proto::message::Body;
+use quipu_peer_proto::peer_client::PeerClient;
 use tonic::transport::{Channel, Endpoint};
 
 use super::strangers::restart_all;

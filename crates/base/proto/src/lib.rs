@@ -1,5 +1,5 @@
-//! The wire types, generated from `proto/*.proto`. The only handwritten code is the checksum that
-//! messages between nodes carry, and the conversion of announcements.
+//! The client API, generated from `proto/*.proto`. The only handwritten code is the conversion of
+//! announcements.
 //!
 //! - `bytes` fields are [`bytes::Bytes`]: decoding a request does not copy its records.
 //! - [`DESCRIPTORS`] feeds gRPC reflection.
@@ -16,18 +16,10 @@
 )]
 
 mod announcement;
-mod checked;
-
-pub use checked::{Checked, CheckedDecoder, CheckedEncoder};
 
 /// `quipu.v1`: clients and tools.
 pub mod v1 {
     tonic::include_proto!("quipu.v1");
-}
-
-/// `quipu.peer.v1`: between nodes.
-pub mod peer {
-    tonic::include_proto!("quipu.peer.v1");
 }
 
 /// All files of `proto/`, as an encoded `FileDescriptorSet`.

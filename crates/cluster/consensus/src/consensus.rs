@@ -11,7 +11,7 @@ use std::time::Duration;
 use openraft::Raft;
 use parking_lot::RwLock;
 use quipu_journal::{RaftGroupJournal, RaftGroupState};
-use quipu_proto::peer as proto;
+use quipu_peer_proto as proto;
 use quipu_runtime::{Clock, OnExit, TaskGroup};
 use quipu_types::{ClusterId, EntryId, LogIndex, NodeId, ReplicaId, ShardId};
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use quipu_proto::peer::message::Body;
+use quipu_peer_proto::message::Body;
 use quipu_runtime::Rng;
 use quipu_types::StartId;
 use quipu_types::marker::rejection::{DUPLICATE_NODE, DUPLICATE_NODE_BEFORE_0_2, WRONG_ADDRESS};

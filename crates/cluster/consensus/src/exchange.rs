@@ -7,7 +7,7 @@
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, Stream};
-use quipu_proto::peer as proto;
+use quipu_peer_proto as proto;
 use quipu_types::NodeId;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tonic::{Code, Streaming};

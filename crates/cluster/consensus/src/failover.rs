@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quipu_proto::peer as proto;
-use quipu_proto::peer::message::Body;
+use quipu_peer_proto as proto;
+use quipu_peer_proto::message::Body;
 use quipu_runtime::{OnExit, Rng};
 use quipu_types::{LogIndex, NodeId, ShardId, Term};
 use tokio::time::MissedTickBehavior;

@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::{Stream, StreamExt, stream};
 use metrics::Counter;
-use quipu_proto::peer as proto;
-use quipu_proto::peer::appended::Result as Outcome;
-use quipu_proto::peer::message::Body;
+use quipu_peer_proto as proto;
+use quipu_peer_proto::appended::Result as Outcome;
+use quipu_peer_proto::message::Body;
 use tokio::sync::mpsc;
 
 /// A frame is sent once it reaches this size. A single message may be larger.

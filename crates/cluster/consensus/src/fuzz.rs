@@ -4,8 +4,8 @@
 //! `None` if the input is rejected.
 
 use bytes::Bytes;
-use quipu_proto::peer as proto;
-use quipu_proto::peer::message::Body;
+use quipu_peer_proto as proto;
+use quipu_peer_proto::message::Body;
 use quipu_types::EntryId;
 
 use crate::exchange::codec;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
-use quipu_proto::peer as proto;
+use quipu_peer_proto as proto;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::frame::{Outgoing, weight};

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use quipu_connections::{Connection, ConnectionHandle, ConnectionLayer, Port, refuse_http2};
-use quipu_proto::peer as proto;
-use quipu_proto::peer::message::Body;
+use quipu_peer_proto as proto;
+use quipu_peer_proto::message::Body;
 use quipu_runtime::OnExit;
 use quipu_tls::{EXCHANGE, FIRST_BYTE, Session, Stream, close_after_reply};
 use tokio::io::AsyncRead;

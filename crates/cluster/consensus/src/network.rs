@@ -18,8 +18,8 @@ use openraft::raft::{
 };
 use openraft::{OptionalSend, RaftNetworkFactory};
 use parking_lot::Mutex;
-use quipu_proto::peer as proto;
-use quipu_proto::peer::message::Body;
+use quipu_peer_proto as proto;
+use quipu_peer_proto::message::Body;
 use quipu_types::{NodeId, ReplicaId, ShardId, Term};
 
 use crate::bounds::Terms;

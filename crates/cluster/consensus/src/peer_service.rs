@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::Stream;
-use quipu_proto::peer as proto;
-use quipu_proto::peer::message::Body;
-use quipu_proto::peer::peer_server::{Peer as PeerRpc, PeerServer};
+use quipu_peer_proto as proto;
+use quipu_peer_proto::message::Body;
+use quipu_peer_proto::peer_server::{Peer as PeerRpc, PeerServer};
 use quipu_runtime::{Deadline, OnExit};
 use quipu_tls::Session;
 use quipu_types::{ShardId, limits};

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quipu_proto::peer::peer_client::PeerClient;
+use quipu_peer_proto::peer_client::PeerClient;
 use quipu_tls::{Connector, HTTP2};
 use quipu_types::{NodeId, limits};
 use tonic::transport::{Channel, Endpoint, Server};

@@ -8,8 +8,8 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 use quipu_journal::Payload;
-use quipu_proto::peer as proto;
-use quipu_proto::peer::appended::Result as Outcome;
+use quipu_peer_proto as proto;
+use quipu_peer_proto::appended::Result as Outcome;
 use quipu_types::{
     ClusterId, DirectoryId, EntryId, Incarnation, LogIndex, NodeId, ReplicaId, ShardId,
     StartHistory, StartId, Term,

@@ -207,10 +207,10 @@ fn of_topics_and_cluster(id: &Bytes) -> Vec<Probe> {
     ]
 }
 
-/// The paths of all methods in `proto/`.
-fn methods() -> Result<BTreeSet<String>> {
+/// The paths of all methods in an encoded set of descriptors.
+fn methods(descriptors: &[u8]) -> Result<BTreeSet<String>> {
     let mut paths = BTreeSet::new();
-    for file in FileDescriptorSet::decode(quipu_proto::DESCRIPTORS)?.file {
+    for file in FileDescriptorSet::decode(descriptors)?.file {
         for service in &file.service {
             let path = |name| format!("/{}.{}/{name}", file.package(), service.name());
             paths.extend(service.method.iter().map(|method| path(method.name())));
@@ -341,8 +341,8 @@ async fn every_method_needs_a_login_and_a_rule() -> Result<()> {
     probes.extend(of_schemas());
     probes.extend(of_topics_and_cluster(&id));
 
-    let (of_peers, of_clients): (BTreeSet<_>, BTreeSet<_>) =
-        methods()?.into_iter().partition(|path| path.starts_with("/quipu.peer."));
+    let of_peers = methods(quipu_peer_proto::DESCRIPTORS)?;
+    let of_clients = methods(quipu_proto::DESCRIPTORS)?;
     let probed: BTreeSet<_> = probes.iter().map(|probe| probe.path.to_owned()).collect();
     let missing: Vec<_> = of_clients.symmetric_difference(&probed).collect();
     ensure!(missing.is_empty(), "add a request for each new method: {missing:?}");

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quipu_proto::peer as proto;
+use quipu_peer_proto as proto;
 use quipu_proto::peer::forward_failure::Reason;
 use quipu_runtime::Deadline;
 use quipu_types::{Effect, NodeId, ShardId};

@@ -9,9 +9,9 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use openraft::alias::LogIdOf;
 use openraft::raft::AppendEntriesRequest;
-use quipu_proto::peer as proto;
-use quipu_proto::peer::appended::Result as Outcome;
-use quipu_proto::peer::message::Body;
+use quipu_peer_proto as proto;
+use quipu_peer_proto::appended::Result as Outcome;
+use quipu_peer_proto::message::Body;
 use tokio::sync::mpsc;
 
 use crate::bounds;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quipu_proto::peer as proto;
+use quipu_peer_proto as proto;
 use quipu_types::{NodeId, ShardId, Term};
 
 use super::{Peer, Peers};

@@ -3,10 +3,10 @@
 
 use bytes::Bytes;
 use quipu_consensus::{AddressBook, Role};
-use quipu_proto::peer as proto;
-use quipu_proto::peer::message::Body;
-use quipu_proto::peer::peer_client::PeerClient;
-use quipu_proto::peer::snapshot_part::Part;
+use quipu_peer_proto as proto;
+use quipu_peer_proto::message::Body;
+use quipu_peer_proto::peer_client::PeerClient;
+use quipu_peer_proto::snapshot_part::Part;
 use tonic::transport::Channel;
 
 use crate::cluster::{Cluster, SHARD, steady, until};

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use prost::Message;
 use quipu_consensus::fuzz;
-use quipu_proto::peer as proto;
-use quipu_proto::peer::message::Body;
+use quipu_peer_proto as proto;
+use quipu_peer_proto::message::Body;
 
 use super::raft_stored::membership;
 use crate::input::shared;

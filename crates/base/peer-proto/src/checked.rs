@@ -100,7 +100,7 @@ fn unsealed<U: Message + Default>(mut bytes: Bytes) -> Result<U, Status> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::peer::EntryId;
+    use crate::EntryId;
 
     #[test]
     fn every_flipped_bit_is_noticed() {
