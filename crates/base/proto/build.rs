@@ -1,7 +1,10 @@
-//! Compiles `proto/*.proto` with protox, so that no protoc has to be installed.
+//! Compiles `proto/*.proto` with protox, so that no protoc has to be installed, and implements `Rpc`
+//! for the request of each method.
 
 use std::error::Error;
 use std::path::PathBuf;
+
+use protox::prost_reflect::{DynamicMessage, MessageDescriptor, MethodDescriptor, ReflectMessage};
 
 fn main() -> Result<(), Box<dyn Error>> {
     // Read the variable when the script runs and not when it is compiled, because checkouts that
@@ -19,9 +22,72 @@ fn main() -> Result<(), Box<dyn Error>> {
     for file in files.iter().filter_map(|file| file.file_name()) {
         println!("cargo::rerun-if-changed=../../../proto/{}", file.display());
     }
-    let descriptors = protox::compile(&files, [&root])?;
+    let mut compiler = protox::Compiler::new([&root])?;
+    compiler.include_source_info(true).include_imports(true).open_files(&files)?;
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
-    std::fs::write(out.join("descriptors.bin"), prost::Message::encode_to_vec(&descriptors))?;
-    tonic_prost_build::configure().bytes(".").compile_fds(descriptors)?;
-    Ok(())
+    std::fs::write(out.join("descriptors.bin"), compiler.encode_file_descriptor_set())?;
+
+    let pool = compiler.descriptor_pool();
+    let op = pool.get_extension_by_name("quipu.v1.op").ok_or("the option op is not defined")?;
+    let mut code = String::new();
+    for service in pool.services() {
+        for method in service.methods() {
+            let options = method.options();
+            let operation = options.get_extension(&op);
+            code += &rpc(&method, operation.as_message().ok_or("the option op is no message")?);
+        }
+    }
+    std::fs::write(out.join("rpc.rs"), code)?;
+
+    // Only fake servers implement the generated traits, and they need few of the methods.
+    let builder = tonic_prost_build::configure().generate_default_stubs(true).bytes(".");
+    Ok(builder.compile_fds(compiler.file_descriptor_set())?)
+}
+
+/// The `impl Rpc` for the request of a method.
+fn rpc(method: &MethodDescriptor, operation: &DynamicMessage) -> String {
+    let (request, response) = (method.input(), method.output());
+    let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
+    let name = snake_case(request.name().trim_end_matches("Request"));
+    let mut code = format!("impl crate::Rpc for {} {{\n", request.name());
+    code += &format!("type Response = {};\n", response.name());
+    code += &format!("const PATH: &'static str = {path:?};\n");
+    code += &format!("const NAME: &'static str = {name:?};\n");
+    code += "const OPERATION: Operation = Operation {";
+    for field in operation.descriptor().fields() {
+        let value = operation.get_field(&field);
+        let text = value.as_bool().map(|it| it.to_string());
+        let text = text.or_else(|| value.as_u32().map(|it| it.to_string()));
+        let text = text.or_else(|| value.as_enum_number().map(|it| it.to_string()));
+        code += &format!("{}: {},", field.name(), text.expect("a flag, a number or an enum"));
+    }
+    code += "};\n";
+    if has(&request, "timeout_ms") {
+        code += "fn timeout_ms(&mut self) -> Option<&mut u32> { Some(&mut self.timeout_ms) }\n";
+    }
+    if has(&request, "validate_only") {
+        code += "fn is_validate_only(&self) -> bool { self.validate_only }\n";
+    }
+    let mut first = String::from("None");
+    if has(&response, "error") {
+        code += "fn error(it: &mut Self::Response) -> Option<&mut Option<Error>> {";
+        code += "Some(&mut it.error) }\n";
+        first = "_it.error.as_ref()".to_owned();
+    }
+    for list in response.fields().filter(|field| field.is_list()) {
+        if list.kind().as_message().is_some_and(|item| has(item, "error")) {
+            let name = list.name();
+            first += &format!(".or_else(|| _it.{name}.iter().find_map(|it| it.error.as_ref()))");
+        }
+    }
+    code + &format!("fn first_error(_it: &Self::Response) -> Option<&Error> {{ {first} }}\n}}\n")
+}
+
+fn has(message: &MessageDescriptor, field: &str) -> bool {
+    message.get_field_by_name(field).is_some()
+}
+
+fn snake_case(name: &str) -> String {
+    let letters = name.chars().flat_map(|it| [it.is_uppercase().then_some('_'), Some(it)]);
+    letters.flatten().skip(1).collect::<String>().to_lowercase()
 }

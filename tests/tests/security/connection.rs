@@ -10,14 +10,13 @@ use bytes::{Buf, BufMut, Bytes};
 use futures::channel::mpsc;
 use prost::Message;
 use quipu_client::Security;
-use quipu_proto::v1;
+use quipu_proto::{Rpc, v1};
 use quipu_testkit::until;
 use quipu_tls::{ClientFiles, ClientTls, Connector};
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status, Streaming};
 
-use super::requests::Call;
 use crate::security::secured::WAIT;
 
 pub(super) const DENIED: &str = "DENIED";
@@ -77,9 +76,9 @@ pub(super) fn denied_unnamed<T: Debug>(reply: Reply<T>, action: &str) -> Result<
 }
 
 /// Decodes a response. An error of the request, or of any of its items, becomes the result.
-pub(super) fn decoded<C: Call>(bytes: Bytes) -> Reply<C::Answer> {
-    let answer = C::Answer::decode(bytes).map_err(|it| Status::data_loss(it.to_string()))?;
-    match C::error(&answer) {
+pub(super) fn decoded<C: Rpc>(bytes: Bytes) -> Reply<C::Response> {
+    let answer = C::Response::decode(bytes).map_err(|it| Status::data_loss(it.to_string()))?;
+    match C::first_error(&answer).cloned() {
         Some(error) => Err(Refusal { status: Code::Ok, error: error.into() }),
         None => Ok(answer),
     }
@@ -122,7 +121,7 @@ impl Connection {
     }
 
     /// Makes a call with one request, and repeats it while the error is transient.
-    pub(super) async fn call<C: Call>(&self, request: C) -> Reply<C::Answer> {
+    pub(super) async fn call<C: Rpc>(&self, request: C) -> Reply<C::Response> {
         let settled = until(C::PATH, WAIT, async || {
             match self.call_raw(C::PATH, request.encode_to_vec()).await.and_then(decoded::<C>) {
                 Err(refusal) if TRANSIENT.contains(&&*refusal.error.name) => Err(refusal.into()),
@@ -139,7 +138,7 @@ impl Connection {
     }
 
     /// Opens a stream, and waits until the node has accepted it.
-    pub(super) async fn open<C: Call>(&self) -> Reply<Stream> {
+    pub(super) async fn open<C: Rpc>(&self) -> Reply<Stream> {
         self.start(C::PATH, None).await
     }
 
@@ -175,11 +174,11 @@ pub(super) struct Stream {
 }
 
 impl Stream {
-    pub(super) fn send(&mut self, request: &impl Call) -> Result<()> {
+    pub(super) fn send(&mut self, request: &impl Rpc) -> Result<()> {
         Ok(self.requests.try_send(request.encode_to_vec())?)
     }
 
-    pub(super) async fn next<C: Call>(&mut self) -> Reply<C::Answer> {
+    pub(super) async fn next<C: Rpc>(&mut self) -> Reply<C::Response> {
         self.next_raw().await.and_then(decoded::<C>)
     }
 
@@ -189,7 +188,7 @@ impl Stream {
     }
 
     /// Skips responses until the stream, or a request on it, fails.
-    pub(super) async fn failure<C: Call>(&mut self) -> Reply<()> {
+    pub(super) async fn failure<C: Rpc>(&mut self) -> Reply<()> {
         loop {
             self.next::<C>().await?;
         }

@@ -1,105 +1,11 @@
-//! The methods of the client port, and valid requests for partition 0 of a topic.
-
-use std::fmt::Debug;
+//! Valid requests for partition 0 of a topic.
 
 use bytes::Bytes;
-use prost::Message;
 use quipu_proto::v1;
 use quipu_types::TimestampMs;
 use quipu_types::record::{BatchBuilder, Record};
 
 use super::{now_ms, texts};
-
-/// The request of a method.
-pub(super) trait Call: Message {
-    const PATH: &'static str;
-    type Answer: Message + Default + Debug + 'static;
-
-    /// The error of the whole request, or else the first error of an item.
-    fn error(answer: &Self::Answer) -> Option<v1::Error>;
-}
-
-/// Each line has a method, its request, its response, and the fields that may hold an error.
-macro_rules! calls {
-    ($($path:literal $request:ident $answer:ident [$($own:ident)?] [$($items:ident)?])+) => {
-        $(impl Call for v1::$request {
-            const PATH: &'static str = concat!("/quipu.v1.", $path);
-            type Answer = v1::$answer;
-
-            fn error(_answer: &v1::$answer) -> Option<v1::Error> {
-                let errors: &[Option<&v1::Error>] = &[
-                    $(_answer.$own.as_ref(),)?
-                    $(_answer.$items.iter().find_map(|item| item.error.as_ref()),)?
-                ];
-                errors.iter().find_map(|error| error.cloned())
-            }
-        })+
-    };
-}
-
-calls! {
-    "Log/Produce" ProduceRequest ProduceResponse [error] [results]
-    "Log/Fetch" FetchRequest FetchResponse [error] [partitions]
-    "Log/ListOffsets" ListOffsetsRequest ListOffsetsResponse [] [answers]
-    "Log/InitProducer" InitProducerRequest InitProducerResponse [error] []
-    "Log/Search" SearchRequest SearchResponse [error] []
-    "Groups/Join" JoinRequest JoinResponse [error] []
-    "Groups/CommitOffsets" CommitOffsetsRequest CommitOffsetsResponse [error] [results]
-    "Groups/FetchOffsets" FetchOffsetsRequest FetchOffsetsResponse [error] []
-    "Groups/ListGroups" ListGroupsRequest ListGroupsResponse [error] []
-    "Groups/DescribeGroup" DescribeGroupRequest DescribeGroupResponse [error] []
-    "Groups/ResetOffsets" ResetOffsetsRequest ResetOffsetsResponse [error] []
-    "Groups/DeleteOffsets" DeleteOffsetsRequest DeleteOffsetsResponse [error] [results]
-    "Groups/DeleteGroup" DeleteGroupRequest DeleteGroupResponse [error] []
-    "Admin/CreateTopic" CreateTopicRequest CreateTopicResponse [error] []
-    "Admin/DeleteTopic" DeleteTopicRequest DeleteTopicResponse [error] []
-    "Admin/AlterTopic" AlterTopicRequest AlterTopicResponse [error] []
-    "Admin/ApproveTopic" ApproveTopicRequest ApproveTopicResponse [error] []
-    "Admin/AddPartitions" AddPartitionsRequest AddPartitionsResponse [error] []
-    "Admin/MovePartitions" MovePartitionsRequest MovePartitionsResponse [error] []
-    "Admin/DescribeTopics" DescribeTopicsRequest DescribeTopicsResponse [] [topics]
-    "Admin/DeleteRecords" DeleteRecordsRequest DeleteRecordsResponse [] [results]
-    "Admin/SetPolicy" SetPolicyRequest SetPolicyResponse [error] []
-    "Admin/DeletePolicy" DeletePolicyRequest DeletePolicyResponse [error] []
-    "Admin/ListPolicies" ListPoliciesRequest ListPoliciesResponse [] []
-    "Admin/SetAlias" SetAliasRequest SetAliasResponse [error] []
-    "Admin/DeleteAlias" DeleteAliasRequest DeleteAliasResponse [error] []
-    "Admin/SetTopicNameRule" SetTopicNameRuleRequest SetTopicNameRuleResponse [error] []
-    "Admin/DescribeNames" DescribeNamesRequest DescribeNamesResponse [] []
-    "Cluster/Metadata" MetadataRequest MetadataResponse [] [topics]
-    "Cluster/Describe" DescribeClusterRequest DescribeClusterResponse [] []
-    "Cluster/PartitionChecksum" PartitionChecksumRequest PartitionChecksumResponse [error] []
-    "Cluster/DescribeReplica" DescribeReplicaRequest DescribeReplicaResponse [error] []
-    "Cluster/TransferLeader" TransferLeaderRequest TransferLeaderResponse [error] []
-    "Cluster/ChangeNode" ChangeNodeRequest ChangeNodeResponse [error] []
-    "Cluster/MoveReplicas" MoveReplicasRequest MoveReplicasResponse [error] []
-    "Cluster/Rebalance" RebalanceRequest RebalanceResponse [error] []
-    "Cluster/SetLogFilter" SetLogFilterRequest SetLogFilterResponse [error] []
-    "Cluster/FinalizeLevel" FinalizeLevelRequest FinalizeLevelResponse [error] []
-    "Schemas/Announce" AnnounceRequest AnnounceResponse [error] []
-    "Schemas/ListAnnouncements" ListAnnouncementsRequest ListAnnouncementsResponse [] []
-    "Schemas/RegisterSchema" RegisterSchemaRequest RegisterSchemaResponse [error] []
-    "Schemas/LookUpSchema" LookUpSchemaRequest LookUpSchemaResponse [error] []
-    "Schemas/CheckSchema" CheckSchemaRequest CheckSchemaResponse [error] []
-    "Schemas/GetSchema" GetSchemaRequest GetSchemaResponse [error] []
-    "Schemas/GetSchemaVersion" GetSchemaVersionRequest GetSchemaVersionResponse [error] []
-    "Schemas/ListSchemaVersions" ListSchemaVersionsRequest ListSchemaVersionsResponse [error] []
-    "Schemas/ListSubjects" ListSubjectsRequest ListSubjectsResponse [error] []
-    "Schemas/DeleteSchemaVersions" DeleteSchemaVersionsRequest DeleteSchemaVersionsResponse [error] []
-    "Schemas/GetSchemaSettings" GetSchemaSettingsRequest GetSchemaSettingsResponse [error] []
-    "Schemas/ChangeSchemaSettings" ChangeSchemaSettingsRequest ChangeSchemaSettingsResponse [error] []
-    "Access/WhoAmI" WhoAmIRequest WhoAmIResponse [] []
-    "Access/Login" LoginRequest LoginResponse [error] []
-    "Access/ListAccess" ListAccessRequest ListAccessResponse [] []
-    "Access/ListQuotas" ListQuotasRequest ListQuotasResponse [] []
-    "Access/ChangeAccess" ChangeAccessRequest ChangeAccessResponse [error] []
-    "Access/CreateToken" CreateTokenRequest CreateTokenResponse [error] []
-    "Access/ListTokens" ListTokensRequest ListTokensResponse [] []
-    "Access/RevokeToken" RevokeTokenRequest RevokeTokenResponse [error] []
-    "Access/TestAccess" TestAccessRequest TestAccessResponse [error] []
-    "Access/DescribeAudit" DescribeAuditRequest DescribeAuditResponse [error] []
-    "Access/ListDenials" ListDenialsRequest ListDenialsResponse [] []
-}
 
 pub(super) const WHO_AM_I: v1::WhoAmIRequest = v1::WhoAmIRequest {};
 

@@ -1,6 +1,6 @@
-//! The client API, generated from `proto/*.proto`. The only handwritten code is the conversion of
-//! announcements.
+//! The client API, generated from `proto/*.proto`.
 //!
+//! - Each request implements [`Rpc`], from the option `op` of its method.
 //! - `bytes` fields are [`bytes::Bytes`]: decoding a request does not copy its records.
 //! - [`DESCRIPTORS`] feeds gRPC reflection.
 
@@ -16,10 +16,15 @@
 )]
 
 mod announcement;
+mod rpc;
+
+pub use rpc::Rpc;
+pub use tonic_prost::ProstCodec;
 
 /// `quipu.v1`: clients and tools.
 pub mod v1 {
     tonic::include_proto!("quipu.v1");
+    include!(concat!(env!("OUT_DIR"), "/rpc.rs"));
 }
 
 /// All files of `proto/`, as an encoded `FileDescriptorSet`.

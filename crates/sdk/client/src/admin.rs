@@ -7,7 +7,6 @@ use quipu_proto::v1;
 use quipu_types::{ErrorCode, NodeId, ShardId, TimestampMs, TopicId};
 
 use crate::call::{Call, Target};
-use crate::channels::{admin_service, cluster_service};
 use crate::shared::Shared;
 use crate::{Error, Result};
 
@@ -44,9 +43,9 @@ pub use request::{NewTopic, TopicChange};
 
 /// Administrative calls. Any node accepts them, and forwards them if another node must handle them.
 ///
-/// All calls are limited by [`crate::ClientBuilder::request_timeout`]. A call that changes
-/// something is retried only if the previous attempt certainly had no effect. Otherwise the call
-/// fails with an error whose effect is unknown; describe the topic to find out the actual state.
+/// All calls are limited by [`crate::ClientBuilder::request_timeout`]. A change that is not safe to
+/// repeat is retried only if the previous attempt certainly had no effect. Otherwise the call fails
+/// with an error whose effect is unknown; describe the topic to find out the actual state.
 ///
 /// ```no_run
 /// # async fn example(client: quipu_client::Client) -> quipu_client::Result<()> {
@@ -74,16 +73,11 @@ impl Admin {
     /// `TOPIC_EXISTS`, `INVALID_TOPIC_NAME`, `INVALID_PARTITIONS`, `INVALID_REPLICATION`,
     /// `INVALID_CONFIG`, `TOPIC_NAME_NOT_ALLOWED`.
     pub async fn create_topic(&self, topic: NewTopic) -> Result<TopicDescription> {
-        let call = changing(format!("create topic {:?}", topic.name));
+        let action = format!("create topic {:?}", topic.name);
         let is_real = !topic.validate_only;
         let request = topic.into_proto();
-        let (response, _) = self
-            .shared
-            .call(&call, request, |channel, request| async move {
-                admin_service(channel).create_topic(request).await
-            })
-            .await?;
-        let topic = described(response.topic, &call)?;
+        let response = self.shared.call(action, request).await?;
+        let topic = described(response.topic)?;
         if is_real {
             self.shared.view.merge_topic(&topic);
         }
@@ -95,28 +89,23 @@ impl Admin {
     /// # Errors
     /// `UNKNOWN_TOPIC`, `TOPIC_PROTECTED`, or `INVALID_ALIAS` while an alias lists the topic.
     pub async fn delete_topic(&self, name: &str) -> Result<TopicId> {
-        let call = changing(format!("delete topic {name:?}"));
-        let request = v1::DeleteTopicRequest { name: name.to_owned(), timeout_ms: 0 };
-        let (response, from) = self
-            .shared
-            .call(&call, request, |channel, request| async move {
-                admin_service(channel).delete_topic(request).await
-            })
-            .await?;
+        let action = format!("delete topic {name:?}");
+        let request = v1::DeleteTopicRequest { name: name.to_owned(), ..<_>::default() };
+        let (response, from) = self.shared.call_on(Target::Any, action, request).await?;
         self.shared.view.forget_topic(name);
         TopicId::from_slice(&response.topic_id)
             .ok_or_else(|| Error::stream_ended("call", &from, "the response has no topic id"))
     }
 
-    /// Changes a topic's configuration.
+    /// Changes a topic's configuration. The call is safe to repeat.
     ///
     /// # Errors
     /// `UNKNOWN_TOPIC`, `INVALID_CONFIG`.
     pub async fn alter_topic(&self, change: TopicChange) -> Result<TopicDescription> {
-        let call = changing(format!("change topic {:?}", change.name));
-        let response = self.alter(&call, change).await?;
+        let action = format!("change topic {:?}", change.name);
+        let response = self.shared.call(action, change.into_proto()).await?;
         self.shared.want_refresh();
-        Ok(TopicDescription::from_proto(described(response.topic, &call)?))
+        Ok(TopicDescription::from_proto(described(response.topic)?))
     }
 
     /// Whether a change would turn on retention or compaction, or lower one of their limits.
@@ -125,18 +114,9 @@ impl Admin {
     /// # Errors
     /// As [`Self::alter_topic`].
     pub async fn deletes_sooner(&self, change: TopicChange) -> Result<bool> {
-        let call = reading(&format!("change topic {:?}", change.name), Target::Any);
-        Ok(self.alter(&call, TopicChange { validate_only: true, ..change }).await?.deletes_sooner)
-    }
-
-    async fn alter(&self, call: &Call, change: TopicChange) -> Result<v1::AlterTopicResponse> {
-        let (response, _) = self
-            .shared
-            .call(call, change.into_proto(), |channel, request| async move {
-                admin_service(channel).alter_topic(request).await
-            })
-            .await?;
-        Ok(response)
+        let action = format!("change topic {:?}", change.name);
+        let request = TopicChange { validate_only: true, ..change }.into_proto();
+        Ok(self.shared.call(action, request).await?.deletes_sooner)
     }
 
     /// All topics, sorted by name.
@@ -189,14 +169,8 @@ impl Admin {
         names: Vec<String>,
         target: Target,
     ) -> Result<Vec<v1::TopicDescription>> {
-        let call = reading("describe topics", target);
         let request = v1::DescribeTopicsRequest { names };
-        let (response, _) = self
-            .shared
-            .call(&call, request, |channel, request| async move {
-                admin_service(channel).describe_topics(request).await
-            })
-            .await?;
+        let (response, _) = self.shared.call_on(target, "describe topics", request).await?;
         Ok(response.topics)
     }
 
@@ -218,13 +192,8 @@ impl Admin {
         let call = Call { action, target: Target::Any, is_repeatable: before.is_some() };
         let target =
             v1::DeleteRecordsTarget { topic: topic.to_owned(), partition, before_offset: before };
-        let request = v1::DeleteRecordsRequest { targets: vec![target], timeout_ms: 0 };
-        let (response, from) = self
-            .shared
-            .call(&call, request, |channel, request| async move {
-                admin_service(channel).delete_records(request).await
-            })
-            .await?;
+        let request = v1::DeleteRecordsRequest { targets: vec![target], ..<_>::default() };
+        let (response, from) = self.shared.retry(&call, request).await?;
         let result = response.results.into_iter().next();
         let result = result
             .ok_or_else(|| Error::stream_ended("call", &from, "the response has no result"))?;
@@ -267,14 +236,8 @@ impl Admin {
         target: Target,
         with_build_digest: bool,
     ) -> Result<v1::DescribeClusterResponse> {
-        let call = reading("describe the cluster", target);
         let request = v1::DescribeClusterRequest { with_build_digest };
-        let (response, _) = self
-            .shared
-            .call(&call, request, |channel, request| async move {
-                cluster_service(channel).describe(request).await
-            })
-            .await?;
+        let (response, _) = self.shared.call_on(target, "describe the cluster", request).await?;
         Ok(response)
     }
 
@@ -289,14 +252,9 @@ impl Admin {
         topic: &str,
         partition: u32,
     ) -> Result<PartitionChecksum> {
-        let call = reading("checksum a partition", Target::Only(node));
         let request = v1::PartitionChecksumRequest { topic: topic.to_owned(), partition };
-        let (response, _) = self
-            .shared
-            .call(&call, request, |channel, request| async move {
-                cluster_service(channel).partition_checksum(request).await
-            })
-            .await?;
+        let (response, _) =
+            self.shared.call_on(Target::Only(node), "checksum a partition", request).await?;
         Ok(PartitionChecksum {
             node_id: response.node_id,
             log_start: response.log_start,
@@ -316,14 +274,9 @@ impl Admin {
         topic: &str,
         partition: u32,
     ) -> Result<ReplicaDescription> {
-        let call = reading("describe a replica", Target::Only(node));
         let request = v1::DescribeReplicaRequest { topic: topic.to_owned(), partition };
-        let (response, _) = self
-            .shared
-            .call(&call, request, |channel, request| async move {
-                cluster_service(channel).describe_replica(request).await
-            })
-            .await?;
+        let (response, _) =
+            self.shared.call_on(Target::Only(node), "describe a replica", request).await?;
         Ok(ReplicaDescription::from_proto(response))
     }
 
@@ -333,13 +286,8 @@ impl Admin {
     /// When the shard has no leader, or the node cannot take over.
     pub async fn transfer_leader(&self, shard: ShardId, to: NodeId) -> Result<()> {
         let action = format!("transfer shard {shard} to node {to}");
-        let call = Call { action, target: Target::Any, is_repeatable: true };
         let request = v1::TransferLeaderRequest { shard: shard.get(), to_node: to.get() };
-        self.shared
-            .call(&call, request, |channel, request| async move {
-                cluster_service(channel).transfer_leader(request).await
-            })
-            .await?;
+        self.shared.call(action, request).await?;
         self.shared.want_refresh();
         Ok(())
     }
@@ -363,17 +311,8 @@ impl Admin {
     }
 }
 
-fn changing(action: String) -> Call {
-    Call { action, target: Target::Any, is_repeatable: false }
-}
-
-fn reading(action: &str, target: Target) -> Call {
-    Call { action: action.to_owned(), target, is_repeatable: true }
-}
-
-fn described(topic: Option<v1::TopicDescription>, call: &Call) -> Result<v1::TopicDescription> {
-    let absent = || Error::invalid(format!("{}: the response has no description", call.action));
-    let mut topic = topic.ok_or_else(absent)?;
+fn described(topic: Option<v1::TopicDescription>) -> Result<v1::TopicDescription> {
+    let mut topic = topic.ok_or_else(|| Error::invalid("the response has no description"))?;
     match topic.error.take() {
         Some(error) => Err(Error::from_proto(error, "")),
         None => Ok(topic),

@@ -3,15 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quipu_proto::v1;
+use quipu_proto::Rpc;
 use quipu_types::{Effect, ErrorCode, NodeId, Retry};
 use tokio::time::Instant;
-use tonic::{Response, Status};
+use tonic::Status;
 
-use crate::channels::Class;
+use crate::channels::{self, Class};
 use crate::error::TimeoutError;
 use crate::shared::Shared;
-use crate::transport::Channel;
 use crate::{Error, backoff, refresh};
 
 /// If a server does not respond within this time, a repeatable call is retried on the next server.
@@ -34,67 +33,41 @@ pub(crate) struct Call {
     /// Used in error messages: "create topic \"fees\"".
     pub(crate) action: String,
     pub(crate) target: Target,
-    /// Whether the call is idempotent.
+    /// Whether the request may be sent again after an unknown outcome.
     pub(crate) is_repeatable: bool,
 }
 
-/// A response that may carry an error.
-pub(crate) trait ResponseWithError {
-    fn take_error(&mut self) -> Option<v1::Error>;
-}
-
-macro_rules! answers {
-    (refusing: $($refusing:ident)+; plain: $($plain:ident)+) => {
-        $(impl ResponseWithError for v1::$refusing {
-            fn take_error(&mut self) -> Option<v1::Error> {
-                self.error.take()
-            }
-        })+
-        $(impl ResponseWithError for v1::$plain {
-            fn take_error(&mut self) -> Option<v1::Error> {
-                None
-            }
-        })+
-    };
-}
-
-answers! {
-    refusing: CreateTopicResponse DeleteTopicResponse AlterTopicResponse AddPartitionsResponse
-        PartitionChecksumResponse DescribeReplicaResponse TransferLeaderResponse ChangeNodeResponse MoveReplicasResponse
-        RebalanceResponse SearchResponse InitProducerResponse CommitOffsetsResponse FetchOffsetsResponse
-        ListGroupsResponse DescribeGroupResponse ResetOffsetsResponse DeleteGroupResponse
-        DeleteOffsetsResponse ApproveTopicResponse
-        SetPolicyResponse DeletePolicyResponse FinalizeLevelResponse SetLogFilterResponse MovePartitionsResponse
-        SetAliasResponse DeleteAliasResponse SetTopicNameRuleResponse
-        RegisterSchemaResponse LookUpSchemaResponse CheckSchemaResponse GetSchemaResponse
-        GetSchemaVersionResponse ListSchemaVersionsResponse ListSubjectsResponse
-        DeleteSchemaVersionsResponse GetSchemaSettingsResponse ChangeSchemaSettingsResponse
-        ChangeAccessResponse CreateTokenResponse RevokeTokenResponse TestAccessResponse
-        LoginResponse
-        AnnounceResponse DescribeAuditResponse;
-    plain: ListQuotasResponse
-        MetadataResponse DescribeTopicsResponse DescribeClusterResponse ListOffsetsResponse
-        DeleteRecordsResponse ListPoliciesResponse WhoAmIResponse ListAccessResponse
-        DescribeNamesResponse ListTokensResponse ListDenialsResponse ListAnnouncementsResponse
-}
-
 impl Shared {
+    /// Calls any node, as [`Self::retry`] does. `action` describes the call in error messages.
+    pub(crate) async fn call<Q: Rpc>(
+        &self,
+        action: impl Into<String>,
+        request: Q,
+    ) -> Result<Q::Response, Error> {
+        Ok(self.call_on(Target::Any, action, request).await?.0)
+    }
+
+    /// Like [`Self::call`], for a chosen node. Also returns the address that responded.
+    pub(crate) async fn call_on<Q: Rpc>(
+        &self,
+        target: Target,
+        action: impl Into<String>,
+        request: Q,
+    ) -> Result<(Q::Response, String), Error> {
+        let call = Call { action: action.into(), target, is_repeatable: request.is_repeatable() };
+        self.retry(&call, request).await
+    }
+
     /// Retries the call until it succeeds, fails permanently, or the client's request timeout
     /// expires. Returns the response and the address of the server that sent it.
     ///
     /// During an upgrade, only some nodes may have the method. A call for any node then goes to
     /// one of them, and fails with `LEVEL_UNSUPPORTED` if there is none.
-    pub(crate) async fn call<Q, T, F>(
+    pub(crate) async fn retry<Q: Rpc>(
         &self,
         call: &Call,
         request: Q,
-        operation: impl Fn(Channel, Q) -> F + Send + Sync,
-    ) -> Result<(T, String), Error>
-    where
-        Q: Clone + Send + Sync,
-        T: ResponseWithError + Send,
-        F: Future<Output = Result<Response<T>, Status>> + Send,
-    {
+    ) -> Result<(Q::Response, String), Error> {
         let begun = Instant::now();
         let deadline = begun + self.settings.request_timeout;
         let mut target = call.target.clone();
@@ -107,15 +80,14 @@ impl Shared {
             let mut called = None;
             let attempt = async {
                 let address = called.insert(self.address_of(&target).await?).clone();
-                let patience = self.attempt_timeout(call.is_repeatable);
-                Ok::<_, Error>((
-                    self.at(&address, patience, request.clone(), &operation).await?,
-                    address,
-                ))
+                let timeout = self.attempt_timeout(call.is_repeatable);
+                let left = deadline.saturating_duration_since(Instant::now());
+                let request = with_timeout(request.clone(), timeout.min(left));
+                Ok::<_, Error>((self.at(&address, timeout, request).await?, address))
             };
             let Some(tried) = bounded(deadline, attempt).await else {
                 let effect =
-                    if call.is_repeatable && !is_unknown { Effect::None } else { Effect::Unknown };
+                    if request.is_read_only() && !is_unknown { Effect::None } else { Effect::Unknown };
                 return Err(call.timed_out(begun, attempts, effect, last));
             };
             let error = match tried {
@@ -170,45 +142,32 @@ impl Shared {
     }
 
     /// Makes one attempt.
-    pub(crate) async fn once<Q, T, F>(
+    pub(crate) async fn once<Q: Rpc>(
         &self,
-        call: &Call,
+        target: Target,
         request: Q,
-        operation: impl Fn(Channel, Q) -> F + Send + Sync,
-    ) -> Result<(T, String), Error>
-    where
-        Q: Clone + Send + Sync,
-        T: ResponseWithError + Send,
-        F: Future<Output = Result<Response<T>, Status>> + Send,
-    {
-        let address = self.address_of(&call.target).await?;
-        let patience = self.attempt_timeout(call.is_repeatable);
-        let answer = self.at(&address, patience, request, operation).await?;
-        Ok((answer, address))
+    ) -> Result<(Q::Response, String), Error> {
+        let address = self.address_of(&target).await?;
+        let timeout = self.attempt_timeout(request.is_repeatable());
+        Ok((self.at(&address, timeout, request).await?, address))
     }
 
     /// Makes one attempt on the node at an address.
-    pub(crate) async fn at<Q, T, F>(
+    pub(crate) async fn at<Q: Rpc>(
         &self,
         address: &str,
-        patience: Duration,
+        timeout: Duration,
         request: Q,
-        operation: impl Fn(Channel, Q) -> F + Send + Sync,
-    ) -> Result<T, Error>
-    where
-        Q: Send,
-        T: ResponseWithError + Send,
-        F: Future<Output = Result<Response<T>, Status>> + Send,
-    {
+    ) -> Result<Q::Response, Error> {
         let channel = self.channel(address, Class::Control).await?;
-        let attempt = tokio::time::timeout(patience, operation(channel, request)).await;
+        let attempt = tokio::time::timeout(timeout, channels::send(channel, request)).await;
         let answered =
             attempt.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response received")));
         match answered {
             Ok(response) => {
                 self.view.answered(address);
                 let mut answer = response.into_inner();
-                match answer.take_error() {
+                match Q::error(&mut answer).and_then(Option::take) {
                     None => Ok(answer),
                     Some(error) => Err(Error::from_proto(error, address)),
                 }
@@ -287,6 +246,15 @@ impl Call {
         let action = self.action.clone();
         Error::timeout(TimeoutError { action, waited: begun.elapsed(), attempts, effect, last })
     }
+}
+
+/// Sets the node's timeout, unless the request already has one. It is a tenth shorter than the
+/// client's, so that the node's reason for a failure reaches the caller.
+fn with_timeout<Q: Rpc>(mut request: Q, timeout: Duration) -> Q {
+    if let Some(field) = request.timeout_ms().filter(|ms| **ms == 0) {
+        *field = u32::try_from(timeout.as_millis() * 9 / 10).unwrap_or(u32::MAX).max(1);
+    }
+    request
 }
 
 /// Awaits a future until the deadline. Returns `None` if the deadline passes first.

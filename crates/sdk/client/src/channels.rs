@@ -7,17 +7,16 @@ use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use parking_lot::Mutex;
-use quipu_proto::v1;
-use quipu_proto::v1::access_client::AccessClient;
-use quipu_proto::v1::admin_client::AdminClient;
-use quipu_proto::v1::cluster_client::ClusterClient;
+use parking_lot::{Mutex};
+use futures::future::{BoxFuture};
 use quipu_proto::v1::groups_client::GroupsClient;
 use quipu_proto::v1::log_client::LogClient;
-use quipu_proto::v1::schemas_client::SchemasClient;
+use quipu_proto::{ProstCodec, Rpc, v1};
 use quipu_types::limits::GRPC_MESSAGE_BYTES_MAX;
 use tokio::runtime::Runtime;
-use tonic::Code;
+use tonic::client::Grpc;
+use tonic::codegen::http::uri::PathAndQuery;
+use tonic::{Code, Request, Response, Status};
 
 use crate::transport::{Channel, Transport};
 use crate::{Error, tasks};
@@ -92,8 +91,7 @@ impl Channels {
     }
 
     async fn check_cluster(&self, address: &str, channel: Channel) -> Result<(), Error> {
-        let mut service = cluster_service(channel);
-        let asked = service.metadata(v1::MetadataRequest::default());
+        let asked = send(channel, v1::MetadataRequest::default());
         // Ignore a failure here. The call that needs the connection will hit the same failure and
         // report it in more detail.
         let response = match tokio::time::timeout(self.connect_timeout, asked).await {
@@ -130,7 +128,7 @@ impl Channels {
     }
 }
 
-/// Sets the message limits of a generated client.
+/// Sets the message limits of a gRPC client.
 macro_rules! with_limits {
     ($client:expr) => {
         $client
@@ -147,18 +145,12 @@ pub(crate) fn groups_service(channel: Channel) -> GroupsClient<Channel> {
     with_limits!(GroupsClient::new(channel))
 }
 
-pub(crate) fn admin_service(channel: Channel) -> AdminClient<Channel> {
-    with_limits!(AdminClient::new(channel))
-}
-
-pub(crate) fn cluster_service(channel: Channel) -> ClusterClient<Channel> {
-    with_limits!(ClusterClient::new(channel))
-}
-
-pub(crate) fn access_service(channel: Channel) -> AccessClient<Channel> {
-    with_limits!(AccessClient::new(channel))
-}
-
-pub(crate) fn schemas_service(channel: Channel) -> SchemasClient<Channel> {
-    with_limits!(SchemasClient::new(channel))
+/// Makes one unary call.
+pub(crate) fn send<Q: Rpc>(
+    channel: Channel,
+    request: Q,
+) -> BoxFuture<'static, Result<Response<Q::Response>, Status>> {
+    let (mut grpc, path) = (with_limits!(Grpc::new(channel)), PathAndQuery::from_static(Q::PATH));
+    // A `Channel` is always ready.
+    Box::pin(async move { grpc.unary(Request::new(request), path, ProstCodec::default()).await })
 }

@@ -11,8 +11,6 @@ use quipu_proto::v1::list_schema_versions_request::Of;
 use quipu_types::ErrorCode;
 use quipu_types::limits::SCHEMA_TEXT_BYTES_MAX;
 
-use crate::call::{Call, Target};
-use crate::channels::schemas_service;
 use crate::shared::Shared;
 use crate::{Error, Result};
 
@@ -60,19 +58,6 @@ pub struct Schemas {
     serialized: bool,
 }
 
-/// Makes a call of the `Schemas` service and returns its response.
-macro_rules! call {
-    ($schemas:ident, $call:expr, $method:ident($request:expr)) => {
-        $schemas
-            .shared
-            .call(&$call, $request, |channel, request| async move {
-                schemas_service(channel).$method(request).await
-            })
-            .await?
-            .0
-    };
-}
-
 impl Schemas {
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
         Self { shared, include_deleted: false, serialized: false }
@@ -100,7 +85,7 @@ impl Schemas {
     /// `SCHEMA_CHANGE_FORBIDDEN` if the mode does not allow it or an imported id or version is
     /// taken; `UNKNOWN_SCHEMA` if the registration is automatic and `auto_register` is off.
     pub async fn register(&self, new: NewSchema) -> Result<Registered> {
-        let call = repeatable(format!("register a schema under {:?}", new.subject));
+        let action = format!("register a schema under {:?}", new.subject);
         let request = v1::RegisterSchemaRequest {
             subject: new.subject,
             source: Some(bounded(new.source)?),
@@ -110,7 +95,7 @@ impl Schemas {
             initial_policy: new.initial_policy.map(|it| it.to_string()),
             is_automatic: new.is_automatic,
         };
-        let response = call!(self, call, register_schema(request));
+        let response = self.shared.call(action, request).await?;
         let VersionedSchema { version, schema } =
             VersionedSchema::from_proto(response.version, response.schema)?;
         Ok(Registered { version, schema, is_new: response.is_new })
@@ -121,14 +106,14 @@ impl Schemas {
     /// # Errors
     /// `UNKNOWN_SUBJECT`, `UNKNOWN_SCHEMA`, `INVALID_SCHEMA`, `SCHEMA_TOO_LARGE`.
     pub async fn look_up(&self, subject: &str, source: SchemaSource) -> Result<VersionedSchema> {
-        let call = repeatable(format!("look up a schema under {subject:?}"));
+        let action = format!("look up a schema under {subject:?}");
         let request = v1::LookUpSchemaRequest {
             subject: subject.to_owned(),
             source: Some(bounded(source)?),
             include_deleted: self.include_deleted,
             serialized: self.serialized,
         };
-        let response = call!(self, call, look_up_schema(request));
+        let response = self.shared.call(action, request).await?;
         VersionedSchema::from_proto(response.version, response.schema)
     }
 
@@ -139,7 +124,7 @@ impl Schemas {
     /// `INVALID_SCHEMA`, `SCHEMA_TOO_LARGE`; `UNKNOWN_SCHEMA_VERSION` for a version number that the
     /// subject does not have.
     pub async fn check(&self, check: SchemaCheck) -> Result<CheckedSchema> {
-        let call = repeatable(format!("check a schema against {:?}", check.subject));
+        let action = format!("check a schema against {:?}", check.subject);
         let request = v1::CheckSchemaRequest {
             subject: check.subject,
             source: Some(bounded(check.source)?),
@@ -147,7 +132,7 @@ impl Schemas {
             compatibility: check.compatibility.map(|it| it.to_string()),
             policy: check.policy.map(|it| it.to_string()),
         };
-        let response = call!(self, call, check_schema(request));
+        let response = self.shared.call(action, request).await?;
         Ok(CheckedSchema {
             findings: response.findings.into_iter().map(Into::into).collect(),
             compatibility: values::parsed(&response.compatibility)?,
@@ -182,7 +167,7 @@ impl Schemas {
 
     async fn by_key(&self, key: Key) -> Result<(RegisteredSchema, u32)> {
         let request = v1::GetSchemaRequest { key: Some(key), serialized: self.serialized };
-        let response = call!(self, repeatable("read a schema"), get_schema(request));
+        let response = self.shared.call("read a schema", request).await?;
         Ok((RegisteredSchema::from_proto(response.schema)?, response.max_id))
     }
 
@@ -191,14 +176,14 @@ impl Schemas {
     /// # Errors
     /// `UNKNOWN_SUBJECT`, `UNKNOWN_SCHEMA_VERSION`, `INVALID_SCHEMA_VERSION`.
     pub async fn version(&self, subject: &str, at: VersionAt) -> Result<VersionedSchema> {
-        let call = repeatable(format!("read version {at} of {subject:?}"));
+        let action = format!("read version {at} of {subject:?}");
         let request = v1::GetSchemaVersionRequest {
             subject: subject.to_owned(),
             version: number(at)?,
             include_deleted: self.include_deleted,
             serialized: self.serialized,
         };
-        let response = call!(self, call, get_schema_version(request));
+        let response = self.shared.call(action, request).await?;
         VersionedSchema::from_proto(response.version, response.schema)
     }
 
@@ -231,7 +216,7 @@ impl Schemas {
     async fn list(&self, of: Of) -> Result<Vec<SchemaVersion>> {
         let request =
             v1::ListSchemaVersionsRequest { of: Some(of), include_deleted: self.include_deleted };
-        let listed = call!(self, repeatable("list schema versions"), list_schema_versions(request));
+        let listed = self.shared.call("list schema versions", request).await?;
         Ok(listed.versions.into_iter().map(Into::into).collect())
     }
 
@@ -244,7 +229,7 @@ impl Schemas {
             prefix: prefix.to_owned(),
             include_deleted: self.include_deleted,
         };
-        let listed = call!(self, repeatable("list subjects"), list_subjects(request));
+        let listed = self.shared.call("list subjects", request).await?;
         listed.subjects.into_iter().map(SubjectSummary::from_proto).collect()
     }
 
@@ -279,11 +264,10 @@ impl Schemas {
         at: Option<VersionAt>,
         permanent: bool,
     ) -> Result<Vec<u32>> {
-        let call =
-            Call { is_repeatable: false, ..repeatable(format!("delete versions of {subject:?}")) };
+        let action = format!("delete versions of {subject:?}");
         let (subject, version) = (subject.to_owned(), at.map(number).transpose()?);
         let request = v1::DeleteSchemaVersionsRequest { subject, version, permanent };
-        Ok(call!(self, call, delete_schema_versions(request)).versions)
+        Ok(self.shared.call(action, request).await?.versions)
     }
 
     /// The settings of a subject, which need not exist, or with `None` those of the registry.
@@ -292,7 +276,7 @@ impl Schemas {
     /// If no server responds, or the metadata group has no leader.
     pub async fn settings(&self, subject: Option<&str>) -> Result<DescribedSettings> {
         let request = v1::GetSchemaSettingsRequest { subject: subject.map(str::to_owned) };
-        let found = call!(self, repeatable("read schema settings"), get_schema_settings(request));
+        let found = self.shared.call("read schema settings", request).await?;
         DescribedSettings::from_proto(found.own, found.effective)
     }
 
@@ -307,7 +291,7 @@ impl Schemas {
         subject: Option<&str>,
         SettingsChange { set, reset, force }: SettingsChange,
     ) -> Result<DescribedSettings> {
-        let call = Call { is_repeatable: false, ..repeatable("change schema settings") };
+        let action = "change schema settings";
         let request = v1::ChangeSchemaSettingsRequest {
             subject: subject.map(str::to_owned),
             set: Some(v1::SchemaSettings {
@@ -319,13 +303,9 @@ impl Schemas {
             reset: reset.iter().map(|key| key.name().to_ascii_lowercase()).collect(),
             force,
         };
-        let changed = call!(self, call, change_schema_settings(request));
+        let changed = self.shared.call(action, request).await?;
         DescribedSettings::from_proto(changed.own, changed.effective)
     }
-}
-
-fn repeatable(action: impl Into<String>) -> Call {
-    Call { action: action.into(), target: Target::Any, is_repeatable: true }
 }
 
 /// The wire form of a version, in which 0 means the latest.

@@ -1,6 +1,7 @@
-//! The services of `proto/client.proto`, `groups.proto`, `admin.proto` and `access.proto`.
+//! The services of `proto/`.
 //!
-//! Each request has one function that validates it, calls the broker and builds the response.
+//! Each request has one function that validates it, calls the broker and builds the response. Its
+//! file registers it in the table of `methods`, and `call` does what is common to all requests.
 //! `error_map` is the only place that converts errors to wire messages.
 
 mod access;
@@ -19,6 +20,7 @@ mod join;
 mod list_offsets;
 mod login;
 mod metadata;
+mod methods;
 mod names;
 mod nodes;
 mod pipeline;

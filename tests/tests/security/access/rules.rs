@@ -3,12 +3,13 @@
 use anyhow::{Context, Result, ensure};
 use prost::Message;
 use quipu_client::AccessChange::{DeleteRole, DeleteUser, DisableUser};
+use quipu_proto::Rpc;
 use quipu_proto::v1::{self, FetchRequest, JoinRequest, ProduceRequest};
 use quipu_testkit::{read_all, until};
 use quipu_types::dead_letters;
 
 use super::connection::{Connection, DENIED, Refusal, denied, denied_unnamed, refused};
-use super::requests::{self, Call};
+use super::{requests};
 use super::streams::long_poll;
 use super::{PROMPT, Site, role, user};
 use crate::security::secured::WAIT;

@@ -6,11 +6,11 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use prost::Message;
 use prost_types::FileDescriptorSet;
-use quipu_proto::v1;
+use quipu_proto::{Rpc, v1};
 use tonic::Code;
 
 use super::connection::{Connection, DENIED, Reply, UNAUTHENTICATED, decoded, denied, refused};
-use super::requests::{self, Call};
+use super::{requests};
 use super::{EVENT, Site, token_id, user};
 use crate::security::audit::recording::recorded;
 
@@ -35,13 +35,13 @@ struct Probe {
 }
 
 /// A request that is denied without these rules.
-fn guarded<C: Call>(needs: &'static [&'static str], request: C) -> Probe {
+fn guarded<C: Rpc>(needs: &'static [&'static str], request: C) -> Probe {
     Probe { needs, ..open(request, |_| false) }
 }
 
 /// A request that needs only a login.
-fn open<C: Call>(request: C, is_harmless: impl Fn(C::Answer) -> bool + 'static) -> Probe {
-    let decode: fn(Bytes) -> Reply<C::Answer> = decoded::<C>;
+fn open<C: Rpc>(request: C, is_harmless: impl Fn(C::Response) -> bool + 'static) -> Probe {
+    let decode: fn(Bytes) -> Reply<C::Response> = decoded::<C>;
     let is_harmless = Box::new(move |bytes| decode(bytes).map(&is_harmless));
     Probe { path: C::PATH, request: request.encode_to_vec(), needs: &[], is_harmless }
 }

@@ -395,7 +395,7 @@ async fn a_change_that_a_full_disk_cannot_record_has_no_effect_needs_root() -> R
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: a million denials"]
 async fn a_million_denials_become_two_records_for_each_topic() -> Result<()> {
-    const PATH: &str = <v1::ListOffsetsRequest as requests::Call>::PATH;
+    const PATH: &str = <v1::ListOffsetsRequest as quipu_proto::Rpc>::PATH;
     let site = Site::start(1, &["audit.interval=1h"]).await?;
     let at = Some(v1::offset_query::At::Latest(v1::Latest {}));
     let pair = [site.topic("fees").await?, site.topic("fines").await?]
@@ -418,7 +418,7 @@ async fn a_million_denials_become_two_records_for_each_topic() -> Result<()> {
     Ok(())
 }
 
-const WHO_AM_I: &str = <v1::WhoAmIRequest as requests::Call>::PATH;
+const WHO_AM_I: &str = <v1::WhoAmIRequest as quipu_proto::Rpc>::PATH;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: the partitions of the audit topic move twice"]

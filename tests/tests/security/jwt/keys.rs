@@ -2,8 +2,8 @@
 
 use anyhow::{Context, Result, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
-use quipu_proto::v1;
 use quipu_proto::v1::access_change::Change;
+use quipu_proto::{Rpc, v1};
 use quipu_testkit::{metrics, until};
 use serde_json::json;
 use tokio::time::Instant;

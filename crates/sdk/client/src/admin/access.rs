@@ -7,10 +7,9 @@ use quipu_proto::v1::access_change::Change;
 use quipu_types::Secret;
 use serde::Serialize;
 
+use super::Admin;
 use super::issuers::{Issuer, UserGroup};
-use super::{Admin, changing, reading};
 use crate::call::Target;
-use crate::channels::access_service;
 use crate::{Error, Result, refresh};
 
 /// The caller as a node sees it.
@@ -188,30 +187,13 @@ impl From<AccessChange> for v1::AccessChange {
     }
 }
 
-/// Makes a call of the `Access` service and returns its response.
-macro_rules! call {
-    ($admin:ident, $call:expr, $method:ident($request:expr)) => {
-        $admin
-            .shared
-            .call(&$call, $request, |channel, request| async move {
-                access_service(channel).$method(request).await
-            })
-            .await?
-            .0
-    };
-}
-
 impl Admin {
     /// Describes this client as the cluster sees it.
     ///
     /// # Errors
     /// `UNAUTHENTICATED`, `CREDENTIAL_EXPIRED`.
     pub async fn who_am_i(&self) -> Result<Identity> {
-        let me = call!(
-            self,
-            reading("identify the client", Target::Any),
-            who_am_i(v1::WhoAmIRequest {})
-        );
+        let me = self.shared.call("identify the client", v1::WhoAmIRequest {}).await?;
         Ok(Identity {
             principal: me.principal,
             credential: me.credential,
@@ -231,8 +213,7 @@ impl Admin {
     /// # Errors
     /// `INVALID_ACCESS` if the client is anonymous or itself uses a browser token.
     pub async fn login(&self) -> Result<(Token, Secret)> {
-        let what = changing("create a browser token".to_owned());
-        let created = call!(self, what, login(v1::LoginRequest {}));
+        let created = self.shared.call("create a browser token", v1::LoginRequest {}).await?;
         let token = created.token.ok_or_else(|| Error::invalid("the response has no token"))?;
         Ok((token.into(), Secret::new(created.secret)))
     }
@@ -242,8 +223,8 @@ impl Admin {
     /// # Errors
     /// `DENIED` without `govern`.
     pub async fn list_issuers(&self) -> Result<(Vec<Issuer>, Vec<UserGroup>)> {
-        let what = reading("list issuers and user groups", Target::Any);
-        let listed = call!(self, what, list_access(v1::ListAccessRequest {}));
+        let listed =
+            self.shared.call("list issuers and user groups", v1::ListAccessRequest {}).await?;
         let group = |v1::UserGroup { name, roles }| UserGroup { name, roles };
         Ok((
             listed.issuers.into_iter().map(Issuer::from).collect(),
@@ -256,11 +237,7 @@ impl Admin {
     /// # Errors
     /// `DENIED` without `govern`.
     pub async fn list_access(&self) -> Result<(Vec<Role>, Vec<User>)> {
-        let listed = call!(
-            self,
-            reading("list roles and users", Target::Any),
-            list_access(v1::ListAccessRequest {})
-        );
+        let listed = self.shared.call("list roles and users", v1::ListAccessRequest {}).await?;
         let role =
             |v1::Role { name, allow, deny, is_built_in }| Role { name, allow, deny, is_built_in };
         let user = |v1::User { name, roles, is_disabled }| User { name, roles, is_disabled };
@@ -292,7 +269,7 @@ impl Admin {
             changes: changes.into_iter().map(Into::into).collect(),
             validate_only,
         };
-        call!(self, changing("change roles or users".to_owned()), change_access(request));
+        self.shared.call("change roles or users", request).await?;
         Ok(())
     }
 
@@ -307,7 +284,7 @@ impl Admin {
     ) -> Result<(Token, Secret)> {
         let lasts_ms = lasts.map(|lasts| u64::try_from(lasts.as_millis()).unwrap_or(u64::MAX));
         let request = v1::CreateTokenRequest { user: user.unwrap_or_default(), scopes, lasts_ms };
-        let created = call!(self, changing("create a token".to_owned()), create_token(request));
+        let created = self.shared.call("create a token", request).await?;
         let token = created.token.ok_or_else(|| Error::invalid("the response has no token"))?;
         Ok((token.into(), Secret::new(created.secret)))
     }
@@ -317,8 +294,7 @@ impl Admin {
     /// # Errors
     /// If no server responds.
     pub async fn list_tokens(&self) -> Result<Vec<Token>> {
-        let listed =
-            call!(self, reading("list tokens", Target::Any), list_tokens(v1::ListTokensRequest {}));
+        let listed = self.shared.call("list tokens", v1::ListTokensRequest {}).await?;
         Ok(listed.tokens.into_iter().map(Token::from).collect())
     }
 
@@ -328,7 +304,7 @@ impl Admin {
     /// `DENIED`, `UNKNOWN_ACCESS_ENTRY`.
     pub async fn revoke_token(&self, id: &str) -> Result<()> {
         let request = v1::RevokeTokenRequest { id: id.to_owned() };
-        call!(self, changing("revoke a token".to_owned()), revoke_token(request));
+        self.shared.call("revoke a token", request).await?;
         Ok(())
     }
 
@@ -358,7 +334,7 @@ impl Admin {
             user: user.unwrap_or_default().to_owned(),
             permission: permission.to_owned(),
         };
-        let tested = call!(self, reading("test a permission", Target::Any), test_access(request));
+        let tested = self.shared.call("test a permission", request).await?;
         Ok(Verdict { is_allowed: tested.is_allowed, reason: tested.reason })
     }
 
@@ -371,11 +347,9 @@ impl Admin {
         let nodes: Vec<_> = self.shared.view.load().live_nodes().collect();
         let mut denials = Vec::new();
         for node in nodes {
-            let listed = call!(
-                self,
-                reading("list denials", Target::Only(node)),
-                list_denials(v1::ListDenialsRequest {})
-            );
+            let request = v1::ListDenialsRequest {};
+            let (listed, _) =
+                self.shared.call_on(Target::Only(node), "list denials", request).await?;
             let denial = |v1::Denial { principal, address, permission, count, last_ms }| Denial {
                 node: node.get(),
                 principal,

@@ -2,9 +2,8 @@
 
 use quipu_proto::v1;
 
-use super::{Admin, TopicDescription, changing, described};
+use super::{Admin, TopicDescription, described};
 use crate::Result;
-use crate::channels::admin_service;
 
 /// A topic that has the requested number of partitions.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,8 +39,8 @@ impl Admin {
     /// `UNKNOWN_TOPIC`; `INVALID_PARTITIONS` if `total` is below the current count or above the
     /// limit.
     pub async fn add_partitions(&self, topic: &str, total: u32) -> Result<GrownTopic> {
-        let call = format!("add partitions to topic {topic:?}");
-        let (grown, described) = self.grow(call, topic, total, false).await?;
+        let action = format!("add partitions to topic {topic:?}");
+        let (grown, described) = self.grow(action, topic, total, false).await?;
         self.shared.view.merge_topic(&described);
         Ok(grown)
     }
@@ -51,8 +50,8 @@ impl Admin {
     /// # Errors
     /// As [`Self::add_partitions`].
     pub async fn preview_add_partitions(&self, topic: &str, total: u32) -> Result<GrownTopic> {
-        let call = format!("preview more partitions of topic {topic:?}");
-        Ok(self.grow(call, topic, total, true).await?.0)
+        let action = format!("preview more partitions of topic {topic:?}");
+        Ok(self.grow(action, topic, total, true).await?.0)
     }
 
     async fn grow(
@@ -62,16 +61,10 @@ impl Admin {
         total: u32,
         validate_only: bool,
     ) -> Result<(GrownTopic, v1::TopicDescription)> {
-        let call = changing(action);
         let name = topic.to_owned();
-        let request = v1::AddPartitionsRequest { name, total, validate_only, timeout_ms: 0 };
-        let (response, _) = self
-            .shared
-            .call(&call, request, |channel, request| async move {
-                admin_service(channel).add_partitions(request).await
-            })
-            .await?;
-        let topic = described(response.topic, &call)?;
+        let request = v1::AddPartitionsRequest { name, total, validate_only, ..<_>::default() };
+        let response = self.shared.call(action, request).await?;
+        let topic = described(response.topic)?;
         let grown = GrownTopic {
             topic: TopicDescription::from_proto(topic.clone()),
             before: response.partitions_before,

@@ -3,9 +3,8 @@
 use quipu_proto::v1;
 use serde::Serialize;
 
-use super::{Admin, TopicDescription, changing, described};
+use super::{Admin, TopicDescription, described};
 use crate::Result;
-use crate::channels::admin_service;
 
 /// The approval of a topic that was created under a policy with `require-ticket`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -54,15 +53,10 @@ impl Admin {
     /// `DENIED` without `approve`; `UNKNOWN_TOPIC`; `INVALID_APPROVAL` if the caller has created the
     /// topic, or the topic does not wait for approval.
     pub async fn approve_topic(&self, name: &str, ticket: &str) -> Result<TopicDescription> {
-        let call = changing(format!("approve topic {name:?}"));
+        let action = format!("approve topic {name:?}");
         let (name, ticket) = (name.to_owned(), ticket.to_owned());
-        let request = v1::ApproveTopicRequest { name, ticket, timeout_ms: 0 };
-        let (response, _) = self
-            .shared
-            .call(&call, request, |channel, request| async move {
-                admin_service(channel).approve_topic(request).await
-            })
-            .await?;
-        Ok(TopicDescription::from_proto(described(response.topic, &call)?))
+        let request = v1::ApproveTopicRequest { name, ticket, ..<_>::default() };
+        let response = self.shared.call(action, request).await?;
+        Ok(TopicDescription::from_proto(described(response.topic)?))
     }
 }

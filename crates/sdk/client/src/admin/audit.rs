@@ -3,10 +3,8 @@
 use quipu_proto::v1;
 use serde::Serialize;
 
-use super::{Admin, reading};
+use super::Admin;
 use crate::Result;
-use crate::call::Target;
-use crate::channels::access_service;
 
 /// The last record of a chain that its node has reported. That record and all earlier ones were in
 /// the topic `__audit` at that time. The topic may have later ones.
@@ -43,14 +41,9 @@ impl Admin {
     /// `DENIED` without `subscribe:__audit`; `CONTROLLER_UNAVAILABLE` if the responding node cannot
     /// confirm that its heads are current.
     pub async fn describe_audit(&self, flush: bool) -> Result<AuditDescription> {
-        let call = reading("describe the audit log", Target::Any);
-        let request = v1::DescribeAuditRequest { flush, timeout_ms: 0 };
-        let (v1::DescribeAuditResponse { heads, unflushed_nodes, is_enabled, .. }, _) = self
-            .shared
-            .call(&call, request, |channel, request| async move {
-                access_service(channel).describe_audit(request).await
-            })
-            .await?;
+        let request = v1::DescribeAuditRequest { flush, ..<_>::default() };
+        let v1::DescribeAuditResponse { heads, unflushed_nodes, is_enabled, .. } =
+            self.shared.call("describe the audit log", request).await?;
         let heads =
             heads.into_iter().map(|v1::AuditHead { node, chain, number, hash, time_ms }| {
                 AuditHead { node, chain, number, hash, time_ms }

@@ -7,9 +7,8 @@ use quipu_proto::v1;
 use quipu_types::{NodeId, TopicId};
 use serde::Serialize;
 
-use super::{Admin, changing, reading};
-use crate::call::{Call, Target};
-use crate::channels::groups_service;
+use super::Admin;
+use crate::call::Target;
 use crate::record::TopicPartition;
 use crate::{Error, Result, refresh};
 
@@ -49,12 +48,8 @@ impl Admin {
         refresh::refresh(&self.shared).await?;
         let nodes: Vec<NodeId> = self.shared.view.load().live_nodes().collect();
         let asked = nodes.into_iter().map(|node| async move {
-            let call = reading("list groups", Target::Only(node));
             let request = v1::ListGroupsRequest::default();
-            let ask = |channel, request| async move {
-                groups_service(channel).list_groups(request).await
-            };
-            self.shared.once(&call, request, ask).await
+            self.shared.once(Target::Only(node), request).await
         });
         let mut groups: BTreeMap<String, Group> = BTreeMap::new();
         let (mut unreachable, mut has_answer) = (None, false);
@@ -85,11 +80,8 @@ impl Admin {
     /// # Errors
     /// `UNKNOWN_GROUP`.
     pub async fn describe_group(&self, group: &str) -> Result<GroupDescription> {
-        let call = reading("describe a group", Target::Any);
-        let request = v1::DescribeGroupRequest { group: group.to_owned(), timeout_ms: 0 };
-        let ask =
-            |channel, request| async move { groups_service(channel).describe_group(request).await };
-        let (response, _) = self.shared.call(&call, request, ask).await?;
+        let request = v1::DescribeGroupRequest { group: group.to_owned(), ..<_>::default() };
+        let response = self.shared.call("describe a group", request).await?;
         Ok(GroupDescription::from_proto(response))
     }
 
@@ -102,11 +94,8 @@ impl Admin {
         &self,
         group: &str,
     ) -> Result<BTreeMap<TopicPartition, GroupOffset>> {
-        let call = reading("read the positions of a group", Target::Any);
         let request = v1::FetchOffsetsRequest { group: group.to_owned(), ..Default::default() };
-        let ask =
-            |channel, request| async move { groups_service(channel).fetch_offsets(request).await };
-        let (response, _) = self.shared.call(&call, request, ask).await?;
+        let response = self.shared.call("read the positions of a group", request).await?;
         let ids = response.offsets.iter().filter_map(|it| TopicId::from_slice(&it.topic_id));
         let names = self.names(ids.collect()).await?;
         let named = response.offsets.into_iter().filter_map(|stored| {
@@ -130,12 +119,8 @@ impl Admin {
             return Ok(BTreeMap::new());
         }
         let topic_ids = wire.iter().map(|id| id.to_bytes().to_vec().into()).collect();
-        let call = reading("look up topics", Target::Any);
         let request = v1::MetadataRequest { topic_ids, ..Default::default() };
-        let ask = |channel, request| async move {
-            crate::channels::cluster_service(channel).metadata(request).await
-        };
-        let (response, _) = self.shared.call(&call, request, ask).await?;
+        let response = self.shared.call("look up topics", request).await?;
         let known = response.topics.into_iter().filter(|topic| topic.error.is_none());
         Ok(known.filter_map(|it| Some((TopicId::from_slice(&it.topic_id)?, it.name))).collect())
     }
@@ -161,12 +146,9 @@ impl Admin {
         offsets: Vec<v1::CommitOffset>,
     ) -> Result<()> {
         let action = format!("commit positions of group {group:?}");
-        let call = Call { action, target: Target::Any, is_repeatable: true };
         let request =
             v1::CommitOffsetsRequest { group: group.to_owned(), offsets, ..Default::default() };
-        let ask =
-            |channel, request| async move { groups_service(channel).commit_offsets(request).await };
-        let (response, from) = self.shared.call(&call, request, ask).await?;
+        let (response, from) = self.shared.call_on(Target::Any, action, request).await?;
         match response.results.into_iter().find_map(|result| result.error) {
             Some(error) => Err(Error::from_proto(error, &from)),
             None => Ok(()),
@@ -186,13 +168,11 @@ impl Admin {
         offsets: impl IntoIterator<Item = (T, u32, u64)>,
         fence: bool,
     ) -> Result<()> {
-        let call = changing(format!("reset positions of group {group:?}"));
+        let action = format!("reset positions of group {group:?}");
         let offsets = self.with_ids(offsets).await?;
         let request =
-            v1::ResetOffsetsRequest { group: group.to_owned(), offsets, fence, timeout_ms: 0 };
-        let ask =
-            |channel, request| async move { groups_service(channel).reset_offsets(request).await };
-        self.shared.call(&call, request, ask).await.map(|_| ())
+            v1::ResetOffsetsRequest { group: group.to_owned(), offsets, fence, ..<_>::default() };
+        self.shared.call(action, request).await.map(|_| ())
     }
 
     /// Deletes a group's positions in one topic. The group may have members, if none of them
@@ -202,7 +182,6 @@ impl Admin {
     /// `GROUP_NOT_EMPTY` if a member subscribes to the topic, `UNKNOWN_GROUP`, `UNKNOWN_TOPIC`.
     pub async fn delete_offsets(&self, group: &str, topic: &str) -> Result<()> {
         let action = format!("delete positions of group {group:?}");
-        let call = Call { action, target: Target::Any, is_repeatable: true };
         // The cached metadata may lack partitions that were added.
         let topic = refresh::lookup(&self.shared, topic).await?;
         let partitions = vec![v1::TopicPartitions {
@@ -211,10 +190,8 @@ impl Admin {
             partitions: (0..topic.partitions()).collect(),
         }];
         let request =
-            v1::DeleteOffsetsRequest { group: group.to_owned(), partitions, timeout_ms: 0 };
-        let ask =
-            |channel, request| async move { groups_service(channel).delete_offsets(request).await };
-        let (response, from) = self.shared.call(&call, request, ask).await?;
+            v1::DeleteOffsetsRequest { group: group.to_owned(), partitions, ..<_>::default() };
+        let (response, from) = self.shared.call_on(Target::Any, action, request).await?;
         match response.results.into_iter().find_map(|result| result.error) {
             Some(error) => Err(Error::from_proto(error, &from)),
             None => Ok(()),
@@ -226,11 +203,9 @@ impl Admin {
     /// # Errors
     /// `GROUP_NOT_EMPTY`, `UNKNOWN_GROUP`.
     pub async fn delete_group(&self, group: &str) -> Result<()> {
-        let call = changing(format!("delete group {group:?}"));
-        let request = v1::DeleteGroupRequest { group: group.to_owned(), timeout_ms: 0 };
-        let ask =
-            |channel, request| async move { groups_service(channel).delete_group(request).await };
-        self.shared.call(&call, request, ask).await.map(|_| ())
+        let action = format!("delete group {group:?}");
+        let request = v1::DeleteGroupRequest { group: group.to_owned(), ..<_>::default() };
+        self.shared.call(action, request).await.map(|_| ())
     }
 
     async fn with_ids<T: Into<String>>(

@@ -7,8 +7,7 @@ use quipu_types::NodeId;
 
 use super::Admin;
 use crate::Result;
-use crate::call::{Call, Target};
-use crate::channels::cluster_service;
+use crate::call::Target;
 
 impl Admin {
     /// Adds a filter, such as `debug` or `quipu_consensus=trace`, to the configured `log.filter` of
@@ -25,15 +24,9 @@ impl Admin {
         duration: Duration,
     ) -> Result<String> {
         let action = format!("set the log filter of node {node}");
-        let call = Call { action, target: Target::Only(node), is_repeatable: true };
         let duration_ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         let request = v1::SetLogFilterRequest { filter: filter.to_owned(), duration_ms };
-        let (response, _) = self
-            .shared
-            .call(&call, request, |channel, request| async move {
-                cluster_service(channel).set_log_filter(request).await
-            })
-            .await?;
+        let (response, _) = self.shared.call_on(Target::Only(node), action, request).await?;
         Ok(response.filter)
     }
 }

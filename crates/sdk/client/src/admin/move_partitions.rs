@@ -7,8 +7,6 @@ use quipu_types::ShardId;
 
 use super::{Admin, TopicDescription, described};
 use crate::Result;
-use crate::call::{Call, Target};
-use crate::channels::admin_service;
 
 impl Admin {
     /// Starts moving partitions of `topic`, given by index, to other shards with the same number of
@@ -74,14 +72,8 @@ impl Admin {
         topic: &str,
         request: v1::MovePartitionsRequest,
     ) -> Result<TopicDescription> {
-        let call = Call { action, target: Target::Any, is_repeatable: true };
         let request = v1::MovePartitionsRequest { name: topic.to_owned(), ..request };
-        let (response, _) = self
-            .shared
-            .call(&call, request, |channel, request| async move {
-                admin_service(channel).move_partitions(request).await
-            })
-            .await?;
-        Ok(TopicDescription::from_proto(described(response.topic, &call)?))
+        let response = self.shared.call(action, request).await?;
+        Ok(TopicDescription::from_proto(described(response.topic)?))
     }
 }

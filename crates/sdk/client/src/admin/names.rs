@@ -3,10 +3,8 @@
 use quipu_proto::v1;
 use serde::Serialize;
 
-use super::{Admin, NewTopic, TopicDescription, changing, described, reading};
+use super::{Admin, NewTopic, TopicDescription, described};
 use crate::Result;
-use crate::call::{Call, Target};
-use crate::channels::admin_service;
 
 /// A name that stands for a list of topics. Field names are those of the CLI's JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -48,12 +46,9 @@ impl Admin {
         topics: impl IntoIterator<Item = T>,
     ) -> Result<()> {
         let action = format!("set alias {name:?}");
-        let call = Call { action, target: Target::Any, is_repeatable: true };
         let topics = topics.into_iter().map(Into::into).collect();
-        let request = v1::SetAliasRequest { name: name.to_owned(), topics, timeout_ms: 0 };
-        let send =
-            |channel, request| async move { admin_service(channel).set_alias(request).await };
-        self.shared.call(&call, request, send).await?;
+        let request = v1::SetAliasRequest { name: name.to_owned(), topics, ..<_>::default() };
+        self.shared.call(action, request).await?;
         self.shared.want_refresh();
         Ok(())
     }
@@ -63,11 +58,9 @@ impl Admin {
     /// # Errors
     /// `UNKNOWN_ALIAS`.
     pub async fn delete_alias(&self, name: &str) -> Result<()> {
-        let call = changing(format!("remove alias {name:?}"));
-        let request = v1::DeleteAliasRequest { name: name.to_owned(), timeout_ms: 0 };
-        let send =
-            |channel, request| async move { admin_service(channel).delete_alias(request).await };
-        self.shared.call(&call, request, send).await?;
+        let action = format!("remove alias {name:?}");
+        let request = v1::DeleteAliasRequest { name: name.to_owned(), ..<_>::default() };
+        self.shared.call(action, request).await?;
         self.shared.want_refresh();
         Ok(())
     }
@@ -77,10 +70,10 @@ impl Admin {
     /// # Errors
     /// If no server responds.
     pub async fn describe_names(&self) -> Result<Names> {
-        let call = reading("describe the aliases and the topic-name-rule", Target::Any);
-        let send =
-            |channel, request| async move { admin_service(channel).describe_names(request).await };
-        let (response, _) = self.shared.call(&call, v1::DescribeNamesRequest {}, send).await?;
+        let response = self
+            .shared
+            .call("describe the aliases and the topic-name-rule", v1::DescribeNamesRequest {})
+            .await?;
         let v1::DescribeNamesResponse { topic_name_rule, aliases } = response;
         let aliases = aliases.into_iter().map(|v1::Alias { name, topics }| Alias { name, topics });
         Ok(Names { topic_name_rule, aliases: aliases.collect() })
@@ -104,14 +97,10 @@ impl Admin {
     }
 
     async fn put_name_rule(&self, rule: Option<&str>, validate_only: bool) -> Result<Vec<String>> {
-        let action = "set the topic-name-rule".to_owned();
-        let call = Call { action, target: Target::Any, is_repeatable: true };
+        let action = "set the topic-name-rule";
         let rule = rule.map(str::to_owned);
-        let request = v1::SetTopicNameRuleRequest { rule, validate_only, timeout_ms: 0 };
-        let send = |channel, request| async move {
-            admin_service(channel).set_topic_name_rule(request).await
-        };
-        Ok(self.shared.call(&call, request, send).await?.0.mismatched_topics)
+        let request = v1::SetTopicNameRuleRequest { rule, validate_only, ..<_>::default() };
+        Ok(self.shared.call(action, request).await?.mismatched_topics)
     }
 
     /// What [`Self::create_topic`] would return after the naming rule was changed to `rule`. It
@@ -124,12 +113,10 @@ impl Admin {
         topic: NewTopic,
         rule: Option<&str>,
     ) -> Result<TopicDescription> {
-        let call = reading(&format!("validate topic {:?}", topic.name), Target::Any);
+        let action = format!("validate topic {:?}", topic.name);
         let mut request = topic.validate_only().into_proto();
         request.assumed_name_rule = Some(rule.unwrap_or_default().to_owned());
-        let send =
-            |channel, request| async move { admin_service(channel).create_topic(request).await };
-        let (response, _) = self.shared.call(&call, request, send).await?;
-        Ok(TopicDescription::from_proto(described(response.topic, &call)?))
+        let response = self.shared.call(action, request).await?;
+        Ok(TopicDescription::from_proto(described(response.topic)?))
     }
 }

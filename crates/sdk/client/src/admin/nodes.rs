@@ -7,10 +7,8 @@ use quipu_proto::v1::change_node_request::Change;
 use quipu_types::{NodeId, ShardId};
 use serde::Serialize;
 
-use super::{Admin, reading};
+use super::Admin;
 use crate::Result;
-use crate::call::{Call, Target};
-use crate::channels::cluster_service;
 
 /// A requested change to a node's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,18 +81,14 @@ impl Admin {
             NodeChange::Expel => ("replace", Change::Expel(v1::Nothing {})),
             NodeChange::Shrink => ("decommission", Change::Shrink(v1::Nothing {})),
         };
-        let call = repeatable(format!("{action} node {node}"));
+        let action = format!("{action} node {node}");
         let request = v1::ChangeNodeRequest {
             node_id: node.get(),
             change: Some(change),
             timeout_ms: 0,
             until_restart,
         };
-        self.shared
-            .call(&call, request, |channel, request| async move {
-                cluster_service(channel).change_node(request).await
-            })
-            .await?;
+        self.shared.call(action, request).await?;
         Ok(())
     }
 
@@ -105,17 +99,13 @@ impl Admin {
     /// `UNKNOWN_SHARD`, `UNKNOWN_NODE`; `INVALID_PLACEMENT` if `to` has too few or too many nodes,
     /// or lists a node twice.
     pub async fn move_replicas(&self, shard: ShardId, to: &[NodeId]) -> Result<()> {
-        let call = repeatable(format!("move the replicas of shard {shard}"));
+        let action = format!("move the replicas of shard {shard}");
         let request = v1::MoveReplicasRequest {
             shard: shard.get(),
             to_nodes: to.iter().map(|node| node.get()).collect(),
-            timeout_ms: 0,
+            ..<_>::default()
         };
-        self.shared
-            .call(&call, request, |channel, request| async move {
-                cluster_service(channel).move_replicas(request).await
-            })
-            .await?;
+        self.shared.call(action, request).await?;
         Ok(())
     }
 
@@ -127,7 +117,7 @@ impl Admin {
     /// When the plan does not reach the metadata group.
     pub async fn rebalance(&self, at_once: u32) -> Result<Vec<ReplicaMove>> {
         let request = v1::RebalanceRequest { at_once, ..v1::RebalanceRequest::default() };
-        self.plan(repeatable("rebalance the cluster".to_owned()), request).await
+        self.plan("rebalance the cluster", request).await
     }
 
     /// What [`Self::rebalance`] would do, as far as the responding node knows.
@@ -136,7 +126,7 @@ impl Admin {
     /// If no server responds.
     pub async fn preview_rebalance(&self) -> Result<Vec<ReplicaMove>> {
         let request = v1::RebalanceRequest { validate_only: true, ..<_>::default() };
-        self.plan(reading("plan to rebalance the cluster", Target::Any), request).await
+        self.plan("plan to rebalance the cluster", request).await
     }
 
     /// Cancels the planned moves and returns them. Moves that have already started run to
@@ -146,21 +136,11 @@ impl Admin {
     /// If the request does not reach the metadata group.
     pub async fn cancel_moves(&self) -> Result<Vec<ReplicaMove>> {
         let request = v1::RebalanceRequest { cancel: true, ..<_>::default() };
-        self.plan(repeatable("cancel planned moves".to_owned()), request).await
+        self.plan("cancel planned moves", request).await
     }
 
-    async fn plan(&self, call: Call, request: v1::RebalanceRequest) -> Result<Vec<ReplicaMove>> {
-        let (response, _) = self
-            .shared
-            .call(&call, request, |channel, request| async move {
-                cluster_service(channel).rebalance(request).await
-            })
-            .await?;
+    async fn plan(&self, action: &str, request: v1::RebalanceRequest) -> Result<Vec<ReplicaMove>> {
+        let response = self.shared.call(action, request).await?;
         Ok(response.moves.into_iter().map(ReplicaMove::from_proto).collect())
     }
-}
-
-/// An idempotent change, which is safe to retry.
-fn repeatable(action: String) -> Call {
-    Call { action, target: Target::Any, is_repeatable: true }
 }

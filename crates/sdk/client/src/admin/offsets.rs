@@ -9,8 +9,7 @@ use quipu_types::{Effect, ErrorCode, NodeId, Retry, TimestampMs};
 use tokio::time::Instant;
 
 use super::timestamp;
-use crate::call::{Call, Target};
-use crate::channels::log_service;
+use crate::call::Target;
 use crate::cluster_view::Topic;
 use crate::error::TimeoutError;
 use crate::shared::Shared;
@@ -153,14 +152,7 @@ async fn request(
         }),
     });
     let request = v1::ListOffsetsRequest { queries: queries.collect(), timeout_ms: 5_000 };
-    let call = Call {
-        action: "list offsets".to_owned(),
-        target: Target::Node(leader),
-        is_repeatable: true,
-    };
-    let asked = client.once(&call, request, |channel, request| async move {
-        log_service(channel).list_offsets(request).await
-    });
+    let asked = client.once(Target::Node(leader), request);
     asked.await.map_err(|error| {
         if error.retry() == Retry::Never && error.code().is_some() {
             Refused::Permanent(error)

@@ -5,9 +5,7 @@ use std::collections::BTreeMap;
 use quipu_proto::v1;
 use serde::Serialize;
 
-use super::{Admin, changing, reading};
-use crate::call::{Call, Target};
-use crate::channels::admin_service;
+use super::Admin;
 use crate::{Error, Result};
 
 /// Settings that are inherited by all topics whose names match a pattern. Field names are those of
@@ -41,9 +39,8 @@ impl Policy {
         self
     }
 
-    fn from_proto(policy: Option<v1::Policy>, call: &Call) -> Result<Self> {
-        let absent = || Error::invalid(format!("{}: the response has no policy", call.action));
-        policy.map(Self::from).ok_or_else(absent)
+    fn from_proto(policy: Option<v1::Policy>) -> Result<Self> {
+        policy.map(Self::from).ok_or_else(|| Error::invalid("the response has no policy"))
     }
 }
 
@@ -93,22 +90,15 @@ impl Admin {
     }
 
     async fn put_policy(&self, policy: Policy, validate_only: bool) -> Result<(Policy, u32)> {
-        // Setting a policy is idempotent.
         let action = format!("set policy {:?}", policy.pattern);
-        let call = Call { action, target: Target::Any, is_repeatable: true };
         let request = v1::SetPolicyRequest {
             pattern: policy.pattern,
             config: policy.config.into_iter().collect(),
             validate_only,
-            timeout_ms: 0,
+            ..<_>::default()
         };
-        let (response, _) = self
-            .shared
-            .call(&call, request, |channel, request| async move {
-                admin_service(channel).set_policy(request).await
-            })
-            .await?;
-        Ok((Policy::from_proto(response.policy, &call)?, response.shortened_topics))
+        let response = self.shared.call(action, request).await?;
+        Ok((Policy::from_proto(response.policy)?, response.shortened_topics))
     }
 
     /// Removes the policy of a pattern and returns it.
@@ -128,16 +118,11 @@ impl Admin {
     }
 
     async fn remove_policy(&self, pattern: &str, validate_only: bool) -> Result<Policy> {
-        let call = changing(format!("delete policy {pattern:?}"));
+        let action = format!("delete policy {pattern:?}");
         let pattern = pattern.to_owned();
-        let request = v1::DeletePolicyRequest { pattern, validate_only, timeout_ms: 0 };
-        let (response, _) = self
-            .shared
-            .call(&call, request, |channel, request| async move {
-                admin_service(channel).delete_policy(request).await
-            })
-            .await?;
-        Policy::from_proto(response.policy, &call)
+        let request = v1::DeletePolicyRequest { pattern, validate_only, ..<_>::default() };
+        let response = self.shared.call(action, request).await?;
+        Policy::from_proto(response.policy)
     }
 
     /// All policies, sorted by pattern.
@@ -145,14 +130,8 @@ impl Admin {
     /// # Errors
     /// If no server responds.
     pub async fn list_policies(&self) -> Result<Vec<Policy>> {
-        let call = reading("list policies", Target::Any);
         let request = v1::ListPoliciesRequest::default();
-        let (response, _) = self
-            .shared
-            .call(&call, request, |channel, request| async move {
-                admin_service(channel).list_policies(request).await
-            })
-            .await?;
+        let response = self.shared.call("list policies", request).await?;
         Ok(response.policies.into_iter().map(Policy::from).collect())
     }
 }

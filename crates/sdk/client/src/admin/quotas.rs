@@ -3,10 +3,8 @@
 use quipu_proto::v1;
 use serde::Serialize;
 
-use super::{Admin, reading};
+use super::Admin;
 use crate::Result;
-use crate::call::Target;
-use crate::channels::access_service;
 
 /// Limits that each node enforces separately. At least one is set, and none is 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -43,13 +41,7 @@ impl Admin {
     /// # Errors
     /// `DENIED` without `govern`.
     pub async fn list_quotas(&self) -> Result<Vec<Quota>> {
-        let call = reading("list quotas", Target::Any);
-        let (listed, _) = self
-            .shared
-            .call(&call, v1::ListQuotasRequest {}, |channel, request| async move {
-                access_service(channel).list_quotas(request).await
-            })
-            .await?;
+        let listed = self.shared.call("list quotas", v1::ListQuotasRequest {}).await?;
         let quotas = listed.quotas.into_iter().map(|quota| Quota {
             target: quota.target,
             publish_bytes_per_second: quota.publish_bytes_per_second,

@@ -18,7 +18,7 @@ pub struct NewTopic {
     pub config: BTreeMap<String, String>,
     /// Validates the request without creating anything.
     pub validate_only: bool,
-    /// How long to wait for leaders; zero = 10 s.
+    /// How long to wait for leaders; zero = as long as the client's request timeout allows.
     pub timeout: Duration,
 }
 
@@ -114,7 +114,7 @@ impl TopicChange {
             set: self.set.into_iter().collect(),
             reset: self.reset,
             validate_only: self.validate_only,
-            timeout_ms: 0,
+            ..<_>::default()
         }
     }
 }

@@ -7,10 +7,9 @@ use quipu_proto::v1::search_request::Key;
 use quipu_types::TimestampMs;
 use quipu_types::record::RecordHeader;
 
-use super::{Admin, reading};
+use super::Admin;
 use crate::Result;
 use crate::call::Target;
-use crate::channels::log_service;
 use crate::record::{Record, TopicPartition};
 use crate::shared::Shared;
 
@@ -126,9 +125,8 @@ impl Search {
             self.request.topic_id = topic.id.to_bytes().to_vec().into();
         }
         let target = topic.leader(self.partition.partition).map_or(Target::Any, Target::Node);
-        let call = reading(&format!("search {}", self.partition), target);
-        let ask = |channel, request| async move { log_service(channel).search(request).await };
-        let (page, _) = self.shared.call(&call, self.request.clone(), ask).await?;
+        let action = format!("search {}", self.partition);
+        let (page, _) = self.shared.call_on(target, action, self.request.clone()).await?;
         self.request.since_ms = None;
         self.request.from_offset = page.next_offset;
         self.request.end_offset = Some(page.end_offset);

@@ -10,7 +10,6 @@ use quipu_proto::v1;
 use tokio::time::{Instant, timeout_at};
 
 use super::OTHERS_WAIT;
-use crate::channels::cluster_service;
 use crate::clock::FOREVER;
 use crate::shared::Shared;
 use crate::{Error, Result};
@@ -87,11 +86,7 @@ impl<'a> HedgedMetadataRequest<'a> {
         let (client, asked) = (self.client, address.clone());
         let request = v1::MetadataRequest { names: self.names.clone(), ..Default::default() };
         self.asked.push(Box::pin(async move {
-            let timeout = client.attempt_timeout(true);
-            let answer = client.at(&asked, timeout, request, |channel, request| async move {
-                cluster_service(channel).metadata(request).await
-            });
-            let answer = answer.await;
+            let answer = client.at(&asked, client.attempt_timeout(true), request).await;
             (asked, answer)
         }));
         Some(address)

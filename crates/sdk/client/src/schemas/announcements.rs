@@ -4,9 +4,8 @@ use quipu_proto::v1;
 use quipu_types::announcement::{Announcement, PER_REQUEST_MAX};
 use quipu_types::{Retry, TimestampMs};
 
-use super::{Schemas, repeatable};
+use super::Schemas;
 use crate::Result;
-use crate::channels::schemas_service;
 
 const DAY_MS: i64 = 24 * 3_600_000;
 
@@ -27,14 +26,11 @@ impl Schemas {
     /// `MALFORMED`. `DENIED` if a publisher lacks `publish` on its topic or a handler lacks
     /// `subscribe`; the other announcements are then stored nevertheless.
     pub async fn announce(&self, announcements: &[Announcement]) -> Result<()> {
-        let call = repeatable("announce event types");
         let mut result = Ok(());
         for part in announcements.chunks(PER_REQUEST_MAX) {
             let announcements = part.iter().cloned().map(Into::into).collect();
             let request = v1::AnnounceRequest { announcements };
-            let sending = self.shared.call(&call, request, |channel, request| async move {
-                schemas_service(channel).announce(request).await
-            });
+            let sending = self.shared.call("announce event types", request);
             match sending.await {
                 Err(error) if error.retry() != Retry::Never => return Err(error),
                 Err(error) => result = Err(error),
@@ -49,13 +45,8 @@ impl Schemas {
     /// # Errors
     /// If no server responds.
     pub async fn announcements(&self) -> Result<Vec<StoredAnnouncement>> {
-        let (call, request) = (repeatable("list announcements"), v1::ListAnnouncementsRequest {});
-        let (response, _) = self
-            .shared
-            .call(&call, request, |channel, request| async move {
-                schemas_service(channel).list_announcements(request).await
-            })
-            .await?;
+        let response =
+            self.shared.call("list announcements", v1::ListAnnouncementsRequest {}).await?;
         let valid = response.announcements.into_iter().filter_map(|stored| {
             let announcement = stored.announcement?.try_into().ok()?;
             let last_day = TimestampMs::new(i64::from(stored.last_day) * DAY_MS);

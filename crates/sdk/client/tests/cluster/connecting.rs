@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use quipu_client::{
-    Client, ConnectionState, Error, ErrorCode, NewRecord, NewTopic, NodeId, OffsetAt, ShardId,
+    Client, ConnectionState, Effect, Error, ErrorCode, NewRecord, NewTopic, NodeId, OffsetAt,
+    ShardId, TopicChange,
 };
 use tokio::net::TcpListener;
 use tokio::time::Instant;
@@ -132,6 +133,30 @@ async fn a_new_method_is_called_on_an_upgraded_node_or_fails_and_names_the_upgra
     let text = error.to_string();
     assert!(text.contains("upgrade the nodes"), "{text}");
     assert!((1..=3).all(|node| text.contains(&cluster.address(node))), "{text}");
+}
+
+#[tokio::test]
+async fn only_a_change_that_is_safe_to_repeat_is_retried_after_an_unknown_outcome() {
+    let cluster = Cluster::start(1, 1).await;
+    let admin = cluster.client().await.admin();
+    cluster.lock().unknown_changes = 1;
+    admin.alter_topic(TopicChange::new("fees")).await.unwrap();
+    cluster.lock().unknown_changes = 1;
+    admin.approve_topic("fees", "CHG-1").await.unwrap();
+    cluster.lock().unknown_changes = 1;
+    assert_eq!(admin.delete_topic("fees").await.unwrap_err().effect(), Effect::Unknown);
+    assert_eq!(cluster.lock().timeouts_ms.len(), 2 + 2 + 1);
+}
+
+#[tokio::test]
+async fn a_node_may_wait_nearly_as_long_as_the_client_waits_for_the_attempt() {
+    let cluster = Cluster::start(1, 1).await;
+    let builder = Client::builder(&cluster.address(1)).request_timeout(Duration::from_secs(200));
+    let admin = builder.connect().await.unwrap().admin();
+    admin.alter_topic(TopicChange::new("fees")).await.unwrap();
+    admin.delete_topic("fees").await.unwrap();
+    let timeouts_ms = cluster.lock().timeouts_ms.clone();
+    assert!(matches!(timeouts_ms[..], [9_000, 150_000..=180_000]), "{timeouts_ms:?}");
 }
 
 #[tokio::test]

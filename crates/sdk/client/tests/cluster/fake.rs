@@ -81,6 +81,10 @@ pub(crate) struct State {
     pub(crate) fetches: Vec<u64>,
     /// The number of upcoming fetch requests that end their stream instead of getting a response.
     pub(crate) break_fetches: u32,
+    /// The number of upcoming changes of topics that fail with an unknown effect.
+    pub(crate) unknown_changes: u32,
+    /// The `timeout_ms` of each change of a topic.
+    pub(crate) timeouts_ms: Vec<u32>,
     pub(crate) groups: Groups,
     script: Script,
 }
@@ -179,6 +183,8 @@ impl Cluster {
             refused: 0,
             fetches: Vec::new(),
             break_fetches: 0,
+            unknown_changes: 0,
+            timeouts_ms: Vec::new(),
             groups: Groups::new(),
             script: Box::new(|_| Act::Normal),
         };
@@ -296,6 +302,14 @@ pub(crate) fn refusal(code: ErrorCode) -> v1::Error {
 }
 
 impl State {
+    /// Records a change of a topic, and returns its error.
+    fn change(&mut self, timeout_ms: u32) -> Option<v1::Error> {
+        self.timeouts_ms.push(timeout_ms);
+        self.unknown_changes = self.unknown_changes.checked_sub(1)?;
+        let retry = Some(v1::Retry { after_ms: Some(1), node_id: None });
+        Some(error(ErrorCode::LeadershipLost, v1::Effect::Unknown, retry, &[]))
+    }
+
     fn topic_by_id(&mut self, id: &[u8]) -> Option<&mut Topic> {
         self.topics.values_mut().find(|topic| topic.id == id)
     }
@@ -579,14 +593,11 @@ impl Node {
 
 #[tonic::async_trait]
 impl v1::log_server::Log for Node {
-    type ProduceStream = Answers<v1::ProduceResponse>;
-    type FetchStream = Answers<v1::FetchResponse>;
-
     #[expect(clippy::disallowed_methods, reason = "a test's task ends with its runtime")]
     async fn produce(
         &self,
         request: Request<Streaming<v1::ProduceRequest>>,
-    ) -> Result<Response<Self::ProduceStream>, Status> {
+    ) -> Result<Response<Answers<v1::ProduceResponse>>, Status> {
         let (answers, stream) = mpsc::channel(64);
         let (arrived, mut requests) = mpsc::channel(64);
         let (node, receiver) = (self.clone(), self.clone());
@@ -608,7 +619,7 @@ impl v1::log_server::Log for Node {
     async fn fetch(
         &self,
         request: Request<Streaming<v1::FetchRequest>>,
-    ) -> Result<Response<Self::FetchStream>, Status> {
+    ) -> Result<Response<Answers<v1::FetchResponse>>, Status> {
         let node = self.clone();
         let answers = request.into_inner().then(move |request| {
             let node = node.clone();
@@ -618,13 +629,6 @@ impl v1::log_server::Log for Node {
             }
         });
         Ok(Response::new(Box::pin(answers)))
-    }
-
-    async fn search(
-        &self,
-        _: Request<v1::SearchRequest>,
-    ) -> Result<Response<v1::SearchResponse>, Status> {
-        Err(Status::unimplemented("the fake servers do not search"))
     }
 
     async fn list_offsets(
@@ -767,34 +771,6 @@ impl v1::cluster_server::Cluster for Node {
         Ok(Response::new(v1::TransferLeaderResponse { error }))
     }
 
-    async fn change_node(
-        &self,
-        _: Request<v1::ChangeNodeRequest>,
-    ) -> Result<Response<v1::ChangeNodeResponse>, Status> {
-        Err(Status::unimplemented("not needed"))
-    }
-
-    async fn move_replicas(
-        &self,
-        _: Request<v1::MoveReplicasRequest>,
-    ) -> Result<Response<v1::MoveReplicasResponse>, Status> {
-        Err(Status::unimplemented("not needed"))
-    }
-
-    async fn rebalance(
-        &self,
-        _: Request<v1::RebalanceRequest>,
-    ) -> Result<Response<v1::RebalanceResponse>, Status> {
-        Err(Status::unimplemented("not needed"))
-    }
-
-    async fn set_log_filter(
-        &self,
-        _: Request<v1::SetLogFilterRequest>,
-    ) -> Result<Response<v1::SetLogFilterResponse>, Status> {
-        Err(Status::unimplemented("not needed"))
-    }
-
     async fn finalize_level(
         &self,
         _: Request<v1::FinalizeLevelRequest>,
@@ -837,6 +813,9 @@ impl v1::admin_server::Admin for Node {
         &self,
         request: Request<v1::DeleteTopicRequest>,
     ) -> Result<Response<v1::DeleteTopicResponse>, Status> {
+        if let error @ Some(_) = self.cluster.lock().change(request.get_ref().timeout_ms) {
+            return Ok(Response::new(v1::DeleteTopicResponse { error, ..Default::default() }));
+        }
         let removed = self.cluster.lock().topics.remove(&request.into_inner().name);
         let topic_id = removed.as_ref().map(|topic| topic.id.to_vec().into());
         let error = removed.is_none().then(|| refusal(ErrorCode::UnknownTopic));
@@ -846,72 +825,20 @@ impl v1::admin_server::Admin for Node {
 
     async fn alter_topic(
         &self,
-        _: Request<v1::AlterTopicRequest>,
+        request: Request<v1::AlterTopicRequest>,
     ) -> Result<Response<v1::AlterTopicResponse>, Status> {
-        Err(Status::unimplemented("not needed"))
-    }
-
-    async fn move_partitions(
-        &self,
-        _: Request<v1::MovePartitionsRequest>,
-    ) -> Result<Response<v1::MovePartitionsResponse>, Status> {
-        Err(Status::unimplemented("not needed"))
-    }
-
-    async fn set_policy(
-        &self,
-        _: Request<v1::SetPolicyRequest>,
-    ) -> Result<Response<v1::SetPolicyResponse>, Status> {
-        Err(Status::unimplemented("not needed"))
-    }
-
-    async fn delete_policy(
-        &self,
-        _: Request<v1::DeletePolicyRequest>,
-    ) -> Result<Response<v1::DeletePolicyResponse>, Status> {
-        Err(Status::unimplemented("not needed"))
-    }
-
-    async fn set_alias(
-        &self,
-        _: Request<v1::SetAliasRequest>,
-    ) -> Result<Response<v1::SetAliasResponse>, Status> {
-        Err(Status::unimplemented("not needed"))
+        let error = self.cluster.lock().change(request.get_ref().timeout_ms);
+        let topic = Some(v1::TopicDescription::default());
+        Ok(Response::new(v1::AlterTopicResponse { topic, error, deletes_sooner: false }))
     }
 
     async fn approve_topic(
         &self,
-        _: Request<v1::ApproveTopicRequest>,
+        request: Request<v1::ApproveTopicRequest>,
     ) -> Result<Response<v1::ApproveTopicResponse>, Status> {
-        Err(Status::unimplemented("not needed"))
-    }
-
-    async fn delete_alias(
-        &self,
-        _: Request<v1::DeleteAliasRequest>,
-    ) -> Result<Response<v1::DeleteAliasResponse>, Status> {
-        Err(Status::unimplemented("not needed"))
-    }
-
-    async fn set_topic_name_rule(
-        &self,
-        _: Request<v1::SetTopicNameRuleRequest>,
-    ) -> Result<Response<v1::SetTopicNameRuleResponse>, Status> {
-        Err(Status::unimplemented("not needed"))
-    }
-
-    async fn describe_names(
-        &self,
-        _: Request<v1::DescribeNamesRequest>,
-    ) -> Result<Response<v1::DescribeNamesResponse>, Status> {
-        Err(Status::unimplemented("not needed"))
-    }
-
-    async fn list_policies(
-        &self,
-        _: Request<v1::ListPoliciesRequest>,
-    ) -> Result<Response<v1::ListPoliciesResponse>, Status> {
-        Err(Status::unimplemented("not needed"))
+        let error = self.cluster.lock().change(request.get_ref().timeout_ms);
+        let topic = Some(v1::TopicDescription::default());
+        Ok(Response::new(v1::ApproveTopicResponse { topic, error }))
     }
 
     async fn add_partitions(

@@ -185,13 +185,11 @@ impl Cluster {
 
 #[tonic::async_trait]
 impl v1::groups_server::Groups for Node {
-    type JoinStream = Answers<v1::JoinResponse>;
-
     #[expect(clippy::disallowed_methods, reason = "a test's task ends with its runtime")]
     async fn join(
         &self,
         request: Request<Streaming<v1::JoinRequest>>,
-    ) -> Result<Response<Self::JoinStream>, Status> {
+    ) -> Result<Response<Answers<v1::JoinResponse>>, Status> {
         let (answers, stream) = mpsc::channel(64);
         tokio::spawn(self.cluster.clone().serve(self.id, request.into_inner(), answers));
         Ok(Response::new(Box::pin(ReceiverStream::new(stream))))

@@ -11,33 +11,18 @@ use quipu_broker::caller::{AccessChangeError, NewToken};
 use quipu_proto::v1;
 use quipu_proto::v1::access_change::Change as Wire;
 
-use super::call::service;
-use super::context::{Context, Shared};
-use super::error_map;
-use super::refusal::Refusal;
+use super::call::{Call, Handled};
+use super::methods::Methods;
 
-/// The service.
-#[derive(Debug)]
-pub(super) struct AccessService(pub(super) Shared);
-
-service! {
-    impl v1::access_server::Access for AccessService {
-        who_am_i(WhoAmIRequest) -> WhoAmIResponse = who_am_i;
-        login(LoginRequest) -> LoginResponse = login;
-        list_access(ListAccessRequest) -> ListAccessResponse = list_access;
-        list_quotas(ListQuotasRequest) -> ListQuotasResponse = super::quotas::list;
-        change_access(ChangeAccessRequest) -> ChangeAccessResponse = change_access;
-        create_token(CreateTokenRequest) -> CreateTokenResponse = create_token;
-        list_tokens(ListTokensRequest) -> ListTokensResponse = list_tokens;
-        revoke_token(RevokeTokenRequest) -> RevokeTokenResponse = revoke_token;
-        test_access(TestAccessRequest) -> TestAccessResponse = test_access;
-        list_denials(ListDenialsRequest) -> ListDenialsResponse = list_denials;
-        describe_audit(DescribeAuditRequest) -> DescribeAuditResponse = describe_audit;
-    }
+/// Adds the handlers of the service.
+pub(super) fn register(methods: &mut Methods) {
+    methods.unary(who_am_i).unary(login).unary(list_access).unary(change_access);
+    methods.unary(create_token).unary(list_tokens).unary(revoke_token).unary(test_access);
+    methods.unary(list_denials).unary(describe_audit).unary(super::quotas::list);
 }
 
-async fn who_am_i(context: Context, _: v1::WhoAmIRequest) -> Result<v1::WhoAmIResponse, Refusal> {
-    let identity = context.caller.identity(context.deadline(0)).await?;
+async fn who_am_i(call: Call, _: v1::WhoAmIRequest) -> Handled<v1::WhoAmIResponse> {
+    let identity = call.caller.identity(call.deadline).await?;
     Ok(v1::WhoAmIResponse {
         principal: identity.principal.into(),
         credential: identity.credential.to_string(),
@@ -50,22 +35,17 @@ async fn who_am_i(context: Context, _: v1::WhoAmIRequest) -> Result<v1::WhoAmIRe
     })
 }
 
-async fn login(context: Context, _: v1::LoginRequest) -> Result<v1::LoginResponse, Refusal> {
-    Ok(match context.caller.create_browser_token(context.deadline(0)).await {
-        Ok((id, record, secret)) => v1::LoginResponse {
-            token: Some(token((id, record))),
-            secret: secret.expose().to_owned(),
-            error: None,
-        },
-        Err(error) => v1::LoginResponse { error: Some(error_map::error(&error)), ..<_>::default() },
+async fn login(call: Call, _: v1::LoginRequest) -> Handled<v1::LoginResponse> {
+    let (id, record, secret) = call.caller.create_browser_token(call.deadline).await?;
+    Ok(v1::LoginResponse {
+        token: Some(token((id, record))),
+        secret: secret.expose().to_owned(),
+        error: None,
     })
 }
 
-async fn list_access(
-    context: Context,
-    _: v1::ListAccessRequest,
-) -> Result<v1::ListAccessResponse, Refusal> {
-    let directory = context.caller.directory(context.deadline(0)).await?;
+async fn list_access(call: Call, _: v1::ListAccessRequest) -> Handled<v1::ListAccessResponse> {
+    let directory = call.caller.directory(call.deadline).await?;
     let roles = BUILT_IN_ROLES.iter().chain(&directory.roles).map(|(name, role)| v1::Role {
         name: name.to_string(),
         allow: texts(&role.allow),
@@ -124,16 +104,15 @@ fn set_issuer(issuer: v1::Issuer) -> Result<Change, InvalidAccess> {
 }
 
 async fn change_access(
-    context: Context,
+    call: Call,
     request: v1::ChangeAccessRequest,
-) -> Result<v1::ChangeAccessResponse, Refusal> {
+) -> Handled<v1::ChangeAccessResponse> {
     let changing = async {
         let changes = request.changes.into_iter().map(change).collect::<Result<_, _>>()?;
-        context.caller.change_access(changes, request.validate_only, context.deadline(0)).await
+        call.caller.change_access(changes, request.validate_only, call.deadline).await
     };
-    Ok(v1::ChangeAccessResponse {
-        error: changing.await.err().map(|error| error_map::error(&error)),
-    })
+    changing.await?;
+    Ok(v1::ChangeAccessResponse::default())
 }
 
 fn change(change: v1::AccessChange) -> Result<Change, InvalidAccess> {
@@ -169,69 +148,51 @@ fn change(change: v1::AccessChange) -> Result<Change, InvalidAccess> {
 }
 
 async fn create_token(
-    context: Context,
+    call: Call,
     request: v1::CreateTokenRequest,
-) -> Result<v1::CreateTokenResponse, Refusal> {
+) -> Handled<v1::CreateTokenResponse> {
     let creating = async {
         let (user, scopes) =
             (optional_user(&request.user)?, Rule::parse_allowing(&request.scopes)?);
         let new = NewToken { user, scopes, lasts: request.lasts_ms.map(Duration::from_millis) };
-        context.caller.create_token(new, context.deadline(0)).await
+        call.caller.create_token(new, call.deadline).await
     };
-    Ok(match creating.await {
-        Ok((id, record, secret)) => v1::CreateTokenResponse {
-            token: Some(token((id, record))),
-            secret: secret.expose().to_owned(),
-            error: None,
-        },
-        Err(error) => {
-            v1::CreateTokenResponse { error: Some(error_map::error(&error)), ..<_>::default() }
-        }
+    let (id, record, secret) = creating.await?;
+    Ok(v1::CreateTokenResponse {
+        token: Some(token((id, record))),
+        secret: secret.expose().to_owned(),
+        error: None,
     })
 }
 
-async fn list_tokens(
-    context: Context,
-    _: v1::ListTokensRequest,
-) -> Result<v1::ListTokensResponse, Refusal> {
-    let tokens = context.caller.tokens(context.deadline(0)).await?;
+async fn list_tokens(call: Call, _: v1::ListTokensRequest) -> Handled<v1::ListTokensResponse> {
+    let tokens = call.caller.tokens(call.deadline).await?;
     Ok(v1::ListTokensResponse { tokens: tokens.into_iter().map(token).collect() })
 }
 
 async fn revoke_token(
-    context: Context,
+    call: Call,
     request: v1::RevokeTokenRequest,
-) -> Result<v1::RevokeTokenResponse, Refusal> {
-    let revoking =
-        async { context.caller.revoke_token(request.id.parse()?, context.deadline(0)).await };
-    Ok(v1::RevokeTokenResponse {
-        error: revoking.await.err().map(|error| error_map::error(&error)),
-    })
+) -> Handled<v1::RevokeTokenResponse> {
+    let revoking = async { call.caller.revoke_token(request.id.parse()?, call.deadline).await };
+    revoking.await?;
+    Ok(v1::RevokeTokenResponse::default())
 }
 
 async fn test_access(
-    context: Context,
+    call: Call,
     request: v1::TestAccessRequest,
-) -> Result<v1::TestAccessResponse, Refusal> {
+) -> Handled<v1::TestAccessResponse> {
     let testing = async {
         let (user, permission) = (tested_user(&request)?, request.permission.parse()?);
-        Ok::<_, AccessChangeError>(
-            context.caller.test_access(user, &permission, context.deadline(0)).await?,
-        )
+        Ok::<_, AccessChangeError>(call.caller.test_access(user, &permission, call.deadline).await?)
     };
-    Ok(match testing.await {
-        Ok((is_allowed, reason)) => v1::TestAccessResponse { is_allowed, reason, error: None },
-        Err(error) => {
-            v1::TestAccessResponse { error: Some(error_map::error(&error)), ..<_>::default() }
-        }
-    })
+    let (is_allowed, reason) = testing.await?;
+    Ok(v1::TestAccessResponse { is_allowed, reason, error: None })
 }
 
-async fn list_denials(
-    context: Context,
-    _: v1::ListDenialsRequest,
-) -> Result<v1::ListDenialsResponse, Refusal> {
-    let denials = context.caller.denials().await?.into_iter().map(|(denial, seen)| v1::Denial {
+async fn list_denials(call: Call, _: v1::ListDenialsRequest) -> Handled<v1::ListDenialsResponse> {
+    let denials = call.caller.denials().await?.into_iter().map(|(denial, seen)| v1::Denial {
         principal: denial.principal.into(),
         address: denial.address.map(|address| address.to_string()).unwrap_or_default(),
         permission: denial.permission.to_string(),
@@ -257,17 +218,10 @@ fn tested_user(
 }
 
 async fn describe_audit(
-    context: Context,
+    call: Call,
     request: v1::DescribeAuditRequest,
-) -> Result<v1::DescribeAuditResponse, Refusal> {
-    let deadline = context.deadline(request.timeout_ms);
-    let described = match context.caller.describe_audit(request.flush, deadline).await {
-        Ok(described) => described,
-        Err(error) => {
-            let error = Some(error_map::error(&error));
-            return Ok(v1::DescribeAuditResponse { error, ..<_>::default() });
-        }
-    };
+) -> Handled<v1::DescribeAuditResponse> {
+    let described = call.caller.describe_audit(request.flush, call.deadline).await?;
     let heads = described.heads.iter().map(|head| v1::AuditHead {
         node: head.chain.node.get(),
         chain: head.chain.to_string(),

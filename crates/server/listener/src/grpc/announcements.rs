@@ -6,31 +6,23 @@ use quipu_broker::caller::AnnounceError;
 use quipu_proto::v1;
 use quipu_types::announcement::Announcement;
 
-use super::context::Context;
-use super::error_map;
-use super::refusal::Refusal;
+use super::call::{Call, Handled};
 
 /// Records announcements.
 pub(super) async fn announce(
-    context: Context,
+    call: Call,
     request: v1::AnnounceRequest,
-) -> Result<v1::AnnounceResponse, Refusal> {
-    let error = match parse(request.announcements) {
-        Ok(announcements) => {
-            let stored = context.caller.announce(announcements, context.deadline(0)).await;
-            stored.err().map(|error| error_map::error(&error))
-        }
-        Err(error) => Some(error_map::error(&error)),
-    };
-    Ok(v1::AnnounceResponse { error })
+) -> Handled<v1::AnnounceResponse> {
+    call.caller.announce(parse(request.announcements)?, call.deadline).await?;
+    Ok(v1::AnnounceResponse::default())
 }
 
 /// Lists the announcements that the caller may see.
 pub(super) async fn list(
-    context: Context,
+    call: Call,
     _: v1::ListAnnouncementsRequest,
-) -> Result<v1::ListAnnouncementsResponse, Refusal> {
-    let stored = context.caller.announcements(context.deadline(0)).await?.into_iter();
+) -> Handled<v1::ListAnnouncementsResponse> {
+    let stored = call.caller.announcements(call.deadline).await?.into_iter();
     let announcements = stored.map(|(announcement, last_day)| v1::StoredAnnouncement {
         announcement: Some(Arc::unwrap_or_clone(announcement).into()),
         last_day,

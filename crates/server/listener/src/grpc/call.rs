@@ -1,17 +1,18 @@
-//! Handling common to all calls: memory, timing and panics.
+//! Handling common to all calls: quotas, memory, timing, errors and panics.
 
-use std::future::Future;
+use std::any::Any;
 use std::iter;
 use std::panic::AssertUnwindSafe;
 
 use futures::FutureExt;
-use prost::Message;
-use quipu_broker::{OperationError, metrics};
+use quipu_broker::{Caller, OperationError, metrics};
 use quipu_connections::ConnectionHandle;
-use quipu_proto::v1;
+use quipu_proto::{Rpc, v1};
+use quipu_runtime::Deadline;
+use quipu_types::ErrorCode;
 use tonic::{Request, Response, Status};
 
-use super::context::{Context, Shared};
+use super::context::Shared;
 use super::refusal::Refusal;
 use super::{error_map, quotas};
 use crate::spans::CompletedRequest;
@@ -32,80 +33,78 @@ pub(super) async fn guarded<T>(
     })
 }
 
-/// A response that may carry an error.
-pub(super) trait Answer {
-    /// The error of the whole request, or else the first error among the per-item results.
-    fn error(&self) -> Option<&v1::Error>;
+/// What a handler gets besides its request.
+pub(super) struct Call {
+    pub(super) caller: Caller,
+    /// From the request's `timeout_ms`, or else from that of its method.
+    pub(super) deadline: Deadline,
 }
 
-/// Whether a call's response grows with the size of the cluster. Each connection builds only a few
-/// such responses concurrently, and builds no new ones while the client is not reading the earlier
-/// responses.
-fn is_large_response(api: &str) -> bool {
-    const LISTS: [&str; 22] = [
-        "check_schema",
-        "describe_cluster",
-        "describe_group",
-        "describe_names",
-        "describe_topics",
-        "fetch_offsets",
-        "get_schema",
-        "get_schema_version",
-        "list_access",
-        "list_announcements",
-        "list_denials",
-        "list_groups",
-        "list_offsets",
-        "list_policies",
-        "list_quotas",
-        "list_schema_versions",
-        "list_subjects",
-        "list_tokens",
-        "look_up_schema",
-        "metadata",
-        "register_schema",
-        "search",
-    ];
-    LISTS.contains(&api)
+/// The result of a handler. `?` converts the error of any operation.
+pub(super) type Handled<T> = Result<T, Failure>;
+
+/// The error of a whole request.
+pub(super) struct Failure {
+    code: ErrorCode,
+    error: Box<v1::Error>,
+    is_refusal: bool,
+}
+
+impl<E: OperationError + 'static> From<E> for Failure {
+    fn from(error: E) -> Self {
+        let is_refusal = (&error as &dyn Any).is::<Refusal>();
+        Self { code: error.code(), error: Box::new(error_map::error(&error)), is_refusal }
+    }
+}
+
+impl Failure {
+    /// Puts the error into a response. A [`Refusal`], and the error of a method whose response has no
+    /// field for it, end the call with a gRPC status instead.
+    fn into_response<Q: Rpc>(self) -> Handled<Q::Response> {
+        let mut response = Q::Response::default();
+        let Some(field) = Q::error(&mut response).filter(|_| !self.is_refusal) else {
+            return Err(self);
+        };
+        *field = Some(*self.error);
+        Ok(response)
+    }
 }
 
 /// Handles one call: reserves memory, runs the handler and records metrics.
-pub(super) async fn answer<Q, A, F>(
-    api: &'static str,
-    shared: &Shared,
+pub(super) async fn answer<Q: Rpc, F: Future<Output = Handled<Q::Response>>>(
+    shared: Shared,
     request: Request<Q>,
-    handler: impl FnOnce(Context, Q) -> F,
-) -> Result<Response<A>, Status>
-where
-    Q: Message,
-    A: Answer,
-    F: Future<Output = Result<A, Refusal>>,
-{
-    let mut context = shared.of(&request)?;
+    handler: fn(Call, Q) -> F,
+) -> Result<Response<Q::Response>, Status> {
+    let (api, mut context) = (Q::NAME, shared.of(&request)?);
     let begun = context.caller.clock().monotonic();
     let traceparent = request.metadata().get("traceparent").cloned();
     if let Some(text) = traceparent.as_ref().and_then(|text| text.to_str().ok()) {
         context.caller.set_trace(text);
     }
     let connection = request.extensions().get::<ConnectionHandle>().cloned();
-    let request = request.into_inner();
+    let mut request = request.into_inner();
     let bytes = request.encoded_len();
     let kept = connection.as_ref().map(|connection| connection.keep(bytes));
-    if let Err(throttled) = quotas::admit_call(&context.caller, api).await {
+    if let Err(throttled) = quotas::admit_call(&context.caller, Q::OPERATION.quota()).await {
         let took = context.caller.clock().monotonic().saturating_sub(begun);
         metrics::request(api, Some(throttled.code()), took);
         return Err(error_map::status(&throttled));
     }
     let response_permit = match connection {
-        Some(connection) if is_large_response(api) => Some(connection.turn().await),
+        Some(connection) if Q::OPERATION.large => Some(connection.turn().await),
         Some(_) | None => None,
     };
     let _permit = context.memory.take(bytes).await;
     drop(kept);
-    let answered = guarded(api, handler(context.clone(), request)).await.and_then(|answer| answer);
+    let stated = request.timeout_ms().map(|ms| *ms).filter(|ms| *ms != 0);
+    let deadline = context.deadline(stated.unwrap_or(Q::OPERATION.timeout_ms));
+    let call = Call { caller: context.caller.clone(), deadline };
+    let handled = guarded(api, handler(call, request)).await.unwrap_or_else(|it| Err(it.into()));
+    let answered = handled.or_else(Failure::into_response::<Q>);
     let code = match &answered {
-        Ok(answer) => answer.error().and_then(error_map::code_of),
-        Err(refusal) => Some(refusal.code()),
+        Ok(answer) => Q::first_error(answer).and_then(error_map::code_of),
+        Err(failure) => Some(failure.code),
     };
     let took = context.caller.clock().monotonic().saturating_sub(begun);
     let traceparent = traceparent.as_ref().and_then(|text| text.to_str().ok()).unwrap_or_default();
@@ -119,89 +118,11 @@ where
             }
             Ok(response)
         }
-        Err(refusal) => {
-            crate::metrics::refused(refusal.code().name());
-            Err(error_map::status(&refusal))
+        Err(Failure { code, error, .. }) => {
+            crate::metrics::refused(code.name());
+            Err(error_map::status_of(code, &error))
         }
     }
-}
-
-/// Implements a generated service trait for a wrapper of [`Shared`].
-///
-/// Each line `method(Request) -> Response = handler;` passes a call to [`answer`]. The call is named
-/// after its method, unless `as "name"` follows the response. Streaming methods follow the block.
-macro_rules! service {
-    (@name $method:ident) => { stringify!($method) };
-    (@name $method:ident $name:literal) => { $name };
-    (
-        impl $($api:ident)::+ for $service:ty {
-            $($method:ident($request:ident) -> $response:ident $(as $name:literal)? = $handler:expr;)+
-        }
-        $($streams:tt)*
-    ) => {
-        #[tonic::async_trait]
-        impl $($api)::+ for $service {
-            $(async fn $method(
-                &self,
-                request: tonic::Request<v1::$request>,
-            ) -> Result<tonic::Response<v1::$response>, tonic::Status> {
-                // Under the lifetime bounds of `async_trait`, rustc proves again for each method that
-                // the whole broker is `Send`, which takes minutes. This function has no such bounds.
-                fn start(
-                    shared: &Shared,
-                    request: tonic::Request<v1::$request>,
-                ) -> futures::future::BoxFuture<'_, Result<tonic::Response<v1::$response>, tonic::Status>> {
-                    let name = service!(@name $method $($name)?);
-                    Box::pin(super::call::answer(name, shared, request, $handler))
-                }
-                start(&self.0, request).await
-            })+
-
-            $($streams)*
-        }
-    };
-}
-pub(super) use service;
-
-macro_rules! answers {
-    (whole: $($whole:ident)+; parts: $($parts:ident.$field:ident)+; plain: $($plain:ident)+) => {
-        $(impl Answer for v1::$whole {
-            fn error(&self) -> Option<&v1::Error> {
-                self.error.as_ref()
-            }
-        })+
-        $(impl Answer for v1::$parts {
-            fn error(&self) -> Option<&v1::Error> {
-                self.$field.iter().find_map(|part| part.error.as_ref())
-            }
-        })+
-        $(impl Answer for v1::$plain {
-            fn error(&self) -> Option<&v1::Error> {
-                None
-            }
-        })+
-    };
-}
-
-answers! {
-    whole: SearchResponse InitProducerResponse CreateTopicResponse DeleteTopicResponse AlterTopicResponse
-        ApproveTopicResponse
-        AddPartitionsResponse PartitionChecksumResponse DescribeReplicaResponse TransferLeaderResponse ChangeNodeResponse
-        MoveReplicasResponse RebalanceResponse FetchOffsetsResponse ListGroupsResponse
-        DescribeGroupResponse ResetOffsetsResponse DeleteGroupResponse SetPolicyResponse
-        DeletePolicyResponse FinalizeLevelResponse SetLogFilterResponse MovePartitionsResponse
-        SetAliasResponse DeleteAliasResponse SetTopicNameRuleResponse
-        RegisterSchemaResponse LookUpSchemaResponse CheckSchemaResponse GetSchemaResponse
-        GetSchemaVersionResponse ListSchemaVersionsResponse ListSubjectsResponse
-        DeleteSchemaVersionsResponse GetSchemaSettingsResponse ChangeSchemaSettingsResponse
-        ChangeAccessResponse CreateTokenResponse RevokeTokenResponse TestAccessResponse
-        LoginResponse
-        AnnounceResponse DescribeAuditResponse;
-    parts: ListOffsetsResponse.answers DescribeTopicsResponse.topics DeleteRecordsResponse.results
-        MetadataResponse.topics;
-    plain: ListQuotasResponse
-        DescribeClusterResponse ListPoliciesResponse WhoAmIResponse ListAccessResponse
-        DescribeNamesResponse ListTokensResponse ListDenialsResponse ListAnnouncementsResponse
 }
 
 #[cfg(test)]
@@ -215,5 +136,15 @@ mod tests {
         assert_eq!(refused, Refusal::Panicked);
         assert_eq!(refused.effect(), quipu_types::Effect::Unknown);
         assert_eq!(guarded("test", async { 7 }).await, Ok(7));
+    }
+
+    #[test]
+    fn an_error_is_in_the_response_unless_it_is_a_refusal_or_the_response_has_no_field_for_it() {
+        let failure = || Failure::from(quipu_broker::RouteError::Stopping);
+        let response = failure().into_response::<v1::ApproveTopicRequest>().ok();
+        assert_eq!(response.and_then(|it| it.error).map(|it| it.name).as_deref(), Some("STOPPING"));
+        assert!(failure().into_response::<v1::ListPoliciesRequest>().is_err());
+        let refusal = Failure::from(Refusal::malformed("name", "it is wrong"));
+        assert!(refusal.into_response::<v1::ApproveTopicRequest>().is_err());
     }
 }

@@ -7,16 +7,22 @@ use quipu_broker::{Full, NodeWarning};
 use quipu_proto::v1;
 use quipu_types::{FormatLevel, LogIndex, NodeId, ShardId};
 
-use super::context::Context;
-use super::refusal::Refusal;
+use super::call::{Call, Handled};
+use super::methods::Methods;
 use super::{error_map, metadata, nodes, validate};
 
+/// Adds the handlers of this file.
+pub(super) fn register(methods: &mut Methods) {
+    methods.unary(describe).unary(describe_replica).unary(partition_checksum);
+    methods.unary(transfer_leader).unary(set_log_filter).unary(finalize_level);
+}
+
 /// Returns an overview of the cluster for operators.
-pub(super) async fn describe(
-    context: Context,
+async fn describe(
+    call: Call,
     request: v1::DescribeClusterRequest,
-) -> Result<v1::DescribeClusterResponse, Refusal> {
-    let (cluster, warnings) = context.caller.describe_cluster().await?;
+) -> Handled<v1::DescribeClusterResponse> {
+    let (cluster, warnings) = call.caller.describe_cluster().await?;
     let warning = |NodeWarning { kind, problem, advice, is_accepted }| v1::NodeWarning {
         kind: kind.to_owned(),
         problem,
@@ -81,14 +87,13 @@ fn count(items: usize) -> u32 {
 }
 
 /// Describes the progress of this node's replica of a partition.
-pub(super) async fn describe_replica(
-    context: Context,
+async fn describe_replica(
+    call: Call,
     request: v1::DescribeReplicaRequest,
-) -> Result<v1::DescribeReplicaResponse, Refusal> {
+) -> Handled<v1::DescribeReplicaResponse> {
     let index = validate::partition(request.partition);
-    let deadline = context.deadline(0);
-    let node_id = context.caller.node().get();
-    Ok(match context.caller.describe_replica(&request.topic, index, deadline).await {
+    let node_id = call.caller.node().get();
+    Ok(match call.caller.describe_replica(&request.topic, index, call.deadline).await {
         Ok(view) => response(node_id, &view),
         Err(error) => v1::DescribeReplicaResponse {
             node_id,
@@ -133,14 +138,13 @@ const fn role(role: Role) -> v1::ReplicaRole {
 }
 
 /// Returns the checksum of this node's replica of a partition.
-pub(super) async fn partition_checksum(
-    context: Context,
+async fn partition_checksum(
+    call: Call,
     request: v1::PartitionChecksumRequest,
-) -> Result<v1::PartitionChecksumResponse, Refusal> {
+) -> Handled<v1::PartitionChecksumResponse> {
     let index = validate::partition(request.partition);
-    let deadline = context.deadline(0);
-    let read = context.caller.partition_checksum(&request.topic, index, deadline).await;
-    let node_id = context.caller.node().get();
+    let read = call.caller.partition_checksum(&request.topic, index, call.deadline).await;
+    let node_id = call.caller.node().get();
     Ok(match read {
         Ok((progress, crc32c)) => v1::PartitionChecksumResponse {
             node_id,
@@ -158,48 +162,35 @@ pub(super) async fn partition_checksum(
 }
 
 /// Transfers the leadership of a shard to another node.
-pub(super) async fn transfer_leader(
-    context: Context,
+async fn transfer_leader(
+    call: Call,
     request: v1::TransferLeaderRequest,
-) -> Result<v1::TransferLeaderResponse, Refusal> {
+) -> Handled<v1::TransferLeaderResponse> {
     let (shard, node) = (ShardId::new(request.shard), NodeId::new(request.to_node));
-    let transferred = context.caller.transfer_leader(shard, node, context.deadline(0)).await;
-    Ok(v1::TransferLeaderResponse {
-        error: transferred.err().map(|error| error_map::error(&error)),
-    })
+    call.caller.transfer_leader(shard, node, call.deadline).await?;
+    Ok(v1::TransferLeaderResponse::default())
 }
 
 /// Changes this node's log filter for a limited time.
-pub(super) async fn set_log_filter(
-    context: Context,
+async fn set_log_filter(
+    call: Call,
     request: v1::SetLogFilterRequest,
-) -> Result<v1::SetLogFilterResponse, Refusal> {
+) -> Handled<v1::SetLogFilterResponse> {
     let duration = std::time::Duration::from_millis(request.duration_ms);
-    Ok(match context.caller.set_log_filter(&request.filter, duration).await {
-        Ok(filter) => v1::SetLogFilterResponse { filter, error: None },
-        Err(error) => {
-            v1::SetLogFilterResponse { error: Some(error_map::error(&error)), ..<_>::default() }
-        }
-    })
+    let filter = call.caller.set_log_filter(&request.filter, duration).await?;
+    Ok(v1::SetLogFilterResponse { filter, error: None })
 }
 
 /// Handles a request to finalize a format level.
-pub(super) async fn finalize_level(
-    context: Context,
+async fn finalize_level(
+    call: Call,
     request: v1::FinalizeLevelRequest,
-) -> Result<v1::FinalizeLevelResponse, Refusal> {
-    let deadline = context.deadline(request.timeout_ms);
+) -> Handled<v1::FinalizeLevelResponse> {
     let level = (request.level != 0).then(|| FormatLevel::new(request.level));
-    let finalized = context.caller.finalize_level(level, request.validate_only, deadline).await;
-    Ok(match finalized {
-        Ok(finalized) => v1::FinalizeLevelResponse {
-            level_before: finalized.before.get(),
-            level: finalized.level.get(),
-            error: None,
-        },
-        Err(error) => v1::FinalizeLevelResponse {
-            error: Some(error_map::error(&error)),
-            ..v1::FinalizeLevelResponse::default()
-        },
+    let finalized = call.caller.finalize_level(level, request.validate_only, call.deadline).await?;
+    Ok(v1::FinalizeLevelResponse {
+        level_before: finalized.before.get(),
+        level: finalized.level.get(),
+        error: None,
     })
 }

@@ -42,10 +42,13 @@ pub(crate) fn code_of(error: &v1::Error) -> Option<ErrorCode> {
 /// The gRPC status for a call whose response has no error field. The status details contain the
 /// encoded `v1::Error`.
 pub(crate) fn status(refused: &impl OperationError) -> Status {
-    let message = error(refused);
+    status_of(refused.code(), &error(refused))
+}
+
+/// Like [`status`], for an error that is already converted.
+pub(crate) fn status_of(code: ErrorCode, message: &v1::Error) -> Status {
     let text = format!("{} {}: {}", message.code, message.name, message.message);
-    let details = prost::Message::encode_to_vec(&message);
-    Status::with_details(status_code(refused.code()), text, details.into())
+    Status::with_details(status_code(code), text, prost::Message::encode_to_vec(message).into())
 }
 
 /// The closest standard gRPC code.

@@ -10,77 +10,34 @@ use quipu_groups::{
 };
 use quipu_proto::v1;
 use quipu_types::{LeaderEpoch, PartitionId, TopicId, TopicName, limits};
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status, Streaming};
 
-use super::call::{Answer, service};
-use super::context::{Context, Shared};
+use super::call::{Call, Handled};
+use super::methods::Methods;
 use super::refusal::Refusal;
-use super::{error_map, join, validate};
+use super::{error_map, validate};
 
-/// The service.
-#[derive(Debug)]
-pub(super) struct GroupsService(pub(super) Shared);
-
-impl Answer for v1::DeleteOffsetsResponse {
-    fn error(&self) -> Option<&v1::Error> {
-        let of_results = self.results.iter().find_map(|result| result.error.as_ref());
-        self.error.as_ref().or(of_results)
-    }
-}
-
-impl Answer for v1::CommitOffsetsResponse {
-    fn error(&self) -> Option<&v1::Error> {
-        let of_results = self.results.iter().find_map(|result| result.error.as_ref());
-        self.error.as_ref().or(of_results)
-    }
-}
-
-service! {
-    impl v1::groups_server::Groups for GroupsService {
-        commit_offsets(CommitOffsetsRequest) -> CommitOffsetsResponse = commit_offsets;
-        fetch_offsets(FetchOffsetsRequest) -> FetchOffsetsResponse = fetch_offsets;
-        list_groups(ListGroupsRequest) -> ListGroupsResponse = list_groups;
-        describe_group(DescribeGroupRequest) -> DescribeGroupResponse = describe_group;
-        reset_offsets(ResetOffsetsRequest) -> ResetOffsetsResponse = reset_offsets;
-        delete_offsets(DeleteOffsetsRequest) -> DeleteOffsetsResponse = delete_offsets;
-        delete_group(DeleteGroupRequest) -> DeleteGroupResponse = delete_group;
-    }
-
-    type JoinStream = ReceiverStream<Result<v1::JoinResponse, Status>>;
-
-    async fn join(
-        &self,
-        request: Request<Streaming<v1::JoinRequest>>,
-    ) -> Result<Response<Self::JoinStream>, Status> {
-        Ok(Response::new(join::start(&self.0.of(&request)?, request)))
-    }
+/// Adds the handlers of this file.
+pub(super) fn register(methods: &mut Methods) {
+    methods.unary(commit_offsets).unary(fetch_offsets).unary(list_groups).unary(describe_group);
+    methods.unary(reset_offsets).unary(delete_offsets).unary(delete_group);
 }
 
 async fn commit_offsets(
-    context: Context,
+    call: Call,
     request: v1::CommitOffsetsRequest,
-) -> Result<v1::CommitOffsetsResponse, Refusal> {
+) -> Handled<v1::CommitOffsetsResponse> {
     let positions = positions(&request.offsets)?;
-    let deadline = context.deadline(request.timeout_ms);
     let member = (!request.member_id.is_empty()).then_some((request.member_id, request.epoch));
     let command =
         CommitCommand { group: request.group, member, sequence: request.sequence, positions };
-    let committed = context.caller.commit_offsets(command, deadline).await;
-    Ok(match committed {
-        Ok(results) => {
-            let results = request.offsets.into_iter().zip(results);
-            let results = results.map(|(offset, result)| v1::CommitResult {
-                topic_id: offset.topic_id,
-                partition: offset.partition,
-                error: result.err().map(refused),
-            });
-            v1::CommitOffsetsResponse { results: results.collect(), error: None }
-        }
-        Err(error) => {
-            v1::CommitOffsetsResponse { results: Vec::new(), error: Some(error_map::error(&error)) }
-        }
-    })
+    let results = call.caller.commit_offsets(command, call.deadline).await?;
+    let results = request.offsets.into_iter().zip(results);
+    let results = results.map(|(offset, result)| v1::CommitResult {
+        topic_id: offset.topic_id,
+        partition: offset.partition,
+        error: result.err().map(refused),
+    });
+    Ok(v1::CommitOffsetsResponse { results: results.collect(), error: None })
 }
 
 fn refused(refusal: GroupRefusal) -> v1::Error {
@@ -102,23 +59,14 @@ pub(super) fn positions(offsets: &[v1::CommitOffset]) -> Result<Vec<CommitPositi
 }
 
 async fn fetch_offsets(
-    context: Context,
+    call: Call,
     request: v1::FetchOffsetsRequest,
-) -> Result<v1::FetchOffsetsResponse, Refusal> {
+) -> Handled<v1::FetchOffsetsResponse> {
     let partitions = partitions(&request.partitions, "partitions", limits::REQUEST_PARTITIONS_MAX)?;
-    let deadline = context.deadline(request.timeout_ms);
     let asked = (!request.partitions.is_empty()).then_some(partitions.as_slice());
-    let stored = context.caller.fetch_offsets(&request.group, asked, deadline).await;
-    Ok(match stored {
-        Ok(stored) => {
-            let offsets = stored.into_iter().map(stored_offset).collect();
-            v1::FetchOffsetsResponse { offsets, error: None }
-        }
-        Err(error) => {
-            let error = Some(error_map::error(&error));
-            v1::FetchOffsetsResponse { offsets: Vec::new(), error }
-        }
-    })
+    let stored = call.caller.fetch_offsets(&request.group, asked, call.deadline).await?;
+    let offsets = stored.into_iter().map(stored_offset).collect();
+    Ok(v1::FetchOffsetsResponse { offsets, error: None })
 }
 
 fn stored_offset(stored: StoredOffset) -> v1::StoredOffset {
@@ -133,11 +81,8 @@ fn stored_offset(stored: StoredOffset) -> v1::StoredOffset {
     }
 }
 
-async fn list_groups(
-    context: Context,
-    _: v1::ListGroupsRequest,
-) -> Result<v1::ListGroupsResponse, Refusal> {
-    let (groups, shards) = context.caller.list_groups();
+async fn list_groups(call: Call, _: v1::ListGroupsRequest) -> Handled<v1::ListGroupsResponse> {
+    let (groups, shards) = call.caller.list_groups();
     Ok(v1::ListGroupsResponse {
         groups: groups.iter().map(summary).collect(),
         shards: shards.into_iter().map(quipu_types::ShardId::get).collect(),
@@ -157,17 +102,11 @@ fn summary(summary: &GroupSummary) -> v1::GroupSummary {
 }
 
 async fn describe_group(
-    context: Context,
+    call: Call,
     request: v1::DescribeGroupRequest,
-) -> Result<v1::DescribeGroupResponse, Refusal> {
-    let deadline = context.deadline(request.timeout_ms);
-    Ok(match context.caller.describe_group(&request.group, deadline).await {
-        Ok(group) => described(group),
-        Err(error) => v1::DescribeGroupResponse {
-            error: Some(error_map::error(&error)),
-            ..v1::DescribeGroupResponse::default()
-        },
-    })
+) -> Handled<v1::DescribeGroupResponse> {
+    let group = call.caller.describe_group(&request.group, call.deadline).await?;
+    Ok(described(group))
 }
 
 fn described(group: DescribedGroup) -> v1::DescribeGroupResponse {
@@ -224,44 +163,35 @@ fn partition(described: DescribedPartition) -> v1::GroupPartition {
 }
 
 async fn reset_offsets(
-    context: Context,
+    call: Call,
     request: v1::ResetOffsetsRequest,
-) -> Result<v1::ResetOffsetsResponse, Refusal> {
+) -> Handled<v1::ResetOffsetsResponse> {
     let positions = positions(&request.offsets)?;
-    let deadline = context.deadline(request.timeout_ms);
     let (group, fence) = (request.group, request.fence);
-    let reset = context.caller.reset_offsets(&group, &positions, fence, deadline).await;
-    Ok(v1::ResetOffsetsResponse { error: reset.err().map(|error| error_map::error(&error)) })
+    call.caller.reset_offsets(&group, &positions, fence, call.deadline).await?;
+    Ok(v1::ResetOffsetsResponse::default())
 }
 
 async fn delete_offsets(
-    context: Context,
+    call: Call,
     request: v1::DeleteOffsetsRequest,
-) -> Result<v1::DeleteOffsetsResponse, Refusal> {
+) -> Handled<v1::DeleteOffsetsResponse> {
     let partitions = partitions(&request.partitions, "partitions", limits::REQUEST_PARTITIONS_MAX)?;
-    let deadline = context.deadline(request.timeout_ms);
-    Ok(match context.caller.delete_offsets(&request.group, &partitions, deadline).await {
-        Ok(results) => {
-            let results = partitions.iter().zip(results).map(|(id, result)| v1::CommitResult {
-                topic_id: topic_bytes(id.topic),
-                partition: id.index.get(),
-                error: result.err().map(|error| error_map::error(&error)),
-            });
-            v1::DeleteOffsetsResponse { results: results.collect(), error: None }
-        }
-        Err(error) => {
-            v1::DeleteOffsetsResponse { results: Vec::new(), error: Some(error_map::error(&error)) }
-        }
-    })
+    let results = call.caller.delete_offsets(&request.group, &partitions, call.deadline).await?;
+    let results = partitions.iter().zip(results).map(|(id, result)| v1::CommitResult {
+        topic_id: topic_bytes(id.topic),
+        partition: id.index.get(),
+        error: result.err().map(|error| error_map::error(&error)),
+    });
+    Ok(v1::DeleteOffsetsResponse { results: results.collect(), error: None })
 }
 
 async fn delete_group(
-    context: Context,
+    call: Call,
     request: v1::DeleteGroupRequest,
-) -> Result<v1::DeleteGroupResponse, Refusal> {
-    let deadline = context.deadline(request.timeout_ms);
-    let deleted = context.caller.delete_group(&request.group, deadline).await;
-    Ok(v1::DeleteGroupResponse { error: deleted.err().map(|error| error_map::error(&error)) })
+) -> Handled<v1::DeleteGroupResponse> {
+    call.caller.delete_group(&request.group, call.deadline).await?;
+    Ok(v1::DeleteGroupResponse::default())
 }
 
 pub(super) fn topic_bytes(topic: TopicId) -> Bytes {

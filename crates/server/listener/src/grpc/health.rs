@@ -3,16 +3,9 @@
 use std::time::Duration;
 
 use quipu_broker::Broker;
-use quipu_proto::v1::admin_server::AdminServer;
-use quipu_proto::v1::cluster_server::ClusterServer;
-use quipu_proto::v1::groups_server::GroupsServer;
-use quipu_proto::v1::log_server::LogServer;
+use quipu_proto::v1;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
-
-use super::groups::GroupsService;
-use super::services::{AdminService, ClusterService, LogService};
-use tonic::server::NamedService;
 
 /// Interval between checks of the broker's readiness.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -21,10 +14,10 @@ const INTERVAL: Duration = Duration::from_millis(500);
 pub(super) async fn publish(broker: Broker, reporter: HealthReporter) {
     let services = [
         "",
-        <LogServer<LogService> as NamedService>::NAME,
-        <AdminServer<AdminService> as NamedService>::NAME,
-        <GroupsServer<GroupsService> as NamedService>::NAME,
-        <ClusterServer<ClusterService> as NamedService>::NAME,
+        v1::log_server::SERVICE_NAME,
+        v1::admin_server::SERVICE_NAME,
+        v1::groups_server::SERVICE_NAME,
+        v1::cluster_server::SERVICE_NAME,
     ];
     loop {
         let status = match broker.ready_problems().is_empty() {

@@ -2,16 +2,15 @@
 
 use quipu_proto::v1;
 
-use super::context::Context;
+use super::call::{Call, Handled};
 use super::error_map;
-use super::refusal::Refusal;
 
 /// Handles an `InitProducer` request.
 pub(super) async fn handle(
-    context: Context,
+    call: Call,
     _request: v1::InitProducerRequest,
-) -> Result<v1::InitProducerResponse, Refusal> {
-    let given = context.caller.init_producer().await;
+) -> Handled<v1::InitProducerResponse> {
+    let given = call.caller.init_producer().await;
     Ok(match given {
         Ok((id, epoch)) => v1::InitProducerResponse {
             producer_id: id.get(),

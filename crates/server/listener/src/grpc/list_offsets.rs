@@ -5,18 +5,17 @@ use quipu_broker::list_offsets::{FoundOffset, ListOffsetsError, OffsetQuery, Off
 use quipu_proto::v1;
 use quipu_types::{Offset, TimestampMs};
 
-use super::context::Context;
+use super::call::{Call, Handled};
 use super::refusal::Refusal;
 use super::{error_map, validate};
 
 /// Handles a `ListOffsets` request.
 pub(super) async fn handle(
-    context: Context,
+    call: Call,
     request: v1::ListOffsetsRequest,
-) -> Result<v1::ListOffsetsResponse, Refusal> {
+) -> Handled<v1::ListOffsetsResponse> {
     let queries = queries(&request.queries)?;
-    let deadline = context.deadline(request.timeout_ms);
-    let found = context.caller.list_offsets(&queries, deadline).await;
+    let found = call.caller.list_offsets(&queries, call.deadline).await;
     let answers = queries.iter().zip(found).map(|(query, found)| answer(query, found));
     Ok(v1::ListOffsetsResponse { answers: answers.collect() })
 }

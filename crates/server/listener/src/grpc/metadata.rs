@@ -9,18 +9,18 @@ use quipu_types::NodeId;
 use quipu_types::limits::TIMESTAMP_AHEAD_MS_MAX;
 use quipu_types::record::TimestampType;
 
-use super::context::Context;
+use super::call::{Call, Handled};
 use super::refusal::Refusal;
 use super::{error_map, names, validate};
 
 /// Handles a `Metadata` request.
 pub(super) async fn handle(
-    context: Context,
+    call: Call,
     request: v1::MetadataRequest,
-) -> Result<v1::MetadataResponse, Refusal> {
+) -> Handled<v1::MetadataResponse> {
     let filter = filter(request)?;
     let (metadata, aliases) =
-        context.caller.cluster_metadata_with_aliases(&filter, context.deadline(0)).await;
+        call.caller.cluster_metadata_with_aliases(&filter, call.deadline).await;
     let mut yield_budget = YieldBudget::default();
     let mut topics = Vec::with_capacity(metadata.topics.len());
     for found in metadata.topics {

@@ -3,50 +3,45 @@
 use quipu_broker::names::Alias;
 use quipu_proto::v1;
 
-use super::context::Context;
-use super::refusal::Refusal;
-use super::{error_map, validate};
+use super::call::{Call, Handled};
+use super::methods::Methods;
+use super::validate;
+
+/// Adds the handlers of this file.
+pub(super) fn register(methods: &mut Methods) {
+    methods.unary(set_alias).unary(delete_alias).unary(set_rule).unary(describe);
+}
 
 /// Creates an alias, or replaces its topics.
-pub(super) async fn set_alias(
-    context: Context,
-    request: v1::SetAliasRequest,
-) -> Result<v1::SetAliasResponse, Refusal> {
+async fn set_alias(call: Call, request: v1::SetAliasRequest) -> Handled<v1::SetAliasResponse> {
     validate::count(request.topics.len(), "topics")?;
-    let deadline = context.deadline(request.timeout_ms);
-    let set = context.caller.set_alias(&request.name, &request.topics, deadline).await;
-    Ok(v1::SetAliasResponse { error: set.err().map(|error| error_map::error(&error)) })
+    call.caller.set_alias(&request.name, &request.topics, call.deadline).await?;
+    Ok(v1::SetAliasResponse::default())
 }
 
 /// Removes an alias.
-pub(super) async fn delete_alias(
-    context: Context,
+async fn delete_alias(
+    call: Call,
     request: v1::DeleteAliasRequest,
-) -> Result<v1::DeleteAliasResponse, Refusal> {
-    let deadline = context.deadline(request.timeout_ms);
-    let deleted = context.caller.delete_alias(&request.name, deadline).await;
-    Ok(v1::DeleteAliasResponse { error: deleted.err().map(|error| error_map::error(&error)) })
+) -> Handled<v1::DeleteAliasResponse> {
+    call.caller.delete_alias(&request.name, call.deadline).await?;
+    Ok(v1::DeleteAliasResponse::default())
 }
 
 /// Sets or removes the rule.
-pub(super) async fn set_rule(
-    context: Context,
+async fn set_rule(
+    call: Call,
     request: v1::SetTopicNameRuleRequest,
-) -> Result<v1::SetTopicNameRuleResponse, Refusal> {
-    let deadline = context.deadline(request.timeout_ms);
-    let set = context.caller.set_name_rule(request.rule, request.validate_only, deadline).await;
-    Ok(v1::SetTopicNameRuleResponse {
-        mismatched_topics: set.iter().flatten().map(ToString::to_string).collect(),
-        error: set.err().map(|error| error_map::error(&error)),
-    })
+) -> Handled<v1::SetTopicNameRuleResponse> {
+    let found =
+        call.caller.set_name_rule(request.rule, request.validate_only, call.deadline).await?;
+    let mismatched_topics = found.iter().map(ToString::to_string).collect();
+    Ok(v1::SetTopicNameRuleResponse { mismatched_topics, error: None })
 }
 
 /// Returns the rule and the aliases.
-pub(super) async fn describe(
-    context: Context,
-    _: v1::DescribeNamesRequest,
-) -> Result<v1::DescribeNamesResponse, Refusal> {
-    let (topic_name_rule, aliases) = context.caller.describe_names(context.deadline(0)).await?;
+async fn describe(call: Call, _: v1::DescribeNamesRequest) -> Handled<v1::DescribeNamesResponse> {
+    let (topic_name_rule, aliases) = call.caller.describe_names(call.deadline).await?;
     Ok(v1::DescribeNamesResponse { topic_name_rule, aliases: aliases.iter().map(alias).collect() })
 }
 

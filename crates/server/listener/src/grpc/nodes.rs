@@ -7,21 +7,25 @@ use quipu_proto::v1;
 use quipu_proto::v1::change_node_request::Change;
 use quipu_types::{NodeId, ShardId};
 
-use super::context::Context;
-use super::error_map;
+use super::call::{Call, Handled};
+use super::methods::Methods;
 use super::refusal::Refusal;
 
+/// Adds the handlers of this file.
+pub(super) fn register(methods: &mut Methods) {
+    methods.unary(change).unary(move_replicas).unary(rebalance);
+}
+
 /// Handles a request to change a node.
-pub(super) async fn change(
-    context: Context,
-    request: v1::ChangeNodeRequest,
-) -> Result<v1::ChangeNodeResponse, Refusal> {
+async fn change(call: Call, request: v1::ChangeNodeRequest) -> Handled<v1::ChangeNodeResponse> {
     let change = match request.change {
         Some(Change::DrainForMs(span)) if request.until_restart => {
             NodeChange::DrainUntilRestart(Duration::from_millis(span))
         }
         Some(_) if request.until_restart => {
-            return Err(Refusal::malformed("until_restart", "allowed only together with a drain"));
+            return Err(
+                Refusal::malformed("until_restart", "allowed only together with a drain").into()
+            );
         }
         Some(Change::DrainForMs(span)) => NodeChange::Drain(Duration::from_millis(span)),
         Some(Change::Activate(_)) => NodeChange::Activate,
@@ -29,46 +33,32 @@ pub(super) async fn change(
         Some(Change::Replace(_)) => NodeChange::Replace,
         Some(Change::Expel(_)) => NodeChange::Expel,
         Some(Change::Shrink(_)) => NodeChange::Shrink,
-        None => return Err(Refusal::malformed("change", "no change is specified")),
+        None => return Err(Refusal::malformed("change", "no change is specified").into()),
     };
-    let deadline = context.deadline(request.timeout_ms);
     let node = NodeId::new(request.node_id);
-    let changed = context.caller.change_node(node, change, deadline).await;
-    Ok(v1::ChangeNodeResponse { error: changed.err().map(|error| error_map::error(&error)) })
+    call.caller.change_node(node, change, call.deadline).await?;
+    Ok(v1::ChangeNodeResponse::default())
 }
 
 /// Handles a request to move replicas.
-pub(super) async fn move_replicas(
-    context: Context,
+async fn move_replicas(
+    call: Call,
     request: v1::MoveReplicasRequest,
-) -> Result<v1::MoveReplicasResponse, Refusal> {
-    let deadline = context.deadline(request.timeout_ms);
+) -> Handled<v1::MoveReplicasResponse> {
     let shard = ShardId::new(request.shard);
     let to = request.to_nodes.into_iter().map(NodeId::new).collect();
-    let moved = context.caller.move_replicas(shard, to, deadline).await;
-    Ok(v1::MoveReplicasResponse { error: moved.err().map(|error| error_map::error(&error)) })
+    call.caller.move_replicas(shard, to, call.deadline).await?;
+    Ok(v1::MoveReplicasResponse::default())
 }
 
 /// Handles a request to rebalance.
-pub(super) async fn rebalance(
-    context: Context,
-    request: v1::RebalanceRequest,
-) -> Result<v1::RebalanceResponse, Refusal> {
-    let deadline = context.deadline(request.timeout_ms);
-    let planned = if request.cancel {
-        context.caller.cancel_moves(request.validate_only, deadline).await
+async fn rebalance(call: Call, request: v1::RebalanceRequest) -> Handled<v1::RebalanceResponse> {
+    let moves = if request.cancel {
+        call.caller.cancel_moves(request.validate_only, call.deadline).await?
     } else {
-        context.caller.rebalance(request.at_once, request.validate_only, deadline).await
+        call.caller.rebalance(request.at_once, request.validate_only, call.deadline).await?
     };
-    Ok(match planned {
-        Ok(moves) => {
-            let moves = moves.into_iter().map(replica_move).collect();
-            v1::RebalanceResponse { moves, error: None }
-        }
-        Err(error) => {
-            v1::RebalanceResponse { moves: Vec::new(), error: Some(error_map::error(&error)) }
-        }
-    })
+    Ok(v1::RebalanceResponse { moves: moves.into_iter().map(replica_move).collect(), error: None })
 }
 
 /// Converts a move to its protocol message.

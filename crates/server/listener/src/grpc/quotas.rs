@@ -7,26 +7,26 @@ use quipu_access::{Change, InvalidAccess, Quota};
 use quipu_broker::Caller;
 use quipu_broker::caller::Usage;
 use quipu_broker::quotas::Throttled;
-use quipu_proto::v1;
+use quipu_proto::v1::{self, operation};
 use tonic::Status;
 
+use super::call::{Call, Handled};
 use super::context::Context;
 use super::error_map;
-use super::refusal::Refusal;
 
 /// How long a call may wait for a quota.
 const CALL_WAIT: Duration = Duration::from_secs(1);
 /// How long the next request of a stream may wait for a quota. It is well below the time after which
 /// clients abandon a silent stream, so that they learn the reason.
 const STREAM_WAIT: Duration = Duration::from_secs(5);
-/// The calls that a consumer needs to keep its place in its group. Like its heartbeats, they are
-/// neither counted nor delayed.
-const EXEMPT: [&str; 3] = ["metadata", "commit_offsets", "fetch_offsets"];
 
 /// Waits until the caller's quota admits a call.
-pub(super) async fn admit_call(caller: &Caller, api: &str) -> Result<(), Throttled> {
-    let usage = if api == "search" { Usage::Fetch } else { Usage::Other };
-    if EXEMPT.contains(&api) { Ok(()) } else { caller.throttle(usage, CALL_WAIT).await }
+pub(super) async fn admit_call(caller: &Caller, usage: operation::Usage) -> Result<(), Throttled> {
+    match usage {
+        operation::Usage::Requests => caller.throttle(Usage::Other, CALL_WAIT).await,
+        operation::Usage::Fetch => caller.throttle(Usage::Fetch, CALL_WAIT).await,
+        operation::Usage::Exempt => Ok(()),
+    }
 }
 
 /// Yields each request when the caller's quotas admit it, and reads no further request until then.
@@ -55,11 +55,8 @@ pub(super) fn throttled<R: prost::Message + 'static>(
 }
 
 /// Lists the quotas.
-pub(super) async fn list(
-    context: Context,
-    _: v1::ListQuotasRequest,
-) -> Result<v1::ListQuotasResponse, Refusal> {
-    let quotas = context.caller.quotas(context.deadline(0)).await?.into_iter();
+pub(super) async fn list(call: Call, _: v1::ListQuotasRequest) -> Handled<v1::ListQuotasResponse> {
+    let quotas = call.caller.quotas(call.deadline).await?.into_iter();
     let quotas = quotas.map(|(target, quota)| v1::Quota {
         target: target.into(),
         publish_bytes_per_second: quota.publish,

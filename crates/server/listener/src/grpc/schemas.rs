@@ -14,78 +14,28 @@ use quipu_types::schema::{
     EffectiveSettings, InvalidValue, NUMBER_MAX, SchemaId, SchemaSettings, Subject, VersionAt,
 };
 
-use super::call::service;
-use super::context::{Context, Shared};
-use super::error_map;
+use super::call::{Call, Handled};
+use super::methods::Methods;
 use super::refusal::Refusal;
 
-/// The timeout of a call. It is shorter than the 10 s after which the client suspects the node.
-const TIMEOUT_MS: u32 = 8_000;
-
-/// The service.
-#[derive(Debug)]
-pub(super) struct SchemasService(pub(super) Shared);
-
-/// Implements each method with the function of the same name.
-macro_rules! methods {
-    ($($name:ident($request:ident) -> $response:ident;)+) => {
-        service! {
-            impl v1::schemas_server::Schemas for SchemasService {
-                $($name($request) -> $response = |context, request| async move {
-                    match $name(context, request).await {
-                        Ok(response) => Ok(response),
-                        Err(Failure::Refused(refusal)) => Err(refusal),
-                        Err(Failure::Failed(error)) => Ok(v1::$response {
-                            error: Some(error_map::error(&error)),
-                            ..<_>::default()
-                        }),
-                    }
-                };)+
-                announce(AnnounceRequest) -> AnnounceResponse = super::announcements::announce;
-                list_announcements(ListAnnouncementsRequest) -> ListAnnouncementsResponse
-                    = super::announcements::list;
-            }
-        }
-    };
+/// Adds the handlers of the service.
+pub(super) fn register(methods: &mut Methods) {
+    methods.unary(register_schema).unary(look_up_schema).unary(check_schema).unary(get_schema);
+    methods.unary(get_schema_version).unary(list_schema_versions).unary(list_subjects);
+    methods.unary(delete_schema_versions).unary(get_schema_settings).unary(change_schema_settings);
+    methods.unary(super::announcements::announce).unary(super::announcements::list);
 }
 
-methods! {
-    register_schema(RegisterSchemaRequest) -> RegisterSchemaResponse;
-    look_up_schema(LookUpSchemaRequest) -> LookUpSchemaResponse;
-    check_schema(CheckSchemaRequest) -> CheckSchemaResponse;
-    get_schema(GetSchemaRequest) -> GetSchemaResponse;
-    get_schema_version(GetSchemaVersionRequest) -> GetSchemaVersionResponse;
-    list_schema_versions(ListSchemaVersionsRequest) -> ListSchemaVersionsResponse;
-    list_subjects(ListSubjectsRequest) -> ListSubjectsResponse;
-    delete_schema_versions(DeleteSchemaVersionsRequest) -> DeleteSchemaVersionsResponse;
-    get_schema_settings(GetSchemaSettingsRequest) -> GetSchemaSettingsResponse;
-    change_schema_settings(ChangeSchemaSettingsRequest) -> ChangeSchemaSettingsResponse;
-}
-
-/// A malformed request ends with a gRPC status. Any other error is part of the response.
-enum Failure {
-    Refused(Refusal),
-    Failed(SchemaError),
-}
-
-impl<E: Into<SchemaError>> From<E> for Failure {
-    fn from(error: E) -> Self {
-        Self::Failed(error.into())
-    }
-}
-
-type Handled<T> = Result<T, Failure>;
-
-fn missing(field: &str) -> Failure {
-    Failure::Refused(Refusal::malformed(field, "it must be set"))
+fn missing(field: &str) -> Refusal {
+    Refusal::malformed(field, "it must be set")
 }
 
 async fn register_schema(
-    context: Context,
+    call: Call,
     request: v1::RegisterSchemaRequest,
 ) -> Handled<v1::RegisterSchemaResponse> {
     let request = RegisterSchema {
-        subject: Subject::new(&request.subject)?,
+        subject: subject(&request.subject)?,
         source: source(request.source)?,
         id: request.id.map(SchemaId::new),
         version: request.version,
@@ -93,39 +43,37 @@ async fn register_schema(
         initial_policy: parsed(request.initial_policy)?,
         is_automatic: request.is_automatic,
     };
-    let ((found, record), is_new) =
-        context.caller.register_schema(&request, context.deadline(TIMEOUT_MS)).await?;
+    let ((found, record), is_new) = call.caller.register_schema(&request, call.deadline).await?;
     let (version, schema) =
         (Some(version(&request.subject, found)), Some(schema(found.id, &record)));
     Ok(v1::RegisterSchemaResponse { version, schema, is_new, error: None })
 }
 
 async fn look_up_schema(
-    context: Context,
+    call: Call,
     request: v1::LookUpSchemaRequest,
 ) -> Handled<v1::LookUpSchemaResponse> {
-    let (subject, source) = (Subject::new(&request.subject)?, source(request.source)?);
+    let (subject, source) = (subject(&request.subject)?, source(request.source)?);
     let options =
         ReadOptions { include_deleted: request.include_deleted, is_serialized: request.serialized };
-    let deadline = context.deadline(TIMEOUT_MS);
     let (found, record) =
-        context.caller.look_up_schema(&subject, &source, options, deadline).await?;
+        call.caller.look_up_schema(&subject, &source, options, call.deadline).await?;
     let (version, schema) = (Some(version(&subject, found)), Some(schema(found.id, &record)));
     Ok(v1::LookUpSchemaResponse { version, schema, error: None })
 }
 
 async fn check_schema(
-    context: Context,
+    call: Call,
     request: v1::CheckSchemaRequest,
 ) -> Handled<v1::CheckSchemaResponse> {
     let request = CheckSchema {
-        subject: Subject::new(&request.subject)?,
+        subject: subject(&request.subject)?,
         source: source(request.source)?,
         against: request.version.map(version_at).transpose()?,
         compatibility: parsed(request.compatibility)?,
         policy: parsed(request.policy)?,
     };
-    let checked = context.caller.check_schema(&request, context.deadline(TIMEOUT_MS)).await?;
+    let checked = call.caller.check_schema(&request, call.deadline).await?;
     Ok(v1::CheckSchemaResponse {
         findings: checked.findings.into_iter().map(finding).collect(),
         compatibility: checked.compatibility.to_string(),
@@ -134,57 +82,51 @@ async fn check_schema(
     })
 }
 
-async fn get_schema(
-    context: Context,
-    request: v1::GetSchemaRequest,
-) -> Handled<v1::GetSchemaResponse> {
-    let malformed = |it: InvalidValue| Failure::Refused(Refusal::malformed("guid", it.to_string()));
+async fn get_schema(call: Call, request: v1::GetSchemaRequest) -> Handled<v1::GetSchemaResponse> {
+    let malformed = |it: InvalidValue| Refusal::malformed("guid", it.to_string());
     let key = match request.key.ok_or_else(|| missing("key"))? {
         Key::Id(id) => SchemaKey::Id(SchemaId::new(id)),
         Key::Guid(guid) => SchemaKey::Guid(guid.parse().map_err(malformed)?),
     };
     let options = ReadOptions { include_deleted: true, is_serialized: request.serialized };
-    let (id, record, max_id) =
-        context.caller.schema(key, options, context.deadline(TIMEOUT_MS)).await?;
+    let (id, record, max_id) = call.caller.schema(key, options, call.deadline).await?;
     Ok(v1::GetSchemaResponse { schema: Some(schema(id, &record)), max_id, error: None })
 }
 
 async fn get_schema_version(
-    context: Context,
+    call: Call,
     request: v1::GetSchemaVersionRequest,
 ) -> Handled<v1::GetSchemaVersionResponse> {
-    let (subject, at) = (Subject::new(&request.subject)?, version_at(request.version)?);
+    let (subject, at) = (subject(&request.subject)?, version_at(request.version)?);
     let options =
         ReadOptions { include_deleted: request.include_deleted, is_serialized: request.serialized };
-    let deadline = context.deadline(TIMEOUT_MS);
-    let (found, record) = context.caller.schema_version(&subject, at, options, deadline).await?;
+    let (found, record) = call.caller.schema_version(&subject, at, options, call.deadline).await?;
     let (version, schema) = (Some(version(&subject, found)), Some(schema(found.id, &record)));
     Ok(v1::GetSchemaVersionResponse { version, schema, error: None })
 }
 
 async fn list_schema_versions(
-    context: Context,
+    call: Call,
     request: v1::ListSchemaVersionsRequest,
 ) -> Handled<v1::ListSchemaVersionsResponse> {
     let of = match request.of.ok_or_else(|| missing("of"))? {
-        Of::Subject(subject) => VersionsOf::Subject(Subject::new(&subject)?),
+        Of::Subject(name) => VersionsOf::Subject(subject(&name)?),
         Of::Id(id) => VersionsOf::Id(SchemaId::new(id)),
         Of::ReferringTo(target) => {
-            VersionsOf::ReferringTo(Subject::new(&target.subject)?, version_at(target.version)?)
+            VersionsOf::ReferringTo(subject(&target.subject)?, version_at(target.version)?)
         }
     };
-    let deadline = context.deadline(TIMEOUT_MS);
-    let found = context.caller.schema_versions(&of, request.include_deleted, deadline).await?;
+    let found = call.caller.schema_versions(&of, request.include_deleted, call.deadline).await?;
     let versions = found.iter().map(|(subject, found)| version(subject, *found)).collect();
     Ok(v1::ListSchemaVersionsResponse { versions, error: None })
 }
 
 async fn list_subjects(
-    context: Context,
+    call: Call,
     request: v1::ListSubjectsRequest,
 ) -> Handled<v1::ListSubjectsResponse> {
-    let deadline = context.deadline(TIMEOUT_MS);
-    let found = context.caller.subjects(&request.prefix, request.include_deleted, deadline).await?;
+    let found =
+        call.caller.subjects(&request.prefix, request.include_deleted, call.deadline).await?;
     let summary = |it: SubjectSummary| v1::SubjectSummary {
         latest: Some(version(&it.subject, it.latest)),
         format: it.format.to_string(),
@@ -195,57 +137,61 @@ async fn list_subjects(
 }
 
 async fn delete_schema_versions(
-    context: Context,
+    call: Call,
     request: v1::DeleteSchemaVersionsRequest,
 ) -> Handled<v1::DeleteSchemaVersionsResponse> {
-    let (subject, at) = (Subject::new(&request.subject)?, request.version.map(version_at));
-    let (at, deadline) = (at.transpose()?, context.deadline(TIMEOUT_MS));
-    let deleting = context.caller.delete_schema_versions(subject, at, request.permanent, deadline);
+    let (subject, at) = (subject(&request.subject)?, request.version.map(version_at));
+    let at = at.transpose()?;
+    let deleting =
+        call.caller.delete_schema_versions(subject, at, request.permanent, call.deadline);
     Ok(v1::DeleteSchemaVersionsResponse { versions: deleting.await?, error: None })
 }
 
 async fn get_schema_settings(
-    context: Context,
+    call: Call,
     request: v1::GetSchemaSettingsRequest,
 ) -> Handled<v1::GetSchemaSettingsResponse> {
-    let subject = request.subject.map(Subject::try_from).transpose()?;
-    let (own, all) =
-        context.caller.schema_settings(subject.as_ref(), context.deadline(TIMEOUT_MS)).await?;
+    let subject = request.subject.as_deref().map(subject).transpose()?;
+    let (own, all) = call.caller.schema_settings(subject.as_ref(), call.deadline).await?;
     let (own, effective) = (Some(settings(own)), Some(effective(all)));
     Ok(v1::GetSchemaSettingsResponse { own, effective, error: None })
 }
 
 async fn change_schema_settings(
-    context: Context,
+    call: Call,
     request: v1::ChangeSchemaSettingsRequest,
 ) -> Handled<v1::ChangeSchemaSettingsResponse> {
     let set = request.set.unwrap_or_default();
+    let reset = request.reset.iter().map(|key| key.parse()).collect::<Result<_, InvalidValue>>();
     let change = ChangeSchemaSettings {
-        subject: request.subject.map(Subject::try_from).transpose()?,
+        subject: request.subject.as_deref().map(subject).transpose()?,
         set: SchemaSettings {
             compatibility: parsed(set.compatibility)?,
             policy: parsed(set.policy)?,
             mode: parsed(set.mode)?,
             auto_register: set.auto_register,
         },
-        reset: request.reset.iter().map(|key| key.parse()).collect::<Result<_, InvalidValue>>()?,
+        reset: reset.map_err(SchemaError::from)?,
         force: request.force,
     };
-    let (own, all) =
-        context.caller.change_schema_settings(change, context.deadline(TIMEOUT_MS)).await?;
+    let (own, all) = call.caller.change_schema_settings(change, call.deadline).await?;
     let (own, effective) = (Some(settings(own)), Some(effective(all)));
     Ok(v1::ChangeSchemaSettingsResponse { own, effective, error: None })
 }
 
-fn parsed<T: FromStr<Err = InvalidValue>>(text: Option<String>) -> Result<Option<T>, InvalidValue> {
-    text.map(|text| text.parse()).transpose()
+fn subject(name: &str) -> Result<Subject, SchemaError> {
+    Ok(Subject::new(name)?)
 }
 
-fn version_at(version: u32) -> Result<VersionAt, SchemaRefusal> {
+fn parsed<T: FromStr<Err = InvalidValue>>(text: Option<String>) -> Result<Option<T>, SchemaError> {
+    Ok(text.map(|text| text.parse::<T>()).transpose()?)
+}
+
+fn version_at(version: u32) -> Result<VersionAt, SchemaError> {
     match version {
         0 => Ok(VersionAt::Latest),
         1..=NUMBER_MAX => Ok(VersionAt::Number(version)),
-        _ => Err(SchemaRefusal::InvalidVersion { version }),
+        _ => Err(SchemaRefusal::InvalidVersion { version }.into()),
     }
 }
 
@@ -255,8 +201,8 @@ fn source(source: Option<v1::SchemaSource>) -> Handled<Source> {
     let reference = |v1::SchemaReference { name, subject, version }| {
         Subject::try_from(subject).map(|subject| SchemaReference { name, subject, version })
     };
-    let references = references.into_iter().map(reference).collect::<Result<_, _>>()?;
-    Ok(Source::new(format, &text, references)?)
+    let references = references.into_iter().map(reference).collect::<Result<_, _>>();
+    Ok(Source::new(format, &text, references.map_err(SchemaError::from)?)?)
 }
 
 fn schema(id: SchemaId, record: &SchemaRecord) -> v1::RegisteredSchema {

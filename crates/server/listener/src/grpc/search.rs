@@ -5,29 +5,21 @@ use quipu_proto::v1;
 use quipu_proto::v1::search_request::Key;
 use quipu_types::{Offset, PartitionId, TimestampMs};
 
-use super::context::Context;
+use super::call::{Call, Handled};
 use super::refusal::Refusal;
-use super::{error_map, validate};
+use super::validate;
 
 /// Handles a `Search` request.
-pub(super) async fn handle(
-    context: Context,
-    request: v1::SearchRequest,
-) -> Result<v1::SearchResponse, Refusal> {
-    let deadline = context.deadline(request.timeout_ms);
-    Ok(match context.caller.search(command(request)?, deadline).await {
-        Ok(page) => v1::SearchResponse {
-            events: page.events.into_iter().map(event).collect(),
-            start_offset: page.start.get(),
-            next_offset: page.next.get(),
-            end_offset: page.end.get(),
-            records_read: page.records_read,
-            undecodable_batches: page.undecodable_batches,
-            error: None,
-        },
-        Err(error) => {
-            v1::SearchResponse { error: Some(error_map::error(&error)), ..<_>::default() }
-        }
+pub(super) async fn handle(call: Call, request: v1::SearchRequest) -> Handled<v1::SearchResponse> {
+    let page = call.caller.search(command(request)?, call.deadline).await?;
+    Ok(v1::SearchResponse {
+        events: page.events.into_iter().map(event).collect(),
+        start_offset: page.start.get(),
+        next_offset: page.next.get(),
+        end_offset: page.end.get(),
+        records_read: page.records_read,
+        undecodable_batches: page.undecodable_batches,
+        error: None,
     })
 }
 

@@ -1,5 +1,7 @@
 //! The gRPC server: connection limits, services and shutdown.
 
+use std::sync::Arc;
+
 use quipu_broker::Gate;
 use quipu_connections::{ConnectionLayer, Port, WithMessages};
 use quipu_proto::v1::access_server::AccessServer;
@@ -10,22 +12,17 @@ use quipu_proto::v1::log_server::LogServer;
 use quipu_proto::v1::schemas_server::SchemasServer;
 use quipu_runtime::{OnExit, TaskGroup};
 use quipu_tls::Encryption;
-use quipu_types::limits;
 use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic_health::server::HealthReporter;
 
-use super::access::AccessService;
 use super::context::Shared;
-use super::groups::GroupsService;
-use super::health;
 use super::login::Authenticated;
-use super::schemas::SchemasService;
-use super::services::{AdminService, ClusterService, LogService};
+use super::methods::Named;
+use super::{health, services};
 use crate::config::{
-    ADMIN_MESSAGE_BYTES_MAX, CONNECTION_STREAMS_MAX, CONNECTION_WINDOW_BYTES, FRAME_BYTES_MAX,
-    HEADER_LIST_BYTES_MAX, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, PENDING_RESETS_MAX,
-    STREAM_WINDOW_BYTES,
+    CONNECTION_STREAMS_MAX, CONNECTION_WINDOW_BYTES, FRAME_BYTES_MAX, HEADER_LIST_BYTES_MAX,
+    KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, PENDING_RESETS_MAX, STREAM_WINDOW_BYTES,
 };
 use crate::memory::RequestMemory;
 use crate::spans::Spans;
@@ -84,24 +81,21 @@ pub fn serve(
 #[must_use]
 pub fn routes(gate: &Gate, memory: RequestMemory, spans: Spans, tasks: &TaskGroup) -> Routes {
     let shared = Shared { memory, spans, tasks: tasks.child("streams") };
-    let log = LogServer::new(LogService(shared.clone()))
-        .max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX);
-    let limit = ADMIN_MESSAGE_BYTES_MAX;
-    let admin = AdminServer::new(AdminService(shared.clone())).max_decoding_message_size(limit);
-    let groups = GroupsServer::new(GroupsService(shared.clone())).max_decoding_message_size(limit);
-    let cluster =
-        ClusterServer::new(ClusterService(shared.clone())).max_decoding_message_size(limit);
-    let schemas =
-        SchemasServer::new(SchemasService(shared.clone())).max_decoding_message_size(limit);
-    let access = AccessServer::new(AccessService(shared)).max_decoding_message_size(limit);
+    let methods = Arc::new(services::methods());
+    let log = WithMessages(Named::<LogServer<()>>::new(&methods, &shared));
     Routes::default()
-        .add_service(Authenticated(gate.clone(), WithMessages(log)))
-        .add_service(Authenticated(gate.clone(), admin))
-        .add_service(Authenticated(gate.clone(), groups))
-        .add_service(Authenticated(gate.clone(), cluster))
-        .add_service(Authenticated(gate.clone(), schemas))
-        .add_service(Authenticated(gate.clone(), access))
+        .add_service(Authenticated(gate.clone(), log))
+        .add_service(Authenticated(gate.clone(), Named::<AdminServer<()>>::new(&methods, &shared)))
+        .add_service(Authenticated(gate.clone(), Named::<GroupsServer<()>>::new(&methods, &shared)))
+        .add_service(Authenticated(
+            gate.clone(),
+            Named::<ClusterServer<()>>::new(&methods, &shared),
+        ))
+        .add_service(Authenticated(
+            gate.clone(),
+            Named::<SchemasServer<()>>::new(&methods, &shared),
+        ))
+        .add_service(Authenticated(gate.clone(), Named::<AccessServer<()>>::new(&methods, &shared)))
 }
 
 fn builder() -> Server {

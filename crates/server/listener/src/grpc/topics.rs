@@ -12,16 +12,19 @@ use quipu_broker::topics::{
 use quipu_proto::v1;
 use quipu_types::{NodeId, Offset, PartitionIndex, ShardId};
 
-use super::context::Context;
+use super::call::{Call, Handled};
+use super::methods::Methods;
 use super::refusal::Refusal;
 use super::{error_map, validate};
 
+/// Adds the handlers of this file.
+pub(super) fn register(methods: &mut Methods) {
+    methods.unary(create).unary(delete).unary(alter).unary(approve).unary(add_partitions);
+    methods.unary(move_partitions).unary(describe).unary(delete_records);
+}
+
 /// Creates a topic.
-pub(super) async fn create(
-    context: Context,
-    request: v1::CreateTopicRequest,
-) -> Result<v1::CreateTopicResponse, Refusal> {
-    let deadline = context.deadline(request.timeout_ms);
+async fn create(call: Call, request: v1::CreateTopicRequest) -> Handled<v1::CreateTopicResponse> {
     let create = CreateTopic {
         name: request.name,
         partitions: request.partitions,
@@ -30,104 +33,69 @@ pub(super) async fn create(
         is_validate_only: request.validate_only,
         assumed_name_rule: request.assumed_name_rule,
     };
-    Ok(match context.caller.create_topic(&create, deadline).await {
-        Ok(topic) => v1::CreateTopicResponse { topic: Some(description(&topic)), error: None },
-        Err(error) => {
-            v1::CreateTopicResponse { topic: None, error: Some(error_map::error(&error)) }
-        }
-    })
+    let topic = call.caller.create_topic(&create, call.deadline).await?;
+    Ok(v1::CreateTopicResponse { topic: Some(description(&topic)), error: None })
 }
 
 /// Deletes a topic.
-pub(super) async fn delete(
-    context: Context,
-    request: v1::DeleteTopicRequest,
-) -> Result<v1::DeleteTopicResponse, Refusal> {
-    let deadline = context.deadline(request.timeout_ms);
-    Ok(match context.caller.delete_topic(&request.name, deadline).await {
-        Ok(id) => {
-            let topic_id = Bytes::copy_from_slice(&id.to_bytes());
-            v1::DeleteTopicResponse { topic_id, error: None }
-        }
-        Err(error) => {
-            let error = Some(error_map::error(&error));
-            v1::DeleteTopicResponse { topic_id: Bytes::new(), error }
-        }
-    })
+async fn delete(call: Call, request: v1::DeleteTopicRequest) -> Handled<v1::DeleteTopicResponse> {
+    let id = call.caller.delete_topic(&request.name, call.deadline).await?;
+    let topic_id = Bytes::copy_from_slice(&id.to_bytes());
+    Ok(v1::DeleteTopicResponse { topic_id, error: None })
 }
 
 /// Changes a topic's settings.
-pub(super) async fn alter(
-    context: Context,
-    request: v1::AlterTopicRequest,
-) -> Result<v1::AlterTopicResponse, Refusal> {
-    let deadline = context.deadline(request.timeout_ms);
+async fn alter(call: Call, request: v1::AlterTopicRequest) -> Handled<v1::AlterTopicResponse> {
     let alter = AlterTopic {
         name: request.name,
         set: config(request.set),
         reset: request.reset,
         is_validate_only: request.validate_only,
     };
-    Ok(match context.caller.alter_topic(&alter, deadline).await {
-        Ok(topic) => v1::AlterTopicResponse {
-            topic: Some(description(&topic)),
-            error: None,
-            deletes_sooner: alter.is_validate_only && context.caller.deletes_sooner(&topic.topic),
-        },
-        Err(error) => {
-            v1::AlterTopicResponse { error: Some(error_map::error(&error)), ..<_>::default() }
-        }
+    let topic = call.caller.alter_topic(&alter, call.deadline).await?;
+    Ok(v1::AlterTopicResponse {
+        topic: Some(description(&topic)),
+        error: None,
+        deletes_sooner: alter.is_validate_only && call.caller.deletes_sooner(&topic.topic),
     })
 }
 
 /// Approves a topic that waits for a change ticket.
-pub(super) async fn approve(
-    context: Context,
+async fn approve(
+    call: Call,
     request: v1::ApproveTopicRequest,
-) -> Result<v1::ApproveTopicResponse, Refusal> {
-    let deadline = context.deadline(request.timeout_ms);
-    Ok(match context.caller.approve_topic(&request.name, &request.ticket, deadline).await {
-        Ok(topic) => v1::ApproveTopicResponse { topic: Some(description(&topic)), error: None },
-        Err(error) => {
-            v1::ApproveTopicResponse { topic: None, error: Some(error_map::error(&error)) }
-        }
-    })
+) -> Handled<v1::ApproveTopicResponse> {
+    let topic = call.caller.approve_topic(&request.name, &request.ticket, call.deadline).await?;
+    Ok(v1::ApproveTopicResponse { topic: Some(description(&topic)), error: None })
 }
 
 /// Adds partitions to a topic.
-pub(super) async fn add_partitions(
-    context: Context,
+async fn add_partitions(
+    call: Call,
     request: v1::AddPartitionsRequest,
-) -> Result<v1::AddPartitionsResponse, Refusal> {
-    let deadline = context.deadline(request.timeout_ms);
+) -> Handled<v1::AddPartitionsResponse> {
     let add = AddPartitions {
         name: request.name,
         total: request.total,
         is_validate_only: request.validate_only,
     };
-    Ok(match context.caller.add_partitions(&add, deadline).await {
-        Ok(grown) => v1::AddPartitionsResponse {
-            topic: Some(description(&grown.topic)),
-            partitions_before: grown.before,
-            is_changed: grown.is_changed(),
-            error: None,
-        },
-        Err(error) => v1::AddPartitionsResponse {
-            error: Some(error_map::error(&error)),
-            ..v1::AddPartitionsResponse::default()
-        },
+    let grown = call.caller.add_partitions(&add, call.deadline).await?;
+    Ok(v1::AddPartitionsResponse {
+        topic: Some(description(&grown.topic)),
+        partitions_before: grown.before,
+        is_changed: grown.is_changed(),
+        error: None,
     })
 }
 
 /// Moves partitions of a topic to other shards.
-pub(super) async fn move_partitions(
-    context: Context,
+async fn move_partitions(
+    call: Call,
     request: v1::MovePartitionsRequest,
-) -> Result<v1::MovePartitionsResponse, Refusal> {
-    let deadline = context.deadline(request.timeout_ms);
+) -> Handled<v1::MovePartitionsResponse> {
     let to = match request.replication {
         None if request.to_shards.is_empty() => {
-            return Err(Refusal::malformed("to_shards", "no partition is specified"));
+            return Err(Refusal::malformed("to_shards", "no partition is specified").into());
         }
         None => {
             let to = request.to_shards.into_iter();
@@ -137,28 +105,25 @@ pub(super) async fn move_partitions(
             )
         }
         Some(_) if !request.to_shards.is_empty() => {
-            return Err(Refusal::malformed("replication", "cannot be combined with to_shards"));
+            return Err(
+                Refusal::malformed("replication", "cannot be combined with to_shards").into()
+            );
         }
         // A count that does not fit is saturated to the maximum value, which is then rejected.
         Some(count) => Destination::Replication(u8::try_from(count).unwrap_or(u8::MAX)),
     };
     let asked = MovePartitions { name: request.name, to, is_validate_only: request.validate_only };
-    Ok(match context.caller.move_partitions(&asked, deadline).await {
-        Ok(topic) => v1::MovePartitionsResponse { topic: Some(description(&topic)), error: None },
-        Err(error) => v1::MovePartitionsResponse {
-            error: Some(error_map::error(&error)),
-            ..v1::MovePartitionsResponse::default()
-        },
-    })
+    let topic = call.caller.move_partitions(&asked, call.deadline).await?;
+    Ok(v1::MovePartitionsResponse { topic: Some(description(&topic)), error: None })
 }
 
 /// Describes topics for operators.
-pub(super) async fn describe(
-    context: Context,
+async fn describe(
+    call: Call,
     request: v1::DescribeTopicsRequest,
-) -> Result<v1::DescribeTopicsResponse, Refusal> {
+) -> Handled<v1::DescribeTopicsResponse> {
     let names = validate::deduplicate(request.names, "names")?;
-    let described = context.caller.describe_topics(&names, context.deadline(0)).await;
+    let described = call.caller.describe_topics(&names, call.deadline).await;
     let mut yield_budget = YieldBudget::default();
     let mut topics = Vec::with_capacity(described.len());
     for (name, topic) in described {
@@ -176,19 +141,18 @@ pub(super) async fn describe(
 }
 
 /// Deletes the records of partitions before the given offsets.
-pub(super) async fn delete_records(
-    context: Context,
+async fn delete_records(
+    call: Call,
     request: v1::DeleteRecordsRequest,
-) -> Result<v1::DeleteRecordsResponse, Refusal> {
+) -> Handled<v1::DeleteRecordsResponse> {
     validate::count(request.targets.len(), "targets")?;
-    let deadline = context.deadline(request.timeout_ms);
     let targets = request.targets.into_iter().map(|target| DeleteRecordsTarget {
         topic: target.topic,
         partition: validate::partition(target.partition),
         before: target.before_offset.map(Offset::new),
     });
     let deletions = targets.map(async |target| {
-        let (log_start, error) = match context.caller.delete_records(&target, deadline).await {
+        let (log_start, error) = match call.caller.delete_records(&target, call.deadline).await {
             Ok(log_start) => (log_start.get(), None),
             Err(error) => (0, Some(error_map::error(&error))),
         };

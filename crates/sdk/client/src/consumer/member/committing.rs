@@ -11,8 +11,7 @@ use tokio::time::Instant;
 
 use super::Member;
 use super::assignment::Assignment;
-use crate::call::{Call, Target};
-use crate::channels::groups_service;
+use crate::call::Target;
 use crate::consumer::Rebalance;
 use crate::consumer::table::{Commit, Dirty};
 use crate::error::AckError;
@@ -227,14 +226,7 @@ async fn send(
     request: v1::CommitOffsetsRequest,
     commits: Vec<Commit>,
 ) -> Done {
-    let call = Call {
-        action: "commit positions".to_owned(),
-        target: target.map_or(Target::Any, Target::Node),
-        is_repeatable: true,
-    };
-    let sent = client.once(&call, request, |channel, request| async move {
-        groups_service(channel).commit_offsets(request).await
-    });
+    let sent = client.once(target.map_or(Target::Any, Target::Node), request);
     let silent = || Err(Error::stream_ended("call", "the coordinator", "no response received"));
     let answered = tokio::time::timeout(ATTEMPT_TIMEOUT, sent).await;
     (commits, answered.unwrap_or_else(|_| silent()))

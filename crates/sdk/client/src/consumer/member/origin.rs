@@ -9,8 +9,7 @@ use quipu_proto::v1;
 use quipu_types::{ErrorCode, NodeId, PartitionId, PartitionIndex, Retry, TimestampMs, TopicId};
 
 use super::{LookupResults, NewlyAssigned};
-use crate::call::{Call, Target};
-use crate::channels::{cluster_service, groups_service};
+use crate::call::Target;
 use crate::cluster_view::Topic;
 use crate::consumer::config::{Config, StartAt};
 use crate::consumer::table::Crashes;
@@ -98,15 +97,10 @@ impl Origin {
         config: &Config,
         named: &[Vec<Arc<Topic>>],
     ) -> Result<()> {
-        let call =
-            Call { action: "look up topics".to_owned(), target: Target::Any, is_repeatable: true };
         let names = named.iter().flatten().map(|topic| topic.name.to_string()).collect();
         let all_topics = !config.patterns.is_empty();
         let request = v1::MetadataRequest { names, all_topics, ..Default::default() };
-        let asked = client.call(&call, request, |channel, request| async move {
-            cluster_service(channel).metadata(request).await
-        });
-        let response = asked.await?.0;
+        let response = client.call("look up topics", request).await?;
         let read = read_of(stored(client, config, None, &[]).await?.into_keys());
         for topic in response.topics {
             let Some(id) = TopicId::from_slice(&topic.topic_id) else { continue };
@@ -287,19 +281,13 @@ async fn stored(
     coordinator: Option<NodeId>,
     ids: &[PartitionId],
 ) -> Result<BTreeMap<PartitionId, (u64, Crashes)>> {
-    let call = Call {
-        action: format!("read the positions of group {:?}", config.group),
-        target: coordinator.map_or(Target::Any, Target::Node),
-        is_repeatable: true,
-    };
+    let action = format!("read the positions of group {:?}", config.group);
     let request = v1::FetchOffsetsRequest {
         group: config.group.to_string(),
         partitions: super::assignment::held(ids).partitions,
         timeout_ms: 5_000,
     };
-    let asked = client.call(&call, request, |channel, request| async move {
-        groups_service(channel).fetch_offsets(request).await
-    });
+    let asked = client.call_on(coordinator.map_or(Target::Any, Target::Node), action, request);
     let offsets = asked.await?.0.offsets.into_iter();
     let stored = offsets.filter_map(|stored| {
         let topic = TopicId::from_slice(&stored.topic_id)?;

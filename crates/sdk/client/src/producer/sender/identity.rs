@@ -13,8 +13,7 @@ use quipu_types::{ProducerEpoch, ProducerId};
 use tokio::sync::mpsc;
 
 use super::{Key, Sender, with_effect};
-use crate::call::{Call, Target};
-use crate::channels::log_service;
+use crate::call::Target;
 use crate::shared::Shared;
 use crate::tasks::spawn_detached;
 use crate::{Error, backoff};
@@ -119,15 +118,9 @@ fn next(
 }
 
 async fn ask(client: &Shared) -> InitProducerResult {
-    let call =
-        Call { action: "get a producer id".to_owned(), target: Target::Any, is_repeatable: true };
     // A single attempt: the sender retries on the next node after a backoff, and can report the
     // error in the meantime.
-    let (response, from) = client
-        .once(&call, v1::InitProducerRequest::default(), |channel, request| async move {
-            log_service(channel).init_producer(request).await
-        })
-        .await?;
+    let (response, from) = client.once(Target::Any, v1::InitProducerRequest {}).await?;
     let epoch = i16::try_from(response.producer_epoch).ok();
     match epoch.filter(|epoch| *epoch >= 0 && response.producer_id >= 0) {
         Some(epoch) => Ok((ProducerId::new(response.producer_id), ProducerEpoch::new(epoch))),
