@@ -4,7 +4,9 @@
 use std::error::Error;
 use std::path::PathBuf;
 
-use protox::prost_reflect::{DynamicMessage, MessageDescriptor, MethodDescriptor, ReflectMessage};
+use protox::prost_reflect::{
+    DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, MethodDescriptor, ReflectMessage,
+};
 
 fn main() -> Result<(), Box<dyn Error>> {
     // Read the variable when the script runs and not when it is compiled, because checkouts that
@@ -40,8 +42,28 @@ fn main() -> Result<(), Box<dyn Error>> {
     std::fs::write(out.join("rpc.rs"), code)?;
 
     // Only fake servers implement the generated traits, and they need few of the methods.
-    let builder = tonic_prost_build::configure().generate_default_stubs(true).bytes(".");
+    let mut builder = tonic_prost_build::configure().generate_default_stubs(true);
+    builder = builder.bytes(".").btree_map(".").boxed(".quipu.v1.AccessChange.change.set_issuer");
+    for message in pool.all_messages().filter(is_printable) {
+        let path = format!(".{}", message.full_name());
+        builder = builder.message_attribute(&path, "#[derive(serde::Serialize)]");
+        builder = builder.field_attribute(format!("{path}.error"), "#[serde(skip)]");
+    }
     Ok(builder.compile_fds(compiler.file_descriptor_set())?)
+}
+
+/// Whether a message can be printed as JSON, without its `error`. Bytes and enums cannot, because
+/// they would appear as numbers.
+fn is_printable(message: &MessageDescriptor) -> bool {
+    let is_plain = |field: FieldDescriptor| {
+        let kind = field.kind();
+        field.name() == "error"
+            || !matches!(kind, Kind::Bytes | Kind::Enum(_))
+                && field.containing_oneof().is_none_or(|oneof| oneof.is_synthetic())
+                && kind.as_message().is_none_or(is_printable)
+    };
+    let is_result = message.package_name() == "quipu.v1" && !message.name().ends_with("Request");
+    is_result && message.fields().all(is_plain)
 }
 
 /// The `impl Rpc` for the request of a method.

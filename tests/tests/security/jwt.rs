@@ -57,7 +57,7 @@ async fn change(admin: &Connection, change: Change) -> Reply<()> {
 /// Makes the cluster accept an issuer's JWTs. Returns a connection to node 1 without a login, once
 /// that node has the keys.
 async fn trust(site: &Site, issuer: &Issuer, settings: v1::Issuer) -> Result<Connection> {
-    change(&site.as_admin(1).await?, Change::SetIssuer(settings)).await?;
+    change(&site.as_admin(1).await?, Change::SetIssuer(settings.into())).await?;
     let port = site.connect(1, site.secured.anonymous()).await?;
     port.with_token(&issuer.jwt(json!({}))).call(WHO_AM_I).await?;
     Ok(port)

@@ -229,8 +229,9 @@ async fn a_connection_above_the_quota_is_rejected_until_another_closes(site: &Si
 async fn the_principals_of_a_tenant_share_its_quota(site: &Site) -> Result<()> {
     let (issuer, _) = Box::pin(jwt::trusted(site, "corp")).await?;
     let settings = v1::Issuer { tenant_claim: "tenant".into(), ..issuer.settings("corp") };
-    let changes =
-        vec![v1::AccessChange { change: Some(v1::access_change::Change::SetIssuer(settings)) }];
+    let changes = vec![v1::AccessChange {
+        change: Some(v1::access_change::Change::SetIssuer(settings.into())),
+    }];
     site.as_admin(1).await?.call(v1::ChangeAccessRequest { changes, validate_only: false }).await?;
     limit(site, "tenant:small", "connections", 1).await?;
     let connect = async |user: &str, tenant: &str| {

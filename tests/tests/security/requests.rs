@@ -114,7 +114,7 @@ pub(super) fn policy(pattern: &str) -> v1::SetPolicyRequest {
 }
 
 pub(super) fn change(changes: Vec<quipu_client::AccessChange>) -> v1::ChangeAccessRequest {
-    let changes = changes.into_iter().map(Into::into).collect();
+    let changes = changes.into_iter().map(|it| v1::AccessChange { change: Some(it) }).collect();
     v1::ChangeAccessRequest { changes, validate_only: false }
 }
 

@@ -1,6 +1,8 @@
 //! The client API, generated from `proto/*.proto`.
 //!
 //! - Each request implements [`Rpc`], from the option `op` of its method.
+//! - Results without bytes or enums implement `Serialize`. `quipu-client` returns many of them as
+//!   they are, so their field names and order are those of the CLI's JSON.
 //! - `bytes` fields are [`bytes::Bytes`]: decoding a request does not copy its records.
 //! - [`DESCRIPTORS`] feeds gRPC reflection.
 
@@ -16,6 +18,7 @@
 )]
 
 mod announcement;
+mod methods;
 mod rpc;
 
 pub use rpc::Rpc;

@@ -12,33 +12,35 @@ use crate::{Error, Result};
 
 pub(crate) mod access;
 mod add_partitions;
-pub(crate) mod approval;
-pub(crate) mod audit;
 mod describe;
 mod groups;
-pub(crate) mod issuers;
 mod levels;
 mod log_filter;
 mod move_partitions;
-pub(crate) mod names;
+mod names;
 mod nodes;
 pub(crate) mod offsets;
 mod policies;
-pub(crate) mod quotas;
 mod request;
 pub(crate) mod search;
 
 pub use add_partitions::GrownTopic;
 pub use describe::{
-    ClusterDescription, ConfigEntry, NodeDescription, NodeWarning, PartitionChecksum,
-    PartitionDescription, ReplicaDescription, ShardDescription, SnapshotReceipt, StorageFull,
-    TopicDescription, Traffic,
+    ClusterDescription, NodeDescription, PartitionDescription, ReplicaDescription,
+    ShardDescription, TopicDescription,
 };
-pub use groups::{Group, GroupDescription, GroupMember, GroupOffset, GroupPartition};
+pub use groups::{GroupDescription, GroupMember, GroupOffset, GroupPartition};
 pub use levels::FinalizedLevel;
 pub use nodes::{NodeChange, ReplicaMove};
 pub use offsets::{OffsetAt, OffsetFound};
-pub use policies::Policy;
+// Messages that callers can use as they are.
+pub use quipu_proto::v1::access_change::Change as AccessChange;
+pub use quipu_proto::v1::{
+    Alias, Approval, AuditHead, ConfigEntry, DescribeAuditResponse as AuditDescription,
+    DescribeNamesResponse as Names, GroupSummary as Group, Issuer, NodeWarning,
+    PartitionChecksumResponse as PartitionChecksum, Policy, Quota, Role, SnapshotReceipt,
+    StorageFull, TestAccessResponse as Verdict, Ticket, Traffic, User, UserGroup,
+};
 pub use request::{NewTopic, TopicChange};
 
 /// Administrative calls. Any node accepts them, and forwards them if another node must handle them.
@@ -117,6 +119,20 @@ impl Admin {
         let action = format!("change topic {:?}", change.name);
         let request = TopicChange { validate_only: true, ..change }.into_proto();
         Ok(self.shared.call(action, request).await?.deletes_sooner)
+    }
+
+    /// Approves a topic that waits for a change ticket. `ticket` has 1 to 200 printable ASCII
+    /// characters without spaces. Repeating the call changes nothing.
+    ///
+    /// # Errors
+    /// `DENIED` without `approve`; `UNKNOWN_TOPIC`; `INVALID_APPROVAL` if the caller has created the
+    /// topic, or the topic does not wait for approval.
+    pub async fn approve_topic(&self, name: &str, ticket: &str) -> Result<TopicDescription> {
+        let action = format!("approve topic {name:?}");
+        let (name, ticket) = (name.to_owned(), ticket.to_owned());
+        let request = v1::ApproveTopicRequest { name, ticket, ..<_>::default() };
+        let response = self.shared.call(action, request).await?;
+        Ok(TopicDescription::from_proto(described(response.topic)?))
     }
 
     /// All topics, sorted by name.
@@ -253,14 +269,7 @@ impl Admin {
         partition: u32,
     ) -> Result<PartitionChecksum> {
         let request = v1::PartitionChecksumRequest { topic: topic.to_owned(), partition };
-        let (response, _) =
-            self.shared.call_on(Target::Only(node), "checksum a partition", request).await?;
-        Ok(PartitionChecksum {
-            node_id: response.node_id,
-            log_start: response.log_start,
-            high_watermark: response.high_watermark,
-            crc32c: response.crc32c,
-        })
+        Ok(self.shared.call_on(Target::Only(node), "checksum a partition", request).await?.0)
     }
 
     /// The progress of `node`'s replica of a partition, including any snapshot that it is

@@ -76,19 +76,15 @@ mod trace;
 pub mod transport;
 
 pub use address::{Bootstrap, InvalidBootstrap};
-pub use admin::access::{AccessChange, Denial, Identity, NewToken, Role, Token, User, Verdict};
-pub use admin::approval::{Approval, Ticket};
-pub use admin::audit::{AuditDescription, AuditHead};
-pub use admin::issuers::{Issuer, UserGroup};
-pub use admin::names::{Alias, Names};
-pub use admin::quotas::Quota;
+pub use admin::access::{Denial, Identity, NewToken, Token};
 pub use admin::search::{FoundEvent, Search, SearchKey, SearchPage};
 pub use admin::{
-    Admin, ClusterDescription, ConfigEntry, FinalizedLevel, Group, GroupDescription, GroupMember,
-    GroupOffset, GroupPartition, GrownTopic, NewTopic, NodeChange, NodeDescription, NodeWarning,
-    OffsetAt, OffsetFound, PartitionChecksum, PartitionDescription, Policy, ReplicaDescription,
-    ReplicaMove, ShardDescription, SnapshotReceipt, StorageFull, TopicChange, TopicDescription,
-    Traffic,
+    AccessChange, Admin, Alias, Approval, AuditDescription, AuditHead, ClusterDescription,
+    ConfigEntry, FinalizedLevel, Group, GroupDescription, GroupMember, GroupOffset, GroupPartition,
+    GrownTopic, Issuer, Names, NewTopic, NodeChange, NodeDescription, NodeWarning, OffsetAt,
+    OffsetFound, PartitionChecksum, PartitionDescription, Policy, Quota, ReplicaDescription,
+    ReplicaMove, Role, ShardDescription, SnapshotReceipt, StorageFull, Ticket, TopicChange,
+    TopicDescription, Traffic, User, UserGroup, Verdict,
 };
 pub use client::{Client, ClientBuilder};
 pub use cluster_view::ConnectionState;

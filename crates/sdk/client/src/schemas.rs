@@ -15,6 +15,7 @@ use crate::shared::Shared;
 use crate::{Error, Result};
 
 pub use announcements::StoredAnnouncement;
+pub use quipu_proto::v1::{SchemaFinding, SchemaReference, SchemaVersion};
 pub use quipu_types::announcement::Announcement;
 pub use quipu_types::schema::{
     Compatibility, CompatibilityPolicy, EffectiveSettings, InvalidValue, SchemaFormat, SchemaGuid,
@@ -22,8 +23,7 @@ pub use quipu_types::schema::{
 };
 pub use values::{
     CheckedSchema, DescribedSettings, NewSchema, Registered, RegisteredSchema, SchemaCheck,
-    SchemaFinding, SchemaReference, SchemaSource, SchemaVersion, SettingsChange, SubjectSummary,
-    VersionedSchema,
+    SchemaSource, SettingsChange, SubjectSummary, VersionedSchema,
 };
 
 /// The value of the header `ce_dataschema` that names the registered schema with this id.
@@ -134,7 +134,7 @@ impl Schemas {
         };
         let response = self.shared.call(action, request).await?;
         Ok(CheckedSchema {
-            findings: response.findings.into_iter().map(Into::into).collect(),
+            findings: response.findings,
             compatibility: values::parsed(&response.compatibility)?,
             policy: values::parsed(&response.policy)?,
         })
@@ -209,15 +209,14 @@ impl Schemas {
     /// As [`Self::version`].
     pub async fn referenced_by(&self, subject: &str, at: VersionAt) -> Result<Vec<SchemaVersion>> {
         let (subject, version) = (subject.to_owned(), number(at)?);
-        let target = v1::SchemaReference { name: String::new(), subject, version };
+        let target = SchemaReference { name: String::new(), subject, version };
         self.list(Of::ReferringTo(target)).await
     }
 
     async fn list(&self, of: Of) -> Result<Vec<SchemaVersion>> {
         let request =
             v1::ListSchemaVersionsRequest { of: Some(of), include_deleted: self.include_deleted };
-        let listed = self.shared.call("list schema versions", request).await?;
-        Ok(listed.versions.into_iter().map(Into::into).collect())
+        Ok(self.shared.call("list schema versions", request).await?.versions)
     }
 
     /// The subjects that start with `prefix` and that the caller may see, sorted by name.

@@ -114,7 +114,7 @@ impl Topics {
         request: v1::CreateTopicRequest,
     ) -> Result<v1::CreateTopicResponse> {
         let name = parse_name(&request.name)?;
-        let config = Config::parse(request.config.into_iter().collect())?;
+        let config = Config::parse(request.config)?;
         let partitions_first = request.partitions.max(1);
         check_partitions(partitions_first, 1)?;
         let (replication, most) = (request.replication, limits::REPLICATION_MAX);

@@ -104,7 +104,7 @@ async fn an_issuer_is_refreshed_suspended_and_deleted_without_widening_access(
     ensure!(!reads_sealed(site, &trainee()).await?);
 
     quipu(site, "issuer delete corp --yes").await?;
-    let again = quipu_client::Issuer::from(issuer.settings("corp"));
+    let again = issuer.settings("corp");
     site.change(quipu_client::AccessChange::SetIssuer(Box::new(again))).await?;
     ensure!(!reads_sealed(site, &trainee()).await?);
     Ok(())

@@ -76,7 +76,8 @@ pub(super) async fn keys_are_never_fetched_without_tls(site: &Site) -> Result<()
             keys_url: keys_url.into(),
             ..v1::Issuer::default()
         };
-        let refusal = refused(change(&admin, Change::SetIssuer(issuer)).await, "INVALID_ACCESS")?;
+        let refusal =
+            refused(change(&admin, Change::SetIssuer(issuer.into())).await, "INVALID_ACCESS")?;
         ensure!(refusal.error.message.contains("https://"), "{refusal}");
     }
     Ok(())

@@ -1,14 +1,12 @@
-//! Roles, users and tokens. Field names are those of the CLI's JSON.
+//! Roles, users, tokens, quotas and the audit log. Field names are those of the CLI's JSON.
 
 use std::time::Duration;
 
 use quipu_proto::v1;
-use quipu_proto::v1::access_change::Change;
 use quipu_types::Secret;
 use serde::Serialize;
 
-use super::Admin;
-use super::issuers::{Issuer, UserGroup};
+use super::{AccessChange, Admin, AuditDescription, Issuer, Quota, Role, User, UserGroup, Verdict};
 use crate::call::Target;
 use crate::{Error, Result, refresh};
 
@@ -31,67 +29,6 @@ pub struct Identity {
     pub tenant: Option<String>,
     /// If not empty, its credential allows only what these rules include.
     pub scopes: Vec<String>,
-}
-
-/// A named set of rules, such as `publish:court.*`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Role {
-    /// Its name.
-    pub name: String,
-    /// What it allows.
-    pub allow: Vec<String>,
-    /// What it denies, even if another role allows it.
-    pub deny: Vec<String>,
-    /// Whether every cluster has it. Ignored in requests.
-    pub is_built_in: bool,
-}
-
-/// A user.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct User {
-    /// Its name.
-    pub name: String,
-    /// The names of its roles.
-    pub roles: Vec<String>,
-    /// Whether its credentials are rejected. Ignored in requests.
-    pub is_disabled: bool,
-}
-
-/// A change of roles, users, issuers or user groups. A deletion fails if it would lift deny rules, or
-/// admit a disabled user.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum AccessChange {
-    /// Creates or replaces a role.
-    SetRole(Role),
-    /// Deletes a role, and removes it from all users.
-    DeleteRole(String),
-    /// Creates a user, or replaces its roles.
-    SetUser(User),
-    /// Deletes a user and revokes its tokens.
-    DeleteUser(String),
-    /// Rejects all credentials of a user, and ends its streams.
-    DisableUser(String),
-    /// Accepts the credentials of a disabled user again.
-    EnableUser(String),
-    /// Creates or replaces an issuer. After a change, the clients that use its JWTs log in again.
-    SetIssuer(Box<Issuer>),
-    /// Deletes an issuer with its user groups and users, and ends the streams that use its JWTs. A
-    /// disabled user only loses its roles.
-    DeleteIssuer(String),
-    /// Rejects the JWTs of an issuer and ends their streams, but keeps its users and user groups.
-    SuspendIssuer(String),
-    /// Accepts the JWTs of a suspended issuer again, with newly fetched keys.
-    ResumeIssuer(String),
-    /// Makes every node fetch the keys of an issuer again. The clients that use its JWTs log in again.
-    RefreshIssuer(String),
-    /// Creates a user group, or replaces its roles.
-    SetGroup(UserGroup),
-    /// Deletes a user group.
-    DeleteGroup(String),
-    /// Creates or replaces a quota.
-    SetQuota(crate::Quota),
-    /// Deletes the quota of a target: `user:NAME`, `tenant:NAME` or `default`.
-    DeleteQuota(String),
 }
 
 /// An API token, without its secret.
@@ -124,15 +61,6 @@ pub struct NewToken {
     pub lasts: Option<Duration>,
 }
 
-/// Whether the rules give a permission, and why.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Verdict {
-    /// Whether they do.
-    pub is_allowed: bool,
-    /// The deciding rule, or the roles that lack one.
-    pub reason: String,
-}
-
 /// What a node has denied, or with `auth.client = accept` would have denied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Denial {
@@ -155,35 +83,6 @@ impl From<v1::Token> for Token {
         let v1::Token { id, user, scopes, created_ms, expires_ms, is_revoked, parent } = token;
         let parent = Some(parent).filter(|it| !it.is_empty());
         Self { id, user, scopes, created_ms, expires_ms, is_revoked, parent }
-    }
-}
-
-impl From<AccessChange> for v1::AccessChange {
-    fn from(change: AccessChange) -> Self {
-        let change = match change {
-            AccessChange::SetRole(Role { name, allow, deny, is_built_in }) => {
-                Change::SetRole(v1::Role { name, allow, deny, is_built_in })
-            }
-            AccessChange::DeleteRole(name) => Change::DeleteRole(name),
-            AccessChange::SetUser(User { name, roles, is_disabled }) => {
-                Change::SetUser(v1::User { name, roles, is_disabled })
-            }
-            AccessChange::DeleteUser(name) => Change::DeleteUser(name),
-            AccessChange::DisableUser(name) => Change::DisableUser(name),
-            AccessChange::SetQuota(quota) => Change::SetQuota(quota.into()),
-            AccessChange::DeleteQuota(target) => Change::DeleteQuota(target),
-            AccessChange::EnableUser(name) => Change::EnableUser(name),
-            AccessChange::SetIssuer(issuer) => Change::SetIssuer((*issuer).into()),
-            AccessChange::DeleteIssuer(name) => Change::DeleteIssuer(name),
-            AccessChange::SuspendIssuer(name) => Change::SuspendIssuer(name),
-            AccessChange::ResumeIssuer(name) => Change::ResumeIssuer(name),
-            AccessChange::RefreshIssuer(name) => Change::RefreshIssuer(name),
-            AccessChange::SetGroup(UserGroup { name, roles }) => {
-                Change::SetGroup(v1::UserGroup { name, roles })
-            }
-            AccessChange::DeleteGroup(name) => Change::DeleteGroup(name),
-        };
-        Self { change: Some(change) }
     }
 }
 
@@ -225,11 +124,7 @@ impl Admin {
     pub async fn list_issuers(&self) -> Result<(Vec<Issuer>, Vec<UserGroup>)> {
         let listed =
             self.shared.call("list issuers and user groups", v1::ListAccessRequest {}).await?;
-        let group = |v1::UserGroup { name, roles }| UserGroup { name, roles };
-        Ok((
-            listed.issuers.into_iter().map(Issuer::from).collect(),
-            listed.groups.into_iter().map(group).collect(),
-        ))
+        Ok((listed.issuers, listed.groups))
     }
 
     /// All roles, the built-in ones first, and all users.
@@ -238,13 +133,7 @@ impl Admin {
     /// `DENIED` without `govern`.
     pub async fn list_access(&self) -> Result<(Vec<Role>, Vec<User>)> {
         let listed = self.shared.call("list roles and users", v1::ListAccessRequest {}).await?;
-        let role =
-            |v1::Role { name, allow, deny, is_built_in }| Role { name, allow, deny, is_built_in };
-        let user = |v1::User { name, roles, is_disabled }| User { name, roles, is_disabled };
-        Ok((
-            listed.roles.into_iter().map(role).collect(),
-            listed.users.into_iter().map(user).collect(),
-        ))
+        Ok((listed.roles, listed.users))
     }
 
     /// Applies all changes, in order, or none. They affect open streams within a second.
@@ -265,10 +154,8 @@ impl Admin {
     }
 
     async fn send_access(&self, changes: Vec<AccessChange>, validate_only: bool) -> Result<()> {
-        let request = v1::ChangeAccessRequest {
-            changes: changes.into_iter().map(Into::into).collect(),
-            validate_only,
-        };
+        let changes = changes.into_iter().map(|it| v1::AccessChange { change: Some(it) }).collect();
+        let request = v1::ChangeAccessRequest { changes, validate_only };
         self.shared.call("change roles or users", request).await?;
         Ok(())
     }
@@ -334,8 +221,7 @@ impl Admin {
             user: user.unwrap_or_default().to_owned(),
             permission: permission.to_owned(),
         };
-        let tested = self.shared.call("test a permission", request).await?;
-        Ok(Verdict { is_allowed: tested.is_allowed, reason: tested.reason })
+        self.shared.call("test a permission", request).await
     }
 
     /// What the live nodes have denied since they started.
@@ -361,5 +247,25 @@ impl Admin {
             denials.extend(listed.denials.into_iter().map(denial));
         }
         Ok(denials)
+    }
+
+    /// All quotas: the default, then those of tenants, then those of users. To change them, use
+    /// [`Self::change_access`].
+    ///
+    /// # Errors
+    /// `DENIED` without `govern`.
+    pub async fn list_quotas(&self) -> Result<Vec<Quota>> {
+        Ok(self.shared.call("list quotas", v1::ListQuotasRequest {}).await?.quotas)
+    }
+
+    /// Returns the heads of the chains. With `flush`, every node first stores all that it has
+    /// recorded so far and reports its head, which takes up to 5 seconds.
+    ///
+    /// # Errors
+    /// `DENIED` without `subscribe:__audit`; `CONTROLLER_UNAVAILABLE` if the responding node cannot
+    /// confirm that its heads are current.
+    pub async fn describe_audit(&self, flush: bool) -> Result<AuditDescription> {
+        let request = v1::DescribeAuditRequest { flush, ..<_>::default() };
+        self.shared.call("describe the audit log", request).await
     }
 }

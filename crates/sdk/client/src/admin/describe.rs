@@ -5,8 +5,9 @@ use quipu_proto::v1;
 use quipu_types::TopicId;
 use serde::Serialize;
 
-use super::ReplicaMove;
-use super::approval::Approval;
+use super::{
+    Approval, ConfigEntry, NodeWarning, ReplicaMove, SnapshotReceipt, StorageFull, Traffic,
+};
 
 /// A topic.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -45,19 +46,6 @@ pub struct PartitionDescription {
     pub size_bytes: Option<u64>,
     /// The shard to which it is moving, if any.
     pub moving_to: Option<u32>,
-}
-
-/// A key of a topic's configuration.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct ConfigEntry {
-    /// The key.
-    pub key: String,
-    /// Its value.
-    pub value: String,
-    /// Whether the value is the default, because neither the topic nor a policy sets the key.
-    pub is_default: bool,
-    /// The pattern of the policy that sets it. `None` if the topic sets it or the default applies.
-    pub policy: Option<String>,
 }
 
 /// The cluster.
@@ -99,39 +87,6 @@ pub struct ClusterDescription {
     pub traffic: Option<Traffic>,
     /// The weaknesses of the responding node's settings.
     pub warnings: Vec<NodeWarning>,
-}
-
-/// A weakness of a node's settings or certificates.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct NodeWarning {
-    /// The subject: `security` or `kafka`.
-    pub kind: String,
-    /// What is wrong.
-    pub problem: String,
-    /// What to do.
-    pub advice: String,
-    /// Whether the operator has chosen this state with `listeners.insecure`.
-    pub is_accepted: bool,
-}
-
-/// Bytes of batches that clients sent to a node and read from it since it started.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub struct Traffic {
-    /// Bytes acknowledged, excluding duplicates.
-    pub bytes_in: u64,
-    /// Bytes fetched.
-    pub bytes_out: u64,
-    /// When the node's counters started, in milliseconds since 1970.
-    pub since_ms: i64,
-}
-
-/// A disk that is too full to accept writes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub struct StorageFull {
-    /// Bytes that are free.
-    pub free_bytes: u64,
-    /// Bytes that must be free.
-    pub required_bytes: u64,
 }
 
 /// A node.
@@ -185,19 +140,6 @@ pub struct ShardDescription {
     pub is_empty: bool,
 }
 
-/// The checksum of one replica of a partition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub struct PartitionChecksum {
-    /// The node that holds the replica.
-    pub node_id: u64,
-    /// First offset it covers.
-    pub log_start: u64,
-    /// First offset after the covered range.
-    pub high_watermark: u64,
-    /// CRC32C over the stored bytes.
-    pub crc32c: u32,
-}
-
 /// The progress of a node's replica of a partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct ReplicaDescription {
@@ -223,19 +165,6 @@ pub struct ReplicaDescription {
     pub receiving: Option<SnapshotReceipt>,
 }
 
-/// The progress of a snapshot transfer since it started.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub struct SnapshotReceipt {
-    /// Bytes received.
-    pub bytes: u64,
-    /// Records received, over all partitions of the shard.
-    pub records: u64,
-    /// Records still to be received.
-    pub records_missing: u64,
-    /// Milliseconds since the transfer started.
-    pub elapsed_ms: u64,
-}
-
 impl ReplicaDescription {
     pub(crate) fn from_proto(replica: v1::DescribeReplicaResponse) -> Self {
         let role = match replica.role() {
@@ -256,17 +185,18 @@ impl ReplicaDescription {
             last_index: replica.last_index,
             committed_index: replica.committed_index,
             applied_index: replica.applied_index,
-            receiving: replica.receiving.map(|receipt| SnapshotReceipt {
-                bytes: receipt.bytes,
-                records: receipt.records,
-                records_missing: receipt.records_missing,
-                elapsed_ms: receipt.elapsed_ms,
-            }),
+            receiving: replica.receiving,
         }
     }
 }
 
 impl TopicDescription {
+    /// Whether the topic rejects events until it is approved.
+    #[must_use]
+    pub fn awaits_approval(&self) -> bool {
+        self.approval.as_ref().is_some_and(|approval| approval.ticket.is_none())
+    }
+
     pub(crate) fn from_proto(topic: v1::TopicDescription) -> Self {
         let id = TopicId::from_slice(&topic.topic_id);
         Self {
@@ -274,8 +204,8 @@ impl TopicDescription {
             topic_id: id.map(|id| id.to_string()).unwrap_or_default(),
             replication: topic.replication,
             partitions: topic.partitions.into_iter().map(partition).collect(),
-            config: topic.config.into_iter().map(config_entry).collect(),
-            approval: topic.approval.map(Approval::from),
+            config: topic.config,
+            approval: topic.approval,
         }
     }
 }
@@ -290,15 +220,6 @@ fn partition(partition: v1::PartitionDescription) -> PartitionDescription {
         high_watermark: partition.high_watermark,
         size_bytes: partition.size_bytes,
         moving_to: partition.moving_to_shard,
-    }
-}
-
-fn config_entry(entry: v1::ConfigEntry) -> ConfigEntry {
-    ConfigEntry {
-        key: entry.key,
-        value: entry.value,
-        is_default: entry.is_default,
-        policy: entry.policy,
     }
 }
 
@@ -318,24 +239,10 @@ impl ClusterDescription {
             planned_moves: cluster.planned_moves.into_iter().map(ReplicaMove::from_proto).collect(),
             removed_nodes: cluster.removed_nodes,
             format_level: cluster.format_level,
-            warnings: Vec::from_iter(cluster.warnings.into_iter().map(
-                |v1::NodeWarning { kind, problem, advice, is_accepted }| NodeWarning {
-                    kind,
-                    problem,
-                    advice,
-                    is_accepted,
-                },
-            )),
+            warnings: cluster.warnings,
             wall_ms: cluster.wall_ms,
-            storage_full: cluster.storage_full.map(|full| StorageFull {
-                free_bytes: full.free_bytes,
-                required_bytes: full.required_bytes,
-            }),
-            traffic: cluster.traffic.map(|traffic| Traffic {
-                bytes_in: traffic.bytes_in,
-                bytes_out: traffic.bytes_out,
-                since_ms: traffic.since_ms,
-            }),
+            storage_full: cluster.storage_full,
+            traffic: cluster.traffic,
         }
     }
 }

@@ -7,14 +7,14 @@ use quipu_proto::v1;
 use quipu_types::{NodeId, TopicId};
 use serde::Serialize;
 
-use super::Admin;
+use super::{Admin, Group};
 use crate::call::Target;
 use crate::record::TopicPartition;
 use crate::{Error, Result, refresh};
 
 mod describe;
 
-pub use describe::{Group, GroupDescription, GroupMember, GroupPartition};
+pub use describe::{GroupDescription, GroupMember, GroupPartition};
 
 /// A position a group has stored.
 ///
@@ -57,7 +57,7 @@ impl Admin {
             match response {
                 Ok((response, _)) => {
                     has_answer = true;
-                    for group in response.groups.into_iter().map(Group::from_proto) {
+                    for group in response.groups {
                         let newer =
                             groups.get(&group.group).is_none_or(|it| it.epoch <= group.epoch);
                         if newer {

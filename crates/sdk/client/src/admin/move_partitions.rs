@@ -1,6 +1,6 @@
 //! Moving partitions of a topic to other shards.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
 use quipu_proto::v1;
 use quipu_types::ShardId;
@@ -34,8 +34,7 @@ impl Admin {
         topic: &str,
         to: &BTreeMap<u32, ShardId>,
     ) -> Result<TopicDescription> {
-        let to_shards: HashMap<u32, u32> =
-            to.iter().map(|(index, shard)| (*index, shard.get())).collect();
+        let to_shards = to.iter().map(|(index, shard)| (*index, shard.get())).collect();
         let request = v1::MovePartitionsRequest { to_shards, ..<_>::default() };
         self.relocate(format!("move partitions of topic {topic:?}"), topic, request).await
     }

@@ -1,28 +1,9 @@
 //! Topic aliases, and the rule for the names of new topics.
 
 use quipu_proto::v1;
-use serde::Serialize;
 
-use super::{Admin, NewTopic, TopicDescription, described};
+use super::{Admin, Names, NewTopic, TopicDescription, described};
 use crate::Result;
-
-/// A name that stands for a list of topics. Field names are those of the CLI's JSON.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Alias {
-    /// Its name.
-    pub name: String,
-    /// Its topics. Producers write to the last one, and consumers read all of them.
-    pub topics: Vec<String>,
-}
-
-/// The naming rule and the aliases of a cluster.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Names {
-    /// The regular expression that the whole name of a new topic must match.
-    pub topic_name_rule: Option<String>,
-    /// The aliases that the caller may see, sorted by name.
-    pub aliases: Vec<Alias>,
-}
 
 impl Admin {
     /// Creates an alias of 1 to 16 existing topics, or replaces its list of topics.
@@ -70,13 +51,8 @@ impl Admin {
     /// # Errors
     /// If no server responds.
     pub async fn describe_names(&self) -> Result<Names> {
-        let response = self
-            .shared
-            .call("describe the aliases and the topic-name-rule", v1::DescribeNamesRequest {})
-            .await?;
-        let v1::DescribeNamesResponse { topic_name_rule, aliases } = response;
-        let aliases = aliases.into_iter().map(|v1::Alias { name, topics }| Alias { name, topics });
-        Ok(Names { topic_name_rule, aliases: aliases.collect() })
+        let action = "describe the aliases and the topic-name-rule";
+        self.shared.call(action, v1::DescribeNamesRequest {}).await
     }
 
     /// Sets the regular expression that the whole name of each new topic must match, or removes it.

@@ -1,55 +1,9 @@
 //! Policies: settings that topics inherit based on their names.
 
-use std::collections::BTreeMap;
-
 use quipu_proto::v1;
-use serde::Serialize;
 
-use super::Admin;
+use super::{Admin, Policy};
 use crate::{Error, Result};
-
-/// Settings that are inherited by all topics whose names match a pattern. Field names are those of
-/// the CLI's JSON.
-///
-/// `*` in the pattern matches any sequence of characters. For each key, a topic's own setting takes
-/// precedence, then the policy with the longest prefix before its first `*`, then the default.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Policy {
-    /// The pattern of the topic names to which it applies.
-    pub pattern: String,
-    /// The settings that topics inherit. The allowed keys are `retention-time`, `retention-bytes`,
-    /// `segment-bytes`, `segment-time` and `require-ticket`.
-    pub config: BTreeMap<String, String>,
-    /// Number of topics that inherit a setting from it. The cluster reports this; it is ignored in
-    /// requests.
-    pub topics: u32,
-}
-
-impl Policy {
-    /// A policy that sets nothing yet.
-    #[must_use]
-    pub fn new(pattern: impl Into<String>) -> Self {
-        Self { pattern: pattern.into(), ..Self::default() }
-    }
-
-    /// Sets a key: `.set("retention-time", "90d")`.
-    #[must_use]
-    pub fn set(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
-        self.config.insert(key.into(), value.into());
-        self
-    }
-
-    fn from_proto(policy: Option<v1::Policy>) -> Result<Self> {
-        policy.map(Self::from).ok_or_else(|| Error::invalid("the response has no policy"))
-    }
-}
-
-impl From<v1::Policy> for Policy {
-    fn from(policy: v1::Policy) -> Self {
-        let v1::Policy { pattern, config, topics } = policy;
-        Self { pattern, config: config.into_iter().collect(), topics }
-    }
-}
 
 impl Admin {
     /// Creates a policy, or replaces the policy with the same pattern. It applies immediately, to
@@ -93,12 +47,12 @@ impl Admin {
         let action = format!("set policy {:?}", policy.pattern);
         let request = v1::SetPolicyRequest {
             pattern: policy.pattern,
-            config: policy.config.into_iter().collect(),
+            config: policy.config,
             validate_only,
             ..<_>::default()
         };
         let response = self.shared.call(action, request).await?;
-        Ok((Policy::from_proto(response.policy)?, response.shortened_topics))
+        Ok((present(response.policy)?, response.shortened_topics))
     }
 
     /// Removes the policy of a pattern and returns it.
@@ -122,7 +76,7 @@ impl Admin {
         let pattern = pattern.to_owned();
         let request = v1::DeletePolicyRequest { pattern, validate_only, ..<_>::default() };
         let response = self.shared.call(action, request).await?;
-        Policy::from_proto(response.policy)
+        present(response.policy)
     }
 
     /// All policies, sorted by pattern.
@@ -130,8 +84,10 @@ impl Admin {
     /// # Errors
     /// If no server responds.
     pub async fn list_policies(&self) -> Result<Vec<Policy>> {
-        let request = v1::ListPoliciesRequest::default();
-        let response = self.shared.call("list policies", request).await?;
-        Ok(response.policies.into_iter().map(Policy::from).collect())
+        Ok(self.shared.call("list policies", v1::ListPoliciesRequest {}).await?.policies)
     }
+}
+
+fn present(policy: Option<Policy>) -> Result<Policy> {
+    policy.ok_or_else(|| Error::invalid("the response has no policy"))
 }

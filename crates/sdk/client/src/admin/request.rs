@@ -66,7 +66,7 @@ impl NewTopic {
             name: self.name,
             partitions: self.partitions,
             replication: self.replication,
-            config: self.config.into_iter().collect(),
+            config: self.config,
             validate_only: self.validate_only,
             timeout_ms: u32::try_from(self.timeout.as_millis()).unwrap_or(u32::MAX),
             assumed_name_rule: None,
@@ -111,7 +111,7 @@ impl TopicChange {
     pub(crate) fn into_proto(self) -> v1::AlterTopicRequest {
         v1::AlterTopicRequest {
             name: self.name,
-            set: self.set.into_iter().collect(),
+            set: self.set,
             reset: self.reset,
             validate_only: self.validate_only,
             ..<_>::default()

@@ -140,8 +140,6 @@ impl Search {
     }
 
     fn event(&self, event: v1::FoundEvent) -> FoundEvent {
-        let mut headers = Vec::from_iter(event.headers);
-        headers.sort();
         let header = |(key, value): (String, String)| RecordHeader::new(key, Some(value.into()));
         FoundEvent {
             record: Record {
@@ -151,7 +149,7 @@ impl Search {
                 timestamp: TimestampMs::new(event.timestamp_ms),
                 key: None,
                 value: None,
-                headers: headers.into_iter().map(header).collect(),
+                headers: event.headers.into_iter().map(header).collect(),
             },
             id: event.id,
             correlation_id: event.correlation_id,

@@ -60,7 +60,7 @@ impl ServerError {
             code_text: error.code,
             name: error.name,
             message: error.message,
-            fields: error.fields.into_iter().collect(),
+            fields: error.fields,
             address: address.to_owned(),
         }
     }

@@ -1,4 +1,4 @@
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
 use quipu_proto::v1;
 use quipu_types::NodeId;
@@ -12,7 +12,7 @@ fn proto(code: &str, effect: v1::Effect, retry: Option<v1::Retry>) -> v1::Error 
         message: "topic \"fees\" not found".to_owned(),
         effect: effect.into(),
         retry,
-        fields: HashMap::from([("limit".to_owned(), "7".to_owned())]),
+        fields: BTreeMap::from([("limit".to_owned(), "7".to_owned())]),
     }
 }
 

@@ -1,9 +1,8 @@
 //! The requests and results of the schema registry, and their wire forms.
 
-use std::fmt;
 use std::str::FromStr;
 
-use quipu_proto::v1;
+use quipu_proto::v1::{self, SchemaFinding, SchemaReference, SchemaVersion};
 use quipu_types::schema::{
     Compatibility, CompatibilityPolicy, EffectiveSettings, InvalidValue, SchemaFormat, SchemaGuid,
     SchemaSettingKey, SchemaSettings, VersionAt,
@@ -24,17 +23,6 @@ pub struct SchemaSource {
     pub references: Vec<SchemaReference>,
 }
 
-/// A version of a subject that a schema refers to.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct SchemaReference {
-    /// The name that the schema uses: a type (Avro), a `$ref` (JSON) or an import (Protobuf).
-    pub name: String,
-    /// The subject.
-    pub subject: String,
-    /// The number of the version. In a request, 0 means the latest.
-    pub version: u32,
-}
-
 /// A schema in the registry. Its id always denotes the same schema, so it can be cached.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct RegisteredSchema {
@@ -46,19 +34,6 @@ pub struct RegisteredSchema {
     pub name: Option<String>,
     /// The schema as it was first registered.
     pub source: SchemaSource,
-}
-
-/// A version of a subject, without its schema.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct SchemaVersion {
-    /// The subject.
-    pub subject: String,
-    /// The number of the version, from 1.
-    pub version: u32,
-    /// The id of the schema.
-    pub id: u32,
-    /// Whether the version is soft-deleted.
-    pub is_deleted: bool,
 }
 
 /// A version of a subject, with its schema.
@@ -127,27 +102,6 @@ pub struct CheckedSchema {
     pub policy: CompatibilityPolicy,
 }
 
-/// One incompatible difference between two schemas.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct SchemaFinding {
-    /// The version that the schema was compared with.
-    pub version: u32,
-    /// True if the new schema cannot read old values, false if the old one cannot read new values.
-    pub is_backward: bool,
-    /// The kind of difference.
-    pub kind: String,
-    /// Where the difference is.
-    pub path: String,
-    /// The part of the old schema, shortened.
-    pub old: String,
-    /// The part of the new schema, shortened.
-    pub new: String,
-    /// What would make the schema compatible.
-    pub cure: String,
-    /// All other fields as one line.
-    pub message: String,
-}
-
 /// A subject in a list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct SubjectSummary {
@@ -197,16 +151,8 @@ impl SchemaSource {
     }
 
     pub(super) fn into_proto(self) -> v1::SchemaSource {
-        let reference = |SchemaReference { name, subject, version }| v1::SchemaReference {
-            name,
-            subject,
-            version,
-        };
-        v1::SchemaSource {
-            format: self.format.to_string(),
-            text: self.text,
-            references: self.references.into_iter().map(reference).collect(),
-        }
+        let Self { format, text, references } = self;
+        v1::SchemaSource { format: format.to_string(), text, references }
     }
 }
 
@@ -234,36 +180,10 @@ impl SchemaCheck {
     }
 }
 
-impl fmt::Display for SchemaFinding {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
-    }
-}
-
-impl From<v1::SchemaFinding> for SchemaFinding {
-    fn from(finding: v1::SchemaFinding) -> Self {
-        let v1::SchemaFinding { version, is_backward, kind, path, old, new, cure, message } =
-            finding;
-        Self { version, is_backward, kind, path, old, new, cure, message }
-    }
-}
-
-impl From<v1::SchemaVersion> for SchemaVersion {
-    fn from(v1::SchemaVersion { subject, version, id, is_deleted }: v1::SchemaVersion) -> Self {
-        Self { subject, version, id, is_deleted }
-    }
-}
-
 impl RegisteredSchema {
     pub(super) fn from_proto(schema: Option<v1::RegisteredSchema>) -> Result<Self> {
         let v1::RegisteredSchema { id, guid, source, name } = present(schema)?;
         let v1::SchemaSource { format, text, references } = present(source)?;
-        let reference = |v1::SchemaReference { name, subject, version }| SchemaReference {
-            name,
-            subject,
-            version,
-        };
-        let references = references.into_iter().map(reference).collect();
         let source = SchemaSource { format: parsed(&format)?, text, references };
         Ok(Self { id, guid: parsed(&guid)?, name, source })
     }
@@ -271,20 +191,17 @@ impl RegisteredSchema {
 
 impl VersionedSchema {
     pub(super) fn from_proto(
-        version: Option<v1::SchemaVersion>,
+        version: Option<SchemaVersion>,
         schema: Option<v1::RegisteredSchema>,
     ) -> Result<Self> {
-        Ok(Self {
-            version: present(version)?.into(),
-            schema: RegisteredSchema::from_proto(schema)?,
-        })
+        Ok(Self { version: present(version)?, schema: RegisteredSchema::from_proto(schema)? })
     }
 }
 
 impl SubjectSummary {
     pub(super) fn from_proto(summary: v1::SubjectSummary) -> Result<Self> {
         Ok(Self {
-            latest: present(summary.latest)?.into(),
+            latest: present(summary.latest)?,
             format: parsed(&summary.format)?,
             versions: summary.versions,
             effective: settings(summary.effective)?.or_defaults(),

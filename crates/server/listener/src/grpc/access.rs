@@ -130,7 +130,7 @@ fn change(change: v1::AccessChange) -> Result<Change, InvalidAccess> {
         Some(Wire::DeleteQuota(target)) => Change::DeleteQuota(target.parse()?),
         Some(Wire::DisableUser(name)) => Change::SetDisabled(Principal::user(&name)?, true),
         Some(Wire::EnableUser(name)) => Change::SetDisabled(Principal::user(&name)?, false),
-        Some(Wire::SetIssuer(issuer)) => set_issuer(issuer)?,
+        Some(Wire::SetIssuer(issuer)) => set_issuer(*issuer)?,
         Some(Wire::DeleteIssuer(name)) => Change::DeleteIssuer(name.into()),
         Some(Wire::SuspendIssuer(name)) => Change::SetSuspended(name.into(), true),
         Some(Wire::ResumeIssuer(name)) => Change::SetSuspended(name.into(), false),

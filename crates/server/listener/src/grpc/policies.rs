@@ -5,7 +5,6 @@ use quipu_proto::v1;
 
 use super::call::{Call, Handled};
 use super::methods::Methods;
-use super::topics;
 
 /// Adds the handlers of this file.
 pub(super) fn register(methods: &mut Methods) {
@@ -16,7 +15,7 @@ pub(super) fn register(methods: &mut Methods) {
 async fn set(call: Call, request: v1::SetPolicyRequest) -> Handled<v1::SetPolicyResponse> {
     let set = SetPolicy {
         pattern: request.pattern,
-        settings: topics::config(request.config),
+        settings: request.config,
         is_validate_only: request.validate_only,
     };
     let described = call.caller.set_policy(&set, call.deadline).await?;

@@ -1,7 +1,5 @@
 //! The requests of `quipu.v1.Admin` that concern topics.
 
-use std::collections::{BTreeMap, HashMap};
-
 use bytes::Bytes;
 use futures::future::join_all;
 use quipu_broker::delete_records::DeleteRecordsTarget;
@@ -29,7 +27,7 @@ async fn create(call: Call, request: v1::CreateTopicRequest) -> Handled<v1::Crea
         name: request.name,
         partitions: request.partitions,
         replication: request.replication,
-        config: config(request.config),
+        config: request.config,
         is_validate_only: request.validate_only,
         assumed_name_rule: request.assumed_name_rule,
     };
@@ -48,7 +46,7 @@ async fn delete(call: Call, request: v1::DeleteTopicRequest) -> Handled<v1::Dele
 async fn alter(call: Call, request: v1::AlterTopicRequest) -> Handled<v1::AlterTopicResponse> {
     let alter = AlterTopic {
         name: request.name,
-        set: config(request.set),
+        set: request.set,
         reset: request.reset,
         is_validate_only: request.validate_only,
     };
@@ -202,9 +200,4 @@ fn partition((index, partition): (u32, &PartitionDescription)) -> v1::PartitionD
         size_bytes: partition.size_bytes,
         moving_to_shard: partition.moving_to.map(ShardId::get),
     }
-}
-
-/// Sorts the settings by key, so that the same request always gets the same error.
-pub(super) fn config(config: HashMap<String, String>) -> BTreeMap<String, String> {
-    config.into_iter().collect()
 }

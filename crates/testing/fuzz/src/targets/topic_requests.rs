@@ -1,6 +1,6 @@
 //! Topic requests, from decoding to the metadata state machine.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use prost::Message;
@@ -78,8 +78,8 @@ fn words(error: impl ToString) -> String {
 }
 
 /// A map with a single setting, because several would be encoded in arbitrary order.
-fn config(key: &str, value: &str) -> HashMap<String, String> {
-    HashMap::from([(key.to_owned(), value.to_owned())])
+fn config(key: &str, value: &str) -> BTreeMap<String, String> {
+    BTreeMap::from([(key.to_owned(), value.to_owned())])
 }
 
 pub(crate) fn seeds() -> Vec<Seed> {

@@ -3,29 +3,7 @@
 use quipu_proto::v1;
 use serde::Serialize;
 
-/// The summary of a group, as shown in listings.
-///
-/// ```no_run
-/// # async fn example(client: quipu_client::Client) -> quipu_client::Result<()> {
-/// for group in client.admin().list_groups().await? {
-///     println!("{} is {} with {} member(s)", group.group, group.state, group.members);
-/// }
-/// # Ok(())
-/// # }
-/// ```
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Group {
-    /// Its name.
-    pub group: String,
-    /// `empty`, `stable` or `reconciling`.
-    pub state: String,
-    /// How many members it has.
-    pub members: u32,
-    /// The group epoch, which increases when members or assignments change.
-    pub epoch: u64,
-    /// How many positions it has stored.
-    pub positions: u32,
-}
+use crate::admin::Group;
 
 /// The full description of a group.
 ///
@@ -119,17 +97,10 @@ pub struct GroupPartition {
     pub lag_ms: Option<u64>,
 }
 
-impl Group {
-    pub(super) fn from_proto(group: v1::GroupSummary) -> Self {
-        let v1::GroupSummary { group, state, members, epoch, positions } = group;
-        Self { group, state, members, epoch, positions }
-    }
-}
-
 impl GroupDescription {
     pub(super) fn from_proto(group: v1::DescribeGroupResponse) -> Self {
         Self {
-            summary: Group::from_proto(group.summary.unwrap_or_default()),
+            summary: group.summary.unwrap_or_default(),
             coordinator: group.coordinator_node,
             assignor: group.assignor,
             last_change: group.last_change,
