@@ -9,8 +9,8 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use parking_lot::{Mutex};
-use quipu_peer_proto::{Fence};
+use parking_lot::Mutex;
+use quipu_peer_proto::Fence;
 use quipu_types::{NodeId, Term};
 
 /// Maximum number of senders on record. It is far above the size of a cluster, but a node that asks

@@ -86,8 +86,11 @@ impl Shared {
                 Ok::<_, Error>((self.at(&address, timeout, request).await?, address))
             };
             let Some(tried) = bounded(deadline, attempt).await else {
-                let effect =
-                    if request.is_read_only() && !is_unknown { Effect::None } else { Effect::Unknown };
+                let effect = if request.is_read_only() && !is_unknown {
+                    Effect::None
+                } else {
+                    Effect::Unknown
+                };
                 return Err(call.timed_out(begun, attempts, effect, last));
             };
             let error = match tried {

@@ -7,8 +7,8 @@ use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use parking_lot::{Mutex};
-use futures::future::{BoxFuture};
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use quipu_proto::v1::groups_client::GroupsClient;
 use quipu_proto::v1::log_client::LogClient;
 use quipu_proto::{ProstCodec, Rpc, v1};

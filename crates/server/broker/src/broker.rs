@@ -8,8 +8,8 @@ use quipu_hosting::Hosting;
 use quipu_metadata::Image;
 use quipu_node::Node;
 use quipu_runtime::{Clock, LogLimiter};
+use quipu_security::audit::Recorder;
 use quipu_types::{NodeId, TimestampMs, TopicId, TopicName};
-use quipu_security::audit::{Recorder};
 use tokio::sync::{Notify, Semaphore};
 
 use crate::fetch::FetchMemory;

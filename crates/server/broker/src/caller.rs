@@ -29,12 +29,12 @@ use quipu_access::{AccessError, Action, Claims, Grants, Permission, Principal, T
 use quipu_metadata::Image;
 use quipu_node::Known;
 use quipu_runtime::{Clock, Deadline};
-use quipu_security::audit::{Actor};
-use quipu_security::jwts::{Accepted};
-use quipu_types::{Enforcement, NodeId, TopicId, OperationError};
+use quipu_security::audit::Actor;
+use quipu_security::jwts::Accepted;
+use quipu_types::{Enforcement, NodeId, OperationError, TopicId};
 
 use crate::Broker;
-use crate::error::{RouteError};
+use crate::error::RouteError;
 use crate::fetch::FetchQuota;
 use crate::gate::{CONFIRM_WAIT, Gate};
 

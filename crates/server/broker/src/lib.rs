@@ -54,4 +54,4 @@ pub use metrics::describe as describe_metrics;
 pub use quipu_consensus::Full;
 pub use quipu_node::error::{self, RouteError};
 pub use quipu_security::{denials, quotas};
-pub use quipu_types::{OperationError};
+pub use quipu_types::OperationError;

@@ -2,11 +2,11 @@
 
 mod rule;
 
-use std::sync::{Arc};
 use quipu_metadata::names::NameChange;
 use quipu_runtime::{Deadline, run_blocking};
 use quipu_types::TopicName;
 use quipu_types::limits::TOPIC_NAME_BYTES_MAX;
+use std::sync::Arc;
 
 use crate::{AdminError, Broker};
 use rule::Rule;

@@ -8,12 +8,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quipu_access::{AccessError, Bucket, Limit, Principal, QuotaTarget, TOKEN_CHANGES_PER_MINUTE};
-use quipu_node::error::{OperationError};
-use parking_lot::{Mutex};
 use quipu_node::metrics::OTHER;
 use quipu_runtime::{Clock, Deadline, LogLimiter};
-use quipu_types::{OperationError};
+use quipu_types::OperationError;
 
 use crate::metrics;
 

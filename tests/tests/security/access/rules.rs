@@ -9,7 +9,7 @@ use quipu_testkit::{read_all, until};
 use quipu_types::dead_letters;
 
 use super::connection::{Connection, DENIED, Refusal, denied, denied_unnamed, refused};
-use super::{requests};
+use super::requests;
 use super::streams::long_poll;
 use super::{PROMPT, Site, role, user};
 use crate::security::secured::WAIT;

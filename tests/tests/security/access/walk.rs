@@ -10,7 +10,7 @@ use quipu_proto::{Rpc, v1};
 use tonic::Code;
 
 use super::connection::{Connection, DENIED, Reply, UNAUTHENTICATED, decoded, denied, refused};
-use super::{requests};
+use super::requests;
 use super::{EVENT, Site, token_id, user};
 use crate::security::audit::recording::recorded;
 

@@ -15,9 +15,8 @@ use quipu_runtime::free_ports;
 use quipu_testkit::{Cluster, ClusterOptions, Image, KafkaConnection, metrics, read_all, until};
 use quipu_types::{NodeId, TimestampMs};
 
-use super::connection::{denied_unnamed};
-use crate::kafka::{requests as kafka};
-use crate::security::connection::{Connection, UNAUTHENTICATED, denied, refused};
+use crate::kafka::requests as kafka;
+use crate::security::connection::{Connection, UNAUTHENTICATED, denied, denied_unnamed, refused};
 use crate::security::secured::WAIT;
 use crate::security::{Site, requests, role, token_id, user};
 

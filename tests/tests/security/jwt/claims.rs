@@ -7,7 +7,7 @@ use quipu_proto::v1::access_change::Change;
 use serde_json::json;
 use tokio::time::timeout;
 
-use super::super::connection::{denied_unnamed};
+use super::super::connection::denied_unnamed;
 use super::{Site, change, principal, trust, trusted};
 use crate::security::access::streams::long_poll;
 use crate::security::connection::{EXPIRED, denied, refused};

@@ -7,10 +7,9 @@ use quipu_testkit::until;
 use serde_json::json;
 use tokio::time::timeout;
 
-use super::connection::{denied_unnamed};
 use crate::security::access::commands::{quipu, try_quipu, with_token};
-use crate::security::access::streams::{long_poll};
-use crate::security::connection::{EXPIRED, denied, refused};
+use crate::security::access::streams::long_poll;
+use crate::security::connection::{EXPIRED, denied_unnamed, refused};
 use crate::security::issuer::{Behaviour, Issuer};
 use crate::security::secured::WAIT;
 use crate::security::{PROMPT, Site};

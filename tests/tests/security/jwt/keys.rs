@@ -11,7 +11,6 @@ use tokio::time::Instant;
 use super::{Site, change, principal, trusted};
 use crate::security::connection::{UNAUTHENTICATED, refused};
 use crate::security::issuer::{Behaviour, KEYS_PATH};
-use crate::security::requests::Call;
 use crate::security::secured::WAIT;
 
 pub(super) async fn a_new_key_is_fetched_and_a_withdrawn_key_is_rejected(

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quipu_peer_proto as proto;
-use quipu_proto::peer::forward_failure::Reason;
+use quipu_peer_proto::forward_failure::Reason;
 use quipu_runtime::Deadline;
 use quipu_types::{Effect, NodeId, ShardId};
 use tonic::{Code, Status};

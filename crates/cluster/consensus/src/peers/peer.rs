@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_types::marker::rejection::{REMOVED};
 use parking_lot::{Mutex, MutexGuard, RwLock};
+use quipu_types::marker::rejection::REMOVED;
 use quipu_types::{Incarnation, NodeId, StartId};
 use tokio::sync::Notify;
 

@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_types::{OperationError};
 use parking_lot::{Mutex, MutexGuard};
+use quipu_types::OperationError;
 use quipu_types::record::{BatchBuilder, Record};
 
 use super::delivery::{BatchResultReceiver, BatchResultSender, Delivery, cell};

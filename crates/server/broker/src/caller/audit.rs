@@ -14,8 +14,8 @@ use quipu_types::record::BatchHeader;
 use quipu_types::{Effect, ErrorCode, OperationError, PartitionId, TopicName};
 
 use super::{Caller, Guarded};
-use crate::audit::{AuditDescription};
-use crate::error::{RouteError};
+use crate::audit::AuditDescription;
+use crate::error::RouteError;
 use crate::fetch::{Fetched, FetchedBatches};
 use crate::produce::{self, ProduceEntry, ProduceFuture};
 use crate::schemas::SchemaError;

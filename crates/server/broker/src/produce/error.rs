@@ -142,7 +142,7 @@ impl ProduceError {
     /// Whether the batch was rejected because earlier sequences of its producer are missing.
     #[must_use]
     pub const fn is_gap(&self) -> bool {
-        use AppendRefused::{OutOfOrderSequence, UnknownProducer};
+        use quipu_partition::AppendRefused::{OutOfOrderSequence, UnknownProducer};
         matches!(
             self,
             Self::Append(AppendError::Refused(OutOfOrderSequence { .. } | UnknownProducer))

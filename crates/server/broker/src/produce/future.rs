@@ -6,9 +6,9 @@ use std::task::{Context, Poll, ready};
 
 use futures::future::BoxFuture;
 use quipu_node::metrics::Appending;
+use quipu_security::audit::Publishing;
 use quipu_shard::{AppendFuture, Appended};
-use quipu_security::audit::{Publishing};
-use quipu_types::{Effect, TopicName, OperationError};
+use quipu_types::{Effect, OperationError, TopicName};
 
 use super::{ProduceError, SentBatch};
 
