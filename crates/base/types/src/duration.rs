@@ -13,6 +13,10 @@ const UNITS: [(&str, u64); 5] =
 /// or negative, or has months or years, whose lengths vary.
 #[must_use]
 pub fn parse_duration(text: &str) -> Option<Duration> {
+    // jiff reads a comma as a decimal point, which would turn `8,760h` into less than nine hours.
+    if text.contains(',') {
+        return None;
+    }
     let span: Span = text.trim().parse().ok()?;
     span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?.try_into().ok()
 }
@@ -74,6 +78,11 @@ mod tests {
         for text in texts.into_iter().chain(["99999999999999999d"]) {
             assert_eq!(parse_duration(text), None, "{text:?}");
         }
+    }
+
+    #[test]
+    fn a_thousands_separator_is_rejected_and_not_read_as_a_decimal_point() {
+        assert_eq!(["604,800s", "8,760h", "PT1,5H"].map(parse_duration), [None; 3]);
     }
 
     proptest! {
