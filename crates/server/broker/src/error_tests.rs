@@ -330,7 +330,7 @@ fn transfers() {
             LATER,
         ),
         (group(TransferError::TimedOut(replica)), ErrorCode::DeadlineExceeded, MAYBE, SOON),
-        (group(TransferError::Stopped), ErrorCode::Stopping, NO, LATER),
+        (group(TransferError::Stopped), ErrorCode::Stopping, MAYBE, LATER),
         (call(CallError::Unreachable { node: NODE }), ErrorCode::LeaderUnknown, NO, LATER),
         (call(CallError::Lost { node: NODE }), ErrorCode::LeaderUnknown, MAYBE, LATER),
         (call(CallError::NoHandler { node: NODE, kind: 1 }), ErrorCode::LeaderUnknown, NO, LATER),

@@ -38,7 +38,7 @@ pub enum TransferLeaderError {
         effect = None, retry = RETRY_LATER, entries
     )]
     #[op(TransferError::TimedOut(_) => DeadlineExceeded, effect = Unknown, retry = RETRY_SOON)]
-    #[op(TransferError::Stopped => Stopping, effect = None, retry = RETRY_LATER)]
+    #[op(TransferError::Stopped => Stopping, effect = Unknown, retry = RETRY_LATER)]
     Group(TransferError),
     /// The shard's leader is another node, and the request to it failed.
     #[error("send the request to node {node}, the shard's leader: {source}")]
