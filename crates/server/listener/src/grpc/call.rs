@@ -91,16 +91,23 @@ pub(super) async fn answer<Q: Rpc, F: Future<Output = Handled<Q::Response>>>(
         metrics::request(api, Some(throttled.code()), took);
         return Err(error_map::status(&throttled));
     }
-    let response_permit = match connection {
-        Some(connection) if Q::OPERATION.large => Some(connection.turn().await),
-        Some(_) | None => None,
-    };
-    let _permit = context.memory.take(bytes).await;
+    // A change can wait for an election. It takes its turn only afterwards, so that it does not
+    // delay the reads of its connection, such as `Metadata`.
+    let mut turn = connection.filter(|_| Q::OPERATION.large);
+    let mut response_permit = None;
+    if let Some(connection) = turn.take_if(|_| Q::OPERATION.read_only) {
+        response_permit = Some(connection.turn().await);
+    }
+    let permit = context.memory.take(bytes).await;
     drop(kept);
     let stated = request.timeout_ms().map(|ms| *ms).filter(|ms| *ms != 0);
     let deadline = context.deadline(stated.unwrap_or(Q::OPERATION.timeout_ms));
     let call = Call { caller: context.caller.clone(), deadline };
     let handled = guarded(api, handler(call, request)).await.unwrap_or_else(|it| Err(it.into()));
+    drop(permit);
+    if let Some(connection) = turn {
+        response_permit = Some(connection.turn().await);
+    }
     let answered = handled.or_else(Failure::into_response::<Q>);
     let code = match &answered {
         Ok(answer) => Q::first_error(answer).and_then(error_map::code_of),
