@@ -116,8 +116,11 @@ mod tests {
 
     #[test]
     fn a_group_beyond_the_limit_of_the_shard_is_saved_without_members() {
-        let [first, second] = ["first", "second"].map(|name| GroupName::new(name).unwrap());
-        let mut groups = SavedGroups { bytes: SHARD_BYTES_MAX - 3_000, ..SavedGroups::default() };
+        let [large, first, second] =
+            ["large", "first", "second"].map(|name| GroupName::new(name).unwrap());
+        let bytes = SHARD_BYTES_MAX - 3_000;
+        let sizes = [(large.clone(), bytes)].into();
+        let mut groups = SavedGroups { groups: [(large, of_size(0))].into(), sizes, bytes };
         for name in [&first, &first, &second] {
             assert!(groups.set(name, Some(of_size(2_000))));
         }
