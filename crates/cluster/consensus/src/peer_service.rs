@@ -158,8 +158,9 @@ impl PeerRpc for Service {
         let group = self.consensus.addressed_by(&sender, &target, &leader);
         let group = group.map_err(Status::unavailable)?;
         let snapshot_slot = receive_snapshot::snapshot_slot(&self.snapshot_slots, &group).await?;
-        let room = (snapshot_slot, Arc::clone(self.consensus.peer_table().disk()));
-        let transfer = receive_snapshot::Transfer::open(room, group, begin, &mut parts).await?;
+        let disk = Arc::clone(self.consensus.peer_table().disk());
+        let transfer =
+            receive_snapshot::Transfer::open(snapshot_slot, disk, group, begin, &mut parts).await?;
         Ok(Response::new(Box::pin(transfer.answers(parts))))
     }
 

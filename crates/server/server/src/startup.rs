@@ -180,7 +180,7 @@ pub(crate) async fn start(
         let env = KafkaEnv { gate, encryption: security.client.clone(), memory, spans, config };
         quipu_listener::kafka::serve(port, env, &listeners);
     }
-    quipu_listener::serve((client_port, security.client), gate, memory, requests, &listeners)?;
+    quipu_listener::serve(client_port, security.client, gate, memory, requests, &listeners)?;
     progress.finish(broker.clone());
     let journal = local.journal;
     Ok(Node { broker, consensus, journal, listeners, checkpointing, spans, kafka, schema_registry })

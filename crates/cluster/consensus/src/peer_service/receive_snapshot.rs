@@ -106,7 +106,8 @@ pub(super) struct Transfer {
 
 impl Transfer {
     pub(super) async fn open(
-        (snapshot_slot, disk): (Option<OwnedSemaphorePermit>, Arc<DiskSpace>),
+        snapshot_slot: Option<OwnedSemaphorePermit>,
+        disk: Arc<DiskSpace>,
         group: RaftGroup,
         begin: proto::SnapshotBegin,
         parts: &mut Streaming<proto::SnapshotPart>,

@@ -43,7 +43,8 @@ pub enum ServeError {
 /// # Errors
 /// [`ServeError`]: indicates a defect in the build.
 pub fn serve(
-    (port, encryption): (Port, Encryption),
+    port: Port,
+    encryption: Encryption,
     gate: Gate,
     memory: RequestMemory,
     spans: Spans,
