@@ -7,7 +7,10 @@ Without arguments, most suites run. `quick` is the part that the merge gate runs
 own nodes, started from QUIPU_BIN or ~/.cache/quipu/target/debug/quipu. kcat and Debian's
 python3-confluent-kafka must be installed; the other clients are installed into ~/.cache/quipu/kafka.
 
-Some suites run only when they are named, and so not in `cargo xtask test --all`. `librdkafka` and
+`failover` checks response times and needs an otherwise idle machine, so it runs only when it is named.
+`cargo xtask test --all` runs it last.
+
+Other suites also run only when they are named, and not in `cargo xtask test --all`. `librdkafka` and
 `rskafka` (together: `foreign`) are the tests of those projects, which take many minutes to build and
 run, and need CMake, zlib and OpenSSL; TESTS=0030,0081 selects some by the start of their names.
 `kafka-exporter` needs the program kafka_exporter on the PATH. `apache` runs the tests in
@@ -128,7 +131,7 @@ SUITES = {
     ),
 }
 # These suites run only when they are named.
-ON_REQUEST = ["librdkafka", "rskafka", "kafka-exporter", "apache-librdkafka", "apache-rskafka"]
+ON_REQUEST = ["failover", "librdkafka", "rskafka", "kafka-exporter", "apache-librdkafka", "apache-rskafka"]
 ALIASES = {
     "foreign": ["librdkafka", "rskafka"],
     "apache": [f"apache-{it}" for it in ("librdkafka", "rskafka") if foreign_suites.known_failures(it)],

@@ -23,3 +23,8 @@ pub(crate) fn check(is_all: bool) -> Result<()> {
     }
     run::python_suite(RUNNER, &["quick".to_owned()], run::QUICK_TIMEOUT)
 }
+
+/// Runs the long suite that checks response times.
+pub(crate) fn check_timed() -> Result<()> {
+    run::python_suite(RUNNER, &["failover".to_owned()], run::LONG_TIMEOUT)
+}

@@ -210,6 +210,7 @@ pub(crate) fn run_all(choice: &Choice) -> Result<()> {
         anyhow::Ok(Vec::from_iter(ran.into_iter().flatten()))
     })?;
     ran.extend(alone.iter().map(Suite::run));
+    ran.extend(is_all.then(|| timed("Kafka clients, alone", kafka::check_timed)));
     let failed: Vec<String> =
         ran.iter().filter(|suite| !suite.passed).map(|suite| suite.name.clone()).collect();
     figures.suites = ran;
