@@ -1,6 +1,7 @@
 //! `cargo xtask fuzz`: runs the targets of `quipu-fuzz` under libFuzzer.
 
 use std::fs::{self, File};
+use std::num::NonZeroU32;
 use std::path::Path;
 use std::thread;
 
@@ -29,7 +30,9 @@ const LIMITS: &[&str] = &["-timeout=20", "-rss_limit_mb=2048", "-max_len=65536"]
 pub(crate) fn fuzz(arguments: &[String]) -> Result<()> {
     let (seconds, names) = match arguments {
         [flag, seconds, names @ ..] if flag == "--seconds" => {
-            (seconds.parse::<u32>().context("--seconds")?, names)
+            // libFuzzer takes 0 to mean no limit.
+            let seconds = seconds.parse::<NonZeroU32>();
+            (seconds.context("--seconds must be a whole number of at least 1")?.get(), names)
         }
         names => (120, names),
     };

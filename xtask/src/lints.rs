@@ -19,6 +19,11 @@ pub(crate) enum Targets {
 ///
 /// If there is a warning.
 pub(crate) fn check(targets: Targets) -> Result<()> {
+    run::cargo(&arguments(targets))
+}
+
+/// The arguments for cargo.
+pub(crate) fn arguments(targets: Targets) -> Vec<&'static str> {
     let targets: &[&str] = match targets {
         Targets::All => &["--all-targets"],
         // With examples, cargo enables the features of dev-dependencies, as it does with tests. Both
@@ -26,5 +31,5 @@ pub(crate) fn check(targets: Targets) -> Result<()> {
         Targets::WithoutTests => &["--lib", "--bins", "--examples"],
     };
     let deny: &[&str] = &["--", "-D", "warnings"];
-    run::cargo(&[&["clippy", "--workspace"], targets, DEBUG_FEATURES, deny].concat())
+    [&["clippy", "--workspace"], targets, DEBUG_FEATURES, deny].concat()
 }

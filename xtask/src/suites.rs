@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::LazyLock;
+use std::sync::OnceLock;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -50,6 +50,9 @@ const CHAOS: &str = "jepsen: runs";
 /// concurrently.
 const PROCESSES: &str = "tests: processes";
 const PROCESSES_THREADS_MIN: usize = 3;
+
+/// The name under which a failed build of the other suites is reported.
+const COMPILATION: &str = "compilation of the other suites";
 
 /// The end of the name of each test that mounts a disk image. `quipu_testkit::Image` enforces it.
 const NEEDS_ROOT: &str = "_needs_root";
@@ -130,26 +133,30 @@ struct Suite {
 type Check = Box<dyn Fn() -> Result<()> + Sync>;
 
 /// One row in the table of durations.
-enum Job {
+enum Job<'a> {
+    /// A suite that another thread has started, and its result. It counts as a running job.
+    Started(&'a Suite, &'a OnceLock<SuiteFigures>),
     Suite(Suite),
     /// A check that is not a test binary, with its name.
     Other(&'static str, Check),
 }
 
-impl Job {
+impl Job<'_> {
     /// Jobs start in this order. The longest start first, and they mostly wait, so the CPU-bound
     /// suites run beside them.
     fn rank(&self, is_all: bool) -> u8 {
         match self {
-            Self::Suite(suite) if suite.name == CHAOS && is_all => 0,
-            Self::Suite(suite) if suite.package.starts_with("crates/") => 1,
-            Self::Other(..) => 2,
-            Self::Suite(_) => 3,
+            Self::Started(..) => 0,
+            Self::Suite(suite) if suite.name == CHAOS && is_all => 1,
+            Self::Suite(suite) if suite.package.starts_with("crates/") => 2,
+            Self::Other(..) => 3,
+            Self::Suite(_) => 4,
         }
     }
 
     fn run(&self) -> SuiteFigures {
         match self {
+            Self::Started(suite, result) => result.get_or_init(|| suite.run()).clone(),
             Self::Suite(suite) => suite.run(),
             Self::Other(name, check) => timed(name, check),
         }
@@ -170,9 +177,22 @@ pub(crate) fn run_all(choice: &Choice) -> Result<()> {
         packages::install_for_tests()?;
     }
     let mut figures = Figures::start();
-    let is_all = choice.is_all();
     // Skip the tests that the gate has already run for this commit.
-    let has_passed = is_all && gate::has_passed()?;
+    let has_passed = choice.is_all() && gate::has_passed()?;
+    figures.suites = build_and_run(choice, has_passed, &mut figures)?;
+    figures.report(choice, has_passed)?;
+    let failed = figures.suites.iter().filter(|suite| !suite.passed);
+    let failed = Vec::from_iter(failed.map(|suite| suite.name.as_str()));
+    if failed.is_empty() { Ok(()) } else { bail!("failed: {}", failed.join(", ")) }
+}
+
+/// Fails only if [`PROCESSES`] does not compile. Any later failure is one of the results.
+fn build_and_run(
+    choice: &Choice,
+    has_passed: bool,
+    figures: &mut Figures,
+) -> Result<Vec<SuiteFigures>> {
+    let is_all = choice.is_all();
     let tests = match (is_all, has_passed) {
         (false, _) => Tests::Quick,
         (true, true) => Tests::Long,
@@ -194,28 +214,36 @@ pub(crate) fn run_all(choice: &Choice) -> Result<()> {
              root, and in a container with `--privileged`.\n"
         );
     }
-    // That suite takes longest and mostly waits, so it starts while the others are still compiled.
-    // It then counts as the first job.
-    let started = LazyLock::new(|| processes.as_ref().map(Suite::run));
-    let mut ran = thread::scope(|scope| {
-        scope.spawn(|| LazyLock::force(&started));
-        let suites = chosen(other_suites(is_all, tests)?);
+    let mut ran = run_beside(processes.as_ref(), is_all, || {
+        let suites = other_suites(is_all, tests);
         figures.built();
-        let mut jobs: Vec<Job> = suites.into_iter().map(Job::Suite).collect();
-        jobs.extend(other_checks(choice, has_passed));
+        let suites = chosen(suites?).into_iter().map(Job::Suite);
+        Ok(suites.chain(other_checks(choice, has_passed)).collect())
+    });
+    if ran.iter().all(|suite| suite.name != COMPILATION) {
+        ran.extend(alone.iter().map(Suite::run));
+        ran.extend(is_all.then(|| timed("Kafka clients, alone", kafka::check_timed)));
+    }
+    Ok(ran)
+}
+
+/// Starts `first`, which takes longest and mostly waits. Meanwhile, compiles and runs the other jobs.
+fn run_beside(
+    first: Option<&Suite>,
+    is_all: bool,
+    compile: impl FnOnce() -> Result<Vec<Job<'static>>>,
+) -> Vec<SuiteFigures> {
+    let result = OnceLock::new();
+    let started = || first.map(|suite| Job::Started(suite, &result));
+    thread::scope(|scope| {
+        scope.spawn(|| started().map(|job| job.run()));
+        let mut jobs: Vec<Job<'_>> = compile().unwrap_or_else(|error| {
+            vec![Job::Other(COMPILATION, Box::new(move || bail!("{error:#}")))]
+        });
+        jobs.extend(started());
         jobs.sort_by_key(|job| job.rank(is_all));
-        let jobs = Vec::from_iter([None].into_iter().chain(jobs.iter().map(Some)));
-        let run = |job: &Option<&Job>| job.map_or_else(|| started.clone(), |job| Some(job.run()));
-        let ran = run::in_parallel(&jobs, if is_all { 3 } else { 2 }, run);
-        anyhow::Ok(Vec::from_iter(ran.into_iter().flatten()))
-    })?;
-    ran.extend(alone.iter().map(Suite::run));
-    ran.extend(is_all.then(|| timed("Kafka clients, alone", kafka::check_timed)));
-    let failed: Vec<String> =
-        ran.iter().filter(|suite| !suite.passed).map(|suite| suite.name.clone()).collect();
-    figures.suites = ran;
-    figures.report(choice, has_passed)?;
-    if failed.is_empty() { Ok(()) } else { bail!("failed: {}", failed.join(", ")) }
+        run::in_parallel(&jobs, if is_all { 3 } else { 2 }, Job::run)
+    })
 }
 
 /// Compiles and returns every suite except [`PROCESSES`].
@@ -232,9 +260,13 @@ fn other_suites(is_all: bool, tests: Tests) -> Result<Vec<Suite>> {
 }
 
 /// The chosen checks that are not test binaries.
-fn other_checks(choice: &Choice, has_passed: bool) -> Vec<Job> {
+fn other_checks(choice: &Choice, has_passed: bool) -> Vec<Job<'static>> {
     let is_all = choice.is_all();
-    let doctests = || run::cargo(&[&["test", "--workspace", "--doc"], DEBUG_FEATURES].concat());
+    // Cargo compiles at low priority, so it may be silent for longer than a test.
+    let timeout = if is_all { run::LONG_TIMEOUT } else { 2 * run::QUICK_TIMEOUT };
+    let cargo =
+        |words: Vec<&'static str>| -> Check { Box::new(move || watched_cargo(&words, timeout)) };
+    let doctests = [&["test", "--workspace", "--doc"], DEBUG_FEATURES].concat();
     let private_docs = || {
         run::cargo_with(
             &["doc", "--workspace", "--no-deps", "--document-private-items"],
@@ -247,10 +279,10 @@ fn other_checks(choice: &Choice, has_passed: bool) -> Vec<Job> {
         (
             !has_passed && choice.has("crates/sdk/client"),
             "examples in documentation",
-            Box::new(doctests),
+            cargo(doctests),
         ),
-        (*choice == Choice::Gate, "lints", Box::new(|| lints::check(lints::Targets::WithoutTests))),
-        (is_all, "lints of tests", Box::new(|| lints::check(lints::Targets::All))),
+        (*choice == Choice::Gate, "lints", cargo(lints::arguments(lints::Targets::WithoutTests))),
+        (is_all, "lints of tests", cargo(lints::arguments(lints::Targets::All))),
         (is_all, "documentation of private items", Box::new(private_docs)),
         // No other check builds with its profile, its features and its copy of RocksDB.
         (is_all, "cargo xtask demo", Box::new(|| demo::demo(&[]))),
@@ -365,6 +397,18 @@ fn watched(command: &mut Command, timeout: Duration) -> Result<(bool, String)> {
     }
 }
 
+/// Runs cargo under [`watched`], and prints its output if it fails.
+fn watched_cargo(words: &[&str], timeout: Duration) -> Result<()> {
+    run::say(&format!("cargo {}", words.join(" ")));
+    let (passed, printed) =
+        run::building(words, || watched(&mut run::cargo_command(words), timeout))?;
+    if !passed {
+        run::say(&printed);
+        bail!("cargo {} failed: {}", words.join(" "), printed.lines().last().unwrap_or_default());
+    }
+    Ok(())
+}
+
 /// Compiles the tests and returns their binaries.
 fn built(words: &[&str], tests: Tests) -> Result<Vec<Suite>> {
     let format: &[&str] = &["--message-format", "json-render-diagnostics"];
@@ -382,16 +426,26 @@ fn built(words: &[&str], tests: Tests) -> Result<Vec<Suite>> {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_suite_that_fails_or_does_not_start_is_named_and_the_others_run() {
-        let suite = |program: &str| Suite {
+    fn suite(program: &str) -> Suite {
+        Suite {
             package: "xtask".to_owned(),
             name: program.to_owned(),
             program: program.into(),
             home: run::root(),
             tests: Tests::Quick,
             filter: Vec::new(),
-        };
+        }
+    }
+
+    #[test]
+    fn a_failed_compilation_is_reported_with_the_suite_that_had_started() {
+        let ran = run_beside(Some(&suite("true")), false, || bail!("a syntax error"));
+        let ran = Vec::from_iter(ran.iter().map(|suite| (suite.name.as_str(), suite.passed)));
+        assert_eq!(ran, [("true", true), (COMPILATION, false)]);
+    }
+
+    #[test]
+    fn a_suite_that_fails_or_does_not_start_is_named_and_the_others_run() {
         let ran = run::in_parallel(&["false", "true", "no-such-program"].map(suite), 2, Suite::run);
         let passed: Vec<bool> = ran.iter().map(|suite| suite.passed).collect();
         assert_eq!(passed, [false, true, false]);
