@@ -37,6 +37,6 @@ ENV HOME=/tmp
 USER 10001:10001
 WORKDIR /var/lib/quipu
 VOLUME ["/var/lib/quipu"]
-EXPOSE 9192 9292 9644
+EXPOSE 9192 9292 9644 8080
 ENTRYPOINT ["/usr/bin/quipu"]
 CMD ["serve"]

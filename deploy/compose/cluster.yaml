@@ -24,6 +24,11 @@
 #
 # The schema registry is at https://quipu-1:8081 and so on in containers, and at ports 8081 to 8083 of
 # QUIPU_HOST. Its clients log in with a token (docs/how-to/schemas.md).
+#
+# The console and the HTTP API are at https://localhost:8080, and at ports 8084 and 8085 on the other
+# nodes. Their CA is admin/ca.crt. Log in to the console with the token from:
+#
+#     docker compose -f deploy/compose/cluster.yaml run --rm cli access login
 name: quipu
 
 x-quipu: &quipu
@@ -52,6 +57,9 @@ x-settings: &settings
   QUIPU_LISTENERS__PEER: 0.0.0.0:9292
   QUIPU_LISTENERS__KAFKA: 0.0.0.0:19092
   QUIPU_LISTENERS__SCHEMA_REGISTRY: 0.0.0.0:8081
+  QUIPU_LISTENERS__HTTP: 0.0.0.0:8080
+  # The console and the HTTP API are clients of all nodes, and localhost is their own container.
+  QUIPU_HTTP__NODE_ADDRESSES: 1@quipu-1:9192,2@quipu-2:9193,3@quipu-3:9194
   QUIPU_LISTENERS__METRICS: 0.0.0.0:9644
   # Requests to a published port do not come from a loopback address. This checks their Host too.
   QUIPU_HTTP__HOSTS: localhost
@@ -116,6 +124,7 @@ services:
       - ${PUBLISH:-127.0.0.1}:9192:9192
       - ${PUBLISH:-127.0.0.1}:9094:9094
       - ${PUBLISH:-127.0.0.1}:8081:8081
+      - ${PUBLISH:-127.0.0.1}:8080:8080
       - 127.0.0.1:9644:9644
     volumes: [data-1:/var/lib/quipu]
     healthcheck: *health
@@ -136,6 +145,7 @@ services:
       - ${PUBLISH:-127.0.0.1}:9193:9193
       - ${PUBLISH:-127.0.0.1}:9095:9095
       - ${PUBLISH:-127.0.0.1}:8082:8081
+      - ${PUBLISH:-127.0.0.1}:8084:8080
       - 127.0.0.1:9645:9644
     volumes: [data-2:/var/lib/quipu]
     healthcheck: *health
@@ -156,6 +166,7 @@ services:
       - ${PUBLISH:-127.0.0.1}:9194:9194
       - ${PUBLISH:-127.0.0.1}:9096:9096
       - ${PUBLISH:-127.0.0.1}:8083:8081
+      - ${PUBLISH:-127.0.0.1}:8085:8080
       - 127.0.0.1:9646:9644
     volumes: [data-3:/var/lib/quipu]
     healthcheck: *health

@@ -3,6 +3,7 @@
 #     docker compose -f deploy/compose/dev.yaml up --build
 #     quipu pub fees '{"amount":120}' --create && quipu sub fees --from start
 #
+# The console is at http://127.0.0.1:8080.
 # If quipu is not installed on this machine: docker compose -f deploy/compose/dev.yaml exec quipu quipu …
 # Any client that can reach the ports has full access, so they are published only on loopback.
 name: quipu-dev
@@ -28,6 +29,9 @@ services:
       - --set=listeners.kafka-external-advertise=127.0.0.1:9092
       # The schema registry: http://quipu:8081 in other containers, http://127.0.0.1:8081 on this machine.
       - --set=listeners.schema-registry=0.0.0.0:8081
+      # The console and the HTTP API. They are clients of the node, and may not reach QUIPU_HOST.
+      - --set=listeners.http=0.0.0.0:8080
+      - --set=http.node-addresses=1@quipu:9192
       - --set=listeners.metrics=0.0.0.0:9644
       # Requests to a published port do not come from a loopback address. This checks their Host too.
       - --set=http.hosts=localhost
@@ -37,6 +41,7 @@ services:
       TMPDIR: /var/lib/quipu
       QUIPU_SERVERS: 127.0.0.1:9192
     ports:
+      - 127.0.0.1:8080:8080
       - 127.0.0.1:8081:8081
       - 127.0.0.1:9092:9092
       - 127.0.0.1:9192:9192

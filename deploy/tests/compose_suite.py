@@ -4,10 +4,12 @@ import copy
 import json
 import re
 import shutil
+import ssl
 import subprocess
 import tempfile
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
+from http.client import HTTPSConnection
 from pathlib import Path
 
 import check_jsonschema
@@ -122,7 +124,7 @@ def problems(project: dict, context: Context) -> list[str]:
             wrong.append(f"{name}: the node would not start: {why}")
             continue
         inside = {published(text)[2]: published(text)[1] for text in service["ports"]}
-        for listener in ("client", "metrics", "schema-registry"):
+        for listener in ("client", "metrics", "schema-registry", "http"):
             address, port = settings[f"listeners.{listener}"].rsplit(":", 1)
             if address != "0.0.0.0" or port not in inside:
                 wrong.append(f"{name}: listeners.{listener} is {settings[f'listeners.{listener}']}, {service['ports']} are published")
@@ -132,6 +134,9 @@ def problems(project: dict, context: Context) -> list[str]:
         if settings["listeners.client-advertise"] in told:
             wrong.append(f"{name}: clients are told to dial {settings['listeners.client-advertise']}, another's address")
         told.add(settings["listeners.client-advertise"])
+        direct = settings["listeners.client"].replace("0.0.0.0", f"{settings['node.id']}@{name}")
+        if direct not in settings["http.node-addresses"].split(","):
+            wrong.append(f"{name}: http.node-addresses lacks {direct}")
         if settings["listeners.kafka-advertise"] != settings["listeners.kafka"].replace("0.0.0.0", name):
             wrong.append(f"{name}: containers do not reach it at {settings['listeners.kafka-advertise']}")
         if inside.get(settings["listeners.kafka-external"].removeprefix("0.0.0.0:")) != settings["listeners.kafka-external-advertise"].rpartition(":")[2]:
@@ -194,6 +199,7 @@ def service(project: dict, name: str) -> dict:
 
 #: Injected errors, each with a substring of the expected message.
 BREAKAGES = [
+    (lambda it: service(it, "quipu-2")["environment"].update(QUIPU_HTTP__NODE_ADDRESSES="2@quipu-2:9192"), "lacks 2@quipu-2:9193"),
     (lambda it: service(it, "quipu-1")["environment"].update(QUIPU_NODE__IDD="1"), "knows no variable QUIPU_NODE__IDD"),
     (lambda it: service(it, "quipu-1").update(command=["serve", "--conf"]), "has no flag --conf"),
     (lambda it: service(it, "quipu-1")["healthcheck"].update(test=["CMD-SHELL", "curl localhost"]), "the image has /usr/bin/quipu alone"),
@@ -276,12 +282,13 @@ def check_dev_serves(context: Context) -> None:
 
 
 def check_cluster_serves(context: Context) -> None:
-    """cluster.yaml creates certificates, also at a second start; its nodes become healthy, serve cli and Kafka clients, and reject a client without a login"""
+    """cluster.yaml creates certificates, also at a second start; its nodes become healthy, serve cli, HTTP and Kafka clients, and reject a client without a login"""
     project = stack(["cluster"])
     services, nodes = project["services"], ("quipu-1", "quipu-2", "quipu-3")
     free = iter(live_node.free_ports(12))
     ports = {str(port): next(free) for port in (9192, 9193, 9194, 9094, 9095, 9096)}
     peers = {name: f"127.0.0.1:{next(free)}" for name in nodes}
+    http = {name: f"127.0.0.1:{next(free)}" for name in nodes}
     with tempfile.TemporaryDirectory(prefix="quipu-compose-") as name, ExitStack() as running:
         directory = Path(name)
 
@@ -290,12 +297,12 @@ def check_cluster_serves(context: Context) -> None:
             volumes = {target: directory / source for source, target in map(mount, services[name]["volumes"])}
             text = re.sub(f"(?:^|(?<==))({'|'.join(volumes)})(?=/|$)", lambda it: str(volumes[it[1]]), text)
             text = re.sub(r"(quipu-\d):9292|:(919\d|909\d)\b", lambda it: peers[it[1]] if it[1] else f":{ports[it[2]]}", text)
-            return text.replace("0.0.0.0", "127.0.0.1")
+            return re.sub(r"0\.0\.0\.0|(?<=@)quipu-\d", "127.0.0.1", text)
 
         def environment(name: str) -> dict[str, str]:
             env = {key: local(name, value) for key, value in services[name].get("environment", {}).items()}
             unused = {f"QUIPU_LISTENERS__{it}": "127.0.0.1:0" for it in ("METRICS", "KAFKA", "SCHEMA_REGISTRY")}
-            return env | ({"QUIPU_LISTENERS__PEER": peers[name], **unused} if name in nodes else {})
+            return env | ({"QUIPU_LISTENERS__PEER": peers[name], "QUIPU_LISTENERS__HTTP": http[name], **unused} if name in nodes else {})
 
         def run(name: str, words: list[str]) -> subprocess.CompletedProcess:
             return context.product.run(*(local(name, word) for word in words), env=environment(name))
@@ -324,6 +331,11 @@ def check_cluster_serves(context: Context) -> None:
         env = environment("cli")
         anonymous = context.product.run("topic", "list", env={key: env[key] for key in ("QUIPU_SERVERS", "QUIPU_TLS_CA")})
         ensure(anonymous.returncode == 4, f"without a login: {anonymous.returncode} {anonymous.stderr}")
+        for address in http.values():
+            with closing(HTTPSConnection(address, timeout=30, context=ssl.create_default_context(cafile=env["QUIPU_TLS_CA"]))) as connection:
+                connection.request("GET", "/v1/topics/fees/records")
+                status = connection.getresponse().status
+            ensure(status == 401, f"HTTP without a login: {status}")
         if not shutil.which("kcat"):
             raise Skipped("kcat is not installed, so the Kafka ports were not checked")
         brokers = [f"127.0.0.1:{ports[port]}" for port in ("9094", "9095", "9096")]

@@ -45,6 +45,7 @@ def dockerfile_problems(text: str, context: Context) -> list[str]:
     if final.get("USER") != f"{user}:{user}":
         wrong.append(f"runs as {final.get('USER')}, the chart says {user}")
     ports = {str(context.product.default_port(f"listeners.{name}")) for name in ("client", "peer", "metrics")}
+    ports.add(str(values["http"]["port"]))
     if set(final["EXPOSE"].split()) != ports:
         wrong.append(f"exposes {final['EXPOSE']}, the product has {sorted(ports)}")
     if final["ENTRYPOINT"] != '["/usr/bin/quipu"]':

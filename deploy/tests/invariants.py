@@ -254,11 +254,11 @@ class Inspection:
         pods = [(owner, spec, {it["name"]: it["secret"] for it in spec.get("volumes", []) if "secret" in it}) for owner, _, spec in pod_specs(self.documents)]
         is_secure = any(volumes for _, _, volumes in pods)
         for owner, spec, volumes in pods:
-            for secret in volumes.values():
+            for volume, secret in volumes.items():
                 name = secret["secretName"]
                 if secret.get("defaultMode") != 0o440 or not spec["securityContext"].get("fsGroup"):
                     self.note(f"{name_of(owner)}: secret {name} needs mode 0440 and an fsGroup")
-                if issued and (name not in issued or issued[name].get("isCA")):
+                if volume != "oidc" and issued and (name not in issued or issued[name].get("isCA")):
                     self.note(f"{name_of(owner)}: secret {name} is not that of a node or a user")
             for container in (it for it in containers_of(spec) if it.get("command") == [PROGRAM]):
                 mounts = [it for it in container.get("volumeMounts", []) if it["name"] in volumes]
@@ -321,8 +321,8 @@ class Inspection:
             advertised.add(settings["listeners.client-advertise"])
             kafka = [name for name in ("kafka", "kafka-external") if name in ports or settings[f"listeners.{name}"]]
             self.kafka(pod, domain, settings, kafka)
-            registry = ["schema-registry"] if "schema-registry" in ports or settings["listeners.schema-registry"] else []
-            for name in ("client", "peer", "metrics", *kafka, *registry):
+            http = [name for name in ("schema-registry", "http") if name in ports or settings[f"listeners.{name}"]]
+            for name in ("client", "peer", "metrics", *kafka, *http):
                 if settings[f"listeners.{name}"].rpartition(":")[2] != str(ports.get(name)):
                     self.note(f"pod {pod}: listens for {name} at {settings[f'listeners.{name}']}, the container's port is {ports.get(name)}")
                 if not settings[f"listeners.{name}"].startswith(("0.0.0.0:", "[::]:")):
@@ -332,6 +332,10 @@ class Inspection:
             for key in ("tls.certificate", "tls.key", "tls.ca"):
                 if (secrets or settings["listeners.insecure"] != "true") and not settings[key].startswith(folders):
                     self.note(f"pod {pod}: {key} is in no mounted secret")
+            if (secret := settings["console.oidc-client-secret"]) and not secret.removeprefix("file:").startswith(folders):
+                self.note(f"pod {pod}: {secret} is in no mounted secret")
+            if "http" in ports and f"{pod}.{domain}" not in settings["listeners.client-advertise"] + settings["http.node-addresses"]:
+                self.note(f"pod {pod}: the console reaches it only at an external address")
             mounts = [it["mountPath"] for it in container["volumeMounts"] if it["name"] == "data"]
             if not any(settings["node.data-dir"].startswith(mount + "/") for mount in mounts):
                 self.note(f"pod {pod}: {settings['node.data-dir']} is not in a folder of the volume at {mounts}")

@@ -61,6 +61,8 @@ def running(product: Product, config: str, verb: str = "serve", flags: tuple[str
             "listeners.client-advertise": f"127.0.0.1:{client}",
             "listeners.peer": f"127.0.0.1:{peer}",
             "listeners.metrics": f"127.0.0.1:{metrics}",
+            "listeners.http": "127.0.0.1:0",
+            "http.node-addresses": "",
             "cluster.bootstrap": f"1@127.0.0.1:{peer}",
         }
         if verb == "dev":

@@ -3,7 +3,7 @@
 import re
 
 #: What the chart sets itself, by key or section.
-OWN = ("node.id", "node.data-dir", "node.rack", "cluster.bootstrap", "tls.certificate", "tls.key", "tls.ca", "tls.peer-names", "listeners.")
+OWN = ("node.id", "node.data-dir", "node.rack", "cluster.bootstrap", "tls.certificate", "tls.key", "tls.ca", "tls.peer-names", "http.node-addresses", "listeners.")
 SIZE = r"^[0-9]+(B|KiB|MiB|GiB|TiB)?$"
 DURATION = r"^[0-9]+(\.[0-9]+)?(ms|s|m|h|d)$"
 
@@ -23,6 +23,8 @@ def of_kind(kind: str) -> dict:
         return {"type": "string"}
     if kind == "file:PATH or env:NAME":
         return {"type": "string", "pattern": "^(file|env):.+$"}
+    if kind == "true, false":
+        return {"enum": ["true", "false", True, False]}
     if re.fullmatch(r"[a-z]+(, [a-z]+)+", kind):
         return {"enum": kind.split(", ")}
     raise ValueError(f"settings of the kind {kind!r} have no schema: add it to deploy/tests/settings_schema.py")

@@ -108,6 +108,16 @@ kafka:
     # -- Annotations of the services. `{ordinal}` is replaced here too.
     annotations: {}
 
+http:
+  # -- Opens the port of the console and the HTTP API on every pod and on the bootstrap service. It has the
+  # TLS and the logins of the client port. Its settings are in `config.http` and `config.console`.
+  enabled: true
+  # -- Port of the console and the HTTP API.
+  port: 8080
+  # -- Secret whose key `client-secret` is the console's client secret at the OpenID provider. It is mounted
+  # at `/etc/quipu-oidc`.
+  oidcSecret: ""
+
 schemaRegistry:
   # -- Opens the schema registry's HTTP port on every pod and on the bootstrap service. It has the TLS of
   # the client port, and its clients log in with tokens.
@@ -228,7 +238,7 @@ serviceAccount:
 networkPolicy:
   # -- Creates a NetworkPolicy that admits only peers, clients and monitoring.
   enabled: false
-  # -- NetworkPolicy peers that may reach the client port, the Kafka ports and the schema registry. If empty, every pod in the release's namespace may.
+  # -- NetworkPolicy peers that may reach the client port, the Kafka ports, the console and the schema registry. If empty, every pod in the release's namespace may.
   clients: []
   # -- NetworkPolicy peers that may reach the metrics port. If empty, any source may. Pods of this release always may.
   monitoring: []

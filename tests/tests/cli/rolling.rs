@@ -193,9 +193,10 @@ async fn a_node_that_was_added_is_there_once_the_command_says_so() -> Result<()>
     local.operator.run(&words).await?.good()?;
 
     let rows = local.rows().await?;
-    let urls: BTreeSet<&str> =
-        rows.iter().filter_map(|row| row["schema_registry"].as_str()).collect();
-    ensure!(urls.len() == 4, "each node has a port for the schema registry: {rows:?}");
+    for port in ["schema_registry", "console"] {
+        let urls: BTreeSet<&str> = rows.iter().filter_map(|row| row[port].as_str()).collect();
+        ensure!(urls.len() == 4, "each node has its own {port}: {rows:?}");
+    }
 
     // Another program takes the node's Kafka port. If the bind fails, another test has taken it.
     let before = local.kafka_addresses().await?;

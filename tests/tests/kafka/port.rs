@@ -173,6 +173,7 @@ async fn quipu_dev_prints_another_kafka_port_if_the_default_one_is_in_use() -> R
     // If this fails, another process has the port, which serves the test just as well.
     let _occupied = TcpListener::bind("127.0.0.1:9092");
     let registry = TcpListener::bind("127.0.0.1:8081");
+    let console = TcpListener::bind("127.0.0.1:8080");
     let home = tempfile::tempdir()?;
     let log = home.path().join("log");
     let mut dev = Command::new(quipu_testkit::quipu_binary()?);
@@ -190,6 +191,8 @@ async fn quipu_dev_prints_another_kafka_port_if_the_default_one_is_in_use() -> R
     .await?;
     let printed = std::fs::read_to_string(&log)?;
     ensure!(printed.contains("   schemas http://127.0.0.1:"), "{printed}");
+    ensure!(printed.contains("\nconsole http://127.0.0.1:"), "{printed}");
+    ensure!(console.is_err() || !printed.contains(":8080\n"), "{printed}");
     ensure!(registry.is_err() || !printed.contains(":8081 "), "{printed}");
     let mut kafka = KafkaConnection::connect(address).await?;
     let broker = kafka.call(12, MetadataRequest::default()).await?.brokers.remove(0);

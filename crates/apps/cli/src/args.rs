@@ -359,13 +359,10 @@ pub struct ServeCommand {
     /// The sources of the settings.
     #[command(flatten)]
     pub settings: ServeArgs,
-    /// For `quipu local`: take a free Kafka port if the configured one is in use, and write the
-    /// address to this file when the node is ready.
-    #[arg(long, hide = true, value_name = "FILE")]
-    pub kafka_address_file: Option<PathBuf>,
-    /// For `quipu local`: the same for the URL of the schema registry.
-    #[arg(long, hide = true, value_name = "FILE")]
-    pub schema_registry_url_file: Option<PathBuf>,
+    /// For `quipu local`: take free Kafka and HTTP ports if the configured ones are in use, and
+    /// write each address to a file in this directory when the node is ready.
+    #[arg(long, hide = true, value_name = "DIR")]
+    pub address_dir: Option<PathBuf>,
     /// Skip this entry of a shard's log if it cannot be decoded. Use this for a shard that stopped
     /// at such an entry; `quipu doctor` shows which entry it is. Pass the flag on every node that
     /// has a replica of the shard. May be repeated.

@@ -18,9 +18,10 @@ use crate::{canary, gateway, local};
 const SCRATCH_PREFIX: &str = "quipu-dev-";
 const ABANDONED_AFTER: Duration = Duration::from_secs(60);
 /// Defaults that differ from those of `quipu serve`. The environment and `--set` override them.
-const DEFAULTS: [&str; 4] = [
+const DEFAULTS: [&str; 5] = [
     "listeners.kafka=127.0.0.1:9092",
     "listeners.schema-registry=127.0.0.1:8081",
+    "listeners.http=127.0.0.1:8080",
     "kafka.create-topics=true",
     "kafka.group-initial-delay=0s",
 ];
@@ -58,7 +59,7 @@ pub(crate) fn run(global: &Global, args: &DevArgs) -> anyhow::Result<()> {
     let saved = Arc::new(OnceLock::new());
     let saving = Arc::clone(&saved);
     let ended = quipu_server::run(config, move |ready| {
-        let Ready { elapsed, kafka, schema_registry, listeners } = ready;
+        let Ready { elapsed, kafka, schema_registry, http, listeners } = ready;
         let schemas = schema_registry.map(|port| gateway::start(&settings, port, &listeners));
         let schemas = schemas.map(|url| format!("   schemas {url}")).unwrap_or_default();
         let name: &String = saving.get_or_init(|| name);
@@ -68,6 +69,10 @@ pub(crate) fn run(global: &Global, args: &DevArgs) -> anyhow::Result<()> {
             Ok(_) => format!("quipu --context {name}"),
             Err(_) => format!("quipu --servers {servers}"),
         };
+        let console = http
+            .map(|port| gateway::start_http(&settings, port, &listeners))
+            .map(|url| local::console_line(&url, admin.is_some().then_some(quipu.as_str())) + "\n")
+            .unwrap_or_default();
         let login = admin
             .zip(kafka.first())
             .map(|(admin, address)| local::kafka_login_hint(&quipu, &address.to_string(), &admin));
@@ -75,7 +80,7 @@ pub(crate) fn run(global: &Global, args: &DevArgs) -> anyhow::Result<()> {
         output::note(&format!(
             "ready in {:.1}s   clients {servers}{kafka}{schemas}   \
              metrics http://{metrics}/metrics   data: {kept}{secure}\n\
-             try:  {quipu} pub fees '{{\"amount\":120}}' --create\n      {quipu} sub fees --from start",
+             {console}try:  {quipu} pub fees '{{\"amount\":120}}' --create\n      {quipu} sub fees --from start",
             elapsed.as_secs_f64(),
         ));
         if let Some(login) = login {
@@ -115,8 +120,16 @@ fn config(
     {
         listener.may_change_port = listener.advertise.is_none();
     }
-    if let Some(listener) = &mut config.listeners.schema_registry {
-        listener.may_change_port = layers.is_default("listeners.schema-registry");
+    let listeners = &mut config.listeners;
+    for listener in listeners.schema_registry.iter_mut().chain(&mut listeners.http) {
+        listener.may_change_port = layers.is_default(&format!("listeners.{}", listener.name));
+    }
+    // The registry is bound first, and must not take a port that the user chose for the console.
+    if let (Some(registry), Some(http)) = (&mut listeners.schema_registry, listeners.http)
+        && registry.may_change_port
+        && registry.address.port() == http.address.port()
+    {
+        registry.address.set_port(0);
     }
     Ok(config)
 }
@@ -203,14 +216,15 @@ mod tests {
     }
 
     #[test]
-    fn the_schema_registrys_port_may_change_only_if_the_user_did_not_choose_it() {
-        let registry = |flags: &[String]| {
-            let listeners = config(Path::new("data"), Vec::new(), flags).unwrap().listeners;
-            listeners.schema_registry.map(|it| (it.address.port(), it.may_change_port))
+    fn an_http_port_may_change_only_if_the_user_did_not_choose_it() {
+        let ports = |flag: &str| {
+            let all = config(Path::new("data"), Vec::new(), &[flag.to_owned()]).unwrap().listeners;
+            let open = all.schema_registry.into_iter().chain(all.http);
+            Vec::from_iter(open.map(|it| (it.address.port(), it.may_change_port)))
         };
-        assert_eq!(registry(&[]), Some((8081, true)));
-        assert_eq!(registry(&["listeners.schema-registry=127.0.0.1:7".into()]), Some((7, false)));
-        assert_eq!(registry(&["listeners.schema-registry=".into()]), None);
+        assert_eq!(ports("listeners.schema-registry=127.0.0.1:7"), [(7, false), (8080, true)]);
+        assert_eq!(ports("listeners.http=127.0.0.1:8081"), [(0, true), (8081, false)]);
+        assert_eq!(ports("listeners.http="), [(8081, true)]);
     }
 
     #[test]

@@ -4,12 +4,12 @@ use anyhow::Context;
 use quipu_gateway::{Gateway, Logins};
 use quipu_runtime::{OnExit, TaskGroup};
 use quipu_server::config::Config;
-use quipu_server::startup::SchemaRegistryPort;
+use quipu_server::startup::HttpPort;
 use quipu_types::Enforcement;
 
 /// Serves the port until `tasks` is cancelled, and returns its URL. Stops the node if the gateway
 /// cannot start.
-pub(crate) fn start(config: &Config, port: SchemaRegistryPort, tasks: &TaskGroup) -> String {
+pub(crate) fn start(config: &Config, port: HttpPort, tasks: &TaskGroup) -> String {
     let url = port.url();
     if let Err(error) = start_thread(config, port, tasks.child("gateway")) {
         tracing::error!(error = format!("{error:#}"), "cannot start the schema registry");
@@ -18,8 +18,13 @@ pub(crate) fn start(config: &Config, port: SchemaRegistryPort, tasks: &TaskGroup
     url
 }
 
+/// As [`start`], for `listeners.http`.
+pub(crate) fn start_http(config: &Config, port: HttpPort, tasks: &TaskGroup) -> String {
+    start(config, port, tasks)
+}
+
 /// The gateway has its own thread, so that its requests never delay the node's tasks.
-fn start_thread(config: &Config, port: SchemaRegistryPort, tasks: TaskGroup) -> anyhow::Result<()> {
+fn start_thread(config: &Config, port: HttpPort, tasks: TaskGroup) -> anyhow::Result<()> {
     let gateway = gateway(config)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let serving = async move {

@@ -1,11 +1,10 @@
 //! `quipu local`: clusters of real processes on this machine.
 
-mod kafka;
 mod layout;
+mod ports;
 mod process;
 mod removed;
 mod rolling;
-mod schema_registry;
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -13,8 +12,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 
 use crate::cert::Bundle;
-pub(crate) use kafka::login_hint as kafka_login_hint;
 use layout::{Layout, Node};
+use ports::{HTTP, KAFKA, Ports, SCHEMA_REGISTRY};
+pub(crate) use ports::{console_line, kafka_login_hint};
 use quipu_cli::args::{Format, Global, LOCAL_DIR, LocalNode, LocalVerb, quoted};
 use quipu_cli::exit::{CONFLICT, Failure, NOT_FOUND};
 use quipu_cli::{connect, context, output};
@@ -61,13 +61,12 @@ fn up(
             }
             layout.configure(set)?;
             // A cluster that an earlier release created has no Kafka ports.
-            if kafka::assign_ports(&layout, kafka::Ports::Usual)? > 0 {
+            if ports::assign(&layout, Ports::Usual)? > 0 {
                 output::note(
                     "added Kafka ports to the settings; a running node opens its port at its next \
                      start, and Kafka clients also need `quipu cluster upgrade finalize`",
                 );
             }
-            schema_registry::assign_ports(&layout, kafka::Ports::Usual)?;
             layout
         }
         None => Layout::create(dir, nodes, port, is_secure, set)?,
@@ -85,8 +84,7 @@ fn up(
             layout.certs().display()
         ));
     }
-    show_kafka(&layout);
-    show_schema_registry(&layout);
+    show_ports(&layout);
     let stop = command("down", dir);
     output::note(&format!("ready; this cluster is the current context. Stop it: {stop}"));
     Ok(())
@@ -110,21 +108,22 @@ fn show(node: &Node) {
     ));
 }
 
-fn show_kafka(layout: &Layout) {
-    let servers = layout.members().filter_map(kafka::address).collect::<Vec<_>>().join(",");
-    if servers.is_empty() {
-        return;
+fn show_ports(layout: &Layout) {
+    let [kafka, schemas] = [KAFKA, SCHEMA_REGISTRY].map(|listener| {
+        Vec::from_iter(layout.members().filter_map(|node| ports::address(node, listener))).join(",")
+    });
+    if !kafka.is_empty() {
+        output::note(&format!("kafka {kafka}"));
+        if layout.is_secure {
+            output::note(&kafka_login_hint("quipu", &kafka, &Bundle::of_admin(&layout.certs())));
+        }
     }
-    output::note(&format!("kafka {servers}"));
-    if layout.is_secure {
-        output::note(&kafka::login_hint("quipu", &servers, &Bundle::of_admin(&layout.certs())));
+    if !schemas.is_empty() {
+        output::note(&format!("schemas {schemas}"));
     }
-}
-
-fn show_schema_registry(layout: &Layout) {
-    let urls: Vec<String> = layout.members().filter_map(schema_registry::url).collect();
-    if !urls.is_empty() {
-        output::note(&format!("schemas {}", urls.join(",")));
+    // Every node's console shows the whole cluster. `quipu local status` lists the others.
+    if let Some(url) = layout.members().find_map(|node| ports::address(node, HTTP)) {
+        output::note(&console_line(&url, layout.is_secure.then_some("quipu")));
     }
 }
 
@@ -135,8 +134,7 @@ fn add(dir: &Path, set: &[String]) -> anyhow::Result<()> {
     show(node);
     context::remember(&layout.context_name(), layout.context())?;
     wait_ready(&layout)?;
-    show_kafka(&layout);
-    show_schema_registry(&layout);
+    show_ports(&layout);
     output::note("ready; new topics use it, and existing replicas move at the next rebalance");
     Ok(())
 }
@@ -186,7 +184,7 @@ fn wait_ready(layout: &Layout) -> anyhow::Result<()> {
             );
         }
         match connect::block_on(connect::healthy(&layout.context().target(), &nodes)) {
-            Ok(()) => match layout.members().find(|node| kafka::is_pending(node)) {
+            Ok(()) => match layout.members().find(|node| ports::is_pending(node)) {
                 None => return Ok(()),
                 Some(node) => last = format!("node {} is still starting", node.id),
             },
@@ -250,24 +248,28 @@ fn status(global: &Global, dir: &Path) -> anyhow::Result<()> {
             .iter()
             .map(|(node, pid, state)| {
                 serde_json::json!({ "node": node.id, "state": state, "pid": pid,
-                    "client": node.client, "kafka": kafka::address(node), "metrics": node.metrics,
-                    "schema_registry": schema_registry::url(node) })
+                    "client": node.client, "kafka": ports::address(node, KAFKA),
+                    "metrics": node.metrics, "console": ports::address(node, HTTP),
+                    "schema_registry": ports::address(node, SCHEMA_REGISTRY) })
             })
             .collect();
         return output::json(&rows);
     }
     let rows = states.iter().map(|(node, pid, state)| {
+        let address = |listener| ports::address(node, listener).unwrap_or_else(|| "-".to_owned());
         vec![
             node.id.to_string(),
             (*state).to_owned(),
             pid.map_or_else(|| "-".to_owned(), |pid| pid.to_string()),
             node.client.to_string(),
-            kafka::address(node).unwrap_or_else(|| "-".to_owned()),
-            schema_registry::url(node).unwrap_or_else(|| "-".to_owned()),
+            address(KAFKA),
+            address(SCHEMA_REGISTRY),
+            address(HTTP),
             node.metrics.to_string(),
         ]
     });
-    output::rows(global, &["node", "state", "pid", "clients", "kafka", "schemas", "metrics"], rows)
+    let columns = ["node", "state", "pid", "clients", "kafka", "schemas", "console", "metrics"];
+    output::rows(global, &columns, rows)
 }
 
 fn one(args: &LocalNode, act: fn(&Node) -> anyhow::Result<()>) -> anyhow::Result<()> {

@@ -12,27 +12,29 @@ use crate::{canary, config, gateway};
 pub(crate) fn run(args: &ServeCommand) -> anyhow::Result<()> {
     let mut config = config::parse(&args.settings)?;
     config.raft.skipped_entries.extend(args.skip_entry.iter().copied());
-    let address_file = args.kafka_address_file.clone();
-    if address_file.is_some()
-        && let Some(listener) = config.listeners.kafka.first_mut()
-    {
-        listener.may_change_port = listener.advertise.is_none();
+    let dir = args.address_dir.clone();
+    let listeners = &mut config.listeners;
+    if let Some(listener) = listeners.kafka.first_mut() {
+        listener.may_change_port = dir.is_some() && listener.advertise.is_none();
     }
-    let url_file = args.schema_registry_url_file.clone();
-    if let Some(listener) = &mut config.listeners.schema_registry {
-        listener.may_change_port = url_file.is_some();
+    for listener in listeners.schema_registry.iter_mut().chain(&mut listeners.http) {
+        listener.may_change_port = dir.is_some();
     }
     let settings = config.clone();
     let log = config.log.clone();
-    let ended =
-        quipu_server::run(config, move |Ready { elapsed, kafka, schema_registry, listeners }| {
-            let url = schema_registry.map(|port| gateway::start(&settings, port, &listeners));
-            tracing::info!(seconds = elapsed.as_secs_f64(), "ready");
+    let ended = quipu_server::run(config, move |ready| {
+        let Ready { elapsed, kafka, schema_registry, http, listeners } = ready;
+        let schemas = schema_registry.map(|port| gateway::start(&settings, port, &listeners));
+        let console = http.map(|port| gateway::start_http(&settings, port, &listeners));
+        tracing::info!(seconds = elapsed.as_secs_f64(), console, "ready");
+        if let Some(dir) = dir {
+            write_address(&dir.join("schema-registry"), schemas);
+            write_address(&dir.join("http"), console);
             // `quipu local` waits for the Kafka address, so that file is written last.
-            write_address(url_file.as_deref(), url);
-            write_address(address_file.as_deref(), kafka.first().map(ToString::to_string));
-            canary::start(&settings);
-        });
+            write_address(&dir.join("kafka"), kafka.first().map(ToString::to_string));
+        }
+        canary::start(&settings);
+    });
     ended.map_err(|error| {
         let is_logged = quipu_server::telemetry::log_fatal(&log, &error);
         if is_logged { Failure::with_code(code_of(&error), "") } else { error }
@@ -40,8 +42,7 @@ pub(crate) fn run(args: &ServeCommand) -> anyhow::Result<()> {
 }
 
 /// Writes one line, which is empty if the port is closed.
-fn write_address(path: Option<&Path>, address: Option<String>) {
-    let Some(path) = path else { return };
+fn write_address(path: &Path, address: Option<String>) {
     if let Err(error) = std::fs::write(path, format!("{}\n", address.unwrap_or_default())) {
         tracing::warn!(%error, path = %path.display(), "cannot write the address of a port");
     }

@@ -32,6 +32,19 @@ impl Hosts {
         Ok(Self { names: listed.chain([advertised]).map(name_of).collect(), is_complete })
     }
 
+    /// Also accepts `host`, which may have a port.
+    #[must_use]
+    pub fn with(self, host: Option<&str>) -> Self {
+        Self { names: self.names.iter().cloned().chain(host.map(name_of)).collect(), ..self }
+    }
+
+    /// A copy that checks requests from all addresses. A browser on the same machine does not reach
+    /// the published port of a container from a loopback address.
+    #[must_use]
+    pub fn strict(&self) -> Self {
+        Self { is_complete: true, ..self.clone() }
+    }
+
     /// Checks the header of a request from `client`. Browsers never omit it.
     ///
     /// # Errors
@@ -83,6 +96,7 @@ mod tests {
             assert!(!accepts("a.example", host, remote) && accepts("*", host, local), "{host}");
         }
         assert!(accepts("a.example, b.example", "b.example:1", remote));
+        assert!(Hosts::default().strict().check(Some(b"evil.example"), remote.into()).is_err());
         assert!(Hosts::new("http://a.example", "").is_err());
     }
 }

@@ -18,8 +18,8 @@ pub fn describe() {
     describe_gauge!(
         CONNECTIONS,
         Unit::Count,
-        "Connections, by listener (client, peer, metrics, kafka, kafka-external, schema-registry) \
-         and state: open, or new until the first valid request."
+        "Connections, by listener (client, peer, metrics, kafka, kafka-external, schema-registry, \
+         http) and state: open, or new until the first valid request."
     );
     describe_gauge!(LIMIT, Unit::Count, "Maximum number of connections of a listener.");
     describe_counter!(

@@ -7,9 +7,9 @@ use crate::admission::Limits;
 const PEER_MAX: usize = 2_048;
 /// Limit on connections for metrics and health checks. Each is closed after its response.
 const METRICS_MAX: usize = 256;
-/// Limit on connections to the schema registry. Its clients cache schemas, and idle connections are
-/// closed.
-const SCHEMA_REGISTRY_MAX: usize = 1_024;
+/// Limit on connections to each port of the gateway. Idle connections are closed, so only streams of
+/// server-sent events keep one for long.
+const HTTP_MAX: usize = 1_024;
 
 /// The connection limits of a node's ports. Together they use at most a third of its descriptors,
 /// leaving the rest for the files of partitions, the journal and tables. No port can use up the
@@ -41,10 +41,10 @@ impl Shares {
         }
     }
 
-    /// Takes the limits of the schema registry's port out of the clients' share. One address may use
+    /// Takes the limits of one port of the gateway out of the clients' share. One address may use
     /// at most half of that port.
-    pub fn take_schema_registry(&mut self) -> Limits {
-        let connections = (self.client.connections / 4).clamp(1, SCHEMA_REGISTRY_MAX);
+    pub fn take_http(&mut self) -> Limits {
+        let connections = (self.client.connections / 4).clamp(1, HTTP_MAX);
         self.client.connections = self.client.connections.saturating_sub(connections).max(1);
         Limits { connections, per_address: self.client.per_address.min(connections.div_ceil(2)) }
     }
@@ -62,12 +62,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_schema_registry_takes_its_connections_from_the_clients() {
-        for (all, registry, per_address) in [(10_000, 1_024, 512), (100, 25, 13), (2, 1, 1)] {
+    fn an_http_port_takes_its_connections_from_the_clients() {
+        for (all, http, per_address) in [(10_000, 1_024, 512), (100, 25, 13), (2, 1, 1)] {
             let mut shares = Shares::new(1 << 20, Limits { connections: all, per_address: 1_000 });
-            let taken = shares.take_schema_registry();
-            assert_eq!(taken, Limits { connections: registry, per_address });
-            assert_eq!(shares.per_client_port(1).connections, all - registry);
+            let taken = shares.take_http();
+            assert_eq!(taken, Limits { connections: http, per_address });
+            assert_eq!(shares.per_client_port(1).connections, all - http);
         }
     }
 

@@ -4,6 +4,7 @@
 //! One table ([`setting::all`]) lists each key with its default, bounds and rationale.
 //! Parsing, error messages, `config check` and the reference page all use it.
 
+mod http;
 mod layers;
 mod parse;
 mod reader;
@@ -18,6 +19,7 @@ use std::time::Duration;
 use quipu_listener::kafka::Address;
 use quipu_types::{LogIndex, NodeId, ShardId};
 
+pub use http::{HttpConfig, OidcConfig};
 pub use layers::{ConfigError, Layers, Origin, Resolved};
 pub use security::{PortConfig, SecretSource, SecurityConfig, check_cluster_name};
 
@@ -34,6 +36,8 @@ pub struct Config {
     pub security: SecurityConfig,
     /// `kafka.*`
     pub kafka: KafkaConfig,
+    /// `http.*` and `console.*`
+    pub http: HttpConfig,
     /// `journal.*`
     pub journal: JournalConfig,
     /// `storage.*`
@@ -94,14 +98,18 @@ pub struct ListenersConfig {
     /// The Kafka ports that are open: `listeners.kafka`, then `listeners.kafka-external`.
     pub kafka: Vec<KafkaListener>,
     /// The schema registry's HTTP port, if it is open.
-    pub schema_registry: Option<SchemaRegistryListener>,
+    pub schema_registry: Option<HttpListener>,
+    /// The port of the HTTP API and the console, if it is open.
+    pub http: Option<HttpListener>,
     /// The host names that the HTTP ports accept.
     pub http_hosts: quipu_connections::Hosts,
 }
 
-/// The schema registry's HTTP port.
+/// A port that the gateway serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SchemaRegistryListener {
+pub struct HttpListener {
+    /// Its key in the section `listeners`, which is also its label in metrics.
+    pub name: &'static str,
     /// The listen address.
     pub address: SocketAddr,
     /// As [`KafkaListener::may_change_port`].

@@ -2,25 +2,18 @@
 
 use std::fs::File;
 use std::io::Read;
-use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use axum::body::{Body, to_bytes};
-use futures::future::{Either, select};
 use hyper::body::Bytes;
-use hyper::header::{ACCEPT, AUTHORIZATION, HOST, HeaderValue, USER_AGENT};
-use hyper::{Request, StatusCode, Uri};
-use hyper_util::rt::TokioIo;
+use hyper::header::{ACCEPT, AUTHORIZATION, HeaderValue};
+use hyper::{Request, StatusCode};
 use quipu_access::{Issuer, Jwt, KeySet};
 use quipu_broker::Gate;
 use quipu_runtime::{OnExit, TaskGroup, run_blocking};
-use quipu_tls::Https;
 use serde::Deserialize;
 
-const RESPONSE_BYTES_MAX: usize = 1 << 20;
-const CONNECT_WAIT: Duration = Duration::from_secs(5);
+use crate::https;
 
 /// The fields of an OpenID provider's metadata that lead to its keys (OpenID Connect Discovery §3).
 #[derive(Deserialize)]
@@ -33,11 +26,7 @@ struct Discovery {
 pub(crate) fn keep(gate: Gate, tasks: &TaskGroup) {
     tasks.spawn("issuer-keys", OnExit::StopNode, async move {
         let fetch = |issuer| async move {
-            let keys = Box::pin(fetch(issuer)).await;
-            // The text may quote the server's response.
-            keys.map_err(|error| {
-                format!("{:.1000}", format!("{error:#}").replace(char::is_control, " "))
-            })
+            Box::pin(fetch(issuer)).await.map_err(|error| https::one_line(&error))
         };
         gate.keep_issuer_keys(fetch).await;
     });
@@ -56,7 +45,7 @@ async fn fetch(issuer: Arc<Issuer>) -> anyhow::Result<KeySet> {
 }
 
 struct Client {
-    https: Https,
+    ca: String,
     authorization: Option<HeaderValue>,
 }
 
@@ -65,7 +54,7 @@ impl Client {
     fn of(Issuer { ca, keys_token_file: path, .. }: &Issuer) -> anyhow::Result<Self> {
         let read = || read_token(path).with_context(|| format!("keys-token-file {path}"));
         let authorization = (!path.is_empty()).then(read).transpose()?;
-        Ok(Self { https: Https::trusting(ca)?, authorization })
+        Ok(Self { ca: ca.clone(), authorization })
     }
 
     /// The URL of an issuer's keys.
@@ -79,33 +68,15 @@ impl Client {
     }
 
     async fn get(&self, url: &str) -> anyhow::Result<Bytes> {
-        let uri: Uri = url.parse()?;
-        let (Some("https"), Some(authority)) = (uri.scheme_str(), uri.authority()) else {
-            bail!("keys are fetched only with https");
-        };
-        let (host, port) = (authority.host(), authority.port_u16().unwrap_or(443));
-        let mut request = Request::get(uri.path_and_query().map_or("/", |it| it.as_str()))
-            .header(HOST, authority.as_str())
+        let mut request = Request::get(url)
             .header(ACCEPT, "application/json, application/jwk-set+json")
-            .header(USER_AGENT, "quipu")
-            .body(Body::empty())?;
+            .body(String::new())?;
         if let Some(value) = &self.authorization {
             request.headers_mut().insert(AUTHORIZATION, value.clone());
         }
-        let socket = quipu_tls::tcp(&format!("{host}:{port}"), CONNECT_WAIT).await?;
-        let stream = TokioIo::new(self.https.connect(socket, host).await?);
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
-        let exchange = pin!(async move {
-            let response = sender.send_request(request).await?;
-            check_status(response.status())?;
-            let body = to_bytes(Body::new(response.into_body()), RESPONSE_BYTES_MAX).await;
-            body.context("the response is incomplete, or larger than 1 MiB")
-        });
-        match select(exchange, Box::pin(connection)).await {
-            Either::Left((body, _)) => body,
-            // The end of the body, or the connection's error, is already queued.
-            Either::Right((_, exchange)) => exchange.await,
-        }
+        let response = https::request(request, Some(&self.ca)).await;
+        let (status, body) = response.map_err(anyhow::Error::msg)?;
+        check_status(status).map(|()| body)
     }
 }
 
@@ -155,6 +126,6 @@ mod tests {
     async fn a_discovered_url_without_tls_is_not_fetched() {
         let client = Client::of(&Issuer::default()).unwrap();
         let error = client.get("http://127.0.0.1:1/keys").await.unwrap_err();
-        assert_eq!(error.to_string(), "keys are fetched only with https");
+        assert_eq!(error.to_string(), "the URL must begin with https://");
     }
 }

@@ -10,6 +10,7 @@ pub mod config;
 mod descriptors;
 mod disk_gauge;
 mod http;
+pub mod https;
 pub mod inspect;
 mod issuer_keys;
 mod log_filter;
@@ -36,7 +37,7 @@ use quipu_runtime::{Clock, Fatal, TaskGroup};
 
 use config::Config;
 use progress::StartProgress;
-use startup::SchemaRegistryPort;
+use startup::HttpPort;
 
 pub use quipu_listener::build_digest;
 pub use quipu_listener::kafka::reference as kafka_reference;
@@ -49,7 +50,9 @@ pub struct Ready {
     /// The advertised addresses of its Kafka ports, in the order of the settings.
     pub kafka: Vec<Address>,
     /// The schema registry's HTTP port, if it is configured. The receiver must serve it.
-    pub schema_registry: Option<SchemaRegistryPort>,
+    pub schema_registry: Option<HttpPort>,
+    /// The same for the port of the HTTP API and the console.
+    pub http: Option<HttpPort>,
     /// The group for tasks that accept clients. It is the first to be cancelled at shutdown.
     pub listeners: TaskGroup,
 }
@@ -99,10 +102,12 @@ async fn node(config: Config, on_ready: impl FnOnce(Ready) + Send + 'static) -> 
             return shutdown::stop(node, &config, &tasks).await;
         }
     }
+    let [schema_registry, http] = std::mem::take(&mut node.http_ports);
     on_ready(Ready {
         elapsed: clock.monotonic(),
         kafka: node.kafka.clone(),
-        schema_registry: node.schema_registry.take(),
+        schema_registry,
+        http,
         listeners: node.listeners.clone(),
     });
     tokio::select! {

@@ -17,7 +17,7 @@ use quipu_runtime::{Clock, OnExit, TaskGroup, run_blocking};
 use quipu_tls::{Certificate, Encryption, FileError, PortTls, Usage};
 use quipu_types::Enforcement;
 
-use crate::config::{Config, PortConfig};
+use crate::config::{Config, OidcConfig, PortConfig};
 use crate::slow_disk;
 
 const NOT_AFTER: &str = "quipu_tls_cert_not_after_seconds";
@@ -54,7 +54,7 @@ pub(crate) fn describe() {
 /// The loaded security settings of a node. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Security {
-    /// TLS on the client port, the Kafka ports and the schema registry's port.
+    /// TLS on the client port, the Kafka ports and the gateway's ports.
     pub client: Encryption,
     /// TLS between nodes.
     pub peer: Encryption,
@@ -106,7 +106,8 @@ impl Security {
         let client = load("client", &settings.client, usage)?;
         let usage = Usage::Peers { node: config.node.id, names: settings.auth.node_names.clone() };
         let peer = load("peer", &settings.peer, usage)?;
-        let token = settings.admin_token.as_ref().map(|source| source.read()).transpose()?;
+        config.http.oidc.iter().try_for_each(check_oidc)?;
+        let token = settings.admin_token.as_ref().map(|it| it.read_admin_token()).transpose()?;
         let admin_token = token.map(|token| Digest::of(token.expose()));
         Ok(Self { client, peer, auth: AuthConfig { admin_token, ..settings.auth.clone() }, ports })
     }
@@ -240,6 +241,20 @@ impl Watched {
     }
 }
 
+/// Reads what the console will need, so that a mistake shows before the node starts. Blocks.
+fn check_oidc(oidc: &OidcConfig) -> anyhow::Result<()> {
+    if let Some(source) = &oidc.client_secret {
+        source.read().context("console.oidc-client-secret")?;
+    }
+    if let Some(path) = &oidc.ca {
+        let place = || format!("console.oidc-ca: {}", path.display());
+        let pem = std::fs::read_to_string(path).with_context(place)?;
+        anyhow::ensure!(!pem.is_empty(), "{} is empty", place());
+        quipu_tls::Https::trusting(&pem).with_context(place)?;
+    }
+    Ok(())
+}
+
 fn warning(problem: String, advice: &str) -> NodeWarning {
     NodeWarning { kind: "security", problem, advice: advice.to_owned(), is_accepted: false }
 }
@@ -253,12 +268,12 @@ fn unprotected(config: &Config) -> Option<String> {
         ("peer", listeners.peer, security.peer.as_ref().is_some_and(|port| port.is_required)),
     ];
     let kafka = listeners.kafka.iter().map(|port| (port.name, port.address, protects_clients));
-    let registry =
-        listeners.schema_registry.map(|port| ("schema-registry", port.address, protects_clients));
+    let http = listeners.schema_registry.iter().chain(&listeners.http);
+    let http = http.map(|port| (port.name, port.address, protects_clients));
     let is_open = |(_, address, is_protected): &(_, SocketAddr, bool)| {
         !is_protected && !address.ip().to_canonical().is_loopback()
     };
-    let open = ports.into_iter().chain(kafka).chain(registry).filter(is_open);
+    let open = ports.into_iter().chain(kafka).chain(http).filter(is_open);
     let open: Vec<String> =
         open.map(|(name, address, _)| format!("listeners.{name} ({address})")).collect();
     (!open.is_empty()).then(|| {

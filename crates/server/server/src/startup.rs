@@ -1,9 +1,9 @@
 //! The startup sequence. Each step depends on the previous ones, and `shutdown` reverses the order.
 
+mod http_port;
 mod kafka;
 pub(crate) mod local;
 mod rebuild;
-mod schema_registry;
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -35,9 +35,9 @@ use crate::progress::StartProgress;
 use crate::saved_clock::SavedClock;
 use crate::security::{self, Security};
 use crate::{descriptors, service_manager, spans, telemetry};
+pub use http_port::HttpPort;
 use local::{Found, Local};
 use rebuild::Lost;
-pub use schema_registry::SchemaRegistryPort;
 
 /// Delay before the metadata group's first checkpoint. It is short, so that a node that is killed
 /// repeatedly still completes a checkpoint.
@@ -58,8 +58,8 @@ pub struct Node {
     pub(crate) spans: spans::Exporter,
     /// The advertised addresses of the Kafka ports.
     pub(crate) kafka: Vec<Address>,
-    /// The schema registry's port, until it is passed on in `Ready`.
-    pub(crate) schema_registry: Option<SchemaRegistryPort>,
+    /// The ports of the schema registry and the console, until they are passed on in `Ready`.
+    pub(crate) http_ports: [Option<HttpPort>; 2],
 }
 
 impl Node {
@@ -91,7 +91,7 @@ pub(crate) async fn start(
     let mut shares = Shares::new(descriptors::raise(), config.limits.connections);
     http::serve(config.listeners.metrics, shares.metrics, routes, clock, tasks).await?;
     let listener = bind(config, "listeners.client", config.listeners.client)?;
-    let schema_registry = SchemaRegistryPort::bind(config, &mut shares, &security.client, clock)?;
+    let http_ports = HttpPort::bind(config, &mut shares, &security.client, clock)?;
     let client_limits = shares.per_client_port(1 + config.listeners.kafka.len());
     let client_port = Port::new(listener, "client", client_limits, clock);
     let kafka_ports = kafka::bind(config, client_limits, clock)?;
@@ -99,7 +99,7 @@ pub(crate) async fn start(
     let peer_port = Port::new(listener, "peer", shares.peer, clock);
     let mut ports = vec![client_port.state(), peer_port.state()];
     ports.extend(kafka_ports.iter().map(|(port, _)| port.state()));
-    ports.extend(schema_registry.iter().map(|registry| registry.port.state()));
+    ports.extend(http_ports.iter().flatten().map(|http| http.port.state()));
 
     progress.enter("opening the data directory");
     let mut local = open(config, &security, clock, tasks, progress).await?;
@@ -183,7 +183,7 @@ pub(crate) async fn start(
     quipu_listener::serve(client_port, security.client, gate, memory, requests, &listeners)?;
     progress.finish(broker.clone());
     let journal = local.journal;
-    Ok(Node { broker, consensus, journal, listeners, checkpointing, spans, kafka, schema_registry })
+    Ok(Node { broker, consensus, journal, listeners, checkpointing, spans, kafka, http_ports })
 }
 
 fn bind(config: &Config, key: &str, address: SocketAddr) -> anyhow::Result<TcpListener> {

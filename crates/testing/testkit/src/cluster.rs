@@ -93,6 +93,45 @@ impl Cluster {
         Ok(cluster)
     }
 
+    /// Like [`Self::start_with`], but every node serves the console and the HTTP API.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub async fn start_with_http(options: ClusterOptions) -> Result<Self> {
+        let mut cluster = Self::prepare(options)?;
+        cluster.open_http()?;
+        cluster.start_all()?;
+        cluster.wait_healthy().await?;
+        Ok(cluster)
+    }
+
+    /// Gives every node that has no HTTP port one, from its next start on.
+    ///
+    /// # Errors
+    /// Fails if no port is free.
+    pub fn open_http(&mut self) -> Result<()> {
+        let ports = free_ports(self.nodes.len())?;
+        let closed = self.nodes.iter_mut().filter(|node| node.flag("listeners.http").is_none());
+        for (node, address) in closed.zip(ports) {
+            node.set_flag(&format!("listeners.http={address}"));
+        }
+        Ok(())
+    }
+
+    /// The URL of a node's console and HTTP API, without a final slash.
+    ///
+    /// # Panics
+    /// Panics if the cluster has no such node, or before [`Self::open_http`].
+    #[must_use]
+    pub fn http_url(&self, id: u64) -> String {
+        let node = self.nodes.iter().find(|node| node.id() == id);
+        let node = node.expect("the node belongs to the cluster");
+        let address = node.flag("listeners.http").expect("the test opened the port");
+        let has_tls =
+            node.flag("tls.certificate").is_some() && node.flag("tls.client") != Some("off");
+        format!("{}://{address}", if has_tls { "https" } else { "http" })
+    }
+
     /// Assigns ports, directories and settings to the nodes without starting them.
     ///
     /// # Errors

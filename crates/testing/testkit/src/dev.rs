@@ -15,7 +15,8 @@ use crate::{quipu_binary, until};
 /// Timeout for the node to become ready.
 const READY_WAIT: Duration = Duration::from_secs(60);
 
-/// A development node with an open Kafka port. Dropping it kills the process and deletes its data.
+/// A development node with a Kafka port and a console. Dropping it kills the process and deletes its
+/// data.
 #[derive(Debug)]
 pub struct DevNode {
     child: Child,
@@ -24,6 +25,7 @@ pub struct DevNode {
     client: SocketAddr,
     kafka: SocketAddr,
     metrics: SocketAddr,
+    http: SocketAddr,
 }
 
 impl DevNode {
@@ -33,10 +35,10 @@ impl DevNode {
     /// If no port is free, or the node does not become ready in time.
     pub async fn start(settings: &[&str]) -> Result<Self> {
         let home = tempfile::Builder::new().prefix("quipu-test-").tempdir()?;
-        let ports = free_ports(4)?;
+        let ports = free_ports(5)?;
         let mut command = Command::new(quipu_binary()?);
         command.arg("dev").arg("--keep").arg(home.path().join("data"));
-        for (name, address) in ["client", "kafka", "metrics", "peer"].iter().zip(&ports) {
+        for (name, address) in ["client", "kafka", "metrics", "peer", "http"].iter().zip(&ports) {
             command.args(["--set", &format!("listeners.{name}={address}")]);
         }
         // Smaller journal files are created faster. A test that needs the schema registry sets a port.
@@ -50,7 +52,14 @@ impl DevNode {
         let log = File::create(home.path().join("log"))?;
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         let child = command.spawn().context("start quipu dev")?;
-        let node = Self { child, home, client: ports[0], kafka: ports[1], metrics: ports[2] };
+        let node = Self {
+            child,
+            home,
+            client: ports[0],
+            kafka: ports[1],
+            metrics: ports[2],
+            http: ports[4],
+        };
         until("quipu dev to be ready", READY_WAIT, async || {
             let log = node.log();
             log.contains("ready in").then_some(()).with_context(|| format!("its output is {log:?}"))
@@ -75,6 +84,12 @@ impl DevNode {
     #[must_use]
     pub const fn metrics_address(&self) -> SocketAddr {
         self.metrics
+    }
+
+    /// The URL of the console and the HTTP API, without a final slash.
+    #[must_use]
+    pub fn console_url(&self) -> String {
+        format!("http://{}", self.http)
     }
 
     /// Connects Quipu's own client.

@@ -98,13 +98,19 @@
 {{- fail "networkPolicy.clients: kafka.external.enabled is set, but the policy would block external clients: list the allowed sources, for example [{ipBlock: {cidr: 10.0.0.0/8}}]" -}}
 {{- end -}}
 {{- end -}}
+{{- $issuer := dig "console" "oidc-issuer" "" .Values.config -}}
+{{- $client := dig "console" "oidc-client-id" "" .Values.config -}}
+{{- if and (or $issuer $client .Values.http.oidcSecret) (not (and $issuer $client (dig "http" "url" "" .Values.config))) -}}
+{{- fail "the login with a provider needs config.console.oidc-issuer, config.console.oidc-client-id and config.http.url: set all three" -}}
+{{- end -}}
 {{- $ports := list .Values.listeners.client.port .Values.listeners.peer.port .Values.listeners.metrics.port -}}
 {{- if .Values.kafka.enabled }}{{ $ports = append $ports .Values.kafka.port }}{{ end -}}
 {{- if .Values.kafka.external.enabled }}{{ $ports = append $ports .Values.kafka.external.containerPort }}{{ end -}}
+{{- if .Values.http.enabled }}{{ $ports = append $ports .Values.http.port }}{{ end -}}
 {{- if .Values.schemaRegistry.enabled }}{{ $ports = append $ports .Values.schemaRegistry.port }}{{ end -}}
 {{- /* Through JSON, because a number from --set differs in type from the same number in a file. */ -}}
 {{- if ne (len (toJson $ports | fromJsonArray | uniq)) (len $ports) -}}
-{{- fail "listeners: client, peer, metrics, the Kafka listeners and the schema registry need a port each" -}}
+{{- fail "listeners: client, peer, metrics, http, the Kafka listeners and the schema registry need a port each" -}}
 {{- end -}}
 {{- if and .Values.drain.enabled (le (int .Values.terminationGracePeriodSeconds) (int .Values.drain.timeoutSeconds)) -}}
 {{- fail "terminationGracePeriodSeconds must be more than drain.timeoutSeconds: the node stops after it was drained" -}}

@@ -126,7 +126,17 @@ helm.sh/chart: {{ printf "%s-%s" $root.Chart.Name $root.Chart.Version | replace 
 
 {{/* The settings that are common to all nodes, by section. */}}
 {{- define "quipu.sections" -}}
-{{- range $section, $keys := .Values.config }}
+{{- $config := deepCopy .Values.config }}
+{{- if and .Values.http.enabled .Values.external.enabled }}
+{{- /* The console is a client of all nodes, and a pod may not reach their external addresses. */}}
+{{- $nodes := list }}
+{{- range $ordinal := untilStep 1 (int (add1 .Values.replicas)) 1 }}
+{{- $pod := list $ $ordinal }}
+{{- $nodes = append $nodes (printf "%s@%s:%d" (include "quipu.nodeId" $pod) (include "quipu.podHost" $pod) (int $.Values.listeners.client.port)) }}
+{{- end }}
+{{- $config = merge $config (dict "http" (dict "node-addresses" (join "," $nodes))) }}
+{{- end }}
+{{- range $section, $keys := $config }}
 {{- if not (has $section (list "node" "cluster" "listeners" "tls")) }}
 
 [{{ $section }}]
@@ -180,6 +190,9 @@ kafka-advertise = "{{ include "quipu.podHost" . }}:{{ int $values.kafka.port }}"
 {{- if $values.kafka.external.enabled }}
 kafka-external = "{{ include "quipu.bind" (list $root $values.kafka.external.containerPort) }}"
 kafka-external-advertise = "{{ include "quipu.kafkaExternal" . }}"
+{{- end }}
+{{- if $values.http.enabled }}
+http = "{{ include "quipu.bind" (list $root $values.http.port) }}"
 {{- end }}
 {{- if $values.schemaRegistry.enabled }}
 schema-registry = "{{ include "quipu.bind" (list $root $values.schemaRegistry.port) }}"

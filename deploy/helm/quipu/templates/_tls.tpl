@@ -15,6 +15,10 @@ spiffe://{{ dig "cluster" "name" "quipu" .Values.config }}
 {{- if .Values.tls.source }}quipus{{ else }}quipu{{ end -}}
 {{- end -}}
 
+{{- define "quipu.httpScheme" -}}
+{{- if .Values.tls.source }}https{{ else }}http{{ end -}}
+{{- end -}}
+
 {{/* The protocol of the client and peer ports, for proxies and service meshes. */}}
 {{- define "quipu.appProtocol" -}}
 {{- if .Values.tls.source }}tls{{ else }}kubernetes.io/h2c{{ end -}}

@@ -30,6 +30,9 @@ spec:
         {{- if .Values.kafka.external.enabled }}
         - port: kafka-external
         {{- end }}
+        {{- if .Values.http.enabled }}
+        - port: http
+        {{- end }}
         {{- if .Values.schemaRegistry.enabled }}
         - port: schema-registry
         {{- end }}

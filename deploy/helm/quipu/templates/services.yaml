@@ -59,6 +59,12 @@ spec:
       port: {{ int .Values.kafka.port }}
       targetPort: kafka
     {{- end }}
+    {{- if .Values.http.enabled }}
+    - name: http
+      port: {{ int .Values.http.port }}
+      targetPort: http
+      appProtocol: {{ include "quipu.httpScheme" . }}
+    {{- end }}
     {{- if .Values.schemaRegistry.enabled }}
     - name: schema-registry
       port: {{ int .Values.schemaRegistry.port }}

@@ -110,6 +110,10 @@ spec:
                 fieldRef:
                   fieldPath: metadata.labels['{{ .Values.rack.podLabel }}']
             {{- end }}
+            {{- if .Values.http.oidcSecret }}
+            - name: QUIPU_CONSOLE__OIDC_CLIENT_SECRET
+              value: file:/etc/quipu-oidc/client-secret
+            {{- end }}
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -127,6 +131,10 @@ spec:
             {{- if .Values.kafka.external.enabled }}
             - name: kafka-external
               containerPort: {{ int .Values.kafka.external.containerPort }}
+            {{- end }}
+            {{- if .Values.http.enabled }}
+            - name: http
+              containerPort: {{ int .Values.http.port }}
             {{- end }}
             {{- if .Values.schemaRegistry.enabled }}
             - name: schema-registry
@@ -176,6 +184,9 @@ spec:
             {{- include "quipu.secretMount" "tls" | nindent 12 }}
             {{- include "quipu.secretMount" "admin" | nindent 12 }}
             {{- end }}
+            {{- if .Values.http.oidcSecret }}
+            {{- include "quipu.secretMount" "oidc" | nindent 12 }}
+            {{- end }}
             {{- with .Values.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -192,6 +203,9 @@ spec:
         {{- if .Values.tls.source }}
         {{- include "quipu.secretVolume" (list "tls" (include "quipu.nodeSecret" .)) | nindent 8 }}
         {{- include "quipu.adminVolume" . | nindent 8 }}
+        {{- end }}
+        {{- with .Values.http.oidcSecret }}
+        {{- include "quipu.secretVolume" (list "oidc" .) | nindent 8 }}
         {{- end }}
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}

@@ -22,6 +22,14 @@ config:
     request-memory: 512MiB
   tls:
     reload-interval: 30s
+  http:
+    url: https://events.example.org/quipu
+    hosts: quipu.example.org
+    origins: https://app.example.org,https://admin.example.org
+  console:
+    read-only: true
+    oidc-issuer: https://id.example.org/realms/staff
+    oidc-client-id: quipu-console
   auth:
     client-certificate: required
   log:
@@ -114,6 +122,9 @@ tls:
     issuerRef: {name: internal, kind: ClusterIssuer}
     duration: 4320h
     extraHosts: [events.example.org, 192.0.2.7, "2001:db8::7"]
+http:
+  port: 18080
+  oidcSecret: quipu-oidc
 schemaRegistry:
   enabled: true
   port: 18081

@@ -1,6 +1,8 @@
-# Five nodes on IPv6, with manually assigned zones and without the Kafka port.
+# Five nodes on IPv6, with manually assigned zones and without the Kafka port and the console.
 replicas: 5
 kafka:
+  enabled: false
+http:
   enabled: false
 nameOverride: log
 listeners:

@@ -14,6 +14,12 @@ Create a topic, write, read:
 Clients inside Kubernetes connect to:
   quipus://quipu.events.svc.cluster.local:9192
 
+Open the console:
+  kubectl -n events port-forward service/quipu 8080
+  https://localhost:8080
+Log in with the token from:
+  kubectl -n events exec quipu-1 -- quipu access login
+
 Kafka clients inside Kubernetes bootstrap from:
   quipu.events.svc.cluster.local:9092
 They need ca.crt, security.protocol=SASL_SSL and the mechanism PLAIN. The password is a token of the user.
@@ -196,6 +202,7 @@ data:
     metrics = "0.0.0.0:9644"
     kafka = "0.0.0.0:9092"
     kafka-advertise = "quipu-1.quipu-headless.events.svc.cluster.local:9092"
+    http = "0.0.0.0:8080"
     
     [tls]
     certificate = "/etc/quipu-tls/tls.crt"
@@ -223,6 +230,7 @@ data:
     metrics = "0.0.0.0:9644"
     kafka = "0.0.0.0:9092"
     kafka-advertise = "quipu-2.quipu-headless.events.svc.cluster.local:9092"
+    http = "0.0.0.0:8080"
     
     [tls]
     certificate = "/etc/quipu-tls/tls.crt"
@@ -250,6 +258,7 @@ data:
     metrics = "0.0.0.0:9644"
     kafka = "0.0.0.0:9092"
     kafka-advertise = "quipu-3.quipu-headless.events.svc.cluster.local:9092"
+    http = "0.0.0.0:8080"
     
     [tls]
     certificate = "/etc/quipu-tls/tls.crt"
@@ -363,6 +372,10 @@ spec:
     - name: kafka
       port: 9092
       targetPort: kafka
+    - name: http
+      port: 8080
+      targetPort: http
+      appProtocol: https
 
 # statefulset.yaml
 apiVersion: apps/v1
@@ -481,6 +494,8 @@ spec:
               containerPort: 9644
             - name: kafka
               containerPort: 9092
+            - name: http
+              containerPort: 8080
           # Succeeds while the journal is still being replayed, so that recovery is never interrupted.
           startupProbe:
             httpGet:

@@ -14,6 +14,11 @@ Create a topic, write, read:
 Clients inside Kubernetes connect to:
   quipus://quipu-events.events.svc.k8s.example.org:19192
 
+Open the console:
+  https://events.example.org/quipu
+Log in with the token from:
+  kubectl -n events exec quipu-events-1 -- quipu access login
+
 The schema registry is at:
   https://quipu-events.events.svc.k8s.example.org:18081
 
@@ -217,6 +222,7 @@ data:
     kafka-advertise = "quipu-events-1.quipu-events-headless.events.svc.k8s.example.org:19092"
     kafka-external = "0.0.0.0:19094"
     kafka-external-advertise = "kafka-1.example.org:9092"
+    http = "0.0.0.0:18080"
     schema-registry = "0.0.0.0:18081"
     
     [tls]
@@ -228,6 +234,16 @@ data:
     
     [auth]
     client-certificate = "required"
+    
+    [console]
+    oidc-client-id = "quipu-console"
+    oidc-issuer = "https://id.example.org/realms/staff"
+    read-only = "true"
+    
+    [http]
+    hosts = "quipu.example.org"
+    origins = "https://app.example.org,https://admin.example.org"
+    url = "https://events.example.org/quipu"
     
     [journal]
     file-bytes = "128MiB"
@@ -268,6 +284,7 @@ data:
     kafka-advertise = "quipu-events-2.quipu-events-headless.events.svc.k8s.example.org:19092"
     kafka-external = "0.0.0.0:19094"
     kafka-external-advertise = "kafka-2.example.org:9092"
+    http = "0.0.0.0:18080"
     schema-registry = "0.0.0.0:18081"
     
     [tls]
@@ -279,6 +296,16 @@ data:
     
     [auth]
     client-certificate = "required"
+    
+    [console]
+    oidc-client-id = "quipu-console"
+    oidc-issuer = "https://id.example.org/realms/staff"
+    read-only = "true"
+    
+    [http]
+    hosts = "quipu.example.org"
+    origins = "https://app.example.org,https://admin.example.org"
+    url = "https://events.example.org/quipu"
     
     [journal]
     file-bytes = "128MiB"
@@ -319,6 +346,7 @@ data:
     kafka-advertise = "quipu-events-3.quipu-events-headless.events.svc.k8s.example.org:19092"
     kafka-external = "0.0.0.0:19094"
     kafka-external-advertise = "kafka-3.example.org:9092"
+    http = "0.0.0.0:18080"
     schema-registry = "0.0.0.0:18081"
     
     [tls]
@@ -330,6 +358,16 @@ data:
     
     [auth]
     client-certificate = "required"
+    
+    [console]
+    oidc-client-id = "quipu-console"
+    oidc-issuer = "https://id.example.org/realms/staff"
+    read-only = "true"
+    
+    [http]
+    hosts = "quipu.example.org"
+    origins = "https://app.example.org,https://admin.example.org"
+    url = "https://events.example.org/quipu"
     
     [journal]
     file-bytes = "128MiB"
@@ -487,6 +525,7 @@ spec:
         - port: client
         - port: kafka
         - port: kafka-external
+        - port: http
         - port: schema-registry
       from:
         - namespaceSelector:
@@ -613,6 +652,10 @@ spec:
     - name: kafka
       port: 19092
       targetPort: kafka
+    - name: http
+      port: 18080
+      targetPort: http
+      appProtocol: https
     - name: schema-registry
       port: 18081
       targetPort: schema-registry
@@ -753,7 +796,7 @@ spec:
         cost-centre: "42"
         team: events
       annotations:
-        checksum/config: 58c15465323d03ebd1c96ae054aaa41d08839e6a470144b29d7000f821233514
+        checksum/config: 9ec9725a8e461a81b5150a19448c9ec734ef6c42eae54725f4d282210bf50244
         kubectl.kubernetes.io/default-container: quipu
         example.org/owner: events
     spec:
@@ -825,6 +868,8 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.labels['topology.kubernetes.io/zone']
+            - name: QUIPU_CONSOLE__OIDC_CLIENT_SECRET
+              value: file:/etc/quipu-oidc/client-secret
             - name: RUST_BACKTRACE
               value: "1"
           ports:
@@ -838,6 +883,8 @@ spec:
               containerPort: 19092
             - name: kafka-external
               containerPort: 19094
+            - name: http
+              containerPort: 18080
             - name: schema-registry
               containerPort: 18081
           # Succeeds while the journal is still being replayed, so that recovery is never interrupted.
@@ -898,6 +945,9 @@ spec:
             - name: admin
               mountPath: /etc/quipu-admin
               readOnly: true
+            - name: oidc
+              mountPath: /etc/quipu-oidc
+              readOnly: true
             - mountPath: /more
               name: more
         - image: registry.example.org/logger:3.1
@@ -919,6 +969,10 @@ spec:
         - name: admin
           secret:
             secretName: quipu-events-admin
+            defaultMode: 0440
+        - name: oidc
+          secret:
+            secretName: quipu-oidc
             defaultMode: 0440
         - emptyDir: {}
           name: more

@@ -16,6 +16,12 @@ Clients inside Kubernetes connect to:
 Clients outside Kubernetes connect to:
   quipus://events.example.org:31192,events.example.org:31193,events.example.org:31194
 
+Open the console:
+  kubectl -n events port-forward service/quipu 8080
+  https://localhost:8080
+Log in with the token from:
+  kubectl -n events exec quipu-1 -- quipu access login
+
 Kafka clients inside Kubernetes bootstrap from:
   quipu.events.svc.cluster.local:9092
 Kafka clients outside Kubernetes bootstrap from:
@@ -205,12 +211,16 @@ data:
     kafka-advertise = "quipu-1.quipu-headless.events.svc.cluster.local:9092"
     kafka-external = "0.0.0.0:9094"
     kafka-external-advertise = "192.0.2.7:31091"
+    http = "0.0.0.0:8080"
     
     [tls]
     certificate = "/etc/quipu-tls/tls.crt"
     key = "/etc/quipu-tls/tls.key"
     ca = "/etc/quipu-tls/ca.crt"
     peer-names = "spiffe://quipu/node"
+    
+    [http]
+    node-addresses = "1@quipu-1.quipu-headless.events.svc.cluster.local:9192,2@quipu-2.quipu-headless.events.svc.cluster.local:9192,3@quipu-3.quipu-headless.events.svc.cluster.local:9192"
     
   quipu-2.toml: |
     [node]
@@ -234,12 +244,16 @@ data:
     kafka-advertise = "quipu-2.quipu-headless.events.svc.cluster.local:9092"
     kafka-external = "0.0.0.0:9094"
     kafka-external-advertise = "192.0.2.7:31092"
+    http = "0.0.0.0:8080"
     
     [tls]
     certificate = "/etc/quipu-tls/tls.crt"
     key = "/etc/quipu-tls/tls.key"
     ca = "/etc/quipu-tls/ca.crt"
     peer-names = "spiffe://quipu/node"
+    
+    [http]
+    node-addresses = "1@quipu-1.quipu-headless.events.svc.cluster.local:9192,2@quipu-2.quipu-headless.events.svc.cluster.local:9192,3@quipu-3.quipu-headless.events.svc.cluster.local:9192"
     
   quipu-3.toml: |
     [node]
@@ -263,12 +277,16 @@ data:
     kafka-advertise = "quipu-3.quipu-headless.events.svc.cluster.local:9092"
     kafka-external = "0.0.0.0:9094"
     kafka-external-advertise = "192.0.2.7:31093"
+    http = "0.0.0.0:8080"
     
     [tls]
     certificate = "/etc/quipu-tls/tls.crt"
     key = "/etc/quipu-tls/tls.key"
     ca = "/etc/quipu-tls/ca.crt"
     peer-names = "spiffe://quipu/node"
+    
+    [http]
+    node-addresses = "1@quipu-1.quipu-headless.events.svc.cluster.local:9192,2@quipu-2.quipu-headless.events.svc.cluster.local:9192,3@quipu-3.quipu-headless.events.svc.cluster.local:9192"
 
 # pdb.yaml
 apiVersion: policy/v1
@@ -377,6 +395,10 @@ spec:
     - name: kafka
       port: 9092
       targetPort: kafka
+    - name: http
+      port: 8080
+      targetPort: http
+      appProtocol: https
 ---
 apiVersion: v1
 kind: Service
@@ -667,6 +689,8 @@ spec:
               containerPort: 9092
             - name: kafka-external
               containerPort: 9094
+            - name: http
+              containerPort: 8080
           # Succeeds while the journal is still being replayed, so that recovery is never interrupted.
           startupProbe:
             httpGet:

@@ -14,6 +14,10 @@ Create a topic, write, read:
 Clients inside Kubernetes connect to:
   quipu://quipu.events.svc.cluster.local:9192
 
+Open the console:
+  kubectl -n events port-forward service/quipu 8080
+  http://localhost:8080
+
 Kafka clients inside Kubernetes bootstrap from:
   quipu.events.svc.cluster.local:9092
 Any client that can reach a Kafka port can read and delete all topics.
@@ -24,7 +28,7 @@ Metrics and health of a node:
   kubectl -n events port-forward quipu-1 9644
   curl http://127.0.0.1:9644/health/cluster
 
-insecure=true: TLS and logins are not required. Any client that can reach port 9192 or 9292 has full access. Set networkPolicy.enabled=true to restrict access.
+insecure=true: TLS and logins are not required. Any client that can reach port 9192, 8080 or 9292 has full access. Set networkPolicy.enabled=true to restrict access.
 
 # configmap.yaml
 apiVersion: v1
@@ -62,6 +66,7 @@ data:
     metrics = "0.0.0.0:9644"
     kafka = "0.0.0.0:9092"
     kafka-advertise = "quipu-1.quipu-headless.events.svc.cluster.local:9092"
+    http = "0.0.0.0:8080"
     insecure = true
     
   quipu-2.toml: |
@@ -85,6 +90,7 @@ data:
     metrics = "0.0.0.0:9644"
     kafka = "0.0.0.0:9092"
     kafka-advertise = "quipu-2.quipu-headless.events.svc.cluster.local:9092"
+    http = "0.0.0.0:8080"
     insecure = true
     
   quipu-3.toml: |
@@ -108,6 +114,7 @@ data:
     metrics = "0.0.0.0:9644"
     kafka = "0.0.0.0:9092"
     kafka-advertise = "quipu-3.quipu-headless.events.svc.cluster.local:9092"
+    http = "0.0.0.0:8080"
     insecure = true
     
   quipu-4.toml: |
@@ -131,6 +138,7 @@ data:
     metrics = "0.0.0.0:9644"
     kafka = "0.0.0.0:9092"
     kafka-advertise = "quipu-4.quipu-headless.events.svc.cluster.local:9092"
+    http = "0.0.0.0:8080"
     insecure = true
 
 # pdb.yaml
@@ -239,6 +247,10 @@ spec:
     - name: kafka
       port: 9092
       targetPort: kafka
+    - name: http
+      port: 8080
+      targetPort: http
+      appProtocol: http
 
 # statefulset.yaml
 apiVersion: apps/v1
@@ -351,6 +363,8 @@ spec:
               containerPort: 9644
             - name: kafka
               containerPort: 9092
+            - name: http
+              containerPort: 8080
           # Succeeds while the journal is still being replayed, so that recovery is never interrupted.
           startupProbe:
             httpGet:

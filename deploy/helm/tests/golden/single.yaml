@@ -14,6 +14,10 @@ Create a topic, write, read:
 Clients inside Kubernetes connect to:
   quipu://quipu.events.svc.cluster.local:9192
 
+Open the console:
+  kubectl -n events port-forward service/quipu 8080
+  http://localhost:8080
+
 Kafka clients inside Kubernetes bootstrap from:
   quipu.events.svc.cluster.local:9092
 Any client that can reach a Kafka port can read and delete all topics.
@@ -24,7 +28,7 @@ Metrics and health of a node:
   kubectl -n events port-forward quipu-1 9644
   curl http://127.0.0.1:9644/health/cluster
 
-insecure=true: TLS and logins are not required. Any client that can reach port 9192 or 9292 has full access. Set networkPolicy.enabled=true to restrict access.
+insecure=true: TLS and logins are not required. Any client that can reach port 9192, 8080 or 9292 has full access. Set networkPolicy.enabled=true to restrict access.
 
 With one node, events are stored on a single disk and are unavailable while the pod is down. Use three nodes for replication.
 
@@ -61,6 +65,7 @@ data:
     metrics = "0.0.0.0:9644"
     kafka = "0.0.0.0:9092"
     kafka-advertise = "quipu-1.quipu-headless.events.svc.cluster.local:9092"
+    http = "0.0.0.0:8080"
     insecure = true
 
 # serviceaccount.yaml
@@ -146,6 +151,10 @@ spec:
     - name: kafka
       port: 9092
       targetPort: kafka
+    - name: http
+      port: 8080
+      targetPort: http
+      appProtocol: http
 
 # statefulset.yaml
 apiVersion: apps/v1
@@ -249,6 +258,8 @@ spec:
               containerPort: 9644
             - name: kafka
               containerPort: 9092
+            - name: http
+              containerPort: 8080
           # Succeeds while the journal is still being replayed, so that recovery is never interrupted.
           startupProbe:
             httpGet:

@@ -111,6 +111,16 @@ async fn a_node_with_a_wrong_file_does_not_start_and_names_the_file_and_the_reme
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_does_not_start_without_the_secret_or_the_ca_for_its_provider() -> Result<()> {
+    let oidc = ["http.url=https://q", "console.oidc-issuer=https://id", "console.oidc-client-id=q"];
+    let mut secured = Secured::prepare(1, &oidc).await?;
+    let output = refusal(&mut secured, &["console.oidc-ca=/dev/null"]).await?;
+    mentions(&output, &["console.oidc-ca: /dev/null is empty"])?;
+    let output = refusal(&mut secured, &["console.oidc-client-secret=env:NO_SUCH"]).await?;
+    mentions(&output, &["console.oidc-client-secret", "$NO_SUCH: not set"])
+}
+
 /// In particular, a secured node that restarts without its `[tls]` section must not serve data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_is_open_to_other_machines_only_if_its_operator_chose_that() -> Result<()> {
@@ -118,7 +128,9 @@ async fn a_node_is_open_to_other_machines_only_if_its_operator_chose_that() -> R
     let address = secured.cluster.node(1).client_address();
     let exposed = format!("listeners.client=0.0.0.0:{}", address.port());
     let advertised = format!("listeners.client-advertise={address}");
-    let output = refusal(&mut secured, &[&exposed, &advertised]).await?;
+    let output = refusal(&mut secured, &["listeners.http=0.0.0.0:0"]).await?;
+    mentions(&output, &["other machines can use listeners.http"])?;
+    let output = refusal(&mut secured, &[&exposed, &advertised, "listeners.http="]).await?;
     mentions(&output, &["quipu cert init", "quipu cert node 1 --host", "listeners.insecure"])?;
     // A setting that cannot take effect never leads to plain text.
     let output = refusal(&mut secured, &["tls.client=require"]).await?;

@@ -31,9 +31,9 @@ pub enum LocalVerb {
         /// Directory of the local cluster.
         #[arg(long, default_value = LOCAL_DIR, value_name = "DIR")]
         dir: PathBuf,
-        /// First port. Node n uses five ports, starting at PORT + 10 × (n - 1); the fourth is for
-        /// Kafka clients and the fifth for the schema registry. Default: any free ports, and for
-        /// those two the first free ones from 9092 and 8081.
+        /// First port. Node n uses six ports, starting at PORT + 10 × (n - 1); the last three are
+        /// for Kafka clients, the schema registry and the console. Default: any free ports, and for
+        /// those three the first free ones from 9092, 8081 and 8080.
         #[arg(long, value_name = "PORT")]
         port: Option<u16>,
         /// Require TLS and logins. Creates a CA and the certificates in DIR/certs, and the context

@@ -10,8 +10,8 @@ use quipu_cli::exit::{CONFLICT, Failure};
 use quipu_runtime::free_ports;
 use serde::{Deserialize, Serialize};
 
-use super::kafka::{self, Ports};
-use super::{process, schema_registry};
+use super::ports::{self, Ports};
+use super::process;
 use crate::cert::{Bundle, Ca};
 use crate::config;
 
@@ -35,7 +35,7 @@ pub(super) struct Layout {
 #[serde(deny_unknown_fields)]
 pub(super) struct Node {
     pub(super) id: u64,
-    /// Its directory: `quipu.toml`, `data/`, `log`, `pid`, `kafka`, `schema-registry`.
+    /// Its directory: `quipu.toml`, `data/`, `log`, `pid`, `kafka`, `schema-registry`, `http`.
     pub(super) dir: PathBuf,
     /// Where clients connect.
     pub(super) client: SocketAddr,
@@ -71,12 +71,7 @@ impl Node {
 
     /// The path of the file to which the node writes its Kafka address.
     pub(super) fn kafka_file(&self) -> PathBuf {
-        self.dir.join("kafka")
-    }
-
-    /// The path of the file to which the node writes the URL of its schema registry.
-    pub(super) fn schema_registry_file(&self) -> PathBuf {
-        self.dir.join("schema-registry")
+        self.dir.join(ports::KAFKA)
     }
 
     /// The path of the node's log file.
@@ -168,8 +163,7 @@ impl Layout {
         for node in &self.nodes {
             self.prepare(node, set)?;
         }
-        kafka::assign_ports(self, self.port_choice())?;
-        schema_registry::assign_ports(self, self.port_choice())?;
+        ports::assign(self, self.port_choice())?;
         self.save()
     }
 
@@ -206,8 +200,7 @@ impl Layout {
         // Add the new node to every bootstrap list. A node that has lost its disk would form a
         // cluster of its own if its list named no other node.
         self.update_bootstrap_lists()?;
-        kafka::assign_ports(self, self.port_choice())?;
-        schema_registry::assign_ports(self, self.port_choice())?;
+        ports::assign(self, self.port_choice())?;
         self.save()?;
         Ok(node)
     }
@@ -359,8 +352,8 @@ fn processors() -> usize {
 fn ports(nodes: u64, first: Option<u16>) -> anyhow::Result<Vec<SocketAddr>> {
     let count = usize::try_from(nodes)? * 3;
     if let Some(first) = first {
-        // The fourth port of a node is its Kafka port, and the fifth that of the schema registry.
-        let last = u64::from(first) + 10 * (nodes - 1) + 4;
+        // `Ports::AfterMetrics` uses three more.
+        let last = u64::from(first) + 10 * (nodes - 1) + 5;
         ensure!(last <= u64::from(u16::MAX), "port {first} is too high for {nodes} nodes");
         let port = |at: usize| {
             let port = usize::from(first) + 10 * (at / 3) + at % 3;
@@ -431,6 +424,7 @@ mod tests {
         let settings = node.settings().unwrap();
         assert_eq!(settings["listeners"]["kafka"].as_str(), Some("127.0.0.1:7023"));
         assert_eq!(settings["listeners"]["schema-registry"].as_str(), Some("127.0.0.1:7024"));
+        assert_eq!(settings["listeners"]["http"].as_str(), Some("127.0.0.1:7025"));
     }
 
     #[test]

@@ -24,8 +24,7 @@ pub(super) fn start(node: &Node) -> anyhow::Result<()> {
     command.arg("serve").arg("--config").arg(node.config()).process_group(0);
     // The file is empty until the node is ready.
     File::create(node.kafka_file())?;
-    command.arg("--kafka-address-file").arg(node.kafka_file());
-    command.arg("--schema-registry-url-file").arg(node.schema_registry_file());
+    command.arg("--address-dir").arg(&node.dir);
     command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
     let mut child = command.spawn().context("start the process")?;
     std::fs::write(node.pid_file(), child.id().to_string())?;

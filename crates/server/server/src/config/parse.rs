@@ -10,9 +10,9 @@ use quipu_types::NodeId;
 use super::layers::{ConfigError, Layers};
 use super::reader::{Reader, parse_duration_ms};
 use super::{
-    CanaryConfig, ClusterConfig, Config, JournalConfig, KafkaConfig, KafkaListener, LimitsConfig,
-    ListenersConfig, LogConfig, LogFormat, NodeConfig, Quarantine, RaftConfig,
-    SchemaRegistryListener, SecurityConfig, StorageConfig, TracingConfig,
+    CanaryConfig, ClusterConfig, Config, HttpConfig, HttpListener, JournalConfig, KafkaConfig,
+    KafkaListener, LimitsConfig, ListenersConfig, LogConfig, LogFormat, NodeConfig, Quarantine,
+    RaftConfig, SecurityConfig, StorageConfig, TracingConfig,
 };
 
 impl Config {
@@ -36,7 +36,8 @@ impl Config {
             rebalance_after: reader.duration("cluster.rebalance-after")?,
             form_after: reader.duration("cluster.form-after")?,
         };
-        let listeners = reader.listeners(&node, &cluster)?;
+        let http = HttpConfig::parse(&reader)?;
+        let listeners = reader.listeners(&node, &cluster, &http)?;
         reader.check_ports(&listeners)?;
         let config = Self {
             node,
@@ -49,6 +50,7 @@ impl Config {
                     .expect("the setting's bounds were checked"),
                 group_initial_delay: reader.duration("kafka.group-initial-delay")?,
             },
+            http,
             journal: JournalConfig {
                 file_bytes: reader.bytes("journal.file-bytes")?,
                 tail_bytes: reader.bytes("journal.tail-bytes")?,
@@ -174,27 +176,30 @@ impl Reader<'_> {
         &self,
         node: &NodeConfig,
         cluster: &ClusterConfig,
+        http: &HttpConfig,
     ) -> Result<ListenersConfig, ConfigError> {
         let client = self.address("listeners.client")?;
         let peer = self.address("listeners.peer")?;
         let own = cluster.bootstrap.iter().find(|(id, _)| *id == node.id).map(|(_, at)| at);
         let client_advertise = self.advertise("listeners.client-advertise", None, client)?;
+        let hosts = self.parse("http.hosts", |list| Hosts::new(list, &client_advertise))?;
         Ok(ListenersConfig {
             client,
-            http_hosts: self.parse("http.hosts", |list| Hosts::new(list, &client_advertise))?,
+            http_hosts: hosts.with(http.host()),
             client_advertise,
             peer,
             peer_advertise: self.advertise("listeners.peer-advertise", own, peer)?,
             metrics: self.address("listeners.metrics")?,
             kafka: self.kafka_listeners()?,
-            schema_registry: self.schema_registry_listener("listeners.schema-registry")?,
+            schema_registry: self.http_listener("listeners.schema-registry")?,
+            http: self.http_listener("listeners.http")?,
         })
     }
 
     /// Checks that no two listeners need the same port.
     fn check_ports(&self, listeners: &ListenersConfig) -> Result<(), ConfigError> {
         let kafka = listeners.kafka.iter().map(|it| (it.name, it.address));
-        let registry = listeners.schema_registry.iter().map(|it| ("schema-registry", it.address));
+        let http = listeners.schema_registry.iter().chain(&listeners.http);
         // `quipu dev` moves the ports that it opens by default if they are in use.
         let is_set = |(name, _): &(&str, _)| !self.layers.is_default(&format!("listeners.{name}"));
         let mut ports = vec![
@@ -202,7 +207,7 @@ impl Reader<'_> {
             ("peer", listeners.peer),
             ("metrics", listeners.metrics),
         ];
-        ports.extend(kafka.chain(registry).filter(is_set));
+        ports.extend(kafka.chain(http.map(|it| (it.name, it.address))).filter(is_set));
         for (at, (name, address)) in ports.iter().enumerate() {
             if let Some((other, _)) = ports[..at].iter().find(|(_, it)| collide(*it, *address)) {
                 let port = address.port();
@@ -215,14 +220,12 @@ impl Reader<'_> {
         Ok(())
     }
 
-    fn schema_registry_listener(
-        &self,
-        key: &'static str,
-    ) -> Result<Option<SchemaRegistryListener>, ConfigError> {
+    fn http_listener(&self, key: &'static str) -> Result<Option<HttpListener>, ConfigError> {
         if self.text(key)?.is_empty() {
             return Ok(None);
         }
-        Ok(Some(SchemaRegistryListener { address: self.address(key)?, may_change_port: false }))
+        let name = key.trim_start_matches("listeners.");
+        Ok(Some(HttpListener { name, address: self.address(key)?, may_change_port: false }))
     }
 
     fn kafka_listeners(&self) -> Result<Vec<KafkaListener>, ConfigError> {
@@ -249,7 +252,7 @@ impl Reader<'_> {
         Ok(listeners)
     }
 
-    fn peers(&self, key: &'static str) -> Result<Vec<(NodeId, String)>, ConfigError> {
+    pub(super) fn peers(&self, key: &'static str) -> Result<Vec<(NodeId, String)>, ConfigError> {
         self.parse(key, |text| {
             let mut peers = Vec::new();
             for item in text.split(',').map(str::trim).filter(|item| !item.is_empty()) {
@@ -375,6 +378,16 @@ mod tests {
             ("listeners.kafka=9092", "not ip:port"),
             ("listeners.schema-registry=8081", "not ip:port"),
             ("listeners.kafka=0.0.0.0:9092", "cannot advertise the wildcard address 0.0.0.0:9092"),
+            ("listeners.http=127.0.0.1:9644", "metrics and listeners.http both use port 9644"),
+            ("http.url=quipu.example.org", "not http(s)://HOST[:PORT][/PATH]"),
+            ("http.origins=https://a,https://b/app", "\"https://b/app\" is not http(s)://HOST"),
+            ("http.origins=https://*.example.org", "without a path or a wildcard"),
+            ("http.node-addresses=h:1", "is not id@host:port"),
+            ("console.oidc-issuer=http://id", "not https://HOST"),
+            ("console.oidc-issuer=https://id", "console.oidc-client-id: set both"),
+            ("console.oidc-ca=ca.crt", "needs console.oidc-issuer"),
+            ("console.oidc-client-secret=s3cret", "write file:PATH or env:NAME"),
+            ("console.oidc-scopes=email", "add the scope openid"),
             ("kafka.create-topics=yes", "expected true or false"),
             ("cluster.bootstrap=1", "\"1\" is not id@host:port"),
             ("cluster.bootstrap=x@h:1", "\"x\" in \"x@h:1\" is not a node id"),
@@ -406,6 +419,22 @@ mod tests {
         assert_eq!(config(&[]).unwrap().listeners.kafka, []);
         let external = "listeners.kafka-external=127.0.0.1:9094";
         assert_eq!(config(&[external]).unwrap().listeners.kafka[0].name, "kafka-external");
+    }
+
+    #[test]
+    fn the_login_with_a_provider_needs_the_public_url() {
+        let flags =
+            ["http.url=https://q", "console.oidc-issuer=https://id/", "console.oidc-client-id=q"];
+        assert_eq!(config(&flags).unwrap().http.oidc.unwrap().issuer, "https://id/");
+        assert!(config(&flags[1..]).unwrap_err().to_string().contains("needs http.url"));
+    }
+
+    #[test]
+    fn the_host_of_the_public_url_is_accepted() {
+        let hosts = config(&["http.url=https://q.example:8443/a"]).unwrap().listeners.http_hosts;
+        let accepts =
+            |host: &str| hosts.check(Some(host.as_bytes()), [127, 0, 0, 1].into()).is_ok();
+        assert!(accepts("q.example") && !accepts("r.example"));
     }
 
     #[test]

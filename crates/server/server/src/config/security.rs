@@ -51,35 +51,42 @@ pub enum SecretSource {
 }
 
 impl SecretSource {
-    /// Reads the secret. Blocks.
+    /// Reads the secret, without surrounding white space. Blocks.
     ///
     /// # Errors
-    /// If it cannot be read, or is too short.
+    /// If it cannot be read.
     pub fn read(&self) -> anyhow::Result<Secret> {
-        let (text, place) = match self {
-            Self::File(path) => (
-                std::fs::read_to_string(path).map_err(|it| it.to_string()),
-                path.display().to_string(),
-            ),
+        let text = match self {
+            Self::File(path) => std::fs::read_to_string(path).map_err(|it| it.to_string()),
             // The error for invalid Unicode would contain the value.
-            Self::Variable(name) => {
-                (std::env::var(name).map_err(|_| "not set".to_owned()), format!("${name}"))
-            }
+            Self::Variable(name) => std::env::var(name).map_err(|_| "not set".to_owned()),
         };
-        let text =
-            Secret::new(text.map_err(|why| anyhow::anyhow!("auth.admin-token: {place}: {why}"))?);
-        let token = text.expose().trim();
+        let text = Secret::new(text.map_err(|why| anyhow::anyhow!("{}: {why}", self.place()))?);
+        Ok(Secret::new(text.expose().trim()))
+    }
+
+    /// As [`Self::read`], but rejects a token that could be guessed.
+    pub(crate) fn read_admin_token(&self) -> anyhow::Result<Secret> {
+        let secret = self.read().map_err(|why| anyhow::anyhow!("auth.admin-token: {why}"))?;
+        let (token, place) = (secret.expose(), self.place());
         anyhow::ensure!(
             token.len() >= ADMIN_TOKEN_BYTES_MIN
                 && token.bytes().all(|byte| byte.is_ascii_graphic()),
             "auth.admin-token: {place} must hold at least {ADMIN_TOKEN_BYTES_MIN} printable ASCII \
              characters: create it with `openssl rand -hex 32`"
         );
-        Ok(Secret::new(token))
+        Ok(secret)
+    }
+
+    fn place(&self) -> String {
+        match self {
+            Self::File(path) => path.display().to_string(),
+            Self::Variable(name) => format!("${name}"),
+        }
     }
 }
 
-fn contradiction<T>(reason: &str) -> Result<T, ConfigError> {
+pub(super) fn contradiction<T>(reason: &str) -> Result<T, ConfigError> {
     Err(ConfigError::Contradiction { reason: reason.to_owned() })
 }
 
@@ -102,11 +109,7 @@ impl SecurityConfig {
             reload_interval: reader.duration("tls.reload-interval")?,
             auth: auth(reader, logins)?,
             audit: audit(reader, logins)?,
-            admin_token: match reader.text("auth.admin-token")?.split_once(':') {
-                Some(("file", path)) => Some(SecretSource::File(path.into())),
-                Some((_, name)) => Some(SecretSource::Variable(name.to_owned())),
-                None => None,
-            },
+            admin_token: reader.secret("auth.admin-token")?,
         };
         config.check()?;
         Ok(config)
@@ -225,7 +228,14 @@ impl Reader<'_> {
         })
     }
 
-    fn path(&self, key: &'static str) -> Result<Option<PathBuf>, ConfigError> {
+    pub(super) fn secret(&self, key: &'static str) -> Result<Option<SecretSource>, ConfigError> {
+        Ok(self.text(key)?.split_once(':').map(|reference| match reference {
+            ("file", path) => SecretSource::File(path.into()),
+            (_, name) => SecretSource::Variable(name.to_owned()),
+        }))
+    }
+
+    pub(super) fn path(&self, key: &'static str) -> Result<Option<PathBuf>, ConfigError> {
         Ok(Some(self.text(key)?).filter(|path| !path.is_empty()).map(PathBuf::from))
     }
 

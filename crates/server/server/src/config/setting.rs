@@ -4,6 +4,7 @@ use quipu_metadata::topic_config::KEYS;
 use quipu_types::print_duration;
 
 mod audit;
+mod http;
 mod nearest;
 mod security;
 
@@ -67,7 +68,7 @@ const GIB: u64 = 1 << 30;
 
 /// Every setting, in the order of the reference page.
 pub fn all() -> impl Iterator<Item = &'static Setting> {
-    SETTINGS.iter().chain(security::SETTINGS).chain(audit::SETTINGS)
+    SETTINGS.iter().chain(security::SETTINGS).chain(http::SETTINGS).chain(audit::SETTINGS)
 }
 
 const SETTINGS: &[Setting] = &[
@@ -208,6 +209,15 @@ const SETTINGS: &[Setting] = &[
              empty, the port is closed; `quipu dev` uses 127.0.0.1:8081, or a free port if that \
              one is in use. It follows tls.client and auth.client. It takes a quarter of \
              limits.connections, at most 1,024.",
+    },
+    Setting {
+        key: "listeners.http",
+        kind: Kind::OptionalAddress,
+        default: Some(""),
+        doc: "Where the console and the HTTP API are served. If empty, the port is closed; `quipu \
+             dev` uses 127.0.0.1:8080, or a free port if that one is in use. It follows \
+             tls.client and auth.client. It takes a quarter of the connections that the schema \
+             registry leaves, at most 1,024; one address may use half of them.",
     },
     Setting {
         key: "listeners.insecure",

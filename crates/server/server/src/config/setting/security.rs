@@ -122,15 +122,4 @@ pub(super) const SETTINGS: &[Setting] = &[
              whole name. The result must have a prefix. The first match counts. No issuer of JWTs \
              can have the name of a prefix in this setting or in auth.admins.",
     },
-    Setting {
-        key: "http.hosts",
-        kind: Kind::Text,
-        default: Some(""),
-        doc: "The DNS names under which clients reach the metrics port and the schema registry, or \
-             * for any. Other names get the status 421, so that a web page cannot read these ports \
-             by DNS rebinding. If empty, only requests from a loopback address are checked. IP \
-             addresses, names without a dot, the host of listeners.client-advertise, and names that \
-             end in .localhost, .localdomain, .local, .internal or .svc are always accepted. The \
-             registry does not check requests that use TLS or need a login.",
-    },
 ];
