@@ -85,6 +85,13 @@ pub const PEER_APPENDS_IN_FLIGHT_MAX: usize = 64;
 pub const GROUP_MEMBERS_MAX: usize = 5_000;
 /// Maximum number of consumer groups per shard. All of them are kept in memory.
 pub const GROUPS_PER_SHARD_MAX: usize = 20_000;
+/// Maximum number of topics, and of groups, that a `Summary` request names. Each gets a series.
+pub const SUMMARY_NAMES_MAX: usize = 100;
+/// Number of values in a series of `Summary`. Nodes keep them in memory.
+pub const SUMMARY_POINTS: usize = 60;
+/// Time between two values of such a series.
+pub const SUMMARY_STEP_MS: i64 = 15_000;
+
 /// Maximum length of a group name, the same as for topic names in other systems.
 pub const GROUP_NAME_BYTES_MAX: usize = 255;
 /// Maximum length of a member id or an instance id. It is enough for a UUID and a prefix.

@@ -12,6 +12,7 @@ use quipu_shard::Shard;
 use quipu_types::{NodeId, ShardId};
 
 use crate::classic::{Table, Takeovers};
+use crate::measured::Measurements;
 use crate::patterns::Patterns;
 use crate::session::Sessions;
 use crate::worker::Inbox;
@@ -30,6 +31,7 @@ pub struct Coordinator {
     pub(crate) classic: Table,
     pub(crate) takeovers: Takeovers,
     pub(crate) patterns: Patterns,
+    pub(crate) measurements: Mutex<Measurements>,
     live: Arc<LiveGroups>,
     inboxes: Mutex<BTreeMap<ShardId, Inbox>>,
     streams: AtomicU64,
@@ -47,6 +49,7 @@ impl Coordinator {
             classic: Table::default(),
             takeovers: Takeovers::default(),
             patterns: Patterns::default(),
+            measurements: Mutex::default(),
             live: Arc::default(),
             inboxes: Mutex::default(),
             streams: AtomicU64::default(),

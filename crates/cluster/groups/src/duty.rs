@@ -30,5 +30,6 @@ impl ShardDuty for Coordinator {
         self.inboxes().remove(&shard);
         self.classic.close(shard);
         self.takeovers.remove(shard);
+        self.measurements.lock().shards.remove(&shard);
     }
 }

@@ -1,20 +1,23 @@
-//! Lag metrics for the consumer groups of one shard.
+//! Measures the lag of the consumer groups of one shard, for metrics and for `Cluster.Summary`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use metrics::{Counter, Gauge, counter, gauge};
 use quipu_group_state::{Group, GroupName};
+use quipu_metadata::TopicRecord;
 use quipu_node::Known;
+use quipu_node::history::step_at;
 use quipu_runtime::Deadline;
 use quipu_shard::Shard;
 use quipu_types::dead_letters::{self, Settled};
-use quipu_types::{Offset, PartitionId, TimestampMs, TopicId};
+use quipu_types::{Offset, PartitionId, ShardId, TimestampMs, TopicId};
 
 use crate::admin::positions;
 use crate::classic::{ClassicView, Leadership};
 use crate::lag::{ReaderLag, reader_lags};
+use crate::measured::{MeasuredGroup, MeasuredGroups, MeasuredLag};
 use crate::session::Overdue;
 use crate::{Coordinator, LiveGroup, LiveGroups};
 
@@ -22,6 +25,10 @@ use crate::{Coordinator, LiveGroup, LiveGroups};
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the groups are measured.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(5);
+/// For this long after a request for the measurements, the groups are measured at every poll.
+const WATCHED_FOR: Duration = Duration::from_secs(15);
+/// Those additional measurements take at most this fraction of the time.
+const WATCHED_SHARE_DIVISOR: u32 = 10;
 /// Timeout for one measurement of all groups.
 const WAIT: Duration = Duration::from_secs(10);
 
@@ -74,6 +81,23 @@ impl Overdue {
     }
 }
 
+impl Coordinator {
+    /// The groups of those shards that have been measured in their current term. The call makes
+    /// measurements more frequent for a while.
+    pub fn measured<'a>(
+        &self,
+        shards: impl Iterator<Item = &'a Shard>,
+    ) -> BTreeMap<ShardId, Arc<MeasuredGroups>> {
+        let mut measurements = self.measurements.lock();
+        measurements.watched_until = self.node.clock.monotonic() + WATCHED_FOR;
+        let current = shards.filter_map(|shard| {
+            let (term, groups) = measurements.shards.get(&shard.id())?;
+            (*term == Leadership::of(shard).term).then(|| (shard.id(), Arc::clone(groups)))
+        });
+        current.collect()
+    }
+}
+
 /// Measures a shard's groups while this node is the leader, until cancelled. Slow responses from
 /// other nodes delay only the next measurement.
 pub(crate) async fn run(coordinator: Arc<Coordinator>, shard: Shard) {
@@ -88,8 +112,8 @@ pub(crate) async fn run(coordinator: Arc<Coordinator>, shard: Shard) {
 struct Meter {
     coordinator: Arc<Coordinator>,
     shard: Shard,
-    /// Monotonic time of the last measurement. `None` while this node is not the leader.
-    measured: Option<Duration>,
+    /// Monotonic time and duration of the last measurement. `None` while this node does not lead.
+    measured: Option<(Duration, Duration)>,
     groups: BTreeMap<GroupName, GroupMeter>,
     /// The `counted_losses` of each group's meter, saved when this node lost leadership. Each value
     /// is the log start up to which the records that were deleted unread have been counted. This
@@ -148,28 +172,44 @@ impl Meter {
     async fn tick(&mut self) {
         if !self.shard.is_ready_leader() {
             self.measured = None;
+            self.coordinator.measurements.lock().shards.remove(&self.shard.id());
             let groups = std::mem::take(&mut self.groups).into_iter();
             self.counted_losses.extend(groups.map(|(name, meter)| (name, meter.counted_losses)));
             return;
         }
         let now = self.coordinator.node.clock.monotonic();
-        let is_due = |measured: Duration| now.saturating_sub(measured) >= MEASURE_INTERVAL;
+        let is_watched = now < self.coordinator.measurements.lock().watched_until;
+        let is_due = |(at, took): (Duration, Duration)| {
+            now >= at + MEASURE_INTERVAL || is_watched && now >= at + took * WATCHED_SHARE_DIVISOR
+        };
         if self.measured.is_none_or(is_due) {
-            self.measured = Some(now);
             self.measure().await;
+            self.measured = Some((now, self.coordinator.node.clock.monotonic() - now));
         }
     }
 
     async fn measure(&mut self) {
+        let (shard, term) = (self.shard.id(), Leadership::of(&self.shard).term);
+        let before = self.coordinator.measurements.lock().shards.get(&shard).cloned();
+        let mut measured = MeasuredGroups::new();
+        let step = step_at(self.coordinator.node.cluster_time());
         let samples = self.samples();
         self.groups.retain(|name, _| samples.contains_key(name));
         let deadline = Deadline::after(&self.coordinator.node.clock, WAIT);
+        let node = &self.coordinator.node;
+        let ids: BTreeSet<_> = samples.values().flat_map(Sample::topics).collect();
+        let known = node.image_with_topics(ids.iter().copied(), deadline).await;
         for (name, sample) in samples {
-            let asked = sample.positions.keys().map(|partition| partition.topic);
-            let known = self.coordinator.node.image_with_topics(asked, deadline).await;
-            let asked = sample.positions.iter().map(|(partition, at)| (*partition, *at)).collect();
-            let partition_lags = reader_lags(&self.coordinator.node, &known, asked, deadline).await;
-            let now = TimestampMs::new(self.coordinator.node.clock.wall_ms());
+            let ids = sample.topics();
+            let topics: Vec<_> = ids.iter().filter_map(|id| known.image.topic_by_id(id)).collect();
+            let asked = sample.positions_in(&topics);
+            let mut partition_lags = reader_lags(node, &known, asked, deadline).await;
+            let now = TimestampMs::new(node.clock.wall_ms());
+            let before = before.as_ref().and_then(|(_, groups)| groups.get(&name));
+            let group = sample.measured(&topics, &partition_lags, before, now, step);
+            measured.insert(name.clone(), group);
+            // The metrics cover only the partitions with an owner or a position.
+            partition_lags.retain(|partition, _| sample.positions.contains_key(partition));
             let meter = self.groups.entry(name);
             let live = self.coordinator.live();
             let meter = meter.or_insert_with_key(|name| GroupMeter {
@@ -178,6 +218,7 @@ impl Meter {
             });
             meter.show(&sample, &partition_lags, &known, now);
         }
+        self.coordinator.measurements.lock().shards.insert(shard, (term, Arc::new(measured)));
     }
 
     fn samples(&self) -> BTreeMap<GroupName, Sample> {
@@ -220,6 +261,38 @@ impl Sample {
         for partition in classic.owners().into_keys() {
             self.positions.entry(partition).or_default();
         }
+    }
+
+    fn topics(&self) -> BTreeSet<TopicId> {
+        self.positions.keys().map(|partition| partition.topic).collect()
+    }
+
+    /// Every partition of these topics, with the group's position.
+    fn positions_in(&self, topics: &[&Arc<TopicRecord>]) -> Vec<(PartitionId, Option<Offset>)> {
+        let partitions = topics.iter().flat_map(|topic| topic.placed());
+        partitions.map(|(id, _)| (id, self.positions.get(&id).copied().flatten())).collect()
+    }
+
+    /// The group's figures in these topics, which continue the histories of `before`.
+    fn measured(
+        &self,
+        topics: &[&Arc<TopicRecord>],
+        partition_lags: &BTreeMap<PartitionId, ReaderLag>,
+        before: Option<&MeasuredGroup>,
+        now: TimestampMs,
+        step: u32,
+    ) -> MeasuredGroup {
+        let mut lags = by_topic(self, partition_lags, now);
+        let topics = topics.iter().map(|topic| {
+            let lag = lags.remove(&topic.id).unwrap_or_default();
+            let is_complete = topic.placed().all(|(id, _)| partition_lags.contains_key(&id));
+            let records = is_complete.then_some(lag.messages);
+            let before = before.and_then(|group| group.topics.get(&topic.id));
+            let mut history = before.map(|lag| lag.history.clone()).unwrap_or_default();
+            history.record(step, records.map_or(f32::NAN, |records| records as f32));
+            (topic.id, MeasuredLag { records, age_ms: lag.milliseconds, history })
+        });
+        MeasuredGroup { members: self.members, topics: topics.collect() }
     }
 
     /// Number of records of a partition that remain to be read or settled.

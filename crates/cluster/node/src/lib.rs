@@ -15,6 +15,7 @@ mod elections;
 pub mod error;
 mod first_record;
 mod freshness;
+pub mod history;
 pub mod long_poll;
 pub mod metrics;
 mod node;

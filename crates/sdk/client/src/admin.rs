@@ -23,6 +23,7 @@ pub(crate) mod offsets;
 mod policies;
 mod request;
 pub(crate) mod search;
+pub mod summary;
 
 pub use add_partitions::GrownTopic;
 pub use describe::{

@@ -84,7 +84,7 @@ pub use admin::{
     GrownTopic, Issuer, Names, NewTopic, NodeChange, NodeDescription, NodeWarning, OffsetAt,
     OffsetFound, PartitionChecksum, PartitionDescription, Policy, Quota, ReplicaDescription,
     ReplicaMove, Role, ShardDescription, SnapshotReceipt, StorageFull, Ticket, TopicChange,
-    TopicDescription, Traffic, User, UserGroup, Verdict,
+    TopicDescription, Traffic, User, UserGroup, Verdict, summary,
 };
 pub use client::{Client, ClientBuilder};
 pub use cluster_view::ConnectionState;

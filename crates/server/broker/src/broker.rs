@@ -3,6 +3,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quipu_groups::Coordinator;
 use quipu_hosting::Hosting;
 use quipu_metadata::Image;
@@ -17,6 +18,7 @@ use crate::quotas::Accounts;
 use crate::schemas::Compiler;
 use crate::search::SharedIndex;
 use crate::stand_ins::StandIns;
+use crate::summary::Meters;
 
 /// The operations of a node. Clients reach them through a [`Caller`](crate::Caller). Cheap to clone.
 #[derive(Clone)]
@@ -43,6 +45,7 @@ pub(crate) struct Inner {
     pub(crate) compiler: Compiler,
     pub(crate) search_index: SharedIndex,
     pub(crate) stand_ins: StandIns,
+    pub(crate) meters: Mutex<Meters>,
     pub(crate) isolated: Notify,
     /// When the broker's counters started, in milliseconds since 1970.
     pub(crate) counting_since_ms: i64,

@@ -6,8 +6,8 @@
 //! caller, which checks their permissions.
 //!
 //! - Must not know: sockets, gRPC, Kafka's wire format. It accepts and returns plain values.
-//! - Tasks: `stand-ins`, `isolation`, and those of the audit log. At most two threads compile and
-//!   compare schemas.
+//! - Tasks: `stand-ins`, `isolation`, `rates`, and those of the audit log. At most two threads
+//!   compile and compare schemas.
 //! - Architecture invariants: the batches of one request reach their shards in the order in which
 //!   the caller submitted them; a leader serves requests only after it has applied the first entry
 //!   of its term.
@@ -42,6 +42,7 @@ pub mod schemas;
 pub mod search;
 mod stand_ins;
 mod start;
+pub mod summary;
 pub mod topics;
 pub mod transfer;
 

@@ -48,12 +48,14 @@ impl Broker {
             compiler: Compiler::default(),
             search_index: Arc::default(),
             stand_ins: StandIns::default(),
+            meters: <_>::default(),
             isolated: Notify::new(),
             counting_since_ms: node.clock.wall_ms(),
         });
         let broker = Self { node, inner };
         crate::audit::serve_peers(&broker);
         broker.node.tasks.spawn("stand-ins", OnExit::StopNode, stand_ins::run(broker.clone()));
+        broker.node.tasks.spawn("rates", OnExit::StopNode, crate::summary::run(broker.clone()));
         broker.node.tasks.spawn(
             "isolation",
             OnExit::StopNode,

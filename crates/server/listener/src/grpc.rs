@@ -32,6 +32,7 @@ mod schemas;
 mod search;
 mod server;
 mod services;
+mod summary;
 mod topics;
 mod validate;
 

@@ -65,6 +65,9 @@ fn of_records_and_groups(id: &Bytes) -> Vec<Probe> {
         guarded(&["join:billing"], requests::offsets(GROUP)),
         open(requests::offsets("quipu.dlq"), |it| it.offsets.is_empty()),
         open(v1::ListGroupsRequest {}, |it| it.groups.is_empty()),
+        open(v1::SummaryRequest { all: true, ..<_>::default() }, |it| {
+            it.topics.is_empty() && it.groups.is_empty() && it.bytes_in.is_none()
+        }),
         guarded(&["join:billing"], requests::describe_group(GROUP)),
         guarded(&["reset:billing", "subscribe:fees"], delete),
         guarded(&["reset:billing", "subscribe:fees"], reset),
@@ -271,7 +274,7 @@ impl Probe {
 /// Checks that every method has left an audit record, unless it is known to administer nothing.
 async fn check_audited(site: &Site, paths: &BTreeSet<String>) -> Result<()> {
     const READS: [&str; 6] = ["List", "Describe", "Get", "Fetch", "LookUp", "WhoAmI"];
-    const OTHERS: [&str; 10] = [
+    const OTHERS: [&str; 11] = [
         "Announce",
         "CheckSchema",
         "CommitOffsets",
@@ -281,6 +284,7 @@ async fn check_audited(site: &Site, paths: &BTreeSet<String>) -> Result<()> {
         "PartitionChecksum",
         "Produce",
         "Search",
+        "Summary",
         "TestAccess",
     ];
     let records = recorded(&site.client).await?.into_iter().map(|line| line.record);

@@ -18,6 +18,7 @@ use crate::gate::NodeWarning;
 use crate::levels::FinalizedLevel;
 use crate::log_filter::LogFilterError;
 use crate::nodes::{ClusterChangeError, MoveView, NodeChange};
+use crate::summary::{Selection, Summary};
 use crate::topics::{MovePartitions, TopicDescription};
 use crate::transfer::TransferLeaderError;
 
@@ -34,6 +35,18 @@ impl Caller {
         self.require(Inspect, "").await?;
         let warnings = [(self.gate.0.findings)(), self.gate.issuer_warnings()].concat();
         Ok((self.broker().describe_cluster(), warnings))
+    }
+
+    /// This node's figures of the topics and groups that the caller may see. The traffic needs
+    /// `inspect`.
+    ///
+    /// # Errors
+    /// If the credential has ended.
+    pub async fn summary(&self, selection: &Selection) -> Result<Summary, AccessError> {
+        let rights = self.rights()?;
+        let sees_topic = |name: &str| rights.allow(Describe, name);
+        let summary = self.broker().summary(selection, sees_topic, |it| rights.may_see(it)).await;
+        Ok(Summary { traffic: summary.traffic.filter(|_| rights.allow(Inspect, "")), ..summary })
     }
 
     /// Checks `inspect`, for a front end that reports this node's settings.

@@ -39,7 +39,7 @@ pub struct Member {
 }
 
 impl Rights<'_> {
-    fn may_see(&self, group: &str) -> bool {
+    pub(super) fn may_see(&self, group: &str) -> bool {
         self.allow(Action::Join, group) || self.allow(Action::Inspect, "")
     }
 

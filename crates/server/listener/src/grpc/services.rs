@@ -20,7 +20,7 @@ use super::pipeline::{self, Pipeline};
 use super::produce::ProducePipeline;
 use super::{
     access, cluster, error_map, groups, init_producer, join, list_offsets, metadata, names, nodes,
-    policies, quotas, schemas, search, topics,
+    policies, quotas, schemas, search, summary, topics,
 };
 use crate::config::STREAM_ANSWERS_MAX;
 use crate::metrics::StreamCount;
@@ -30,7 +30,7 @@ pub(super) fn methods() -> Methods {
     let mut methods = Methods::default();
     methods.streaming(produce).streaming(fetch).streaming(join);
     methods.unary(init_producer::handle).unary(list_offsets::handle);
-    methods.unary(metadata::handle).unary(search::handle);
+    methods.unary(metadata::handle).unary(search::handle).unary(summary::handle);
     access::register(&mut methods);
     cluster::register(&mut methods);
     groups::register(&mut methods);
