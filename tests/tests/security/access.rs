@@ -4,6 +4,7 @@ mod accept;
 pub(crate) mod commands;
 pub(crate) mod consumers;
 mod dead_letters;
+mod first_use;
 mod floods;
 pub(crate) mod kafka;
 mod logins;

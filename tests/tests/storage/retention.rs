@@ -270,7 +270,10 @@ async fn policies_by_name_act_on_topics_that_exist_and_on_those_to_come() -> Res
             admin.set_policy(Policy::new("a?").set("segment-time", "1h")).await,
             ErrorCode::InvalidPolicy,
         ),
-        (admin.set_policy(Policy::new("a").set("min-insync", "2")).await, ErrorCode::InvalidConfig),
+        (
+            admin.set_policy(Policy::new("a").set("min-acks", "none")).await,
+            ErrorCode::InvalidConfig,
+        ),
         (
             admin.set_policy(Policy::new("a").set("retention-time", "1s")).await,
             ErrorCode::InvalidConfig,

@@ -22,7 +22,9 @@ pub fn run(global: &Global, verb: TopicVerb) -> anyhow::Result<()> {
         let admin = connect::client(global).await?.admin();
         match verb {
             TopicVerb::Create { name, partitions, replication, config, dry_run, if_not_exists } => {
-                let mut topic = NewTopic::new(name).partitions(partitions).replication(replication);
+                let mut topic = NewTopic::new(name)
+                    .partitions(partitions.unwrap_or(0))
+                    .replication(replication);
                 topic.config = pairs(&config)?;
                 topic.validate_only = dry_run;
                 create(global, &admin, topic, if_not_exists).await

@@ -264,7 +264,7 @@ impl Metadata {
         deadline: Deadline,
     ) -> Result<Policy, MetadataError> {
         // A node of an earlier release cannot decode a setting that it does not know.
-        state_machine::levels::require_settings(&self.image(), &policy.settings, &[])?;
+        state_machine::levels::require_policy(&self.image(), &policy.settings)?;
         self.propose(Command::SetPolicy(policy), deadline).await?.try_into()
     }
 

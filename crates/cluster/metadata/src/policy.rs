@@ -2,7 +2,7 @@
 //!
 //! The policy table is part of the image, so a policy applies to existing and future topics, and
 //! stops applying when it is deleted. For each key, the most specific pattern that sets it wins. A
-//! topic's own setting overrides all policies.
+//! topic's own setting overrides all policies. The keys in [`Creation`] apply only to new topics.
 
 mod pattern;
 
@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::image::{Image, TopicRecord};
-use crate::topic_config::{ConfigKey, InvalidConfig, POLICY_KEYS, Setting, TopicConfig};
+use crate::topic_config::{ConfigKey, InvalidConfig, POLICY_KEYS, Setting, TopicConfig, majority};
 
 pub use pattern::{InvalidPattern, TopicPattern};
 
@@ -33,6 +33,40 @@ pub struct Policy {
     pub pattern: TopicPattern,
     /// The settings that those topics inherit, sorted by key.
     pub settings: Vec<Setting>,
+}
+
+/// What policies set for the creation of a topic. `None` means that no policy has the key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Creation {
+    /// `partitions`
+    pub partitions: Option<u32>,
+    /// `replication`
+    pub replication: Option<u8>,
+    min_insync: Option<u8>,
+    /// `auto-create`: whether the first publisher creates the topic.
+    pub auto_create: Option<bool>,
+}
+
+impl Creation {
+    pub(crate) fn of<'a>(settings: impl IntoIterator<Item = &'a Setting>) -> Self {
+        let mut creation = Self::default();
+        for setting in settings {
+            #[expect(clippy::wildcard_enum_match_arm, reason = "topics inherit the other keys")]
+            match *setting {
+                Setting::Partitions(count) => creation.partitions = Some(count),
+                Setting::Replication(count) => creation.replication = Some(count),
+                Setting::MinInsync(count) => creation.min_insync = Some(count),
+                Setting::AutoCreate(is_on) => creation.auto_create = Some(is_on),
+                _ => {}
+            }
+        }
+        creation
+    }
+
+    /// The nearest valid `min-insync`, because the creator may choose another replication factor.
+    pub(crate) fn min_insync(self, replication: u8) -> u8 {
+        self.min_insync.unwrap_or(0).min(replication).max(majority(replication))
+    }
 }
 
 /// The source of a topic's setting.
@@ -79,6 +113,12 @@ impl Policies {
         Some(Policy { pattern: pattern.clone(), settings })
     }
 
+    /// How a topic with this name is created.
+    #[must_use]
+    pub fn creation(&self, name: &str) -> Creation {
+        Creation::of(self.inherited(name).values().map(|(_, setting)| setting))
+    }
+
     /// Whether a new topic with this name needs a change ticket.
     pub(crate) fn requires_ticket(&self, name: &str) -> bool {
         let inherited = self.inherited(name);
@@ -107,7 +147,8 @@ impl Policy {
     /// Validates the settings of a policy. If a key is repeated, its last value wins.
     ///
     /// # Errors
-    /// [`InvalidConfig`] if a key can only be set per topic, or if there are no settings.
+    /// [`InvalidConfig`] if a key can only be set per topic, if `min-insync` does not fit
+    /// `replication`, or if there are no settings.
     pub fn new(
         pattern: TopicPattern,
         settings: impl IntoIterator<Item = Setting>,
@@ -119,6 +160,10 @@ impl Policy {
         }
         if let Some(key) = by_key.keys().find(|key| !POLICY_KEYS.contains(key)) {
             return Err(InvalidConfig::NotByPolicy { key: *key });
+        }
+        let Creation { replication, min_insync, .. } = Creation::of(by_key.values());
+        if let Some((replication, min_insync)) = replication.zip(min_insync) {
+            TopicConfig { min_insync, ..TopicConfig::default() }.check(replication)?;
         }
         Ok(Self { pattern, settings: by_key.into_values().collect() })
     }
@@ -151,7 +196,7 @@ impl Image {
         let mut config = topic.config.clone();
         if !self.policies.is_empty() {
             for (key, (_, setting)) in self.policies.inherited(topic.name.as_str()) {
-                if !topic.sets(key) {
+                if !topic.sets(key) && !key.is_of_creation() {
                     config.set(&setting);
                 }
             }
@@ -167,8 +212,14 @@ impl Image {
         let inherited = self.policies.inherited(topic.name.as_str());
         let origin = |key: ConfigKey| match inherited.get(&key) {
             _ if topic.sets(key) => Origin::Topic,
-            Some((pattern, _)) => Origin::Policy((*pattern).clone()),
-            None => Origin::Default,
+            Some((pattern, setting)) if *setting == config.get(key) => {
+                Origin::Policy((*pattern).clone())
+            }
+            // The policy from which the topic got this value has changed since.
+            _ if key == ConfigKey::MinInsync && config.min_insync > majority(topic.replication) => {
+                Origin::Topic
+            }
+            _ => Origin::Default,
         };
         ConfigKey::all().map(|key| (config.get(key), origin(key))).collect()
     }
@@ -178,7 +229,9 @@ impl Image {
     pub fn topics_under(&self, pattern: &TopicPattern) -> usize {
         let is_under = |topic: &TopicRecord| {
             let inherited = self.policies.inherited(topic.name.as_str());
-            inherited.iter().any(|(key, (from, _))| *from == pattern && !topic.sets(*key))
+            inherited.iter().any(|(key, (from, _))| {
+                *from == pattern && !topic.sets(*key) && !key.is_of_creation()
+            })
         };
         self.topics
             .values()

@@ -13,7 +13,7 @@ use crate::command::{Command, NewTopic, NodeRegistration, Outcome};
 use crate::identity::Founder;
 use crate::image::{Image, NodeRecord, ShardRecord, TopicRecord};
 use crate::placement::{self, Placed, Rule, Site};
-use crate::policy::{POLICIES_MAX, Policy};
+use crate::policy::{Creation, POLICIES_MAX, Policy};
 use crate::refusal::Refusal;
 use crate::topic_config::{ConfigKey, InvalidConfig, Setting, TopicConfig};
 
@@ -342,11 +342,17 @@ fn create_topic(
     if state.image.topic_by_id(&new.id).is_some() {
         return Err(Refusal::TopicIdTaken { id: new.id });
     }
-    check_partitions(&state.image, new.partitions, 0)?;
+    let policy = state.image.policies.creation(new.name.as_str());
+    let count = match new.partitions {
+        0 if state.image.level >= FormatLevel::V0_1 => policy.partitions.unwrap_or(1),
+        given => given,
+    };
+    check_partitions(&state.image, count, 0)?;
     if state.image.shards.is_empty() {
         return Err(Refusal::NotFormed);
     }
-    let replication = new.replication.unwrap_or_else(|| state.image.default_replication());
+    let replication =
+        new.replication.or(policy.replication).unwrap_or_else(|| state.image.default_replication());
     check_replication(&state.image, replication)?;
     levels::require_settings(&state.image, &new.config, &[])?;
     Setting::check_for_topic(&new.config)?;
@@ -354,19 +360,20 @@ fn create_topic(
         levels::require(&state.image, FormatLevel::AUDIT)?;
     }
     let mut config = TopicConfig::for_replication(replication);
+    config.min_insync = policy.min_insync(replication);
     new.config.iter().for_each(|setting| config.set(setting));
     let own = new.config.iter().map(Setting::key).collect();
     config.derive_defaults(&own, state.image.level);
     config.check(replication)?;
     config.check_name(&new.name)?;
     // All checks have passed, so the state may be modified from here on.
-    let partitions = place(state, replication, new.partitions, rule);
+    let partitions = place(state, replication, count, rule);
     let topic = TopicRecord {
         id: new.id,
         approval: approval::required(&state.image, &new.name, new.requested_by),
         name: new.name,
         partitions,
-        partitions_first: new.partitions,
+        partitions_first: count,
         replication,
         was_compacted: config.cleanup.is_compacted(),
         config,
@@ -468,7 +475,10 @@ fn altered(
 /// release.
 fn set_policy(image: &mut Image, policy: Policy) -> Result<Policy, Refusal> {
     let policy = Policy::new(policy.pattern, policy.settings)?;
-    levels::require_settings(image, &policy.settings, &[])?;
+    levels::require_policy(image, &policy.settings)?;
+    if let Some(replication) = Creation::of(&policy.settings).replication {
+        check_replication(image, replication)?;
+    }
     if image.policies.get(&policy.pattern).is_none() && image.policies.len() >= POLICIES_MAX {
         return Err(Refusal::TooManyPolicies);
     }

@@ -142,7 +142,10 @@ impl TopicConfig {
             Setting::TimestampAheadMax(ms) => self.timestamp_ahead_max_ms = *ms,
             Setting::SchemaValidation(validation) => self.validation = *validation,
             Setting::SchemaSubject(subject) => self.schema_subject.clone_from(subject),
-            Setting::RequireTicket(_) => {}
+            Setting::RequireTicket(_)
+            | Setting::Partitions(_)
+            | Setting::Replication(_)
+            | Setting::AutoCreate(_) => {}
             Setting::EventTypes(types) => self.event_types.clone_from(types),
         }
     }
@@ -167,7 +170,7 @@ impl TopicConfig {
         }
     }
 
-    /// The current value of one setting.
+    /// The current value of one setting. A key that only policies have gets a placeholder.
     #[must_use]
     pub fn get(&self, key: ConfigKey) -> Setting {
         match key {
@@ -187,6 +190,9 @@ impl TopicConfig {
             ConfigKey::SchemaValidation => Setting::SchemaValidation(self.validation),
             ConfigKey::SchemaSubject => Setting::SchemaSubject(self.schema_subject.clone()),
             ConfigKey::RequireTicket => Setting::RequireTicket(false),
+            ConfigKey::Partitions => Setting::Partitions(1),
+            ConfigKey::Replication => Setting::Replication(1),
+            ConfigKey::AutoCreate => Setting::AutoCreate(false),
             ConfigKey::EventTypes => Setting::EventTypes(self.event_types.clone()),
         }
     }

@@ -9,6 +9,7 @@ pub use crate::backoff::with_jitter;
 pub use crate::clock::wall;
 pub use crate::cluster_view::Topic;
 pub use crate::consumer::Handle;
+pub use crate::first_use::auto_create;
 pub use crate::metrics::{SkipReason, skipped};
 pub use crate::reader::cursor::Undecodable;
 pub use crate::record::REDRIVE_TIMESTAMP;
@@ -19,6 +20,11 @@ use crate::{Client, Result, TopicPartition};
 /// known yet.
 pub async fn topic(client: &Client, name: &str) -> Result<Arc<Topic>> {
     client.shared.written_topic(name).await
+}
+
+/// Creates a topic that a lookup did not find, unless another client is faster.
+pub async fn create_missing(client: &Client, name: &str) -> Result<()> {
+    client.shared.create_missing(name).await.map(drop)
 }
 
 /// The topics of an alias, or the topic itself. They are looked up if they are not known yet.

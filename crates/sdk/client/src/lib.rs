@@ -52,6 +52,7 @@ mod cluster_view;
 mod consumer;
 mod convert;
 mod error;
+mod first_use;
 #[doc(hidden)]
 pub mod framework;
 mod link;

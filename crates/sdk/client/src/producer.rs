@@ -12,6 +12,7 @@ use quipu_types::{Effect, TimestampMs, dead_letters};
 use tokio::time::Instant;
 
 use crate::error::{TimeoutError, TooLarge};
+use crate::first_use::auto_create;
 use crate::record::{NewRecord, Receipt};
 use crate::refresh::lookup;
 use crate::shared::Shared;
@@ -114,6 +115,7 @@ impl Producer {
     ///   go to the same partition as long as the number of partitions does not change.
     /// - If the topic validates schemas, an invalid event fails with `INVALID_RECORD`. The other
     ///   events of its batch are stored.
+    /// - A missing topic is created if a policy sets `auto-create` for it. That needs `create`.
     /// - An event for an alias goes to the topic that is the alias's last at the time of the call.
     /// - Waits while the buffer is full, up to the delivery timeout.
     /// - Dropping the future does not cancel the event once it is in the buffer. Publishing it again
@@ -182,7 +184,7 @@ impl Producer {
         handle.join(&topic, record, reserved).map_err(TryEnqueueError::Refused)
     }
 
-    /// Looks a topic up and returns its number of partitions.
+    /// Looks a topic up, or creates it as [`Self::publish`] does, and returns its partition count.
     ///
     /// # Errors
     /// `UNKNOWN_TOPIC`, or an error if no server responded.
@@ -224,7 +226,10 @@ impl Producer {
         if let Some(topic) = self.handle.prepared(name) {
             return Ok(topic);
         }
-        let known = self.handle.client.written_topic(name).await;
+        let mut known = self.handle.client.written_topic(name).await;
+        if known.as_ref().err().and_then(auto_create) == Some(true) {
+            known = Box::pin(self.handle.client.create_missing(name)).await;
+        }
         let known =
             known.inspect_err(|error| self.handle.count_rejected(metrics::NOT_FOUND, error))?;
         Ok(self.handle.inbox.topic(known, &self.handle.client.service))

@@ -23,6 +23,8 @@ pub(crate) struct Shared {
     pub(crate) settings: Settings,
     pub(crate) channels: Channels,
     pub(crate) view: ClusterView,
+    /// Held while a missing topic is created, so that concurrent events cause only one request.
+    pub(crate) creating: tokio::sync::Mutex<()>,
     own: Weak<Self>,
     /// The metadata refresh task. It ends with the runtime in which it was started.
     refresher: Mutex<Option<Task>>,
@@ -50,6 +52,7 @@ impl Shared {
             settings,
             channels,
             view: ClusterView::new(bootstrap.addresses().to_vec()),
+            creating: tokio::sync::Mutex::default(),
             own: Weak::clone(own),
             refresher: Mutex::default(),
             unreached: Mutex::default(),

@@ -11,8 +11,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use quipu_client::framework::{self, with_jitter};
-use quipu_client::{Client, ClientBuilder, ErrorCode, NewTopic, Producer, Receipt};
-use tokio::sync::Mutex;
+use quipu_client::{Client, ClientBuilder, ErrorCode, Producer, Receipt};
 use tokio::time::Instant;
 
 use crate::envelope::EventId;
@@ -42,8 +41,6 @@ pub struct Bus {
     creates_topics: bool,
     /// Precedes the topic of each type. It is empty by default.
     pub(crate) prefix: Arc<str>,
-    /// Held while a topic is created, so that concurrent events cause only one request.
-    creating: Arc<Mutex<()>>,
     registry: Arc<Registry>,
     pub(crate) members: Arc<Members>,
     #[cfg(feature = "memory")]
@@ -92,7 +89,6 @@ impl Bus {
             client,
             creates_topics: true,
             prefix: Arc::default(),
-            creating: Arc::default(),
             registry: Arc::default(),
             members: Arc::default(),
             #[cfg(feature = "memory")]
@@ -125,7 +121,8 @@ impl Bus {
         }
     }
 
-    /// Whether a missing topic is created when it is first used. Default: yes.
+    /// Whether a missing topic is created when it is first used. Default: yes, unless a policy sets
+    /// `auto-create=false` for it.
     #[must_use]
     pub fn create_topics(self, creates_topics: bool) -> Self {
         Self { creates_topics, ..self }
@@ -186,37 +183,22 @@ impl Bus {
     ///
     /// # Errors
     /// [`BusError::MissingTopic`] if the service lacks the permission `create`, or
-    /// [`Self::create_topics`] is off.
+    /// [`Self::create_topics`] or a policy prevents the creation.
     pub async fn ensure_topic(&self, topic: &str) -> Result<(), BusError> {
-        if self.has_topic(topic).await? { Ok(()) } else { Box::pin(self.create_topic(topic)).await }
-    }
-
-    async fn has_topic(&self, topic: &str) -> Result<bool, BusError> {
-        match framework::topic(&self.client, topic).await {
-            Ok(_) => Ok(true),
-            Err(error) if error.code() == Some(ErrorCode::UnknownTopic) => Ok(false),
-            Err(error) => Err(error.into()),
-        }
-    }
-
-    async fn create_topic(&self, topic: &str) -> Result<(), BusError> {
-        let missing = |reason| BusError::MissingTopic { topic: topic.to_owned(), reason };
-        if !self.creates_topics {
-            return Err(missing("create_topics is off".to_owned()));
-        }
-        let _creating = self.creating.lock().await;
-        if self.has_topic(topic).await? {
-            return Ok(());
-        }
-        match self.client.admin().create_topic(NewTopic::new(topic)).await {
-            Ok(_) => tracing::info!(topic, "created a missing topic"),
-            Err(error) if error.code() == Some(ErrorCode::TopicExists) => {}
-            Err(error) if error.code() == Some(ErrorCode::Denied) => {
-                return Err(missing(error.to_string()));
+        let Err(error) = framework::topic(&self.client, topic).await else { return Ok(()) };
+        let reason = if error.code() != Some(ErrorCode::UnknownTopic) {
+            return Err(error.into());
+        } else if !self.creates_topics {
+            "create_topics is off".to_owned()
+        } else if framework::auto_create(&error) == Some(false) {
+            "a policy sets auto-create=false for it".to_owned()
+        } else {
+            match Box::pin(framework::create_missing(&self.client, topic)).await {
+                Err(error) if error.code() == Some(ErrorCode::Denied) => error.to_string(),
+                created => return Ok(created?),
             }
-            Err(error) => return Err(error.into()),
-        }
-        Ok(())
+        };
+        Err(BusError::MissingTopic { topic: topic.to_owned(), reason })
     }
 
     /// Registers the schema of a type that this service publishes, and returns its URI.

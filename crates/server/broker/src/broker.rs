@@ -94,6 +94,12 @@ impl Broker {
         self.image().default_replication()
     }
 
+    /// What the policies that this node knows set for a new topic with this name.
+    #[must_use]
+    pub fn creation_policy(&self, name: &str) -> quipu_metadata::policy::Creation {
+        self.image().policies.creation(name)
+    }
+
     /// The metadata as this node knows it.
     #[must_use]
     pub(crate) fn image(&self) -> Arc<Image> {

@@ -88,7 +88,12 @@ fn routes_and_names() {
     check(&[
         (LookupError::Invalid(bad_name()), ErrorCode::InvalidTopicName, NO, NEVER),
         (LookupError::Invalid(protected), ErrorCode::TopicProtected, NO, NEVER),
-        (LookupError::Unknown { name: name() }, ErrorCode::UnknownTopic, NO, NEVER),
+        (
+            LookupError::Unknown { name: name(), auto_create: None },
+            ErrorCode::UnknownTopic,
+            NO,
+            NEVER,
+        ),
         (LookupError::MetadataUnavailable, ErrorCode::ControllerUnavailable, NO, LATER),
     ]);
 }
@@ -215,7 +220,7 @@ fn reads() {
         (ListOffsetsError::Corrupt { words: words() }, ErrorCode::DataCorrupt, NO, NEVER),
         (ListOffsetsError::Io { words: words() }, ErrorCode::Internal, NO, LATER),
     ]);
-    let unknown = LookupError::Unknown { name: name() };
+    let unknown = LookupError::Unknown { name: name(), auto_create: None };
     check(&[
         (ChecksumError::Lookup(unknown), ErrorCode::UnknownTopic, NO, NEVER),
         (ChecksumError::Route(RouteError::NotReady), ErrorCode::PartitionNotReady, NO, SOON),
@@ -230,7 +235,7 @@ fn delete_records() {
     let (asked, log_start, high_watermark) = (Offset::new(9), Offset::new(1), Offset::new(8));
     let call = |source| DeleteRecordsError::Call { node: NODE, source };
     let control = DeleteRecordsError::Control;
-    let unknown = LookupError::Unknown { name: name() };
+    let unknown = LookupError::Unknown { name: name(), auto_create: None };
     let bounds =
         DeleteRecordsError::Bounds(ListOffsetsError::Unconfirmed(ReadIndexError::NoQuorum));
     check(&[
@@ -293,7 +298,7 @@ fn topics() {
             NEVER,
         ),
     ]);
-    let unknown = LookupError::Unknown { name: name() };
+    let unknown = LookupError::Unknown { name: name(), auto_create: None };
     let fewer = Refusal::FewerPartitions { name: name(), given: 2, existing: 3 };
     let gone = Refusal::UnknownTopicId { id: TopicId::from_bytes([7; 16]) };
     check(&[

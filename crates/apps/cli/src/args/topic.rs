@@ -12,11 +12,12 @@ pub enum TopicVerb {
     Create {
         /// Name of the topic: 1 to 249 characters from A-Z a-z 0-9 . _ -
         name: String,
-        /// Number of partitions. With more than one, events are ordered only per key.
-        #[arg(short, long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
-        partitions: u32,
-        /// Number of replicas of each partition. Default: 3, or the number of nodes if there are
-        /// fewer.
+        /// Number of partitions. With more than one, events are ordered only per key. Default: that
+        /// of a policy, or else 1.
+        #[arg(short, long, value_parser = clap::value_parser!(u32).range(1..))]
+        partitions: Option<u32>,
+        /// Number of replicas of each partition. Default: that of a policy, or else 3, or the number
+        /// of nodes if there are fewer.
         #[arg(short, long, default_value_t = 0, hide_default_value = true)]
         replication: u32,
         /// A setting of the topic, such as retention-time=7d or cleanup-policy=compact; may be
@@ -167,14 +168,15 @@ pub enum PolicyVerb {
              longest prefix\nbefore its first *, then the default. A policy applies immediately, \
              also to existing topics.\n\nExamples:\n  quipu policy set 'healthtech.*' --config \
              retention-time=90d --dry-run\n  quipu policy set '*' -c retention-time=30d -c \
-             retention-bytes=10GiB"
+             retention-bytes=10GiB\n  quipu policy set 'court.*' -c auto-create=true -c partitions=12"
     )]
     Set {
         /// Pattern of the topic names to which the policy applies. Each * matches any sequence of
         /// characters.
         pattern: String,
-        /// A setting that the topics inherit: retention-time, retention-bytes, segment-bytes,
-        /// segment-time or require-ticket; may be repeated.
+        /// A setting that the topics inherit: retention-time, retention-bytes, segment-bytes or
+        /// segment-time; or, only for new topics: auto-create, partitions, replication, min-insync or
+        /// require-ticket. May be repeated.
         #[arg(short, long = "config", value_name = "KEY=VALUE", required = true)]
         config: Vec<String>,
         /// Validate the request and show how many topics it affects, without changing anything.

@@ -124,6 +124,8 @@ pub(super) async fn plan(
         let settled = admin.preview_set_policy(wanted).await;
         plan.take(POLICY, &spec.pattern, settled, |policy| policy_change(present, policy))?;
     }
+    let changed = plan.changes.iter().flat_map(|planned| &planned.change.details);
+    let changed: BTreeSet<String> = changed.map(|detail| detail.key.clone()).collect();
     let topics = admin.list_topics().await?;
     let topics: BTreeMap<&str, &TopicDescription> =
         topics.iter().map(|topic| (topic.name.as_str(), topic)).collect();
@@ -135,7 +137,7 @@ pub(super) async fn plan(
                     Some(rule) => admin.preview_topic_under_rule(new.clone(), Some(rule)).await,
                     None => admin.create_topic(new.clone().validate_only()).await,
                 };
-                plan.take(TOPIC, &spec.name, settled, |made| Some(creation(new, &made)))?;
+                plan.take(TOPIC, &spec.name, settled, |made| Some(creation(new, &made, &changed)))?;
             }
             Some(present) => plan.compare_topic(admin, spec, present, is_pruned).await?,
         }
@@ -249,14 +251,22 @@ fn new_topic(spec: &TopicSpec) -> NewTopic {
     new
 }
 
-/// Plans the creation of a topic. The partition count comes from the request, because a dry run
-/// returns no partitions.
-fn creation(new: NewTopic, made: &TopicDescription) -> Planned {
+/// Plans the creation of a topic. Its dry run did not see the file's changes of policies, whose
+/// keys are `changed`.
+fn creation(new: NewTopic, made: &TopicDescription, changed: &BTreeSet<String>) -> Planned {
+    let count = |key: &'static str, given: u32, previewed: String| {
+        let is_known = given > 0 || !changed.contains(key);
+        detail(
+            key,
+            None::<&str>,
+            Some(if is_known { previewed.as_str() } else { "(policy or default)" }),
+        )
+    };
     let mut after = own_settings(made);
     after.retain(|key, _| new.config.contains_key(key));
     let mut details = vec![
-        detail("partitions", None::<u32>, Some(new.partitions.max(1))),
-        detail("replication", None::<u32>, Some(made.replication)),
+        count("partitions", new.partitions, made.partitions.len().to_string()),
+        count("replication", new.replication, made.replication.to_string()),
     ];
     details.extend(differences(&BTreeMap::new(), &after));
     let change = Change { kind: TOPIC, name: new.name.clone(), action: "create", details };

@@ -101,11 +101,11 @@ impl From<UserSpec> for User {
 pub(super) struct TopicSpec {
     pub(super) name: String,
     /// The number of partitions. If omitted, an existing topic keeps its count and a new topic gets
-    /// 1.
+    /// that of a policy, or else 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) partitions: Option<u32>,
     /// The replication factor. If omitted, an existing topic keeps its value and a new topic gets
-    /// the cluster's default.
+    /// that of a policy, or else the cluster's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) replication: Option<u32>,
     /// The topic's own settings.

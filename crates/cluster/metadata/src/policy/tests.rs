@@ -105,12 +105,13 @@ fn topics_are_counted_under_the_policies_they_inherit_from() {
 }
 
 #[test]
-fn a_policy_may_set_only_retention_and_segment_settings() {
-    let refused = Policy::new(pattern("a"), [setting("min-insync", "2")]).expect_err("refused");
+fn a_policy_may_set_only_some_keys() {
+    let refused = Policy::new(pattern("a"), [setting("min-acks", "quorum")]).expect_err("refused");
     assert_eq!(
         refused.to_string(),
-        "min-insync can only be set per topic: a policy may set retention-time, \
-         retention-bytes, segment-bytes, segment-time, require-ticket"
+        "min-acks can only be set per topic: a policy may set retention-time, \
+         retention-bytes, segment-bytes, segment-time, require-ticket, partitions, replication, \
+         min-insync, auto-create"
     );
     assert_eq!(Policy::new(pattern("a"), []), Err(InvalidConfig::EmptyPolicy));
     let twice = [setting("retention-time", "1h"), setting("retention-time", "2h")];

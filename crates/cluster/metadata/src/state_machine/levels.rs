@@ -61,6 +61,7 @@ pub(crate) fn require_settings(
     let mut keys = set.iter().map(Setting::key).chain(reset.iter().copied());
     if set.contains(&Setting::CleanupPolicy(Cleanup::None))
         || keys.clone().any(|key| key == ConfigKey::TimestampAheadMax)
+        || keys.clone().any(|key| key.is_of_creation() && key != ConfigKey::MinInsync)
     {
         return require(image, FormatLevel::V0_1);
     }
@@ -72,6 +73,14 @@ pub(crate) fn require_settings(
     } else {
         Ok(())
     }
+}
+
+/// Checks that the cluster is finalized at the level from which a policy may have these settings.
+pub(crate) fn require_policy(image: &Image, settings: &[Setting]) -> Result<(), Refusal> {
+    if settings.iter().any(|setting| setting.key().is_of_creation()) {
+        require(image, FormatLevel::V0_1)?;
+    }
+    require_settings(image, settings, &[])
 }
 
 /// Allows nodes to write the formats of a level. For a node that is down, the levels of its last

@@ -10,6 +10,7 @@ use super::*;
 
 mod approval;
 mod compaction;
+mod creation;
 mod elastic;
 mod levels;
 mod moving;

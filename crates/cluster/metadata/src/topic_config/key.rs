@@ -6,14 +6,17 @@ use serde::{Deserialize, Serialize};
 
 use super::setting::InvalidConfig;
 
-/// The keys that a policy may set: retention time and size, segment size and time, and the need for
-/// change tickets.
-pub(crate) const POLICY_KEYS: [ConfigKey; 5] = [
+/// The keys that a policy may set.
+pub(crate) const POLICY_KEYS: [ConfigKey; 9] = [
     ConfigKey::RetentionTime,
     ConfigKey::RetentionBytes,
     ConfigKey::SegmentBytes,
     ConfigKey::SegmentTime,
     ConfigKey::RequireTicket,
+    ConfigKey::Partitions,
+    ConfigKey::Replication,
+    ConfigKey::MinInsync,
+    ConfigKey::AutoCreate,
 ];
 
 /// The keys that a policy may set, as a comma-separated list.
@@ -59,6 +62,12 @@ pub enum ConfigKey {
     EventTypes,
     /// `timestamp-ahead-max`
     TimestampAheadMax,
+    /// `partitions`, which only policies have
+    Partitions,
+    /// `replication`, which only policies have
+    Replication,
+    /// `auto-create`, which only policies have
+    AutoCreate,
 }
 
 /// The documentation of one key: its allowed values and its purpose.
@@ -74,12 +83,17 @@ pub struct KeyDoc {
 }
 
 /// The keys that only policies have.
-const POLICY_ONLY: &[KeyDoc] = &[KeyDoc {
-    key: ConfigKey::RequireTicket,
-    name: "require-ticket",
-    values: "`true` or `false`",
-    doc: "Whether a new topic accepts no events until another principal approves it.",
-}];
+const POLICY_ONLY: [(ConfigKey, &str); 4] = [
+    (ConfigKey::RequireTicket, "require-ticket"),
+    (ConfigKey::Partitions, "partitions"),
+    (ConfigKey::Replication, "replication"),
+    (ConfigKey::AutoCreate, "auto-create"),
+];
+
+/// The keys of topics and policies, each with its name.
+fn names() -> impl Iterator<Item = (ConfigKey, &'static str)> {
+    KEYS.iter().map(|doc| (doc.key, doc.name)).chain(POLICY_ONLY)
+}
 
 /// Every key of a topic, in the order of the reference page.
 pub const KEYS: &[KeyDoc] = &[
@@ -221,6 +235,25 @@ impl ConfigKey {
         matches!(self, Self::SchemaValidation | Self::SchemaSubject | Self::EventTypes)
     }
 
+    /// Whether a policy's value for this key decides if and how a topic is created, and does not
+    /// affect existing topics.
+    pub(crate) const fn is_of_creation(self) -> bool {
+        matches!(self, Self::Partitions | Self::Replication | Self::MinInsync | Self::AutoCreate)
+    }
+
+    /// Rejects a key that only policies have. A topic could otherwise exempt itself from a policy
+    /// that requires a ticket.
+    pub(crate) fn check_for_topic(self, value: String) -> Result<Self, InvalidConfig> {
+        if POLICY_ONLY.iter().all(|(key, _)| *key != self) {
+            return Ok(self);
+        }
+        let mut rule = "only a policy has this key: use `quipu policy set`".to_owned();
+        if matches!(self, Self::Partitions | Self::Replication) {
+            rule += &format!(", or `quipu topic create --{self}`");
+        }
+        Err(InvalidConfig::Value { key: self, value, rule })
+    }
+
     /// Every key of a topic, in the order of the reference page.
     pub fn all() -> impl Iterator<Item = Self> {
         KEYS.iter().map(|doc| doc.key)
@@ -229,13 +262,13 @@ impl ConfigKey {
     /// The name as users write it.
     #[must_use]
     pub fn name(self) -> &'static str {
-        KEYS.iter().chain(POLICY_ONLY).find(|doc| doc.key == self).map_or("", |doc| doc.name)
+        names().find(|(key, _)| *key == self).map_or("", |(_, name)| name)
     }
 
     /// Looks up a key by name.
     #[must_use]
     pub fn of(name: &str) -> Option<Self> {
-        KEYS.iter().chain(POLICY_ONLY).find(|doc| doc.name == name).map(|doc| doc.key)
+        names().find(|(_, known)| *known == name).map(|(key, _)| key)
     }
 
     /// Parses a key name given by a user.
@@ -255,9 +288,8 @@ impl ConfigKey {
         if let Some(alias) = ALIASES.iter().find(|(alias, _)| *alias == folded) {
             return Some(alias.1);
         }
-        KEYS.iter()
-            .chain(POLICY_ONLY)
-            .map(|doc| (strsim::levenshtein(&folded, doc.name), doc.name))
+        names()
+            .map(|(_, name)| (strsim::levenshtein(&folded, name), name))
             .filter(|(distance, _)| *distance <= 1 + folded.len() / 4)
             .min()
             .map(|(_, name)| name)

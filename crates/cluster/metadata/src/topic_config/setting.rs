@@ -49,6 +49,12 @@ pub enum Setting {
     RequireTicket(bool),
     /// `event-types`, separated by commas
     EventTypes(Option<Arc<str>>),
+    /// `partitions`
+    Partitions(u32),
+    /// `replication`
+    Replication(u8),
+    /// `auto-create`
+    AutoCreate(bool),
 }
 
 /// An invalid setting and the rule that it violates.
@@ -138,6 +144,9 @@ impl ConfigKey {
             | Self::SchemaValidation
             | Self::SchemaSubject
             | Self::RequireTicket
+            | Self::Partitions
+            | Self::Replication
+            | Self::AutoCreate
             | Self::EventTypes => None,
         }
     }
@@ -182,22 +191,18 @@ impl Setting {
             }
             ConfigKey::SchemaValidation => Validation::parse(value).map(Self::SchemaValidation),
             ConfigKey::SchemaSubject => parse_subject(value).map(Self::SchemaSubject),
-            ConfigKey::RequireTicket => match value.trim().parse() {
-                Ok(is_required) => Ok(Self::RequireTicket(is_required)),
-                Err(_) => Err("expected true or false".to_owned()),
-            },
+            ConfigKey::RequireTicket => parse_bool(value).map(Self::RequireTicket),
+            ConfigKey::Partitions => parse_partitions(value).map(Self::Partitions),
+            ConfigKey::Replication => parse_replicas(value).map(Self::Replication),
+            ConfigKey::AutoCreate => parse_bool(value).map(Self::AutoCreate),
             ConfigKey::EventTypes => parse_event_types(value).map(Self::EventTypes),
         };
         parsed.map_err(|rule| InvalidConfig::Value { key, value: value.to_owned(), rule })
     }
 
-    /// Checks that a topic may have these settings. It could otherwise exempt itself from a policy
-    /// that requires a ticket.
+    /// Checks that a topic may have these settings.
     pub(crate) fn check_for_topic(settings: &[Self]) -> Result<(), InvalidConfig> {
-        let key = ConfigKey::RequireTicket;
-        let Some(setting) = settings.iter().find(|it| it.key() == key) else { return Ok(()) };
-        let rule = "only a policy has this key: use `quipu policy set`".to_owned();
-        Err(InvalidConfig::Value { key, value: setting.value(), rule })
+        settings.iter().try_for_each(|it| it.key().check_for_topic(it.value()).map(drop))
     }
 
     /// The key.
@@ -220,6 +225,9 @@ impl Setting {
             Self::SchemaValidation(_) => ConfigKey::SchemaValidation,
             Self::SchemaSubject(_) => ConfigKey::SchemaSubject,
             Self::RequireTicket(_) => ConfigKey::RequireTicket,
+            Self::Partitions(_) => ConfigKey::Partitions,
+            Self::Replication(_) => ConfigKey::Replication,
+            Self::AutoCreate(_) => ConfigKey::AutoCreate,
             Self::EventTypes(_) => ConfigKey::EventTypes,
         }
     }
@@ -229,7 +237,8 @@ impl Setting {
     pub fn value(&self) -> String {
         let size = |bytes: u64| ByteCount::new(bytes).to_string();
         match self {
-            Self::MinInsync(count) => count.to_string(),
+            Self::MinInsync(count) | Self::Replication(count) => count.to_string(),
+            Self::Partitions(count) => count.to_string(),
             Self::MinAcks(acks) => acks.to_string(),
             Self::MaxBatchBytes(bytes) => size(u64::try_from(*bytes).unwrap_or(u64::MAX)),
             Self::TimestampType(TimestampType::Create) => "create".to_owned(),
@@ -246,7 +255,7 @@ impl Setting {
             | Self::CompactionLagMin(ms)
             | Self::CompactionLagMax(ms)
             | Self::TimestampAheadMax(ms) => print_duration(*ms),
-            Self::RequireTicket(is_required) => is_required.to_string(),
+            Self::RequireTicket(is_on) | Self::AutoCreate(is_on) => is_on.to_string(),
             Self::SchemaValidation(validation) => validation.name().to_owned(),
             Self::SchemaSubject(text) | Self::EventTypes(text) => {
                 text.as_deref().unwrap_or_default().to_owned()
@@ -257,6 +266,16 @@ impl Setting {
 
 fn unlimited() -> String {
     UNLIMITED.to_owned()
+}
+
+fn parse_bool(value: &str) -> Result<bool, String> {
+    value.trim().parse().map_err(|_| "expected true or false".to_owned())
+}
+
+fn parse_partitions(value: &str) -> Result<u32, String> {
+    let most = limits::TOPIC_PARTITIONS_MAX;
+    let count = value.trim().parse().ok().filter(|count| (1..=most).contains(count));
+    count.ok_or_else(|| format!("expected a number of partitions, 1 to {most}"))
 }
 
 fn parse_replicas(value: &str) -> Result<u8, String> {

@@ -10,9 +10,9 @@ use quipu_proto::v1;
 pub struct NewTopic {
     /// Its name.
     pub name: String,
-    /// Number of partitions; 0 = 1.
+    /// Number of partitions; 0 = that of a policy, or else 1.
     pub partitions: u32,
-    /// Number of replicas; 0 = 3, or the number of nodes when there are fewer.
+    /// Number of replicas; 0 = that of a policy, or else 3, or the number of nodes if it is lower.
     pub replication: u32,
     /// Configuration that differs from the defaults.
     pub config: BTreeMap<String, String>,

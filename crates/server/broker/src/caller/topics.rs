@@ -34,8 +34,8 @@ impl Caller {
         let of_reader = self.dead_letter_topic(request).await;
         let request = of_reader.as_ref().unwrap_or(request);
         let CreateTopic { partitions, replication, config, .. } = request;
-        let replication =
-            if *replication == 0 { "default".into() } else { replication.to_string() };
+        let [partitions, replication] = [partitions, replication]
+            .map(|count| if *count == 0 { "default".into() } else { count.to_string() });
         let act = Act::new("CreateTopic", Action::Create, &request.name)
             .detail(format!(
                 "partitions {partitions}, replication {replication}, settings {config:?}"
@@ -54,6 +54,12 @@ impl Caller {
             Box::pin(creating).await.map_err(Guarded::Failed)
         })
         .await
+    }
+
+    /// Whether the caller has `publish` on a topic. No denial is recorded.
+    #[must_use]
+    pub fn may_publish(&self, topic: &str) -> bool {
+        self.rights().is_ok_and(|rights| rights.allow(Action::Publish, topic))
     }
 
     /// Deletes a topic. Needs `delete`. Dropping the future does not cancel the deletion.

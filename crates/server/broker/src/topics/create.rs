@@ -6,7 +6,7 @@ use quipu_access::Principal;
 use quipu_metadata::names::NameRefusal;
 use quipu_metadata::{MetadataError, NewTopic, Refusal, TopicRecord, parse_settings};
 use quipu_runtime::Deadline;
-use quipu_types::{TopicId, TopicName, limits};
+use quipu_types::{FormatLevel, TopicId, TopicName, limits};
 
 use super::{ConfigTexts, TopicDescription};
 use crate::names::check_name;
@@ -17,9 +17,9 @@ use crate::{AdminError, Broker};
 pub struct CreateTopic {
     /// Its name.
     pub name: String,
-    /// The number of partitions. 0 means 1.
+    /// The number of partitions. 0 means that of a policy, or else 1.
     pub partitions: u32,
-    /// The replication factor. 0 means 3, or the number of nodes if there are fewer.
+    /// The replication factor. 0 means that of a policy, or else the cluster's default.
     pub replication: u32,
     /// Settings other than the defaults.
     pub config: ConfigTexts,
@@ -114,10 +114,12 @@ impl Broker {
         let replication =
             u8::try_from(given).ok().filter(|count| *count <= limits::REPLICATION_MAX);
         let replication = replication.ok_or(AdminError::Replication { given })?;
+        // The metadata group reads the policies, because this node's copy may be old.
+        let accepts_zero = self.image().level >= FormatLevel::V0_1;
         Ok(NewTopic {
             name: TopicName::new(&request.name)?,
             id: TopicId::new(uuid::Uuid::new_v4()),
-            partitions: request.partitions.max(1),
+            partitions: if accepts_zero { request.partitions } else { request.partitions.max(1) },
             replication: (replication > 0).then_some(replication),
             config: parse_settings(&request.config)?,
             requested_by,

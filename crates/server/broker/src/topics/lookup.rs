@@ -27,10 +27,12 @@ pub enum LookupError {
     Alias(#[from] NameRefusal),
     /// No topic has this name, as confirmed by the metadata group.
     #[error("topic \"{name}\" does not exist")]
-    #[op(UnknownTopic, topic = name)]
+    #[op(UnknownTopic, topic = name, auto_create?)]
     Unknown {
         /// The requested name.
         name: TopicName,
+        /// The policies' `auto-create` for this name, from which a publisher learns to create it.
+        auto_create: Option<bool>,
     },
     /// This node could not find out whether the topic exists.
     #[error("the topic is unknown to this node, and the metadata group is currently unavailable")]
@@ -85,7 +87,10 @@ impl Broker {
             image.names.check_not_alias(&name)?;
             match image.topic(&name) {
                 Some(topic) => Ok(Arc::clone(topic)),
-                None if is_confirmed => Err(LookupError::Unknown { name }),
+                None if is_confirmed => {
+                    let auto_create = image.policies.creation(name.as_str()).auto_create;
+                    Err(LookupError::Unknown { name, auto_create })
+                }
                 None => Err(LookupError::MetadataUnavailable),
             }
         });

@@ -236,6 +236,9 @@ fn from_kafka(key: ConfigKey, value: &str, replication: u8) -> Result<String, St
         | ConfigKey::SchemaValidation
         | ConfigKey::SchemaSubject
         | ConfigKey::RequireTicket
+        | ConfigKey::Partitions
+        | ConfigKey::Replication
+        | ConfigKey::AutoCreate
         | ConfigKey::EventTypes => Ok(value.to_owned()),
         ConfigKey::TimestampType => match value {
             "CreateTime" => Ok(Setting::TimestampType(TimestampType::Create).value()),
@@ -304,6 +307,9 @@ pub(super) fn to_kafka(setting: &Setting) -> String {
         | Setting::SchemaValidation(_)
         | Setting::SchemaSubject(_)
         | Setting::RequireTicket(_)
+        | Setting::Partitions(_)
+        | Setting::Replication(_)
+        | Setting::AutoCreate(_)
         | Setting::EventTypes(_) => setting.value(),
         Setting::MaxBatchBytes(bytes) => bytes.to_string(),
         Setting::RetentionTime(None) | Setting::RetentionBytes(None) => "-1".to_owned(),

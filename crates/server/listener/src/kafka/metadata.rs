@@ -32,7 +32,7 @@ pub(super) async fn handle(
     request: MetadataRequest,
     needs_stand_ins: bool,
 ) -> (MetadataResponse, Option<Closed>) {
-    let may_create = call.config.creates_topics && request.allow_auto_topic_creation;
+    let may_create = request.allow_auto_topic_creation;
     // The admin client takes the addresses of nodes only from responses without topics.
     let needs_stand_ins = needs_stand_ins && request.topics.as_ref().is_some_and(Vec::is_empty);
     let filter = filter(request.topics, call.version);
@@ -56,9 +56,9 @@ pub(super) async fn handle(
         topics.push(match found {
             Ok(view) => topic(call, &view, &alive),
             Err(TopicMissing::Name { name, error }) => {
-                let error_code = match (created.get(&name), &error) {
-                    (Some(Err(error)), _) => call.fail(error),
-                    (_, LookupError::Unknown { .. }) if may_create => {
+                let error_code = match created.get(&name) {
+                    Some(Err(error)) => call.fail(error),
+                    _ if may_create && is_to_be_created(call, &error) => {
                         call.fail_with(ErrorCode::LeaderUnknown)
                     }
                     _ => call.fail(&error),
@@ -145,7 +145,15 @@ fn filter(topics: Option<Vec<MetadataRequestTopic>>, version: i16) -> TopicFilte
     filter
 }
 
-/// Creates topics that do not exist, with default settings. Returns the result for each name.
+/// Whether a topic whose lookup has failed is created on first use. Consumers send the same request
+/// as producers, so only their permissions distinguish them.
+fn is_to_be_created(call: &Call<'_>, error: &LookupError) -> bool {
+    let LookupError::Unknown { name, auto_create } = error else { return false };
+    auto_create
+        .map_or(call.config.creates_topics, |is_on| is_on && call.caller.may_publish(name.as_str()))
+}
+
+/// Creates topics on first use. Returns the result for each name.
 async fn create(
     call: &Call<'_>,
     topics: &[Result<TopicView, TopicMissing>],
@@ -153,10 +161,12 @@ async fn create(
     let deadline = call.deadline(CREATE_WAIT_MS);
     let mut creations = Vec::new();
     for topic in topics {
-        if let Err(TopicMissing::Name { name, error: LookupError::Unknown { .. } }) = topic
+        if let Err(TopicMissing::Name { name, error }) = topic
             && creations.len() < CREATED_TOPICS_MAX
+            && is_to_be_created(call, error)
         {
-            let partitions = call.config.default_partitions;
+            let policy = call.caller.broker().creation_policy(name);
+            let partitions = policy.partitions.unwrap_or(call.config.default_partitions);
             let topic = CreateTopic { name: name.clone(), partitions, ..CreateTopic::default() };
             creations.push(async move {
                 let created = call.caller.create_topic(&topic, deadline).await;

@@ -59,11 +59,13 @@ fn new_topic(
     is_validate_only: bool,
 ) -> Result<CreateTopic, Failure> {
     let (partitions, replication) = counts(call, topic)?;
-    let partitions = positive(partitions, call.config.default_partitions).ok_or_else(|| {
+    let policy = call.caller.broker().creation_policy(&topic.name);
+    let default = policy.partitions.unwrap_or(call.config.default_partitions);
+    let partitions = positive(partitions, default).ok_or_else(|| {
         let message = format!("{partitions} partitions are not valid: use 1 or more, or -1");
         call.reject(ErrorCode::InvalidPartitions, message)
     })?;
-    let default = call.caller.broker().default_replication();
+    let default = policy.replication.unwrap_or_else(|| call.caller.broker().default_replication());
     let replication = positive(replication, default.into()).ok_or_else(|| {
         let message =
             format!("replication factor {replication} is not valid: use 1 or more, or -1");

@@ -231,14 +231,15 @@ const SETTINGS: &[Setting] = &[
         kind: Kind::OneOf(&["true", "false"]),
         default: Some("false"),
         doc: "Whether a topic is created when a Kafka client first uses it \
-             and allows that. `quipu dev` sets it to true.",
+             and allows that, unless a policy sets `auto-create` for its name. \
+             `quipu dev` sets it to true.",
     },
     Setting {
         key: "kafka.default-partitions",
         kind: Kind::Number { min: 1, max: 1_000 },
         default: Some("1"),
-        doc: "Number of partitions of a topic that a Kafka client creates without choosing one. \
-             Kafka calls it num.partitions.",
+        doc: "Number of partitions of a topic that a Kafka client creates without choosing one, \
+             unless a policy sets `partitions`. Kafka calls it num.partitions.",
     },
     Setting {
         key: "kafka.group-initial-delay",

@@ -154,7 +154,7 @@ fn names() {
     check(&[
         (LookupError::Invalid(bad), "INVALID_TOPIC_NAME", NONE, Again::Never),
         (LookupError::Invalid(protected), "TOPIC_PROTECTED", NONE, Again::Never),
-        (LookupError::Unknown { name }, "UNKNOWN_TOPIC", NONE, Again::Never),
+        (LookupError::Unknown { name, auto_create: None }, "UNKNOWN_TOPIC", NONE, Again::Never),
         (LookupError::MetadataUnavailable, "CONTROLLER_UNAVAILABLE", NONE, Again::Later),
     ]);
 }

@@ -1,0 +1,49 @@
+//! Creates topics on first use. A node reports with `UNKNOWN_TOPIC` what its policies say about the
+//! name, and the publisher then makes an ordinary `CreateTopic` call.
+
+use std::sync::Arc;
+
+use quipu_proto::v1;
+use quipu_types::{Effect, ErrorCode};
+
+use crate::call::{Call, Target};
+use crate::cluster_view::Topic;
+use crate::error::{ServerError, TimeoutError};
+use crate::shared::Shared;
+use crate::{Error, Result};
+
+/// The policies' `auto-create` for the topic that a lookup did not find, if they have that key.
+pub fn auto_create(error: &Error) -> Option<bool> {
+    let Error::Server(error) = error else { return None };
+    error.fields.get("auto_create")?.parse().ok()
+}
+
+impl Shared {
+    /// Creates a topic with the settings of the policies, unless another publisher is faster.
+    pub(crate) async fn create_missing(&self, name: &str) -> Result<Arc<Topic>> {
+        // The lock only saves requests, so a call that has waited too long continues without it.
+        let _turn = tokio::time::timeout(self.settings.request_timeout, self.creating.lock()).await;
+        if let Some(topic) = self.view.written_topic(name) {
+            return Ok(topic);
+        }
+        let action = format!("create topic {name:?} on first use");
+        let call = Call { action, target: Target::Any, is_repeatable: true };
+        let request = v1::CreateTopicRequest { name: name.to_owned(), ..<_>::default() };
+        // The topic may exist after an error, but no event was sent.
+        let effect = Effect::None;
+        match self.retry(&call, request).await {
+            Ok(_) => tracing::info!(topic = name, "created a missing topic"),
+            Err(error) if error.code() == Some(ErrorCode::TopicExists) => {}
+            Err(Error::Server(error)) => {
+                let message = format!("cannot {}: {}", call.action, error.message);
+                let error = ServerError { message, effect, ..Arc::unwrap_or_clone(error) };
+                return Err(Error::Server(Arc::new(error)));
+            }
+            Err(Error::Timeout(error)) => {
+                return Err(Error::timeout(TimeoutError { effect, ..Arc::unwrap_or_clone(error) }));
+            }
+            Err(error) => return Err(error),
+        }
+        self.written_topic(name).await
+    }
+}
