@@ -10,6 +10,7 @@ use bytes::{Buf, BufMut, Bytes};
 use futures::channel::mpsc;
 use prost::Message;
 use quipu_client::Security;
+use quipu_client::transport::CLAIMED_ADDRESS;
 use quipu_proto::{Rpc, v1};
 use quipu_testkit::until;
 use quipu_tls::{ClientFiles, ClientTls, Connector};
@@ -89,6 +90,7 @@ pub(super) fn decoded<C: Rpc>(bytes: Bytes) -> Reply<C::Response> {
 pub(super) struct Connection {
     channel: Channel,
     authorization: Vec<String>,
+    claimed_address: Option<String>,
 }
 
 impl Connection {
@@ -109,11 +111,15 @@ impl Connection {
     pub(super) async fn through(connector: Connector) -> Result<Self> {
         let endpoint = Endpoint::from_static("http://localhost");
         let channel = endpoint.connect_with_connector(connector).await?;
-        Ok(Self { channel, authorization: Vec::new() })
+        Ok(Self { channel, authorization: Vec::new(), claimed_address: None })
     }
 
     pub(super) fn with_headers(&self, authorization: &[&str]) -> Self {
-        Self { channel: self.channel.clone(), authorization: super::texts(authorization) }
+        Self { authorization: super::texts(authorization), ..self.clone() }
+    }
+
+    pub(super) fn claiming(&self, address: &str) -> Self {
+        Self { claimed_address: Some(address.to_owned()), ..self.clone() }
     }
 
     pub(super) fn with_token(&self, token: &str) -> Self {
@@ -151,6 +157,9 @@ impl Connection {
         let mut request = tonic::Request::new(receiver);
         for value in &self.authorization {
             request.metadata_mut().append("authorization", value.parse().expect("it is ASCII"));
+        }
+        if let Some(address) = &self.claimed_address {
+            request.metadata_mut().insert(CLAIMED_ADDRESS, address.parse().expect("it is ASCII"));
         }
         let mut grpc = tonic::client::Grpc::new(self.channel.clone());
         let starting = async {

@@ -1,6 +1,7 @@
 //! Logins with the JWTs of a test issuer.
 
 mod claims;
+mod console;
 mod forged;
 mod issuers;
 mod keys;

@@ -66,6 +66,10 @@ pub mod tls {
     pub const ALL: [&str; 4] = [HANDSHAKE, REQUIRED, NOT_OFFERED, TOKEN_EXPOSED];
 }
 
+/// The request header in which a gateway names the IP address of its own client. Nodes record it in
+/// the audit log, and decide nothing by it.
+pub const CLAIMED_ADDRESS: &str = "quipu-claimed-address";
+
 /// How a node reports the lifetime of a token to a client. Clients of other releases match these
 /// values, so they must never change.
 pub mod credential {

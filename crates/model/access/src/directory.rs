@@ -104,7 +104,11 @@ impl Change {
         let approves = |rules: &[Rule]| rules.iter().any(|it| it.action == crate::Action::Approve);
         match self {
             Self::SetSuspended(..) | Self::RefreshIssuer(_) => FormatLevel::V0_1,
-            Self::SetIssuer(_, it) if it.is_suspended || !it.required_claims.is_empty() => {
+            Self::SetIssuer(_, it)
+                if it.is_suspended
+                    || !it.required_claims.is_empty()
+                    || !it.console_client.is_empty() =>
+            {
                 FormatLevel::V0_1
             }
             Self::AddToken(_, token) if token.claims().is_some_and(|it| it.lacks_groups) => {

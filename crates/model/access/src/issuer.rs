@@ -44,6 +44,9 @@ pub struct Issuer {
     /// What every JWT must have, each as `CLAIM` or `CLAIM=VALUE`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub required_claims: Vec<String>,
+    /// The client id of the console. An ID token for it can only be exchanged for a browser token.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub console_client: String,
     /// Whether all its JWTs are rejected.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_suspended: bool,
@@ -75,6 +78,13 @@ impl Issuer {
         {
             return Err(format!("name 1 to {AUDIENCES_MAX} audiences, none of them empty"));
         }
+        if self.audiences.contains(&self.console_client) {
+            return Err(
+                "console-client is also an audience, so its ID tokens could pass as access \
+                        tokens: register a separate client for the console"
+                    .to_owned(),
+            );
+        }
         if (1..self.algorithms.len()).any(|at| self.algorithms[..at].contains(&self.algorithms[at]))
         {
             return Err("an algorithm is listed twice".to_owned());
@@ -94,6 +104,7 @@ impl Issuer {
             ("groups-claim", &self.groups_claim),
             ("tenant-claim", &self.tenant_claim),
             ("scope-claim", &self.scope_claim),
+            ("console-client", &self.console_client),
         ];
         let audiences = self.audiences.iter().map(|it| ("audience", it));
         let required = self.required_claims.iter().map(|it| ("require-claim", it));

@@ -31,6 +31,8 @@ const ACCESS_TYPES: [&str; 5] = ["bearer", "access", "access_token", "at+jwt", "
 const SCOPE_CLAIMS: [&str; 2] = ["scope", "scp"];
 /// Only ID tokens have these claims (OpenID Connect Core §3.1.3.6 and §3.3.2.11, FAPI).
 const ID_TOKEN_CLAIMS: [&str; 3] = ["at_hash", "c_hash", "s_hash"];
+/// The claims in which providers name the client that requested an access token.
+const CLIENT_CLAIMS: [&str; 4] = ["azp", "client_id", "cid", "appid"];
 
 /// A well-formed JWT that is not verified. It has no `Debug`, because it is a secret.
 pub struct Jwt {
@@ -57,6 +59,8 @@ pub struct VerifiedJwt {
     pub scopes: Arc<[Rule]>,
     /// What it adds to the rules of the principal.
     pub claims: Arc<Claims>,
+    /// Whether it is an ID token for the console, which may only be exchanged for a browser token.
+    pub is_for_console: bool,
 }
 
 /// Why a JWT was rejected. The text is for the node's log, and never contains the signature.
@@ -150,7 +154,9 @@ impl Jwt {
             return Err(rejected("the claim iss names another issuer"));
         }
         let audiences = self.texts("aud")?;
-        if !issuer.audiences.iter().any(|own| audiences.contains(&own.as_str())) {
+        let is_for_console = self.is_for_console(issuer, &audiences);
+        if !is_for_console && !issuer.audiences.iter().any(|own| audiences.contains(&own.as_str()))
+        {
             return Err(rejected(format!(
                 "the claim aud is {:.300}, but must contain one of {:?}",
                 format!("{audiences:?}"),
@@ -161,8 +167,18 @@ impl Jwt {
         if self.claim("cnf").is_some() {
             return Err(rejected("the JWT is bound to a key (claim cnf): request a bearer token"));
         }
-        self.check_type(issuer)?;
-        self.check_required(issuer)?;
+        if !is_for_console {
+            self.check_type(issuer)?;
+        } else if self.claim("nonce").is_none() {
+            return Err(rejected(
+                "the JWT for the console has no nonce, so it is not from a login",
+            ));
+        } else if audiences.len() > 1 && self.claim("azp").is_none() {
+            return Err(rejected(
+                "the JWT for the console has several audiences, but no claim azp",
+            ));
+        }
+        self.check_required(issuer, is_for_console)?;
         let scopes = self.scopes(issuer)?;
         let groups_claim = or(&issuer.groups_claim, "groups");
         let granted = scopes.iter().filter(|rule| issuer.may_grant && rule.is_grantable());
@@ -178,7 +194,21 @@ impl Jwt {
             not_before_ms: self.time_ms("nbf")?,
             scopes: scopes.into(),
             claims: Arc::new(claims),
+            is_for_console,
         })
+    }
+
+    /// Whether this is an ID token that was issued to the console (OpenID Connect Core §3.1.3.7). The
+    /// audience is not enough, because Keycloak also adds it to the access tokens of other clients.
+    fn is_for_console(&self, issuer: &Issuer, audiences: &[&str]) -> bool {
+        let client = issuer.console_client.as_str();
+        let is_id = |it: &Value| it.as_str().is_some_and(|it| it.eq_ignore_ascii_case("id"));
+        !client.is_empty()
+            && audiences.contains(&client)
+            && self.claim("azp").is_none_or(|it| it.as_str() == Some(client))
+            && TYPE_CLAIMS.into_iter().all(|name| self.claim(name).is_none_or(is_id))
+            && !self.media_type.ends_with("+jwt")
+            && self.claim("events").is_none()
     }
 
     /// Rejects the other tokens that a provider signs with the same key, often for the same audience.
@@ -209,8 +239,11 @@ impl Jwt {
         Err(rejected(format!("the JWT is not an access token ({sign}): send the access token")))
     }
 
-    fn check_required(&self, issuer: &Issuer) -> Result<(), InvalidJwt> {
+    fn check_required(&self, issuer: &Issuer, is_for_console: bool) -> Result<(), InvalidJwt> {
         let is_met = |required: &&String| {
+            if is_for_console && selects_access_tokens(required) {
+                return true;
+            }
             let Some((name, wanted)) = required.split_once('=') else {
                 return self.claim(required).is_some();
             };
@@ -326,6 +359,12 @@ impl VerifiedJwt {
     pub fn is_early(&self, now_ms: i64) -> bool {
         self.not_before_ms.is_some_and(|start| start > now_ms.saturating_add(LEEWAY_MS))
     }
+}
+
+/// Whether a required claim describes the type or the client of a token, and not the person.
+fn selects_access_tokens(required: &str) -> bool {
+    let name = required.split_once('=').map_or(required, |(name, _)| name);
+    TYPE_CLAIMS.contains(&name) || CLIENT_CLAIMS.contains(&name) || SCOPE_CLAIMS.contains(&required)
 }
 
 fn or<'a>(text: &'a str, default: &'a str) -> &'a str {

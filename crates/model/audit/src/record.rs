@@ -82,6 +82,9 @@ pub struct Record {
     /// The caller's network address.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
+    /// The address of the client for which the caller, such as a gateway, claims to act. Not verified.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub claimed_address: Option<String>,
     /// The permission, as in rules: `publish:fees`, `operate`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub action: Option<String>,
@@ -134,6 +137,7 @@ impl Record {
             principal: None,
             credential: None,
             address: None,
+            claimed_address: None,
             action: None,
             operation: None,
             rule: None,
@@ -153,6 +157,7 @@ impl Record {
             &mut self.principal,
             &mut self.credential,
             &mut self.address,
+            &mut self.claimed_address,
             &mut self.action,
             &mut self.operation,
             &mut self.rule,

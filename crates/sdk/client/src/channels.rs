@@ -76,18 +76,22 @@ impl Channels {
         if let Some(channel) = self.lock().get(&key) {
             return Ok(channel.clone());
         }
-        let connecting = self.transport.connect(address);
-        let channel = match tokio::time::timeout(self.connect_timeout, connecting).await {
-            Ok(connected) => connected.map_err(|error| Error::unreachable(address, &error))?,
-            Err(_) => {
-                let waited = self.connect_timeout.as_secs_f64();
-                let silent = std::io::Error::other(format!("no response within {waited:.1} s"));
-                return Err(Error::unreachable(address, &silent));
-            }
-        };
+        let channel = self.dial(address).await?;
         self.check_cluster(address, channel.clone()).await?;
         self.lock().insert(key, channel.clone());
         Ok(channel)
+    }
+
+    /// Opens a connection outside the pool, and makes no call on it.
+    pub(crate) async fn dial(&self, address: &str) -> Result<Channel, Error> {
+        match tokio::time::timeout(self.connect_timeout, self.transport.connect(address)).await {
+            Ok(connected) => connected.map_err(|error| Error::unreachable(address, &error)),
+            Err(_) => {
+                let waited = self.connect_timeout.as_secs_f64();
+                let silent = std::io::Error::other(format!("no response within {waited:.1} s"));
+                Err(Error::unreachable(address, &silent))
+            }
+        }
     }
 
     async fn check_cluster(&self, address: &str, channel: Channel) -> Result<(), Error> {

@@ -6,11 +6,14 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use quipu_proto::v1;
+use quipu_types::Secret;
 use tokio::sync::watch;
+use tonic::Status;
 
 use crate::address::Bootstrap;
 use crate::admin::Admin;
-use crate::channels::Channels;
+use crate::admin::access::{Token, browser_token};
+use crate::channels::{self, Channels};
 use crate::cluster_view::ConnectionState;
 use crate::consumer::ConsumerBuilder;
 use crate::producer::{Delivery, Producer, ProducerBuilder};
@@ -292,6 +295,28 @@ impl ClientBuilder {
         let shared = Shared::new(self.service, self.settings, channels, &bootstrap);
         shared.wait_for_contact(self.cluster_wait).await?;
         Ok(Client::of(shared))
+    }
+
+    /// Like [`Admin::login`], as a single call to the first address. Unlike [`Self::connect`], it works
+    /// with an ID token for an issuer's console client, whose browser token lasts 8 hours.
+    ///
+    /// # Errors
+    /// As [`Admin::login`]; `UNAUTHENTICATED` or `CREDENTIAL_EXPIRED` if the node rejects the
+    /// credentials. The call is not retried.
+    pub async fn log_in(self) -> Result<(Token, Secret)> {
+        let (bootstrap, transport) = self.prepare().await?;
+        let address = bootstrap.addresses().first().map_or("", String::as_str);
+        let channels = Channels::new(self.settings.connect_timeout, transport, None);
+        let calling = channels::send(channels.dial(address).await?, v1::LoginRequest {});
+        let mut response = tokio::time::timeout(self.settings.request_timeout, calling)
+            .await
+            .unwrap_or_else(|_| Err(Status::deadline_exceeded("no response received")))
+            .map_err(|status| Error::from_status(&status, "call", address))?
+            .into_inner();
+        match response.error.take() {
+            Some(error) => Err(Error::from_proto(error, address)),
+            None => browser_token(response),
+        }
     }
 
     /// Like [`Self::connect`], for a server in this process whose `metadata` the caller already has.

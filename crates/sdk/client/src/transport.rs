@@ -20,6 +20,8 @@ use tonic::transport::Endpoint;
 
 use crate::security::Protection;
 
+pub use quipu_types::marker::CLAIMED_ADDRESS;
+
 /// Flow-control windows: hyper's defaults stall streams of batches on a fast network.
 const STREAM_WINDOW_BYTES: u32 = 8 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;

@@ -93,6 +93,11 @@ impl Login {
         Self { principal, credential, expires_ms, claims: None, jwt: None }
     }
 
+    /// Whether the credential is an ID token for the console.
+    pub(crate) fn is_for_console(&self) -> bool {
+        self.jwt.as_ref().is_some_and(|it| it.jwt.is_for_console)
+    }
+
     pub(crate) fn of_jwt(accepted: Arc<Accepted>) -> Self {
         Self {
             principal: accepted.jwt.principal.clone(),
@@ -117,6 +122,8 @@ pub struct Caller {
     actor: Option<Arc<Actor>>,
     /// The trace id of the request.
     trace: Option<[u8; 16]>,
+    /// Only for the audit log. `actor` lacks it if the caller has claimed too many addresses.
+    claimed_address: Option<IpAddr>,
 }
 
 /// The error of an operation that needs a permission.
@@ -148,9 +155,9 @@ impl Caller {
         });
         let actor = gate.broker().audit().map(|_| {
             let (principal, credential) = (login.principal.clone(), login.credential.to_string());
-            Arc::new(Actor { principal, credential, address })
+            Arc::new(Actor { principal, credential, address, claimed_address: None })
         });
-        Self { gate, login, address, ends, actor, trace: None }
+        Self { gate, login, address, ends, actor, trace: None, claimed_address: None }
     }
 
     /// The caller's name.

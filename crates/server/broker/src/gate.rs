@@ -77,6 +77,10 @@ pub struct Presented<'a> {
     pub is_encrypted: bool,
     /// The client's address.
     pub address: Option<IpAddr>,
+    /// The address for which the client claims to act. It is only recorded.
+    pub claimed_address: Option<IpAddr>,
+    /// Whether the request only creates a browser token, so that an ID token is enough.
+    pub is_login_call: bool,
 }
 
 /// A weakness of a node's settings, certificates or disk.
@@ -167,10 +171,10 @@ impl Gate {
     /// `UNAUTHENTICATED` or `CREDENTIAL_EXPIRED`. The reason is counted and logged, but not returned.
     /// `AUDIT_FULL` if the login cannot be recorded and `audit.when-full` is `refuse`.
     pub async fn authenticate(&self, presented: Presented<'_>) -> Result<Caller, AccessError> {
-        let Presented { token, user, certificate, address, .. } = presented;
+        let Presented { token, user, certificate, address, claimed_address, .. } = presented;
         let (mechanism, login) = match (self.0.config.enforcement, token, certificate) {
             (Enforcement::Off, ..) | (Enforcement::Accept, None, None) => {
-                return Ok(self.anonymous(address));
+                return self.anonymous(address).record_login(claimed_address);
             }
             (_, Some(token), _) => {
                 let mechanism = if token.is_ok_and(Jwt::has_form) { "jwt" } else { "token" };
@@ -189,7 +193,7 @@ impl Gate {
             metrics::auth_failed(mechanism, reason);
             if let Some(recorder) = self.broker().audit() {
                 let why = format!("{reason}: {why:.500}");
-                recorder.add_failed_login(principal, mechanism, address, why);
+                recorder.add_failed_login(principal, mechanism, address, claimed_address, why);
             }
             if let Some(suppressed) = self.0.failure_log.admit(self.broker().clock()) {
                 let address = address.map(tracing::field::display);
@@ -197,8 +201,7 @@ impl Gate {
             }
             error
         })?;
-        caller.audit().map_or(Ok(()), |(recorder, actor)| recorder.log_in(actor))?;
-        Ok(caller)
+        caller.record_login(claimed_address)
     }
 
     /// Whether a login with this certificate alone would succeed now. Nothing is counted or logged.
@@ -210,7 +213,7 @@ impl Gate {
     async fn token_login(
         &self,
         text: Result<&str, &'static str>,
-        Presented { is_encrypted, address, .. }: Presented<'_>,
+        Presented { is_encrypted, address, is_login_call, .. }: Presented<'_>,
     ) -> Result<Login, Failure> {
         let GateState { broker, config, .. } = &*self.0;
         let text = text.map_err(|why| invalid("malformed", why))?;
@@ -222,7 +225,12 @@ impl Gate {
             return Ok(Login::new(principal, Credential::AdminToken, None));
         }
         if Jwt::has_form(text) {
-            return Box::pin(self.jwt_login(text, address)).await;
+            let login = Box::pin(self.jwt_login(text, address)).await?;
+            if login.is_for_console() && !is_login_call {
+                let why = "only Access.Login accepts the console's ID token: send an access token";
+                return Err(invalid("invalid", why));
+            }
+            return Ok(login);
         }
         let malformed = || invalid("malformed", "the token is incomplete or mistyped");
         let Token { id, digest } = Token::parse(text).ok_or_else(malformed)?;

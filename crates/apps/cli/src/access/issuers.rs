@@ -125,6 +125,7 @@ fn check_omitted(old: &Issuer, new: &Issuer) -> anyhow::Result<()> {
             ("--tenant-claim", it.tenant_claim.clone()),
             ("--scope-claim", it.scope_claim.clone()),
             ("--require-claim", it.required_claims.join(" --require-claim ")),
+            ("--console-client", it.console_client.clone()),
         ]
     };
     let pairs = flags(old).into_iter().zip(flags(new));
@@ -158,6 +159,7 @@ fn of_args(args: IssuerArgs) -> anyhow::Result<Issuer> {
         scope_claim: args.scope_claim.unwrap_or_default(),
         may_grant: args.may_grant,
         required_claims: args.require_claim,
+        console_client: args.console_client.unwrap_or_default(),
         is_suspended: false,
     })
 }

@@ -82,6 +82,10 @@ pub struct IssuerArgs {
     /// Reject JWTs that lack this claim, or this value in it; may be repeated.
     #[arg(long, value_name = "CLAIM[=VALUE]")]
     pub require_claim: Vec<String>,
+    /// The client id of the console at this provider. An ID token for it can only be exchanged for a
+    /// browser token, which lasts 8 hours.
+    #[arg(long, value_name = "ID")]
+    pub console_client: Option<String>,
     /// Let scopes with publish, subscribe and describe allow these actions without a role. By
     /// default, scopes only limit what roles allow.
     #[arg(long)]

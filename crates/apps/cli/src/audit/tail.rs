@@ -216,6 +216,7 @@ fn details(record: &Record) -> String {
         ("group", &record.group),
         ("ticket", &record.ticket),
         ("from", &record.address),
+        ("claiming", &record.claimed_address),
         ("with", &record.credential.clone().filter(|credential| credential != "none")),
     ];
     for (label, value) in labeled {

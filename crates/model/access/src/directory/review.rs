@@ -88,13 +88,16 @@ impl Directory {
         self.denying_groups().filter_map(|group| {
             let issuer = self.issuers.get(prefix(group))?;
             let is_filtered = FILTERED_CLAIMS.iter().any(|it| issuer.groups_claim.starts_with(it));
-            let has_one_client = issuer.required_claims.iter().any(|it| it.starts_with("azp="));
+            let mut clients =
+                issuer.required_claims.iter().filter_map(|it| it.strip_prefix("azp="));
+            let has_one_client =
+                clients.any(|it| issuer.console_client.is_empty() || issuer.console_client == it);
             (is_filtered && !has_one_client).then(|| {
                 format!(
                     "a JWT could escape the deny rules of user group {group}, because Keycloak \
                      lists only the roles in the scope of a client: take the groups from a Group \
                      Membership mapper, or accept only a client that has Full scope allowed, with \
-                     `quipu issuer set --require-claim azp=CLIENT`"
+                     `quipu issuer set --require-claim azp=CLIENT` and no other --console-client"
                 )
             })
         })

@@ -86,6 +86,11 @@ impl From<v1::Token> for Token {
     }
 }
 
+pub(crate) fn browser_token(created: v1::LoginResponse) -> Result<(Token, Secret)> {
+    let token = created.token.ok_or_else(|| Error::invalid("the response has no token"))?;
+    Ok((token.into(), Secret::new(created.secret)))
+}
+
 impl Admin {
     /// Describes this client as the cluster sees it.
     ///
@@ -112,9 +117,7 @@ impl Admin {
     /// # Errors
     /// `INVALID_ACCESS` if the client is anonymous or itself uses a browser token.
     pub async fn login(&self) -> Result<(Token, Secret)> {
-        let created = self.shared.call("create a browser token", v1::LoginRequest {}).await?;
-        let token = created.token.ok_or_else(|| Error::invalid("the response has no token"))?;
-        Ok((token.into(), Secret::new(created.secret)))
+        browser_token(self.shared.call("create a browser token", v1::LoginRequest {}).await?)
     }
 
     /// All issuers of JWTs, and all user groups.

@@ -1,6 +1,7 @@
 //! What callers leave in the audit log. Every operation that changes the cluster runs inside
 //! [`Caller::audited`]; a test calls every RPC and fails for one that does not.
 
+use std::net::IpAddr;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -13,7 +14,7 @@ use quipu_security::audit::{Actor, Publishing, Recorder};
 use quipu_types::record::BatchHeader;
 use quipu_types::{Effect, ErrorCode, OperationError, PartitionId, TopicName};
 
-use super::{Caller, Guarded};
+use super::{Caller, Credential, Guarded};
 use crate::audit::AuditDescription;
 use crate::error::RouteError;
 use crate::fetch::{Fetched, FetchedBatches};
@@ -131,6 +132,16 @@ impl Caller {
         self.trace = id.and_then(|id| u128::from_str_radix(id, 16).ok()).map(u128::to_be_bytes);
     }
 
+    /// Records the login, if there was one, and makes later records name the claimed address.
+    pub(crate) fn record_login(mut self, claimed: Option<IpAddr>) -> Result<Self, AccessError> {
+        if let Some((recorder, actor)) = self.audit()
+            && self.credential() != Credential::None
+        {
+            self.actor = Some(recorder.log_in(actor, claimed)?);
+        }
+        Ok(Self { claimed_address: claimed, ..self })
+    }
+
     /// The node's audit log and this caller's name in it, if the node records.
     pub(crate) fn audit(&self) -> Option<(&Arc<Recorder>, &Arc<Actor>)> {
         self.broker().audit().zip(self.actor.as_ref())
@@ -211,6 +222,7 @@ impl Caller {
             detail: Some(detail).filter(|detail| !detail.is_empty()),
             ticket,
             trace: self.trace_id(),
+            claimed_address: self.claimed_address.map(|it| it.to_string()),
             ..recorder.describe(Some(actor), kind, Outcome::Unknown)
         }
     }
@@ -243,6 +255,7 @@ impl Caller {
             rule: rule_of(verdict),
             detail: Some(format!("{why:.500}")),
             trace: self.trace_id(),
+            claimed_address: self.claimed_address.map(|it| it.to_string()),
             ..recorder.describe(Some(actor), Kind::Denial, Outcome::Denied)
         });
     }

@@ -12,10 +12,13 @@ use quipu_types::Secret;
 use super::{AccessChangeError, Caller, Credential};
 
 const LASTS_MS: i64 = 12 * 60 * 60 * 1_000;
+/// An ID token expires within minutes, so its browser token lasts a working day instead.
+const CONSOLE_LASTS_MS: i64 = 8 * 60 * 60 * 1_000;
 
 impl Caller {
     /// Creates a token with the caller's scopes, user groups and tenant, and returns its text. It
-    /// expires after 12 hours or with the caller's credential. Dropping the future does not cancel it.
+    /// expires after 12 hours or with the caller's credential, or 8 hours after a login with an ID
+    /// token. Dropping the future does not cancel it.
     ///
     /// # Errors
     /// If the caller is anonymous or a node, or already uses a browser token.
@@ -48,13 +51,17 @@ impl Caller {
             return Err(InvalidAccess::Invalid(why.to_owned()).into());
         }
         let created_ms = self.broker().node.cluster_time().get();
-        let end = created_ms.saturating_add(LASTS_MS);
+        let end = if self.login.is_for_console() {
+            created_ms.saturating_add(CONSOLE_LASTS_MS)
+        } else {
+            created_ms.saturating_add(LASTS_MS).min(self.login.expires_ms.unwrap_or(i64::MAX))
+        };
         let record = TokenRecord {
             user: self.principal().clone(),
             digest,
             scopes,
             created_ms,
-            expires_ms: Some(self.login.expires_ms.map_or(end, |own| own.min(end))),
+            expires_ms: Some(end),
             is_revoked: false,
             parent,
         };

@@ -86,6 +86,7 @@ macro_rules! convert_issuer {
             scope_claim: $from.scope_claim,
             may_grant: $from.may_grant,
             required_claims: $from.required_claims,
+            console_client: $from.console_client,
             is_suspended: $from.is_suspended,
         }
     };

@@ -1,14 +1,17 @@
 //! Authenticates every call from its headers, before its body is read.
 
 use std::convert::Infallible;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures::future::BoxFuture;
 use quipu_broker::{Gate, Presented};
 use quipu_connections::ConnectionHandle;
+use quipu_proto::{Rpc, v1};
 use quipu_runtime::Deadline;
 use quipu_tls::Session;
+use quipu_types::marker::CLAIMED_ADDRESS;
 use quipu_types::marker::credential::EXPIRES_IN_HEADER;
 use tonic::body::Body;
 use tonic::codegen::Service;
@@ -56,12 +59,16 @@ where
             let session = head.extensions.get::<Arc<Session>>();
             let address =
                 head.extensions.get::<TcpConnectInfo>().and_then(TcpConnectInfo::remote_addr);
+            let claimed: Option<IpAddr> =
+                head.headers.get(CLAIMED_ADDRESS).and_then(|it| it.to_str().ok()?.parse().ok());
             let presented = Presented {
                 token: token(&values),
                 user: None,
                 certificate: session.and_then(|session| session.certificate.as_ref()),
                 is_encrypted: session.is_some(),
                 address: address.map(|address| address.ip().to_canonical()),
+                claimed_address: claimed.map(|address| address.to_canonical()),
+                is_login_call: head.uri.path() == v1::LoginRequest::PATH,
             };
             match gate.authenticate(presented).await {
                 Ok(caller) => {

@@ -164,6 +164,7 @@ impl<'a> Login<'a> {
             certificate: self.tls.as_ref().and_then(|tls| tls.certificate.as_ref()),
             is_encrypted: self.tls.is_some(),
             address: Some(self.address),
+            ..Presented::default()
         };
         self.caller = Box::pin(self.gate.authenticate(presented)).await?;
         self.step = Step::LoggedIn(mechanism);

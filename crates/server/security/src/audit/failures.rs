@@ -14,7 +14,7 @@ const PER_CALLER_MAX: usize = 50;
 const ENTRIES_MAX: usize = 6_000;
 const COUNT_ONLY: &str = "further failures, of which only the number was kept";
 
-type Key = (Kind, Outcome, [Option<String>; 6]);
+type Key = (Kind, Outcome, [Option<String>; 7]);
 
 /// The failures of the current interval.
 #[derive(Debug, Default)]
@@ -63,7 +63,8 @@ impl Failures {
 
 fn key_of(record: &Record) -> Key {
     let Record { principal, credential, address, action, operation, detail, .. } = record;
-    let texts = [principal, credential, address, action, operation, detail];
+    let texts =
+        [principal, credential, address, &record.claimed_address, action, operation, detail];
     (record.kind, record.outcome, texts.map(Clone::clone))
 }
 

@@ -27,6 +27,9 @@ const QUEUE_MAX: usize = 10_000;
 const LOGIN_PERIOD: Duration = Duration::from_secs(3_600);
 /// If more callers log in within one period, some are recorded more than once.
 const LOGINS_MAX: usize = 50_000;
+/// The number of claimed addresses of one login that get their own records in a period. A caller can
+/// invent any number of them.
+const CLAIMED_ADDRESSES_MAX: usize = 32;
 /// A shorter stall, such as an election, is not reported.
 pub const STALL_WARNING: Duration = Duration::from_secs(30);
 
@@ -53,7 +56,7 @@ pub enum WhenFull {
 }
 
 /// A caller as records name it.
-#[derive(Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Actor {
     /// Its name.
     pub principal: Principal,
@@ -61,6 +64,8 @@ pub struct Actor {
     pub credential: String,
     /// Where it connected from.
     pub address: Option<IpAddr>,
+    /// The address that it claims to act for, if [`Recorder::log_in`] has admitted that.
+    pub claimed_address: Option<IpAddr>,
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
@@ -73,10 +78,11 @@ struct TrafficKey {
 }
 
 /// When a login was last recorded and last used, on the monotonic clock.
-#[derive(Clone, Copy)]
 struct Seen {
     recorded: Duration,
     used: Duration,
+    /// The claimed addresses of the records since `recorded`.
+    claims: Vec<Option<IpAddr>>,
 }
 
 #[derive(Default)]
@@ -136,6 +142,7 @@ impl Recorder {
             principal: actor.map(|actor| actor.principal.to_string()),
             credential: actor.map(|actor| actor.credential.clone()),
             address: actor.and_then(|actor| actor.address).map(|address| address.to_string()),
+            claimed_address: actor.and_then(|actor| actor.claimed_address).map(|it| it.to_string()),
             ..Record::new(self.now(), kind, outcome)
         }
     }
@@ -167,12 +174,14 @@ impl Recorder {
         principal: Option<Principal>,
         mechanism: &str,
         address: Option<IpAddr>,
+        claimed_address: Option<IpAddr>,
         why: String,
     ) {
         self.add_failure(Record {
             principal: principal.map(|principal| principal.to_string()),
             credential: Some(mechanism.to_owned()),
             address: address.map(|address| address.to_string()),
+            claimed_address: claimed_address.map(|address| address.to_string()),
             detail: Some(why),
             ..self.describe(None, Kind::Login, Outcome::Failed)
         });
@@ -202,25 +211,43 @@ impl Recorder {
 
     /// Records a login, unless the same one was recorded recently. While logins are refused, known
     /// callers and nodes still pass, so that events continue to flow.
-    pub fn log_in(&self, actor: &Arc<Actor>) -> Result<(), AccessError> {
+    ///
+    /// Returns the actor with the claimed address, unless it has claimed too many others.
+    pub fn log_in(
+        &self,
+        actor: &Arc<Actor>,
+        claimed_address: Option<IpAddr>,
+    ) -> Result<Arc<Actor>, AccessError> {
+        let claiming = match claimed_address {
+            Some(_) => Arc::new(Actor { claimed_address, ..Actor::clone(actor) }),
+            None => Arc::clone(actor),
+        };
         let now = self.node.clock.monotonic();
         let mut logins = self.logins.lock();
         if let Some(seen) = logins.get_mut(actor) {
             seen.used = now;
-            if now.saturating_sub(seen.recorded) < LOGIN_PERIOD || self.admit().is_err() {
-                return Ok(());
+            if now.saturating_sub(seen.recorded) >= LOGIN_PERIOD && self.admit().is_ok() {
+                (seen.recorded, seen.claims) = (now, Vec::new());
+            } else if seen.claims.contains(&claimed_address) {
+                return Ok(claiming);
+            } else if seen.claims.len() >= CLAIMED_ADDRESSES_MAX || self.admit().is_err() {
+                return Ok(Arc::clone(actor));
             }
-        } else if !self.is_active() {
-            return Ok(());
-        } else if !actor.principal.is_node() {
-            self.admit()?;
+            seen.claims.push(claimed_address);
+        } else if self.is_active() {
+            if !actor.principal.is_node() {
+                self.admit()?;
+            }
+            if logins.len() >= LOGINS_MAX {
+                logins.clear();
+            }
+            let seen = Seen { recorded: now, used: now, claims: vec![claimed_address] };
+            logins.insert(Arc::clone(actor), seen);
+        } else {
+            return Ok(Arc::clone(actor));
         }
-        if logins.len() >= LOGINS_MAX {
-            logins.clear();
-        }
-        logins.insert(Arc::clone(actor), Seen { recorded: now, used: now });
-        self.add(self.describe(Some(actor), Kind::Login, Outcome::Ok));
-        Ok(())
+        self.add(self.describe(Some(&claiming), Kind::Login, Outcome::Ok));
+        Ok(claiming)
     }
 
     /// Notes offsets that a caller read, or with a group, that it committed.

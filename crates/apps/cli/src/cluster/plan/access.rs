@@ -61,6 +61,7 @@ fn of_issuer(it: &Issuer) -> (String, Lists) {
         ("groupsClaim", it.groups_claim.clone()),
         ("tenantClaim", it.tenant_claim.clone()),
         ("scopeClaim", it.scope_claim.clone()),
+        ("consoleClient", it.console_client.clone()),
         ("mayGrant", if it.may_grant { "true" } else { "" }.to_owned()),
         ("suspended", if it.is_suspended { "true" } else { "" }.to_owned()),
     ];

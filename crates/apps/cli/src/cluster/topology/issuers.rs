@@ -32,6 +32,8 @@ pub(crate) struct IssuerSpec {
     may_grant: bool,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     required_claims: Vec<String>,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    console_client: String,
     /// Applying a file never resumes an issuer that was suspended.
     #[serde(default, rename = "suspended", skip_serializing_if = "std::ops::Not::not")]
     is_suspended: bool,
@@ -66,5 +68,5 @@ macro_rules! same_fields {
 same_fields!(UserGroupSpec, UserGroup: name roles);
 same_fields! {
     IssuerSpec, Issuer: name iss audiences keys_url keys ca keys_token_file algorithms name_claim
-        groups_claim tenant_claim scope_claim may_grant required_claims is_suspended
+        groups_claim tenant_claim scope_claim may_grant required_claims console_client is_suspended
 }
