@@ -1,10 +1,15 @@
 //! How a cluster behaves while some of its nodes are unavailable.
 
 use std::cell::Cell;
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
+use futures::future::select_all;
 use quipu_client::{Client, NewRecord, NewTopic, NodeChange, NodeId};
+use quipu_proto::v1;
+use quipu_proto::v1::admin_client::AdminClient;
+use quipu_proto::v1::cluster_client::ClusterClient;
 use quipu_testkit::{Cluster, ClusterOptions, metrics, read_all, until};
 use quipu_types::{Effect, ErrorCode};
 
@@ -24,6 +29,29 @@ fn record(text: &str) -> NewRecord {
 async fn leader(client: &Client) -> Result<u64> {
     let topic = client.admin().describe_topic(TOPIC).await?;
     topic.partitions[0].leader.context("no leader")
+}
+
+/// The node must have no majority. There are more changes than a connection has turns for large
+/// responses.
+async fn waiting_changes_delay_no_read_of_their_connection(node: SocketAddr) -> Result<()> {
+    let channel = &tonic::transport::Endpoint::new(format!("http://{node}"))?.connect().await?;
+    let change = || async move {
+        let (name, reset) = (TOPIC.to_owned(), vec!["min-acks".to_owned()]);
+        let request = v1::AlterTopicRequest { name, reset, timeout_ms: 20_000, ..<_>::default() };
+        AdminClient::new(channel.clone()).alter_topic(request).await
+    };
+    let reads = async {
+        for _ in 0..20 {
+            ClusterClient::new(channel.clone()).metadata(v1::MetadataRequest::default()).await?;
+        }
+        Ok(())
+    };
+    tokio::select! {
+        (ended, ..) = select_all((0..40).map(|_| Box::pin(change()))) => {
+            bail!("a change ended before the reads: {ended:?}")
+        }
+        read = reads => read,
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -55,6 +83,7 @@ async fn writes_go_on_without_one_node_stop_without_two_and_resume() -> Result<(
     })
     .await?;
     ensure!(longest.get() < Duration::from_secs(30), "one publish took {:?}", longest.get());
+    waiting_changes_delay_no_read_of_their_connection(cluster.node(3).client_address()).await?;
 
     cluster.start_all()?;
     cluster.wait_healthy().await?;

@@ -11,9 +11,13 @@ pub(super) const WHO_AM_I: v1::WhoAmIRequest = v1::WhoAmIRequest {};
 
 /// A record batch with one event.
 pub(super) fn batch() -> Bytes {
+    batch_of(Record { value: Some("sent".into()), ..Record::default() })
+}
+
+pub(super) fn batch_of(record: Record) -> Bytes {
     let timestamp = TimestampMs::new(now_ms());
     let mut builder = BatchBuilder::new(timestamp);
-    let record = Record { timestamp, value: Some("sent".into()), ..Record::default() };
+    let record = Record { timestamp, ..record };
     builder.push(&record).expect("a small record fits");
     Bytes::copy_from_slice(builder.finish_plain().bytes())
 }

@@ -148,7 +148,13 @@ impl Time {
     fn parse(text: &str) -> Result<Self, String> {
         if let Some(age) = text.strip_prefix('-') {
             let age = quipu_types::parse_duration(age).map(Self::Ago);
-            return age.ok_or_else(|| "the age needs a unit, such as 90s, 5m, 1h or 2d".to_owned());
+            let why = match text.parse::<jiff::Span>() {
+                Ok(span) if span.get_months() != 0 || span.get_years() != 0 => {
+                    "months and years are not accepted, because their lengths vary: use 30d or 365d"
+                }
+                _ => "the age needs a unit, such as 90s, 5m, 1h or 2d",
+            };
+            return age.ok_or_else(|| why.to_owned());
         }
         if let Ok(ms) = text.parse::<i64>() {
             return Ok(Self::At(TimestampMs::new(ms.max(0))));
@@ -229,6 +235,14 @@ mod tests {
         }
         assert!("-10".parse::<End>().is_err());
         assert!("start".parse::<End>().is_err());
+    }
+
+    #[test]
+    fn an_invalid_age_is_rejected_with_its_reason() {
+        for (text, why) in [("@-1mo", "months"), ("@-2y", "and years"), ("@-5", "needs a unit")] {
+            let refused = text.parse::<Start>().expect_err(text).to_string();
+            assert!(refused.contains(why), "{refused}");
+        }
     }
 
     #[test]

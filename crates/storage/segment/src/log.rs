@@ -375,7 +375,9 @@ impl SegmentLog {
     pub fn reset(&mut self, base: Offset) {
         assert!(base >= self.end().next, "a reset must not move the log end backwards");
         self.end_write();
-        let (bytes, waiting) = (self.active.read().written, self.waiting_bytes());
+        // In one statement, the two read locks would overlap, and deadlock with a waiting writer.
+        let bytes = self.active.read().written;
+        let waiting = self.waiting_bytes();
         if bytes > 0 {
             self.retired.push(Retired { file: Arc::clone(&self.active.file), bytes });
         }

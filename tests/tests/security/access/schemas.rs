@@ -1,9 +1,11 @@
 //! The permissions of the schema registry that `walk` does not cover.
 
 use anyhow::{Result, ensure};
+use prost::Message;
 use quipu_audit::Kind;
 use quipu_client::{NewRecord, NewTopic};
-use quipu_proto::v1;
+use quipu_proto::{Rpc, v1};
+use quipu_types::record::{Record, RecordHeader};
 
 use super::Site;
 use super::connection::denied;
@@ -53,6 +55,7 @@ async fn a_user_sees_and_refers_to_only_the_subjects_of_its_rules() -> Result<()
     admin.call(v1::ChangeSchemaSettingsRequest { set, ..<_>::default() }).await?;
     denied(writer.call(lenient("court.later")).await, "alter:schema.court.later")?;
     writer.call(lenient("court.typed")).await?;
+    Box::pin(a_rejected_request_gets_the_details_of_at_most_16_schemas(&site)).await?;
     site.end();
     Ok(())
 }
@@ -145,5 +148,28 @@ async fn a_rejected_record_does_not_reveal_a_hidden_schema(site: &Site) -> Resul
     site.set_rules("spy", &["publish:probe", "describe:schema.Result"], &[]).await?;
     let error = format!("{:?}", spy.publish(typed()).await);
     ensure!(error.contains("secret_field"), "{error}");
+    Ok(())
+}
+
+async fn a_rejected_request_gets_the_details_of_at_most_16_schemas(site: &Site) -> Result<()> {
+    let (admin, topic) = (site.as_admin(1).await?, site.topic("kinds").await?);
+    admin.call(requests::alter("kinds", "schema-validation", "full")).await?;
+    let mut request = requests::produce(&[&topic; 17]);
+    for (number, batch) in request.batches.iter_mut().enumerate() {
+        let (name, text) =
+            (format!("Kind{number}"), format!(r#"{{"required": ["field{number}"]}}"#));
+        let source = Some(v1::SchemaSource { format: "JSON".into(), text, references: Vec::new() });
+        let register = v1::RegisterSchemaRequest { source, ..requests::register_schema(&name) };
+        let id = admin.call(register).await?.schema.map_or(0, |it| it.id);
+        let headers = [("ce_type", name), ("ce_dataschema", format!("/schemas/ids/{id}"))];
+        let headers = headers.map(|(key, value)| RecordHeader::new(key, Some(value.into()))).into();
+        batch.records =
+            requests::batch_of(Record { value: Some("{}".into()), headers, ..<_>::default() });
+    }
+    let response = admin.call_raw(v1::ProduceRequest::PATH, request.encode_to_vec()).await?;
+    let results = v1::ProduceResponse::decode(response)?.results;
+    let detailed =
+        results.iter().flat_map(|it| &it.error).filter(|it| it.message.contains("field"));
+    ensure!(detailed.count() == 16, "{results:?}");
     Ok(())
 }
