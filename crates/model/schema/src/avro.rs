@@ -5,10 +5,14 @@
 
 mod compare;
 mod defaults;
+mod from_json;
+mod logical;
 mod parse;
 #[cfg(test)]
 mod tests;
+mod to_json;
 mod types;
+mod union;
 mod validate;
 
 use self::parse::Parser;
@@ -46,6 +50,14 @@ impl Avro {
 
     pub(crate) fn validate(&self, value: &[u8]) -> Result<(), InvalidValue> {
         Ok(validate::value(&self.types, self.root, value)?)
+    }
+
+    pub(crate) fn to_json(&self, value: &[u8]) -> Result<String, InvalidValue> {
+        Ok(to_json::value(&self.types, self.root, value)?)
+    }
+
+    pub(crate) fn encode_json(&self, json: &str) -> Result<Vec<u8>, InvalidValue> {
+        Ok(from_json::value(&self.types, self.root, json)?)
     }
 
     pub(crate) fn compare(reader: &Self, writer: &Self, findings: &mut Findings) {

@@ -55,6 +55,10 @@ impl<'a> Input<'a> {
         Ok(taken)
     }
 
+    pub(crate) fn array<const N: usize>(&mut self) -> Result<[u8; N], Mismatch> {
+        Ok(self.take(N as u64)?.try_into().expect("N bytes were taken"))
+    }
+
     pub(crate) fn varint(&mut self) -> Result<u64, Mismatch> {
         let mut number = 0;
         for (index, &byte) in self.0.iter().enumerate() {
@@ -74,6 +78,10 @@ impl<'a> Input<'a> {
         let number = self.varint()?;
         Ok((number >> 1).cast_signed() ^ -(number & 1).cast_signed())
     }
+}
+
+pub(crate) fn put_zigzag(number: i64, out: &mut Vec<u8>) {
+    prost::encoding::encode_varint(((number << 1) ^ (number >> 63)).cast_unsigned(), out);
 }
 
 pub(crate) fn utf8(bytes: &[u8]) -> Result<&str, Mismatch> {

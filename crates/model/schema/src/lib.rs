@@ -23,6 +23,7 @@ mod error;
 mod finding;
 pub mod limits;
 mod schema;
+mod text;
 pub mod wire;
 
 // Each format provides one type (`Avro`, `Json`, `Protobuf`) that is `Send + Sync`, with:

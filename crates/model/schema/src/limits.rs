@@ -31,7 +31,8 @@ pub const STEPS_PER_VALUE: usize = 3 * NODES_MAX;
 /// See [`STEPS_PER_VALUE`]. A schema without alternatives needs about one step per byte, or fewer.
 pub const STEPS_PER_BYTE: usize = 100;
 
-/// The steps that the validation of a JSON value may take, however large it is.
+/// The steps that the validation of a JSON value, or a conversion to or from JSON, may take, however
+/// large it is.
 pub const STEPS_MAX: usize = 20_000_000;
 
 /// The number of JSON values in one value. Each takes about 100 bytes of memory once it is parsed.
@@ -55,3 +56,13 @@ pub const NAME_BYTES_MAX: usize = 512;
 /// The number of array items that take no bytes, such as nulls, in one Avro value. The size of the
 /// value does not bound them, and a consumer allocates memory for each.
 pub const EMPTY_ITEMS_MAX: u64 = 65_536;
+
+/// The size of a value that is printed as JSON, and of that JSON. Field names and defaults can make the
+/// JSON far larger than the value.
+pub const JSON_BYTES_MAX: usize = 1 << 20;
+
+/// The size at which encoding an Avro value stops. Defaults can make it far larger than its JSON.
+pub const ENCODED_BYTES_MAX: usize = 8 << 20;
+
+/// The digits of a decimal in JSON. Converting them takes quadratic time.
+pub const DIGITS_MAX: usize = 1_000;

@@ -2,12 +2,13 @@
 //! compatibility.
 //!
 //! `source` reads either form within the limits, `link` resolves imports and names, and `print` writes
-//! the result as canonical text. Only the small `model` is kept for `validate` and `compare`.
+//! the result as canonical text. Only the small `model` is kept for values and for `compare`.
 
 mod builtin;
 mod check;
 mod compare;
 mod encoding;
+mod from_json;
 mod link;
 mod model;
 mod options;
@@ -16,7 +17,9 @@ mod scan;
 mod source;
 #[cfg(test)]
 mod tests;
+mod to_json;
 mod validate;
+mod well_known;
 
 use std::panic::catch_unwind;
 
@@ -88,7 +91,15 @@ impl Protobuf {
     }
 
     pub(crate) fn validate(&self, value: &[u8]) -> Result<(), InvalidValue> {
-        Ok(validate::value(&self.model, value)?)
+        Ok(validate::value(&self.model, value).map(drop)?)
+    }
+
+    pub(crate) fn to_json(&self, value: &[u8]) -> Result<String, InvalidValue> {
+        Ok(to_json::value(&self.model, value)?)
+    }
+
+    pub(crate) fn encode_json(&self, json: &str) -> Result<Vec<u8>, InvalidValue> {
+        Ok(from_json::value(&self.model, json)?)
     }
 
     pub(crate) fn compare(reader: &Self, writer: &Self, findings: &mut Findings) {

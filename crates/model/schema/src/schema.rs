@@ -1,5 +1,8 @@
 //! A compiled schema of any format.
 
+#[cfg(test)]
+mod tests;
+
 use std::fmt;
 
 use crate::Reference;
@@ -9,6 +12,7 @@ use crate::finding::{Direction, Finding, Findings, Policy};
 use crate::json::Json;
 use crate::limits::{REFERENCES_MAX, TEXT_BYTES_MAX, TOTAL_BYTES_MAX};
 use crate::protobuf::Protobuf;
+use crate::text;
 
 /// The language of a schema.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -142,6 +146,40 @@ impl Schema {
             Compiled::Json(schema) => schema.validate(value),
             Compiled::Protobuf(schema) => schema.validate(value),
         }
+    }
+
+    /// Checks a value as [`Self::validate`] does, and prints it as JSON on one line. The forms of the
+    /// types are listed in `docs/reference/avro-protobuf.md`.
+    ///
+    /// # Errors
+    ///
+    /// The value is invalid, or exceeds a limit such as [`JSON_BYTES_MAX`](crate::limits::JSON_BYTES_MAX).
+    pub fn to_json(&self, value: &[u8]) -> Result<String, InvalidValue> {
+        text::check_size(value.len())?;
+        match &self.0 {
+            Compiled::Avro(schema) => schema.to_json(value),
+            Compiled::Json(schema) => {
+                schema.validate(value)?;
+                // Inside strings, these characters are escaped.
+                Ok(text::parse(value)?.replace(['\n', '\r', '\t'], " "))
+            }
+            Compiled::Protobuf(schema) => schema.to_json(value),
+        }
+    }
+
+    /// The inverse of [`Self::to_json`]. The result passes [`Self::validate`].
+    ///
+    /// # Errors
+    ///
+    /// The first position at which the JSON does not fit. Only floats are rounded, and no member is dropped.
+    pub fn encode_json(&self, json: &[u8]) -> Result<Vec<u8>, InvalidValue> {
+        let json = text::parse(json)?;
+        let value = match &self.0 {
+            Compiled::Avro(schema) => schema.encode_json(json)?,
+            Compiled::Json(_) => json.into(),
+            Compiled::Protobuf(schema) => schema.encode_json(json)?,
+        };
+        self.validate(&value).map(|()| value)
     }
 }
 

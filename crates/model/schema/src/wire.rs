@@ -13,6 +13,9 @@ use std::borrow::Cow;
 /// The header that names the schema of the value.
 pub const VALUE_HEADER: &str = "__value_schema_id";
 
+/// The header that names the schema of the key.
+pub const KEY_HEADER: &str = "__key_schema_id";
+
 const MAGIC_ID: u8 = 0;
 const MAGIC_GUID: u8 = 1;
 

@@ -137,6 +137,10 @@ targets! {
     "schema_protobuf", t::schema::protobuf, t::schema::protobuf_seeds;
     // Protobuf values, validated against a schema.
     "value_protobuf", t::schema::protobuf_value, t::schema::protobuf_value_seeds;
+    // JSON, encoded with an Avro schema.
+    "encode_avro", t::schema::encode_avro, t::schema::encode_avro_seeds;
+    // JSON, encoded with a Protobuf schema.
+    "encode_protobuf", t::schema::encode_protobuf, t::schema::encode_protobuf_seeds;
     // Sizes, durations, positions and addresses as people write them.
     "cli_values", t::cli_values::run, t::cli_values::seeds;
     // Command lines.

@@ -71,6 +71,8 @@ mutations! {
     value_json: 3_000,
     schema_protobuf: 400,
     value_protobuf: 3_000,
+    encode_avro: 3_000,
+    encode_protobuf: 1_000,
     cli_values: 6_000,
     cli_args: 1_000,
 }

@@ -92,7 +92,7 @@ impl Parser {
             if matches!(branch, Type::Union(_)) {
                 return Err(self.error("a union contains a union; merge the two"));
             }
-            let label = branch.name().map_or_else(|| branch.keyword(), |name| &name.full);
+            let label = super::union::label(branch);
             if !seen.insert((branch.name().is_some(), label.to_owned())) {
                 return Err(self.error(format_args!("a union contains {label} twice; remove one")));
             }
@@ -174,9 +174,10 @@ impl Parser {
 
     fn enumeration(&mut self, object: &mut Object, namespace: &str) -> Result<Type, InvalidSchema> {
         let name = self.name(object, namespace)?;
-        let mut symbols = BTreeSet::new();
+        let (mut symbols, mut ordered) = (BTreeSet::new(), Vec::new());
         for symbol in self.strings(object, "symbols")? {
             self.check_name(symbol, is_identifier(symbol))?;
+            ordered.push(symbol.to_owned());
             if !symbols.insert(symbol.to_owned()) {
                 return Err(
                     self.error(format_args!("the symbol {symbol} appears twice; remove one"))
@@ -187,7 +188,7 @@ impl Parser {
         if default.is_some_and(|it| !it.as_str().is_some_and(|symbol| symbols.contains(symbol))) {
             return Err(self.error("the default of an enum must be one of its symbols"));
         }
-        Ok(Type::Enum(Enum { name, symbols, has_default: default.is_some() }))
+        Ok(Type::Enum(Enum { name, symbols, ordered, has_default: default.is_some() }))
     }
 
     /// Reads the name of a new type, and replaces it with the full name.

@@ -76,6 +76,8 @@ pub(super) struct Field {
 pub(super) struct Enum {
     pub(super) name: Name,
     pub(super) symbols: BTreeSet<String>,
+    /// The symbols in the order of their declaration, which gives them their numbers.
+    pub(super) ordered: Vec<String>,
     pub(super) has_default: bool,
 }
 

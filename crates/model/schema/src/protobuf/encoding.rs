@@ -1,4 +1,6 @@
-//! Reads the fields of an encoded message.
+//! Reads and writes the fields of an encoded message.
+
+use prost::encoding::encode_varint;
 
 use crate::binary::{Input, Mismatch};
 
@@ -6,10 +8,10 @@ pub(super) const FIELD_NUMBER_MAX: u32 = (1 << 29) - 1;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum WireType {
-    Varint,
-    Bits64,
-    Delimited,
-    Bits32,
+    Varint = 0,
+    Bits64 = 1,
+    Delimited = 2,
+    Bits32 = 5,
 }
 
 impl WireType {
@@ -22,15 +24,27 @@ impl WireType {
         }
     }
 
-    /// Reads one value, and returns its bytes without the length. For a varint it returns no bytes.
+    /// Reads one value, and returns its bytes without the length.
     pub(super) fn read<'a>(self, input: &mut Input<'a>) -> Result<&'a [u8], Mismatch> {
         let length = match self {
-            Self::Varint => input.varint().map(|_| 0)?,
+            Self::Varint => {
+                let start = input.0;
+                return input.varint().map(|_| &start[..start.len() - input.0.len()]);
+            }
             Self::Bits64 => 8,
             Self::Delimited => input.varint()?,
             Self::Bits32 => 4,
         };
         input.take(length)
+    }
+
+    /// Writes one value with its tag.
+    pub(super) fn write(self, number: u32, content: &[u8], out: &mut Vec<u8>) {
+        encode_varint((u64::from(number) << 3) | self as u64, out);
+        if self == Self::Delimited {
+            encode_varint(content.len() as u64, out);
+        }
+        out.extend(content);
     }
 }
 

@@ -1,4 +1,4 @@
-//! The messages of a file and of its imports, reduced to what validation and comparison need.
+//! The messages of a file and of its imports, reduced to what values and comparison need.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -8,6 +8,9 @@ use prost_reflect::{
     MessageDescriptor, Syntax, Value,
 };
 use prost_types::FieldDescriptorProto;
+
+use super::encoding::WireType;
+use crate::binary::Mismatch;
 
 /// An index into [`Model::messages`] or [`Model::enums`].
 pub(super) type Id = usize;
@@ -46,6 +49,7 @@ pub(super) struct Enum {
 pub(super) struct Field {
     pub(super) number: u32,
     pub(super) name: String,
+    pub(super) json_name: String,
     pub(super) label: Label,
     pub(super) encoding: Encoding,
     pub(super) range: Range,
@@ -137,12 +141,28 @@ impl Message {
         Some(&self.fields[index])
     }
 
+    /// The fields of a map's entry.
+    pub(super) fn key_and_value(&self) -> Result<&[Field; 2], Mismatch> {
+        self.fields.as_array().ok_or_else(|| Mismatch::new("the map's entry must have two fields"))
+    }
+
     pub(super) fn field_or_extension(&self, number: u32) -> Option<&Field> {
         self.field(number).or_else(|| self.extensions.get(&number))
     }
 
     pub(super) fn fields_and_extensions(&self) -> impl Iterator<Item = &Field> {
         self.fields.iter().chain(self.extensions.values())
+    }
+}
+
+impl Encoding {
+    pub(super) fn wire_type(self) -> WireType {
+        match self {
+            Self::Varint | Self::ZigZag => WireType::Varint,
+            Self::Fixed32 | Self::Float => WireType::Bits32,
+            Self::Fixed64 | Self::Double => WireType::Bits64,
+            Self::Bytes { .. } | Self::Message(_) | Self::Map(_) => WireType::Delimited,
+        }
     }
 }
 
@@ -157,6 +177,15 @@ impl Enum {
 }
 
 impl Field {
+    /// Whether readers distinguish an absent field from one that is zero or empty.
+    pub(super) fn has_presence(&self) -> bool {
+        match self.label {
+            Label::Optional | Label::Required => true,
+            Label::Repeated => false,
+            Label::None => self.oneof.is_some() || matches!(self.encoding, Encoding::Message(_)),
+        }
+    }
+
     fn member(field: &FieldDescriptor, ids: &Ids<'_>) -> Self {
         let proto = field.field_descriptor_proto();
         let label = Label::of(proto, field.cardinality(), field.parent_file().syntax());
@@ -209,6 +238,7 @@ impl Field {
         Self {
             number: proto.number().cast_unsigned(),
             name: proto.name().to_owned(),
+            json_name: proto.json_name().to_owned(),
             label,
             encoding,
             range,

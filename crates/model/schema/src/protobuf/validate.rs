@@ -8,8 +8,8 @@ use super::model::{Encoding, Field, Id, Label, Model};
 use crate::binary::{Input, Mismatch, utf8};
 use crate::limits::{PROTOBUF_DEPTH_MAX, VALUE_DEPTH_MAX};
 
-/// `value` starts with the message indexes.
-pub(super) fn value(model: &Model, value: &[u8]) -> Result<(), Mismatch> {
+/// `value` starts with the message indexes. Returns the message that they select, and its bytes.
+pub(super) fn value<'a>(model: &Model, value: &'a [u8]) -> Result<(Id, &'a [u8]), Mismatch> {
     let mut input = Input(value);
     let indexes = indexes(&mut input)?;
     // Clients disagree on whether map entries count as nested messages: Python's counts them, and
@@ -19,8 +19,9 @@ pub(super) fn value(model: &Model, value: &[u8]) -> Result<(), Mismatch> {
     let Some(first) = with_entries.or(without_entries) else {
         return Err(Mismatch::new(format!("the schema has no message at the indexes {indexes:?}")));
     };
-    message(model, first, input.0, 0).or_else(|error| match without_entries {
-        Some(second) if second != first => message(model, second, input.0, 0).map_err(|_| error),
+    let check = |id| message(model, id, input.0, 0).map(|()| (id, input.0));
+    check(first).or_else(|error| match without_entries {
+        Some(second) if second != first => check(second).map_err(|_| error),
         _ => Err(error),
     })
 }
@@ -91,12 +92,7 @@ fn occurrence(
     content: &[u8],
     depth: usize,
 ) -> Result<(), Mismatch> {
-    let expected = match field.encoding {
-        Encoding::Varint | Encoding::ZigZag => WireType::Varint,
-        Encoding::Fixed32 | Encoding::Float => WireType::Bits32,
-        Encoding::Fixed64 | Encoding::Double => WireType::Bits64,
-        Encoding::Bytes { .. } | Encoding::Message(_) | Encoding::Map(_) => WireType::Delimited,
-    };
+    let expected = field.encoding.wire_type();
     if actual == expected {
         if let Encoding::Message(id) | Encoding::Map(id) = field.encoding {
             message(model, id, content, depth + 1)?;

@@ -1,5 +1,4 @@
-//! Schemas and values in the three formats. Quipu has no encoder for them, so their corpora are
-//! written by hand.
+//! Schemas and values in the three formats. Their corpora are written by hand.
 
 use std::sync::LazyLock;
 
@@ -52,6 +51,7 @@ fn schema(input: &[u8], sample: &Sample) -> Verdict {
         Schema::parse(format, schema.canonical(), &[]).expect("the canonical form is valid");
     assert_eq!(again.canonical(), schema.canonical());
     assert_eq!(again.validate(&sample.value).is_ok(), schema.validate(&sample.value).is_ok());
+    check_round_trip(&schema, &sample.value);
     assert_eq!(compare(&again, &schema, Direction::Backward, Policy::Strict), []);
     for direction in [Direction::Backward, Direction::Forward] {
         for policy in [Policy::Strict, Policy::Lenient] {
@@ -64,14 +64,39 @@ fn schema(input: &[u8], sample: &Sample) -> Verdict {
 
 /// The input is the value of a record, with its prefix.
 fn value(input: &[u8], sample: &Sample) -> Verdict {
-    match wire::read(None, input).map(|(_, value)| sample.schema.validate(&value)) {
-        Ok(Ok(())) => Verdict::Accepted,
-        Ok(Err(error)) => refused(&error.to_string()),
-        Err(error) => refused(&error.to_string()),
-    }
+    let value = match wire::read(None, input) {
+        Ok((_, value)) => value,
+        Err(error) => return refused(&error.to_string()),
+    };
+    check_round_trip(&sample.schema, &value);
+    sample
+        .schema
+        .validate(&value)
+        .map_or_else(|error| refused(&error.to_string()), |()| Verdict::Accepted)
 }
 
-fn refused(message: &str) -> Verdict {
+/// The input is one line of JSON, and then the text of a schema.
+fn encode(input: &[u8], format: Format) -> Verdict {
+    let Some((json, text)) = text(input).and_then(|it| it.split_once('\n')) else {
+        return Verdict::Refused;
+    };
+    let Ok(schema) = Schema::parse(format, text, &[]) else { return Verdict::Refused };
+    match schema.encode_json(json.as_bytes()) {
+        Ok(value) => check_round_trip(&schema, &value),
+        Err(error) => return refused(&error.to_string()),
+    }
+    Verdict::Accepted
+}
+
+/// The JSON of a value encodes to a value with the same JSON, apart from the order of maps.
+fn check_round_trip(schema: &Schema, value: &[u8]) {
+    let Ok(json) = schema.to_json(value) else { return };
+    let again = schema.encode_json(json.as_bytes()).and_then(|value| schema.to_json(&value));
+    let parsed = |json: &str| serde_json::from_str::<serde_json::Value>(json).ok();
+    assert_eq!(again.as_deref().map(parsed), Ok(parsed(&json)), "{json}");
+}
+
+pub(super) fn refused(message: &str) -> Verdict {
     assert!((1..=MESSAGE_CHARS_MAX).contains(&message.chars().count()), "{message}");
     Verdict::Refused
 }
@@ -122,4 +147,20 @@ pub(crate) fn protobuf_value(input: &[u8]) -> Verdict {
 
 pub(crate) fn protobuf_value_seeds() -> Vec<Seed> {
     seeds!("value_protobuf", "ok-nested", "ok-second", "index-out-of-range")
+}
+
+pub(crate) fn encode_avro(input: &[u8]) -> Verdict {
+    encode(input, Format::Avro)
+}
+
+pub(crate) fn encode_avro_seeds() -> Vec<Seed> {
+    seeds!("encode_avro", "ok-types")
+}
+
+pub(crate) fn encode_protobuf(input: &[u8]) -> Verdict {
+    encode(input, Format::Protobuf)
+}
+
+pub(crate) fn encode_protobuf_seeds() -> Vec<Seed> {
+    seeds!("encode_protobuf", "ok-types")
 }
