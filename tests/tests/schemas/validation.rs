@@ -250,11 +250,52 @@ async fn quipu_pub_names_the_latest_schema_and_stops_at_the_first_invalid_line()
     let typed = format!("{topic}.typed");
     create(&client, &typed, &[("schema-validation", "id"), ("event-types", &filed)]).await?;
     let ended = quipu.run(&["pub", &typed, VALID]).await?;
-    let advice = format!("accepts the event types {filed}: pass one of them with --type");
+    let advice = format!("accepts the event types {filed}: name one of them in the header ce_type");
     ensure!(ended.code == Some(3) && ended.stderr.contains(&advice), "{ended:?}");
     let second = ["pub", &typed, VALID, "--type", &filed, "-H", "ce_eventversion=2"];
     let ended = quipu.run(&second).await?;
     let advice = format!("no schema is registered under the subject {filed}.v2");
     ensure!(ended.code == Some(3) && ended.stderr.contains(&advice), "{ended:?}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn quipu_pub_encodes_json_and_the_commands_that_print_records_decode_it() -> Result<()> {
+    const FEE: &str = r#"{"amount":89014103211118510720}"#;
+    let cluster = SharedCluster::join().await?;
+    // `quipu dlq` reads any record of a topic with such a name.
+    let (client, topic) = (cluster.client().await?, &format!("{}.dlq", cluster.topic()));
+    create(&client, topic, &[]).await?;
+    let money =
+        r#"{"type":"fixed","name":"Money","size":9,"logicalType":"decimal","precision":20}"#;
+    register(&client, topic, SchemaFormat::Avro, money).await?;
+    register(&client, &format!("{topic}-key"), SchemaFormat::Avro, r#""string""#).await?;
+    let fee = r#"{"type":"record","name":"Fee","fields":[{"name":"amount","type":"Money"}]}"#;
+    let fee = SchemaSource::new(SchemaFormat::Avro, fee).reference("Money", topic, 1);
+    let id =
+        client.schemas().register(NewSchema::new(format!("{topic}-value"), fee)).await?.schema.id;
+
+    let quipu = Operator::of(&cluster)?;
+    let ended = quipu.run(&["pub", topic, r#"{"amount":0.5}"#]).await?;
+    ensure!(ended.code == Some(1) && ended.stderr.contains("/amount: expected"), "{ended:?}");
+    quipu.run(&["pub", topic, "--key", "17", FEE]).await?.good()?;
+    quipu.run(&["pub", topic, "--no-encode", "plain"]).await?.good()?;
+    client.publish(NewRecord::new(topic.as_str(), prefixed(0x7f7f_7f7f, "x"))).await?;
+
+    let decoded = format!(r#""decoded":{FEE},"schema_id":{id},"decoded_key":"17""#);
+    let stored = format!("(hex 00{id:08x}{:018x})", 89_014_103_211_118_510_720_u128);
+    let in_json = [&decoded, r#""value":"plain","headers":[]}"#, r#""schema_error":""#];
+    let cases: [(&[&str], &[&str]); 5] = [
+        (&["replay", topic], &[&format!(r#"key="17" {FEE}"#), "key=- plain", "@2 is not decoded"]),
+        (&["replay", topic, "--no-decode"], &[&stored]),
+        (&["replay", topic, "-o", "json"], &in_json),
+        (&["dlq", "show", topic, "-o", "json"], &in_json),
+        (&["sub", topic, "--group", topic, "-n", "1", "-o", "raw"], &[FEE]),
+    ];
+    for (command, expected) in cases {
+        let ended = quipu.run(command).await?.good()?;
+        let printed = ended.stdout + &ended.stderr;
+        ensure!(expected.iter().all(|it| printed.contains(it)), "{command:?}: {printed}");
+    }
     Ok(())
 }

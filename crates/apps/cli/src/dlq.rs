@@ -5,13 +5,15 @@ use std::io::IsTerminal;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use quipu_client::{Error, TimestampMs};
+use quipu_insight::decode::Decoder;
+use quipu_insight::document::Document;
 use quipu_worker::{Audience, DeadLetter, DeadLetters, RedriveError};
 
 use crate::args::{DeadLetterArgs, DlqVerb, Format, Global};
 use crate::cluster::optional;
 use crate::confirm::confirm;
 use crate::exit::Failure;
-use crate::subscribe::{self, Document};
+use crate::subscribe::{self, Printer};
 use crate::{connect, output, start_point};
 
 mod readers;
@@ -32,9 +34,12 @@ pub fn run(global: &Global, verb: DlqVerb) -> anyhow::Result<()> {
     connect::block_on(async {
         let client = connect::client(global).await?;
         let dead = DeadLetters::new(&client);
+        let printer = Printer::new(global.output, Some(Decoder::new(&client)));
         match verb {
             DlqVerb::List => list(global, &dead).await,
-            DlqVerb::Show(args) => show_each(global, &dead, &Selection::new(args)?).await.map(drop),
+            DlqVerb::Show(args) => {
+                show_each(global, &printer, &dead, &Selection::new(args)?).await.map(drop)
+            }
             DlqVerb::Redrive { letters, sources, to, group, for_all, again, dry_run } => {
                 let dead = dead.sources(sources);
                 let chosen = Selection {
@@ -50,7 +55,7 @@ pub fn run(global: &Global, verb: DlqVerb) -> anyhow::Result<()> {
                 };
                 let readers = Readers::new(dead.readers(audience));
                 if dry_run {
-                    return would_redrive(global, &dead, &chosen, readers).await;
+                    return would_redrive(global, &printer, &dead, &chosen, readers).await;
                 }
                 redrive(global, &dead, &chosen, audience, readers).await
             }
@@ -81,12 +86,13 @@ async fn list(global: &Global, dead: &DeadLetters) -> anyhow::Result<()> {
 
 async fn would_redrive(
     global: &Global,
+    printer: &Printer,
     dead: &DeadLetters,
     chosen: &Selection,
     mut readers: Readers<'_>,
 ) -> anyhow::Result<()> {
     let show = async |letters: &[DeadLetter]| {
-        readers.with_reader(letters).await?.iter().try_for_each(|letter| show(global, letter))
+        show(global, printer, &readers.with_reader(letters).await?).await
     };
     let count = each_chunk(global, dead, chosen, 1, show).await?;
     let count = count - readers.waiting();
@@ -122,10 +128,11 @@ async fn redrive(
 /// Prints each dead letter as it is read, and returns how many there were.
 async fn show_each(
     global: &Global,
+    printer: &Printer,
     dead: &DeadLetters,
     chosen: &Selection,
 ) -> anyhow::Result<usize> {
-    let shown = async |letters: &[DeadLetter]| letters.iter().try_for_each(|it| show(global, it));
+    let shown = async |letters: &[DeadLetter]| show(global, printer, letters).await;
     each_chunk(global, dead, chosen, 1, shown).await
 }
 
@@ -278,7 +285,22 @@ fn bar(size: usize) -> ProgressBar {
     ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr()).with_style(style)
 }
 
-fn show(global: &Global, letter: &DeadLetter) -> anyhow::Result<()> {
+/// The record is not part of `failure`, because a `Value` would round its numbers.
+#[derive(serde::Serialize)]
+struct Shown<'r> {
+    #[serde(flatten)]
+    failure: serde_json::Value,
+    record: Document<'r>,
+}
+
+async fn show(global: &Global, printer: &Printer, letters: &[DeadLetter]) -> anyhow::Result<()> {
+    for letter in letters {
+        show_one(global, printer, letter).await?;
+    }
+    Ok(())
+}
+
+async fn show_one(global: &Global, printer: &Printer, letter: &DeadLetter) -> anyhow::Result<()> {
     let time = |at: Option<TimestampMs>| at.map(start_point::time);
     let source = match (&letter.topic, letter.partition, letter.offset) {
         (Some(topic), Some(partition), Some(offset)) => format!("{topic}/{partition}@{offset}"),
@@ -287,22 +309,24 @@ fn show(global: &Global, letter: &DeadLetter) -> anyhow::Result<()> {
     };
     let error = letter.error.as_deref().unwrap_or("-");
     match global.output {
-        Format::Json => output::line(&serde_json::to_string(&serde_json::json!({
-            "letter": place(letter),
-            "topic": letter.topic.as_deref(),
-            "partition": letter.partition,
-            "offset": letter.offset,
-            "group": letter.group,
-            "service": letter.service,
-            "attempts": letter.attempts,
-            "redrives": letter.redrives,
-            "error_type": letter.error_type,
-            "error": letter.error,
-            "first_failed_at": time(letter.first_failed_at),
-            "failed_at": time(letter.failed_at),
-            "record": Document::of(&letter.record),
-        }))?),
-        Format::Raw => subscribe::show(Format::Raw, &letter.record).map(drop),
+        Format::Json => output::line(&serde_json::to_string(&Shown {
+            failure: serde_json::json!({
+                "letter": place(letter),
+                "topic": letter.topic.as_deref(),
+                "partition": letter.partition,
+                "offset": letter.offset,
+                "group": letter.group,
+                "service": letter.service,
+                "attempts": letter.attempts,
+                "redrives": letter.redrives,
+                "error_type": letter.error_type,
+                "error": letter.error,
+                "first_failed_at": time(letter.first_failed_at),
+                "failed_at": time(letter.failed_at),
+            }),
+            record: Document::decoded(&letter.record, &printer.schemas(&letter.record).await),
+        })?),
+        Format::Raw => printer.show(&letter.record).await.map(drop),
         Format::Table => output::line(&format!(
             "{}  {source}  {}  group={} attempts={}  {error}",
             place(letter),

@@ -3,6 +3,8 @@
 
 use std::borrow::Cow;
 
+use quipu_insight::document::hex;
+
 /// Replaces control characters with JSON's escapes, such as `\n` and `\u001b`. JSON on one line
 /// therefore keeps its value.
 pub(crate) fn escaped(text: &str) -> Cow<'_, str> {
@@ -17,10 +19,6 @@ pub(crate) fn escaped_lines(text: &str) -> Cow<'_, str> {
 /// Bytes as escaped text, or as `(hex fffe)` if they are not UTF-8.
 pub(crate) fn escaped_bytes(bytes: &[u8]) -> Cow<'_, str> {
     std::str::from_utf8(bytes).map_or_else(|_| format!("(hex {})", hex(bytes)).into(), escaped)
-}
-
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn except<'a>(text: &'a str, kept: &[char]) -> Cow<'a, str> {

@@ -10,9 +10,12 @@ use bytes::Bytes;
 use futures::FutureExt;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use quipu_client::{
-    Client, Delivery, NewRecord, NewTopic, Producer, Receipt, framework, stop_signal,
+    Client, Delivery, NewRecord, NewTopic, Producer, Receipt, RecordHeader, framework, stop_signal,
 };
 use quipu_events::add_envelope;
+use quipu_insight::decode::Decoder;
+use quipu_insight::document::Draft;
+use quipu_insight::encode::{EncodeError, Encoder, OPTIONAL_WAIT};
 use quipu_types::{Acks, ErrorCode};
 use serde_json::value::RawValue;
 
@@ -22,7 +25,6 @@ use crate::{connect, output};
 
 mod account;
 mod lines;
-mod schema;
 
 use account::LineOutcomes;
 use lines::Lines;
@@ -38,13 +40,13 @@ pub fn run(global: &Global, args: PubArgs) -> anyhow::Result<()> {
             create(&client, &args.topic).await?;
         }
         let mut template = Template::new(&args)?;
-        match framework::topic(&client, &args.topic).await {
-            Ok(topic) if !args.tombstone => template.name_schema(&client, &topic).await?,
-            Err(error) if error.code() == Some(ErrorCode::Denied) => {
-                Box::pin(check_permission(&client, &args.topic)).await?;
-            }
-            // If the lookup has failed, the producer repeats it and reports the error.
-            _ => {}
+        // If the lookup fails for another reason, the producer repeats it and reports the error.
+        let topic = framework::topic(&client, &args.topic).await;
+        if topic.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::Denied)) {
+            Box::pin(check_permission(&client, &args.topic)).await?;
+        }
+        if !args.no_encode {
+            template.choose_schemas(&client).await?;
         }
         // By convention, `-` means standard input.
         let value = args.value.as_deref().filter(|value| *value != "-");
@@ -62,7 +64,7 @@ pub fn run(global: &Global, args: PubArgs) -> anyhow::Result<()> {
             None => many(global, &producer, &template, args.file.as_deref()).await,
         };
         let is_missing = published.as_ref().is_err_and(|error| code_of(error) == NOT_FOUND);
-        if is_missing && args.partition.is_none() {
+        if is_missing && topic.is_err() {
             output::note("to create a missing topic, use `quipu topic create` or pass --create");
         }
         published?;
@@ -124,8 +126,9 @@ struct Template {
     partition: Option<u32>,
     key_field: Option<String>,
     value_field: Option<String>,
-    headers: Vec<(String, Bytes)>,
+    headers: Vec<RecordHeader>,
     event_type: Option<String>,
+    encoder: Encoder,
 }
 
 impl Template {
@@ -137,7 +140,7 @@ impl Template {
                 let (name, value) = header
                     .split_once('=')
                     .ok_or_else(|| Failure::usage(format!("-H {header}: expected name=value")))?;
-                Ok((name.to_owned(), Bytes::copy_from_slice(value.as_bytes())))
+                Ok(RecordHeader::new(name, Some(value.to_owned().into())))
             })
             .collect::<anyhow::Result<_>>()?;
         Ok(Self {
@@ -148,7 +151,23 @@ impl Template {
             value_field: args.value_field.clone(),
             headers,
             event_type: args.event_type.clone(),
+            encoder: Encoder::default(),
         })
+    }
+
+    async fn choose_schemas(&mut self, client: &Client) -> anyhow::Result<()> {
+        let of_type =
+            self.event_type.clone().map(|it| RecordHeader::new("ce_type", Some(it.into())));
+        let headers = Vec::from_iter(of_type.into_iter().chain(self.headers.clone()));
+        self.encoder = Encoder::choose(&Decoder::new(client), &self.topic, &headers, OPTIONAL_WAIT)
+            .await
+            .map_err(failure)?;
+        if self.encoder.is_unconfirmed() {
+            output::note(
+                "warning: the schema registry does not respond, so no schema is looked up",
+            );
+        }
+        Ok(())
     }
 
     /// Builds the record for an input event.
@@ -170,14 +189,28 @@ impl Template {
                        or --key-field";
             return Err(Failure::usage(why));
         }
-        let empty = NewRecord::new(self.topic.as_str(), Bytes::new());
-        let mut record = NewRecord { key, value, partition: self.partition, ..empty };
-        for (name, value) in &self.headers {
-            record = record.header(name.as_str(), value.clone());
+        let (partition, headers) = (self.partition, self.headers.clone());
+        let mut draft = Draft { partition, timestamp: None, key, value, headers };
+        if let Some(event_type) = &self.event_type {
+            draft = typed(draft.into_record(&self.topic), event_type)?.into();
         }
-        match &self.event_type {
-            Some(event_type) => typed(record, event_type),
-            None => Ok(record),
+        self.encoder.encode(&mut draft).map_err(failure)?;
+        Ok(draft.into_record(&self.topic))
+    }
+}
+
+/// Adds the exit code, and the flag that helps.
+fn failure(error: EncodeError) -> anyhow::Error {
+    match error {
+        EncodeError::Cluster(error) if error.is_denied() => anyhow::Error::from(error).context(
+            "cannot look up the topic's schema; to name one, pass -H ce_dataschema=/schemas/ids/ID",
+        ),
+        EncodeError::Cluster(error) => error.into(),
+        EncodeError::NoSchema { .. } | EncodeError::EventType { .. } => {
+            Failure::with_code(NOT_FOUND, format!("{error} (--type sets ce_type)"))
+        }
+        EncodeError::Mismatch { .. } => {
+            Failure::with_code(FAILED, format!("{error} (--no-encode sends the bytes as they are)"))
         }
     }
 }

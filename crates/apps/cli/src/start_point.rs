@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use quipu_client::{End, InvalidPosition, Start};
+pub use quipu_insight::document::time;
+use quipu_types::ByteCount;
 use quipu_types::record::Codec;
-use quipu_types::{ByteCount, TimestampMs};
 
 use crate::exit::Failure;
 
@@ -68,11 +69,4 @@ pub fn codec(text: &str) -> anyhow::Result<Option<Codec>> {
             "--compression {other}: expected auto, none, lz4, zstd, snappy or gzip"
         ))),
     }
-}
-
-/// Formats a timestamp as RFC 3339, in UTC and with milliseconds.
-#[must_use]
-pub fn time(timestamp: TimestampMs) -> String {
-    jiff::Timestamp::from_millisecond(timestamp.get())
-        .map_or_else(|_| timestamp.to_string(), |time| format!("{time:.3}"))
 }

@@ -1,28 +1,25 @@
 //! `quipu sub` and `quipu replay`: print events.
 
-use std::collections::BTreeMap;
 use std::io::Write;
 use std::pin::pin;
+use std::sync::Once;
 use std::time::Duration;
 
 use futures::StreamExt as _;
 use quipu_client::{
-    Client, Consumer, ConsumerEvent, End, Error, Record, RecordHeader, Start, TopicPartition,
-    stop_signal,
+    Client, Consumer, ConsumerEvent, End, Error, Record, Start, TopicPartition, stop_signal,
 };
-use serde::Serialize;
-use serde_json::value::RawValue;
+use quipu_insight::decode::{Decoded, Decoder, Form, Resolved};
+use quipu_insight::document::Document;
 
 use crate::args::{Format, Global, RangeArgs, SubArgs};
-use crate::escape::{escaped, escaped_bytes, hex};
+use crate::escape::{escaped, escaped_bytes};
 use crate::exit::{FAILED, Failure};
 use crate::{connect, output, start_point};
 
-mod envelope;
 mod group_end;
 mod taken;
 
-use envelope::Envelope;
 use group_end::GroupEnd;
 use taken::Printed;
 
@@ -79,7 +76,8 @@ fn consume_as_group(global: &Global, args: RangeArgs, group: &str) -> anyhow::Re
             ConsumerEvent::AboveEnd { .. } | _ => {}
         });
         let mut consumer = consumer.join().await?;
-        let printed = Box::pin(take(global, &mut consumer, args.count, end)).await;
+        let printer = Printer::new(global.output, (!args.no_decode).then(|| Decoder::new(&client)));
+        let printed = Box::pin(take(&printer, &mut consumer, args.count, end)).await;
         // Always leave cleanly, so that printed events are not delivered again and other members
         // need not wait for this member's session to time out.
         let left = consumer.shutdown(SHUTDOWN_WAIT).await;
@@ -101,7 +99,7 @@ async fn warn_about_positions(global: &Global, client: &Client, group: &str, top
 
 /// Prints messages, and acknowledges each once the reader of standard output has consumed it.
 async fn take(
-    global: &Global,
+    printer: &Printer,
     consumer: &mut Consumer,
     count: Option<u64>,
     mut end: Option<GroupEnd>,
@@ -131,7 +129,7 @@ async fn take(
             let _ = consumer.pause([TopicPartition::new(message.topic.clone(), message.partition)]);
             continue;
         }
-        match show(global.output, &message) {
+        match printer.show(&message).await {
             Err(error) if error.is::<output::ReaderGone>() => break,
             shown => printed.add(message, shown?),
         }
@@ -155,6 +153,7 @@ fn print(global: &Global, args: RangeArgs, start: Start, end: End) -> anyhow::Re
             replay = replay.partitions(args.partitions.clone());
         }
         let mut records = replay.open_all().await?;
+        let printer = Printer::new(global.output, (!args.no_decode).then(|| Decoder::new(&client)));
         let mut left = args.count.unwrap_or(u64::MAX);
         let (mut damages, mut is_empty) = (0, true);
         let mut enough = pin!(stop_requested());
@@ -172,7 +171,7 @@ fn print(global: &Global, args: RangeArgs, start: Start, end: End) -> anyhow::Re
                     damages += 1;
                 }
                 record => {
-                    show(global.output, &record?)?;
+                    printer.show(&record?).await?;
                     left -= 1;
                 }
             }
@@ -209,123 +208,84 @@ async fn stop_requested() {
     }
 }
 
-/// Prints a record and flushes it immediately for live readers. Returns the number of bytes
-/// written.
-pub(crate) fn show(format: Format, record: &Record) -> anyhow::Result<usize> {
-    let mut text = Vec::new();
-    write(&mut text, format, record)?;
-    let mut out = std::io::stdout().lock();
-    output::written(out.write_all(&text).and_then(|()| out.flush()))?;
-    Ok(text.len())
+/// Prints records, decoded with their schemas.
+pub(crate) struct Printer {
+    format: Format,
+    decoder: Option<Decoder>,
+    /// Only the first value that cannot be decoded is reported.
+    warning: Once,
 }
 
-fn write(out: &mut impl Write, format: Format, record: &Record) -> std::io::Result<()> {
-    match format {
-        Format::Raw => {
-            out.write_all(record.value.as_deref().unwrap_or_default())?;
-            out.write_all(b"\n")
+impl Printer {
+    pub(crate) fn new(format: Format, decoder: Option<Decoder>) -> Self {
+        Self { format, decoder, warning: Once::new() }
+    }
+
+    pub(crate) async fn schemas(&self, record: &Record) -> Resolved {
+        match &self.decoder {
+            Some(decoder) => decoder.resolve(std::slice::from_ref(record)).await,
+            None => Resolved::default(),
         }
-        Format::Json => {
-            writeln!(out, "{}", escaped(&serde_json::to_string(&Document::of(record))?))
+    }
+
+    /// Prints a record and flushes it immediately for live readers. Returns the number of bytes
+    /// written.
+    pub(crate) async fn show(&self, record: &Record) -> anyhow::Result<usize> {
+        let mut text = Vec::new();
+        self.write(&mut text, record, &self.schemas(record).await)?;
+        let mut out = std::io::stdout().lock();
+        output::written(out.write_all(&text).and_then(|()| out.flush()))?;
+        Ok(text.len())
+    }
+
+    fn write(
+        &self,
+        out: &mut impl Write,
+        record: &Record,
+        schemas: &Resolved,
+    ) -> std::io::Result<()> {
+        let schemas = Some(schemas).filter(|it| !it.is_empty());
+        if self.format == Format::Json {
+            let document =
+                schemas.map_or_else(|| Document::of(record), |it| Document::decoded(record, it));
+            return writeln!(out, "{}", escaped(&serde_json::to_string(&document)?));
         }
-        Format::Table => writeln!(
+        let Record { topic, partition, offset, .. } = record;
+        let value = schemas.and_then(|it| it.value(record));
+        if let Some(why) = value.as_ref().and_then(|it| it.schema_error.as_deref()) {
+            self.warning.call_once(|| {
+                output::note(&format!(
+                    "note: {topic}/{partition}@{offset} is not decoded ({}); -o json gives the reason \
+                     for each event",
+                    escaped(why)
+                ));
+            });
+        }
+        let value = by_schema(value.as_ref()).or(record.value.as_deref());
+        if self.format == Format::Raw {
+            out.write_all(value.unwrap_or_default())?;
+            return out.write_all(b"\n");
+        }
+        let key = schemas.and_then(|it| it.key(record));
+        let key = by_schema(key.as_ref()).or(record.key.as_deref());
+        writeln!(
             out,
-            "{}/{}@{} {} key={} {}",
-            record.topic,
-            record.partition,
-            record.offset,
+            "{topic}/{partition}@{offset} {} key={} {}",
             start_point::time(record.timestamp),
-            record.key.as_deref().map_or_else(|| "-".into(), escaped_bytes),
-            record.value.as_deref().map_or_else(|| "(deleted)".into(), escaped_bytes),
-        ),
+            key.map_or_else(|| "-".into(), escaped_bytes),
+            value.map_or_else(|| "(deleted)".into(), escaped_bytes),
+        )
     }
 }
 
-/// The JSON form of a record, from which the record can be reconstructed.
-#[derive(Serialize)]
-pub struct Document<'r> {
-    topic: &'r str,
-    partition: u32,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    offset: Option<u64>,
-    timestamp: String,
-    key: Option<Content<'r>>,
-    value: Option<Content<'r>>,
-    headers: Vec<(&'r str, Option<Content<'r>>)>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    envelope: Option<Envelope>,
-}
-
-impl<'r> Document<'r> {
-    pub(crate) fn of(record: &'r Record) -> Self {
-        let header =
-            |it: &'r RecordHeader| (it.key(), it.value().map(|value| Content::plain(value)));
-        Self {
-            topic: &record.topic,
-            partition: record.partition,
-            offset: Some(record.offset),
-            timestamp: start_point::time(record.timestamp),
-            key: record.key.as_deref().map(Content::plain),
-            value: record.value.as_deref().map(Content::of),
-            headers: record.headers.iter().map(header).collect(),
-            envelope: Envelope::of(record),
-        }
-    }
-
-    /// The JSON form of a record that has no offset in its partition.
-    pub fn unplaced(record: &'r Record) -> Self {
-        Self { offset: None, ..Self::of(record) }
-    }
-}
-
-/// Bytes of a record.
-#[derive(Serialize)]
-#[serde(untagged)]
-enum Content<'r> {
-    /// A JSON object or array, kept verbatim because its numbers may have more digits than a float
-    /// can hold.
-    Json(Box<RawValue>),
-    Text(&'r str),
-    Bytes {
-        hex: String,
-    },
-}
-
-impl<'r> Content<'r> {
-    fn of(bytes: &'r [u8]) -> Self {
-        structured(bytes).map_or_else(|| Self::plain(bytes), Self::Json)
-    }
-
-    /// Renders text as a JSON string, and other bytes as hex. Text that looks like a number stays a
-    /// string, because `1` and `1.0` are different keys.
-    fn plain(bytes: &'r [u8]) -> Self {
-        std::str::from_utf8(bytes).map_or_else(|_| Self::Bytes { hex: hex(bytes) }, Self::Text)
-    }
-}
-
-/// A JSON object or array, on one line. An object that looks like [`Content::Bytes`] is not one.
-fn structured(bytes: &[u8]) -> Option<Box<RawValue>> {
-    let text = std::str::from_utf8(bytes).ok()?;
-    if !text.trim_start().starts_with(['{', '[']) {
-        return None;
-    }
-    let fields = serde_json::from_str::<BTreeMap<String, &RawValue>>(text);
-    if fields.is_ok_and(|fields| fields.keys().eq(["hex"])) {
-        return None;
-    }
-    // Literal line breaks and tabs occur only between tokens, because inside strings they are
-    // escaped. The first check keeps invalid JSON from becoming valid by the replacement.
-    serde_json::from_str::<&RawValue>(text).ok()?;
-    RawValue::from_string(text.replace(['\n', '\r', '\t'], " ")).ok()
+/// The JSON of a key or a value that its schema has decoded.
+fn by_schema(decoded: Option<&Decoded>) -> Option<&[u8]> {
+    decoded.filter(|it| matches!(it.form, Form::Schema { .. })).map(|it| it.text.as_bytes())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn shown(bytes: &[u8]) -> String {
-        serde_json::to_string(&Content::of(bytes)).expect("the content can be serialized")
-    }
 
     #[test]
     fn an_event_cannot_forge_a_line_or_control_the_terminal() {
@@ -337,11 +297,11 @@ mod tests {
             timestamp: quipu_client::TimestampMs::new(0),
             key: Some(vec![0xff, 0xfe].into()),
             value: Some(value.into()),
-            headers: vec![RecordHeader::new("a\u{9b}", None)],
+            headers: vec![quipu_client::RecordHeader::new("a\u{9b}", None)],
         };
         let printed = |format| {
             let mut out = Vec::new();
-            write(&mut out, format, &record).unwrap();
+            Printer::new(format, None).write(&mut out, &record, &Resolved::default()).unwrap();
             String::from_utf8(out).unwrap()
         };
         let table = printed(Format::Table);
@@ -350,22 +310,5 @@ mod tests {
         assert!(!json.trim_end().contains(char::is_control), "{json:?}");
         assert_eq!(serde_json::from_str::<serde_json::Value>(&json).unwrap()["value"], value);
         assert_eq!(printed(Format::Raw), format!("{value}\n"));
-    }
-
-    #[test]
-    fn what_is_shown_as_json_tells_different_bytes_apart() {
-        assert_eq!(shown(br#"{"id":89014103211118510720}"#), r#"{"id":89014103211118510720}"#);
-        assert_eq!(shown(b"[1,\r\n 2]"), "[1,   2]", "each event is printed on one line");
-        assert_eq!(shown(b"null"), r#""null""#, "the text null differs from a tombstone");
-        assert_eq!((shown(b"abc"), shown(br#""abc""#)), (r#""abc""#.into(), r#""\"abc\"""#.into()));
-        assert_eq!(shown(b"{broken"), r#""{broken""#);
-        assert_eq!(shown(&[0xff, 0]), r#"{"hex":"ff00"}"#);
-        assert_eq!(shown(br#"{"hex":"ff00"}"#), r#""{\"hex\":\"ff00\"}""#);
-        assert_eq!(shown(b"[\"a\nb\"]"), r#""[\"a\nb\"]""#, "invalid JSON stays text");
-        let key = Content::plain(b"12e3");
-        assert_eq!(
-            serde_json::to_string(&key).expect("the content can be serialized"),
-            r#""12e3""#
-        );
     }
 }

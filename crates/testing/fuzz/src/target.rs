@@ -141,6 +141,8 @@ targets! {
     "encode_avro", t::schema::encode_avro, t::schema::encode_avro_seeds;
     // JSON, encoded with a Protobuf schema.
     "encode_protobuf", t::schema::encode_protobuf, t::schema::encode_protobuf_seeds;
+    // Records in their JSON form.
+    "document", t::document::run, t::document::seeds;
     // Sizes, durations, positions and addresses as people write them.
     "cli_values", t::cli_values::run, t::cli_values::seeds;
     // Command lines.

@@ -10,6 +10,7 @@ pub(crate) mod cli_values;
 pub(crate) mod compaction;
 pub(crate) mod config_toml;
 pub(crate) mod decompress;
+pub(crate) mod document;
 pub(crate) mod envelope;
 pub(crate) mod group_commands;
 pub(crate) mod group_state;

@@ -40,6 +40,10 @@ pub struct PubArgs {
     /// A header, name=value; may be repeated.
     #[arg(short = 'H', long = "header", value_name = "NAME=VALUE")]
     pub headers: Vec<String>,
+    /// Publish the bytes as they are. By default, JSON is encoded with the topic's schema, if it has
+    /// one.
+    #[arg(long)]
+    pub no_encode: bool,
     /// When an event counts as stored: none, leader or quorum.
     #[arg(long, default_value = "quorum")]
     pub acks: String,
@@ -85,6 +89,10 @@ pub struct RangeArgs {
     /// Only this partition; may be repeated.
     #[arg(short, long = "partition")]
     pub partitions: Vec<u32>,
+    /// Print keys and values as they are stored. By default, those that name a schema are printed as
+    /// JSON.
+    #[arg(long)]
+    pub no_decode: bool,
 }
 
 /// `quipu bench`.

@@ -5,7 +5,7 @@ use quipu_events::{AnyEvent, has_envelope};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::start_point;
+use super::time;
 
 /// The attributes, with null for those that are absent, or `{"error": …}` if they are invalid.
 #[derive(Serialize)]
@@ -24,7 +24,7 @@ impl Envelope {
             "type": meta.event_type,
             "version": meta.version,
             "source": meta.source,
-            "time": start_point::time(meta.time),
+            "time": time(meta.time),
             "content_type": meta.content_type,
             "schema": meta.schema,
             "correlation_id": meta.correlation_id,

@@ -1,0 +1,73 @@
+//! A small cache whose entries expire. When it is full, the oldest entry is removed.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+/// Few enough for a linear search.
+const ENTRIES_MAX: usize = 100;
+
+pub(crate) struct Cache<K, V> {
+    lifetime: Duration,
+    bytes_max: usize,
+    entries: Mutex<VecDeque<Entry<K, V>>>,
+}
+
+struct Entry<K, V> {
+    key: K,
+    value: V,
+    bytes: usize,
+    added: Instant,
+}
+
+impl<K: PartialEq, V: Clone> Cache<K, V> {
+    pub(crate) fn new(lifetime: Duration, bytes_max: usize) -> Self {
+        Self { lifetime, bytes_max, entries: Mutex::default() }
+    }
+
+    pub(crate) fn get(&self, key: &K) -> Option<V> {
+        self.younger_than(self.lifetime, key)
+    }
+
+    /// Also returns an entry that has expired.
+    pub(crate) fn last_known(&self, key: &K) -> Option<V> {
+        self.younger_than(Duration::MAX, key)
+    }
+
+    fn younger_than(&self, age: Duration, key: &K) -> Option<V> {
+        let entries = self.entries.lock();
+        let found = entries.iter().find(|it| it.key == *key && it.added.elapsed() < age);
+        found.map(|it| it.value.clone())
+    }
+
+    /// An entry that exceeds the limit on bytes replaces all others.
+    pub(crate) fn insert(&self, key: K, value: V, bytes: usize) {
+        let mut entries = self.entries.lock();
+        entries.retain(|it| it.key != key);
+        let mut total = bytes + entries.iter().map(|it| it.bytes).sum::<usize>();
+        while (entries.len() == ENTRIES_MAX || total > self.bytes_max)
+            && let Some(oldest) = entries.pop_front()
+        {
+            total -= oldest.bytes;
+        }
+        entries.push_back(Entry { key, value, bytes, added: Instant::now() });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entries_are_limited_by_number_bytes_and_age() {
+        let cache = Cache::new(Duration::MAX, 1_000);
+        (0..=ENTRIES_MAX).for_each(|key| cache.insert(key, (), 1));
+        assert_eq!([0, 1].map(|key| cache.get(&key).is_some()), [false, true]);
+        cache.insert(0, (), 999);
+        assert_eq!([0, 99, 100].map(|key| cache.get(&key).is_some()), [true, false, true]);
+        let expired = Cache { lifetime: Duration::ZERO, ..cache };
+        assert_eq!((expired.get(&0), expired.last_known(&0)), (None, Some(())));
+    }
+}

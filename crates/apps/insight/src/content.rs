@@ -1,0 +1,101 @@
+//! The bytes of a key, a value or a header in a JSON document.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::Serialize;
+use serde_json::value::RawValue;
+
+/// Two lower-case digits for each byte.
+#[must_use]
+pub fn hex(bytes: &[u8]) -> String {
+    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect()
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+pub(crate) enum Content<'r> {
+    /// A JSON object or array, kept verbatim because its numbers may have more digits than a float
+    /// can hold.
+    Json(Box<RawValue>),
+    Text(&'r str),
+    Bytes {
+        hex: String,
+    },
+}
+
+impl<'r> Content<'r> {
+    /// An object that looks like [`Content::Bytes`] is rendered as text.
+    pub(crate) fn of(bytes: &'r [u8]) -> Self {
+        let json = structured(bytes).filter(|json| only_hex(json).is_none());
+        let json = json.and_then(|json| RawValue::from_string(json).ok());
+        json.map_or_else(|| Self::plain(bytes), Self::Json)
+    }
+
+    /// Renders text as a JSON string, and other bytes as hex. Text that looks like a number stays a
+    /// string, because `1` and `1.0` are different keys.
+    pub(crate) fn plain(bytes: &'r [u8]) -> Self {
+        str::from_utf8(bytes).map_or_else(|_| Self::Bytes { hex: hex(bytes) }, Self::Text)
+    }
+
+    /// The bytes that `json` stands for, or `None` for null. The error is what was expected.
+    pub(crate) fn parse(json: &RawValue) -> Result<Option<Bytes>, &'static str> {
+        let json = json.get();
+        if let Some(digits) = only_hex(json) {
+            return from_hex(digits).map(Some).ok_or("pairs of hexadecimal digits in \"hex\"");
+        }
+        if json.starts_with(['"', 'n']) {
+            let text = serde_json::from_str::<Option<String>>(json);
+            return text.map(|text| text.map(Bytes::from)).map_err(|_| "valid Unicode");
+        }
+        Ok(Some(json.to_owned().into()))
+    }
+}
+
+/// A JSON object or array, on one line.
+pub(crate) fn structured(bytes: &[u8]) -> Option<String> {
+    let text = str::from_utf8(bytes).ok().filter(|it| it.trim_start().starts_with(['{', '[']))?;
+    // Literal line breaks and tabs occur only between tokens, because inside strings they are
+    // escaped.
+    Some(serde_json::from_str::<&RawValue>(text).ok()?.get().replace(['\n', '\r', '\t'], " "))
+}
+
+/// The field `hex` of an object that has no other field.
+fn only_hex(json: &str) -> Option<&RawValue> {
+    let mut fields = serde_json::from_str::<BTreeMap<String, &RawValue>>(json).ok()?;
+    fields.remove("hex").filter(|_| fields.is_empty())
+}
+
+fn from_hex(digits: &RawValue) -> Option<Bytes> {
+    let digits: String = serde_json::from_str(digits.get()).ok()?;
+    let digit = |byte: &u8| char::from(*byte).to_digit(16);
+    let byte = |pair: &[u8]| u8::try_from(digit(&pair[0])? * 16 + digit(pair.get(1)?)?).ok();
+    digits.as_bytes().chunks(2).map(byte).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn shown(bytes: &[u8]) -> String {
+        serde_json::to_string(&Content::of(bytes)).expect("the content can be serialized")
+    }
+
+    #[test]
+    fn what_is_shown_as_json_tells_different_bytes_apart() {
+        assert_eq!(shown(br#"{"id":89014103211118510720}"#), r#"{"id":89014103211118510720}"#);
+        assert_eq!(shown(b"[1,\r\n 2]"), "[1,   2]", "each event is printed on one line");
+        assert_eq!(shown(b"null"), r#""null""#, "the text null differs from a tombstone");
+        assert_eq!((shown(b"abc"), shown(br#""abc""#)), (r#""abc""#.into(), r#""\"abc\"""#.into()));
+        assert_eq!(shown(b"{broken"), r#""{broken""#);
+        assert_eq!(shown(&[0xff, 0]), r#"{"hex":"ff00"}"#);
+        assert_eq!(shown(br#"{"hex":"ff00"}"#), r#""{\"hex\":\"ff00\"}""#);
+        assert_eq!(shown(b"[\"a\nb\"]"), r#""[\"a\nb\"]""#, "invalid JSON stays text");
+        let key = Content::plain(b"12e3");
+        assert_eq!(
+            serde_json::to_string(&key).expect("the content can be serialized"),
+            r#""12e3""#
+        );
+    }
+}

@@ -1,0 +1,205 @@
+//! Makes keys and values readable: by their schema, or else as JSON, text or hex.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quipu_client::schemas::SchemaFormat;
+use quipu_client::{Client, Record};
+use quipu_schema::wire::SchemaKey;
+use tokio::time::{Instant, timeout_at};
+
+use crate::cache::Cache;
+use crate::compiler::{Compiled, Compiler};
+use crate::content::{hex, structured};
+use crate::named::Named;
+use crate::subjects::Subjects;
+
+/// The limits of one [`Decoder::resolve`]. Arbitrary bytes can look like any number of schema ids.
+const SCHEMAS_MAX: usize = 100;
+const SCHEMA_BYTES_MAX: usize = 64 << 20;
+const RESOLVE_WAIT: Duration = Duration::from_secs(5);
+/// How long a failed lookup is not repeated.
+const MISS_LIFETIME: Duration = Duration::from_secs(10);
+
+/// The schemas that one credential has used. Clones share them.
+#[derive(Clone)]
+pub struct Decoder {
+    pub(crate) compiler: Arc<Compiler>,
+    pub(crate) subjects: Arc<Subjects>,
+    misses: Arc<Cache<SchemaKey, String>>,
+}
+
+/// The schemas that some records name, or why they are not available. Its methods use only the CPU.
+#[derive(Clone, Default)]
+pub struct Resolved(HashMap<SchemaKey, Result<Arc<Compiled>, String>>);
+
+/// A readable key or value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Decoded {
+    pub form: Form,
+    /// For [`Form::Schema`] and [`Form::Json`], JSON on one line.
+    pub text: String,
+    /// Why the schema that the record names was not used.
+    pub schema_error: Option<String>,
+}
+
+/// How a key or a value was read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Form {
+    Schema {
+        id: u32,
+        format: SchemaFormat,
+    },
+    /// A JSON object or array.
+    Json,
+    Text,
+    Hex,
+}
+
+impl Decoder {
+    #[must_use]
+    pub fn new(client: &Client) -> Self {
+        Self {
+            compiler: Arc::new(Compiler::new(&client.schemas())),
+            subjects: Arc::new(Subjects::new(client)),
+            misses: Arc::new(Cache::new(MISS_LIFETIME, usize::MAX)),
+        }
+    }
+
+    /// Fetches and compiles the schemas that the records name, those of values first. Cancel-safe.
+    pub async fn resolve(&self, records: &[Record]) -> Resolved {
+        let deadline = Instant::now() + RESOLVE_WAIT;
+        let (mut schemas, mut bytes) = (HashMap::new(), 0);
+        for key in named_by(records) {
+            let known =
+                self.compiler.cached(key).map(Ok).or_else(|| self.misses.get(&key).map(Err));
+            let found = match known {
+                Some(known) => known,
+                None if bytes > SCHEMA_BYTES_MAX || Instant::now() >= deadline => continue,
+                None => match timeout_at(deadline, self.compiler.get(key)).await {
+                    Ok(found) => found.map_err(|error| error.to_string()),
+                    Err(_) => Err(format!("the schema was not loaded within {RESOLVE_WAIT:?}")),
+                }
+                .inspect_err(|why| self.misses.insert(key, why.clone(), 0)),
+            };
+            bytes += found.as_ref().map_or(0, |it| it.bytes);
+            schemas.insert(key, found);
+        }
+        Resolved(schemas)
+    }
+}
+
+fn named_by(records: &[Record]) -> Vec<SchemaKey> {
+    let (values, mut keys) = (records.iter().filter_map(Named::value_of), Vec::new());
+    for Named { schema, .. } in values.chain(records.iter().filter_map(Named::key_of)) {
+        if keys.len() < SCHEMAS_MAX && !keys.contains(&schema) {
+            keys.push(schema);
+        }
+    }
+    keys
+}
+
+impl Resolved {
+    /// Whether none of the records names a schema.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns `None` for a tombstone.
+    #[must_use]
+    pub fn value(&self, record: &Record) -> Option<Decoded> {
+        let decoded = Named::value_of(record).map(|named| self.decode(&named));
+        decoded.or_else(|| record.value.as_deref().map(|it| without_schema(it, it)))
+    }
+
+    /// Returns `None` for a record without a key.
+    #[must_use]
+    pub fn key(&self, record: &Record) -> Option<Decoded> {
+        let decoded = Named::key_of(record).map(|named| self.decode(&named));
+        decoded.or_else(|| record.key.as_deref().map(|it| without_schema(it, it)))
+    }
+
+    pub(crate) fn decode(&self, named: &Named<'_>) -> Decoded {
+        let why = match self.0.get(&named.schema).map(Result::as_deref) {
+            Some(Ok(&Compiled { id, format, ref schema, .. })) => {
+                match schema.to_json(&named.bytes_for(schema)) {
+                    Ok(text) => {
+                        return Decoded {
+                            form: Form::Schema { id, format },
+                            text,
+                            schema_error: None,
+                        };
+                    }
+                    Err(invalid) => format!("schema {id}: {invalid}"),
+                }
+            }
+            Some(Err(why)) => why.clone(),
+            None => "the records name too many schemas to load: read fewer at a time".to_owned(),
+        };
+        Decoded { schema_error: Some(why), ..without_schema(named.stored, named.body) }
+    }
+}
+
+/// `body` is `stored` without the prefix that names a schema.
+fn without_schema(stored: &[u8], body: &[u8]) -> Decoded {
+    let (form, text) = match (structured(body), str::from_utf8(stored)) {
+        (Some(json), _) => (Form::Json, json),
+        (None, Ok(text)) if !text.contains('\0') => (Form::Text, text.to_owned()),
+        (None, _) => (Form::Hex, hex(stored)),
+    };
+    Decoded { form, text, schema_error: None }
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_client::{RecordHeader, TimestampMs};
+    use quipu_schema::{Format, Schema, wire};
+
+    use super::*;
+
+    fn record(header: (&str, &'static str), value: &[u8]) -> Record {
+        let headers = vec![RecordHeader::new(header.0, Some(header.1.into()))];
+        let (value, timestamp) = (Some(value.to_vec().into()), TimestampMs::new(0));
+        Record {
+            topic: "fees".into(),
+            partition: 0,
+            offset: 0,
+            timestamp,
+            key: None,
+            value,
+            headers,
+        }
+    }
+
+    #[test]
+    fn the_order_is_schema_json_text_hex() {
+        let schema = Schema::parse(Format::Protobuf, "message A { optional int32 a = 1; }", &[]);
+        let (id, format) = (7, SchemaFormat::Protobuf);
+        let compiled = Arc::new(Compiled { id, format, schema: schema.unwrap(), bytes: 0 });
+        let schemas = Resolved([(SchemaKey::Id(id), Ok(compiled))].into());
+        let (none, uri) = (("a", ""), ("ce_dataschema", "/schemas/ids/7"));
+        let decoded = (Form::Schema { id, format }, r#"{"a":1}"#, false);
+        for (header, value, expected) in [
+            (none, "\0\0\0\0\x07\0\x08\x01", decoded),
+            (uri, "\0\0\0\0\x07\0\x08\x01", decoded),
+            (uri, "\x08\x01", decoded),
+            ((wire::VALUE_HEADER, "\0\0\0\0\x07\0"), "\x08\x01", decoded),
+            (uri, "{}", (Form::Json, "{}", false)),
+            (none, "\0\0\0\0\x08{}", (Form::Json, "{}", true)),
+            (none, "{", (Form::Text, "{", false)),
+            (none, "\0\0\0\0\x07\0\x08", (Form::Hex, "00000000070008", true)),
+            (none, "\0\0\0\0\0\x01", (Form::Hex, "000000000001", false)),
+        ] {
+            let it = schemas.value(&record(header, value.as_bytes())).unwrap();
+            assert_eq!((it.form, &*it.text, it.schema_error.is_some()), expected, "{value:?}");
+        }
+    }
+
+    #[test]
+    fn each_schema_is_looked_up_once_and_their_number_is_limited() {
+        let records = Vec::from_iter((2..999).map(|it| record(("a", ""), &wire::prefix(it / 2))));
+        assert_eq!(named_by(&records), Vec::from_iter((1..=100).map(SchemaKey::Id)));
+    }
+}

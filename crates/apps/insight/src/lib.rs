@@ -1,0 +1,13 @@
+//! What the command line, the HTTP API and the console all compute from the responses of a cluster.
+//!
+//! - Must not know: terminals, HTTP, or the internals of a cluster.
+//! - Invariant: every call has the rights of the client that the caller passes.
+
+mod cache;
+mod compiler;
+mod content;
+pub mod decode;
+pub mod document;
+pub mod encode;
+mod named;
+mod subjects;

@@ -1,0 +1,174 @@
+//! Finds the schemas with which events are published to a topic.
+
+use std::time::Duration;
+
+use quipu_client::schemas::VersionAt;
+use quipu_client::{Client, Error, ErrorCode, RecordHeader, framework};
+use quipu_schema::{InvalidValue, shorten};
+use quipu_types::announcement::subject_of;
+use quipu_types::limits::SUBJECT_BYTES_MAX;
+
+use crate::cache::Cache;
+use crate::named::text;
+
+/// How long a new version or a changed setting may go unnoticed.
+const CHOICE_LIFETIME: Duration = Duration::from_secs(5);
+/// How long a publisher waits for the registry if the topic does not validate. Such a topic accepts
+/// events while the metadata group has no leader.
+pub const OPTIONAL_WAIT: Duration = Duration::from_secs(3);
+
+/// Why an event cannot be encoded. Nothing was published.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum EncodeError {
+    /// The topic or its schema cannot be read.
+    #[error(transparent)]
+    Cluster(#[from] Error),
+    #[error(
+        "topic {topic} validates schemas, but no schema is registered under the subject {subjects}: \
+         use `quipu schema register`, or name a type that has one in the header ce_type"
+    )]
+    NoSchema { topic: String, subjects: String },
+    #[error(
+        "topic {topic} accepts the event types {listed}: name one of them in the header ce_type, and \
+         a version above 1 in ce_eventversion"
+    )]
+    EventType { topic: String, listed: String },
+    /// `part` is `key` or `value`, and `invalid.path` is the field.
+    #[error("the {part} does not match schema {id}: {invalid}")]
+    Mismatch { part: &'static str, id: u32, invalid: InvalidValue },
+}
+
+/// The ids of the latest schemas for a kind of events.
+#[derive(Clone, Default)]
+pub(crate) struct Choice {
+    pub(crate) key: Option<u32>,
+    /// The error applies only to values that name no schema themselves.
+    pub(crate) value: Option<Result<u32, EncodeError>>,
+    pub(crate) is_validated: bool,
+    /// The registry did not respond, so the topic may have a schema after all.
+    pub(crate) is_unconfirmed: bool,
+}
+
+/// Events that get the same schemas.
+#[derive(PartialEq)]
+struct Kind {
+    topic: String,
+    event_type: Option<String>,
+    version: u32,
+    names_schema: bool,
+}
+
+pub(crate) struct Subjects {
+    client: Client,
+    choices: Cache<Kind, Choice>,
+}
+
+impl Subjects {
+    pub(crate) fn new(client: &Client) -> Self {
+        Self { client: client.clone(), choices: Cache::new(CHOICE_LIFETIME, usize::MAX) }
+    }
+
+    /// `names_schema` means that the headers name the schema of the value.
+    pub(crate) async fn choose(
+        &self,
+        topic: &str,
+        headers: &[RecordHeader],
+        names_schema: bool,
+        wait: Duration,
+    ) -> Result<Choice, Error> {
+        let (topic, is_validated) = match framework::topic(&self.client, topic).await {
+            Ok(topic) => (topic.name().to_owned(), topic.requires_schemas),
+            // The first event may create the topic, whose subject can already exist.
+            Err(error) if error.is_not_found() => (shorten(topic, SUBJECT_BYTES_MAX), false),
+            Err(error) if error.is_unavailable() => return Err(error),
+            // The producer repeats the lookup and reports the error.
+            Err(_) => return Ok(Choice::default()),
+        };
+        let event_type = text(headers, "ce_type").map(|it| shorten(it, SUBJECT_BYTES_MAX));
+        let version = text(headers, "ce_eventversion").and_then(|it| it.parse().ok()).unwrap_or(1);
+        let kind = Kind { topic, event_type, version, names_schema };
+        if let Some(choice) = self.choices.get(&kind) {
+            return Ok(choice);
+        }
+        let earlier = self.choices.last_known(&kind).filter(|it| !it.is_unconfirmed);
+        let wait = if earlier.is_some() { OPTIONAL_WAIT } else { wait };
+        let lookup = Box::pin(self.look_up(&kind, is_validated));
+        let choice = if is_validated && !names_schema {
+            lookup.await?
+        } else if let Ok(Ok(choice)) = tokio::time::timeout(wait, lookup).await {
+            choice
+        } else {
+            let unconfirmed = Choice { is_unconfirmed: true, ..Choice::default() };
+            earlier.unwrap_or(unconfirmed)
+        };
+        self.choices.insert(kind, choice.clone(), 0);
+        Ok(choice)
+    }
+
+    /// Fails only if the cluster is unavailable.
+    async fn look_up(&self, kind: &Kind, is_validated: bool) -> Result<Choice, Error> {
+        let key = self.visible(&format!("{}-key", kind.topic)).await?;
+        let value = match self.of_value(kind, is_validated).await {
+            Err(EncodeError::Cluster(error)) if error.is_unavailable() => return Err(error),
+            Err(_) if !is_validated => None,
+            value => value.transpose(),
+        };
+        Ok(Choice { key, value, is_validated, is_unconfirmed: false })
+    }
+
+    async fn of_value(&self, kind: &Kind, is_validated: bool) -> Result<Option<u32>, EncodeError> {
+        if kind.names_schema {
+            return Ok(None);
+        }
+        let (of_type, own) = self.allowed(kind).await?;
+        if !is_validated {
+            // A type's subject alone does not show that the topic's readers expect a schema.
+            let Some(own) = own else { return Ok(None) };
+            return Ok(match (self.visible(&own).await?, of_type) {
+                (Some(id), Some(of_type)) => self.visible(&of_type).await?.or(Some(id)),
+                (id, _) => id,
+            });
+        }
+        let subjects = Vec::from_iter(of_type.into_iter().chain(own));
+        for subject in &subjects {
+            match self.client.schemas().version(subject, VersionAt::Latest).await {
+                Err(error) if error.code() == Some(ErrorCode::UnknownSubject) => {}
+                latest => return Ok(Some(latest?.schema.id)),
+            }
+        }
+        Err(EncodeError::NoSchema { topic: kind.topic.clone(), subjects: subjects.join(" or ") })
+    }
+
+    /// The subject of the event type and that of the topic, as far as the topic's settings allow them.
+    async fn allowed(&self, kind: &Kind) -> Result<(Option<String>, Option<String>), EncodeError> {
+        let (topic, event_type) = (&kind.topic, kind.event_type.as_deref());
+        let config = match self.client.admin().describe_topic(topic).await {
+            Err(error) if error.is_not_found() => Vec::new(),
+            described => described?.config,
+        };
+        let setting = |key: &str| {
+            let entry = config.iter().find(|entry| entry.key == key && !entry.value.is_empty());
+            entry.map(|entry| entry.value.clone())
+        };
+        let (own, listed) = (setting("schema-subject"), setting("event-types"));
+        let has_types = own.is_none() || listed.is_some();
+        if let Some(listed) = &listed
+            && event_type
+                .map_or_else(|| own.is_none(), |name| listed.split(',').all(|it| it != name))
+        {
+            return Err(EncodeError::EventType { topic: topic.clone(), listed: listed.clone() });
+        }
+        let of_type = event_type.filter(|_| has_types).map(|it| subject_of(it, kind.version));
+        Ok((of_type, own.or_else(|| listed.is_none().then(|| format!("{topic}-value")))))
+    }
+
+    /// The latest schema of a subject, if the caller may see it. Unlike a read of the subject, a list
+    /// leaves no denial in the audit log.
+    async fn visible(&self, subject: &str) -> Result<Option<u32>, Error> {
+        let listed = match self.client.schemas().subjects(subject).await {
+            Err(error) if error.is_unavailable() => return Err(error),
+            listed => listed.unwrap_or_default(),
+        };
+        Ok(listed.iter().find(|it| it.latest.subject == subject).map(|it| it.latest.id))
+    }
+}
