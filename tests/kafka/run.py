@@ -58,7 +58,10 @@ JAVA = [*WITH_STATIC_MEMBERS, scenarios.web_consoles_get_topics_messages_and_lag
 LOGIN = [secure.the_client_produces_and_consumes_with_the_least_rights]
 WITH_DENIALS = [*LOGIN, secure.a_wrong_token_and_missing_rights_raise_the_documented_exceptions]
 OAUTH = [oauth.a_producer_and_a_consumer_log_in_again_with_new_jwts]
-VALIDATED = [serializers.records_pass_validation_and_an_incompatible_version_gets_409]
+VALIDATED = [
+    serializers.records_pass_validation_and_an_incompatible_version_gets_409,
+    serializers.quipu_and_the_serializers_read_each_others_records,
+]
 WITH_ASSOCIATIONS = [*VALIDATED, serializers.the_serializer_uses_the_subject_that_the_topic_names]
 
 
@@ -94,7 +97,9 @@ SUITES = {
     "secure-franz-go": Suite(clients.franz_go, LOGIN, secure.secure_cluster),
     "secure-oauth-confluent-kafka": Suite(clients.confluent, OAUTH, secure.secure_cluster),
     "secure-oauth-java": Suite(lambda: clients.java("4.3.0"), OAUTH, secure.secure_cluster),
-    "serializers-python": Suite(serializers.python, WITH_ASSOCIATIONS),
+    "serializers-python": Suite(
+        serializers.python, [*WITH_ASSOCIATIONS, serializers.quipu_and_the_serializers_agree_on_keys_and_on_many_types]
+    ),
     "serializers-node": Suite(serializers.node, WITH_ASSOCIATIONS),
     "serializers-java": Suite(serializers.java, VALIDATED),
     "serializers-secure": Suite(

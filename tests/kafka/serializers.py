@@ -9,6 +9,7 @@ Avro format, which contains Confluent's Java client of the registry, and Apache 
 plugin, which contains Confluent's Protobuf serializer. It does not test JSON Schema.
 """
 
+import json
 from dataclasses import dataclass
 
 import install
@@ -27,9 +28,9 @@ class Serializers:
     formats: tuple[str, ...] = FORMATS
 
 
-def python() -> Serializers:
+def python(program: str = "main.py") -> Serializers:
     runtime = install.python(PROGRAMS / "python/requirements.txt")
-    return Serializers(Program(runtime, PROGRAMS / "python/main.py"))
+    return Serializers(Program(runtime, PROGRAMS / "python" / program))
 
 
 def node() -> Serializers:
@@ -57,6 +58,26 @@ def exchange(cluster: Cluster, client: Serializers, prefix: str, subject: str = 
 
 def records_pass_validation_and_an_incompatible_version_gets_409(cluster: Cluster, client: Serializers) -> None:
     exchange(cluster, client, "fees")
+
+
+def quipu_and_the_serializers_read_each_others_records(cluster: Cluster, client: Serializers) -> None:
+    exchange(cluster, client, "dues")
+    url = f"http://{cluster.listeners[1]['schema-registry']}"
+    for format in client.formats:
+        topic = f"dues-{format.lower()}"
+        fees = [it["decoded"] for it in cluster.events(topic)]
+        assert_equal([it["amount"] for it in fees], [1, 2, 3])
+        # The program prints the first three records of the topic.
+        cluster.quipu("topic", "delete", topic, "--yes")
+        cluster.quipu("topic", "create", topic, "--partitions=1", "--config=schema-validation=full")
+        cluster.quipu("pub", topic, stdin="".join(json.dumps(it | {"amount": -it["amount"]}) + "\n" for it in fees))
+        printed = cluster.run(client.program.command(format, topic, f"{topic}-value"), SCHEMA_REGISTRY=url)
+        assert_equal(printed, ["-1", "-2", "-3", "409"])
+
+
+def quipu_and_the_serializers_agree_on_keys_and_on_many_types(cluster: Cluster, _: Serializers) -> None:
+    url = f"http://{cluster.listeners[1]['schema-registry']}"
+    cluster.run(python("values.py").program.command(), SCHEMA_REGISTRY=url)
 
 
 def the_serializer_uses_the_subject_that_the_topic_names(cluster: Cluster, client: Serializers) -> None:

@@ -57,6 +57,6 @@ public final class Main {
                 consumer.poll(Duration.ofMillis(200)).forEach(record -> values.add(record.value()));
             }
         }
-        return values;
+        return values.subList(0, 3);
     }
 }

@@ -55,7 +55,7 @@ async function read(count) {
     eachMessage: async ({ message }) => values.push(message.value) === count && resolve(),
   }).catch(reject))
   await consumer.disconnect()
-  return values
+  return values.slice(0, count)
 }
 
 async function main() {
