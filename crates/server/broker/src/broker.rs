@@ -14,11 +14,11 @@ use quipu_types::{NodeId, TimestampMs, TopicId, TopicName};
 use tokio::sync::{Notify, Semaphore};
 
 use crate::fetch::FetchMemory;
+use crate::meters::Meters;
 use crate::quotas::Accounts;
 use crate::schemas::Compiler;
 use crate::search::SharedIndex;
 use crate::stand_ins::StandIns;
-use crate::summary::Meters;
 
 /// The operations of a node. Clients reach them through a [`Caller`](crate::Caller). Cheap to clone.
 #[derive(Clone)]
@@ -68,6 +68,12 @@ impl Broker {
     #[must_use]
     pub fn node(&self) -> NodeId {
         self.node.id
+    }
+
+    /// The id of the cluster. It is final once the node is ready.
+    #[must_use]
+    pub fn cluster_id(&self) -> quipu_types::ClusterId {
+        self.image().cluster
     }
 
     /// The broker's clock.

@@ -31,6 +31,7 @@ mod kafka_addresses;
 pub mod levels;
 pub mod list_offsets;
 pub mod log_filter;
+mod meters;
 pub mod metrics;
 pub mod names;
 pub mod nodes;

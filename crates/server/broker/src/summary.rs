@@ -2,7 +2,7 @@
 //!
 //! Write rates are derived from high watermarks, so they add no work to an append.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use quipu_metadata::{Image, TopicRecord};
 use quipu_node::history::{RateMeter, step_at};
 use quipu_shard::Shard;
 use quipu_types::limits::{SUMMARY_NAMES_MAX, SUMMARY_POINTS, SUMMARY_STEP_MS};
-use quipu_types::{PartitionIndex, ShardId, TopicId, TopicName, dead_letters};
+use quipu_types::{ShardId, TopicName, dead_letters};
 
 use crate::Broker;
 use crate::topics::YieldBudget;
@@ -70,14 +70,6 @@ pub struct TopicLag {
 pub struct Rate {
     pub current: Option<f32>,
     pub series: Vec<f32>,
-}
-
-/// The state from which rates are computed.
-#[derive(Default)]
-pub(crate) struct Meters {
-    /// The partitions that this node leads, and the sum of their high watermarks.
-    topics: HashMap<TopicId, (Vec<PartitionIndex>, RateMeter)>,
-    traffic: Option<(RateMeter, RateMeter)>,
 }
 
 /// Keeps the series of rates up to date, until cancelled.
@@ -139,7 +131,7 @@ impl Broker {
     }
 }
 
-/// Reads figures at one time, and adds the readings to the [`Meters`].
+/// Reads figures at one time, and adds the readings to the broker's meters.
 struct Sampler<'a> {
     broker: &'a Broker,
     image: Arc<Image>,
