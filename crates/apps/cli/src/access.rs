@@ -7,10 +7,10 @@ use quipu_client::{AccessChange, Admin, NewToken, Role, TimestampMs, Token, User
 
 use crate::args::{AccessVerb, Deletion, Format, Global, RoleVerb, Roles, TokenVerb, UserVerb};
 use crate::confirm::confirm;
-use crate::doctor::views::wall_ms;
 use crate::exit::{DENIED, Failure};
 use crate::output::list;
 use crate::{connect, output, start_point};
+use quipu_insight::doctor::views::wall_ms;
 
 pub use issuers::{issuer, user_group};
 

@@ -10,11 +10,11 @@ mod topology;
 mod upgrade;
 
 use crate::args::{ClusterVerb, Format, Global, RollingArgs};
-use crate::builds::{self, Builds};
 use crate::confirm::confirm;
 use crate::{connect, output, waiting};
 use futures::future::LocalBoxFuture;
 use quipu_client::{Admin, ClusterDescription, ReplicaMove};
+use quipu_insight::doctor::builds::{self, Builds};
 
 /// Restarts the nodes of a cluster on this machine, one at a time.
 pub type RollingRestart = fn(&RollingArgs) -> LocalBoxFuture<'_, anyhow::Result<()>>;
@@ -84,7 +84,7 @@ fn show_moves(global: &Global, moves: &[ReplicaMove]) -> anyhow::Result<()> {
 async fn info(global: &Global, admin: &Admin) -> anyhow::Result<()> {
     let mut cluster = admin.describe_cluster().await?;
     warn_if_isolated(&cluster);
-    crate::leaders::complete_shards(admin, &mut cluster).await;
+    quipu_insight::leaders::complete_shards(admin, &mut cluster).await;
     if global.output == Format::Raw {
         return output::line(&cluster.cluster_id);
     }

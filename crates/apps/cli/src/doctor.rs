@@ -1,27 +1,19 @@
 //! `quipu doctor`: what is wrong, where, and what to do.
 
-mod cluster;
-pub mod finding;
-mod groups;
-mod nodes;
-mod racks;
 mod report;
-#[cfg(test)]
-pub(crate) mod samples;
-mod shards;
-pub mod views;
 
 use std::path::Path;
 
 use anyhow::Context;
 use quipu_client::Client;
+use quipu_insight::doctor::cluster::{self, Sample};
+use quipu_insight::doctor::finding::{Finding, Severity};
+use quipu_insight::doctor::{nodes, views};
 
 use crate::args::{DoctorArgs, Global};
-use crate::builds::Builds;
 use crate::exit::{FAILED, Failure};
 use crate::{connect, context, start_point};
-use cluster::Sample;
-use finding::{Finding, Severity};
+use quipu_insight::doctor::builds::Builds;
 
 /// Checks the data directory of a stopped node. The flag asks for a read of every segment.
 pub type ExamineDir = fn(&Path, bool) -> anyhow::Result<Vec<Finding>>;

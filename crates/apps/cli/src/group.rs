@@ -1,10 +1,11 @@
 //! `quipu group`: shows the assignments and lag of consumer groups, and resets their positions.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use anyhow::ensure;
-use futures::StreamExt;
-use quipu_client::{Admin, Client, Group, GroupDescription, GroupPartition, Start};
+use quipu_client::{Admin, Client, Group, GroupDescription};
+use quipu_insight::groups::{Stuck, in_full, name, positions, why};
+use quipu_insight::text::duration;
 use quipu_types::{TimestampMs, dead_letters};
 use serde::Serialize;
 
@@ -13,7 +14,7 @@ use crate::cluster::optional;
 use crate::confirm::confirm;
 use crate::escape::escaped;
 use crate::exit::{CONFLICT, Failure, NOT_FOUND};
-use crate::{connect, leaders, output, start_point, top};
+use crate::{connect, output, start_point, top};
 
 /// Runs the subcommand.
 pub fn run(global: &Global, verb: GroupVerb) -> anyhow::Result<()> {
@@ -55,38 +56,6 @@ async fn forget(admin: &Admin, group: &str, topic: &str, yes: bool) -> anyhow::R
     admin.delete_offsets(group, topic).await?;
     output::note(&format!("group {group} no longer has positions in {topic}"));
     Ok(())
-}
-
-/// Describes a group, including the partitions of its topics in which it has neither an owner nor a
-/// position. A consumer that crashed before it committed there has yet to read all their records.
-async fn in_full(admin: &Admin, name: &str) -> anyhow::Result<GroupDescription> {
-    let mut group = admin.describe_group(name).await?;
-    let listed: BTreeSet<_> =
-        group.partitions.iter().map(|it| (it.topic.clone(), it.partition)).collect();
-    let names: BTreeSet<&str> = listed.iter().map(|(topic, _)| topic.as_str()).collect();
-    let names = futures::stream::iter(names).filter(|name| std::future::ready(!name.is_empty()));
-    let topics: Vec<_> = names.map(|name| admin.describe_topic(name)).buffered(16).collect().await;
-    // The caller may be allowed to see the group, but not its topics.
-    let mut topics: Vec<_> = topics.into_iter().flatten().collect();
-    let is_listed = |topic: &str, index| listed.contains(&(topic.to_owned(), index));
-    topics.retain(|topic| topic.partitions.iter().any(|it| !is_listed(&topic.name, it.index)));
-    leaders::complete_topics(admin, &mut topics).await;
-    for topic in topics {
-        let missing = topic.partitions.iter().filter(|it| !is_listed(&topic.name, it.index));
-        group.partitions.extend(missing.map(|it| GroupPartition {
-            topic: topic.name.clone(),
-            partition: it.index,
-            owner: None,
-            committed: None,
-            committed_at_ms: None,
-            log_start: it.log_start,
-            end: it.high_watermark,
-            lag: it.high_watermark.zip(it.log_start).map(|(end, start)| end.saturating_sub(start)),
-            lag_ms: None,
-        }));
-    }
-    group.partitions.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
-    Ok(group)
 }
 
 fn list(global: &Global, groups: &[Group]) -> anyhow::Result<()> {
@@ -189,21 +158,6 @@ fn lag(global: &Global, group: &GroupDescription) -> anyhow::Result<()> {
     output::table(&["partition", "owner", "committed", "end", "lag", "lag time"], rows)
 }
 
-/// A partition on which a group makes no progress.
-#[derive(Serialize)]
-struct Stuck {
-    group: String,
-    partition: String,
-    position: Option<u64>,
-    lag: u64,
-    lag_ms: u64,
-    owner: Option<String>,
-    /// The service and the host of the owner, whose id alone does not identify a process.
-    service: Option<String>,
-    host: Option<String>,
-    why: String,
-}
-
 /// Lists partitions with unread records, oldest first, and the reason why each is not being read.
 async fn stuck(global: &Global, admin: &Admin, group: Option<String>) -> anyhow::Result<()> {
     let names = match group {
@@ -254,42 +208,6 @@ async fn stuck(global: &Global, admin: &Admin, group: Option<String>) -> anyhow:
     output::table(&head, rows)
 }
 
-fn why(group: &GroupDescription, partition: &GroupPartition) -> Option<Stuck> {
-    let lag = partition.lag.filter(|lag| *lag > 0)?;
-    let owner = partition.owner.as_ref();
-    let member =
-        owner.and_then(|owner| group.members.iter().find(|member| member.member_id == *owner));
-    let name = name(partition);
-    let why = match (owner, member) {
-        (None, _) if group.members.is_empty() => "the group has no members".to_owned(),
-        (None, _) => "no member reads the topic".to_owned(),
-        (Some(_), None) => "its owner is no longer a member".to_owned(),
-        (Some(_), Some(member)) if member.revoking.contains(&name) => {
-            "it was revoked from its owner, which has not confirmed the release".to_owned()
-        }
-        (Some(_), Some(member)) if !member.is_connected => {
-            let left = optional(member.expires_in_ms.map(duration));
-            format!("its owner is not connected; its session expires in {left}")
-        }
-        (Some(_), Some(_)) if partition.committed.is_none() => "nothing was acked yet".to_owned(),
-        (Some(_), Some(_)) => match partition.committed_at_ms {
-            Some(at) => format!("last acked {}", start_point::time(TimestampMs::new(at))),
-            None => "nothing was acked yet".to_owned(),
-        },
-    };
-    Some(Stuck {
-        group: group.summary.group.clone(),
-        partition: name,
-        position: partition.committed,
-        lag,
-        lag_ms: partition.lag_ms.unwrap_or_default(),
-        owner: partition.owner.clone(),
-        service: member.map(|member| member.client.clone()),
-        host: member.map(|member| member.host.clone()),
-        why,
-    })
-}
-
 /// The position change of one partition in a reset.
 #[derive(Serialize)]
 struct Move {
@@ -324,7 +242,7 @@ async fn reset(global: &Global, client: &Client, args: ResetArgs) -> anyhow::Res
     }
     let mut moves = Vec::new();
     for topic in topics {
-        let after = positions(client, &topic, to).await?;
+        let after = positions(client, &topic, to, output::note).await?;
         for (partition, after) in after.into_iter().filter(|(at, _)| args.takes(*at)) {
             let key = quipu_client::TopicPartition::new(topic.as_str(), partition);
             let before = stored.get(&key).map(|stored| stored.offset);
@@ -372,27 +290,6 @@ async fn ensure_no_members(client: &Client, args: &ResetArgs) -> anyhow::Result<
     Ok(())
 }
 
-/// The offset in each partition at which a reader would start for `to`.
-async fn positions(client: &Client, topic: &str, to: Start) -> anyhow::Result<BTreeMap<u32, u64>> {
-    let found = async |to| client.reader(topic).from(to).find_starts().await;
-    let Start::Offset(offset) = to else { return Ok(found(to).await?) };
-    // Clamp the offset, because a position beyond the end would skip all records that are written
-    // until the partition reaches that position.
-    let (firsts, ends) = (found(Start::Earliest).await?, found(Start::Latest).await?);
-    let mut positions = BTreeMap::new();
-    for (partition, end) in ends {
-        let first = firsts.get(&partition).copied().unwrap_or(end);
-        let position = offset.clamp(first, end);
-        if position != offset {
-            output::note(&format!(
-                "{topic}/{partition} has offsets {first} to {end}; using {position} instead of {offset}"
-            ));
-        }
-        positions.insert(partition, position);
-    }
-    Ok(positions)
-}
-
 fn show(global: &Global, moves: &[Move]) -> anyhow::Result<()> {
     if global.output == Format::Json {
         return output::json(&moves);
@@ -407,10 +304,6 @@ fn show(global: &Global, moves: &[Move]) -> anyhow::Result<()> {
     output::rows(global, &["partition", "before", "after"], rows)
 }
 
-fn name(partition: &GroupPartition) -> String {
-    format!("{}/{}", partition.topic, partition.partition)
-}
-
 fn or_dash(text: &str) -> String {
     if text.is_empty() { "-".to_owned() } else { text.to_owned() }
 }
@@ -423,26 +316,5 @@ fn shown(partitions: &[String]) -> String {
     match more {
         0 => or_dash(&first),
         more => format!("{first} +{more}"),
-    }
-}
-
-/// A duration in its two largest units.
-fn duration(ms: u64) -> String {
-    match ms / 1000 {
-        all @ ..60 => format!("{all}.{}s", ms % 1000 / 100),
-        all @ 60..3_600 => format!("{}m{:02}s", all / 60, all % 60),
-        all @ 3_600..86_400 => format!("{}h{:02}m", all / 3_600, all % 3_600 / 60),
-        all => format!("{}d{:02}h", all / 86_400, all % 86_400 / 3_600),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn long_durations_are_shown_in_larger_units() {
-        let shown = [59_990, 60_000, 3_599_000, 7_500_000, 691_201_000].map(duration);
-        assert_eq!(shown, ["59.9s", "1m00s", "59m59s", "2h05m", "8d00h"]);
     }
 }

@@ -5,6 +5,7 @@ use std::io::Write;
 use std::os::fd::AsFd;
 
 use comfy_table::{ContentArrangement, Table, presets};
+pub use quipu_insight::text::counted;
 use serde::Serialize;
 use tokio::io::Interest;
 use tokio::net::unix::pipe::Sender;
@@ -38,13 +39,6 @@ pub fn rows(
         return rows.into_iter().try_for_each(|row| line(&row[0]));
     }
     table(header, rows)
-}
-
-/// A number with its noun, such as `1 node` or `3 nodes`.
-pub fn counted(count: impl ToString, noun: &str) -> String {
-    let count = count.to_string();
-    let plural = if count == "1" { "" } else { "s" };
-    format!("{count} {noun}{plural}")
 }
 
 /// Prints items as JSON, as their first column, or as a table.

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use indicatif::HumanBytes;
 use quipu_client::{Admin, Alias, GrownTopic, NewTopic, TopicChange, TopicDescription};
+use quipu_insight::leaders;
 use quipu_types::ErrorCode;
 use serde::Serialize;
 
@@ -14,7 +15,7 @@ use crate::args::{Format, Global, TopicVerb};
 use crate::cluster::{join, optional};
 use crate::confirm::{confirm, confirm_or_warn};
 use crate::exit::Failure;
-use crate::{connect, leaders, output, waiting};
+use crate::{connect, output, waiting};
 
 /// Runs the subcommand.
 pub fn run(global: &Global, verb: TopicVerb) -> anyhow::Result<()> {

@@ -1,28 +1,19 @@
 //! `quipu trace` and `quipu find`: search all partitions for an id, and show the events that have it.
 
 use std::cell::RefCell;
+use std::time::Duration;
 
-use quipu_client::{SearchKey, TimestampMs, framework, stop_signal};
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use quipu_client::{Admin, SearchKey, TimestampMs, framework, stop_signal};
+use quipu_insight::trace::{self, Findings, ID_BYTES_MAX, Query, Report, Stop};
 
 use crate::args::{FindArgs, Global, SearchArgs, TraceArgs};
 use crate::exit::Failure;
 use crate::{connect, context, start_point};
 
-mod findings;
-mod report;
-mod search;
 mod show;
 #[cfg(test)]
 mod tests;
-mod tree;
-
-pub(crate) use findings::Query;
-use findings::{Findings, Stop};
-use report::Report;
-pub(crate) use search::find_events;
-
-/// Maximum length of an id in an envelope.
-const ID_BYTES_MAX: usize = 512;
 
 /// Runs `quipu trace`.
 pub fn run(global: &Global, args: TraceArgs) -> anyhow::Result<()> {
@@ -43,7 +34,7 @@ fn search_and_show(global: &Global, key: SearchKey, args: SearchArgs) -> anyhow:
     connect::block_on(async {
         let admin = Box::pin(builder.connect()).await?.admin();
         tokio::select! {
-            searched = Box::pin(search::run(&admin, &query, &findings)) => searched,
+            searched = with_progress(&findings, trace::run(&admin, &query, &findings)) => searched,
             () = stop_signal() => {
                 findings.borrow_mut().stop = Some(Stop::Interrupted);
                 Ok(())
@@ -51,6 +42,31 @@ fn search_and_show(global: &Global, key: SearchKey, args: SearchArgs) -> anyhow:
         }
     })?;
     show::report(global, &query, &Report::new(&query, findings.into_inner()))
+}
+
+/// Finds only the events, without the positions of groups.
+pub(crate) async fn find_events(admin: &Admin, query: &Query) -> anyhow::Result<Findings> {
+    let findings = RefCell::default();
+    with_progress(&findings, trace::find_events(admin, query, &findings)).await?;
+    Ok(findings.take())
+}
+
+async fn with_progress(
+    findings: &RefCell<Findings>,
+    search: impl Future<Output = quipu_client::Result<()>>,
+) -> anyhow::Result<()> {
+    let style = ProgressStyle::with_template("{spinner} {bar:30} {percent} %  {msg}  {elapsed}")?;
+    let bar = ProgressBar::new(1).with_style(style).with_finish(ProgressFinish::AndClear);
+    let mut search = Box::pin(search);
+    loop {
+        if let Ok(result) = tokio::time::timeout(Duration::from_millis(200), &mut search).await {
+            return Ok(result?);
+        }
+        let Findings { steps, steps_done, records_read, events, .. } = &*findings.borrow();
+        bar.set_length((*steps).max(1));
+        bar.set_position(*steps_done);
+        bar.set_message(format!("{records_read} records read, {} found", events.len()));
+    }
 }
 
 pub(crate) fn checked(id: String) -> anyhow::Result<String> {

@@ -3,6 +3,13 @@
 //! - Must not know: terminals, HTTP, or the internals of a cluster.
 //! - Invariant: every call has the rights of the client that the caller passes.
 
+pub mod diff;
+pub mod doctor;
+pub mod groups;
+pub mod leaders;
+pub mod text;
+pub mod trace;
+
 mod cache;
 mod compiler;
 mod content;

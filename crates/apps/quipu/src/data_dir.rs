@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use indicatif::{ProgressBar, ProgressDrawTarget};
-use quipu_cli::doctor::finding::{Finding, Severity};
 use quipu_cli::exit::{CONFLICT, Failure};
 use quipu_cli::output;
 use quipu_disk::Disk;
+use quipu_insight::doctor::finding::{Finding, Severity};
 use quipu_server::inspect::IdentityError;
 use quipu_types::{ByteCount, Offset, Progress};
 

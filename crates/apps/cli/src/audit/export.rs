@@ -19,8 +19,9 @@ use super::period::Period;
 use crate::args::{AuditExportArgs, Format, Global};
 use crate::escape::escaped;
 use crate::exit::{CONFLICT, DENIED, FAILED, Failure, NOT_FOUND, UNAVAILABLE};
-use crate::trace::{self, Query};
+use crate::trace;
 use crate::{connect, output};
+use quipu_insight::trace::Query;
 
 /// A chain continues for this long after its last selected record, as hashes, so that a head that
 /// was saved once a day covers that record.

@@ -3,10 +3,10 @@
 use quipu_client::Admin;
 
 use crate::args::{Format, Global};
-use crate::doctor::finding::named;
-use crate::doctor::views::Views;
 use crate::exit::{FAILED, Failure};
 use crate::{output, top};
+use quipu_insight::doctor::finding::named;
+use quipu_insight::doctor::views::Views;
 
 /// Checks once, or repeatedly with `--watch`.
 pub(super) async fn run(
@@ -67,7 +67,7 @@ fn problems(views: &Views) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::doctor::samples;
+    use quipu_insight::doctor::samples;
 
     #[test]
     fn a_problem_that_one_node_reports_is_prefixed_with_that_node() {

@@ -145,7 +145,7 @@ fn shown(global: &Global, finalized: quipu_client::FinalizedLevel) -> anyhow::Re
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::doctor::samples;
+    use quipu_insight::doctor::samples;
 
     #[test]
     fn finalize_is_offered_once_every_node_has_the_newest_level() {

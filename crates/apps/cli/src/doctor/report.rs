@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::finding::{Finding, Severity};
-use super::groups;
 use crate::args::{Format, Global};
 use crate::output;
+use quipu_insight::doctor::finding::{Finding, Severity};
+use quipu_insight::doctor::groups;
 
 /// How many groups with the same kind of finding are listed individually.
 const GROUPS_LISTED_MAX: usize = 3;
@@ -73,7 +73,7 @@ fn lines(findings: &[Finding]) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::doctor::groups::GroupSample;
+    use quipu_insight::doctor::groups::GroupSample;
 
     #[test]
     fn a_finding_shows_severity_place_problem_and_advice() {

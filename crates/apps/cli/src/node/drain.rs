@@ -153,7 +153,7 @@ mod tests {
 
     use super::*;
     use crate::args::{Command, Invocation, NodeVerb};
-    use crate::doctor::samples;
+    use quipu_insight::doctor::samples;
 
     fn args(words: &[&str]) -> Result<DrainArgs, clap::Error> {
         let words = ["quipu", "node", "drain"].iter().chain(words);

@@ -5,9 +5,9 @@ use quipu_client::NodeId;
 use serde::Serialize;
 
 use crate::args::{Global, LogLevelArgs};
-use crate::doctor::views::CLUSTER_WAIT;
 use crate::exit::{Failure, NOT_FOUND, UNAVAILABLE};
 use crate::{connect, output, start_point};
+use quipu_insight::doctor::views::CLUSTER_WAIT;
 
 /// A node whose filter was changed.
 #[derive(Serialize)]

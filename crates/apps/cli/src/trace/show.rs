@@ -1,10 +1,8 @@
 //! Prints a report. Publishers choose most of its texts, so none is printed without escaping.
 
 use quipu_client::SearchKey;
+use quipu_insight::trace::{Event, Group, Query, Report, State, Stop};
 
-use super::findings::{Query, Stop};
-use super::report::{Event, Group, Report, State};
-use super::tree::Remark;
 use crate::args::{Format, Global};
 use crate::escape::escaped;
 use crate::exit::{FAILED, Failure, NOT_FOUND, UNAVAILABLE};
@@ -56,7 +54,7 @@ pub(super) fn row(event: &Event, is_trace: bool) -> Vec<String> {
         position(event),
         cell(if is_trace { &event.id } else { &event.correlation_id }),
         if groups.is_empty() { "-".to_owned() } else { groups.join("\n") },
-        note(event),
+        event.note(cell),
     ]
 }
 
@@ -65,30 +63,13 @@ fn position(event: &Event) -> String {
 }
 
 fn state(group: &Group) -> String {
-    let state = match group.state {
-        State::DeadLetter => "dead letter",
-        State::Waiting => "waiting",
-        State::Committed => "committed",
-        State::Handled => "handled",
-    };
+    let state = group.state.word();
     let letter = group.dead_letter.as_ref().map(|it| {
         let settled = if it.is_settled { " (settled)" } else { "" };
         let doubt = if it.is_unverified { " (unverified)" } else { "" };
         format!(" {}/{}@{}{settled}{doubt}", escaped(&it.topic), it.partition, it.offset)
     });
     format!("{}: {state}{}", cell(&group.group), letter.unwrap_or_default())
-}
-
-fn note(event: &Event) -> String {
-    let cause = cell(event.causation_id.as_deref().unwrap_or_default());
-    let remark = event.remark.and_then(|remark| match remark {
-        Remark::CauseNotFound => Some(format!("cause {cause} not found")),
-        Remark::Cycle => Some(format!("cycle: caused by {cause}")),
-        Remark::Repeated => (!event.is_redriven).then(|| "repeated id".to_owned()),
-    });
-    let redriven = event.is_redriven.then(|| "redriven".to_owned());
-    let letter = event.dead_letter_of.as_deref().map(|of| format!("dead letter of {}", cell(of)));
-    Vec::from_iter([remark, redriven, letter].into_iter().flatten()).join("; ")
 }
 
 pub(super) fn summary(report: &Report) -> Vec<String> {

@@ -62,7 +62,7 @@ fn findings(events: Vec<FoundEvent>) -> Findings {
 
 /// The table's rows, with only these columns.
 fn rows(findings: Findings, columns: &[usize]) -> Vec<String> {
-    let line = |event: &report::Event| {
+    let line = |event: &trace::Event| {
         let row = show::row(event, true);
         Vec::from_iter(columns.iter().map(|at| row[*at].as_str())).join(" ").trim_end().to_owned()
     };

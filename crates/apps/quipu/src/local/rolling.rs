@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use quipu_cli::args::{RollingArgs, quoted};
-use quipu_cli::doctor::views::Views;
 use quipu_cli::exit::{Failure, NOT_FOUND};
 use quipu_cli::{connect, output, start_point};
 use quipu_client::{Admin, NodeChange, NodeId};
+use quipu_insight::doctor::views::Views;
 use serde::{Deserialize, Serialize};
 
 use super::layout::{Layout, Node};

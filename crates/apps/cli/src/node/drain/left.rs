@@ -86,7 +86,7 @@ fn is_being_elected(cluster: &ClusterDescription, shard: &ShardDescription, node
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::doctor::samples;
+    use quipu_insight::doctor::samples;
 
     #[test]
     fn leaderships_that_another_could_have_are_waited_for() {

@@ -3,13 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use indicatif::HumanBytes;
 use quipu_client::{NodeDescription, TimestampMs};
 
+use super::builds::Builds;
 use super::finding::{Finding, Severity, named};
 use super::views::Views;
-use crate::builds::Builds;
-use crate::start_point;
+use crate::document;
 
 /// Clock differences below this are ignored.
 const CLOCK_DIFFERENCE_MAX_MS: i64 = 1_000;
@@ -102,7 +101,7 @@ fn state_finding(views: &Views, node: &NodeDescription, wall_ms: i64) -> Option<
             let is_over = until.is_some_and(|until| until < wall_ms);
             let until = until.map_or_else(
                 || "an unknown time".to_owned(),
-                |until| start_point::time(TimestampMs::new(until)),
+                |until| document::time(TimestampMs::new(until)),
             );
             let until = if node.drained_until_restart {
                 format!("its next start or {until}")
@@ -141,8 +140,8 @@ fn short_of_disk(views: &Views) -> Vec<Finding> {
             format!("node {node}"),
             format!(
                 "rejects writes: its disk has {} free, {} are required",
-                HumanBytes(full.free_bytes),
-                HumanBytes(full.required_bytes)
+                crate::text::bytes(full.free_bytes),
+                crate::text::bytes(full.required_bytes)
             ),
             "free or add disk space, or retain less data (retention-time, retention-bytes); \
              writes resume automatically",
@@ -181,7 +180,7 @@ fn clocks(views: &Views) -> Option<Finding> {
 }
 
 /// Nodes of one release that run different binaries. Different releases have their own finding.
-pub(super) fn mixed_builds(views: &Views, builds: &Builds) -> Option<Finding> {
+pub fn mixed_builds(views: &Views, builds: &Builds) -> Option<Finding> {
     let is_one_release = views.nodes().windows(2).all(|pair| pair[0].version == pair[1].version);
     Some(Finding::new(
         Severity::Warning,

@@ -3,61 +3,63 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quipu_client::{FoundEvent, Record, SearchKey, TopicPartition};
+use quipu_client::{FoundEvent, Record, SearchKey, TimestampMs, TopicPartition};
 use quipu_types::dead_letters::TOPIC_SUFFIX;
 use quipu_worker::{DeadLetter, REDRIVE_GROUP, REDRIVE_ORIGIN};
 use serde::Serialize;
 
 use super::findings::{Findings, Problem, Query, Stop};
 use super::tree::{self, Node, Remark};
-use crate::start_point;
+use crate::document;
 
 /// Maximum number of groups per event. Those that have not handled the event are listed first.
 const GROUPS_MAX: usize = 20;
 
 #[derive(Debug, Serialize)]
-pub(super) struct Report {
-    pub(super) events: Vec<Event>,
+pub struct Report {
+    pub events: Vec<Event>,
     /// Whether everything that the caller may read was searched.
-    pub(super) is_complete: bool,
-    pub(super) stopped: Option<Stop>,
-    pub(super) problems: Vec<Problem>,
-    pub(super) since: Option<String>,
-    pub(super) partitions_searched: usize,
-    pub(super) topics_denied: usize,
-    pub(super) records_read: u64,
+    pub is_complete: bool,
+    pub stopped: Option<Stop>,
+    pub problems: Vec<Problem>,
+    pub since: Option<String>,
+    pub partitions_searched: usize,
+    pub topics_denied: usize,
+    pub records_read: u64,
 }
 
 #[derive(Debug, Serialize)]
-pub(super) struct Event {
-    pub(super) id: String,
-    pub(super) correlation_id: String,
-    pub(super) causation_id: Option<String>,
-    pub(super) depth: usize,
-    pub(super) remark: Option<Remark>,
-    pub(super) time: String,
-    pub(super) source: Option<String>,
-    pub(super) r#type: Option<String>,
-    pub(super) topic: String,
-    pub(super) partition: u32,
-    pub(super) offset: u64,
-    pub(super) is_redriven: bool,
+pub struct Event {
+    pub id: String,
+    pub correlation_id: String,
+    pub causation_id: Option<String>,
+    pub depth: usize,
+    pub remark: Option<Remark>,
+    pub time: String,
+    #[serde(skip)]
+    pub timestamp: TimestampMs,
+    pub source: Option<String>,
+    pub r#type: Option<String>,
+    pub topic: String,
+    pub partition: u32,
+    pub offset: u64,
+    pub is_redriven: bool,
     /// Set if the record is a dead letter whose event was not found: the position of that event.
-    pub(super) dead_letter_of: Option<String>,
-    pub(super) groups: Vec<Group>,
-    pub(super) groups_omitted: usize,
+    pub dead_letter_of: Option<String>,
+    pub groups: Vec<Group>,
+    pub groups_omitted: usize,
 }
 
 #[derive(Debug, Serialize)]
-pub(super) struct Group {
-    pub(super) group: String,
-    pub(super) state: State,
-    pub(super) dead_letter: Option<Letter>,
+pub struct Group {
+    pub group: String,
+    pub state: State,
+    pub dead_letter: Option<Letter>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum State {
+pub enum State {
     DeadLetter,
     Waiting,
     /// Handled or a dead letter, because not all dead letters could be searched.
@@ -66,23 +68,23 @@ pub(super) enum State {
 }
 
 #[derive(Debug, Serialize)]
-pub(super) struct Letter {
-    pub(super) topic: String,
-    pub(super) partition: u32,
-    pub(super) offset: u64,
-    pub(super) is_settled: bool,
+pub struct Letter {
+    pub topic: String,
+    pub partition: u32,
+    pub offset: u64,
+    pub is_settled: bool,
     /// Whether it is outside the event's own dead-letter topic, where a user without any right on
     /// the event may have written it.
-    pub(super) is_unverified: bool,
-    pub(super) attempts: Option<u32>,
-    pub(super) error: Option<String>,
+    pub is_unverified: bool,
+    pub attempts: Option<u32>,
+    pub error: Option<String>,
 }
 
 /// A topic, a partition and an offset.
 type Position = (String, u32, u64);
 
 impl Report {
-    pub(super) fn new(query: &Query, mut findings: Findings) -> Self {
+    pub fn new(query: &Query, mut findings: Findings) -> Self {
         let mut events = std::mem::take(&mut findings.events);
         events.sort_by_cached_key(|it| (it.record.timestamp, position(&it.record)));
         let mut letters = take_dead_letters(&mut events, query, &findings);
@@ -106,7 +108,7 @@ impl Report {
             is_complete: findings.stop.is_none() && findings.problems.is_empty(),
             stopped: findings.stop,
             problems: findings.problems,
-            since: query.since.map(start_point::time),
+            since: query.since.map(document::time),
             partitions_searched: findings.searched.len(),
             topics_denied: findings.denied.len(),
             records_read: findings.records_read,
@@ -114,7 +116,32 @@ impl Report {
     }
 }
 
+impl State {
+    pub const fn word(self) -> &'static str {
+        match self {
+            Self::DeadLetter => "dead letter",
+            Self::Waiting => "waiting",
+            Self::Committed => "committed",
+            Self::Handled => "handled",
+        }
+    }
+}
+
 impl Event {
+    /// What is unusual about the event. `shown` prepares a text that its publisher chose.
+    pub fn note(&self, shown: impl Fn(&str) -> String) -> String {
+        let cause = shown(self.causation_id.as_deref().unwrap_or_default());
+        let remark = self.remark.and_then(|remark| match remark {
+            Remark::CauseNotFound => Some(format!("cause {cause} not found")),
+            Remark::Cycle => Some(format!("cycle: caused by {cause}")),
+            Remark::Repeated => (!self.is_redriven).then(|| "repeated id".to_owned()),
+        });
+        let redriven = self.is_redriven.then(|| "redriven".to_owned());
+        let letter =
+            self.dead_letter_of.as_deref().map(|of| format!("dead letter of {}", shown(of)));
+        Vec::from_iter([remark, redriven, letter].into_iter().flatten()).join("; ")
+    }
+
     fn new(found: &FoundEvent, node: Node, mut groups: Vec<Group>) -> Self {
         let (topic, partition, offset) = position(&found.record);
         let origin = origin(&DeadLetter::read(found.record.clone()));
@@ -127,7 +154,8 @@ impl Event {
             causation_id: found.causation_id.clone(),
             depth: node.depth,
             remark: node.remark,
-            time: start_point::time(found.record.timestamp),
+            time: document::time(found.record.timestamp),
+            timestamp: found.record.timestamp,
             source: found.source.clone(),
             r#type: found.event_type.clone(),
             topic,

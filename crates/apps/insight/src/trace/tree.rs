@@ -9,7 +9,7 @@ use serde::Serialize;
 /// Why an event is not shown below its cause, or is shown again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum Remark {
+pub enum Remark {
     /// The event's cause is not among the events.
     CauseNotFound,
     /// The event is its own cause, directly or through other events.

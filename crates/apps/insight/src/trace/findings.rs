@@ -6,54 +6,57 @@ use quipu_client::{FoundEvent, Record, SearchKey, TimestampMs, TopicPartition};
 use quipu_types::dead_letters::{Settled, TOPIC_SUFFIX};
 use serde::Serialize;
 
-pub(crate) struct Query {
-    pub(crate) key: SearchKey,
-    pub(crate) since: Option<TimestampMs>,
+pub struct Query {
+    pub key: SearchKey,
+    pub since: Option<TimestampMs>,
     /// Empty means all topics.
-    pub(crate) topics: Vec<String>,
+    pub topics: Vec<String>,
     /// Maximum number of records, including dead letters.
-    pub(crate) limit: usize,
+    pub limit: usize,
 }
 
 /// Why a search ended early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Stop {
+pub enum Stop {
     Interrupted,
     Limit,
 }
 
 /// Something that could not be read.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub(crate) struct Problem {
+pub struct Problem {
     /// Such as `partition fees/3` or `group sms`.
-    pub(crate) subject: String,
-    pub(crate) error: String,
+    pub subject: String,
+    pub error: String,
 }
 
 /// A group's committed offsets in one topic, by partition.
-pub(super) type Positions = BTreeMap<u32, u64>;
+pub type Positions = BTreeMap<u32, u64>;
 
 #[derive(Default)]
-pub(crate) struct Findings {
-    pub(crate) events: Vec<FoundEvent>,
+pub struct Findings {
+    pub events: Vec<FoundEvent>,
     /// The groups that read each topic, by topic and group.
-    pub(super) readers: BTreeMap<String, BTreeMap<String, Positions>>,
+    pub readers: BTreeMap<String, BTreeMap<String, Positions>>,
     /// The partitions of dead-letter topics. `None` if they are not known.
-    pub(super) dead_letters: Option<BTreeMap<TopicPartition, Settled>>,
+    pub dead_letters: Option<BTreeMap<TopicPartition, Settled>>,
     /// The topics that the caller may see.
-    pub(super) visible: BTreeSet<String>,
+    pub visible: BTreeSet<String>,
     /// The topics that the caller may see, but not read.
-    pub(crate) denied: BTreeSet<String>,
+    pub denied: BTreeSet<String>,
     /// The partitions that were searched completely.
-    pub(super) searched: BTreeSet<TopicPartition>,
-    pub(super) records_read: u64,
-    pub(crate) problems: Vec<Problem>,
-    pub(crate) stop: Option<Stop>,
+    pub searched: BTreeSet<TopicPartition>,
+    pub records_read: u64,
+    /// The progress. `steps` is 0 until the partitions are known.
+    pub steps_done: u64,
+    pub steps: u64,
+    pub problems: Vec<Problem>,
+    pub stop: Option<Stop>,
 }
 
 impl Findings {
-    pub(super) fn add_problem(&mut self, subject: String, error: impl ToString) {
+    pub fn add_problem(&mut self, subject: String, error: impl ToString) {
         self.problems.push(Problem { subject, error: error.to_string() });
     }
 

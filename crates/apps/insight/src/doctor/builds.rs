@@ -12,11 +12,11 @@ const SHOWN_DIGITS: usize = 16;
 
 /// The digests that nodes reported, by node id.
 #[derive(Debug, Default)]
-pub(crate) struct Builds(BTreeMap<u64, String>);
+pub struct Builds(BTreeMap<u64, String>);
 
 impl Builds {
     /// Queries the nodes that are alive. A node that reports no digest in time is left out.
-    pub(crate) async fn collect<'a>(
+    pub async fn collect<'a>(
         admin: &Admin,
         nodes: impl IntoIterator<Item = &'a NodeDescription>,
     ) -> Self {
@@ -28,12 +28,12 @@ impl Builds {
         Self(futures::future::join_all(asked).await.into_iter().flatten().collect())
     }
 
-    pub(crate) fn of(&self, node: u64) -> Option<&str> {
+    pub fn of(&self, node: u64) -> Option<&str> {
         self.0.get(&node).map(String::as_str)
     }
 
     /// A sentence that says which nodes run which build, unless all run the same.
-    pub(crate) fn mismatch(&self) -> Option<String> {
+    pub fn mismatch(&self) -> Option<String> {
         let mut by_digest: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
         for (node, digest) in &self.0 {
             by_digest.entry(digest).or_default().push(*node);
@@ -47,6 +47,6 @@ impl Builds {
 }
 
 /// The beginning of a digest.
-pub(crate) fn short(digest: &str) -> &str {
+pub fn short(digest: &str) -> &str {
     digest.get(..SHOWN_DIGITS).unwrap_or(digest)
 }

@@ -15,7 +15,7 @@ pub enum Severity {
 }
 
 impl Severity {
-    pub(super) const fn word(self) -> &'static str {
+    pub const fn word(self) -> &'static str {
         match self {
             Self::Error => "error",
             Self::Warning => "warning",
@@ -53,7 +53,7 @@ impl Finding {
 const NAMED_MAX: usize = 8;
 
 /// Formats a list such as `node 1` or `nodes 1, 2`. Long lists are cut off.
-pub(crate) fn named(noun: &str, items: &[impl ToString]) -> String {
+pub fn named(noun: &str, items: &[impl ToString]) -> String {
     let shown: Vec<String> = items.iter().take(NAMED_MAX).map(ToString::to_string).collect();
     let plural = if items.len() == 1 { "" } else { "s" };
     let rest = items.len() - shown.len();

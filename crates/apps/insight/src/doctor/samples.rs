@@ -8,7 +8,7 @@ use quipu_client::{ClusterDescription, NodeDescription, ShardDescription};
 use super::views::{View, Views};
 
 /// A healthy cluster as node 1 sees it, with shard 0 and one shard led by each node.
-pub(crate) fn cluster(nodes: u64) -> ClusterDescription {
+pub fn cluster(nodes: u64) -> ClusterDescription {
     let ids: Vec<u64> = (1..=nodes).collect();
     let node = |id: &u64| NodeDescription {
         node_id: *id,
@@ -57,7 +57,7 @@ pub(crate) fn cluster(nodes: u64) -> ClusterDescription {
 }
 
 /// The same healthy cluster as every node sees it.
-pub(crate) fn views(nodes: u64) -> Views {
+pub fn views(nodes: u64) -> Views {
     let view = |node: u64| {
         let cluster = ClusterDescription { answering_node: node, ..cluster(nodes) };
         (node, View { cluster, clock_ahead_ms: 0, round_trip: Duration::from_millis(2) })
@@ -66,7 +66,7 @@ pub(crate) fn views(nodes: u64) -> Views {
 }
 
 /// Marks a node as down, in the views of all other nodes too.
-pub(crate) fn kill(views: &mut Views, node: u64) {
+pub fn kill(views: &mut Views, node: u64) {
     views.responses.remove(&node);
     views.silent.insert(node, "connection refused".to_owned());
     let others: Vec<u64> = views.responses.keys().copied().collect();
@@ -80,7 +80,7 @@ pub(crate) fn kill(views: &mut Views, node: u64) {
 }
 
 /// Cuts a node off from all other nodes. It still responds to the command.
-pub(crate) fn isolate(views: &mut Views, node: u64) {
+pub fn isolate(views: &mut Views, node: u64) {
     let others: Vec<u64> = views.responses.keys().copied().filter(|it| *it != node).collect();
     for other in others {
         mark_unreachable(views, other, node);
@@ -90,19 +90,19 @@ pub(crate) fn isolate(views: &mut Views, node: u64) {
 }
 
 /// Makes `node` see `other` as down.
-pub(crate) fn mark_unreachable(views: &mut Views, node: u64, other: u64) {
+pub fn mark_unreachable(views: &mut Views, node: u64, other: u64) {
     let view = views.responses.get_mut(&node).expect("the node responded");
     let other = view.cluster.nodes.iter_mut().find(|it| it.node_id == other);
     other.expect("the other node is in the view").is_alive = false;
 }
 
 /// Applies a change to every node's view of the cluster.
-pub(crate) fn all(views: &mut Views, change: impl Fn(&mut ClusterDescription)) {
+pub fn all(views: &mut Views, change: impl Fn(&mut ClusterDescription)) {
     views.responses.values_mut().for_each(|view| change(&mut view.cluster));
 }
 
 /// Sets the committed index of a node's replica.
-pub(crate) fn set_committed(views: &mut Views, node: u64, shard: u32, index: u64) {
+pub fn set_committed(views: &mut Views, node: u64, shard: u32, index: u64) {
     let view = views.responses.get_mut(&node).expect("the node responded");
     let shard = view.cluster.shards.iter_mut().find(|it| it.shard == shard);
     shard.expect("the shard is in the view").committed_index = Some(index);

@@ -9,7 +9,7 @@ use quipu_client::{Admin, ClusterDescription, NodeId, TopicDescription};
 use crate::doctor::views::NODE_WAIT;
 
 /// Adds the offsets and sizes of the partitions that the responding node has no replica of.
-pub(crate) async fn complete_topics(admin: &Admin, topics: &mut [TopicDescription]) {
+pub async fn complete_topics(admin: &Admin, topics: &mut [TopicDescription]) {
     let partitions = topics.iter().flat_map(|topic| &topic.partitions);
     let leaders = partitions.filter(|it| it.size_bytes.is_none()).filter_map(|it| it.leader);
     let only = (topics.len() == 1).then(|| topics[0].name.as_str());
@@ -34,7 +34,7 @@ pub(crate) async fn complete_topics(admin: &Admin, topics: &mut [TopicDescriptio
 }
 
 /// Adds the log indexes of the shards that the responding node has no replica of.
-pub(crate) async fn complete_shards(admin: &Admin, cluster: &mut ClusterDescription) {
+pub async fn complete_shards(admin: &Admin, cluster: &mut ClusterDescription) {
     let unknown = cluster.shards.iter().filter(|shard| shard.committed_index.is_none());
     let leaders = unknown.filter_map(|shard| shard.leader).collect();
     let responses = responses(leaders, |node| admin.describe_cluster_at(node)).await;

@@ -15,25 +15,38 @@ use super::{nodes, racks, shards};
 
 /// A sample of the cluster's state at one moment.
 #[derive(Debug, Default)]
-pub(super) struct Sample {
-    pub(super) views: Views,
+pub struct Sample {
+    pub views: Views,
     /// The consumer groups, by name.
-    pub(super) groups: BTreeMap<String, GroupSample>,
+    pub groups: BTreeMap<String, GroupSample>,
     /// This machine's clock.
-    pub(super) wall_ms: i64,
+    pub wall_ms: i64,
 }
 
 impl Sample {
-    /// Takes a sample.
-    pub(super) async fn take(admin: &Admin) -> quipu_client::Result<Self> {
+    /// Takes a sample of the nodes and of all groups.
+    pub async fn take(admin: &Admin) -> quipu_client::Result<Self> {
         let views = Views::collect(admin).await?;
-        let groups = groups::sample(admin).await?;
+        let listed = match admin.list_groups().await {
+            Err(error) if error.is_unavailable() => Vec::new(),
+            listed => listed?,
+        };
+        Self::with_groups(admin, views, listed.into_iter().map(|it| it.group).collect()).await
+    }
+
+    /// Completes the views of the nodes with a sample of the named groups.
+    pub async fn with_groups(
+        admin: &Admin,
+        views: Views,
+        names: Vec<String>,
+    ) -> quipu_client::Result<Self> {
+        let groups = groups::sample(admin, names).await?;
         Ok(Self { views, groups, wall_ms: wall_ms() })
     }
 }
 
 /// The finding for a cluster in which no node responds.
-pub(super) fn unreachable(servers: &str, error: &Error) -> Finding {
+pub fn unreachable(servers: &str, error: &Error) -> Finding {
     Finding::new(
         Severity::Error,
         "cluster-unreachable",
@@ -47,7 +60,7 @@ pub(super) fn unreachable(servers: &str, error: &Error) -> Finding {
 }
 
 /// All findings, the most severe first.
-pub(super) fn findings(first: &Sample, second: &Sample) -> Vec<Finding> {
+pub fn findings(first: &Sample, second: &Sample) -> Vec<Finding> {
     let mut findings = Vec::new();
     findings.extend(nodes::findings(&second.views, second.wall_ms));
     findings.extend(shards::findings(&first.views, &second.views));

@@ -12,28 +12,28 @@ use super::finding::{Finding, Severity};
 const AT_ONCE: usize = 16;
 /// A group is not stuck while its oldest unread record is younger than this. Kafka clients commit
 /// only every 5 s by default.
-const STUCK_AFTER_MS: u64 = 15_000;
+pub const STUCK_AFTER_MS: u64 = 15_000;
 
 /// The kinds of findings of which there may be one for every group.
-pub(super) const KINDS: [&str; 3] = ["position-above-end", "group-without-members", "group-stuck"];
+pub const KINDS: [&str; 3] = ["position-above-end", "group-without-members", "group-stuck"];
 
 /// A group at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct GroupSample {
-    pub(super) members: u32,
+pub struct GroupSample {
+    pub members: u32,
     /// Number of unread records.
-    pub(super) lag: u64,
+    pub lag: u64,
     /// The age of the oldest unread record, if it is known.
-    pub(super) lag_ms: Option<u64>,
+    pub lag_ms: Option<u64>,
     /// The sum of all positions, used to detect whether any of them advances.
-    pub(super) committed: u128,
+    pub committed: u128,
     /// The first position that is above the end of its partition.
-    pub(super) above_end: Option<AboveEnd>,
+    pub above_end: Option<AboveEnd>,
 }
 
 /// A group's position that is above the end of its partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct AboveEnd {
+pub struct AboveEnd {
     topic: String,
     partition: u32,
     position: u64,
@@ -62,16 +62,14 @@ impl GroupSample {
     }
 }
 
-/// Samples all groups. A group is omitted if it was deleted in the meantime or its coordinator does
-/// not respond. An unavailable shard is reported as a separate finding.
-pub(super) async fn sample(admin: &Admin) -> quipu_client::Result<BTreeMap<String, GroupSample>> {
-    let listed = match admin.list_groups().await {
-        Ok(listed) => listed,
-        Err(error) if error.is_unavailable() => return Ok(BTreeMap::new()),
-        Err(error) => return Err(error),
-    };
-    let mut described = futures::stream::iter(listed)
-        .map(|group| async move { (admin.describe_group(&group.group).await, group.group) })
+/// Samples the named groups. A group is omitted if it was deleted in the meantime or its coordinator
+/// does not respond. An unavailable shard is reported as a separate finding.
+pub(super) async fn sample(
+    admin: &Admin,
+    names: Vec<String>,
+) -> quipu_client::Result<BTreeMap<String, GroupSample>> {
+    let mut described = futures::stream::iter(names)
+        .map(|name| async move { (admin.describe_group(&name).await, name) })
         .buffer_unordered(AT_ONCE);
     let mut looks = BTreeMap::new();
     while let Some((described, name)) = described.next().await {
@@ -85,7 +83,7 @@ pub(super) async fn sample(admin: &Admin) -> quipu_client::Result<BTreeMap<Strin
 }
 
 /// What is wrong with groups.
-pub(super) fn findings(
+pub fn findings(
     first: &BTreeMap<String, GroupSample>,
     second: &BTreeMap<String, GroupSample>,
 ) -> Vec<Finding> {
@@ -159,7 +157,7 @@ fn judge(name: &str, before: &GroupSample, now: &GroupSample) -> Option<Finding>
             format!(
                 "has {}, but makes no progress: {records} unread, {more} more than a \
                  moment ago",
-                crate::output::counted(now.members, "member")
+                crate::text::counted(now.members, "member")
             ),
             format!("quipu group stuck {name} shows where; the log of its service shows why"),
         )

@@ -7,7 +7,6 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, TryStreamExt, stream};
-use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use quipu_client::{Admin, Error, ErrorCode, GroupDescription, TopicPartition};
 use quipu_types::TopicName;
 use quipu_types::dead_letters::{GROUP, Settled};
@@ -15,38 +14,34 @@ use quipu_types::limits::SEARCH_CALLS_MAX;
 
 use super::findings::{Findings, Query, Stop};
 
-/// The length of one partition on the progress bar.
+/// The steps of progress that one partition counts.
 const STEPS: u64 = 1_000;
 
 /// Adds to `findings` as it proceeds, so that they are usable if the future is dropped.
 ///
 /// # Errors
 /// If the topics cannot be listed, or a topic that the query names is missing or may not be read.
-pub(super) async fn run(
-    admin: &Admin,
-    query: &Query,
-    findings: &RefCell<Findings>,
-) -> anyhow::Result<()> {
+pub async fn run(admin: &Admin, query: &Query, findings: &RefCell<Findings>) -> Result<(), Error> {
     let search = Box::pin(Search::start(admin, query, findings)).await?;
-    search.bar.set_message("reading the groups");
     Box::pin(search.read_groups()).await;
     Box::pin(search.read_dead_letter_topics()).await;
     Box::pin(search.search_partitions()).await
 }
 
 /// Finds only the events, without the positions of groups. Errors are those of [`run`].
-pub(crate) async fn find_events(admin: &Admin, query: &Query) -> anyhow::Result<Findings> {
-    let findings = RefCell::default();
-    let search = Box::pin(Search::start(admin, query, &findings)).await?;
-    Box::pin(search.search_partitions()).await?;
-    Ok(findings.take())
+pub async fn find_events(
+    admin: &Admin,
+    query: &Query,
+    findings: &RefCell<Findings>,
+) -> Result<(), Error> {
+    let search = Box::pin(Search::start(admin, query, findings)).await?;
+    Box::pin(search.search_partitions()).await
 }
 
 struct Search<'a> {
     admin: &'a Admin,
     query: &'a Query,
     findings: &'a RefCell<Findings>,
-    bar: ProgressBar,
     /// The shards that did not respond. Their other partitions do not wait for the timeout again.
     unavailable: RefCell<BTreeSet<u32>>,
 }
@@ -60,21 +55,16 @@ impl<'a> Search<'a> {
         for topic in &query.topics {
             Box::pin(admin.describe_topic(topic)).await?;
         }
-        let style =
-            ProgressStyle::with_template("{spinner} {bar:30} {percent} %  {msg}  {elapsed}");
-        let bar = ProgressBar::new(1).with_style(style.expect("the template is valid"));
-        let bar = bar.with_finish(ProgressFinish::AndClear);
-        bar.enable_steady_tick(std::time::Duration::from_millis(200));
-        Ok(Self { admin, query, findings, bar, unavailable: RefCell::default() })
+        Ok(Self { admin, query, findings, unavailable: RefCell::default() })
     }
 
-    async fn search_partitions(&self) -> anyhow::Result<()> {
+    async fn search_partitions(&self) -> Result<(), Error> {
         let partitions = Box::pin(self.partitions()).await?;
-        self.bar.set_length(STEPS * u64::try_from(partitions.len())?);
+        self.findings.borrow_mut().steps = STEPS * partitions.len() as u64;
         let searches = stream::iter(partitions)
             .map(|(partition, shard)| Box::pin(self.search(partition, shard)))
             .buffer_unordered(SEARCH_CALLS_MAX);
-        Ok(searches.try_collect::<()>().await?)
+        searches.try_collect().await
     }
 
     async fn read_groups(&self) {
@@ -151,11 +141,11 @@ impl<'a> Search<'a> {
                 self.add_problem(subject, &error);
             }
         }
-        self.bar.inc(STEPS - steps);
+        self.findings.borrow_mut().steps_done += STEPS - steps;
         Ok(())
     }
 
-    /// `steps` is how far this partition has advanced the progress bar.
+    /// `steps` is how far this partition has advanced.
     async fn read_pages(&self, partition: TopicPartition, steps: &mut u64) -> Result<(), Error> {
         let Query { key, since, limit, .. } = self.query;
         let mut search = self.admin.search(partition.clone(), key.clone(), *since);
@@ -171,8 +161,8 @@ impl<'a> Search<'a> {
             undecodable += u64::from(page.undecodable_batches);
             let all = offsets.saturating_add(page.offsets_left).max(1);
             let reached = (offsets.saturating_mul(STEPS) / all).clamp(*steps, STEPS);
-            self.bar.inc(reached - std::mem::replace(steps, reached));
             let mut findings = self.findings.borrow_mut();
+            findings.steps_done += reached - std::mem::replace(steps, reached);
             findings.records_read += page.records_read;
             findings.events.extend(page.events);
             if findings.events.len() > *limit {
@@ -181,8 +171,6 @@ impl<'a> Search<'a> {
             } else if page.offsets_left == 0 && undecodable == 0 {
                 findings.searched.insert(partition.clone());
             }
-            let (read, found) = (findings.records_read, findings.events.len());
-            self.bar.set_message(format!("{read} records read, {found} found"));
         }
         if undecodable > 0 {
             let error = format!("{undecodable} batches cannot be decoded");

@@ -1,0 +1,12 @@
+//! Turns the reports of the nodes into findings with advice. Start reading at [`cluster`].
+
+pub mod builds;
+pub mod cluster;
+pub mod finding;
+pub mod groups;
+pub mod nodes;
+mod racks;
+#[cfg(any(test, feature = "samples"))]
+pub mod samples;
+mod shards;
+pub mod views;

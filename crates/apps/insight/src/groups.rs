@@ -1,0 +1,126 @@
+//! Why a consumer group is behind, and where a reset would move it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::StreamExt;
+use quipu_client::{Admin, Client, GroupDescription, GroupPartition, Result, Start, TimestampMs};
+use serde::Serialize;
+
+use crate::text::duration;
+use crate::{document, leaders};
+
+/// Describes a group, including the partitions of its topics in which it has neither an owner nor a
+/// position. A consumer that crashed before it committed there has yet to read all their records.
+pub async fn in_full(admin: &Admin, name: &str) -> Result<GroupDescription> {
+    let mut group = admin.describe_group(name).await?;
+    let listed: BTreeSet<_> =
+        group.partitions.iter().map(|it| (it.topic.clone(), it.partition)).collect();
+    let names: BTreeSet<&str> = listed.iter().map(|(topic, _)| topic.as_str()).collect();
+    let names = futures::stream::iter(names).filter(|name| std::future::ready(!name.is_empty()));
+    let topics: Vec<_> = names.map(|name| admin.describe_topic(name)).buffered(16).collect().await;
+    // The caller may be allowed to see the group, but not its topics.
+    let mut topics: Vec<_> = topics.into_iter().flatten().collect();
+    let is_listed = |topic: &str, index| listed.contains(&(topic.to_owned(), index));
+    topics.retain(|topic| topic.partitions.iter().any(|it| !is_listed(&topic.name, it.index)));
+    leaders::complete_topics(admin, &mut topics).await;
+    for topic in topics {
+        let missing = topic.partitions.iter().filter(|it| !is_listed(&topic.name, it.index));
+        group.partitions.extend(missing.map(|it| GroupPartition {
+            topic: topic.name.clone(),
+            partition: it.index,
+            owner: None,
+            committed: None,
+            committed_at_ms: None,
+            log_start: it.log_start,
+            end: it.high_watermark,
+            lag: it.high_watermark.zip(it.log_start).map(|(end, start)| end.saturating_sub(start)),
+            lag_ms: None,
+        }));
+    }
+    group.partitions.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
+    Ok(group)
+}
+
+/// A partition on which a group makes no progress.
+#[derive(Serialize)]
+pub struct Stuck {
+    pub group: String,
+    pub partition: String,
+    pub position: Option<u64>,
+    pub lag: u64,
+    pub lag_ms: u64,
+    pub owner: Option<String>,
+    /// The service and the host of the owner, whose id alone does not identify a process.
+    pub service: Option<String>,
+    pub host: Option<String>,
+    pub why: String,
+}
+
+/// Why a partition has unread records. `None` if it has none.
+pub fn why(group: &GroupDescription, partition: &GroupPartition) -> Option<Stuck> {
+    let lag = partition.lag.filter(|lag| *lag > 0)?;
+    let owner = partition.owner.as_ref();
+    let member =
+        owner.and_then(|owner| group.members.iter().find(|member| member.member_id == *owner));
+    let name = name(partition);
+    let why = match (owner, member) {
+        (None, _) if group.members.is_empty() => "the group has no members".to_owned(),
+        (None, _) => "no member reads the topic".to_owned(),
+        (Some(_), None) => "its owner is no longer a member".to_owned(),
+        (Some(_), Some(member)) if member.revoking.contains(&name) => {
+            "it was revoked from its owner, which has not confirmed the release".to_owned()
+        }
+        (Some(_), Some(member)) if !member.is_connected => {
+            let left = member.expires_in_ms.map_or_else(|| "-".to_owned(), duration);
+            format!("its owner is not connected; its session expires in {left}")
+        }
+        (Some(_), Some(_)) if partition.committed.is_none() => "nothing was acked yet".to_owned(),
+        (Some(_), Some(_)) => match partition.committed_at_ms {
+            Some(at) => format!("last acked {}", document::time(TimestampMs::new(at))),
+            None => "nothing was acked yet".to_owned(),
+        },
+    };
+    Some(Stuck {
+        group: group.summary.group.clone(),
+        partition: name,
+        position: partition.committed,
+        lag,
+        lag_ms: partition.lag_ms.unwrap_or_default(),
+        owner: partition.owner.clone(),
+        service: member.map(|member| member.client.clone()),
+        host: member.map(|member| member.host.clone()),
+        why,
+    })
+}
+
+/// Such as `fees/3`.
+pub fn name(partition: &GroupPartition) -> String {
+    format!("{}/{}", partition.topic, partition.partition)
+}
+
+/// The offset in each partition at which a reader would start for `to`. `note` gets a sentence for
+/// each offset that its partition does not have.
+pub async fn positions(
+    client: &Client,
+    topic: &str,
+    to: Start,
+    mut note: impl FnMut(&str),
+) -> Result<BTreeMap<u32, u64>> {
+    let found = |to| client.reader(topic).from(to).find_starts();
+    let Start::Offset(offset) = to else { return found(to).await };
+    // Clamp the offset, because a position beyond the end would skip all records that are written
+    // until the partition reaches that position.
+    let (firsts, ends) = (found(Start::Earliest).await?, found(Start::Latest).await?);
+    let mut positions = BTreeMap::new();
+    for (partition, end) in ends {
+        let first = firsts.get(&partition).copied().unwrap_or(end);
+        let position = offset.clamp(first, end);
+        if position != offset {
+            note(&format!(
+                "{topic}/{partition} has offsets {first} to {end}; using {position} instead of {offset}"
+            ));
+        }
+        positions.insert(partition, position);
+    }
+    Ok(positions)
+}

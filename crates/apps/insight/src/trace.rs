@@ -1,0 +1,14 @@
+//! Searches all partitions for an id, and orders the events that have it by their causes.
+
+mod findings;
+mod report;
+mod search;
+mod tree;
+
+pub use findings::{Findings, Positions, Problem, Query, Stop};
+pub use report::{Event, Group, Letter, Report, State};
+pub use search::{find_events, run};
+pub use tree::Remark;
+
+/// Maximum length of an id in an envelope.
+pub const ID_BYTES_MAX: usize = 512;
