@@ -13,6 +13,7 @@ mod restarts;
 mod rules;
 mod schemas;
 pub(crate) mod streams;
+mod summary;
 mod tickets;
 mod timed;
 mod walk;

@@ -7,6 +7,7 @@ pub mod diff;
 pub mod doctor;
 pub mod groups;
 pub mod leaders;
+pub mod summary;
 pub mod text;
 pub mod trace;
 

@@ -31,6 +31,12 @@ async fn a_member_takes_over_from_one_that_disconnected() -> Result<()> {
     let (to_first, to_second) = ([leader.member_id.as_str()], [follower.member_id.as_str()]);
     let assigned = tokio::try_join!(second.sync(&to_first), first.sync(&to_second))?;
     ensure!(assigned.0 == ASSIGNMENT && assigned.1.is_empty(), "only the leader assigns");
+    until("the summary has the Kafka members", WAIT, || async {
+        let groups = quipu_insight::summary::Summary::all(&client).await?.groups;
+        ensure!(groups.get(GROUP).is_some_and(|group| group.members == 2), "{groups:?}");
+        Ok(())
+    })
+    .await?;
 
     drop(second);
     is_rebalancing().await?;

@@ -1,0 +1,231 @@
+//! The figures of all topics and groups, merged from what each node reports for the shards that it
+//! leads.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quipu_client::summary::{GroupLoad, SummaryRequest, SummaryResponse, TopicLoad};
+use quipu_client::{Client, Result};
+use quipu_types::limits::{SUMMARY_NAMES_MAX, SUMMARY_POINTS, SUMMARY_STEP_MS};
+
+/// The time between two points of a series.
+pub const STEP: Duration = Duration::from_millis(SUMMARY_STEP_MS.unsigned_abs());
+/// The length of a series.
+pub const POINTS: usize = SUMMARY_POINTS;
+/// The maximum number of topics, and of groups, that [`Summary::named`] accepts.
+pub const NAMED_MAX: usize = SUMMARY_NAMES_MAX;
+/// How long a node may take to respond.
+const WAIT: Duration = Duration::from_secs(2);
+
+/// [`POINTS`] values, oldest first, or none if the series was not requested. `None` is a gap.
+pub type Series = Vec<Option<f64>>;
+
+/// The topics and groups that a client may see.
+#[derive(Clone, Debug, Default)]
+pub struct Summary {
+    pub topics: BTreeMap<String, TopicFigures>,
+    pub groups: BTreeMap<String, GroupFigures>,
+    /// The sum over the nodes that responded. `None` without the permission `inspect`.
+    pub traffic: Option<Traffic>,
+    /// The nodes that are down or did not respond.
+    pub silent: Vec<u64>,
+    /// Whether every coordinator reported. If not, groups and counts of dead letters may be missing.
+    pub has_all_groups: bool,
+    /// The end of the last step of every series, in milliseconds since 1970.
+    pub series_end_ms: i64,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct TopicFigures {
+    pub partitions: u32,
+    /// Whether one leader reported each partition. If not, `records` and `bytes` cover only the
+    /// reported partitions, and there are no rates.
+    pub is_complete: bool,
+    /// An upper bound for a compacted topic.
+    pub records: u64,
+    /// The size of one copy.
+    pub bytes: u64,
+    /// Records written per second.
+    pub rate: Option<f64>,
+    /// The open dead letters, for a dead-letter topic.
+    pub dead_letters: Option<u64>,
+    pub rates: Series,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct GroupFigures {
+    pub members: u32,
+    /// Whether the lag is known in every topic. The other fields omit the topics in which it is not.
+    pub is_complete: bool,
+    /// Unread records.
+    pub lag: u64,
+    /// The age of the oldest unread record.
+    pub lag_ms: u64,
+    pub topics: BTreeMap<String, Lag>,
+    pub lags: Series,
+}
+
+/// The unread records of a group in one topic, and the age of the oldest.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Lag {
+    pub records: u64,
+    pub ms: u64,
+}
+
+/// Bytes per second that clients produce and fetch.
+#[derive(Clone, Debug, Default)]
+pub struct Traffic {
+    pub bytes_in: Option<f64>,
+    pub bytes_out: Option<f64>,
+    pub ins: Series,
+    pub outs: Series,
+}
+
+impl Summary {
+    /// Every topic and group. Only the traffic has series.
+    ///
+    /// # Errors
+    /// If no node responds, or one rejects the request.
+    pub async fn all(client: &Client) -> Result<Self> {
+        Self::query(client, SummaryRequest { all: true, ..<_>::default() }).await
+    }
+
+    /// These topics and groups, and the groups that read these topics, with series. Unknown and
+    /// hidden names are omitted. Beyond [`NAMED_MAX`] groups, those not named may have no series.
+    ///
+    /// # Errors
+    /// As [`Self::all`], or if a list has more than [`NAMED_MAX`] names.
+    pub async fn named(client: &Client, topics: &[String], groups: &[String]) -> Result<Self> {
+        let (topics, groups) = (topics.to_vec(), groups.to_vec());
+        Self::query(client, SummaryRequest { all: false, topics, groups }).await
+    }
+
+    /// Whether every partition and every group was reported.
+    pub fn is_complete(&self) -> bool {
+        self.has_all_groups && self.topics.values().all(|it| it.is_complete)
+    }
+
+    async fn query(client: &Client, request: SummaryRequest) -> Result<Self> {
+        let (responses, silent) = Box::pin(client.admin().summaries(request, WAIT)).await?;
+        Ok(Self { silent, ..Self::merge(responses) })
+    }
+
+    fn merge(responses: Vec<SummaryResponse>) -> Self {
+        let slices: BTreeSet<_> = responses.iter().flat_map(|it| &it.reported_slices).collect();
+        let mut summary = Self {
+            has_all_groups: responses.iter().all(|it| it.slices as usize <= slices.len()),
+            series_end_ms: responses.iter().map(|it| it.series_end_ms).min().unwrap_or(0),
+            ..Self::default()
+        };
+        let mut topics = Vec::new();
+        for response in responses {
+            let ahead_ms = response.series_end_ms.saturating_sub(summary.series_end_ms);
+            let ahead = usize::try_from(ahead_ms / SUMMARY_STEP_MS).unwrap_or(POINTS);
+            topics.extend(response.topics.into_iter().map(|topic| (topic, ahead)));
+            summary.groups.extend(response.groups.into_iter().map(|it| group(it, ahead)));
+            if let Some((bytes_in, bytes_out)) = response.bytes_in.zip(response.bytes_out) {
+                let zero = Traffic { bytes_in: Some(0.0), bytes_out: Some(0.0), ..<_>::default() };
+                let traffic = summary.traffic.get_or_insert(zero);
+                add(&mut traffic.bytes_in, bytes_in.current);
+                add(&mut traffic.bytes_out, bytes_out.current);
+                add_series(&mut traffic.ins, &bytes_in.series, ahead);
+                add_series(&mut traffic.outs, &bytes_out.series, ahead);
+            }
+        }
+        // Each node's list is sorted, so this only merges them.
+        topics.sort_by(|a, b| a.0.name.cmp(&b.0.name));
+        let by_name = topics.chunk_by(|a, b| a.0.name == b.0.name);
+        summary.topics = by_name.map(|parts| (parts[0].0.name.clone(), topic(parts))).collect();
+        summary
+    }
+}
+
+fn topic(parts: &[(TopicLoad, usize)]) -> TopicFigures {
+    let mut sum = TopicFigures { rate: Some(0.0), ..<_>::default() };
+    let mut led = 0;
+    for (part, ahead) in parts {
+        led += part.led_partitions;
+        sum.partitions = sum.partitions.max(part.partitions);
+        sum.records += part.records;
+        sum.bytes += part.bytes;
+        sum.dead_letters = sum.dead_letters.or(part.dead_letters);
+        if let Some(rate) = &part.rate {
+            add(&mut sum.rate, rate.current);
+            add_series(&mut sum.rates, &rate.series, *ahead);
+        }
+    }
+    sum.is_complete = led == sum.partitions;
+    if !sum.is_complete {
+        sum.rate = None;
+        sum.rates.fill(None);
+    }
+    sum
+}
+
+fn group(group: GroupLoad, ahead: usize) -> (String, GroupFigures) {
+    let mut sum = GroupFigures { members: group.members, is_complete: true, ..<_>::default() };
+    add_series(&mut sum.lags, &group.lag_series, ahead);
+    for topic in group.topics {
+        sum.is_complete &= topic.records.is_some();
+        let Some(records) = topic.records else { continue };
+        sum.lag += records;
+        sum.lag_ms = sum.lag_ms.max(topic.age_ms);
+        sum.topics.insert(topic.topic, Lag { records, ms: topic.age_ms });
+    }
+    (group.name, sum)
+}
+
+/// A sum with an unknown part is unknown.
+fn add(sum: &mut Option<f64>, part: Option<f32>) {
+    *sum = sum.zip(part.filter(|it| it.is_finite())).map(|(sum, part)| sum + f64::from(part));
+}
+
+/// Adds the series of a node, which ends `ahead` steps later than the sum.
+fn add_series(sum: &mut Series, part: &[f32], ahead: usize) {
+    if !part.is_empty() {
+        sum.resize(POINTS, Some(0.0));
+    }
+    for (at, sum) in sum.iter_mut().enumerate() {
+        add(sum, at.checked_sub(ahead).and_then(|at| part.get(at)).copied());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_client::summary::Rate;
+
+    use super::*;
+
+    /// A node that leads one of two partitions and one of two slices.
+    fn node(slice: u32, step: i64, newest: [f32; 3]) -> SummaryResponse {
+        let series = [&[f32::NAN; POINTS - 3][..], &newest].concat();
+        let (name, rate) = ("fees".to_owned(), Some(Rate { current: Some(2.0), series }));
+        let topic = TopicLoad { name, partitions: 2, led_partitions: 1, rate, ..<_>::default() };
+        SummaryResponse {
+            topics: vec![topic],
+            slices: 2,
+            reported_slices: vec![slice],
+            series_end_ms: step * SUMMARY_STEP_MS,
+            ..<_>::default()
+        }
+    }
+
+    #[test]
+    fn series_are_aligned_before_they_are_added_and_a_gap_stays_a_gap() {
+        let summary = Summary::merge(vec![node(0, 7, [1., 2., 3.]), node(1, 8, [20., 30., 40.])]);
+        let fees = &summary.topics["fees"];
+        assert_eq!(fees.rates[POINTS - 3..], [None, Some(22.0), Some(33.0)]);
+        assert_eq!((fees.rate, summary.series_end_ms), (Some(4.0), 7 * SUMMARY_STEP_MS));
+        assert!(fees.is_complete && summary.has_all_groups);
+    }
+
+    #[test]
+    fn too_few_or_too_many_leaders_give_no_rate() {
+        for leaders in [1, 3] {
+            let summary = Summary::merge(vec![node(0, 7, [1.0; 3]); leaders]);
+            let fees = &summary.topics["fees"];
+            assert!(!fees.is_complete && !summary.has_all_groups);
+            assert_eq!((fees.rate, &fees.rates[..]), (None, &[None; POINTS][..]));
+        }
+    }
+}
