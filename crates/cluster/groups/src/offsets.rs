@@ -32,6 +32,8 @@ pub struct CommitCommand {
     pub sequence: u64,
     /// The positions to store.
     pub positions: Vec<CommitPosition>,
+    /// Whether a commit from outside the group leaves the positions that are already further.
+    pub only_forward: bool,
 }
 
 /// One position.
@@ -130,7 +132,14 @@ impl Coordinator {
         let ordered = member.clone().filter(|by| command.sequence != 0 && is_valid(by));
         let is_member = member.is_some();
         let leadership = Leadership::of(&shard);
-        let commit = Command::Commit { group: group.clone(), member, offsets };
+        let advances = command.only_forward
+            && !is_member
+            && self.node.image().level >= quipu_types::FormatLevel::V0_1;
+        let commit = if advances {
+            Command::Advance { group: group.clone(), offsets }
+        } else {
+            Command::Commit { group: group.clone(), member, offsets }
+        };
         let commit = if is_member {
             encode_command(&commit)?
         } else {

@@ -57,6 +57,14 @@ pub enum Command {
         #[serde(with = "by_topic::rows")]
         offsets: Vec<(PartitionId, NewOffset)>,
     },
+    /// A commit from outside the group that never moves a position back. It needs format level 6.
+    Advance {
+        /// The group. It is created if it does not exist.
+        group: GroupName,
+        /// The positions to store.
+        #[serde(with = "by_topic::rows")]
+        offsets: Vec<(PartitionId, NewOffset)>,
+    },
     /// Sets positions manually.
     Reset {
         /// The group.
@@ -307,6 +315,7 @@ impl Command {
             | Self::Delete { group } => Some(group),
             Self::InTerm { command, .. } => command.reassigns(),
             Self::Commit { .. }
+            | Self::Advance { .. }
             | Self::DeleteOffsets { .. }
             | Self::Sweep { .. }
             | Self::SaveClassic { .. } => None,

@@ -87,6 +87,15 @@ impl Groups {
                 })?;
                 Ok(Outcome::Committed { refused })
             }
+            Command::Advance { group, mut offsets } => {
+                let refused = self.change(now, group, true, |found, name| {
+                    offsets.retain(|(id, new)| {
+                        found.offset(*id).is_none_or(|it| it.offset < new.offset)
+                    });
+                    found.commit(name, now, None, offsets)
+                })?;
+                Ok(Outcome::Committed { refused })
+            }
             Command::Reset { group, offsets, fence } => {
                 self.change(now, group.clone(), true, |found, name| {
                     found.reset(name, now, offsets, fence)

@@ -1,5 +1,6 @@
 //! The entry point of the crate: connect once, then clone the handle.
 
+use std::collections::BTreeMap;
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +24,7 @@ use crate::schemas::Schemas;
 use crate::security::{Protection, Security};
 use crate::shared::{Settings, Shared};
 use crate::transport::{Tcp, Transport};
-use crate::{Error, Result};
+use crate::{Error, NodeId, Result};
 
 /// A connection to a cluster. Cheap to clone; all clones share connections and cluster metadata.
 ///
@@ -63,6 +64,7 @@ pub struct ClientBuilder {
     cluster_wait: Duration,
     /// A custom transport. `None` means TCP.
     transport: Option<Arc<dyn Transport>>,
+    node_addresses: BTreeMap<NodeId, String>,
 }
 
 impl Client {
@@ -78,6 +80,7 @@ impl Client {
             cluster_id: None,
             cluster_wait: Duration::ZERO,
             transport: None,
+            node_addresses: BTreeMap::new(),
             settings: Settings {
                 request_timeout: Duration::from_secs(30),
                 connect_timeout: Duration::from_secs(5),
@@ -276,6 +279,11 @@ impl ClientBuilder {
         Self { cluster_id: Some(id.into()), ..self }
     }
 
+    /// Reaches these nodes at the given `host:port` instead of the address that they advertise.
+    pub fn node_addresses(self, node_addresses: BTreeMap<NodeId, String>) -> Self {
+        Self { node_addresses, ..self }
+    }
+
     /// Connects through `transport` instead of TCP. For simulators and `quipu-test-broker`.
     #[doc(hidden)]
     pub fn transport(self, transport: impl Transport + 'static) -> Self {
@@ -293,6 +301,7 @@ impl ClientBuilder {
         let (bootstrap, transport) = self.prepare().await?;
         let channels = Channels::new(self.settings.connect_timeout, transport, self.cluster_id);
         let shared = Shared::new(self.service, self.settings, channels, &bootstrap);
+        shared.view.node_addresses.get_or_init(|| self.node_addresses);
         shared.wait_for_contact(self.cluster_wait).await?;
         Ok(Client::of(shared))
     }

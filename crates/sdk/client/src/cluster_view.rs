@@ -85,7 +85,8 @@ impl View {
 pub struct Topic {
     /// The topic's name.
     pub name: Arc<str>,
-    pub(crate) id: TopicId,
+    /// Its id.
+    pub id: TopicId,
     /// The leaders by partition index. `None` during an election.
     pub(crate) leaders: Vec<Option<NodeId>>,
     pub(crate) batch_bytes_max: usize,
@@ -120,6 +121,8 @@ impl Topic {
 pub(crate) struct ClusterView {
     view: ArcSwap<View>,
     bootstrap: Vec<String>,
+    /// Addresses to use instead of those that the nodes advertise.
+    pub(crate) node_addresses: std::sync::OnceLock<BTreeMap<NodeId, String>>,
     /// The round-robin index of the node to query next.
     rotation: AtomicUsize,
     contacts: Mutex<Contacts>,
@@ -146,6 +149,7 @@ impl ClusterView {
         Self {
             view: ArcSwap::default(),
             bootstrap,
+            node_addresses: <_>::default(),
             rotation: AtomicUsize::new(0),
             contacts: Mutex::default(),
             wanted: Arc::default(),
@@ -297,6 +301,9 @@ impl ClusterView {
             }
             if !response.nodes.is_empty() {
                 view.nodes = response.nodes.iter().map(node).collect();
+                for (node, address) in self.node_addresses.get().into_iter().flatten() {
+                    view.nodes.entry(*node).and_modify(|known| known.clone_from(address));
+                }
                 view.lost = lost(&response.nodes);
             }
             for topic in &response.topics {

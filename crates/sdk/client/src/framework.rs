@@ -1,4 +1,4 @@
-//! What `quipu-worker` needs beyond the public API, together with the methods that are marked
+//! What Quipu's other crates need beyond the public API, together with the methods that are marked
 //! `#[doc(hidden)]`. Not for applications: it may change in any release.
 
 use std::sync::Arc;
@@ -27,6 +27,14 @@ pub async fn create_missing(client: &Client, name: &str) -> Result<()> {
     client.shared.create_missing(name).await.map(drop)
 }
 
+/// The metadata of a topic, from a node instead of the cache.
+pub async fn current_topic(client: &Client, name: &str) -> Result<Arc<Topic>> {
+    match crate::refresh::lookup(&client.shared, name).await {
+        Err(error) if error.is_unavailable() => client.shared.topic(name).await,
+        found => found,
+    }
+}
+
 /// The topics of an alias, or the topic itself. They are looked up if they are not known yet.
 pub async fn topics_of(client: &Client, name: &str) -> Result<Arc<[Arc<str>]>> {
     client.shared.topics_of(name).await
@@ -51,5 +59,22 @@ pub async fn store_offsets(
         let topic_id = client.shared.topic(&topic).await?.id.to_bytes().to_vec().into();
         offsets.push(v1::CommitOffset { topic_id, partition, offset, leader_epoch: -1, metadata });
     }
-    if offsets.is_empty() { Ok(()) } else { client.admin().store_offsets(group, offsets).await }
+    if offsets.is_empty() {
+        Ok(())
+    } else {
+        client.admin().store_offsets(group, offsets, false).await
+    }
+}
+
+/// Commits offsets for a group that has no members, except where its position is already further.
+pub async fn advance_offsets(
+    client: &Client,
+    group: &str,
+    positions: Vec<(crate::TopicId, u32, u64)>,
+) -> Result<()> {
+    let offsets = positions.into_iter().map(|(topic, partition, offset)| {
+        let topic_id = topic.to_bytes().to_vec().into();
+        v1::CommitOffset { topic_id, partition, offset, leader_epoch: -1, ..<_>::default() }
+    });
+    client.admin().store_offsets(group, offsets.collect(), true).await
 }

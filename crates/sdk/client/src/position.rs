@@ -106,7 +106,8 @@ impl FromStr for End {
 
 impl Start {
     /// The timestamp of this position, if it is based on time.
-    pub(crate) fn timestamp(self, now: TimestampMs) -> Option<TimestampMs> {
+    #[must_use]
+    pub fn timestamp(self, now: TimestampMs) -> Option<TimestampMs> {
         match self {
             Self::Timestamp(at) => Some(at),
             Self::Ago(age) => Some(before(now, age)),
@@ -117,7 +118,8 @@ impl Start {
 
 impl End {
     /// The timestamp of this position, if it is based on time.
-    pub(crate) fn timestamp(self, now: TimestampMs) -> Option<TimestampMs> {
+    #[must_use]
+    pub fn timestamp(self, now: TimestampMs) -> Option<TimestampMs> {
         match self {
             Self::Timestamp(at) => Some(at),
             Self::Ago(age) => Some(before(now, age)),

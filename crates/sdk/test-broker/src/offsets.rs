@@ -34,7 +34,10 @@ pub(crate) fn commit(
         let epoch = GroupEpoch::new(request.epoch);
         Some(Committer { member: member_id(&request.member_id)?, epoch })
     };
-    let outcome = state.members.apply(Command::Commit { group, member, offsets })?;
+    let outcome = state.members.apply(match member {
+        None if request.only_forward => Command::Advance { group, offsets },
+        member => Command::Commit { group, member, offsets },
+    })?;
     let Outcome::Committed { mut refused } = outcome else { unreachable!("a commit has results") };
     let results =
         request.offsets.into_iter().map(|v1::CommitOffset { topic_id, partition, .. }| {

@@ -40,6 +40,7 @@ pub(crate) fn committing(
         offsets,
         timeout_ms: TIMEOUT_MS,
         sequence: 0,
+        only_forward: false,
     }
 }
 

@@ -57,6 +57,7 @@ impl Cluster {
                 let partitions = ids.map(|id| (id.topic, [id.index.get()].into())).collect();
                 Command::DeleteOffsets { group, partitions }
             }
+            17 => Command::Advance { group, offsets: offsets(random) },
             9..19 => commit(random, group, now),
             19 => {
                 let fence = random.one_in(2);

@@ -63,11 +63,18 @@ impl Model {
                 let found = self.groups.get_mut(group).ok_or_else(|| unknown(group))?;
                 found.commit(group, now, committer, offsets)
             }
-            Command::Commit { group, member: None, offsets } => {
+            Command::Commit { group, member: None, offsets }
+            | Command::Advance { group, offsets } => {
                 let found = self.groups.entry(group.clone()).or_insert(begun);
                 found.check_empty(group)?;
                 found.empty_since = Some(now);
-                offsets.iter().for_each(|(id, new)| found.store(*id, new, now));
+                let before = found.offsets.clone();
+                for (id, new) in offsets {
+                    let is_behind = before.get(id).is_some_and(|it| new.offset <= it.offset);
+                    if !(is_behind && matches!(command, Command::Advance { .. })) {
+                        found.store(*id, new, now);
+                    }
+                }
                 Ok(Outcome::Committed { refused: BTreeMap::new() })
             }
             Command::Reset { group, offsets, fence } => {

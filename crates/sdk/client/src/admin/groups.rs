@@ -136,7 +136,7 @@ impl Admin {
         group: &str,
         offsets: impl IntoIterator<Item = (T, u32, u64)>,
     ) -> Result<()> {
-        self.store_offsets(group, self.with_ids(offsets).await?).await
+        self.store_offsets(group, self.with_ids(offsets).await?, false).await
     }
 
     /// Like [`Self::commit_offsets`], with a metadata string for each position.
@@ -144,10 +144,15 @@ impl Admin {
         &self,
         group: &str,
         offsets: Vec<v1::CommitOffset>,
+        only_forward: bool,
     ) -> Result<()> {
         let action = format!("commit positions of group {group:?}");
-        let request =
-            v1::CommitOffsetsRequest { group: group.to_owned(), offsets, ..Default::default() };
+        let request = v1::CommitOffsetsRequest {
+            group: group.to_owned(),
+            offsets,
+            only_forward,
+            ..Default::default()
+        };
         let (response, from) = self.shared.call_on(Target::Any, action, request).await?;
         match response.results.into_iter().find_map(|result| result.error) {
             Some(error) => Err(Error::from_proto(error, &from)),

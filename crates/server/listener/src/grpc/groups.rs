@@ -28,8 +28,13 @@ async fn commit_offsets(
 ) -> Handled<v1::CommitOffsetsResponse> {
     let positions = positions(&request.offsets)?;
     let member = (!request.member_id.is_empty()).then_some((request.member_id, request.epoch));
-    let command =
-        CommitCommand { group: request.group, member, sequence: request.sequence, positions };
+    let command = CommitCommand {
+        group: request.group,
+        member,
+        sequence: request.sequence,
+        positions,
+        only_forward: request.only_forward,
+    };
     let results = call.caller.commit_offsets(command, call.deadline).await?;
     let results = request.offsets.into_iter().zip(results);
     let results = results.map(|(offset, result)| v1::CommitResult {

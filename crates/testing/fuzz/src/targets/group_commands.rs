@@ -35,6 +35,7 @@ pub(crate) fn is_within_limits(command: &Command) -> bool {
         Command::Confirm { .. }
         | Command::SaveClassic { .. }
         | Command::Commit { .. }
+        | Command::Advance { .. }
         | Command::Reset { .. }
         | Command::DeleteOffsets { .. }
         | Command::Delete { .. }

@@ -154,6 +154,7 @@ fn commit_offsets() -> v1::CommitOffsetsRequest {
         offsets: vec![offset.clone(), offset],
         timeout_ms: 0,
         sequence: 0,
+        only_forward: false,
     }
 }
 

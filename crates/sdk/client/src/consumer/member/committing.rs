@@ -149,6 +149,7 @@ impl Member {
             offsets: commits.iter().map(offset).collect(),
             timeout_ms: u32::try_from(ATTEMPT_TIMEOUT.as_millis()).unwrap_or(u32::MAX),
             sequence: self.committing.sequence,
+            only_forward: false,
         }
     }
 
