@@ -131,6 +131,9 @@ impl Subjects {
         }
         let subjects = Vec::from_iter(of_type.into_iter().chain(own));
         for subject in &subjects {
+            if let Some(id) = self.visible(subject).await? {
+                return Ok(Some(id));
+            }
             match self.client.schemas().version(subject, VersionAt::Latest).await {
                 Err(error) if error.code() == Some(ErrorCode::UnknownSubject) => {}
                 latest => return Ok(Some(latest?.schema.id)),

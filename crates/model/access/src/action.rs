@@ -106,12 +106,24 @@ pub struct Permission {
     pub name: String,
 }
 
+impl Permission {
+    /// Whether this is `create` without a name, which a caller tests before it has chosen one.
+    #[must_use]
+    pub fn is_any_create(&self) -> bool {
+        self.action == Action::Create && self.name.is_empty()
+    }
+}
+
 impl FromStr for Permission {
     type Err = InvalidAccess;
 
     fn from_str(text: &str) -> Result<Self, InvalidAccess> {
         let invalid = |why| InvalidAccess::Invalid(format!("{:?}: {why}", format!("{text:.300}")));
-        let (action, name) = Action::split(text).map_err(invalid)?;
+        let (action, name) = if text == Action::Create.name() {
+            (Action::Create, "")
+        } else {
+            Action::split(text).map_err(invalid)?
+        };
         Ok(Self { action, name: name.to_owned() })
     }
 }

@@ -274,6 +274,13 @@ impl Caller {
                 directory.grants_with(&user, is_admin, Arc::default(), Some(&claims))
             }
         };
+        if permission.is_any_create() {
+            let has_any = grants.has_any(permission.action);
+            return Ok((
+                has_any,
+                format!("{} rule allows creating some name", if has_any { "a" } else { "no" }),
+            ));
+        }
         let verdict = grants.judge(permission.action, &permission.name);
         Ok((verdict.is_allowed(), grants.explain(verdict, permission)))
     }

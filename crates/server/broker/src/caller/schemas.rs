@@ -224,9 +224,18 @@ impl Caller {
     ) -> Result<Vec<SubjectSummary>> {
         let registry = self.broker().current_registry(deadline).await?;
         let rights = self.rights()?;
-        let subjects = registry.subjects().keys();
-        let subjects =
-            subjects.filter(|it| it.as_str().starts_with(prefix) && rights.may_see_subject(it));
+        let subjects = registry.subjects().keys().filter(|it| it.as_str().starts_with(prefix));
+        // Without its topic's subject, a publisher would store JSON that the readers cannot decode.
+        let topic = prefix.strip_suffix("-value").or_else(|| prefix.strip_suffix("-key"));
+        let is_published = |it: &Subject| {
+            it.as_str() == prefix
+                && topic.is_some_and(|topic| rights.allow(Action::Publish, topic))
+                && rights
+                    .grants
+                    .as_ref()
+                    .is_none_or(|grants| !grants.denies(Action::Describe, &name_of(it)))
+        };
+        let subjects = subjects.filter(|it| rights.may_see_subject(it) || is_published(it));
         Ok(subjects.filter_map(|subject| summary(&registry, subject, include_deleted)).collect())
     }
 
