@@ -34,7 +34,7 @@ pub use cluster::{
 };
 pub use dlq::{DeadLetterArgs, DlqVerb};
 pub use doctor::DoctorArgs;
-pub use events::{BenchArgs, PubArgs, RangeArgs, SubArgs};
+pub use events::{BenchArgs, PubArgs, RangeArgs, ReplayArgs, SubArgs};
 pub use group::{GroupVerb, ResetArgs};
 pub use issuer::{IssuerArgs, IssuerVerb, UserGroupVerb};
 pub use local::{DevArgs, LocalNode, LocalVerb};
@@ -262,9 +262,9 @@ pub enum Command {
     Sub(SubArgs),
     /// Prints a range of past events and stops at its end.
     #[command(
-        after_help = "Example:\n  quipu replay fees --from @2026-01-01T00:00Z --until @2026-02-01T00:00Z"
+        after_help = "Examples:\n  quipu replay fees --from @2026-01-01T00:00Z --until @2026-02-01T00:00Z\n  quipu replay fees --from @-1d --to-topic fees.north --filter office=north --dry-run"
     )]
-    Replay(RangeArgs),
+    Replay(ReplayArgs),
     /// Shows the events with a correlation id as a tree of causes, and what each group did with them.
     ///
     /// Exits with code 3 if there is no such event, and with code 5 if a partition or a group could

@@ -30,6 +30,7 @@ pub mod partition;
 pub mod policy;
 pub mod publish;
 pub mod quota;
+pub mod replay;
 pub mod schema;
 pub mod shard;
 pub mod start_point;

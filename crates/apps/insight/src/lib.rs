@@ -5,8 +5,13 @@
 
 pub mod diff;
 pub mod doctor;
+pub mod extent;
+pub mod filter;
 pub mod groups;
+pub mod json;
 pub mod leaders;
+pub mod replay;
+pub mod scan;
 pub mod summary;
 pub mod text;
 pub mod trace;

@@ -77,7 +77,7 @@ fn run(invocation: Invocation) -> ExitCode {
         Command::Shard(verb) => shard::run(&global, verb),
         Command::Pub(args) => publish::run(&global, args),
         Command::Sub(args) => subscribe::run(&global, args),
-        Command::Replay(args) => subscribe::replay(&global, args),
+        Command::Replay(args) => quipu_cli::replay::run(&global, args),
         Command::Trace(args) => trace::run(&global, args),
         Command::Find(args) => trace::find(&global, args),
         Command::Bench(args) => bench::run(&global, args),

@@ -143,6 +143,8 @@ targets! {
     "encode_protobuf", t::schema::encode_protobuf, t::schema::encode_protobuf_seeds;
     // Records in their JSON form.
     "document", t::document::run, t::document::seeds;
+    // The cursors and filters in URLs.
+    "selection", t::selection::run, t::selection::seeds;
     // Sizes, durations, positions and addresses as people write them.
     "cli_values", t::cli_values::run, t::cli_values::seeds;
     // Command lines.

@@ -36,6 +36,7 @@ pub(crate) mod segment_damage;
 pub(crate) mod segment_files;
 pub(crate) mod segment_index;
 mod segment_rig;
+pub(crate) mod selection;
 pub(crate) mod shard_apply;
 mod shard_rig;
 pub(crate) mod shard_rows;

@@ -74,6 +74,7 @@ mutations! {
     encode_avro: 3_000,
     encode_protobuf: 1_000,
     document: 3_000,
+    selection: 3_000,
     cli_values: 6_000,
     cli_args: 1_000,
 }

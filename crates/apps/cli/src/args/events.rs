@@ -71,7 +71,28 @@ pub struct SubArgs {
     pub group: Option<String>,
 }
 
-/// `quipu replay`, and the part of `quipu sub` that selects events.
+/// `quipu replay`.
+#[derive(Debug, Args)]
+pub struct ReplayArgs {
+    #[command(flatten)]
+    pub range: RangeArgs,
+    /// Copy the events to this topic instead of printing them. A copy gets the current time, and the
+    /// header quipu-replay with the position of its original.
+    #[arg(long, value_name = "TOPIC", conflicts_with = "count")]
+    pub to_topic: Option<String>,
+    /// Copy only events that contain this text, or for which a condition such as office=north,
+    /// key!=p1 or amount>100 holds; may be repeated.
+    #[arg(long = "filter", value_name = "TERM", requires = "to_topic")]
+    pub filters: Vec<String>,
+    /// Continue a copy that was interrupted, at the token that it printed.
+    #[arg(long, value_name = "TOKEN", requires = "to_topic")]
+    pub after: Option<quipu_insight::extent::Cursor>,
+    /// Count the events without copying them.
+    #[arg(long, requires = "to_topic")]
+    pub dry_run: bool,
+}
+
+/// The part of `quipu sub` and `quipu replay` that selects events.
 #[derive(Debug, Args)]
 pub struct RangeArgs {
     /// Topic. With --group, also a pattern in which each * matches any sequence of characters.

@@ -1,0 +1,60 @@
+//! `quipu replay --to-topic`: copies past events to another topic.
+
+use anyhow::Context;
+use indicatif::{ProgressBar, ProgressFinish};
+use quipu_client::{End, Start};
+use quipu_insight::decode::Decoder;
+use quipu_insight::extent::Extent;
+use quipu_insight::filter::Filter;
+use quipu_insight::replay::Replay;
+
+use crate::args::{Format, Global, ReplayArgs};
+use crate::exit::Failure;
+use crate::{connect, output, start_point, subscribe};
+
+/// Runs `quipu replay`.
+pub fn run(global: &Global, args: ReplayArgs) -> anyhow::Result<()> {
+    let Some(target) = &args.to_topic else { return subscribe::replay(global, args.range) };
+    let count = connect::block_on(Box::pin(copy(global, &args, target)))?;
+    let events = output::counted(count, "event");
+    match global.output {
+        Format::Json => output::json(
+            &serde_json::json!({ "events": count, "target": target, "dry_run": args.dry_run }),
+        ),
+        Format::Raw => output::line(&count.to_string()),
+        Format::Table if args.dry_run => output::line(&format!(
+            "would copy {events} to {target}; nothing was changed (--dry-run)"
+        )),
+        Format::Table => output::line(&format!("copied {events} to {target}")),
+    }
+}
+
+async fn copy(global: &Global, args: &ReplayArgs, target: &str) -> anyhow::Result<u64> {
+    let from = args.range.from.as_deref().map_or(Ok(Start::Earliest), start_point::start)?;
+    let until = args.range.until.as_deref().map_or(Ok(End::Latest), start_point::end)?;
+    anyhow::ensure!(until != End::Never, Failure::usage("--until never: a copy needs an end"));
+    let filter = Filter::parse(&args.filters).map_err(|error| Failure::usage(error.to_string()))?;
+    let client = connect::client(global).await?;
+    let mut extent = Extent::of(&client, &args.range.topic, &args.range.partitions).await?;
+    // A relative start has moved since the first run, and may now be beyond the token.
+    extent.narrow(if args.after.is_some() { Start::Earliest } else { from }, until).await?;
+    if let Some(after) = &args.after {
+        extent.start_at(after)?;
+    }
+    let (total, mut count) = (extent.len(), 0);
+    let mut replay = Replay::new(&client, Decoder::new(&client), extent, filter, target).await?;
+    let bar = ProgressBar::new(total).with_finish(ProgressFinish::AndClear);
+    let (producer, mut stop) = (client.producer().build()?, Box::pin(quipu_client::stop_signal()));
+    while !replay.extent.is_empty() {
+        let after = replay.extent.starts();
+        let step = match futures::poll!(&mut stop).is_ready() {
+            true => Err(anyhow::anyhow!("interrupted")),
+            false if args.dry_run => Ok(replay.count().await?),
+            false => replay.copy(&producer).await.map_err(Into::into),
+        };
+        count += step
+            .with_context(|| format!("after {count} events; to continue, add --after {after}"))?;
+        bar.set_position(total - replay.extent.len());
+    }
+    Ok(count)
+}

@@ -1,0 +1,256 @@
+//! A range of offsets in each partition of a topic, and its bounds as tokens. A caller that keeps the
+//! tokens can continue at any node.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::ops::Range;
+use std::str::FromStr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quipu_client::{
+    Client, End, Error, ErrorCode, OffsetAt, Record, Result, Start, TopicId, framework,
+};
+
+/// Maximum number of partitions of an extent, so that a token fits into a URL or a header.
+pub const PARTITIONS_MAX: usize = 256;
+/// How much one read may hold, beyond its last record.
+pub const READ_BYTES_MAX: usize = 4 << 20;
+/// How long a read waits for a partition's leader.
+const LEADER_WAIT: Duration = Duration::from_secs(10);
+
+/// An offset in each of some partitions. As text: `TOPIC_ID.PARTITION_OFFSET.…`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Cursor {
+    pub topic: TopicId,
+    pub offsets: BTreeMap<u32, u64>,
+}
+
+impl fmt::Display for Cursor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}", u128::from_be_bytes(self.topic.to_bytes()))?;
+        self.offsets.iter().try_for_each(|(partition, offset)| write!(f, ".{partition}_{offset}"))
+    }
+}
+
+impl FromStr for Cursor {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let offset = |part: &str| {
+            let (partition, offset) = part.split_once('_')?;
+            Some((partition.parse().ok()?, u64::try_from(offset.parse::<i64>().ok()?).ok()?))
+        };
+        let parsed =
+            text.split_once('.').filter(|(id, _)| id.len() == 32).and_then(|(id, rest)| {
+                let topic = TopicId::from_bytes(u128::from_str_radix(id, 16).ok()?.to_be_bytes());
+                Some(Self {
+                    topic,
+                    offsets: rest.splitn(PARTITIONS_MAX, '.').map(offset).collect::<Option<_>>()?,
+                })
+            });
+        parsed.ok_or("it is not a token: pass one from an earlier response, unchanged")
+    }
+}
+
+/// The offsets that remain to be read. A range may be empty, but its start is never above its end.
+#[derive(Clone, Debug)]
+pub struct Extent {
+    client: Client,
+    pub topic: Arc<str>,
+    pub id: TopicId,
+    pub ranges: BTreeMap<u32, Range<u64>>,
+}
+
+impl Extent {
+    /// What these partitions hold now. An empty list means all of them.
+    pub async fn of(client: &Client, topic: &str, partitions: &[u32]) -> Result<Self> {
+        let known = Box::pin(framework::current_topic(client, topic)).await?;
+        let count =
+            if partitions.is_empty() { known.partitions() as usize } else { partitions.len() };
+        if count > PARTITIONS_MAX {
+            return Err(Error::invalid(format!(
+                "{count} partitions of topic {topic:?} are selected: select at most {PARTITIONS_MAX}"
+            )));
+        }
+        let find = |at| {
+            Box::pin(client.reader(topic).partitions(partitions.to_vec()).from(at).find_starts())
+        };
+        let (starts, ends) = futures::try_join!(find(Start::Earliest), find(Start::Latest))?;
+        let ranges = starts
+            .into_iter()
+            .zip(ends)
+            .map(|((index, start), (_, end))| (index, start..end.max(start)));
+        Ok(Self {
+            client: client.clone(),
+            topic: known.name.clone(),
+            id: known.id,
+            ranges: ranges.collect(),
+        })
+    }
+
+    pub fn starts(&self) -> Cursor {
+        self.cursor(|_, range| range.start)
+    }
+
+    pub fn ends(&self) -> Cursor {
+        self.cursor(|_, range| range.end)
+    }
+
+    fn cursor(&self, offset: impl Fn(u32, &Range<u64>) -> u64) -> Cursor {
+        let offsets = self.ranges.iter().map(|(index, range)| (*index, offset(*index, range)));
+        Cursor { topic: self.id, offsets: offsets.collect() }
+    }
+
+    /// The number of offsets, which exceeds the number of records after compaction.
+    pub fn len(&self) -> u64 {
+        self.ranges.values().map(|range| range.end - range.start).sum()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// The offsets of a position. They may be outside the extent.
+    pub async fn find(&self, at: Start) -> Result<Cursor> {
+        if let Some(time) = at.timestamp(framework::wall()) {
+            let (admin, partitions) =
+                (self.client.admin(), Vec::from_iter(self.ranges.keys().copied()));
+            let found =
+                Box::pin(admin.list_offsets(&self.topic, &partitions, OffsetAt::Timestamp(time)))
+                    .await?;
+            let found = |index| Some(found.get(&index)?.as_ref()?.offset);
+            return Ok(self.cursor(|index, range| {
+                found(index).unwrap_or(range.end).clamp(range.start, range.end)
+            }));
+        }
+        Ok(self.cursor(|_, range| match at {
+            Start::Offset(offset) => offset,
+            Start::Last(count) => range.end.saturating_sub(count).max(range.start),
+            Start::Latest => range.end,
+            Start::Earliest | Start::Timestamp(_) | Start::Ago(_) => range.start,
+        }))
+    }
+
+    /// Keeps only what is between two positions.
+    pub async fn narrow(&mut self, from: Start, until: End) -> Result<()> {
+        let until = match until {
+            End::Never | End::Latest => Start::Latest,
+            End::Offset(offset) => Start::Offset(offset),
+            End::Timestamp(time) => Start::Timestamp(time),
+            End::Ago(age) => Start::Ago(age),
+        };
+        let (from, until) = (self.find(from).await?, self.find(until).await?);
+        self.start_at(&from)?;
+        self.end_at(&until)
+    }
+
+    /// Removes what is before the cursor, and returns how many offsets the cursor is below the extent.
+    /// A partition that the cursor lacks was added later, and is kept whole.
+    pub fn start_at(&mut self, cursor: &Cursor) -> Result<u64> {
+        self.check_topic(cursor)?;
+        let mut missed = 0;
+        for (index, range) in &mut self.ranges {
+            let offset = cursor.offsets.get(index).copied().unwrap_or(range.start);
+            missed += range.start.saturating_sub(offset);
+            range.start = offset.clamp(range.start, range.end);
+        }
+        Ok(missed)
+    }
+
+    /// Removes what is at or after the cursor, and the partitions that were added later.
+    pub fn end_at(&mut self, cursor: &Cursor) -> Result<()> {
+        self.check_topic(cursor)?;
+        for (index, range) in &mut self.ranges {
+            range.end = cursor
+                .offsets
+                .get(index)
+                .map_or(range.start, |it| range.end.min(*it).max(range.start));
+        }
+        Ok(())
+    }
+
+    fn check_topic(&self, cursor: &Cursor) -> Result<()> {
+        if cursor.topic == self.id {
+            return Ok(());
+        }
+        let text = format!(
+            "the token is from another topic, or topic {:?} was deleted and created again: start without it",
+            self.topic
+        );
+        Err(Error::local(ErrorCode::UnknownTopicId, text))
+    }
+
+    /// Takes up to `count` records from the start of one partition. Returns no records if the
+    /// offsets were compacted or the extent is empty.
+    ///
+    /// The partition depends on the offsets, so that the same cursor gives the same records, and a
+    /// busy partition cannot starve the others.
+    pub async fn take(&mut self, count: usize) -> Result<Vec<Record>> {
+        let open = Vec::from_iter(self.ranges.clone().into_iter().filter(|(_, it)| !it.is_empty()));
+        let sum = open.iter().fold(0, |sum: u64, (_, range)| sum.wrapping_add(range.start));
+        let turn = (sum.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48) as usize % open.len().max(1);
+        let Some((partition, range)) = open.get(turn) else { return Ok(Vec::new()) };
+        let (records, next) = self.read(*partition, range.clone(), count).await?;
+        self.ranges.insert(*partition, next..range.end);
+        Ok(records)
+    }
+
+    /// Reads up to `count` records or [`READ_BYTES_MAX`]. Also returns the next offset to read.
+    pub async fn read(
+        &self,
+        partition: u32,
+        range: Range<u64>,
+        count: usize,
+    ) -> Result<(Vec<Record>, u64)> {
+        let reader =
+            self.client.reader(&self.topic).partitions([partition]).give_up_after(LEADER_WAIT);
+        let reader = reader.from(Start::Offset(range.start)).until(End::Offset(range.end));
+        let wanted = usize::try_from(range.end - range.start).unwrap_or(count).min(count);
+        let reader = reader.buffer_bytes(1).fetch_bytes(wanted.clamp(1, 1 << 10) << 10);
+        let mut reader = Box::pin(reader.open()).await?;
+        let (mut records, mut bytes) = (Vec::new(), 0);
+        while let Some(record) = reader.next().await {
+            let record = match record {
+                // The reader has logged and counted them.
+                Err(Error::Undecodable(_)) => continue,
+                record => record?,
+            };
+            bytes += size(&record);
+            let next = record.offset + 1;
+            records.push(record);
+            if records.len() >= count || bytes >= READ_BYTES_MAX {
+                return Ok((records, next));
+            }
+        }
+        Ok((records, range.end))
+    }
+}
+
+/// The memory of a record, in bytes.
+pub fn size(record: &Record) -> usize {
+    let headers = record
+        .headers
+        .iter()
+        .map(|it| size_of_val(it) + it.key().len() + it.value().map_or(0, |it| it.len()));
+    size_of::<Record>()
+        + record.key.iter().chain(&record.value).map(|it| it.len()).chain(headers).sum::<usize>()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cursor_is_read_back_and_a_malformed_one_is_rejected() {
+        let offsets = (0..256).map(|partition| (partition, 7)).collect();
+        let cursor = Cursor { topic: TopicId::from_bytes([1; 16]), offsets };
+        assert_eq!(cursor.to_string().parse().as_ref(), Ok(&cursor));
+        let id = "01".repeat(16);
+        for text in
+            [format!("{cursor}.256_7"), format!("{id}.0_-1"), format!("{id}.0"), "1.0_1".into(), id]
+        {
+            assert!(text.parse::<Cursor>().is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! Reads JSON one level at a time, without building a tree. Numbers keep the digits that were stored.
+
+use std::borrow::Cow;
+use std::fmt;
+
+use serde::de::{Deserializer as _, MapAccess, SeqAccess, Visitor};
+use serde_json::value::RawValue;
+
+/// Maximum depth of a walk. Each level reads its part of the text again.
+pub const DEPTH_MAX: usize = 16;
+
+/// The text of one valid JSON value.
+#[derive(Clone, Copy, Debug)]
+pub struct Json<'a>(&'a str);
+
+impl<'a> Json<'a> {
+    pub fn new(text: &'a str) -> Self {
+        Self(text.trim())
+    }
+
+    pub fn is_array(self) -> bool {
+        self.0.starts_with('[')
+    }
+
+    pub fn is_string(self) -> bool {
+        self.0.starts_with('"')
+    }
+
+    pub fn is_scalar(self) -> bool {
+        !self.0.starts_with(['{', '['])
+    }
+
+    /// The content of a string, or any other value as it is written.
+    pub fn text(self) -> Cow<'a, str> {
+        let content = self.is_string().then(|| serde_json::from_str::<String>(self.0).ok());
+        content.flatten().map_or(Cow::Borrowed(self.0), Cow::Owned)
+    }
+
+    /// Visits the fields of an object, or the items of an array with their indexes as names.
+    pub fn members(self, visit: &mut dyn FnMut(&str, Self)) {
+        if !self.is_scalar() {
+            // Only a name with half of a surrogate pair fails, and ends the visit.
+            let _ = serde_json::Deserializer::from_str(self.0).deserialize_any(Members(visit));
+        }
+    }
+
+    /// Visits the values at a path such as `items.0.price`. Without an index, a path leads into
+    /// every item of an array.
+    pub fn at(self, path: &str, visit: &mut dyn FnMut(Self)) {
+        self.descend(path, DEPTH_MAX, visit);
+    }
+
+    fn descend(self, path: &str, depth: usize, visit: &mut dyn FnMut(Self)) {
+        if path.is_empty() && !self.is_array() {
+            return visit(self);
+        }
+        let Some(depth) = depth.checked_sub(1) else { return };
+        let takes_all = self.is_array() && !path.starts_with(|it: char| it.is_ascii_digit());
+        self.members(&mut |name, member| {
+            let below = if path == name {
+                Some("")
+            } else {
+                path.strip_prefix(name).and_then(|it| it.strip_prefix('.'))
+            };
+            if let Some(below) = below.or_else(|| takes_all.then_some(path)) {
+                member.descend(below, depth, visit);
+            }
+        });
+    }
+
+    /// Visits the scalars up to a depth, each with its own name.
+    pub fn scalars(self, depth: usize, visit: &mut dyn FnMut(&str, Self)) {
+        self.members(&mut |name, member| match depth {
+            _ if member.is_scalar() => visit(name, member),
+            0 | 1 => {}
+            _ => member.scalars(depth - 1, visit),
+        });
+    }
+}
+
+struct Members<'v, 'a>(&'v mut dyn FnMut(&str, Json<'a>));
+
+impl<'a> Visitor<'a> for Members<'_, 'a> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object or an array")
+    }
+
+    fn visit_map<A: MapAccess<'a>>(self, mut map: A) -> Result<(), A::Error> {
+        while let Some((name, value)) = map.next_entry::<String, &RawValue>()? {
+            (self.0)(&name, Json(value.get()));
+        }
+        Ok(())
+    }
+
+    fn visit_seq<A: SeqAccess<'a>>(self, mut items: A) -> Result<(), A::Error> {
+        for index in 0_usize.. {
+            let Some(item) = items.next_element::<&RawValue>()? else { break };
+            (self.0)(&index.to_string(), Json(item.get()));
+        }
+        Ok(())
+    }
+}

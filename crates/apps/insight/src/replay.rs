@@ -1,0 +1,114 @@
+//! Copies the matching records of an extent to another topic, in steps. At least once: a step that
+//! failed may have stored some of its copies.
+
+use quipu_client::{Client, Error, NewRecord, Producer, Record, Result, framework};
+use quipu_types::dead_letters::origin;
+use tokio::time::Instant;
+
+use crate::decode::Decoder;
+use crate::extent::Extent;
+use crate::filter::{Content, Filter};
+use crate::scan::STEP_TIME;
+
+/// The header with the position of a copy's original, such as `fees/3@17`.
+pub const HEADER: &str = "quipu-replay";
+/// Maximum number of copies in a step.
+const STEP_RECORDS: usize = 500;
+
+/// A replay in progress.
+#[derive(Clone)]
+pub struct Replay {
+    /// What remains. After a step has failed, continue with the starts from before that step.
+    pub extent: Extent,
+    filter: Filter,
+    decoder: Decoder,
+    target: std::sync::Arc<framework::Topic>,
+}
+
+impl Replay {
+    /// Fails if the target is missing, or is the source.
+    pub async fn new(
+        client: &Client,
+        decoder: Decoder,
+        extent: Extent,
+        filter: Filter,
+        target: &str,
+    ) -> Result<Self> {
+        let target = Box::pin(framework::current_topic(client, target)).await?;
+        if target.name == extent.topic {
+            return Err(Error::invalid(format!(
+                "topic {:?} is both source and target: choose another target, or reset a group to make it read the events again",
+                target.name
+            )));
+        }
+        Ok(Self { extent, filter, decoder, target })
+    }
+
+    /// Passes over the next records, and returns how many of them would be copied.
+    pub async fn count(&mut self) -> Result<u64> {
+        let (begun, mut count) = (Instant::now(), 0);
+        while !self.extent.is_empty() && begun.elapsed() < STEP_TIME {
+            count += self.matches(usize::MAX, begun).await?.len() as u64;
+        }
+        Ok(count)
+    }
+
+    /// Copies the next records, and returns their number once they are stored.
+    pub async fn copy(&mut self, producer: &Producer) -> Result<u64> {
+        let (begun, mut deliveries) = (Instant::now(), Vec::new());
+        while !self.extent.is_empty()
+            && deliveries.len() < STEP_RECORDS
+            && begun.elapsed() < STEP_TIME
+        {
+            for record in self.matches(STEP_RECORDS - deliveries.len(), begun).await? {
+                deliveries.push(Box::pin(producer.enqueue(self.copy_of(record))).await?);
+            }
+        }
+        Ok(futures::future::try_join_all(deliveries).await?.len() as u64)
+    }
+
+    async fn matches(&mut self, count: usize, begun: Instant) -> Result<Vec<Record>> {
+        if self.filter.is_empty() {
+            return self.extent.take(count).await;
+        }
+        let records = self.extent.take(count.saturating_add(4 * STEP_RECORDS)).await?;
+        let (schemas, mut matches) = (Box::pin(self.decoder.resolve(&records)).await, Vec::new());
+        for record in records {
+            let (partition, next) = (record.partition, record.offset + 1);
+            let content = Content::new(&record, &schemas);
+            if let Some(why) = self.filter.obstacle(&content) {
+                return Err(Error::invalid(format!(
+                    "cannot filter {} by its value ({why}): retry, leave it out of the range, or filter by key, type or header",
+                    origin(&record.topic, partition, record.offset)
+                )));
+            }
+            if self.filter.matches(&content) {
+                matches.push(record);
+            }
+            if matches.len() == count || begun.elapsed() >= 2 * STEP_TIME {
+                self.extent.ranges.entry(partition).and_modify(|range| range.start = next);
+                break;
+            }
+            tokio::task::coop::consume_budget().await;
+        }
+        Ok(matches)
+    }
+
+    /// A copy gets the current time, so that retention keeps it until it is read.
+    fn copy_of(&self, record: Record) -> NewRecord {
+        let Record { topic, partition, offset, key, value, mut headers, .. } = record;
+        let origin = origin(&topic, partition, offset);
+        headers.retain(|header| header.key() != HEADER);
+        // Records without a key keep their order only if they stay together.
+        let partition = key.is_none().then(|| partition % self.target.partitions());
+        NewRecord {
+            topic: self.target.name.clone(),
+            partition,
+            key,
+            value,
+            headers,
+            timestamp: None,
+        }
+        .header(HEADER, origin)
+    }
+}
