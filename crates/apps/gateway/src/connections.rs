@@ -1,50 +1,77 @@
 //! Accepts connections, and serves HTTP/1.1 on them.
 
 use std::convert::Infallible;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::body::Body;
+use axum::extract::Request;
+use axum::response::Response;
+use futures::future::BoxFuture;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use quipu_connections::{Connection, Port};
+use quipu_connections::{Connection, ConnectionHandle, Port, ResponseBody};
 use quipu_runtime::{OnExit, TaskGroup};
 use quipu_tls::Encryption;
 
-use crate::limits::{HEAD_BYTES_MAX, HEAD_WAIT};
-use crate::request::{Peer, Service};
+use crate::limits::{HEAD_BYTES_MAX, HEAD_WAIT, STOP_WAIT};
 
-/// The response to plain text on a port that requires TLS.
-const TLS_REQUIRED: &[u8] = b"HTTP/1.1 400 Bad Request\r\n\
-    content-type: application/vnd.schemaregistry.v1+json\r\n\
-    connection: close\r\n\r\n\
-    {\"error_code\":400,\"message\":\"this port requires TLS: use a URL with https://\"}";
+/// The remote end of a connection.
+#[derive(Clone)]
+pub(crate) struct Peer {
+    pub(crate) handle: ConnectionHandle,
+    pub(crate) address: IpAddr,
+    pub(crate) is_encrypted: bool,
+}
 
-/// Runs until it is cancelled.
-pub(crate) async fn accept(
-    mut port: Port,
-    encryption: Encryption,
-    service: Service,
-    tasks: TaskGroup,
-) {
-    let service = Arc::new(service);
-    loop {
-        let serving = serve(port.accept().await, encryption.clone(), Arc::clone(&service));
-        tasks.spawn("connection", OnExit::Log, Box::pin(serving));
+impl Peer {
+    /// Whether no other machine can read the connection.
+    pub(crate) fn is_private(&self) -> bool {
+        self.is_encrypted || self.address.is_loopback()
     }
 }
 
-async fn serve(connection: Connection, encryption: Encryption, service: Arc<Service>) {
-    let address = connection.peer_addr().ip();
-    let handle = connection.visitor().clone();
-    let Some(stream) = Box::pin(connection.start_http1(&encryption, TLS_REQUIRED)).await else {
-        return;
-    };
+struct Responder {
+    encryption: Encryption,
+    tls_required: &'static [u8],
+    respond: Box<dyn Fn(Peer, Request) -> BoxFuture<'static, Response> + Send + Sync>,
+}
+
+/// Serves a port until `tasks` is cancelled. `tls_required` is the response to plain text if the port
+/// requires TLS.
+pub(crate) fn start(
+    mut port: Port,
+    encryption: Encryption,
+    tls_required: &'static [u8],
+    tasks: &TaskGroup,
+    respond: impl Fn(Peer, Request) -> BoxFuture<'static, Response> + Send + Sync + 'static,
+) {
+    let (responder, own) = (
+        Arc::new(Responder { encryption, tls_required, respond: Box::new(respond) }),
+        tasks.clone(),
+    );
+    tasks.spawn("accept", OnExit::StopNode, async move {
+        loop {
+            let serving = serve(port.accept().await, Arc::clone(&responder), own.clone());
+            own.spawn_graceful("connection", OnExit::Log, Box::pin(serving));
+        }
+    });
+}
+
+async fn serve(connection: Connection, responder: Arc<Responder>, tasks: TaskGroup) {
+    let address = connection.peer_addr().ip().to_canonical();
+    let (handle, stopping) = (connection.visitor().clone(), tasks.token());
+    let starting = Box::pin(connection.start_http1(&responder.encryption, responder.tls_required));
+    let Some(Some(stream)) = stopping.run_until_cancelled(starting).await else { return };
     let peer = Peer { handle, address, is_encrypted: stream.session().is_some() };
     let respond = service_fn(move |request: hyper::Request<hyper::body::Incoming>| {
-        let (service, peer) = (Arc::clone(&service), peer.clone());
+        let (responding, handle) =
+            ((responder.respond)(peer.clone(), request.map(Body::new)), peer.handle.clone());
         Box::pin(async move {
-            Ok::<_, Infallible>(service.respond(&peer, request.map(Body::new)).await)
+            Ok::<_, Infallible>(
+                responding.await.map(|body| Body::new(ResponseBody::new(body, Some(handle), None))),
+            )
         })
     });
     let serving = http1::Builder::new()
@@ -52,6 +79,10 @@ async fn serve(connection: Connection, encryption: Encryption, service: Arc<Serv
         .header_read_timeout(HEAD_WAIT)
         .max_buf_size(HEAD_BYTES_MAX)
         .serve_connection(TokioIo::new(stream), respond);
+    let mut serving = Box::pin(serving);
     // An error means that the client has left, is idle or does not speak HTTP.
-    let _ = serving.await;
+    if stopping.run_until_cancelled(&mut serving).await.is_none() {
+        serving.as_mut().graceful_shutdown();
+        let _ = tokio::time::timeout(STOP_WAIT, serving).await;
+    }
 }

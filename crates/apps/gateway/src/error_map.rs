@@ -6,6 +6,8 @@ use axum::response::{IntoResponse, Response};
 use quipu_client::{Error, ErrorCode};
 use serde_json::json;
 
+use crate::problem::Problem;
+
 /// The type of every response.
 pub(crate) const MEDIA_TYPE: &str = "application/vnd.schemaregistry.v1+json";
 
@@ -64,6 +66,16 @@ impl ApiError {
         let status = if self.code < 1_000 { self.code } else { self.code / 100 };
         let status = u16::try_from(status).ok().and_then(|it| StatusCode::from_u16(it).ok());
         status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
+    }
+}
+
+impl From<Problem> for ApiError {
+    fn from(Problem { status, detail, .. }: Problem) -> Self {
+        if status == StatusCode::UNAUTHORIZED {
+            Self::new(40_101, detail)
+        } else {
+            Self::of_status(status, detail)
+        }
     }
 }
 

@@ -4,9 +4,10 @@ use axum::http::header::AUTHORIZATION;
 use axum::http::{HeaderMap, HeaderValue};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use quipu_client::ErrorCode;
 
-use crate::error_map::ApiError;
 use crate::limits::TOKEN_BYTES_MAX;
+use crate::problem::Problem;
 
 /// Whether callers must present a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,6 +20,13 @@ pub enum Logins {
     Required,
 }
 
+/// The accepted forms of the header. A browser repeats Basic by itself, also for another site's page.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Schemes {
+    Bearer,
+    BearerOrBasic,
+}
+
 impl Logins {
     /// The `authorization` header for the node. `is_safe` is whether the connection may carry a
     /// token: the node cannot check that, because it sees only the gateway's connection.
@@ -26,36 +34,41 @@ impl Logins {
         self,
         headers: &HeaderMap,
         is_safe: bool,
-    ) -> Result<Option<HeaderValue>, ApiError> {
+        schemes: Schemes,
+    ) -> Result<Option<HeaderValue>, Problem> {
         let values: Vec<&HeaderValue> = headers.get_all(AUTHORIZATION).iter().collect();
         let problem = match (self, values.as_slice()) {
             (Self::Ignored, _) | (Self::Optional, []) => return Ok(None),
             (_, []) => "the request has no login",
             _ if !is_safe => {
                 let message = "a token was sent without TLS: revoke it, and use https://";
-                return Err(ApiError::new(40_101, message));
+                return Err(Problem::new(ErrorCode::Unauthenticated, message));
             }
-            (_, [value]) => match bearer(value) {
+            (_, [value]) => match bearer(value, schemes) {
                 Some(bearer) => return Ok(Some(bearer)),
                 None => "the Authorization header has no token",
             },
             _ => "the request has several Authorization headers",
         };
+        let or_basic = if schemes == Schemes::Bearer {
+            ""
+        } else {
+            ", or as the password of Basic authentication"
+        };
         let message = format!(
-            "{problem}: send a JWT or the output of `quipu token create` as a Bearer token, or as the \
-             password of Basic authentication"
+            "{problem}: send a JWT or the output of `quipu token create` as a Bearer token{or_basic}"
         );
-        Err(ApiError::new(40_101, message))
+        Err(Problem::new(ErrorCode::Unauthenticated, message))
     }
 }
 
 /// Converts `Bearer TOKEN` (RFC 6750) or `Basic` (RFC 7617), whose user name is ignored.
-fn bearer(value: &HeaderValue) -> Option<HeaderValue> {
+fn bearer(value: &HeaderValue, schemes: Schemes) -> Option<HeaderValue> {
     let (scheme, rest) = value.to_str().ok()?.split_once(' ')?;
     let decoded;
     let token = if scheme.eq_ignore_ascii_case("bearer") {
         rest.trim()
-    } else if scheme.eq_ignore_ascii_case("basic") {
+    } else if scheme.eq_ignore_ascii_case("basic") && schemes == Schemes::BearerOrBasic {
         decoded = String::from_utf8(STANDARD.decode(rest.trim()).ok()?).ok()?;
         decoded.split_once(':')?.1.trim()
     } else {
@@ -75,7 +88,9 @@ mod tests {
 
     fn token(logins: Logins, values: &[&str], is_safe: bool) -> Result<Option<String>, u32> {
         let header = |value: &&str| (AUTHORIZATION, HeaderValue::from_str(value).unwrap());
-        let found = logins.token(&values.iter().map(header).collect(), is_safe);
+        let found = logins
+            .token(&values.iter().map(header).collect(), is_safe, Schemes::BearerOrBasic)
+            .map_err(crate::error_map::ApiError::from);
         found.map(|it| it.map(|it| it.to_str().unwrap().to_owned())).map_err(|error| error.code)
     }
 

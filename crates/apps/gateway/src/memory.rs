@@ -1,4 +1,4 @@
-//! One memory budget for the large bodies of requests and responses.
+//! Memory budgets for the large bodies of requests and responses.
 
 use std::sync::Arc;
 
@@ -6,19 +6,22 @@ use axum::body::Body;
 use axum::http::StatusCode;
 use bytes::Bytes;
 use futures::StreamExt;
+use quipu_client::ErrorCode;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::error_map::ApiError;
-use crate::limits::{BODY_BYTES_MAX, BODY_WAIT, MEMORY_BYTES, SMALL_BODY_BYTES_MAX};
+use crate::limits::{BODY_BYTES_MAX, BODY_WAIT, SMALL_BODY_BYTES_MAX};
+use crate::problem::{Problem, Result};
 
-/// The budget, with one permit per byte.
-pub(crate) struct Memory(Arc<Semaphore>);
+/// A budget and those that contain it, with one permit per byte.
+#[derive(Clone, Default)]
+pub(crate) struct Memory(Vec<Arc<Semaphore>>);
 
 /// A body and its reservation, which are released together.
 #[derive(Default)]
 struct Reserved {
     bytes: Vec<u8>,
-    permit: Option<OwnedSemaphorePermit>,
+    /// One for each budget.
+    permits: Vec<OwnedSemaphorePermit>,
 }
 
 impl AsRef<[u8]> for Reserved {
@@ -28,59 +31,59 @@ impl AsRef<[u8]> for Reserved {
 }
 
 impl Memory {
-    pub(crate) fn new() -> Self {
-        Self(Arc::new(Semaphore::new(MEMORY_BYTES)))
+    /// A budget that also counts towards this one.
+    pub(crate) fn part(&self, bytes: usize) -> Self {
+        Self([&self.0[..], &[Arc::new(Semaphore::new(bytes))]].concat())
     }
 
     /// Reads the body of a request. Memory is reserved as the bytes arrive, so a declared length
-    /// reserves nothing.
-    pub(crate) async fn read(&self, body: Body) -> Result<Bytes, ApiError> {
-        let reading = tokio::time::timeout(BODY_WAIT, self.collect(body, BODY_BYTES_MAX));
+    /// reserves nothing. `remedy` is the advice for a body that is too large.
+    pub(crate) async fn read(&self, body: Body, remedy: &str) -> Result<Bytes> {
+        let reading = tokio::time::timeout(BODY_WAIT, self.collect(body, Some(remedy)));
         reading.await.unwrap_or_else(|_| {
             let message = format!("the body did not arrive within {} s", BODY_WAIT.as_secs());
-            Err(ApiError::of_status(StatusCode::REQUEST_TIMEOUT, message))
+            Err(Problem::new(ErrorCode::DeadlineExceeded, message)
+                .status(StatusCode::REQUEST_TIMEOUT))
         })
     }
 
     /// Reserves memory for the body of a response until it is written.
-    pub(crate) async fn hold(&self, body: Body) -> Result<Body, ApiError> {
-        self.collect(body, MEMORY_BYTES).await.map(Body::from)
+    pub(crate) async fn hold(&self, body: Body) -> Result<Bytes> {
+        self.collect(body, None).await
     }
 
     /// Reads a rejected body to its end too. Closing a connection with unread input would reset it,
     /// and the client might never read the response.
-    async fn collect(&self, body: Body, limit: usize) -> Result<Bytes, ApiError> {
+    async fn collect(&self, body: Body, remedy: Option<&str>) -> Result<Bytes> {
         let (mut chunks, mut collected) = (body.into_data_stream(), Ok(Reserved::default()));
         while let Some(chunk) = chunks.next().await {
             let chunk = chunk.map_err(|error| {
-                let message = format!("the body is incomplete: {error}");
-                ApiError::of_status(StatusCode::BAD_REQUEST, message)
+                Problem::new(ErrorCode::Malformed, format!("the body is incomplete: {error}"))
             })?;
-            collected = collected.and_then(|body| self.append(body, &chunk, limit));
+            collected = collected.and_then(|body| self.append(body, &chunk, remedy));
         }
         collected.map(Bytes::from_owner)
     }
 
-    fn append(&self, mut body: Reserved, chunk: &[u8], limit: usize) -> Result<Reserved, ApiError> {
+    fn append(&self, mut body: Reserved, chunk: &[u8], remedy: Option<&str>) -> Result<Reserved> {
         let size = body.bytes.len() + chunk.len();
-        if size > limit {
-            let message = format!(
-                "the body has more than {limit} bytes: move parts of the schema to other subjects, \
-                 and refer to them"
-            );
-            return Err(ApiError::of_status(StatusCode::PAYLOAD_TOO_LARGE, message));
+        if let Some(remedy) = remedy.filter(|_| size > BODY_BYTES_MAX) {
+            let message = format!("the body has more than {BODY_BYTES_MAX} bytes: {remedy}");
+            return Err(Problem::new(ErrorCode::RequestTooLarge, message)
+                .with("field", "body")
+                .with("limit", BODY_BYTES_MAX));
         }
-        if size > SMALL_BODY_BYTES_MAX {
-            let held = body.permit.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
+        for (at, budget) in self.0.iter().enumerate().filter(|_| size > SMALL_BODY_BYTES_MAX) {
+            let held = body.permits.get(at).map_or(0, OwnedSemaphorePermit::num_permits);
             let missing = u32::try_from(size - held).unwrap_or(u32::MAX);
-            let mut permit = Arc::clone(&self.0).try_acquire_many_owned(missing).map_err(|_| {
+            let permit = Arc::clone(budget).try_acquire_many_owned(missing).map_err(|_| {
                 let message = "too many large requests and responses are in progress: retry later";
-                ApiError::of_status(StatusCode::SERVICE_UNAVAILABLE, message)
+                Problem::new(ErrorCode::Overloaded, message)
             })?;
-            if let Some(earlier) = body.permit.take() {
-                permit.merge(earlier);
+            match body.permits.get_mut(at) {
+                Some(earlier) => earlier.merge(permit),
+                None => body.permits.push(permit),
             }
-            body.permit = Some(permit);
         }
         body.bytes.extend_from_slice(chunk);
         Ok(body)
@@ -90,12 +93,16 @@ impl Memory {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limits::MEMORY_BYTES;
 
     #[tokio::test]
     async fn large_bodies_share_a_budget_and_never_block_small_ones() {
-        let memory = Memory::new();
+        let memory = Memory::default().part(MEMORY_BYTES).part(2 * MEMORY_BYTES);
         let read = async |size: usize| {
-            memory.read(Body::from(vec![b' '; size])).await.map_err(|error| error.code)
+            memory
+                .read(Body::from(vec![b' '; size]), "")
+                .await
+                .map_err(|error| error.status.as_u16())
         };
         assert_eq!(read(BODY_BYTES_MAX + 1).await, Err(413));
         let mut held = Vec::new();

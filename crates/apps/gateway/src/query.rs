@@ -1,27 +1,86 @@
-//! The parameters in the query string of a request. Unknown parameters are ignored.
+//! The parameters in the query string of a request, or in the body of a form.
 
+use std::any::Any;
+use std::fmt::Display;
+use std::num::ParseIntError;
+use std::str::FromStr;
 use std::sync::Arc;
 
 use axum::http::StatusCode;
 use percent_encoding::percent_decode_str;
 
 use crate::error_map::ApiError;
+use crate::problem::{Problem, Result};
 
 /// A query string, without its `?`.
 #[derive(Clone, Debug)]
-pub(crate) struct Query(Arc<str>);
+pub struct Query(Arc<str>);
 
 impl Query {
-    pub(crate) fn parse(text: &str) -> Self {
+    pub fn parse(text: &str) -> Self {
         Self(text.into())
     }
 
+    /// The names, and the values as they were sent.
+    fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0.split('&').filter_map(|pair| pair.split_once('='))
+    }
+
+    fn decoded(&self, name: &str) -> impl Iterator<Item = Vec<u8>> {
+        let named = self.pairs().filter(move |(key, _)| *key == name);
+        named.map(|(_, value)| percent_decode_str(&value.replace('+', " ")).collect())
+    }
+
     /// The decoded values of a parameter, which may be repeated.
-    pub(crate) fn values(&self, name: &str) -> impl Iterator<Item = String> {
-        let pairs = self.0.split('&').filter_map(|pair| pair.split_once('='));
-        pairs.filter(move |(key, _)| *key == name).map(|(_, value)| {
-            percent_decode_str(&value.replace('+', " ")).decode_utf8_lossy().into_owned()
-        })
+    pub fn values(&self, name: &str) -> impl Iterator<Item = String> {
+        self.decoded(name).map(|value| String::from_utf8_lossy(&value).into_owned())
+    }
+
+    /// The value of a parameter that may not be repeated.
+    pub(crate) fn bytes(&self, name: &str) -> Result<Option<Vec<u8>>> {
+        let mut values = self.decoded(name);
+        let first = values.next();
+        values
+            .next()
+            .map_or(Ok(first), |_| Err(Problem::invalid(name, "it is given twice: remove one")))
+    }
+
+    /// Parses a parameter that may not be repeated.
+    pub fn one<T: FromStr<Err: Display + 'static>>(&self, name: &str) -> Result<Option<T>> {
+        self.bytes(name)?;
+        Ok(self.all(name)?.pop())
+    }
+
+    pub fn all<T: FromStr<Err: Display + 'static>>(&self, name: &str) -> Result<Vec<T>> {
+        let invalid = |error: T::Err| {
+            let is_number = (&error as &dyn Any).is::<ParseIntError>();
+            Problem::invalid(
+                name,
+                format_args!(
+                    "{:.500}{}",
+                    error.to_string(),
+                    if is_number { ": use a whole number" } else { "" }
+                ),
+            )
+        };
+        self.values(name).map(|text| text.parse().map_err(invalid)).collect()
+    }
+
+    /// Rejects unknown parameters, because a misspelled one would silently have no effect.
+    pub(crate) fn check_names(&self, known: &[&str]) -> Result<()> {
+        if let Some(name) = self.0.split('&').find(|it| !it.is_empty() && !it.contains('=')) {
+            return Err(Problem::invalid(
+                name,
+                "it has no value: write NAME=VALUE, and & in a value as %26",
+            ));
+        }
+        let Some((name, _)) = self.pairs().find(|(name, _)| !known.contains(name)) else {
+            return Ok(());
+        };
+        Err(Problem::invalid(
+            name,
+            format_args!("this route has no such parameter: it has [{}]", known.join(", ")),
+        ))
     }
 
     /// Whether a parameter has this value. Case is ignored, because Python sends `True`.

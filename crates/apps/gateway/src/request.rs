@@ -1,6 +1,6 @@
-//! The steps that all requests share: host, origin, login, body, route.
+//! The steps that all requests to the registry share: host, origin, login, body, route.
 
-use std::net::IpAddr;
+use std::sync::Arc;
 
 use axum::Router;
 use axum::body::Body;
@@ -10,11 +10,13 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use quipu_client::ClientBuilder;
-use quipu_connections::{ConnectionHandle, Hosts, ResponseBody};
+use quipu_connections::Hosts;
 use tonic::codegen::Service as _;
 
+use crate::connections::Peer;
 use crate::error_map::{ApiError, MEDIA_TYPE};
-use crate::login::Logins;
+use crate::limits::MEMORY_BYTES;
+use crate::login::{Logins, Schemes};
 use crate::memory::Memory;
 use crate::node::Node;
 use crate::query::Query;
@@ -29,13 +31,10 @@ const BODY_TYPES: [&str; 4] = [
     "application/octet-stream",
 ];
 
-/// The remote end of a connection.
-#[derive(Clone)]
-pub(crate) struct Peer {
-    pub(crate) handle: ConnectionHandle,
-    pub(crate) address: IpAddr,
-    pub(crate) is_encrypted: bool,
-}
+pub(crate) const TLS_REQUIRED: &[u8] = b"HTTP/1.1 400 Bad Request\r\n\
+    content-type: application/vnd.schemaregistry.v1+json\r\n\
+    connection: close\r\n\r\n\
+    {\"error_code\":400,\"message\":\"this port requires TLS: use a URL with https://\"}";
 
 /// What the connections of a port share.
 pub(crate) struct Service {
@@ -54,14 +53,14 @@ impl Service {
         is_insecure: bool,
         hosts: Hosts,
     ) -> Self {
-        let (node, memory, routes) = (Node::new(node), Memory::new(), registry::routes());
+        let (node, memory, routes) =
+            (Node::new(node), Memory::default().part(MEMORY_BYTES), registry::routes());
         Self { node, logins, is_insecure, hosts, memory, routes }
     }
 
     /// Dropping the future does not cancel a change that the node has received.
-    pub(crate) async fn respond(&self, peer: &Peer, request: Request) -> Response {
-        let response = Box::pin(self.route(peer, request)).await.into_response();
-        response.map(|body| Body::new(ResponseBody::new(body, Some(peer.handle.clone()), None)))
+    pub(crate) async fn respond(self: Arc<Self>, peer: Peer, request: Request) -> Response {
+        self.route(&peer, request).await.into_response()
     }
 
     async fn route(&self, peer: &Peer, request: Request) -> Result<Response, ApiError> {
@@ -74,11 +73,17 @@ impl Service {
             self.hosts.check(host, peer.address).map_err(misdirected)?;
         }
         check_origin(&head)?;
-        let is_private = peer.is_encrypted || peer.address.to_canonical().is_loopback();
-        let token = self.logins.token(&head.headers, is_private || self.is_insecure)?;
+        let token = self.logins.token(
+            &head.headers,
+            peer.is_private() || self.is_insecure,
+            Schemes::BearerOrBasic,
+        )?;
         let client = Box::pin(self.node.log_in(token, head.uri.path())).await?;
         peer.handle.mark_valid();
-        let body = self.memory.read(body).await?;
+        let body = self
+            .memory
+            .read(body, "move parts of the schema to other subjects, and refer to them")
+            .await?;
         check_body_type(&head)?;
         let query = Query::parse(head.uri.query().unwrap_or_default());
         head.extensions.insert(Call { client, query, body });
@@ -93,7 +98,7 @@ impl Service {
             };
         }
         head.headers.insert(CONTENT_TYPE, HeaderValue::from_static(MEDIA_TYPE));
-        Ok(Response::from_parts(head, self.memory.hold(body).await?))
+        Ok(Response::from_parts(head, self.memory.hold(body).await?.into()))
     }
 }
 

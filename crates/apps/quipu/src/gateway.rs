@@ -28,7 +28,7 @@ fn start_thread(config: &Config, port: HttpPort, tasks: TaskGroup) -> anyhow::Re
     let gateway = gateway(config)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let serving = async move {
-        gateway.serve(port.port, port.encryption, &tasks);
+        gateway.serve_registry(port.port, port.encryption, &tasks);
         tasks.token().cancelled().await;
     };
     std::thread::Builder::new()

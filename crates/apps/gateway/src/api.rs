@@ -1,0 +1,161 @@
+//! The routes under `/v1`. `openapi.yaml` and `docs/reference/http.md` describe each.
+
+mod events;
+mod groups;
+mod page;
+mod publish;
+mod records;
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::http::StatusCode;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use quipu_client::ErrorCode;
+use quipu_runtime::TaskGroup;
+use quipu_types::TopicName;
+
+use crate::exchange::Exchange;
+use crate::limits::RECORDS_MAX;
+use crate::problem::{Problem, Result};
+use crate::route::Route;
+use crate::session::Session;
+
+const OPENAPI: &str = include_str!("../openapi.yaml");
+
+/// The names of the parameters, and the function.
+type Handler = (&'static [&'static str], fn(Call) -> BoxFuture<'static, Result<Response>>);
+
+const ROUTES: &[Route<Handler>] = &[
+    (
+        "POST",
+        "/v1/topics/{topic}/events",
+        (&["key", "partition", "encode"], |it| Box::pin(publish::event(it))),
+    ),
+    (
+        "GET",
+        "/v1/topics/{topic}/events",
+        (&["from", "after", "partition"], |it| Box::pin(events::stream(it))),
+    ),
+    ("POST", "/v1/topics/{topic}/records", (&["encode"], |it| Box::pin(publish::records(it)))),
+    (
+        "GET",
+        "/v1/topics/{topic}/records",
+        (&["from", "until", "after", "limit", "partition"], |it| Box::pin(records::read(it))),
+    ),
+    (
+        "POST",
+        "/v1/groups/{group}/receive",
+        (&["topic", "wait", "from", "limit", "partition"], |it| Box::pin(groups::receive(it))),
+    ),
+    ("POST", "/v1/groups/{group}/acks", (&[], |it| Box::pin(groups::acknowledge(it)))),
+];
+
+/// An authenticated request.
+struct Call {
+    exchange: Arc<Exchange>,
+    session: Arc<Session>,
+    /// The topic or group in the path.
+    name: String,
+    body: Bytes,
+    tasks: TaskGroup,
+}
+
+pub(crate) async fn respond(
+    exchange: Arc<Exchange>,
+    body: Body,
+    tasks: &TaskGroup,
+) -> Result<Response> {
+    if exchange.is_safe() && exchange.path == "/v1/openapi.yaml" {
+        return Ok(([(CONTENT_TYPE, "application/yaml")], OPENAPI).into_response());
+    }
+    let session = exchange.authenticate(None).await?;
+    let body = exchange.read(body).await?;
+    let ((parameters, handler), name) = exchange.route(ROUTES)?;
+    exchange.query.check_names(parameters)?;
+    if exchange.header("content-encoding").is_some_and(|it| it != "identity") {
+        let problem = Problem::invalid("Content-Encoding", "send the body without compression");
+        return Err(problem.status(StatusCode::UNSUPPORTED_MEDIA_TYPE));
+    }
+    if exchange.path.starts_with("/v1/topics/") {
+        check_topic(&name)?;
+    }
+    handler(Call { exchange, session, name, body, tasks: tasks.clone() }).await
+}
+
+impl Call {
+    /// Reports a missing permission even if there is nothing to fetch yet. The leaders enforce it.
+    async fn require(&self, permission: &str) -> Result<()> {
+        if self.session.may(permission).await {
+            return Ok(());
+        }
+        // The rule may be newer than the remembered verdict.
+        let verdict = Box::pin(self.session.client.admin().test_access(None, permission)).await?;
+        let detail = format!(
+            "{} lacks the permission {permission}: {}",
+            self.session.identity.principal, verdict.reason
+        );
+        verdict
+            .is_allowed
+            .then_some(())
+            .ok_or_else(|| Problem::new(ErrorCode::Denied, detail).with("permission", permission))
+    }
+
+    /// The parameter `limit`.
+    fn limit(&self) -> Result<usize> {
+        match self.exchange.query.one("limit") {
+            Ok(None) => Ok(100),
+            Ok(Some(limit @ 1..=RECORDS_MAX)) => Ok(limit),
+            Ok(Some(_)) | Err(_) => {
+                let why = format!("use one number from 1 to {RECORDS_MAX}");
+                Err(Problem::invalid("limit", why).with("limit", RECORDS_MAX))
+            }
+        }
+    }
+}
+
+fn check_topic(name: &str) -> Result<()> {
+    let checked = TopicName::readable(name).map(drop);
+    checked.map_err(|error| {
+        Problem::new(ErrorCode::InvalidTopicName, error.to_string()).with("field", "topic")
+    })
+}
+
+fn json(body: impl Into<Body>) -> Response {
+    ([(CONTENT_TYPE, "application/json")], body.into()).into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+
+    use super::*;
+
+    #[test]
+    fn the_openapi_document_has_exactly_the_routes_and_their_parameters() {
+        let document: Value = serde_saphyr::from_str(OPENAPI).unwrap();
+        let mut described = Vec::new();
+        for (path, methods) in document["paths"].as_object().unwrap() {
+            for (method, operation) in methods.as_object().unwrap() {
+                let parameters = operation["parameters"].as_array().unwrap().iter();
+                let parameters = parameters.map(|it| {
+                    it["$ref"].as_str().map_or(it, |at| document.pointer(&at[1..]).unwrap())
+                });
+                let names = parameters
+                    .filter(|it| it["in"] == "query")
+                    .map(|it| it["name"].as_str().unwrap());
+                described.push(format!(
+                    "{} {path} {:?}",
+                    method.to_uppercase(),
+                    Vec::from_iter(names)
+                ));
+            }
+        }
+        let served =
+            ROUTES.iter().map(|(method, path, (names, _))| format!("{method} {path} {names:?}"));
+        assert_eq!(described, Vec::from_iter(served));
+    }
+}

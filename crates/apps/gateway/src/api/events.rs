@@ -1,0 +1,185 @@
+//! Streams a topic as server-sent events.
+//!
+//! The `id` after each write is the cursor of the next record, so a client can continue at any node.
+//! Browsers stop after an error status, so a stream waits while the cluster is unavailable.
+
+use std::convert::Infallible;
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use futures::FutureExt;
+use quipu_client::{Error, Start};
+use quipu_insight::extent::{Cursor, Extent, size};
+use quipu_runtime::OnExit;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::{Call, page};
+use crate::limits::{KEEP_ALIVE, RECORDS_MAX, WRITE_BYTES_MAX};
+use crate::problem::{Problem, Result};
+
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+struct Stream {
+    call: Call,
+    partitions: Vec<u32>,
+    from: Start,
+    /// The next records to send. `None` until `from` is resolved.
+    cursor: Option<Cursor>,
+    writes: mpsc::Sender<Bytes>,
+}
+
+pub(super) async fn stream(call: Call) -> Result<Response> {
+    let query = &call.exchange.query;
+    let last = call
+        .exchange
+        .header("last-event-id")
+        .filter(|id| !id.is_empty())
+        .map(str::parse)
+        .transpose();
+    let cursor =
+        last.map_err(|why| Problem::invalid("Last-Event-ID", why))?.or(query.one("after")?);
+    let (partitions, from) = (query.all("partition")?, query.one("from")?.unwrap_or(Start::Latest));
+    let (permit, tasks) = (call.session.stream()?, call.tasks.clone());
+    let (writes, written) = mpsc::channel(1);
+    let mut stream = Stream { call, partitions, from, cursor, writes: writes.clone() };
+    if let Err(problem) = stream.check().await
+        && !problem.is_transient()
+    {
+        return Err(problem);
+    }
+    // A task of its own, because the body is not polled while the client does not read.
+    tasks.spawn("events", OnExit::Log, async move {
+        tokio::select! {
+            () = Box::pin(stream.run()) => {}
+            () = writes.closed() => {}
+        }
+        drop(permit);
+    });
+    let body = futures::stream::unfold(written, |mut written| async move {
+        let write =
+            timeout(KEEP_ALIVE, written.recv()).await.unwrap_or_else(|_| Some(":\n\n".into()))?;
+        Some((Ok::<_, Infallible>(write), written))
+    });
+    // Without the second header, nginx holds events back until its buffer is full.
+    let headers =
+        [("content-type", "text/event-stream; charset=utf-8"), ("x-accel-buffering", "no")];
+    Ok((headers, Body::from_stream(body)).into_response())
+}
+
+impl Stream {
+    /// Returns what the topic holds, and resolves `from` at the first call.
+    async fn check(&mut self) -> Result<Extent> {
+        let extent =
+            Extent::of(&self.call.session.client, &self.call.name, &self.partitions).await?;
+        self.call.require(&format!("subscribe:{}", self.call.name)).await?;
+        if self.cursor.is_none() {
+            let start = extent.find(self.from).await?;
+            page::resume(&mut extent.clone(), &start)?;
+            self.cursor = Some(start);
+        }
+        Ok(extent)
+    }
+
+    async fn run(&mut self) {
+        let (mut is_first, mut was_gone) = (true, false);
+        loop {
+            let Err(problem) = self.follow(&mut is_first).await else {
+                was_gone = false;
+                continue;
+            };
+            // The next round finds out whether the topic was trimmed, created again or deleted.
+            let is_gone = problem.status == StatusCode::GONE;
+            if !problem.is_transient() && (!is_gone || was_gone) {
+                let _ = self
+                    .writes
+                    .send(format!("event: problem\ndata: {}\n\n", problem.document()).into())
+                    .await;
+                return;
+            }
+            was_gone = is_gone;
+            let _ =
+                self.writes.send(format!(": waiting: {}\n\n", problem.code.name()).into()).await;
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Catches up, and then sends records as they arrive. Returns after [`KEEP_ALIVE`], so that the
+    /// next round finds added partitions.
+    async fn follow(&mut self, is_first: &mut bool) -> Result<()> {
+        let mut extent = self.check().await?;
+        let resumed = page::resume(&mut extent, self.cursor.as_ref().expect("the check sets it"));
+        if let Err(problem) = resumed {
+            self.write(format!("event: reset\ndata: {}\n", problem.document()), extent.starts())
+                .await?;
+        }
+        if std::mem::take(is_first) {
+            // Some libraries ignore the id of an event without data, so this one has empty data.
+            let text = format!("retry: {}\nevent: start\ndata\n", RETRY_PAUSE.as_millis());
+            self.write(text, extent.starts()).await?;
+        }
+        while !extent.is_empty() {
+            self.send(&mut extent, Vec::new()).await?;
+        }
+        let (mut reader, until) =
+            (page::tail(&self.call.session, &extent).await?, Instant::now() + KEEP_ALIVE);
+        while let Ok(mut next) = timeout_at(until, reader.next()).await {
+            let (mut records, mut bytes) = (Vec::new(), 0);
+            while let Some(record) = next {
+                let record = match record {
+                    Err(Error::Undecodable(_)) => return Ok(()),
+                    record => record?,
+                };
+                bytes += size(&record);
+                if bytes > WRITE_BYTES_MAX {
+                    // Large reads take turns, so that many streams cannot hold much memory.
+                    return Ok(());
+                }
+                extent.ranges.entry(record.partition).and_modify(|it| it.end = record.offset + 1);
+                records.push(record);
+                next = reader.next().now_or_never().flatten();
+            }
+            self.send(&mut extent, records).await?;
+            if !extent.is_empty() || Instant::now() >= until {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends the next page of the extent.
+    async fn send(
+        &mut self,
+        extent: &mut Extent,
+        fetched: Vec<quipu_client::Record>,
+    ) -> Result<()> {
+        let (mut cursor, mut text, mut write_start) = (extent.starts(), String::new(), 0);
+        for line in page::take(&self.call.session, extent, RECORDS_MAX, fetched).await? {
+            if !text.is_empty() {
+                if text.len() - write_start + line.json.len() > WRITE_BYTES_MAX {
+                    let _ = writeln!(text, "id: {cursor}");
+                    write_start = text.len();
+                }
+                text.push('\n');
+            }
+            let _ = writeln!(text, "data: {}", line.json);
+            cursor.offsets.insert(line.partition, line.offset + 1);
+        }
+        self.write(text, extent.starts()).await
+    }
+
+    /// Ends the last event of `text` with an id, and waits until the client has taken it.
+    async fn write(&mut self, mut text: String, cursor: Cursor) -> Result<()> {
+        let _ = write!(text, "id: {cursor}\n\n");
+        let held = self.call.exchange.memory().hold(text.into()).await?;
+        // If the client has left, the task is about to end.
+        let _ = self.writes.send(held).await;
+        let _ = self.writes.reserve().await;
+        self.cursor = Some(cursor);
+        Ok(())
+    }
+}

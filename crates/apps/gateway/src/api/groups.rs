@@ -1,0 +1,167 @@
+//! Consumer groups without members: a request reads from the group's positions, and an ack moves them.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use quipu_client::{ErrorCode, Start, framework};
+use quipu_insight::extent::{Cursor, Extent};
+use quipu_insight::groups::positions;
+use quipu_types::dead_letters;
+use serde::Deserialize;
+use sha2::{Digest, Sha256};
+use tokio::time::{Instant, timeout_at};
+
+use super::{Call, check_topic, json, page};
+use crate::limits::{RECEIVE_WAIT_MAX, RECORDS_MAX};
+use crate::problem::{Problem, Result};
+
+pub(super) async fn receive(call: Call) -> Result<Response> {
+    check_group(&call.name)?;
+    let (query, limit) = (&call.exchange.query, call.limit()?);
+    let topic: String = query
+        .one("topic")?
+        .ok_or_else(|| Problem::invalid("topic", "name the topic: ?topic=NAME"))?;
+    check_topic(&topic)?;
+    let wait = query
+        .one::<String>("wait")?
+        .map_or(Some(Duration::ZERO), |it| quipu_types::parse_duration(&it));
+    let wait = wait.filter(|wait| *wait <= RECEIVE_WAIT_MAX).ok_or_else(|| {
+        let limit = format!("{RECEIVE_WAIT_MAX:?}");
+        Problem::invalid("wait", format_args!("use a duration of up to {limit}, such as 20s"))
+            .with("limit", limit)
+    })?;
+    let (deadline, stopping) = (Instant::now() + wait, call.tasks.token());
+    let (lines, extent, skipped) = loop {
+        let (mut extent, skipped) = Box::pin(unread(&call, &topic)).await?;
+        let had_lag = skipped > 0 || !extent.is_empty();
+        let lines = page::take(&call.session, &mut extent, limit, Vec::new()).await?;
+        if lines.is_empty() && had_lag {
+            // The unread offsets have no records any more, so no ack can pass them.
+            advance(&call, &extent.starts()).await?;
+        }
+        if lines.is_empty() && skipped == 0 && Instant::now() < deadline {
+            let (_permit, mut reader) =
+                (call.session.stream()?, page::tail(&call.session, &extent).await?);
+            if let Ok(Some(Some(next))) =
+                timeout_at(deadline, stopping.run_until_cancelled(reader.next())).await
+            {
+                next?;
+                continue;
+            }
+        }
+        break (lines, extent, skipped);
+    };
+    let mark = mark(&call.name);
+    let records = lines.into_iter().map(|line| {
+        let ack = Cursor { topic: extent.id, offsets: [(line.partition, line.offset + 1)].into() };
+        format!(
+            "{},\"ack\":\"{mark}{ack}\"}}",
+            line.json.strip_suffix('}').expect("a document is an object")
+        )
+    });
+    let skipped = if skipped > 0 { format!(",\"skipped\":{skipped}") } else { String::new() };
+    let body = format!("{{\"records\":[{}]{skipped}}}\n", Vec::from_iter(records).join(","));
+    Ok(json(call.exchange.memory().hold(body.into()).await?))
+}
+
+/// What the group has not read, and how many of its unread offsets were deleted.
+async fn unread(call: &Call, topic: &str) -> Result<(Extent, u64)> {
+    let (client, group, query) = (&call.session.client, &call.name, &call.exchange.query);
+    let (admin, from) = (client.admin(), query.one("from")?.unwrap_or(Start::Earliest));
+    match admin.describe_group(group).await.map(|it| it.summary.members) {
+        Ok(members @ 1..) => {
+            let detail =
+                format!("group {group:?} has {members} member(s): stop them, or use another group");
+            return Err(Problem::new(ErrorCode::GroupNotEmpty, detail));
+        }
+        Err(error) if !error.is_not_found() => return Err(error.into()),
+        Ok(_) | Err(_) => {}
+    }
+    call.require(&format!("join:{group}")).await?;
+    call.require(&format!("subscribe:{topic}")).await?;
+    // In this order, a concurrent ack cannot put a position above the end.
+    let stored =
+        admin.fetch_offsets(group).await?.into_iter().filter(|(at, _)| *at.topic == *topic);
+    let mut offsets: BTreeMap<u32, u64> =
+        stored.map(|(at, it)| (at.partition, it.offset)).collect();
+    let partitions = query.all("partition")?;
+    let mut extent = Extent::of(client, topic, &partitions).await?;
+    if offsets.is_empty() {
+        // This fixes `from`, also for the callers that read other partitions, and makes the group and
+        // its lag visible before the first ack.
+        page::resume(&mut extent.clone(), &extent.find(from).await?)?;
+        offsets = Box::pin(positions(client, topic, from, |_| {})).await?;
+        advance(call, &Cursor { topic: extent.id, offsets: offsets.clone() }).await?;
+        extent = Extent::of(client, topic, &partitions).await?;
+    }
+    let (mut start, mut skipped) = (extent.starts(), 0);
+    for (partition, first) in &mut start.offsets {
+        let stored = offsets.get(partition).copied().unwrap_or(*first);
+        skipped += first.saturating_sub(stored);
+        *first = stored.max(*first);
+    }
+    page::resume(&mut extent, &start)?;
+    Ok((extent, skipped))
+}
+
+async fn advance(call: &Call, to: &Cursor) -> Result<()> {
+    let positions =
+        to.offsets.iter().map(|(partition, offset)| (to.topic, *partition, *offset)).collect();
+    Ok(framework::advance_offsets(&call.session.client, &call.name, positions).await?)
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Acks<'a> {
+    #[serde(borrow)]
+    ack: Vec<&'a str>,
+}
+
+pub(super) async fn acknowledge(call: Call) -> Result<Response> {
+    check_group(&call.name)?;
+    let invalid = |why: String| {
+        Problem::invalid("body", format_args!(r#"{why:.200}: send {{"ack":["TOKEN"]}}"#))
+    };
+    let Acks { ack } =
+        serde_json::from_slice(&call.body).map_err(|error| invalid(error.to_string()))?;
+    if ack.len() > RECORDS_MAX {
+        let why =
+            format!("send at most {RECORDS_MAX} tokens; the last one of each partition is enough");
+        return Err(Problem::invalid("ack", why).with("limit", RECORDS_MAX));
+    }
+    let (mut positions, mark) = (BTreeMap::new(), mark(&call.name));
+    for (at, token) in ack.iter().enumerate() {
+        let cursor: Cursor = token
+            .strip_prefix(&mark)
+            .ok_or("it is not a token of this group: pass one from its `receive`, unchanged")
+            .and_then(str::parse)
+            .map_err(|why| Problem::invalid(&format!("ack[{at}]"), why))?;
+        for (partition, offset) in cursor.offsets {
+            let furthest = positions.entry((cursor.topic, partition)).or_insert(offset);
+            *furthest = offset.max(*furthest);
+        }
+    }
+    if !positions.is_empty() {
+        let positions =
+            positions.into_iter().map(|((topic, partition), offset)| (topic, partition, offset));
+        framework::advance_offsets(&call.session.client, &call.name, positions.collect()).await?;
+    }
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+/// The start of a group's tokens, so that a token cannot move another group by mistake.
+fn mark(group: &str) -> String {
+    format!("{:.8x}.", Sha256::digest(group))
+}
+
+fn check_group(name: &str) -> Result<()> {
+    if name == dead_letters::GROUP {
+        return Err(Problem::invalid(
+            "group",
+            format_args!("{name} tracks dead letters: use another name"),
+        ));
+    }
+    Ok(())
+}

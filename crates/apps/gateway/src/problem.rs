@@ -1,0 +1,164 @@
+//! Errors as problem documents (RFC 9457), and the status of each error code.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::time::Duration;
+
+use axum::http::header::{ALLOW, CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
+use axum::http::{HeaderValue, StatusCode};
+use axum::response::{IntoResponse, Response};
+use quipu_client::{Effect, Error, ErrorCode, Retry};
+use quipu_insight::encode::EncodeError;
+use serde_json::{Value, json};
+
+/// The codes whose status does not follow from their class in [`status_of`].
+const STATUSES: &[(ErrorCode, StatusCode)] = &[
+    (ErrorCode::Unauthenticated, StatusCode::UNAUTHORIZED),
+    (ErrorCode::CredentialExpired, StatusCode::UNAUTHORIZED),
+    (ErrorCode::Denied, StatusCode::FORBIDDEN),
+    (ErrorCode::TopicProtected, StatusCode::FORBIDDEN),
+    (ErrorCode::TopicNotApproved, StatusCode::CONFLICT),
+    (ErrorCode::OffsetOutOfRange, StatusCode::GONE),
+    (ErrorCode::LogReplaced, StatusCode::GONE),
+    (ErrorCode::UnknownTopicId, StatusCode::GONE),
+    (ErrorCode::RequestTooLarge, StatusCode::PAYLOAD_TOO_LARGE),
+    (ErrorCode::RecordTooLarge, StatusCode::PAYLOAD_TOO_LARGE),
+    (ErrorCode::InvalidRecord, StatusCode::UNPROCESSABLE_ENTITY),
+    (ErrorCode::KeyRequired, StatusCode::UNPROCESSABLE_ENTITY),
+    (ErrorCode::Throttled, StatusCode::TOO_MANY_REQUESTS),
+    (ErrorCode::DataCorrupt, StatusCode::INTERNAL_SERVER_ERROR),
+    (ErrorCode::Internal, StatusCode::INTERNAL_SERVER_ERROR),
+    (ErrorCode::StorageFull, StatusCode::SERVICE_UNAVAILABLE),
+    (ErrorCode::AuditFull, StatusCode::SERVICE_UNAVAILABLE),
+];
+
+pub type Result<T, E = Problem> = std::result::Result<T, E>;
+
+/// A request that failed.
+#[derive(Clone, Debug)]
+pub struct Problem {
+    pub status: StatusCode,
+    pub code: ErrorCode,
+    /// What was wrong, and what to do.
+    pub detail: String,
+    pub effect: Effect,
+    fields: BTreeMap<String, String>,
+    pause: Duration,
+}
+
+impl Problem {
+    /// A problem without an effect, with the usual status of its code.
+    pub fn new(code: ErrorCode, detail: impl Into<String>) -> Self {
+        Error::local(code, detail.into()).into()
+    }
+
+    /// A parameter, a header or a part of the body is invalid.
+    pub fn invalid(field: &str, why: impl Display) -> Self {
+        Self::new(ErrorCode::Malformed, format!("{field:.128}: {why}"))
+            .with("field", format_args!("{field:.128}"))
+    }
+
+    #[must_use]
+    pub fn status(self, status: StatusCode) -> Self {
+        Self { status, ..self }
+    }
+
+    /// Adds a value that programs can read.
+    #[must_use]
+    pub fn with(mut self, name: &str, value: impl Display) -> Self {
+        self.fields.insert(name.to_owned(), value.to_string());
+        self
+    }
+
+    /// Whether the same request may succeed later.
+    pub fn is_transient(&self) -> bool {
+        matches!(self.status.as_u16(), 429 | 503 | 504)
+    }
+
+    pub(crate) fn document(&self) -> Value {
+        json!({
+            "type": format!("urn:quipu:error:{}", self.code),
+            "title": self.code.name(),
+            "status": self.status.as_u16(),
+            "detail": self.detail,
+            "code": self.code.to_string(),
+            "effect": self.effect.to_string(),
+            "fields": self.fields,
+        })
+    }
+}
+
+fn status_of(error: &Error) -> StatusCode {
+    match STATUSES.iter().find(|(code, _)| Some(*code) == error.code()) {
+        _ if error.effect() == Effect::Unknown => StatusCode::GATEWAY_TIMEOUT,
+        Some((_, status)) => *status,
+        None if error.is_not_found() => StatusCode::NOT_FOUND,
+        None if error.is_conflict() => StatusCode::CONFLICT,
+        None if error.is_unavailable()
+            || error.retry() != Retry::Never
+            || matches!(error, Error::Closed) =>
+        {
+            StatusCode::SERVICE_UNAVAILABLE
+        }
+        None => StatusCode::BAD_REQUEST,
+    }
+}
+
+impl From<Error> for Problem {
+    fn from(error: Error) -> Self {
+        let (status, effect) = (status_of(&error), error.effect());
+        let fallback = if status.is_client_error() {
+            ErrorCode::Malformed
+        } else {
+            ErrorCode::DeadlineExceeded
+        };
+        let code = error.code().unwrap_or(fallback);
+        let pause = if let Retry::After(pause) = error.retry() { pause } else { Duration::ZERO };
+        let problem = Self {
+            status,
+            code,
+            detail: error.to_string(),
+            effect,
+            fields: BTreeMap::new(),
+            pause,
+        };
+        if let Error::Server(it) = &error {
+            Self { detail: it.message.clone(), fields: it.fields.clone(), ..problem }
+        } else if let Error::TooLarge(it) = &error {
+            problem.with("field", "value").with("actual", it.actual).with("limit", it.limit)
+        } else if let Error::OffsetOutOfRange(it) = &error {
+            problem
+                .with("partition", it.partition)
+                .with("log_start", it.log_start)
+                .with("high_watermark", it.high_watermark)
+        } else {
+            problem
+        }
+    }
+}
+
+impl From<EncodeError> for Problem {
+    fn from(error: EncodeError) -> Self {
+        if let EncodeError::Cluster(error) = error {
+            return Self { effect: Effect::None, ..error.into() };
+        }
+        Self::new(ErrorCode::InvalidRecord, error.to_string())
+    }
+}
+
+impl IntoResponse for Problem {
+    fn into_response(self) -> Response {
+        let body = format!("{}\n", self.document());
+        let mut response =
+            (self.status, [(CONTENT_TYPE, "application/problem+json")], body).into_response();
+        let headers = response.headers_mut();
+        if self.status == StatusCode::UNAUTHORIZED {
+            headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer realm=\"quipu\""));
+        }
+        if self.is_transient() {
+            headers.insert(RETRY_AFTER, (self.pause.as_secs() + 1).into());
+        }
+        headers.extend(self.fields.get("allow").and_then(|it| Some((ALLOW, it.parse().ok()?))));
+        response
+    }
+}

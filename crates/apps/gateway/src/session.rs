@@ -1,0 +1,297 @@
+//! One client of the cluster per credential. A session is only a cache: the nodes check every call,
+//! and any node can create it again.
+
+use std::collections::HashMap;
+use std::io;
+use std::net::IpAddr;
+use std::sync::{Arc, Weak};
+
+use axum::http::header::AUTHORIZATION;
+use axum::http::{HeaderMap, HeaderName, HeaderValue};
+use futures::future::{BoxFuture, LocalBoxFuture};
+use parking_lot::Mutex;
+use quipu_client::transport::{CLAIMED_ADDRESS, Channel, Transport};
+use quipu_client::{
+    Client, ClientBuilder, Effect, ErrorCode, Identity, NewRecord, Producer, Receipt, RecordHeader,
+    Secret,
+};
+use quipu_insight::decode::Decoder;
+use quipu_insight::encode::Encoder;
+use sha2::{Digest, Sha256};
+use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
+use tonic::codegen::Service;
+
+use crate::limits::{
+    ADDRESSES_MAX, CALL_WAIT, CLUSTER_WAIT, IDLE_WAIT, LOGINS_MAX, PORT, PRINCIPAL, PRODUCER_BYTES,
+    REFRESH_INTERVAL, STREAMS_MAX, VERDICTS_MAX,
+};
+use crate::problem::{Problem, Result};
+use crate::share::Share;
+
+/// What one credential may use. Nothing that it fetches is shared with another.
+pub struct Session {
+    pub client: Client,
+    pub producer: Producer,
+    pub decoder: Decoder,
+    pub identity: Identity,
+    pub(crate) share: Share,
+    streams: Arc<Semaphore>,
+    /// Recent results of [`Self::may`].
+    verdicts: Mutex<HashMap<String, bool>>,
+}
+
+impl Session {
+    /// Runs work that reads or decodes much, off the port's thread and within the principal's share.
+    /// Dropping the future does not stop a job that has started.
+    pub async fn run<T: Send + 'static>(
+        &self,
+        job: impl FnOnce() -> LocalBoxFuture<'static, Result<T>> + Send + 'static,
+    ) -> Result<T> {
+        self.share.run(job).await
+    }
+
+    /// Publishes to the topic that has the name now, even if the session remembers a deleted one.
+    pub async fn publish(&self, record: NewRecord) -> Result<Receipt> {
+        match Box::pin(self.producer.publish(record.clone())).await.map_err(Problem::from) {
+            Err(problem) if is_for_deleted_topic(&problem) => {
+                Ok(Box::pin(self.producer.publish(record)).await?)
+            }
+            result => result,
+        }
+    }
+
+    /// Whether the caller had a permission such as `publish:fees` a few seconds ago. It decides only
+    /// what a page offers.
+    pub async fn may(&self, permission: &str) -> bool {
+        if self.identity.enforcement != "require" {
+            return true;
+        }
+        if let Some(known) = self.verdicts.lock().get(permission) {
+            return *known;
+        }
+        let Ok(verdict) = Box::pin(self.client.admin().test_access(None, permission)).await else {
+            return true;
+        };
+        let mut verdicts = self.verdicts.lock();
+        if verdicts.len() < VERDICTS_MAX {
+            verdicts.insert(permission.to_owned(), verdict.is_allowed);
+        }
+        verdict.is_allowed
+    }
+
+    /// The schemas for an event. Fails if it is unknown whether the topic has one, because its readers
+    /// could not read plain JSON then.
+    pub async fn encoder(&self, topic: &str, headers: &[RecordHeader]) -> Result<Encoder> {
+        let encoder = Encoder::choose(&self.decoder, topic, headers, CLUSTER_WAIT).await?;
+        if encoder.is_unconfirmed() {
+            let detail = "cannot find out whether the topic has a schema: retry later, or publish with encode=false";
+            return Err(Problem::new(ErrorCode::ControllerUnavailable, detail));
+        }
+        Ok(encoder)
+    }
+
+    /// The permit for a request that waits for events.
+    pub(crate) fn stream(&self) -> Result<OwnedSemaphorePermit> {
+        Arc::clone(&self.streams)
+            .try_acquire_owned()
+            .map_err(|_| too_many(STREAMS_MAX, "streams of this credential"))
+    }
+}
+
+/// Whether a record was not stored because its topic is deleted, which the producer now knows.
+pub(crate) fn is_for_deleted_topic(problem: &Problem) -> bool {
+    problem.code == ErrorCode::UnknownTopicId && problem.effect == Effect::None
+}
+
+fn too_many(limit: usize, what: &str) -> Problem {
+    let detail = format!("this node already serves {limit} {what}: close one, or use another node");
+    Problem::new(ErrorCode::Throttled, detail).with("limit", limit)
+}
+
+/// The hash of a token, and the address that its calls claim for the audit log.
+type Key = (Option<[u8; 32]>, Option<IpAddr>);
+
+struct Entry {
+    session: Arc<Session>,
+    used: Instant,
+}
+
+impl Entry {
+    fn is_idle(&self) -> bool {
+        Arc::strong_count(&self.session) == 1
+    }
+}
+
+/// The sessions of a port.
+pub(crate) struct Sessions {
+    builder: ClientBuilder,
+    transport: OnceCell<Arc<dyn Transport>>,
+    pub(crate) share: Share,
+    open: Mutex<HashMap<Key, Entry>>,
+    /// By principal. A share outlives its sessions while their jobs run.
+    shares: Mutex<HashMap<String, Share>>,
+    logins: Mutex<HashMap<IpAddr, Weak<Semaphore>>>,
+}
+
+impl Sessions {
+    pub(crate) fn new(builder: ClientBuilder) -> Self {
+        let builder = builder.request_timeout(CLUSTER_WAIT).metadata_refresh(REFRESH_INTERVAL);
+        Self {
+            builder,
+            transport: OnceCell::new(),
+            share: Share::of_port(),
+            open: <_>::default(),
+            shares: <_>::default(),
+            logins: <_>::default(),
+        }
+    }
+
+    /// The session of an `authorization` header. A new one is kept only if a node accepts the header.
+    pub(crate) async fn get(
+        &self,
+        token: Option<HeaderValue>,
+        address: IpAddr,
+    ) -> Result<Arc<Session>> {
+        let hash = token.as_ref().map(|token| Sha256::digest(token.as_bytes()).into());
+        if let Ok(session) = self.find((hash, Some(address))) {
+            return Ok(session);
+        }
+        let _turn = self.login_turn(address).await?;
+        let key = match self.find((hash, Some(address))) {
+            Ok(session) => return Ok(session),
+            Err(key) => key,
+        };
+        let client = Box::pin(self.builder_for(token, key.1).await?.connect()).await?;
+        let identity = Box::pin(client.admin().who_am_i()).await?;
+        self.insert(key, client, identity)
+    }
+
+    /// An open session, or the key for a new one. The streams of a client claim one address, so the
+    /// first addresses of a token get a session each. The others share one that claims no address.
+    fn find(&self, key: Key) -> Result<Arc<Session>, Key> {
+        let mut open = self.open.lock();
+        let has_own = open.contains_key(&key)
+            || open.keys().filter(|it| it.0 == key.0).count() < ADDRESSES_MAX;
+        let key = if has_own { key } else { (key.0, None) };
+        let entry = open.get_mut(&key).ok_or(key)?;
+        entry.used = Instant::now();
+        Ok(Arc::clone(&entry.session))
+    }
+
+    fn insert(&self, key: Key, client: Client, identity: Identity) -> Result<Arc<Session>> {
+        let mut open = self.open.lock();
+        if let Some(entry) = open.get(&key) {
+            return Ok(Arc::clone(&entry.session));
+        }
+        let is_own = |entry: &Entry| entry.session.identity.principal == identity.principal;
+        let share = self
+            .shares
+            .lock()
+            .entry(identity.principal.clone())
+            .or_insert_with(|| self.share.for_principal())
+            .clone();
+        evict(&mut open, &is_own, PRINCIPAL.sessions, "credentials of this principal")?;
+        evict(&mut open, &|_| true, PORT.sessions, "credentials")?;
+        let session = Arc::new(Session {
+            producer: client
+                .producer()
+                .linger(std::time::Duration::ZERO)
+                .buffer_bytes(PRODUCER_BYTES)
+                .delivery_timeout(CALL_WAIT)
+                .build()?,
+            decoder: Decoder::new(&client),
+            client,
+            identity,
+            share,
+            streams: Arc::new(Semaphore::new(STREAMS_MAX)),
+            verdicts: <_>::default(),
+        });
+        open.insert(key, Entry { session: Arc::clone(&session), used: Instant::now() });
+        Ok(session)
+    }
+
+    /// Exchanges a token for a browser token.
+    pub(crate) async fn log_in(&self, token: HeaderValue, address: IpAddr) -> Result<Secret> {
+        let _turn = self.login_turn(address).await?;
+        Ok(Box::pin(self.builder_for(Some(token), Some(address)).await?.log_in()).await?.1)
+    }
+
+    pub(crate) async fn login_turn(&self, address: IpAddr) -> Result<OwnedSemaphorePermit> {
+        let turns = {
+            let mut logins = self.logins.lock();
+            logins.retain(|_, turns| turns.strong_count() > 0);
+            let known = logins.get(&address).and_then(Weak::upgrade);
+            let turns = known.unwrap_or_else(|| Arc::new(Semaphore::new(LOGINS_MAX)));
+            logins.insert(address, Arc::downgrade(&turns));
+            turns
+        };
+        let turn = tokio::time::timeout(CLUSTER_WAIT / 2, turns.acquire_owned()).await;
+        turn.ok()
+            .and_then(Result::ok)
+            .ok_or_else(|| too_many(LOGINS_MAX, "logins from this address"))
+    }
+
+    /// Closes a session whose credential a node has rejected.
+    pub(crate) fn forget(&self, session: &Arc<Session>) {
+        self.open.lock().retain(|_, entry| !Arc::ptr_eq(&entry.session, session));
+    }
+
+    /// Closes the sessions that are no longer used, and clears the verdicts of the others.
+    pub(crate) fn sweep(&self) {
+        self.shares.lock().retain(|_, share| share.is_used());
+        self.open.lock().retain(|_, entry| {
+            entry.session.verdicts.lock().clear();
+            !entry.is_idle() || entry.used.elapsed() < IDLE_WAIT
+        });
+    }
+
+    async fn builder_for(
+        &self,
+        token: Option<HeaderValue>,
+        address: Option<IpAddr>,
+    ) -> Result<ClientBuilder> {
+        let prepare = || async { self.builder.prepare().await.map(|(_, transport)| transport) };
+        let inner = Arc::clone(self.transport.get_or_try_init(prepare).await?);
+        let mut headers = HeaderMap::from_iter(token.map(|token| (AUTHORIZATION, token)));
+        let address = address.and_then(|address| HeaderValue::try_from(address.to_string()).ok());
+        headers.extend(address.map(|address| (HeaderName::from_static(CLAIMED_ADDRESS), address)));
+        Ok(self.builder.clone().transport(WithHeaders { inner, headers }))
+    }
+}
+
+/// If the selected sessions have reached their limit, closes the one that has been idle longest.
+fn evict(
+    open: &mut HashMap<Key, Entry>,
+    selects: &dyn Fn(&Entry) -> bool,
+    limit: usize,
+    what: &str,
+) -> Result<()> {
+    if open.values().filter(|entry| selects(entry)).count() >= limit {
+        let idle = open.iter().filter(|(_, entry)| selects(entry) && entry.is_idle());
+        let (&key, _) =
+            idle.min_by_key(|(_, entry)| entry.used).ok_or_else(|| too_many(limit, what))?;
+        open.remove(&key);
+    }
+    Ok(())
+}
+
+/// Adds headers to every call.
+#[derive(Debug)]
+struct WithHeaders {
+    inner: Arc<dyn Transport>,
+    headers: HeaderMap,
+}
+
+impl Transport for WithHeaders {
+    fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Channel>> {
+        let (connecting, headers) = (self.inner.connect(address), self.headers.clone());
+        Box::pin(async move {
+            let channel = connecting.await?;
+            Ok(Channel::new(move |mut request| {
+                request.headers_mut().extend(headers.clone());
+                channel.clone().call(request)
+            }))
+        })
+    }
+}

@@ -1,0 +1,181 @@
+//! The steps that all requests to the HTTP port share: host, origin, route, and the headers that
+//! restrict a browser.
+
+use std::sync::Arc;
+
+use axum::body::{Body, HttpBody};
+use axum::extract::Request;
+use axum::http::{HeaderValue, Method, StatusCode};
+use axum::response::{IntoResponse, Response};
+use futures::future::BoxFuture;
+use quipu_client::ErrorCode;
+use quipu_runtime::TaskGroup;
+
+use crate::connections::Peer;
+use crate::exchange::Exchange;
+use crate::login::Logins;
+use crate::problem::{Problem, Result};
+use crate::query::Query;
+use crate::session::Sessions;
+use crate::{Gateway, api};
+
+pub(crate) const TLS_REQUIRED: &[u8] = b"HTTP/1.1 400 Bad Request\r\n\
+    content-type: application/problem+json\r\n\
+    connection: close\r\n\r\n\
+    {\"status\":400,\"detail\":\"this port requires TLS: use a URL with https://\"}\n";
+
+/// The headers of every response, unless its handler sets them.
+const HEADERS: [(&str, &str); 6] = [
+    (
+        "content-security-policy",
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; font-src 'self'; \
+         connect-src 'self'; form-action 'self'; frame-ancestors 'none'; base-uri 'none'",
+    ),
+    ("cache-control", "no-store"),
+    ("cross-origin-opener-policy", "same-origin"),
+    ("cross-origin-resource-policy", "same-origin"),
+    ("referrer-policy", "same-origin"),
+    ("x-content-type-options", "nosniff"),
+];
+
+/// Serves every path outside `/v1`.
+pub type Pages = Box<dyn Fn(Arc<Exchange>, Body) -> BoxFuture<'static, Response> + Send + Sync>;
+
+/// The URL under which browsers reach the port. Both parts are empty if it is not configured.
+#[derive(Clone, Debug, Default)]
+pub struct PublicUrl {
+    /// Such as `https://ops.example.org`.
+    pub origin: String,
+    /// Such as `/quipu`.
+    pub path: String,
+}
+
+impl PublicUrl {
+    /// Splits a URL without a final slash.
+    pub fn new(url: &str) -> Self {
+        let (origin, path) =
+            url.split_at(url.match_indices('/').nth(2).map_or(url.len(), |(at, _)| at));
+        Self { origin: origin.to_owned(), path: path.to_owned() }
+    }
+}
+
+/// The settings of the HTTP port.
+pub struct Site {
+    pub url: PublicUrl,
+    /// The other origins whose pages may call `/v1`.
+    pub origins: Vec<String>,
+    pub pages: Pages,
+}
+
+/// What the connections of the port share.
+pub(crate) struct Service {
+    pub(crate) gateway: Gateway,
+    pub(crate) site: Site,
+    pub(crate) sessions: Arc<Sessions>,
+    pub(crate) tasks: TaskGroup,
+}
+
+impl Service {
+    pub(crate) async fn respond(self: Arc<Self>, peer: Peer, request: Request) -> Response {
+        let (head, body) = request.into_parts();
+        let exchange = Arc::new(Exchange {
+            path: local_path(head.uri.path(), &self.site.url.path).to_owned(),
+            query: Query::parse(head.uri.query().unwrap_or_default()),
+            logins: self.gateway.logins,
+            is_private: peer.is_private() || self.gateway.is_insecure,
+            head,
+            peer,
+            sessions: Arc::clone(&self.sessions),
+            session: <_>::default(),
+        });
+        let is_api = exchange.path.split('/').nth(1) == Some("v1");
+        let origin = exchange.head.headers.get("origin");
+        let listed = origin.filter(|it| is_api && self.site.origins.iter().any(|own| own == *it));
+        let mut response =
+            self.route(&exchange, body, is_api, listed.is_some()).await.into_response();
+        if response.status() == StatusCode::UNAUTHORIZED {
+            exchange.log_out();
+        }
+        let headers = response.headers_mut();
+        for (name, value) in HEADERS {
+            headers.entry(name).or_insert_with(|| HeaderValue::from_static(value));
+        }
+        if let Some(origin) = listed {
+            headers.insert("access-control-allow-origin", origin.clone());
+            headers
+                .insert("access-control-expose-headers", HeaderValue::from_static("retry-after"));
+        }
+        if exchange.session.get().is_none() {
+            // The port soon closes a connection without a login, possibly during its next request.
+            headers.insert("connection", HeaderValue::from_static("close"));
+        }
+        response
+    }
+
+    async fn route(
+        &self,
+        exchange: &Arc<Exchange>,
+        body: Body,
+        is_api: bool,
+        is_listed: bool,
+    ) -> Result<Response> {
+        // A page whose name was made to resolve to this machine has no token.
+        if exchange.logins != Logins::Required {
+            let checked = self
+                .gateway
+                .hosts
+                .check(exchange.header("host").map(str::as_bytes), exchange.peer.address);
+            checked.map_err(|why| {
+                Problem::invalid("Host", why).status(StatusCode::MISDIRECTED_REQUEST)
+            })?;
+        }
+        if !exchange.is_safe() && !is_listed && !self.is_same_origin(exchange) {
+            let detail = "the request comes from a page of another origin: to let that page call /v1, \
+                          list it in http.origins; behind a proxy, set http.url";
+            return Err(Problem::new(ErrorCode::Denied, detail).with("field", "Origin"));
+        }
+        let response = match is_api {
+            _ if is_listed && exchange.head.method == Method::OPTIONS => preflight(exchange),
+            true => api::respond(Arc::clone(exchange), body, &self.tasks).await?,
+            false => (self.site.pages)(Arc::clone(exchange), body).await,
+        };
+        // A stream reserves memory for each write, and the result of a change must not be lost.
+        if !exchange.is_safe() || response.body().size_hint().exact().is_none() {
+            return Ok(response);
+        }
+        let (head, body) = response.into_parts();
+        Ok(Response::from_parts(head, exchange.memory().hold(body).await?.into()))
+    }
+
+    /// Browsers send `Sec-Fetch-Site` only over TLS and to loopback addresses.
+    fn is_same_origin(&self, exchange: &Exchange) -> bool {
+        if let Some(site) = exchange.header("sec-fetch-site") {
+            return site == "same-origin";
+        }
+        let scheme = if exchange.is_encrypted() { "https" } else { "http" };
+        let own = format!("{scheme}://{}", exchange.header("host").unwrap_or_default());
+        exchange
+            .header("origin")
+            .is_none_or(|origin| origin == own || origin == self.site.url.origin)
+    }
+}
+
+/// A proxy may or may not have removed the path of the public URL.
+fn local_path<'p>(path: &'p str, prefix: &str) -> &'p str {
+    let path =
+        path.strip_prefix(prefix).filter(|it| it.is_empty() || it.starts_with('/')).unwrap_or(path);
+    Some(path.trim_end_matches('/')).filter(|path| !path.is_empty()).unwrap_or("/")
+}
+
+/// Grants a CORS request, without credentials.
+fn preflight(exchange: &Exchange) -> Response {
+    let headers = [
+        ("access-control-allow-methods", "GET, POST"),
+        (
+            "access-control-allow-headers",
+            exchange.header("access-control-request-headers").unwrap_or_default(),
+        ),
+        ("access-control-max-age", "600"),
+    ];
+    (StatusCode::NO_CONTENT, headers).into_response()
+}
