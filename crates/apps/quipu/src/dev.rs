@@ -59,7 +59,7 @@ pub(crate) fn run(global: &Global, args: &DevArgs) -> anyhow::Result<()> {
     let saved = Arc::new(OnceLock::new());
     let saving = Arc::clone(&saved);
     let ended = quipu_server::run(config, move |ready| {
-        let Ready { elapsed, kafka, schema_registry, http, listeners } = ready;
+        let Ready { elapsed, cluster, kafka, schema_registry, http, listeners } = ready;
         let schemas = schema_registry.map(|port| gateway::start(&settings, port, &listeners));
         let schemas = schemas.map(|url| format!("   schemas {url}")).unwrap_or_default();
         let name: &String = saving.get_or_init(|| name);
@@ -70,7 +70,7 @@ pub(crate) fn run(global: &Global, args: &DevArgs) -> anyhow::Result<()> {
             Err(_) => format!("quipu --servers {servers}"),
         };
         let console = http
-            .map(|port| gateway::start_http(&settings, port, &listeners))
+            .map(|port| gateway::start_http(&settings, cluster, port, &listeners))
             .map(|url| local::console_line(&url, admin.is_some().then_some(quipu.as_str())) + "\n")
             .unwrap_or_default();
         let login = admin

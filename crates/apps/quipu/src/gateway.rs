@@ -1,41 +1,99 @@
-//! Starts the HTTP gateway of a node, as a client of that node.
+//! Starts the HTTP ports of a node, as clients of the cluster.
+
+use std::fs;
 
 use anyhow::Context;
-use quipu_gateway::{Gateway, Logins};
+use quipu_client::Bootstrap;
+use quipu_console::{Console, Provider};
+use quipu_gateway::{Gateway, Logins, PublicUrl, Site};
 use quipu_runtime::{OnExit, TaskGroup};
-use quipu_server::config::Config;
+use quipu_server::config::{Config, OidcConfig};
 use quipu_server::startup::HttpPort;
-use quipu_types::Enforcement;
+use quipu_types::{ClusterId, Enforcement};
 
-/// Serves the port until `tasks` is cancelled, and returns its URL. Stops the node if the gateway
-/// cannot start.
+/// Serves the schema registry until `tasks` is cancelled, and returns its URL.
 pub(crate) fn start(config: &Config, port: HttpPort, tasks: &TaskGroup) -> String {
     let url = port.url();
-    if let Err(error) = start_thread(config, port, tasks.child("gateway")) {
-        tracing::error!(error = format!("{error:#}"), "cannot start the schema registry");
-        tasks.spawn("gateway", OnExit::StopNode, async {});
-    }
+    start_thread("gateway", config, tasks, |gateway, tasks| {
+        gateway.serve_registry(port.port, port.encryption, tasks)
+    });
     url
 }
 
-/// As [`start`], for `listeners.http`.
-pub(crate) fn start_http(config: &Config, port: HttpPort, tasks: &TaskGroup) -> String {
-    start(config, port, tasks)
+/// The same for `/v1` and the console.
+pub(crate) fn start_http(
+    config: &Config,
+    cluster: ClusterId,
+    port: HttpPort,
+    tasks: &TaskGroup,
+) -> String {
+    let (http, bound) = (&config.http, port.url());
+    let url = http.url.as_deref().map(PublicUrl::new).unwrap_or_default();
+    let provider = http.oidc.clone().map(provider);
+    let console = Console {
+        url: url.clone(),
+        cluster_id: cluster.to_string(),
+        is_read_only: http.is_read_only,
+        provider,
+    };
+    let site = Site { url, origins: http.origins.clone(), pages: console.into_pages() };
+    start_thread("http", config, tasks, |gateway, tasks| {
+        Gateway { hosts: gateway.hosts.strict(), ..gateway }.serve_site(
+            site,
+            port.port,
+            port.encryption,
+            tasks,
+        );
+    });
+    bound
 }
 
-/// The gateway has its own thread, so that its requests never delay the node's tasks.
-fn start_thread(config: &Config, port: HttpPort, tasks: TaskGroup) -> anyhow::Result<()> {
-    let gateway = gateway(config)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let serving = async move {
-        gateway.serve_registry(port.port, port.encryption, &tasks);
-        tasks.token().cancelled().await;
-    };
-    std::thread::Builder::new()
-        .name("gateway".to_owned())
-        .spawn(move || runtime.block_on(serving))
-        .context("spawn the gateway's thread")?;
-    Ok(())
+/// Each port has its own thread, so that its requests never delay the node's tasks. Stops the node if
+/// the gateway cannot start.
+fn start_thread(
+    name: &str,
+    config: &Config,
+    tasks: &TaskGroup,
+    serve: impl FnOnce(Gateway, &TaskGroup) + Send + 'static,
+) {
+    let own = tasks.child(name);
+    let started = gateway(config).and_then(|gateway| {
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().thread_name(name).enable_all().build()?;
+        let serving = async move {
+            serve(gateway, &own);
+            // The requests in progress still need the runtime after their tasks are cancelled.
+            std::future::pending::<()>().await;
+        };
+        std::thread::Builder::new()
+            .name(name.to_owned())
+            .spawn(move || runtime.block_on(serving))
+            .context("spawn a thread")
+    });
+    if let Err(error) = started {
+        tracing::error!(error = format!("{error:#}"), "cannot serve an HTTP port");
+        tasks.spawn(name, OnExit::StopNode, async {});
+    }
+}
+
+/// The secret and the CAs are read at each login, so they can be replaced without a restart.
+fn provider(OidcConfig { issuer, client_id, client_secret, scopes, ca }: OidcConfig) -> Provider {
+    Provider {
+        issuer,
+        client_id,
+        scopes,
+        client_secret: Box::new(move || {
+            client_secret.as_ref().map(|it| it.read()).transpose().map_err(|it| format!("{it:#}"))
+        }),
+        https: Box::new(move |request| {
+            let ca = ca
+                .as_ref()
+                .map(fs::read_to_string)
+                .transpose()
+                .map_err(|it| format!("console.oidc-ca: {it}"));
+            Box::pin(async move { quipu_server::https::request(request, ca?.as_deref()).await })
+        }),
+    }
 }
 
 /// A gateway without the node's own login.
@@ -51,7 +109,9 @@ fn gateway(config: &Config) -> anyhow::Result<Gateway> {
         Enforcement::Accept if target.security.certificate.is_none() => Logins::Optional,
         Enforcement::Accept | Enforcement::Require => Logins::Required,
     };
-    let node = target.builder("quipu-gateway");
+    let mut addresses = config.http.node_addresses.clone();
+    addresses.insert(config.node.id, target.servers.parse::<Bootstrap>()?.addresses()[0].clone());
+    let node = target.builder("quipu-gateway").node_addresses(addresses);
     let hosts = config.listeners.http_hosts.clone();
     Ok(Gateway { node, logins, is_insecure: security.auth.is_insecure, hosts })
 }

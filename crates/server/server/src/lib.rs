@@ -47,6 +47,7 @@ pub use quipu_listener::kafka::reference as kafka_reference;
 pub struct Ready {
     /// The time since startup.
     pub elapsed: Duration,
+    pub cluster: quipu_types::ClusterId,
     /// The advertised addresses of its Kafka ports, in the order of the settings.
     pub kafka: Vec<Address>,
     /// The schema registry's HTTP port, if it is configured. The receiver must serve it.
@@ -105,6 +106,7 @@ async fn node(config: Config, on_ready: impl FnOnce(Ready) + Send + 'static) -> 
     let [schema_registry, http] = std::mem::take(&mut node.http_ports);
     on_ready(Ready {
         elapsed: clock.monotonic(),
+        cluster: node.broker.cluster_id(),
         kafka: node.kafka.clone(),
         schema_registry,
         http,

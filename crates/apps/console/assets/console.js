@@ -1,0 +1,313 @@
+// The node renders all markup. This script only requests it and puts it in place:
+//
+//   data-every    refresh this element, at most every so many seconds
+//   data-src      where its content comes from; data-lazy loads it immediately
+//   data-next     the next step of a search, whose rows join these
+//   data-url      the address that shows the current state again
+//   data-panel    open this link in the side panel; data-dialog opens it as a dialog
+//   data-filter   apply this form while the viewer types; data-submit, when a choice changes
+"use strict";
+
+const one = (selector, root = document) => root.querySelector(selector);
+const all = (selector, root = document) => [...root.querySelectorAll(selector)];
+const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
+const on = (type, selector, handle) =>
+  document.addEventListener(type, (event) => {
+    const target = event.target.closest?.(selector);
+    if (target) handle(target, event);
+  });
+// A click with a modifier opens a link as usual, such as in a new tab.
+const onClick = (selector, handle) =>
+  on("click", selector, (target, event) => {
+    if (event.ctrlKey || event.metaKey || event.shiftKey) return;
+    event.preventDefault();
+    handle(target);
+  });
+const [main, panel, dialog, tip, search] = ["#main", "#panel", "dialog", "#tip", "#search"].map((it) => one(it));
+const LIVE_ROWS = 50;
+
+// Requests
+
+// Returns the body of the response, or nothing if no node has rendered one.
+async function load(url, options) {
+  try {
+    const response = await fetch(url, { signal: AbortSignal.timeout(options ? 120000 : 30000), ...options });
+    if (response.status === 401) return location.reload();
+    const { body } = new DOMParser().parseFromString(await response.text(), "text/html");
+    if (!response.ok && !one("#problem", body)) throw new Error(response.statusText);
+    one("#stale").textContent = "";
+    return showTimes(body);
+  } catch {
+    one("#stale").textContent ||= `No response since ${clock(new Date()).slice(11, 19)}. Retrying…`;
+  }
+}
+
+function morph(element, content) {
+  Idiomorph.morph(element, [...content], {
+    morphStyle: "innerHTML",
+    ignoreActiveValue: true,
+    callbacks: {
+      beforeAttributeUpdated: (name) => name !== "open",
+      beforeNodeMorphed(old, fresh) {
+        if (!old.dataset?.src) return true;
+        // A part refreshes itself, at once if its source has changed.
+        if (old.dataset.src !== fresh.dataset.src) due.set(old, 0);
+        old.dataset.src = fresh.dataset.src;
+        return false;
+      },
+    },
+  });
+  markOpen();
+}
+
+const due = new WeakMap();
+const isReading = (element) => !getSelection().isCollapsed && getSelection().containsNode(element, true);
+
+async function refresh(element) {
+  const source = () => element.dataset.src ?? location.href;
+  const [url, begun] = [source(), Date.now()];
+  due.set(element, Infinity);
+  const body = await load(url);
+  if (url !== source()) return due.set(element, 0);
+  const [page, problem] = ["#main", "#problem"].map((it) => body && one(it, body));
+  if (body && !dialog.open) morph(element, element === main && page ? page.childNodes : problem ? [problem] : body.childNodes);
+  // An error page that has healed may be a page that does not refresh.
+  if (element === main && page && !problem && !page.dataset.every) location.reload();
+  const wait = Math.max(1000 * (element.dataset.every ?? Infinity), Math.min(10 * (Date.now() - begun), 30000));
+  due.set(element, Date.now() + (body ? wait : 2000));
+}
+
+function tick() {
+  for (const element of all("[data-every], [data-lazy]")) {
+    if (!due.has(element)) due.set(element, "lazy" in element.dataset ? 0 : Date.now() + 1000 * element.dataset.every);
+    if (due.get(element) <= Date.now() && !document.hidden && !dialog.open && !isReading(element)) refresh(element);
+  }
+}
+
+function setParameter(name, value) {
+  const url = new URL(location);
+  value ? url.searchParams.set(name, value) : url.searchParams.delete(name);
+  history.replaceState(null, "", url);
+}
+
+// Work in steps
+
+let isStopped = false;
+async function whileStopped() {
+  if (isStopped && one("#stop")) one("#stop").textContent = "Continue";
+  while (isStopped) await pause(100);
+}
+onClick("#stop", (button) => {
+  isStopped = !isStopped;
+  button.textContent = isStopped ? "Continue" : "Stop";
+});
+
+async function follow(results) {
+  const isLive = "live" in results.dataset;
+  for (let next = results.dataset.next; next; ) {
+    await (isLive ? pause(1000) : whileStopped());
+    if (isLive && (document.hidden || isReading(results))) continue;
+    const body = await load(next);
+    const fresh = body && one("#results", body);
+    if (!fresh) {
+      one("#problem", results)?.remove();
+      if (body) results.prepend(one("#problem", body));
+      await pause(2000);
+      continue;
+    }
+    const [before, added] = [all("tbody tr", results).map((row) => row.cloneNode(true)), all("tbody tr", fresh)];
+    one("tbody", fresh)?.replaceChildren(...(isLive ? [...added, ...before].slice(0, LIVE_ROWS) : [...before, ...added]));
+    next = fresh.dataset.next;
+    morph(results, fresh.childNodes);
+  }
+}
+
+// The side panel
+
+const opened = () => new URLSearchParams(location.search).get("open");
+const positionOf = (link) => new URL(link.href).searchParams.get("at");
+const markOpen = () => all("a[data-panel]", main).forEach((link) => (link.ariaExpanded = positionOf(link) === opened()));
+
+async function open(at) {
+  setParameter("open", at);
+  markOpen();
+  panel.hidden = !at;
+  if (!at) return;
+  panel.ariaBusy = true;
+  const body = await load(new URL(`record?at=${encodeURIComponent(at)}`, search.action));
+  if (opened() !== at) return;
+  panel.ariaBusy = null;
+  panel.lastChild.replaceChildren(body ? one("#record, #problem", body) : "The node did not respond.");
+}
+onClick("a[data-panel]", (link) => open(positionOf(link)));
+
+// A filter or a column joins those of the page, if that shows the same topic.
+onClick("a.add", (link) => {
+  const [url, added] = [new URL(location), new URL(link.href)];
+  for (const [name, value] of added.searchParams) if (!url.searchParams.has(name, value)) url.searchParams.append(name, value);
+  if (added.searchParams.has("q")) url.searchParams.delete("before");
+  location = url.pathname === added.pathname ? url : added;
+});
+
+on("click", "tbody tr", (row, event) => {
+  if (!event.target.closest("a, button") && !isReading(row)) one("td:first-child a", row)?.click();
+});
+
+// Changes
+
+let addressBefore = location.href;
+let hasChanged = false;
+
+async function showChange(form) {
+  // The button that confirms a change is never focused by itself, so a second Enter does no harm.
+  form.tabIndex = -1;
+  (one(".fields:not([hidden]) label > *, [data-expect], #done, #stop", form) ?? form).focus();
+  const address = one("[data-url]", form)?.dataset.url ?? (one("#done", form) && (dialog.open ? addressBefore : form.action));
+  if (address) history.replaceState(null, "", address);
+  const next = one("[data-continue]", form);
+  if (next) await whileStopped();
+  if (form.isConnected) next?.click();
+}
+
+onClick("a[data-dialog]", async (link) => {
+  const body = await load(link.href);
+  if (!body) return;
+  dialog.lastChild.replaceChildren(one("#change, #problem", body));
+  addressBefore = location.href;
+  isStopped = false;
+  dialog.showModal();
+  showChange(dialog.lastChild.firstChild);
+});
+
+on("submit", "#change", async (form, event) => {
+  event.preventDefault();
+  if (form.ariaBusy) return;
+  if (!one("[data-continue]", form)) form.ariaBusy = true;
+  hasChanged ||= event.submitter?.value === "apply";
+  const body = await load(form.action, { method: "POST", body: new URLSearchParams(new FormData(form, event.submitter)) });
+  const fresh = body && one("#change", body);
+  form.ariaBusy = null;
+  if (fresh) {
+    form.replaceWith(fresh);
+    return showChange(fresh);
+  }
+  const silence = "The node did not respond. A change may have taken effect: reload the page and check before you repeat it.";
+  one("#problem", form)?.remove();
+  one("h1", form).after(body ? one("#problem", body) : Object.assign(document.createElement("p"), { id: "problem", role: "alert", className: "notice broken", textContent: silence }));
+});
+
+on("input", "[data-expect]", (input) => input.setCustomValidity(input.value === input.dataset.expect ? "" : "The name differs."));
+onClick("[data-close]", (button) => (dialog.open ? dialog.close() : panel.contains(button) ? open(null) : (location = one(".brand").href)));
+dialog.addEventListener("close", () => {
+  const done = one("a#done", dialog);
+  dialog.lastChild.replaceChildren();
+  if (done) location = done.href;
+  else if (hasChanged) location.reload();
+});
+
+// Forms that apply themselves
+
+const typed = async (input, value = input.value) => (await pause(150), input.value === value);
+on("change", "[data-submit]", (form) => form.submit());
+on("input", "[data-filter] input", async (input) => {
+  if (!(await typed(input))) return;
+  setParameter("page", null);
+  setParameter(input.name, input.value);
+  refresh(main);
+});
+on("input", "#search input", async (input) => {
+  const { value } = input;
+  const body = value && (await typed(input)) && (await load(`${search.action}?suggest=1&q=${encodeURIComponent(value)}`));
+  if (input.value === value) one("#suggestions").replaceChildren(...(body ? all(".hit", body) : []));
+});
+
+// The keyboard
+
+function move(items, step) {
+  const at = items.findIndex((it) => it === document.activeElement);
+  const next = items[(at < 0 ? items.findIndex((it) => it.ariaExpanded === "true") : at) + step];
+  next?.focus();
+  if (!panel.hidden && next?.matches("[data-panel]")) next.click();
+}
+
+document.addEventListener("keydown", (event) => {
+  const { key, target } = event;
+  const hasModifier = event.ctrlKey || event.metaKey || event.altKey;
+  const isPlain = !hasModifier && !target.matches("input, textarea, select");
+  if (dialog.open) return;
+  if ((key === "/" && isPlain) || (key === "k" && hasModifier)) one("input", search).focus();
+  else if (search.contains(target) && ["ArrowDown", "ArrowUp"].includes(key)) move(all("input, a", search), key === "ArrowUp" ? -1 : 1);
+  else if (isPlain && ["j", "k"].includes(key)) move(all("td:first-child", main).flatMap((it) => one("a", it) ?? []), key === "k" ? -1 : 1);
+  else if (key === "Escape" && one(".menu[open]")) one(".menu").open = false;
+  else if (key === "Escape") isPlain && !search.contains(target) ? open(null) : target.blur();
+  else return;
+  event.preventDefault();
+});
+on("click", "html", (_, event) => all(".menu").forEach((menu) => (menu.open &&= menu.contains(event.target))));
+
+// Times, tips and copying
+
+function clock(date) {
+  const shift = localStorage.quipuZone ? date.getTimezoneOffset() * 60000 : 0;
+  return new Date(date - shift).toISOString().slice(0, -1).replace("T", " ");
+}
+
+// A time of today needs no date, except in the panel.
+function showTimes(root) {
+  const today = clock(new Date()).slice(0, 11);
+  for (const time of all("time", root).filter((it) => !isNaN(new Date(it.dateTime)))) {
+    const text = clock(new Date(time.dateTime)).slice(0, time.closest("td, dl") ? 23 : 19);
+    time.textContent = time.classList.toggle("dated", !text.startsWith(today) || !!time.closest("dl")) ? text : text.slice(11);
+  }
+  one("#zone span").textContent = localStorage.quipuZone ? "Local time" : "UTC";
+  return root;
+}
+onClick("#zone", () => {
+  localStorage.quipuZone = localStorage.quipuZone ? "" : "local";
+  showTimes(document);
+});
+
+function dated(text) {
+  const seconds = (new Date(text) - Date.now()) / 1000;
+  const [unit, size] = Object.entries({ day: 86400, hour: 3600, minute: 60 }).find(([, it]) => Math.abs(seconds) >= 2 * it) ?? ["second", 1];
+  return isNaN(seconds) ? "" : `${clock(new Date(text)).slice(0, 19)}, ${new Intl.RelativeTimeFormat("en").format(Math.trunc(seconds / size), unit)}`;
+}
+
+function showTip(element, text) {
+  tip.hidePopover();
+  if (!text) return;
+  tip.textContent = text;
+  tip.style.left = 0;
+  tip.showPopover();
+  const { x, y, width, bottom } = element.getBoundingClientRect();
+  tip.style.left = `${Math.max(8, Math.min(x + (width - tip.offsetWidth) / 2, innerWidth - tip.offsetWidth - 24))}px`;
+  tip.style.top = `${y > tip.offsetHeight + 8 ? y - tip.offsetHeight - 4 : bottom + 4}px`;
+}
+
+function explain(_, event) {
+  const it = event.target.closest("[data-tip], time, td, .entry p > *");
+  const isCut = it?.scrollWidth > it?.clientWidth;
+  showTip(it, it && (it.dataset.tip ?? (isCut ? it.textContent : "")) + dated(it.dateTime ?? it.dataset.time));
+}
+on("pointerover", "html", explain);
+on("focusin", "html", explain);
+
+onClick("[data-copy]", (button) => {
+  // `navigator.clipboard` exists only with TLS and on localhost.
+  const copy = (event) => (event.clipboardData.setData("text/plain", button.dataset.copy), event.preventDefault());
+  document.addEventListener("copy", copy);
+  const copying = navigator.clipboard?.writeText(button.dataset.copy) ?? (document.execCommand("copy") ? Promise.resolve() : Promise.reject());
+  document.removeEventListener("copy", copy);
+  copying.then(() => "Copied", () => "The browser did not allow copying").then((text) => showTip(button, text));
+});
+
+// Start
+
+showTimes(document);
+const [results, at] = [one("#results"), opened()];
+if (results?.dataset.url) history.replaceState(null, "", results.dataset.url);
+if (results) follow(results);
+if (one("#change")) showChange(one("#change"));
+if (at) open(at);
+tick();
+setInterval(tick, 250);

@@ -1,0 +1,46 @@
+//! The files in `assets/`, which the binary contains. `assets/LICENSES.txt` names their sources.
+
+use std::hash::{DefaultHasher, Hasher};
+use std::sync::LazyLock;
+
+use axum::http::StatusCode;
+use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
+use axum::response::{IntoResponse, Response};
+use maud::{Markup, PreEscaped, html};
+
+const FILES: [(&str, &str, &[u8]); 6] = [
+    ("console.css", "text/css", include_bytes!("../assets/console.css")),
+    ("console.js", "text/javascript", include_bytes!("../assets/console.js")),
+    ("idiomorph.js", "text/javascript", include_bytes!("../assets/idiomorph.min.js")),
+    ("inter.woff2", "font/woff2", include_bytes!("../assets/inter.woff2")),
+    ("logo.svg", "image/svg+xml", include_bytes!("../assets/logo.svg")),
+    ("LICENSES.txt", "text/plain; charset=utf-8", include_bytes!("../assets/LICENSES.txt")),
+];
+
+/// It changes with the files, so browsers can keep them.
+static FOLDER: LazyLock<String> = LazyLock::new(|| {
+    let mut hasher = DefaultHasher::new();
+    FILES.iter().for_each(|(_, _, bytes)| hasher.write(bytes));
+    format!("/assets/{:x}", hasher.finish())
+});
+
+pub(crate) fn url(name: &str) -> String {
+    format!("{}/{name}", *FOLDER)
+}
+
+pub(crate) fn respond(path: &str) -> Response {
+    let (folder, name) = path.rsplit_once('/').unwrap_or_default();
+    let Some((_, media_type, bytes)) = FILES.into_iter().find(|file| file.0 == name) else {
+        return StatusCode::NOT_FOUND.into_response();
+    };
+    // During an upgrade, the page may have come from a node with another release.
+    let cache = if folder == *FOLDER { "max-age=31536000, immutable" } else { "no-store" };
+    ([(CONTENT_TYPE, media_type), (CACHE_CONTROL, cache)], bytes).into_response()
+}
+
+pub(crate) fn icon(name: &str) -> Markup {
+    let shapes = include_str!("../assets/icons.txt")
+        .lines()
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    html! { svg.icon viewBox="0 0 24 24" aria-hidden="true" { (PreEscaped(shapes.expect("the icon is in icons.txt"))) } }
+}

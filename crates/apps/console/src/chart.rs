@@ -1,0 +1,81 @@
+//! Charts as SVG. They start at zero, leave a gap for an unknown value, and show values on hover.
+
+use std::fmt::Write as _;
+
+use maud::{Markup, html};
+use quipu_insight::summary::{POINTS, STEP};
+
+use crate::shown;
+
+/// The height of a drawing in its own units. The style sheet stretches it.
+const HEIGHT: f64 = 100.0;
+
+/// The history of a figure and its current value, in the space of a word. The scale reaches at least
+/// `floor`, so that noise does not look like a peak.
+pub(crate) fn trend(history: &[Option<f64>], now: Option<f64>, floor: f64) -> Markup {
+    let values = values(history, now);
+    html! { svg.trend viewBox=(view_box(&values)) preserveAspectRatio="none" aria-hidden="true" { (line(&values, top(&values).max(floor))) } }
+}
+
+/// The same with axes. `unit` formats a value.
+pub(crate) fn chart(
+    title: &str,
+    history: &[Option<f64>],
+    now: Option<f64>,
+    unit: fn(f64) -> String,
+) -> Markup {
+    let values = values(history, now);
+    let ago = |at: usize| match (values.len() - 1 - at) as u64 * STEP.as_secs() {
+        0 => "now".to_owned(),
+        seconds => format!("{} ago", shown::age(seconds * 1_000)),
+    };
+    html! { figure.chart {
+        figcaption { span.label { (title) } span.value { (shown::known(now.map(unit))) } }
+        div.axis { span { (unit(top(&values))) } }
+        svg viewBox=(view_box(&values)) preserveAspectRatio="none" role="img" aria-label=(title) {
+            (line(&values, top(&values)))
+            @for (at, value) in values.iter().enumerate() {
+                rect.hover x=(at as f64 - 0.5) width="1" height=(HEIGHT) data-tip={ (value.map_or_else(|| "unknown".to_owned(), unit)) ", " (ago(at)) } {}
+            }
+        }
+        div.axis { span { (ago(0)) } span { "now" } }
+    } }
+}
+
+/// The history is shorter on a node that has just started, so that its line fills the space.
+fn values(history: &[Option<f64>], now: Option<f64>) -> Vec<Option<f64>> {
+    let unknown = history.iter().take(POINTS - 4).take_while(|it| it.is_none()).count();
+    history[unknown..].iter().copied().chain([now]).collect()
+}
+
+fn view_box(values: &[Option<f64>]) -> String {
+    format!("0 0 {} {HEIGHT}", (values.len() - 1).max(1))
+}
+
+fn top(values: &[Option<f64>]) -> f64 {
+    values.iter().flatten().copied().fold(1.0, f64::max)
+}
+
+fn line(values: &[Option<f64>], top: f64) -> Markup {
+    let (mut stroke, mut area, mut first) = (String::new(), String::new(), 0);
+    for run in values.split(Option::is_none) {
+        let points = run
+            .iter()
+            .flatten()
+            .zip(first..)
+            .map(|(it, x)| format!("{x},{:.1} ", HEIGHT * (1.0 - it / top)));
+        let points: String = points.collect();
+        if !run.is_empty() {
+            // The last step draws a single point as a dot.
+            let _ = write!(stroke, "M{points}h0.001");
+            let _ = write!(area, "M{first},{HEIGHT} {points}V{HEIGHT}z");
+        }
+        first += run.len() + 1;
+    }
+    html! { path.area d=(area) {} path.line d=(stroke) {} }
+}
+
+/// A share of a whole, as a short bar.
+pub(crate) fn meter(part: u64, whole: u64) -> Markup {
+    html! { svg.meter viewBox={ "0 0 " (whole.max(1)) " 1" } preserveAspectRatio="none" aria-hidden="true" { rect width=(part) height="1" {} } }
+}

@@ -1,0 +1,45 @@
+//! The web console: pages that the node renders, with one style sheet and one script.
+//!
+//! - Must not know: the broker, or how a request reaches it. `quipu-gateway` serves the port.
+//! - Invariants: every call has the viewer's rights; the URL holds the whole state of a page; a GET
+//!   changes nothing in the cluster; `maud` escapes all text, and only the icons are raw markup.
+//! - Source: `docs/how-to/console.md`, `docs/adr/2026-12-29-http-and-console.md`.
+//! - Start reading at `routes.rs`, then `parts.rs`, from which every page is built.
+
+mod assets;
+mod chart;
+mod layout;
+mod letters;
+mod login;
+mod oidc;
+mod parts;
+mod routes;
+mod selection;
+mod shown;
+mod url;
+mod viewer;
+
+use std::sync::Arc;
+
+use quipu_gateway::{Pages, PublicUrl};
+
+pub use oidc::Provider;
+pub use routes::routes;
+
+/// The settings of the console.
+pub struct Console {
+    pub url: PublicUrl,
+    /// Part of the cookie's name, because browsers send the cookies of a host to all its ports.
+    pub cluster_id: String,
+    pub is_read_only: bool,
+    pub provider: Option<Provider>,
+}
+
+impl Console {
+    pub fn into_pages(self) -> Pages {
+        let console = Arc::new(self);
+        Box::new(move |exchange, body| {
+            Box::pin(routes::respond(Arc::clone(&console), exchange, body))
+        })
+    }
+}

@@ -1,0 +1,237 @@
+//! Logins. The cookie holds only a browser token, so it is small and valid at every node.
+
+use axum::body::Body;
+use axum::http::StatusCode;
+use axum::http::header::{COOKIE, SET_COOKIE};
+use axum::response::{AppendHeaders, IntoResponse, Redirect, Response};
+use maud::html;
+use quipu_client::{ErrorCode, Secret};
+use quipu_gateway::{Exchange, Logins, Problem, Query, Result};
+
+use crate::oidc::{Attempt, Provider};
+use crate::parts::{self, Tone};
+use crate::url::Url;
+use crate::{Console, layout, routes};
+
+/// The purpose of a cookie, and its lifetime in seconds.
+type Cookie = (&'static str, u32);
+const SESSION: Cookie = ("session", 12 * 3_600);
+const ATTEMPT: Cookie = ("login", 600);
+/// A longer return path would not fit into a cookie.
+const RETURN_BYTES_MAX: usize = 2_500;
+
+fn is_secure(console: &Console, exchange: &Exchange) -> bool {
+    exchange.is_encrypted() || console.url.origin.starts_with("https:")
+}
+
+fn name(console: &Console, exchange: &Exchange, cookie: Cookie) -> String {
+    let prefix = if is_secure(console, exchange) { "__Host-" } else { "" };
+    format!("{prefix}quipu-{}-{}", cookie.0, console.cluster_id)
+}
+
+fn read<'e>(console: &Console, exchange: &'e Exchange, cookie: Cookie) -> Option<&'e str> {
+    let name = name(console, exchange, cookie);
+    // Other programs on this host may have set cookies that are not text.
+    let mut pairs = exchange
+        .head
+        .headers
+        .get_all(COOKIE)
+        .iter()
+        .flat_map(|it| it.as_bytes().split(|it| *it == b';'));
+    pairs.find_map(|pair| str::from_utf8(pair).ok()?.trim().strip_prefix(&name)?.strip_prefix('='))
+}
+
+/// Sets a cookie. An empty value deletes it.
+fn set(
+    console: &Console,
+    exchange: &Exchange,
+    cookie: Cookie,
+    value: &str,
+    response: Response,
+) -> Response {
+    let (name, seconds) =
+        (name(console, exchange, cookie), if value.is_empty() { 0 } else { cookie.1 });
+    let secure = if is_secure(console, exchange) { "; Secure" } else { "" };
+    let header =
+        format!("{name}={value}; Max-Age={seconds}; Path=/; HttpOnly; SameSite=Lax{secure}");
+    (AppendHeaders([(SET_COOKIE, header)]), response).into_response()
+}
+
+pub(crate) fn token<'e>(console: &Console, exchange: &'e Exchange) -> Option<&'e str> {
+    read(console, exchange, SESSION)
+}
+
+/// Accepts only a page of the console, so that a login cannot lead to another site.
+fn return_path(given: Option<String>) -> Result<String> {
+    let given = given.unwrap_or_else(|| "/".to_owned());
+    let segments = Vec::from_iter(given.split('?').next().unwrap_or_default().split('/'));
+    let fits = |(own, it): (&str, &&str)| own == *it || (own.starts_with('{') && !it.is_empty());
+    let is_route = routes().any(|(_, path)| {
+        path.split('/').count() == segments.len() && path.split('/').zip(&segments).all(fits)
+    });
+    let is_plain = given.len() <= RETURN_BYTES_MAX
+        && given.bytes().all(|it| it.is_ascii_graphic() && it != b'\\');
+    (is_route && is_plain)
+        .then_some(given)
+        .ok_or_else(|| Problem::invalid("next", "it is not a page of the console"))
+}
+
+/// The form in place of a page.
+pub(crate) fn required(console: &Console, exchange: &Exchange, problem: &Problem) -> Response {
+    let query = exchange.head.uri.query().map(|it| format!("?{it}")).unwrap_or_default();
+    let next =
+        return_path(Some(format!("{}{query}", exchange.path))).unwrap_or_else(|_| "/".to_owned());
+    let problem = token(console, exchange).map(|_| problem);
+    let response =
+        (StatusCode::UNAUTHORIZED, form(console, exchange, &next, problem)).into_response();
+    // Without its cookie, the browser is anonymous again. Otherwise the next login replaces it.
+    if exchange.logins == Logins::Optional {
+        set(console, exchange, SESSION, "", response)
+    } else {
+        response
+    }
+}
+
+pub(crate) fn form(
+    console: &Console,
+    exchange: &Exchange,
+    next: &str,
+    problem: Option<&Problem>,
+) -> Response {
+    if exchange.logins == Logins::Ignored {
+        return console.redirect("/");
+    }
+    let body = html! {
+        @if let Some(problem) = problem { (parts::problem(problem)) }
+        @if exchange.is_private {
+            @if console.provider.is_some() {
+                // A link, because the policy `form-action` would block the redirect of a form.
+                a.button.primary href=(Url::new(&public(console, "/login/provider")).with("next", next)) { "Log in with your company account" }
+                p.or { "or" }
+            }
+            form method="post" action="/login" {
+                input type="hidden" name="next" value=(next);
+                label { "Token" input type="password" name="token" required autocomplete="off" autofocus; }
+                p.muted { "Paste an API token, a JWT, or the output of " code { "quipu access login" } "." }
+                button.button.primary[console.provider.is_none()] { "Log in" }
+            }
+        } @else {
+            (Tone::Warning.notice("This connection is not encrypted. Open the console with https:// to log in."))
+        }
+    };
+    console.html(problem.map_or(StatusCode::OK, |it| it.status), layout::alone("Log in", &body))
+}
+
+pub(crate) async fn with_token(
+    console: &Console,
+    exchange: &Exchange,
+    body: Body,
+) -> Result<Response> {
+    let fields = Query::parse(&String::from_utf8_lossy(&exchange.read(body).await?));
+    let (next, token) =
+        (return_path(fields.one("next")?)?, fields.one::<String>("token")?.unwrap_or_default());
+    Ok(match browser_token(exchange, token.trim()).await {
+        Ok(token) => set(console, exchange, SESSION, token.expose(), console.redirect(&next)),
+        Err(problem) => form(console, exchange, &next, Some(&problem)),
+    })
+}
+
+/// A browser token cannot be exchanged again, and is used as it is.
+async fn browser_token(exchange: &Exchange, token: &str) -> Result<Secret> {
+    let problem = match exchange.browser_token(token).await {
+        Err(problem) if problem.code == ErrorCode::InvalidAccess => problem,
+        exchanged => return exchanged,
+    };
+    let session = exchange.authenticate(Some(token)).await?;
+    let (id, tokens) = (
+        session.identity.credential.strip_prefix("token "),
+        session.client.admin().list_tokens().await?,
+    );
+    let is_for_browser = tokens.iter().any(|it| Some(it.id.as_str()) == id && it.parent.is_some());
+    is_for_browser.then(|| Secret::new(token)).ok_or(problem)
+}
+
+pub(crate) async fn log_out(console: &Console, exchange: &Exchange) -> Result<Response> {
+    let revoking = async {
+        let Some(token) = token(console, exchange) else { return Ok(()) };
+        let session = exchange.authenticate(Some(token)).await?;
+        exchange.log_out();
+        let id = session.identity.credential.trim_start_matches("token ");
+        Ok::<_, Problem>(session.client.admin().revoke_token(id).await?)
+    };
+    let response = match revoking.await {
+        Err(mut problem) if problem.status != StatusCode::UNAUTHORIZED => {
+            problem.detail = format!(
+                "this browser is logged out, but its token could not be revoked: {}",
+                problem.detail
+            );
+            form(console, exchange, "/", Some(&problem))
+        }
+        Ok(()) | Err(_) => console.redirect("/login"),
+    };
+    Ok(set(console, exchange, SESSION, "", response))
+}
+
+fn public(console: &Console, path: &str) -> String {
+    format!("{}{}{path}", console.url.origin, console.url.path)
+}
+
+fn provider(console: &Console) -> Result<&Provider> {
+    console.provider.as_ref().ok_or_else(|| {
+        Problem::invalid("path", "this node has no console.oidc-issuer: log in with a token")
+    })
+}
+
+pub(crate) async fn to_provider(console: &Console, exchange: &Exchange) -> Result<Response> {
+    let attempt = Attempt::new(return_path(exchange.query.one("next")?)?);
+    let _turn = exchange.login_turn().await?;
+    let url =
+        provider(console)?.authorization_url(&attempt, &public(console, "/login/callback")).await?;
+    Ok(set(
+        console,
+        exchange,
+        ATTEMPT,
+        &attempt.to_cookie(),
+        Redirect::to(&url.to_string()).into_response(),
+    ))
+}
+
+pub(crate) async fn from_provider(console: &Console, exchange: &Exchange) -> Result<Response> {
+    let attempt = Attempt::resume(read(console, exchange, ATTEMPT), &exchange.query)?;
+    let (next, turn) = (return_path(Some(attempt.next.clone()))?, exchange.login_turn().await?);
+    let id_token = provider(console)?
+        .redeem(&attempt, &exchange.query, &public(console, "/login/callback"))
+        .await?;
+    drop(turn);
+    let token = exchange.browser_token(id_token.expose()).await?;
+    Ok(set(
+        console,
+        exchange,
+        ATTEMPT,
+        "",
+        set(console, exchange, SESSION, token.expose(), console.redirect(&next)),
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_login_returns_only_to_a_page_of_the_console() {
+        for path in ["/", "/topics/fees?q=a%2Fb", "/?a=//b"] {
+            assert!(return_path(Some(path.into())).is_ok(), "{path}");
+        }
+        for path in [
+            "",
+            "//evil.example",
+            "https://evil.example/",
+            "/topics/..\\\\evil.example",
+            "/v1",
+            "/topics?\r\na",
+            "/logout",
+        ] {
+            assert!(return_path(Some(path.into())).is_err(), "{path}");
+        }
+    }
+}

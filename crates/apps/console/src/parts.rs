@@ -1,0 +1,173 @@
+//! The parts from which pages are built.
+
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+
+use maud::{Markup, Render, html};
+use quipu_client::Effect;
+use quipu_gateway::{Problem, Result};
+use quipu_insight::doctor::finding::named;
+use quipu_insight::summary::Summary;
+
+use crate::assets::icon;
+use crate::shown;
+use crate::url::Url;
+use crate::viewer::Viewer;
+
+/// The rows of a list that one page shows.
+pub(crate) const ROWS: usize = 50;
+
+/// The cells of a row, from anything that can be rendered.
+macro_rules! row {
+    ($($cell:expr),+ $(,)?) => { vec![$(maud::html! { ($cell) }),+] };
+}
+pub(crate) use row;
+
+/// A state has a shape, a word and a colour.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Tone {
+    Good,
+    Note,
+    Warning,
+    Broken,
+}
+
+impl Tone {
+    /// The name of its class and of its icon.
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Good => "good",
+            Self::Note => "note",
+            Self::Warning => "warning",
+            Self::Broken => "broken",
+        }
+    }
+
+    pub(crate) fn status(self, word: impl Render) -> Markup {
+        html! { span.status.(self.name()) { (icon(self.name())) (word) } }
+    }
+
+    /// A sentence across the page.
+    pub(crate) fn notice(self, text: impl Render) -> Markup {
+        html! { div.notice.(self.name()) { (icon(self.name())) div { (text) } } }
+    }
+}
+
+/// The title of a page, its command and its buttons. `parent` is the list that it belongs to.
+pub(crate) fn header(
+    parent: Option<(&str, &str)>,
+    title: &str,
+    line: &str,
+    buttons: impl Render,
+) -> Markup {
+    html! { div.heading {
+        h1 {
+            @if let Some((label, path)) = parent { a href=(path) { (label) } span.slash { "/" } }
+            span.mono[parent.is_some()] { (title) }
+        }
+        div.buttons { (command(line)) (buttons) }
+    } }
+}
+
+pub(crate) fn command(line: &str) -> Markup {
+    html! { button.command type="button" data-copy=(line) data-tip={ "Copy: " (line) } { code { (line) } (icon("copy")) } }
+}
+
+/// A table with columns that are given as `LABEL|CLASSES`. A click on a row follows its first link.
+pub(crate) fn table(
+    label: &str,
+    columns: &[&str],
+    rows: impl IntoIterator<Item = Vec<Markup>>,
+) -> Markup {
+    let columns = columns.iter().map(|it| it.split_once('|').unwrap_or((it, "")));
+    table_with(
+        label,
+        &Vec::from_iter(columns.map(|(head, class)| (html! { (head) }, class))),
+        rows.into_iter().collect(),
+    )
+}
+
+pub(crate) fn table_with(
+    label: &str,
+    columns: &[(Markup, &str)],
+    rows: Vec<Vec<Markup>>,
+) -> Markup {
+    // With an id, a row keeps the focus when a refresh moves it.
+    let id = |cells: &[Markup]| {
+        BuildHasherDefault::<DefaultHasher>::new().hash_one((label, &cells[0].0))
+    };
+    html! { table aria-label=(label) {
+        thead { tr { @for (head, class) in columns { th class=(class) scope="col" { (head) } } } }
+        tbody { @for cells in rows {
+            tr id={ "r" (id(&cells)) } { @for (cell, (_, class)) in cells.iter().zip(columns) { td class=(class) { (cell) } } }
+        } }
+    } }
+}
+
+pub(crate) fn figure(label: &str, value: impl Render, below: impl Render) -> Markup {
+    html! { div.figure { div.label { (label) } div.value { (value) } div.below { (below) } } }
+}
+
+/// Links, each with whether it is the current one.
+pub(crate) fn tabs(label: &str, tabs: impl IntoIterator<Item = (Markup, Url, bool)>) -> Markup {
+    html! { nav.tabs aria-label=(label) { @for (text, url, is_current) in tabs {
+        a href=(url) aria-current=[is_current.then_some("page")] { (text) }
+    } } }
+}
+
+/// What stands in place of an empty list: the reason, and the command that fills it.
+pub(crate) fn empty(picture: &str, title: &str, text: &str, line: &str) -> Markup {
+    html! { div.empty { (icon(picture)) h2 { (title) } p { (text) } @if !line.is_empty() { (command(line)) } } }
+}
+
+/// A message of the cluster, as a sentence with its commands in monospace.
+pub(crate) fn sentence(text: &str) -> Markup {
+    html! { span.sentence.verbatim[text.starts_with("quipu ")] { @for (at, part) in text.split('`').enumerate() { @if at % 2 == 1 { code { (part) } } @else { (part) } } } }
+}
+
+pub(crate) fn problem(problem: &Problem) -> Markup {
+    let text = html! {
+        (sentence(&problem.detail))
+        p.muted {
+            code { (problem.code) " " (problem.code.name()) }
+            @if problem.effect == Effect::Unknown { " The request may have taken effect: check before you repeat it." }
+            @if problem.is_transient() { " If this continues, see " a href="/nodes" { "the nodes" } "." }
+        }
+    };
+    html! { div #problem role="alert" { (Tone::Broken.notice(text)) } }
+}
+
+/// Names the nodes that a summary lacks.
+pub(crate) fn silent(summary: &Summary) -> Markup {
+    html! { @if !summary.silent.is_empty() { (Tone::Warning.notice(html! {
+        "No response from " a href="/nodes" { (named("node", &summary.silent)) } ". "
+        @if summary.is_complete() { "The other nodes have taken over, and these figures are complete." }
+        @else { "Some figures are unknown, and groups may be missing." }
+    })) } @else if !summary.is_complete() { (Tone::Note.notice("A leader is changing. Some figures are unknown for a moment.")) } }
+}
+
+/// The box that narrows a list to the names that contain the parameter `q`.
+pub(crate) fn name_filter(viewer: &Viewer, label: &str) -> Markup {
+    html! { form.field action=(viewer.path) data-filter {
+        (icon("filter")) (viewer.hidden(&["sort"]))
+        input #filter type="search" name="q" value=(viewer.text("q")) placeholder=(label) aria-label=(label) autocomplete="off";
+    } }
+}
+
+pub(crate) fn is_wanted(viewer: &Viewer) -> impl Fn(&str) -> bool {
+    let wanted = viewer.text("q").trim().to_lowercase();
+    move |name| wanted.is_empty() || name.to_lowercase().contains(&wanted)
+}
+
+/// Keeps the items of the requested page, and returns the links to its neighbours.
+pub(crate) fn paged<T>(viewer: &Viewer, items: &mut Vec<T>) -> Result<Markup> {
+    let (total, url) = (items.len(), viewer.url(&["q", "sort"]));
+    let pages = total.div_ceil(ROWS).max(1);
+    let page = viewer.get::<usize>("page")?.unwrap_or(1).clamp(1, pages);
+    items.truncate(page * ROWS);
+    items.drain(..(page - 1) * ROWS);
+    Ok(html! { @if pages > 1 { nav.pager aria-label="Pages" {
+        span.muted { (shown::number((page - 1) * ROWS + 1)) " to " (shown::number(total.min(page * ROWS))) " of " (shown::number(total)) }
+        @if page > 1 { a.button href=(url.with("page", page - 1)) { "Previous" } }
+        @if page < pages { a.button href=(url.with("page", page + 1)) { "Next" } }
+    } } })
+}

@@ -1,0 +1,135 @@
+//! Finds the page of a request, and turns its result into a response.
+
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
+use axum::http::{Method, StatusCode};
+use axum::response::{IntoResponse, Response};
+use futures::future::LocalBoxFuture;
+use quipu_client::ErrorCode;
+use quipu_gateway::{Exchange, Problem, Query, Result, Route};
+
+use crate::viewer::{Reply, Viewer};
+use crate::{Console, assets, layout, login, parts};
+
+/// How long a page may take. A change is never cut short.
+const PAGE_WAIT: Duration = Duration::from_secs(15);
+
+type Handler = for<'v> fn(&'v Viewer) -> LocalBoxFuture<'v, Result<Reply>>;
+
+const PAGES: &[(&str, Handler)] = &[];
+
+/// GET shows the form or the preview, and POST submits it.
+const CHANGES: &[(&str, Handler)] = &[];
+
+/// Each handler, and whether it belongs to a change.
+static ROUTES: LazyLock<Vec<Route<(Handler, bool)>>> = LazyLock::new(|| {
+    let kinds =
+        [("GET", PAGES, false), ("GET", CHANGES, true), ("POST", CHANGES, true)].into_iter();
+    kinds
+        .flat_map(|(method, list, is_change)| {
+            list.iter().map(move |it| (method, it.0, (it.1, is_change)))
+        })
+        .collect()
+});
+
+/// The method and the path of every route that needs a login.
+pub fn routes() -> impl Iterator<Item = (&'static str, &'static str)> {
+    ROUTES.iter().map(|(method, path, _)| (*method, *path))
+}
+
+pub(crate) async fn respond(
+    console: Arc<Console>,
+    exchange: Arc<Exchange>,
+    body: Body,
+) -> Response {
+    let result = match (&exchange.head.method, exchange.path.as_str()) {
+        (&Method::GET, path) if path.starts_with("/assets/") => Ok(assets::respond(path)),
+        (&Method::GET, "/login") => Ok(login::form(&console, &exchange, "/", None)),
+        (&Method::POST, "/login") => Box::pin(login::with_token(&console, &exchange, body)).await,
+        (&Method::GET, "/login/provider") => {
+            Box::pin(login::to_provider(&console, &exchange)).await
+        }
+        (&Method::GET, "/login/callback") => {
+            Box::pin(login::from_provider(&console, &exchange)).await
+        }
+        (&Method::POST, "/logout") => Box::pin(login::log_out(&console, &exchange)).await,
+        _ => Box::pin(page(&console, &exchange, body)).await,
+    };
+    result.unwrap_or_else(|problem| {
+        if exchange.path.starts_with("/login") {
+            login::form(&console, &exchange, "/", Some(&problem))
+        } else if problem.status == StatusCode::UNAUTHORIZED {
+            login::required(&console, &exchange, &problem)
+        } else {
+            console.html(problem.status, layout::alone("Error", &parts::problem(&problem)))
+        }
+    })
+}
+
+async fn page(console: &Arc<Console>, exchange: &Arc<Exchange>, body: Body) -> Result<Response> {
+    let session = exchange.authenticate(login::token(console, exchange)).await?;
+    let (console, exchange, body) =
+        (Arc::clone(console), Arc::clone(exchange), exchange.read(body).await?);
+    let (own, is_post) = (Arc::clone(&session), !exchange.is_safe());
+    let rendering = session.run(move || {
+        Box::pin(async move {
+            let query = if is_post {
+                Query::parse(&String::from_utf8_lossy(&body))
+            } else {
+                exchange.query.clone()
+            };
+            let mut viewer = Viewer {
+                admin: own.client.admin(),
+                session: own,
+                path: exchange.path.clone(),
+                name: String::new(),
+                query,
+                is_post,
+                is_read_only: console.is_read_only,
+            };
+            let reply = handle(&exchange, &mut viewer).await;
+            render(&console, &viewer, reply).await
+        })
+    });
+    rendering.await
+}
+
+async fn handle(exchange: &Exchange, viewer: &mut Viewer) -> Result<Reply> {
+    let ((handler, is_change), name) = exchange.route(&ROUTES)?;
+    viewer.name = name;
+    if *is_change && viewer.is_read_only {
+        let detail = "this console is read-only (console.read-only): use the quipu command";
+        return Err(Problem::new(ErrorCode::Denied, detail));
+    }
+    if viewer.is_post {
+        return handler(viewer).await;
+    }
+    tokio::time::timeout(PAGE_WAIT, handler(viewer)).await.unwrap_or_else(|_| {
+        Err(Problem::new(
+            ErrorCode::DeadlineExceeded,
+            format!("the cluster did not respond within {PAGE_WAIT:?}"),
+        ))
+    })
+}
+
+async fn render(console: &Console, viewer: &Viewer, reply: Result<Reply>) -> Result<Response> {
+    let page = match reply {
+        Ok(Reply::Page(page)) => page,
+        Ok(Reply::Part(part)) => return Ok(console.html(StatusCode::OK, part)),
+        Ok(Reply::Redirect(url)) => return Ok(console.redirect(&url.to_string())),
+        Ok(Reply::Download(name, bytes)) => {
+            let disposition = format!("attachment; filename=\"{name}\"");
+            return Ok((
+                [(CONTENT_TYPE, "application/octet-stream"), (CONTENT_DISPOSITION, &disposition)],
+                bytes,
+            )
+                .into_response());
+        }
+        Err(problem) if problem.status == StatusCode::UNAUTHORIZED => return Err(problem),
+        Err(problem) => layout::failure(&problem),
+    };
+    Ok(console.html(page.status, layout::page(viewer, &page).await))
+}

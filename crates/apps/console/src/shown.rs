@@ -1,0 +1,116 @@
+//! How numbers, times and names appear.
+
+use maud::{Markup, html};
+use quipu_client::TimestampMs;
+use quipu_insight::{document, text};
+
+use crate::url::Url;
+
+/// Such as `1,204,000`.
+pub(crate) fn number(count: impl ToString) -> String {
+    let mut digits = count.to_string();
+    for at in (1..digits.len().saturating_sub(2)).rev().step_by(3) {
+        digits.insert(at, ',');
+    }
+    digits
+}
+
+/// Such as `1,204 records`.
+pub(crate) fn counted(count: impl ToString, noun: &str) -> String {
+    text::counted(number(count), noun)
+}
+
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the cast saturates")]
+pub(crate) fn whole(value: f64) -> u64 {
+    value.round() as u64
+}
+
+pub(crate) fn rate(records: f64) -> String {
+    if records > 0.0 && records < 10.0 {
+        format!("{:.1}/s", records.max(0.1))
+    } else {
+        format!("{}/s", number(whole(records)))
+    }
+}
+
+pub(crate) fn byte_rate(bytes: f64) -> String {
+    format!("{}/s", text::bytes(whole(bytes)))
+}
+
+/// A duration in its largest unit.
+pub(crate) fn age(ms: u64) -> String {
+    match ms / 1_000 {
+        0 => format!("{ms} ms"),
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds @ ..7_200 => format!("{} min", seconds / 60),
+        seconds @ ..172_800 => format!("{} h", seconds / 3_600),
+        seconds => format!("{} days", seconds / 86_400),
+    }
+}
+
+/// The script shows it in the chosen zone, with its age on hover.
+pub(crate) fn time(at: TimestampMs) -> Markup {
+    let text = document::time(at);
+    html! { time datetime=(text) { (text) } }
+}
+
+/// A figure that is not known is never shown as 0.
+pub(crate) fn known(value: Option<String>) -> Markup {
+    html! { @if let Some(value) = value { (value) } @else { span.muted data-tip="No node has reported this figure" { "unknown" } } }
+}
+
+/// The first characters of a text.
+pub(crate) fn cut(text: &str, chars: usize) -> String {
+    text.char_indices()
+        .nth(chars)
+        .map_or_else(|| text.to_owned(), |(at, _)| format!("{}…", &text[..at]))
+}
+
+/// A word of a command, quoted so that a name cannot run a command in the viewer's shell.
+pub(crate) fn quoted(word: &str) -> String {
+    if !word.is_empty()
+        && word.chars().all(|it| it.is_ascii_alphanumeric() || "._-@/:=".contains(it))
+    {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace(char::is_control, " ").replace('\'', r"'\''"))
+}
+
+pub(crate) fn link(url: &Url, name: &str) -> Markup {
+    html! { a.name href=(url) { (name) } }
+}
+
+pub(crate) fn topic(name: &str) -> Markup {
+    link(&Url::topic(name), name)
+}
+
+pub(crate) fn group(name: &str) -> Markup {
+    link(&Url::group(name), name)
+}
+
+pub(crate) fn node(id: u64) -> Markup {
+    html! { a href={ "/nodes#node-" (id) } { "node " (id) } }
+}
+
+/// A link that opens a record in the side panel.
+pub(crate) fn record(topic: &str, partition: u32, offset: u64, label: impl maud::Render) -> Markup {
+    html! { a.name href=(Url::record(topic, partition, offset)) data-panel { (label) } }
+}
+
+pub(crate) fn list(items: impl IntoIterator<Item = Markup>) -> Markup {
+    html! { @for (at, item) in items.into_iter().enumerate() { @if at > 0 { ", " } (item) } }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn digits_are_grouped_and_words_for_the_shell_are_quoted() {
+        assert_eq!(
+            [0, 999, 1_000, 120_400, 1_204_000].map(number),
+            ["0", "999", "1,000", "120,400", "1,204,000"]
+        );
+        assert_eq!(["a.b", "a'; $(b)\n"].map(quoted), ["a.b", r"'a'\''; $(b) '"]);
+    }
+}

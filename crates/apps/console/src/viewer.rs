@@ -1,0 +1,109 @@
+//! What a page gets, and what it returns.
+
+use std::fmt::Display;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use axum::http::StatusCode;
+use bytes::Bytes;
+use maud::{Markup, html};
+use quipu_client::{Admin, Client};
+use quipu_gateway::{Query, Result, Session};
+
+use crate::url::Url;
+
+/// An authenticated request for a page.
+pub(crate) struct Viewer {
+    pub(crate) session: Arc<Session>,
+    pub(crate) admin: Admin,
+    pub(crate) path: String,
+    /// The topic, group or subject in the path.
+    pub(crate) name: String,
+    /// The parameters of a GET, or the form of a POST.
+    pub(crate) query: Query,
+    pub(crate) is_post: bool,
+    pub(crate) is_read_only: bool,
+}
+
+pub(crate) enum Reply {
+    Page(Page),
+    /// The content of an element with `data-src` or `data-next`.
+    Part(Markup),
+    Redirect(Url),
+    /// A file's name and content.
+    Download(String, Bytes),
+}
+
+pub(crate) struct Page {
+    pub(crate) status: StatusCode,
+    pub(crate) title: String,
+    pub(crate) body: Markup,
+    /// The seconds between two refreshes.
+    pub(crate) every: Option<u32>,
+}
+
+impl Reply {
+    pub(crate) fn page(title: &str, every: Option<u32>, body: Markup) -> Result<Self> {
+        Ok(Self::Page(Page { status: StatusCode::OK, title: title.to_owned(), body, every }))
+    }
+
+    /// A page whose figures stay current.
+    pub(crate) fn live(title: &str, body: Markup) -> Result<Self> {
+        Self::page(title, Some(2), body)
+    }
+}
+
+impl Viewer {
+    pub(crate) fn client(&self) -> &Client {
+        &self.session.client
+    }
+
+    /// A parameter, or the empty text.
+    pub(crate) fn text(&self, name: &str) -> String {
+        self.query.values(name).next().unwrap_or_default()
+    }
+
+    pub(crate) fn has(&self, name: &str) -> bool {
+        !self.text(name).is_empty()
+    }
+
+    /// Parses a parameter. A form sends an empty one for a field that was not filled in.
+    pub(crate) fn get<T: FromStr<Err: Display + 'static>>(&self, name: &str) -> Result<Option<T>> {
+        if self.has(name) { self.query.one(name) } else { Ok(None) }
+    }
+
+    /// This page with only the named parameters.
+    pub(crate) fn url(&self, kept: &[&str]) -> Url {
+        Url::new(&self.path).keep(&self.query, kept)
+    }
+
+    /// Passes the named parameters on to the next submission of a form.
+    pub(crate) fn hidden(&self, names: &[&str]) -> Markup {
+        html! { @for name in names { @for value in self.query.values(name).filter(|it| !it.is_empty()) {
+            input type="hidden" name=(name) value=(value);
+        } } }
+    }
+
+    /// A button that opens a change, or that names the permission which the viewer lacks.
+    pub(crate) async fn button(
+        &self,
+        label: &str,
+        class: &str,
+        url: &Url,
+        needs: &[String],
+    ) -> Markup {
+        let mut why = self.is_read_only.then(|| "This console is read-only".to_owned());
+        for permission in needs {
+            if why.is_none() && !self.session.may(permission).await {
+                why = Some(format!("Needs the permission {permission}"));
+            }
+        }
+        html! {
+            @if let Some(why) = why {
+                button.button type="button" aria-disabled="true" aria-description=(why) data-tip=(why) { (label) }
+            } @else {
+                a.button.(class) href=(url) data-dialog { (label) }
+            }
+        }
+    }
+}
