@@ -12,6 +12,7 @@ mod layout;
 mod letters;
 mod login;
 mod oidc;
+mod pages;
 mod parts;
 mod routes;
 mod selection;

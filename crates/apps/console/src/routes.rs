@@ -12,14 +12,37 @@ use quipu_client::ErrorCode;
 use quipu_gateway::{Exchange, Problem, Query, Result, Route};
 
 use crate::viewer::{Reply, Viewer};
-use crate::{Console, assets, layout, login, parts};
+use crate::{Console, assets, layout, login, pages, parts};
 
 /// How long a page may take. A change is never cut short.
 const PAGE_WAIT: Duration = Duration::from_secs(15);
 
 type Handler = for<'v> fn(&'v Viewer) -> LocalBoxFuture<'v, Result<Reply>>;
 
-const PAGES: &[(&str, Handler)] = &[];
+const PAGES: &[(&str, Handler)] = &[
+    ("/", |it| Box::pin(pages::overview::page(it))),
+    ("/findings", |it| Box::pin(pages::overview::findings(it))),
+    ("/search", |it| Box::pin(pages::search::page(it))),
+    ("/topics", |it| Box::pin(pages::topics::page(it))),
+    ("/topics/{topic}", |it| Box::pin(pages::records::page(it))),
+    ("/topics/{topic}/rows", |it| Box::pin(pages::records::rows(it))),
+    ("/topics/{topic}/volume", |it| Box::pin(pages::volume::part(it))),
+    ("/topics/{topic}/figures", |it| Box::pin(pages::topic::figures(it))),
+    ("/topics/{topic}/groups", |it| Box::pin(pages::topic::groups(it))),
+    ("/topics/{topic}/partitions", |it| Box::pin(pages::topic::partitions(it))),
+    ("/topics/{topic}/settings", |it| Box::pin(pages::topic::settings(it))),
+    ("/record", |it| Box::pin(pages::record::page(it))),
+    ("/record/value", |it| Box::pin(pages::record::download(it))),
+    ("/groups", |it| Box::pin(pages::groups::page(it))),
+    ("/groups/{group}", |it| Box::pin(pages::group::page(it))),
+    ("/dead-letters", |it| Box::pin(pages::dead_letters::page(it))),
+    ("/dead-letters/{topic}", |it| Box::pin(pages::dead_letters::page(it))),
+    ("/schemas", |it| Box::pin(pages::schemas::list(it))),
+    ("/schemas/{subject}", |it| Box::pin(pages::schemas::subject(it))),
+    ("/nodes", |it| Box::pin(pages::nodes::page(it))),
+    ("/trace", |it| Box::pin(pages::trace::page(it))),
+    ("/map", |it| Box::pin(pages::map::page(it))),
+];
 
 /// GET shows the form or the preview, and POST submits it.
 const CHANGES: &[(&str, Handler)] = &[];

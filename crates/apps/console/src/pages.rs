@@ -1,0 +1,16 @@
+//! The pages that only read.
+
+pub(crate) mod dead_letters;
+pub(crate) mod group;
+pub(crate) mod groups;
+pub(crate) mod map;
+pub(crate) mod nodes;
+pub(crate) mod overview;
+pub(crate) mod record;
+pub(crate) mod records;
+pub(crate) mod schemas;
+pub(crate) mod search;
+pub(crate) mod topic;
+pub(crate) mod topics;
+pub(crate) mod trace;
+pub(crate) mod volume;

@@ -1,0 +1,146 @@
+//! One consumer group: how far it is behind, where, and why.
+
+use std::cmp::Reverse;
+
+use maud::{Markup, html};
+use quipu_client::{GroupDescription, GroupMember, GroupPartition, TimestampMs, framework};
+use quipu_gateway::Result;
+use quipu_insight::doctor::groups::STUCK_AFTER_MS;
+use quipu_insight::groups::{in_full, name, why};
+use quipu_insight::summary::{GroupFigures, Summary};
+
+use super::groups;
+use crate::parts::{self, Tone, figure, row};
+use crate::url::Url;
+use crate::viewer::{Reply, Viewer};
+use crate::{chart, shown};
+
+const MEMBERS_MAX: usize = 200;
+
+pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
+    let (name, url) = (&viewer.name, Url::group(&viewer.name));
+    let group = Box::pin(in_full(&viewer.admin, name)).await?;
+    let mut summary = Summary::named(viewer.client(), &[], std::slice::from_ref(name)).await?;
+    let mut partitions = Vec::from_iter(group.partitions.iter().filter(|it| !it.topic.is_empty()));
+    partitions.sort_by_key(|it| Reverse(it.lag_ms.filter(|_| is_behind(it))));
+    // The totals come from the same response as the partitions, so that they add up.
+    let measured = summary.groups.remove(name).unwrap_or_default();
+    let figures = GroupFigures {
+        members: group.summary.members,
+        is_complete: !partitions.is_empty() && partitions.iter().all(|it| it.lag.is_some()),
+        lag: partitions.iter().filter_map(|it| it.lag).sum(),
+        lag_ms: partitions
+            .iter()
+            .filter(|it| it.lag > Some(0))
+            .map(|it| it.lag_ms.unwrap_or(measured.lag_ms))
+            .max()
+            .unwrap_or(0),
+        topics: partitions.iter().map(|it| (it.topic.clone(), <_>::default())).collect(),
+        ..measured
+    };
+    let (worst, (tone, state)) = (
+        partitions.iter().copied().find(|it| is_behind(it) && figures.lag_ms >= STUCK_AFTER_MS),
+        groups::state(&figures),
+    );
+    let pager = parts::paged(viewer, &mut partitions)?;
+    let needs = [format!("reset:{name}")]
+        .into_iter()
+        .chain(partitions.first().map(|it| format!("subscribe:{}", it.topic)));
+    let buttons = html! {
+        (viewer.button("Delete", "", &url.join("delete"), &[format!("forget:{name}")]).await)
+        (viewer.button("Reset", "primary", &url.join("reset"), &Vec::from_iter(needs)).await)
+    };
+    Reply::live(
+        name,
+        html! {
+            (parts::header(Some(("Groups", "/groups")), name, &format!("quipu group describe {}", shown::quoted(name)), buttons))
+            (parts::silent(&summary))
+            @if let Some(worst) = worst { (Tone::Warning.notice(cause(&group, worst, groups::pace(&figures)))) }
+            div.figures {
+                (figure("State", tone.status(state), shown::counted(figures.members, "member")))
+                (figure("Lag", shown::known(figures.is_complete.then(|| shown::number(figures.lag))), "unread records"))
+                (figure("Oldest unread", if figures.lag > 0 { shown::age(figures.lag_ms) } else { "–".to_owned() }, "since it was published"))
+                (figure("Catches up", groups::outlook(&figures), "at the pace of the last minute"))
+            }
+            (chart::chart("Lag", &figures.lags, groups::current(&figures), |it| shown::counted(shown::whole(it), "record")))
+            h2 { "Partitions" span.muted { "of the topics that you may see" } }
+            (parts::table("Partitions", &["Partition", "Lag and its age|num l", "Position|num m", "End|num m wide", "Owner|l wide", "Reason|third"], partitions.iter().map(|it| partition(&group, it))))
+            (pager)
+            h2 { "Members" @if !group.last_change.is_empty() { span.muted { "last change " (shown::time(TimestampMs::new(group.changed_at_ms))) ": " (group.last_change) } } }
+            @if group.members.is_empty() { p.muted { "No consumer is connected." } } @else {
+                (parts::table("Members", &["Member|mono", "Service", "Host|mono", "State|l", "Partitions|num s"], group.members.iter().take(MEMBERS_MAX).map(member)))
+                @if group.members.len() > MEMBERS_MAX { p.muted { "And " (group.members.len() - MEMBERS_MAX) " more." } }
+            }
+        },
+    )
+}
+
+fn is_behind(partition: &GroupPartition) -> bool {
+    partition.lag > Some(0) && partition.lag_ms.is_none_or(|ms| ms >= STUCK_AFTER_MS)
+}
+
+fn owner<'g>(group: &'g GroupDescription, partition: &GroupPartition) -> Option<&'g GroupMember> {
+    group.members.iter().find(|member| Some(&member.member_id) == partition.owner.as_ref())
+}
+
+/// A link to the next record that the group reads in a partition.
+fn next_record(partition: &GroupPartition, label: &str) -> Markup {
+    shown::record(
+        &partition.topic,
+        partition.partition,
+        partition.committed.max(partition.log_start).unwrap_or(0),
+        label,
+    )
+}
+
+/// Why the partition with the oldest lag is behind, and what to do.
+fn cause(group: &GroupDescription, worst: &GroupPartition, pace: Option<f64>) -> Markup {
+    let idle_ms =
+        worst.committed_at_ms.map(|at| u64::try_from(framework::wall().get() - at).unwrap_or(0));
+    html! { @match owner(group, worst).filter(|it| it.is_connected && !it.revoking.contains(&name(worst))) {
+        Some(owner) if idle_ms.is_some_and(|ms| ms < STUCK_AFTER_MS) => {
+            strong { "The consumer " @if pace.is_some_and(|it| it <= 0.0) { "is too slow for " } @else { "is working through a backlog in " } (name(worst)) }
+            p.muted {
+                (owner.client) " (" (owner.host) ") is connected and commits. To catch up, speed up its handler, or add "
+                @if group.members.len() < group.partitions.len() { "members." } @else { "partitions and members." }
+            }
+        }
+        Some(owner) => {
+            strong { "The consumer is stuck at " (next_record(worst, &format!("{}@{}", name(worst), worst.committed.unwrap_or(0)))) }
+            p.muted {
+                (owner.client) " (" (owner.host) ") is connected, but has committed nothing there" @if let Some(ms) = idle_ms { " for " (shown::age(ms)) }
+                ". Its handler may hang or keep failing on that record: read its log, or reset the group past the record."
+            }
+        }
+        None => {
+            strong { "No consumer reads " (name(worst)) @if let Some(stuck) = why(group, worst) { ": " (stuck.why) } }
+            p.muted { "Start its service, or delete the group if it is no longer needed. A consumer that uses HTTP is not a member." }
+        }
+    } }
+}
+
+fn partition(group: &GroupDescription, it: &GroupPartition) -> Vec<Markup> {
+    let position = it.committed.map_or_else(|| "none".to_owned(), shown::number);
+    row![
+        shown::link(&Url::topic(&it.topic).with("partitions", it.partition), &name(it)),
+        it.lag.map_or_else(
+            || shown::known(None),
+            |lag| it
+                .lag_ms
+                .map_or_else(|| html! { (shown::number(lag)) }, |ms| groups::lag(lag, ms))
+        ),
+        html! { @if it.lag > Some(0) { (next_record(it, &position)) } @else { span.mono { (position) } } },
+        html! { span.mono { (shown::known(it.end.map(shown::number))) } },
+        html! { @if let Some(owner) = owner(group, it) { span data-tip=(owner.member_id) { (owner.client) " " span.muted { (owner.host) } } } @else { span.muted { "none" } } },
+        html! { @if let Some(stuck) = why(group, it).filter(|_| is_behind(it)) { (stuck.why) } },
+    ]
+}
+
+fn member(it: &GroupMember) -> Vec<Markup> {
+    let state = if it.is_connected {
+        Tone::Good.status("Connected")
+    } else {
+        Tone::Warning.status("Not connected")
+    };
+    row![it.member_id, it.client, it.host, state, it.assigned.len()]
+}

@@ -1,0 +1,122 @@
+//! The list of consumer groups, and how a lag is shown everywhere.
+
+use std::cmp::Reverse;
+
+use maud::{Markup, html};
+use quipu_gateway::Result;
+use quipu_insight::doctor::groups::STUCK_AFTER_MS;
+use quipu_insight::summary::{GroupFigures, STEP, Summary};
+
+use crate::parts::{self, Tone, row};
+use crate::viewer::{Reply, Viewer};
+use crate::{chart, shown};
+
+pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
+    let summary = Summary::all(viewer.client()).await?;
+    Reply::live(
+        "Groups",
+        html! {
+            (parts::header(None, "Groups", "quipu group list", "")) (parts::silent(&summary))
+            (listed(viewer, &summary, "TOPIC").await?)
+        },
+    )
+}
+
+/// One page of a summary's groups, with their trends. `topic` is for the example of an empty list.
+pub(super) async fn listed(viewer: &Viewer, summary: &Summary, topic: &str) -> Result<Markup> {
+    if summary.groups.is_empty() {
+        return Ok(table(summary, topic));
+    }
+    let is_wanted = parts::is_wanted(viewer);
+    let mut names = Vec::from_iter(
+        by_lag(summary).into_iter().map(|it| it.0).filter(|it| is_wanted(it)).cloned(),
+    );
+    let (count, pager) = (names.len(), parts::paged(viewer, &mut names)?);
+    Ok(html! {
+        div #tools .tools { (parts::name_filter(viewer, "Filter by name")) span.muted { (shown::counted(count, "group")) ", furthest behind first" } }
+        @if count > 0 { (table(&Summary::named(viewer.client(), &[], &names).await?, topic)) (pager) }
+    })
+}
+
+/// The groups that are behind, the oldest lag first. The others follow by name, so they do not move
+/// with every refresh.
+pub(super) fn by_lag(summary: &Summary) -> Vec<(&String, &GroupFigures)> {
+    let mut groups = Vec::from_iter(&summary.groups);
+    groups
+        .sort_by_key(|(_, it)| Reverse((state(it).0 != Tone::Good).then_some((it.lag_ms, it.lag))));
+    groups
+}
+
+pub(super) fn table(summary: &Summary, topic: &str) -> Markup {
+    if summary.groups.is_empty() {
+        let title = if summary.has_all_groups { "No groups yet" } else { "The groups are unknown" };
+        return parts::empty(
+            "groups",
+            title,
+            "A group remembers how far a service has read.",
+            &format!("quipu sub {topic} --group billing"),
+        );
+    }
+    let rows = by_lag(summary).into_iter().map(|(name, group)| {
+        let (tone, word) = state(group);
+        let topics = html! { (shown::list(group.topics.keys().take(3).map(|it| shown::topic(it)))) @if group.topics.len() > 3 { ", …" } };
+        let lag = if tone != Tone::Note { lag(group.lag, group.lag_ms) } else { shown::known(None) };
+        row![shown::group(name), tone.status(word), lag, chart::trend(&group.lags, current(group), 20.0), outlook(group), group.members, topics]
+    });
+    parts::table(
+        "Groups",
+        &[
+            "Group",
+            "State|m",
+            "Lag and its age|num l",
+            "Trend|m",
+            "Catches up|m",
+            "Members|num s wide",
+            "Topics|wide",
+        ],
+        rows,
+    )
+}
+
+pub(super) fn current(group: &GroupFigures) -> Option<f64> {
+    group.is_complete.then_some(group.lag as f64)
+}
+
+pub(super) fn state(group: &GroupFigures) -> (Tone, &'static str) {
+    match group.lag {
+        // Its topics may be hidden from the viewer.
+        _ if !group.is_complete || group.topics.is_empty() => (Tone::Note, "Unknown"),
+        0 if group.members == 0 => (Tone::Good, "Idle"),
+        _ if group.lag == 0 || group.lag_ms < STUCK_AFTER_MS => (Tone::Good, "Keeping up"),
+        _ if group.members == 0 => (Tone::Warning, "No members"),
+        _ => (Tone::Warning, "Behind"),
+    }
+}
+
+/// The unread records, and the age of the oldest.
+pub(super) fn lag(records: u64, ms: u64) -> Markup {
+    html! { span.lag.warning[records > 0 && ms >= STUCK_AFTER_MS] { (shown::number(records)) span.age { @if records > 0 { (shown::age(ms)) } } } }
+}
+
+/// By how many records per second the lag has shrunk in the last minute.
+pub(super) fn pace(group: &GroupFigures) -> Option<f64> {
+    let mut recent =
+        group.lags.iter().rev().zip(0..5).skip(1).filter_map(|(lag, steps)| Some(((*lag)?, steps)));
+    let now = group.lag as f64;
+    // The newest point is on average half a step old.
+    let pace = recent
+        .next_back()
+        .map(|(then, steps)| (then - now) / ((f64::from(steps) + 0.5) * STEP.as_secs_f64()));
+    pace.filter(|_| group.is_complete)
+}
+
+/// When the lag will be zero, at that pace.
+pub(super) fn outlook(group: &GroupFigures) -> Markup {
+    html! { @match pace(group) {
+        _ if state(group).0 == Tone::Good => span.muted { "–" },
+        Some(pace) if pace > 0.0 => { "in " (shown::age(shown::whole(1e3 * group.lag as f64 / pace))) }
+        Some(pace) if pace < 0.0 => "no, lag grows",
+        Some(_) => "no progress",
+        None => span.muted { "not known yet" },
+    } }
+}

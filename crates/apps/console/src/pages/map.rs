@@ -1,0 +1,230 @@
+//! Which services publish to which topics, and which handle them. A service that does both appears
+//! twice, so the map is a few columns and needs no graph layout.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::future::join_all;
+use maud::{Markup, html};
+use quipu_gateway::Result;
+use quipu_insight::summary::Summary;
+
+use crate::letters::Letters;
+use crate::parts::{self, Tone};
+use crate::shown;
+use crate::url::Url;
+use crate::viewer::{Reply, Viewer};
+
+/// The entries of a column. The rest are counted.
+const SHOWN: usize = 25;
+/// The distance between two entries in pixels, as in the style sheet.
+const PITCH: usize = 64;
+/// The dead-letter topics that are read to count dead letters by group.
+const COUNTED_TOPICS: usize = 5;
+
+/// Pairs of a service and a topic.
+type Edges = BTreeSet<(String, String)>;
+
+#[derive(Default)]
+struct Graph {
+    summary: Summary,
+    publishes: Edges,
+    handles: Edges,
+    /// The event types of each topic.
+    types: BTreeMap<String, BTreeSet<String>>,
+    /// The groups of each handling service.
+    groups: BTreeMap<String, Vec<String>>,
+    /// The open dead letters of each group.
+    dead_letters: BTreeMap<String, usize>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Publishers,
+    Topics,
+    Handlers,
+}
+
+struct Column<'g> {
+    title: &'static str,
+    kind: Kind,
+    names: Vec<&'g str>,
+    omitted: usize,
+}
+
+impl Graph {
+    async fn load(viewer: &Viewer) -> Result<Self> {
+        let mut graph = Self { summary: Summary::all(viewer.client()).await?, ..Self::default() };
+        for it in
+            viewer.client().schemas().announcements().await?.into_iter().map(|it| it.announcement)
+        {
+            if graph.summary.topics.contains_key(it.topic.as_str()) {
+                graph.types.entry(it.topic.to_string()).or_default().insert(it.event_type);
+                if it.is_handler { &mut graph.handles } else { &mut graph.publishes }
+                    .insert((it.service, it.topic.to_string()));
+            }
+        }
+        // A group with another name than its service is recognised by its members.
+        let services =
+            BTreeSet::from_iter(graph.handles.iter().map(|(service, _)| service.clone()));
+        let unnamed = graph.summary.groups.iter().filter(|(name, it)| {
+            it.members > 0 && !services.is_empty() && !services.contains(*name)
+        });
+        let described =
+            join_all(unnamed.take(SHOWN).map(|(name, _)| viewer.admin.describe_group(name))).await;
+        for (name, group) in &graph.summary.groups {
+            let members = described
+                .iter()
+                .flatten()
+                .filter(|it| it.summary.group == *name)
+                .flat_map(|it| &it.members);
+            let service =
+                members.map(|it| &it.client).find(|it| services.contains(*it)).unwrap_or(name);
+            graph.handles.extend(group.topics.keys().map(|topic| (service.clone(), topic.clone())));
+            graph.groups.entry(service.clone()).or_default().push(name.clone());
+        }
+        for (topic, _) in super::dead_letters::topics(&graph.summary)
+            .into_iter()
+            .filter(|it| it.1 > 0)
+            .take(COUNTED_TOPICS)
+        {
+            if graph.summary.topics[topic].is_complete
+                && viewer.session.may(&format!("subscribe:{topic}")).await
+            {
+                let mut letters = Letters::open(viewer, topic).await?;
+                while let Some(next) = letters.next().await? {
+                    next.into_iter()
+                        .filter_map(|it| it.group)
+                        .for_each(|group| *graph.dead_letters.entry(group).or_default() += 1);
+                }
+            }
+        }
+        Ok(graph)
+    }
+
+    fn rate(&self, topic: &str) -> f64 {
+        self.summary.topics.get(topic).and_then(|it| it.rate).unwrap_or(0.0)
+    }
+
+    /// The busiest topics among these edges, by name.
+    fn topics<'g>(
+        &self,
+        title: &'static str,
+        edges: impl Iterator<Item = &'g (String, String)>,
+    ) -> Column<'g> {
+        let mut names = Vec::from_iter(BTreeSet::from_iter(edges.map(|(_, topic)| topic.as_str())));
+        names.sort_by(|a, b| self.rate(b).total_cmp(&self.rate(a)));
+        let omitted = names.drain(names.len().min(SHOWN)..).len();
+        names.sort_unstable();
+        Column { title, kind: Kind::Topics, names, omitted }
+    }
+
+    /// The busiest services of these topics, by the mean row of their topics, so that few lines cross.
+    fn services(&self, kind: Kind, topics: &Column<'_>) -> Column<'_> {
+        let (title, edges) = if kind == Kind::Publishers {
+            ("Publishers", &self.publishes)
+        } else {
+            ("Handlers", &self.handles)
+        };
+        let mut rows = BTreeMap::<&str, Vec<usize>>::new();
+        for (service, topic) in edges {
+            if let Some(row) = topics.names.iter().position(|it| it == topic) {
+                rows.entry(service).or_default().push(row);
+            }
+        }
+        let rate =
+            |name: &str| rows[name].iter().map(|row| self.rate(topics.names[*row])).sum::<f64>();
+        let mut names = Vec::from_iter(rows.keys().copied());
+        names.sort_by(|a, b| rate(b).total_cmp(&rate(a)));
+        let omitted = names.drain(names.len().min(SHOWN)..).len();
+        names
+            .sort_by_key(|name| (100 * rows[name].iter().sum::<usize>() / rows[name].len(), *name));
+        Column { title, kind, names, omitted }
+    }
+
+    /// The whole map, or what is upstream and downstream of one service.
+    fn columns<'g>(&'g self, centre: &'g str) -> Vec<Column<'g>> {
+        if centre.is_empty() {
+            let topics = self.topics("Topics", self.publishes.iter().chain(&self.handles));
+            let handlers = self.services(Kind::Handlers, &topics);
+            return vec![self.services(Kind::Publishers, &topics), topics, handlers];
+        }
+        let read = self.topics("Reads", self.handles.iter().filter(|it| it.0 == centre));
+        let written =
+            self.topics("Publishes to", self.publishes.iter().filter(|it| it.0 == centre));
+        let (own, handlers) = (
+            Column { title: "Service", kind: Kind::Handlers, names: vec![centre], omitted: 0 },
+            self.services(Kind::Handlers, &written),
+        );
+        vec![self.services(Kind::Publishers, &read), read, own, written, handlers]
+    }
+
+    fn entry(&self, kind: Kind, name: &str, is_centre: bool) -> Markup {
+        if kind == Kind::Topics {
+            let types =
+                Vec::from_iter(self.types.get(name).into_iter().flatten().map(String::as_str))
+                    .join(", ");
+            let rate =
+                shown::known(self.summary.topics.get(name).and_then(|it| it.rate).map(shown::rate));
+            return html! { div.entry.topic { p { (shown::topic(name)) span.muted { (rate) } } p.muted { span { (types) } } } };
+        }
+        let groups = self.groups.get(name).filter(|_| kind == Kind::Handlers).into_iter().flatten();
+        let dead: usize = groups.clone().filter_map(|it| self.dead_letters.get(it)).sum();
+        let worst = groups.map(|it| (it, &self.summary.groups[it])).max_by_key(|(_, it)| it.lag_ms);
+        html! { div.entry.centre[is_centre] {
+            p { (shown::link(&Url::service(name), name)) }
+            @if let Some((group, figures)) = worst { p {
+                @let (tone, word) = super::groups::state(figures);
+                a href=(Url::group(group)) { (tone.status(if tone == Tone::Warning { format!("{} behind, {}", shown::number(figures.lag), shown::age(figures.lag_ms)) } else { word.to_owned() })) }
+                @if dead > 0 { a href="/dead-letters" { (Tone::Broken.status(shown::counted(dead, "dead letter"))) } }
+            } }
+        } }
+    }
+
+    /// The lines between two columns, which are centred in a height of `rows`.
+    fn lines(&self, left: &Column<'_>, right: &Column<'_>, rows: usize) -> Markup {
+        let y = |column: &Column<'_>, name: &str| {
+            Some(
+                (rows - column.names.len()
+                    + 2 * column.names.iter().position(|it| *it == name)?
+                    + 1)
+                    * PITCH
+                    / 2,
+            )
+        };
+        let is_read = left.kind == Kind::Topics;
+        html! { svg.edges viewBox={ "0 0 100 " (rows * PITCH) } height=(rows * PITCH) preserveAspectRatio="none" role="img" aria-label="Connections" {
+            @for (service, topic) in (if is_read { &self.handles } else { &self.publishes }) {
+                @let (from, to) = if is_read { (topic, service) } else { (service, topic) };
+                @if let (Some(start), Some(end)) = (y(left, from), y(right, to)) {
+                    path.idle[self.rate(topic) == 0.0] d=(format!("M0,{start}C50,{start} 50,{end} 100,{end}")) stroke-width=(format!("{:.1}", 1.25 + 2.0 * (1.0 + self.rate(topic)).log10())) data-tip={ (from) " → " (to) } {}
+                }
+            }
+        } }
+    }
+}
+
+pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
+    let (graph, centre) = (Box::pin(Graph::load(viewer)).await?, viewer.text("service"));
+    let mut columns = graph.columns(&centre);
+    columns.retain(|column| !column.names.is_empty());
+    let rows = columns.iter().map(|column| column.names.len()).max().unwrap_or(0);
+    let (parent, title) =
+        if centre.is_empty() { (None, "Map") } else { (Some(("Map", "/map")), centre.as_str()) };
+    Reply::page(
+        title,
+        Some(5),
+        html! {
+            (parts::header(parent, title, "quipu catalog build", "")) (parts::silent(&graph.summary))
+            @if columns.len() < 2 {
+                (parts::empty("map", "No connections are known", "A service appears here when it publishes or handles typed events, or reads as a group.", "quipu sub TOPIC --group billing"))
+            } @else { div.map { @for (at, column) in columns.iter().enumerate() {
+                @if at > 0 { (graph.lines(&columns[at - 1], column, rows)) }
+                section {
+                    h2.label { (column.title) @if column.omitted > 0 { ", and " (shown::number(column.omitted)) " quieter ones" } }
+                    div { @for name in &column.names { (graph.entry(column.kind, name, *name == centre)) } }
+                }
+            } } }
+            p.progress { "Wider lines carry more events. Click a service to centre it. Services report their own names, and Kafka and HTTP producers are unknown." }
+        },
+    )
+}

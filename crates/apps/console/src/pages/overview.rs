@@ -1,0 +1,129 @@
+//! The first page: whether the cluster is healthy, and what needs a person.
+
+use std::time::Duration;
+
+use maud::{Markup, html};
+use quipu_gateway::Result;
+use quipu_insight::doctor::cluster::{self, Sample};
+use quipu_insight::doctor::finding::{Finding, Severity, named};
+use quipu_insight::doctor::views::Views;
+use quipu_insight::summary::Summary;
+use quipu_insight::text;
+
+use super::groups;
+use crate::parts::{self, Tone, figure};
+use crate::url::Url;
+use crate::viewer::{Reply, Viewer};
+use crate::{chart, shown};
+
+/// The length of the lists, and the number of groups that are diagnosed.
+const SHOWN: usize = 5;
+/// The time between the two samples of a diagnosis.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
+    let summary = Summary::all(viewer.client()).await?;
+    let behind = Summary::named(viewer.client(), &[], &furthest_behind(&summary)).await?;
+    let may_inspect = viewer.session.may("inspect").await;
+    let without = if summary.silent.is_empty() {
+        String::new()
+    } else {
+        format!(", without {}", named("node", &summary.silent))
+    };
+    Reply::live(
+        "Overview",
+        html! {
+            (parts::header(None, "Overview", "quipu doctor", ""))
+            @if may_inspect {
+                // The parameter makes the script load the findings again as soon as a node fails or returns.
+                div #findings data-src=(Url::new("/findings").with_all("silent", &summary.silent)) data-every="15" data-lazy {
+                    (Tone::Note.notice(html! { strong { "Checking the cluster…" } p.muted { "Nodes, replicas, disks, clocks and groups." } }))
+                }
+            } @else { (parts::silent(&summary)) }
+            (totals(&summary))
+            @if summary.topics.is_empty() {
+                (parts::empty("topics", "No topics yet", "Create a topic and publish an event. It appears here within seconds.", "quipu topic create fees && quipu pub fees '{\"amount\":120}'"))
+            } @else {
+                div.columns { @if let Some(traffic) = &summary.traffic {
+                    (chart::chart(&format!("Traffic in{without}"), &traffic.ins, traffic.bytes_in, shown::byte_rate))
+                    (chart::chart(&format!("Traffic out{without}"), &traffic.outs, traffic.bytes_out, shown::byte_rate))
+            } (dead_letters(&summary)) }
+                h2 { "Groups furthest behind" a href="/groups" { "All groups" } }
+                (groups::table(&behind, "TOPIC"))
+                }
+        },
+    )
+}
+
+fn furthest_behind(summary: &Summary) -> Vec<String> {
+    groups::by_lag(summary).into_iter().take(SHOWN).map(|(name, _)| name.clone()).collect()
+}
+
+fn totals(summary: &Summary) -> Markup {
+    let topics = || summary.topics.values();
+    let complete = |value: String| shown::known(topics().all(|it| it.is_complete).then_some(value));
+    let behind = summary.groups.values().filter(|it| groups::state(it).0 == Tone::Warning).count();
+    let open: u64 = topics().filter_map(|it| it.dead_letters).sum();
+    let rate = topics()
+        .filter_map(|it| it.rate)
+        .reduce(|a, b| a + b)
+        .or_else(|| summary.topics.is_empty().then_some(0.0));
+    html! { div.figures {
+        (figure("Topics", html! { a href="/topics" { (shown::number(summary.topics.len())) } }, shown::counted(topics().map(|it| it.partitions).sum::<u32>(), "partition")))
+        (figure("Records", complete(shown::number(topics().map(|it| it.records).sum::<u64>())), complete(text::bytes(topics().map(|it| it.bytes).sum()))))
+        (figure("Written", rate.map_or_else(|| shown::known(None), |it| complete(shown::rate(it))), "records"))
+        @if summary.has_all_groups {
+            (figure("Groups", html! { a href="/groups" { (shown::number(summary.groups.len())) } }, html! { @if behind > 0 { (Tone::Warning.status(format!("{behind} behind"))) } @else { "none behind" } }))
+            (figure("Dead letters", html! { a href="/dead-letters" { (complete(shown::number(open))) } }, html! { @if open > 0 { (Tone::Broken.status("open")) } @else { "open" } }))
+        } @else { (figure("Groups", shown::known(None), "")) (figure("Dead letters", shown::known(None), "")) }
+    } }
+}
+
+fn dead_letters(summary: &Summary) -> Markup {
+    let open = Vec::from_iter(
+        super::dead_letters::topics(summary).into_iter().filter(|(_, open)| *open > 0).take(SHOWN),
+    );
+    html! { @if !open.is_empty() { figure.chart {
+        figcaption { span.label { "Open dead letters" } a href="/dead-letters" { "By error" } }
+        ul.pairs { @for (name, open) in open { li { (shown::link(&Url::dead_letters(name), name)) (Tone::Broken.status(shown::number(open))) } } }
+    } } }
+}
+
+/// The findings of `quipu doctor`. Only the groups furthest behind are examined, so that the cost
+/// does not grow with the cluster.
+pub(crate) async fn findings(viewer: &Viewer) -> Result<Reply> {
+    let names = furthest_behind(&Summary::all(viewer.client()).await?);
+    let sample = async |delay| {
+        tokio::time::sleep(delay).await;
+        Sample::with_groups(&viewer.admin, Views::collect(&viewer.admin).await?, names.clone())
+            .await
+    };
+    let (first, second) =
+        futures::try_join!(Box::pin(sample(Duration::ZERO)), Box::pin(sample(SAMPLE_INTERVAL)))?;
+    let mut findings = cluster::findings(&first, &second);
+    for finding in findings.iter_mut().filter(|it| it.kind == "group-stuck") {
+        // The samples are too close to distinguish a slow group from one that has stopped.
+        (finding.what, finding.advice) =
+            ("is behind".to_owned(), "its page shows where, and why".to_owned());
+    }
+    let worst = findings.first().filter(|it| it.severity != Severity::Note);
+    let others = &findings[usize::from(worst.is_some())..];
+    Ok(Reply::Part(html! {
+        @if let Some(worst) = worst { (finding(worst)) } @else {
+            (Tone::Good.notice(html! { strong { "Healthy" } p.muted { (shown::counted(second.views.responses.len(), "node")) " up, and every partition has a leader." } }))
+        }
+        @if !others.is_empty() { details.more { summary { (shown::counted(others.len(), "other finding")) } @for other in others { (finding(other)) } } }
+    }))
+}
+
+fn finding(finding: &Finding) -> Markup {
+    let tone = match finding.severity {
+        Severity::Error => Tone::Broken,
+        Severity::Warning => Tone::Warning,
+        Severity::Note => Tone::Note,
+    };
+    let url = finding.place.strip_prefix("group ").map_or_else(|| Url::new("/nodes"), Url::group);
+    let is_predicate =
+        ["has ", "is ", "does ", "responds "].iter().any(|verb| finding.what.starts_with(verb));
+    tone.notice(html! { strong.sentence { a href=(url) { (finding.place) } (if is_predicate { " " } else { ": " }) (finding.what.replace("this command", "the console")) } p.muted { (parts::sentence(&finding.advice)) } })
+}

@@ -1,0 +1,226 @@
+//! One record, for the side panel.
+
+use futures::future::join_all;
+use maud::{Markup, html};
+use quipu_client::{Record, TopicPartition};
+use quipu_gateway::Result;
+use quipu_insight::decode::{Decoded, Form};
+use quipu_insight::filter::Content;
+use quipu_insight::json::{DEPTH_MAX, Json};
+use quipu_insight::summary::Summary;
+use quipu_insight::{document, text};
+use quipu_types::dead_letters::TOPIC_SUFFIX;
+use quipu_worker::DeadLetter;
+
+use crate::assets::icon;
+use crate::letters::Letters;
+use crate::parts::{self, Tone};
+use crate::url::Url;
+use crate::viewer::{Reply, Viewer};
+use crate::{selection, shown};
+
+/// How much of a value is shown. A field counts as at least [`FIELD_BYTES`], for its markup.
+const SHOWN_BYTES: usize = 64 << 10;
+const FIELD_BYTES: usize = 100;
+/// The longest text that is shown of a key or a header, or offered as a filter.
+const SHORT_CHARS: usize = 400;
+const GROUPS_MAX: usize = 20;
+const HEADERS_MAX: usize = 100;
+
+pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
+    let record = selection::record(viewer).await?;
+    let schemas = Box::pin(viewer.session.decoder.resolve(std::slice::from_ref(&record))).await;
+    let (content, at, topic) =
+        (Content::new(&record, &schemas), viewer.text("at"), Url::topic(&record.topic));
+    let (envelope, letter) = (content.envelope(), DeadLetter::read(record.clone()));
+    let mut tree = Tree { topic: topic.clone(), left: SHOWN_BYTES };
+    let similar = viewer
+        .button(
+            "Publish similar",
+            "",
+            &topic.join("publish").with("at", &at),
+            &[format!("publish:{}", record.topic)],
+        )
+        .await;
+    let (groups, form) = futures::join!(
+        Box::pin(groups(viewer, &record)),
+        Box::pin(form(viewer, content.value.as_ref()))
+    );
+    Reply::page(
+        &at,
+        None,
+        html! { article #record {
+            h1.mono { (shown::topic(&record.topic)) "/" (record.partition) "@" (record.offset) }
+            div.buttons {
+                @if let Some(envelope) = &envelope { a.button href=(Url::trace(&envelope.correlation_id)) { (icon("trace")) "Trace" } }
+                (similar)
+                @if record.value.is_some() { a.button href=(Url::new("/record/value").with("at", &at)) download { (icon("download")) "Download" } }
+            }
+            @if let Some(error) = &letter.error { (Tone::Broken.notice(html! { strong { "Dead letter" } p { (shown::cut(error, 10 * SHORT_CHARS)) } })) }
+            dl {
+                dt { "Time" } dd.mono { (shown::time(record.timestamp)) }
+                @if let Some(key) = &content.key { dt { "Key" } dd.leaf.mono { (shown::cut(&key.text, SHORT_CHARS)) (tree.filter("key", &Json::new(&key.text).text())) } }
+                @if let Some(envelope) = &envelope {
+                    dt { "Type" } dd.leaf { (envelope.event_type) (tree.filter("type", &envelope.event_type)) }
+                    @if let Some(source) = &envelope.source { dt { "Source" } dd { (shown::link(&Url::service(source), source)) } }
+                }
+                @if let (Some(topic), Some(partition), Some(offset)) = (&letter.topic, letter.partition, letter.offset) {
+                    dt { "Original" } dd { (shown::record(topic, partition, offset, format!("{topic}/{partition}@{offset}"))) }
+                }
+            }
+            h2 { "Value" span.muted { (form) @if let Some(value) = &record.value { ", " (text::bytes(value.len() as u64)) } } }
+            @if let Some(value) = &content.value { (tree.whole(value, content.json())) }
+            (groups.unwrap_or_else(|problem| parts::problem(&problem)))
+            @if !record.headers.is_empty() {
+                h2 { "Headers" @if record.headers.len() > HEADERS_MAX { span.muted { "the first " (HEADERS_MAX) } } }
+                div.tree { @for header in record.headers.iter().take(HEADERS_MAX) {
+                    @let name = shown::cut(header.key(), SHORT_CHARS);
+                    @let value = header.value().map_or_else(|| "null".to_owned(), |it| readable(it));
+                    (tree.leaf(&name, &format!("header.{name}"), &shown::cut(&value, SHORT_CHARS), true))
+                } }
+            }
+            (parts::command(&format!("quipu replay {} -p {} --from {} -n 1 -o json", record.topic, record.partition, record.offset)))
+        } },
+    )
+}
+
+pub(crate) async fn download(viewer: &Viewer) -> Result<Reply> {
+    let Record { topic, partition, offset, value, .. } = selection::record(viewer).await?;
+    Ok(Reply::Download(format!("{topic}-{partition}-{offset}.bin"), value.unwrap_or_default()))
+}
+
+fn readable(bytes: &[u8]) -> String {
+    let text = str::from_utf8(bytes).ok().filter(|it| !it.contains('\0'));
+    text.map_or_else(
+        || format!("(hex {})", document::hex(&bytes[..bytes.len().min(SHORT_CHARS)])),
+        str::to_owned,
+    )
+}
+
+/// How the value was decoded.
+async fn form(viewer: &Viewer, value: Option<&Decoded>) -> Markup {
+    html! { @match value.map(|it| &it.form) {
+        None => "none: the record deletes its key",
+        Some(Form::Json) => "JSON",
+        Some(Form::Text) => "text",
+        Some(Form::Hex) => "binary, as hex",
+        Some(Form::Schema { id, format }) => {
+            (super::schemas::format_name(*format)) ", "
+            @match viewer.client().schemas().versions_of_id(*id).await.unwrap_or_default().first() {
+                Some(it) => a href=(Url::subject(&it.subject).with("version", it.version)) { (it.subject) " v" (it.version) },
+                None => { "schema " (id) }
+            }
+        }
+    } }
+}
+
+/// Which groups have committed a position beyond the record.
+async fn groups(viewer: &Viewer, record: &Record) -> Result<Markup> {
+    let groups = Summary::named(viewer.client(), &[record.topic.to_string()], &[]).await?.groups;
+    let positions =
+        join_all(groups.keys().take(GROUPS_MAX).map(|name| viewer.admin.fetch_offsets(name))).await;
+    let failed = Box::pin(failed_groups(viewer, record)).await?;
+    let partition = TopicPartition::new(&*record.topic, record.partition);
+    Ok(html! { @if !groups.is_empty() {
+        h2 { "Groups" @if groups.len() > GROUPS_MAX { a href=(Url::topic(&record.topic).join("groups")) { "All " (groups.len()) } } }
+        ul.pairs { @for (name, stored) in groups.keys().zip(positions) { li { (shown::group(name))
+            @match stored.map(|all| all.get(&partition).is_some_and(|it| it.offset > record.offset)) {
+                _ if failed.contains(name) => a href=(Url::dead_letters(&format!("{}{TOPIC_SUFFIX}", record.topic))) { (Tone::Broken.status("dead letter")) },
+                Ok(true) => span data-tip="Handled, or stored as a dead letter. The trace shows which." { (Tone::Good.status("committed")) },
+                Ok(false) => (Tone::Note.status("waiting")),
+                Err(_) => (shown::known(None)),
+            }
+        } } }
+    } })
+}
+
+/// The groups that have the record among the first open dead letters of its topic.
+async fn failed_groups(viewer: &Viewer, record: &Record) -> Result<Vec<String>> {
+    let (topic, mut groups) = (format!("{}{TOPIC_SUFFIX}", record.topic), Vec::new());
+    let summary = Summary::named(viewer.client(), std::slice::from_ref(&topic), &[]).await?;
+    if summary.topics.values().any(|it| it.dead_letters > Some(0))
+        && viewer.session.may(&format!("subscribe:{topic}")).await
+    {
+        let mut letters = Letters::open(viewer, &topic).await?;
+        while let Some(next) = letters.next().await? {
+            let own = next.into_iter().filter(|it| {
+                it.partition.zip(it.offset) == Some((record.partition, record.offset))
+            });
+            groups.extend(own.filter_map(|it| it.group));
+        }
+    }
+    Ok(groups)
+}
+
+/// The path of a field at the top of a value, such that a filter does not take it for another part.
+pub(super) fn field_path(name: &str) -> String {
+    let is_reserved = ["key", "type", "value", "header", ""]
+        .contains(&name.split('.').next().unwrap_or_default());
+    if is_reserved { format!("value.{name}") } else { name.to_owned() }
+}
+
+/// Renders a value as a tree, whose fields can become filters and columns.
+struct Tree {
+    topic: Url,
+    /// The bytes that may still be shown.
+    left: usize,
+}
+
+impl Tree {
+    fn whole(&mut self, value: &Decoded, json: Option<Json<'_>>) -> Markup {
+        html! {
+            @if let Some(why) = &value.schema_error { (Tone::Warning.notice(html! { "The schema was not applied: " (why) })) }
+            div.tree {
+                @if value.text.len() <= SHOWN_BYTES { button.close type="button" aria-label="Copy the value" data-tip="Copy the value" data-copy=(value.text) { (icon("copy")) } }
+                @match json.filter(|it| !it.is_scalar()) {
+                    Some(json) => (self.members(json, None, 0)),
+                    None => pre { (self.take(&value.text)) },
+                }
+            }
+            @if self.left == 0 { p.muted { "The value is longer. Download it to see the rest." } }
+        }
+    }
+
+    fn take(&mut self, text: &str) -> String {
+        let shown = shown::cut(text, self.left);
+        self.left = self.left.saturating_sub(shown.len().max(FIELD_BYTES));
+        shown
+    }
+
+    fn members(&mut self, json: Json<'_>, path: Option<&str>, depth: usize) -> Markup {
+        let mut members = Vec::new();
+        json.members(&mut |name, member| {
+            if self.left == 0 {
+                return;
+            }
+            let name = shown::cut(name, SHORT_CHARS);
+            let path = path.map_or_else(|| field_path(&name), |path| format!("{path}.{name}"));
+            self.left = self.left.saturating_sub(path.len());
+            members.push(if member.is_scalar() || depth + 1 == DEPTH_MAX {
+                let text = self.take(&member.text());
+                self.leaf(&name, &path, &text, member.is_string())
+            } else {
+                html! { details open[depth < 3] { summary { (self.take(&name)) } (self.members(member, Some(&path), depth + 1)) } }
+            });
+        });
+        html! { @if members.is_empty() && self.left > 0 { div.leaf { (self.take(&json.text())) } } @for member in members { (member) } }
+    }
+
+    fn leaf(&self, name: &str, path: &str, text: &str, is_string: bool) -> Markup {
+        html! { div.leaf {
+            span.muted { (name) } span.literal[!is_string] { (text) }
+            (self.filter(path, text))
+            a.add href=(self.topic.with("col", path)) aria-label={ "Show " (path) " as a column" } data-tip="Show as a column" { (icon("column")) }
+        } }
+    }
+
+    fn filter(&self, path: &str, text: &str) -> Markup {
+        let is_plain =
+            !text.is_empty() && !text.contains(|it: char| it.is_whitespace() || it == '"');
+        let term =
+            if is_plain { format!("{path} = {text}") } else { format!("{path} = \"{text}\"") };
+        html! { @if text.len() <= SHORT_CHARS {
+            a.add href=(self.topic.with("q", term)) aria-label={ "Filter by " (path) } data-tip="Show only records with this value" { (icon("filter")) }
+        } }
+    }
+}
