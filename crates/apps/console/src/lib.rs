@@ -7,6 +7,7 @@
 //! - Start reading at `routes.rs`, then `parts.rs`, from which every page is built.
 
 mod assets;
+mod changes;
 mod chart;
 mod layout;
 mod letters;

@@ -12,7 +12,7 @@ use quipu_client::ErrorCode;
 use quipu_gateway::{Exchange, Problem, Query, Result, Route};
 
 use crate::viewer::{Reply, Viewer};
-use crate::{Console, assets, layout, login, pages, parts};
+use crate::{Console, assets, changes, layout, login, pages, parts};
 
 /// How long a page may take. A change is never cut short.
 const PAGE_WAIT: Duration = Duration::from_secs(15);
@@ -45,7 +45,18 @@ const PAGES: &[(&str, Handler)] = &[
 ];
 
 /// GET shows the form or the preview, and POST submits it.
-const CHANGES: &[(&str, Handler)] = &[];
+const CHANGES: &[(&str, Handler)] = &[
+    ("/create-topic", |it| Box::pin(changes::topics::create(it))),
+    ("/topics/{topic}/alter", |it| Box::pin(changes::topics::alter(it))),
+    ("/topics/{topic}/delete", |it| Box::pin(changes::topics::delete(it))),
+    ("/topics/{topic}/publish", |it| Box::pin(changes::publish::publish(it))),
+    ("/topics/{topic}/replay", |it| Box::pin(changes::replay::replay(it))),
+    ("/groups/{group}/reset", |it| Box::pin(changes::groups::reset(it))),
+    ("/groups/{group}/delete", |it| Box::pin(changes::groups::delete(it))),
+    ("/dead-letters/{topic}/redrive", |it| Box::pin(changes::dead_letters::redrive(it))),
+    ("/dead-letters/{topic}/discard", |it| Box::pin(changes::dead_letters::discard(it))),
+    ("/register-schema", |it| Box::pin(changes::schemas::register(it))),
+];
 
 /// Each handler, and whether it belongs to a change.
 static ROUTES: LazyLock<Vec<Route<(Handler, bool)>>> = LazyLock::new(|| {

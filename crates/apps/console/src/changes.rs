@@ -1,0 +1,144 @@
+//! Changes. Each is a form, then a preview, then the result. The preview's form carries what it has
+//! shown, and the change acts on exactly that.
+
+pub(crate) mod dead_letters;
+pub(crate) mod groups;
+pub(crate) mod publish;
+pub(crate) mod replay;
+pub(crate) mod schemas;
+pub(crate) mod topics;
+
+use axum::http::StatusCode;
+use maud::{Markup, html};
+use quipu_gateway::{Problem, Result};
+
+use crate::parts::{self, Tone};
+use crate::url::Url;
+use crate::viewer::{Page, Reply, Viewer};
+
+/// What a submitted form leads to.
+enum Outcome {
+    /// What would happen, and the button that names the effect. Without one, nothing can be done.
+    Preview(Markup, Option<String>),
+    /// Work in progress. The script submits the form again with this step.
+    Working(Markup, &'static str),
+    /// What has happened, and the page that shows it. The default is the current page.
+    Done(Markup, Option<Url>),
+}
+
+impl Outcome {
+    fn done(text: impl maud::Render, url: Option<Url>) -> Self {
+        Self::Done(text.render(), url)
+    }
+}
+
+struct Change<'v> {
+    viewer: &'v Viewer,
+    title: String,
+    /// `None` if the change needs no input, and starts with its preview.
+    fields: Option<Markup>,
+    is_destructive: bool,
+}
+
+impl<'v> Change<'v> {
+    fn new(viewer: &'v Viewer, title: impl Into<String>, fields: Option<Markup>) -> Self {
+        Self { viewer, title: title.into(), fields, is_destructive: false }
+    }
+
+    fn destructive(self) -> Self {
+        Self { is_destructive: true, ..self }
+    }
+
+    /// `act` gets whether the viewer has confirmed the preview, which only a POST can do.
+    async fn run(self, act: impl AsyncFnOnce(bool) -> Result<Outcome>) -> Result<Reply> {
+        let step = self.viewer.text("step");
+        let is_submitted = self.fields.is_none() || ["preview", "apply"].contains(&step.as_str());
+        let outcome = if is_submitted {
+            Box::pin(act(self.viewer.is_post && step == "apply")).await.map(Some)
+        } else {
+            Ok(None)
+        };
+        self.render(outcome)
+    }
+
+    fn render(self, outcome: Result<Option<Outcome>>) -> Result<Reply> {
+        let status = match &outcome {
+            Err(problem) if problem.status == StatusCode::UNAUTHORIZED => {
+                return Err(problem.clone());
+            }
+            Err(problem) => problem.status,
+            Ok(_) => StatusCode::OK,
+        };
+        let has_fields = self.fields.is_some();
+        let body = html! { form #change method="post" action=(self.viewer.path) autocomplete="off" {
+            h1 { (self.title) }
+            @if let Err(problem) = &outcome { (parts::problem(problem)) }
+            @if let Some(fields) = self.fields { div.fields hidden[matches!(outcome, Ok(Some(_)))] { (fields) } }
+            @match outcome {
+                Ok(None) | Err(_) => div.buttons {
+                    @if has_fields { button.button.primary name="step" value="preview" { "Preview" } }
+                    button.button type="button" data-close { "Cancel" }
+                },
+                Ok(Some(Outcome::Preview(preview, button))) => { (preview) div.buttons {
+                    @if let Some(label) = button { button.button.primary.danger[self.is_destructive] name="step" value="apply" { (label) } }
+                    @if has_fields { button.button name="step" value="edit" formnovalidate { "Back" } } @else { button.button type="button" data-close { "Cancel" } }
+                } }
+                Ok(Some(Outcome::Working(progress, step))) => { (progress) div.buttons {
+                    button name="step" value=(step) data-continue hidden {}
+                    button #stop .button type="button" { "Stop" }
+                } }
+                Ok(Some(Outcome::Done(text, url))) => { (Tone::Good.notice(text)) div.buttons {
+                    @if let Some(url) = url { a #done .button.primary href=(url) { "Done" } } @else { button #done .button.primary type="button" data-close { "Done" } }
+                } }
+            }
+        } };
+        Ok(Reply::Page(Page { status, title: self.title, body, every: None }))
+    }
+}
+
+fn input(label: &str, name: &str, value: &str, example: &str) -> Markup {
+    html! { label { (label) input name=(name) value=(value) placeholder=(example) spellcheck="false"; } }
+}
+
+fn area(label: &str, name: &str, value: &str, example: &str, rows: u32) -> Markup {
+    // A browser drops the first line break of the element.
+    html! { label { (label) textarea name=(name) rows=(rows) placeholder=(example) spellcheck="false" { "\n" (value) } } }
+}
+
+fn position_help() -> Markup {
+    html! { p.muted { (parts::sentence("use `start`, `end`, an age such as `-1h`, a time such as `2026-01-01T09:00Z`, or an offset such as `42`.")) } }
+}
+
+fn hidden(name: &str, value: impl std::fmt::Display) -> Markup {
+    html! { input type="hidden" name=(name) value=(value); }
+}
+
+/// The lines `NAME=VALUE` of a field.
+fn pairs(viewer: &Viewer, field: &str) -> Result<Vec<(String, String)>> {
+    let pair = |line: &str| {
+        let (name, value) = line.split_once('=').ok_or_else(|| {
+            Problem::invalid(field, format_args!("write \"{line:.80}\" as NAME=VALUE"))
+        })?;
+        Ok((name.trim().to_owned(), value.trim().to_owned()))
+    };
+    viewer.text(field).lines().filter(|line| !line.trim().is_empty()).map(pair).collect()
+}
+
+/// The field in which the viewer types the name of what is to be deleted.
+fn typed_name(viewer: &Viewer) -> Markup {
+    html! { label { span { "Type " code { (viewer.name) } " to confirm" } input name="typed" required data-expect=(viewer.name) spellcheck="false"; } }
+}
+
+fn check_typed_name(viewer: &Viewer) -> Result<()> {
+    (viewer.text("typed") == viewer.name)
+        .then_some(())
+        .ok_or_else(|| Problem::invalid("typed", "the name differs, so nothing was deleted"))
+}
+
+/// Fails if a topic was created again since its preview.
+fn check_same_topic(previewed: &str, id: impl std::fmt::Display) -> Result<()> {
+    let why = "the topic is not the one of the preview, so nothing was changed: start again";
+    (previewed == id.to_string())
+        .then_some(())
+        .ok_or_else(|| Problem::invalid("id", why).status(StatusCode::CONFLICT))
+}

@@ -1,0 +1,174 @@
+//! Copies the selected records to another topic.
+//!
+//! The form holds the whole state: `start` and `end` are the offsets that remain, `total` is the number
+//! of matches, and `copied` how many are done. While the matches are counted, `counting` is how far.
+
+use maud::{Markup, html};
+use quipu_gateway::{Problem, Result};
+use quipu_insight::extent::{Cursor, Extent};
+use quipu_insight::replay::{HEADER, Replay};
+use quipu_insight::summary::Summary;
+
+use super::{Change, Outcome, hidden, input};
+use crate::parts::{self, Tone};
+use crate::url::Url;
+use crate::viewer::{Reply, Viewer};
+use crate::{selection, shown};
+
+struct State {
+    start: Cursor,
+    end: Cursor,
+    total: u64,
+    copied: u64,
+}
+
+pub(crate) async fn replay(viewer: &Viewer) -> Result<Reply> {
+    let (name, terms) = (&viewer.name, selection::terms(viewer));
+    let groups = if viewer.text("step") == "apply" {
+        Summary::default()
+    } else {
+        Summary::named(viewer.client(), std::slice::from_ref(name), &[]).await?
+    }
+    .groups;
+    let rewind = |group: &String| {
+        let url = Url::group(group)
+            .join("reset")
+            .with("topic", name)
+            .with("to", viewer.text("from"))
+            .keep(&viewer.query, &["partitions"]);
+        html! { a.name href=(url) data-dialog { (group) } }
+    };
+    let fields = html! {
+        (input("Copy to the topic", "target", &viewer.text("target"), "an existing topic"))
+        div.columns { (input("From", "from", &viewer.text("from"), "start")) (input("Until", "until", &viewer.text("until"), "now")) (input("Partitions", "partitions", &viewer.text("partitions"), "all")) }
+        (super::position_help())
+        @for term in terms.iter().map(String::as_str).chain(terms.is_empty().then_some("")) { (input("Filter", "q", term, "none")) }
+        @if !groups.is_empty() { p.muted { "Or rewind a group, so that it reads the events again: " (shown::list(groups.keys().map(rewind))) } }
+    };
+    Change::new(viewer, format!("Replay {name}"), Some(fields))
+        .run(async |is_confirmed| step(viewer, is_confirmed).await)
+        .await
+}
+
+async fn step(viewer: &Viewer, is_confirmed: bool) -> Result<Outcome> {
+    let (total, copied) = (
+        viewer.get("total")?.unwrap_or(0),
+        viewer.get::<i64>("copied")?.map_or(0, i64::unsigned_abs),
+    );
+    let (mut state, counting) = match (viewer.get("start")?, viewer.get("end")?) {
+        // A link can claim any total, so what remains is counted again.
+        (Some(start), Some(end)) if !viewer.is_post => {
+            (State { start: Cursor::clone(&start), end, total: copied, copied }, Some(start))
+        }
+        (Some(start), Some(end)) => (State { start, end, total, copied }, viewer.get("counting")?),
+        _ if is_confirmed => return Err(Problem::invalid("start", "preview the replay first")),
+        _ => {
+            let extent = selection::extent(viewer).await?;
+            (
+                State { start: extent.starts(), end: extent.ends(), total: 0, copied: 0 },
+                Some(extent.starts()),
+            )
+        }
+    };
+    if let Some(counting) = counting {
+        let mut replay = open(viewer, &counting, &state.end).await?;
+        state.total = state.total.saturating_add(replay.count().await?);
+        if !replay.extent.is_empty() {
+            let text = format!(
+                "Counting: {} so far, {} left to read.",
+                shown::counted(state.total, "event"),
+                shown::number(replay.extent.len())
+            );
+            return Ok(Outcome::Working(
+                html! { p { (text) } (state.fields()) (hidden("counting", replay.extent.starts())) },
+                "preview",
+            ));
+        }
+    } else if is_confirmed {
+        // After a failure, the form keeps its state, so that the viewer can repeat this step only.
+        return Ok(copy(viewer, &mut state)
+            .await
+            .unwrap_or_else(|problem| state.preview(viewer, &parts::problem(&problem))));
+    }
+    let permission = format!("publish:{}", viewer.text("target").trim());
+    if !viewer.session.may(&permission).await {
+        return Ok(Outcome::Preview(
+            Tone::Warning.notice(format!("Copying needs the permission {permission}.")),
+            None,
+        ));
+    }
+    Ok(state.preview(viewer, &html! {}))
+}
+
+async fn open(viewer: &Viewer, start: &Cursor, end: &Cursor) -> Result<Replay> {
+    // Unlike a page, a replay must not default to the first partitions of a large topic.
+    let mut extent =
+        Extent::of(viewer.client(), &viewer.name, &selection::partitions(viewer)?).await?;
+    extent.start_at(start)?;
+    extent.end_at(end)?;
+    Ok(Replay::new(
+        viewer.client(),
+        viewer.session.decoder.clone(),
+        extent,
+        selection::filter(viewer)?,
+        viewer.text("target").trim(),
+    )
+    .await?)
+}
+
+async fn copy(viewer: &Viewer, state: &mut State) -> Result<Outcome> {
+    let (mut replay, target) =
+        (open(viewer, &state.start, &state.end).await?, viewer.text("target").trim().to_owned());
+    state.copied = state.copied.saturating_add(replay.copy(&viewer.session.producer).await?);
+    state.start = replay.extent.starts();
+    let State { start, end, total, copied } = &*state;
+    if replay.extent.is_empty() {
+        let missing = if copied < total {
+            " Retention or compaction has removed the others since the preview."
+        } else {
+            ""
+        };
+        return Ok(Outcome::done(
+            format!("Copied {} to {target}.{missing}", shown::counted(copied, "event")),
+            Some(Url::topic(&target)),
+        ));
+    }
+    let url = viewer
+        .url(&["target", "partitions", "q"])
+        .with("step", "preview")
+        .with("start", start)
+        .with("end", end)
+        .with("total", total)
+        .with("copied", copied);
+    let progress = html! {
+        p data-url=(url) { "Copied " (shown::number(copied)) " of " (shown::counted(total, "event")) "." }
+        progress value=(copied) max=(total) aria-label="Copied" {}
+        p.muted { "Closing this tab pauses the copy, and its address continues it." } (state.fields())
+    };
+    Ok(Outcome::Working(progress, "apply"))
+}
+
+impl State {
+    fn fields(&self) -> Markup {
+        html! { (hidden("start", &self.start)) (hidden("end", &self.end)) (hidden("total", self.total)) (hidden("copied", self.copied)) }
+    }
+
+    fn preview(&self, viewer: &Viewer, notice: &Markup) -> Outcome {
+        let (left, target) = (self.total.saturating_sub(self.copied), viewer.text("target"));
+        let preview = html! {
+            (notice)
+            dl {
+                dt { "Matches" } dd { (shown::counted(self.total, "event")) " in " (shown::counted(self.end.offsets.len(), "partition")) }
+                @for (label, name) in [("From", "from"), ("Until", "until")] { @if viewer.has(name) && !viewer.has("start") { dt { (label) } dd.mono { (viewer.text(name)) } } }
+                @for term in selection::terms(viewer) { dt { "Filter" } dd.mono { (term) } }
+                @if self.copied > 0 { dt { "Copied" } dd { (shown::number(self.copied)) } }
+                dt { "Target" } dd { (shown::topic(&target)) }
+            }
+            p.muted { "Each copy gets the current time, and the header " code { (HEADER) } " with the position of its original." } (self.fields())
+        };
+        Outcome::Preview(
+            preview,
+            (left > 0).then(|| format!("Copy {} to {target}", shown::counted(left, "event"))),
+        )
+    }
+}

@@ -1,0 +1,100 @@
+//! Checks a schema against the versions of its subject, and registers it.
+
+use maud::html;
+use quipu_client::schemas::{NewSchema, SchemaCheck, SchemaFormat, SchemaSource, VersionAt};
+use quipu_gateway::{Problem, Result};
+use quipu_insight::diff;
+
+use super::{Change, Outcome, area, input, pairs};
+use crate::pages::schemas::{format_name, lines};
+use crate::parts::{self, Tone};
+use crate::url::Url;
+use crate::viewer::{Reply, Viewer};
+
+pub(crate) async fn register(viewer: &Viewer) -> Result<Reply> {
+    let (schemas, subject) = (viewer.client().schemas(), viewer.text("subject").trim().to_owned());
+    // The check reports why a subject cannot be read.
+    let latest = if subject.is_empty() {
+        None
+    } else {
+        schemas.version(&subject, VersionAt::Latest).await.ok()
+    };
+    let latest = latest.map(|it| it.schema.source);
+    let (format, text, references) = match latest.as_ref().filter(|_| !viewer.is_post) {
+        Some(it) => (
+            it.format,
+            it.text.clone(),
+            it.references
+                .iter()
+                .map(|it| format!("{}={}:{}\n", it.name, it.subject, it.version))
+                .collect(),
+        ),
+        None => (
+            viewer.get("format")?.unwrap_or(SchemaFormat::Avro),
+            viewer.text("schema"),
+            viewer.text("references"),
+        ),
+    };
+    let fields = html! {
+        div.columns {
+            (input("Subject", "subject", &subject, "fees-value"))
+            label { "Format" select name="format" { @for it in SchemaFormat::ALL { option value=(it.name()) selected[*it == format] { (format_name(*it)) } } } }
+        }
+        (area("Schema", "schema", &text, "", 14))
+        (area("References, one per line", "references", &references, "NAME=SUBJECT:VERSION", 1))
+    };
+    let act = async |is_confirmed: bool| {
+        let mut source = SchemaSource::new(format, &text);
+        for (name, target) in pairs(viewer, "references")? {
+            let target = target
+                .rsplit_once(':')
+                .and_then(|(subject, version)| Some((subject, version.parse().ok()?)));
+            let (subject, version) = target.ok_or_else(|| {
+                Problem::invalid("references", "write each as NAME=SUBJECT:VERSION")
+            })?;
+            source = source.reference(&name, subject, version);
+        }
+        if !is_confirmed {
+            return check(viewer, &subject, source, latest.as_ref()).await;
+        }
+        let version = schemas.register(NewSchema::new(&subject, source)).await?.version.version;
+        Ok(Outcome::done(
+            format!("The schema is version {version} of {subject}."),
+            Some(Url::subject(&subject).with("version", version)),
+        ))
+    };
+    Change::new(viewer, "Register a schema", Some(fields)).run(act).await
+}
+
+async fn check(
+    viewer: &Viewer,
+    subject: &str,
+    source: SchemaSource,
+    latest: Option<&SchemaSource>,
+) -> Result<Outcome> {
+    let schemas = viewer.client().schemas();
+    let checked = schemas.check(SchemaCheck::new(subject, source.clone())).await?;
+    let changes =
+        diff::changes(&latest.map(diff::readable).unwrap_or_default(), &diff::readable(&source));
+    if let Ok(known) = schemas.look_up(subject, source).await {
+        return Ok(Outcome::Preview(
+            Tone::Note
+                .notice(format!("This is already version {} of {subject}.", known.version.version)),
+            None,
+        ));
+    }
+    let (level, permission) =
+        (checked.compatibility.name().to_lowercase(), format!("create:schema.{subject}"));
+    let may_register = viewer.session.may(&permission).await;
+    let preview = html! {
+        @if !checked.findings.is_empty() {
+            (Tone::Broken.notice(html! { strong { "Not compatible (" (level) ")" } @for it in checked.findings.iter().take(10) { (parts::sentence(&it.message)) } }))
+        } @else if latest.is_some() { (Tone::Good.notice(format!("Compatible ({level})."))) } @else { (Tone::Good.notice("Valid. It would be the first version.")) }
+        div.scroll tabindex="0" { (lines(changes)) }
+        @if !may_register { p.muted { "Registering it needs the permission " (permission) "." } }
+    };
+    Ok(Outcome::Preview(
+        preview,
+        (may_register && checked.findings.is_empty()).then(|| format!("Register under {subject}")),
+    ))
+}

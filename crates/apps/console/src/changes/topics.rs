@@ -1,0 +1,115 @@
+//! Creates a topic, changes one of its settings, or deletes it.
+
+use maud::html;
+use quipu_client::{NewTopic, TopicChange, TopicDescription};
+use quipu_gateway::Result;
+use quipu_insight::summary::Summary;
+
+use super::{
+    Change, Outcome, area, check_same_topic, check_typed_name, hidden, input, pairs, typed_name,
+};
+use crate::parts::Tone;
+use crate::shown;
+use crate::url::Url;
+use crate::viewer::{Reply, Viewer};
+
+pub(crate) async fn create(viewer: &Viewer) -> Result<Reply> {
+    let name = viewer.text("name").trim().to_owned();
+    let fields = html! {
+        (input("Name", "name", &name, "fees"))
+        div.columns { (input("Partitions", "partitions", &viewer.text("partitions"), "default")) (input("Replicas", "replication", &viewer.text("replication"), "default")) }
+        (area("Settings, one per line", "settings", &viewer.text("settings"), "retention-time=30d\ncleanup-policy=compact", 3))
+    };
+    let act = async |is_confirmed: bool| {
+        let count =
+            |name| viewer.get::<std::num::NonZeroU32>(name).map(|it| it.map_or(0, u32::from));
+        let (partitions, replication, config) = (
+            count("partitions")?,
+            count("replication")?,
+            pairs(viewer, "settings")?.into_iter().collect(),
+        );
+        let topic = viewer
+            .admin
+            .create_topic(NewTopic {
+                partitions,
+                replication,
+                config,
+                validate_only: !is_confirmed,
+                ..NewTopic::new(&name)
+            })
+            .await?;
+        if is_confirmed {
+            return Ok(Outcome::done(
+                format!("Created the topic {name}."),
+                Some(Url::topic(&name)),
+            ));
+        }
+        let settings = topic.config.iter().filter(|it| {
+            !it.is_default || ["retention-time", "min-insync"].contains(&it.key.as_str())
+        });
+        let preview = html! {
+            dl {
+                dt { "Partitions" } dd { (topic.partitions.len()) } dt { "Replicas" } dd { (topic.replication) }
+                @for it in settings { dt { (it.key) } dd { (it.value) @if let Some(pattern) = &it.policy { span.muted { " from the policy " (pattern) } } } }
+            }
+            @if topic.awaits_approval() { (Tone::Note.notice("The topic will accept events once it is approved with a change ticket.")) }
+        };
+        Ok(Outcome::Preview(preview, Some(format!("Create {name}"))))
+    };
+    Change::new(viewer, "Create a topic", Some(fields)).run(act).await
+}
+
+pub(crate) async fn alter(viewer: &Viewer) -> Result<Reply> {
+    let (name, key, value) =
+        (&viewer.name, viewer.text("key"), viewer.text("value").trim().to_owned());
+    let fields = html! { (hidden("key", &key)) (input(&key, "value", &value, "default")) p.muted { "Leave it empty to use the policy or the default." } };
+    let setting = |topic: TopicDescription| {
+        topic.config.into_iter().find(|it| it.key == key).map(|it| it.value).unwrap_or_default()
+    };
+    let act = async |is_confirmed: bool| {
+        let change = TopicChange { validate_only: !is_confirmed, ..TopicChange::new(name) };
+        let change = if value.is_empty() { change.reset(&key) } else { change.set(&key, &value) };
+        let after = setting(viewer.admin.alter_topic(change.clone()).await?);
+        if is_confirmed {
+            return Ok(Outcome::done(format!("{key} is now {after}."), None));
+        }
+        let preview = html! {
+            dl { dt { "Now" } dd.mono { (setting(viewer.admin.describe_topic(name).await?)) } dt { "Afterwards" } dd.mono { (after) } }
+            @if viewer.admin.deletes_sooner(change).await? { (Tone::Warning.notice("Records will be deleted sooner. Those beyond the new limit cannot be brought back.")) }
+        };
+        Ok(Outcome::Preview(preview, Some(format!("Change {key}"))))
+    };
+    Change::new(viewer, format!("Change a setting of {name}"), Some(fields)).run(act).await
+}
+
+pub(crate) async fn delete(viewer: &Viewer) -> Result<Reply> {
+    let name = &viewer.name;
+    let act = async |is_confirmed: bool| {
+        let id = viewer.admin.describe_topic(name).await?.topic_id;
+        if is_confirmed {
+            check_typed_name(viewer)?;
+            check_same_topic(&viewer.text("id"), id)?;
+            viewer.admin.delete_topic(name).await?;
+            return Ok(Outcome::done(
+                format!("Deleted the topic {name}."),
+                Some(Url::new("/topics")),
+            ));
+        }
+        let summary = Summary::named(viewer.client(), std::slice::from_ref(name), &[]).await?;
+        let records = summary
+            .topics
+            .get(name)
+            .filter(|it| it.is_complete)
+            .map_or_else(|| "all records".to_owned(), |it| shown::counted(it.records, "record"));
+        let preview = html! {
+            (Tone::Warning.notice(html! {
+                "This deletes " (records) " and cannot be undone."
+                @if !viewer.session.may("inspect").await { p { "Groups that you may not see may read it." } }
+                @if !summary.groups.is_empty() { p { "The topic is read by " (shown::list(summary.groups.keys().map(|it| shown::group(it)))) "." } }
+            }))
+            (hidden("id", id)) (typed_name(viewer))
+        };
+        Ok(Outcome::Preview(preview, Some(format!("Delete {name}"))))
+    };
+    Change::new(viewer, "Delete a topic", None).destructive().run(act).await
+}
