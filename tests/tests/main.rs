@@ -5,6 +5,7 @@ mod api;
 mod cli;
 mod cluster;
 mod groups;
+mod http;
 mod kafka;
 mod load;
 mod schemas;

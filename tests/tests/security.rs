@@ -11,6 +11,8 @@ macro_rules! cases {
     }};
 }
 
+pub(crate) use cases;
+
 mod access;
 mod audit;
 mod connection;
@@ -28,6 +30,8 @@ use anyhow::{Context, Result};
 use bytes::Bytes;
 use quipu_client::{AccessChange, Client, NewRecord, NewToken, NewTopic, Role, Security, User};
 
+pub(crate) use self::access::commands::quipu;
+pub(crate) use self::audit::recording::recorded;
 use self::connection::Connection;
 use self::secured::Secured;
 
@@ -38,9 +42,9 @@ const EVENT: &str = "a confidential event";
 const PROMPT: Duration = Duration::from_secs(15);
 
 /// A running cluster with a client of its administrator.
-struct Site {
-    secured: Secured,
-    client: Client,
+pub(crate) struct Site {
+    pub(crate) secured: Secured,
+    pub(crate) client: Client,
 }
 
 impl Site {
@@ -48,8 +52,8 @@ impl Site {
         Self::of(Box::pin(Secured::start(nodes, settings)).await?).await
     }
 
-    /// Starts the only node of a cluster that was prepared.
-    async fn start_prepared(mut secured: Secured) -> Result<Self> {
+    /// Starts a cluster that was prepared. Only node 1 gets its certificate here.
+    pub(crate) async fn start_prepared(mut secured: Secured) -> Result<Self> {
         secured.configure_tls(1);
         secured.cluster.start_all()?;
         Box::pin(secured.wait_healthy()).await?;
@@ -61,7 +65,7 @@ impl Site {
     }
 
     /// Stops the nodes without printing their logs.
-    fn end(self) {
+    pub(crate) fn end(self) {
         self.secured.cluster.end();
     }
 
@@ -70,18 +74,18 @@ impl Site {
     }
 
     /// Creates or replaces a user, and its only role, which has the same name.
-    async fn set_rules(&self, name: &str, allow: &[&str], deny: &[&str]) -> Result<()> {
+    pub(crate) async fn set_rules(&self, name: &str, allow: &[&str], deny: &[&str]) -> Result<()> {
         let changes = vec![role(name, allow, deny), user(name, &[name])];
         Ok(self.client.admin().change_access(changes).await?)
     }
 
     /// Creates a token that has no scopes and does not expire.
-    async fn token(&self, user: &str) -> Result<String> {
+    pub(crate) async fn token(&self, user: &str) -> Result<String> {
         let new = NewToken { user: Some(user.to_owned()), ..NewToken::default() };
         Ok(self.client.admin().create_token(new).await?.1.expose().to_owned())
     }
 
-    async fn revoke(&self, token: &str) -> Result<()> {
+    pub(crate) async fn revoke(&self, token: &str) -> Result<()> {
         Ok(self.client.admin().revoke_token(token_id(token)?).await?)
     }
 

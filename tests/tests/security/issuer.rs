@@ -1,9 +1,11 @@
-//! An identity provider for tests: it signs JWTs, and serves OpenID discovery and its keys over HTTPS.
+//! An identity provider for tests: it signs JWTs, and serves OpenID discovery, its keys and ID tokens
+//! over HTTPS.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use aws_lc_rs::digest::{SHA256, digest};
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::rsa::KeySize;
 use aws_lc_rs::signature::{
@@ -11,11 +13,11 @@ use aws_lc_rs::signature::{
     RSA_PSS_SHA256, RsaEncoding, RsaKeyPair, RsaPublicKeyComponents,
 };
 use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use quipu_proto::v1;
 use quipu_tls::{Files, PortTls, Usage, read_certificates};
 use serde_json::{Value, json};
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
@@ -23,6 +25,8 @@ use super::secured::Secured;
 
 pub(crate) const KEYS_PATH: &str = "/keys";
 const DISCOVERY_PATH: &str = "/.well-known/openid-configuration";
+/// The secret of its only client, `ui`.
+pub(crate) const CLIENT_SECRET: &str = "open-sesame";
 const AUDIENCE: &str = "quipu";
 /// For how many seconds after `exp` a node accepts a JWT.
 const LEEWAY: f64 = 30.0;
@@ -217,6 +221,11 @@ impl Issuer {
         self.jwt(json!({"sub": subject, "exp": now() - LEEWAY + lifetime.as_secs_f64()}))
     }
 
+    /// An authorization code. The verifier of this PKCE challenge redeems it for [`Self::jwt`].
+    pub(crate) fn code(&self, challenge: &str, changes: Value) -> String {
+        format!("{challenge}{}", self.jwt(changes))
+    }
+
     pub(crate) fn key(&self) -> Key {
         self.state().key.clone()
     }
@@ -252,6 +261,14 @@ impl Issuer {
     }
 }
 
+/// The ID token in a code, if the request has its verifier and the client's secret.
+fn redeem<'f>(head: &str, form: &'f str) -> Option<&'f str> {
+    let field = |name| form.split('&').find_map(|it| it.strip_prefix(name));
+    let challenge = encode(digest(&SHA256, field("code_verifier=")?.as_bytes()));
+    let is_client = head.contains(&STANDARD.encode(format!("ui:{CLIENT_SECRET}")));
+    field("code=")?.strip_prefix(&challenge).filter(|_| is_client)
+}
+
 /// Responds to one request.
 async fn serve(socket: TcpStream, tls: &PortTls, url: &str, state: &Mutex<State>) -> Result<()> {
     let mut stream = BufReader::new(tls.accept_http1(socket).await?);
@@ -265,7 +282,22 @@ async fn serve(socket: TcpStream, tls: &PortTls, url: &str, state: &Mutex<State>
     };
     let (status, body) = match (path, behaviour) {
         (DISCOVERY_PATH, _) => {
-            ("200 OK", json!({"issuer": url, "jwks_uri": format!("{url}{KEYS_PATH}")}).to_string())
+            let document = json!({
+                "issuer": url,
+                "jwks_uri": format!("{url}{KEYS_PATH}"),
+                "authorization_endpoint": format!("{url}/authorize"),
+                "token_endpoint": format!("{url}/token"),
+            });
+            ("200 OK", document.to_string())
+        }
+        ("/token", _) => {
+            let length = head.lines().find_map(|it| it.strip_prefix("content-length: "));
+            let mut form = vec![0; length.context("no length")?.parse()?];
+            stream.read_exact(&mut form).await?;
+            match redeem(&head, str::from_utf8(&form)?) {
+                Some(token) => ("200 OK", json!({"id_token": token}).to_string()),
+                None => ("400 Bad Request", json!({"error": "invalid_grant"}).to_string()),
+            }
         }
         (KEYS_PATH, Behaviour::Redirect) => ("302 Found\r\nlocation: /moved", String::new()),
         (KEYS_PATH, Behaviour::Oversized) => ("200 OK", keys + &" ".repeat(1 << 20)),

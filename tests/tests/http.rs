@@ -1,0 +1,190 @@
+//! The HTTP API and the console, with `curl` as the client.
+
+mod api;
+mod bad_input;
+mod changes;
+mod curl;
+mod logins;
+mod pages;
+mod streams;
+mod walk;
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use quipu_client::{Client, NewRecord, NewTopic, Start};
+use quipu_events::{Bus, Event, Nack, Service};
+use quipu_runtime::free_ports;
+use quipu_testkit::{Cluster, ClusterOptions, read_all, until};
+use quipu_types::NodeId;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use self::curl::Curl;
+use self::{api::*, bad_input::*, changes::*, pages::*, streams::*, walk::*};
+use crate::cli::operator::Operator;
+use crate::security::cases;
+
+const WAIT: Duration = Duration::from_secs(60);
+const AVRO: &str = r#"{"type":"record","name":"Fee","fields":[{"name":"amount","type":"int"}]}"#;
+
+/// Three nodes without logins.
+struct Plain {
+    cluster: Cluster,
+    client: Client,
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn any_node_serves_the_api_even_if_the_advertised_addresses_are_unreachable() -> Result<()> {
+    let mut cluster = Cluster::prepare(ClusterOptions::default())?;
+    let real = cluster.nodes().iter().map(|it| format!("{}@{}", it.id(), it.client_address()));
+    let real = Vec::from_iter(real).join(",");
+    for (node, closed) in (1..).zip(free_ports(3)?) {
+        cluster.node(node).set_flag(&format!("listeners.client-advertise={closed}"));
+        cluster.node(node).set_flag(&format!("http.node-addresses={real}"));
+        cluster.node(node).set_flag("http.origins=https://app.example");
+    }
+    let mut plain = Plain::start(cluster).await?;
+    plain.topic("fees", 1, []).await?;
+    the_documented_commands_work([1, 2, 3].map(|node| plain.at(node))).await?;
+    cases! {
+        plain;
+        pages_of_the_api_have_each_record_once
+        acks_never_move_a_position_back
+        a_group_starts_at_from_in_every_partition
+        a_group_with_members_is_refused
+        a_topic_is_created_on_first_use_and_may_be_created_again
+        json_is_encoded_with_avro_and_decoded
+        only_listed_origins_may_call_the_api
+        a_bad_request_gets_its_problem_and_stores_nothing
+        a_partly_stored_batch_has_a_result_for_each_record
+        a_stream_reports_a_trimmed_deleted_or_recreated_topic
+    }
+    Box::pin(a_stream_misses_nothing_when_its_node_or_a_leader_is_killed(&mut plain)).await?;
+    plain.cluster.end();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_console_shows_and_changes_the_same_as_the_command() -> Result<()> {
+    let mut options = ClusterOptions::default();
+    options.settings.push("storage.retention-interval=300ms".to_owned());
+    options.settings.push("storage.checkpoint-interval=1s".to_owned());
+    let mut cluster = Cluster::prepare(options)?;
+    cluster.node(3).set_flag("console.read-only=true");
+    cluster.node(3).set_flag("http.url=https://ops.example/quipu");
+    let plain = Plain::start(cluster).await?;
+    cases! {
+        plain;
+        the_trace_and_the_map_equal_the_command_and_the_catalogue
+        figures_equal_those_of_the_command
+        paging_and_searching_yield_each_record_once
+        every_route_checks_host_and_origin_and_follows_the_settings
+        a_topic_is_changed_as_previewed
+        a_group_is_changed_as_previewed
+        only_the_previewed_dead_letters_are_settled
+        a_replay_copies_the_previewed_records
+    }
+    plain.cluster.end();
+    Ok(())
+}
+
+impl Plain {
+    async fn start(mut cluster: Cluster) -> Result<Self> {
+        cluster.open_http()?;
+        cluster.start_all()?;
+        cluster.wait_healthy().await?;
+        let nodes = cluster.nodes().iter();
+        let real = nodes.map(|it| (NodeId::new(it.id()), it.client_address().to_string()));
+        let builder = Client::builder(&cluster.url()).service("sms").node_addresses(real.collect());
+        Ok(Self { client: Box::pin(builder.connect()).await?, cluster })
+    }
+
+    fn at(&self, node: u64) -> Curl {
+        Curl::new(self.cluster.http_url(node))
+    }
+
+    async fn quipu(&self, command: &str) -> Result<Value> {
+        let words = Vec::from_iter(command.split(' ').chain(["-o", "json"]));
+        Operator::of(&self.cluster)?.run(&words).await?.good()?.json()
+    }
+
+    /// Creates a topic that every node knows, with the values `{"n":NUMBER}` in its partitions in turn.
+    async fn topic(
+        &self,
+        name: &str,
+        partitions: u32,
+        numbers: impl IntoIterator<Item = u32>,
+    ) -> Result<()> {
+        let admin = self.client.admin();
+        let id = admin.create_topic(NewTopic::new(name).partitions(partitions)).await?.topic_id;
+        for node in (1..=3).map(NodeId::new) {
+            until(name, WAIT, async || {
+                ensure!(admin.describe_topic_at(node, name).await?.topic_id == id);
+                Ok(())
+            })
+            .await?;
+        }
+        self.publish(numbers.into_iter().map(|n| numbered(name, n).partition(n % partitions))).await
+    }
+
+    async fn publish(&self, records: impl IntoIterator<Item = NewRecord>) -> Result<()> {
+        let producer = self.client.producer().compression(quipu_client::Codec::None).build()?;
+        let mut deliveries = Vec::new();
+        for record in records {
+            deliveries.push(producer.enqueue(record).await?);
+        }
+        Ok(futures::future::try_join_all(deliveries).await.map(drop)?)
+    }
+
+    async fn values(&self, topic: &str) -> Result<Vec<String>> {
+        let values = read_all(&self.client, topic).await?.into_iter().filter_map(|it| it.value);
+        Ok(values.map(|it| String::from_utf8_lossy(&it).into_owned()).collect())
+    }
+
+    async fn positions(&self, group: &str) -> Result<Vec<u64>> {
+        Ok(self.client.admin().fetch_offsets(group).await?.values().map(|it| it.offset).collect())
+    }
+}
+
+fn numbered(topic: &str, n: u32) -> NewRecord {
+    NewRecord::new(topic, format!(r#"{{"n":{n}}}"#))
+}
+
+fn items(array: &Value) -> impl Iterator<Item = &Value> {
+    array.as_array().into_iter().flatten()
+}
+
+/// A string without its quotes, or any other value as JSON.
+fn bare(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+}
+
+fn sorted<T: Ord>(items: impl IntoIterator<Item = T>) -> Vec<T> {
+    let mut items = Vec::from_iter(items);
+    items.sort();
+    items
+}
+
+#[derive(Event, Serialize, Deserialize)]
+#[event(topic = "fees")]
+struct Failing {
+    error: String,
+}
+
+/// Publishes an event for each error to `TENANT.fees`, which the group `TENANT.sms` dead-letters.
+async fn dead_letter(client: &Client, tenant: &str, errors: &[&str]) -> Result<()> {
+    let bus = Bus::new(client.clone()).topic_prefix(&format!("{tenant}."));
+    let (group, topic) = (format!("{tenant}.sms"), format!("{tenant}.fees"));
+    for error in errors {
+        bus.publish(Failing { error: (*error).to_owned() }).correlation_id("C-1").await?;
+    }
+    let end = read_all(client, &topic).await?.len() as u64;
+    let handled = until("the dead letters", WAIT, async || {
+        ensure!(client.admin().fetch_offsets(&group).await?.values().any(|it| it.offset == end));
+        Ok(())
+    });
+    let service = Service::new(&bus).group(&group).start_at(Start::Earliest).concurrency(1);
+    let service = service.on(async |it: Failing| Err::<(), _>(Nack::dead_letter(it.error)));
+    Ok(Box::pin(service.dead_letters(format!("{topic}.dlq")).run_until(handled)).await?)
+}

@@ -1,0 +1,141 @@
+//! The rules that hold for every route of the console.
+
+use anyhow::{Result, ensure};
+use futures::{StreamExt, TryStreamExt, stream};
+use quipu_client::schemas::{NewSchema, SchemaFormat, SchemaSource};
+use quipu_client::{Client, NewRecord};
+use quipu_testkit::read_all;
+use serde_json::json;
+
+use super::curl::{Response, encoded};
+use super::logins::at;
+use super::{Curl, Plain, dead_letter};
+use crate::security::{Site, quipu};
+
+const HOSTILE: &str = "\"'><evil>";
+const HEADERS: [(&str, &str); 7] = [
+    ("content-security-policy", "default-src 'none'; script-src 'self'; style-src 'self';"),
+    ("content-security-policy", "form-action 'self'; frame-ancestors 'none'; base-uri 'none'"),
+    ("cache-control", "no-store"),
+    ("cross-origin-opener-policy", "same-origin"),
+    ("cross-origin-resource-policy", "same-origin"),
+    ("referrer-policy", "same-origin"),
+    ("x-content-type-options", "nosniff"),
+];
+
+/// Gives a tenant something for every page. Its events contain `TENANT-secret`.
+async fn fill(client: &Client, tenant: &str) -> Result<()> {
+    let (topic, secret) = (format!("{tenant}.fees"), format!("{tenant}-secret{HOSTILE}"));
+    Box::pin(dead_letter(client, tenant, &[&secret])).await?;
+    let record = NewRecord::new(&*topic, json!({HOSTILE: secret}).to_string()).key(secret);
+    let record = record.header(HOSTILE, HOSTILE).header("ce_correlationid", "C-1");
+    client.publish(quipu_events::add_envelope(record, HOSTILE, HOSTILE)?).await?;
+    client.admin().commit_offsets(&format!("{tenant}.{HOSTILE}"), [(&topic, 0, 0)]).await?;
+    let schema = json!({"description": format!("{tenant}-schema{HOSTILE}")}).to_string();
+    let schema =
+        NewSchema::new(format!("{topic}-value"), SchemaSource::new(SchemaFormat::Json, &schema));
+    Ok(client.schemas().register(schema).await.map(drop)?)
+}
+
+/// Requests each route of a method for a tenant's data, with the fields of a confirmed change.
+/// Checks the headers and the markup of each response.
+pub(super) async fn walk(curl: &Curl, method: &str, tenant: &str) -> Result<Vec<Response>> {
+    let (topic, hostile) = (format!("{tenant}.fees"), encoded(HOSTILE));
+    let request = async |(_, route): (&str, &str)| {
+        let path =
+            route.replace("letters/{topic}", "letters/{topic}.dlq").replace("{topic}", &topic);
+        let path = path.replace("{group}", &format!("{tenant}.{hostile}"));
+        let path = path.replace("{subject}", &format!("{topic}-value"));
+        let own = match route.rsplit('/').next() {
+            Some("alter") => "key=retention-time&value=5h".to_owned(),
+            Some("publish") => format!("key={hostile}&value=1"),
+            Some("search") => "q=.".to_owned(),
+            _ => format!("at={topic}/0@1&id=C-1&col={hostile}&subject={topic}-value"),
+        };
+        let fields =
+            format!("{own}&name={tenant}.new&target={topic}.dlq&to=end&letters=0@0&step=apply");
+        let (curl, body) =
+            (curl.with("-H", "Accept-Encoding: gzip"), if method == "GET" { "" } else { &fields });
+        let page = curl.send(method, &format!("{path}?{fields}"), body).await?;
+        let is_restricted = HEADERS.iter().all(|(name, part)| page.header(name).contains(part));
+        ensure!(is_restricted && page.header("content-encoding").is_empty(), "{}", page.head);
+        let is_inert = page.header("content-disposition").starts_with("attachment")
+            || page.tags().all(|(tag, _)| tag != "evil" && !tag.contains(" style=\""));
+        ensure!(is_inert && page.status < 500, "{page}");
+        Ok(page)
+    };
+    let routes = quipu_console::routes().filter(|it| it.0 == method);
+    stream::iter(routes).map(request).buffer_unordered(3).try_collect().await
+}
+
+pub(super) fn all_are(pages: Vec<Response>, status: u16, text: &str) -> Result<()> {
+    pages.into_iter().try_for_each(|page| page.is(status, text).map(drop))
+}
+
+fn none_has(pages: &[Response], text: &str) -> Result<()> {
+    let found = pages.iter().find(|page| page.body.contains(text));
+    found.map_or(Ok(()), |page| anyhow::bail!("{text} is in {page}"))
+}
+
+pub(super) async fn every_route_checks_host_and_origin_and_follows_the_settings(
+    plain: &Plain,
+) -> Result<()> {
+    fill(&plain.client, "west").await?;
+    for (method, header, status) in [
+        ("GET", "Host: evil.example", 421),
+        ("POST", "Host: evil.example", 421),
+        ("POST", "Origin: http://127.0.0.1:1", 403),
+        ("POST", "Origin: null", 403),
+        ("POST", "Sec-Fetch-Site: same-site", 403),
+    ] {
+        all_are(walk(&plain.at(1).with("-H", header), method, "west").await?, status, "")?;
+    }
+    for own in [&format!("Origin: {}", plain.cluster.http_url(1)), "Sec-Fetch-Site: same-origin"] {
+        plain.at(1).with("-H", own).post("/create-topic", "").await?.is(200, "not enforced")?;
+    }
+    let proxy = Curl::new(plain.cluster.http_url(3) + "/quipu").with("-H", "Host: ops.example");
+    let proxy = proxy.with("-H", "Origin: https://ops.example");
+    all_are(walk(&proxy, "POST", "west").await?, 403, "console.read-only")?;
+    for page in walk(&proxy, "GET", "west").await? {
+        ensure!(page.status == 200 || page.text().contains("console.read-only"), "{page}");
+        let mut links = page.body.split("=\"/").skip(1);
+        ensure!(links.all(|it| it.starts_with("quipu/")), "a link lacks the path: {page}");
+    }
+    // A proxy may also remove the path.
+    ensure!(
+        plain.at(3).get("/search?q=west.sms").await?.header("location") == "/quipu/groups/west.sms"
+    );
+    ensure!(plain.values("west.fees").await?.len() == 2);
+    Ok(())
+}
+
+pub(super) async fn every_route_shows_only_what_its_viewer_may_see(site: &Site) -> Result<()> {
+    tokio::try_join!(fill(&site.client, "north"), fill(&site.client, "south"))?;
+    let rules = ["publish:north.*", "subscribe:north.*", "join:north.*", "join:quipu.dlq"];
+    site.set_rules("tenant", &rules, &[]).await?;
+    quipu(site, "user set vic --role viewer").await?;
+    let user = async |name| anyhow::Ok(at(site, 1).bearer(&site.token(name).await?));
+    let (admin, tenant, viewer) = (user("admin").await?, user("tenant").await?, user("vic").await?);
+
+    // The administrator is first, so that a shared cache would be filled.
+    let pages = walk(&admin, "GET", "south").await?;
+    let shown = pages.iter().filter(|it| it.text().contains(&format!("south-secret{HOSTILE}")));
+    ensure!(shown.count() >= 5);
+    all_are(pages, 200, "")?;
+    let own = walk(&tenant, "GET", "north").await?;
+    ensure!(none_has(&own, "north-secret").is_err());
+    none_has(&own, "south")?;
+    for method in ["GET", "POST"] {
+        all_are(walk(&at(site, 1), method, "south").await?, 401, "Log in")?;
+        none_has(&walk(&tenant, method, "south").await?, "south-")?;
+        none_has(&walk(&viewer, method, "south").await?, "-secret")?;
+        walk(&admin, method, &encoded(HOSTILE)).await?;
+    }
+    viewer.get("/topics/south.fees").await?.is(200, "subscribe:south.fees")?;
+    ensure!(read_all(&site.client, "south.fees").await?.len() == 2);
+    let topics = quipu(site, "topic list -o json").await?;
+    ensure!(!topics.contains("south.new") && !topics.contains("\"5h\""));
+    let log = site.secured.cluster.nodes()[0].log();
+    ensure!(log.contains("/topics/{topic}/rows") && !log.contains("step=apply"));
+    Ok(())
+}
