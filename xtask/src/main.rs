@@ -7,6 +7,7 @@ mod bench;
 mod book;
 mod chaos;
 mod clones;
+mod console;
 mod demo;
 mod deploy;
 mod failures;
@@ -52,6 +53,7 @@ Usage: cargo xtask <verb>
   chaos   build, inject faults into a cluster under load, and check the history.
           --help builds the suite, then lists its options
   kafka   build, then run Kafka clients in Python, Node, Java and Go against real nodes; see --help
+  console build, then test the console in Chromium and the HTTP API with schemathesis; see --help
   fuzz    run fuzz targets under libFuzzer: [--seconds N] [TARGET…]. Default: all, 120 s each
   bench   build and benchmark against other systems. micro: benchmarks inside a node.
           --help builds the benchmark, then lists its options
@@ -86,6 +88,7 @@ fn dispatch(verb: &str, rest: &[String]) -> Result<bool> {
     let wants_help = verb == "help" || is_help(verb) || rest.iter().any(|word| is_help(word));
     match verb {
         "kafka" if wants_help => run::python_suite("tests/kafka/run.py", rest, run::QUICK_TIMEOUT)?,
+        "console" if wants_help => console::check(rest)?,
         "deploy" if wants_help => {
             run::python_suite("deploy/tests/run.py", rest, run::QUICK_TIMEOUT)?
         }
@@ -93,6 +96,7 @@ fn dispatch(verb: &str, rest: &[String]) -> Result<bool> {
         "demo" => demo::demo(rest)?,
         "chaos" => chaos::chaos(rest)?,
         "kafka" => kafka::kafka(rest)?,
+        "console" => console::console(rest)?,
         "fuzz" => fuzz::fuzz(rest)?,
         "bench" => bench::bench(rest)?,
         "planted" => planted::planted(rest)?,

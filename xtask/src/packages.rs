@@ -34,14 +34,30 @@ const PACKING: &[(&str, &[&str])] = &[
 ];
 
 /// The packages that the tests need on every machine.
-const TESTING: &[(&str, &[&str])] =
-    &[("procps", &["/usr/bin/ps", "/bin/ps"]), ("python3-venv", &["/usr/lib/python3*/ensurepip"])];
+const TESTING: &[(&str, &[&str])] = &[
+    ("curl", &["/usr/bin/curl"]),
+    ("procps", &["/usr/bin/ps", "/bin/ps"]),
+    ("python3-venv", &["/usr/lib/python3*/ensurepip"]),
+];
 
 /// The Kafka clients of the quick tests.
 const KAFKA_CLIENTS: &[(&str, &[&str])] = &[
     ("kcat", &["/usr/bin/kcat"]),
     ("python3-confluent-kafka", &["/usr/lib/python3/dist-packages/confluent_kafka"]),
 ];
+
+/// The browser that tests the console, and the monospace font of its pictures.
+const BROWSER: &[(&str, &[&str])] = &[
+    ("chromium", &["/usr/bin/chromium"]),
+    ("fonts-jetbrains-mono", &["/usr/share/fonts/truetype/jetbrains-mono"]),
+];
+
+/// Installs the browser if it is missing. Without it, its suite is skipped and reports that.
+pub(crate) fn install_browser() {
+    if let Err(error) = install_all(BROWSER) {
+        say(&format!("the console may not be tested: {error:#}"));
+    }
+}
 
 /// Installs any missing Kafka clients. Without them, their suites are skipped and report that.
 pub(crate) fn install_kafka_clients() {

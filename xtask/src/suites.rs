@@ -17,7 +17,7 @@ use serde_json::Value;
 
 use crate::run::{self, DEBUG_FEATURES};
 use crate::times::{self, Figures, SuiteFigures, TestFigures};
-use crate::{demo, deploy, failures, gate, kafka, lints, packages};
+use crate::{console, demo, deploy, failures, gate, kafka, lints, packages};
 
 /// Builds the tests together with the binaries that the process-based tests start. A single build
 /// gives them the same dependencies and features, so nothing is compiled twice.
@@ -41,7 +41,7 @@ const LONG: &[&str] = &[
 ];
 
 /// Builds the programs that the tests of the Rust examples start. The quick set only lints them.
-const EXAMPLES: &[&str] = &["build", "--workspace", "--examples"];
+pub(crate) const EXAMPLES: &[&str] = &["build", "--workspace", "--examples"];
 
 /// The chaos runs. The long ones take over half an hour, most of it waiting.
 const CHAOS: &str = "jepsen: runs";
@@ -175,6 +175,9 @@ pub(crate) fn run_all(choice: &Choice) -> Result<()> {
     packages::install()?;
     if ["tests", "jepsen", "deploy"].iter().any(|package| choice.has(package)) {
         packages::install_for_tests()?;
+        if choice.is_all() {
+            packages::install_browser();
+        }
     }
     let mut figures = Figures::start();
     // Skip the tests that the gate has already run for this commit.
@@ -223,6 +226,7 @@ fn build_and_run(
     if ran.iter().all(|suite| suite.name != COMPILATION) {
         ran.extend(alone.iter().map(Suite::run));
         ran.extend(is_all.then(|| timed("Kafka clients, alone", kafka::check_timed)));
+        ran.extend(is_all.then(|| timed("console, alone", || console::check(&[]))));
     }
     Ok(ran)
 }

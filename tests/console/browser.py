@@ -1,0 +1,129 @@
+"""A tab of Chromium that collects faults and takes pictures."""
+
+import base64
+import io
+import shutil
+from contextlib import contextmanager
+from pathlib import Path
+
+from PIL import Image
+from playwright.sync_api import Locator, Page, expect, sync_playwright
+
+from scene import CORRELATION_ID
+
+# The path of each page, and the link that opens its dialog or panel. `SECTIONS` need no data.
+SECTIONS = {"overview": "/", "login": "/login", "missing": "/topics/missing", "search": "/search?q=court"}
+SECTIONS |= {name: f"/{name}" for name in ("topics", "groups", "dead-letters", "map", "schemas", "nodes")}
+PAGES = SECTIONS | {
+    "records": "/topics/permits",
+    "panel": "/topics/permits tr:nth-child(3) a[data-panel]",
+    "avro": "/record?at=payments/0@7",
+    "no-records": "/topics/permits.review",
+    "topic-groups": "/topics/permits/groups",
+    "partitions": "/topics/permits/partitions",
+    "settings": "/topics/permits/settings",
+    "group": "/groups/ledger-export",
+    "subject": "/schemas/payments-value",
+    "trace": f"/trace?id={CORRELATION_ID}",
+    "service": "/map?service=orchestrator",
+}
+DIALOGS = {
+    "create": "/topics a[href*=create-topic]",
+    "publish": "/topics/payments a[href*=publish]",
+    "replay": "/topics/permits a[href*=replay]",
+    "delete": "/topics/permits/settings a[href*='/delete']",
+    "reset": "/groups/nightly-report a[href*=reset]",
+    "redrive": "/dead-letters a[href*='redrive?cause']",
+    "register": "/schemas a[href*=register-schema]",
+}
+DOCUMENTED = {"overview": "console", "panel": "console-records", "trace": "console-trace", "map": "console-map"}
+VIEWS = [("light", 1280), ("dark", 1280), ("dark", 768), ("light", 768)]
+# The parts of the page that scroll sideways.
+OVERFLOWING = """[...document.querySelectorAll("html, #main, #panel, dialog")]
+    .filter((it) => it.scrollWidth > it.clientWidth).map((it) => it.localName)"""
+
+
+class Tab:
+    def __init__(self, page: Page, axe: str):
+        self.page, self.axe, self.faults = page, axe, []
+        self.devtools = page.context.new_cdp_session(page)
+        page.on("pageerror", lambda error: self.faults.append(f"{page.url}: {error.stack or error}"))
+        page.add_init_script("""addEventListener("securitypolicyviolation", (it) =>
+            reportError(new Error(`CSP: ${it.violatedDirective} blocks ${it.blockedURI}`)))""")
+
+    def log_in(self, token: str) -> None:
+        assert self.page.goto("/").status == 401
+        self.type(self.page.get_by_label("Token"), f"{token}\n")
+        expect(self.page.get_by_role("button", name="Log out")).to_be_visible()
+
+    def type(self, target: Locator, text: str) -> None:
+        """Moves the focus to an element with the Tab key, and types there."""
+        target.wait_for()
+        self.page.wait_for_load_state()
+        for _ in range(200):
+            if target.and_(self.page.locator(":focus")).count():
+                return self.page.keyboard.type(text)
+            self.page.keyboard.press("Tab")
+        raise AssertionError(f"the keyboard does not reach {target}")
+
+    def press(self, role: str, name: str) -> None:
+        self.type(self.page.get_by_role(role, name=name, exact=True), "\n")
+
+    def show(self, name: str) -> None:
+        """Opens a page, and waits for its parts."""
+        path, _, link = (PAGES | DIALOGS)[name].partition(" ")
+        self.page.goto(path)
+        self.page.wait_for_function("""() => document.fonts.status === "loaded" &&
+            [...document.querySelectorAll("[data-lazy]")].every((it) =>
+                performance.getEntriesByName(new URL(it.dataset.src, location)).length)""")
+        if link:
+            self.page.locator(link).first.dispatch_event("click")
+            self.page.locator("#change, #record, #problem").first.wait_for()
+        if name != "missing":
+            self.faults += [f"{name}: {it}" for it in self.page.locator("#problem").all_inner_texts()]
+
+    def picture(self, theme: str, width: int) -> bytes:
+        self.page.emulate_media(color_scheme=theme)
+        self.page.set_viewport_size({"width": width, "height": 800})
+        # This is faster than `Page.screenshot`.
+        return base64.b64decode(self.devtools.send("Page.captureScreenshot", {"optimizeForSpeed": True})["data"])
+
+    def audit(self, label: str) -> None:
+        """Runs axe-core. In the second theme of a page, only the colours differ."""
+        options = {"resultTypes": ["violations"]}
+        if self.page.evaluate("'axe' in window"):
+            options["runOnly"] = ["color-contrast", "link-in-text-block"]
+        else:
+            self.devtools.send("Runtime.evaluate", {"expression": self.axe})
+        for rule in self.page.evaluate("async (it) => (await axe.run(it)).violations", options):
+            first = rule["nodes"][0]
+            self.faults.append(f"{label}: {rule['id']}: {first['html']:.200}\n{first['failureSummary']}")
+
+    def tour(self, directory: Path, names, views=VIEWS, audited=VIEWS[:2]) -> None:
+        """Takes pictures of pages, and runs axe-core on some of their views."""
+        directory.mkdir(parents=True, exist_ok=True)
+        for name in names:
+            self.show(name)
+            for theme, width in views:
+                label = f"{name}-{theme}-{width}"
+                (directory / f"{label}.png").write_bytes(self.picture(theme, width))
+                self.faults += [f"{label}: {it} scrolls sideways" for it in self.page.evaluate(OVERFLOWING)]
+                if (theme, width) in audited:
+                    self.audit(label)
+        self.picture(*VIEWS[0])
+
+    def illustrate(self, directory: Path) -> None:
+        """Writes the pictures of the documentation. A palette keeps them small."""
+        for name, file in DOCUMENTED.items():
+            self.show(name)
+            picture = Image.open(io.BytesIO(self.picture(*VIEWS[0]))).convert("RGB")
+            picture.quantize(method=Image.Quantize.MAXCOVERAGE, kmeans=1).save(directory / f"{file}.png", optimize=True)
+
+
+@contextmanager
+def open_tab(url: str, axe: str):
+    expect.set_options(timeout=30_000)
+    with sync_playwright() as playwright:
+        flags = ["--disable-gpu", "--ignore-certificate-errors"]
+        browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=flags)
+        yield Tab(browser.new_page(base_url=url, reduced_motion="reduce"), axe)

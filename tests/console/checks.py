@@ -1,0 +1,165 @@
+"""The tests, in the order in which they run. They share one scene and one tab."""
+
+import os
+import re
+import sys
+from pathlib import Path
+
+from playwright.sync_api import expect
+
+from browser import DIALOGS, PAGES, SECTIONS, VIEWS, Tab
+from node import assert_equal, until
+from scene import Scene
+
+PICTURES = Path.home() / ".cache/quipu/console/pictures"
+ROWS = "#results tbody tr"
+SCHEMATHESIS = """import schemathesis.cli
+schemathesis.serializer.alias("application/x-ndjson", "text/plain")
+schemathesis.cli.schemathesis()"""
+
+
+def search(tab: Tab, name: str) -> None:
+    tab.page.goto("/")
+    tab.page.keyboard.type(f"/{name}\n")
+    tab.page.wait_for_url(re.compile(f"/{name}"))
+
+
+def empty_pages_are_accessible(_: Scene, tab: Tab) -> None:
+    tab.tour(PICTURES / "empty", SECTIONS, audited=VIEWS[2:3])
+
+
+def busy_pages_are_accessible(_: Scene, tab: Tab) -> None:
+    tab.tour(PICTURES / "busy", PAGES | DIALOGS)
+
+
+def a_record_is_found_by_its_key(scene: Scene, tab: Tab) -> None:
+    record = scene.query("sub", "payments", "--from=5", "--count=1")
+    search(tab, "payments")
+    tab.type(tab.page.get_by_label("Filter the records"), f"key = {record['key']}\n")
+    expect(tab.page.locator("#results")).to_contain_text("none is older")
+    tab.page.wait_for_load_state()
+    tab.page.keyboard.type("j" * tab.page.locator(ROWS).count() + "\n")
+    expect(tab.page.locator("#panel h1")).to_have_text("payments/0@5")
+    expect(tab.page.locator("#panel")).to_contain_text(record["decoded"]["permit"])
+    tab.page.keyboard.press("Escape")
+    expect(tab.page.locator("#panel")).to_be_hidden()
+
+
+def reload_and_back_show_the_same_rows(scene: Scene, tab: Tab) -> None:
+    tab.page.goto("/topics/permits")
+    rows = tab.page.locator(ROWS)
+    expect(rows).to_have_count(50)
+    first = rows.all_text_contents()
+    scene.quipu("pub", "permits", "{}")
+    tab.page.reload()
+    expect(rows).to_have_text(first)
+    with tab.page.expect_navigation():
+        tab.page.get_by_role("link", name="Older records").click()
+    expect(rows).to_have_count(50)
+    assert set(first).isdisjoint(rows.all_text_contents())
+    tab.page.go_back()
+    expect(rows).to_have_text(first)
+
+
+def the_live_view_adds_each_record_once(scene: Scene, tab: Tab) -> None:
+    tab.page.goto("/topics/permits?q=late-")
+    tab.press("link", "Live")
+    expect(tab.page.locator("#results")).to_contain_text("Live:")
+    for keys in (["late-1"], ["late-2", "late-1"]):
+        scene.quipu("pub", "permits", "{}", f"--key={keys[0]}")
+        expect(tab.page.locator(ROWS)).to_have_text([re.compile(it) for it in keys])
+
+
+def a_refresh_keeps_the_focus_and_typed_text(scene: Scene, tab: Tab) -> None:
+    tab.page.goto("/topics")
+    field, link = tab.page.locator("#filter"), tab.page.get_by_role("link", name="court.risk.scored")
+    for element, text, topic in ((field, "court", "court.appeals"), (link, "", "court.bail")):
+        tab.type(element, text)
+        expect(tab.page.locator("tbody")).not_to_contain_text("payments")
+        scene.quipu("topic", "create", topic)
+        expect(tab.page.locator("tbody")).to_contain_text(topic)
+        expect(element).to_be_focused()
+        expect(field).to_have_value("court")
+
+
+def a_search_stops_and_continues(scene: Scene, tab: Tab) -> None:
+    # A step reads at most 32 MiB, so this search has at least three.
+    scene.quipu("pub", "scans", "--create", stdin="needle 1\n" + f"{'x' * 100_000}\n" * 750 + "needle 2\n")
+    steps = []
+    tab.page.route("**/rows?*", lambda route: steps.append(route))
+    tab.page.goto("/topics/scans?q=needle")
+    tab.press("button", "Stop")
+    with tab.page.expect_request_finished(lambda it: "/rows?" in it.url):
+        steps.pop().continue_()
+    tab.page.wait_for_timeout(500)
+    assert_equal((steps, tab.page.locator(ROWS).count()), ([], 1))
+    tab.page.unroute_all()
+    tab.press("button", "Continue")
+    expect(tab.page.locator("#results")).to_contain_text("2 found in 752 records")
+    expect(tab.page.locator(ROWS)).to_have_text([re.compile("needle 2"), re.compile("needle 1")])
+
+
+def dead_letters_with_one_error_are_redriven(scene: Scene, tab: Tab) -> None:
+    tab.page.goto("/")
+    tab.press("link", "Dead letters")
+    tab.press("link", "Redrive 3 events")
+    expect(tab.page.get_by_role("dialog")).to_be_visible()
+    assert_equal(len(scene.dead_letters()), 4)
+    tab.press("button", "Redrive 3 events")
+    with tab.page.expect_navigation():
+        tab.press("button", "Done")
+    cases = {"CASE-101", "CASE-102", "CASE-103"}
+    until("the scores", lambda: cases <= {it["key"] for it in scene.events("court.risk.scored")})
+    assert_equal([it["record"]["key"] for it in scene.dead_letters()], ["CASE-104"])
+
+
+def a_group_is_reset(scene: Scene, tab: Tab) -> None:
+    again = scene.committed("nightly-report") - 6 * 42
+    search(tab, "nightly-report")
+    tab.press("link", "Reset")
+    tab.type(tab.page.get_by_label("Continue from"), "42\n")
+    tab.press("button", f"Read {again:,} records again")
+    expect(tab.page.get_by_role("dialog")).to_contain_text("Moved 6 positions")
+    assert_equal([it["committed"] for it in scene.positions("nightly-report")], [42] * 6)
+
+
+def a_replay_copies_what_it_has_previewed(scene: Scene, tab: Tab) -> None:
+    wanted = [it for it in scene.events("permits") if it["offset"] < 800 and it["value"]["office"] == "north"]
+    tab.page.goto("/topics/permits?until=800&q=office = north")
+    tab.press("link", "Replay")
+    tab.type(tab.page.get_by_label("Copy to the topic"), "permits.review\n")
+    tab.press("button", f"Copy {len(wanted):,} events to permits.review")
+    tab.press("link", "Done")
+    tab.page.wait_for_url(re.compile("/topics/permits.review"))
+    assert_equal(sorted(it["key"] for it in scene.events("permits.review")), sorted(it["key"] for it in wanted))
+
+
+def the_api_conforms_to_its_description(scene: Scene, _: Tab) -> None:
+    scene.quipu("pub", "fees", "--create", "{}")
+    command = [sys.executable, "-c", SCHEMATHESIS, "--config-file", Path(__file__).with_name("schemathesis.toml")]
+    command += ["run", f"{scene.urls[1]}/v1/openapi.yaml", f"--url={scene.urls[1]}"]
+    program = scene.start(command, PYTHONPATH=os.pathsep.join(sys.path), TOKEN=scene.tokens["admin"])
+    assert program.child.wait(120) == 0, program.read("out") + program.read("err")
+
+
+def pages_work_while_a_node_is_down(scene: Scene, tab: Tab) -> None:
+    tab.page.goto("/topics")
+    scene.kill(3)
+    expect(tab.page.locator("#main")).to_contain_text("The other nodes have taken over")
+    tab.tour(PICTURES / "node-down", ["overview", "nodes"])
+    tab.tour(PICTURES / "node-down", [it for it in PAGES if it not in ("overview", "nodes")], audited=[])
+
+
+POPULATED = [
+    busy_pages_are_accessible,
+    a_record_is_found_by_its_key,
+    reload_and_back_show_the_same_rows,
+    the_live_view_adds_each_record_once,
+    a_refresh_keeps_the_focus_and_typed_text,
+    a_search_stops_and_continues,
+    dead_letters_with_one_error_are_redriven,
+    a_group_is_reset,
+    a_replay_copies_what_it_has_previewed,
+    the_api_conforms_to_its_description,
+    pages_work_while_a_node_is_down,
+]

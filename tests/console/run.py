@@ -1,0 +1,83 @@
+#!/usr/bin/env python3
+"""Tests the console in Chromium, and /v1 with schemathesis, on three secure nodes.
+
+The nodes are started from QUIPU_BIN or ~/.cache/quipu/target/debug/quipu, and the Rust examples from
+the folder `examples` next to it. `chromium` must be on the PATH. The other tools are installed into
+~/.cache/quipu/console, and the pictures of all pages are written to its folder `pictures`.
+"""
+
+import argparse
+import signal
+import sys
+import time
+import traceback
+from pathlib import Path
+
+from scene import Scene  # also puts tests/kafka on the path
+
+import install
+from node import ROOT
+
+HERE = Path(__file__).resolve().parent
+NOT_CHECKED = 3
+
+
+def install_tools() -> str:
+    """Makes the Python packages importable, and returns the source of axe-core."""
+    install.CACHE = install.CACHE.with_name("console")
+    install.require("chromium", "--version")
+    sys.path.insert(1, install.python(HERE / "requirements.txt")[1].removeprefix("PYTHONPATH="))
+    modules = install.node(HERE / "package.json")[1].removeprefix("NODE_PATH=")
+    return Path(modules, "axe-core/axe.min.js").read_text(encoding="utf-8")
+
+
+def passes(test, scene: Scene, tab) -> bool:
+    began, tab.faults = time.monotonic(), []
+    try:
+        test(scene, tab)
+    except Exception:
+        tab.faults += [traceback.format_exc(), f"at {tab.page.url}", *(it.output() for it in scene.nodes.values())]
+    verdict = f"{'FAIL' if tab.faults else 'ok  '}  {test.__name__} ({time.monotonic() - began:.1f} s)"
+    print(*tab.faults, verdict, sep="\n", flush=True)
+    return not tab.faults
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("serve", nargs="?", choices=["serve"], help="keep the cluster running, and test nothing")
+    parser.add_argument("--only", default="", metavar="TEXT", help="run only tests with TEXT in their name")
+    about = "only write docs/img/console*.png, after the charts have filled for MINUTES (default: 16)"
+    parser.add_argument("--pictures", nargs="?", type=float, const=16, metavar="MINUTES", help=about)
+    args = parser.parse_args()
+    # Exit by exception, so that the nodes and the services are stopped.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+    if args.serve:
+        with Scene() as scene:
+            scene.populate()
+            print(scene.describe(), flush=True)
+            signal.signal(signal.SIGINT, lambda *_: sys.exit(0))
+            signal.pause()
+    try:
+        axe = install_tools()
+    except install.NotInstalled as error:
+        print(f"SKIP  {error}")
+        return NOT_CHECKED
+    import browser
+    import checks
+
+    with Scene() as scene, browser.open_tab(scene.urls[1], axe) as tab:
+        tab.log_in(scene.tokens["admin"])
+        if args.pictures is not None:
+            scene.populate()
+            time.sleep(60 * args.pictures)
+            tab.illustrate(ROOT / "docs/img")
+            sys.exit("\n".join(tab.faults) or 0)
+        results = [passes(it, scene, tab) for it in [checks.empty_pages_are_accessible] if args.only in it.__name__]
+        scene.populate()
+        results += [passes(it, scene, tab) for it in checks.POPULATED if args.only in it.__name__]
+    print(f"{results.count(True)} tests passed, {results.count(False)} failed; the pictures are in {checks.PICTURES}")
+    return 0 if results and all(results) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

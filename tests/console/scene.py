@@ -1,0 +1,197 @@
+"""Three nodes with the console, and a small system that runs on them."""
+
+import http.client
+import json
+import math
+import random
+import ssl
+import sys
+import threading
+import time
+import uuid
+from contextlib import closing, suppress
+from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parents[1] / "kafka"))
+from cluster import NODES, Cluster
+from node import QUIPU, until
+
+CORRELATION_ID = "C-991"
+HISTORY_MINUTES = 180
+PARTITIONS = {"permits": 6, "permits.review": 1, "payments": 1, "FeeUpdated": 1, "policy.updated": 1}
+PARTITIONS |= dict.fromkeys(["complaints.v1", "notify.v1", "hr.v1", "court.case.filed", "court.risk.scored"], 2)
+PAYMENT = [{"name": "permit", "type": "string"}, {"name": "cents", "type": "long"}]
+METHOD = {"name": "method", "type": "string", "default": "card"}
+
+
+def pick(choices: str) -> str:
+    return random.choice(choices.split(","))
+
+
+def typed(source: str, kind: str, key: str | None, value: dict, **attributes: str) -> dict:
+    """A record with the envelope of a typed event."""
+    attributes |= {"specversion": "1.0", "id": str(uuid.uuid4()), "source": source, "type": kind}
+    return {"key": key, "value": value, "headers": {f"ce_{name}": it for name, it in attributes.items()}}
+
+
+def permit(number: int) -> dict:
+    value = {"office": pick("north,south,harbour,old town"), "kind": pick("building,parking,market stall,event")}
+    value["fee"] = random.randrange(40, 900, 5)
+    value["applicant"] = {"name": pick("Ada Byron,Rosa Quispe,Jun Sato,Omar Haddad"), "resident": number % 4 > 0}
+    return typed("permit-portal", pick("PermitRequested,PermitIssued,PermitRenewed"), f"permit-{number}", value)
+
+
+def payment(number: int) -> dict:
+    value = {"permit": f"permit-{number}", "cents": random.randrange(4000, 90000, 500), "method": pick("card,transfer")}
+    return {"key": f"pay-{number}", "value": value}
+
+
+def complaint(number: int) -> dict:
+    value = {"id": f"C-{number}", "text": pick("Unpaid overtime,Noise at night,Blocked footpath")}
+    return typed("complaint-service", "ComplaintFiled", value["id"], value, correlationid=value["id"])
+
+
+def case(number: int, **attributes: str) -> dict:
+    value = {"case_id": f"CASE-{number}", "juvenile_id": f"JUV-{number % 97}"}
+    return typed("court-filing", "CaseFiled", value["case_id"], value, **attributes)
+
+
+def fee(number: int) -> dict:
+    return typed("fee-service", "FeeUpdated", None, {"amount": 100 + number % 50, "effective": None})
+
+
+# For each topic: its records, and their mean number per second now, and per minute in the history.
+TRAFFIC = {
+    "permits": (permit, 1.5, 50),
+    "payments": (payment, 6, 10),
+    "complaints.v1": (complaint, 0.4, 0.3),
+    "court.case.filed": (case, 0.3, 0.3),
+    "FeeUpdated": (fee, 0.1, 0.1),
+}
+
+
+def arrivals(make, mean: float, step: int) -> list[dict]:
+    """The records of one second or minute. Their number follows two waves."""
+    count = mean * (1 + 0.5 * math.sin(step / 45) + 0.3 * math.sin(step / 13)) + random.random()
+    return [make(random.randrange(1000, 100_000)) for _ in range(int(count))]
+
+
+class WebCluster(Cluster):
+    """An empty secure cluster with the HTTP port. Unlike its base class, it has the default intervals."""
+
+    def __init__(self, *settings: str):
+        self.settings, self.secure = ["cluster.form-after=0s", *settings], True
+
+    def reserve_listeners(self) -> dict[str, str]:
+        return super().reserve_listeners() | {"http": self.reserve_address()}
+
+    def start_nodes(self) -> None:
+        super().start_nodes()
+        self.urls = {node: f"https://{it['http']}" for node, it in self.listeners.items()}
+        self.tokens = {"admin": self.token_for("ana", "admin"), "viewer": self.token_for("victor", "viewer")}
+
+    def token_for(self, user: str, role: str) -> str:
+        self.quipu("user", "set", user, f"--role={role}")
+        return self.quipu("token", "create", f"--for={user}")[0]
+
+    def create_topics(self, partitions: dict[str, int]) -> None:
+        topics = [{"name": name, "partitions": count} for name, count in partitions.items()]
+        self.quipu("cluster", "apply", "-y", "-f", "-", stdin=json.dumps({"apiVersion": "quipu/v1", "topics": topics}))
+
+    def connect(self, node: int = 1) -> http.client.HTTPSConnection:
+        context = ssl.create_default_context(cafile=self.environment["QUIPU_TLS_CA"])
+        return http.client.HTTPSConnection(self.listeners[node]["http"], timeout=30, context=context)
+
+
+def request(connection, path: str, headers: dict, body: str | None = None) -> http.client.HTTPResponse:
+    """Sends a GET, or a POST if there is a body, and expects success."""
+    connection.request("GET" if body is None else "POST", path, body, headers)
+    response = connection.getresponse()
+    text = response.read()
+    assert response.status < 400, f"{path}: {response.status} {text!r:.1000}"
+    return response
+
+
+class Scene(WebCluster):
+    """After `populate`: the services of examples/rust, three hours of history, and 10 events per second."""
+
+    def __init__(self):
+        super().__init__("journal.file-bytes=4MiB")
+
+    def publish(self, connection, topic: str, records: list[dict]) -> None:
+        for start in range(0, len(records), 1000):
+            body = "\n".join(map(json.dumps, records[start : start + 1000]))
+            request(connection, f"/v1/topics/{topic}/records", {"Authorization": f"Bearer {self.feed_token}"}, body)
+
+    def dead_letters(self) -> list[dict]:
+        """The open dead letters of the court cases."""
+        return [json.loads(it) for it in self.quipu("dlq", "show", "court.case.filed.dlq", "-o", "json")]
+
+    def populate(self) -> None:
+        self.feed_token = self.token("feed", "publish:*", "describe:*")
+        self.create_topics(PARTITIONS)
+        for fields in (PAYMENT, [*PAYMENT, METHOD]):
+            schema = {"type": "record", "name": "Payment", "doc": "A permit fee was paid.", "fields": fields}
+            (self.home / "payments-value.avsc").write_text(json.dumps(schema))
+            self.quipu("schema", "register", "payments-value.avsc")
+        with closing(self.connect()) as connection:
+            now = int(1000 * time.time())
+            for topic, (make, _, mean) in TRAFFIC.items():
+                records = []
+                for age in range(HISTORY_MINUTES, 0, -1):
+                    for record in arrivals(make, mean, age):
+                        records.append(record | {"timestamp": now - 60_000 * age + random.randrange(60_000)})
+                records.sort(key=lambda it: it["timestamp"])
+                self.publish(connection, topic, records)
+        self.start_services()
+        self.fail_cases()
+        stopped = threading.Event()
+        self.resources.callback(stopped.set)
+        threading.Thread(target=self.feed, args=[stopped], daemon=True).start()
+
+    def start_services(self) -> None:
+        examples = QUIPU.parent / "examples"
+        for name in ("orchestrator", "notify", "youth_eval", "sms_worker", "audit_stream", "policy_ui"):
+            self.start([examples / name])
+        # One group is healthy, one is too slow, and one has no members.
+        self.start(["sh", "-c", "quipu sub permits --group search-index --from end > /dev/null"])
+        slowly = "while read -r line; do sleep 0.5; done"
+        self.start(["sh", "-c", f"quipu sub payments --group ledger-export --from @-2h -o json | {slowly}"])
+        self.quipu("group", "reset", "nightly-report", "--topic=permits", "--to=@-40m", "--yes")
+        # The publishers announce themselves for the map. A policy without a title becomes a dead letter.
+        self.run([examples / "court_filing", "CASE-100", "JUV-9"])
+        self.run([examples / "update_fee", "135"])
+        for number, title in enumerate(["Parking", "", "Street markets"], 1):
+            self.run([examples / "policy_publisher", f"P-{number}", title])
+        self.run([examples / "complaint", CORRELATION_ID, "Unpaid overtime"])
+
+    def fail_cases(self) -> None:
+        """Three cases fail because of a setting that is then corrected, so a redrive succeeds. One is invalid."""
+
+        def catch_up() -> None:
+            until("youth-eval", lambda: {it["lag"] for it in self.positions("youth-eval-consumer")} == {0})
+
+        [cause] = until("the command", lambda: [it for it in self.events("hr.v1") if it["key"] == CORRELATION_ID])
+        caused = case(101, correlationid=CORRELATION_ID, causationid=cause["envelope"]["id"])
+        invalid = case(104) | {"value": {"case_id": "CASE-104"}}
+        catch_up()
+        self.quipu("topic", "alter", "court.risk.scored", "--config=schema-validation=full")
+        with closing(self.connect()) as connection:
+            self.publish(connection, "court.case.filed", [caused, case(102), case(103), invalid])
+        catch_up()
+        self.quipu("topic", "alter", "court.risk.scored", "--config=schema-validation=off")
+
+    def feed(self, stopped: threading.Event) -> None:
+        while not stopped.wait(0.2):
+            # Nodes may be killed or restarted.
+            with suppress(OSError, http.client.HTTPException, AssertionError):
+                with closing(self.connect(random.choice(NODES))) as connection:
+                    while not stopped.wait(1):
+                        for index, (topic, (make, mean, _)) in enumerate(TRAFFIC.items()):
+                            self.publish(connection, topic, arrivals(make, mean, int(time.time()) + 20 * index))
+
+    def describe(self) -> str:
+        lines = [f"node {node}: {url} (pid {self.nodes[node].child.pid})" for node, url in self.urls.items()]
+        lines += [f"{role} token: {token}" for role, token in self.tokens.items()]
+        lines += [f"export {name}={value}" for name, value in self.environment.items() if name.startswith("QUIPU_")]
+        return "\n".join([*lines, f"correlation id: {CORRELATION_ID}"])
