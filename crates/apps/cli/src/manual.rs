@@ -146,7 +146,7 @@ mod tests {
         let leaves: usize = verbs(&program).map(|verb| 1 + verbs(verb).count()).sum();
         assert!(written > leaves, "{written} pages for {leaves} verbs and the program");
         assert!(!dir.path().join("quipu-manual.1").exists(), "a hidden subcommand has no page");
-        assert!(page.contains("| `-p, --partitions <PARTITIONS>` | `1` |"), "{page}");
+        assert!(page.contains("| `-p, --partitions <PARTITIONS>` | `12` |"), "{page}");
         assert!(verbs(topic).count() > 5);
     }
 }
