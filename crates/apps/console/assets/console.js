@@ -50,10 +50,10 @@ function morph(element, content) {
       beforeAttributeUpdated: (name) => name !== "open",
       beforeNodeMorphed(old, fresh) {
         if (!old.dataset?.src) return true;
-        // A part refreshes itself, at once if its source has changed.
-        if (old.dataset.src !== fresh.dataset.src) due.set(old, 0);
-        old.dataset.src = fresh.dataset.src;
-        return false;
+        // A part refreshes itself. If its source has changed, its content is no longer true.
+        const hasMoved = old.dataset.src !== fresh.dataset.src;
+        if (hasMoved) due.set(old, 0);
+        return hasMoved;
       },
     },
   });

@@ -130,6 +130,7 @@ pub(crate) fn problem(problem: &Problem) -> Markup {
         p.muted {
             code { (problem.code) " " (problem.code.name()) }
             @if problem.effect == Effect::Unknown { " The request may have taken effect: check before you repeat it." }
+            @if problem.status == 404 { " Check the name, or " a href="/search" { "see all names" } "." }
             @if problem.is_transient() { " If this continues, see " a href="/nodes" { "the nodes" } "." }
         }
     };

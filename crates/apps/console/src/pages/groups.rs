@@ -69,7 +69,7 @@ pub(super) fn table(summary: &Summary, topic: &str) -> Markup {
             "Group",
             "State|m",
             "Lag and its age|num l",
-            "Trend|m",
+            "Trend|m wide",
             "Catches up|m",
             "Members|num s wide",
             "Topics|wide",

@@ -165,7 +165,7 @@ impl Graph {
                     .join(", ");
             let rate =
                 shown::known(self.summary.topics.get(name).and_then(|it| it.rate).map(shown::rate));
-            return html! { div.entry.topic { p { (shown::topic(name)) span.muted { (rate) } } p.muted { span { (types) } } } };
+            return html! { div.entry.topic { p { (shown::topic(name)) span.muted.wide { (rate) } } p.muted { span { (types) } } } };
         }
         let groups = self.groups.get(name).filter(|_| kind == Kind::Handlers).into_iter().flatten();
         let dead: usize = groups.clone().filter_map(|it| self.dead_letters.get(it)).sum();
@@ -174,7 +174,7 @@ impl Graph {
             p { (shown::link(&Url::service(name), name)) }
             @if let Some((group, figures)) = worst { p {
                 @let (tone, word) = super::groups::state(figures);
-                a href=(Url::group(group)) { (tone.status(if tone == Tone::Warning { format!("{} behind, {}", shown::number(figures.lag), shown::age(figures.lag_ms)) } else { word.to_owned() })) }
+                a.wide[dead > 0] href=(Url::group(group)) { (tone.status(if tone == Tone::Warning { format!("{} behind, {}", shown::number(figures.lag), shown::age(figures.lag_ms)) } else { word.to_owned() })) }
                 @if dead > 0 { a href="/dead-letters" { (Tone::Broken.status(shown::counted(dead, "dead letter"))) } }
             } }
         } }

@@ -21,9 +21,9 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         row![html! { (it.shard) @if it.shard == 0 { span.muted { " metadata" } } }, tone.status(state), it.leader.map(shown::node).unwrap_or_default(), shown::list(replicas), shown::number(it.partitions)]
     });
     let columns = [
-        "Node|m",
+        "Node|s",
         "State|l",
-        "Address|mono",
+        "Client address|mono",
         "Rack|s wide",
         "Release|s",
         "Leads|num s",

@@ -7,7 +7,7 @@ use quipu_gateway::Result;
 use quipu_insight::doctor::cluster::{self, Sample};
 use quipu_insight::doctor::finding::{Finding, Severity, named};
 use quipu_insight::doctor::views::Views;
-use quipu_insight::summary::Summary;
+use quipu_insight::summary::{GroupFigures, Summary};
 use quipu_insight::text;
 
 use super::groups;
@@ -101,11 +101,11 @@ pub(crate) async fn findings(viewer: &Viewer) -> Result<Reply> {
     let (first, second) =
         futures::try_join!(Box::pin(sample(Duration::ZERO)), Box::pin(sample(SAMPLE_INTERVAL)))?;
     let mut findings = cluster::findings(&first, &second);
-    for finding in findings.iter_mut().filter(|it| it.kind == "group-stuck") {
-        // The samples are too close to distinguish a slow group from one that has stopped.
-        (finding.what, finding.advice) =
-            ("is behind".to_owned(), "its page shows where, and why".to_owned());
-    }
+    // Between two close samples, a lag grows only at random. The last minute gives a steady result.
+    findings.retain(|it| !["group-stuck", "group-without-members"].contains(&it.kind));
+    let summary = Summary::named(viewer.client(), &[], &names).await?;
+    findings.extend(groups::by_lag(&summary).into_iter().filter_map(|(name, it)| behind(name, it)));
+    findings.sort_by_key(|it| it.severity);
     let worst = findings.first().filter(|it| it.severity != Severity::Note);
     let others = &findings[usize::from(worst.is_some())..];
     Ok(Reply::Part(html! {
@@ -114,6 +114,22 @@ pub(crate) async fn findings(viewer: &Viewer) -> Result<Reply> {
         }
         @if !others.is_empty() { details.more { summary { (shown::counted(others.len(), "other finding")) } @for other in others { (finding(other)) } } }
     }))
+}
+
+fn behind(name: &str, group: &GroupFigures) -> Option<Finding> {
+    let (severity, growth) = match groups::pace(group) {
+        _ if groups::state(group).0 != Tone::Warning => return None,
+        Some(..0.0) => (Severity::Warning, ", and its lag grows"),
+        Some(_) | None => (Severity::Note, ""),
+    };
+    let what = format!("is {} behind{growth}", shown::age(group.lag_ms));
+    let advice = if group.members == 0 {
+        "it has no members: start its service, or delete the group"
+    } else {
+        "its page shows where, and why"
+    };
+    let advice = format!("{}; {advice}.", shown::counted(group.lag, "unread record"));
+    Some(Finding::new(severity, "group-behind", format!("group {name}"), what, advice))
 }
 
 fn finding(finding: &Finding) -> Markup {

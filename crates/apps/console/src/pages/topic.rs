@@ -93,7 +93,7 @@ pub(crate) async fn partitions(viewer: &Viewer) -> Result<Reply> {
         "Partition|s",
         "Leader|s",
         "Replicas",
-        "First offset|num m",
+        "First offset|num m wide",
         "Next offset|num m",
         "Size|num s",
         "Share|l wide",
