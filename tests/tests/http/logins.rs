@@ -41,6 +41,7 @@ async fn every_request_has_the_rights_of_its_login() -> Result<()> {
         the_api_accepts_only_a_valid_bearer_token
         the_cookie_has_a_browser_token_until_the_logout
         the_provider_logs_in
+        a_principal_may_use_ten_credentials_concurrently
         publishing_with_the_schema_of_a_topic_needs_no_further_rule
         every_route_shows_only_what_its_viewer_may_see
     }
@@ -91,6 +92,19 @@ async fn publishing_with_the_schema_of_a_topic_needs_no_further_rule(site: &Site
     let writer = at(site, 1).bearer(&site.token("writer").await?);
     writer.post("/v1/topics/avro/events", r#"{"amount":1}"#).await?.is(200, "")?;
     writer.get("/v1/topics/avro/records").await?.is(200, r#""decoded":{"amount":1}"#).map(drop)
+}
+
+async fn a_principal_may_use_ten_credentials_concurrently(site: &Site) -> Result<()> {
+    site.set_rules("many", &["subscribe:fees"], &[]).await?;
+    let caller = async |user| anyhow::Ok(at(site, 3).bearer(&site.token(user).await?));
+    // This session is idle afterwards, so it does not count.
+    caller("many").await?.get("/v1/topics/fees/records").await?.is(200, "")?;
+    let mut streams = Vec::new();
+    for _ in 0..10 {
+        streams.push(Events::open(&caller("many").await?, "fees").await?);
+    }
+    caller("many").await?.get("/v1/topics/fees/records").await?.is(429, r#""limit":"10""#)?;
+    caller("clerk").await?.get("/v1/topics/fees/records").await?.is(200, "").map(drop)
 }
 
 async fn the_api_accepts_only_a_valid_bearer_token(site: &Site) -> Result<()> {

@@ -131,6 +131,11 @@ pub(super) async fn every_route_shows_only_what_its_viewer_may_see(site: &Site) 
         none_has(&walk(&viewer, method, "south").await?, "-secret")?;
         walk(&admin, method, &encoded(HOSTILE)).await?;
     }
+    tenant.get("/record?at=north.fees/0@0").await?.is(200, "north.sms dead letter")?;
+    tenant.get("/trace?id=north-secret").await?.is(200, "newest at north.fees/0@1")?;
+    viewer.get("/trace?id=C-1").await?.is(200, "You may not search events")?;
+    quipu(site, "user set newcomer").await?;
+    user("newcomer").await?.get("/").await?.is(200, "You have no roles")?;
     viewer.get("/topics/south.fees").await?.is(200, "subscribe:south.fees")?;
     ensure!(read_all(&site.client, "south.fees").await?.len() == 2);
     let topics = quipu(site, "topic list -o json").await?;

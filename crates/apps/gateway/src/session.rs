@@ -295,3 +295,20 @@ impl Transport for WithHeaders {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_logins_of_one_address_take_turns_and_delay_no_other_address() {
+        let sessions = Sessions::new(Client::builder("quipu://unused"));
+        let turn = |last| sessions.login_turn([10, 0, 0, last].into());
+        let mut held =
+            futures::future::try_join_all((0..LOGINS_MAX).map(|_| turn(1))).await.unwrap();
+        assert_eq!(turn(1).await.unwrap_err().status, 429);
+        assert!(turn(2).await.is_ok());
+        held.pop();
+        assert!(turn(1).await.is_ok());
+    }
+}
