@@ -123,7 +123,12 @@ impl From<Error> for Problem {
             pause,
         };
         if let Error::Server(it) = &error {
-            Self { detail: it.message.clone(), fields: it.fields.clone(), ..problem }
+            let remedy = if code == ErrorCode::UnknownTopic {
+                ": `quipu topic create` creates it"
+            } else {
+                ""
+            };
+            Self { detail: format!("{}{remedy}", it.message), fields: it.fields.clone(), ..problem }
         } else if let Error::TooLarge(it) = &error {
             problem.with("field", "value").with("actual", it.actual).with("limit", it.limit)
         } else if let Error::OffsetOutOfRange(it) = &error {
