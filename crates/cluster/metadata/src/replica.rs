@@ -65,7 +65,7 @@ impl MetadataStateMachine {
                 let root = RootRow::decode(&bytes)?;
                 let schemas = kv.scan(KeyPrefix::MetadataSchemas)?;
                 let schemas = root.registry(&schemas, &kv.scan(KeyPrefix::MetadataSubjects)?)?;
-                let (durable, mut state) = root.with_topics(rows.iter().map(|(_, bytes)| bytes))?;
+                let (durable, mut state) = root.with_topics(&rows)?;
                 state.image.schemas = schemas;
                 (durable, state)
             }

@@ -208,13 +208,20 @@ impl RootRow {
     }
 
     /// Assembles the state, except for the schema registry, from the root row and the topic rows.
-    pub(super) fn with_topics<'a>(
+    pub(super) fn with_topics(
         self,
-        rows: impl Iterator<Item = &'a Bytes>,
+        rows: &[(Key, Bytes)],
     ) -> Result<(AppliedState, State), InvalidRow> {
         let membership = from_hex(&self.membership)
             .ok_or_else(|| InvalidRow("membership is not hexadecimal".to_owned()))?;
-        let state = self.core.with_topics(rows.map(|row| decode(row)))?;
+        let state = self.core.with_topics(rows.iter().map(|(key, row)| {
+            let topic: TopicRecord = decode(row)?;
+            // A checkpoint would never replace or delete such a row.
+            if *key != Key::MetadataTopic(topic.id) {
+                return Err(InvalidRow(format!("topic {} is stored under another id", topic.name)));
+            }
+            Ok(topic)
+        }))?;
         Ok((AppliedState { applied: self.applied, membership }, state))
     }
 }

@@ -40,6 +40,10 @@ fn check(bytes: &[u8]) -> Verdict {
     };
     let (first, founders) = (identity.peer_identity(), identity.founders());
     drop(identity);
+    if first.incarnation.get() == u64::MAX {
+        assert!(open(&disk).is_none(), "an incarnation is never used twice");
+        return Verdict::Accepted;
+    }
     let identity = open(&disk).expect("a directory that opened once opens again");
     let second = identity.peer_identity();
     assert_eq!((first.cluster, first.node), (second.cluster, second.node));
