@@ -10,16 +10,19 @@ use tokio::process::{Child, Command};
 
 const WAIT: Duration = Duration::from_secs(60);
 
-/// `quipu dev` on free ports, with its contexts below `home`.
+/// `quipu dev` on free ports, with its contexts and its data below `home`.
 fn dev(home: &Path) -> Result<Command> {
     let mut command = Command::new(quipu_testkit::quipu_binary()?);
+    let listeners = ["peer", "metrics", "kafka", "schema-registry", "http"];
     command
-        .args(["dev", "--set", "listeners.client=127.0.0.1:0"])
-        .args(["--set", "listeners.peer=127.0.0.1:0", "--set", "listeners.metrics=127.0.0.1:0"])
+        .arg("dev")
+        .arg(format!("--set=listeners.client={}", quipu_runtime::free_ports(1)?[0]))
+        .args(listeners.map(|name| format!("--set=listeners.{name}=127.0.0.1:0")))
+        .env("TMPDIR", home)
         .env("HOME", home)
         .env("XDG_CONFIG_HOME", home)
         .stdout(Stdio::null())
-        .stderr(Stdio::null())
+        .stderr(std::fs::File::create(home.join("log"))?)
         .kill_on_drop(true);
     Ok(command)
 }
@@ -71,7 +74,8 @@ async fn a_second_development_node_leaves_the_context_of_the_first_as_it_is() ->
     let mut second = dev(home.path())?.spawn()?;
     let during = quipu_testkit::until("the second node's context", WAIT, || async {
         let contexts = std::fs::read_to_string(&path)?;
-        ensure!(contexts != before, "the contexts are unchanged");
+        let log = std::fs::read_to_string(home.path().join("log"))?;
+        ensure!(contexts != before, "the contexts are unchanged, and the node printed {log:?}");
         Ok(contexts)
     })
     .await?;

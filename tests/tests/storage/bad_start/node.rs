@@ -58,7 +58,7 @@ pub(crate) async fn serve(id: u64, data: &Path) -> Result<Ended> {
     let settings = [
         format!("node.id={id}"),
         format!("node.data-dir={}", data.display()),
-        "listeners.client=127.0.0.1:0".to_owned(),
+        format!("listeners.client={}", quipu_runtime::free_ports(1)?[0]),
         "listeners.peer=127.0.0.1:0".to_owned(),
         "listeners.metrics=127.0.0.1:0".to_owned(),
         "log.format=text".to_owned(),

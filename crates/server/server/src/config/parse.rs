@@ -179,6 +179,10 @@ impl Reader<'_> {
         http: &HttpConfig,
     ) -> Result<ListenersConfig, ConfigError> {
         let client = self.address("listeners.client")?;
+        self.parse("listeners.client", |_| match client.port() {
+            0 => Err("clients cannot find port 0; choose a port, for example 9192".to_owned()),
+            _ => Ok(()),
+        })?;
         let peer = self.address("listeners.peer")?;
         let own = cluster.bootstrap.iter().find(|(id, _)| *id == node.id).map(|(_, at)| at);
         let client_advertise = self.advertise("listeners.client-advertise", None, client)?;
@@ -373,6 +377,7 @@ mod tests {
             ("raft.heartbeat=1d", "out of bounds; expected a duration 20ms to 10s"),
             ("raft.heartbeat=soon", "not a duration"),
             ("listeners.client=localhost", "not ip:port"),
+            ("listeners.client=127.0.0.1:0", "clients cannot find port 0"),
             ("listeners.client=0.0.0.0:9192", "cannot advertise the wildcard address 0.0.0.0:9192"),
             ("listeners.client-advertise=host", "\"host\" is not host:port"),
             ("listeners.kafka=9092", "not ip:port"),
