@@ -32,7 +32,7 @@ use crate::{Node, Payload, calls};
 const INTERVAL: Duration = Duration::from_secs(10);
 /// Interval between comparisons until other nodes have responded.
 const INTERVAL_FIRST: Duration = Duration::from_millis(500);
-/// Timeout of a clock request. The error of a reading is at most half of this.
+/// Timeout of a clock request. The error of a reading is at most this.
 const WAIT: Duration = Duration::from_secs(2);
 /// How long another node's clock reading remains valid.
 const READING_TTL: Duration = Duration::from_secs(60);
@@ -262,6 +262,16 @@ impl TrustedTime {
     }
 }
 
+/// When another node read its clock, in a call that started at `asked` and ends now. Unit:
+/// milliseconds on the monotonic clock.
+///
+/// It is the moment of the call at which the two clocks differ least. With the middle of the call, a
+/// slow request would make a correct clock seem ahead, and delayed records would be early.
+fn read_at(clock: &Clock, asked: Duration, their_wall_ms: i64) -> i64 {
+    let ago_ms = clock.wall_ms().saturating_sub(their_wall_ms).max(0);
+    millis(clock.monotonic()).saturating_sub(ago_ms).max(millis(asked))
+}
+
 /// The initial trusted time: normally `now`. If `now` is far from the time that the previous
 /// process recorded, the clocks may be wrong, so the recorded time is used.
 fn at_start(noted: Option<i64>, now: i64) -> i64 {
@@ -371,9 +381,8 @@ impl Node {
         let deadline = Deadline::after(clock, WAIT);
         let reading = self.consensus.call(node, calls::CLOCK, Bytes::new(), deadline).await;
         let reading = reading.ok()?;
-        // Assume that the other node read its clocks halfway through the call.
-        let here = millis((asked + clock.monotonic()) / 2);
         let (their_wall_ms, trusted_value) = <(i64, i64)>::decode(reading)?;
+        let here = read_at(clock, asked, their_wall_ms);
         let reading = ClockReading {
             origin_ms: their_wall_ms.saturating_sub(here),
             trusted_origin_ms: (trusted_value != NOT_TRUSTED)
@@ -399,6 +408,15 @@ mod tests {
 
     fn days(time: Option<TimestampMs>) -> Option<i64> {
         time.map(|time| time.get() / DAY_MS)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_call_does_not_make_equal_clocks_differ() {
+        let clock = Clock::fixed(NOW_MS);
+        let asked = clock.monotonic();
+        tokio::time::advance(Duration::from_secs(1)).await;
+        let read = [-100, -DAY_MS, DAY_MS].map(|it| read_at(&clock, asked, NOW_MS + it));
+        assert_eq!(read.map(|it| it - millis(asked)), [900, 0, 1_000]);
     }
 
     #[tokio::test(start_paused = true)]
