@@ -93,6 +93,7 @@ pub(crate) async fn from_any_node(
 /// and the alias is in the view.
 pub(crate) async fn lookup(client: &Shared, name: &str) -> Result<Arc<Topic>, Error> {
     let mut refused = None;
+    let mut is_listed = false;
     let mut wait = FOREVER;
     let mut answers =
         HedgedMetadataRequest::new(client, vec![name.to_owned()], client.view.addresses());
@@ -108,6 +109,8 @@ pub(crate) async fn lookup(client: &Shared, name: &str) -> Result<Arc<Topic>, Er
                     client.want_refresh();
                     return Err(alias_error(name, &topics));
                 }
+                // The view ignores a response that is older than one it has seen.
+                is_listed |= answer.topics.iter().any(|it| it.name == name && it.error.is_none());
                 let error = answer.topics.into_iter().find_map(|topic| topic.error);
                 refused = error.map(|error| Error::from_proto(error, &from)).or(refused);
                 wait = OTHERS_WAIT;
@@ -116,6 +119,10 @@ pub(crate) async fn lookup(client: &Shared, name: &str) -> Result<Arc<Topic>, Er
         }
     }
     Err(refused.unwrap_or_else(|| {
+        if is_listed {
+            let text = format!("only outdated metadata of topic {name:?} is available: retry");
+            return Error::local(ErrorCode::ControllerUnavailable, text);
+        }
         Error::local(ErrorCode::UnknownTopic, format!("topic {name:?} not found"))
     }))
 }
