@@ -51,6 +51,7 @@ const TERM_OF_CHANGE: Finder = Finder::Test("cluster", "members_change_only_in_t
 const DEPOSED: Finder = Finder::Test("lib", "a_deposed_leader_settles_nothing");
 const MEMBERS: Finder = Finder::Test("seeds", "l1::nothing_that_was_promised_is_lost");
 const CLIENTS: Finder = Finder::Test("seeds", "l2::clients_are_given_what_they_are_promised");
+const QUEUES: Finder = Finder::Test("seeds", "l2::queues_settle_every_record_once");
 
 /// Every defect, in order of name.
 pub const PLANTS: &[Plant] = &[
@@ -244,6 +245,24 @@ pub const PLANTS: &[Plant] = &[
         name: "plant.producer.stale-epoch",
         does: "a producer with a stale epoch is accepted",
         finder: INPUT,
+        nodes: Nodes::Every,
+    },
+    Plant {
+        name: "plant.queues.lock-unchecked",
+        does: "a record is settled with a lock that another receiver has replaced",
+        finder: QUEUES,
+        nodes: Nodes::Every,
+    },
+    Plant {
+        name: "plant.queues.not-installed",
+        does: "a snapshot or a move does not carry the state of queues",
+        finder: QUEUES,
+        nodes: Nodes::Every,
+    },
+    Plant {
+        name: "plant.queues.sync-unconfirmed",
+        does: "a leader creates and removes queues according to metadata that may be stale",
+        finder: QUEUES,
         nodes: Nodes::Every,
     },
     Plant {

@@ -19,6 +19,7 @@
 
 mod announcement;
 mod methods;
+mod queue;
 mod rpc;
 
 pub use rpc::Rpc;

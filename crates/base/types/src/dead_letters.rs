@@ -20,6 +20,35 @@ pub const GROUP: &str = "quipu.dlq";
 /// The default dead-letter topic of a topic has the topic's name followed by this suffix.
 pub const TOPIC_SUFFIX: &str = ".dlq";
 
+/// Expands a template into the name of the dead-letter topic for `source`. `{topic}` is the name of
+/// the source topic, `{1}` is the first dot-separated part of that name, and `{2}` is the second
+/// part.
+///
+/// # Errors
+/// The reason why the template is invalid for this source.
+pub fn topic_of(template: &str, source: &str) -> Result<String, String> {
+    let mut name = String::new();
+    let mut rest = template;
+    while let Some((before, after)) = rest.split_once('{') {
+        let (inner, behind) = after.split_once('}').ok_or("a { without its }")?;
+        name.push_str(before);
+        match inner.parse::<usize>() {
+            _ if inner == "topic" => name.push_str(source),
+            Ok(part) if part > 0 => match source.split('.').nth(part - 1) {
+                Some(found) => name.push_str(found),
+                None => return Err(format!("{source:?} has no part {part}")),
+            },
+            _ => return Err(format!("{{{inner}}} is neither {{topic}} nor {{1}}, {{2}}, …")),
+        }
+        rest = behind;
+    }
+    name.push_str(rest);
+    if name == source {
+        return Err(format!("it is {source:?} itself, so the dead letters would be read again"));
+    }
+    Ok(name)
+}
+
 /// The place where an event was first stored, as a redriven event names it.
 #[must_use]
 pub fn origin(topic: &str, partition: u32, offset: u64) -> String {
@@ -34,6 +63,9 @@ pub fn origin_topic(origin: &str) -> &str {
 
 /// The header that counts how often an event has been redriven.
 pub const REDRIVE_COUNT: &str = "quipu-redrive-count";
+
+/// The header that names the group or queue for which a redriven event is meant.
+pub const REDRIVE_GROUP: &str = "quipu-redrive-group";
 
 /// By how many bytes a redriven event may exceed its topic's `max-batch-bytes`. A redrive adds
 /// headers to an event that may already have had the maximum size.

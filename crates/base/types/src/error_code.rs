@@ -115,6 +115,16 @@ error_codes! {
          already in use.";
     RegistryFull = 1814, "REGISTRY_FULL", "The schema registry has reached a limit; delete versions permanently.";
     InvalidSchemaVersion = 1815, "INVALID_SCHEMA_VERSION", "The version number is out of bounds.";
+    InvalidQueue = 1901, "INVALID_QUEUE", "The name or a setting of the queue is invalid, or a limit on queues is reached.";
+    UnknownQueue = 1902, "UNKNOWN_QUEUE", "The topic has no such queue, or the queue was reset since the caller looked it up.";
+    QueueConflict = 1903, "QUEUE_CONFLICT", "The queue exists with another `order` or other `types`, or the topic would both be \
+         compacted and have queues.";
+    LockLost = 1904, "LOCK_LOST", "The lock has ended, or another receiver has the record; nothing changed.";
+    TooLate = 1905, "TOO_LATE", "The delayed record cannot be cancelled: it may be delivered, or has been.";
+    QueueFull = 1906, "QUEUE_FULL", "The queues of the partition track the maximum number of records.";
+    InvalidDelay = 1907, "INVALID_DELAY", "The delay or pause is too long, no queue would obey it, or the record to cancel has no due \
+         time.";
+    InvalidReceipt = 1908, "INVALID_RECEIPT", "The receipt is malformed, or belongs to another queue or to the time before a reset.";
     NotLeader = 2001, "NOT_LEADER", "Another node is the leader of this partition.";
     LeaderUnknown = 2002, "LEADER_UNKNOWN", "No leader is currently known; an election may be in progress.";
     LeadershipLost = 2003, "LEADERSHIP_LOST", "Leadership was lost while the operation was in progress.";

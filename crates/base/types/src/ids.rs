@@ -147,6 +147,10 @@ number_id! {
     /// The number of a record within (producer id, epoch, partition); wraps from `i32::MAX` to 0.
     Sequence, i32
 }
+number_id! {
+    /// Identifies a queue until it is reset or deleted. It is random, and never 0.
+    QueueId, u64
+}
 uuid_id! {
     /// Identifies a cluster. Assigned when the cluster is formed.
     ClusterId

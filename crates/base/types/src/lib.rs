@@ -23,6 +23,7 @@ pub mod marker;
 mod name;
 mod offset;
 mod operation_error;
+pub mod queue;
 mod raft;
 pub mod record;
 pub mod schema;
@@ -35,7 +36,8 @@ pub use effect::{Effect, Retry};
 pub use error_code::ErrorCode;
 pub use ids::{
     ClusterId, DirectoryId, Incarnation, MetadataVersion, MoveId, NodeId, PartitionId,
-    PartitionIndex, ProducerEpoch, ProducerId, ReplicaId, Sequence, ShardId, StartId, TopicId,
+    PartitionIndex, ProducerEpoch, ProducerId, QueueId, ReplicaId, Sequence, ShardId, StartId,
+    TopicId,
 };
 pub use level::{FormatLevel, LEVEL, LevelRange, MIN_LEVEL};
 pub use name::{InvalidTopicName, TopicName};

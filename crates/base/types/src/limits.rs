@@ -1,5 +1,7 @@
 //! Fixed limits that operators cannot configure, each with its rationale.
 
+use std::time::Duration;
+
 /// Maximum length of a topic name. It is the same as in Kafka, so that names are portable, and
 /// leaves space for suffixes in a 255-byte file name.
 pub const TOPIC_NAME_BYTES_MAX: usize = 249;
@@ -129,6 +131,38 @@ pub const COORDINATOR_SLICES: u32 = 16;
 /// The first replica id of data shards. Their ids are allocated from this value on and never
 /// reused. Lower replica ids are node ids, which the metadata group uses as its replica ids.
 pub const REPLICA_ID_FIRST: u64 = 1 << 32;
+
+/// Maximum number of queues per topic. Each has state in every partition.
+pub const TOPIC_QUEUES_MAX: usize = 100;
+/// Maximum number of queues per cluster. Every node holds their settings in memory.
+pub const CLUSTER_QUEUES_MAX: usize = 20_000;
+/// Maximum number of start offsets in all queues of a topic. They are part of its metadata record.
+pub const TOPIC_QUEUE_STARTS_MAX: usize = 50_000;
+/// Maximum length of one setting of a queue, such as its list of types.
+pub const QUEUE_SETTING_BYTES_MAX: usize = 4 << 10;
+/// Minimum `lock` of a queue. A shorter lock would end during an election.
+pub const QUEUE_LOCK_MIN: Duration = Duration::from_secs(1);
+/// Maximum `lock` of a queue. Longer work renews its lock.
+pub const QUEUE_LOCK_MAX: Duration = Duration::from_hours(12);
+/// Maximum `max-deliveries` of a queue, other than `unlimited`.
+pub const QUEUE_DELIVERIES_MAX: u32 = 1_000;
+/// Maximum delay of a record, and maximum pause of a verdict.
+pub const QUEUE_DELAY_MAX: Duration = Duration::from_hours(365 * 24);
+/// Maximum number of records in a `Receive`, of verdicts in a `Settle`, and of queues in a `Wait`.
+pub const QUEUE_CALL_ITEMS_MAX: usize = 1_000;
+/// Maximum size of the records of a `Receive`. The largest record fits.
+pub const QUEUE_RECEIVE_BYTES_MAX: usize = 8 << 20;
+/// Maximum wait time of `Wait` and `WaitSettled`, as for a fetch.
+pub const QUEUE_WAIT_MS_MAX: u32 = FETCH_WAIT_MS_MAX;
+/// Maximum length of a receiver's name, which the leader keeps for each lock.
+pub const QUEUE_RECEIVER_BYTES_MAX: usize = 64;
+/// Number of queue entries per partition at which admission stops. They are transferred as one log
+/// entry when the partition moves.
+pub const PARTITION_QUEUE_ENTRIES_MAX: usize = 40_000;
+/// Number of queue entries per shard at which admission stops. All of them are kept in memory.
+pub const SHARD_QUEUE_ENTRIES_MAX: usize = 1_000_000;
+/// Number of entries that a queue may always have in a partition, so that no queue stops another.
+pub const QUEUE_ENTRIES_RESERVED: usize = 100;
 
 /// Maximum length of a schema subject. It is enough for a topic name and a full record name.
 pub const SUBJECT_BYTES_MAX: usize = 512;

@@ -19,7 +19,7 @@ mod varint;
 mod walk;
 
 pub use builder::BatchBuilder;
-pub use decode::{Inspection, RecordsIter};
+pub use decode::{IndexedRecords, Inspection, RecordsIter};
 pub use error::{PushError, RecordError, RecordField};
 pub use fields::{Record, RecordHeader};
 pub use header::{BatchHeader, Codec, HEADER_BYTES, TimestampType};

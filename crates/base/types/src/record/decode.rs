@@ -81,6 +81,53 @@ impl Iterator for RecordsIter {
 
 impl FusedIterator for RecordsIter {}
 
+/// The records of one batch, by offset. It needs 4 bytes per record in addition to the batch, while
+/// a list of decoded records can need thirty times the batch's size.
+#[derive(Debug)]
+pub struct IndexedRecords {
+    header: BatchHeader,
+    section: Bytes,
+    /// Where each record ends, up to the first malformed one.
+    ends: Box<[u32]>,
+}
+
+impl IndexedRecords {
+    /// Indexes the decompressed `section` of a batch.
+    #[must_use]
+    pub fn new(header: BatchHeader, section: Bytes) -> Self {
+        let mut position = 0;
+        let ends = (0..header.record_count).map_while(|index| {
+            position = next_layout(&header, &section, position, index).ok()??.1;
+            u32::try_from(position).ok()
+        });
+        Self { ends: ends.collect(), header, section }
+    }
+
+    /// The offsets that the batch covers.
+    #[must_use]
+    pub fn offsets(&self) -> Range<Offset> {
+        self.header.base_offset..self.header.end_offset()
+    }
+
+    /// The memory that this value holds.
+    #[must_use]
+    pub fn size_bytes(&self) -> usize {
+        size_of::<Self>() + self.section.len() + size_of_val(&*self.ends)
+    }
+
+    /// Decodes one record from a copy of its bytes, so that it does not keep the batch in memory.
+    /// Returns `None` outside the batch, for a gap, and from the first malformed record on.
+    #[must_use]
+    pub fn get(&self, offset: Offset) -> Option<Record> {
+        let at = usize::try_from(offset.get().checked_sub(self.header.base_offset.get())?).ok()?;
+        let end = *self.ends.get(at)? as usize;
+        let start = at.checked_sub(1).map_or(0, |before| self.ends[before] as usize);
+        let bytes = Bytes::copy_from_slice(&self.section[start..end]);
+        let index = i32::try_from(at).ok()?;
+        Some(RecordsIter { index, ..RecordsIter::new(self.header, bytes) }.read().ok()??.1)
+    }
+}
+
 /// The result of scanning all records of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Inspection {

@@ -1,0 +1,287 @@
+//! Queues: their definitions, the rules for changing them, and the values in their calls. The
+//! cluster's metadata and the test broker both change queues with [`QueueChange::apply`].
+
+mod settings;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+pub use self::settings::{Order, QueueSettings};
+pub use crate::ids::QueueId;
+use crate::limits::{
+    CLUSTER_QUEUES_MAX, GROUP_NAME_BYTES_MAX, QUEUE_DELAY_MAX, TOPIC_QUEUE_STARTS_MAX,
+    TOPIC_QUEUES_MAX,
+};
+use crate::{Offset, OperationError, PartitionIndex};
+
+/// The header with the time before which no queue delivers the record, in milliseconds since 1970.
+pub const DUE_HEADER: &str = "quipu-due";
+/// The header that the setting `types` selects by.
+pub const TYPE_HEADER: &str = "ce_type";
+
+/// The longest delay in a topic with this `retention-time`. The other half of the retention remains
+/// for handling the record.
+#[must_use]
+pub fn delay_max(retention: Option<Duration>) -> Duration {
+    retention.map_or(QUEUE_DELAY_MAX, |time| QUEUE_DELAY_MAX.min(time / 2))
+}
+
+/// Checks the name of a queue. It counts as a group's name in access rules, and has the same form.
+///
+/// # Errors
+/// [`QueueError::Name`].
+pub fn check_name(name: &str) -> Result<(), QueueError> {
+    let is_valid = name.len() <= GROUP_NAME_BYTES_MAX
+        && !matches!(name, "" | "." | "..")
+        && !name.contains(char::is_control);
+    if is_valid { Ok(()) } else { Err(QueueError::Name { queue: format!("{name:.64}") }) }
+}
+
+/// What the holder of a lock does with its record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Verdict {
+    /// Removes the record from the queue.
+    Ack,
+    /// Ends the lock, and hides the record for a pause. At `max-deliveries` it acts as `Reject`.
+    Nack,
+    /// Ends the lock, hides the record for a pause, and does not count the delivery.
+    Defer,
+    /// Starts the lock time again.
+    Renew,
+    /// Marks the record as exhausted, and keeps the lock.
+    Reject,
+}
+
+/// The result of a [`Verdict`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SettleOutcome {
+    /// The verdict took effect.
+    Done,
+    /// The record had already left the queue.
+    AlreadySettled,
+    /// The lock has ended or another receiver has the record. Nothing changed.
+    LockLost,
+    /// The caller still holds the lock. It must store the dead letter and then ack.
+    Exhausted,
+}
+
+/// What a queue has done with a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Handling {
+    /// A handler acked it.
+    Handled,
+    /// It was dead-lettered or cancelled.
+    NotHandled,
+    /// It is still in the queue.
+    Pending,
+    /// It has left the queue, which no longer knows how.
+    Unknown,
+}
+
+/// The queues of a topic, by name.
+pub type Queues = BTreeMap<String, Arc<QueueRecord>>;
+
+/// The definition of a queue. Names of fields are persisted; never reuse one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct QueueRecord {
+    pub id: QueueId,
+    pub settings: QueueSettings,
+    /// Pairs of partition and offset, sorted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    starts: Vec<(u32, u64)>,
+}
+
+impl QueueRecord {
+    /// The first offset to deliver in a partition. It can be below the log start.
+    #[must_use]
+    pub fn start(&self, partition: PartitionIndex) -> Offset {
+        let found = self.starts.binary_search_by_key(&partition.get(), |(index, _)| *index);
+        Offset::new(found.map_or(0, |at| self.starts[at].1))
+    }
+}
+
+/// A change to one queue. `starts` has pairs of partition and offset. Names are persisted; never
+/// reuse one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum QueueChange {
+    /// Creates the queue if it is missing. It is new if it has this `id` afterwards.
+    Declare { id: QueueId, settings: BTreeMap<String, String>, starts: Vec<(u32, u64)> },
+    /// Changes the given settings.
+    Alter { settings: BTreeMap<String, String> },
+    /// Replaces the id and the start offsets.
+    Reset { id: QueueId, starts: Vec<(u32, u64)> },
+    /// Removes the queue.
+    Delete,
+}
+
+/// What a [`QueueChange`] needs to know about the topic.
+#[derive(Clone, Copy, Debug)]
+pub struct QueueTopic<'a> {
+    pub name: &'a str,
+    pub partitions: u32,
+    pub is_compacted: bool,
+}
+
+impl QueueChange {
+    /// Applies the change to the queue `name` among the `queues` of `topic`.
+    ///
+    /// # Errors
+    /// The rule that the change violates. `queues` is then unchanged.
+    pub fn apply(
+        &self,
+        topic: QueueTopic<'_>,
+        queues: &mut Queues,
+        name: &str,
+    ) -> Result<(), QueueError> {
+        check_name(name)?;
+        let starts_of = |starts| checked_starts(topic, queues, name, starts);
+        let record = match (self, queues.get(name)) {
+            (Self::Declare { settings, .. }, Some(old)) => {
+                return old.settings.altered(topic.name, name, settings).map(drop);
+            }
+            (Self::Declare { id, settings, starts }, None) => {
+                let settings = QueueSettings::parse(settings)?;
+                settings.dead_letter_topic(topic.name)?;
+                if topic.is_compacted {
+                    return Err(QueueError::Compacted { topic: topic.name.to_owned() });
+                }
+                if queues.len() >= TOPIC_QUEUES_MAX {
+                    return Err(QueueError::TooMany { topic: topic.name.to_owned() });
+                }
+                QueueRecord { id: *id, settings, starts: starts_of(starts)? }
+            }
+            (_, None) => return Err(QueueError::unknown(topic.name, name)),
+            (Self::Alter { settings }, Some(old)) => {
+                let settings = old.settings.altered(topic.name, name, settings)?;
+                QueueRecord { id: old.id, settings, starts: old.starts.clone() }
+            }
+            (Self::Reset { id, starts }, Some(old)) => {
+                QueueRecord { id: *id, settings: old.settings.clone(), starts: starts_of(starts)? }
+            }
+            (Self::Delete, Some(_)) => {
+                queues.remove(name);
+                return Ok(());
+            }
+        };
+        queues.insert(name.to_owned(), Arc::new(record));
+        Ok(())
+    }
+}
+
+fn checked_starts(
+    topic: QueueTopic<'_>,
+    queues: &Queues,
+    name: &str,
+    starts: &[(u32, u64)],
+) -> Result<Vec<(u32, u64)>, QueueError> {
+    let QueueTopic { name: topic, partitions, .. } = topic;
+    if let Some(&(partition, _)) = starts.iter().find(|(index, _)| *index >= partitions) {
+        return Err(QueueError::StartPartition { topic: topic.to_owned(), partition, partitions });
+    }
+    let starts: BTreeMap<_, _> = starts.iter().copied().filter(|(_, at)| *at > 0).collect();
+    let others = queues.iter().filter(|(other, _)| *other != name).map(|(_, it)| it.starts.len());
+    if others.sum::<usize>() + starts.len() > TOPIC_QUEUE_STARTS_MAX {
+        return Err(QueueError::TooManyStarts { topic: topic.to_owned() });
+    }
+    Ok(starts.into_iter().collect())
+}
+
+/// The reason why a queue cannot be found, created or changed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error, OperationError)]
+#[non_exhaustive]
+#[op(no_effect)]
+pub enum QueueError {
+    #[error(
+        "{queue:?} is not a queue name: use 1 to {GROUP_NAME_BYTES_MAX} bytes without control \
+         characters, other than . and .."
+    )]
+    #[op(InvalidQueue, queue)]
+    Name { queue: String },
+    #[error("queue setting {key:?} cannot be {value:?}: {reason}")]
+    #[op(InvalidQueue, key, value)]
+    Setting { key: String, value: String, reason: String },
+    #[error("topic {topic} has no queue {queue:?}; `quipu queue list` shows the queues")]
+    #[op(UnknownQueue, topic, queue)]
+    Unknown { topic: String, queue: String },
+    #[error("queue {queue:?} of topic {topic} was reset or recreated, which ended its locks")]
+    #[op(UnknownQueue, topic, queue)]
+    Replaced { topic: String, queue: String },
+    #[error(
+        "queue {queue:?} of topic {topic} has {key} {actual:?}, which cannot change to {wanted:?}: \
+         use another name, or delete the queue"
+    )]
+    #[op(QueueConflict, topic, queue, key, actual, wanted)]
+    Fixed { topic: String, queue: String, key: String, actual: String, wanted: String },
+    #[error(
+        "topic {topic} cannot have queues if it is or ever was compacted, because its replicas \
+         remove records independently: use a separate topic for the queues"
+    )]
+    #[op(QueueConflict, topic)]
+    Compacted { topic: String },
+    #[error("topic {topic} has {TOPIC_QUEUES_MAX} queues, which is the limit: delete one first")]
+    #[op(InvalidQueue, topic, limit = TOPIC_QUEUES_MAX)]
+    TooMany { topic: String },
+    #[error("the cluster has {CLUSTER_QUEUES_MAX} queues, which is the limit: delete one first")]
+    #[op(InvalidQueue, limit = CLUSTER_QUEUES_MAX)]
+    TooManyInCluster,
+    #[error(
+        "the queues of topic {topic} would have more than {TOPIC_QUEUE_STARTS_MAX} start offsets: \
+         start at the earliest record, or delete a queue"
+    )]
+    #[op(InvalidQueue, topic, limit = TOPIC_QUEUE_STARTS_MAX)]
+    TooManyStarts { topic: String },
+    #[error("a start offset names partition {partition}, but {topic} has {partitions} partitions")]
+    #[op(UnknownPartition, topic, partition, partitions)]
+    StartPartition { topic: String, partition: u32, partitions: u32 },
+    #[error("a queue cannot start at offset {offset} of {topic}/{partition}, which ends at {end}")]
+    #[op(OffsetOutOfRange, topic, partition, offset, end)]
+    StartBeyondEnd { topic: String, partition: u32, offset: u64, end: u64 },
+    #[error("a pause of {pause_ms} ms is too long: the limit is 365d")]
+    #[op(InvalidDelay, actual = pause_ms, limit = QUEUE_DELAY_MAX.as_millis())]
+    Pause { pause_ms: u64 },
+}
+
+impl QueueError {
+    /// [`Self::Unknown`].
+    #[must_use]
+    pub fn unknown(topic: &str, queue: &str) -> Self {
+        Self::Unknown { topic: topic.to_owned(), queue: queue.to_owned() }
+    }
+}
+
+/// Finds the queue that a call names.
+///
+/// # Errors
+/// The queue is missing, or has another id.
+pub fn find<'a>(
+    topic: &str,
+    queues: &'a Queues,
+    name: &str,
+    id: QueueId,
+) -> Result<&'a Arc<QueueRecord>, QueueError> {
+    check_name(name)?;
+    match queues.get(name) {
+        Some(found) if found.id == id => Ok(found),
+        Some(_) => Err(QueueError::Replaced { topic: topic.to_owned(), queue: name.to_owned() }),
+        None => Err(QueueError::unknown(topic, name)),
+    }
+}
+
+/// Checks the pause of a verdict.
+///
+/// # Errors
+/// [`QueueError::Pause`].
+pub fn checked_pause(pause_ms: u64) -> Result<Duration, QueueError> {
+    let pause = Duration::from_millis(pause_ms);
+    if pause <= QUEUE_DELAY_MAX { Ok(pause) } else { Err(QueueError::Pause { pause_ms }) }
+}
