@@ -1,0 +1,144 @@
+//! Decides which records of the log get an entry, and when. The proposer runs this, not apply.
+
+use quipu_types::dead_letters::REDRIVE_GROUP;
+use quipu_types::limits::{
+    PARTITION_QUEUE_ENTRIES_MAX, QUEUE_CALL_ITEMS_MAX, QUEUE_ENTRIES_RESERVED,
+};
+use quipu_types::queue::{DUE_HEADER, Order, QueueId, QueueSettings, TYPE_HEADER};
+use quipu_types::record::Record;
+use quipu_types::{Offset, TimestampMs};
+
+use crate::command::{Admitted, Command};
+use crate::queue::Queue;
+use crate::queues::Queues;
+
+/// Number of blocked entries in a partition at which the queues that have them stop admitting.
+/// Otherwise the backlog of one key would use the entries that other queues need for their delays.
+const BLOCKED_MAX: usize = PARTITION_QUEUE_ENTRIES_MAX / 2;
+/// What a header adds to a response besides its name and value, so that empty headers count too.
+const HEADER_OVERHEAD_BYTES: usize = 8;
+
+/// Whether the queue `name` delivers a record: it has one of the queue's types, and was not redriven
+/// for another name.
+#[must_use]
+pub fn delivers(record: &Record, name: &str, settings: &QueueSettings) -> bool {
+    settings.delivers(text(record, TYPE_HEADER).map(str::as_bytes))
+        && text(record, REDRIVE_GROUP).is_none_or(|target| target == name)
+}
+
+/// The due time of a record. A header that is not a number is ignored.
+#[must_use]
+pub fn due(record: &Record) -> Option<TimestampMs> {
+    text(record, DUE_HEADER)?.parse().ok().map(TimestampMs::new)
+}
+
+fn text<'a>(record: &'a Record, header: &str) -> Option<&'a str> {
+    str::from_utf8(record.header(header)??).ok()
+}
+
+/// Builds a [`Command::Admit`] from the records that follow a queue's cursor.
+#[derive(Debug)]
+pub struct Admission {
+    queue: QueueId,
+    now: TimestampMs,
+    from: Offset,
+    next: Offset,
+    end: Offset,
+    capacity: usize,
+    entries: Vec<Admitted>,
+}
+
+impl Queues {
+    /// Starts an admission, unless the queue has no backlog, is at a bound, or can fill the largest
+    /// `Receive`. `shard_capacity` is the number of entries that the shard may still add.
+    #[must_use]
+    pub fn admission(
+        &self,
+        id: QueueId,
+        now: TimestampMs,
+        high_watermark: Offset,
+        shard_capacity: usize,
+    ) -> Option<Admission> {
+        let queue = self.get(id).filter(|queue| queue.cursor() < high_watermark)?;
+        let capacity = self.admissible(queue, shard_capacity).min(QUEUE_CALL_ITEMS_MAX);
+        if capacity == 0 || queue.ready(now, QUEUE_CALL_ITEMS_MAX) == QUEUE_CALL_ITEMS_MAX {
+            return None;
+        }
+        let (from, end) = (queue.cursor(), high_watermark);
+        Some(Admission { queue: id, now, from, next: from, end, capacity, entries: Vec::new() })
+    }
+
+    pub(crate) fn admissible(&self, queue: &Queue, shard_capacity: usize) -> usize {
+        let blocked = |queue: &Queue| queue.entries.blocked_count();
+        let is_stopped = blocked(queue) >= QUEUE_ENTRIES_RESERVED
+            && self.by_id.values().map(blocked).sum::<usize>() >= BLOCKED_MAX;
+        if is_stopped { 0 } else { self.capacity(queue, shard_capacity) }
+    }
+}
+
+impl Admission {
+    /// The record to push next.
+    #[must_use]
+    pub fn next_offset(&self) -> Offset {
+        self.next
+    }
+
+    /// Whether further records are ignored.
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        self.next >= self.end || self.entries.len() >= self.capacity
+    }
+
+    #[must_use]
+    pub fn entry_count(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// Admits or skips a record for the queue `name`. Records below [`Self::next_offset`] are
+    /// ignored, so the caller can push whole batches.
+    pub fn push(&mut self, offset: Offset, record: &Record, name: &str, settings: &QueueSettings) {
+        if !self.skip(offset) || !delivers(record, name, settings) {
+            return;
+        }
+        let delayed_until = due(record).filter(|due| *due > self.now);
+        let is_ordered = settings.order == Order::Key && delayed_until.is_none();
+        let key = record.key.as_ref().filter(|_| is_ordered);
+        self.entries.push(Admitted {
+            offset,
+            visible_at: delayed_until.unwrap_or(self.now),
+            key_hash: key.map_or(0, |key| crc32c::crc32c(key).max(1)),
+            bytes: size(record),
+        });
+    }
+
+    /// Admits a record whose type, key and due time are unknown.
+    pub fn push_undecodable(&mut self, offset: Offset) {
+        if self.skip(offset) {
+            self.entries.push(Admitted { offset, visible_at: self.now, key_hash: 0, bytes: 0 });
+        }
+    }
+
+    /// Moves past `offset` without admitting a record, as for a gap in the log. Returns false if the
+    /// offset is ignored.
+    pub fn skip(&mut self, offset: Offset) -> bool {
+        let is_wanted = offset >= self.next && !self.is_complete();
+        if is_wanted {
+            self.next = offset.plus(1);
+        }
+        is_wanted
+    }
+
+    #[must_use]
+    pub fn into_command(self) -> Command {
+        Command::Admit { queue: self.queue, from: self.from, to: self.next, entries: self.entries }
+    }
+}
+
+/// The size with which a record counts in a `Receive`.
+#[must_use]
+pub fn size(record: &Record) -> u32 {
+    let names = record.headers.iter().map(|header| HEADER_OVERHEAD_BYTES + header.key().len());
+    let values = record.headers.iter().filter_map(|header| header.value());
+    let values = values.chain(&record.key).chain(&record.value).map(|bytes| bytes.len());
+    u32::try_from(names.chain(values).sum::<usize>()).unwrap_or(u32::MAX)
+}

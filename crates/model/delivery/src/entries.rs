@@ -1,0 +1,126 @@
+//! The entries of one queue, indexed so that no command scans them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Included, Unbounded};
+
+use quipu_types::{Offset, TimestampMs};
+use serde::{Deserialize, Serialize, Serializer};
+
+use crate::entry::Entry;
+
+const LAST: Offset = Offset::new(u64::MAX);
+
+/// Only `by_offset` is replicated. The other fields are derived, and no result depends on `horizon`.
+#[derive(Clone, Debug, Default, Eq, Deserialize)]
+#[serde(from = "BTreeMap<Offset, Entry>")]
+pub(crate) struct Entries {
+    by_offset: BTreeMap<Offset, Entry>,
+    /// The entries that have a key. The first of each key blocks the others.
+    by_key: BTreeSet<(u32, Offset)>,
+    /// The entries that are not blocked.
+    by_time: BTreeSet<(TimestampMs, Offset)>,
+    /// The entries of `by_time` up to `horizon`.
+    ready: BTreeSet<Offset>,
+    horizon: TimestampMs,
+}
+
+impl Entries {
+    pub(crate) fn all(&self) -> &BTreeMap<Offset, Entry> {
+        &self.by_offset
+    }
+
+    pub(crate) fn blocked_count(&self) -> usize {
+        self.by_offset.len() - self.by_time.len()
+    }
+
+    pub(crate) fn is_blocked(&self, offset: Offset, entry: &Entry) -> bool {
+        entry.key_hash != 0 && self.first_of(entry.key_hash) != Some(offset)
+    }
+
+    /// The times at which the entries that are ready at `now` became visible, earliest first.
+    pub(crate) fn ready_times(&self, now: TimestampMs) -> impl Iterator<Item = TimestampMs> {
+        self.by_time.range(..=(now, LAST)).map(|(time, _)| *time)
+    }
+
+    pub(crate) fn next_ready_at(&self, now: TimestampMs) -> Option<TimestampMs> {
+        self.by_time.range((Excluded((now, LAST)), Unbounded)).next().map(|(time, _)| *time)
+    }
+
+    /// The entries that are ready at `now`, by offset. `now` may be earlier than in the last call.
+    pub(crate) fn ready(&mut self, now: TimestampMs) -> impl Iterator<Item = (Offset, Entry)> {
+        let (early, late) = (self.horizon.min(now), self.horizon.max(now));
+        for (time, offset) in self.by_time.range((Excluded((early, LAST)), Included((late, LAST))))
+        {
+            if *time <= now {
+                self.ready.insert(*offset);
+            } else {
+                self.ready.remove(offset);
+            }
+        }
+        self.horizon = now;
+        self.ready.iter().map(|offset| (*offset, self.by_offset[offset]))
+    }
+
+    /// Replaces an entry with one of the same key, or adds one above all others.
+    pub(crate) fn put(&mut self, offset: Offset, entry: Entry) {
+        if let Some(old) = self.by_offset.insert(offset, entry) {
+            self.unschedule(offset, old.visible_at);
+        } else if entry.key_hash != 0 {
+            self.by_key.insert((entry.key_hash, offset));
+        }
+        if !self.is_blocked(offset, &entry) {
+            self.schedule(offset, entry.visible_at);
+        }
+    }
+
+    /// Returns whether the entry existed.
+    pub(crate) fn remove(&mut self, offset: Offset) -> bool {
+        let Some(entry) = self.by_offset.remove(&offset) else { return false };
+        self.unschedule(offset, entry.visible_at);
+        if self.by_key.remove(&(entry.key_hash, offset))
+            && let Some(next) = self.first_of(entry.key_hash)
+        {
+            self.schedule(next, self.by_offset[&next].visible_at);
+        }
+        true
+    }
+
+    fn first_of(&self, key_hash: u32) -> Option<Offset> {
+        self.by_key
+            .range((key_hash, Offset::ZERO)..=(key_hash, LAST))
+            .next()
+            .map(|(_, first)| *first)
+    }
+
+    fn schedule(&mut self, offset: Offset, time: TimestampMs) {
+        self.by_time.insert((time, offset));
+        if time <= self.horizon {
+            self.ready.insert(offset);
+        }
+    }
+
+    fn unschedule(&mut self, offset: Offset, time: TimestampMs) {
+        self.by_time.remove(&(time, offset));
+        self.ready.remove(&offset);
+    }
+}
+
+impl From<BTreeMap<Offset, Entry>> for Entries {
+    fn from(stored: BTreeMap<Offset, Entry>) -> Self {
+        let mut entries = Self::default();
+        stored.into_iter().for_each(|(offset, entry)| entries.put(offset, entry));
+        entries
+    }
+}
+
+impl Serialize for Entries {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.by_offset.serialize(serializer)
+    }
+}
+
+impl PartialEq for Entries {
+    fn eq(&self, other: &Self) -> bool {
+        self.by_offset == other.by_offset
+    }
+}

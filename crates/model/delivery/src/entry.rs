@@ -1,0 +1,127 @@
+//! One unsettled record, and how deliveries and verdicts change it. The order of variants and
+//! fields is persisted (`docs/formats/queues.md`).
+
+use quipu_types::TimestampMs;
+use quipu_types::queue::{SettleOutcome, Verdict};
+use serde::{Deserialize, Serialize};
+
+use crate::command::{Admitted, Rules, Settlement};
+
+/// The size of the largest encoded entry, with its offset.
+pub(crate) const ENTRY_BYTES_MAX: usize = 37;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Entry {
+    pub(crate) visible_at: TimestampMs,
+    /// The lock of the last delivery. It is kept after it has ended, to recognise a repeated verdict.
+    #[serde(with = "postcard::fixint::be")]
+    pub(crate) lock: u32,
+    #[serde(with = "postcard::fixint::be")]
+    pub(crate) key_hash: u32,
+    #[serde(with = "postcard::fixint::be")]
+    pub(crate) bytes: u32,
+    pub(crate) deliveries: u16,
+    pub(crate) phase: Phase,
+    health: Health,
+}
+
+const _: () = assert!(size_of::<Entry>() == 24);
+
+/// What last set the entry's time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Phase {
+    Admitted,
+    /// The lock stays valid after the entry's time, until the next delivery.
+    Locked,
+    Nacked,
+    Deferred,
+}
+
+/// The locks that have expired since the last nack, until the entry is exhausted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum Health {
+    Normal,
+    ExpiredOnce,
+    ExpiredRepeatedly,
+    Exhausted,
+}
+
+impl Entry {
+    pub(crate) fn new(&Admitted { visible_at, key_hash, bytes, .. }: &Admitted) -> Self {
+        let (phase, health) = (Phase::Admitted, Health::Normal);
+        Self { visible_at, lock: 0, key_hash, bytes, deliveries: 0, phase, health }
+    }
+
+    pub(crate) fn is_exhausted(self) -> bool {
+        self.health == Health::Exhausted
+    }
+
+    /// Whether the current delivery must not share a process with others. One expired lock is enough
+    /// before the last delivery, or a second crash would exhaust the record's neighbours too.
+    pub(crate) fn is_alone(self, rules: Rules) -> bool {
+        self.health == Health::ExpiredRepeatedly
+            || self.health == Health::ExpiredOnce && rules.is_limit_reached(self.deliveries)
+    }
+
+    /// The entry after its next delivery.
+    pub(crate) fn delivered(self, lock: u32, now: TimestampMs, rules: Rules) -> Self {
+        let health = match (self.phase, self.health) {
+            _ if rules.is_limit_reached(self.deliveries) => Health::Exhausted,
+            (Phase::Locked, Health::Normal) => Health::ExpiredOnce,
+            (Phase::Locked, Health::ExpiredOnce) => Health::ExpiredRepeatedly,
+            (_, unchanged) => unchanged,
+        };
+        let deliveries = self.deliveries.saturating_add((health != Health::Exhausted).into());
+        let visible_at = after(now, rules.lock_ms);
+        Self { visible_at, lock, deliveries, phase: Phase::Locked, health, ..self }
+    }
+
+    /// Applies a verdict. If an ack is `Done`, the caller removes the entry.
+    pub(crate) fn settle(
+        &mut self,
+        settlement: Settlement,
+        now: TimestampMs,
+        rules: Rules,
+    ) -> SettleOutcome {
+        let Settlement { offset, lock, verdict, pause_ms } = settlement;
+        if lock != u64::from(self.lock)
+            && !quipu_failpoint::is_planted("plant.queues.lock-unchecked")
+        {
+            return SettleOutcome::LockLost;
+        }
+        let renewed = self.visible_at.max(after(now, rules.lock_ms));
+        let is_last = self.is_exhausted() || rules.is_limit_reached(self.deliveries);
+        match (self.phase, verdict) {
+            // The caller repeats a verdict whose response was lost.
+            (Phase::Nacked, Verdict::Nack) | (Phase::Deferred, Verdict::Defer) => {}
+            (Phase::Admitted | Phase::Nacked | Phase::Deferred, _) => {
+                return SettleOutcome::LockLost;
+            }
+            (Phase::Locked, Verdict::Ack) => {}
+            (Phase::Locked, Verdict::Renew) => self.visible_at = renewed,
+            (Phase::Locked, Verdict::Defer) => {
+                self.deliveries = self.deliveries.saturating_sub((!self.is_exhausted()).into());
+                self.visible_at = after(now, pause_ms.unwrap_or(0));
+                self.phase = Phase::Deferred;
+            }
+            (Phase::Locked, Verdict::Nack) if !is_last => {
+                let pause_ms = pause_ms.unwrap_or_else(|| rules.pause_ms(offset, self.deliveries));
+                self.visible_at = after(now, pause_ms);
+                self.phase = Phase::Nacked;
+                // The receiver survived this record.
+                self.health = Health::Normal;
+            }
+            (Phase::Locked, Verdict::Nack | Verdict::Reject) => {
+                // The holder needs time to store the dead letter.
+                self.visible_at = renewed;
+                self.health = Health::Exhausted;
+                return SettleOutcome::Exhausted;
+            }
+        }
+        SettleOutcome::Done
+    }
+}
+
+fn after(now: TimestampMs, ms: u64) -> TimestampMs {
+    TimestampMs::new(now.get().saturating_add_unsigned(ms))
+}
