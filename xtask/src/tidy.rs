@@ -23,7 +23,7 @@ pub(crate) const GENERATED: &[(&str, &[&str])] = &[
 const FOLDERS: &[(&str, &[&str])] = &[
     ("base", &[]),
     ("model", &["base"]),
-    ("storage", &["base"]),
+    ("storage", &["base", "model"]),
     ("cluster", &["base", "model", "storage"]),
     ("server", &["base", "model", "storage", "cluster"]),
     ("sdk", &["base", "model"]),

@@ -5,6 +5,8 @@
 //! the entry.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use quipu_consensus::COMMAND_BYTES_MAX;
+use quipu_partition::PartitionCheckpoint;
 use quipu_types::record::{InvalidBatch, ValidatedBatch};
 use quipu_types::{
     LeaderEpoch, MoveId, Offset, PartitionId, PartitionIndex, Progress, TimestampMs, TopicId,
@@ -34,12 +36,18 @@ mod tag {
     pub(super) const CUT: u8 = 10;
     pub(super) const TAKE_OVER: u8 = 11;
     pub(super) const GROUP: u8 = 16;
+    pub(super) const QUEUE: u8 = 17;
 }
 
 /// Bytes of an `Import` command's body before its batch.
 const IMPORT_BYTES: usize = 16;
 /// Bytes of an `Adopt` command's body before the partition's state.
 const ADOPT_BYTES: usize = 12;
+// A sealed partition whose state did not fit into `Adopt` would stay unavailable.
+const _: () = assert!(
+    BUNDLE_HEADER_BYTES + COMMAND_HEADER_BYTES + ADOPT_BYTES + PartitionCheckpoint::BYTES_MAX
+        <= COMMAND_BYTES_MAX
+);
 /// The placeholder in the header of a command that has no partition.
 const NO_PARTITION: PartitionId =
     PartitionId::new(TopicId::from_bytes([0; 16]), PartitionIndex::new(0));
@@ -78,6 +86,13 @@ pub enum Command {
     Control(PartitionControl),
     /// Change a consumer group: a command of `quipu_group_state`, opaque here.
     Group(Bytes),
+    /// Change the queues of a partition.
+    Queue {
+        /// The partition.
+        partition: PartitionId,
+        /// The change.
+        command: quipu_delivery::Command,
+    },
 }
 
 /// A command that changes which partitions a shard hosts, or their state.
@@ -219,6 +234,14 @@ pub enum InvalidBundle {
         /// The affected partition.
         partition: PartitionId,
     },
+    /// A queue command is malformed.
+    #[error("queue command for partition {partition}: {source}")]
+    Queue {
+        /// The command's partition.
+        partition: PartitionId,
+        /// What is wrong with it.
+        source: quipu_delivery::Undecodable,
+    },
     /// A batch is damaged.
     #[error("batch for partition {partition}: {source}")]
     Batch {
@@ -234,7 +257,9 @@ impl Command {
     #[must_use]
     pub const fn partition(&self) -> PartitionId {
         match self {
-            Self::Append { partition, .. } | Self::Import { partition, .. } => *partition,
+            Self::Append { partition, .. }
+            | Self::Import { partition, .. }
+            | Self::Queue { partition, .. } => *partition,
             Self::Control(control) => control.partition(),
             Self::Group(_) => NO_PARTITION,
         }
@@ -249,6 +274,7 @@ impl Command {
                 Self::Import { batch, .. } => IMPORT_BYTES + batch.bytes().len(),
                 Self::Control(control) => control.layout().1,
                 Self::Group(command) => command.len(),
+                Self::Queue { command, .. } => command.encoded_bytes(),
             }
     }
 
@@ -258,6 +284,7 @@ impl Command {
             Self::Import { .. } => tag::IMPORT,
             Self::Control(control) => control.layout().0,
             Self::Group(_) => tag::GROUP,
+            Self::Queue { .. } => tag::QUEUE,
         };
         let body = self.encoded_bytes() - COMMAND_HEADER_BYTES;
         into.put_slice(&[tag, 0, 0, 0]);
@@ -272,6 +299,7 @@ impl Command {
             }
             Self::Control(control) => control.encode(into),
             Self::Group(command) => into.extend_from_slice(command),
+            Self::Queue { command, .. } => into.extend_from_slice(&command.encode()),
         }
     }
 
@@ -303,6 +331,9 @@ impl Command {
                 PartitionControl::decode(tag, partition, body).map(Self::Control)
             }
             tag::GROUP => Ok(Self::Group(body)),
+            tag::QUEUE => quipu_delivery::Command::decode(&body)
+                .map(|command| Self::Queue { partition, command })
+                .map_err(|source| InvalidBundle::Queue { partition, source }),
             found => Err(InvalidBundle::Tag { found }),
         }
     }

@@ -412,6 +412,7 @@ fn to_append(
         | Outcome::Closed
         | Outcome::Trimmed(_)
         | Outcome::Group(_)
+        | Outcome::Queue(_)
         | Outcome::Imported(_)
         | Outcome::Cut(_)
         | Outcome::Sealed { .. }

@@ -70,7 +70,7 @@ pub async fn control_at(
     let reply = consensus.forward(node, shard, bytes, deadline).await.map_err(from_propose)?;
     let outcomes = reply::decode(&reply.0).map_err(|_| ControlError::Reply)?;
     match outcomes.as_slice() {
-        [Outcome::Appended(_) | Outcome::Refused(_) | Outcome::Group(_)] => {
+        [Outcome::Appended(_) | Outcome::Refused(_) | Outcome::Group(_) | Outcome::Queue(_)] => {
             Err(ControlError::Reply)
         }
         [outcome] => Ok(outcome.clone()),

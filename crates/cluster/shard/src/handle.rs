@@ -211,6 +211,32 @@ impl Shard {
         }
     }
 
+    /// Applies a command to the queues of a partition. Returns `None`, without effect, if the
+    /// partition is not open in this shard.
+    ///
+    /// - Order: commands take effect in call order. The command is queued before this returns.
+    /// - Dropping the future does not cancel it.
+    ///
+    /// # Errors
+    /// [`ControlError`]: its `effect` reports whether the command may have been applied.
+    pub fn change_queues(
+        &self,
+        partition: PartitionId,
+        command: quipu_delivery::Command,
+        deadline: Deadline,
+    ) -> impl Future<Output = Result<Option<quipu_delivery::Reply>, ControlError>> + Send + use<>
+    {
+        let submitted = self.submit(Command::Queue { partition, command }, deadline);
+        async move {
+            let outcome = submitted.await?;
+            if outcome == Outcome::UnknownPartition {
+                return Ok(None);
+            }
+            let Outcome::Queue(reply) = outcome else { return Err(ControlError::Reply) };
+            quipu_delivery::Reply::decode(&reply).map(Some).map_err(|_| ControlError::Reply)
+        }
+    }
+
     /// The shard's consumer groups.
     #[must_use]
     pub fn groups(&self) -> &Arc<GroupTable> {

@@ -27,6 +27,7 @@ mod kind {
     pub(super) const SEALED: u8 = 9;
     pub(super) const MISPLACED: u8 = 10;
     pub(super) const CUT: u8 = 11;
+    pub(super) const QUEUE: u8 = 12;
 }
 
 /// Why an append was refused. On the wire; never reuse.
@@ -58,6 +59,8 @@ pub enum Outcome {
     Trimmed(Progress),
     /// The response of the consumer groups' state machine, opaque here.
     Group(Bytes),
+    /// An encoded [`quipu_delivery::Reply`].
+    Queue(Bytes),
     /// The imported data is stored, by this command or an earlier one.
     Imported(Progress),
     /// There is a segment boundary at the high watermark.
@@ -125,7 +128,10 @@ pub fn encode(outcomes: &[Outcome]) -> Bytes {
     }
     // Variable-length payloads follow the outcomes, in the same order.
     for outcome in outcomes {
-        if let Outcome::Group(answer) | Outcome::Sealed { state: answer, .. } = outcome {
+        if let Outcome::Group(answer)
+        | Outcome::Queue(answer)
+        | Outcome::Sealed { state: answer, .. } = outcome
+        {
             bytes.extend_from_slice(answer);
         }
     }
@@ -199,6 +205,7 @@ fn decode_one(mut bytes: &[u8], answers: &mut &[u8]) -> Result<Outcome, InvalidR
         (kind::IMPORTED, _) => Outcome::Imported(progress()?),
         (kind::CUT, _) => Outcome::Cut(progress()?),
         (kind::GROUP, _) => Outcome::Group(answer()?),
+        (kind::QUEUE, _) => Outcome::Queue(answer()?),
         (kind::SEALED, _) => {
             Outcome::Sealed { state: answer()?, epoch: LeaderEpoch::new(narrow(b)?) }
         }
@@ -237,6 +244,7 @@ fn to_fields(outcome: &Outcome) -> Fields {
         Outcome::Imported(progress) => bounds(kind::IMPORTED, progress),
         Outcome::Cut(progress) => bounds(kind::CUT, progress),
         Outcome::Group(answer) => pair(kind::GROUP, length(answer), 0),
+        Outcome::Queue(answer) => pair(kind::QUEUE, length(answer), 0),
         Outcome::Sealed { epoch, state } => pair(kind::SEALED, length(state), widen(epoch.get())),
         Outcome::Misplaced => pair(kind::MISPLACED, 0, 0),
     }
@@ -277,6 +285,7 @@ mod tests {
             Outcome::Trimmed(Progress::new(Offset::new(5), Offset::new(6))),
             Outcome::Imported(Progress::new(Offset::new(5), Offset::new(6))),
             Outcome::Cut(Progress::new(Offset::new(6), Offset::new(6))),
+            Outcome::Queue(Bytes::from_static(b"reply")),
             Outcome::Misplaced,
         ]
     }

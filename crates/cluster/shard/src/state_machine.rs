@@ -290,6 +290,12 @@ impl ShardStateMachine {
                 self.apply_import(*partition, *by, *log_start, batch)
             }
             Command::Control(control) => self.apply_control(id, control),
+            Command::Queue { partition, command } => Ok(match self.open_mut(*partition) {
+                Some(hosted) => {
+                    Outcome::Queue(hosted.partition.apply_to_queues(command).encode().into())
+                }
+                None => Outcome::UnknownPartition,
+            }),
             Command::Group(_) => {
                 let command =
                     groups.next().expect("every group command of the bundle was decoded above");
@@ -408,7 +414,10 @@ fn decode_groups(
 ) -> Result<Vec<quipu_group_state::Command>, quipu_group_state::UndecodableCommand> {
     let commands = bundle.commands.iter().filter_map(|command| match command {
         Command::Group(bytes) => Some(quipu_group_state::Command::decode(bytes)),
-        Command::Append { .. } | Command::Import { .. } | Command::Control(_) => None,
+        Command::Append { .. }
+        | Command::Import { .. }
+        | Command::Control(_)
+        | Command::Queue { .. } => None,
     });
     commands.collect()
 }

@@ -67,7 +67,10 @@ impl Tally {
                     self.0.extend(PartitionCheckpoint::decode(&state).map(|it| (partition, it)));
                 }
                 // These commands change no end offset that readers see.
-                Command::Import { .. } | Command::Control(_) | Command::Group(_) => {}
+                Command::Import { .. }
+                | Command::Control(_)
+                | Command::Group(_)
+                | Command::Queue { .. } => {}
             }
         }
         Ok(())

@@ -4,14 +4,21 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use quipu_delivery::Queues;
 use quipu_segment::LogEnd;
+use quipu_types::limits::{PARTITION_BATCHES_KEPT, PARTITION_PRODUCERS_MAX};
 use quipu_types::record::ValidatedBatch;
 use quipu_types::{Offset, ProducerEpoch, ProducerId, Progress, Sequence, TimestampMs};
 
 use crate::producers::{KeptBatch, Producer, Producers, SequenceCheck};
 
-/// The format version, the only one so far. It is stored on disk, so never reuse a number.
+/// The format version of a checkpoint without sections. Persisted; never reuse.
 const VERSION: u8 = 1;
+/// The format version in which sections follow the producers.
+const VERSION_WITH_SECTIONS: u8 = 2;
+/// The kind of the section that holds the queues. Persisted; never reuse.
+const QUEUES_SECTION: u8 = 1;
+const SECTION_HEADER_BYTES: usize = 5;
 const HEADER_BYTES: usize = 48;
 const PRODUCER_BYTES: usize = 12;
 const BATCH_BYTES: usize = 24;
@@ -25,6 +32,7 @@ pub struct PartitionCheckpoint {
     /// Where the log ends on this replica. Segment boundaries differ between replicas.
     pub(crate) end: LogEnd,
     pub(crate) producers: Arc<Producers>,
+    pub(crate) queues: Arc<Queues>,
 }
 
 /// The bytes are not a valid checkpoint, or were written by a newer release.
@@ -61,11 +69,19 @@ pub enum InvalidCheckpoint {
 }
 
 impl PartitionCheckpoint {
-    /// A state with no producers and no segment file. It describes a partition while its data is
-    /// being copied from elsewhere.
+    /// The size of the largest encoded state.
+    pub const BYTES_MAX: usize = HEADER_BYTES
+        + PARTITION_PRODUCERS_MAX * PRODUCER_BYTES
+        + 3 * PARTITION_BATCHES_KEPT * BATCH_BYTES
+        + SECTION_HEADER_BYTES
+        + quipu_delivery::STATE_BYTES_MAX
+        + CRC_BYTES;
+
+    /// A state with no producers, queues or segment file. It describes a partition while its data
+    /// is being copied from elsewhere.
     #[must_use]
     pub fn bare(progress: Progress) -> Self {
-        Self { progress, end: fileless(progress), producers: Arc::default() }
+        Self { progress, end: fileless(progress), ..Self::default() }
     }
 
     /// Updates the state for a batch as [`crate::Partition::apply_append`] does, but without
@@ -105,7 +121,8 @@ impl PartitionCheckpoint {
     pub fn encode(&self) -> Bytes {
         let count = u32::try_from(self.producer_count()).expect("PARTITION_PRODUCERS_MAX fits");
         let mut bytes = BytesMut::with_capacity(HEADER_BYTES + CRC_BYTES);
-        bytes.put_u8(VERSION);
+        let has_queues = *self.queues != Queues::default();
+        bytes.put_u8(if has_queues { VERSION_WITH_SECTIONS } else { VERSION });
         bytes.put_bytes(0, 3);
         bytes.put_u32(count);
         bytes.put_u64(self.progress.log_start().get());
@@ -115,6 +132,9 @@ impl PartitionCheckpoint {
         bytes.put_u64(self.end.next.get());
         for (id, producer) in self.producers.iter() {
             put_producer(&mut bytes, id, producer);
+        }
+        if has_queues {
+            put_section(&mut bytes, QUEUES_SECTION, &self.queues.encode());
         }
         bytes.put_u32(crc32c::crc32c(&bytes));
         bytes.freeze()
@@ -126,7 +146,8 @@ impl PartitionCheckpoint {
     /// [`InvalidCheckpoint`]. Arbitrary bytes are rejected without a panic.
     pub fn decode(bytes: &[u8]) -> Result<Self, InvalidCheckpoint> {
         let mut fields = unseal(bytes)?;
-        fields.advance(4);
+        let has_sections = fields.get_u8() == VERSION_WITH_SECTIONS;
+        fields.advance(3);
         let count = fields.get_u32();
         let (log_start, high_watermark) = (fields.get_u64(), fields.get_u64());
         let end = LogEnd {
@@ -149,10 +170,16 @@ impl PartitionCheckpoint {
             let restored = if is_below { producers.restore(id, producer) } else { None };
             restored.ok_or_else(|| inconsistent("producer table"))?;
         }
+        let mut queues = Queues::default();
+        if has_sections && let Some(section) = get_section(&mut fields, QUEUES_SECTION) {
+            let stored =
+                Queues::decode(section, progress).ok().filter(|it| *it != Queues::default());
+            queues = stored.ok_or_else(|| inconsistent("queues"))?;
+        }
         if fields.has_remaining() {
             return Err(inconsistent("length"));
         }
-        Ok(Self { progress, end, producers: Arc::new(producers) })
+        Ok(Self { progress, end, producers: Arc::new(producers), queues: Arc::new(queues) })
     }
 }
 
@@ -171,7 +198,7 @@ fn unseal(bytes: &[u8]) -> Result<&[u8], InvalidCheckpoint> {
     if expected != found {
         return Err(InvalidCheckpoint::Checksum { expected, found });
     }
-    if fields[0] != VERSION {
+    if !matches!(fields[0], VERSION | VERSION_WITH_SECTIONS) {
         return Err(InvalidCheckpoint::Version { found: fields[0] });
     }
     Ok(fields)
@@ -188,6 +215,21 @@ fn check_end(end: &LogEnd) -> Result<(), InvalidCheckpoint> {
 
 fn inconsistent(field: &'static str) -> InvalidCheckpoint {
     InvalidCheckpoint::Inconsistent { field }
+}
+
+fn put_section(bytes: &mut BytesMut, kind: u8, body: &[u8]) {
+    bytes.put_u8(kind);
+    bytes.put_u32(u32::try_from(body.len()).expect("BYTES_MAX fits"));
+    bytes.put_slice(body);
+}
+
+/// Consumes the next section if it is complete and of this kind.
+fn get_section<'a>(bytes: &mut &'a [u8], kind: u8) -> Option<&'a [u8]> {
+    let mut rest = bytes.strip_prefix(&[kind])?;
+    let length = usize::try_from(rest.try_get_u32().ok()?).ok()?;
+    let body = rest.split_off(..length)?;
+    *bytes = rest;
+    Some(body)
 }
 
 fn put_producer(bytes: &mut BytesMut, id: ProducerId, producer: &Producer) {

@@ -1,4 +1,4 @@
-//! One topic partition: dense offsets, idempotent producers, log start and high watermark.
+//! One topic partition: dense offsets, idempotent producers, queues, log start and high watermark.
 //!
 //! [`Partition`] is the state machine, owned by its shard. Readers hold a [`PartitionHandle`].
 //! Offsets are assigned here, when a committed batch is applied, so Raft's internal entries never

@@ -4,6 +4,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use quipu_delivery::{Command, Queues, Reply};
 use quipu_disk::Disk;
 use quipu_segment::{Config, Flush, LogEnd, OpenError, SegmentLog};
 use quipu_types::record::ValidatedBatch;
@@ -54,6 +55,7 @@ pub struct Partition {
     log: SegmentLog,
     progress: Progress,
     producers: Arc<Producers>,
+    queues: watch::Sender<Arc<Queues>>,
     published: watch::Sender<Progress>,
     handle: PartitionHandle,
     is_dirty: bool,
@@ -102,19 +104,22 @@ impl Partition {
     }
 
     fn around(id: PartitionId, log: SegmentLog, checkpoint: PartitionCheckpoint) -> Self {
-        let PartitionCheckpoint { progress, end, producers } = checkpoint;
+        let PartitionCheckpoint { progress, end, producers, queues } = checkpoint;
         debug_assert_eq!(
             log.end().next,
             progress.high_watermark(),
             "the log ends at its checkpoint"
         );
         let published = watch::Sender::new(progress);
-        let handle = PartitionHandle::new(id, published.subscribe(), log.reader());
+        let queues = watch::Sender::new(queues);
+        let handle =
+            PartitionHandle::new(id, published.subscribe(), queues.subscribe(), log.reader());
         Self {
             id,
             log,
             progress,
             producers,
+            queues,
             published,
             handle,
             is_dirty: false,
@@ -199,7 +204,16 @@ impl Partition {
             return Ok(self.progress);
         }
         self.is_dirty |= self.progress.advance_log_start_to(to);
+        self.queues.send_modify(|queues| Arc::make_mut(queues).trim(self.progress.log_start()));
         Ok(self.progress)
+    }
+
+    /// Applies a committed command to the partition's queues. Readers see the result immediately.
+    pub fn apply_to_queues(&mut self, command: &Command) -> Reply {
+        let mut reply = Reply::Done;
+        self.queues.send_modify(|it| reply = Arc::make_mut(it).apply(command, self.progress));
+        self.is_dirty = true;
+        reply
     }
 
     /// Seals the active segment. Every replica that applies this command gets a segment boundary at
@@ -272,7 +286,7 @@ impl Partition {
         if quipu_failpoint::is_planted("plant.dedupe.lost-in-checkpoint") {
             producers = Arc::default();
         }
-        PartitionCheckpoint { progress: self.progress, end, producers }
+        PartitionCheckpoint { end, producers, ..self.handover() }
     }
 
     /// The state from which another shard continues the partition. It excludes everything that is
@@ -280,7 +294,8 @@ impl Partition {
     #[must_use]
     pub fn handover(&self) -> PartitionCheckpoint {
         let producers = Arc::clone(&self.producers);
-        PartitionCheckpoint { producers, ..PartitionCheckpoint::bare(self.progress) }
+        let queues = Arc::clone(&self.queues.borrow());
+        PartitionCheckpoint { producers, queues, ..PartitionCheckpoint::bare(self.progress) }
     }
 
     /// Deletes the segments below the log start of the last [`Self::checkpoint`], and makes the
@@ -392,6 +407,9 @@ impl Partition {
             "the log ends with the snapshot"
         );
         self.producers = state.producers;
+        if !quipu_failpoint::is_planted("plant.queues.not-installed") {
+            self.queues.send_replace(state.queues);
+        }
         self.is_dirty = true;
         Ok(())
     }

@@ -1,6 +1,9 @@
 //! The read side of a partition.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
+use quipu_delivery::Queues;
 use quipu_segment::{
     CompactionReport, CompactionRule, Extent, HandoverError, Hold, Prefix, Repair, RepairError,
     SegmentReader,
@@ -17,6 +20,7 @@ use crate::retention::{self, Cut, Limits, SealRule};
 pub struct PartitionHandle {
     id: PartitionId,
     published: watch::Receiver<Progress>,
+    queues: watch::Receiver<Arc<Queues>>,
     log: SegmentReader,
 }
 
@@ -24,9 +28,10 @@ impl PartitionHandle {
     pub(crate) fn new(
         id: PartitionId,
         published: watch::Receiver<Progress>,
+        queues: watch::Receiver<Arc<Queues>>,
         log: SegmentReader,
     ) -> Self {
-        Self { id, published, log }
+        Self { id, published, queues, log }
     }
 
     /// Which partition this is.
@@ -46,6 +51,16 @@ impl PartitionHandle {
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<Progress> {
         self.published.clone()
+    }
+
+    /// The queues as applied so far, which may be ahead of the published progress. A clone of the
+    /// receiver is notified of changes.
+    ///
+    /// Apply waits while the value is borrowed, and copies the state while a clone of the `Arc`
+    /// exists.
+    #[must_use]
+    pub fn queues(&self) -> &watch::Receiver<Arc<Queues>> {
+        &self.queues
     }
 
     /// Reads whole stored batches, starting with the one that contains `from` and ending below the

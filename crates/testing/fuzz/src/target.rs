@@ -82,6 +82,7 @@ targets! {
     // A bundle of commands, and the reply to one.
     "bundle", t::bundle::run, t::bundle::seeds;
     // Bundles applied to a shard.
+    "queues", t::queues::run, t::queues::seeds;
     "shard_apply", t::shard_apply::run, t::shard_apply::seeds;
     // A shard's snapshot: manifest, chunks, installation.
     "shard_snapshot", t::shard_snapshot::run, t::shard_snapshot::seeds;

@@ -43,6 +43,7 @@ mutations! {
     kv_key: 10_000,
     shard_rows: 1_500,
     bundle: 6_000,
+    queues: 6_000,
     shard_apply: 1_500,
     shard_snapshot: 1_500,
     group_commands: 3_000,

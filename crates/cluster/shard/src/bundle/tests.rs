@@ -58,6 +58,7 @@ fn shape(command: &Command) -> (PartitionId, Option<Bytes>, Option<PartitionCont
         }
         Command::Control(control) => (control.partition(), None, Some(control.clone())),
         Command::Group(command) => (command_partition(), Some(command.clone()), None),
+        Command::Queue { partition, command } => (*partition, Some(command.encode().into()), None),
     }
 }
 
@@ -158,7 +159,7 @@ fn unknown_versions_and_tags_are_refused_by_name() {
     };
     assert_eq!(with(0, 2), InvalidBundle::Version { found: 2 });
     assert_eq!(with(1, 1), InvalidBundle::Reserved);
-    assert_eq!(with(BUNDLE_HEADER_BYTES, 17), InvalidBundle::Tag { found: 17 });
+    assert_eq!(with(BUNDLE_HEADER_BYTES, 18), InvalidBundle::Tag { found: 18 });
     assert_eq!(with(BUNDLE_HEADER_BYTES + 1, 1), InvalidBundle::Reserved);
     assert_eq!(with(BUNDLE_HEADER_BYTES, tag::TRIM), InvalidBundle::Body { tag: 4, found: 20 });
     let batch_at = BUNDLE_HEADER_BYTES + COMMAND_HEADER_BYTES + 20 + COMMAND_HEADER_BYTES;

@@ -443,9 +443,10 @@ async fn imported_batches_are_not_measured_as_appends() {
         .iter()
         .map(|it| match it {
             Command::Append { .. } => appended(0),
-            Command::Import { .. } | Command::Control(_) | Command::Group(_) => {
-                Outcome::Imported(Progress::default())
-            }
+            Command::Import { .. }
+            | Command::Control(_)
+            | Command::Group(_)
+            | Command::Queue { .. } => Outcome::Imported(Progress::default()),
         })
         .collect();
     call.reply.send(applied(1, &outcomes)).unwrap();

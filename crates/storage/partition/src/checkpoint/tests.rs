@@ -22,6 +22,7 @@ fn sample() -> PartitionCheckpoint {
         progress: Progress::new(Offset::new(50), Offset::new(100)),
         end: LogEnd { segment: Offset::new(80), bytes: 2048, next: Offset::new(100) },
         producers: Arc::new(producers),
+        queues: Arc::default(),
     }
 }
 
@@ -50,6 +51,25 @@ fn the_bytes_are_those_of_the_documentation() {
 }
 
 #[test]
+fn queues_are_a_section_of_version_2() {
+    let mut state = sample();
+    let sync = quipu_delivery::Command::Sync { counter: 0, queues: Vec::new() };
+    Arc::make_mut(&mut state.queues).apply(&sync, state.progress);
+    let plain = sample().encode();
+    let with = |version, kind, length| {
+        seal(
+            &[&[version], &plain[1..plain.len() - CRC_BYTES], &[kind, 0, 0, 0, length, 1, 0]]
+                .concat(),
+        )
+    };
+    assert_eq!(state.encode(), with(2, 1, 2));
+    assert_eq!(PartitionCheckpoint::decode(&with(2, 1, 2)), Ok(state));
+    for invalid in [with(1, 1, 2), with(2, 2, 2), with(2, 1, 1), with(2, 1, 3)] {
+        PartitionCheckpoint::decode(&invalid).unwrap_err();
+    }
+}
+
+#[test]
 fn a_flipped_bit_or_a_missing_byte_is_noticed_wherever_it_is() {
     let bytes = sample().encode();
     for at in 0..bytes.len() {
@@ -64,9 +84,9 @@ fn a_flipped_bit_or_a_missing_byte_is_noticed_wherever_it_is() {
 fn a_newer_version_is_refused_by_name() {
     let bytes = sample().encode();
     let mut fields = bytes[..bytes.len() - CRC_BYTES].to_vec();
-    fields[0] = 2;
+    fields[0] = 3;
     let refused = PartitionCheckpoint::decode(&seal(&fields)).unwrap_err();
-    assert_eq!(refused, InvalidCheckpoint::Version { found: 2 });
+    assert_eq!(refused, InvalidCheckpoint::Version { found: 3 });
 }
 
 #[test]

@@ -156,6 +156,7 @@ fn is_within_limits(command: &Command) -> bool {
         | Command::DeleteTopic { .. }
         | Command::AlterTopic { .. }
         | Command::ApproveTopic { .. }
+        | Command::ChangeQueue { .. }
         | Command::AllocateProducerIds { .. }
         | Command::SetPolicy(_)
         | Command::DeletePolicy { .. }

@@ -75,9 +75,13 @@ pub(crate) fn seeds() -> Vec<Seed> {
         partition.apply_trim(Offset::new(trimmed)).expect("the trim succeeds");
         partition.checkpoint().expect("the disk has no faults").encode().to_vec()
     };
-    vec![
+    let mut seeds = vec![
         ("ok-new", PartitionCheckpoint::default().encode().to_vec()),
         ("ok-producers", checkpoint(3, 2)),
         ("ok-trimmed", checkpoint(5, u64::MAX)),
-    ]
+    ];
+    partition.apply_to_queues(&super::queues::commands()[0]);
+    let state = partition.checkpoint().expect("the disk has no faults");
+    seeds.push(("ok-queues", state.encode().to_vec()));
+    seeds
 }

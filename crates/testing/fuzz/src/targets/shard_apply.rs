@@ -57,7 +57,10 @@ fn is_within_bounds(bytes: &Bytes) -> bool {
             let command = quipu_group_state::Command::decode(bytes);
             !command.is_ok_and(|command| !group_commands::is_within_limits(&command))
         }
-        Command::Append { .. } | Command::Import { .. } | Command::Control(_) => true,
+        Command::Append { .. }
+        | Command::Import { .. }
+        | Command::Control(_)
+        | Command::Queue { .. } => true,
     })
 }
 
@@ -97,11 +100,13 @@ pub(crate) fn seeds() -> Vec<Seed> {
         Command::Group(group_commands::join("bert", 3).encode()),
         Command::Group(group_commands::commit("bert", 5).encode()),
     ]);
+    let queues = super::queues::commands().map(|command| Command::Queue { partition, command });
     vec![
         ("ok-appends", all_joined(&[&appends])),
         ("ok-controls", all_joined(&[&controls, &appends])),
         ("ok-moves", all_joined(&[&moves, &appends])),
         ("ok-group", all_joined(&[&group, &appends])),
+        ("ok-queues", all_joined(&[&appends, &bundle(queues.to_vec())])),
         ("ok-open", all_joined(&[&at(vec![open_partition(5)]).encode()])),
         ("ok-nothing", all_joined(&[&at(Vec::new()).encode()])),
     ]

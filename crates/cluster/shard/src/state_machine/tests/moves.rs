@@ -1,7 +1,10 @@
 //! Partitions that move between shards.
 
 use bytes::BytesMut;
+use quipu_delivery::{Admitted, Command as QueueCommand, Rules};
 use quipu_types::LeaderEpoch;
+use quipu_types::limits::PARTITION_PRODUCERS_MAX;
+use quipu_types::queue::{QueueId, QueueSettings};
 use quipu_types::record::ValidatedBatch;
 
 use super::*;
@@ -160,6 +163,76 @@ fn a_partition_continues_in_another_shard_where_it_was_sealed() {
     assert_eq!(base_offset(&outcomes[1]), before.high_watermark().get());
     let last = stored(&mut to, 0, before.high_watermark());
     assert!(last[0].header().leader_epoch > epoch, "the leader epoch increases across a move");
+}
+
+fn to_queues(command: QueueCommand) -> Command {
+    Command::Queue { partition: partition(0), command }
+}
+
+/// A shard whose partition has the most producers, queues and entries. Only queue commands follow
+/// its last checkpoint.
+fn full_source() -> Replica {
+    let mut source = Replica::new();
+    source.apply(vec![open(0)]);
+    for sequence in 0..5 {
+        let batches = (0..).map(|id| batch_of((id, 0, sequence), 1, 5, 0));
+        let appends = batches.map(|batch| Command::Append { partition: partition(0), batch });
+        source.apply(appends.take(PARTITION_PRODUCERS_MAX).collect());
+    }
+    source.checkpoint();
+    let queues: Vec<_> = (1..=100).map(|id| (QueueId::new(id), Offset::ZERO)).collect();
+    source.apply(vec![to_queues(QueueCommand::Sync { counter: 0, queues: queues.clone() })]);
+    for (queue, from) in queues {
+        let count: u32 = if queue.get() == 1 { 41_000 } else { 200 };
+        let entry = |at: u32| Admitted {
+            offset: Offset::new(at.into()),
+            visible_at: TimestampMs::new(0),
+            key_hash: at % 5_000,
+            bytes: 8,
+        };
+        let (to, entries) = (Offset::new(count.into()), (0..count).map(entry).collect());
+        source.apply(vec![to_queues(QueueCommand::Admit { queue, from, to, entries })]);
+    }
+    source
+}
+
+#[test]
+fn full_producer_and_queue_tables_survive_a_restart_a_snapshot_and_a_move() {
+    let state_of = |it: &mut Replica| it.machine().hosted[&partition(0)].partition.handover();
+    let lock = vec![to_queues(QueueCommand::Receive {
+        queue: QueueId::new(1),
+        now: TimestampMs::new(1),
+        rules: Rules::from(&QueueSettings::default()),
+        records_max: 1_000,
+        bytes_max: u32::MAX,
+    })];
+    let (mut from, mut follower, mut to) = (full_source(), Replica::new(), Replica::new());
+    let first = from.apply(lock.clone());
+    let before = state_of(&mut from);
+    assert_eq!(before.producer_count(), PARTITION_PRODUCERS_MAX);
+    from.checkpoint();
+    from.restart();
+    assert!(state_of(&mut from) == before, "after a restart");
+    send(&mut from, &mut follower);
+    assert!(state_of(&mut follower) == before, "after a snapshot");
+
+    to.apply(vec![receive(0, BY, false)]);
+    for batches in stored(&mut from, 0, Offset::ZERO).chunks(10_000) {
+        to.apply(batches.iter().map(|it| import(0, BY, Offset::ZERO, it.clone())).collect());
+    }
+    let (epoch, state) = sealed(&mut from, 1);
+    for replica in [&mut from, &mut to] {
+        assert_eq!(replica.apply(lock.clone()), [Outcome::UnknownPartition]);
+    }
+    to.apply(vec![adopt(0, BY, epoch.get(), state)]);
+    assert!(state_of(&mut to) == before, "after a move");
+    let second = to.apply(lock.clone());
+    assert!(second == follower.apply(lock) && second != first, "locks continue");
+
+    let handle = to.machine().env.table.handle(partition(0)).unwrap();
+    assert_eq!(handle.queues().borrow().entry_count(), 40_000 + 99 * 100);
+    to.apply(vec![trim(0, 100)]);
+    assert_eq!(handle.queues().borrow().entry_count(), 39_900);
 }
 
 #[test]
