@@ -197,8 +197,7 @@ impl Coordinator {
     }
 
     /// Rejects positions above the end of their partition, because the group could not read from
-    /// them. A partition whose leader does not respond is not checked, so that it does not block
-    /// the commit.
+    /// them.
     async fn check_ends(
         &self,
         offsets: &[(PartitionId, NewOffset)],
@@ -206,7 +205,21 @@ impl Coordinator {
         deadline: Deadline,
     ) -> Result<(), GroupError> {
         let offsets = offsets.iter().map(|(id, new)| (*id, new.offset));
-        let offsets: Vec<_> = offsets.filter(|(_, offset)| offset.get() > 0).collect();
+        let found = self.first_beyond_end(offsets.collect(), known, deadline).await;
+        let Some((partition, offset, end)) = found else { return Ok(()) };
+        let reason = format!("offset {offset} is above the end of the partition, {end}");
+        Err(GroupError::InvalidCommit { partition, reason })
+    }
+
+    /// The first of these positions that is above the end of its partition, and that end. A
+    /// partition whose leader does not respond is not checked, so that it does not block the caller.
+    pub async fn first_beyond_end(
+        &self,
+        mut offsets: Vec<(PartitionId, Offset)>,
+        known: &Known,
+        deadline: Deadline,
+    ) -> Option<(PartitionId, Offset, Offset)> {
+        offsets.retain(|(_, offset)| offset.get() > 0);
         let asked = offsets.iter().map(|(id, offset)| (*id, Some(*offset))).collect();
         let deadline = deadline.earlier(Deadline::after(&self.node.clock, END_WAIT));
         let found = reader_lags(&self.node, known, asked, deadline).await;
@@ -216,11 +229,10 @@ impl Coordinator {
                 && let Some(end) = confirmed_end(&self.node, known, partition, deadline).await
                 && offset > end
             {
-                let reason = format!("offset {offset} is above the end of the partition, {end}");
-                return Err(GroupError::InvalidCommit { partition, reason });
+                return Some((partition, offset, end));
             }
         }
-        Ok(())
+        None
     }
 
     /// The positions that this node's replica has applied, with 0 where the group has none.

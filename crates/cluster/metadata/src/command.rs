@@ -5,8 +5,10 @@
 //! replicas diverge. A new command may therefore be sent only once every node can decode it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use quipu_types::queue::{QueueChange, QueueRecord};
 use quipu_types::{
     ClusterId, DirectoryId, FormatLevel, Incarnation, LevelRange, MetadataVersion, MoveId, NodeId,
     PartitionIndex, ProducerId, ReplicaId, ShardId, StartHistory, TopicId, TopicName,
@@ -212,6 +214,15 @@ pub enum Command {
         /// The ticket and the approver.
         ticket: Ticket,
     },
+    /// Creates, changes or deletes a queue. Requires format level 6.
+    ChangeQueue {
+        /// The topic id, so that the command does not affect a topic recreated under the same name.
+        topic: TopicId,
+        /// The queue's name.
+        name: String,
+        /// The change.
+        change: QueueChange,
+    },
     /// Advances the head of a node's audit chain. Requires format level 5.
     RecordAuditHead(quipu_audit::Head),
     /// Records which services publish and handle which event types. Requires format level 4.
@@ -396,6 +407,8 @@ pub enum Outcome {
     AuditHeadRecorded,
     /// The alias or the naming rule was changed.
     NamesChanged,
+    /// The updated queue, unless it was deleted.
+    QueueChanged(Option<Arc<QueueRecord>>),
     /// The cluster is finalized at the level.
     LevelFinalized {
         /// The previous level.

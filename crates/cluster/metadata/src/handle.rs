@@ -26,6 +26,7 @@ mod announcements;
 mod audit;
 mod kafka;
 mod names;
+mod queues;
 mod replies;
 mod schemas;
 mod topics;
@@ -46,8 +47,8 @@ struct Inner {
     images: Images,
     consensus: Arc<Consensus>,
     clock: Clock,
-    /// Set by the simulator: the image never changes.
-    is_fixed: bool,
+    /// Set by the simulator: the images that stand in for the metadata group.
+    simulated: Option<Images>,
 }
 
 /// A weak reference to a [`Metadata`].
@@ -77,19 +78,20 @@ impl fmt::Debug for Metadata {
 
 impl Metadata {
     pub(crate) fn new(images: Images, consensus: Arc<Consensus>, clock: Clock) -> Self {
-        Self { inner: Arc::new(Inner { images, consensus, clock, is_fixed: false }) }
+        Self { inner: Arc::new(Inner { images, consensus, clock, simulated: None }) }
     }
 
     #[cfg(feature = "sim")]
-    pub(crate) fn fixed(images: Images, consensus: Arc<Consensus>, clock: Clock) -> Self {
-        Self { inner: Arc::new(Inner { images, consensus, clock, is_fixed: true }) }
+    pub(crate) fn simulated(latest: Images, consensus: Arc<Consensus>, clock: Clock) -> Self {
+        let images = Images::new(Image::clone(&latest.image()));
+        Self { inner: Arc::new(Inner { images, consensus, clock, simulated: Some(latest) }) }
     }
 
-    /// Whether the image is fixed, as in the simulator. A fixed image cannot be stale, so it needs
-    /// no confirmation.
-    #[must_use]
-    pub fn is_fixed(&self) -> bool {
-        self.inner.is_fixed
+    /// If a simulator stands in for the metadata group, adopts its latest image and returns true.
+    pub fn catch_up_with_simulator(&self) -> bool {
+        let Some(latest) = &self.inner.simulated else { return false };
+        self.inner.images.publish(&latest.image());
+        true
     }
 
     /// Returns a weak handle, for handlers that `Consensus` owns.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use quipu_types::queue::Queues;
 use quipu_types::{
     ClusterId, DirectoryId, FormatLevel, MetadataVersion, MoveId, NodeId, PartitionId,
     PartitionIndex, ReplicaId, ShardId, TopicId, TopicName,
@@ -244,6 +245,9 @@ pub struct TopicRecord {
     /// Set if the topic needed a change ticket when it was created. `None` below format level 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub approval: Option<Arc<Approval>>,
+    /// The queues, by name. Empty below format level 6.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub queues: Queues,
 }
 
 impl TopicRecord {
@@ -545,6 +549,7 @@ pub(crate) mod tests {
             moves: BTreeMap::new(),
             arrived: BTreeMap::new(),
             approval: None,
+            queues: BTreeMap::new(),
         })
     }
 

@@ -181,6 +181,7 @@ mod tests {
             moves: [(first, moved)].into(),
             arrived: [(first, MoveId::new(3)), (second, MoveId::new(4))].into(),
             approval: None,
+            queues: BTreeMap::new(),
         }));
         let cluster = ClusterId::from_bytes([2; 16]);
         let holders = [(shard(1), (replica(13), node(3)))].into();

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quipu_access::InvalidAccess;
 use quipu_types::marker::rejection::REMOVED;
+use quipu_types::queue::QueueError;
 use quipu_types::{
     ClusterId, DirectoryId, FormatLevel, Incarnation, LevelRange, MoveId, NodeId, OperationError,
     PartitionIndex, ShardId, TopicId, TopicName, comma_separated, limits,
@@ -31,6 +32,9 @@ pub enum Refusal {
     #[error(transparent)]
     #[op(InvalidApproval)]
     Approval(#[from] ApprovalRefusal),
+    /// The change violates a rule for queues.
+    #[error(transparent)]
+    Queue(#[from] QueueError),
     /// The schema registry rejects the change.
     #[error(transparent)]
     Schema(#[from] SchemaRefusal),

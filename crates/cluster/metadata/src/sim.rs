@@ -15,7 +15,19 @@ use crate::{Image, Metadata};
 /// Returns a handle whose image never changes. Its Raft group has no leader, so proposals fail.
 #[must_use]
 pub fn fixed(image: Image, consensus: Arc<Consensus>, clock: Clock) -> Metadata {
-    Metadata::fixed(Images::new(image), consensus, clock)
+    lagging(Images::new(image), consensus, clock)
+}
+
+/// Like [`fixed`], but the handle adopts the image of `latest` at each confirmation and at each
+/// [`Metadata::catch_up_with_simulator`].
+#[must_use]
+pub fn lagging(latest: Images, consensus: Arc<Consensus>, clock: Clock) -> Metadata {
+    Metadata::simulated(latest, consensus, clock)
+}
+
+/// Replaces the image of `latest` with one of another version.
+pub fn publish(latest: &Images, image: &Image) {
+    latest.publish(image);
 }
 
 /// Returns a handle with a single image, for a cluster whose controller is unreachable.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quipu_types::queue::QueueError;
 use quipu_types::{
     FormatLevel, MetadataVersion, NodeId, ProducerId, ReplicaId, ShardId, TopicId, TopicName,
     limits,
@@ -23,6 +24,7 @@ mod moves;
 mod names;
 mod nodes;
 mod partition_moves;
+mod queues;
 mod rebuild;
 #[cfg(test)]
 mod tests;
@@ -125,6 +127,9 @@ fn execute(
         Command::ApproveTopic { topic, ticket } => {
             levels::require(&state.image, FormatLevel::AUDIT)?;
             Outcome::TopicAltered(approval::approve(&mut state.image, topic, ticket)?)
+        }
+        Command::ChangeQueue { topic, name, change } => {
+            Outcome::QueueChanged(queues::change(&mut state.image, topic, &name, &change)?)
         }
         Command::AddPartitions { topic, total, rule } => {
             return add_partitions(state, version, topic, total, rule);
@@ -380,6 +385,7 @@ fn create_topic(
         own: Some(own),
         moves: BTreeMap::new(),
         arrived: BTreeMap::new(),
+        queues: BTreeMap::new(),
     };
     state.image.insert_topic(Arc::new(topic.clone()));
     state.image.version = version;
@@ -467,6 +473,9 @@ fn altered(
     config.derive_defaults(&own, level);
     config.check(topic.replication)?;
     config.check_name(&topic.name)?;
+    if config.cleanup.is_compacted() && !topic.queues.is_empty() {
+        return Err(QueueError::Compacted { topic: topic.name.to_string() }.into());
+    }
     let was_compacted = topic.was_compacted || config.cleanup.is_compacted();
     Ok(TopicRecord { config, own: Some(own), was_compacted, ..topic.clone() })
 }

@@ -159,6 +159,7 @@ fn responses_round_trip() {
         )]),
         arrived: BTreeMap::from([(PartitionIndex::new(0), MoveId::new(8))]),
         approval: None,
+        queues: BTreeMap::new(),
     };
     for result in [
         Ok(Outcome::PartitionsMoving(moving)),

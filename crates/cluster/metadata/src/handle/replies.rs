@@ -1,5 +1,8 @@
 //! The reply types of commands, and the outcomes from which each is taken.
 
+use std::sync::Arc;
+
+use quipu_types::queue::QueueRecord;
 use quipu_types::{FormatLevel, TopicId};
 
 use crate::command::Outcome;
@@ -29,6 +32,7 @@ replies! {
     Policy: Outcome::PolicySet(policy) | Outcome::PolicyDeleted(policy) => policy;
     FormatLevel: Outcome::LevelFinalized { before } => before;
     Option<Registered>: Outcome::SchemasChanged(registered) => registered;
+    Option<Arc<QueueRecord>>: Outcome::QueueChanged(queue) => queue;
 }
 
 /// The error for an outcome that the command cannot have.

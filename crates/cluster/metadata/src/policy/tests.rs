@@ -44,6 +44,7 @@ fn topic(name: &str, own: Option<&[(&str, &str)]>) -> TopicRecord {
         moves: BTreeMap::new(),
         arrived: BTreeMap::new(),
         approval: None,
+        queues: BTreeMap::new(),
         config,
     }
 }

@@ -16,6 +16,7 @@ mod levels;
 mod moving;
 mod names;
 mod partitions;
+mod queues;
 mod rebuild;
 mod validation;
 

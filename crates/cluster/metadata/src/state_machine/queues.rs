@@ -1,0 +1,37 @@
+//! Changes of queues, whose definitions are part of their topic's record.
+
+use std::sync::Arc;
+
+use quipu_types::limits::CLUSTER_QUEUES_MAX;
+use quipu_types::queue::{QueueChange, QueueError, QueueRecord, QueueTopic};
+use quipu_types::{FormatLevel, TopicId};
+
+use super::levels;
+use crate::image::{Image, TopicRecord};
+use crate::refusal::Refusal;
+
+/// Returns the queue after the change, unless it is deleted.
+pub(super) fn change(
+    image: &mut Image,
+    id: TopicId,
+    name: &str,
+    change: &QueueChange,
+) -> Result<Option<Arc<QueueRecord>>, Refusal> {
+    levels::require(image, FormatLevel::V0_1)?;
+    let old = image.topic_by_id(&id).ok_or(Refusal::UnknownTopicId { id })?;
+    let facts = QueueTopic {
+        name: old.name.as_str(),
+        partitions: old.partitions.len().try_into().unwrap_or(u32::MAX),
+        // The replicas still differ after compaction is turned off.
+        is_compacted: old.was_compacted,
+    };
+    let mut topic = TopicRecord::clone(old);
+    change.apply(facts, &mut topic.queues, name)?;
+    let total = || image.topics.values().map(|topic| topic.queues.len()).sum::<usize>();
+    if topic.queues.len() > old.queues.len() && total() >= CLUSTER_QUEUES_MAX {
+        return Err(QueueError::TooManyInCluster.into());
+    }
+    let queue = topic.queues.get(name).cloned();
+    image.insert_topic(Arc::new(topic));
+    Ok(queue)
+}
