@@ -16,7 +16,7 @@ use tokio::sync::Semaphore;
 
 use crate::{Known, Node, Payload, calls};
 
-/// Minimum interval between requests to the controller, regardless of the number of callers.
+/// Minimum interval between paced requests to the controller, regardless of the number of callers.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Timeout of a metadata refresh for read-only requests while there is no controller.
 const READER_WAIT_MAX: Duration = Duration::from_secs(1);
@@ -31,17 +31,22 @@ const WAIT_MAX: Duration = Duration::from_secs(3);
 #[derive(Debug)]
 pub(crate) struct Freshness {
     request_slot: Semaphore,
+    is_paced: bool,
     /// When the last successful request was sent, on the monotonic clock.
     requested_at: Mutex<Option<Duration>>,
 }
 
 impl Default for Freshness {
     fn default() -> Self {
-        Self { request_slot: Semaphore::new(1), requested_at: Mutex::default() }
+        Self { request_slot: Semaphore::new(1), is_paced: true, requested_at: Mutex::default() }
     }
 }
 
 impl Freshness {
+    pub(crate) fn unpaced() -> Self {
+        Self { is_paced: false, ..Self::default() }
+    }
+
     fn requested_at(&self) -> Option<Duration> {
         *self.requested_at.lock()
     }
@@ -112,26 +117,35 @@ impl Node {
     ///
     /// Dropping the future has no effect.
     pub async fn confirm_image(&self, deadline: Deadline) -> bool {
-        if self.metadata.is_fixed() {
+        self.confirm_through(&self.freshness, deadline).await
+    }
+
+    /// Like [`Self::confirm_image`], without a pause between requests, for operations that need a
+    /// confirmation in normal use. Concurrent callers still share one request.
+    pub async fn confirm_image_unpaced(&self, deadline: Deadline) -> bool {
+        self.confirm_through(&self.unpaced_freshness, deadline).await
+    }
+
+    async fn confirm_through(&self, freshness: &Freshness, deadline: Deadline) -> bool {
+        if self.metadata.catch_up_with_simulator() {
             return true;
         }
         let clock = &self.clock;
         let deadline = deadline.earlier(Deadline::after(clock, WAIT_MAX));
         // This future is large and rarely needed. Box it so that it does not enlarge every
         // request's future.
-        let confirm = Box::pin(self.confirm(deadline));
+        let confirm = Box::pin(self.confirm(freshness, deadline));
         deadline.timeout(clock, confirm).await.unwrap_or(false)
     }
 
-    async fn confirm(&self, deadline: Deadline) -> bool {
-        let freshness = &self.freshness;
+    async fn confirm(&self, freshness: &Freshness, deadline: Deadline) -> bool {
         let called_at = self.clock.monotonic();
         let _turn = freshness.request_slot.acquire().await.expect("the semaphore is never closed");
         let last = freshness.requested_at();
         if last.is_some_and(|requested_at| requested_at >= called_at) {
             return true;
         }
-        if let Some(requested_at) = last {
+        if let Some(requested_at) = last.filter(|_| freshness.is_paced) {
             let since = self.clock.monotonic().saturating_sub(requested_at);
             tokio::time::sleep(INTERVAL_MIN.saturating_sub(since)).await;
         }

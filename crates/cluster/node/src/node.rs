@@ -51,6 +51,7 @@ pub struct Node {
     pub metrics: NodeMetrics,
     pub(crate) trusted_time: TrustedTime,
     pub(crate) freshness: Freshness,
+    pub(crate) unpaced_freshness: Freshness,
     pub(crate) elections: Elections,
 }
 
@@ -78,6 +79,7 @@ impl Node {
             tasks: tasks.child("broker"),
             metrics: NodeMetrics::default(),
             freshness: Freshness::default(),
+            unpaced_freshness: Freshness::unpaced(),
             elections: Elections::default(),
         });
         node.on_call(calls::METADATA_VERSION, |node, _| async move {

@@ -1,0 +1,154 @@
+//! Runs a task for each partition that has queues, while this node leads its shard.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::time::Duration;
+
+use quipu_metadata::{Image, TopicRecord};
+use quipu_node::{Route, ShardDuty};
+use quipu_partition::PartitionHandle;
+use quipu_runtime::{Deadline, OnExit, TaskGroup};
+use quipu_shard::Shard;
+use quipu_types::PartitionId;
+use tokio::sync::watch;
+
+use crate::led::LedPartition;
+use crate::queues::{CATCH_UP_POLL, Queues};
+use crate::{admission, metrics, sync, wait};
+
+/// The longest interval between checks whether a partition of the image has opened.
+const OPEN_POLL_MAX: Duration = Duration::from_millis(500);
+/// Long enough for two comparisons of clocks in which one node does not respond.
+const CLOCK_WAIT: Duration = Duration::from_secs(5);
+
+impl ShardDuty for Queues {
+    fn start(self: Arc<Self>, shard: &Shard, tasks: &TaskGroup) {
+        let (entries, running) = Default::default();
+        let duty =
+            Duty { queues: self, shard: shard.clone(), tasks: tasks.clone(), entries, running };
+        tasks.spawn("queues", OnExit::StopNode, duty.run());
+    }
+}
+
+struct Duty {
+    queues: Arc<Queues>,
+    shard: Shard,
+    tasks: TaskGroup,
+    entries: Arc<AtomicUsize>,
+    running: BTreeMap<PartitionId, Running>,
+}
+
+/// Dropping it stops the partition's task, and wakes the calls that wait for the partition.
+struct Running {
+    queues: Arc<Queues>,
+    led: Arc<LedPartition>,
+    topic: watch::Sender<Arc<TopicRecord>>,
+    tasks: TaskGroup,
+}
+
+impl Duty {
+    async fn run(mut self) {
+        let (mut images, mut status) =
+            (self.queues.node.metadata.watch(), self.shard.group().status());
+        let mut pause = Duration::ZERO;
+        loop {
+            status.mark_unchanged();
+            let image = Arc::clone(&images.borrow_and_update());
+            let poll = self.reconcile(&image);
+            drop(image);
+            pause = poll.map_or(Duration::ZERO, |least| (pause * 2).clamp(least, OPEN_POLL_MAX));
+            tokio::select! {
+                biased;
+                Ok(()) = status.changed() => pause = Duration::ZERO,
+                Ok(()) = images.changed() => pause = Duration::ZERO,
+                () = tokio::time::sleep(pause), if poll.is_some() => {}
+                else => std::future::pending().await,
+            }
+        }
+    }
+
+    /// Starts and stops tasks. If a partition is not open yet, returns how soon to check again.
+    fn reconcile(&mut self, image: &Image) -> Option<Duration> {
+        let mut before = std::mem::take(&mut self.running);
+        if !self.shard.is_ready_leader() {
+            return None;
+        }
+        let (shard, mut poll, mut new) = (self.shard.id(), None, Vec::new());
+        for (partition, topic) in image.partitions_of(shard) {
+            let arrived_by = topic.arrived.get(&partition.index).copied();
+            let route = Route { topic: Arc::clone(topic), partition, shard, arrived_by };
+            let Ok(handle) = route.find(&self.shard) else {
+                // It may arrive with the state of queues that were deleted during its move.
+                let is_urgent = !topic.queues.is_empty();
+                poll = if is_urgent { Some(CATCH_UP_POLL) } else { poll.or(Some(OPEN_POLL_MAX)) };
+                continue;
+            };
+            if topic.queues.is_empty() && handle.queues().borrow().ids().next().is_none() {
+                continue;
+            }
+            let is_same = |it: &Running| it.led.handle.queues().same_channel(handle.queues());
+            let running = before.remove(&partition).filter(is_same).unwrap_or_else(|| {
+                let running = self.register(handle, topic);
+                new.push((running.tasks.clone(), running.task()));
+                running
+            });
+            running.topic.send_if_modified(|known| {
+                !Arc::ptr_eq(&std::mem::replace(known, route.topic), topic)
+            });
+            self.running.insert(partition, running);
+        }
+        // No partition admits before the entries of all are counted.
+        new.into_iter().for_each(|(tasks, task)| tasks.spawn("queues", OnExit::StopNode, task));
+        poll
+    }
+
+    fn register(&self, handle: PartitionHandle, topic: &Arc<TopicRecord>) -> Running {
+        let (partition, topic) = (handle.id(), watch::Sender::new(Arc::clone(topic)));
+        let led = Arc::new(LedPartition {
+            node: Arc::clone(&self.queues.node),
+            shard: self.shard.clone(),
+            handle,
+            topic: topic.subscribe(),
+            shard_entries: Arc::clone(&self.entries),
+            scanned: <_>::default(),
+            holders: <_>::default(),
+            clock_wait: Deadline::after(&self.queues.node.clock, CLOCK_WAIT),
+        });
+        self.queues.led.write().insert(partition, Arc::clone(&led));
+        let tasks = self.tasks.child(&partition.to_string());
+        Running { queues: Arc::clone(&self.queues), led, topic, tasks }
+    }
+}
+
+impl Running {
+    fn task(&self) -> impl Future<Output = ()> + use<> {
+        let (queues, led) = (Arc::clone(&self.queues), Arc::clone(&self.led));
+        let share = led.share(led.state().entry_count());
+        async move {
+            futures::join!(
+                metrics::count_losses(&queues, &led),
+                wait::wake_receivers(&queues, &led),
+                sync::run(&led),
+                admission::run(&queues.reader, &led, share),
+            );
+            // They end when the partition closes. The next image then stops this task.
+            std::future::pending().await
+        }
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.tasks.cancel();
+        let (partition, mut led) = (self.led.handle.id(), self.queues.led.write());
+        // The partition may have moved to another shard that this node leads.
+        if led.get(&partition).is_some_and(|current| Arc::ptr_eq(current, &self.led)) {
+            led.remove(&partition);
+        }
+        drop(led);
+        for queue in self.topic.borrow().queues.values() {
+            self.queues.activity(queue.id).wake.notify_waiters();
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! Errors of the operations that deliver records.
+
+use std::ops::RangeInclusive;
+
+use quipu_node::error::{RETRY_LATER, RouteError};
+use quipu_shard::ControlError;
+use quipu_types::limits::{PARTITION_QUEUE_ENTRIES_MAX, SHARD_QUEUE_ENTRIES_MAX};
+use quipu_types::queue::{self, DUE_HEADER};
+use quipu_types::{Offset, OperationError};
+
+/// A failure of an operation on the records of a queue.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
+pub enum QueueError {
+    #[error(transparent)]
+    Route(#[from] RouteError),
+    #[error(transparent)]
+    Rejected(#[from] queue::QueueError),
+    #[error(transparent)]
+    Control(#[from] ControlError),
+    #[error("{field} is {actual}; it must be {min} to {limit}")]
+    #[op(Malformed, effect = None, field, actual, limit)]
+    OutOfBounds { field: &'static str, actual: usize, min: usize, limit: usize },
+    #[error(
+        "offset {offset} is out of range: the partition has {log_start} up to {high_watermark}"
+    )]
+    #[op(OffsetOutOfRange, effect = None, offset, log_start, high_watermark)]
+    OffsetOutOfRange { offset: Offset, log_start: Offset, high_watermark: Offset },
+    #[error("the record at offset {offset} is damaged; see `quipu cluster health`: {reason}")]
+    #[op(DataCorrupt, effect = None, retry = RETRY_LATER, offset)]
+    Corrupt { offset: Offset, reason: String },
+    #[error("reading offset {offset} failed: {reason}")]
+    #[op(Internal, effect = None, retry = RETRY_LATER, offset)]
+    Io { offset: Offset, reason: String },
+    #[error(
+        "the record at offset {offset} has no due time in a header {DUE_HEADER}: only a delayed \
+         record can be cancelled"
+    )]
+    #[op(InvalidDelay, effect = None, offset)]
+    NotDelayed { offset: Offset },
+    #[error("it is too late to cancel offset {offset}: the record may be delivered, or has been")]
+    #[op(TooLate, effect = None, offset)]
+    TooLate { offset: Offset },
+    #[error(
+        "offset {offset} cannot be cancelled while queues track {PARTITION_QUEUE_ENTRIES_MAX} \
+         records of its partition or {SHARD_QUEUE_ENTRIES_MAX} of its shard: retry when some are \
+         settled"
+    )]
+    #[op(QueueFull, effect = None, offset, limit = PARTITION_QUEUE_ENTRIES_MAX)]
+    Full { offset: Offset },
+    #[error("no memory for a response became free before the deadline: read the earlier responses")]
+    #[op(Overloaded, effect = None, retry = RETRY_LATER)]
+    NoResponseMemory,
+}
+
+pub(crate) fn check_bounds(
+    field: &'static str,
+    actual: impl TryInto<usize>,
+    bounds: RangeInclusive<usize>,
+) -> Result<(), QueueError> {
+    let actual = actual.try_into().unwrap_or(usize::MAX);
+    if bounds.contains(&actual) {
+        return Ok(());
+    }
+    Err(QueueError::OutOfBounds { field, actual, min: *bounds.start(), limit: *bounds.end() })
+}

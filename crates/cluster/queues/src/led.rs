@@ -1,0 +1,130 @@
+//! A partition with queues, while this node leads it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use quipu_delivery::{Admission, Command, Reply};
+use quipu_metadata::TopicRecord;
+use quipu_node::Node;
+use quipu_node::error::RouteError;
+use quipu_partition::PartitionHandle;
+use quipu_runtime::Deadline;
+use quipu_shard::Shard;
+use quipu_types::limits::SHARD_QUEUE_ENTRIES_MAX;
+use quipu_types::{Offset, QueueId};
+use tokio::sync::watch;
+
+use crate::error::QueueError;
+
+/// Timeout of a command that no caller's deadline bounds.
+const COMMAND_WAIT: Duration = Duration::from_secs(30);
+
+pub(crate) struct LedPartition {
+    pub(crate) node: Arc<Node>,
+    pub(crate) shard: Shard,
+    pub(crate) handle: PartitionHandle,
+    /// Closes when this node no longer leads the partition.
+    pub(crate) topic: watch::Receiver<Arc<TopicRecord>>,
+    /// The sum of the shard's [`EntryShare`]s.
+    pub(crate) shard_entries: Arc<AtomicUsize>,
+    /// For a queue whose admission pauses: the offset below which it has found nothing to admit.
+    pub(crate) scanned: watch::Sender<BTreeMap<QueueId, Offset>>,
+    pub(crate) holders: Mutex<Holders>,
+    /// When the partition is served even if no other node has reported its time.
+    pub(crate) clock_wait: Deadline,
+}
+
+/// The receivers to which this leader has granted locks.
+#[derive(Default)]
+pub(crate) struct Holders {
+    pub(crate) by_lock: BTreeMap<(QueueId, u64), Arc<str>>,
+    prune_at: usize,
+}
+
+/// Entries that count against the bound of their shard until this value is dropped.
+pub(crate) struct EntryShare {
+    total: Arc<AtomicUsize>,
+    entries: usize,
+}
+
+impl Drop for EntryShare {
+    fn drop(&mut self) {
+        self.total.fetch_sub(self.entries, Ordering::Relaxed);
+    }
+}
+
+impl LedPartition {
+    /// The applied state. Apply waits while it is borrowed, so a second borrow can deadlock.
+    pub(crate) fn state(&self) -> watch::Ref<'_, Arc<quipu_delivery::Queues>> {
+        self.handle.queues().borrow()
+    }
+
+    /// Until a node that has just started compares clocks, its cluster time is its own clock. If
+    /// that were wrong, commands would deliver records early, or hide them for too long.
+    pub(crate) fn knows_time(&self) -> bool {
+        self.clock_wait.is_past(&self.node.clock) || self.node.trusted_time().is_some()
+    }
+
+    pub(crate) fn end(&self) -> Offset {
+        self.handle.progress().high_watermark()
+    }
+
+    pub(crate) fn has_ready(&self, queue: QueueId) -> bool {
+        self.state().get(queue).is_some_and(|it| it.ready(self.node.cluster_time(), 1) > 0)
+    }
+
+    pub(crate) fn admission(&self, queue: QueueId, end: Offset) -> Option<Admission> {
+        self.state().admission(queue, self.node.cluster_time(), end, self.shard_capacity())
+    }
+
+    /// Whether records below `end` may be about to get entries.
+    pub(crate) fn is_admitting(&self, queue: QueueId, end: Offset) -> bool {
+        let is_scanned = self.scanned.borrow().get(&queue).is_some_and(|scanned| *scanned >= end);
+        let is_created = self.state().get(queue).is_some();
+        !is_scanned && (!is_created || self.admission(queue, end).is_some())
+    }
+
+    pub(crate) fn shard_capacity(&self) -> usize {
+        SHARD_QUEUE_ENTRIES_MAX.saturating_sub(self.shard_entries.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn share(&self, entries: usize) -> EntryShare {
+        self.shard_entries.fetch_add(entries, Ordering::Relaxed);
+        EntryShare { total: Arc::clone(&self.shard_entries), entries }
+    }
+
+    pub(crate) fn command_deadline(&self) -> Deadline {
+        Deadline::after(&self.node.clock, COMMAND_WAIT)
+    }
+
+    /// The command is queued before this returns, and dropping the future does not cancel it.
+    pub(crate) fn propose(
+        &self,
+        command: Command,
+        deadline: Deadline,
+    ) -> impl Future<Output = Result<Reply, QueueError>> + use<> {
+        let applied = self.shard.change_queues(self.handle.id(), command, deadline);
+        async move {
+            // The caller's retry learns from the metadata what has become of partition or queue.
+            let reply = applied.await?.filter(|reply| *reply != Reply::UnknownQueue);
+            Ok(reply.ok_or(RouteError::NotReady)?)
+        }
+    }
+
+    pub(crate) fn note_holder(&self, queue: QueueId, lock: u64, receiver: &str) {
+        let mut holders = self.holders.lock();
+        holders.by_lock.insert((queue, lock), receiver.into());
+        if holders.by_lock.len() > holders.prune_at {
+            let (state, now) = (self.state(), self.node.cluster_time());
+            let queues = state.ids().filter_map(|id| Some((id, state.get(id)?)));
+            let locks = queues.flat_map(|(id, it)| it.entries(now).map(move |it| (id, it.lock)));
+            let in_use: BTreeSet<_> = locks.collect();
+            holders.by_lock.retain(|lock, _| in_use.contains(lock));
+            // A longer scan is rarer, so that its cost per call is constant.
+            holders.prune_at = holders.by_lock.len() + 16 + state.entry_count() / 8;
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! The metrics of queues. They are rendered at each scrape and not kept in the recorder, which
+//! cannot remove the series of a queue that was deleted or that another node now leads.
+
+use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::sync::atomic::Ordering;
+
+use metrics::{Unit, describe_counter, describe_gauge};
+use quipu_delivery::Summary;
+
+use crate::led::LedPartition;
+use crate::queues::Queues;
+
+/// A name and a description.
+type Metric = (&'static str, &'static str);
+
+const RECORDS: Metric = (
+    "quipu_queue_records",
+    "Unsettled records in the partitions that this node leads, by topic, queue and state: backlog, \
+     ready, locked, delayed, retrying, blocked.",
+);
+const OLDEST: Metric = (
+    "quipu_queue_oldest_seconds",
+    "Longest wait of a ready record in the partitions that this node leads, by topic and queue.",
+);
+const FULL: Metric = (
+    "quipu_queue_full",
+    "Partitions that this node leads in which a limit on unsettled records keeps later records \
+     from being delivered, by topic and queue.",
+);
+const LOST: Metric = (
+    "quipu_queue_lost_total",
+    "Records that were deleted before they were settled while this node led their partition, by \
+     topic and queue.",
+);
+
+/// Registers descriptions; call once after the recorder is installed.
+pub fn describe() {
+    describe_gauge!(RECORDS.0, Unit::Count, RECORDS.1);
+    describe_gauge!(OLDEST.0, Unit::Seconds, OLDEST.1);
+    describe_gauge!(FULL.0, Unit::Count, FULL.1);
+    describe_counter!(LOST.0, Unit::Count, LOST.1);
+}
+
+impl Queues {
+    /// The series of the queues with a partition that this node leads, in Prometheus' text format.
+    /// It scans their entries.
+    #[must_use]
+    pub fn render_metrics(&self) -> String {
+        let mut families: BTreeMap<&str, String> = BTreeMap::new();
+        let mut add = |(name, about): Metric, labels: &str, value: f64| {
+            let kind = if name == LOST.0 { "counter" } else { "gauge" };
+            let head = || format!("# HELP {name} {about}\n# TYPE {name} {kind}\n");
+            let _ =
+                writeln!(families.entry(name).or_insert_with(head), "{name}{{{labels}}} {value}");
+        };
+        for topic in self.node.image().topics.values() {
+            for (name, queue) in &topic.queues {
+                let partitions = self.describe(topic, queue, false);
+                let summaries = || partitions.iter().map(|it| &it.summary);
+                let Some(oldest_ms) = summaries().map(|it| it.oldest_ready_ms).max() else {
+                    continue;
+                };
+                let sum = |count: fn(&Summary) -> u64| summaries().map(count).sum::<u64>() as f64;
+                let name = name.replace('\\', "\\\\").replace('"', "\\\"");
+                let labels = format!("topic=\"{}\",queue=\"{name}\"", topic.name);
+                for (state, records) in [
+                    ("backlog", sum(|it| it.backlog)),
+                    ("ready", sum(|it| it.ready)),
+                    ("locked", sum(|it| it.locked)),
+                    ("delayed", sum(|it| it.delayed)),
+                    ("retrying", sum(|it| it.retrying)),
+                    ("blocked", sum(|it| it.blocked)),
+                ] {
+                    add(RECORDS, &format!("{labels},state=\"{state}\""), records);
+                }
+                add(OLDEST, &labels, oldest_ms as f64 / 1e3);
+                add(FULL, &labels, sum(|it| it.is_full.into()));
+                add(LOST, &labels, self.activity(queue.id).lost.load(Ordering::Relaxed) as f64);
+            }
+        }
+        families.into_values().collect()
+    }
+}
+
+/// Counts and logs what each trim costs the queues. The replicated totals cannot be exported,
+/// because a change of leader would look like a new loss.
+pub(crate) async fn count_losses(queues: &Queues, led: &LedPartition) {
+    let totals = || -> BTreeMap<_, _> {
+        let state = led.state();
+        state.ids().filter_map(|id| Some((id, state.get(id)?.lost()))).collect()
+    };
+    let mut progress = led.handle.watch();
+    let (mut start, mut before) = (led.handle.progress().log_start(), totals());
+    while progress.wait_for(|log| log.log_start() > start).await.is_ok() {
+        start = led.handle.progress().log_start();
+        let (after, topic) = (totals(), led.topic.borrow());
+        for (name, queue) in &topic.queues {
+            let [old, new] = [&before, &after].map(|it| it.get(&queue.id).copied().unwrap_or(0));
+            if new > old {
+                queues.activity(queue.id).lost.fetch_add(new - old, Ordering::Relaxed);
+                tracing::warn!(
+                    topic = %topic.name, partition = %led.handle.id().index, queue = name,
+                    records = new - old, log_start = %start,
+                    "records were deleted before a queue had settled them"
+                );
+            }
+        }
+        before = after;
+    }
+}

@@ -1,0 +1,159 @@
+//! The state that the tasks and the operations of this crate share, and the routing of calls.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use parking_lot::{Mutex, RwLock};
+use quipu_node::error::RouteError;
+use quipu_node::{Known, Node};
+use quipu_runtime::Deadline;
+use quipu_types::queue::{self, QueueRecord};
+use quipu_types::{Offset, PartitionId, PartitionIndex, QueueId, TopicId};
+use tokio::sync::Notify;
+
+use crate::error::QueueError;
+use crate::led::LedPartition;
+use crate::reader::Reader;
+
+/// How long a call waits for a new queue or a new leader to catch up with the metadata and the log.
+pub(crate) const CATCH_UP_WAIT: Duration = Duration::from_secs(2);
+/// How often it checks in that time.
+pub(crate) const CATCH_UP_POLL: Duration = Duration::from_millis(5);
+
+/// Names a queue until it is reset or deleted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct QueueRef {
+    pub topic: TopicId,
+    pub name: String,
+    pub id: QueueId,
+}
+
+/// The queues of the partitions that a node leads. It serves a shard once it has been started for
+/// that shard as a [`quipu_node::ShardDuty`].
+pub struct Queues {
+    pub(crate) node: Arc<Node>,
+    pub(crate) reader: Reader,
+    pub(crate) led: RwLock<BTreeMap<PartitionId, Arc<LedPartition>>>,
+    activities: Arc<Activities>,
+}
+
+type Activities = Mutex<BTreeMap<QueueId, Weak<Activity>>>;
+
+/// What this node has seen of a queue. It exists while a call or a led partition uses it.
+pub(crate) struct Activity {
+    id: QueueId,
+    all: Arc<Activities>,
+    pub(crate) wake: Notify,
+    pub(crate) waiters: AtomicUsize,
+    /// When a receiver last waited or received, on the monotonic clock.
+    pub(crate) called_at: Mutex<Option<Duration>>,
+    pub(crate) lost: AtomicU64,
+}
+
+impl Drop for Activity {
+    fn drop(&mut self) {
+        let mut all = self.all.lock();
+        if all.get(&self.id).is_some_and(|current| current.strong_count() == 0) {
+            all.remove(&self.id);
+        }
+    }
+}
+
+impl Queues {
+    #[must_use]
+    pub fn new(node: &Arc<Node>) -> Arc<Self> {
+        let (node, reader) = (Arc::clone(node), Reader::new(node.clock.clone()));
+        Arc::new(Self { node, reader, led: RwLock::default(), activities: Arc::default() })
+    }
+
+    /// Sets the function that has damaged records repaired. Only the first call has an effect.
+    pub fn on_damage(&self, repair: impl Fn(PartitionId, Offset) + Send + Sync + 'static) {
+        let _ = self.reader.repair.set(Box::new(repair));
+    }
+
+    /// Describes in one sentence a record that queues currently fail to read, if there is one.
+    #[must_use]
+    pub fn problem(&self) -> Option<String> {
+        let (PartitionId { topic, index }, reason) = self.reader.recent_failure()?;
+        let image = self.node.image();
+        let topic = &image.topic_by_id(&topic)?.name;
+        Some(format!("queues cannot read partition {topic}/{index} on this node: {reason}"))
+    }
+
+    pub(crate) fn activity(&self, id: QueueId) -> Arc<Activity> {
+        let mut all = self.activities.lock();
+        all.get(&id).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let (wake, waiters, called_at, lost) = Default::default();
+            let shared = Arc::clone(&self.activities);
+            let activity = Arc::new(Activity { id, all: shared, wake, waiters, called_at, lost });
+            all.insert(id, Arc::downgrade(&activity));
+            activity
+        })
+    }
+
+    /// Searches the metadata. A failure is reported only if confirmed metadata gives it too.
+    pub(crate) async fn look_up<T>(
+        &self,
+        deadline: Deadline,
+        find: impl Fn(&Known) -> Result<T, QueueError>,
+    ) -> Result<T, QueueError> {
+        if let Ok(found) = find(&Known { image: self.node.image(), is_confirmed: false }) {
+            return Ok(found);
+        }
+        find(&self.confirmed(deadline).await?)
+    }
+
+    pub(crate) async fn confirmed(&self, deadline: Deadline) -> Result<Known, RouteError> {
+        if !self.node.confirm_image_unpaced(deadline).await {
+            return Err(RouteError::MetadataUnavailable);
+        }
+        Ok(Known { image: self.node.image(), is_confirmed: true })
+    }
+
+    /// Finds a queue in a partition that this node leads.
+    pub(crate) async fn route(
+        &self,
+        queue: &QueueRef,
+        index: PartitionIndex,
+        deadline: Deadline,
+    ) -> Result<(Arc<LedPartition>, Arc<QueueRecord>), QueueError> {
+        let find = |known: &Known| Ok((queue.find(known)?, known.route(queue.topic, index)?));
+        let (record, route) = self.look_up(deadline, find).await?;
+        Ok((self.led_with(route.partition, &[queue.id], deadline).await?, record))
+    }
+
+    /// Returns a partition that this node leads, as soon as these queues exist in it.
+    pub(crate) async fn led_with(
+        &self,
+        partition: PartitionId,
+        queues: &[QueueId],
+        deadline: Deadline,
+    ) -> Result<Arc<LedPartition>, RouteError> {
+        let deadline = deadline.earlier(Deadline::after(&self.node.clock, CATCH_UP_WAIT));
+        loop {
+            let shard = self.node.image().shard_of(partition).ok_or(RouteError::NotReady)?;
+            self.node.led_shard(shard)?;
+            let led = self.led.read().get(&partition).cloned();
+            let has_all = |led: &Arc<LedPartition>| {
+                led.shard.id() == shard && queues.iter().all(|id| led.state().get(*id).is_some())
+            };
+            if let Some(led) = led.filter(|led| has_all(led) && led.knows_time()) {
+                return Ok(led);
+            }
+            if deadline.is_past(&self.node.clock) {
+                return Err(RouteError::NotReady);
+            }
+            tokio::time::sleep(CATCH_UP_POLL).await;
+        }
+    }
+}
+
+impl QueueRef {
+    pub(crate) fn find(&self, known: &Known) -> Result<Arc<QueueRecord>, QueueError> {
+        let topic =
+            known.image.topic_by_id(&self.topic).ok_or_else(|| known.missing(self.topic))?;
+        Ok(Arc::clone(queue::find(topic.name.as_str(), &topic.queues, &self.name, self.id)?))
+    }
+}

@@ -1,0 +1,57 @@
+use quipu_types::record::{BatchBuilder, Codec, Record, RecordHeader};
+use quipu_types::{PartitionIndex, TimestampMs, TopicId};
+
+use super::*;
+
+fn record(number: u8, bytes: usize) -> Record {
+    Record {
+        timestamp: TimestampMs::new(number.into()),
+        key: Some(vec![number].into()),
+        value: Some(vec![number; bytes].into()),
+        headers: vec![RecordHeader::new("h", None)],
+    }
+}
+
+/// A batch of three records.
+fn stored(base: u64, codec: Codec, record_bytes: usize) -> Bytes {
+    let mut builder = BatchBuilder::new(TimestampMs::new(0));
+    (0..3).for_each(|number| builder.push(&record(number, record_bytes)).unwrap());
+    let mut bytes = quipu_compression::finish(builder, codec).unwrap().bytes().to_vec();
+    bytes[..8].copy_from_slice(&base.to_be_bytes());
+    bytes.into()
+}
+
+fn records(batch: &IndexedRecords) -> Vec<Option<Record>> {
+    (9..14).map(|offset| batch.get(Offset::new(offset))).collect()
+}
+
+#[test]
+fn a_malformed_batch_keeps_its_offsets_and_the_records_before_the_fault() {
+    for (codec, cut, readable) in [(Codec::Zstd, 0, 3), (Codec::None, 1, 2), (Codec::Zstd, 5, 0)] {
+        let bytes = stored(10, codec, 100);
+        let batch = &decode_run(&[bytes.slice(..bytes.len() - cut)], 0)[0];
+        assert_eq!(batch.offsets(), Offset::new(10)..Offset::new(13));
+        let expected = (0..5).map(|at| (1..=readable).contains(&at).then(|| record(at - 1, 100)));
+        assert_eq!(records(batch), Vec::from_iter(expected));
+    }
+}
+
+#[test]
+fn reading_ahead_is_bounded_by_the_decompressed_size() {
+    let run = [0, 3, 6].map(|base| stored(base, Codec::Zstd, 10_000));
+    assert_eq!(decode_run(&run, 40_000).len(), 2);
+}
+
+#[test]
+fn the_cache_finds_a_batch_by_any_of_its_offsets_and_evicts_the_oldest() {
+    let id = |index| PartitionId::new(TopicId::from_bytes([1; 16]), PartitionIndex::new(index));
+    let mut cache = Cache::default();
+    // 21 batches of 3 MiB fit, and one that is inserted twice counts once.
+    for number in (0..22).chain([21]) {
+        cache.insert(id(0), decode(&stored(3 * number, Codec::None, 1 << 20), usize::MAX).unwrap());
+    }
+    let found = |index| {
+        (0..70).filter(|at| cache.get(id(index), Offset::new(*at)).is_some()).collect::<Vec<_>>()
+    };
+    assert_eq!([found(0), found(1)], [Vec::from_iter(3..66), Vec::new()]);
+}

@@ -1,0 +1,211 @@
+//! Locks records and reads them.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quipu_delivery::{Command, Delivery, Reply, Rules, Settlement};
+use quipu_node::long_poll::{self, Woken};
+use quipu_runtime::{Deadline, OnExit};
+use quipu_shard::ControlError;
+use quipu_types::limits::{
+    QUEUE_CALL_ITEMS_MAX, QUEUE_RECEIVE_BYTES_MAX, QUEUE_RECEIVER_BYTES_MAX,
+};
+use quipu_types::queue::{QueueSettings, Verdict};
+use quipu_types::record::Record;
+use quipu_types::{PartitionIndex, QueueId};
+use tokio::sync::oneshot;
+
+use crate::error::{QueueError, check_bounds};
+use crate::led::LedPartition;
+use crate::queues::{QueueRef, Queues};
+
+/// How long a call that finds nothing ready waits for an admission in progress.
+const ADMISSION_WAIT: Duration = Duration::from_millis(250);
+/// After this time a call starts no further read, and returns the records that it has. It is a
+/// quarter of the shortest lock.
+const READ_TIME_MAX: Duration = Duration::from_millis(250);
+/// Read ahead of a record if the next one is at most [`NEAR_OFFSETS`] away.
+const AHEAD_BYTES: usize = 128 << 10;
+const NEAR_OFFSETS: u64 = 16;
+/// The pause of records that cannot be read, or whose caller has left.
+const UNDELIVERED_PAUSE_MS: u64 = 1_000;
+
+#[derive(Clone, Debug)]
+pub struct ReceiveCommand {
+    pub queue: QueueRef,
+    pub partition: PartitionIndex,
+    pub records_max: u32,
+    /// 0 means the limit.
+    pub bytes_max: u32,
+    /// Descriptions show it as the holder.
+    pub receiver: String,
+}
+
+#[derive(Debug)]
+pub struct Received {
+    /// In offset order.
+    pub records: Vec<(Delivery, Record)>,
+    pub settings: QueueSettings,
+    /// More records are ready, or are being admitted.
+    pub has_more: bool,
+    /// The size of the records.
+    pub bytes: usize,
+}
+
+/// Locked records that no receiver has got yet. Dropping it defers them.
+struct Locks {
+    led: Arc<LedPartition>,
+    queue: QueueId,
+    rules: Rules,
+    unread: VecDeque<Delivery>,
+    read: Vec<(Delivery, Record)>,
+    unreadable: Vec<Delivery>,
+}
+
+impl Locks {
+    /// Does not wait for the outcome: if the command fails, the locks expire.
+    fn settle<'a>(
+        &self,
+        records: impl IntoIterator<Item = &'a Delivery>,
+        verdict: Verdict,
+        pause_ms: Option<u64>,
+    ) {
+        let of = |it: &Delivery| Settlement { offset: it.offset, lock: it.lock, verdict, pause_ms };
+        let settlements: Vec<_> = records.into_iter().map(of).collect();
+        if !settlements.is_empty() {
+            let (queue, rules, now) = (self.queue, self.rules, self.led.node.cluster_time());
+            let command = Command::Settle { queue, now, rules, settlements };
+            drop(self.led.propose(command, self.led.command_deadline()));
+        }
+    }
+}
+
+impl Drop for Locks {
+    fn drop(&mut self) {
+        let all = self.read.iter().map(|it| &it.0).chain(&self.unread).chain(&self.unreadable);
+        self.settle(all, Verdict::Defer, Some(UNDELIVERED_PAUSE_MS));
+    }
+}
+
+impl Queues {
+    /// Locks ready records of one partition and returns them. Dropping the future defers them.
+    ///
+    /// A record whose batch has a valid checksum but cannot be decoded is returned empty and
+    /// exhausted, so that its dead letter names its offset.
+    ///
+    /// # Errors
+    /// [`QueueError`]. A failed read is an error only if no other record was read.
+    pub async fn receive(
+        &self,
+        command: ReceiveCommand,
+        deadline: Deadline,
+    ) -> Result<Received, QueueError> {
+        check_bounds("max_records", command.records_max, 1..=QUEUE_CALL_ITEMS_MAX)?;
+        check_bounds("max_bytes", command.bytes_max, 0..=QUEUE_RECEIVE_BYTES_MAX)?;
+        let name_bytes = command.receiver.len();
+        check_bounds("the length of receiver", name_bytes, 0..=QUEUE_RECEIVER_BYTES_MAX)?;
+        let (led, queue) = self.route(&command.queue, command.partition, deadline).await?;
+        let clock = &self.node.clock;
+        *self.activity(queue.id).called_at.lock() = Some(clock.monotonic());
+        let mut records = Vec::new();
+        if becomes_ready(&led, queue.id, deadline).await {
+            let locks = self.lock(&led, &command, Rules::from(&queue.settings));
+            let read =
+                async { self.read(locks.await.map_err(|_| ControlError::LeadershipLost)??).await };
+            records = deadline.timeout(clock, read).await.map_err(|_| ControlError::Deadline)??;
+        }
+        if let Some((first, _)) = records.first() {
+            led.note_holder(queue.id, first.lock, &command.receiver);
+        }
+        let bytes = records.iter().map(|(_, record)| quipu_delivery::size(record) as usize).sum();
+        self.node.metrics.topic(&led.topic.borrow()).fetched(bytes);
+        let has_more = led.has_ready(queue.id) || led.is_admitting(queue.id, led.end());
+        Ok(Received { records, settings: queue.settings.clone(), has_more, bytes })
+    }
+
+    /// A task awaits the outcome, so that the records are deferred if the caller has left by then.
+    fn lock(
+        &self,
+        led: &Arc<LedPartition>,
+        command: &ReceiveCommand,
+        rules: Rules,
+    ) -> oneshot::Receiver<Result<Locks, QueueError>> {
+        let (queue, now, records_max) =
+            (command.queue.id, self.node.cluster_time(), command.records_max);
+        let limit = u32::try_from(QUEUE_RECEIVE_BYTES_MAX).expect("it is 8 MiB");
+        let bytes_max = if command.bytes_max == 0 { limit } else { command.bytes_max };
+        let command = Command::Receive { queue, now, rules, records_max, bytes_max };
+        let applied = led.propose(command, led.command_deadline());
+        let (led, (respond, response)) = (Arc::clone(led), oneshot::channel());
+        self.node.tasks.spawn("queue-receive", OnExit::Log, async move {
+            let _ = respond.send(applied.await.and_then(|reply| {
+                let Reply::Received(locked) = reply else { return Err(ControlError::Reply.into()) };
+                let (read, unreadable) = (Vec::with_capacity(locked.len()), Vec::new());
+                Ok(Locks { led, queue, rules, unread: locked.into(), read, unreadable })
+            }));
+        });
+        response
+    }
+
+    async fn read(&self, mut locks: Locks) -> Result<Vec<(Delivery, Record)>, QueueError> {
+        let (clock, partition) = (&self.node.clock, locks.led.handle.id());
+        let (mut until, mut failure) = (None::<Deadline>, None);
+        while let Some(offset) = locks.unread.front().map(|it| it.offset) {
+            let batch = match self.reader.cached(partition, offset) {
+                Some(batch) => Ok(batch),
+                None if until.is_some_and(|until| until.is_past(clock)) => break,
+                None => {
+                    until.get_or_insert_with(|| Deadline::after(clock, READ_TIME_MAX));
+                    let is_near = |next: &Delivery| next.offset <= offset.plus(NEAR_OFFSETS);
+                    let ahead =
+                        if locks.unread.get(1).is_some_and(is_near) { AHEAD_BYTES } else { 0 };
+                    self.reader.batch(&locks.led.handle, offset, ahead).await
+                }
+            };
+            match batch {
+                Ok(batch) => {
+                    let count = locks.unread.partition_point(|it| it.offset < batch.offsets().end);
+                    for delivery in locks.unread.drain(..count).collect::<Vec<_>>() {
+                        let record = batch.get(delivery.offset).map(|record| (delivery, record));
+                        let record =
+                            record.unwrap_or_else(|| self.reject_undecodable(&locks, delivery));
+                        locks.read.push(record);
+                    }
+                }
+                Err(error) => {
+                    locks.unreadable.extend(locks.unread.pop_front());
+                    let is_trimmed = matches!(error, QueueError::OffsetOutOfRange { .. });
+                    failure = failure.or_else(|| (!is_trimmed).then_some(error));
+                }
+            }
+        }
+        locks.settle(&locks.unread, Verdict::Defer, None);
+        locks.unread.clear();
+        let records = std::mem::take(&mut locks.read);
+        failure.filter(|_| records.is_empty()).map_or(Ok(records), Err)
+    }
+
+    fn reject_undecodable(&self, locks: &Locks, delivery: Delivery) -> (Delivery, Record) {
+        if let Some(suppressed) = self.reader.log.admit(&self.node.clock) {
+            let (partition, offset) = (locks.led.handle.id(), delivery.offset);
+            tracing::error!(%partition, %offset, suppressed, "a record cannot be decoded, and becomes an empty dead letter");
+        }
+        locks.settle([&delivery], Verdict::Reject, None);
+        (Delivery { is_exhausted: true, ..delivery }, Record::default())
+    }
+}
+
+/// Whether a record is ready, once those that are in the log now have been admitted.
+async fn becomes_ready(led: &LedPartition, queue: QueueId, deadline: Deadline) -> bool {
+    let (clock, end) = (&led.node.clock, led.end());
+    let deadline = deadline.earlier(Deadline::after(clock, ADMISSION_WAIT));
+    let (mut state, mut scanned) = (led.handle.queues().clone(), [led.scanned.subscribe()]);
+    while !led.has_ready(queue) && led.is_admitting(queue, end) && state.has_changed().is_ok() {
+        let changed = long_poll::wait(std::iter::once(&mut state), &mut scanned, clock, deadline);
+        if changed.await == Woken::Deadline {
+            break;
+        }
+    }
+    led.has_ready(queue)
+}

@@ -1,0 +1,80 @@
+//! The calls by which a record leaves a queue.
+
+use quipu_delivery::{Command, Reply, Rules, Settlement};
+use quipu_node::error::RouteError;
+use quipu_runtime::Deadline;
+use quipu_shard::ControlError;
+use quipu_types::limits::QUEUE_CALL_ITEMS_MAX;
+use quipu_types::queue::{SettleOutcome, checked_pause};
+use quipu_types::{Offset, PartitionId, PartitionIndex};
+
+use crate::error::{QueueError, check_bounds};
+use crate::queues::{QueueRef, Queues};
+
+impl Queues {
+    /// Applies verdicts, and returns one outcome for each. Dropping the future may not cancel them.
+    ///
+    /// # Errors
+    /// [`QueueError`].
+    pub async fn settle(
+        &self,
+        queue: &QueueRef,
+        partition: PartitionIndex,
+        settlements: Vec<Settlement>,
+        deadline: Deadline,
+    ) -> Result<Vec<SettleOutcome>, QueueError> {
+        check_bounds("the number of settlements", settlements.len(), 1..=QUEUE_CALL_ITEMS_MAX)?;
+        checked_pause(settlements.iter().filter_map(|it| it.pause_ms).max().unwrap_or(0))?;
+        let (led, queue) = self.route(queue, partition, deadline).await?;
+        let (now, rules) = (self.node.cluster_time(), Rules::from(&queue.settings));
+        let command = Command::Settle { queue: queue.id, now, rules, settlements };
+        let Reply::Settled(outcomes) = led.propose(command, deadline).await? else {
+            return Err(ControlError::Reply.into());
+        };
+        Ok(outcomes)
+    }
+
+    /// Withdraws a delayed record from all queues that its topic has, or from none. It may be
+    /// repeated until the record is due.
+    ///
+    /// # Errors
+    /// [`QueueError`].
+    pub async fn cancel(
+        &self,
+        partition: PartitionId,
+        offset: Offset,
+        deadline: Deadline,
+    ) -> Result<(), QueueError> {
+        // A queue that this node does not know yet would deliver the record.
+        let route = self.confirmed(deadline).await?.route(partition.topic, partition.index)?;
+        let handle = route.find(&self.node.led_shard(route.shard)?)?;
+        if offset < handle.progress().log_start() {
+            return Err(QueueError::TooLate { offset });
+        }
+        let record = self.reader.batch(&handle, offset, 0).await?.get(offset).unwrap_or_default();
+        let due = quipu_delivery::due(&record).ok_or(QueueError::NotDelayed { offset })?;
+        let queues = route.topic.queues.iter();
+        let queues =
+            queues.filter(|(name, it)| quipu_delivery::delivers(&record, name, &it.settings));
+        let queues: Vec<_> = queues.map(|(_, queue)| queue.id).collect();
+        drop(record);
+        if queues.is_empty() {
+            return Ok(());
+        }
+        let led = self.led_with(partition, &queues, deadline).await?;
+        if due <= self.node.cluster_time() {
+            return Err(QueueError::TooLate { offset });
+        }
+        let needs_entry = |id| led.state().get(id).is_some_and(|queue| queue.cursor() <= offset);
+        if led.shard_capacity() == 0 && queues.iter().copied().any(needs_entry) {
+            return Err(QueueError::Full { offset });
+        }
+        match led.propose(Command::Cancel { queues, offset, due }, deadline).await? {
+            Reply::Done => Ok(()),
+            Reply::TooLate => Err(QueueError::TooLate { offset }),
+            Reply::Full => Err(QueueError::Full { offset }),
+            Reply::Stale | Reply::UnknownQueue => Err(RouteError::NotReady.into()),
+            Reply::Received(_) | Reply::Settled(_) => Err(ControlError::Reply.into()),
+        }
+    }
+}

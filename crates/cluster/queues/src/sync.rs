@@ -1,0 +1,56 @@
+//! Makes the queues of a partition match the metadata.
+//!
+//! Stale metadata would remove a new queue, whose settled records would return when it is created
+//! again. The leader therefore reads the partition's counter first and confirms its metadata
+//! afterwards: the command then applies only if no leader has acted on newer metadata.
+
+use quipu_delivery::{Command, Reply};
+use quipu_node::error::{RETRY_LATER, RouteError};
+use quipu_types::{Offset, QueueId};
+
+use crate::error::QueueError;
+use crate::led::LedPartition;
+
+pub(crate) async fn run(led: &LedPartition) {
+    let (mut topic, mut state) = (led.topic.clone(), led.handle.queues().clone());
+    loop {
+        topic.mark_unchanged();
+        let counter = led.state().counter();
+        if wanted(led).is_some() {
+            if let Err(error) = Box::pin(sync(led, counter)).await {
+                let partition = led.handle.id();
+                tracing::debug!(%partition, %error, "cannot create or remove queues; retrying");
+                tokio::time::sleep(RETRY_LATER).await;
+            }
+            continue;
+        }
+        tokio::select! {
+            biased;
+            Ok(()) = topic.changed() => {}
+            // A command whose outcome was unknown may still be applied.
+            true = async { state.wait_for(|state| state.counter() != counter).await.is_ok() } => {}
+            else => return,
+        }
+    }
+}
+
+/// The queues in the image with their start offsets, if the partition has other queues.
+fn wanted(led: &LedPartition) -> Option<Vec<(QueueId, Offset)>> {
+    let (image, partition) = (led.node.image(), led.handle.id());
+    let queues = image.topic_by_id(&partition.topic)?.queues.values();
+    let mut queues: Vec<_> = queues.map(|it| (it.id, it.start(partition.index))).collect();
+    queues.sort_unstable();
+    led.state().ids().ne(queues.iter().map(|(id, _)| *id)).then_some(queues)
+}
+
+async fn sync(led: &LedPartition, counter: u64) -> Result<(), QueueError> {
+    let deadline = led.command_deadline();
+    if !quipu_failpoint::is_planted("plant.queues.sync-unconfirmed")
+        && !led.node.confirm_image_unpaced(deadline).await
+    {
+        return Err(RouteError::MetadataUnavailable.into());
+    }
+    let Some(queues) = wanted(led) else { return Ok(()) };
+    let reply = led.propose(Command::Sync { counter, queues }, deadline).await?;
+    if reply == Reply::Done { Ok(()) } else { Err(RouteError::NotReady.into()) }
+}
