@@ -19,6 +19,7 @@ mod connection;
 pub(crate) mod issuer;
 mod jwt;
 mod plain_build;
+mod queues;
 mod quotas;
 mod requests;
 pub(crate) mod secured;

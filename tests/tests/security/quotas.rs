@@ -42,13 +42,13 @@ quotas:
   - {tenant: acme, requests: 1000/s}
 ";
 
-async fn start() -> Result<Site> {
+pub(super) async fn start() -> Result<Site> {
     let kafka = format!("listeners.kafka={}", free_ports(1)?[0]);
     Site::start(1, &["tls.client=accept", "auth.client=require", &kafka]).await
 }
 
 /// Gives a target a quota with one limit.
-async fn limit(site: &Site, target: &str, name: &str, value: u64) -> Result<()> {
+pub(super) async fn limit(site: &Site, target: &str, name: &str, value: u64) -> Result<()> {
     let of = |limit| (limit == name).then_some(value);
     let quota = Quota {
         target: target.to_owned(),

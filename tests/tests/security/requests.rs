@@ -130,3 +130,32 @@ pub(super) fn new_token(user: &str) -> v1::CreateTokenRequest {
 pub(super) fn revoke(id: &str) -> v1::RevokeTokenRequest {
     v1::RevokeTokenRequest { id: id.into() }
 }
+
+/// A queue whose locks outlast any test.
+pub(super) fn declare(topic: &str, name: &str) -> v1::DeclareQueueRequest {
+    let settings = [("lock".into(), "1h".into())].into();
+    v1::DeclareQueueRequest { topic: topic.into(), name: name.into(), settings, ..<_>::default() }
+}
+
+pub(super) fn queue_ref(queue: Option<v1::Queue>) -> v1::QueueRef {
+    let v1::Queue { topic_id, name, queue_id, .. } = queue.expect("the response has a queue");
+    v1::QueueRef { topic_id, name, queue_id }
+}
+
+pub(super) fn wait_ready(queue: &v1::QueueRef, wait_ms: u32) -> v1::WaitReadyRequest {
+    v1::WaitReadyRequest { queues: vec![queue.clone()], wait_ms }
+}
+
+pub(super) fn receive(queue: &v1::QueueRef) -> v1::ReceiveRequest {
+    v1::ReceiveRequest { queue: Some(queue.clone()), max_records: 1, ..<_>::default() }
+}
+
+pub(super) fn settle(
+    queue: &v1::QueueRef,
+    record: &v1::LockedRecord,
+    verdict: v1::settlement::Verdict,
+) -> v1::SettleRequest {
+    let (offset, lock, verdict) = (record.offset, record.lock, verdict.into());
+    let settlements = vec![v1::Settlement { offset, lock, verdict, pause_ms: None }];
+    v1::SettleRequest { queue: Some(queue.clone()), settlements, ..<_>::default() }
+}

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use quipu_client::queue::NewQueue;
 use quipu_client::{Client, Codec, End, ErrorCode, NewRecord, NewTopic, Record};
 use quipu_testkit::{Cluster, ClusterOptions, metrics, replicas, until};
 
@@ -202,4 +203,32 @@ async fn damaged_data_without_another_copy_is_reported_and_not_served() -> Resul
     overwrite(&files[1], &good)?;
     read_all(&client, RECORDS).await?;
     cluster.wait_healthy().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_queue_reports_damage_requests_its_repair_and_then_continues() -> Result<()> {
+    let (mut cluster, client) = start("0s", 1).await?;
+    let file = sealed(&mut cluster, 1).await?.remove(1);
+    let good = rot(&file, 3)?;
+    client.queues().declare(NewQueue::new(TOPIC, "index").set("lock", "1h")).await?;
+    until("the damage to be reported", WAIT, || async {
+        let problems = client.admin().describe_cluster().await?.problems.join("\n");
+        ensure!(problems.contains("queues cannot read"), "{problems}");
+        ensure!(problems.contains("is damaged at"), "no repair was attempted: {problems}");
+        Ok(())
+    })
+    .await?;
+    let mut receiver = client.queues().receiver([(TOPIC, "index")]);
+    let mut records = receiver.receive(RECORDS, WAIT).await?;
+    ensure!(!records.is_empty(), "the records before the damage are not delivered");
+    overwrite(&file, &good)?;
+    while records.len() < RECORDS {
+        let more = receiver.receive(RECORDS, WAIT).await?;
+        ensure!(!more.is_empty(), "the queue stalls after {} records", records.len());
+        records.extend(more);
+    }
+    for (number, locked) in records.iter().enumerate() {
+        ensure!(locked.record.value.as_deref() == Some(&value(number)[..]), "record {number}");
+    }
+    Ok(())
 }

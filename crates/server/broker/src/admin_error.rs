@@ -1,8 +1,9 @@
-//! The error of all changes of topics, policies, aliases and the naming rule.
+//! The error of all changes of topics, queues, policies, aliases and the naming rule.
 
 use quipu_metadata::approval::ApprovalRefusal;
 use quipu_metadata::policy::InvalidPattern;
 use quipu_metadata::{InvalidConfig, MetadataError, Refusal};
+use quipu_types::queue::QueueError;
 use quipu_types::{InvalidTopicName, OperationError, TopicName, limits};
 
 use crate::error::RETRY_LATER;
@@ -24,6 +25,9 @@ pub enum AdminError {
     /// A setting is invalid.
     #[error(transparent)]
     Config(#[from] InvalidConfig),
+    /// A start offset of a queue is invalid.
+    #[error(transparent)]
+    Queue(#[from] QueueError),
     /// The replication factor is above the limit.
     #[error("replication {given} is out of bounds: use 1 to {}", limits::REPLICATION_MAX)]
     #[op(InvalidReplication, effect = None, actual = given, limit = limits::REPLICATION_MAX)]

@@ -8,6 +8,7 @@ use quipu_groups::Coordinator;
 use quipu_hosting::Hosting;
 use quipu_metadata::Image;
 use quipu_node::Node;
+use quipu_queues::Queues;
 use quipu_runtime::{Clock, LogLimiter};
 use quipu_security::audit::Recorder;
 use quipu_types::{NodeId, TimestampMs, TopicId, TopicName};
@@ -30,6 +31,7 @@ pub struct Broker {
 pub(crate) struct Inner {
     pub(crate) hosting: Hosting,
     pub(crate) groups: Arc<Coordinator>,
+    pub(crate) queues: Arc<Queues>,
     /// Limits concurrent inspections of large batches.
     pub(crate) inspecting: Semaphore,
     /// Limits concurrent schema validations, which must not delay the inspections of other topics.
@@ -116,6 +118,12 @@ impl Broker {
     #[must_use]
     pub(crate) fn groups(&self) -> &Arc<Coordinator> {
         &self.inner.groups
+    }
+
+    /// The operations that deliver the records of queues.
+    #[must_use]
+    pub(crate) fn queues(&self) -> &Queues {
+        &self.inner.queues
     }
 }
 

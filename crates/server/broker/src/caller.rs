@@ -14,6 +14,7 @@ mod dead_letters;
 mod group_views;
 mod groups;
 mod names;
+mod queues;
 mod quotas;
 mod records;
 mod schema_users;

@@ -112,6 +112,7 @@ impl Broker {
             Outcome::Appended(_)
             | Outcome::Refused(_)
             | Outcome::Group(_)
+            | Outcome::Queue(_)
             | Outcome::Opened { .. }
             | Outcome::Closed
             | Outcome::Imported(_)

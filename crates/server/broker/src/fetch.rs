@@ -22,8 +22,7 @@ use crate::error::RouteError;
 use crate::list_offsets::own_bounds;
 
 pub use error::FetchError;
-use memory::Admitted;
-pub(crate) use memory::FetchMemory;
+pub(crate) use memory::{Admitted, FetchMemory};
 pub use memory::{FetchPermit, FetchQuota};
 use round::{Readable, Reader};
 

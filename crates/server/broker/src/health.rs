@@ -236,7 +236,11 @@ impl Broker {
             damages: self.inner.hosting.unrepaired(image),
             reported: {
                 let reported = self.inner.reporter.get().map(|look| look()).unwrap_or_default();
-                reported.into_iter().chain(self.node.clock_problem()).collect()
+                reported
+                    .into_iter()
+                    .chain(self.node.clock_problem())
+                    .chain(self.queues().problem())
+                    .collect()
             },
         }
     }
@@ -311,10 +315,11 @@ impl Broker {
     }
 
     /// Removes from a metrics page the series of objects that were deleted or that another node now
-    /// measures.
+    /// measures, and adds those of queues.
     #[must_use]
-    pub fn without_gone_series(&self, page: &str) -> String {
+    pub fn finish_metrics_page(&self, page: &str) -> String {
         metrics::without_stale_series(page, &self.image(), self.groups().live())
+            + &self.queues().render_metrics()
     }
 }
 

@@ -38,6 +38,7 @@ pub mod nodes;
 pub mod policies;
 pub mod produce;
 mod producer_id;
+pub mod queues;
 pub mod quorum;
 pub mod schemas;
 pub mod search;

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use quipu_groups::Coordinator;
 use quipu_hosting::Hosting;
 use quipu_node::{Node, Payload, calls};
+use quipu_queues::Queues;
 use quipu_runtime::{Deadline, LogLimiter, OnExit};
 use quipu_types::limits;
 use tokio::sync::{Notify, Semaphore};
@@ -19,10 +20,15 @@ use crate::stand_ins::{self, StandIns};
 use crate::transfer::transfer_own;
 
 impl Broker {
-    /// Starts serving operations. `groups` must be one of the shard duties that were passed to
-    /// `hosting`.
+    /// Starts serving operations. `groups` and `queues` must be among the shard duties that were
+    /// passed to `hosting`.
     #[must_use]
-    pub fn start(node: Arc<Node>, hosting: Hosting, groups: Arc<Coordinator>) -> Self {
+    pub fn start(
+        node: Arc<Node>,
+        hosting: Hosting,
+        groups: Arc<Coordinator>,
+        queues: Arc<Queues>,
+    ) -> Self {
         node.on_call(calls::PARTITION_BOUNDS, |local, payload| async move {
             let partition = Payload::decode(payload).ok_or("payload is not a partition")?;
             let deadline = Deadline::after(&local.clock, calls::WAIT_MAX);
@@ -37,6 +43,7 @@ impl Broker {
         let inner = Arc::new(Inner {
             hosting,
             groups,
+            queues,
             inspecting: Semaphore::new(limits::BATCH_CHECKS_MAX),
             validating: Arc::new(Semaphore::new(limits::BATCH_CHECKS_MAX)),
             invalid_log: LogLimiter::default(),
@@ -51,6 +58,12 @@ impl Broker {
             meters: <_>::default(),
             isolated: Notify::new(),
             counting_since_ms: node.clock.wall_ms(),
+        });
+        let (weak, local) = (Arc::downgrade(&inner), Arc::clone(&node));
+        inner.queues.on_damage(move |partition, at| {
+            if let Some(inner) = weak.upgrade() {
+                inner.hosting.note_damage(&local.image(), partition, at);
+            }
         });
         let broker = Self { node, inner };
         crate::audit::serve_peers(&broker);

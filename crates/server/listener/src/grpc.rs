@@ -26,6 +26,7 @@ mod nodes;
 mod pipeline;
 mod policies;
 mod produce;
+mod queues;
 mod quotas;
 pub(crate) mod refusal;
 mod schemas;

@@ -145,7 +145,7 @@ async fn metrics_text(State(routes): State<Routes>) -> impl IntoResponse {
         }
         let page = metrics.render() + &process;
         match broker {
-            Some(broker) => broker.without_gone_series(&page),
+            Some(broker) => broker.finish_metrics_page(&page),
             None => page,
         }
     });

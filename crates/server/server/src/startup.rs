@@ -22,6 +22,7 @@ use quipu_listener::kafka::{Address, KafkaEnv};
 use quipu_metadata::bootstrap::Settings;
 use quipu_metadata::{Addresses, Bootstrap, Identity, Images};
 use quipu_node::NodeEnv;
+use quipu_queues::Queues;
 use quipu_runtime::{Clock, OnExit, TaskGroup};
 use quipu_shard::{CheckpointConfig, Shards, spawn_checkpointer};
 use quipu_types::ShardId;
@@ -146,14 +147,15 @@ pub(crate) async fn start(
         noted_time: noted.read(),
         tasks: tasks.clone(),
     });
+    let queues = Queues::new(&node);
     let groups = Coordinator::new(&node, config.storage.group_retention);
     let env = HostingEnv {
         opener: Arc::new(local.opener(&consensus, clock, tasks)),
         retention_interval: config.storage.retention_interval,
         scrub_interval: config.storage.scrub_interval,
-        duties: vec![groups.clone()],
+        duties: vec![groups.clone(), queues.clone()],
     };
-    let broker = Broker::start(Arc::clone(&node), Hosting::start(&node, env), groups);
+    let broker = Broker::start(Arc::clone(&node), Hosting::start(&node, env), groups, queues);
     tasks.spawn("noted-time", OnExit::StopNode, noted.run(node));
     let when = CheckpointConfig {
         journal_bytes_max: config.storage.checkpoint_bytes,

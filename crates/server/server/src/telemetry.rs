@@ -96,6 +96,7 @@ pub fn describe() {
     quipu_node::describe_metrics();
     quipu_hosting::describe_metrics();
     quipu_groups::describe_metrics();
+    quipu_queues::describe_metrics();
     quipu_broker::describe_metrics();
     quipu_listener::describe_metrics();
 }

@@ -76,6 +76,34 @@ fn of_records_and_groups(id: &Bytes) -> Vec<Probe> {
     ]
 }
 
+/// The queue is reset and deleted last.
+fn of_queues(queue: &v1::QueueRef) -> Vec<Probe> {
+    const RECEIVE: &[&str] = &["join:billing", "subscribe:fees"];
+    const RESET: &[&str] = &["reset:billing", "subscribe:fees"];
+    macro_rules! named {
+        ($request:ident) => {
+            v1::$request { topic: TOPIC.into(), name: GROUP.into(), ..<_>::default() }
+        };
+    }
+    let cancel = v1::CancelDelayedRequest { topic_id: queue.topic_id.clone(), ..<_>::default() };
+    let settled = v1::WaitSettledRequest { queue: Some(queue.clone()), ..<_>::default() };
+    vec![
+        guarded(RECEIVE, named!(DeclareQueueRequest)),
+        guarded(&["describe:fees"], named!(ListQueuesRequest)),
+        open(v1::ListQueuesRequest::default(), |it| it.queues.is_empty()),
+        guarded(&["join:billing", "describe:fees"], named!(DescribeQueuesRequest)),
+        open(v1::DescribeQueuesRequest::default(), |it| it.partitions.is_empty()),
+        guarded(RECEIVE, requests::wait_ready(queue, 0)),
+        guarded(RECEIVE, requests::receive(queue)),
+        guarded(RECEIVE, requests::settle(queue, &<_>::default(), v1::settlement::Verdict::Ack)),
+        guarded(&["publish:fees"], cancel),
+        guarded(&["publish:fees"], settled),
+        guarded(RESET, named!(AlterQueueRequest)),
+        guarded(RESET, named!(ResetQueueRequest)),
+        guarded(&["forget:billing", "describe:fees"], named!(DeleteQueueRequest)),
+    ]
+}
+
 fn of_access(others_token: &str) -> Vec<Probe> {
     let test = |user: &str| v1::TestAccessRequest {
         user: user.into(),
@@ -273,8 +301,8 @@ impl Probe {
 
 /// Checks that every method has left an audit record, unless it is known to administer nothing.
 async fn check_audited(site: &Site, paths: &BTreeSet<String>) -> Result<()> {
-    const READS: [&str; 6] = ["List", "Describe", "Get", "Fetch", "LookUp", "WhoAmI"];
-    const OTHERS: [&str; 11] = [
+    const READS: [&str; 7] = ["Wait", "List", "Describe", "Get", "Fetch", "LookUp", "WhoAmI"];
+    const OTHERS: [&str; 13] = [
         "Announce",
         "CheckSchema",
         "CommitOffsets",
@@ -283,7 +311,9 @@ async fn check_audited(site: &Site, paths: &BTreeSet<String>) -> Result<()> {
         "Metadata",
         "PartitionChecksum",
         "Produce",
+        "Receive",
         "Search",
+        "Settle",
         "Summary",
         "TestAccess",
     ];
@@ -293,8 +323,10 @@ async fn check_audited(site: &Site, paths: &BTreeSet<String>) -> Result<()> {
     let is_exempt =
         |name: &str| READS.iter().any(|start| name.starts_with(start)) || OTHERS.contains(&name);
     let names = paths.iter().filter_map(|path| path.rsplit('/').next());
-    let missing: Vec<_> =
-        names.filter(|name| !is_exempt(name) && !audited.contains(*name)).collect();
+    // The short names of `Queues` are recorded with their object.
+    let is_audited =
+        |name| ["", "Queue", "Delayed"].iter().any(|it| audited.contains(&format!("{name}{it}")));
+    let missing: Vec<_> = names.filter(|name| !is_exempt(name) && !is_audited(*name)).collect();
     ensure!(missing.is_empty(), "run these operations inside `Caller::audited`: {missing:?}");
     Ok(())
 }
@@ -316,6 +348,7 @@ async fn state(admin: &Connection) -> Result<String> {
         admin.call(requests::describe_group(GROUP)).await?.summary,
         admin.call(v1::ListAccessRequest {}).await?,
         tokens,
+        admin.call(v1::ListQueuesRequest::default()).await?,
         admin.call(v1::ListSubjectsRequest::default()).await?,
         admin.call(v1::ListAnnouncementsRequest {}).await?,
     );
@@ -340,6 +373,8 @@ async fn every_method_needs_a_login_and_a_rule() -> Result<()> {
     admin.call(requests::change(vec![user(CALLER, &[]), user(OTHER, &[])])).await?;
     let mut probes = of_records_and_groups(&id);
     probes.extend(of_access(token_id(&site.token(OTHER).await?)?));
+    let queue = admin.call(requests::declare(TOPIC, GROUP)).await?.queue;
+    probes.extend(of_queues(&requests::queue_ref(queue)));
     probes.extend(of_names());
     probes.extend(of_announcements());
     probes.extend(of_schemas());

@@ -49,7 +49,7 @@ pub(crate) async fn recorded(client: &Client) -> Result<Vec<Line>> {
     Ok(lines)
 }
 
-async fn records_of(site: &Site, principal: &str, kind: Kind) -> Result<Vec<Record>> {
+pub(crate) async fn records_of(site: &Site, principal: &str, kind: Kind) -> Result<Vec<Record>> {
     let records = recorded(&site.client).await?.into_iter().map(|line| line.record);
     Ok(records.filter(|it| it.kind == kind && it.principal.as_deref() == Some(principal)).collect())
 }
@@ -62,7 +62,7 @@ fn total(records: &[Record]) -> u64 {
     records.iter().map(|record| record.count.unwrap_or(1)).sum()
 }
 
-fn ranges(records: &[Record]) -> Vec<(u64, u64)> {
+pub(crate) fn ranges(records: &[Record]) -> Vec<(u64, u64)> {
     let ranges = records.iter().flat_map(|record| &record.ranges);
     ranges.map(|OffsetRange { start, end, .. }| (*start, *end)).collect()
 }

@@ -9,10 +9,11 @@ use quipu_access::{AccessError, Action, Permission, Verdict};
 use quipu_audit::{Kind, Outcome, Record};
 use quipu_groups::GroupError;
 use quipu_metadata::MetadataError;
+use quipu_queues::QueueError;
 use quipu_runtime::Deadline;
 use quipu_security::audit::{Actor, Publishing, Recorder};
 use quipu_types::record::BatchHeader;
-use quipu_types::{Effect, ErrorCode, OperationError, PartitionId, TopicName};
+use quipu_types::{Effect, ErrorCode, Offset, OperationError, PartitionId, TopicName};
 
 use super::{Caller, Credential, Guarded};
 use crate::audit::AuditDescription;
@@ -20,7 +21,6 @@ use crate::error::RouteError;
 use crate::fetch::{Fetched, FetchedBatches};
 use crate::produce::{self, ProduceEntry, ProduceFuture};
 use crate::schemas::SchemaError;
-use crate::search::SearchPage;
 
 /// A longer `detail` continues in the next record.
 const DETAIL_BYTES: usize = 8_000;
@@ -85,6 +85,12 @@ impl<E: OperationError> Refusable for Guarded<E> {
 impl Refusable for SchemaError {
     fn refused(error: AccessError) -> Self {
         error.into()
+    }
+}
+
+impl Refusable for QueueError {
+    fn refused(error: AccessError) -> Self {
+        RouteError::from(error).into()
     }
 }
 
@@ -281,11 +287,17 @@ impl Caller {
         futures
     }
 
-    /// Records the offsets of the events that a search has found.
-    pub(super) fn record_found(&self, partition: PartitionId, page: &SearchPage) {
+    /// Records single offsets as read, or with the name of a queue, as committed.
+    pub(super) fn record_offsets(
+        &self,
+        queue: Option<&str>,
+        partition: PartitionId,
+        offsets: impl Iterator<Item = Offset>,
+    ) {
         let Some((recorder, actor)) = self.audit() else { return };
-        for offset in page.events.iter().map(|event| event.offset.get()) {
-            recorder.add_consumed(actor, None, partition, offset..offset + 1);
+        let queue = queue.map(Arc::from);
+        for offset in offsets.map(Offset::get) {
+            recorder.add_consumed(actor, queue.as_ref(), partition, offset..offset + 1);
         }
     }
 

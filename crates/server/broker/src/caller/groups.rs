@@ -43,14 +43,14 @@ impl Rights<'_> {
         self.allow(Action::Join, group) || self.allow(Action::Inspect, "")
     }
 
-    fn check_sees(&self, group: &str) -> Result<(), AccessError> {
+    pub(super) fn check_sees(&self, group: &str) -> Result<(), AccessError> {
         let inspects =
             self.grants.as_ref().is_some_and(|it| it.judge(Action::Inspect, "").is_allowed());
         if inspects { Ok(()) } else { self.check(Action::Join, group) }
     }
 
     /// Whether the rules allow changing a group from outside, even if they are not enforced yet.
-    fn administers(&self, group: &str) -> bool {
+    pub(super) fn administers(&self, group: &str) -> bool {
         let allows = |action| {
             self.grants.as_ref().is_some_and(|grants| grants.judge(action, group).is_allowed())
         };

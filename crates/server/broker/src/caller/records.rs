@@ -147,7 +147,7 @@ impl Caller {
         let bytes_max = self.fetch_bytes_max(usize::MAX).div_ceil(SEARCH_CALLS_MAX);
         let page = self.broker().search(command, bytes_max, deadline).await?;
         self.charge_read([page.bytes_read]);
-        self.record_found(partition, &page);
+        self.record_offsets(None, partition, page.events.iter().map(|event| event.offset));
         Ok(page)
     }
 }

@@ -114,11 +114,11 @@ impl Default for FetchMemory {
 }
 
 /// Memory reserved for the next read.
-pub(super) struct Admitted {
+pub(crate) struct Admitted {
     /// Permits to merge with those that the response already holds, once its size is known.
-    pub(super) room: Option<QuotaPermits>,
+    pub(crate) room: Option<QuotaPermits>,
     /// Size limit of the whole response.
-    pub(super) bytes_max: usize,
+    pub(crate) bytes_max: usize,
 }
 
 /// Permits for the same amount of memory from the quotas of the connection, its principal, its
@@ -159,7 +159,7 @@ impl FetchMemory {
     }
 
     /// Reserves `bytes` if that much is available.
-    fn take(&self, share: &FetchQuota, bytes: usize) -> Option<QuotaPermits> {
+    pub(crate) fn take(&self, share: &FetchQuota, bytes: usize) -> Option<QuotaPermits> {
         let units = units(bytes.max(1));
         let take = |room: &Arc<Semaphore>| Arc::clone(room).try_acquire_many_owned(units).ok();
         Some([
@@ -181,7 +181,7 @@ impl FetchMemory {
     /// Reserves memory to read up to `bytes` more into a response that holds `permit`. Waits for
     /// memory only if the response holds none yet. Returns `None` if the response must be sent with
     /// the data that it already has.
-    pub(super) async fn admit(
+    pub(crate) async fn admit(
         &self,
         share: &FetchQuota,
         permit: &mut FetchPermit,
@@ -265,7 +265,7 @@ impl FetchPermit {
     }
 
     /// Merges additional permits, then releases everything above `bytes`.
-    pub(super) fn grow(&mut self, mut more: QuotaPermits, bytes: usize) {
+    pub(crate) fn grow(&mut self, mut more: QuotaPermits, bytes: usize) {
         let needed = usize::try_from(units(bytes)).unwrap_or(usize::MAX);
         for (more, held) in more.iter_mut().zip(self.rooms.take().into_iter().flatten()) {
             more.merge(held);

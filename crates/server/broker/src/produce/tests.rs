@@ -73,7 +73,8 @@ fn broker() -> Broker {
         scrub_interval: Duration::ZERO,
         duties: Vec::new(),
     };
-    Broker::start(Arc::clone(&node), Hosting::start(&node, env), Coordinator::new(&node, None))
+    let (groups, queues) = (Coordinator::new(&node, None), quipu_queues::Queues::new(&node));
+    Broker::start(Arc::clone(&node), Hosting::start(&node, env), groups, queues)
 }
 
 #[tokio::test]

@@ -3,10 +3,12 @@
 use std::any::Any;
 use std::iter;
 use std::panic::AssertUnwindSafe;
+use std::sync::{Arc, OnceLock};
 
-use futures::FutureExt;
-use quipu_broker::{Caller, OperationError, metrics};
-use quipu_connections::ConnectionHandle;
+use futures::{FutureExt, stream};
+use quipu_broker::fetch::{FetchPermit, FetchQuota};
+use quipu_broker::{Caller, OperationError, RouteError, metrics};
+use quipu_connections::{ConnectionHandle, Messages};
 use quipu_proto::{Rpc, v1};
 use quipu_runtime::Deadline;
 use quipu_types::ErrorCode;
@@ -38,6 +40,11 @@ pub(super) struct Call {
     pub(super) caller: Caller,
     /// From the request's `timeout_ms`, or else from that of its method.
     pub(super) deadline: Deadline,
+    /// The client's share of the memory, for a long poll or a call that counts as a fetch.
+    pub(super) share: Option<FetchQuota>,
+    /// A call that counts as a fetch may put memory here, which is held until its response has been
+    /// written.
+    pub(super) reservation: Arc<OnceLock<FetchPermit>>,
 }
 
 /// The result of a handler. `?` converts the error of any operation.
@@ -83,6 +90,8 @@ pub(super) async fn answer<Q: Rpc, F: Future<Output = Handled<Q::Response>>>(
         context.caller.set_trace(text);
     }
     let connection = request.extensions().get::<ConnectionHandle>().cloned();
+    let client = request.remote_addr().filter(|_| Q::OPERATION.long_poll || is_fetch::<Q>());
+    let share = client.map(|client| context.caller.fetch_share(client));
     let mut request = request.into_inner();
     let bytes = request.encoded_len();
     let kept = connection.as_ref().map(|connection| connection.keep(bytes));
@@ -98,12 +107,25 @@ pub(super) async fn answer<Q: Rpc, F: Future<Output = Handled<Q::Response>>>(
     if let Some(connection) = turn.take_if(|_| Q::OPERATION.read_only) {
         response_permit = Some(connection.turn().await);
     }
-    let permit = context.memory.take(bytes).await;
+    let polling = match share.as_ref().filter(|_| Q::OPERATION.long_poll) {
+        Some(share) => Some(share.admit_request(bytes).await),
+        None => None,
+    };
+    let permit = (polling, context.memory.take(bytes).await);
     drop(kept);
     let stated = request.timeout_ms().map(|ms| *ms).filter(|ms| *ms != 0);
     let deadline = context.deadline(stated.unwrap_or(Q::OPERATION.timeout_ms));
-    let call = Call { caller: context.caller.clone(), deadline };
-    let handled = guarded(api, handler(call, request)).await.unwrap_or_else(|it| Err(it.into()));
+    let (caller, reservation) = (context.caller.clone(), Arc::default());
+    let call = Call { caller, deadline, share, reservation: Arc::clone(&reservation) };
+    let handled = tokio::select! {
+        biased;
+        handled = guarded(api, handler(call, request)) => {
+            handled.unwrap_or_else(|it| Err(it.into()))
+        }
+        () = context.tasks.token().cancelled_owned(), if Q::OPERATION.long_poll => {
+            Err(RouteError::Stopping.into())
+        }
+    };
     drop(permit);
     if let Some(connection) = turn {
         response_permit = Some(connection.turn().await);
@@ -118,6 +140,12 @@ pub(super) async fn answer<Q: Rpc, F: Future<Output = Handled<Q::Response>>>(
     context
         .answered(CompletedRequest { api, code, took, traceparent, records: None }, iter::empty());
     match answered {
+        Ok(answer) if const { is_fetch::<Q>() } && reservation.get().is_some() => {
+            let mut response = Response::new(Q::Response::default());
+            let messages = Messages::new(stream::iter([Ok((answer, reservation))]));
+            response.extensions_mut().insert(messages);
+            Ok(response)
+        }
         Ok(answer) => {
             let mut response = Response::new(answer);
             if let Some(permit) = response_permit {
@@ -130,6 +158,10 @@ pub(super) async fn answer<Q: Rpc, F: Future<Output = Handled<Q::Response>>>(
             Err(error_map::status_of(code, &error))
         }
     }
+}
+
+const fn is_fetch<Q: Rpc>() -> bool {
+    Q::OPERATION.quota == v1::operation::Usage::Fetch as i32
 }
 
 #[cfg(test)]
@@ -147,7 +179,7 @@ mod tests {
 
     #[test]
     fn an_error_is_in_the_response_unless_it_is_a_refusal_or_the_response_has_no_field_for_it() {
-        let failure = || Failure::from(quipu_broker::RouteError::Stopping);
+        let failure = || Failure::from(RouteError::Stopping);
         let response = failure().into_response::<v1::ApproveTopicRequest>().ok();
         assert_eq!(response.and_then(|it| it.error).map(|it| it.name).as_deref(), Some("STOPPING"));
         assert!(failure().into_response::<v1::ListPoliciesRequest>().is_err());

@@ -70,6 +70,9 @@ fn status_code(code: ErrorCode) -> Code {
         | E::InvalidAccess
         | E::TopicNameNotAllowed
         | E::InvalidAlias
+        | E::InvalidQueue
+        | E::InvalidDelay
+        | E::InvalidReceipt
         | E::InvalidRecord
         | E::InvalidSubject
         | E::InvalidSchema
@@ -89,6 +92,7 @@ fn status_code(code: ErrorCode) -> Code {
         | E::UnknownPolicy
         | E::UnknownAccessEntry
         | E::UnknownAlias
+        | E::UnknownQueue
         | E::UnknownSubject
         | E::UnknownSchemaVersion
         | E::UnknownSchema
@@ -115,6 +119,9 @@ fn status_code(code: ErrorCode) -> Code {
         | E::UnknownMember
         | E::StaleMemberEpoch
         | E::StaleCommit
+        | E::QueueConflict
+        | E::LockLost
+        | E::TooLate
         | E::IncompatibleSchema
         | E::SubjectNotDeleted
         | E::SchemaVersionNotDeleted
@@ -130,7 +137,7 @@ fn status_code(code: ErrorCode) -> Code {
         | E::IssuerUnavailable
         | E::NotEnoughReplicas
         | E::Stopping => Code::Unavailable,
-        E::AuditFull => Code::ResourceExhausted,
+        E::AuditFull | E::QueueFull => Code::ResourceExhausted,
         E::StorageFull | E::Overloaded | E::Throttled | E::GroupFull | E::RegistryFull => {
             Code::ResourceExhausted
         }

@@ -9,6 +9,7 @@ use quipu_proto::v1::admin_server::AdminServer;
 use quipu_proto::v1::cluster_server::ClusterServer;
 use quipu_proto::v1::groups_server::GroupsServer;
 use quipu_proto::v1::log_server::LogServer;
+use quipu_proto::v1::queues_server::QueuesServer;
 use quipu_proto::v1::schemas_server::SchemasServer;
 use quipu_runtime::{OnExit, TaskGroup};
 use quipu_tls::Encryption;
@@ -84,8 +85,10 @@ pub fn routes(gate: &Gate, memory: RequestMemory, spans: Spans, tasks: &TaskGrou
     let shared = Shared { memory, spans, tasks: tasks.child("streams") };
     let methods = Arc::new(services::methods());
     let log = WithMessages(Named::<LogServer<()>>::new(&methods, &shared));
+    let queues = WithMessages(Named::<QueuesServer<()>>::new(&methods, &shared));
     Routes::default()
         .add_service(Authenticated(gate.clone(), log))
+        .add_service(Authenticated(gate.clone(), queues))
         .add_service(Authenticated(gate.clone(), Named::<AdminServer<()>>::new(&methods, &shared)))
         .add_service(Authenticated(gate.clone(), Named::<GroupsServer<()>>::new(&methods, &shared)))
         .add_service(Authenticated(

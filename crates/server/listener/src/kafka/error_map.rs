@@ -93,7 +93,7 @@ fn candidates(api: ApiKey, version: i16, code: ErrorCode) -> &'static [KafkaErro
         E::InvalidPartitions => &[K::InvalidPartitions],
         E::InvalidReplication => &[K::InvalidReplicationFactor],
         E::InvalidPlacement => &[K::InvalidReplicaAssignment],
-        E::InvalidConfig => &[K::InvalidConfig],
+        E::InvalidConfig | E::QueueConflict => &[K::InvalidConfig],
         E::InvalidGroup => &[K::InvalidGroupId],
         E::UnknownGroup => &[K::GroupIdNotFound],
         E::GroupNotEmpty => &[K::NonEmptyGroup],

@@ -1,0 +1,284 @@
+//! The permissions for queues. A queue's name counts as a group's name. [`quipu_queues::Queues`]
+//! documents the operations that deliver records, and their errors.
+
+use std::slice;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quipu_access::{AccessError, Action};
+use quipu_metadata::TopicRecord;
+use quipu_queues::delivery::Settlement;
+use quipu_queues::{DescribedPartition, QueueError, QueueRef, ReceiveCommand, Received};
+use quipu_runtime::Deadline;
+use quipu_types::limits::QUEUE_RECEIVE_BYTES_MAX;
+use quipu_types::queue::{self, Handling, QueueChange, SettleOutcome, Verdict};
+use quipu_types::{Offset, PartitionId, PartitionIndex, QueueId};
+
+use super::audit::Act;
+use super::{Caller, Guarded, Rights};
+use crate::AdminError;
+use crate::error::{RouteError, not_leader};
+use crate::fetch::{Admitted, FetchPermit, FetchQuota};
+use crate::queues::{ChangeQueue, NamedQueue};
+use crate::topics::LookupError;
+
+/// A `Receive` holds its memory during a quorum write. It therefore reserves this much for each
+/// requested record and not the maximum, and returns fewer records if they are larger.
+const RESERVED_RECORD_BYTES: usize = 8 << 10;
+/// The smallest reservation, because the first record is returned whatever its size.
+const RESERVED_BYTES_MIN: usize = 1 << 20;
+
+impl Rights<'_> {
+    fn may_receive(&self, queues: &[QueueRef]) -> bool {
+        queues.iter().all(|queue| self.allow(Action::Join, &queue.name))
+            && self.allow_topics(Action::Subscribe, queues.iter().map(|queue| queue.topic))
+    }
+
+    fn check_receives(&self, queues: &[QueueRef]) -> Result<(), RouteError> {
+        queues.iter().try_for_each(|queue| {
+            self.check(Action::Join, &queue.name)?;
+            self.check_topic(Action::Subscribe, queue.topic)
+        })
+    }
+
+    fn may_describe_queue(&self, topic: &str, name: &str) -> bool {
+        self.allow(Action::Describe, topic) && self.may_see(name)
+    }
+
+    /// A publisher needs the definitions, to check a delay or to wait for a queue.
+    fn may_list_queue(&self, topic: &str, name: &str) -> bool {
+        self.allow(Action::Publish, topic)
+            || self.allow(Action::Describe, topic) && (self.may_see(name) || self.administers(name))
+    }
+
+    /// The queues that the caller may list, sorted. An empty `topic` or `name` matches all.
+    fn queues(&self, topic: &str, name: &str) -> Vec<NamedQueue> {
+        let all = &self.known.image.topics;
+        let topics: Vec<&Arc<TopicRecord>> =
+            if topic.is_empty() { all.values().collect() } else { Vec::from_iter(all.get(topic)) };
+        let mut found = Vec::new();
+        for topic in topics {
+            for (name, record) in topic.queues.iter().filter(|it| name.is_empty() || it.0 == name) {
+                if self.may_list_queue(topic.name.as_str(), name) {
+                    let (topic, record) = (Arc::clone(topic), Arc::clone(record));
+                    found.push(NamedQueue { topic, name: name.clone(), record });
+                }
+            }
+        }
+        found
+    }
+}
+
+impl Caller {
+    /// Changes a queue, and returns it unless it is deleted. Dropping the future does not cancel
+    /// the change.
+    pub async fn change_queue(
+        &self,
+        request: &ChangeQueue,
+        deadline: Deadline,
+    ) -> Result<Option<NamedQueue>, Guarded<AdminError>> {
+        let (operation, on_queue, on_topic) = match request.change {
+            QueueChange::Declare { .. } => ("DeclareQueue", Action::Join, Action::Subscribe),
+            QueueChange::Alter { .. } => ("AlterQueue", Action::Reset, Action::Subscribe),
+            QueueChange::Reset { .. } => ("ResetQueue", Action::Reset, Action::Subscribe),
+            QueueChange::Delete => ("DeleteQueue", Action::Forget, Action::Describe),
+        };
+        let changing = async {
+            self.require(on_queue, &request.name).await?;
+            self.require(on_topic, &request.topic).await?;
+            self.refresh_metadata(deadline).await;
+            self.broker().change_queue(request, deadline).await.map_err(Guarded::Failed)
+        };
+        let act = Act::new(operation, on_queue, &request.name).detail(detail(request));
+        self.audited(act.dry_run(request.is_validate_only), changing).await
+    }
+
+    /// The queues that the caller may see, and the longest delay in a named topic, which needs
+    /// `describe`. An empty `topic` or `name` matches all.
+    pub async fn list_queues(
+        &self,
+        topic: &str,
+        name: &str,
+        deadline: Deadline,
+    ) -> Result<(Vec<NamedQueue>, Duration), LookupError> {
+        // A gateway looks up one queue for each request, which must not wait for a refresh.
+        if topic.is_empty() || name.is_empty() || self.rights()?.queues(topic, name).is_empty() {
+            self.refresh_metadata(deadline).await;
+        }
+        let mut delay_max = Duration::ZERO;
+        if !topic.is_empty() {
+            let record = self.topics_named(vec![topic], deadline).await.swap_remove(0)?;
+            let retention = self.broker().image().effective(&record);
+            let time = retention.retention_ms.filter(|_| retention.cleanup.is_deleted());
+            delay_max = queue::delay_max(time.map(Duration::from_millis));
+        }
+        Ok((self.rights()?.queues(topic, name), delay_max))
+    }
+
+    /// Whether [`Self::describe_queues`] includes a queue.
+    #[must_use]
+    pub fn may_describe_queue(&self, NamedQueue { topic, name, .. }: &NamedQueue) -> bool {
+        self.rights().is_ok_and(|rights| rights.may_describe_queue(topic.name.as_str(), name))
+    }
+
+    /// The state of queues in the partitions that this node leads. Needs `join` or `inspect`, and
+    /// `describe` on the topic. An empty `topic` or `name` matches all that the caller may see.
+    pub async fn describe_queues(
+        &self,
+        topic: &str,
+        name: &str,
+        deadline: Deadline,
+    ) -> Result<Vec<DescribedPartition>, LookupError> {
+        if !name.is_empty() {
+            self.rights_for(|rights| rights.may_see(name)).await?.check_sees(name)?;
+        }
+        let (queues, _) = self.list_queues(topic, name, deadline).await?;
+        let (rights, with_oldest) = (self.rights()?, !topic.is_empty() && !name.is_empty());
+        let mut described = Vec::new();
+        for NamedQueue { topic, name, record } in queues {
+            if rights.may_describe_queue(topic.name.as_str(), &name) {
+                described.extend(self.broker().queues().describe(&topic, &record, with_oldest));
+                // Each description scans entries, and must not delay other requests.
+                tokio::task::yield_now().await;
+            }
+        }
+        Ok(described)
+    }
+
+    /// Waits for ready records. Needs `join` and `subscribe` for each queue.
+    pub async fn wait_ready(
+        &self,
+        queues: &[QueueRef],
+        wait: Duration,
+    ) -> Result<Vec<(QueueId, PartitionIndex)>, QueueError> {
+        self.require_receiver(queues).await?;
+        let waiting = Box::pin(self.broker().queues().wait(queues, wait));
+        self.while_allowed(|rights| rights.check_receives(queues), waiting).await
+    }
+
+    /// Locks records and returns them. Needs `join` and `subscribe`, and is charged like a fetch.
+    /// Hold the permit until the response has been sent.
+    pub async fn receive(
+        &self,
+        mut command: ReceiveCommand,
+        share: &FetchQuota,
+        deadline: Deadline,
+    ) -> Result<(Received, FetchPermit), QueueError> {
+        self.require_receiver(slice::from_ref(&command.queue)).await?;
+        let partition = PartitionId::new(command.queue.topic, command.partition);
+        let reserved = (command.records_max as usize).saturating_mul(RESERVED_RECORD_BYTES);
+        let reserved = reserved.clamp(RESERVED_BYTES_MIN, QUEUE_RECEIVE_BYTES_MAX);
+        let (memory, mut permit) = (&self.broker().inner.fetch_memory, FetchPermit::default());
+        let admitted = deadline.timeout(self.clock(), memory.admit(share, &mut permit, reserved));
+        let Ok(Some(Admitted { room, bytes_max })) = admitted.await else {
+            return Err(QueueError::NoResponseMemory);
+        };
+        let allowed = self.fetch_bytes_max(reserved.min(bytes_max)).max(1);
+        // A size above the limit stays as it is, and is rejected.
+        let requested = command.bytes_max as usize;
+        if requested == 0 || (allowed..=QUEUE_RECEIVE_BYTES_MAX).contains(&requested) {
+            command.bytes_max = allowed.try_into().expect("it is at most 8 MiB");
+        }
+        let received = self.broker().queues().receive(command, deadline).await?;
+        let excess = received.bytes.checked_sub(reserved).and_then(|it| memory.take(share, it));
+        room.into_iter().chain(excess).for_each(|room| permit.grow(room, received.bytes));
+        self.charge_read([received.bytes as u64]);
+        self.record_offsets(None, partition, received.records.iter().map(|it| it.0.offset));
+        Ok((received, permit))
+    }
+
+    /// Applies verdicts. Needs `join` and `subscribe`.
+    pub async fn settle(
+        &self,
+        queue: &QueueRef,
+        index: PartitionIndex,
+        settlements: Vec<Settlement>,
+        deadline: Deadline,
+    ) -> Result<Vec<SettleOutcome>, QueueError> {
+        self.require_receiver(slice::from_ref(queue)).await?;
+        let acks: Vec<_> = settlements
+            .iter()
+            .map(|it| (it.verdict == Verdict::Ack).then_some(it.offset))
+            .collect();
+        let outcomes = self.broker().queues().settle(queue, index, settlements, deadline).await?;
+        let done = acks.into_iter().zip(&outcomes).filter(|it| *it.1 == SettleOutcome::Done);
+        let partition = PartitionId::new(queue.topic, index);
+        self.record_offsets(Some(&queue.name), partition, done.filter_map(|(ack, _)| ack));
+        Ok(outcomes)
+    }
+
+    /// Withdraws a delayed record from the queues of its topic. Needs `publish`.
+    pub async fn cancel_delayed(
+        &self,
+        partition: PartitionId,
+        offset: Offset,
+        deadline: Deadline,
+    ) -> Result<(), QueueError> {
+        self.check_topics(Action::Publish, [partition.topic].into_iter()).await.swap_remove(0)?;
+        let name = self.broker().topic_name(&partition.topic);
+        let act =
+            Act::new("CancelDelayed", Action::Publish, name.as_ref().map_or("", |it| it.as_str()))
+                .detail(self.partitions_text([(partition, Some(offset.get()))].into_iter()));
+        self.audited(act, self.broker().queues().cancel(partition, offset, deadline)).await
+    }
+
+    /// Waits until a record has left a queue. Needs `publish`, or the rights to describe the queue.
+    pub async fn wait_settled(
+        &self,
+        queue: &QueueRef,
+        index: PartitionIndex,
+        offset: Offset,
+        wait: Duration,
+    ) -> Result<Handling, QueueError> {
+        let describes = |rights: &Rights<'_>| {
+            rights.name_of(queue.topic).is_some_and(|it| rights.may_describe_queue(it, &queue.name))
+        };
+        let suffice = |rights: &Rights<'_>| {
+            describes(rights) || rights.allow_topics(Action::Publish, [queue.topic].into_iter())
+        };
+        let check = |rights: &Rights<'_>| {
+            if describes(rights) {
+                Ok(())
+            } else {
+                rights.check_topic(Action::Publish, queue.topic)
+            }
+        };
+        check(&self.rights_for(suffice).await.map_err(RouteError::from)?)?;
+        let waiting = Box::pin(self.broker().queues().wait_settled(queue, index, offset, wait));
+        self.while_allowed(check, waiting).await
+    }
+
+    async fn require_receiver(&self, queues: &[QueueRef]) -> Result<(), RouteError> {
+        self.rights_for(|rights| rights.may_receive(queues)).await?.check_receives(queues)
+    }
+
+    /// Ends a wait early if the caller loses its permission, or this node its majority.
+    async fn while_allowed<T>(
+        &self,
+        check: impl Fn(&Rights<'_>) -> Result<(), RouteError>,
+        waiting: impl Future<Output = Result<T, QueueError>>,
+    ) -> Result<T, QueueError> {
+        // The wait itself reports a topic that was deleted.
+        let check = |rights: &Rights<'_>| -> Result<(), AccessError> {
+            if let Err(RouteError::Access(error)) = check(rights) { Err(error) } else { Ok(()) }
+        };
+        tokio::select! {
+            biased;
+            result = waiting => result,
+            error = self.lost(check) => Err(RouteError::from(error).into()),
+            () = self.broker().next_isolation() => Err(not_leader(None).into()),
+        }
+    }
+}
+
+/// A change as its audit record shows it.
+fn detail(ChangeQueue { topic, change, .. }: &ChangeQueue) -> String {
+    let mut words = vec![format!("topic={topic:.255}")];
+    if let QueueChange::Declare { settings, .. } | QueueChange::Alter { settings } = change {
+        words.extend(settings.iter().map(|(key, value)| format!("{key}={value}")));
+    }
+    if let QueueChange::Declare { starts, .. } | QueueChange::Reset { starts, .. } = change {
+        words.extend(starts.iter().map(|(partition, offset)| format!("{partition}={offset}")));
+    }
+    words.join(" ")
+}
