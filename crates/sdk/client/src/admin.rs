@@ -7,6 +7,7 @@ use quipu_proto::v1;
 use quipu_types::{ErrorCode, NodeId, ShardId, TimestampMs, TopicId};
 
 use crate::call::{Call, Target};
+use crate::queue::Queues;
 use crate::shared::Shared;
 use crate::{Error, Result};
 
@@ -68,6 +69,12 @@ pub struct Admin {
 impl Admin {
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
         Self { shared }
+    }
+
+    /// As [`crate::Client::queues`].
+    #[must_use]
+    pub fn queues(&self) -> Queues {
+        Queues::new(Arc::clone(&self.shared))
     }
 
     /// Creates a topic and waits until each partition has a serving leader.

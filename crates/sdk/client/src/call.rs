@@ -11,6 +11,7 @@ use tonic::Status;
 use crate::channels::{self, Class};
 use crate::error::TimeoutError;
 use crate::shared::Shared;
+use crate::transport::Channel;
 use crate::{Error, backoff, refresh};
 
 /// If a server does not respond within this time, a repeatable call is retried on the next server.
@@ -163,6 +164,44 @@ impl Shared {
         request: Q,
     ) -> Result<Q::Response, Error> {
         let channel = self.channel(address, Class::Control).await?;
+        self.send(channel, (address, Class::Control), timeout, request).await
+    }
+
+    /// Makes one attempt on the connection for a class of traffic.
+    pub(crate) async fn once_on<Q: Rpc>(
+        &self,
+        class: Class,
+        node: NodeId,
+        request: Q,
+    ) -> Result<Q::Response, Error> {
+        let (channel, address) = self.connect(node, class).await?;
+        let timeout = self.attempt_timeout(true);
+        self.send(channel, (&address, class), timeout, with_timeout(request, timeout)).await
+    }
+
+    /// Makes one attempt of a call in which the node waits for up to `wait_ms`.
+    pub(crate) async fn long_poll<Q: Rpc>(
+        &self,
+        node: NodeId,
+        wait_ms: u32,
+        request: Q,
+    ) -> Result<Q::Response, Error> {
+        let (class, slot) = self.channels.long_poll_slot(node);
+        // Without the lock, each call of a burst would open a connection and keep it while it waits.
+        let opening = tokio::time::timeout(self.settings.connect_timeout, slot.lock()).await;
+        let (channel, address) = self.connect(node, class).await?;
+        drop(opening);
+        let timeout = Duration::from_millis(wait_ms.into()) + self.attempt_timeout(true);
+        self.send(channel, (&address, class), timeout, request).await
+    }
+
+    async fn send<Q: Rpc>(
+        &self,
+        channel: Channel,
+        (address, class): (&str, Class),
+        timeout: Duration,
+        request: Q,
+    ) -> Result<Q::Response, Error> {
         let attempt = tokio::time::timeout(timeout, channels::send(channel, request)).await;
         let answered =
             attempt.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response received")));
@@ -178,7 +217,7 @@ impl Shared {
             Err(status) => {
                 let error = Error::from_status(&status, "call", address);
                 if !error.is_above_rate() {
-                    self.channels.forget(address, Class::Control);
+                    self.channels.forget(address, class);
                 }
                 if matches!(error, Error::Transport(_)) {
                     self.view.failed(address);

@@ -13,6 +13,7 @@ use quipu_proto::v1::groups_client::GroupsClient;
 use quipu_proto::v1::log_client::LogClient;
 use quipu_proto::{ProstCodec, Rpc, v1};
 use quipu_types::limits::GRPC_MESSAGE_BYTES_MAX;
+use quipu_types::{NodeId, TimestampMs};
 use tokio::runtime::Runtime;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
@@ -21,12 +22,21 @@ use tonic::{Code, Request, Response, Status};
 use crate::transport::{Channel, Transport};
 use crate::{Error, tasks};
 
+/// The number of long polls on one connection. A node allows 256 concurrent calls, and any further
+/// call would wait behind them.
+const LONG_POLLS_MAX: usize = 200;
+
+/// Each long poll holds a clone for its connection, and locks it while it opens the connection.
+type Slot = Arc<tokio::sync::Mutex<()>>;
+
 /// The class of traffic that a connection carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Class {
     Control,
     Produce,
     Fetch,
+    /// Unary calls that wait, on the connection with this index.
+    LongPoll(usize),
 }
 
 /// A connection is driven by the runtime that opened it, so the background runtime has its own.
@@ -49,6 +59,7 @@ pub(crate) struct Channels {
     connect_timeout: Duration,
     transport: Arc<dyn Transport>,
     open: Mutex<HashMap<Key, Channel>>,
+    long_polls: Mutex<HashMap<NodeId, Vec<Slot>>>,
     /// The cluster id of the first node that responded. The client connects to no other cluster.
     pub(crate) cluster: OnceLock<String>,
 }
@@ -60,7 +71,28 @@ impl Channels {
         cluster: Option<String>,
     ) -> Self {
         let cluster = cluster.map(OnceLock::from).unwrap_or_default();
-        Self { connect_timeout, transport, open: Mutex::default(), cluster }
+        Self {
+            connect_timeout,
+            transport,
+            open: Mutex::default(),
+            long_polls: Mutex::default(),
+            cluster,
+        }
+    }
+
+    pub(crate) fn now(&self) -> TimestampMs {
+        self.transport.now()
+    }
+
+    /// Chooses a connection to `node` that has capacity for a long poll.
+    pub(crate) fn long_poll_slot(&self, node: NodeId) -> (Class, Slot) {
+        let mut nodes = self.long_polls.lock();
+        let slots = nodes.entry(node).or_default();
+        let index = slots.iter().take_while(|it| Arc::strong_count(it) > LONG_POLLS_MAX).count();
+        if index == slots.len() {
+            slots.push(Slot::default());
+        }
+        (Class::LongPoll(index), Arc::clone(&slots[index]))
     }
 
     /// The runtime for calls that must not wait for the application's threads, if the transport

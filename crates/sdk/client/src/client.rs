@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use quipu_proto::v1;
-use quipu_types::Secret;
+use quipu_types::{Secret, TimestampMs};
 use tokio::sync::watch;
 use tonic::Status;
 
@@ -18,6 +18,7 @@ use crate::channels::{self, Channels};
 use crate::cluster_view::ConnectionState;
 use crate::consumer::ConsumerBuilder;
 use crate::producer::{Delivery, Producer, ProducerBuilder};
+use crate::queue::Queues;
 use crate::reader::ReaderBuilder;
 use crate::record::{NewRecord, Receipt};
 use crate::schemas::Schemas;
@@ -202,6 +203,19 @@ impl Client {
     #[must_use]
     pub fn admin(&self) -> Admin {
         Admin::new(self.shared.clone())
+    }
+
+    /// Queues: their administration, their records, and delays.
+    #[must_use]
+    pub fn queues(&self) -> Queues {
+        Queues::new(self.shared.clone())
+    }
+
+    /// The time from which delays count. It is that of the system clock, except that the clients of
+    /// `quipu-test-broker` follow a test's paused time.
+    #[must_use]
+    pub fn now(&self) -> TimestampMs {
+        self.shared.channels.now()
     }
 
     /// The schema registry.

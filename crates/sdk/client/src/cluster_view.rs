@@ -75,7 +75,7 @@ impl View {
     }
 
     /// The node that advertises an address.
-    fn node_at(&self, address: &str) -> Option<NodeId> {
+    pub(crate) fn node_at(&self, address: &str) -> Option<NodeId> {
         self.nodes.iter().find(|(_, known)| *known == address).map(|(node, _)| *node)
     }
 }
@@ -234,6 +234,11 @@ impl ClusterView {
                  out of date"
             );
         }
+    }
+
+    /// Whether only nodes that are cut off from the majority respond.
+    pub(crate) fn is_isolated(&self) -> bool {
+        self.contacts().is_isolated
     }
 
     fn contacts(&self) -> MutexGuard<'_, Contacts> {

@@ -38,7 +38,7 @@ mod tracker;
 
 pub use builder::ConsumerBuilder;
 use config::Config;
-pub use config::{Assignor, StartAt};
+pub use config::{Assignor, QueueSubscription, StartAt};
 pub use events::{ConsumerEvent, ConsumerState, Rebalance};
 use member::Command;
 pub use message::{Batch, Handle, Message};

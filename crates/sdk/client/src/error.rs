@@ -292,6 +292,7 @@ impl Error {
                     | ErrorCode::UnknownAlias
                     | ErrorCode::UnknownPartition
                     | ErrorCode::UnknownGroup
+                    | ErrorCode::UnknownQueue
                     | ErrorCode::UnknownNode
                     | ErrorCode::UnknownShard
                     | ErrorCode::UnknownAccessEntry
@@ -311,6 +312,8 @@ impl Error {
                 code,
                 ErrorCode::TopicExists
                     | ErrorCode::GroupNotEmpty
+                    | ErrorCode::QueueConflict
+                    | ErrorCode::TooLate
                     | ErrorCode::InstanceInUse
                     | ErrorCode::IncompatibleSchema
                     | ErrorCode::SchemaReferenced

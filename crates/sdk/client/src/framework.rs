@@ -8,9 +8,9 @@ use quipu_proto::v1;
 pub use crate::backoff::with_jitter;
 pub use crate::clock::wall;
 pub use crate::cluster_view::Topic;
-pub use crate::consumer::Handle;
+pub use crate::consumer::{Handle, QueueSubscription};
 pub use crate::first_use::auto_create;
-pub use crate::metrics::{SkipReason, skipped};
+pub use crate::metrics::{Consuming, SkipReason, skipped};
 pub use crate::reader::cursor::Undecodable;
 pub use crate::record::REDRIVE_TIMESTAMP;
 pub use crate::tasks::{Task, spawn_owned};
@@ -29,10 +29,7 @@ pub async fn create_missing(client: &Client, name: &str) -> Result<()> {
 
 /// The metadata of a topic, from a node instead of the cache.
 pub async fn current_topic(client: &Client, name: &str) -> Result<Arc<Topic>> {
-    match crate::refresh::lookup(&client.shared, name).await {
-        Err(error) if error.is_unavailable() => client.shared.topic(name).await,
-        found => found,
-    }
+    client.shared.current_topic(name).await
 }
 
 /// The topics of an alias, or the topic itself. They are looked up if they are not known yet.

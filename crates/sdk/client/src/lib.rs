@@ -36,7 +36,7 @@
 //!   operation may have taken effect and what to do next.
 //! - There are three ways to read, each built on the previous one: a [`Reader`] without a group, a
 //!   [`Consumer`] that acknowledges, and a `Worker` (crate `quipu-worker`) that retries and stores
-//!   dead letters.
+//!   dead letters. In a [`queue`], any number of receivers share a partition.
 //! - Start reading at [`Client`], then `producer/queue.rs`, which decides what is sent when.
 
 #![warn(missing_docs)]
@@ -44,6 +44,7 @@
 mod address;
 mod admin;
 mod backoff;
+mod cache;
 mod call;
 mod channels;
 mod client;
@@ -60,6 +61,7 @@ mod metrics;
 mod partitioner;
 mod position;
 mod producer;
+pub mod queue;
 mod reader;
 mod record;
 mod refresh;

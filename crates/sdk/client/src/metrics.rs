@@ -151,31 +151,41 @@ impl LastPoll {
     }
 }
 
-/// A group member's metrics for one topic.
+/// The metrics of a group's member or a queue's worker, for one topic.
 #[derive(Clone, Debug)]
-pub(crate) struct Consuming {
-    pub(crate) consumed: Counter,
-    pub(crate) seconds: Histogram,
-    pub(crate) errors: Counter,
+pub struct Consuming {
+    /// Events that were delivered to the application.
+    pub consumed: Counter,
+    /// The durations of the handler's calls.
+    pub seconds: Histogram,
+    /// Calls of the handler that failed.
+    pub errors: Counter,
     pub(crate) lag: Gauge,
 }
 
 impl Consuming {
     /// Registers the series of one topic at 0.
     pub(crate) fn new(service: &str, topic: &str, group: &str) -> Self {
+        let lag = gauge!(LAG, &Self::labels(service, topic, group));
+        Self { lag, ..Self::of_queue(service, topic, group) }
+    }
+
+    /// Registers all series but the lag, which only the broker knows. The label `group` names the
+    /// queue.
+    pub fn of_queue(service: &str, topic: &str, queue: &str) -> Self {
         describe();
-        let labels = [
-            ("service", service.to_owned()),
-            ("topic", topic.to_owned()),
-            ("group", group.to_owned()),
-        ];
+        let labels = Self::labels(service, topic, queue);
         let consumed = counter!(CONSUMED, &labels);
         consumed.increment(0);
         let errors = counter!(PROCESSING_ERRORS, &labels);
         errors.increment(0);
         begin_skipped(service, topic);
         let seconds = histogram!(PROCESSING_SECONDS, &labels);
-        Self { consumed, seconds, errors, lag: gauge!(LAG, &labels) }
+        Self { consumed, seconds, errors, lag: Gauge::noop() }
+    }
+
+    fn labels(service: &str, topic: &str, group: &str) -> [(&'static str, String); 3] {
+        [("service", service.to_owned()), ("topic", topic.to_owned()), ("group", group.to_owned())]
     }
 }
 

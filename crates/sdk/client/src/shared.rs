@@ -4,10 +4,12 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quipu_proto::v1;
 use quipu_types::{Effect, NodeId};
 use tokio::time::Instant;
 
 use crate::address::Bootstrap;
+use crate::cache::Cache;
 use crate::channels::{Channels, Class};
 use crate::cluster_view::{ClusterView, Topic};
 use crate::error::{ConnectError, TimeoutError};
@@ -25,6 +27,8 @@ pub(crate) struct Shared {
     pub(crate) view: ClusterView,
     /// Held while a missing topic is created, so that concurrent events cause only one request.
     pub(crate) creating: tokio::sync::Mutex<()>,
+    /// Lookups of queues, by topic and name.
+    pub(crate) queues: Cache<(String, String), v1::ListQueuesResponse>,
     own: Weak<Self>,
     /// The metadata refresh task. It ends with the runtime in which it was started.
     refresher: Mutex<Option<Task>>,
@@ -53,6 +57,7 @@ impl Shared {
             channels,
             view: ClusterView::new(bootstrap.addresses().to_vec()),
             creating: tokio::sync::Mutex::default(),
+            queues: Cache::default(),
             own: Weak::clone(own),
             refresher: Mutex::default(),
             unreached: Mutex::default(),
@@ -152,6 +157,14 @@ impl Shared {
                 }));
             }
             tokio::time::sleep(backoff::pause(attempts, Duration::ZERO)).await;
+        }
+    }
+
+    /// Like [`Self::topic`], from a node instead of the cache if one responds.
+    pub(crate) async fn current_topic(&self, name: &str) -> Result<Arc<Topic>> {
+        match refresh::lookup(self, name).await {
+            Err(error) if error.is_unavailable() => self.topic(name).await,
+            found => found,
         }
     }
 

@@ -11,6 +11,7 @@ use std::{fmt, io};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use quipu_tls::Connector;
+use quipu_types::TimestampMs;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::Service;
@@ -40,6 +41,11 @@ pub trait Transport: fmt::Debug + Send + Sync {
     /// That is not so in a simulation or in a test with paused time.
     fn allows_threads(&self) -> bool {
         false
+    }
+
+    /// The time from which delays count.
+    fn now(&self) -> TimestampMs {
+        crate::clock::wall()
     }
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::config::{Assignor, Config, StartAt};
+use super::config::{Assignor, Config, QueueSubscription, StartAt};
 use super::member::{self, Member, Origin};
 use super::pattern::Pattern;
 use super::table::Table;
@@ -54,6 +54,8 @@ impl ConsumerBuilder {
         };
         let config = Config {
             group: "".into(),
+            queue: None,
+            group_option: None,
             topics,
             patterns: Vec::new(),
             instance: String::new(),
@@ -89,22 +91,40 @@ impl ConsumerBuilder {
         self
     }
 
-    /// The group whose members share the partitions. Must be set.
+    fn for_group(mut self, option: &'static str, change: impl FnOnce(&mut Config)) -> Self {
+        self.config.group_option = Some(option);
+        self.with(change)
+    }
+
+    /// The validated settings, if the subscription is for a queue.
+    #[doc(hidden)]
+    pub fn queue_subscription(&self) -> Result<Option<QueueSubscription>> {
+        self.config.queue_subscription()
+    }
+
+    /// Makes a `quipu_worker::Worker` receive from the queue of this name in each topic, instead of
+    /// joining a group. Only [`Self::start_at`], [`Self::concurrency`] and
+    /// [`Self::processing_timeout`] apply to a queue, and the worker rejects the other options.
+    pub fn queue(self, name: impl IntoName) -> Self {
+        self.with(|it| it.queue = Some(name.into_name()))
+    }
+
+    /// The group whose members share the partitions. Either this or [`Self::queue`] must be set.
     pub fn group(self, name: impl IntoName) -> Self {
-        self.with(|it| it.group = name.into_name())
+        self.for_group("group()", |it| it.group = name.into_name())
     }
 
     /// Subscribes to all topics whose name matches this glob, including those that are created
     /// later. As in policies, `*` matches any sequence of characters: `court.*` matches
     /// `court.cases.filed`, but neither `court` nor `courtyard`.
     pub fn glob(self, glob: impl Into<String>) -> Self {
-        self.with(|it| it.patterns.push(Pattern::Glob(glob.into())))
+        self.for_group("glob()", |it| it.patterns.push(Pattern::Glob(glob.into())))
     }
 
     /// Subscribes to all topics whose whole name matches this regular expression, including those
     /// that are created later.
     pub fn regex(self, regex: impl Into<String>) -> Self {
-        self.with(|it| it.patterns.push(Pattern::Regex(regex.into())))
+        self.for_group("regex()", |it| it.patterns.push(Pattern::Regex(regex.into())))
     }
 
     /// The former name of [`Self::regex`].
@@ -122,12 +142,12 @@ impl ConsumerBuilder {
     /// What to do when retention removed events before they were read. Default: continue at the
     /// first retained event.
     pub fn on_below_start(self, policy: OutOfRange) -> Self {
-        self.with(|it| it.reading.below_start = policy)
+        self.for_group("on_below_start()", |it| it.reading.below_start = policy)
     }
 
     /// What to do when a position is beyond the end of its partition. Default: fail.
     pub fn on_above_end(self, policy: OutOfRange) -> Self {
-        self.with(|it| it.reading.above_end = policy)
+        self.for_group("on_above_end()", |it| it.reading.above_end = policy)
     }
 
     /// Makes the member static. A static member keeps its partitions across a restart or a crash if
@@ -135,18 +155,18 @@ impl ConsumerBuilder {
     /// partitions of a member without an instance name are reassigned when it leaves, or 5 s after
     /// its process exits. No two running members may have the same instance name.
     pub fn instance(self, name: impl Into<String>) -> Self {
-        self.with(|it| it.instance = name.into())
+        self.for_group("instance()", |it| it.instance = name.into())
     }
 
     /// The partition assignment strategy. Default: uniform.
     pub fn assignor(self, assignor: Assignor) -> Self {
-        self.with(|it| it.assignor = assignor)
+        self.for_group("assignor()", |it| it.assignor = assignor)
     }
 
     /// How long the member may send no heartbeat before it is removed from the group: 6 s to 30
     /// min. Default: 45 s.
     pub fn session_timeout(self, timeout: Duration) -> Self {
-        self.with(|it| it.session_timeout = timeout)
+        self.for_group("session_timeout()", |it| it.session_timeout = timeout)
     }
 
     /// How long a message may stay unacknowledged, or a handler of a `quipu_worker::Worker` may
@@ -160,23 +180,23 @@ impl ConsumerBuilder {
     /// releases a revoked partition. Default: 30 s. The wait is at most half of the session
     /// timeout.
     pub fn revoke_timeout(self, timeout: Duration) -> Self {
-        self.with(|it| it.revoke_timeout = timeout)
+        self.for_group("revoke_timeout()", |it| it.revoke_timeout = timeout)
     }
 
     /// How often positions are committed when no caller is waiting for a commit. Default: 1 s.
     pub fn commit_interval(self, interval: Duration) -> Self {
-        self.with(|it| it.commit_interval = interval)
+        self.for_group("commit_interval()", |it| it.commit_interval = interval)
     }
 
     /// Fetching pauses while this many bytes, over all partitions, are buffered and not yet
     /// delivered. Default: 32 MiB.
     pub fn buffer_bytes(self, bytes: usize) -> Self {
-        self.with(|it| it.reading.buffer_bytes = bytes)
+        self.for_group("buffer_bytes()", |it| it.reading.buffer_bytes = bytes)
     }
 
     /// Maximum size of one fetch response, unless a single batch is larger. Default: 1 MiB.
     pub fn fetch_bytes(self, bytes: usize) -> Self {
-        self.with(|it| it.reading.fetch_bytes = bytes)
+        self.for_group("fetch_bytes()", |it| it.reading.fetch_bytes = bytes)
     }
 
     /// How many handlers [`Consumer::run`] or a `quipu_worker::Worker` calls concurrently. The
@@ -194,13 +214,13 @@ impl ConsumerBuilder {
     /// Sets a listener for partitions that are assigned, revoked or lost. It is called from a
     /// background task and must return quickly.
     pub fn on_rebalance(self, listener: impl Fn(Rebalance) + Send + Sync + 'static) -> Self {
-        self.with(|it| it.on_rebalance = Some(Arc::new(listener)))
+        self.for_group("on_rebalance()", |it| it.on_rebalance = Some(Arc::new(listener)))
     }
 
     /// Sets a listener for skipped events. It is called from a background task and must return
     /// quickly.
     pub fn on_event(self, listener: impl Fn(ConsumerEvent) + Send + Sync + 'static) -> Self {
-        self.with(|it| it.on_event = Some(Arc::new(listener)))
+        self.for_group("on_event()", |it| it.on_event = Some(Arc::new(listener)))
     }
 
     /// Joins the group and starts reading the assigned partitions. Resolves once the coordinator
@@ -213,6 +233,12 @@ impl ConsumerBuilder {
     /// settings outside their bounds.
     pub async fn join(self) -> Result<Consumer> {
         let Self { client, config } = self;
+        if let Some(queue) = &config.queue {
+            return Err(crate::Error::invalid(format!(
+                "queue {queue:?} has no members to join: pass the subscription to a Worker, or use \
+                 Queues::receiver"
+            )));
+        }
         config.validate()?;
         let origin = Origin::find(&client, &config).await?;
         let config = Arc::new(config);

@@ -11,6 +11,9 @@ use super::{ConsumerEvent, Rebalance};
 use crate::position::Start;
 use crate::{Error, Result, reader};
 
+/// A worker keeps several records in memory for each handler, so their number needs a bound.
+const QUEUE_CONCURRENCY_MAX: usize = 65_536;
+
 /// Where a group without a position starts, in each partition.
 ///
 /// ```
@@ -52,12 +55,28 @@ pub enum Assignor {
     Range,
 }
 
+/// What a worker needs to know about a subscription to a queue.
+#[derive(Debug)]
+pub struct QueueSubscription {
+    /// The name of the queue in each topic.
+    pub name: Arc<str>,
+    /// Where a new queue starts.
+    pub start: Start,
+    /// How many handlers run concurrently.
+    pub concurrency: usize,
+    /// How long a handler may run.
+    pub processing_timeout: Duration,
+}
+
 type Listener<T> = Arc<dyn Fn(T) + Send + Sync>;
 
 /// The settings of a consumer. See [`super::ConsumerBuilder`] for the meaning of each field.
 #[derive(Clone)]
 pub(super) struct Config {
     pub(super) group: Arc<str>,
+    pub(super) queue: Option<Arc<str>>,
+    /// The last method of the builder that was called and applies only to groups.
+    pub(super) group_option: Option<&'static str>,
     pub(super) topics: Vec<String>,
     pub(super) patterns: Vec<Pattern>,
     pub(super) instance: String,
@@ -105,7 +124,7 @@ impl Config {
                 return Err(Error::invalid(text));
             }
         }
-        if self.group.is_empty() {
+        if self.group.is_empty() && self.queue.is_none() {
             return Err(Error::invalid("a subscription needs a group: call group()"));
         }
         if self.topics.is_empty() && self.patterns.is_empty() {
@@ -115,6 +134,25 @@ impl Config {
             return Err(Error::invalid("concurrency and commit_interval must not be 0"));
         }
         self.patterns.iter().try_for_each(Pattern::validate)
+    }
+
+    pub(super) fn queue_subscription(&self) -> Result<Option<QueueSubscription>> {
+        let Some(name) = self.queue.clone() else { return Ok(None) };
+        let (StartAt::Position(start), None) = (self.start, self.group_option) else {
+            let option = self.group_option.unwrap_or("StartAt::None");
+            return Err(Error::invalid(format!(
+                "{option} applies only to groups, but the subscription is for queue {name:?}: \
+                 remove it, or remove queue()"
+            )));
+        };
+        self.validate()?;
+        let Self { concurrency, processing_timeout, .. } = *self;
+        if concurrency > QUEUE_CONCURRENCY_MAX {
+            return Err(Error::invalid(format!(
+                "concurrency is {concurrency}; it must be 1 to {QUEUE_CONCURRENCY_MAX}"
+            )));
+        }
+        Ok(Some(QueueSubscription { name, start, concurrency, processing_timeout }))
     }
 
     /// How long to wait for the delivered messages of a revoked partition to be acknowledged or

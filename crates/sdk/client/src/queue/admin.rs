@@ -1,0 +1,222 @@
+//! Creates, changes, lists and deletes queues.
+
+use std::collections::BTreeMap;
+
+use quipu_proto::Rpc;
+use quipu_proto::v1::{self, Queue};
+use quipu_types::ErrorCode;
+
+use super::calls::{Queues, named};
+use crate::reader::bounds::{self, RequestedRange};
+use crate::{End, Result, Start, clock};
+
+/// A queue to be declared.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NewQueue {
+    /// Its topic, or an alias.
+    pub topic: String,
+    /// Its name.
+    pub name: String,
+    /// The settings that differ from the defaults.
+    pub settings: BTreeMap<String, String>,
+    /// The first record that it delivers in each partition.
+    pub start: Start,
+}
+
+impl NewQueue {
+    /// A queue with the default settings, which starts at the earliest record.
+    #[must_use]
+    pub fn new(topic: impl Into<String>, name: impl Into<String>) -> Self {
+        let (topic, name) = (topic.into(), name.into());
+        Self { topic, name, settings: BTreeMap::new(), start: Start::Earliest }
+    }
+
+    /// Sets a setting: `.set("order", "key")`.
+    #[must_use]
+    pub fn set(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
+        self.settings.insert(key.into(), value.into());
+        self
+    }
+
+    /// Sets the first record.
+    #[must_use]
+    pub fn start(self, start: Start) -> Self {
+        Self { start, ..self }
+    }
+}
+
+/// The result of [`Queues::declare`].
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Declared {
+    /// The queue, with the settings that are in effect.
+    pub queue: Queue,
+    /// Whether this call created it.
+    pub is_new: bool,
+}
+
+impl Queues {
+    /// Makes [`Self::declare`], [`Self::alter`], [`Self::reset`] and [`Self::delete`] check their
+    /// request without changing anything.
+    #[must_use]
+    pub fn validate_only(self, validate_only: bool) -> Self {
+        Self { validate_only, ..self }
+    }
+
+    /// Creates a queue if it is missing. An existing queue keeps its settings and its position. For
+    /// an alias, it declares a queue on each topic and returns the last.
+    ///
+    /// # Errors
+    /// `UNKNOWN_TOPIC`, `INVALID_QUEUE`; `QUEUE_CONFLICT` if the topic is compacted, or the queue
+    /// exists with another `order` or other `types`.
+    pub async fn declare(&self, queue: NewQueue) -> Result<Declared> {
+        let NewQueue { topic, name, settings, start } = queue;
+        let mut declared = Declared::default();
+        for topic in self.shared.topics_of(&topic).await?.iter() {
+            // Offsets need every leader, and a service must be able to restart without one.
+            let needs_offsets =
+                start != Start::Earliest && self.look_up(topic, &name).await?.queues.is_empty();
+            let start = if needs_offsets { start } else { Start::Earliest };
+            let request = v1::DeclareQueueRequest {
+                topic: topic.to_string(),
+                name: name.clone(),
+                settings: settings.clone(),
+                start_offsets: self.offsets(topic, start).await?,
+                validate_only: self.validate_only,
+                timeout_ms: 0,
+            };
+            let response = self.change("declare", &name, request).await?;
+            let queue = named(response.queue.as_slice(), topic, &name)?;
+            declared = Declared { queue, is_new: response.is_new };
+        }
+        Ok(declared)
+    }
+
+    /// Changes the given settings of a queue.
+    ///
+    /// # Errors
+    /// `UNKNOWN_QUEUE`, `INVALID_QUEUE`; `QUEUE_CONFLICT` for `order` and `types`.
+    pub async fn alter(
+        &self,
+        topic: &str,
+        name: &str,
+        settings: BTreeMap<String, String>,
+    ) -> Result<Queue> {
+        let request = v1::AlterQueueRequest {
+            topic: topic.to_owned(),
+            name: name.to_owned(),
+            settings,
+            validate_only: self.validate_only,
+            timeout_ms: 0,
+        };
+        named(self.change("change", name, request).await?.queue.as_slice(), topic, name)
+    }
+
+    /// Makes a queue deliver every record from `start` on, and no earlier one. All its locks end.
+    ///
+    /// # Errors
+    /// `UNKNOWN_QUEUE`; `OFFSET_OUT_OF_RANGE` for an offset beyond the end of a partition.
+    pub async fn reset(&self, topic: &str, name: &str, start: Start) -> Result<Queue> {
+        self.reset_to(topic, name, self.offsets(topic, start).await?).await
+    }
+
+    /// Like [`Self::reset`], with an offset for each partition. An absent partition starts at its
+    /// earliest record.
+    ///
+    /// # Errors
+    /// As [`Self::reset`].
+    pub async fn reset_to(
+        &self,
+        topic: &str,
+        name: &str,
+        start_offsets: BTreeMap<u32, u64>,
+    ) -> Result<Queue> {
+        let request = v1::ResetQueueRequest {
+            topic: topic.to_owned(),
+            name: name.to_owned(),
+            start_offsets,
+            validate_only: self.validate_only,
+            timeout_ms: 0,
+        };
+        named(self.change("reset", name, request).await?.queue.as_slice(), topic, name)
+    }
+
+    /// Deletes a queue. Its records stay in the topic.
+    ///
+    /// # Errors
+    /// `UNKNOWN_QUEUE`.
+    pub async fn delete(&self, topic: &str, name: &str) -> Result<()> {
+        let request = v1::DeleteQueueRequest {
+            topic: topic.to_owned(),
+            name: name.to_owned(),
+            validate_only: self.validate_only,
+            timeout_ms: 0,
+        };
+        self.change("delete", name, request).await.map(drop)
+    }
+
+    /// The queues that the caller may see, optionally only those of a topic or an alias, and only
+    /// those with a name.
+    ///
+    /// # Errors
+    /// `UNKNOWN_TOPIC`.
+    pub async fn list(&self, topic: Option<&str>, name: Option<&str>) -> Result<Vec<Queue>> {
+        let (topic, name) = (topic.unwrap_or_default(), name.unwrap_or_default());
+        // The name is tried as a topic first, because looking up an alias needs a permission.
+        let error = match self.look_up(topic, name).await {
+            Err(it) if it.is_not_found() || it.code() == Some(ErrorCode::InvalidAlias) => it,
+            result => return Ok(result?.queues),
+        };
+        let mut queues = Vec::new();
+        for topic in self.shared.topics_of(topic).await.or(Err(error))?.iter() {
+            queues.extend(self.look_up(topic, name).await?.queues);
+        }
+        Ok(queues)
+    }
+
+    /// One queue. For an alias, it is that of the last topic that has one.
+    ///
+    /// # Errors
+    /// `UNKNOWN_TOPIC`, `UNKNOWN_QUEUE`.
+    pub async fn get(&self, topic: &str, name: &str) -> Result<Queue> {
+        named(&self.list(Some(topic), Some(name)).await?, topic, name)
+    }
+
+    /// The queues with this name on a topic, or on the topics of an alias. A topic that was
+    /// appended to the alias gets a queue with the settings of the one before it.
+    pub(super) async fn resolve(&self, source: &str, name: &str) -> Result<Vec<Queue>> {
+        let (mut queues, mut appended) = (Vec::new(), Vec::new());
+        for topic in self.shared.topics_of(source).await?.iter() {
+            match self.cached(topic, name).await {
+                Err(error) if error.code() == Some(ErrorCode::UnknownQueue) => {
+                    appended.push(NewQueue::new(&**topic, name));
+                }
+                found => {
+                    queues.push(found?);
+                    appended.clear();
+                }
+            }
+        }
+        let settings = named(&queues, source, name)?.settings;
+        for new in appended {
+            queues.push(self.declare(NewQueue { settings: settings.clone(), ..new }).await?.queue);
+        }
+        Ok(queues)
+    }
+
+    async fn change<Q: Rpc>(&self, verb: &str, name: &str, request: Q) -> Result<Q::Response> {
+        let result = Box::pin(self.shared.call(format!("{verb} queue {name:?}"), request)).await;
+        self.shared.queues.clear();
+        result
+    }
+
+    async fn offsets(&self, topic: &str, start: Start) -> Result<BTreeMap<u32, u64>> {
+        if start == Start::Earliest {
+            return Ok(BTreeMap::new());
+        }
+        let topic = self.shared.current_topic(topic).await?;
+        let range = RequestedRange { start, end: End::Never, now: clock::wall() };
+        let ranges = (0..topic.partitions()).map(|index| (index, range)).collect();
+        let found = bounds::find(&self.shared, &topic, ranges).await?;
+        Ok(found.into_iter().map(|(index, bounds)| (index, bounds.start)).collect())
+    }
+}

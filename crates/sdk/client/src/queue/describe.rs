@@ -1,0 +1,120 @@
+//! The state of queues, collected from the leaders of their partitions.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use quipu_proto::v1::{self, Queue, QueuePartition};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::calls::{Queues, is_permanent, named};
+use crate::call::Target;
+use crate::{Result, backoff};
+
+/// How long a partition without a response is waited for. It covers an election.
+const LEADERS_WAIT: Duration = Duration::from_secs(3);
+
+/// A queue and its state.
+#[derive(Clone, Debug, PartialEq)]
+pub struct QueueDescription {
+    /// Its name and settings.
+    pub queue: Queue,
+    /// The partitions whose leaders responded, by index.
+    pub partitions: Vec<QueuePartition>,
+    /// The other partitions. Their records are in no sum.
+    pub unavailable: Vec<u32>,
+}
+
+impl QueueDescription {
+    /// Adds up a count of the partitions: `.sum(|it| it.locked)`.
+    pub fn sum(&self, count: impl Fn(&QueuePartition) -> u64) -> u64 {
+        self.partitions.iter().map(count).sum()
+    }
+
+    /// The number of records that are not settled yet.
+    #[must_use]
+    pub fn unsettled(&self) -> u64 {
+        self.sum(|it| it.backlog + it.ready + it.locked + it.delayed + it.retrying + it.blocked)
+    }
+
+    fn add(&mut self, part: QueuePartition) {
+        if let Ok(at) = self.unavailable.binary_search(&part.partition) {
+            self.unavailable.remove(at);
+        }
+        match self.partitions.binary_search_by_key(&part.partition, |it| it.partition) {
+            Ok(at) => self.partitions[at] = part,
+            Err(at) => self.partitions.insert(at, part),
+        }
+    }
+}
+
+impl Queues {
+    /// The state of the queues that the caller may describe. It includes their oldest entries only
+    /// if both `topic` and `name` are given.
+    ///
+    /// # Errors
+    /// `UNKNOWN_TOPIC`, `DENIED`; `UNKNOWN_QUEUE` if both are given. A node that does not respond
+    /// causes no error: see [`QueueDescription::unavailable`].
+    pub async fn describe(
+        &self,
+        topic: Option<&str>,
+        name: Option<&str>,
+    ) -> Result<Vec<QueueDescription>> {
+        let mut queues = self.list(topic, name).await?;
+        if let Some((topic, name)) = topic.zip(name) {
+            named(&queues, topic, name)?;
+        }
+        // For a named queue, the nodes report the missing permission.
+        queues.retain(|queue| name.is_some() || !queue.is_state_hidden);
+        let mut described = Vec::new();
+        for queues in queues.chunk_by(|a, b| topic.is_none() || a.topic == b.topic) {
+            let request = v1::DescribeQueuesRequest {
+                topic: topic.map(|_| queues[0].topic.clone()).unwrap_or_default(),
+                name: name.unwrap_or_default().to_owned(),
+                timeout_ms: 0,
+            };
+            described.extend(Box::pin(self.collect(queues, &request)).await?);
+        }
+        Ok(described)
+    }
+
+    /// Queries every node until each partition is described, or the time has passed.
+    async fn collect(
+        &self,
+        queues: &[Queue],
+        request: &v1::DescribeQueuesRequest,
+    ) -> Result<Vec<QueueDescription>> {
+        let empty = |queue: &Queue| QueueDescription {
+            queue: queue.clone(),
+            partitions: Vec::new(),
+            unavailable: (0..queue.partitions).collect(),
+        };
+        let mut found: BTreeMap<_, _> = queues.iter().map(|it| (it.queue_id, empty(it))).collect();
+        let query = |node, attempts| async move {
+            if attempts > 0 {
+                sleep(backoff::pause(attempts, Duration::ZERO)).await;
+            }
+            (node, attempts + 1, self.shared.once(Target::Only(node), request.clone()).await)
+        };
+        let mut calls: FuturesUnordered<_> =
+            self.shared.view.load().nodes.keys().map(|node| query(*node, 0)).collect();
+        let deadline = Instant::now() + LEADERS_WAIT;
+        while found.values().any(|it| !it.unavailable.is_empty()) {
+            let Ok(Some((node, attempts, result))) = timeout_at(deadline, calls.next()).await
+            else {
+                self.shared.want_refresh();
+                break;
+            };
+            let response = match result {
+                Err(error) if is_permanent(&error) => return Err(error),
+                result => result.unwrap_or_default().0,
+            };
+            for part in response.partitions {
+                found.entry(part.queue_id).and_modify(|queue| queue.add(part));
+            }
+            calls.push(query(node, attempts));
+        }
+        Ok(queues.iter().filter_map(|it| found.remove(&it.queue_id)).collect())
+    }
+}

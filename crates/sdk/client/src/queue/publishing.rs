@@ -1,0 +1,342 @@
+//! What a publisher does with queues: delay a record, cancel it, and wait until it is handled.
+
+use std::fmt;
+use std::str::FromStr;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use quipu_proto::v1::{self, Queue};
+use quipu_types::limits::QUEUE_WAIT_MS_MAX;
+use quipu_types::queue::{DUE_HEADER, Handling, QueueSettings};
+use quipu_types::record::RecordHeader;
+use quipu_types::{ErrorCode, Retry, TimestampMs, TopicId, print_duration};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::calls::{Queues, is_permanent, millis, named, reference, rejected};
+use super::settle::fields;
+use crate::clock::FOREVER;
+use crate::record::{NewRecord, Receipt};
+use crate::stall::StallWarning;
+use crate::{Error, Result, backoff};
+
+/// How long after its timeout [`Queues::wait_settled`] waits for the leader's response.
+const RESPONSE_WAIT: Duration = Duration::from_secs(2);
+
+/// When queues may deliver a record. A time in the past means now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Due {
+    /// This long from now, by the client's clock.
+    After(Duration),
+    /// At this time, by the cluster's clock.
+    At(SystemTime),
+}
+
+impl Due {
+    /// The delay and the due time in milliseconds, rounded up.
+    fn resolve(self, now: TimestampMs) -> (u64, u64) {
+        let now = now.get().unsigned_abs();
+        match self {
+            // `now` is rounded down.
+            Self::After(delay) => (millis(delay), millis(delay).saturating_add(now + 1)),
+            Self::At(time) => {
+                let due = time.duration_since(UNIX_EPOCH).map_or(0, millis);
+                (due.saturating_sub(now), due)
+            }
+        }
+    }
+}
+
+impl From<Duration> for Due {
+    fn from(delay: Duration) -> Self {
+        Self::After(delay)
+    }
+}
+
+impl From<SystemTime> for Due {
+    fn from(time: SystemTime) -> Self {
+        Self::At(time)
+    }
+}
+
+impl From<TimestampMs> for Due {
+    fn from(time: TimestampMs) -> Self {
+        let since = Duration::from_millis(time.get().max(0).unsigned_abs());
+        UNIX_EPOCH.checked_add(since).map_or(Self::After(Duration::MAX), Self::At)
+    }
+}
+
+/// Names a delayed record for [`Queues::cancel`]. It is serialized as its text, which needs no
+/// escaping in a URL.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct Ticket {
+    /// The record's topic.
+    pub topic: Arc<str>,
+    /// The topic's id, so that the ticket cancels nothing in a new topic of the same name.
+    pub topic_id: TopicId,
+    /// The record's partition.
+    pub partition: u32,
+    /// The record's offset.
+    pub offset: u64,
+}
+
+impl fmt::Display for Ticket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}~{}~{}~{}", self.topic, self.topic_id, self.partition, self.offset)
+    }
+}
+
+impl FromStr for Ticket {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self> {
+        let parsed = fields(text).and_then(|[topic, id, partition, offset]| {
+            let (partition, offset) = (partition.parse().ok()?, offset.parse().ok()?);
+            Some(Self { topic: topic.into(), topic_id: id.parse().ok()?, partition, offset })
+        });
+        parsed.ok_or_else(|| {
+            let start = format!("{text:.64}");
+            let text = format!("{start:?} is not a ticket: pass that of a delayed event");
+            Error::local(ErrorCode::Malformed, text)
+        })
+    }
+}
+
+impl TryFrom<String> for Ticket {
+    type Error = Error;
+
+    fn try_from(text: String) -> Result<Self> {
+        text.parse()
+    }
+}
+
+impl From<Ticket> for String {
+    fn from(ticket: Ticket) -> Self {
+        ticket.to_string()
+    }
+}
+
+impl Queues {
+    /// Gives a record its due time. Only queues obey it: groups and readers get the record as soon
+    /// as it is published.
+    ///
+    /// # Errors
+    /// `UNKNOWN_TOPIC`; `INVALID_DELAY` if the topic has no queue, or the delay exceeds one year or
+    /// half of the topic's `retention-time`.
+    pub async fn delay(&self, mut record: NewRecord, due: impl Into<Due>) -> Result<NewRecord> {
+        record.topic = Arc::clone(&self.shared.written_topic(&record.topic).await?.name);
+        record.headers.retain(|header| header.key() != DUE_HEADER);
+        record.headers.push(self.due_header(&record.topic, due).await?);
+        Ok(record)
+    }
+
+    /// The header that [`Self::delay`] adds.
+    ///
+    /// # Errors
+    /// As [`Self::delay`].
+    pub async fn due_header(&self, topic: &str, due: impl Into<Due>) -> Result<RecordHeader> {
+        let (delay_ms, due_ms) = due.into().resolve(self.shared.channels.now());
+        let topic = &self.shared.written_topic(topic).await?.name;
+        let check = |list: &v1::ListQueuesResponse| {
+            let text = if list.queues.is_empty() {
+                format!(
+                    "topic {topic} has no queue, and only queues obey a delay: create one with \
+                     `quipu queue create`"
+                )
+            } else if delay_ms > list.delay_max_ms {
+                let [delay, limit] = [delay_ms, list.delay_max_ms].map(print_duration);
+                format!(
+                    "a delay of {delay} is too long for topic {topic}: the limit is {limit}, which \
+                     is half of its retention-time and at most one year"
+                )
+            } else {
+                return Ok(RecordHeader::new(DUE_HEADER, Some(due_ms.to_string().into())));
+            };
+            Err(Error::local(ErrorCode::InvalidDelay, text))
+        };
+        self.check(topic, "", check).await
+    }
+
+    /// The ticket of a delayed record that this client has just published.
+    ///
+    /// # Errors
+    /// If the receipt has no [offset](Receipt::offset). The record is stored, so do not publish it
+    /// again.
+    pub async fn ticket(&self, receipt: &Receipt) -> Result<Ticket> {
+        let Receipt { topic, partition, offset, .. } = receipt.clone();
+        let offset = offset.ok_or_else(|| {
+            let text = format!(
+                "the event was published to {topic}/{partition}, but cannot be cancelled, because \
+                 its offset is not known: do not publish it again"
+            );
+            Error::local(ErrorCode::InvalidDelay, text).with_unknown_effect()
+        })?;
+        let topic_id = self.shared.topic(&topic).await.map_err(Error::with_unknown_effect)?.id;
+        Ok(Ticket { topic, topic_id, partition, offset })
+    }
+
+    /// Withdraws a delayed record from every queue of its topic.
+    ///
+    /// # Errors
+    /// `TOO_LATE` if it may be delivered, or has been; `INVALID_DELAY` if it has no due time.
+    pub async fn cancel(&self, ticket: &Ticket) -> Result<()> {
+        let Ticket { topic, topic_id, partition, offset } = ticket.clone();
+        self.shared.topic(&topic).await?;
+        let topic_id = topic_id.to_bytes().to_vec().into();
+        let request = v1::CancelDelayedRequest { topic_id, partition, offset, timeout_ms: 0 };
+        self.call_leader("cancel a record of", (&topic, partition), request).await.map(drop)
+    }
+
+    /// The queue for [`Self::wait_settled`]. Call it before the event is published.
+    ///
+    /// # Errors
+    /// `UNKNOWN_TOPIC`, `UNKNOWN_QUEUE`; `INVALID_QUEUE` if its `types` exclude the event.
+    pub async fn handler(
+        &self,
+        topic: &str,
+        name: &str,
+        event_type: Option<&str>,
+    ) -> Result<Queue> {
+        let topic = &self.shared.written_topic(topic).await?.name;
+        let check = |list: &v1::ListQueuesResponse| {
+            let queue = named(&list.queues, topic, name)?;
+            // A newer node may have other settings that this client cannot parse.
+            let types = queue.settings.get("types").cloned().unwrap_or_default();
+            let filter = QueueSettings::parse(&[("types".to_owned(), types.clone())].into());
+            if filter.map_err(rejected)?.delivers(event_type.map(str::as_bytes)) {
+                return Ok(queue);
+            }
+            let text = format!(
+                "queue {name:?} of topic {topic} delivers only the types {types}, so it would \
+                 never handle {:.255}: name another queue",
+                event_type.unwrap_or("an event without a type")
+            );
+            Err(Error::local(ErrorCode::InvalidQueue, text))
+        };
+        self.check(topic, name, check).await
+    }
+
+    /// Waits until a published record has left a queue. It can be called again at any time.
+    ///
+    /// The record is stored, so a failure is logged and not returned. The result is `Pending` if no
+    /// leader responds in time, and `Unknown` if the receipt has no offset or the call is rejected.
+    pub async fn wait_settled(
+        &self,
+        queue: &Queue,
+        receipt: &Receipt,
+        timeout: Duration,
+    ) -> Handling {
+        let Some(offset) = receipt.offset else { return Handling::Unknown };
+        let Receipt { topic, partition, .. } = receipt;
+        let deadline = Instant::now() + timeout.min(100 * FOREVER);
+        let (mut failures, mut responded_at, mut stall) =
+            (0_u32, Instant::now(), StallWarning::default());
+        let mut queue = queue.clone();
+        loop {
+            let polling = Box::pin(self.poll_settled(&mut queue, receipt, offset, deadline));
+            match timeout_at(deadline + RESPONSE_WAIT, polling).await {
+                Ok(Ok(Handling::Pending)) if Instant::now() < deadline => {
+                    (failures, responded_at, stall) = (0, Instant::now(), StallWarning::default());
+                }
+                Ok(Ok(handling)) => return handling,
+                Ok(Err(error)) => {
+                    let is_final = is_permanent(&error);
+                    if is_final || stall.is_due(responded_at.elapsed()) {
+                        let queue = &queue.name;
+                        tracing::warn!(%topic, partition, offset, queue, %error, "cannot check whether the event is handled");
+                    }
+                    failures = failures.saturating_add(1);
+                    let pause =
+                        backoff::pause(failures, error.throttle_pause().unwrap_or_default());
+                    if is_final || Instant::now() + pause >= deadline + RESPONSE_WAIT {
+                        return if is_final { Handling::Unknown } else { Handling::Pending };
+                    }
+                    sleep(pause).await;
+                }
+                Err(_) => return Handling::Pending,
+            }
+        }
+    }
+
+    /// What a queue has done with a record so far.
+    ///
+    /// # Errors
+    /// `UNKNOWN_QUEUE`, `UNKNOWN_PARTITION`, `DENIED`.
+    pub async fn handling(&self, queue: &Queue, partition: u32, offset: u64) -> Result<Handling> {
+        let request =
+            v1::WaitSettledRequest { queue: Some(reference(queue)), partition, offset, wait_ms: 0 };
+        self.call_leader("check a record of", (&queue.topic, partition), request)
+            .await
+            .map(handling)
+    }
+
+    /// Makes one `WaitSettled` call, and follows redirects and changes of the queue's id.
+    async fn poll_settled(
+        &self,
+        queue: &mut Queue,
+        &Receipt { ref topic, partition, .. }: &Receipt,
+        offset: u64,
+        deadline: Instant,
+    ) -> Result<Handling> {
+        // An alias has changed since the queue was looked up.
+        if *queue.topic != **topic {
+            *queue = self.cached(topic, &queue.name).await?;
+        }
+        loop {
+            let leader = self.shared.topic(topic).await?.leader(partition);
+            let node = leader.or_else(|| self.shared.view.any_node(true));
+            let node = node.ok_or_else(|| Error::invalid("no node is known"))?;
+            let left_ms = millis(deadline.saturating_duration_since(Instant::now()));
+            let wait_ms = u32::try_from(left_ms).unwrap_or(u32::MAX).min(QUEUE_WAIT_MS_MAX);
+            let request = v1::WaitSettledRequest {
+                queue: Some(reference(queue)),
+                partition,
+                offset,
+                wait_ms,
+            };
+            let result = tokio::select! {
+                biased;
+                result = self.shared.long_poll(node, wait_ms, request) => result,
+                () = self.leader_changed(topic, partition, leader) => continue,
+            };
+            let error = match result {
+                Ok(response) => return Ok(handling(response)),
+                Err(error) => error,
+            };
+            match error.retry() {
+                _ if error.is_not_found() => {
+                    self.shared.queues.clear();
+                    let current = self.cached(topic, &queue.name).await?;
+                    // In a new topic of the same name, the offset is that of another record.
+                    if current.topic_id == queue.topic_id && current.queue_id != queue.queue_id {
+                        *queue = current;
+                        continue;
+                    }
+                }
+                Retry::At(node) => self.note_leader(topic, partition, node),
+                Retry::After(_) | Retry::Never => self.shared.want_refresh(),
+            }
+            return Err(error);
+        }
+    }
+}
+
+fn handling(response: v1::WaitSettledResponse) -> Handling {
+    v1::wait_settled_response::Handling::decode(response.handling).unwrap_or(Handling::Unknown)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_due_time_is_rounded_up_and_does_not_overflow() {
+        let (now, short) = (TimestampMs::new(1), Duration::from_micros(2_001));
+        assert_eq!(Due::After(short).resolve(now), (3, 5));
+        assert_eq!(Due::At(UNIX_EPOCH + short).resolve(now), (2, 3));
+        assert_eq!(Due::After(Duration::MAX).resolve(now), (u64::MAX, u64::MAX));
+        assert_eq!(Due::from(TimestampMs::new(i64::MIN)).resolve(now), (0, 0));
+        assert!(Due::from(TimestampMs::new(i64::MAX)).resolve(now).0 > millis(FOREVER));
+    }
+}

@@ -1,0 +1,495 @@
+//! Finds the partitions that have ready records, and visits them in turn.
+//!
+//! Every node gets a `Wait` call, and reports the ready partitions that it leads. New leaders and
+//! new partitions therefore need no metadata. All calls run in tasks, and all state is in the
+//! receiver, which makes [`Receiver::receive`] cancel-safe.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::try_join_all;
+use quipu_proto::v1::{self, Queue};
+use quipu_types::NodeId;
+use quipu_types::limits::{
+    QUEUE_CALL_ITEMS_MAX, QUEUE_RECEIVE_BYTES_MAX, QUEUE_RECEIVER_BYTES_MAX, QUEUE_WAIT_MS_MAX,
+};
+use tokio::sync::{oneshot, watch};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::calls::{OVERDUE, Queues, is_permanent, reference};
+use super::locking::{Locked, Offer};
+use crate::clock::FOREVER;
+use crate::stall::StallWarning;
+use crate::tasks::{Task, spawn_detached, spawn_owned};
+use crate::{ConnectionState, Error, IntoName, Result, backoff};
+
+/// How often a node with ready partitions is queried for further ones.
+const WAIT_INTERVAL: Duration = Duration::from_millis(100);
+/// How long the first `Receive` waits for the slower nodes. Otherwise, receivers that are used only
+/// once would drain the nearest node before any other.
+const FAIRNESS_WAIT: Duration = Duration::from_millis(50);
+/// How long an empty result, or `close`, waits for the slower nodes.
+const OTHERS_WAIT: Duration = Duration::from_secs(2);
+/// How long an empty result waits for a `Receive` in flight.
+const RECEIVE_WAIT: Duration = Duration::from_secs(5);
+/// The number of consecutive failures that a reset can cause, until every node knows of it.
+const FAILURES_EXPECTED: u32 = 6;
+
+/// Receives the records of one or several queues. See [`Queues::receiver`].
+#[derive(Debug)]
+pub struct Receiver {
+    client: Queues,
+    /// Pairs of a topic or an alias, and the name of a queue.
+    wanted: Vec<(Arc<str>, Arc<str>)>,
+    /// The fields that all requests share.
+    request: v1::ReceiveRequest,
+    /// The topics of the aliases at the last lookup. `None` if another lookup is needed.
+    aliases: Option<Vec<Arc<[Arc<str>]>>>,
+    lookup: Option<Task<Result<Vec<Vec<Queue>>>>>,
+    lookup_failure: Option<Failure>,
+    queues: BTreeMap<u64, Queue>,
+    nodes: BTreeMap<NodeId, Node>,
+    /// When the first of `nodes` responded.
+    responded_at: Option<Instant>,
+    ready: VecDeque<Source>,
+    /// The `Receive` calls in flight. All except `current` are overdue.
+    receiving: BTreeMap<Source, oneshot::Receiver<Result<Offer>>>,
+    /// The latest `Receive`, and the time at which it is overdue.
+    current: Option<(Source, Instant)>,
+    throttled_until: Instant,
+    /// Each task that may hold locks is subscribed.
+    locking: watch::Sender<()>,
+    state: watch::Sender<ConnectionState>,
+    stall: StallWarning,
+}
+
+/// A partition of a queue, and the node that reported it as ready.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Source {
+    node: NodeId,
+    queue_id: u64,
+    partition: u32,
+}
+
+#[derive(Debug, Default)]
+struct Node {
+    wait: Option<Task<Result<v1::WaitReadyResponse>>>,
+    /// Whether the first `Wait` has ended. That call returns immediately.
+    is_probed: bool,
+    /// The earliest time for the next `Wait`.
+    paused_until: Option<Instant>,
+    failure: Option<Failure>,
+}
+
+/// Consecutive failures, and the last error.
+#[derive(Debug)]
+struct Failure {
+    since: Instant,
+    count: u32,
+    error: Error,
+}
+
+impl Failure {
+    fn add(slot: &mut Option<Self>, error: Error) -> &Self {
+        let (since, count) =
+            slot.take().map_or_else(|| (Instant::now(), 0), |it| (it.since, it.count));
+        slot.insert(Self { since, count: count.saturating_add(1), error })
+    }
+
+    fn pause(&self) -> Duration {
+        backoff::pause(self.count, self.error.throttle_pause().unwrap_or_default())
+    }
+}
+
+enum Event {
+    LookedUp(Result<Vec<Vec<Queue>>>),
+    Waited(NodeId, Result<v1::WaitReadyResponse>),
+    Received(Source, Result<Offer>),
+}
+
+impl Queues {
+    /// A receiver for existing queues, each given as its topic or an alias, and its name. It makes
+    /// no call yet, and is cheap enough to be used only once.
+    ///
+    /// It follows resets, new partitions and new leaders. If a topic is appended to an alias, the
+    /// receiver declares the queue there too.
+    pub fn receiver(
+        &self,
+        queues: impl IntoIterator<Item = (impl IntoName, impl IntoName)>,
+    ) -> Receiver {
+        let wanted = queues.into_iter().map(|(topic, name)| (topic.into_name(), name.into_name()));
+        let receiver = Receiver {
+            client: self.clone().validate_only(false),
+            wanted: wanted.collect(),
+            request: v1::ReceiveRequest::default(),
+            aliases: None,
+            lookup: None,
+            lookup_failure: None,
+            queues: BTreeMap::new(),
+            nodes: BTreeMap::new(),
+            responded_at: None,
+            ready: VecDeque::new(),
+            receiving: BTreeMap::new(),
+            current: None,
+            throttled_until: Instant::now(),
+            locking: watch::Sender::default(),
+            state: watch::Sender::new(ConnectionState::Connected),
+            stall: StallWarning::default(),
+        };
+        receiver.named(&self.shared.service)
+    }
+}
+
+impl Receiver {
+    /// Sets the name that a description shows as the holder of a lock. It is cut to 64 bytes.
+    /// Default: the client's service.
+    #[must_use]
+    pub fn named(mut self, holder: &str) -> Self {
+        let holder = &holder[..holder.floor_char_boundary(QUEUE_RECEIVER_BYTES_MAX)];
+        self.request.receiver = holder.replace(char::is_control, " ");
+        self
+    }
+
+    /// Limits the size of the records of one call. The first record is returned even if it is
+    /// larger. Default and maximum: 8 MiB.
+    #[must_use]
+    pub fn max_bytes(mut self, bytes: u32) -> Self {
+        self.request.max_bytes = if bytes as usize > QUEUE_RECEIVE_BYTES_MAX { 0 } else { bytes };
+        self
+    }
+
+    /// Watches whether a leader of any partition is reachable. It changes only during
+    /// [`Self::receive`].
+    #[must_use]
+    pub fn connection_state(&self) -> watch::Receiver<ConnectionState> {
+        self.state.subscribe()
+    }
+
+    /// Locks and returns up to `max` records of one partition, and at most 1,000. Returns none if
+    /// none is ready within `wait`. With `Duration::ZERO` it checks each node once, and with
+    /// `Duration::MAX` it waits forever.
+    ///
+    /// Cancel-safe: the records of a dropped future are returned by the next call or, if that does
+    /// not follow promptly, are deferred.
+    ///
+    /// # Errors
+    /// `UNKNOWN_TOPIC`, `UNKNOWN_QUEUE`, `DENIED`. Other failures are retried and logged, and are
+    /// returned only if no leader is reachable at the end of `wait`. The receiver stays usable.
+    pub async fn receive(&mut self, max: usize, wait: Duration) -> Result<Vec<Locked>> {
+        self.run(Some(max), wait).await
+    }
+
+    /// Waits like [`Self::receive`], and returns whether a record is ready. It locks nothing, so
+    /// another receiver can get the record first.
+    ///
+    /// # Errors
+    /// As [`Self::receive`].
+    pub async fn ready(&mut self, wait: Duration) -> Result<bool> {
+        self.run(None, wait).await.map(|_| !self.ready.is_empty())
+    }
+
+    /// Without `max`, it returns when it would start a `Receive`.
+    async fn run(&mut self, max: Option<usize>, wait: Duration) -> Result<Vec<Locked>> {
+        if max == Some(0) || self.wanted.is_empty() {
+            return Err(Error::invalid(
+                "receive needs a queue, and a maximum of at least 1 record",
+            ));
+        }
+        if wait.is_zero() && self.ready.is_empty() {
+            self.probe_again();
+        }
+        let deadline = Instant::now() + wait.min(100 * FOREVER);
+        let mut changes = self.client.shared.view.changes();
+        loop {
+            self.start_lookup();
+            let now = Instant::now();
+            let wait_at = self.start_waits(now, now >= deadline);
+            let (receive_at, end_at) = (self.receive_at(), self.end_at(deadline));
+            let next = [wait_at, receive_at, end_at].into_iter().flatten().min();
+            let next = next.unwrap_or(now + FOREVER);
+            // Responses come first, so that no call is started or abandoned needlessly.
+            let event = tokio::select! {
+                biased;
+                event = poll_fn(|context| self.poll_event(context)) => Some(event),
+                () = async {}, if next <= now => None,
+                () = sleep_until(next) => None,
+                _ = changes.changed() => None,
+            };
+            let mut records = Vec::new();
+            match event {
+                Some(Event::LookedUp(Err(error))) if Instant::now() >= deadline => {
+                    return Err(error);
+                }
+                Some(Event::LookedUp(result)) => self.looked_up(result)?,
+                Some(Event::Waited(node, Ok(response))) => self.waited(node, &response.ready),
+                Some(Event::Received(source, Ok(offer))) => {
+                    records = self.received(source, offer, max.unwrap_or(0))
+                }
+                Some(
+                    Event::Waited(node, Err(error))
+                    | Event::Received(Source { node, .. }, Err(error)),
+                ) => {
+                    self.failed(node, error)?;
+                }
+                None if receive_at.is_some_and(|at| at <= now) => match max {
+                    Some(max) => self.start_receive(max),
+                    None => return Ok(records),
+                },
+                None if end_at.is_some_and(|at| at <= now) => {
+                    return self.check().map(|()| records);
+                }
+                None => {}
+            }
+            drop(self.check());
+            if !records.is_empty() {
+                return Ok(records);
+            }
+        }
+    }
+
+    /// Waits up to 2 s until the records of a cancelled [`Self::receive`] are deferred. A dropped
+    /// receiver does that in the background, so call this before the process exits.
+    pub async fn close(self) {
+        let locking = self.locking.clone();
+        drop(self);
+        let _ = timeout(OTHERS_WAIT, locking.closed()).await;
+    }
+
+    fn poll_event(&mut self, context: &mut Context<'_>) -> Poll<Event> {
+        if let Some(result) = take_result(&mut self.lookup, context) {
+            self.aliases.take_if(|_| result.is_err());
+            return Poll::Ready(Event::LookedUp(result));
+        }
+        for (id, node) in &mut self.nodes {
+            if let Some(result) = take_result(&mut node.wait, context) {
+                return Poll::Ready(Event::Waited(*id, result));
+            }
+        }
+        for (&source, reply) in &mut self.receiving {
+            if let Poll::Ready(result) = reply.poll_unpin(context) {
+                self.receiving.remove(&source);
+                self.current.take_if(|(current, _)| *current == source);
+                return Poll::Ready(Event::Received(source, result.unwrap_or(Err(Error::Closed))));
+            }
+        }
+        Poll::Pending
+    }
+
+    fn start_lookup(&mut self) {
+        let view = &self.client.shared.view;
+        let aliases = Some(self.wanted.iter().filter_map(|(name, _)| view.alias(name)).collect());
+        if self.lookup.is_some() || self.aliases == aliases {
+            return;
+        }
+        self.aliases = aliases;
+        let (client, wanted) = (self.client.clone(), self.wanted.clone());
+        let pause = self.lookup_failure.as_ref().map(Failure::pause);
+        self.lookup = Some(spawn_owned(async move {
+            if let Some(pause) = pause {
+                sleep(pause).await;
+            }
+            let lookups = wanted.iter().map(|(topic, name)| client.resolve(topic, name));
+            try_join_all(lookups).await
+        }));
+    }
+
+    fn looked_up(&mut self, result: Result<Vec<Vec<Queue>>>) -> Result<()> {
+        match result {
+            Ok(found) => {
+                let found =
+                    BTreeMap::from_iter(found.into_iter().flatten().map(|it| (it.queue_id, it)));
+                if !found.keys().eq(self.queues.keys()) {
+                    self.probe_again();
+                }
+                (self.queues, self.lookup_failure) = (found, None);
+            }
+            Err(error) if error.is_unavailable() => {
+                _ = Failure::add(&mut self.lookup_failure, error)
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    fn probe_again(&mut self) {
+        self.responded_at = None;
+        for node in self.nodes.values_mut() {
+            *node = Node { failure: node.failure.take(), ..Node::default() };
+        }
+    }
+
+    /// Starts the `Wait` calls that are due, and returns the time of the next.
+    fn start_waits(&mut self, now: Instant, only_probes: bool) -> Option<Instant> {
+        let view = self.client.shared.view.load();
+        self.nodes.retain(|id, _| view.nodes.contains_key(id));
+        let ids = view.nodes.keys().filter(|_| !self.queues.is_empty());
+        let pauses = ids.filter_map(|&id| {
+            let node = self.nodes.entry(id).or_default();
+            if node.wait.is_some() || (only_probes && node.is_probed) {
+                return None;
+            }
+            if node.paused_until.is_some_and(|at| at > now) {
+                return node.paused_until;
+            }
+            let is_healthy = node.is_probed && node.failure.is_none();
+            let wait_ms = if is_healthy { QUEUE_WAIT_MS_MAX } else { 0 };
+            let queues = self.queues.values().map(reference).collect();
+            let shared = Arc::clone(&self.client.shared);
+            node.wait = Some(spawn_owned(async move {
+                shared.long_poll(id, wait_ms, v1::WaitReadyRequest { queues, wait_ms }).await
+            }));
+            None
+        });
+        pauses.min()
+    }
+
+    fn waited(&mut self, id: NodeId, ready: &[v1::ReadyPartition]) {
+        let (node, now) = (self.nodes.entry(id).or_default(), Instant::now());
+        // With ready partitions, the next `Receive` shows whether the node has recovered.
+        node.failure.take_if(|_| ready.is_empty());
+        node.paused_until = (!ready.is_empty()).then_some(now + WAIT_INTERVAL);
+        let is_first = !std::mem::replace(&mut node.is_probed, true);
+        self.responded_at.get_or_insert(now);
+        let mut added: BTreeSet<_> = ready
+            .iter()
+            .map(|it| Source { node: id, queue_id: it.queue_id, partition: it.partition })
+            .filter(|it| !self.receiving.contains_key(it))
+            .collect();
+        self.ready.retain(|it| it.node != id || added.remove(it));
+        self.ready.extend(added);
+        if is_first {
+            self.ready.make_contiguous().sort_by_cached_key(|_| backoff::random());
+        }
+    }
+
+    /// The time from which the nodes that are not probed yet are no longer waited for, which is at
+    /// least `earliest`. `None` while no node has responded.
+    fn probed_at(&self, earliest: Instant, patience: Duration) -> Option<Instant> {
+        let is_probed = |id| self.nodes.get(&id).is_some_and(|node| node.is_probed);
+        if self.client.shared.view.load().live_nodes().all(is_probed) {
+            return Some(earliest);
+        }
+        self.responded_at.map(|at| earliest.max(at + patience))
+    }
+
+    /// When the next `Receive` can start.
+    fn receive_at(&self) -> Option<Instant> {
+        self.ready.front()?;
+        let free_at = self.current.map_or(self.throttled_until, |(_, overdue_at)| overdue_at);
+        self.probed_at(free_at, FAIRNESS_WAIT)
+    }
+
+    /// When the call can end without records.
+    fn end_at(&self, deadline: Instant) -> Option<Instant> {
+        let earliest = if self.receiving.is_empty() { deadline } else { deadline + RECEIVE_WAIT };
+        self.probed_at(earliest, OTHERS_WAIT).filter(|_| self.lookup.is_none())
+    }
+
+    fn start_receive(&mut self, max: usize) {
+        // The node may be frozen. If it is not, it reports its other partitions again.
+        if let Some((overdue, _)) = self.current.take() {
+            self.ready.retain(|it| it.node != overdue.node);
+        }
+        let Some(source) = self.ready.pop_front() else { return };
+        let Some(queue) = self.queues.get(&source.queue_id) else { return };
+        let request = v1::ReceiveRequest {
+            queue: Some(reference(queue)),
+            partition: source.partition,
+            max_records: max.min(QUEUE_CALL_ITEMS_MAX).try_into().expect("at most 1,000"),
+            ..self.request.clone()
+        };
+        let (client, topic) = (self.client.clone(), queue.topic.as_str().into());
+        let ((reply, replied), running) = (oneshot::channel(), self.locking.subscribe());
+        self.receiving.insert(source, replied);
+        self.current = Some((source, Instant::now() + OVERDUE));
+        spawn_detached(async move {
+            client.lock(source.node, topic, request, reply).await;
+            drop(running);
+        });
+    }
+
+    fn received(&mut self, source: Source, offer: Offer, max: usize) -> Vec<Locked> {
+        let (has_more, records) = (offer.has_more, offer.take(max));
+        let node = self.nodes.entry(source.node).or_default();
+        node.failure = None;
+        if has_more && !records.is_empty() {
+            self.ready.push_back(source);
+        } else if self.ready.iter().all(|it| it.node != source.node) {
+            // The pause prevents a busy loop if the node keeps reporting the partition.
+            node.paused_until = records.is_empty().then(|| Instant::now() + WAIT_INTERVAL / 10);
+        }
+        records
+    }
+
+    /// After an unknown outcome, records may be locked. They return when their lock ends.
+    fn failed(&mut self, id: NodeId, error: Error) -> Result<()> {
+        let is_stale = error.is_not_found();
+        if is_stale {
+            self.client.shared.queues.clear();
+            self.aliases = None;
+        } else if is_permanent(&error) {
+            return Err(error);
+        } else if let Some(pause) = error.throttle_pause() {
+            self.throttled_until = Instant::now() + pause;
+        } else {
+            self.client.shared.want_refresh();
+        }
+        let node = self.nodes.entry(id).or_default();
+        // A long poll would show only at its end that the node has recovered.
+        node.wait = None;
+        let failure = Failure::add(&mut node.failure, error);
+        node.is_probed |= !is_stale || failure.count > FAILURES_EXPECTED;
+        node.paused_until = Some(Instant::now() + failure.pause());
+        Ok(())
+    }
+
+    /// Logs failures that affect a partition, and fails if they affect all partitions.
+    fn check(&mut self) -> Result<()> {
+        let view = self.client.shared.view.load();
+        let any = self.nodes.values().find_map(|node| node.failure.as_ref());
+        let mut leaders = BTreeSet::new();
+        for queue in self.queues.values().take_while(|_| any.is_some()) {
+            let topic = view.topics.get(queue.topic.as_str());
+            leaders.extend(topic.map_or(&[None][..], |topic| &topic.leaders));
+        }
+        // A node without a majority still responds, but leads nothing.
+        let isolated = any.filter(|_| self.client.shared.view.is_isolated());
+        let of_node = |id: NodeId| self.nodes.get(&id)?.failure.as_ref().or(isolated);
+        let failures =
+            leaders.into_iter().map(|leader: Option<NodeId>| leader.map_or(any, of_node));
+        let failures = Vec::from_iter(failures.chain(self.lookup_failure.as_ref().map(Some)));
+        let oldest = failures.iter().flatten().min_by_key(|failure| failure.since);
+        let stalled = oldest.map_or(Duration::ZERO, |failure| failure.since.elapsed());
+        if let (true, Some(Failure { error, .. })) = (self.stall.is_due(stalled), oldest) {
+            let (queue, seconds) = (&self.wanted[0].1, stalled.as_secs());
+            tracing::warn!(%queue, "could not receive for {seconds} s; still retrying: {error}");
+        }
+        let outage = oldest.filter(|_| failures.iter().all(Option::is_some));
+        let is_lasting =
+            outage.is_some_and(|it| it.error.throttle_pause().is_none()) && stalled >= OTHERS_WAIT;
+        let state = if is_lasting {
+            ConnectionState::Reconnecting
+        } else {
+            *self.client.shared.view.connection.borrow()
+        };
+        self.state.send_if_modified(|known| std::mem::replace(known, state) != state);
+        // After a reset, nodes reject the old id. Only a lookup shows that the queue is missing.
+        let outage = outage.filter(|failure| !failure.error.is_not_found());
+        outage.map_or(Ok(()), |failure| Err(failure.error.clone()))
+    }
+}
+
+/// Removes a task that has finished, and returns its result.
+fn take_result<T>(
+    task: &mut Option<Task<Result<T>>>,
+    context: &mut Context<'_>,
+) -> Option<Result<T>> {
+    let Poll::Ready(result) = pin!(task.as_mut()?.result()).poll(context) else { return None };
+    *task = None;
+    Some(result.unwrap_or(Err(Error::Closed)))
+}

@@ -1,0 +1,204 @@
+//! Receipts, and the verdicts that their holders send.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use quipu_proto::v1;
+use quipu_types::limits::QUEUE_CALL_ITEMS_MAX;
+use quipu_types::queue::{SettleOutcome, Verdict, checked_pause};
+use quipu_types::{ErrorCode, TopicId, TopicName};
+
+use super::calls::{Queues, millis, rejected};
+use crate::{Error, IntoName, Result};
+
+/// One lock on one record. Any client can settle the record with it. Its text needs no escaping in
+/// a URL, and has everything except the queue's name.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Receipt {
+    /// The record's topic.
+    pub topic: Arc<str>,
+    /// The queue's name.
+    pub queue: Arc<str>,
+    /// The queue's id, which a reset changes.
+    pub queue_id: u64,
+    /// The record's partition.
+    pub partition: u32,
+    /// The record's offset.
+    pub offset: u64,
+    /// The number of the lock.
+    pub lock: u64,
+}
+
+/// A verdict on a locked record.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[must_use = "pass it to Queues::settle"]
+pub struct Settlement {
+    /// The record and its lock.
+    pub receipt: Receipt,
+    /// What to do with the record.
+    pub verdict: Verdict,
+    /// The pause of a nack or a deferral, at most one year. By default, a nack has the queue's
+    /// pause, and a deferral has none.
+    pub pause: Option<Duration>,
+}
+
+impl Receipt {
+    /// Parses the text of a receipt of the queue with this name.
+    ///
+    /// # Errors
+    /// `INVALID_RECEIPT`.
+    pub fn parse(queue: impl IntoName, text: &str) -> Result<Self> {
+        let parsed = fields(text).and_then(|[topic, queue_id, partition, offset, lock]| {
+            Some(Self {
+                topic: topic.into(),
+                queue: queue.into_name(),
+                queue_id: u64::from_str_radix(queue_id, 16).ok()?,
+                partition: partition.parse().ok()?,
+                offset: offset.parse().ok()?,
+                lock: lock.parse().ok()?,
+            })
+        });
+        parsed.ok_or_else(|| {
+            let start = format!("{text:.64}");
+            let text = format!("{start:?} is not a receipt: pass that of a received record");
+            Error::local(ErrorCode::InvalidReceipt, text)
+        })
+    }
+
+    /// [`Verdict::Ack`].
+    pub fn ack(&self) -> Settlement {
+        self.with(Verdict::Ack)
+    }
+
+    /// [`Verdict::Nack`], with the queue's pause.
+    pub fn nack(&self) -> Settlement {
+        self.with(Verdict::Nack)
+    }
+
+    /// [`Verdict::Defer`].
+    pub fn defer(&self, pause: Duration) -> Settlement {
+        Settlement { pause: Some(pause), ..self.with(Verdict::Defer) }
+    }
+
+    /// [`Verdict::Renew`].
+    pub fn renew(&self) -> Settlement {
+        self.with(Verdict::Renew)
+    }
+
+    /// [`Verdict::Reject`].
+    pub fn reject(&self) -> Settlement {
+        self.with(Verdict::Reject)
+    }
+
+    fn with(&self, verdict: Verdict) -> Settlement {
+        Settlement { receipt: self.clone(), verdict, pause: None }
+    }
+}
+
+impl fmt::Display for Receipt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { topic, queue_id, partition, offset, lock, .. } = self;
+        write!(f, "{topic}~{queue_id:x}~{partition}~{offset}~{lock}")
+    }
+}
+
+/// The parts of the text of a receipt or a ticket. The first is the name of a topic.
+pub(super) fn fields<const N: usize>(text: &str) -> Option<[&str; N]> {
+    let fields: [&str; N] = Vec::from_iter(text.splitn(N, '~')).try_into().ok()?;
+    TopicName::readable(fields[0]).is_ok().then_some(fields)
+}
+
+impl Queues {
+    /// Applies verdicts, and returns for each the result that [`Self::settle_one`] describes.
+    /// Partitions are settled concurrently, and the verdicts of one partition in their order.
+    /// If the future is dropped, any of them may have taken effect.
+    pub async fn settle(&self, settlements: &[Settlement]) -> Vec<Result<SettleOutcome>> {
+        let (mut results, mut by_partition) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
+        for (index, Settlement { receipt: it, pause, .. }) in settlements.iter().enumerate() {
+            let partition = (&it.topic, &it.queue, it.queue_id, it.partition);
+            // A node would reject the other verdicts of the request too.
+            match checked_pause(pause.map_or(0, millis)) {
+                Ok(_) => by_partition.entry(partition).or_default().push(index),
+                Err(error) => results.push((index, Err(rejected(error)))),
+            }
+        }
+        let calls = by_partition.into_values().map(|indexes| async move {
+            let mut results = Vec::new();
+            for chunk in indexes.chunks(QUEUE_CALL_ITEMS_MAX) {
+                let chunk = Vec::from_iter(chunk.iter().map(|index| &settlements[*index]));
+                match self.settle_partition(&chunk).await {
+                    Ok(outcomes) => results.extend(outcomes.into_iter().map(Ok)),
+                    Err(error) => results.extend(vec![Err(error); chunk.len()]),
+                }
+            }
+            indexes.into_iter().zip(results)
+        });
+        let settled = join_all(calls).await;
+        results.extend(settled.into_iter().flatten());
+        results.sort_by_key(|(index, _)| *index);
+        results.into_iter().map(|(_, result)| result).collect()
+    }
+
+    /// Applies a verdict. It is safe to repeat. A lost lock is an outcome, and not an error.
+    ///
+    /// # Errors
+    /// `UNKNOWN_QUEUE` if the queue was reset or deleted since the record was received;
+    /// `INVALID_DELAY` for a pause above one year.
+    pub async fn settle_one(&self, settlement: Settlement) -> Result<SettleOutcome> {
+        self.settle(&[settlement]).await.remove(0)
+    }
+
+    async fn settle_partition(&self, settlements: &[&Settlement]) -> Result<Vec<SettleOutcome>> {
+        let Receipt { topic, queue, queue_id, partition, .. } = &settlements[0].receipt;
+        let call = |id: TopicId| {
+            let settlements = settlements.iter().map(|it| v1::Settlement {
+                offset: it.receipt.offset,
+                lock: it.receipt.lock,
+                verdict: v1::settlement::Verdict::encode(it.verdict),
+                pause_ms: it.pause.map(millis),
+            });
+            let (topic_id, name) = (id.to_bytes().to_vec().into(), queue.to_string());
+            let request = v1::SettleRequest {
+                queue: Some(v1::QueueRef { topic_id, name, queue_id: *queue_id }),
+                partition: *partition,
+                settlements: settlements.collect(),
+                timeout_ms: 0,
+            };
+            self.call_leader("settle records of", (topic, *partition), request)
+        };
+        let response = match call(self.shared.topic(topic).await?.id).await {
+            // The receipt may belong to a new topic of the same name.
+            Err(error) if error.code() == Some(ErrorCode::UnknownTopicId) => {
+                call(self.shared.current_topic(topic).await?.id).await?
+            }
+            result => result?,
+        };
+        let outcomes = response.outcomes.into_iter().map(v1::settle_response::Outcome::decode);
+        let outcomes: Option<Vec<_>> = outcomes.collect();
+        outcomes.filter(|it| it.len() == settlements.len()).ok_or_else(|| {
+            Error::stream_ended("settle records of", topic, "the response lacks an outcome")
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_text_of_a_receipt_is_read_back_and_any_other_is_rejected() {
+        let text = "fees.v2~ffffffffffffffff~3~17~5";
+        let receipt = Receipt::parse("billing", text).unwrap();
+        assert_eq!((receipt.partition, receipt.offset, receipt.lock), (3, 17, 5));
+        assert_eq!(receipt.to_string(), text);
+        let long = "é~".repeat(9_999);
+        for text in ["", "f~1~2~3", "f~1~2~3~4~5", "~1~2~3~4", "f~1~4294967296~3~4", &long] {
+            let error = Receipt::parse("billing", text).unwrap_err();
+            assert_eq!(error.code(), Some(ErrorCode::InvalidReceipt));
+            assert!(error.to_string().len() < 200, "{error}");
+        }
+    }
+}
