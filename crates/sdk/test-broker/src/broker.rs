@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures::FutureExt;
 use futures::future::{self, BoxFuture};
 use quipu_client::transport::{Channel, Transport};
-use quipu_client::{Client, ClientBuilder};
+use quipu_client::{Client, ClientBuilder, TimestampMs};
 use quipu_proto::v1;
 
 use crate::service;
@@ -63,5 +63,9 @@ impl Transport for InProcess {
             })
         });
         future::ready(Ok(channel)).boxed()
+    }
+
+    fn now(&self) -> TimestampMs {
+        self.0.read(|state| state.clock.now())
     }
 }

@@ -1,6 +1,7 @@
 //! The settings of a topic.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use quipu_proto::v1;
 use quipu_types::record::TimestampType;
@@ -88,6 +89,12 @@ impl Config {
             }
         }
         Ok(value.to_owned())
+    }
+
+    /// The age at which a node would delete records.
+    pub(crate) fn retention(&self) -> Option<Duration> {
+        let deletes = self.given.get("cleanup-policy").is_none_or(|it| it.contains("delete"));
+        quipu_types::parse_duration(self.given.get("retention-time")?).filter(|_| deletes)
     }
 
     pub(crate) fn entries(&self) -> Vec<v1::ConfigEntry> {

@@ -2,8 +2,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use quipu_types::record::{BatchHeader, ValidatedBatch};
-use quipu_types::{ErrorCode, LeaderEpoch, Offset, ProducerId, Sequence, TimestampMs, limits};
+use quipu_delivery::{Command, Queues, Reply};
+use quipu_types::record::{BatchHeader, Record, ValidatedBatch};
+use quipu_types::{
+    ErrorCode, LeaderEpoch, Offset, ProducerId, Progress, Sequence, TimestampMs, limits,
+};
 
 use crate::refusal::{Refusal, Result};
 
@@ -15,6 +18,7 @@ pub(crate) struct Partition {
     high_watermark: u64,
     /// The headers of each producer's most recent batches, all of one producer epoch.
     producers: BTreeMap<ProducerId, VecDeque<BatchHeader>>,
+    pub(crate) queues: Queues,
 }
 
 /// The header with which a batch is stored.
@@ -117,14 +121,28 @@ impl Partition {
     /// The offset and the timestamp of the first record from `offset` on whose timestamp is at
     /// least `time`.
     pub(crate) fn find(&self, offset: u64, time: TimestampMs) -> Option<(u64, TimestampMs)> {
-        let offset = offset.max(self.log_start);
-        let batches = self.batches[self.batches_below(offset)..].iter();
-        let records = batches.filter(|batch| batch.header().max_timestamp >= time).flat_map(|it| {
+        let found = self.records(Offset::new(offset)).find(|(_, record)| record.timestamp >= time);
+        found.map(|(at, record)| (at.get(), record.timestamp))
+    }
+
+    /// The retained records from `offset` on.
+    pub(crate) fn records(&self, offset: Offset) -> impl Iterator<Item = (Offset, Record)> {
+        let offset = offset.get().max(self.log_start);
+        let records = self.batches[self.batches_below(offset)..].iter().flat_map(|it| {
             let records = quipu_compression::records(it, limits::BATCH_PLAIN_BYTES_MAX);
             records.expect("the batch was decompressed before it was stored").flatten()
         });
-        let mut records = records.map(|(at, record)| (at.get(), record.timestamp));
-        records.find(|(at, timestamp)| *at >= offset && *timestamp >= time)
+        records.skip_while(move |(at, _)| at.get() < offset)
+    }
+
+    pub(crate) fn record(&self, offset: Offset) -> Result<Record> {
+        let found = self.records(offset).next().filter(|(at, _)| *at == offset);
+        found.map(|(_, record)| record).ok_or_else(|| self.out_of_range(offset.get()))
+    }
+
+    pub(crate) fn apply(&mut self, command: &Command) -> Reply {
+        let log = Progress::new(Offset::new(self.log_start), Offset::new(self.high_watermark));
+        self.queues.apply(command, log)
     }
 
     /// Deletes the records below `before`, or all records. Returns the new log start.
@@ -135,6 +153,7 @@ impl Partition {
         }
         self.log_start = self.log_start.max(before);
         self.batches.drain(..self.batches_below(before));
+        self.queues.trim(Offset::new(self.log_start));
         Ok(self.log_start)
     }
 

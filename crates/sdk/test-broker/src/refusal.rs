@@ -4,6 +4,7 @@ use std::fmt::Display;
 
 use prost::Message;
 use quipu_proto::v1;
+use quipu_types::queue::QueueError;
 use quipu_types::{ErrorCode, OperationError, Retry};
 use tonic::{Code, Status};
 
@@ -33,6 +34,12 @@ impl Refusal {
 impl From<quipu_group_state::Refusal> for Refusal {
     fn from(refusal: quipu_group_state::Refusal) -> Self {
         Self { retry: refusal.retry(), ..Self::new(refusal.code(), refusal) }
+    }
+}
+
+impl From<QueueError> for Refusal {
+    fn from(error: QueueError) -> Self {
+        Self { fields: error.fields(), ..Self::new(error.code(), error) }
     }
 }
 

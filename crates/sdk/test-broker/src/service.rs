@@ -1,12 +1,12 @@
 //! The calls that the broker supports, and their gRPC framing.
 
-use std::future::{self, Ready};
+use std::future;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use futures::FutureExt;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
+use futures::{FutureExt, TryFutureExt};
 use prost::Message;
 use quipu_proto::v1;
 use quipu_types::ErrorCode;
@@ -19,7 +19,7 @@ use tonic_prost::ProstCodec;
 
 use crate::refusal::Refusal;
 use crate::state::{Shared, State};
-use crate::{fetch, join, offsets, produce};
+use crate::{fetch, join, offsets, produce, queues};
 
 type HttpRequest = http::Request<Body>;
 type Responding = BoxFuture<'static, http::Response<Body>>;
@@ -53,6 +53,17 @@ pub(crate) fn call(shared: Arc<Shared>, request: HttpRequest) -> Responding {
         }
         "Groups/DescribeGroup" => call.unary(|state, request| offsets::describe(state, request)),
         "Groups/DeleteGroup" => call.unary(offsets::delete_group),
+        "Queues/Declare" => call.unary(queues::declare),
+        "Queues/Alter" => call.unary(queues::alter),
+        "Queues/Reset" => call.unary(queues::reset),
+        "Queues/Delete" => call.unary(queues::delete),
+        "Queues/List" => call.unary(|state, request| queues::list(state, request)),
+        "Queues/Describe" => call.unary(|state, request| queues::describe(state, request)),
+        "Queues/Wait" => call.waiting(queues::records::wait),
+        "Queues/Receive" => call.unary(queues::records::receive),
+        "Queues/Settle" => call.unary(queues::records::settle),
+        "Queues/Cancel" => call.unary(queues::records::cancel),
+        "Queues/WaitSettled" => call.waiting(queues::records::wait_settled),
         "Schemas/RegisterSchema" => call.unary(|state, request| state.registry.register(request)),
         "Schemas/Announce" => call.unary(|state, request| state.registry.announce(request)),
         "Schemas/ListAnnouncements" => {
@@ -80,9 +91,18 @@ impl Call {
         Q: Message + Default + 'static,
         A: Message + 'static,
     {
+        self.waiting(move |shared, it: Q| future::ready(shared.change(|state| run(state, it))))
+    }
+
+    fn waiting<Q, A, F>(self, run: impl Fn(Arc<Shared>, Q) -> F + Send + 'static) -> Responding
+    where
+        Q: Message + Default + 'static,
+        A: Message + 'static,
+        F: Future<Output = Result<A, Refusal>> + Send + 'static,
+    {
         let Self { shared, request } = self;
         let method = Method(Box::new(move |request: Q| {
-            shared.change(|state| run(state, request)).map_err(Status::from)
+            run(Arc::clone(&shared), request).map_err(Status::from).boxed()
         }));
         Box::pin(async move { grpc::<Q, A>().unary(method, request).await })
     }
@@ -96,7 +116,7 @@ impl Call {
         // Tonic is given a named type, because the compiler cannot prove that a future is `Send` if
         // it depends on the lifetime of a trait object.
         let method = Method(Box::new(move |requests: Streaming<Q>| {
-            Ok(ResponseStream(serve(Arc::clone(&shared), requests)))
+            future::ready(Ok(ResponseStream(serve(Arc::clone(&shared), requests)))).boxed()
         }));
         Box::pin(async move { grpc::<Q, A>().streaming(method, request).await })
     }
@@ -120,18 +140,18 @@ impl<A> futures::Stream for ResponseStream<A> {
 }
 
 /// A function in the form in which tonic calls it.
-struct Method<Q, A>(Box<dyn Fn(Q) -> Result<A, Status> + Send>);
+struct Method<Q, A>(Box<dyn Fn(Q) -> BoxFuture<'static, Result<A, Status>> + Send>);
 
-impl<Q, A> Service<Request<Q>> for Method<Q, A> {
+impl<Q, A: 'static> Service<Request<Q>> for Method<Q, A> {
     type Response = Response<A>;
     type Error = Status;
-    type Future = Ready<Result<Response<A>, Status>>;
+    type Future = BoxFuture<'static, Result<Response<A>, Status>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Status>> {
         Poll::Ready(Ok(()))
     }
 
     fn call(&mut self, request: Request<Q>) -> Self::Future {
-        future::ready((self.0)(request.into_inner()).map(Response::new))
+        (self.0)(request.into_inner()).map_ok(Response::new).boxed()
     }
 }

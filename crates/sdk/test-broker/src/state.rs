@@ -1,7 +1,10 @@
 //! The state of a broker, behind one lock.
 
 use parking_lot::{Mutex, MutexGuard};
+use quipu_client::framework::wall;
+use quipu_types::TimestampMs;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::members::Members;
 use crate::registry::Registry;
@@ -15,6 +18,26 @@ pub(crate) struct State {
     /// The number of producer ids that were allocated.
     pub(crate) producers: i64,
     pub(crate) produce_requests: u64,
+    /// The number of queue ids that were allocated.
+    pub(crate) queue_ids: u64,
+    pub(crate) clock: Clock,
+}
+
+/// The time of queues: the system time at the broker's creation, plus tokio's time since then.
+#[derive(Debug)]
+pub(crate) struct Clock(TimestampMs, Instant);
+
+impl Default for Clock {
+    fn default() -> Self {
+        Self(wall(), Instant::now())
+    }
+}
+
+impl Clock {
+    pub(crate) fn now(&self) -> TimestampMs {
+        let elapsed_ms = self.1.elapsed().as_millis().try_into().unwrap_or(i64::MAX);
+        TimestampMs::new(self.0.get().saturating_add(elapsed_ms))
+    }
 }
 
 /// The state, and the signal that wakes the streams that wait for it to change.
@@ -30,7 +53,8 @@ impl Shared {
     }
 
     /// Runs a request. The work that a node does in the background is done here, so that the broker
-    /// needs no task: sessions expire before the request, and groups follow the topics after it.
+    /// needs no task: sessions expire before the request, and groups and queues follow the topics
+    /// after it.
     pub(crate) fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut guard = self.lock();
         let state = &mut *guard;
@@ -40,6 +64,7 @@ impl Shared {
         if state.topics.version() != version {
             state.members.follow(&state.topics);
         }
+        state.topics.admit(state.clock.now());
         drop(guard);
         self.changed.send_replace(());
         result

@@ -2,6 +2,7 @@
 
 mod conformance;
 mod progress;
+mod receiver;
 
 use std::time::Duration;
 

@@ -3,10 +3,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use quipu_delivery::Command;
 use quipu_proto::v1;
+use quipu_types::queue::Queues;
 use quipu_types::record::TimestampType;
 use quipu_types::{
-    ErrorCode, InvalidTopicName, PartitionId, PartitionIndex, TopicId, TopicName, limits,
+    ErrorCode, InvalidTopicName, Offset, PartitionId, PartitionIndex, TimestampMs, TopicId,
+    TopicName, limits,
 };
 
 use crate::config::Config;
@@ -30,7 +33,8 @@ pub(crate) struct Topic {
     pub(crate) id: TopicId,
     pub(crate) name: TopicName,
     pub(crate) config: Config,
-    partitions: Vec<Partition>,
+    pub(crate) partitions: Vec<Partition>,
+    pub(crate) queues: Queues,
     /// The number of partitions that the topic was created with.
     partitions_first: u32,
 }
@@ -62,12 +66,16 @@ impl Topics {
         self.get(id).map(|topic| topic.name.to_string()).unwrap_or_default()
     }
 
-    fn named(&self, name: &str) -> Result<&Topic> {
+    pub(crate) fn named(&self, name: &str) -> Result<&Topic> {
         self.by_name.get(name).ok_or_else(|| unknown_name(name))
     }
 
-    fn named_mut(&mut self, name: &str) -> Result<&mut Topic> {
+    pub(crate) fn named_mut(&mut self, name: &str) -> Result<&mut Topic> {
         self.by_name.get_mut(name).ok_or_else(|| unknown_name(name))
+    }
+
+    pub(crate) fn admit(&mut self, now: TimestampMs) {
+        self.by_name.values_mut().for_each(|topic| topic.admit(now));
     }
 
     /// Lists sorted partitions by topic.
@@ -128,7 +136,8 @@ impl Topics {
         }
         let id = TopicId::from_bytes(u128::from(self.version + 1).to_be_bytes());
         let partitions = (0..partitions_first).map(|_| Partition::default()).collect();
-        let topic = Topic { id, name: name.clone(), config, partitions, partitions_first };
+        let queues = Queues::new();
+        let topic = Topic { id, name: name.clone(), config, partitions, queues, partitions_first };
         let response = v1::CreateTopicResponse { topic: Some(topic.description()), error: None };
         if !request.validate_only {
             self.by_name.insert(name, topic);
@@ -203,6 +212,28 @@ impl Topic {
     pub(crate) fn partition_mut(&mut self, index: u32) -> Result<&mut Partition> {
         let index = self.index(index)?;
         Ok(&mut self.partitions[index])
+    }
+
+    /// Gives each partition the queues of the topic, and admits their new records.
+    fn admit(&mut self, now: TimestampMs) {
+        for (index, partition) in (0..).map(PartitionIndex::new).zip(&mut self.partitions) {
+            let queues = self.queues.values().map(|it| (it.id, it.start(index))).collect();
+            partition.apply(&Command::Sync { counter: partition.queues.counter(), queues });
+            let end = Offset::new(partition.high_watermark());
+            for (name, queue) in &self.queues {
+                while let Some(mut admission) =
+                    partition.queues.admission(queue.id, now, end, usize::MAX)
+                {
+                    for (offset, record) in partition.records(admission.next_offset()) {
+                        admission.push(offset, &record, name, &queue.settings);
+                        if admission.is_complete() {
+                            break;
+                        }
+                    }
+                    partition.apply(&admission.into_command());
+                }
+            }
+        }
     }
 
     fn index(&self, index: u32) -> Result<usize> {

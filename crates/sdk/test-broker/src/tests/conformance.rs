@@ -3,6 +3,7 @@
 
 mod dead_letters;
 mod groups;
+mod queues;
 mod records;
 mod topics;
 mod wire;
@@ -83,6 +84,16 @@ suite! {
         the_positions_in_a_topic_are_deleted_unless_a_member_reads_it,
         an_instance_id_has_one_holder_and_survives_a_restart,
         invalid_requests_about_groups_are_rejected_with_their_codes,
+    ]
+    queues: [
+        eight_receivers_share_one_partition,
+        a_queue_gets_only_its_types_and_a_full_one_does_not_stop_it,
+        sixty_four_keys_keep_their_order_through_retries,
+        a_delayed_record_is_not_early_blocks_no_other_and_can_be_cancelled,
+        waiting_until_handled_has_four_results,
+        each_verdict_has_its_own_result,
+        a_receiver_follows_a_reset_and_new_partitions_until_the_queue_is_deleted,
+        a_queue_keeps_its_settings_until_it_is_altered,
     ]
     dead_letters: [
         a_failed_event_is_retried_before_the_next_of_its_key,

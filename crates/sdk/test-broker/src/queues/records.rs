@@ -1,0 +1,152 @@
+//! The calls that deliver, settle and cancel the records of queues.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quipu_delivery::{Command, Delivery, Reply, Rules, Settlement};
+use quipu_proto::v1;
+use quipu_types::limits::QUEUE_RECEIVE_BYTES_MAX;
+use quipu_types::queue::{self, Handling, QueueId, QueueRecord};
+use quipu_types::record::Record;
+use quipu_types::{ErrorCode, Offset, PartitionId, PartitionIndex, TopicId};
+use tokio::time::{Instant, timeout_at};
+
+use crate::refusal::{Refusal, Result};
+use crate::state::{Shared, State};
+use crate::topics::{parse_id, parse_partition};
+
+fn find(state: &State, queue: &v1::QueueRef) -> Result<(TopicId, Arc<QueueRecord>)> {
+    let (topic, id) = (state.topics.get(parse_id(&queue.topic_id)?)?, QueueId::new(queue.queue_id));
+    Ok((topic.id, Arc::clone(queue::find(topic.name.as_str(), &topic.queues, &queue.name, id)?)))
+}
+
+pub(crate) async fn wait(
+    shared: Arc<Shared>,
+    it: v1::WaitReadyRequest,
+) -> Result<v1::WaitReadyResponse> {
+    let deadline = Instant::now() + Duration::from_millis(it.wait_ms.into());
+    let mut changes = shared.changes();
+    loop {
+        let (ready, next) = shared.read(|state| ready(state, &it.queues))?;
+        let left = deadline.saturating_duration_since(Instant::now());
+        if !ready.is_empty() || left.is_zero() {
+            return Ok(v1::WaitReadyResponse { ready, error: None });
+        }
+        let _ = tokio::time::timeout(left.min(next), changes.changed()).await;
+    }
+}
+
+/// The ready partitions, and the time until another record becomes ready.
+fn ready(state: &State, queues: &[v1::QueueRef]) -> Result<(Vec<v1::ReadyPartition>, Duration)> {
+    let (now, mut ready, mut next) = (state.clock.now(), Vec::new(), i64::MAX);
+    for queue in queues {
+        let (topic, record) = find(state, queue)?;
+        for (partition, log) in (0..).zip(&state.topics.get(topic)?.partitions) {
+            let Some(entries) = log.queues.get(record.id) else { continue };
+            if entries.ready(now, 1) > 0 {
+                ready.push(v1::ReadyPartition { queue_id: queue.queue_id, partition });
+            }
+            next = entries.next_ready_at(now).map_or(next, |at| next.min(at.get()));
+        }
+    }
+    Ok((ready, Duration::from_millis(next.abs_diff(now.get()))))
+}
+
+pub(crate) fn receive(state: &mut State, it: v1::ReceiveRequest) -> Result<v1::ReceiveResponse> {
+    let ((topic, queue), now) = (find(state, &it.queue.unwrap_or_default())?, state.clock.now());
+    let partition = state.topics.get_mut(topic)?.partition_mut(it.partition)?;
+    let limit = u32::try_from(QUEUE_RECEIVE_BYTES_MAX).expect("8 MiB");
+    let command = Command::Receive {
+        queue: queue.id,
+        now,
+        rules: Rules::from(&queue.settings),
+        records_max: it.max_records,
+        bytes_max: if it.max_bytes == 0 { limit } else { it.max_bytes },
+    };
+    let Reply::Received(deliveries) = partition.apply(&command) else {
+        unreachable!("every change gives the partitions their queues");
+    };
+    let runs = deliveries.chunk_by(|a, b| a.offset.plus(1) == b.offset);
+    let records = runs.flat_map(|run| run.iter().zip(partition.records(run[0].offset)));
+    Ok(v1::ReceiveResponse {
+        records: records.map(|(delivery, (_, record))| locked(delivery, record)).collect(),
+        lock_ms: queue.settings.lock.as_millis().try_into().expect("at most 12 hours"),
+        dead_letters: queue.settings.dead_letters.clone(),
+        has_more: partition.queues.get(queue.id).is_some_and(|it| it.ready(now, 1) > 0),
+        error: None,
+    })
+}
+
+fn locked(delivery: &Delivery, record: Record) -> v1::LockedRecord {
+    let headers = record.headers.iter().map(|it| (it.key().to_owned(), it.value().cloned()));
+    v1::LockedRecord {
+        offset: delivery.offset.get(),
+        timestamp_ms: record.timestamp.get(),
+        headers: headers.map(|(name, value)| v1::LockedHeader { name, value }).collect(),
+        key: record.key,
+        value: record.value,
+        lock: delivery.lock,
+        deliveries: delivery.deliveries,
+        is_exhausted: delivery.is_exhausted,
+        is_alone: delivery.is_alone,
+    }
+}
+
+pub(crate) fn settle(state: &mut State, it: v1::SettleRequest) -> Result<v1::SettleResponse> {
+    let ((topic, queue), now) = (find(state, &it.queue.unwrap_or_default())?, state.clock.now());
+    let mut settlements = Vec::new();
+    for v1::Settlement { offset, lock, verdict, pause_ms } in it.settlements {
+        let verdict = v1::settlement::Verdict::decode(verdict)
+            .ok_or_else(|| Refusal::new(ErrorCode::Malformed, "a settlement has no verdict"))?;
+        settlements.push(Settlement { offset: Offset::new(offset), lock, verdict, pause_ms });
+    }
+    let rules = Rules::from(&queue.settings);
+    let command = Command::Settle { queue: queue.id, now, rules, settlements };
+    let partition = state.topics.get_mut(topic)?.partition_mut(it.partition)?;
+    let Reply::Settled(outcomes) = partition.apply(&command) else {
+        unreachable!("every change gives the partitions their queues");
+    };
+    let outcomes = outcomes.into_iter().map(v1::settle_response::Outcome::encode).collect();
+    Ok(v1::SettleResponse { outcomes, error: None })
+}
+
+pub(crate) fn cancel(
+    state: &mut State,
+    it: v1::CancelDelayedRequest,
+) -> Result<v1::CancelDelayedResponse> {
+    let (id, offset) = (parse_partition(&it.topic_id, it.partition)?, Offset::new(it.offset));
+    let record = state.topics.partition(id)?.record(offset)?;
+    let refused = |code, why| Refusal::new(code, format!("cannot cancel offset {offset}: {why}"));
+    let due = quipu_delivery::due(&record)
+        .ok_or_else(|| refused(ErrorCode::InvalidDelay, "the record has no due time"))?;
+    let topic = state.topics.get_mut(id.topic)?;
+    let queues = topic.queues.iter();
+    let queues = queues.filter(|(name, it)| quipu_delivery::delivers(&record, name, &it.settings));
+    let command = Command::Cancel { queues: queues.map(|(_, it)| it.id).collect(), offset, due };
+    let partition = topic.partition_mut(it.partition)?;
+    match (due > state.clock.now()).then(|| partition.apply(&command)) {
+        Some(Reply::Done) => Ok(v1::CancelDelayedResponse::default()),
+        Some(Reply::Full) => Err(refused(ErrorCode::QueueFull, "the queues are full")),
+        _ => Err(refused(ErrorCode::TooLate, "the record is already due")),
+    }
+}
+
+pub(crate) async fn wait_settled(
+    shared: Arc<Shared>,
+    it: v1::WaitSettledRequest,
+) -> Result<v1::WaitSettledResponse> {
+    let deadline = Instant::now() + Duration::from_millis(it.wait_ms.into());
+    let (queue, mut changes) = (it.queue.unwrap_or_default(), shared.changes());
+    let (index, offset) = (PartitionIndex::new(it.partition), Offset::new(it.offset));
+    loop {
+        let handling = shared.read(|state| -> Result<_> {
+            let (topic, queue) = find(state, &queue)?;
+            let queues = &state.topics.partition(PartitionId::new(topic, index))?.queues;
+            Ok(queues.get(queue.id).map_or(Handling::Pending, |queue| queue.handling(offset)))
+        })?;
+        if handling != Handling::Pending || timeout_at(deadline, changes.changed()).await.is_err() {
+            let handling = v1::wait_settled_response::Handling::encode(handling);
+            return Ok(v1::WaitSettledResponse { handling, error: None });
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! The client's receiver of queues, in paused time and with responses that are late or lost.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use futures::future::BoxFuture;
+use futures::{FutureExt, TryFutureExt};
+use parking_lot::Mutex;
+use quipu_client::queue::{NewQueue, Receiver};
+use quipu_client::transport::{Channel, Transport};
+use quipu_client::{Client, NewRecord, NewTopic};
+use tokio::time::{Instant, sleep, timeout};
+use tonic::Status;
+use tonic::codegen::Service;
+
+use crate::MemoryBroker;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    Late(Duration),
+    Lost,
+}
+
+/// Applies a fault to the response to the first `Receive`.
+#[derive(Debug)]
+struct Faulty(Arc<dyn Transport>, Arc<Mutex<Option<Fault>>>);
+
+impl Transport for Faulty {
+    fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Channel>> {
+        let fault = Arc::clone(&self.1);
+        let wrap = |channel: Channel| {
+            Channel::new(move |request| {
+                let fault = fault.lock().take_if(|_| request.uri().path().ends_with("/Receive"));
+                let calling = channel.clone().call(request);
+                Box::pin(async move {
+                    let response = calling.await;
+                    match fault {
+                        Some(Fault::Lost) => return Err(Status::unavailable("lost")),
+                        Some(Fault::Late(time)) => sleep(time).await,
+                        None => {}
+                    }
+                    response
+                })
+            })
+        };
+        self.0.connect(address).map_ok(wrap).boxed()
+    }
+}
+
+/// A client of a queue whose partitions have `records` each.
+async fn client(partitions: u32, records: u32, fault: Option<Fault>) -> Result<Client> {
+    let mut builder = MemoryBroker::new().client_builder();
+    if fault.is_some() {
+        let (_, transport) = builder.prepare().await?;
+        builder = builder.transport(Faulty(transport, Arc::new(Mutex::new(fault))));
+    }
+    let client = Box::pin(builder.connect()).await?;
+    client.admin().create_topic(NewTopic::new("fees").partitions(partitions)).await?;
+    client.queues().declare(NewQueue::new("fees", "q")).await?;
+    for n in 0..partitions * records {
+        client.publish(NewRecord::new("fees", "").partition(n % partitions)).await?;
+    }
+    Ok(client)
+}
+
+fn receiver(client: &Client) -> Receiver {
+    client.queues().receiver([("fees", "q")])
+}
+
+async fn deliveries(receiver: &mut Receiver, max: usize, wait: Duration) -> Result<Vec<u32>> {
+    Ok(receiver.receive(max, wait).await?.iter().map(|it| it.deliveries).collect())
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_records_of_an_abandoned_receive_do_not_use_up_a_delivery() -> Result<()> {
+    for then in ["close", "stay idle", "take fewer"] {
+        let client = client(1, 2, Some(Fault::Late(SECOND))).await?;
+        let (mut first, mut counts, mut wait) = (receiver(&client), Vec::new(), 5 * SECOND);
+        timeout(SECOND / 2, first.receive(2, Duration::MAX)).await.unwrap_err();
+        match then {
+            "close" => wait = first.close().map(|()| Duration::ZERO).await,
+            "take fewer" => counts = deliveries(&mut first, 1, wait).await?,
+            _ => {}
+        }
+        counts.extend(deliveries(&mut receiver(&client), 2, wait).await?);
+        assert_eq!(counts, [1, 1], "{then}");
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_or_late_response_delays_only_its_own_records() -> Result<()> {
+    for fault in [Fault::Lost, Fault::Late(60 * SECOND)] {
+        let (mut receiver, begun) = (receiver(&client(2, 1, Some(fault)).await?), Instant::now());
+        assert_eq!(deliveries(&mut receiver, 1, Duration::MAX).await?, [1]);
+        assert!(begun.elapsed() < SECOND, "{fault:?}");
+        assert_eq!(deliveries(&mut receiver, 1, Duration::MAX).await?, [2]);
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backlog_starves_no_partition_whether_or_not_the_receiver_is_reused() -> Result<()> {
+    let client = client(3, 100, None).await?;
+    let (mut reused, mut in_turn, mut at_random) = (receiver(&client), Vec::new(), BTreeSet::new());
+    for _ in 0..60 {
+        in_turn.push(reused.receive(1, SECOND).await?[0].record.partition);
+        at_random.insert(receiver(&client).receive(1, Duration::ZERO).await?[0].record.partition);
+    }
+    assert!(in_turn.chunks(3).all(|round| BTreeSet::from_iter(round).len() == 3), "{in_turn:?}");
+    assert_eq!(at_random.len(), 3);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_delay_of_three_days_follows_paused_time() -> Result<()> {
+    let (client, delay) = (client(1, 0, None).await?, Duration::from_hours(72));
+    sleep(60 * SECOND).await;
+    let begun = Instant::now();
+    client.publish(client.queues().delay(NewRecord::new("fees", ""), delay).await?).await?;
+    assert!(receiver(&client).ready(Duration::MAX).await?);
+    assert!((delay..delay + SECOND).contains(&begun.elapsed()), "{:?}", begun.elapsed());
+    Ok(())
+}
