@@ -17,15 +17,17 @@ use quipu_types::dead_letters::{GROUP, Settled, TOPIC_SUFFIX};
 use quipu_types::limits::OFFSET_METADATA_BYTES_MAX;
 use serde::Serialize;
 
+mod failure;
 mod letter;
 mod readers;
 mod writer;
 
+pub use failure::Failure;
 pub use letter::{DeadLetter, REDRIVE_GROUP, REDRIVE_ORIGIN};
 pub(crate) use letter::{is_for_others, is_letter, place, redrives};
 pub use readers::{Readers, Unread};
-pub use writer::topic_of;
-pub(crate) use writer::{FailureDetails, Writer};
+pub use writer::{DeadLetterWriter, topic_of};
+pub(crate) use writer::{FailureDetails, RENEWALS_PER_LOCK};
 
 /// Number of open dead letters that are copied to the end of their partition at a time.
 const MOVED_AT_ONCE: usize = 1_000;
@@ -69,8 +71,8 @@ pub struct DeadLetterTopic {
     pub kept: u64,
 }
 
-/// The group that is to handle a redriven event. Other readers of the topic see the event too: only
-/// [`crate::Worker`]s skip events that are meant for other groups.
+/// The group or queue that is to handle a redriven event. Other readers of the topic see the event
+/// too: only [`crate::Worker`]s and queues skip events that are meant for others.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Audience<'a> {
     /// The group that dead-lettered the event.

@@ -1,7 +1,7 @@
 //! A framework for services that handle events: retries, dead letters and circuit breakers, on top
 //! of [`quipu_client`].
 //!
-//! - A [`Worker`] calls a handler for each event of a subscription, retries it, and stores a dead
+//! - A [`Worker`] calls a handler for each event of a group or queue, retries it, and stores a dead
 //!   letter when no attempt succeeds. [`DeadLetters`] lists, redrives and discards dead letters. A
 //!   [`Breaker`] suspends calls to a dependency that keeps failing.
 //! - Must not know: the wire protocol. It reaches a cluster only through the client.
@@ -9,6 +9,7 @@
 //! - Invariant: an event counts as processed after its handler succeeded or its dead letter is
 //!   stored, never before.
 //! - Tests against fake servers are in `crates/sdk/client/tests/cluster`, where those servers are.
+//!   Tests on queues are in `crates/sdk/events/tests`, which has the memory broker.
 //! - Start reading at [`Worker`].
 
 #![warn(missing_docs)]
@@ -20,7 +21,8 @@ mod worker;
 
 pub use breaker::{Breaker, BreakerBuilder, BreakerOpen, CallError};
 pub use dead_letters::{
-    Audience, DeadLetter, DeadLetterTopic, DeadLetters, OpenLetters, Readers, RedriveError, Unread,
+    Audience, DeadLetter, DeadLetterTopic, DeadLetterWriter, DeadLetters, Failure, OpenLetters,
+    Readers, RedriveError, Unread,
 };
 #[doc(hidden)]
 pub use dead_letters::{REDRIVE_GROUP, REDRIVE_ORIGIN, topic_of as dead_letter_topic};

@@ -1,51 +1,34 @@
 //! Reliable event processing, with retries, back-off and dead letters.
 
-use std::future::Future;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_client::framework::{self, Handle, SkipReason, skipped, spawn_owned, wall, with_jitter};
-use quipu_client::{
-    ConsumerBuilder, ConsumerState, Corrupt, Error, IntoName, Message, Record, Result, RunError,
-    TraceContext, stop_signal,
-};
+use quipu_client::{ConsumerBuilder, ConsumerState, Error, IntoName, Result, stop_signal};
 use quipu_types::dead_letters::TOPIC_SUFFIX;
-use quipu_types::{Retry, TimestampMs};
-use tokio::sync::{SemaphorePermit, watch};
-use tokio::time::{Instant, timeout};
-use tracing::Instrument;
+use tokio::sync::watch;
 
-use crate::dead_letters::{
-    FailureDetails, Writer, is_for_others, is_letter, place, redrives, topic_of,
-};
+use crate::dead_letters::{DeadLetterWriter, topic_of};
 use crate::metrics;
 
 mod attempt;
+mod group;
+mod locks;
 mod nack;
+mod queue;
 mod retries;
+mod work;
 
 pub use attempt::Attempt;
-pub(crate) use nack::Failure;
-use nack::NackAction;
+use group::GroupWork;
 pub use nack::{Nack, retry_errors};
+use queue::QueueWork;
 pub use retries::Retries;
+use work::Work;
 
 /// Default time for which running handlers may continue after a stop. This time plus the shutdown
 /// steps that follow is less than Kubernetes' grace period of 30 s.
 const HANDLERS_WAIT: Duration = Duration::from_secs(20);
-/// Timeout for committing positions after the handlers have finished or were aborted. The final
-/// commit and leaving the group may take another 4 s.
-const SHUTDOWN_WAIT: Duration = Duration::from_secs(5);
-/// How long an aborted handler task may take to exit. A task that blocks its thread does not exit.
-const ABORT_WAIT: Duration = Duration::from_secs(5);
-/// Pause before retrying a dead letter that could not be stored.
-const LETTER_PAUSE: Duration = Duration::from_secs(1);
-/// Minimum pause between attempts, regardless of what the handler requests, to prevent a busy loop.
-const PAUSE_MIN: Duration = Duration::from_millis(10);
-/// Maximum pause between attempts, one year. A longer one might overflow an instant.
-const PAUSE_MAX: Duration = Duration::from_secs(365 * 24 * 3_600);
-/// Interval for checking whether a waiting event still belongs to this member.
-const OWNERSHIP_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Calls a handler for every event of a subscription. It retries when the handler fails, and stores
 /// a dead letter when no attempt succeeds. Create one with [`Worker::new`].
@@ -96,6 +79,20 @@ const OWNERSHIP_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// # Ok(())
 /// # }
 /// ```
+///
+/// # On a queue
+/// With [`ConsumerBuilder::queue`], the worker creates the queue in each topic if it is missing. An
+/// existing queue keeps its settings, and the worker warns if they differ from those given here.
+///
+/// - Each event is locked and settled by itself. The worker renews the lock while the handler runs,
+///   which needs a thread of the runtime that is not blocked.
+/// - Events have no order, unless the queue has [`Self::order_by_key`].
+/// - The broker counts the attempts, including those that end in a crash. After two expired locks,
+///   an event is handled while no other is.
+/// - After a handler returns the error of an open breaker, the worker receives nothing until that
+///   breaker allows calls again.
+/// - If a dead letter cannot be stored, the worker logs an error and continues. The event stays.
+/// - At a stop, an aborted handler counts as a failed attempt.
 #[derive(Clone, Debug)]
 #[must_use = "call run()"]
 pub struct Worker {
@@ -103,28 +100,8 @@ pub struct Worker {
     retries: Retries,
     letters: Arc<str>,
     handlers_wait: Duration,
-}
-
-/// The state that the handlers of one run share.
-struct Work<'a, H> {
-    handler: Arc<H>,
-    retries: Retries,
-    letters: &'a str,
-    writer: Writer,
-    service: &'a str,
-    group: Arc<str>,
-    /// Topics and aliases that are subscribed by name.
-    named: Vec<String>,
-    /// Set when no further events may be started.
-    stopping: watch::Sender<bool>,
-    processing_timeout: Duration,
-}
-
-/// The failure history of an event.
-#[derive(Default)]
-struct FailureHistory {
-    failures: u32,
-    first_failed_at: Option<TimestampMs>,
+    /// The settings that were given, in the form that a queue takes.
+    settings: BTreeMap<String, String>,
 }
 
 impl Worker {
@@ -132,13 +109,18 @@ impl Worker {
     pub fn new(builder: ConsumerBuilder) -> Self {
         let letters = format!("{{topic}}{TOPIC_SUFFIX}").as_str().into();
         let (retries, handlers_wait) = (Retries::default(), HANDLERS_WAIT);
-        Self { builder, retries, letters, handlers_wait }
+        Self { builder, retries, letters, handlers_wait, settings: BTreeMap::new() }
+    }
+
+    fn set<const N: usize>(mut self, settings: [(&str, String); N]) -> Self {
+        self.settings.extend(settings.map(|(key, value)| (key.to_owned(), value)));
+        self
     }
 
     /// Sets the number of attempts per event and the pauses between them. See [`Retries`] for the
     /// defaults.
     pub fn retries(self, retries: Retries) -> Self {
-        Self { retries, ..self }
+        Self { retries, ..self }.set(retries.settings())
     }
 
     /// Sets the name template of the dead-letter topic. `{topic}` is the event's topic, `{1}` is
@@ -146,7 +128,28 @@ impl Worker {
     /// `healthtech.patient.events`, `{1}.dlq.{2}` gives `healthtech.dlq.patient`. Default:
     /// `{topic}.dlq`. The topic is created when it is first needed.
     pub fn dead_letters(self, topic: impl IntoName) -> Self {
-        Self { letters: topic.into_name(), ..self }
+        let letters = topic.into_name();
+        let setting = ("dead-letters", letters.to_string());
+        Self { letters, ..self }.set([setting])
+    }
+
+    /// How long a queue waits before it delivers the events of a crashed worker again: 1 s to 12 h,
+    /// by default 30 s. It does not limit a handler's time.
+    pub fn lock(self, time: Duration) -> Self {
+        self.set([("lock", format!("{}ms", time.as_millis()))])
+    }
+
+    /// Makes a queue deliver an event only after the earlier events of its key are settled. The
+    /// worker does not start if the queue exists without this order.
+    pub fn order_by_key(self) -> Self {
+        self.set([("order", "key".to_owned())])
+    }
+
+    /// Makes a queue deliver only events with one of these values of `ce_type`. The worker does not
+    /// start if the queue exists with other types.
+    pub fn types(self, names: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        let names: Vec<String> = names.into_iter().map(Into::into).collect();
+        self.set([("types", names.join(","))])
     }
 
     /// How long running handlers may continue after [`Self::run_until`] is stopped. Default: 20 s.
@@ -181,7 +184,8 @@ impl Worker {
     /// # Errors
     /// The same as for [`ConsumerBuilder::join`] and the items of a [`quipu_client::Consumer`], and
     /// any error that makes it impossible to store a dead letter. The next member handles the
-    /// unprocessed events again.
+    /// unprocessed events again. On a queue: it cannot be declared or read, for example
+    /// `UNKNOWN_QUEUE` after its deletion. A reset does not stop the worker.
     pub async fn run_until<F, T>(
         self,
         handler: impl Fn(Attempt) -> F + Send + Sync + 'static,
@@ -203,7 +207,15 @@ impl Worker {
         stopping: watch::Sender<bool>,
         joined: impl FnOnce(watch::Receiver<ConsumerState>),
     ) -> Result<()> {
-        let Self { builder, retries, letters, handlers_wait } = self;
+        let Self { builder, retries, letters, handlers_wait, settings } = self;
+        let subscription = builder.queue_subscription()?;
+        // A group always keeps the order by key.
+        let for_queues = ["lock", "types"].into_iter().find(|key| settings.contains_key(*key));
+        if let (None, Some(option)) = (&subscription, for_queues) {
+            return Err(Error::invalid(format!(
+                "{option}() applies only to queues: remove it, or subscribe with queue()"
+            )));
+        }
         let client = builder.client();
         metrics::describe();
         for topic in builder.topics() {
@@ -215,251 +227,26 @@ impl Worker {
             metrics::dead_letter_retries(client.service(), is_done, 0);
         }
         let named = builder.topics().to_vec();
-        let mut consumer = Box::pin(builder.for_worker().join()).await?;
-        joined(consumer.state());
-        let work = Work {
-            handler: Arc::new(handler),
-            retries,
-            letters: &letters,
-            writer: Writer::new(client.clone())?,
-            service: client.service(),
-            group: consumer.group().into(),
+        let (handler, writer) = (Arc::new(handler), Arc::new(DeadLetterWriter::new(&client)?));
+        let work = |reader, processing_timeout| Work {
+            handler,
+            writer,
+            reader,
             named,
             stopping,
-            processing_timeout: consumer.processing_timeout(),
+            processing_timeout,
         };
-        let is_ending = || {
-            work.stopping.send_replace(true);
-        };
-        let process = |message| work.process(message);
-        let worked = consumer.work_until(process, stop, handlers_wait, is_ending).await;
-        let ended = worked.map_err(|error| match error {
-            RunError::Consumer(error) | RunError::Handler { error, .. } => error,
-        });
-        let left = consumer.shutdown(SHUTDOWN_WAIT).await;
-        ended.and(left)
-    }
-}
-
-impl<H, F> Work<'_, H>
-where
-    H: Fn(Attempt) -> F + Send + Sync + 'static,
-    F: Future<Output = std::result::Result<(), Nack>> + Send + 'static,
-{
-    /// Calls the handler until the event is processed, dead-lettered, or left for the next start.
-    async fn process(&self, message: Message) -> Result<(), RunError<Error>> {
-        let handle = Arc::clone(&message.handle);
-        let undecodable = message.undecodable.clone();
-        let event = message.into_record();
-        if let Some(undecodable) = undecodable {
-            let event = place(event, &undecodable);
-            let nack = Nack::dead_letter(Corrupt::clone(&undecodable.corrupt));
-            let given_up =
-                self.store_dead_letter(&handle, &event, &nack, &FailureHistory::default()).await;
-            return given_up.map_err(RunError::Consumer);
-        }
-        if let Some(reason) = self.skip_reason(&event) {
-            skipped(self.service, &event.topic, reason, 1);
-            handle.ack_later();
-            return Ok(());
-        }
-        let times = handle.crash_count();
-        let mut history =
-            FailureHistory { failures: times, first_failed_at: (times > 0).then(wall) };
-        loop {
-            let is_alone = handle.is_suspect();
-            let Some(turn) = self.turn(&handle, is_alone).await else { return Ok(()) };
-            if !handle.begin(is_alone).await {
-                // The partition's new owner handles the event.
-                return Ok(());
+        if let Some(queue) = subscription {
+            for topic in builder.topics() {
+                Box::pin(queue::declare(&client, topic, &queue, &settings)).await?;
             }
-            let pause = self.attempt(&handle, &event, &mut history, turn, is_alone).await;
-            let Some(pause) = pause.map_err(RunError::Consumer)? else { return Ok(()) };
-            if !self.wait_for_retry(pause, &handle).await {
-                return Ok(());
-            }
+            let work =
+                QueueWork::new(work(queue.name, queue.processing_timeout), queue.concurrency);
+            return Box::pin(work.run(stop, handlers_wait, joined)).await;
         }
-    }
-
-    /// Waits for a permit to handle the event. Returns `None` if the worker is stopping.
-    async fn turn<'a>(&self, handle: &'a Handle, is_alone: bool) -> Option<SemaphorePermit<'a>> {
-        let mut stopping = self.stopping.subscribe();
-        tokio::select! {
-            biased;
-            _ = stopping.wait_for(|is_stopping| *is_stopping) => None,
-            turn = handle.turn(is_alone) => Some(turn),
-        }
-    }
-
-    /// Calls the handler once, unless the event has already crashed too many processes. Returns the
-    /// pause before the next attempt, or `None` if the event is settled.
-    async fn attempt(
-        &self,
-        handle: &Handle,
-        event: &Record,
-        history: &mut FailureHistory,
-        turn: SemaphorePermit<'_>,
-        is_alone: bool,
-    ) -> Result<Option<Duration>> {
-        let called = if self.retries.pause(history.failures).is_some() {
-            let attempt = Attempt::numbered(event.clone(), history.failures + 1);
-            handle.measure(self.call(attempt)).await
-        } else {
-            let times = history.failures;
-            // Subtract one, because `judge` counts the `Nack` below as a further failure.
-            history.failures -= 1;
-            Err(Nack::dead_letter(format!(
-                "the process exited, or lost its membership, {times} times while it handled this \
-                 event in isolation"
-            )))
-        };
-        // If the event is handled in isolation, keep its permits until its outcome is stored,
-        // because the next event may crash the process.
-        let alone = is_alone.then_some(turn);
-        let pause = match called {
-            Ok(()) => {
-                self.settled(event, true);
-                handle.ack_later();
-                None
-            }
-            Err(nack) => {
-                if nack.is_failure() {
-                    handle.count_error();
-                }
-                let pause = self.judge(event, &nack, history);
-                if pause.is_none() {
-                    self.store_dead_letter(handle, event, &nack, history).await?;
-                }
-                pause
-            }
-        };
-        if alone.is_some() {
-            handle.end().await;
-        }
-        Ok(pause)
-    }
-
-    /// Calls the handler in a task of its own.
-    async fn call(&self, attempt: Attempt) -> std::result::Result<(), Nack> {
-        let handler = Arc::clone(&self.handler);
-        let context = TraceContext::of_headers(&attempt.headers);
-        let progress = Arc::clone(&attempt.progress);
-        let called = context.scope(async move { handler(attempt).await });
-        let mut task = spawn_owned(called.in_current_span());
-        let mut ended = loop {
-            tokio::select! {
-                biased;
-                () = progress.notified() => {}
-                ended = timeout(self.processing_timeout, task.result()) => break ended,
-            }
-        };
-        if ended.is_err() {
-            task.abort();
-            ended = timeout(ABORT_WAIT, task.result()).await;
-        }
-        let limit = self.processing_timeout.as_secs_f64();
-        let late = format!("the handler did not finish within {limit} s");
-        match ended {
-            Ok(Ok(result)) => result,
-            Ok(Err(error)) => Err(match error.try_into_panic() {
-                Ok(payload) => Nack::panicked(&*payload),
-                Err(_) => late.into(),
-            }),
-            Err(_) => Err(Nack::dead_letter(late + ", and blocks its thread")),
-        }
-    }
-
-    /// The reason to skip an event without calling the handler, if there is one.
-    fn skip_reason(&self, event: &Record) -> Option<SkipReason> {
-        if is_for_others(event, &self.group) {
-            return Some(SkipReason::Redriven);
-        }
-        let is_named = |name: &Arc<str>| self.named.iter().any(|named| **named == **name);
-        let aliases = || framework::aliases_of(&self.writer.client, &event.topic);
-        (is_letter(event) && !is_named(&event.topic) && !aliases().iter().any(is_named))
-            .then_some(SkipReason::DeadLetter)
-    }
-
-    /// Counts the failure, unless the event is only deferred, and returns the pause before the next
-    /// attempt. `None` means that the event must be dead-lettered.
-    fn judge(&self, event: &Record, nack: &Nack, history: &mut FailureHistory) -> Option<Duration> {
-        let Record { topic, partition, offset, .. } = event;
-        if let NackAction::Defer(pause) = nack.verdict {
-            tracing::debug!(%topic, partition, offset, why = %nack, ?pause, "deferring an event");
-            return Some(pause);
-        }
-        history.failures += 1;
-        history.first_failed_at.get_or_insert_with(wall);
-        let due = self.retries.pause(history.failures);
-        let pause = match nack.verdict {
-            NackAction::Retry(wanted) => due.map(|due| wanted.unwrap_or(due)),
-            NackAction::DeadLetter | NackAction::Defer(_) => None,
-        };
-        let attempt = history.failures;
-        tracing::warn!(%topic, partition, offset, attempt, error = %nack, ?pause, "cannot handle an event");
-        pause
-    }
-
-    /// Stores the dead letter. Only then does the event count as processed.
-    async fn store_dead_letter(
-        &self,
-        handle: &Handle,
-        event: &Record,
-        nack: &Nack,
-        history: &FailureHistory,
-    ) -> Result<()> {
-        self.settled(event, false);
-        // Do not create a dead letter for an event that is already a dead letter.
-        if is_letter(event) {
-            handle.ack_later();
-            return Ok(());
-        }
-        let letters = topic_of(self.letters, &event.topic)?;
-        let failed_at = wall();
-        let given = FailureDetails {
-            group: &self.group,
-            service: self.service,
-            attempts: history.failures,
-            failure: &nack.failure,
-            first_failed_at: history.first_failed_at.unwrap_or(failed_at),
-            failed_at,
-        };
-        while let Err(error) = self.writer.write(event, &given, &letters).await {
-            let Record { topic, partition, offset, .. } = event;
-            tracing::error!(%topic, partition, offset, %letters, %error, "cannot store the dead letter; the event stays unprocessed");
-            if error.retry() == Retry::Never {
-                return Err(error);
-            }
-            if !self.wait_for_retry(with_jitter(LETTER_PAUSE), handle).await {
-                return Ok(());
-            }
-        }
-        metrics::dead_letters(self.service, &event.topic, 1);
-        handle.ack_later();
-        Ok(())
-    }
-
-    /// Counts the outcome of an event that was redriven from a dead letter.
-    fn settled(&self, event: &Record, is_done: bool) {
-        if redrives(event) > 0 {
-            metrics::dead_letter_retries(self.service, is_done, 1);
-        }
-    }
-
-    /// Waits for `pause`. Returns whether the event still belongs to this member and the worker is
-    /// not stopping.
-    async fn wait_for_retry(&self, pause: Duration, handle: &Handle) -> bool {
-        let until = Instant::now() + pause.clamp(PAUSE_MIN, PAUSE_MAX);
-        let mut stopping = self.stopping.subscribe();
-        loop {
-            let next_check = until.min(Instant::now() + OWNERSHIP_POLL_INTERVAL);
-            let stopped = stopping.wait_for(|is_stopping| *is_stopping);
-            if tokio::time::timeout_at(next_check, stopped).await.is_ok() || handle.is_leaving() {
-                return false;
-            }
-            if next_check == until {
-                return true;
-            }
-        }
+        let consumer = Box::pin(builder.for_worker().join()).await?;
+        joined(consumer.state());
+        let work = work(consumer.group().into(), consumer.processing_timeout());
+        Box::pin(GroupWork { work, retries, letters }.run(consumer, stop, handlers_wait)).await
     }
 }

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use quipu_client::framework::{REDRIVE_TIMESTAMP, Undecodable};
 use quipu_client::{Error, NewRecord, Record, Result};
 use quipu_types::TimestampMs;
+pub use quipu_types::dead_letters::REDRIVE_GROUP;
 use quipu_types::dead_letters::{REDRIVE_COUNT as REDRIVES, origin};
+use quipu_types::queue::DUE_HEADER;
 use quipu_types::record::RecordHeader;
 
 use super::{Audience, FailureDetails};
@@ -23,9 +25,8 @@ const ERROR_TYPE: &str = "quipu-dlq-error-type";
 const ERROR: &str = "quipu-dlq-error";
 const FIRST_FAILED: &str = "quipu-dlq-first-failed-at";
 const FAILED: &str = "quipu-dlq-failed-at";
+const METADATA: &str = "quipu-dlq-meta-";
 
-/// The group for which a redriven event is meant.
-pub const REDRIVE_GROUP: &str = "quipu-redrive-group";
 /// Where a redriven event was first stored, as `topic/partition@offset`. It is set at the first
 /// redrive, and is kept by later dead letters and redrives.
 pub const REDRIVE_ORIGIN: &str = "quipu-redrive-origin";
@@ -40,9 +41,6 @@ const TOO_LARGE: &str = "quipu-dlq-too-large";
 /// The headers in which other systems store the source topic of a dead letter: the header that
 /// Spring uses, and an older header.
 const FOREIGN_TOPICS: [&str; 2] = ["kafka_dlt-original-topic", "x-original-topic"];
-
-/// Maximum length of the stored error text.
-const ERROR_BYTES_MAX: usize = 4_096;
 
 /// An event that a service failed to process, with the reason. A field is `None` if the dead letter
 /// lacks the corresponding header, which happens if another system wrote the dead letter.
@@ -59,7 +57,7 @@ pub struct DeadLetter {
     pub offset: Option<u64>,
     /// The event's original timestamp.
     pub timestamp: Option<TimestampMs>,
-    /// The group that dead-lettered the event.
+    /// The group or queue that dead-lettered the event.
     pub group: Option<String>,
     /// The service that dead-lettered the event.
     pub service: Option<String>,
@@ -98,6 +96,13 @@ impl DeadLetter {
             redrives: redrives(&record),
             record,
         }
+    }
+
+    /// The pairs of [`crate::Failure::metadata`].
+    pub fn metadata(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.record.headers.iter().filter_map(|header| {
+            Some((header.key().strip_prefix(METADATA)?, str::from_utf8(header.value()?).ok()?))
+        })
     }
 
     /// Whether the dead letter contains its event. If a whole batch could not
@@ -218,15 +223,20 @@ pub(super) fn write(event: &Record, given: &FailureDetails<'_>, to: &str) -> New
         header(PARTITION, event.partition),
         header(OFFSET, event.offset),
         header(TIMESTAMP, event.happened_at().get()),
-        header(GROUP, given.group),
+    ]);
+    headers.extend(given.reader.map(|reader| header(GROUP, reader)));
+    headers.extend([
         header(SERVICE, given.service),
         header(ATTEMPTS, given.attempts),
         header(ERROR_TYPE, &given.failure.kind),
-        header(ERROR, shortened(&given.failure.text)),
+        header(ERROR, &given.failure.text),
         header(FIRST_FAILED, given.first_failed_at.get()),
         header(FAILED, given.failed_at.get()),
         header(FOREIGN_TOPICS[0], &event.topic),
     ]);
+    for (key, value) in &given.failure.metadata {
+        headers.push(header(&format!("{METADATA}{key}"), value));
+    }
     NewRecord {
         topic: to.into(),
         partition: None,
@@ -270,10 +280,11 @@ pub(crate) fn is_for_others(record: &Record, group: &str) -> bool {
     record.header_text(REDRIVE_GROUP).is_some_and(|meant| meant != group)
 }
 
-/// The headers that the event had when it was published, and [`REDRIVE_ORIGIN`].
+/// The headers that the event had when it was published, and [`REDRIVE_ORIGIN`]. Its due time is
+/// omitted, because it would delay the dead letter or the redriven event.
 fn own_headers(record: &Record) -> Vec<RecordHeader> {
-    let added = [REDRIVES, REDRIVE_GROUP, REDRIVE_TIMESTAMP, FOREIGN_TOPICS[0]];
-    let is_own = |key: &str| !key.starts_with(PREFIX) && !added.contains(&key);
+    let omitted = [REDRIVES, REDRIVE_GROUP, REDRIVE_TIMESTAMP, FOREIGN_TOPICS[0], DUE_HEADER];
+    let is_own = |key: &str| !key.starts_with(PREFIX) && !omitted.contains(&key);
     record.headers.iter().filter(|header| is_own(header.key())).cloned().collect()
 }
 
@@ -285,14 +296,10 @@ fn number<T: FromStr>(record: &Record, key: &str) -> Option<T> {
     record.header_text(key)?.parse().ok()
 }
 
-fn shortened(text: &str) -> &str {
-    &text[..text.floor_char_boundary(ERROR_BYTES_MAX)]
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::worker::Failure;
+    use crate::Failure;
 
     fn event() -> Record {
         Record {
@@ -302,7 +309,7 @@ mod tests {
             timestamp: TimestampMs::new(1_000),
             key: Some("T-1".into()),
             value: None,
-            headers: vec![RecordHeader::new("source", None)],
+            headers: vec![RecordHeader::new("source", None), header(DUE_HEADER, 9_000)],
         }
     }
 
@@ -314,9 +321,9 @@ mod tests {
         write: fn(&Record, &FailureDetails<'_>, &str) -> NewRecord,
         event: &Record,
     ) -> DeadLetter {
-        let failure = Failure { kind: "io".into(), text: "é".repeat(4_000) };
+        let failure = Failure::new("io", "é".repeat(4_000)).metadata([("ward", "7")]).unwrap();
         let given = FailureDetails {
-            group: "sms",
+            reader: Some("sms"),
             service: "sms-service",
             attempts: 5,
             failure: &failure,
@@ -338,6 +345,8 @@ mod tests {
             TimestampMs::new(3_000),
             "retention counts from the failure"
         );
+        assert_eq!(letter.record.header(DUE_HEADER), None);
+        assert_eq!(Vec::from_iter(letter.metadata()), [("ward", "7")]);
         assert!(is_letter(&letter.record) && !is_letter(&event));
         let place = (letter.topic.as_deref(), letter.partition, letter.offset);
         assert_eq!(place, (Some("fees"), Some(2), Some(41)));

@@ -1,10 +1,11 @@
-//! Checks whether the events of dead letters have a group that will handle them when they are
-//! redriven.
+//! Checks whether the events of dead letters have a group or a queue that will handle them when
+//! they are redriven.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quipu_client::{GroupDescription, Result};
+use quipu_types::queue::{QueueSettings, TYPE_HEADER};
 use quipu_types::{Enforcement, ErrorCode};
 
 use super::{Audience, DeadLetter, DeadLetters};
@@ -32,6 +33,8 @@ pub struct Readers<'a> {
     dead_letters: DeadLetters,
     audience: Audience<'a>,
     known: BTreeMap<String, Option<GroupDescription>>,
+    /// The settings of the queues with a name, by name and topic.
+    queues: BTreeMap<String, BTreeMap<String, QueueSettings>>,
     /// Whether the cluster enforces access rules, once that is known.
     is_enforced: Option<bool>,
 }
@@ -57,8 +60,8 @@ pub enum Unread {
         /// The source that the dead letter names.
         topic: Arc<str>,
     },
-    /// The group does not exist, or does not read the topic.
-    #[error("no group {group:?} reads topic {topic:?} any more")]
+    /// No group with this name reads the topic, and no such queue delivers the event.
+    #[error("no group or queue {group:?} reads topic {topic:?} any more")]
     NoGroup {
         /// The group's name.
         group: String,
@@ -75,7 +78,13 @@ pub enum Unread {
 
 impl<'a> Readers<'a> {
     pub(super) fn new(dead_letters: DeadLetters, audience: Audience<'a>) -> Self {
-        Self { dead_letters, audience, known: BTreeMap::new(), is_enforced: None }
+        Self {
+            dead_letters,
+            audience,
+            known: BTreeMap::new(),
+            queues: BTreeMap::new(),
+            is_enforced: None,
+        }
     }
 
     /// The reason why the event of this dead letter would not be handled. Returns `None` if it
@@ -99,6 +108,9 @@ impl<'a> Readers<'a> {
             return Ok(Some(Unread::NotInSource { topic: Arc::clone(topic) }));
         }
         let Some(group) = letter.reader(self.audience) else { return Ok(None) };
+        if Box::pin(self.is_queued(group, topic, letter)).await? {
+            return Ok(None);
+        }
         if !self.known.contains_key(group) {
             let described = match self.dead_letters.client.admin().describe_group(group).await {
                 Err(error) if error.code() == Some(ErrorCode::UnknownGroup) => None,
@@ -118,6 +130,26 @@ impl<'a> Readers<'a> {
             }
             Some(_) => None,
         })
+    }
+
+    /// Whether a queue would deliver the event. It needs no receiver now, because it keeps the event.
+    async fn is_queued(&mut self, name: &str, topic: &str, letter: &DeadLetter) -> Result<bool> {
+        if !self.queues.contains_key(name) {
+            let absent = [ErrorCode::LevelUnsupported, ErrorCode::InvalidQueue].map(Some);
+            let found = match self.dead_letters.client.queues().list(None, Some(name)).await {
+                Err(error) if absent.contains(&error.code()) => Vec::new(),
+                found => found?,
+            };
+            let found = found.into_iter().filter(|it| it.name == name);
+            let found =
+                found.map(|it| (it.topic, QueueSettings::parse(&it.settings).unwrap_or_default()));
+            self.queues.insert(name.to_owned(), found.collect());
+        }
+        let event_type = letter.record.header(TYPE_HEADER).flatten().map(|it| &it[..]);
+        // The type is unknown if the event was too large for its dead letter.
+        Ok(self.queues[name]
+            .get(topic)
+            .is_some_and(|it| !letter.has_event() || it.delivers(event_type)))
     }
 
     /// Whether a redrive could publish an event for a user that may only read.

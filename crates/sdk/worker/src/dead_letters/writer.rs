@@ -1,20 +1,33 @@
 //! Writes dead letters. Each is on a quorum of disks before its event counts as processed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use quipu_client::queue::Locked;
 use quipu_client::{Client, Error, NewTopic, Producer, Record, Result, TopicPartition, framework};
 use quipu_types::dead_letters::{GROUP, topic_settings};
 use quipu_types::limits::RECORD_HEADERS_MAX;
+use quipu_types::queue::SettleOutcome;
 use quipu_types::{ErrorCode, TimestampMs};
+use tokio::time::sleep;
 
+use super::failure::Failure;
 use super::{letter, producer, stored};
-use crate::worker::Failure;
+use crate::metrics;
+
+/// How often a lock is renewed within its time, so that it survives one late renewal.
+pub(crate) const RENEWALS_PER_LOCK: u32 = 3;
+/// How long a queue hides a record whose dead letter could not be stored.
+const UNSTORED_PAUSE: Duration = Duration::from_secs(10);
+/// Maximum number of failures that are kept for such records, each up to 9 KiB.
+const UNSTORED_MAX: usize = 1_000;
 
 /// The details of the failure that are stored in a dead letter.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FailureDetails<'a> {
-    pub(crate) group: &'a str,
+    /// The group or queue.
+    pub(crate) reader: Option<&'a str>,
     pub(crate) service: &'a str,
     pub(crate) attempts: u32,
     pub(crate) failure: &'a Failure,
@@ -22,29 +35,110 @@ pub(crate) struct FailureDetails<'a> {
     pub(crate) failed_at: TimestampMs,
 }
 
+/// Stores dead letters, for programs that read without a [`crate::Worker`]. It has a producer of its
+/// own, so create one and keep it.
 #[derive(Debug)]
-pub(crate) struct Writer {
+pub struct DeadLetterWriter {
     pub(crate) client: Client,
     producer: Producer,
     /// Topics that exist and are registered as dead-letter topics.
     ready: Mutex<BTreeSet<String>>,
+    /// The failures whose dead letters could not be stored, by queue id, partition and offset.
+    unstored: Mutex<BTreeMap<(u64, u32, u64), Failure>>,
 }
 
-impl Writer {
-    pub(crate) fn new(client: Client) -> Result<Self> {
-        Ok(Self { producer: producer(&client)?, client, ready: Mutex::default() })
+impl DeadLetterWriter {
+    /// Creates a writer. Its dead letters name the client's service.
+    ///
+    /// # Errors
+    /// If the client is closed.
+    pub fn new(client: &Client) -> Result<Self> {
+        let (ready, unstored) = Default::default();
+        Ok(Self { producer: producer(client)?, client: client.clone(), ready, unstored })
     }
 
-    /// Stores the dead letter of an event in `topic`, which is created if it does not exist.
+    /// Stores the dead letter of a queue's exhausted record, renews its lock meanwhile, and then acks
+    /// it. Call it after a verdict had the outcome `Exhausted`, and with [`Failure::lock_expired`]
+    /// for a record that was received as exhausted.
+    ///
+    /// If the future is dropped, the next receiver stores the dead letter, possibly a second time.
+    ///
+    /// # Errors
+    /// As [`Self::store`], or the ack failed. The error is logged. A record without a dead letter is
+    /// delivered again after 10 s, and this writer then uses the failure of the first call.
+    pub async fn settle(&self, locked: &Locked, failure: Failure) -> Result<SettleOutcome> {
+        let Locked { record, receipt, deliveries, dead_letters, .. } = locked;
+        let Record { topic, partition, offset, .. } = record;
+        let (queues, queue) = (self.client.queues(), &*receipt.queue);
+        let key = (receipt.queue_id, *partition, *offset);
+        let failure = self.unstored.lock().remove(&key).unwrap_or(failure);
+        let settle = |settlement| Box::pin(queues.settle_one(settlement));
+        let renewing = async {
+            loop {
+                sleep(locked.lock_time / RENEWALS_PER_LOCK).await;
+                // Only the ack's result matters. A lost lock can cause a second dead letter.
+                let _ = settle(receipt.renew()).await;
+            }
+        };
+        let stored = tokio::select! {
+            stored = self.store(record, Some(queue), *deliveries, &failure, dead_letters) => stored,
+            never = renewing => never,
+        };
+        let Err(error) = stored else {
+            return settle(receipt.ack()).await.inspect_err(|error| {
+                tracing::warn!(%topic, queue, partition, offset, %error, "cannot ack an event after its dead letter, which may be stored again");
+            });
+        };
+        tracing::error!(%topic, queue, partition, offset, %error, failure = failure.text, "cannot store the dead letter; the event stays in its queue");
+        {
+            let mut unstored = self.unstored.lock();
+            if unstored.len() == UNSTORED_MAX {
+                unstored.pop_first();
+            }
+            unstored.insert(key, failure);
+        }
+        // If this fails too, the lock expires.
+        let _ = settle(receipt.defer(UNSTORED_PAUSE)).await;
+        Err(error)
+    }
+
+    /// Stores the dead letter of an event, unless the event is a dead letter itself. `template` names
+    /// the topic as in [`crate::Worker::dead_letters`], which is created if it does not exist. A
+    /// redrive is addressed to the group or queue `reader`, or else to all.
     ///
     /// # Errors
     /// The same errors as publishing. [`Error::retry`] reports whether a retry may succeed.
+    pub async fn store(
+        &self,
+        event: &Record,
+        reader: Option<&str>,
+        attempts: u32,
+        failure: &Failure,
+        template: &str,
+    ) -> Result<()> {
+        let (service, failed_at) = (self.client.service(), self.client.now());
+        let given = FailureDetails {
+            reader,
+            service,
+            attempts,
+            failure,
+            first_failed_at: failed_at,
+            failed_at,
+        };
+        Box::pin(self.write(event, &given, template)).await
+    }
+
+    /// [`Self::store`], with all details.
     pub(crate) async fn write(
         &self,
         event: &Record,
         given: &FailureDetails<'_>,
-        topic: &str,
+        template: &str,
     ) -> Result<()> {
+        if letter::is_letter(event) {
+            return Ok(());
+        }
+        let topic = &topic_of(template, &event.topic)?;
         if !self.ready().contains(topic) {
             self.prepare(topic).await?;
             self.ready().insert(topic.to_owned());
@@ -57,7 +151,7 @@ impl Writer {
             written = self.producer.publish(letter::write_place(event, given, topic)).await;
         }
         // After an error, prepare the topic again next time, because it may have been deleted.
-        written.map(drop).inspect_err(|_| {
+        written.map(|_| metrics::dead_letters(given.service, &event.topic, 1)).inspect_err(|_| {
             self.ready().remove(topic);
         })
     }
@@ -87,34 +181,8 @@ impl Writer {
 /// the source topic, `{1}` is the first dot-separated part of that name, and `{2}` is the second
 /// part.
 pub fn topic_of(template: &str, source: &str) -> Result<String> {
-    let mut name = String::new();
-    let mut rest = template;
-    let invalid = |why: String| Error::invalid(format!("dead letter topic {template:?}: {why}"));
-    while let Some((before, after)) = rest.split_once('{') {
-        let (inner, behind) =
-            after.split_once('}').ok_or_else(|| invalid("a { without its }".to_owned()))?;
-        name.push_str(before);
-        match inner.parse::<usize>() {
-            _ if inner == "topic" => name.push_str(source),
-            Ok(part) if part > 0 => match source.split('.').nth(part - 1) {
-                Some(found) => name.push_str(found),
-                None => return Err(invalid(format!("{source:?} has no part {part}"))),
-            },
-            _ => {
-                return Err(invalid(format!(
-                    "{{{inner}}} is neither {{topic}} nor {{1}}, {{2}}, …"
-                )));
-            }
-        }
-        rest = behind;
-    }
-    name.push_str(rest);
-    if name == source {
-        return Err(invalid(format!(
-            "it is {source:?} itself, so the dead letters would be read again"
-        )));
-    }
-    Ok(name)
+    quipu_types::dead_letters::topic_of(template, source)
+        .map_err(|why| Error::invalid(format!("dead letter topic {template:?}: {why}")))
 }
 
 #[cfg(test)]

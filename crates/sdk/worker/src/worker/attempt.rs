@@ -3,8 +3,14 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use quipu_client::Record;
+use parking_lot::Mutex;
+use quipu_client::queue::Receipt;
+use quipu_client::{Client, Error, Record, Result};
+use quipu_types::dead_letters::TOPIC_SUFFIX;
+use quipu_types::queue::SettleOutcome;
 use tokio::sync::Notify;
+
+use crate::dead_letters::{DeadLetterWriter, Failure};
 
 /// An event that is passed to a handler. It dereferences to its [`Record`].
 ///
@@ -28,28 +34,81 @@ use tokio::sync::Notify;
 pub struct Attempt {
     record: Record,
     number: u32,
-    /// Notified by [`Self::report_progress`].
-    pub(super) progress: Arc<Notify>,
+    /// `None` if no worker made the attempt.
+    call: Option<Arc<Call>>,
+}
+
+/// What a handler and its worker share during one attempt.
+#[derive(Debug)]
+pub(super) struct Call {
+    /// Notified by [`Attempt::report_progress`].
+    pub(super) progress: Notify,
+    pub(super) writer: Arc<DeadLetterWriter>,
+    /// The group or queue.
+    pub(super) reader: Arc<str>,
+    /// The template for the dead-letter topic.
+    pub(super) letters: Arc<str>,
+    /// The lock, in a queue.
+    pub(super) receipt: Option<Receipt>,
+    pub(super) letter: Mutex<Option<ExplicitLetter>>,
+}
+
+/// The progress of [`Attempt::dead_letter`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum ExplicitLetter {
+    Requested(Failure),
+    Stored,
 }
 
 impl Attempt {
     /// Creates the first attempt at an event, for testing handlers.
     #[must_use]
     pub fn new(record: Record) -> Self {
-        Self::numbered(record, 1)
+        Self { record, number: 1, call: None }
     }
 
-    pub(super) fn numbered(record: Record, number: u32) -> Self {
-        Self { record, number, progress: Arc::default() }
+    pub(super) const fn of_worker(record: Record, number: u32, call: Arc<Call>) -> Self {
+        Self { record, number, call: Some(call) }
     }
 
     /// Restarts the processing timeout of this attempt, because the handler is still working.
     pub fn report_progress(&self) {
-        self.progress.notify_one();
+        if let Some(call) = &self.call {
+            call.progress.notify_one();
+        }
     }
 
-    /// The attempt number, which is 1 for the first attempt since the service started working on
-    /// the event.
+    /// `Bus::dead_letter` of `quipu-events`. `client` is used only if no worker made the attempt.
+    #[doc(hidden)]
+    pub async fn dead_letter(&self, client: &Client, failure: Failure) -> Result<()> {
+        let Some(Call { writer, reader, letters, receipt, letter, .. }) = self.call.as_deref()
+        else {
+            let (writer, letters) =
+                (DeadLetterWriter::new(client)?, format!("{{topic}}{TOPIC_SUFFIX}"));
+            return writer.store(self, None, self.number, &failure, &letters).await;
+        };
+        let requested = ExplicitLetter::Requested(failure.clone());
+        if *letter.lock().get_or_insert(requested) == ExplicitLetter::Stored {
+            return Ok(());
+        }
+        // The mark comes first, so that no other handler gets a record that has a dead letter.
+        if let Some(receipt) = receipt
+            && writer.client.queues().settle_one(receipt.reject()).await?
+                != SettleOutcome::Exhausted
+        {
+            let Record { topic, partition, offset, .. } = &self.record;
+            return Err(Error::invalid(format!(
+                "cannot dead-letter {topic}/{partition}@{offset}, because this attempt no longer \
+                 holds its lock in queue {reader:?}"
+            )));
+        }
+        writer.store(self, Some(reader), self.number, &failure, letters).await?;
+        *letter.lock() = Some(ExplicitLetter::Stored);
+        Ok(())
+    }
+
+    /// The attempt number, from 1. In a group it counts since this process started working on the
+    /// event. In a queue it is the broker's count of deliveries.
     #[must_use]
     pub const fn number(&self) -> u32 {
         self.number

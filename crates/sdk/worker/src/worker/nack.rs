@@ -7,9 +7,12 @@ use std::time::Duration;
 
 use futures::TryFutureExt;
 use futures::future::ErrInto;
+use quipu_client::Record;
+use tracing::field::debug;
 
-use super::Attempt;
+use super::attempt::Attempt;
 use crate::breaker::Wait;
+use crate::dead_letters::Failure;
 
 type BoxError = Box<dyn StdError + Send + Sync>;
 
@@ -44,35 +47,28 @@ pub(super) enum NackAction {
     DeadLetter,
     /// Retry later, without counting this attempt.
     Defer(Duration),
-}
-
-/// What went wrong, for logs and dead letters.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Failure {
-    /// The error's type.
-    pub(crate) kind: String,
-    /// The error and its causes.
-    pub(crate) text: String,
+    /// Like `Defer`, because a breaker is open. A worker on a queue receives nothing meanwhile.
+    Suspend(Duration),
 }
 
 impl Nack {
     /// Reports that the event can never be handled. It becomes a dead letter immediately.
     #[must_use]
     pub fn dead_letter<E: Into<BoxError>>(why: E) -> Self {
-        Self { verdict: NackAction::DeadLetter, failure: Failure::new(why).0 }
+        Self { verdict: NackAction::DeadLetter, failure: Failure::of(why).0 }
     }
 
     /// Retries the event after `pause`, if it has attempts left.
     #[must_use]
     pub fn retry_after<E: Into<BoxError>>(pause: Duration, why: E) -> Self {
-        Self { verdict: NackAction::Retry(Some(pause)), failure: Failure::new(why).0 }
+        Self { verdict: NackAction::Retry(Some(pause)), failure: Failure::of(why).0 }
     }
 
     /// Reports that the event is valid but cannot be handled yet. It is passed to the handler again
     /// after `pause`, and this attempt does not count.
     #[must_use]
     pub fn defer<E: Into<BoxError>>(pause: Duration, why: E) -> Self {
-        Self { verdict: NackAction::Defer(pause), failure: Failure::new(why).0 }
+        Self { verdict: NackAction::Defer(pause), failure: Failure::of(why).0 }
     }
 
     /// Replaces the error type that is stored in the dead letter.
@@ -88,13 +84,22 @@ impl Nack {
         let text = payload.downcast_ref::<&str>().map(|text| (*text).to_owned());
         let text = text.or_else(|| payload.downcast_ref::<String>().cloned());
         let text = text.unwrap_or_else(|| "no message".to_owned());
-        let failure = Failure { kind: "panic".to_owned(), text };
+        let failure = Failure::new("panic", text);
         Self { verdict: NackAction::Retry(None), failure }
+    }
+
+    pub(super) fn log(&self, event: &Record, attempt: u32, pause: Option<Duration>) {
+        let (Record { topic, partition, offset, .. }, pause) = (event, pause.map(debug));
+        if self.is_failure() {
+            tracing::warn!(%topic, partition, offset, attempt, error = %self, pause, "cannot handle an event");
+        } else {
+            tracing::debug!(%topic, partition, offset, why = %self, pause, "deferring an event");
+        }
     }
 
     /// Whether the attempt counts as a failure.
     pub(super) const fn is_failure(&self) -> bool {
-        !matches!(self.verdict, NackAction::Defer(_))
+        !matches!(self.verdict, NackAction::Defer(_) | NackAction::Suspend(_))
     }
 }
 
@@ -102,8 +107,8 @@ impl<E: Into<BoxError>> From<E> for Nack {
     /// Retries the event. If the cause is an open circuit breaker, defers the event until the
     /// breaker allows calls again.
     fn from(error: E) -> Self {
-        let (failure, open) = Failure::new(error);
-        let verdict = open.map_or(NackAction::Retry(None), NackAction::Defer);
+        let (failure, open) = Failure::of(error);
+        let verdict = open.map_or(NackAction::Retry(None), NackAction::Suspend);
         Self { verdict, failure }
     }
 }
@@ -128,6 +133,12 @@ where
     move |attempt| handler(attempt).err_into()
 }
 
+impl From<Nack> for Failure {
+    fn from(nack: Nack) -> Self {
+        nack.failure
+    }
+}
+
 impl fmt::Display for Nack {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.failure.text)
@@ -137,7 +148,7 @@ impl fmt::Display for Nack {
 impl Failure {
     /// Describes an error. If an open circuit breaker is among its causes, also returns the time
     /// until the breaker allows a call.
-    fn new<E: Into<BoxError>>(error: E) -> (Self, Option<Duration>) {
+    fn of<E: Into<BoxError>>(error: E) -> (Self, Option<Duration>) {
         let error = error.into();
         let mut text = error.to_string();
         let mut open = None;
@@ -151,7 +162,7 @@ impl Failure {
             open = open.or_else(|| error.downcast_ref().map(|Wait(pause)| *pause));
             cause = error.source();
         }
-        (Self { kind: type_name::<E>().to_owned(), text }, open)
+        (Self::new(type_name::<E>(), text), open)
     }
 }
 
@@ -187,7 +198,7 @@ mod tests {
             Nack::from(anyhow::Error::from(open())),
             Nack::from(hidden),
         ] {
-            assert_eq!(nack.verdict, NackAction::Defer(retry_after), "{nack}");
+            assert_eq!(nack.verdict, NackAction::Suspend(retry_after), "{nack}");
         }
         let text = "circuit breaker \"sms\" is open; it lets a call through in 7.0 s";
         assert_eq!(Nack::from(open()).to_string(), text);

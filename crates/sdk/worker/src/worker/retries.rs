@@ -29,11 +29,18 @@ impl Default for Retries {
 }
 
 impl Retries {
-    /// Sets the number of attempts, including the first. The minimum is one.
+    /// Sets the number of attempts, including the first. The minimum is one. A queue accepts at most
+    /// 1,000, or [`Self::unlimited`].
     #[must_use]
     pub fn new(attempts: u32) -> Self {
         let (first_pause, longest_pause) = (Duration::from_secs(1), Duration::from_secs(60));
         Self { attempts: attempts.max(1), first_pause, longest_pause }
+    }
+
+    /// Retries without a limit, so that only [`crate::Nack::dead_letter`] creates a dead letter.
+    #[must_use]
+    pub fn unlimited() -> Self {
+        Self::new(u32::MAX)
     }
 
     /// The pause after the first attempt. Each further pause is twice as long. Default: 1 s.
@@ -46,6 +53,17 @@ impl Retries {
     #[must_use]
     pub fn longest_pause(self, pause: Duration) -> Self {
         Self { longest_pause: pause, ..self }
+    }
+
+    /// The same policy as settings of a queue.
+    pub(super) fn settings(&self) -> [(&'static str, String); 3] {
+        let Self { attempts, first_pause, longest_pause } = *self;
+        let limit = if attempts == u32::MAX { "unlimited".into() } else { attempts.to_string() };
+        [
+            ("max-deliveries", limit),
+            ("first-pause", format!("{}ms", first_pause.min(longest_pause).as_millis())),
+            ("longest-pause", format!("{}ms", longest_pause.as_millis())),
+        ]
     }
 
     /// The pause after `failures` failures, multiplied by a random factor between 0.8 and 1.2.

@@ -1,0 +1,230 @@
+//! The work in a group. The worker itself counts the attempts at an event and waits between them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quipu_client::framework::{self, Handle, SkipReason, skipped, wall, with_jitter};
+use quipu_client::{Consumer, Corrupt, Error, Message, Record, Result, RunError};
+use quipu_types::{Retry, TimestampMs};
+use tokio::sync::SemaphorePermit;
+use tokio::time::Instant;
+
+use super::attempt::Attempt;
+use super::nack::{Nack, NackAction};
+use super::retries::Retries;
+use super::work::{PAUSE_MAX, PAUSE_MIN, SHUTDOWN_WAIT, Work};
+use crate::dead_letters::{FailureDetails, is_for_others, is_letter, place};
+
+/// Pause before retrying a dead letter that could not be stored.
+const LETTER_PAUSE: Duration = Duration::from_secs(1);
+/// Interval for checking whether a waiting event still belongs to this member.
+const OWNERSHIP_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The state that the events of one run share.
+pub(super) struct GroupWork<H> {
+    pub(super) work: Work<H>,
+    pub(super) retries: Retries,
+    /// The template for the dead-letter topic.
+    pub(super) letters: Arc<str>,
+}
+
+/// The failure history of an event.
+#[derive(Default)]
+struct FailureHistory {
+    failures: u32,
+    first_failed_at: Option<TimestampMs>,
+}
+
+impl<H, F> GroupWork<H>
+where
+    H: Fn(Attempt) -> F + Send + Sync + 'static,
+    F: Future<Output = std::result::Result<(), Nack>> + Send + 'static,
+{
+    /// Handles events until `stop` resolves or an error occurs, and then leaves the group.
+    pub(super) async fn run(
+        &self,
+        mut consumer: Consumer,
+        stop: impl Future,
+        handlers_wait: Duration,
+    ) -> Result<()> {
+        let is_ending = || {
+            self.work.stopping.send_replace(true);
+        };
+        let process = |message| self.process(message);
+        let worked = consumer.work_until(process, stop, handlers_wait, is_ending).await;
+        let ended = worked.map_err(|error| match error {
+            RunError::Consumer(error) | RunError::Handler { error, .. } => error,
+        });
+        let left = consumer.shutdown(SHUTDOWN_WAIT).await;
+        ended.and(left)
+    }
+
+    /// Calls the handler until the event is processed, dead-lettered, or left for the next start.
+    async fn process(&self, message: Message) -> Result<(), RunError<Error>> {
+        let handle = Arc::clone(&message.handle);
+        let undecodable = message.undecodable.clone();
+        let event = message.into_record();
+        if let Some(undecodable) = undecodable {
+            let event = place(event, &undecodable);
+            let nack = Nack::dead_letter(Corrupt::clone(&undecodable.corrupt));
+            let given_up =
+                self.store_dead_letter(&handle, &event, &nack, &FailureHistory::default()).await;
+            return given_up.map_err(RunError::Consumer);
+        }
+        if let Some(reason) = self.skip_reason(&event) {
+            skipped(self.work.service(), &event.topic, reason, 1);
+            handle.ack_later();
+            return Ok(());
+        }
+        let times = handle.crash_count();
+        let mut history =
+            FailureHistory { failures: times, first_failed_at: (times > 0).then(wall) };
+        loop {
+            let is_alone = handle.is_suspect();
+            let Some(turn) = self.turn(&handle, is_alone).await else { return Ok(()) };
+            if !handle.begin(is_alone).await {
+                // The partition's new owner handles the event.
+                return Ok(());
+            }
+            let pause = self.attempt(&handle, &event, &mut history, turn, is_alone).await;
+            let Some(pause) = pause.map_err(RunError::Consumer)? else { return Ok(()) };
+            if !self.wait_for_retry(pause, &handle).await {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Waits for a permit to handle the event. Returns `None` if the worker is stopping.
+    async fn turn<'a>(&self, handle: &'a Handle, is_alone: bool) -> Option<SemaphorePermit<'a>> {
+        let mut stopping = self.work.stopping.subscribe();
+        tokio::select! {
+            biased;
+            _ = stopping.wait_for(|is_stopping| *is_stopping) => None,
+            turn = handle.turn(is_alone) => Some(turn),
+        }
+    }
+
+    /// Calls the handler once, unless the event has already crashed too many processes. Returns the
+    /// pause before the next attempt, or `None` if the event is settled.
+    async fn attempt(
+        &self,
+        handle: &Handle,
+        event: &Record,
+        history: &mut FailureHistory,
+        turn: SemaphorePermit<'_>,
+        is_alone: bool,
+    ) -> Result<Option<Duration>> {
+        let called = if self.retries.pause(history.failures).is_some() {
+            handle.measure(self.work.call(event, history.failures + 1, &self.letters, None)).await
+        } else {
+            let times = history.failures;
+            // Subtract one, because `judge` counts the `Nack` below as a further failure.
+            history.failures -= 1;
+            Err(Nack::dead_letter(format!(
+                "the process exited, or lost its membership, {times} times while it handled this \
+                 event in isolation"
+            )))
+        };
+        // If the event is handled in isolation, keep its permits until its outcome is stored,
+        // because the next event may crash the process.
+        let alone = is_alone.then_some(turn);
+        let pause = match called {
+            Ok(()) => {
+                handle.ack_later();
+                None
+            }
+            Err(nack) => {
+                if nack.is_failure() {
+                    handle.count_error();
+                }
+                let pause = self.judge(event, &nack, history);
+                if pause.is_none() {
+                    self.store_dead_letter(handle, event, &nack, history).await?;
+                }
+                pause
+            }
+        };
+        if alone.is_some() {
+            handle.end().await;
+        }
+        Ok(pause)
+    }
+
+    /// The reason to skip an event without calling the handler, if there is one.
+    fn skip_reason(&self, event: &Record) -> Option<SkipReason> {
+        if is_for_others(event, &self.work.reader) {
+            return Some(SkipReason::Redriven);
+        }
+        let is_named = |name: &Arc<str>| self.work.named.iter().any(|named| **named == **name);
+        let aliases = || framework::aliases_of(&self.work.writer.client, &event.topic);
+        (is_letter(event) && !is_named(&event.topic) && !aliases().iter().any(is_named))
+            .then_some(SkipReason::DeadLetter)
+    }
+
+    /// Counts the failure, unless the event is only deferred, and returns the pause before the next
+    /// attempt. `None` means that the event must be dead-lettered.
+    fn judge(&self, event: &Record, nack: &Nack, history: &mut FailureHistory) -> Option<Duration> {
+        if let NackAction::Defer(pause) | NackAction::Suspend(pause) = nack.verdict {
+            nack.log(event, history.failures + 1, Some(pause));
+            return Some(pause);
+        }
+        history.failures += 1;
+        history.first_failed_at.get_or_insert_with(wall);
+        let due = self.retries.pause(history.failures);
+        let pause = match nack.verdict {
+            NackAction::Retry(wanted) => due.map(|due| wanted.unwrap_or(due)),
+            NackAction::DeadLetter | NackAction::Defer(_) | NackAction::Suspend(_) => None,
+        };
+        nack.log(event, history.failures, pause);
+        pause
+    }
+
+    /// Stores the dead letter. Only then does the event count as processed.
+    async fn store_dead_letter(
+        &self,
+        handle: &Handle,
+        event: &Record,
+        nack: &Nack,
+        history: &FailureHistory,
+    ) -> Result<()> {
+        self.work.count_redriven(event, false);
+        let failed_at = wall();
+        let given = FailureDetails {
+            reader: Some(&self.work.reader),
+            service: self.work.service(),
+            attempts: history.failures,
+            failure: &nack.failure,
+            first_failed_at: history.first_failed_at.unwrap_or(failed_at),
+            failed_at,
+        };
+        while let Err(error) = self.work.writer.write(event, &given, &self.letters).await {
+            let Record { topic, partition, offset, .. } = event;
+            tracing::error!(%topic, partition, offset, letters = %self.letters, %error, "cannot store the dead letter; the event stays unprocessed");
+            if error.retry() == Retry::Never {
+                return Err(error);
+            }
+            if !self.wait_for_retry(with_jitter(LETTER_PAUSE), handle).await {
+                return Ok(());
+            }
+        }
+        handle.ack_later();
+        Ok(())
+    }
+
+    /// Waits for `pause`. Returns whether the event still belongs to this member and the worker is
+    /// not stopping.
+    async fn wait_for_retry(&self, pause: Duration, handle: &Handle) -> bool {
+        let until = Instant::now() + pause.clamp(PAUSE_MIN, PAUSE_MAX);
+        let mut stopping = self.work.stopping.subscribe();
+        loop {
+            let next_check = until.min(Instant::now() + OWNERSHIP_POLL_INTERVAL);
+            let stopped = stopping.wait_for(|is_stopping| *is_stopping);
+            if tokio::time::timeout_at(next_check, stopped).await.is_ok() || handle.is_leaving() {
+                return false;
+            }
+            if next_check == until {
+                return true;
+            }
+        }
+    }
+}

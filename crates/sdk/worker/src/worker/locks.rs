@@ -1,0 +1,175 @@
+//! The locks that a worker holds: it renews them, and sends their verdicts.
+//!
+//! Each partition has one call in flight, and the next call combines the verdicts that accumulate
+//! meanwhile. An unreachable leader therefore delays only its own partitions.
+
+use std::collections::HashMap;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use parking_lot::Mutex;
+use quipu_client::queue::{Locked, Queues, Receipt, Settlement};
+use quipu_client::{Error, Result, Retry};
+use quipu_types::queue::SettleOutcome;
+use tokio::sync::{Notify, oneshot};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::dead_letters::RENEWALS_PER_LOCK;
+
+/// Pause before a verdict is sent again, after the client's own retries have failed.
+const RESEND_PAUSE: Duration = Duration::from_secs(1);
+
+/// A queue's id and a partition.
+type PartitionKey = (u64, u32);
+type Response = oneshot::Sender<Result<SettleOutcome>>;
+
+pub(super) struct Locks {
+    queues: Queues,
+    state: Mutex<State>,
+    changed: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    partitions: HashMap<PartitionKey, Partition>,
+    /// When all locks are renewed next. One timer serves them all.
+    renew_at: Option<Instant>,
+}
+
+#[derive(Default)]
+struct Partition {
+    /// The locks without a verdict and their lock times, by offset and lock.
+    held: HashMap<(u64, u64), (Receipt, Duration)>,
+    /// At most one for each record in progress.
+    verdicts: Vec<(Settlement, Response)>,
+    is_renewal_due: bool,
+    has_call: bool,
+}
+
+impl Locks {
+    pub(super) fn new(queues: Queues) -> Self {
+        Self { queues, state: Mutex::default(), changed: Notify::new() }
+    }
+
+    /// Renews the lock until its next verdict.
+    pub(super) fn hold(&self, Locked { receipt, lock_time, .. }: &Locked) {
+        let mut state = self.state.lock();
+        state
+            .of(receipt)
+            .held
+            .insert((receipt.offset, receipt.lock), (receipt.clone(), *lock_time));
+        let due = Instant::now() + *lock_time / RENEWALS_PER_LOCK;
+        if state.renew_at.is_none_or(|at| due < at) {
+            state.renew_at = Some(due);
+            self.changed.notify_one();
+        }
+    }
+
+    /// Sends a verdict, and repeats it for up to `lock_time` while its leader is unavailable. A
+    /// failure is logged, and the queue then delivers the record again.
+    pub(super) async fn settle(
+        &self,
+        settlement: Settlement,
+        lock_time: Duration,
+    ) -> Result<SettleOutcome> {
+        let until = Instant::now() + lock_time;
+        loop {
+            match self.enqueue(settlement.clone()).await.unwrap_or(Err(Error::Closed)) {
+                Err(error) if error.retry() != Retry::Never && Instant::now() < until => {
+                    sleep(RESEND_PAUSE).await;
+                }
+                settled => return settled,
+            }
+        }
+    }
+
+    fn enqueue(&self, settlement: Settlement) -> oneshot::Receiver<Result<SettleOutcome>> {
+        let (response, responded) = oneshot::channel();
+        let mut state = self.state.lock();
+        let partition = state.of(&settlement.receipt);
+        partition.held.remove(&(settlement.receipt.offset, settlement.receipt.lock));
+        partition.verdicts.push((settlement, response));
+        self.changed.notify_one();
+        responded
+    }
+
+    /// Sends verdicts and renewals until the future is dropped.
+    pub(super) async fn run(&self) -> Infallible {
+        let mut calls = FuturesUnordered::new();
+        loop {
+            let renew_at = {
+                let mut state = self.state.lock();
+                state.partitions.retain(|key, partition| {
+                    if let Some((settlements, responses)) = partition.next_call() {
+                        calls.push(self.send(*key, settlements, responses));
+                    }
+                    partition.has_call || !partition.held.is_empty()
+                });
+                state.renew_at
+            };
+            tokio::select! {
+                Some(key) = calls.next() => {
+                    self.state.lock().partitions.entry(key).or_default().has_call = false;
+                }
+                () = self.changed.notified() => {}
+                () = sleep_until(renew_at.unwrap_or_else(Instant::now)), if renew_at.is_some() => {
+                    self.state.lock().renew();
+                }
+            }
+        }
+    }
+
+    /// `responses` belong to the first settlements. The others are renewals.
+    async fn send(
+        &self,
+        key: PartitionKey,
+        settlements: Vec<Settlement>,
+        responses: Vec<Response>,
+    ) -> PartitionKey {
+        let outcomes = Box::pin(self.queues.settle(&settlements)).await;
+        let Receipt { topic, queue, partition, .. } = &settlements[0].receipt;
+        if let Some(error) = outcomes.iter().find_map(|outcome| outcome.as_ref().err()) {
+            tracing::warn!(%topic, %queue, partition, %error, "cannot settle events or renew their locks; they may be delivered again");
+        }
+        let mut lost = 0;
+        for (response, outcome) in responses.into_iter().zip(outcomes) {
+            lost += usize::from(matches!(outcome, Ok(SettleOutcome::LockLost)));
+            // The caller is gone if the worker has stopped.
+            let _ = response.send(outcome);
+        }
+        if lost > 0 {
+            tracing::warn!(%topic, %queue, partition, lost, "locks ended before their events were settled; if handlers block their threads, use spawn_blocking or a longer lock");
+        }
+        key
+    }
+}
+
+impl State {
+    fn of(&mut self, receipt: &Receipt) -> &mut Partition {
+        self.partitions.entry((receipt.queue_id, receipt.partition)).or_default()
+    }
+
+    fn renew(&mut self) {
+        self.partitions.values_mut().for_each(|partition| partition.is_renewal_due = true);
+        let held = self.partitions.values().flat_map(|partition| partition.held.values());
+        let shortest = held.map(|(_, lock_time)| *lock_time).min();
+        self.renew_at = shortest.map(|lock_time| Instant::now() + lock_time / RENEWALS_PER_LOCK);
+    }
+}
+
+impl Partition {
+    /// Starts a call if there is something to send, and no call is in flight.
+    fn next_call(&mut self) -> Option<(Vec<Settlement>, Vec<Response>)> {
+        if self.has_call {
+            return None;
+        }
+        let (mut settlements, responses): (Vec<_>, _) = self.verdicts.drain(..).unzip();
+        if std::mem::take(&mut self.is_renewal_due) {
+            settlements.extend(self.held.values().map(|(receipt, _)| receipt.renew()));
+        }
+        self.has_call = !settlements.is_empty();
+        self.has_call.then_some((settlements, responses))
+    }
+}

@@ -1,0 +1,291 @@
+//! The work on a queue. The broker counts deliveries and keeps the order, so a worker makes one
+//! attempt per delivery and reports its verdict.
+
+use std::collections::{BTreeMap, HashMap};
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use parking_lot::Mutex;
+use quipu_client::framework::{Consuming, QueueSubscription};
+use quipu_client::queue::{Locked, NewQueue, Receiver, Settlement};
+use quipu_client::{Client, ConnectionState, ConsumerState, Effect, Error, Result, TimeoutError};
+use quipu_types::queue::{QueueSettings, SettleOutcome};
+use tokio::sync::{Semaphore, SemaphorePermit, watch};
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::attempt::Attempt;
+use super::locks::Locks;
+use super::nack::{Nack, NackAction};
+use super::work::{PAUSE_MAX, PAUSE_MIN, SHUTDOWN_WAIT, Work};
+use crate::dead_letters::Failure;
+
+/// Maximum number of records in progress for each unit of concurrency. At most one of them is in
+/// its handler, and the others wait until their verdict or their dead letter is stored.
+const IN_PROGRESS_MAX: usize = 16;
+/// How long a receive waits for more handlers to become free. Each receive is a replicated write,
+/// so one for many records is much cheaper than many for one.
+const RECEIVE_LINGER: Duration = Duration::from_millis(1);
+
+type InProgress<'a> = FuturesUnordered<BoxFuture<'a, ()>>;
+
+/// Creates the queue of a topic if it is missing, and warns of each setting that it does not have.
+pub(super) async fn declare(
+    client: &Client,
+    topic: &str,
+    QueueSubscription { name, start, .. }: &QueueSubscription,
+    settings: &BTreeMap<String, String>,
+) -> Result<()> {
+    let new = NewQueue::new(topic, name.to_string()).start(*start);
+    let declared = client.queues().declare(NewQueue { settings: settings.clone(), ..new }).await?;
+    let wanted = QueueSettings::parse(settings).map(|it| it.to_map()).unwrap_or_default();
+    for (key, wanted) in wanted.iter().filter(|(key, _)| settings.contains_key(*key)) {
+        if let Some(actual) = declared.queue.settings.get(key).filter(|it| *it != wanted) {
+            tracing::warn!(topic, queue = %name, "the queue keeps its {key} of {actual}; to use this program's, run `quipu queue set {name} --topic {topic} --{key} {wanted}`");
+        }
+    }
+    Ok(())
+}
+
+/// The state that the records of one run share.
+pub(super) struct QueueWork<H> {
+    work: Work<H>,
+    locks: Locks,
+    concurrency: usize,
+    /// One permit for each free handler.
+    handlers: Semaphore,
+    /// An open breaker suspends receiving until this time.
+    resume_at: Mutex<Instant>,
+    /// Set when the handlers have used up their time after a stop.
+    aborting: watch::Sender<bool>,
+    metrics: Mutex<HashMap<Arc<str>, Consuming>>,
+}
+
+impl<H, F> QueueWork<H>
+where
+    H: Fn(Attempt) -> F + Send + Sync + 'static,
+    F: Future<Output = Result<(), Nack>> + Send + 'static,
+{
+    pub(super) fn new(work: Work<H>, concurrency: usize) -> Self {
+        Self {
+            locks: Locks::new(work.writer.client.queues()),
+            work,
+            concurrency,
+            handlers: Semaphore::new(concurrency),
+            resume_at: Mutex::new(Instant::now()),
+            aborting: watch::Sender::new(false),
+            metrics: Mutex::default(),
+        }
+    }
+
+    /// Handles records until `stop` resolves or the queue can no longer be read.
+    pub(super) async fn run(
+        &self,
+        stop: impl Future,
+        handlers_wait: Duration,
+        joined: impl FnOnce(watch::Receiver<ConsumerState>),
+    ) -> Result<()> {
+        let Work { writer, named, reader, stopping, .. } = &self.work;
+        // Dashboards show 0 before the first record.
+        named.iter().for_each(|topic| drop(self.metrics_of(&topic.as_str().into())));
+        let queues: Vec<_> = named.iter().map(|it| (it.clone(), Arc::clone(reader))).collect();
+        let mut receiver = writer.client.queues().receiver(queues);
+        let reporting =
+            report(receiver.connection_state(), writer.client.connection_state(), joined);
+        let working = async {
+            let (mut running, mut received) = (InProgress::new(), Vec::new());
+            let ended = tokio::select! {
+                biased;
+                never = reporting => match never {},
+                _ = stop => Ok(()),
+                Err(error) = self.receive(&mut receiver, &mut running, &mut received) => Err(error),
+            };
+            stopping.send_replace(true);
+            running.extend(received.into_iter().map(|locked| self.process(locked, None).boxed()));
+            running.push(receiver.close().boxed());
+            ended.and(self.finish(running, handlers_wait).await)
+        };
+        tokio::select! {
+            biased;
+            never = self.locks.run() => match never {},
+            ended = Box::pin(working) => ended,
+        }
+    }
+
+    /// Receives records and starts them. If the future is dropped, `received` has the records that
+    /// were not started.
+    async fn receive<'a>(
+        &'a self,
+        receiver: &mut Receiver,
+        running: &mut InProgress<'a>,
+        received: &mut Vec<Locked>,
+    ) -> Result<Infallible> {
+        let needs_handler = |locked: &&Locked| !locked.is_exhausted;
+        loop {
+            while running.len() > (IN_PROGRESS_MAX - 1) * self.concurrency {
+                running.next().await;
+            }
+            let mut next = pin!(async {
+                let free = self.free_handlers().await;
+                Box::pin(receiver.receive(free, Duration::MAX)).await
+            });
+            *received = tokio::select! {
+                biased;
+                records = &mut next => records?,
+                () = drain(running) => next.await?,
+            };
+            received.iter().filter(needs_handler).for_each(|locked| self.locks.hold(locked));
+            // Such a record may crash the process, so all other verdicts must be stored before it.
+            let is_alone = received.iter().filter(needs_handler).any(|locked| locked.is_alone);
+            if is_alone {
+                drain(running).await;
+            }
+            for locked in received.drain(..) {
+                running.push(self.process(locked, self.handlers.try_acquire().ok()).boxed());
+            }
+            if is_alone {
+                drain(running).await;
+            }
+        }
+    }
+
+    /// Waits until records can be handled, and returns how many.
+    async fn free_handlers(&self) -> usize {
+        drop(self.handlers.acquire().await);
+        let most = u32::try_from(self.concurrency - self.concurrency / 4).unwrap_or(u32::MAX);
+        drop(timeout(RECEIVE_LINGER, self.handlers.acquire_many(most)).await);
+        while let Some(until) = self.suspended_until() {
+            sleep_until(until).await;
+        }
+        self.handlers.available_permits()
+    }
+
+    fn suspended_until(&self) -> Option<Instant> {
+        Some(*self.resume_at.lock()).filter(|until| *until > Instant::now())
+    }
+
+    /// Handles one delivery and settles it. Without a free handler, the record is deferred.
+    async fn process(&self, locked: Locked, handler: Option<SemaphorePermit<'_>>) {
+        let Locked { receipt, lock_time, .. } = &locked;
+        if locked.is_exhausted {
+            drop(handler);
+            return self.dead_letter(&locked, Failure::lock_expired()).await;
+        }
+        let may_start = !*self.work.stopping.borrow() && self.suspended_until().is_none();
+        let (settlement, failure) = match handler.filter(|_| may_start) {
+            None => (receipt.defer(Duration::ZERO), None),
+            Some(_handler) => match self.call(&locked).await {
+                Ok(()) => (receipt.ack(), None),
+                Err(nack) => (self.judge(&locked, &nack), Some(nack.failure)),
+            },
+        };
+        let outcome = self.locks.settle(settlement, *lock_time).await;
+        if let (Ok(SettleOutcome::Exhausted), Some(failure)) = (outcome, failure) {
+            self.dead_letter(&locked, failure).await;
+        }
+    }
+
+    async fn call(&self, locked: &Locked) -> Result<(), Nack> {
+        let Locked { record, receipt, deliveries, dead_letters, .. } = locked;
+        let (metrics, begun) = (self.metrics_of(&record.topic), Instant::now());
+        metrics.consumed.increment(1);
+        let mut aborting = self.aborting.subscribe();
+        let called = tokio::select! {
+            biased;
+            called = self.work.call(record, *deliveries, dead_letters, Some(receipt)) => called,
+            _ = aborting.wait_for(|is_aborting| *is_aborting) => {
+                let why = "the worker stopped before the handler finished";
+                Err(Nack::retry_after(Duration::ZERO, why).with_error_type("aborted"))
+            }
+        };
+        metrics.seconds.record(begun.elapsed().as_secs_f64());
+        metrics.errors.increment(called.as_ref().is_err_and(Nack::is_failure).into());
+        called
+    }
+
+    /// The verdict for a handler's error.
+    fn judge(&self, locked: &Locked, nack: &Nack) -> Settlement {
+        let bounded = |pause: Duration| pause.clamp(PAUSE_MIN, PAUSE_MAX);
+        let settlement = match nack.verdict {
+            NackAction::Retry(pause) => {
+                Settlement { pause: pause.map(bounded), ..locked.receipt.nack() }
+            }
+            NackAction::DeadLetter => locked.receipt.reject(),
+            NackAction::Defer(pause) => locked.receipt.defer(bounded(pause)),
+            NackAction::Suspend(pause) => {
+                let mut resume_at = self.resume_at.lock();
+                *resume_at = resume_at.max(Instant::now() + bounded(pause));
+                locked.receipt.defer(bounded(pause))
+            }
+        };
+        nack.log(&locked.record, locked.deliveries, settlement.pause);
+        settlement
+    }
+
+    async fn dead_letter(&self, locked: &Locked, failure: Failure) {
+        // The writer logs a failure, and the queue delivers the record again.
+        if Box::pin(self.work.writer.settle(locked, failure)).await.is_ok() {
+            self.work.count_redriven(&locked.record, false);
+        }
+    }
+
+    /// Waits for the handlers, aborts those that are late, and waits for the last verdicts.
+    async fn finish(&self, mut running: InProgress<'_>, handlers_wait: Duration) -> Result<()> {
+        let all = u32::try_from(self.concurrency).unwrap_or(u32::MAX);
+        tokio::select! {
+            () = drain(&mut running) => {}
+            _ = timeout(handlers_wait, self.handlers.acquire_many(all)) => {}
+        }
+        self.aborting.send_replace(true);
+        timeout(SHUTDOWN_WAIT, drain(&mut running)).await.map_err(|_| {
+            Error::Timeout(Arc::new(TimeoutError {
+                action: format!("settle the last events of queue {:?}", self.work.reader),
+                waited: SHUTDOWN_WAIT,
+                attempts: 1,
+                effect: Effect::Unknown,
+                last: None,
+            }))
+        })
+    }
+
+    fn metrics_of(&self, topic: &Arc<str>) -> Consuming {
+        let new = || Consuming::of_queue(self.work.service(), topic, &self.work.reader);
+        self.metrics.lock().entry(Arc::clone(topic)).or_insert_with(new).clone()
+    }
+}
+
+/// Cancel-safe.
+async fn drain(running: &mut InProgress<'_>) {
+    while running.next().await.is_some() {}
+}
+
+/// Reports the connection of a receiver as the state that a group's member would have. The client's
+/// connection counts too, because the receiver notices no outage while all handlers are busy.
+async fn report(
+    mut receiver: watch::Receiver<ConnectionState>,
+    mut client: watch::Receiver<ConnectionState>,
+    joined: impl FnOnce(watch::Receiver<ConsumerState>),
+) -> Infallible {
+    let connected = ConsumerState::Stable { epoch: 0 };
+    let state = watch::Sender::new(connected.clone());
+    joined(state.subscribe());
+    loop {
+        tokio::select! {
+            Ok(()) = receiver.changed() => {}
+            Ok(()) = client.changed() => {}
+            else => return std::future::pending().await,
+        }
+        let is_connected =
+            [&receiver, &client].iter().all(|it| *it.borrow() == ConnectionState::Connected);
+        state.send_replace(if is_connected {
+            connected.clone()
+        } else {
+            let why = "no leader of the queue's partitions responds".into();
+            ConsumerState::Reconnecting { since: Instant::now().into_std(), why }
+        });
+    }
+}
