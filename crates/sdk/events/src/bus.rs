@@ -12,6 +12,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use quipu_client::framework::{self, with_jitter};
 use quipu_client::{Client, ClientBuilder, ErrorCode, Producer, Receipt};
+use quipu_worker::{Attempt, Failure, Nack};
 use tokio::time::Instant;
 
 use crate::envelope::EventId;
@@ -59,8 +60,8 @@ pub struct Bus {
 #[derive(Debug)]
 #[must_use = "the event is published only when this is awaited"]
 pub struct Publish {
-    bus: Bus,
-    event: Result<Outgoing, BusError>,
+    pub(crate) bus: Bus,
+    pub(crate) event: Result<Outgoing, BusError>,
 }
 
 /// Resolves when an enqueued event is stored or has failed. Dropping it does not cancel the event.
@@ -133,8 +134,8 @@ impl Bus {
     /// read from `north.cases`. Tenants can then use the same types in separate topics, which rules
     /// such as `subscribe:{tenant}.*` protect. A prefix that ends in a letter or a digit gets a `.`.
     ///
-    /// It replaces an earlier prefix, and an empty one removes it. Names of topics, dead-letter topics
-    /// and groups that the application passes are used unchanged, and so are the subjects of schemas.
+    /// It replaces an earlier prefix, and an empty one removes it. Names of topics, dead-letter topics,
+    /// groups and queues that the application passes are used unchanged, as are subjects of schemas.
     /// An invalid topic name is reported when it is used. The new bus registers and announces its
     /// types itself, so keep it instead of creating one per event.
     #[must_use]
@@ -171,6 +172,23 @@ impl Bus {
     /// handled, and names that event as its cause. This does not apply in a task that it spawns.
     pub fn publish<E: Event>(&self, event: impl AsEvent<E>) -> Publish {
         Publish { bus: self.clone(), event: Outgoing::encode(event.as_event()) }
+    }
+
+    /// Stores the dead letter of an event now, with `metadata` as headers `quipu-dlq-meta-KEY`. In a
+    /// handler, the event is then settled whatever the handler returns. Without metadata, it is
+    /// simpler to return [`Nack::dead_letter`].
+    ///
+    /// # Errors
+    /// Without effect, if the metadata has an empty key or exceeds 32 pairs or 4 KiB. If the dead
+    /// letter cannot be stored, or the future is dropped, the service stores it after the handler.
+    pub async fn dead_letter(
+        &self,
+        attempt: &Attempt,
+        error: impl Into<Nack>,
+        metadata: impl IntoIterator<Item = (impl Into<String>, impl Into<String>)>,
+    ) -> Result<(), BusError> {
+        let failure = Failure::from(error.into()).metadata(metadata)?;
+        Ok(Box::pin(attempt.dead_letter(&self.client, failure)).await?)
     }
 
     /// Publishes an event that is already encoded.

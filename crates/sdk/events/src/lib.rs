@@ -38,6 +38,7 @@ extern crate self as quipu_events;
 
 mod announcer;
 mod batch;
+mod blob;
 mod bus;
 mod envelope;
 mod error;
@@ -47,14 +48,17 @@ mod handler;
 mod members;
 #[cfg(feature = "memory")]
 mod memory;
+mod outbox;
 mod outgoing;
 mod prepare;
+mod queued;
 mod registry;
 mod service;
 mod stream;
 mod window;
 
 pub use batch::{Add, BatchPublisher};
+pub use blob::{Blob, BlobMismatch};
 pub use bus::{Bus, Delivery, Publish, Published};
 pub use envelope::{AnyEvent, EventId, Meta, add_envelope, has_envelope};
 pub use error::{BatchError, BusError, DecodeError, EnvelopeError, FailedEvent, StreamError};
@@ -64,11 +68,15 @@ pub use event::{AsEvent, Event, Kind};
 pub use handler::{
     Arguments, Call, FromEvent, Handler, Incoming, Next, Outcome, Reply, State, Stopping,
 };
+pub use outbox::OutboxRow;
 pub use prepare::EventTypes;
+pub use queued::HANDLED_BY;
+pub use quipu_client::queue::Ticket;
 pub use quipu_client::{End, Start, TimestampMs};
 pub use quipu_macros::Event;
 #[cfg(feature = "memory")]
 pub use quipu_test_broker::MemoryBroker;
+pub use quipu_types::queue::Handling;
 pub use quipu_worker::{Attempt, Nack, Retries};
 pub use service::{Running, Service, ServiceError, ServiceState, StartProblem, UnknownTypes};
 pub use stream::EventStream;
@@ -79,6 +87,10 @@ pub use window::{Tumbling, Window, Windows};
 mod shown {
     #[doc = include_str!("../../../../docs/how-to/typed-events.md")]
     mod typed_events {}
+    #[doc = include_str!("../../../../docs/how-to/queues.md")]
+    mod queues {}
+    #[doc = include_str!("../../../../docs/how-to/delays.md")]
+    mod delays {}
     #[doc = include_str!("../../../../docs/tutorial.md")]
     mod tutorial {}
 }

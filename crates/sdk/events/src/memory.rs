@@ -57,7 +57,7 @@ impl Bus {
     /// # Panics
     /// If the event cannot be read, or if there is none within 60 s. The message then lists the
     /// failed services of this bus, the last events of each topic, the open dead letters with their
-    /// errors, and the groups.
+    /// errors, the queues and the groups.
     pub async fn next<E: Event>(&self) -> E {
         let stream = self.streams.of::<E>(self);
         let next = async { stream.lock().await.next().await };
@@ -98,7 +98,14 @@ async fn report(client: &Client) -> quipu_client::Result<String> {
     }
     let mut groups = admin.list_groups().await?;
     groups.retain(|it| it.group != quipu_types::dead_letters::GROUP);
-    if groups.is_empty() {
+    let queues = client.queues().describe(None, None).await?;
+    for described in &queues {
+        let (name, topic) = (&described.queue.name, &described.queue.topic);
+        let (open, delayed) = (described.unsettled(), described.sum(|it| it.delayed));
+        lines
+            .push(format!("queue {name} of {topic}: {open} unsettled event(s), {delayed} delayed"));
+    }
+    if groups.is_empty() && queues.is_empty() {
         lines.push("there is no group: no service has started".to_owned());
     }
     for group in groups {

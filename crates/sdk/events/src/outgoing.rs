@@ -1,7 +1,7 @@
 //! An event that is encoded and waits to be published.
 
 use bytes::Bytes;
-use quipu_client::NewRecord;
+use quipu_client::{NewRecord, RecordHeader};
 
 use crate::envelope::{Envelope, EventId};
 use crate::error::{BusError, REASON_CHARS_MAX, shorten};
@@ -14,6 +14,8 @@ pub(crate) struct Outgoing {
     pub(crate) event_type: EventType,
     /// Its id, tenant, user, schema and trace context may be changed until the event is sent.
     pub(crate) envelope: Envelope,
+    /// The headers in addition to those of the envelope.
+    pub(crate) headers: Vec<RecordHeader>,
     key: Option<Bytes>,
     data: Bytes,
 }
@@ -30,6 +32,7 @@ impl Outgoing {
         Ok(Self {
             event_type: EventType::of::<E>(),
             envelope: Envelope { tenant: handled::tenant(), ..envelope },
+            headers: Vec::new(),
             key: event.key().map(Bytes::from),
             data: data.into(),
         })
@@ -61,9 +64,11 @@ impl Outgoing {
         topic: &str,
         source: &str,
     ) -> Result<(EventId, NewRecord), BusError> {
-        let Self { envelope, key, data, .. } = self;
+        let Self { envelope, headers, key, data, .. } = self;
         let key = key.or_else(|| envelope.tenant.clone());
-        let record = envelope.write(NewRecord { key, ..NewRecord::new(topic, data) }, source)?;
+        let mut record =
+            envelope.write(NewRecord { key, ..NewRecord::new(topic, data) }, source)?;
+        record.headers.extend(headers);
         Ok((envelope.id, record))
     }
 }

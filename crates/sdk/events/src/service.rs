@@ -1,11 +1,10 @@
-//! A service: handlers by event type, on one consumer group.
+//! A service: handlers by event type, on one consumer group or queue.
 
 use std::any::Any;
 use std::fmt;
 use std::time::Duration;
 
 use quipu_client::{Start, stop_signal};
-use quipu_types::dead_letters::TOPIC_SUFFIX;
 use quipu_worker::{Nack, Retries};
 
 use crate::bus::Bus;
@@ -51,8 +50,9 @@ pub use status::ServiceState;
 /// # }
 /// ```
 ///
-/// - Delivery is at least once, in order per key. An event is acknowledged after its handler has
-///   succeeded and its [replies](crate::Reply) are stored, or after its dead letter is stored.
+/// - Delivery is at least once, in order per key (but see [`Self::queue`]). An event is
+///   acknowledged after its handler has succeeded and its [replies](crate::Reply) are stored, or
+///   after its dead letter is stored.
 ///   [`quipu_worker::Worker`] describes retries, panics and crashes.
 /// - Each attempt runs in its own task, in a `tracing` span named `event` with the fields `type`,
 ///   `id`, `topic`, `partition`, `offset`, `attempt` and `correlation_id`.
@@ -72,7 +72,11 @@ pub use status::ServiceState;
 #[must_use = "call run() or start()"]
 pub struct Service {
     bus: Bus,
-    group: String,
+    group: Option<String>,
+    queue: Option<String>,
+    lock: Option<Duration>,
+    is_ordered: bool,
+    types: Option<Vec<String>>,
     routes: Vec<Route>,
     layers: Vec<Layer>,
     states: Vec<(StateType, Box<dyn Any + Send + Sync>)>,
@@ -81,10 +85,10 @@ pub struct Service {
     start: Start,
     unknown_types: Option<UnknownTypes>,
     concurrency: usize,
-    retries: Retries,
+    retries: Option<Retries>,
     timeout: Duration,
     grace: Duration,
-    dead_letters: String,
+    dead_letters: Option<String>,
     health: Option<String>,
 }
 
@@ -93,7 +97,11 @@ impl Service {
     pub fn new(bus: &Bus) -> Self {
         Self {
             bus: bus.clone(),
-            group: format!("{}{}-consumer", bus.prefix, bus.service_name()),
+            group: None,
+            queue: None,
+            lock: None,
+            is_ordered: false,
+            types: None,
             routes: Vec::new(),
             layers: Vec::new(),
             states: Vec::new(),
@@ -101,10 +109,10 @@ impl Service {
             start: Start::Earliest,
             unknown_types: None,
             concurrency: 16,
-            retries: Retries::default(),
+            retries: None,
             timeout: Duration::from_secs(300),
             grace: Duration::from_secs(25),
-            dead_letters: format!("{{topic}}{TOPIC_SUFFIX}"),
+            dead_letters: None,
             health: None,
         }
     }
@@ -167,7 +175,40 @@ impl Service {
     /// Sets the consumer group. Default: the bus's service name followed by `-consumer`, after its
     /// [prefix](Bus::topic_prefix) if it has one.
     pub fn group(self, name: impl Into<String>) -> Self {
-        Self { group: name.into(), ..self }
+        Self { group: Some(name.into()), ..self }
+    }
+
+    /// Receives from the queue of this name in each topic, instead of joining a group. Any number
+    /// of instances then share a partition, and delays are obeyed. Events have no order unless
+    /// [`Self::order_by_key`] is set, and [`Self::topics`] accepts no patterns.
+    ///
+    /// A missing queue is created. An existing one keeps its settings, and the service warns if they
+    /// differ from those given here. See also [`quipu_worker::Worker`].
+    pub fn queue(self, name: impl Into<String>) -> Self {
+        Self { queue: Some(name.into()), ..self }
+    }
+
+    /// Sets the lock time of the queue, as [`quipu_worker::Worker::lock`] does. Default: 30 s.
+    pub fn lock(self, time: Duration) -> Self {
+        Self { lock: Some(time), ..self }
+    }
+
+    /// Makes the queue keep the order of each key, as a group always does. The order is fixed when
+    /// the queue is created.
+    pub fn order_by_key(self) -> Self {
+        Self { is_ordered: true, ..self }
+    }
+
+    /// Makes the queue deliver only these types. They are fixed when the queue is created. By
+    /// default it delivers all types, so that a later release can add a handler.
+    pub fn types(self, names: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        Self { types: Some(names.into_iter().map(Into::into).collect()), ..self }
+    }
+
+    /// The name of the group or queue.
+    fn reader(&self) -> String {
+        let default = || format!("{}{}-consumer", self.bus.prefix, self.bus.service_name());
+        self.queue.as_ref().or(self.group.as_ref()).cloned().unwrap_or_else(default)
     }
 
     /// Subscribes to more topics. In a name, `*` matches any sequence of characters, as in the
@@ -189,12 +230,14 @@ impl Service {
 
     /// What happens to an event whose type has no handler. Default: [`UnknownTypes::DeadLetter`] in
     /// a topic from which the service handles a command, and [`UnknownTypes::Skip`] in the others.
+    /// On a queue, the default is also a dead letter if the queue's `types` list the type, or if the
+    /// publisher [waits for this queue](crate::Publish::handled_by).
     pub fn unknown_types(self, policy: UnknownTypes) -> Self {
         Self { unknown_types: Some(policy), ..self }
     }
 
-    /// How many handlers run concurrently: 1 to 65,536, by default 16. Events with the same key,
-    /// and the keyless events of a partition, are handled one at a time.
+    /// How many handlers run concurrently: 1 to 65,536, by default 16. In a group, events with the
+    /// same key, and the keyless events of a partition, are handled one at a time.
     pub fn concurrency(self, handlers: usize) -> Self {
         Self { concurrency: handlers, ..self }
     }
@@ -202,7 +245,7 @@ impl Service {
     /// Sets the number of attempts per event and the pauses between them. See [`Retries`] for the
     /// defaults.
     pub fn retries(self, retries: Retries) -> Self {
-        Self { retries, ..self }
+        Self { retries: Some(retries), ..self }
     }
 
     /// How long an attempt may take, including the publishing of its replies: 1 s to 24 h, by
@@ -221,7 +264,7 @@ impl Service {
     /// Sets the name template of the dead-letter topic, as [`quipu_worker::Worker::dead_letters`]
     /// does. Default: `{topic}.dlq`.
     pub fn dead_letters(self, template: impl Into<String>) -> Self {
-        Self { dead_letters: template.into(), ..self }
+        Self { dead_letters: Some(template.into()), ..self }
     }
 
     /// Serves two probes over HTTP on `address`, such as `0.0.0.0:8080`, until the service has
@@ -268,7 +311,7 @@ impl fmt::Debug for Service {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let handlers: Vec<_> = self.routes.iter().map(|route| route.signature.name).collect();
         f.debug_struct("Service")
-            .field("group", &self.group)
+            .field(if self.queue.is_some() { "queue" } else { "group" }, &self.reader())
             .field("handlers", &handlers)
             .finish_non_exhaustive()
     }

@@ -25,6 +25,7 @@ impl Service {
             self.state_problems(),
             self.topic_problems(),
             self.limit_problems(),
+            self.queue_problems(),
         ]
         .concat()
     }
@@ -119,27 +120,49 @@ impl Service {
             }
         }
         let mut valid = self.named_topics().into_iter().filter(|it| TopicName::new(it).is_ok());
-        let invalid_template =
-            valid.find_map(|topic| match dead_letter_topic(&self.dead_letters, &topic) {
-                Ok(name) => TopicName::new(&name).err().map(|error| error.to_string()),
-                Err(error) => Some(error.to_string()),
-            });
+        let default = format!("{{topic}}{}", dead_letters::TOPIC_SUFFIX);
+        let template = self.dead_letters.as_ref().unwrap_or(&default);
+        let invalid_template = valid.find_map(|topic| match dead_letter_topic(template, &topic) {
+            Ok(name) => TopicName::new(&name).err().map(|error| error.to_string()),
+            Err(error) => Some(error.to_string()),
+        });
         problems.extend(invalid_template.map(|reason| setting("dead_letters", reason)));
         problems
     }
 
+    fn queue_problems(&self) -> Vec<StartProblem> {
+        let is_queue = self.queue.is_some();
+        let needs_queue = "it applies only to queues: remove it, or call Service::queue";
+        let conflicts = [
+            (!is_queue && self.lock.is_some(), "lock", needs_queue),
+            (!is_queue && self.types.is_some(), "types", needs_queue),
+            (
+                is_queue && self.group.is_some(),
+                "group",
+                "the service has a queue: remove one of them",
+            ),
+            (
+                is_queue && self.patterns().next().is_some(),
+                "topics",
+                "a queue cannot follow a pattern: name each topic, or use a group",
+            ),
+        ];
+        let found = conflicts.into_iter().filter(|(applies, ..)| *applies);
+        found.map(|(_, name, reason)| setting(name, reason)).collect()
+    }
+
     fn limit_problems(&self) -> Vec<StartProblem> {
-        let Self { group, concurrency, timeout, grace, .. } = self;
+        let Self { concurrency, timeout, grace, .. } = self;
+        let (group, kind) = (self.reader(), if self.queue.is_some() { "queue" } else { "group" });
         let mut problems = Vec::new();
         if !(1..=GROUP_NAME_BYTES_MAX).contains(&group.len()) {
             let bytes = group.len();
             let reason =
                 format!("the name has {bytes} bytes; it must have 1 to {GROUP_NAME_BYTES_MAX}");
-            problems.push(setting("group", reason));
+            problems.push(setting(kind, reason));
         }
         if group == dead_letters::GROUP {
-            problems
-                .push(setting("group", format!("{group} is reserved for settling dead letters")));
+            problems.push(setting(kind, format!("{group} is reserved for settling dead letters")));
         }
         if !(1..=CONCURRENCY_MAX).contains(concurrency) {
             let reason = format!("it is {concurrency}; it must be 1 to {CONCURRENCY_MAX}");

@@ -18,6 +18,7 @@ use crate::error::{QUOTED_CHARS_MAX, shorten};
 use crate::event::{EventType, Kind};
 use crate::handled;
 use crate::handler::{Call, Context, Layer, Route};
+use crate::queued::HANDLED_BY;
 
 /// Maximum number of skipped types that are logged. Publishers may use arbitrarily many names.
 const LOGGED_TYPES_MAX: usize = 1_000;
@@ -47,15 +48,21 @@ pub(super) struct Dispatcher {
     /// The names and patterns that were passed to [`Service::topics`].
     added_topics: Vec<String>,
     unknown_types: Option<UnknownTypes>,
+    /// The types that the setting `types` of a queue names.
+    listed_types: BTreeSet<String>,
     logged_types: Mutex<BTreeSet<String>>,
     /// The reason why the service stopped itself.
     pub(super) failure: OnceLock<ServiceError>,
 }
 
 impl Dispatcher {
-    pub(super) fn new(service: Service, stopping: watch::Sender<bool>) -> Self {
-        let Service { bus, group, states, layers, topics: added_topics, unknown_types, .. } =
-            service;
+    pub(super) fn new(
+        service: Service,
+        listed_types: BTreeSet<String>,
+        stopping: watch::Sender<bool>,
+    ) -> Self {
+        let group = service.reader();
+        let Service { bus, states, layers, topics: added_topics, unknown_types, .. } = service;
         let (mut routes, mut fallback) = (BTreeMap::new(), None);
         let mut types = BTreeMap::<_, Vec<_>>::new();
         for route in service.routes {
@@ -78,6 +85,7 @@ impl Dispatcher {
             types,
             added_topics,
             unknown_types,
+            listed_types,
             logged_types,
             failure,
         }
@@ -98,7 +106,7 @@ impl Dispatcher {
             if let ([only], None) = (&*types, self.unknown_types) {
                 check_unambiguous(&attempt, meta, only)?;
             }
-            return self.handle_unknown(meta);
+            return self.handle_unknown(&attempt, meta);
         };
         let span = tracing::info_span!(
             "event",
@@ -145,12 +153,15 @@ impl Dispatcher {
         types
     }
 
-    fn handle_unknown(&self, meta: &Meta) -> Result<(), Nack> {
+    fn handle_unknown(&self, attempt: &Attempt, meta: &Meta) -> Result<(), Nack> {
         let Meta { topic, partition, offset, .. } = meta;
         let event_type = shorten(&meta.event_type, QUOTED_CHARS_MAX);
         // The envelope does not state the kind, so the other types of the topic decide.
         let has_commands = self.types_of(topic).iter().any(|it| it.kind == Kind::Command);
-        let default = if has_commands { UnknownTypes::DeadLetter } else { UnknownTypes::Skip };
+        let is_expected = has_commands
+            || self.listed_types.contains(&meta.event_type)
+            || attempt.header_text(HANDLED_BY) == Some(&self.context.group);
+        let default = if is_expected { UnknownTypes::DeadLetter } else { UnknownTypes::Skip };
         match self.unknown_types.unwrap_or(default) {
             UnknownTypes::Skip => {
                 skipped(self.context.bus.service_name(), topic, SkipReason::UnknownType, 1);

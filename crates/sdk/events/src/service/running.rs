@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use quipu_client::framework::{Task, spawn_owned};
+use quipu_types::queue::QueueSettings;
 use quipu_worker::Worker;
 use tokio::sync::watch;
 use tracing::Instrument;
@@ -39,14 +40,14 @@ impl Running {
         let listener = listener.map_err(|problem| problems.push(problem)).ok().flatten();
         let health_address = listener.as_ref().and_then(|listener| listener.local_addr().ok());
         let member =
-            Member::new(&service.group, service.routes.iter().filter_map(|it| it.event_type));
+            Member::new(&service.reader(), service.routes.iter().filter_map(|it| it.event_type));
         if let Some(topic) = service.bus.members.add(&member) {
             let topic = service.bus.prefixed(topic).into_owned();
-            problems.push(StartProblem::SharedGroup { group: service.group.clone(), topic });
+            problems.push(StartProblem::SharedGroup { group: service.reader(), topic });
         }
         let (own_status, own_member) = (status.clone(), Arc::downgrade(&member));
         let task = async move {
-            let group = service.group.clone();
+            let group = service.reader();
             let result = if problems.is_empty() {
                 tokio::select! {
                     result = run(service, &phase, &own_status.stopping) => result,
@@ -80,7 +81,7 @@ impl Running {
         self.health_address
     }
 
-    /// Waits until the service has joined its group, or has stopped.
+    /// Waits until the service has joined its group or declared its queue, or has stopped.
     ///
     /// # Errors
     /// The reason why it could not start, or has failed since.
@@ -119,12 +120,18 @@ async fn run(
     let stop = Stopping::new(stopping);
     let mut working = Box::pin(async {
         prepare(&service).await?;
-        let (worker, group) = (worker_of(&service), service.group.clone());
-        let dispatcher = Arc::new(Dispatcher::new(service, stopping.clone()));
+        let listed = listed_types(&service).await?;
+        let is_queue = service.queue.is_some();
+        let (worker, group) = (worker_of(&service), service.reader());
+        let dispatcher = Arc::new(Dispatcher::new(service, listed, stopping.clone()));
         let shared = Arc::clone(&dispatcher);
         let handler = move |attempt| Arc::clone(&shared).handle(attempt);
         let joined = |membership| {
-            tracing::info!(group, "the service has joined its group");
+            if is_queue {
+                tracing::info!(queue = group, "the service receives from its queue");
+            } else {
+                tracing::info!(group, "the service has joined its group");
+            }
             phase.send_replace(Phase::Joined(membership));
         };
         let worked = worker.run_observed(handler, stop.wait(), stopping.clone(), joined).await;
@@ -167,20 +174,64 @@ async fn prepare(service: &Service) -> Result<(), ServiceError> {
     Ok(())
 }
 
+/// The types that the service's queues list in their setting `types`. Warns of each handler whose
+/// type is missing in such a list.
+async fn listed_types(service: &Service) -> Result<BTreeSet<String>, ServiceError> {
+    let mut listed = BTreeSet::new();
+    let Some(queue) = &service.queue else { return Ok(listed) };
+    let queues = service.bus.client().queues();
+    for topic in service.named_topics() {
+        let types = match Box::pin(queues.list(Some(&topic), Some(queue))).await?.pop() {
+            Some(existing) => QueueSettings::parse(&existing.settings).unwrap_or_default().types,
+            None => service.types.iter().flatten().cloned().collect(),
+        };
+        for handled in service.routes.iter().filter_map(|route| route.event_type) {
+            let is_excluded = !types.is_empty() && !types.contains(handled.name);
+            if is_excluded && service.bus.prefixed(handled.topic) == topic {
+                tracing::warn!(
+                    topic,
+                    queue,
+                    ?types,
+                    "the queue does not deliver {}, so its handler is never called; use another queue for it",
+                    handled.name
+                );
+            }
+        }
+        listed.extend(types);
+    }
+    Ok(listed)
+}
+
 fn worker_of(service: &Service) -> Worker {
     let mut subscription = service
         .bus
         .client()
         .subscribe(service.named_topics())
-        .group(service.group.as_str())
         .start_at(service.start)
         .concurrency(service.concurrency)
         .processing_timeout(service.timeout);
     for pattern in service.patterns() {
         subscription = subscription.glob(pattern);
     }
-    Worker::new(subscription)
-        .retries(service.retries)
-        .dead_letters(service.dead_letters.as_str())
-        .shutdown_timeout(service.grace)
+    let mut worker = Worker::new(match &service.queue {
+        Some(queue) => subscription.queue(queue),
+        None => subscription.group(service.reader()),
+    });
+    // A queue is compared only with the settings that the application gave.
+    if let Some(retries) = service.retries {
+        worker = worker.retries(retries);
+    }
+    if let Some(template) = &service.dead_letters {
+        worker = worker.dead_letters(template);
+    }
+    if let Some(time) = service.lock {
+        worker = worker.lock(time);
+    }
+    if let Some(types) = &service.types {
+        worker = worker.types(types);
+    }
+    if service.is_ordered {
+        worker = worker.order_by_key();
+    }
+    worker.shutdown_timeout(service.grace)
 }

@@ -13,9 +13,10 @@ use super::error::ServiceError;
 pub enum ServiceState {
     /// It is creating its topics or joining its group.
     Starting,
-    /// It is a member of its group, and handles the events of the partitions that it is assigned.
+    /// It handles events: it is a member of its group, or receives from its queue.
     Ready,
-    /// It has lost the connection to its group's coordinator, or its membership, and is retrying.
+    /// It has lost its membership, or the connection to its group's coordinator or to all leaders of
+    /// its queue, and is retrying.
     Reconnecting,
     /// It starts no further event, and is waiting for its handlers or leaving its group.
     Stopping,

@@ -36,10 +36,10 @@ async fn pay(order: Pay) -> Result<FeePaid, Nack> {
 
 /// Counts the calls of one method, and gives no response to them while the flag is set.
 #[derive(Clone, Debug)]
-struct Observer {
+pub(crate) struct Observer {
     inner: Arc<dyn Transport>,
     method: &'static str,
-    calls: Arc<AtomicUsize>,
+    pub(crate) calls: Arc<AtomicUsize>,
     stalls: Arc<AtomicBool>,
 }
 
@@ -61,7 +61,7 @@ impl Transport for Observer {
     }
 }
 
-async fn observed(method: &'static str) -> Result<(Bus, Observer)> {
+pub(crate) async fn observed(method: &'static str) -> Result<(Bus, Observer)> {
     // The tests let a day pass, in which the default interval would cause many requests.
     let builder = MemoryBroker::new().client_builder().metadata_refresh(Duration::from_hours(1));
     let (inner, calls, stalls) = (builder.prepare().await?.1, Arc::default(), Arc::default());

@@ -14,6 +14,7 @@ mod bad_events;
 mod handlers;
 mod lifecycle;
 mod prefixes;
+mod queues;
 mod startup;
 
 /// Longer than every pause and timeout in these tests, most of which run in paused time.
