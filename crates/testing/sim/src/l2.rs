@@ -9,8 +9,9 @@
 //!   real listener through `network`, which replaces only HTTP/2 and TCP. `producer` and `member`
 //!   are the applications; `member_slot` kills, suspends and disconnects members; `tap` records
 //!   offset commits.
-//! - The metadata is fixed. Every node has the same image from the start, and the simulator issues
-//!   the producer ids.
+//! - There is no metadata group, and the simulator issues the producer ids. In every fourth seed,
+//!   `controller` declares and resets queues and moves partitions, the nodes learn of that late,
+//!   and `receiver` is a further application.
 //! - The checker consists of the modules `books`, which holds its state, and `rules`. It runs when
 //!   a command is first applied and when a client receives a response, and checks these properties:
 //!   - An acknowledged record is stored exactly once, at its offset.
@@ -22,13 +23,17 @@
 //!     unhandled record.
 //!   - An acknowledged commit is not lost.
 //!   - Only eligible records are deleted.
-//!   - At the end of every run, all records are read and committed.
+//!   - Only the last lock settles a record of a queue, and an acked record is not delivered again.
+//!   - A partition keeps a queue for as long as the queue exists.
+//!   - At the end of every run, all records are read, committed and acked.
 //! - Retention trusts a wall clock that has been wrong since its process started, which is a
 //!   documented limitation. The simulator therefore makes clocks jump only while a process runs.
 //! - Start reading at [`run_seed`], then `world.rs`, then `rules.rs`.
 
 mod books;
 mod broker_env;
+mod changes;
+mod controller;
 mod member;
 mod member_slot;
 mod network;
@@ -36,6 +41,7 @@ mod offset_observer;
 mod plan;
 mod plant;
 mod producer;
+mod receiver;
 mod rules;
 mod run;
 mod tap;

@@ -1,6 +1,7 @@
 //! A reference model of a shard's state at each applied index, implemented independently and as
 //! simply as possible.
 
+mod moves;
 mod partition;
 mod producers;
 
@@ -63,9 +64,14 @@ impl Model {
                 Some(found) => found.append(id.term, batch),
                 None => Outcome::UnknownPartition,
             },
-            Command::Import { partition, .. } => {
-                unreachable!("the simulator never moves a partition, but {partition} is imported")
+            Command::Import { partition, by, log_start, batch } => {
+                let found = self.hosted(*partition).filter(|it| it.ownership.is_receiving(*by));
+                found.map_or(Outcome::Misplaced, |found| found.import(*log_start, batch))
             }
+            Command::Queue { partition, command } => match self.partition(*partition) {
+                Some(found) => found.change_queues(command),
+                None => Outcome::UnknownPartition,
+            },
             Command::Control(control) => self.apply_control(id, control),
             Command::Group(bytes) => {
                 let command = quipu_group_state::Command::decode(bytes)
@@ -80,13 +86,18 @@ impl Model {
     fn apply_control(&mut self, id: EntryId, control: &PartitionControl) -> Outcome {
         match *control {
             PartitionControl::Open { partition, epoch_base, .. } => {
-                if let Some(found) = self.partition(partition) {
+                if let Some(found) = self.hosted(partition) {
                     found.raise_epoch_base(epoch_base);
                     return Outcome::Opened { is_new: false };
                 }
                 let opened = Arc::new(PartitionModel::new(id.index, epoch_base));
                 self.partitions.insert(partition, opened);
                 Outcome::Opened { is_new: true }
+            }
+            PartitionControl::Close { partition, arrived_by }
+                if self.ownership(partition).is_some_and(|it| it.arrived_by != arrived_by) =>
+            {
+                Outcome::Misplaced
             }
             PartitionControl::Close { partition, .. } => match self.partitions.remove(&partition) {
                 Some(_) => Outcome::Closed,
@@ -97,21 +108,30 @@ impl Model {
                 None => Outcome::UnknownPartition,
             },
             // A cut only seals the active segment. It neither adds nor removes records.
-            PartitionControl::Cut { partition } => match self.partition(partition) {
+            PartitionControl::Cut { partition } => match self.hosted(partition) {
                 Some(found) => Outcome::Cut(found.progress()),
                 None => Outcome::UnknownPartition,
             },
-            PartitionControl::Receive { .. }
-            | PartitionControl::TakeOver { .. }
-            | PartitionControl::Seal { .. }
-            | PartitionControl::Unseal { .. }
-            | PartitionControl::Adopt { .. } => {
-                unreachable!("the simulator never moves a partition: {control:?}")
+            PartitionControl::Receive { partition, by, is_anew, .. } => {
+                self.receive(id, partition, by, is_anew)
+            }
+            PartitionControl::Seal { partition, by } => self.seal(id, partition, by),
+            PartitionControl::Adopt { partition, by, epoch_after, ref state } => {
+                let found = self.hosted(partition).filter(|it| it.ownership.arrived_by == Some(by));
+                found.map_or(Outcome::Misplaced, |found| found.adopt(id.term, epoch_after, state))
+            }
+            PartitionControl::TakeOver { .. } | PartitionControl::Unseal { .. } => {
+                unreachable!("simulated moves are small, and are never cancelled: {control:?}")
             }
         }
     }
 
     fn partition(&mut self, id: PartitionId) -> Option<&mut PartitionModel> {
+        self.hosted(id).filter(|found| found.ownership.is_open())
+    }
+
+    /// A partition, even if it is moving.
+    fn hosted(&mut self, id: PartitionId) -> Option<&mut PartitionModel> {
         self.partitions.get_mut(&id).map(Arc::make_mut)
     }
 
@@ -157,9 +177,10 @@ impl Model {
     pub(crate) fn compare(&self, shard: &SimView, refused: &dyn Fn(String) -> Stop) -> Step {
         let found = shard.partitions();
         let ids: Vec<PartitionId> = found.iter().map(|handle| handle.id()).collect();
-        let expected: Vec<PartitionId> = self.partitions.keys().copied().collect();
+        let open = self.partitions.iter().filter(|(_, model)| model.ownership.is_open());
+        let (expected, models): (Vec<PartitionId>, Vec<_>) = open.map(|(id, it)| (*id, it)).unzip();
         check(ids == expected, || format!("hosts partitions {ids:?}, should host {expected:?}"))?;
-        for (handle, model) in found.iter().zip(self.partitions.values()) {
+        for (handle, model) in found.iter().zip(models) {
             let base = shard.leader_epoch(handle.id(), Term::new(0)).map(|epoch| epoch.get());
             model.compare(handle, base, refused)?;
         }

@@ -124,6 +124,12 @@ pub enum Event {
     Skipped,
     /// A machine's wall clock jumped.
     Jumped,
+    /// A verdict on a record of a queue took effect.
+    Settled,
+    /// A verdict arrived after its lock was lost or its record had left the queue.
+    SettledLate,
+    /// A partition moved to another shard.
+    Adopted,
 }
 
 /// Counts of events.

@@ -16,6 +16,7 @@ use quipu_hosting::{Hosting, HostingEnv};
 use quipu_kv::SimTables;
 use quipu_metadata::{Metadata, sim};
 use quipu_node::NodeEnv;
+use quipu_queues::Queues;
 use quipu_runtime::{Clock, Fatal, FatalReceiver, OnExit, Rng, TaskGroup};
 use quipu_shard::sim::SimShard;
 use quipu_shard::{Shard, Shards};
@@ -195,21 +196,27 @@ impl Process {
         let (consensus, clock) = (Arc::clone(&self.consensus), self.clock.clone());
         let node = quipu_node::Node::new(NodeEnv {
             id: node,
-            metadata: sim::fixed(broker_env.image(), Arc::clone(&consensus), clock.clone()),
+            metadata: sim::lagging(
+                broker_env.latest.clone(),
+                Arc::clone(&consensus),
+                clock.clone(),
+            ),
             consensus,
             shards: Shards::new(),
             noted_time: None,
             clock,
             tasks: self.tasks.clone(),
         });
+        self.tasks.spawn("images", OnExit::Log, broker_env.replicate_to(node.metadata.clone()));
+        let queues = Queues::new(&node);
         let groups = Coordinator::new(&node, None);
         let env = HostingEnv {
             opener: Arc::new(opener),
             retention_interval: broker_env.retention_interval(),
             scrub_interval: Duration::ZERO,
-            duties: vec![groups.clone()],
+            duties: vec![groups.clone(), queues.clone()],
         };
-        let broker = Broker::start(Arc::clone(&node), Hosting::start(&node, env), groups);
+        let broker = Broker::start(Arc::clone(&node), Hosting::start(&node, env), groups, queues);
         let routes = quipu_listener::routes(
             &quipu_broker::Gate::new(broker.clone(), Default::default(), Vec::new),
             Default::default(),

@@ -2,6 +2,7 @@
 
 mod groups;
 mod members;
+mod queues;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
@@ -29,6 +30,7 @@ pub(super) struct Checker {
     groups: BTreeMap<String, GroupState>,
     commits: BTreeMap<u64, groups::Commit>,
     members: BTreeMap<String, members::MemberState>,
+    queues: BTreeMap<queues::QueueKey, queues::QueueState>,
 }
 
 /// A record that a producer has enqueued. Its value is its number, and numbers increase in the
@@ -74,6 +76,7 @@ impl Checker {
             groups: BTreeMap::new(),
             commits: BTreeMap::new(),
             members: BTreeMap::new(),
+            queues: BTreeMap::new(),
         }
     }
 

@@ -1,4 +1,4 @@
-//! The brokers' environment in a run: one image, faulty clocks, and the checker's state.
+//! The brokers' environment in a run: the metadata, faulty clocks, and the checker's state.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use quipu_metadata::topic_config::TopicConfig;
-use quipu_metadata::{Image, NodeRecord, NodeState, ShardRecord, TopicRecord};
+use quipu_metadata::{
+    Image, Images, Metadata, NodeRecord, NodeState, ShardRecord, TopicRecord, sim,
+};
 use quipu_runtime::{Clock, Rng};
 use quipu_types::{
     ClusterId, DirectoryId, Incarnation, LevelRange, MetadataVersion, NodeId, PartitionId,
@@ -17,6 +19,7 @@ use quipu_types::{
 use super::books::Checker;
 use super::plan::{PARTITIONS, Plan, TopicPlan};
 use super::rules::Rules;
+use crate::commands::pick;
 use crate::l1::ids::replica_on;
 use crate::l1::oracle::Watch;
 use crate::l1::run_context::RunContext;
@@ -27,10 +30,15 @@ const BEGIN_MS: i64 = 1_700_000_000_000;
 const WALL_TICK: Duration = Duration::from_millis(20);
 /// Maximum skew of a machine's clock. Unit: milliseconds.
 pub(super) const SKEW_MS: u64 = 300;
+/// The delays with which a node learns of a change to the metadata. Unit: milliseconds.
+const IMAGE_LAGS_MS: [u64; 4] = [5, 50, 500, 6_000];
 
 /// The brokers' environment of one run, shared by all its parts.
 pub(crate) struct BrokerSimEnv {
     pub(super) plan: Plan,
+    /// The current metadata. The images of the nodes lag behind it.
+    pub(crate) latest: Images,
+    lags: Mutex<Rng>,
     checker: Arc<Mutex<Checker>>,
     context: RunContext,
     /// The error of each machine's wall clock.
@@ -60,7 +68,25 @@ impl BrokerSimEnv {
             }
         }
         let checker = Arc::new(Mutex::new(checker));
-        Arc::new(Self { plan, checker, context, walls: Mutex::new(walls) })
+        let (latest, lags) = (Images::default(), Mutex::new(Rng::seeded(plan.seed)));
+        let own = Self { plan, latest, lags, checker, context, walls: Mutex::new(walls) };
+        sim::publish(&own.latest, &own.image());
+        Arc::new(own)
+    }
+
+    /// Keeps passing changes of the metadata to a process, after a delay.
+    pub(crate) fn replicate_to(
+        self: &Arc<Self>,
+        metadata: Metadata,
+    ) -> impl Future<Output = ()> + Send + 'static {
+        let (own, mut changes) = (Arc::clone(self), self.latest.watch());
+        async move {
+            while changes.changed().await.is_ok() {
+                let lag_ms = pick(&mut own.lags.lock(), &IMAGE_LAGS_MS);
+                tokio::time::sleep(Duration::from_millis(lag_ms)).await;
+                metadata.catch_up_with_simulator();
+            }
+        }
     }
 
     /// The checker's state.
@@ -70,7 +96,7 @@ impl BrokerSimEnv {
 
     /// Returns the observer of a shard's log.
     pub(crate) fn watch(&self, context: &RunContext, shard: ShardId) -> Box<dyn Watch> {
-        Box::new(Rules::new(Arc::clone(&self.checker), context.clone(), shard))
+        Box::new(Rules::new(Arc::clone(&self.checker), self.latest.clone(), context.clone(), shard))
     }
 
     /// The true time. Unit: milliseconds since 1970.
@@ -148,8 +174,8 @@ impl BrokerSimEnv {
         }
     }
 
-    /// The image that all nodes share.
-    pub(crate) fn image(&self) -> Image {
+    /// The first image.
+    fn image(&self) -> Image {
         let nodes: Vec<NodeId> = (1..=self.plan.cluster.nodes).map(NodeId::new).collect();
         let shards: Vec<ShardId> =
             (1..=self.plan.cluster.storage.shards).map(ShardId::new).collect();
@@ -186,6 +212,7 @@ impl BrokerSimEnv {
                 moves: BTreeMap::new(),
                 arrived: BTreeMap::new(),
                 approval: None,
+                queues: BTreeMap::new(),
             }));
         }
         image.slices = shards;

@@ -15,6 +15,7 @@ pub(super) const PARTITIONS: u32 = 2;
 /// Clients and settings of one run.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
+    pub(super) seed: u64,
     pub(crate) cluster: ClusterPlan,
     pub(super) topics: Vec<TopicPlan>,
     pub(super) groups: Vec<GroupPlan>,
@@ -60,13 +61,19 @@ pub(super) struct GroupPlan {
 }
 
 impl Plan {
-    pub(super) fn draw(rng: &mut Rng) -> Self {
+    /// Whether the topics have queues, and partitions move. This is so for every fourth seed.
+    pub(super) const fn has_queues(&self) -> bool {
+        self.seed % 4 == 3
+    }
+
+    pub(super) fn draw(seed: u64, rng: &mut Rng) -> Self {
         let cluster = cluster(rng);
         let is_limited = one_in(rng, 2);
         let topics = vec![topic(rng, "orders", is_limited), topic(rng, "mail", true)];
         let groups =
             vec![group(rng, "billing", &["orders", "mail"]), group(rng, "audit", &["mail"])];
-        Self {
+        let mut plan = Self {
+            seed,
             cluster,
             topics,
             groups,
@@ -76,7 +83,13 @@ impl Plan {
             delivery: Duration::from_millis(pick(rng, &[1_500, 6_000, 120_000])),
             retention_interval: Duration::from_millis(pick(rng, &[500, 1_500])),
             trouble_ms: pick(rng, &[1_500, 4_000]),
+        };
+        if plan.has_queues() {
+            // A move needs a second shard, and slow members would only keep idle receivers running.
+            plan.cluster.storage.shards = 2;
+            plan.groups.iter_mut().for_each(|group| group.handle_ms = 20);
         }
+        plan
     }
 }
 

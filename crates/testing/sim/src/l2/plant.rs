@@ -49,11 +49,17 @@ pub enum Plant {
     PositionIsIgnored,
     /// Retention trusts a wall clock that has jumped.
     RetentionFollowsTheWall,
+    /// Snapshots and moves omit the state of queues.
+    QueuesNotInstalled,
+    /// A verdict takes effect with any lock.
+    LockIsUnchecked,
+    /// A leader creates and removes queues without confirming its metadata.
+    SyncIsUnconfirmed,
 }
 
 impl Plant {
     /// The planted bugs that are detected within a few dozen seeds.
-    pub const QUICK: [Self; 20] = [
+    pub const QUICK: [Self; 23] = [
         Self::CommitsAreUnfenced,
         Self::EpochStays,
         Self::GrantedEarly,
@@ -74,6 +80,9 @@ impl Plant {
         Self::AckedBeforeCommit,
         Self::PositionIsIgnored,
         Self::RetentionFollowsTheWall,
+        Self::QueuesNotInstalled,
+        Self::LockIsUnchecked,
+        Self::SyncIsUnconfirmed,
     ];
 
     /// The name in `quipu_failpoint_names::PLANTS`, if the bug is planted in product code.
@@ -98,6 +107,9 @@ impl Plant {
             Self::ResultsAreSwapped => Some("plant.client.results-swapped"),
             Self::AckedBeforeCommit => Some("plant.client.acked-before-commit"),
             Self::PositionIsIgnored => Some("plant.client.position-ignored"),
+            Self::QueuesNotInstalled => Some("plant.queues.not-installed"),
+            Self::LockIsUnchecked => Some("plant.queues.lock-unchecked"),
+            Self::SyncIsUnconfirmed => Some("plant.queues.sync-unconfirmed"),
             Self::RetentionFollowsTheWall => None,
         }
     }

@@ -5,14 +5,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use quipu_delivery::Reply;
 use quipu_group_state::{
     Answer, Command as GroupCommand, Confirmation, Group, Groups, Join, Leave, Outcome as Done,
     Owner,
 };
-use quipu_shard::{Command, Outcome, PartitionControl};
+use quipu_metadata::Images;
+use quipu_shard::{Command, Outcome, Ownership, PartitionControl};
 use quipu_types::{PartitionId, ShardId};
 
 use super::books::{Checker, Stored};
+use super::changes;
 use crate::l1::census::Event;
 use crate::l1::oracle::Watch;
 use crate::l1::run_context::RunContext;
@@ -21,6 +24,7 @@ use crate::model::Applied;
 /// Checks the invariants for one shard.
 pub(super) struct Rules {
     checker: Arc<Mutex<Checker>>,
+    latest: Images,
     context: RunContext,
     shard: ShardId,
 }
@@ -28,10 +32,11 @@ pub(super) struct Rules {
 impl Rules {
     pub(super) const fn new(
         checker: Arc<Mutex<Checker>>,
+        latest: Images,
         context: RunContext,
         shard: ShardId,
     ) -> Self {
-        Self { checker, context, shard }
+        Self { checker, latest, context, shard }
     }
 
     fn group(
@@ -89,8 +94,23 @@ impl Watch for Rules {
                     step.after.progress(*partition).expect("a trimmed partition is hosted");
                 checker.trimmed(*partition, log_start, step.after.kept_bytes(*partition))
             }
-            (Command::Control(PartitionControl::Close { partition, .. }), _) => {
+            (Command::Control(PartitionControl::Close { partition, .. }), _)
+                if step.before.ownership(*partition).is_some_and(Ownership::is_open) =>
+            {
                 Err(format!("partition {partition} is closed, but its topic still exists"))
+            }
+            (
+                Command::Control(PartitionControl::Adopt { partition, .. }),
+                Outcome::Opened { is_new: true },
+            ) => {
+                self.context.count(Event::Adopted, format_args!("{partition} has moved"));
+                changes::finish_move(&self.latest, *partition);
+                Ok(())
+            }
+            (Command::Queue { partition, command }, Outcome::Queue(reply)) => {
+                self.context.note(format_args!("{partition}: {command:?}"));
+                let reply = Reply::decode(reply).map_err(|error| error.to_string())?;
+                checker.queues_changed(*partition, command, &reply, &self.latest.image())
             }
             (Command::Group(command), Outcome::Group(answer)) => {
                 let command = GroupCommand::decode(command).map_err(|error| error.to_string())?;

@@ -98,6 +98,8 @@ impl Trouble {
     /// Offsets one node's wall clock temporarily.
     fn jump(&mut self) {
         let node = self.env.any_node(&mut self.rng);
+        // A queue may deliver a year late if most clocks are wrong, so only one clock jumps.
+        let node = if self.env.broker_env.plan.has_queues() { NodeId::new(1) } else { node };
         let by = pick(&mut self.rng, &JUMPS_MS);
         let event = format_args!("the clock of node {node} is off by {by} ms");
         self.env.cluster_env.context.count(Event::Jumped, event);
@@ -175,7 +177,7 @@ impl Trouble {
     }
 
     /// Transfers the leadership of a shard.
-    async fn hand_over(&mut self) {
+    pub(super) async fn hand_over(&mut self) {
         let to = self.env.any_node(&mut self.rng);
         let Some((shard, leader)) = self.any_leader() else { return };
         let life = leader.replica.life.clone();

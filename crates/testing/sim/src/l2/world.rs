@@ -18,6 +18,7 @@ use super::plan::{GroupPlan, Plan};
 use super::producer::Publisher;
 use super::trouble::Trouble;
 use super::way::ClientEnv;
+use super::{controller, receiver};
 use crate::l1::census::Event;
 use crate::l1::nemesis::Nemesis;
 use crate::l1::run_context::RunContext;
@@ -31,6 +32,8 @@ const SETTLES_WITHIN: Duration = Duration::from_secs(200);
 /// which process only three records per second.
 const READS_WITHIN: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Number of receivers per queue.
+const RECEIVERS: usize = 3;
 
 /// A cluster and its clients, driven by one seed.
 pub(crate) struct World {
@@ -42,7 +45,7 @@ pub(crate) struct World {
 impl World {
     pub(crate) fn new(seed: u64, context: RunContext) -> Self {
         let mut rng = Rng::seeded(seed ^ 0x12_5EED);
-        let plan = Plan::draw(&mut rng);
+        let plan = Plan::draw(seed, &mut rng);
         context.note(format_args!("seed {seed}: {plan:?}"));
         let broker_env = BrokerSimEnv::new(plan.clone(), &mut rng, context.clone());
         let cluster_rng = Rng::seeded(rng.next_u64());
@@ -79,6 +82,9 @@ impl World {
         self.all_are_open().await;
         let (calm, over) = (CancellationToken::new(), CancellationToken::new());
         self.start_members(&calm, &over);
+        if self.broker_env.plan.has_queues() {
+            self.start_queues(&calm, &over);
+        }
         self.load(&calm).await;
         if self.broker_env.plan.cluster.has_last_blackout {
             let context = &self.cluster.cluster_env.context;
@@ -118,6 +124,16 @@ impl World {
                 };
                 self.cluster.cluster_env.spawn("seat", seat.fill());
             }
+        }
+    }
+
+    fn start_queues(&mut self, calm: &CancellationToken, over: &CancellationToken) {
+        let controller = controller::run(self.env(), self.draw(), calm.clone());
+        self.cluster.cluster_env.spawn("controller", controller);
+        for (name, _) in controller::QUEUES.repeat(RECEIVERS) {
+            let receiver = Box::pin(receiver::run(self.env(), name, self.draw(), calm.clone()));
+            let receiver = over.clone().run_until_cancelled_owned(receiver);
+            self.cluster.cluster_env.spawn("receiver", async { receiver.await.unwrap_or(()) });
         }
     }
 
@@ -176,7 +192,7 @@ impl World {
         }
     }
 
-    /// Describes each partition in which a group still lags.
+    /// Describes each partition that still moves, or in which a group or a queue still lags.
     fn behind(&self) -> Vec<String> {
         let checker = self.broker_env.checker();
         let of = |group: &GroupPlan| {
@@ -194,7 +210,11 @@ impl World {
             });
             behind.collect::<Vec<_>>()
         };
-        self.broker_env.plan.groups.iter().flat_map(of).collect()
+        let latest = self.broker_env.latest.image();
+        let moving = self.broker_env.all_partitions().into_iter();
+        let moving = moving.filter_map(|id| latest.move_of(id).map(|_| format!("{id} is moving")));
+        let groups = self.broker_env.plan.groups.iter().flat_map(of);
+        moving.chain(groups).chain(checker.unsettled(&latest)).collect()
     }
 
     /// Reads every partition from its log start to its end.

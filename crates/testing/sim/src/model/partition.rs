@@ -1,8 +1,9 @@
 //! Models one partition as a list of batches.
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use quipu_delivery::{Command, Queues};
 use quipu_partition::{Appended, PartitionHandle};
-use quipu_shard::Outcome;
+use quipu_shard::{Outcome, Ownership, Stage};
 use quipu_types::record::ValidatedBatch;
 use quipu_types::{LeaderEpoch, LogIndex, Offset, Progress, Term};
 
@@ -24,6 +25,8 @@ pub(super) struct PartitionModel {
     /// The stored batches: base offset, end offset and bytes.
     batches: Vec<(u64, u64, Bytes)>,
     producers: Producers,
+    queues: Queues,
+    pub(super) ownership: Ownership,
 }
 
 impl PartitionModel {
@@ -35,6 +38,8 @@ impl PartitionModel {
             high_watermark: 0,
             batches: Vec::new(),
             producers: Producers::default(),
+            queues: Queues::default(),
+            ownership: Ownership::default(),
         }
     }
 
@@ -65,6 +70,7 @@ impl PartitionModel {
         self.log_start = self.log_start.max(to.get().min(self.high_watermark));
         let start = self.log_start;
         self.batches.retain(|(_, end, _)| *end > start);
+        self.queues.trim(Offset::new(start));
         self.progress()
     }
 
@@ -82,10 +88,70 @@ impl PartitionModel {
         }
     }
 
+    pub(super) fn change_queues(&mut self, command: &Command) -> Outcome {
+        Outcome::Queue(self.queues.apply(command, self.progress()).encode().into())
+    }
+
+    pub(super) fn import(&mut self, log_start: Offset, batch: &ValidatedBatch) -> Outcome {
+        let (base, end) = (batch.header().base_offset.get(), batch.header().end_offset().get());
+        if end > self.high_watermark {
+            if !(self.high_watermark..=self.high_watermark.max(log_start.get())).contains(&base) {
+                return Outcome::Misplaced;
+            }
+            self.batches.push((base, end, batch.bytes().clone()));
+            self.high_watermark = end;
+            self.trim(log_start);
+        }
+        Outcome::Imported(self.progress())
+    }
+
+    /// The state that a seal returns. Layout: `docs/formats/partition-checkpoint.md`.
+    pub(super) fn state(&self) -> Bytes {
+        let (end, has_queues) = (self.high_watermark, self.queues != Queues::default());
+        let mut bytes = vec![1 + u8::from(has_queues), 0, 0, 0];
+        bytes.put_uint(self.producers.count() as u64, 4);
+        bytes.extend([self.log_start, end, end, 0, end].map(u64::to_be_bytes).concat());
+        self.producers.encode(&mut bytes);
+        if has_queues {
+            let queues = self.queues.encode();
+            bytes.put_u8(1);
+            bytes.put_uint(queues.len() as u64, 4);
+            bytes.extend(queues);
+        }
+        bytes.put_u32(crc32c::crc32c(&bytes));
+        bytes.into()
+    }
+
+    /// Continues from the [`Self::state`] of another shard.
+    pub(super) fn adopt(&mut self, term: Term, after: LeaderEpoch, state: &[u8]) -> Outcome {
+        if self.ownership.stage != Stage::Receiving {
+            return Outcome::Opened { is_new: false };
+        }
+        let mut fields = &state[4..state.len() - 4];
+        let producers = fields.get_u32();
+        let [start, end, _, _, _] = std::array::from_fn(|_| fields.get_u64());
+        if self.high_watermark != end && start != end {
+            return Outcome::Misplaced;
+        }
+        self.high_watermark = end;
+        let log = self.trim(Offset::new(start));
+        self.producers = Producers::decode(producers, &mut fields);
+        if let Some(section) = fields.get(5..) {
+            self.queues = Queues::decode(section, log).expect("a model returned this state");
+        }
+        self.epoch_base += (after.get() + 1 - self.epoch(term).get()).max(0);
+        self.ownership.stage = Stage::Open;
+        Outcome::Opened { is_new: true }
+    }
+
+    pub(super) fn epoch(&self, term: Term) -> LeaderEpoch {
+        let term = i32::try_from(term.get()).expect("the term fits in an i32");
+        LeaderEpoch::new(self.epoch_base + term)
+    }
+
     fn store(&mut self, term: Term, batch: &ValidatedBatch) {
         let base = self.high_watermark;
-        let term = i32::try_from(term.get()).expect("the term fits in an i32");
-        let epoch = LeaderEpoch::new(self.epoch_base + term);
+        let epoch = self.epoch(term);
         let mut bytes = BytesMut::from(&batch.stamped_prefix(Offset::new(base), epoch)[..]);
         bytes.extend_from_slice(&batch.bytes()[PREFIX_BYTES..]);
         self.high_watermark += u64::from(batch.record_count());
@@ -131,6 +197,9 @@ impl PartitionModel {
                 "partition {id} is at {found:?}, epoch base {epoch_base:?}; should be at \
                  {expected:?}, {base}"
             )
+        })?;
+        check(**handle.queues().borrow() == self.queues, || {
+            format!("the queues of partition {id} differ from the model")
         })?;
         let mut expected = self.batches.iter();
         let mut next = found.log_start();

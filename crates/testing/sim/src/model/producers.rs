@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use bytes::{Buf, BufMut};
 use quipu_partition::AppendRefused;
 use quipu_types::record::BatchHeader;
 use quipu_types::{ProducerEpoch, Sequence, TimestampMs};
@@ -39,6 +40,39 @@ impl KnownBatch {
 }
 
 impl Producers {
+    pub(super) fn count(&self) -> usize {
+        self.known.len()
+    }
+
+    /// Writes the rows of a partition checkpoint.
+    pub(super) fn encode(&self, into: &mut Vec<u8>) {
+        for (id, (epoch, batches)) in &self.known {
+            into.put_i64(*id);
+            into.put_i16(*epoch);
+            into.put_uint(batches.len() as u64, 2);
+            for batch in batches {
+                into.put_i32(batch.sequence);
+                into.put_i32(batch.count);
+                into.put_u64(batch.base_offset);
+                into.put_i64(batch.max_timestamp.get());
+            }
+        }
+    }
+
+    pub(super) fn decode(count: u32, bytes: &mut &[u8]) -> Self {
+        let row = |_| {
+            let (id, epoch) = (bytes.get_i64(), bytes.get_i16());
+            let batches = (0..bytes.get_u16()).map(|_| KnownBatch {
+                sequence: bytes.get_i32(),
+                count: bytes.get_i32(),
+                base_offset: bytes.get_u64(),
+                max_timestamp: TimestampMs::new(bytes.get_i64()),
+            });
+            (id, (epoch, batches.collect()))
+        };
+        Self { known: (0..count).map(row).collect() }
+    }
+
     pub(super) fn next_sequence(&self, producer: i64) -> NextSequence {
         self.known.get(&producer).map_or_else(NextSequence::default, |(epoch, batches)| {
             NextSequence { epoch: *epoch, sequence: next(batches) }

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use crate::program;
-use quipu_sim::l2::{Event, Plant, run_seeds};
+use quipu_sim::l2::{Census, Event, Plant, run_seeds};
 
 const SEEDS_QUICK: u64 = 3;
 const SEEDS: u64 = 40;
@@ -21,6 +21,29 @@ fn clients_are_given_what_they_are_promised() {
         census.of(Event::Applied) >= 100 * SEEDS_QUICK,
         "the runs applied too few entries to detect a bug"
     );
+}
+
+/// Runs the first seeds that have queues.
+fn run_with_queues(seeds: u64) {
+    let mut census = Census::default();
+    for seed in (0..seeds).map(|at| 4 * at + 3) {
+        let run = run_seeds(program(), seed..seed + 1, 1, None, &|| {});
+        census.merge(&run.unwrap_or_else(|failure| panic!("{failure}")));
+    }
+    for (event, least) in [(Event::Settled, 100), (Event::SettledLate, 3), (Event::Adopted, 1)] {
+        assert!(census.of(event) >= least * seeds, "{event:?} is too rare: {census}");
+    }
+}
+
+#[test]
+fn queues_settle_every_record_once() {
+    run_with_queues(SEEDS_QUICK);
+}
+
+#[test]
+#[ignore = "long: a wide range of seeds"]
+fn queues_settle_every_record_once_in_many_seeds() {
+    run_with_queues(SEEDS);
 }
 
 /// One pass over all seeds checks two things: that no violation occurs, and that every kind of

@@ -1,0 +1,64 @@
+//! Stands in for the metadata group: it declares and resets queues, and moves partitions.
+
+use std::time::Duration;
+
+use quipu_metadata::PartitionMove;
+use quipu_runtime::Rng;
+use quipu_types::MoveId;
+use quipu_types::queue::QueueChange;
+use tokio_util::sync::CancellationToken;
+
+use super::changes::{UNREAD, change, change_queue};
+use super::trouble::Trouble;
+use super::way::ClientEnv;
+use crate::commands::{one_in, pick};
+
+/// The queues of each topic, with their `order`. The last one is reset repeatedly.
+pub(super) const QUEUES: [(&str, &str); 2] = [("ordered", "key"), ("replayed", "none")];
+/// The time that a leader gets to create a queue before it is replaced.
+const SYNC_WAIT: Duration = Duration::from_millis(150);
+/// Maximum pause between two changes, in milliseconds.
+const PAUSE_MS: u64 = 1_500;
+
+/// Changes the metadata until cancelled.
+pub(super) async fn run(env: ClientEnv, mut rng: Rng, stop: CancellationToken) {
+    let latest = &env.broker_env.latest;
+    for (topic, _) in env.broker_env.topics() {
+        for (name, order) in QUEUES.into_iter().chain([(UNREAD, "none")]) {
+            let settings = [("order", order), ("lock", "1s"), ("first-pause", "50ms")];
+            let settings = settings.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+            change_queue(latest, topic, name, |id| QueueChange::Declare {
+                id,
+                settings,
+                starts: Vec::new(),
+            });
+        }
+    }
+    let mut trouble =
+        Trouble { env: env.clone(), rng: Rng::seeded(rng.next_u64()), stop: stop.clone() };
+    let reset = |id| QueueChange::Reset { id, starts: Vec::new() };
+    loop {
+        let pause = tokio::time::sleep(Duration::from_millis(rng.below(PAUSE_MS)));
+        if stop.run_until_cancelled(pause).await.is_none() {
+            return;
+        }
+        let partition = pick(&mut rng, &env.broker_env.all_partitions());
+        let from = latest.image().shard_of(partition);
+        let target = env.cluster_env.shards().find(|shard| Some(*shard) != from);
+        match target.filter(|_| one_in(&mut rng, 3)) {
+            Some(to) => change(latest, partition.topic, |topic, version| {
+                let moving = PartitionMove { id: MoveId::new(version), to };
+                topic.moves.entry(partition.index).or_insert(moving);
+            }),
+            None if one_in(&mut rng, 3) => {
+                change_queue(latest, partition.topic, QUEUES[1].0, reset)
+            }
+            None => {
+                // The next leader may find a queue in the partition that its image lacks.
+                change_queue(latest, partition.topic, UNREAD, reset);
+                tokio::time::sleep(SYNC_WAIT).await;
+                trouble.hand_over().await;
+            }
+        }
+    }
+}
