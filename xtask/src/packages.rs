@@ -33,9 +33,11 @@ const PACKING: &[(&str, &[&str])] = &[
     ("xz-utils", &["/usr/bin/xz"]),
 ];
 
-/// The packages that the tests need on every machine.
+/// The packages that the tests need on every machine. They start their own PostgreSQL, so the
+/// service of its package may be disabled.
 const TESTING: &[(&str, &[&str])] = &[
     ("curl", &["/usr/bin/curl"]),
+    ("postgresql", &["/usr/lib/postgresql/*/bin/initdb"]),
     ("procps", &["/usr/bin/ps", "/bin/ps"]),
     ("python3-venv", &["/usr/lib/python3*/ensurepip"]),
 ];

@@ -6,7 +6,9 @@ use std::sync::{Arc, LazyLock};
 
 use arc_swap::ArcSwap;
 use rustls::pki_types::ServerName;
+use rustls::sign::CertifiedKey;
 use rustls::{ALL_VERSIONS, ClientConfig, RootCertStore};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
@@ -111,13 +113,55 @@ impl Https {
     }
 }
 
+/// What a client checks of a database's certificate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verification {
+    /// Nothing, which protects only against eavesdropping.
+    None,
+    /// That a trusted CA has issued it.
+    Ca,
+    /// That a trusted CA has issued it for the host.
+    Full,
+}
+
+/// Opens TLS connections to PostgreSQL.
+#[derive(Clone, Debug)]
+pub struct PostgresTls(Arc<ClientConfig>);
+
+impl PostgresTls {
+    /// Reads the files. Blocks.
+    ///
+    /// # Errors
+    /// Names the file that cannot be used.
+    pub fn load(files: &ClientFiles, verification: Verification) -> Result<Self, FileError> {
+        let trust = match verification {
+            Verification::None => Trust::AnyCertificate,
+            Verification::Ca => Trust::AnyHost(roots(files)?),
+            Verification::Full => Trust::Host(roots(files)?),
+        };
+        Ok(Self(trust.config(ALL_VERSIONS, own_key(files)?)))
+    }
+
+    /// Runs the handshake on a socket that is connected to `host`.
+    ///
+    /// # Errors
+    /// [`HandshakeError`].
+    pub async fn connect<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        socket: S,
+        host: &str,
+    ) -> Result<Stream<S>, HandshakeError> {
+        handshake(&self.0, &[b"postgresql"], socket, host).await
+    }
+}
+
 /// `protocols` are offered by ALPN.
-async fn handshake(
+async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
     config: &Arc<ClientConfig>,
     protocols: &[&[u8]],
-    socket: TcpStream,
+    socket: S,
     host: &str,
-) -> Result<Stream<TcpStream>, HandshakeError> {
+) -> Result<Stream<S>, HandshakeError> {
     let host = server_name(host).map_err(io::Error::other)?;
     let connector = TlsConnector::from(Arc::clone(config));
     let protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
@@ -131,19 +175,22 @@ pub(crate) fn server_name(host: &str) -> Result<ServerName<'static>, String> {
         .map_err(|_| format!("{host:?} is not a DNS name or an IP address"))
 }
 
-fn configs(files: &ClientFiles) -> Result<Configs, FileError> {
-    let roots = match &files.ca {
-        Some(ca) => {
-            let mut roots = Pem::read(ca)?.roots()?;
-            if files.trusts_system {
-                roots.extend(SYSTEM_ROOTS.roots.iter().cloned());
-            }
-            Arc::new(roots)
-        }
-        None => Arc::clone(&SYSTEM_ROOTS),
-    };
+fn roots(files: &ClientFiles) -> Result<Arc<RootCertStore>, FileError> {
+    let Some(ca) = &files.ca else { return Ok(Arc::clone(&SYSTEM_ROOTS)) };
+    let mut roots = Pem::read(ca)?.roots()?;
+    if files.trusts_system {
+        roots.extend(SYSTEM_ROOTS.roots.iter().cloned());
+    }
+    Ok(Arc::new(roots))
+}
+
+fn own_key(files: &ClientFiles) -> Result<Option<Arc<CertifiedKey>>, FileError> {
     let own = files.certificate.as_ref();
-    let own = own.map(|(chain, key)| Pem::read(chain)?.with_key(&Pem::read(key)?)).transpose()?;
+    own.map(|(chain, key)| Pem::read(chain)?.with_key(&Pem::read(key)?)).transpose()
+}
+
+fn configs(files: &ClientFiles) -> Result<Configs, FileError> {
+    let (roots, own) = (roots(files)?, own_key(files)?);
     Ok(Configs {
         remote: Trust::Host(Arc::clone(&roots)).config(ALL_VERSIONS, own.clone()),
         loopback: Trust::AnyHost(roots).config(ALL_VERSIONS, own),

@@ -23,7 +23,7 @@ mod tests;
 mod verify;
 
 pub use certificate::Certificate;
-pub use client::{ClientFiles, ClientTls, Https};
+pub use client::{ClientFiles, ClientTls, Https, PostgresTls, Verification};
 pub use explain::HandshakeError;
 pub use files::{FileError, Files, read_certificates};
 pub use grpc::{Connector, tcp};

@@ -24,6 +24,8 @@ pub(crate) enum Trust {
     /// A chain to one of the roots. For loopback addresses, where a health check in a container
     /// knows no name of its node.
     AnyHost(Arc<RootCertStore>),
+    /// Nothing. Only for a database whose URL does not request verification.
+    AnyCertificate,
     /// What a node requires of the nodes that dial it. Unlike rustls's functions for server
     /// certificates, this verifier applies revocation lists. The caller checks the node's name.
     Peer(Arc<dyn ClientCertVerifier>),
@@ -64,6 +66,7 @@ impl ServerCertVerifier for Trust {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         match self {
+            Self::AnyCertificate => {}
             Self::Peer(verifier) => {
                 verifier.verify_client_cert(certificate, intermediates, now)?;
             }

@@ -1,0 +1,200 @@
+//! The URL of a database, and connections to it.
+
+use std::error::Error as _;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use percent_encoding::percent_decode_str;
+use quipu_tls::{ClientFiles, FileError, PostgresTls, Verification};
+use tokio::task::JoinSet;
+use tokio_postgres::config::{SslMode, TargetSessionAttrs};
+use tokio_postgres::error::SqlState;
+use tokio_postgres::types::{ToSql, Type};
+use tokio_postgres::{Client, Config, Row};
+
+use crate::tls::Connector;
+
+pub(crate) type Result<T> = std::result::Result<T, DatabaseError>;
+
+/// Why the relay cannot use its database.
+#[derive(Debug, thiserror::Error)]
+pub enum DatabaseError {
+    #[error("the PostgreSQL URL is invalid: {0}")]
+    Url(String),
+    #[error(transparent)]
+    File(#[from] FileError),
+    #[error(
+        "the database has no table quipu_outbox: run the output of `quipu outbox schema` in it"
+    )]
+    NoTable,
+    #[error("PostgreSQL denies access: {0}")]
+    Denied(String),
+    #[error("the connection to PostgreSQL failed: {0}")]
+    Connection(String),
+    #[error("PostgreSQL reports: {0}")]
+    Statement(String),
+}
+
+impl From<tokio_postgres::Error> for DatabaseError {
+    fn from(error: tokio_postgres::Error) -> Self {
+        let Some(error) = error.as_db_error() else { return Self::Connection(cause(&error)) };
+        // The error's detail is omitted, because it may quote a row.
+        let message = error.message().to_owned();
+        match *error.code() {
+            SqlState::UNDEFINED_TABLE => Self::NoTable,
+            SqlState::INVALID_PASSWORD
+            | SqlState::INVALID_AUTHORIZATION_SPECIFICATION
+            | SqlState::INSUFFICIENT_PRIVILEGE => Self::Denied(message),
+            _ => Self::Statement(message),
+        }
+    }
+}
+
+fn cause(error: &tokio_postgres::Error) -> String {
+    error.source().unwrap_or(error).to_string()
+}
+
+/// How to connect to PostgreSQL.
+#[derive(Debug)]
+pub struct Database {
+    config: Config,
+    files: ClientFiles,
+    verification: Verification,
+    timeout: Duration,
+}
+
+/// A session. Dropping it closes the socket, even if the server does not respond.
+pub(crate) struct Connection {
+    client: Client,
+    pub(crate) timeout: Duration,
+    _driver: JoinSet<std::result::Result<(), tokio_postgres::Error>>,
+}
+
+impl Database {
+    /// Parses a URL in libpq's format. `timeout` limits each connection attempt and statement.
+    ///
+    /// # Errors
+    /// [`DatabaseError::Url`].
+    pub fn new(url: &str, timeout: Duration) -> Result<Self> {
+        let invalid = |reason: &str| DatabaseError::Url(reason.to_owned());
+        let Some(("postgres" | "postgresql", rest)) = url.split_once("://") else {
+            return Err(invalid("write postgres://USER@HOST:PORT/DATABASE"));
+        };
+        // A part of the password would be taken for a name, which error messages quote.
+        if rest.rsplit_once('@').is_some_and(|(login, _)| login.contains(['@', '/', '?'])) {
+            return Err(invalid("write @, / and ? in a name or password as %40, %2F and %3F"));
+        }
+        let (base, query) = url.split_once('?').unwrap_or((url, ""));
+        let mut parameters: Vec<&str> = query.split_terminator('&').collect();
+        // The driver knows neither the files nor the modes that verify.
+        let [mode, ca, certificate, key] =
+            ["sslmode", "sslrootcert", "sslcert", "sslkey"].map(|name| {
+                let prefix = format!("{name}=");
+                let found = parameters.extract_if(.., |it| it.starts_with(&prefix)).last();
+                let value =
+                    found.map(|it| percent_decode_str(&it[prefix.len()..]).decode_utf8_lossy());
+                value.map(String::from).or_else(|| variable(name))
+            });
+        let url = format!("{base}?{}", parameters.join("&"));
+        let mut config: Config = url.parse().map_err(|error| invalid(&cause(&error)))?;
+        let (mode, verification) = tls_mode(mode.as_deref(), ca.as_deref()).map_err(invalid)?;
+        if certificate.is_some() != key.is_some() {
+            return Err(invalid("set both sslcert and sslkey, or neither"));
+        }
+        config.ssl_mode(mode).target_session_attrs(TargetSessionAttrs::ReadWrite);
+        if let (None, Some(password)) = (config.get_password(), variable("password")) {
+            config.password(password);
+        }
+        if config.get_application_name().is_none() {
+            config.application_name(crate::SERVICE);
+        }
+        if config.get_connect_timeout().is_none() {
+            // Leaves time for the URL's other hosts.
+            config.connect_timeout(timeout / 4);
+        }
+        let files = ClientFiles {
+            ca: ca.filter(|ca| ca != "system").map(PathBuf::from),
+            trusts_system: false,
+            certificate: certificate.map(PathBuf::from).zip(key.map(PathBuf::from)),
+        };
+        Ok(Self { config, files, verification, timeout })
+    }
+
+    /// Connects with the current certificate files, and executes `settings`.
+    pub(crate) async fn connect(&self, settings: &str) -> Result<Connection> {
+        let tls = Connector(PostgresTls::load(&self.files, self.verification)?);
+        let (client, socket) = within(self.timeout, Box::pin(self.config.connect(tls))).await?;
+        let mut driver = JoinSet::new();
+        driver.spawn(socket);
+        let settings = format!("SET statement_timeout = {}; {settings}", self.timeout.as_millis());
+        within(self.timeout, client.batch_execute(&settings)).await?;
+        Ok(Connection { client, timeout: self.timeout, _driver: driver })
+    }
+}
+
+impl Connection {
+    /// Executes a statement in its own transaction, in one round trip.
+    pub(crate) async fn query(
+        &self,
+        sql: &str,
+        values: &[(&(dyn ToSql + Sync), Type)],
+    ) -> Result<Vec<Row>> {
+        within(self.timeout, self.client.query_typed(sql, values)).await
+    }
+}
+
+/// The environment variable that libpq reads for a parameter.
+fn variable(parameter: &str) -> Option<String> {
+    std::env::var(format!("PG{}", parameter.to_uppercase())).ok().filter(|it| !it.is_empty())
+}
+
+/// The meaning of `sslmode` and `sslrootcert`, as in libpq.
+fn tls_mode(
+    mode: Option<&str>,
+    ca: Option<&str>,
+) -> std::result::Result<(SslMode, Verification), &'static str> {
+    let implied = if ca.is_some() { Verification::Ca } else { Verification::None };
+    match (mode, ca) {
+        (Some("verify-full"), _) | (None, Some("system")) => {
+            Ok((SslMode::Require, Verification::Full))
+        }
+        // A public CA issues certificates to any applicant, so only the name identifies a server.
+        (_, Some("system")) | (Some("verify-ca"), None) => {
+            Err("set sslmode=verify-full, or sslrootcert to the file of a CA")
+        }
+        (Some("require" | "verify-ca"), _) => Ok((SslMode::Require, implied)),
+        (None | Some("allow" | "prefer"), _) => Ok((SslMode::Prefer, implied)),
+        (Some("disable"), _) => Ok((SslMode::Disable, Verification::None)),
+        _ => Err("sslmode must be disable, allow, prefer, require, verify-ca or verify-full"),
+    }
+}
+
+async fn within<T>(
+    timeout: Duration,
+    call: impl Future<Output = std::result::Result<T, tokio_postgres::Error>>,
+) -> Result<T> {
+    let silent = |_| DatabaseError::Connection(format!("no response for {timeout:?}"));
+    Ok(tokio::time::timeout(timeout, call).await.map_err(silent)??)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_invalid_url_is_explained_without_its_password() {
+        for (url, expected) in [
+            ("host=db password=secret", "write postgres://"),
+            ("postgres://ana:a@secret@db/shop", "%40"),
+            ("postgres://ana:a?secret=@db/shop", "%3F"),
+            ("postgres://ana:secret/shop", "port"),
+            ("postgres://ana:secret@db?colour=red", "colour"),
+            ("postgres://ana:secret@db?sslmode=yes", "sslmode must be"),
+            ("postgres://ana:secret@db?sslmode=require&sslrootcert=system", "verify-full"),
+            ("postgres://ana:secret@db?sslcert=ana.crt", "sslkey"),
+        ] {
+            let error = Database::new(url, Duration::from_secs(3)).unwrap_err().to_string();
+            assert!(error.contains(expected) && !error.contains("secret"), "{url}: {error}");
+        }
+    }
+}

@@ -1,0 +1,27 @@
+//! The outbox relay: publishes the rows that services insert into a PostgreSQL table, and deletes
+//! them.
+//!
+//! - Must not know: the server. It is a client of the cluster, without rights of its own.
+//! - Tasks: one that drives the connection to PostgreSQL.
+//! - Invariants: a row is deleted only after its acknowledgement; only the first row of a key is
+//!   published; a row gets an `error` only for its own content; no message contains the URL.
+//! - Start reading at [`run`].
+
+mod database;
+mod relay;
+mod row;
+mod table;
+mod tls;
+
+pub use database::{Database, DatabaseError};
+pub use relay::run;
+
+/// The SQL that creates the table, unless it exists.
+pub const SCHEMA: &str = include_str!("schema.sql");
+/// The relay's name in PostgreSQL and in the cluster, and the source of events that have none.
+pub const SERVICE: &str = "quipu-outbox";
+
+/// Compiles the code examples in the documentation as doctests.
+#[cfg(doctest)]
+#[doc = include_str!("../../../../docs/how-to/outbox.md")]
+mod shown {}

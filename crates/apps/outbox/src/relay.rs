@@ -1,0 +1,265 @@
+//! Finds the rows that can be published, and keeps one batch of them in flight per topic.
+//!
+//! Rows get their numbers before they commit, so a cursor would skip some. Reading from the start
+//! each time would instead pass all blocked rows again. The relay therefore combines three sources:
+//! a scan of the newest rows, the next row of each key that it has just published, and a *sweep*
+//! that cycles through the older rows, a page at a time. The sweep alone finds every row.
+
+use std::cell::Cell;
+use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use quipu_client::{Client, Producer};
+use tokio::time::{Instant, sleep, sleep_until};
+use tracing::{error, info, warn};
+
+use crate::database::{Database, Result};
+use crate::row::{self, Outcome};
+use crate::table::{Head, PAGE_ROWS, Table};
+
+/// The pause between scans that find no backlog.
+const POLL: Duration = Duration::from_millis(100);
+/// The pause between attempts and between heartbeats, and the longest time for which a slow topic
+/// delays the others.
+const PAUSE: Duration = Duration::from_secs(1);
+/// How often a lasting problem is logged.
+const REMINDER: Duration = Duration::from_secs(30);
+/// How long an unavailable topic keeps the memory of its batch.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long the rows in flight may delay a stop.
+const STOP_WAIT: Duration = Duration::from_secs(5);
+/// How many of the newest numbers are scanned again, so that most late commits need no sweep.
+const OVERLAP: i64 = 500;
+/// The sizes at which no more rows are loaded for one topic, and for all topics.
+const TOPIC_BYTES: usize = 4 << 20;
+const TOTAL_BYTES: usize = 64 << 20;
+
+/// Relays rows until `stop` resolves. Dropping the future loses no row.
+///
+/// # Errors
+/// Only if the first connection fails. Later failures are logged and retried.
+pub async fn run(
+    client: &Client,
+    database: &Database,
+    stop: impl Future<Output = ()>,
+) -> Result<()> {
+    let producer = client.producer().linger(Duration::ZERO).delivery_timeout(DELIVERY_TIMEOUT);
+    let producer = producer.buffer_bytes(2 * TOTAL_BYTES).build().expect("the settings are valid");
+    let mut first = Some(Table::open(database).await?);
+    let is_stopping = Cell::new(false);
+    let mut session = async || {
+        let table = match first.take() {
+            Some(table) => table,
+            None => Table::open(database).await?,
+        };
+        stand_by(&table, &is_stopping).await?;
+        Relay::new(table, &producer).run(&is_stopping).await
+    };
+    let sessions = async {
+        while !is_stopping.get()
+            && let Err(error) = session().await
+        {
+            warn!("{error}; reconnecting");
+            sleep(PAUSE).await;
+        }
+    };
+    let deadline = async {
+        stop.await;
+        is_stopping.set(true);
+        sleep(STOP_WAIT).await;
+    };
+    tokio::select! {
+        () = sessions => {}
+        () = deadline => warn!("stopping without a response; rows in flight will be published again"),
+    }
+    Ok(())
+}
+
+/// Waits for the lock, or for the stop.
+async fn stand_by(table: &Table, is_stopping: &Cell<bool>) -> Result<()> {
+    let mut reminder = Instant::now();
+    while !is_stopping.get() {
+        if table.try_lock().await? {
+            info!("this relay is active");
+            break;
+        }
+        if table.terminate_silent_holder().await? {
+            warn!("terminated the session of the active relay, which was silent");
+        } else if is_due(&mut reminder, REMINDER) {
+            match table.overdue().await? {
+                Some(row) => warn!("standing by for another relay, but {row}"),
+                None => info!("standing by for another relay"),
+            }
+        }
+        sleep(PAUSE).await;
+    }
+    Ok(())
+}
+
+/// Whether the time `next` has come. If so, it is set to the end of a new interval.
+fn is_due(next: &mut Instant, interval: Duration) -> bool {
+    let now = Instant::now();
+    let is_due = *next <= now;
+    if is_due {
+        *next = now + interval;
+    }
+    is_due
+}
+
+/// The rows of one topic that are published together.
+struct Batch {
+    numbers: Vec<i64>,
+    bytes: usize,
+    started: Instant,
+}
+
+/// A topic whose last batch failed. It is retried with one row at a time.
+struct Failing {
+    retry: Instant,
+    reminder: Instant,
+}
+
+/// The state of the active relay during one session.
+struct Relay<'a> {
+    table: Table,
+    producer: &'a Producer,
+    /// The rows that are in flight or next. Forgetting one is harmless, because of the sweep.
+    heads: BTreeMap<i64, Head>,
+    /// The highest number that was scanned.
+    newest: i64,
+    /// Where the sweep continues.
+    sweep: i64,
+    in_flight: HashMap<String, Batch>,
+    outcomes: FuturesUnordered<BoxFuture<'a, (String, Outcome)>>,
+    failing: HashMap<String, Failing>,
+}
+
+impl<'a> Relay<'a> {
+    fn new(table: Table, producer: &'a Producer) -> Self {
+        let (heads, in_flight, outcomes, failing) = Default::default();
+        let (newest, sweep) = (i64::MIN, i64::MIN);
+        Self { table, producer, heads, newest, sweep, in_flight, outcomes, failing }
+    }
+
+    async fn run(mut self, is_stopping: &Cell<bool>) -> Result<()> {
+        let [mut scan, mut heartbeat, mut reminder] = [Instant::now(); 3];
+        while !is_stopping.get() {
+            // This statement also shows a standby that the relay is alive.
+            if is_due(&mut heartbeat, PAUSE)
+                && let Some(row) = self.table.overdue().await?
+                && is_due(&mut reminder, REMINDER)
+            {
+                warn!("{row}");
+            }
+            self.forget_stalled();
+            if self.heads.len() < PAGE_ROWS && scan <= Instant::now() {
+                let pause = if self.scan().await? { Duration::ZERO } else { POLL };
+                scan = Instant::now() + pause;
+            }
+            self.publish().await?;
+            let wake = if self.heads.len() < PAGE_ROWS { scan } else { Instant::now() + POLL };
+            let mut next = tokio::select! {
+                biased;
+                Some(outcome) = self.outcomes.next() => Some(outcome),
+                () = sleep_until(wake) => None,
+            };
+            while let Some((topic, outcome)) = next {
+                self.settle(topic, outcome).await?;
+                next = self.outcomes.next().now_or_never().flatten();
+            }
+        }
+        while let Some((topic, outcome)) = self.outcomes.next().await {
+            self.settle(topic, outcome).await?;
+        }
+        Ok(())
+    }
+
+    /// Forgets the rows of slow and failing topics, so that the scans continue for other topics.
+    fn forget_stalled(&mut self) {
+        let now = Instant::now();
+        self.failing.retain(|_, topic| now < topic.retry + 2 * REMINDER);
+        self.heads.retain(|_, head| {
+            match (self.in_flight.get(&head.topic), self.failing.get(&head.topic)) {
+                (None, failing) => failing.is_none_or(|topic| topic.retry <= now),
+                (Some(batch), failing) => failing.is_none() && now < batch.started + PAUSE,
+            }
+        });
+    }
+
+    /// Scans a page of the newest rows and a page of the older ones. Returns whether there is a
+    /// backlog.
+    async fn scan(&mut self) -> Result<bool> {
+        let (border, known) = (self.newest.saturating_sub(OVERLAP), self.heads.len());
+        let old = self.table.scan(self.sweep, border).await?;
+        let new = self.table.scan(border, i64::MAX).await?;
+        self.sweep = old.last.filter(|_| old.is_full).unwrap_or(i64::MIN);
+        self.newest = self.newest.max(new.last.unwrap_or(i64::MIN));
+        self.heads.extend(old.heads.into_iter().chain(new.heads).map(|head| (head.n, head)));
+        self.forget_stalled();
+        Ok(new.is_full || old.is_full && self.heads.len() > known)
+    }
+
+    /// Starts a batch for each topic that has none in flight.
+    async fn publish(&mut self) -> Result<()> {
+        let mut total: usize = self.in_flight.values().map(|batch| batch.bytes).sum();
+        let mut batches = BTreeMap::new();
+        for head in self.heads.values().filter(|it| !self.in_flight.contains_key(&it.topic)) {
+            if total >= TOTAL_BYTES {
+                break;
+            }
+            let rows_max = if self.failing.contains_key(&head.topic) { 1 } else { PAGE_ROWS };
+            let (numbers, bytes): &mut (Vec<i64>, usize) =
+                batches.entry(head.topic.clone()).or_default();
+            if numbers.len() < rows_max && *bytes < TOPIC_BYTES {
+                numbers.push(head.n);
+                *bytes += head.bytes;
+                total += head.bytes;
+            }
+        }
+        for (topic, (numbers, bytes)) in batches {
+            let (rows, producer) = (self.table.load(&topic, &numbers).await?, self.producer);
+            self.in_flight.insert(topic.clone(), Batch { numbers, bytes, started: Instant::now() });
+            self.outcomes.push(Box::pin(async move {
+                let outcome = row::publish(producer, &topic, rows).await;
+                (topic, outcome)
+            }));
+        }
+        Ok(())
+    }
+
+    /// Records the outcome of a topic's batch in the table.
+    async fn settle(&mut self, topic: String, outcome: Outcome) -> Result<()> {
+        for n in self.in_flight.remove(&topic).into_iter().flat_map(|batch| batch.numbers) {
+            self.heads.remove(&n);
+        }
+        if !outcome.stored.is_empty() {
+            // Newer rows are left to the scan, or busy keys could keep it from ever running.
+            let next = self.table.delete(&outcome.stored).await?.into_iter();
+            self.heads.extend(next.filter(|it| it.n <= self.newest).map(|head| (head.n, head)));
+        }
+        if let [(n, reason), others @ ..] = &outcome.rejected[..] {
+            self.table.reject(&outcome.rejected).await?;
+            let others = others.len();
+            error!(
+                topic,
+                reason,
+                others,
+                "row {n} is rejected, and blocks its key until you clear its error or delete it"
+            );
+        }
+        if let Some(error) = outcome.failure {
+            let now = Instant::now();
+            let mut reminder = self.failing.get(&topic).map_or(now, |it| it.reminder);
+            if is_due(&mut reminder, REMINDER) {
+                warn!(topic, %error, "cannot publish; the topic's rows wait and are retried");
+            }
+            self.failing.insert(topic, Failing { retry: now + PAUSE, reminder });
+        } else if self.failing.remove(&topic).is_some() && !outcome.stored.is_empty() {
+            info!(topic, "publishing again");
+        }
+        Ok(())
+    }
+}

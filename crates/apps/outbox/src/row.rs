@@ -1,0 +1,106 @@
+//! Publishes rows as records, and decides which failures are a row's own.
+
+use bytes::Bytes;
+use quipu_client::{Error, ErrorCode, NewRecord, Producer};
+use quipu_types::limits::BATCH_BYTES_MAX;
+use serde_json::Value;
+
+/// The errors that a row's content causes. An operator fixes any other error, such as a missing
+/// topic or permission, in the cluster, and should not have to change rows afterwards.
+const REJECTIONS: [ErrorCode; 5] = [
+    ErrorCode::InvalidTopicName,
+    ErrorCode::TopicProtected,
+    ErrorCode::RecordTooLarge,
+    ErrorCode::KeyRequired,
+    ErrorCode::InvalidRecord,
+];
+
+/// The content of a row.
+pub(crate) struct Row {
+    pub(crate) n: i64,
+    pub(crate) id: String,
+    pub(crate) key: Option<String>,
+    pub(crate) headers: String,
+    pub(crate) created_at: String,
+    pub(crate) payload_bytes: usize,
+    /// Also `None` if no topic could accept its size.
+    pub(crate) payload: Option<Bytes>,
+}
+
+/// The result of publishing rows to one topic.
+#[derive(Default)]
+pub(crate) struct Outcome {
+    pub(crate) stored: Vec<i64>,
+    pub(crate) rejected: Vec<(i64, String)>,
+    /// Why the remaining rows must be retried.
+    pub(crate) failure: Option<Error>,
+}
+
+impl Outcome {
+    fn fail(&mut self, n: i64, error: Error) {
+        if !error.is_unavailable() && error.code().is_some_and(|it| REJECTIONS.contains(&it)) {
+            self.rejected.push((n, error.to_string()));
+        } else {
+            self.failure = Some(error);
+        }
+    }
+}
+
+/// Publishes rows in their order, and waits for the result of each.
+pub(crate) async fn publish(producer: &Producer, topic: &str, rows: Vec<Row>) -> Outcome {
+    let (mut outcome, mut deliveries) = (Outcome::default(), Vec::new());
+    for row in rows {
+        let n = row.n;
+        match row.into_record(topic) {
+            Ok(record) => match producer.enqueue(record).await {
+                Ok(delivery) => deliveries.push((n, delivery)),
+                Err(error) => outcome.fail(n, error),
+            },
+            Err(reason) => outcome.rejected.push((n, reason)),
+        }
+        if outcome.failure.is_some() {
+            break;
+        }
+    }
+    for (n, delivery) in deliveries {
+        match delivery.await {
+            Ok(_) => outcome.stored.push(n),
+            Err(error) => outcome.fail(n, error),
+        }
+    }
+    outcome
+}
+
+impl Row {
+    fn into_record(self, topic: &str) -> Result<NewRecord, String> {
+        if self.payload_bytes > BATCH_BYTES_MAX {
+            return Err(format!(
+                "the payload has {} bytes, and no topic accepts more than {BATCH_BYTES_MAX}: \
+                 store it elsewhere and send a reference",
+                self.payload_bytes
+            ));
+        }
+        let Ok(Value::Object(mut headers)) = serde_json::from_str(&self.headers) else {
+            return Err("the column headers must be a JSON object with strings as values".into());
+        };
+        headers.insert("ce_id".to_owned(), self.id.into());
+        let event_type = headers.get("ce_type").and_then(Value::as_str).map(str::to_owned);
+        if event_type.is_some() {
+            headers.entry("ce_time").or_insert_with(|| self.created_at.into());
+        }
+        let (key, value) = (self.key.map(Bytes::from), self.payload);
+        let mut record = NewRecord { key, value, ..NewRecord::new(topic, Bytes::new()) };
+        for (name, value) in headers {
+            record = match value {
+                Value::Null => record.null_header(name),
+                Value::String(text) => record.header(name, text),
+                Value::Bool(_) | Value::Number(_) => record.header(name, value.to_string()),
+                Value::Array(_) | Value::Object(_) => {
+                    return Err(format!("the header {name:.100} is nested: make it a string"));
+                }
+            };
+        }
+        let Some(event_type) = event_type else { return Ok(record) };
+        quipu_events::add_envelope(record, crate::SERVICE, &event_type).map_err(|it| it.to_string())
+    }
+}

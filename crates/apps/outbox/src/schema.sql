@@ -1,0 +1,11 @@
+CREATE TABLE IF NOT EXISTS quipu_outbox (
+    n          bigserial PRIMARY KEY,
+    id         uuid NOT NULL DEFAULT gen_random_uuid(),
+    topic      text COLLATE "C" NOT NULL CHECK (octet_length(topic) <= 255),
+    key        text COLLATE "C" CHECK (octet_length(key) <= 2048),
+    headers    jsonb NOT NULL DEFAULT '{}' CHECK (octet_length(headers::text) <= 65536),
+    payload    bytea,
+    created_at timestamptz NOT NULL DEFAULT clock_timestamp(),
+    error      text
+);
+CREATE INDEX IF NOT EXISTS quipu_outbox_by_key ON quipu_outbox (topic, key, n) WHERE key IS NOT NULL;
