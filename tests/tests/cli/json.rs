@@ -85,6 +85,8 @@ impl Node {
                 encoding::bytes::encode(tag, &vec![7_u8; 16], &mut out);
             } else if kind == Type::String {
                 encoding::string::encode(tag, &text(name, field.name()).to_owned(), &mut out);
+            } else if kind == Type::Fixed64 {
+                encoding::fixed64::encode(tag, &1, &mut out);
             } else {
                 let is_one = kind == Type::Enum || field.name() == "replica_nodes";
                 encoding::uint32::encode(tag, if is_one { &1 } else { &tag }, &mut out);

@@ -56,6 +56,18 @@ impl Operator {
         self.home.path()
     }
 
+    pub(crate) fn command(&self, words: &[&str]) -> Result<Command> {
+        let mut command = Command::new(quipu_testkit::quipu_binary()?);
+        for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("QUIPU_")) {
+            command.env_remove(name);
+        }
+        command.args(words).env("XDG_CONFIG_HOME", self.home()).current_dir(self.home());
+        command.envs(self.servers.iter().map(|servers| ("QUIPU_SERVERS", servers)));
+        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command.kill_on_drop(true);
+        Ok(command)
+    }
+
     pub(crate) async fn run(&self, words: &[&str]) -> Result<Ended> {
         self.run_with(words, &[]).await
     }
@@ -66,15 +78,9 @@ impl Operator {
         words: &[&str],
         variables: &[(&str, &str)],
     ) -> Result<Ended> {
-        let mut command = Command::new(quipu_testkit::quipu_binary()?);
-        for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("QUIPU_")) {
-            command.env_remove(name);
-        }
-        command.args(words).env("XDG_CONFIG_HOME", self.home()).current_dir(self.home());
-        command.envs(self.servers.iter().map(|servers| ("QUIPU_SERVERS", servers)));
+        let mut command = self.command(words)?;
         command.envs(variables.iter().copied());
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let output = tokio::time::timeout(WAIT, command.kill_on_drop(true).output()).await;
+        let output = tokio::time::timeout(WAIT, command.output()).await;
         let output = output.with_context(|| format!("quipu {words:?} did not exit"))??;
         quipu_testkit::leaks::check("standard error", &String::from_utf8_lossy(&output.stderr))?;
         Ok(Ended {

@@ -299,7 +299,7 @@ async fn letters_wait_for_a_group_that_reads_them() -> Result<()> {
     let refused = redrive(&[]).await?;
     let words = said(&refused);
     ensure!(refused.status.code() == Some(3), "{refused:?}");
-    ensure!(words.contains(r#"no group "sms-1" reads topic "orders""#), "{words}");
+    ensure!(words.contains(r#"no group or queue "sms-1" reads topic "orders""#), "{words}");
     ensure!(words.contains("--group NAME, or --for-all"), "{words}");
     let unread = redrive(&["--group", "texts-1"]).await?;
     ensure!(unread.status.code() == Some(3), "no group has that name yet: {unread:?}");

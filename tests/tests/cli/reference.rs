@@ -6,6 +6,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use quipu_client::queue::NewQueue;
 use quipu_client::{NewRecord, NewTopic};
 use quipu_testkit::{Cluster, ClusterOptions, metrics, until};
 use tokio::process::Command;
@@ -57,6 +58,7 @@ async fn the_page_of_metrics_has_what_a_node_exports_and_nothing_else() -> Resul
     let client = cluster.client().await?;
     client.admin().create_topic(NewTopic::new("fees")).await?;
     client.publish(NewRecord::new("fees", "1")).await?;
+    client.queues().declare(NewQueue::new("fees", "billing")).await?;
     let mut reader = client.subscribe(["fees"]).group("sms").join().await?;
     reader.next().await.context("the event is missing")??.ack().await?;
     let address = cluster.nodes()[0].metrics_address();

@@ -143,6 +143,12 @@ async fn the_tutorial_does_what_it_says() -> Result<()> {
 }
 
 #[tokio::test]
+async fn the_pages_on_queues_and_delays_do_what_they_say() -> Result<()> {
+    follow("docs/how-to/queues.md", Some("## Try it\n"), 8).await?;
+    follow("docs/how-to/delays.md", Some("## Try it\n"), 8).await
+}
+
+#[tokio::test]
 async fn the_readme_does_what_it_says() -> Result<()> {
     follow("README.md", Some("## Try it\n"), 9).await
 }

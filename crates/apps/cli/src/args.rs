@@ -10,6 +10,8 @@ mod group;
 mod issuer;
 mod local;
 mod node;
+mod outbox;
+mod queue;
 mod quota;
 mod recover;
 mod schema;
@@ -39,6 +41,8 @@ pub use group::{GroupVerb, ResetArgs};
 pub use issuer::{IssuerArgs, IssuerVerb, UserGroupVerb};
 pub use local::{DevArgs, LocalNode, LocalVerb};
 pub use node::{DecommissionArgs, DrainArgs, HealthArgs, LogLevelArgs, NodeLeave, NodeVerb};
+pub use outbox::OutboxVerb;
+pub use queue::{QueueName, QueueSettingArgs, QueueVerb};
 pub use quota::{QuotaLimitArgs, QuotaTargetArgs, QuotaVerb};
 pub use recover::RecoverArgs;
 pub use schema::{SchemaFile, SchemaScope, SchemaVerb};
@@ -121,7 +125,7 @@ pub struct Global {
 }
 
 /// Subcommands that appear in hints and connect to a cluster.
-const HINTED: [&str; 7] = ["cluster", "dlq", "doctor", "group", "node", "schema", "topic"];
+const HINTED: [&str; 8] = ["cluster", "dlq", "doctor", "group", "node", "queue", "schema", "topic"];
 
 impl Global {
     /// Resolves `--servers` and `--context`, which both select a cluster. A flag on the command
@@ -208,9 +212,15 @@ pub enum Command {
     /// Shows consumer groups and their lag, and resets their positions.
     #[command(subcommand)]
     Group(GroupVerb),
+    /// Manages queues, in which each record is locked, retried and acknowledged by itself.
+    #[command(subcommand)]
+    Queue(QueueVerb),
     /// Shows dead letters (events that services failed to process) and sends them again.
     #[command(subcommand)]
     Dlq(DlqVerb),
+    /// Publishes the events that services store in PostgreSQL together with their own changes.
+    #[command(subcommand)]
+    Outbox(OutboxVerb),
     /// Shows, upgrades and rebalances the cluster, and applies topics, policies, roles and users from
     /// a file.
     #[command(subcommand)]
@@ -235,7 +245,7 @@ pub enum Command {
         quipu recover --dir /var/lib/quipu\n  \
         quipu recover --dir /mnt/node1 --dir /mnt/node4 --yes")]
     Recover(RecoverArgs),
-    /// Shows a live view of nodes, topics and groups: leaders, throughput and consumer lag.
+    /// Shows a live view of nodes, topics, groups and queues: leaders, throughput and consumer lag.
     #[command(after_help = "Examples:\n  quipu top\n  quipu top --once -o json")]
     Top(TopArgs),
     /// Lists, drains and decommissions nodes.
@@ -249,6 +259,9 @@ pub enum Command {
     #[command(after_help = "Examples:\n  quipu pub fees '{\"amount\":120}'\n  \
         quipu pub fees --file events.jsonl --key-field permit\n  \
         seq 1000 | quipu pub numbers\n\n\
+        For a topic with a queue:\n  \
+        quipu pub reminders '{\"permit\":7}' --after 72h\n  \
+        quipu pub fees '{\"amount\":120}' --handled-by billing --wait 5s\n\n\
         Deleting keys of a compacted topic:\n  \
         quipu pub people --key anna --tombstone\n  \
         echo '{\"key\":\"anna\",\"value\":null}' | \
@@ -258,14 +271,16 @@ pub enum Command {
     #[command(after_help = "Examples:\n  quipu sub fees --from start\n  \
         quipu sub fees --from -10 --until end -o json\n  \
         quipu sub fees --from @-1h -n 100\n  \
-        quipu sub fees --group nightly --until end    what the group has not read yet")]
+        quipu sub fees --group nightly --until end    what the group has not read yet\n  \
+        quipu sub jobs --queue workers -n 1           take one job")]
     Sub(SubArgs),
     /// Prints a range of past events and stops at its end.
     #[command(
         after_help = "Examples:\n  quipu replay fees --from @2026-01-01T00:00Z --until @2026-02-01T00:00Z\n  quipu replay fees --from @-1d --to-topic fees.north --filter office=north --dry-run"
     )]
     Replay(ReplayArgs),
-    /// Shows the events with a correlation id as a tree of causes, and what each group did with them.
+    /// Shows the events with a correlation id as a tree of causes, and what each group and
+    /// queue did with them.
     ///
     /// Exits with code 3 if there is no such event, and with code 5 if a partition or a group could
     /// not be read. Ctrl-C prints what has been found so far.
@@ -273,7 +288,7 @@ pub enum Command {
         quipu trace C-991 --since 7d --topic court.case.filed --topic court.risk.scored\n  \
         quipu trace C-991 -o json")]
     Trace(TraceArgs),
-    /// Shows where the event with an id is stored, and what each group did with it.
+    /// Shows where the event with an id is stored, and what each group and queue did with it.
     ///
     /// The exit codes are those of `quipu trace`.
     #[command(after_help = "Examples:\n  quipu find --id 019b5c3e-7a10-7c52-9d41-6f0e8a2b7c11\n  \

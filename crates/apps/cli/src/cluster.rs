@@ -11,6 +11,7 @@ mod upgrade;
 
 use crate::args::{ClusterVerb, Format, Global, RollingArgs};
 use crate::confirm::confirm;
+use crate::output::optional;
 use crate::{connect, output, waiting};
 use futures::future::LocalBoxFuture;
 use quipu_client::{Admin, ClusterDescription, ReplicaMove};
@@ -157,11 +158,6 @@ pub(crate) fn warn_if_isolated(cluster: &ClusterDescription) {
             cluster.answering_node
         ));
     }
-}
-
-/// A value, or a dash.
-pub(crate) fn optional(value: Option<impl ToString>) -> String {
-    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
 /// Ids separated by commas.

@@ -1,6 +1,7 @@
 //! Connects to a cluster.
 
 use std::future::Future;
+use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
@@ -38,9 +39,11 @@ impl Target {
 /// Finds the id and the client port of the node on this machine, from the node's settings.
 pub type OwnNode = fn(&ServeArgs) -> anyhow::Result<(NodeId, Target)>;
 
-/// The client's warnings about long waits. The commands report skipped records themselves.
+/// The client's warnings about long waits, and the log of the outbox relay. The commands report
+/// skipped records themselves.
 const SHOWN_WARNINGS: &str = "quipu_client::producer=warn,quipu_client::consumer::member=warn,\
-    quipu_client::cluster_view=warn,quipu_client::token=warn,\
+    quipu_client::queue=warn,\
+    quipu_client::cluster_view=warn,quipu_client::token=warn,quipu_outbox=info,\
     quipu_client::reader::fetcher=warn,quipu_client::reader::fetcher::answer=off";
 
 /// Runs the asynchronous part of a subcommand on a small runtime.
@@ -54,6 +57,7 @@ pub fn block_on<T>(part: impl Future<Output = anyhow::Result<T>>) -> anyhow::Res
     let told = tracing_subscriber::fmt()
         .with_env_filter(filter.unwrap_or_else(|_| EnvFilter::new(SHOWN_WARNINGS)))
         .with_writer(std::io::stderr)
+        .with_ansi(std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none())
         .log_internal_errors(false)
         .without_time()
         .with_target(false);

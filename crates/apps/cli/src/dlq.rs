@@ -10,9 +10,9 @@ use quipu_insight::document::Document;
 use quipu_worker::{Audience, DeadLetter, DeadLetters, RedriveError};
 
 use crate::args::{DeadLetterArgs, DlqVerb, Format, Global};
-use crate::cluster::optional;
 use crate::confirm::confirm;
 use crate::exit::Failure;
+use crate::output::optional;
 use crate::subscribe::{self, Printer};
 use crate::{connect, output, start_point};
 
@@ -308,6 +308,7 @@ async fn show_one(global: &Global, printer: &Printer, letter: &DeadLetter) -> an
         (None, ..) => "-".to_owned(),
     };
     let error = letter.error.as_deref().unwrap_or("-");
+    let metadata = std::collections::BTreeMap::from_iter(letter.metadata());
     match global.output {
         Format::Json => output::line(&serde_json::to_string(&Shown {
             failure: serde_json::json!({
@@ -321,6 +322,7 @@ async fn show_one(global: &Global, printer: &Printer, letter: &DeadLetter) -> an
                 "redrives": letter.redrives,
                 "error_type": letter.error_type,
                 "error": letter.error,
+                "metadata": metadata,
                 "first_failed_at": time(letter.first_failed_at),
                 "failed_at": time(letter.failed_at),
             }),
@@ -328,11 +330,12 @@ async fn show_one(global: &Global, printer: &Printer, letter: &DeadLetter) -> an
         })?),
         Format::Raw => printer.show(&letter.record).await.map(drop),
         Format::Table => output::line(&format!(
-            "{}  {source}  {}  group={} attempts={}  {error}",
+            "{}  {source}  {}  group={} attempts={}  {error}{}",
             place(letter),
             optional(time(letter.failed_at)),
             letter.group.as_deref().unwrap_or("-"),
             optional(letter.attempts),
+            String::from_iter(metadata.iter().map(|(key, value)| format!("  {key}={value}"))),
         )),
     }
 }

@@ -90,7 +90,7 @@ fn known_code(cause: &(dyn std::error::Error + 'static)) -> Option<u8> {
 }
 
 /// The errors by which a node rejects a name or a setting from the command line.
-const INVALID_ARGUMENTS: [ErrorCode; 12] = [
+const INVALID_ARGUMENTS: [ErrorCode; 15] = [
     ErrorCode::InvalidAcks,
     ErrorCode::InvalidTopicName,
     ErrorCode::InvalidPartitions,
@@ -103,4 +103,7 @@ const INVALID_ARGUMENTS: [ErrorCode; 12] = [
     ErrorCode::InvalidSubject,
     ErrorCode::InvalidSchemaVersion,
     ErrorCode::InvalidAccess,
+    ErrorCode::InvalidQueue,
+    ErrorCode::InvalidDelay,
+    ErrorCode::InvalidReceipt,
 ];

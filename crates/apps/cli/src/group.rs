@@ -10,10 +10,10 @@ use quipu_types::{TimestampMs, dead_letters};
 use serde::Serialize;
 
 use crate::args::{Format, Global, GroupVerb, ResetArgs};
-use crate::cluster::optional;
 use crate::confirm::confirm;
 use crate::escape::escaped;
 use crate::exit::{CONFLICT, Failure, NOT_FOUND};
+use crate::output::optional;
 use crate::{connect, output, start_point, top};
 
 /// Runs the subcommand.

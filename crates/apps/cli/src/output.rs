@@ -13,6 +13,11 @@ use tokio::net::unix::pipe::Sender;
 use crate::args::{Format, Global};
 use crate::escape::{escaped, escaped_lines};
 
+/// A value, or a dash.
+pub(crate) fn optional(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
+
 /// Prints one line of data. Line breaks in the text are escaped.
 ///
 /// # Errors

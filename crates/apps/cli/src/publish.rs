@@ -5,17 +5,18 @@ use std::io::IsTerminal;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use bytes::Bytes;
 use futures::FutureExt;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use quipu_client::{
     Client, Delivery, NewRecord, NewTopic, Producer, Receipt, RecordHeader, framework, stop_signal,
 };
-use quipu_events::add_envelope;
+use quipu_events::{HANDLED_BY, add_envelope};
 use quipu_insight::decode::Decoder;
 use quipu_insight::document::Draft;
 use quipu_insight::encode::{EncodeError, Encoder, OPTIONAL_WAIT};
+use quipu_types::queue::TYPE_HEADER;
 use quipu_types::{Acks, ErrorCode};
 use serde_json::value::RawValue;
 
@@ -25,15 +26,24 @@ use crate::{connect, output};
 
 mod account;
 mod lines;
+mod queued;
 
 use account::LineOutcomes;
 use lines::Lines;
+use queued::Delay;
 
 /// Maximum number of deliveries in flight when many events are published.
 const DELIVERIES_IN_FLIGHT: usize = 20_000;
 
 /// Runs the subcommand.
 pub fn run(global: &Global, args: PubArgs) -> anyhow::Result<()> {
+    // By convention, `-` means standard input.
+    let value = args.value.as_deref().filter(|value| *value != "-");
+    let needs_offset = args.after.is_some() || args.at.is_some() || args.handled_by.is_some();
+    let why = "--after, --at and --handled-by need the event's offset: omit --acks";
+    ensure!(!needs_offset || args.acks == "quorum", Failure::usage(why));
+    let why = "--handled-by waits for one event: give it as an argument";
+    ensure!(args.handled_by.is_none() || value.is_some(), Failure::usage(why));
     connect::block_on(async {
         let client = connect::client(global).await?;
         if args.create {
@@ -48,20 +58,26 @@ pub fn run(global: &Global, args: PubArgs) -> anyhow::Result<()> {
         if !args.no_encode {
             template.choose_schemas(&client).await?;
         }
-        // By convention, `-` means standard input.
-        let value = args.value.as_deref().filter(|value| *value != "-");
+        if let Some(delay) = Box::pin(Delay::of(&client, &args)).await? {
+            template.topic.clone_from(&delay.topic);
+            template.delay = Some(delay);
+        }
         let one = match value {
             Some(value) => Some(template.record(value.as_bytes().to_vec())?),
             None if args.tombstone => Some(template.with(template.key.clone(), None)?),
             None => None,
         };
         let producer = producer(&client, &args, one.is_some())?;
-        let published = match one {
-            Some(record) => match producer.publish(record).await {
-                Ok(stored) => show(global, &stored),
+        let published = match (one, &args.handled_by) {
+            (Some(record), Some(queue)) => {
+                let wait = crate::start_point::duration(&args.wait)?;
+                Box::pin(until_handled(global, &client, &producer, record, queue, wait)).await
+            }
+            (Some(record), None) => match producer.publish(record).await {
+                Ok(stored) => show(global, &stored, template.delay.as_ref()),
                 Err(error) => Err(error.into()),
             },
-            None => many(global, &producer, &template, args.file.as_deref()).await,
+            (None, _) => many(global, &producer, &template, args.file.as_deref()).await,
         };
         let is_missing = published.as_ref().is_err_and(|error| code_of(error) == NOT_FOUND);
         if is_missing && topic.is_err() {
@@ -129,6 +145,7 @@ struct Template {
     headers: Vec<RecordHeader>,
     event_type: Option<String>,
     encoder: Encoder,
+    delay: Option<Delay>,
 }
 
 impl Template {
@@ -152,6 +169,7 @@ impl Template {
             headers,
             event_type: args.event_type.clone(),
             encoder: Encoder::default(),
+            delay: None,
         })
     }
 
@@ -189,7 +207,11 @@ impl Template {
                        or --key-field";
             return Err(Failure::usage(why));
         }
-        let (partition, headers) = (self.partition, self.headers.clone());
+        let (partition, mut headers) = (self.partition, self.headers.clone());
+        if let Some(due) = self.delay.as_ref().map(Delay::header) {
+            headers.retain(|it| it.key() != due.key());
+            headers.push(due);
+        }
         let mut draft = Draft { partition, timestamp: None, key, value, headers };
         if let Some(event_type) = &self.event_type {
             draft = typed(draft.into_record(&self.topic), event_type)?.into();
@@ -258,14 +280,49 @@ fn field_of(flag: &str, field: &str, event: &[u8]) -> anyhow::Result<Option<Byte
     })
 }
 
-fn show(global: &Global, receipt: &Receipt) -> anyhow::Result<()> {
+async fn until_handled(
+    global: &Global,
+    client: &Client,
+    producer: &Producer,
+    mut record: NewRecord,
+    name: &str,
+    wait: Duration,
+) -> anyhow::Result<()> {
+    let header = record.headers.iter().rfind(|it| it.key() == TYPE_HEADER);
+    let event_type = header.and_then(|it| str::from_utf8(it.value()?).ok());
+    let queue = client.queues().handler(&record.topic, name, event_type).await?;
+    record.topic = queue.topic.as_str().into();
+    let stored = producer.publish(record.header(HANDLED_BY, name.to_owned())).await?;
+    // A closed output must not end the command, whose exit code would then mean "handled".
+    let mut shown =
+        if global.output == Format::Json { Ok(()) } else { show(global, &stored, None) };
+    let handling = client.queues().wait_settled(&queue, &stored, wait).await;
     if global.output == Format::Json {
-        return output::json(&document(receipt));
+        let mut document = document(&stored);
+        document["handling"] = serde_json::to_value(handling)?;
+        shown = output::json(&document);
     }
+    queued::check_handled(name, handling)?;
+    output::note(&format!("queue {name} has handled the event"));
+    shown
+}
+
+fn show(global: &Global, receipt: &Receipt, delay: Option<&Delay>) -> anyhow::Result<()> {
+    let ticket = delay.and_then(|it| it.ticket(receipt)).map(|it| it.to_string());
+    let ticket = match (global.output, ticket) {
+        (Format::Json, None) => return output::json(&document(receipt)),
+        (Format::Json, Some(ticket)) => {
+            let mut document = document(receipt);
+            document["ticket"] = ticket.into();
+            return output::line(&document.to_string());
+        }
+        (Format::Raw, Some(ticket)) => return output::line(&ticket),
+        (_, ticket) => ticket.map(|it| format!(" with the ticket {it}")).unwrap_or_default(),
+    };
     let offset =
         receipt.offset.map_or_else(|| "not yet known".to_owned(), |offset| offset.to_string());
     let verb = if global.output == Format::Raw { "" } else { "published " };
-    output::line(&format!("{verb}{}/{}@{offset}", receipt.topic, receipt.partition))
+    output::line(&format!("{verb}{}/{}@{offset}{ticket}", receipt.topic, receipt.partition))
 }
 
 fn document(receipt: &Receipt) -> serde_json::Value {
@@ -285,8 +342,14 @@ async fn many(
 ) -> anyhow::Result<()> {
     let mut lines = Lines::open(file)?;
     let bar = progress(lines.bytes);
+    let mut shown = Ok(());
+    let on_stored = &mut |receipt: &Receipt| {
+        if template.delay.is_some() && shown.is_ok() {
+            shown = bar.suspend(|| show(global, receipt, template.delay.as_ref()));
+        }
+    };
     let mut sending =
-        Sending { producer, waiting: VecDeque::new(), account: LineOutcomes::default() };
+        Sending { producer, on_stored, waiting: VecDeque::new(), account: LineOutcomes::default() };
     let end = tokio::select! {
         end = sending.send(&mut lines, template, &bar) => end,
         () = stop_signal() => Err(Failure::with_code(FAILED, "interrupted")),
@@ -304,6 +367,9 @@ async fn many(
     }
     let last = account.last.as_ref().map(document);
     let published = account.close()?;
+    if template.delay.is_some() {
+        return shown;
+    }
     if global.output == Format::Json {
         return output::json(&serde_json::json!({ "published": published, "last": last }));
     }
@@ -317,6 +383,7 @@ async fn many(
 /// The lines in flight.
 struct Sending<'a> {
     producer: &'a Producer,
+    on_stored: &'a mut dyn FnMut(&Receipt),
     /// The deliveries of these lines, in line order.
     waiting: VecDeque<Delivery>,
     account: LineOutcomes,
@@ -369,7 +436,7 @@ impl Sending<'_> {
         let mut outcome = Some(oldest.await);
         while let Some(settled) = outcome {
             self.waiting.pop_front();
-            self.account.add(settled);
+            self.account.add(settled.inspect(&mut *self.on_stored));
             outcome = self.waiting.front_mut().and_then(FutureExt::now_or_never);
         }
     }

@@ -18,6 +18,7 @@ use crate::exit::{FAILED, Failure};
 use crate::{connect, output, start_point};
 
 mod group_end;
+mod queue;
 mod taken;
 
 use group_end::GroupEnd;
@@ -25,9 +26,10 @@ use taken::Printed;
 
 /// Follows a topic. By default it starts at the current end and runs indefinitely.
 pub fn run(global: &Global, args: SubArgs) -> anyhow::Result<()> {
-    match args.group {
-        Some(group) => consume_as_group(global, args.range, &group),
-        None => print(global, args.range, Start::Latest, End::Never),
+    match (args.group, args.queue) {
+        (_, Some(queue)) => queue::run(global, &args.range, &queue),
+        (Some(group), None) => consume_as_group(global, args.range, &group),
+        (None, None) => print(global, args.range, Start::Latest, End::Never),
     }
 }
 
@@ -106,7 +108,7 @@ async fn take(
 ) -> anyhow::Result<()> {
     let mut left = count.unwrap_or(u64::MAX);
     let mut enough = pin!(stop_requested());
-    let mut printed = Printed::new();
+    let mut printed = Printed::<quipu_client::Message>::new();
     while left > 0 || !printed.is_settled() {
         let message = tokio::select! {
             biased;
@@ -133,6 +135,7 @@ async fn take(
             Err(error) if error.is::<output::ReaderGone>() => break,
             shown => printed.add(message, shown?),
         }
+        printed.settle();
         left -= 1;
     }
     printed.settle();
@@ -231,11 +234,13 @@ impl Printer {
     /// Prints a record and flushes it immediately for live readers. Returns the number of bytes
     /// written.
     pub(crate) async fn show(&self, record: &Record) -> anyhow::Result<usize> {
+        flush(&self.text(record).await?)
+    }
+
+    async fn text(&self, record: &Record) -> anyhow::Result<Vec<u8>> {
         let mut text = Vec::new();
         self.write(&mut text, record, &self.schemas(record).await)?;
-        let mut out = std::io::stdout().lock();
-        output::written(out.write_all(&text).and_then(|()| out.flush()))?;
-        Ok(text.len())
+        Ok(text)
     }
 
     fn write(
@@ -276,6 +281,12 @@ impl Printer {
             value.map_or_else(|| "(deleted)".into(), escaped_bytes),
         )
     }
+}
+
+fn flush(text: &[u8]) -> anyhow::Result<usize> {
+    let mut out = std::io::stdout().lock();
+    output::written(out.write_all(text).and_then(|()| out.flush()))?;
+    Ok(text.len())
 }
 
 /// The JSON of a key or a value that its schema has decoded.

@@ -7,15 +7,17 @@ use std::collections::BTreeMap;
 
 use indicatif::HumanBytes;
 use quipu_client::{Admin, Alias, GrownTopic, NewTopic, TopicChange, TopicDescription};
-use quipu_insight::leaders;
+use quipu_insight::doctor::finding::named;
+use quipu_insight::{leaders, queues};
 use quipu_types::ErrorCode;
 use serde::Serialize;
 
 use crate::args::{Format, Global, TopicVerb};
-use crate::cluster::{join, optional};
+use crate::cluster::join;
 use crate::confirm::{confirm, confirm_or_warn};
 use crate::exit::Failure;
-use crate::{connect, output, waiting};
+use crate::output::optional;
+use crate::{connect, output, queue, waiting};
 
 /// Runs the subcommand.
 pub fn run(global: &Global, verb: TopicVerb) -> anyhow::Result<()> {
@@ -32,10 +34,17 @@ pub fn run(global: &Global, verb: TopicVerb) -> anyhow::Result<()> {
             }
             TopicVerb::List => list(global, &admin).await,
             TopicVerb::Describe { name } => {
-                describe(global, &admin, admin.describe_topic(&name).await?).await
+                describe(global, &admin, admin.describe_topic(&name).await?).await?;
+                let queues = queues_if(global.output == Format::Table, &admin, &name).await;
+                if queues.is_empty() {
+                    return Ok(());
+                }
+                output::table(&queue::header(), queues.iter().map(queue::row))
             }
             TopicVerb::Delete { name, yes } => {
-                confirm(&name, yes, "deletes the topic and all its events")?;
+                let queues = queues_if(!yes, &admin, &name).await;
+                let also = listed(", and its ", queues.iter());
+                confirm(&name, yes, &format!("deletes the topic and all its events{also}"))?;
                 admin.delete_topic(&name).await?;
                 output::note(&format!("topic {name} is deleted"));
                 Ok(())
@@ -84,7 +93,14 @@ pub fn run(global: &Global, verb: TopicVerb) -> anyhow::Result<()> {
             }
             TopicVerb::Trim { name, partition, before, all, yes } => {
                 let which = if all { "all" } else { "the oldest" };
-                let what = format!("deletes {which} events of partition {partition} permanently");
+                let queues = queues_if(!yes, &admin, &name).await;
+                let losing = queues.iter().filter(|queue| {
+                    let own = queue.partitions.iter().find(|it| it.partition == partition);
+                    own.is_none_or(|it| it.figures.unsettled > 0)
+                });
+                let also = listed(", even if they are unsettled in ", losing);
+                let what =
+                    format!("deletes {which} events of partition {partition} permanently{also}");
                 confirm(&name, yes, &what)?;
                 let log_start = admin.delete_records(&name, partition, before).await?;
                 output::note(&format!(
@@ -99,6 +115,25 @@ pub fn run(global: &Global, verb: TopicVerb) -> anyhow::Result<()> {
             }
         }
     })
+}
+
+/// The queues of a topic. They are a supplement, so a failure does not end the command.
+async fn queues_if(is_wanted: bool, admin: &Admin, topic: &str) -> Vec<queues::Status> {
+    if !is_wanted {
+        return Vec::new();
+    }
+    queues::list(&admin.queues(), Some(topic)).await.unwrap_or_else(|error| {
+        if error.is_unavailable() {
+            output::note(&format!("the topic's queues are unknown: {error}"));
+        }
+        Vec::new()
+    })
+}
+
+/// The names of queues after `prefix`, or nothing if there are none.
+fn listed<'a>(prefix: &str, queues: impl Iterator<Item = &'a queues::Status>) -> String {
+    let names = Vec::from_iter(queues.map(|it| format!("{} ({})", it.queue, it.unsettled())));
+    if names.is_empty() { String::new() } else { format!("{prefix}{}", named("queue", &names)) }
 }
 
 async fn create(

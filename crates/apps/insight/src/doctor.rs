@@ -5,6 +5,7 @@ pub mod cluster;
 pub mod finding;
 pub mod groups;
 pub mod nodes;
+pub mod queues;
 mod racks;
 #[cfg(any(test, feature = "samples"))]
 pub mod samples;

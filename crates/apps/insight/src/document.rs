@@ -11,7 +11,7 @@ use crate::content::Content;
 pub use crate::content::hex;
 use crate::decode::{Decoded, Form, Resolved};
 use crate::named::Named;
-pub use draft::{Draft, InvalidDocument};
+pub use draft::{Draft, InvalidDocument, timestamp};
 use envelope::Envelope;
 
 /// Formats a timestamp as RFC 3339, in UTC and with milliseconds.

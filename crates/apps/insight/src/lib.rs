@@ -10,6 +10,7 @@ pub mod filter;
 pub mod groups;
 pub mod json;
 pub mod leaders;
+pub mod queues;
 pub mod replay;
 pub mod scan;
 pub mod summary;

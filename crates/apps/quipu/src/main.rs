@@ -26,7 +26,8 @@ use clap::error::ErrorKind;
 use quipu_cli::args::{self, Command, Invocation};
 use quipu_cli::{
     access, audit, bench, catalog, cluster, context, dlq, doctor, errors, exit, group, manual,
-    node, output, partition, policy, publish, quota, schema, shard, subscribe, top, topic, trace,
+    node, output, partition, policy, publish, queue, quota, schema, shard, subscribe, top, topic,
+    trace,
 };
 
 /// jemalloc handles large batches and RocksDB better than the system allocator. It saves about 5%
@@ -65,8 +66,10 @@ fn run(invocation: Invocation) -> ExitCode {
         Command::Policy(verb) => policy::run(&global, verb),
         Command::Schema(verb) => schema::run(&global, verb),
         Command::Catalog(verb) => catalog::run(&global, verb),
+        Command::Queue(verb) => queue::run(&global, verb),
         Command::Group(verb) => group::run(&global, verb),
         Command::Dlq(verb) => dlq::run(&global, verb),
+        Command::Outbox(verb) => quipu_cli::outbox::run(&global, verb),
         Command::Cluster(verb) => {
             cluster::run(&global, verb, |it| Box::pin(local::rolling_restart(it)))
         }

@@ -37,16 +37,17 @@ pub enum ClusterVerb {
         #[arg(long, short)]
         yes: bool,
     },
-    /// Prints topics, policies, aliases and the topic-name-rule as YAML, for `apply`.
+    /// Prints topics, queues, policies, aliases and the topic-name-rule as YAML, for `apply`.
     #[command(after_help = "Examples:\n  quipu cluster export > topology.yaml\n  \
         quipu cluster export --file topology.yaml")]
     Export(ExportArgs),
-    /// Creates and changes topics and policies to match a file. Items that the file does not list
+    /// Creates and changes topics, queues and policies to match a file. Items that the file does not list
     /// are kept.
     #[command(
         after_help = "File format (unknown fields are rejected):\n\n  apiVersion: quipu/v1\n  topics:\n  - \
          name: fees\n    partitions: 12\n    replication: 3\n    config:\n      retention-time: \
-         90d\n  policies:\n  - pattern: 'healthtech.*'\n    config:\n      retention-time: \
+         90d\n    queues:\n    - name: billing\n      config:\n        order: \
+         key\n  policies:\n  - pattern: 'healthtech.*'\n    config:\n      retention-time: \
          30d\n  aliases:\n  - name: all-fees\n    topics: [fees]\n  topicNameRule: \
          '[a-z.]+'\n\nIf partitions or replication is omitted, an existing topic keeps its current \
          value. A new topic gets 1 partition and the cluster's default \
@@ -84,7 +85,8 @@ pub struct ApplyArgs {
     /// Show what would change, without changing anything.
     #[arg(long)]
     pub dry_run: bool,
-    /// Delete the topics, policies and settings that the file does not list.
+    /// Delete the topics, policies and settings that the file does not list. Queues are deleted
+    /// only from topics that have `queues:`.
     #[arg(long)]
     pub prune: bool,
     /// Do not ask for confirmation.

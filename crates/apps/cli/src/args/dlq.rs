@@ -31,10 +31,10 @@ pub enum DlqVerb {
         /// Send the events to this topic instead of their original one, for all of its consumers.
         #[arg(long, value_name = "TOPIC")]
         to: Option<String>,
-        /// Send the events for this group instead of the group that dead-lettered them.
+        /// Send the events for this group or queue instead of the one that dead-lettered them.
         #[arg(long, value_name = "NAME", conflicts_with = "to")]
         group: Option<String>,
-        /// Send the events for all groups that read the topic.
+        /// Send the events for all groups and queues that read the topic.
         #[arg(long, conflicts_with_all = ["to", "group"])]
         for_all: bool,
         /// Include dead letters that have already been redriven three times.

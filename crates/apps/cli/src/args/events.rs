@@ -56,6 +56,21 @@ pub struct PubArgs {
     /// Timeout for delivering each event.
     #[arg(long, default_value = "2m")]
     pub timeout: String,
+    /// Queues deliver each event only after this time; groups and readers see it immediately. Prints
+    /// a ticket for each event, for `quipu queue cancel`.
+    #[arg(long, value_name = "DURATION", group = "queued")]
+    pub after: Option<String>,
+    /// Like --after, with a time such as 2027-01-01T09:00Z.
+    #[arg(long, value_name = "TIME", group = "queued")]
+    pub at: Option<String>,
+    /// Wait until this queue has handled the event. Exits with code 1 if the event became a dead
+    /// letter, and with code 5 if the result is not known in time. Once its position is printed, the
+    /// event is stored.
+    #[arg(long, value_name = "QUEUE", group = "queued")]
+    pub handled_by: Option<String>,
+    /// How long --handled-by waits.
+    #[arg(long, value_name = "DURATION", default_value = "30s", requires = "handled_by", conflicts_with_all = ["after", "at"])]
+    pub wait: String,
 }
 
 /// `quipu sub`.
@@ -69,6 +84,11 @@ pub struct SubArgs {
     /// command ends once the group has reached that point in every partition.
     #[arg(long, conflicts_with = "partitions")]
     pub group: Option<String>,
+    /// Receive from this queue, which is created at --from if it is missing. Each event is
+    /// acknowledged after it is printed, or in a pipe after it is read. With --until end, the command
+    /// ends once no event is ready.
+    #[arg(long, conflicts_with_all = ["partitions", "group"])]
+    pub queue: Option<String>,
 }
 
 /// `quipu replay`.

@@ -20,7 +20,7 @@ const CONNECTION_FLAGS: [&str; 8] = [
 ];
 
 /// Commands that use no cluster, or that find theirs in a directory or in a node's settings.
-const WITHOUT_CONNECTION: [&str; 17] = [
+const WITHOUT_CONNECTION: [&str; 18] = [
     "cert",
     "cluster rolling-restart",
     "completion",
@@ -36,13 +36,14 @@ const WITHOUT_CONNECTION: [&str; 17] = [
     "metrics",
     "node drain --local",
     "node health --local",
+    "outbox schema",
     "recover",
     "serve",
 ];
 
 /// Commands that have only one output format.
-const WITHOUT_FORMATS: [&str; 7] =
-    ["cert check", "completion", "config reference", "dev", "errors", "metrics", "serve"];
+const WITHOUT_FORMATS: [&str; 8] =
+    ["cert check", "completion", "config reference", "dev", "errors", "metrics", "outbox", "serve"];
 
 /// Commands whose output is a report that has no list of names or values.
 const WITHOUT_RAW: [&str; 6] =

@@ -23,7 +23,8 @@ pub(super) async fn export(
     args: &ExportArgs,
 ) -> anyhow::Result<()> {
     let (topics, policies) = (admin.list_topics().await?, admin.list_policies().await?);
-    let mut topology = Topology::of(&topics, &policies)?;
+    let queues = quipu_insight::queues::declared(&admin.queues(), None).await?;
+    let mut topology = Topology::of(&topics, &policies)?.with_queues(queues);
     match admin.describe_names().await {
         Ok(names) => topology = topology.with_names(names),
         // The nodes run a release that has no aliases and no naming rule.
@@ -221,6 +222,11 @@ async fn take(admin: &Admin, step: &Step) -> quipu_client::Result<()> {
                 None => Ok(()),
             }
         }
+        Step::CreateQueue(it) => Box::pin(admin.queues().declare(it.clone())).await.map(drop),
+        Step::ChangeQueue(it) => {
+            admin.queues().alter(&it.topic, &it.name, it.settings.clone()).await.map(drop)
+        }
+        Step::DeleteQueue(it) => admin.queues().delete(&it.topic, &it.name).await,
         Step::Access(change) => admin.change_access(vec![change.clone()]).await,
         Step::SetNameRule(rule) => admin.set_topic_name_rule(rule.as_deref()).await.map(drop),
         Step::SetAlias { name, topics, .. } => admin.set_alias(name, topics).await,

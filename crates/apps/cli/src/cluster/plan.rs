@@ -3,10 +3,12 @@
 
 mod access;
 mod names;
+mod queues;
 mod quotas;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quipu_client::queue::{NewQueue, Queue};
 use quipu_client::{AccessChange, Admin, NewTopic, Policy, TopicChange, TopicDescription};
 use serde::Serialize;
 
@@ -67,6 +69,9 @@ pub(super) enum Step {
         partitions: Option<u32>,
         settings: Option<TopicChange>,
     },
+    CreateQueue(NewQueue),
+    ChangeQueue(NewQueue),
+    DeleteQueue(Queue),
     DeleteTopic(String),
     DeletePolicy(String),
     Access(AccessChange),
@@ -85,6 +90,7 @@ impl Step {
         matches!(
             self,
             Self::DeleteTopic(_)
+                | Self::DeleteQueue(_)
                 | Self::DeletePolicy(_)
                 | Self::DeleteAlias(_)
                 | Self::Access(AccessChange::DeleteQuota(_))
@@ -129,7 +135,9 @@ pub(super) async fn plan(
     let topics = admin.list_topics().await?;
     let topics: BTreeMap<&str, &TopicDescription> =
         topics.iter().map(|topic| (topic.name.as_str(), topic)).collect();
+    let mut queues = Vec::new();
     for spec in &topology.topics {
+        let mut is_compacted = None;
         match topics.get(spec.name.as_str()) {
             None => {
                 let new = new_topic(spec);
@@ -137,10 +145,15 @@ pub(super) async fn plan(
                     Some(rule) => admin.preview_topic_under_rule(new.clone(), Some(rule)).await,
                     None => admin.create_topic(new.clone().validate_only()).await,
                 };
+                let mut config = settled.iter().flat_map(|made| &made.config);
+                is_compacted = Some(
+                    config.any(|it| it.key == "cleanup-policy" && it.value.contains("compact")),
+                );
                 plan.take(TOPIC, &spec.name, settled, |made| Some(creation(new, &made, &changed)))?;
             }
             Some(present) => plan.compare_topic(admin, spec, present, is_pruned).await?,
         }
+        queues.extend(Box::pin(plan.compare_queues(admin, spec, is_compacted, is_pruned)).await?);
     }
     let existing = topics.keys().copied().collect();
     Box::pin(plan.compare_aliases(admin, topology, existing, is_pruned)).await?;
@@ -153,7 +166,7 @@ pub(super) async fn plan(
     let policies = policies.values().filter(|policy| !kept.contains(policy.pattern.as_str()));
     let policies = policies.map(|policy| deletion(POLICY, &policy.pattern, Step::DeletePolicy));
     if is_pruned {
-        plan.changes.extend(topics.chain(policies));
+        plan.changes.extend(queues.into_iter().chain(topics).chain(policies));
     } else {
         plan.others = topics.chain(policies).count();
     }
@@ -368,7 +381,7 @@ mod tests {
 
     fn spec(partitions: Option<u32>, settings: &[(&str, &str)]) -> TopicSpec {
         let (name, config) = ("fees".to_owned(), config(settings));
-        TopicSpec { name, partitions, replication: None, config }
+        TopicSpec { name, partitions, replication: None, config, queues: None }
     }
 
     /// A topic whose own settings are these.

@@ -5,7 +5,9 @@ mod issuers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quipu_client::queue::Queue;
 use quipu_client::{Alias, Issuer, Names, Policy, Role, TopicDescription, User, UserGroup};
+use quipu_types::queue::QueueSettings;
 use serde::{Deserialize, Serialize};
 
 use super::quota_spec::QuotaSpec;
@@ -111,6 +113,18 @@ pub(super) struct TopicSpec {
     /// The topic's own settings.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) config: BTreeMap<String, String>,
+    /// The topic's queues. `None` if the file does not manage them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) queues: Option<Vec<QueueSpec>>,
+}
+
+/// A queue. A new one starts at the earliest record.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct QueueSpec {
+    pub(super) name: String,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) config: BTreeMap<String, String>,
 }
 
 /// A policy.
@@ -180,6 +194,9 @@ impl Topology {
         }
         let topology: Self = serde_saphyr::from_str(text)?;
         once("topic", topology.topics.iter().map(|topic| &topic.name))?;
+        for topic in &topology.topics {
+            once("queue", topic.queues.iter().flatten().map(|queue| &queue.name))?;
+        }
         once("policy", topology.policies.iter().map(|policy| &policy.pattern))?;
         once("alias", topology.aliases.iter().flatten().map(|alias| &alias.name))?;
         once("role", topology.roles.iter().flatten().map(|role| &role.name))?;
@@ -204,6 +221,7 @@ impl Topology {
                     partitions: Some(u32::try_from(topic.partitions.len())?),
                     replication: Some(topic.replication),
                     config: own_settings(topic),
+                    queues: None,
                 })
             })
             .collect::<anyhow::Result<Vec<_>>>()?;
@@ -214,6 +232,18 @@ impl Topology {
             .collect();
         policies.sort_by(|a, b| a.pattern.cmp(&b.pattern));
         Ok(Self { api_version: API_VERSION.to_owned(), topics, policies, ..Self::default() })
+    }
+
+    /// Adds the queues of a cluster, with the settings that differ from the defaults.
+    pub(super) fn with_queues(mut self, queues: Vec<Queue>) -> Self {
+        let defaults = QueueSettings::default().to_map();
+        for Queue { topic, name, settings: mut config, .. } in queues {
+            config.retain(|key, value| defaults.get(key) != Some(&*value));
+            if let Ok(at) = self.topics.binary_search_by(|it| it.name.cmp(&topic)) {
+                self.topics[at].queues.get_or_insert_default().push(QueueSpec { name, config });
+            }
+        }
+        self
     }
 
     /// Adds the naming rule and the aliases of a cluster, if it has any.

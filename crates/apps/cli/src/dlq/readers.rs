@@ -63,7 +63,7 @@ const fn hint(why: &Unread) -> &'static str {
              discard them"
         }
         Unread::NoGroup { .. } | Unread::NoMembers { .. } => {
-            "Specify the group that should handle them (--group NAME, or --for-all)"
+            "Specify the group or queue that should handle them (--group NAME, or --for-all)"
         }
     }
 }

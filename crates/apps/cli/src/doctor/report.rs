@@ -7,9 +7,9 @@ use serde::Serialize;
 use crate::args::{Format, Global};
 use crate::output;
 use quipu_insight::doctor::finding::{Finding, Severity};
-use quipu_insight::doctor::groups;
+use quipu_insight::doctor::{groups, queues};
 
-/// How many groups with the same kind of finding are listed individually.
+/// How many groups or queues with the same kind of finding are listed individually.
 const GROUPS_LISTED_MAX: usize = 3;
 
 #[derive(Serialize)]
@@ -43,11 +43,13 @@ fn summarized(findings: &[Finding]) -> Vec<Finding> {
     for finding in findings {
         let count = counts.entry(key(finding)).or_insert(0);
         *count += 1;
-        if *count <= GROUPS_LISTED_MAX || !groups::KINDS.contains(&finding.kind) {
+        let is_queue = queues::KINDS.contains(&finding.kind);
+        if *count <= GROUPS_LISTED_MAX || !(is_queue || groups::KINDS.contains(&finding.kind)) {
             shown.push(finding.clone());
         } else if *count == GROUPS_LISTED_MAX + 1 {
             let all = findings.iter().filter(|other| key(other) == key(finding)).count();
-            let place = output::counted(all - GROUPS_LISTED_MAX, "more group");
+            let noun = if is_queue { "more queue" } else { "more group" };
+            let place = output::counted(all - GROUPS_LISTED_MAX, noun);
             let what = "the same finding; -o json lists all of them".to_owned();
             shown.push(Finding { place, what, ..finding.clone() });
         }

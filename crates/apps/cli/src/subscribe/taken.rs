@@ -13,14 +13,21 @@ use rustix::fs::FileType;
 const PIPE_BYTES: usize = 4 << 10;
 
 /// Events that were printed and are not acknowledged yet.
-pub(super) struct Printed {
+pub(super) struct Printed<T> {
     is_pipe: bool,
     written: u64,
     /// Each event with the total number of bytes written up to its end.
-    waiting: VecDeque<(u64, Message)>,
+    waiting: VecDeque<(u64, T)>,
 }
 
-impl Printed {
+impl Printed<Message> {
+    /// Acknowledges the events that the reader has consumed.
+    pub(super) fn settle(&mut self) {
+        self.taken().for_each(|message| message.ack_later());
+    }
+}
+
+impl<T> Printed<T> {
     pub(super) fn new() -> Self {
         let found = rustix::fs::fstat(stdout());
         let is_pipe =
@@ -33,20 +40,17 @@ impl Printed {
     }
 
     /// Records that an event was printed as `bytes` bytes.
-    pub(super) fn add(&mut self, message: Message, bytes: usize) {
+    pub(super) fn add(&mut self, event: T, bytes: usize) {
         self.written += u64::try_from(bytes).unwrap_or(u64::MAX);
-        self.waiting.push_back((self.written, message));
-        self.settle();
+        self.waiting.push_back((self.written, event));
     }
 
-    /// Acknowledges the events that the reader has consumed.
-    pub(super) fn settle(&mut self) {
+    /// Removes the events that the reader has consumed.
+    pub(super) fn taken(&mut self) -> impl Iterator<Item = T> {
         let unread =
             if self.is_pipe { rustix::io::ioctl_fionread(stdout()).unwrap_or(0) } else { 0 };
         let taken = self.written.saturating_sub(unread);
-        while let Some((_, message)) = self.waiting.pop_front_if(|(end, _)| *end <= taken) {
-            message.ack_later();
-        }
+        std::iter::from_fn(move || Some(self.waiting.pop_front_if(|(end, _)| *end <= taken)?.1))
     }
 
     pub(super) fn is_settled(&self) -> bool {

@@ -8,6 +8,7 @@ use futures::future::join_all;
 use quipu_client::{
     Admin, Client, ClusterDescription, GroupDescription, NodeId, TopicDescription, Traffic,
 };
+use quipu_insight::queues::{self, Status};
 use quipu_types::dead_letters;
 use tokio::time::Instant;
 
@@ -24,6 +25,7 @@ pub(super) struct Sample {
     pub(super) traffic: BTreeMap<u64, Traffic>,
     pub(super) topics: BTreeMap<String, TopicSample>,
     pub(super) groups: Vec<GroupDescription>,
+    pub(super) queues: Vec<Status>,
     /// The requests that failed, one sentence each.
     pub(super) silent: Vec<String>,
 }
@@ -47,14 +49,21 @@ impl Sample {
         let cluster = admin.describe_cluster().await?;
         let alive = cluster.nodes.iter().filter(|node| node.is_alive);
         let nodes: Vec<NodeId> = alive.map(|node| NodeId::new(node.node_id)).collect();
-        let (told, groups) =
-            tokio::join!(join_all(nodes.iter().map(|node| ask(&admin, *node))), groups(&admin));
+        // The client itself waits for a missing leader, and then returns the other partitions.
+        let queues =
+            within_time(2 * RESPONSE_TIMEOUT, async { queues::list(&client.queues(), None).await });
+        let (told, groups, queues) = tokio::join!(
+            join_all(nodes.iter().map(|node| ask(&admin, *node))),
+            groups(&admin),
+            queues
+        );
         let mut sample = Self {
             taken: Instant::now(),
             cluster,
             traffic: BTreeMap::new(),
             topics: BTreeMap::new(),
             groups: Vec::new(),
+            queues: Vec::new(),
             silent: Vec::new(),
         };
         for (node, told) in nodes.into_iter().zip(told) {
@@ -72,6 +81,11 @@ impl Sample {
                 Err(why) => sample.silent.push(why),
             }
         }
+        match queues {
+            Ok(queues) => sample.queues = queues,
+            Err(why) => sample.silent.push(format!("queues: {why}")),
+        }
+        sample.queues.sort_by_key(|it| it.state.urgency());
         Ok(sample)
     }
 
@@ -113,8 +127,15 @@ async fn groups(admin: &Admin) -> Vec<Result<GroupDescription, String>> {
 }
 
 async fn within<T>(answer: impl Future<Output = quipu_client::Result<T>>) -> Result<T, String> {
-    match tokio::time::timeout(RESPONSE_TIMEOUT, answer).await {
+    Box::pin(within_time(RESPONSE_TIMEOUT, answer)).await
+}
+
+async fn within_time<T>(
+    time: Duration,
+    answer: impl Future<Output = quipu_client::Result<T>>,
+) -> Result<T, String> {
+    match tokio::time::timeout(time, answer).await {
         Ok(answer) => answer.map_err(|error| error.to_string()),
-        Err(_) => Err(format!("no response within {} s", RESPONSE_TIMEOUT.as_secs())),
+        Err(_) => Err(format!("no response within {} s", time.as_secs())),
     }
 }

@@ -4,9 +4,11 @@
 use std::collections::BTreeMap;
 
 use quipu_client::{GroupDescription, NodeDescription};
+use quipu_insight::queues::Status;
 use serde::Serialize;
 
 use super::sample::{Sample, TopicSample};
+use crate::queue;
 
 /// The cluster's activity between two samples.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -19,6 +21,7 @@ pub(super) struct View {
     pub(super) nodes: Vec<NodeRow>,
     pub(super) topics: Vec<TopicRow>,
     pub(super) groups: Vec<GroupRow>,
+    pub(super) queues: Vec<Status>,
     /// The cluster's problems, and the requests that failed.
     pub(super) problems: Vec<String>,
 }
@@ -112,6 +115,7 @@ impl View {
                 .collect(),
             topics,
             groups,
+            queues: now.queues.clone(),
             problems,
         }
     }
@@ -134,7 +138,7 @@ impl View {
         )
     }
 
-    /// The tables of nodes, topics and groups.
+    /// The tables of nodes, topics and groups, and of queues if there are any.
     pub(super) fn tables(&self) -> Vec<Table> {
         let nodes = self.nodes.iter().map(|node| {
             vec![
@@ -170,11 +174,18 @@ impl View {
         let topic_head = vec!["topic", "partitions", "records", "written"];
         let group_head =
             vec!["group", "state", "members", "lag", "lag time", "read", "caught up in"];
-        vec![
+        let mut tables = vec![
             Table { header: node_head, rows: nodes.collect() },
             Table { header: topic_head, rows: topics.collect() },
             Table { header: group_head, rows: groups.collect() },
-        ]
+        ];
+        if !self.queues.is_empty() {
+            tables.push(Table {
+                header: queue::header(),
+                rows: self.queues.iter().map(queue::row).collect(),
+            });
+        }
+        tables
     }
 }
 

@@ -69,7 +69,8 @@ fn state(group: &Group) -> String {
         let doubt = if it.is_unverified { " (unverified)" } else { "" };
         format!(" {}/{}@{}{settled}{doubt}", escaped(&it.topic), it.partition, it.offset)
     });
-    format!("{}: {state}{}", cell(&group.group), letter.unwrap_or_default())
+    let kind = if group.is_queue { "queue " } else { "" };
+    format!("{kind}{}: {state}{}", cell(&group.group), letter.unwrap_or_default())
 }
 
 pub(super) fn summary(report: &Report) -> Vec<String> {

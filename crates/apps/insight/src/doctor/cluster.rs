@@ -11,7 +11,8 @@ use quipu_types::marker::rejection::{
 use super::finding::{Finding, Severity};
 use super::groups::{self, GroupSample};
 use super::views::{Views, wall_ms};
-use super::{nodes, racks, shards};
+use super::{nodes, queues, racks, shards};
+use crate::queues::Status;
 
 /// A sample of the cluster's state at one moment.
 #[derive(Debug, Default)]
@@ -19,6 +20,7 @@ pub struct Sample {
     pub views: Views,
     /// The consumer groups, by name.
     pub groups: BTreeMap<String, GroupSample>,
+    pub queues: Vec<Status>,
     /// This machine's clock.
     pub wall_ms: i64,
 }
@@ -34,14 +36,15 @@ impl Sample {
         Self::with_groups(admin, views, listed.into_iter().map(|it| it.group).collect()).await
     }
 
-    /// Completes the views of the nodes with a sample of the named groups.
+    /// Completes the views of the nodes with a sample of the named groups, and of all queues.
     pub async fn with_groups(
         admin: &Admin,
         views: Views,
         names: Vec<String>,
     ) -> quipu_client::Result<Self> {
-        let groups = groups::sample(admin, names).await?;
-        Ok(Self { views, groups, wall_ms: wall_ms() })
+        let (groups, queues) =
+            tokio::try_join!(groups::sample(admin, names), queues::sample(admin))?;
+        Ok(Self { views, groups, queues, wall_ms: wall_ms() })
     }
 }
 
@@ -66,6 +69,7 @@ pub fn findings(first: &Sample, second: &Sample) -> Vec<Finding> {
     findings.extend(shards::findings(&first.views, &second.views));
     findings.extend(racks::findings(&second.views));
     findings.extend(groups::findings(&first.groups, &second.groups));
+    findings.extend(second.queues.iter().flat_map(queues::findings));
     findings.extend(reported(&second.views));
     findings.extend(warnings(&second.views));
     findings.sort_by_key(|finding| finding.severity);

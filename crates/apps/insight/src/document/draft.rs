@@ -78,6 +78,7 @@ impl Draft {
             }
             "headers" => self.headers = headers(json.get())?,
             "topic" | "offset" | "envelope" | "ack" => {}
+            "receipt" | "deliveries" | "alone" | "lock_ms" => {}
             "decoded" | "schema_id" | "schema_error" => {}
             "decoded_key" | "key_schema_id" | "key_schema_error" => {}
             _ => return Err("only the fields value, key, headers, partition and timestamp".into()),
@@ -92,7 +93,9 @@ impl From<NewRecord> for Draft {
     }
 }
 
-fn timestamp(json: &str) -> Option<TimestampMs> {
+/// Parses a time in RFC 3339 or in milliseconds since 1970, with or without quotes.
+#[must_use]
+pub fn timestamp(json: &str) -> Option<TimestampMs> {
     let text = serde_json::from_str(json).unwrap_or_else(|_| json.to_owned());
     let time = text.parse().map(jiff::Timestamp::as_millisecond);
     time.or_else(|_| text.parse()).ok().map(TimestampMs::new)

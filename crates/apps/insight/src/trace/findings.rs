@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_client::{FoundEvent, Record, SearchKey, TimestampMs, TopicPartition};
 use quipu_types::dead_letters::{Settled, TOPIC_SUFFIX};
+use quipu_types::queue::Handling;
 use serde::Serialize;
 
 pub struct Query {
@@ -39,6 +40,8 @@ pub struct Findings {
     pub events: Vec<FoundEvent>,
     /// The groups that read each topic, by topic and group.
     pub readers: BTreeMap<String, BTreeMap<String, Positions>>,
+    /// What each queue has done with an event, by the event's topic, partition and offset.
+    pub queues: BTreeMap<(String, u32, u64), Vec<(String, Handling)>>,
     /// The partitions of dead-letter topics. `None` if they are not known.
     pub dead_letters: Option<BTreeMap<TopicPartition, Settled>>,
     /// The topics that the caller may see.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_client::{FoundEvent, Record, SearchKey, TimestampMs, TopicPartition};
 use quipu_types::dead_letters::TOPIC_SUFFIX;
+use quipu_types::queue::Handling;
 use quipu_worker::{DeadLetter, REDRIVE_GROUP, REDRIVE_ORIGIN};
 use serde::Serialize;
 
@@ -50,9 +51,11 @@ pub struct Event {
     pub groups_omitted: usize,
 }
 
+/// A group or a queue.
 #[derive(Debug, Serialize)]
 pub struct Group {
     pub group: String,
+    pub is_queue: bool,
     pub state: State,
     pub dead_letter: Option<Letter>,
 }
@@ -61,7 +64,11 @@ pub struct Group {
 #[serde(rename_all = "kebab-case")]
 pub enum State {
     DeadLetter,
+    /// Cancelled in a queue, or a dead letter that was not found.
+    NotHandled,
     Waiting,
+    /// It has left a queue, which no longer knows how.
+    Settled,
     /// Handled or a dead letter, because not all dead letters could be searched.
     Committed,
     Handled,
@@ -116,10 +123,23 @@ impl Report {
     }
 }
 
+impl From<Handling> for State {
+    fn from(handling: Handling) -> Self {
+        match handling {
+            Handling::Handled => Self::Handled,
+            Handling::NotHandled => Self::NotHandled,
+            Handling::Pending => Self::Waiting,
+            Handling::Unknown => Self::Settled,
+        }
+    }
+}
+
 impl State {
     pub const fn word(self) -> &'static str {
         match self {
             Self::DeadLetter => "dead letter",
+            Self::NotHandled => "not handled",
+            Self::Settled => "settled",
             Self::Waiting => "waiting",
             Self::Committed => "committed",
             Self::Handled => "handled",
@@ -209,7 +229,13 @@ fn groups(
     for (name, positions) in readers.filter(|(name, _)| only.is_none_or(|it| it == name.as_bytes()))
     {
         let is_committed = positions.get(&record.partition).is_some_and(|at| *at > record.offset);
-        groups.insert(name.clone(), (if is_committed { committed } else { State::Waiting }, None));
+        groups.insert(
+            (name.clone(), false),
+            (if is_committed { committed } else { State::Waiting }, None),
+        );
+    }
+    for (name, handling) in findings.queues.get(&position(record)).into_iter().flatten() {
+        groups.insert((name.clone(), true), ((*handling).into(), None));
     }
     let own = format!("{}{TOPIC_SUFFIX}", record.topic);
     // The letters are sorted by time, so a group's latest is shown.
@@ -221,9 +247,12 @@ fn groups(
         let is_unverified = topic != own;
         let letter =
             Letter { topic, partition, offset, is_settled, is_unverified, attempts, error };
-        groups.insert(group.unwrap_or_default(), (State::DeadLetter, Some(letter)));
+        let name = group.unwrap_or_default();
+        let is_queue = groups.contains_key(&(name.clone(), true));
+        groups.insert((name, is_queue), (State::DeadLetter, Some(letter)));
     }
-    let group = |(group, (state, dead_letter))| Group { group, state, dead_letter };
+    let group =
+        |((group, is_queue), (state, dead_letter))| Group { group, is_queue, state, dead_letter };
     let mut groups: Vec<Group> = groups.into_iter().map(group).collect();
     groups.sort_by_key(|group| group.state);
     groups

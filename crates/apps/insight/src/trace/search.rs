@@ -1,4 +1,4 @@
-//! Reads the positions of the groups, and then searches the partitions.
+//! Reads the positions of the groups, searches the partitions, and then queries the queues.
 //!
 //! A worker stores a dead letter before it commits. In this order, an event that is committed and has
 //! no dead letter was therefore handled.
@@ -7,12 +7,14 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, TryStreamExt, stream};
-use quipu_client::{Admin, Error, ErrorCode, GroupDescription, TopicPartition};
+use quipu_client::queue::Queue;
+use quipu_client::{Admin, Error, ErrorCode, FoundEvent, GroupDescription, TopicPartition};
 use quipu_types::TopicName;
 use quipu_types::dead_letters::{GROUP, Settled};
 use quipu_types::limits::SEARCH_CALLS_MAX;
 
 use super::findings::{Findings, Query, Stop};
+use crate::queues;
 
 /// The steps of progress that one partition counts.
 const STEPS: u64 = 1_000;
@@ -25,7 +27,9 @@ pub async fn run(admin: &Admin, query: &Query, findings: &RefCell<Findings>) -> 
     let search = Box::pin(Search::start(admin, query, findings)).await?;
     Box::pin(search.read_groups()).await;
     Box::pin(search.read_dead_letter_topics()).await;
-    Box::pin(search.search_partitions()).await
+    Box::pin(search.search_partitions()).await?;
+    Box::pin(search.read_queues()).await;
+    Ok(())
 }
 
 /// Finds only the events, without the positions of groups. Errors are those of [`run`].
@@ -82,6 +86,34 @@ impl<'a> Search<'a> {
             }
         };
         stream::iter(names).for_each_concurrent(SEARCH_CALLS_MAX, read).await;
+    }
+
+    async fn read_queues(&self) {
+        let client = &self.admin.queues();
+        let all = match queues::declared(client, None).await {
+            Ok(all) => all,
+            Err(error) => return self.add_problem("the list of queues".to_owned(), &error),
+        };
+        let read = async |queue: &Queue| {
+            let delivered =
+                |it: &&FoundEvent| queues::delivers(queue, &it.record, it.event_type.as_deref());
+            let position = |it: &FoundEvent| (it.record.partition, it.record.offset);
+            let positions = Vec::from_iter(
+                self.findings.borrow().events.iter().filter(delivered).map(position),
+            );
+            for (partition, offset) in positions {
+                match Box::pin(client.handling(queue, partition, offset)).await {
+                    Ok(handling) => {
+                        let known = &mut self.findings.borrow_mut().queues;
+                        let known = known.entry((queue.topic.clone(), partition, offset));
+                        known.or_default().push((queue.name.clone(), handling));
+                    }
+                    Err(error) if error.is_not_found() || error.is_denied() => break,
+                    Err(error) => return self.add_problem(format!("queue {}", queue.name), &error),
+                }
+            }
+        };
+        stream::iter(&all).for_each_concurrent(SEARCH_CALLS_MAX, read).await;
     }
 
     fn add_group(&self, name: &str, group: GroupDescription) {

@@ -98,6 +98,7 @@ pub(in crate::top) fn sample_pair() -> (Sample, Sample) {
         traffic: BTreeMap::from([(1, traffic(1_000))]),
         topics: BTreeMap::from([("fees".to_owned(), topic([100, 5]))]),
         groups: vec![group(0, 100)],
+        queues: Vec::new(),
         silent: Vec::new(),
     };
     let now = Sample {
@@ -105,6 +106,7 @@ pub(in crate::top) fn sample_pair() -> (Sample, Sample) {
         traffic: BTreeMap::from([(1, traffic(1_000 + 4_096))]),
         topics: BTreeMap::from([("fees".to_owned(), topic([130, 15]))]),
         groups: vec![group(60, 140)],
+        queues: Vec::new(),
         ..before.clone()
     };
     (before, now)

@@ -1,0 +1,80 @@
+//! Computes the changes of queues that a topology file requires.
+
+use std::collections::BTreeMap;
+
+use quipu_client::queue::{NewQueue, Queue};
+use quipu_client::{Admin, Result};
+use quipu_types::queue::{QueueChange, QueueError, QueueId, QueueSettings, QueueTopic, Queues};
+
+use super::super::topology::{QueueSpec, TopicSpec};
+use super::{Change, Plan, Planned, Step, differences};
+
+const QUEUE: &str = "queue";
+
+impl Plan {
+    /// Adds the changes of a topic's queues, unless the file has no list of them. Returns the
+    /// deletions of a pruning. `is_compacted` is set for a new topic, for which the cluster has no dry run.
+    pub(super) async fn compare_queues(
+        &mut self,
+        admin: &Admin,
+        topic: &TopicSpec,
+        is_compacted: Option<bool>,
+        is_pruned: bool,
+    ) -> Result<Vec<Planned>> {
+        let (Some(specs), topic) = (&topic.queues, &topic.name) else { return Ok(Vec::new()) };
+        let (dry_run, is_new) = (admin.queues().validate_only(true), is_compacted.is_some());
+        let mut present = if is_new { Vec::new() } else { dry_run.list(Some(topic), None).await? };
+        let rules =
+            QueueTopic { name: topic, partitions: 0, is_compacted: is_compacted == Some(true) };
+        let mut declared = Queues::new();
+        for spec in specs {
+            let name = format!("{} of {topic}", spec.name);
+            let before = present.extract_if(.., |it| it.name == spec.name).next();
+            let all = match validate(rules, &mut declared, spec) {
+                Ok(settings) => settings.to_map(),
+                Err(invalid) => {
+                    self.refuse(QUEUE, &name, invalid.to_string());
+                    continue;
+                }
+            };
+            let settings = if is_pruned && before.is_some() { all } else { spec.config.clone() };
+            let queue = NewQueue { settings, ..NewQueue::new(topic, &spec.name) };
+            let planned = |action, details, step| Planned {
+                change: Change { kind: QUEUE, name: name.clone(), action, details },
+                step,
+            };
+            if let Some(before) = before {
+                let after = dry_run.alter(topic, &spec.name, queue.settings.clone()).await;
+                self.take(QUEUE, &name, after, |after| {
+                    let details = differences(&before.settings, &after.settings);
+                    (!details.is_empty())
+                        .then(|| planned("change", details, Step::ChangeQueue(queue)))
+                })?;
+            } else {
+                let valid =
+                    if is_new { Ok(()) } else { dry_run.declare(queue.clone()).await.map(drop) };
+                let details = differences(&BTreeMap::new(), &spec.config);
+                self.take(QUEUE, &name, valid, |()| {
+                    Some(planned("create", details, Step::CreateQueue(queue)))
+                })?;
+            }
+        }
+        let deletion = |queue: Queue| {
+            let name = format!("{} of {topic}", queue.name);
+            let change = Change { kind: QUEUE, name, action: "delete", details: Vec::new() };
+            Planned { change, step: Step::DeleteQueue(queue) }
+        };
+        Ok(present.into_iter().map(deletion).collect())
+    }
+}
+
+/// Applies the cluster's rules to a queue of the file.
+fn validate(
+    topic: QueueTopic<'_>,
+    declared: &mut Queues,
+    spec: &QueueSpec,
+) -> std::result::Result<QueueSettings, QueueError> {
+    let (id, settings) = (QueueId::new(1), spec.config.clone());
+    QueueChange::Declare { id, settings, starts: Vec::new() }.apply(topic, declared, &spec.name)?;
+    Ok(declared[&spec.name].settings.clone())
+}

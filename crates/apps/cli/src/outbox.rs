@@ -1,0 +1,34 @@
+//! `quipu outbox`.
+
+use quipu_outbox::{Database, DatabaseError, SCHEMA, SERVICE};
+
+use crate::args::{Global, OutboxVerb};
+use crate::exit::{self, Failure};
+use crate::{connect, context, output, start_point};
+
+/// Runs `quipu outbox`.
+pub fn run(global: &Global, verb: OutboxVerb) -> anyhow::Result<()> {
+    let OutboxVerb::Run { postgres, timeout } = verb else {
+        return output::lines(SCHEMA.trim_end());
+    };
+    let wait = start_point::duration(&timeout)?;
+    if !(3..=3600).contains(&wait.as_secs()) {
+        return Err(Failure::usage(format!("--timeout is {timeout}; it must be 3s to 1h")));
+    }
+    let database = Database::new(&postgres, wait).map_err(failure)?;
+    connect::block_on(Box::pin(async {
+        let client = context::target(global)?.builder(SERVICE).connect().await?;
+        quipu_outbox::run(&client, &database, quipu_client::stop_signal()).await.map_err(failure)
+    }))
+}
+
+fn failure(error: DatabaseError) -> anyhow::Error {
+    let code = match error {
+        DatabaseError::Url(_) | DatabaseError::File(_) => exit::USAGE,
+        DatabaseError::NoTable => exit::NOT_FOUND,
+        DatabaseError::Denied(_) => exit::DENIED,
+        DatabaseError::Connection(_) => exit::UNAVAILABLE,
+        DatabaseError::Statement(_) => exit::FAILED,
+    };
+    Failure::with_code(code, error.to_string())
+}

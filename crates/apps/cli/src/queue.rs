@@ -1,0 +1,226 @@
+//! `quipu queue`: creates, shows, changes, resets and deletes queues.
+
+use anyhow::ensure;
+use quipu_client::queue::{NewQueue, Queue, Queues};
+use quipu_client::{Client, Start};
+use quipu_insight::doctor::finding::named;
+use quipu_insight::doctor::queues::findings;
+use quipu_insight::queues::{self, Figures, Status};
+use quipu_insight::text::duration;
+use quipu_types::queue::QueueSettings;
+
+use crate::args::{Format, Global, QueueName, QueueVerb};
+use crate::confirm::{confirm, confirm_or_warn};
+use crate::exit::{CONFLICT, Failure, NOT_FOUND, UNAVAILABLE};
+use crate::output::optional;
+use crate::{connect, output, start_point};
+
+const DRY_RUN: &str = "nothing was changed (--dry-run)";
+
+/// Runs the subcommand.
+pub fn run(global: &Global, verb: QueueVerb) -> anyhow::Result<()> {
+    connect::block_on(Box::pin(async {
+        let client = connect::client(global).await?;
+        let queues = client.queues();
+        match verb {
+            QueueVerb::Create { name, topic, from, order, types, settings, dry_run } => {
+                let settings = settings.with(&[("order", order), ("types", types)]);
+                let new = NewQueue { topic, name, settings, start: start_point::start(&from)? };
+                create(global, queues, new, dry_run).await
+            }
+            QueueVerb::Set { queue, settings, dry_run } => {
+                let settings = settings.with(&[]);
+                ensure!(!settings.is_empty(), Failure::usage("give a setting, such as --lock 1m"));
+                let topic = topic_of(&queues, &queue).await?;
+                let queues = queues.validate_only(dry_run);
+                show_settings(global, queues.alter(&topic, &queue.name, settings).await?, dry_run)
+            }
+            QueueVerb::List { topic } => {
+                let all = queues::list(&queues, topic.as_deref()).await?;
+                output::list(global, &all, &header(), row)
+            }
+            QueueVerb::Describe(queue) => describe(global, &find(&queues, &queue).await?),
+            QueueVerb::Reset { queue, to, dry_run, yes } => {
+                let to = start_point::position("--to", &to)?;
+                reset(global, &client, &find(&queues, &queue).await?, to, dry_run, yes).await
+            }
+            QueueVerb::Delete { queue, yes } => {
+                let (topic, name) = (topic_of(&queues, &queue).await?, &queue.name);
+                if !yes {
+                    let unsettled = queues::get(&queues, &topic, name).await?.unsettled();
+                    confirm(name, yes, &format!("deletes a queue of {topic} with {unsettled}"))?;
+                }
+                queues.delete(&topic, name).await?;
+                output::note(&format!("queue {name} of {topic} is deleted"));
+                Ok(())
+            }
+            QueueVerb::Cancel { ticket } => {
+                queues.cancel(&ticket).await?;
+                let (topic, partition, offset) = (ticket.topic, ticket.partition, ticket.offset);
+                output::note(&format!("{topic}/{partition}@{offset} is cancelled"));
+                Ok(())
+            }
+        }
+    }))
+}
+
+async fn topic_of(queues: &Queues, queue: &QueueName) -> anyhow::Result<String> {
+    let name = &queue.name;
+    // In a request, an empty name or topic selects all queues.
+    let is_empty = name.is_empty() || queue.topic.as_deref() == Some("");
+    ensure!(!is_empty, Failure::usage("the name of the queue or of its topic is empty"));
+    if let Some(topic) = &queue.topic {
+        return Ok(topic.clone());
+    }
+    let found = queues.list(None, Some(name)).await?;
+    match &Vec::from_iter(found.into_iter().map(|it| it.topic))[..] {
+        [topic] => Ok(topic.clone()),
+        [] => Err(Failure::with_code(
+            NOT_FOUND,
+            format!("no topic has a queue {name:?}; `quipu queue list` shows the queues"),
+        )),
+        topics => Err(Failure::usage(format!(
+            "{} each have a queue {name:?}: choose one with --topic",
+            named("topic", topics)
+        ))),
+    }
+}
+
+async fn find(queues: &Queues, queue: &QueueName) -> anyhow::Result<Status> {
+    Ok(queues::get(queues, &topic_of(queues, queue).await?, &queue.name).await?)
+}
+
+async fn create(
+    global: &Global,
+    queues: Queues,
+    new: NewQueue,
+    is_dry_run: bool,
+) -> anyhow::Result<()> {
+    let given = new.settings.clone();
+    let declared = queues.validate_only(is_dry_run).declare(new).await?;
+    let Queue { name, topic, settings, .. } = &declared.queue;
+    if !declared.is_new {
+        let exists = format!("queue {name} of {topic} already exists");
+        let present = QueueSettings::parse(settings)?;
+        let differs = format!("{exists} with other settings: change them with `quipu queue set`");
+        let is_same = present.altered(topic, name, &given)? == present;
+        ensure!(is_same, Failure::with_code(CONFLICT, differs));
+        output::note(&format!("{exists}, and keeps its position"));
+    }
+    show_settings(global, declared.queue, is_dry_run)
+}
+
+fn show_settings(global: &Global, queue: Queue, is_dry_run: bool) -> anyhow::Result<()> {
+    let Queue { name, topic, settings, .. } = queue;
+    match global.output {
+        Format::Json => output::json(
+            &serde_json::json!({ "queue": name, "topic": topic, "settings": settings }),
+        ),
+        Format::Raw => output::line(&name),
+        Format::Table => {
+            output::line(&format!("queue {name}   topic {topic}"))?;
+            output::table(&["setting", "value"], queues::shown_settings(&settings).map(Vec::from))
+        }
+    }?;
+    if is_dry_run {
+        output::note(DRY_RUN);
+    }
+    Ok(())
+}
+
+/// The columns of a list of queues.
+pub(crate) fn header() -> Vec<&'static str> {
+    [&["queue", "topic", "state"][..], &Figures::COLUMNS, &["wait"]].concat()
+}
+
+pub(crate) fn row(queue: &Status) -> Vec<String> {
+    let names = [&*queue.queue, &queue.topic, queue.state.word()].map(str::to_owned);
+    let figures =
+        cells(&queue.total).map(|it| optional(queue.unavailable.is_empty().then_some(it)));
+    names.into_iter().chain(figures).collect()
+}
+
+fn cells(figures: &Figures) -> impl Iterator<Item = String> {
+    let wait = optional((figures.ready > 0).then(|| duration(figures.oldest_ready_ms)));
+    figures.counts().map(|count| count.to_string()).into_iter().chain([wait])
+}
+
+fn describe(global: &Global, queue: &Status) -> anyhow::Result<()> {
+    match global.output {
+        Format::Json => output::json(queue)?,
+        Format::Raw if queue.gap().is_some() => {}
+        Format::Raw => output::line(&queue.total.unsettled.to_string())?,
+        Format::Table => tables(queue)?,
+    }
+    queue.gap().map_or(Ok(()), |gap| Err(Failure::with_code(UNAVAILABLE, gap)))
+}
+
+fn tables(queue: &Status) -> anyhow::Result<()> {
+    let section = |header: &[&str], rows: Vec<Vec<String>>| {
+        if rows.is_empty() {
+            return Ok(());
+        }
+        output::line("")?;
+        output::table(header, rows)
+    };
+    let (state, unsettled) = (queue.state.word(), queue.unsettled());
+    output::line(&format!(
+        "queue {}   topic {}   {state}   {unsettled}",
+        queue.queue, queue.topic
+    ))?;
+    for it in findings(queue) {
+        output::note(&format!("{}: the queue {}; {}", it.severity.word(), it.what, it.advice));
+    }
+    let reasons =
+        queue.reasons().map(|(state, count, why)| vec![state.into(), count.to_string(), why]);
+    section(&["state", "records", "why"], reasons.collect())?;
+    let partitions = queue.partitions.iter().map(|it| {
+        [it.partition.to_string(), it.cursor.to_string()]
+            .into_iter()
+            .chain(cells(&it.figures))
+            .collect()
+    });
+    section(
+        &[&["partition", "cursor"][..], &Figures::COLUMNS, &["wait"]].concat(),
+        partitions.collect(),
+    )?;
+    let oldest = queue.oldest().into_iter().map(|(partition, it)| {
+        vec![
+            format!("{}/{partition}@{}", queue.topic, it.offset),
+            it.condition(),
+            it.deliveries.to_string(),
+            optional(it.until.as_ref()),
+            optional(it.holder.as_ref()),
+        ]
+    });
+    section(&["oldest", "state", "deliveries", "until", "holder"], oldest.collect())?;
+    section(&["setting", "value"], queues::shown_settings(&queue.settings).map(Vec::from).collect())
+}
+
+async fn reset(
+    global: &Global,
+    client: &Client,
+    queue: &Status,
+    to: Start,
+    is_dry_run: bool,
+    yes: bool,
+) -> anyhow::Result<()> {
+    let moves = queue.preview_reset(client, to, output::note).await?;
+    output::list(global, &moves, &["partition", "start", "unsettled", "afterwards"], |it| {
+        let partition = format!("{}/{}", queue.topic, it.partition);
+        vec![
+            partition,
+            it.start.to_string(),
+            optional(it.unsettled_before),
+            it.unsettled_after.to_string(),
+        ]
+    })?;
+    if !yes {
+        confirm_or_warn(&queue.queue, is_dry_run, queues::RESET_EFFECT)?;
+    }
+    let starts = moves.iter().map(|it| (it.partition, it.start)).collect();
+    client.queues().validate_only(is_dry_run).reset_to(&queue.topic, &queue.queue, starts).await?;
+    let done = format!("queue {} continues from the new start", queue.queue);
+    output::note(if is_dry_run { DRY_RUN } else { &done });
+    Ok(())
+}

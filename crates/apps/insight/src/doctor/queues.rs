@@ -1,0 +1,98 @@
+//! Finds queues that are full, have lost records, or whose ready records wait.
+
+use std::time::Duration;
+
+use quipu_client::{Admin, Result};
+
+use super::finding::{Finding, Severity};
+use crate::queues::{State, Status};
+use crate::text::{counted, duration};
+
+/// How long the queues may delay the diagnosis of a broken cluster.
+const SAMPLE_WAIT: Duration = Duration::from_secs(4);
+/// A shorter wait of a ready record is only a note, because a burst or a deployment causes it.
+const WAIT_MS_MAX: u64 = 300_000;
+
+/// The kinds of findings, of which there may be one for every queue.
+pub const KINDS: [&str; 4] = [FULL, WITHOUT_RECEIVER, BEHIND, LOST];
+const FULL: &str = "queue-full";
+const WITHOUT_RECEIVER: &str = "queue-without-receiver";
+const BEHIND: &str = "queue-behind";
+const LOST: &str = "queue-lost-records";
+
+/// Returns no queues if the cluster is unavailable, which other findings report.
+pub(super) async fn sample(admin: &Admin) -> Result<Vec<Status>> {
+    match tokio::time::timeout(SAMPLE_WAIT, crate::queues::list(&admin.queues(), None)).await {
+        Ok(Err(error)) if error.is_unavailable() => Ok(Vec::new()),
+        listed => listed.unwrap_or_else(|_| Ok(Vec::new())),
+    }
+}
+
+pub fn findings(queue: &Status) -> Vec<Finding> {
+    let (total, mut found) = (&queue.total, Vec::new());
+    let mut add = |severity, kind, what: String, advice: &str| {
+        let place = format!("queue {} of {}", queue.queue, queue.topic);
+        found.push(Finding::new(severity, kind, place, what, advice));
+    };
+    let is_long = total.oldest_ready_ms >= WAIT_MS_MAX;
+    let by_wait = if is_long { Severity::Warning } else { Severity::Note };
+    let waiting =
+        format!("{}, and a wait of {}", queue.unsettled(), duration(total.oldest_ready_ms));
+    match queue.state {
+        State::Full => add(
+            Severity::Warning,
+            FULL,
+            format!("is full, which blocks {} in the log", counted(total.backlog, "record")),
+            "too many records of the topic's queues are delayed, retrying or blocked: fix failing \
+             handlers, cancel delayed events, or add partitions for new events",
+        ),
+        State::NoReceiver => add(
+            by_wait,
+            WITHOUT_RECEIVER,
+            format!("has no receiver: {waiting}"),
+            "start its service, or delete the queue if it is no longer needed",
+        ),
+        State::Behind => add(
+            by_wait,
+            BEHIND,
+            format!("is behind: {waiting}"),
+            "add receivers, raise their concurrency, or speed up the handler",
+        ),
+        State::Unknown | State::KeepingUp | State::Empty => {}
+    }
+    if total.lost > 0 {
+        // The count stays until a reset, so it cannot make the cluster unhealthy.
+        add(
+            Severity::Note,
+            LOST,
+            format!("has lost {} to retention or a trim", counted(total.lost, "unsettled record")),
+            "raise the topic's retention, or add receivers",
+        );
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_client::queue::{QueueDescription, QueuePartition};
+
+    use super::*;
+
+    #[test]
+    fn only_records_that_wait_in_vain_are_findings() {
+        let found = |unavailable: &[u32], change: fn(&mut QueuePartition)| {
+            let mut partitions = vec![QueuePartition { ready: 1, ..<_>::default() }; 2];
+            change(&mut partitions[1]);
+            let unavailable = unavailable.to_vec();
+            let queue = QueueDescription { queue: <_>::default(), partitions, unavailable };
+            Vec::from_iter(findings(&queue.into()).into_iter().map(|it| (it.severity, it.kind)))
+        };
+        assert_eq!(found(&[], |_| {}), [(Severity::Note, WITHOUT_RECEIVER)]);
+        assert_eq!(found(&[2], |_| {}), [], "the receivers may be busy with partition 2");
+        assert_eq!(found(&[], |it| it.idle_ms = Some(0)), []);
+        assert_eq!(found(&[], |it| (it.locked, it.lost) = (1, 1)), [(Severity::Note, LOST)]);
+        assert_eq!(found(&[], |it| it.is_full = true), [(Severity::Warning, FULL)]);
+        let slow = found(&[], |it| (it.locked, it.oldest_ready_ms) = (1, WAIT_MS_MAX));
+        assert_eq!(slow, [(Severity::Warning, BEHIND)]);
+    }
+}

@@ -1,0 +1,304 @@
+//! The state of a queue, and why its records wait. Field names are those of `-o json` and of `/v1`.
+
+use std::collections::BTreeMap;
+
+use quipu_client::queue::{Queue, QueueDescription, QueueEntry, QueuePartition, Queues};
+use quipu_client::{Client, Error, ErrorCode, Record, Result, Start, TimestampMs};
+use quipu_types::queue::QueueSettings;
+use quipu_worker::REDRIVE_GROUP;
+use serde::Serialize;
+
+use crate::doctor::finding::named;
+use crate::doctor::groups::STUCK_AFTER_MS;
+use crate::document;
+use crate::groups::positions;
+use crate::text::{counted, duration};
+
+/// Completes the sentence "this …".
+pub const RESET_EFFECT: &str = "skips all records before the new start, including delayed ones, and \
+    delivers all later records, including those that were acked or cancelled";
+/// The length of [`Status::oldest`].
+const OLDEST_MAX: usize = 10;
+
+/// A queue with the figures that its leaders report.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Status {
+    pub queue: String,
+    pub topic: String,
+    /// In hexadecimal. A reset changes it.
+    pub queue_id: String,
+    pub settings: BTreeMap<String, String>,
+    pub state: State,
+    /// Of the partitions that were reported.
+    #[serde(flatten)]
+    pub total: Figures,
+    pub partitions: Vec<Partition>,
+    /// The partitions that no leader reported.
+    pub unavailable: Vec<u32>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Partition {
+    pub partition: u32,
+    pub cursor: u64,
+    #[serde(flatten)]
+    pub figures: Figures,
+    /// Empty in a list of queues.
+    pub oldest: Vec<Entry>,
+}
+
+/// The figures of [`QueuePartition`], for one partition or several.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Figures {
+    /// The sum of the next six.
+    pub unsettled: u64,
+    pub backlog: u64,
+    pub ready: u64,
+    pub locked: u64,
+    pub delayed: u64,
+    pub retrying: u64,
+    pub blocked: u64,
+    pub lost: u64,
+    pub is_full: bool,
+    pub oldest_ready_ms: u64,
+    pub idle_ms: Option<u64>,
+}
+
+/// An unsettled record.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Entry {
+    pub offset: u64,
+    pub state: String,
+    /// The end of its lock, delay or pause.
+    pub until: Option<String>,
+    pub deliveries: u32,
+    pub is_exhausted: bool,
+    pub holder: Option<String>,
+}
+
+/// What a reset would do in one partition.
+#[derive(Debug, Serialize)]
+pub struct Move {
+    pub partition: u32,
+    pub start: u64,
+    pub unsettled_before: Option<u64>,
+    pub unsettled_after: u64,
+}
+
+/// The most urgent comes first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum State {
+    Full,
+    NoReceiver,
+    Behind,
+    Unknown,
+    KeepingUp,
+    #[default]
+    Empty,
+}
+
+/// The queues of a topic, or all that the caller may see.
+pub async fn list(queues: &Queues, topic: Option<&str>) -> Result<Vec<Status>> {
+    let described = Box::pin(queues.describe(topic, None)).await.or_else(none_if_unsupported)?;
+    Ok(described.into_iter().map(Status::from).collect())
+}
+
+/// As [`list`], without figures and with only one request.
+pub async fn declared(queues: &Queues, topic: Option<&str>) -> Result<Vec<Queue>> {
+    Box::pin(queues.list(topic, None)).await.or_else(none_if_unsupported)
+}
+
+/// One queue, with its oldest entries. For an alias, that of the topic that is written.
+pub async fn get(queues: &Queues, topic: &str, name: &str) -> Result<Status> {
+    let described = Box::pin(queues.describe(Some(topic), Some(name))).await?.pop();
+    Ok(described.expect("describing a missing queue is an error").into())
+}
+
+/// Whether a record of this type is meant for the queue.
+pub fn delivers(queue: &Queue, record: &Record, event_type: Option<&str>) -> bool {
+    let has_type = |it: QueueSettings| it.delivers(event_type.map(str::as_bytes));
+    *record.topic == *queue.topic
+        && record.header(REDRIVE_GROUP).flatten().is_none_or(|it| it == queue.name.as_bytes())
+        && QueueSettings::parse(&queue.settings).is_ok_and(has_type)
+}
+
+/// Each setting with its value, for people.
+pub fn shown_settings(settings: &BTreeMap<String, String>) -> impl Iterator<Item = [String; 2]> {
+    let shown = |value: &str| if value.is_empty() { "(all)" } else { value }.to_owned();
+    settings.iter().map(move |(key, value)| [key.clone(), shown(value)])
+}
+
+/// Nodes of an older release have no queues.
+fn none_if_unsupported<T>(error: Error) -> Result<Vec<T>> {
+    if error.code() == Some(ErrorCode::LevelUnsupported) { Ok(Vec::new()) } else { Err(error) }
+}
+
+impl From<QueueDescription> for Status {
+    fn from(QueueDescription { queue, partitions, unavailable }: QueueDescription) -> Self {
+        let total = Figures::of(&partitions);
+        let partition = |it: QueuePartition| Partition {
+            partition: it.partition,
+            cursor: it.cursor,
+            figures: Figures::of(std::slice::from_ref(&it)),
+            oldest: it.oldest.into_iter().map(Entry::from).collect(),
+        };
+        Self {
+            queue: queue.name,
+            topic: queue.topic,
+            queue_id: format!("{:016x}", queue.queue_id),
+            settings: queue.settings,
+            state: if unavailable.is_empty() { total.state() } else { State::Unknown },
+            total,
+            partitions: partitions.into_iter().map(partition).collect(),
+            unavailable,
+        }
+    }
+}
+
+impl From<QueueEntry> for Entry {
+    fn from(entry: QueueEntry) -> Self {
+        let QueueEntry { offset, state, visible_at_ms, deliveries, is_exhausted, holder } = entry;
+        let is_timed = !["ready", "blocked"].contains(&state.as_str());
+        let until = is_timed.then(|| document::time(TimestampMs::new(visible_at_ms)));
+        Self { offset, state, until, deliveries, is_exhausted, holder }
+    }
+}
+
+impl Entry {
+    /// Its state, and whether it only awaits its dead letter.
+    pub fn condition(&self) -> String {
+        format!("{}{}", self.state, if self.is_exhausted { ", exhausted" } else { "" })
+    }
+}
+
+impl Figures {
+    /// The names of [`Self::counts`].
+    pub const COLUMNS: [&str; 6] = ["backlog", "ready", "locked", "delayed", "retrying", "blocked"];
+
+    fn of(partitions: &[QueuePartition]) -> Self {
+        let sum = |of: fn(&QueuePartition) -> u64| partitions.iter().map(of).sum();
+        let figures = Self {
+            unsettled: 0,
+            backlog: sum(|it| it.backlog),
+            ready: sum(|it| it.ready),
+            locked: sum(|it| it.locked),
+            delayed: sum(|it| it.delayed),
+            retrying: sum(|it| it.retrying),
+            blocked: sum(|it| it.blocked),
+            lost: sum(|it| it.lost),
+            is_full: partitions.iter().any(|it| it.is_full),
+            oldest_ready_ms: partitions.iter().map(|it| it.oldest_ready_ms).max().unwrap_or(0),
+            idle_ms: partitions.iter().filter_map(|it| it.idle_ms).min(),
+        };
+        Self { unsettled: figures.counts().iter().sum(), ..figures }
+    }
+
+    pub const fn counts(&self) -> [u64; 6] {
+        [self.backlog, self.ready, self.locked, self.delayed, self.retrying, self.blocked]
+    }
+
+    /// A receiver whose handlers are all busy requests nothing, but it holds locks.
+    fn has_receiver(&self) -> bool {
+        self.locked > 0 || self.idle_ms.is_some_and(|ms| ms < STUCK_AFTER_MS)
+    }
+
+    fn state(&self) -> State {
+        match self.ready {
+            _ if self.is_full => State::Full,
+            1.. if !self.has_receiver() => State::NoReceiver,
+            1.. if self.oldest_ready_ms >= STUCK_AFTER_MS => State::Behind,
+            _ if self.unsettled > 0 => State::KeepingUp,
+            _ => State::Empty,
+        }
+    }
+}
+
+impl State {
+    /// A key for sorting, by which healthy queues do not change places with every refresh.
+    pub fn urgency(self) -> Self {
+        self.min(Self::KeepingUp)
+    }
+
+    pub const fn word(self) -> &'static str {
+        match self {
+            Self::Full => "full",
+            Self::NoReceiver => "no receiver",
+            Self::Behind => "behind",
+            Self::Unknown => "unknown",
+            Self::KeepingUp => "keeping up",
+            Self::Empty => "empty",
+        }
+    }
+}
+
+impl Status {
+    /// For each state that has records: its name, their number, and why they wait.
+    pub fn reasons(&self) -> impl Iterator<Item = (&'static str, u64, String)> {
+        let total = &self.total;
+        let backlog = if total.is_full {
+            "in the log, even if they are due, because the queue is full"
+        } else {
+            "in the log, behind the ready records"
+        };
+        let ready = match total.idle_ms {
+            _ if total.has_receiver() => "waiting for a free receiver".to_owned(),
+            Some(ms) => format!("no receiver has requested records for {}", duration(ms)),
+            None => "no receiver has requested records".to_owned(),
+        };
+        let reasons = [
+            backlog,
+            &format!("{ready}; the oldest has waited {}", duration(total.oldest_ready_ms)),
+            "held by a receiver, until it settles them or their lock ends",
+            "not due yet",
+            "failed or deferred, and delivered again after a pause",
+            "behind an earlier record with the same key",
+        ];
+        let all = Figures::COLUMNS.into_iter().zip(total.counts()).zip(reasons.map(str::to_owned));
+        all.map(|((state, count), why)| (state, count, why)).filter(|it| it.1 > 0)
+    }
+
+    /// A few of the oldest entries, each with its partition. Those with most deliveries are first.
+    pub fn oldest(&self) -> Vec<(u32, &Entry)> {
+        let ranked = self.partitions.iter().flat_map(|it| {
+            it.oldest.iter().enumerate().map(|(rank, entry)| (rank, (it.partition, entry)))
+        });
+        let mut ranked = Vec::from_iter(ranked);
+        ranked.sort_by_key(|(rank, (_, entry))| (std::cmp::Reverse(entry.deliveries), *rank));
+        ranked.into_iter().take(OLDEST_MAX).map(|it| it.1).collect()
+    }
+
+    /// `note` is that of [`positions`].
+    pub async fn preview_reset(
+        &self,
+        client: &Client,
+        to: Start,
+        note: impl FnMut(&str),
+    ) -> Result<Vec<Move>> {
+        // The client may have cached fewer partitions, and a missing one would start at its first record.
+        Box::pin(quipu_client::framework::current_topic(client, &self.topic)).await?;
+        let ends = Box::pin(positions(client, &self.topic, Start::Latest, |_| {})).await?;
+        let starts = Box::pin(positions(client, &self.topic, to, note)).await?;
+        let before = |index| self.partitions.iter().find(|it| it.partition == index);
+        let moves = starts.into_iter().map(|(partition, start)| Move {
+            partition,
+            start,
+            unsettled_before: before(partition).map(|it| it.figures.unsettled),
+            unsettled_after: ends.get(&partition).map_or(0, |end| end.saturating_sub(start)),
+        });
+        Ok(moves.collect())
+    }
+
+    /// A sentence about the partitions that the figures lack.
+    pub fn gap(&self) -> Option<String> {
+        let partitions = named("partition", &self.unavailable);
+        (!self.unavailable.is_empty())
+            .then(|| format!("no leader has reported {partitions}, so the figures are incomplete"))
+    }
+
+    /// Such as `12 unsettled records`.
+    pub fn unsettled(&self) -> String {
+        let bound = if self.unavailable.is_empty() { "" } else { "at least " };
+        format!("{bound}{}", counted(self.total.unsettled, "unsettled record"))
+    }
+}
