@@ -6,6 +6,7 @@ mod changes;
 mod curl;
 mod logins;
 mod pages;
+mod queues;
 mod streams;
 mod walk;
 
@@ -21,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use self::curl::Curl;
-use self::{api::*, bad_input::*, changes::*, pages::*, streams::*, walk::*};
+use self::{api::*, bad_input::*, changes::*, pages::*, queues::*, streams::*, walk::*};
 use crate::cli::operator::Operator;
 use crate::security::cases;
 
@@ -58,6 +59,9 @@ async fn any_node_serves_the_api_even_if_the_advertised_addresses_are_unreachabl
         only_listed_origins_may_call_the_api
         a_bad_request_gets_its_problem_and_stores_nothing
         a_partly_stored_batch_has_a_result_for_each_record
+        three_nodes_publish_receive_and_ack
+        only_the_holder_of_a_lock_causes_a_dead_letter
+        waiting_callers_block_no_verdict_and_may_leave
         a_stream_reports_a_trimmed_deleted_or_recreated_topic
     }
     Box::pin(a_stream_misses_nothing_when_its_node_or_a_leader_is_killed(&mut plain)).await?;

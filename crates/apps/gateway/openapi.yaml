@@ -22,6 +22,11 @@ paths:
         - { name: key, in: query, schema: { type: string }, description: Events with the same key keep their order. }
         - { name: partition, in: query, schema: { $ref: "#/components/schemas/Partition" }, description: "By default, the key chooses it." }
         - $ref: "#/components/parameters/encode"
+        - $ref: "#/components/parameters/create"
+        - { name: after, in: query, schema: { type: string }, description: "Queues deliver the event after this time, such as `10m`." }
+        - { name: at, in: query, schema: { type: string }, description: "Queues deliver the event at this time: RFC 3339, or milliseconds since 1970." }
+        - { name: handled_by, in: query, schema: { type: string }, description: Respond when this queue has settled the event. }
+        - { name: wait, in: query, schema: { type: string }, description: "How long to wait with `handled_by`: by default `10s`, at most `30s`." }
         - name: ce-type
           in: header
           schema: { type: string, minLength: 1, maxLength: 512 }
@@ -67,6 +72,7 @@ paths:
       parameters:
         - $ref: "#/components/parameters/topic"
         - $ref: "#/components/parameters/encode"
+        - $ref: "#/components/parameters/create"
       requestBody:
         required: true
         content:
@@ -165,12 +171,141 @@ paths:
         "204": { description: The positions are stored. }
         4XX: { $ref: "#/components/responses/Problem" }
         5XX: { $ref: "#/components/responses/Problem" }
+  /v1/topics/{topic}/queues:
+    get:
+      operationId: listQueues
+      summary: List the queues of a topic
+      description: >-
+        Returns those that the caller may see.
+      parameters:
+        - $ref: "#/components/parameters/topic"
+      responses:
+        "200":
+          description: The queues.
+          content: { application/json: { schema: { type: object, required: [queues], properties: { queues: { type: array, items: { $ref: "#/components/schemas/Queue" } } } } } }
+        4XX: { $ref: "#/components/responses/Problem" }
+        5XX: { $ref: "#/components/responses/Problem" }
+  /v1/topics/{topic}/queues/{queue}:
+    put:
+      operationId: declareQueue
+      summary: Create a queue if it is missing
+      description: >-
+        An existing queue keeps its settings and its position, but another `order` or other `types` are a
+        conflict. The default of `from` is `start`. Needs `join` on the queue, and `subscribe` on the topic.
+      parameters:
+        - $ref: "#/components/parameters/topic"
+        - $ref: "#/components/parameters/queue"
+        - $ref: "#/components/parameters/from"
+        - $ref: "#/components/parameters/create"
+      requestBody:
+        content: { application/json: { schema: { $ref: "#/components/schemas/QueueSettings" } } }
+      responses:
+        "200":
+          description: The queue already existed.
+          content: { application/json: { schema: { $ref: "#/components/schemas/Queue" } } }
+        "201":
+          description: The queue is new.
+          content: { application/json: { schema: { $ref: "#/components/schemas/Queue" } } }
+        4XX: { $ref: "#/components/responses/Problem" }
+        5XX: { $ref: "#/components/responses/Problem" }
+    get:
+      operationId: describeQueue
+      summary: Describe a queue
+      description: >-
+        Needs `join` or `inspect` on the queue.
+      parameters:
+        - $ref: "#/components/parameters/topic"
+        - $ref: "#/components/parameters/queue"
+      responses:
+        "200":
+          description: The queue and its figures.
+          content: { application/json: { schema: { $ref: "#/components/schemas/Queue" } } }
+        4XX: { $ref: "#/components/responses/Problem" }
+        5XX: { $ref: "#/components/responses/Problem" }
+    delete:
+      operationId: deleteQueue
+      summary: Delete a queue
+      description: >-
+        The records stay in the topic. Needs `forget` on the queue.
+      parameters:
+        - $ref: "#/components/parameters/topic"
+        - $ref: "#/components/parameters/queue"
+      responses:
+        "204": { description: The queue is deleted. }
+        4XX: { $ref: "#/components/responses/Problem" }
+        5XX: { $ref: "#/components/responses/Problem" }
+  /v1/topics/{topic}/queues/{queue}/wait:
+    post:
+      operationId: waitForQueue
+      summary: Wait until a queue has ready records
+      description: >-
+        It locks nothing. Needs `join` on the queue, and `subscribe` on the topic.
+      parameters:
+        - $ref: "#/components/parameters/topic"
+        - $ref: "#/components/parameters/queue"
+      requestBody:
+        content: { application/json: { schema: { type: object, additionalProperties: false, properties: { wait: { $ref: "#/components/schemas/Wait" } } } } }
+      responses:
+        "200":
+          description: Whether a record was ready in time.
+          content: { application/json: { schema: { type: object, required: [is_ready], properties: { is_ready: { type: boolean } } } } }
+        4XX: { $ref: "#/components/responses/Problem" }
+        5XX: { $ref: "#/components/responses/Problem" }
+  /v1/topics/{topic}/queues/{queue}/receive:
+    post:
+      operationId: receiveFromQueue
+      summary: Lock and return ready records
+      description: >-
+        Needs `join` on the queue, and `subscribe` on the topic.
+      parameters:
+        - $ref: "#/components/parameters/topic"
+        - $ref: "#/components/parameters/queue"
+      requestBody:
+        content: { application/json: { schema: { $ref: "#/components/schemas/Receive" } } }
+      responses:
+        "200":
+          description: Up to `max` records of one partition. The list is empty if none was ready in time.
+          content: { application/json: { schema: { $ref: "#/components/schemas/Deliveries" } } }
+        4XX: { $ref: "#/components/responses/Problem" }
+        5XX: { $ref: "#/components/responses/Problem" }
+  /v1/topics/{topic}/queues/{queue}/settle:
+    post:
+      operationId: settle
+      summary: Apply verdicts to locked records
+      description: >-
+        Each verdict succeeds or fails by itself. Needs `join` on the queue, and `subscribe` on the topic.
+      parameters:
+        - $ref: "#/components/parameters/topic"
+        - $ref: "#/components/parameters/queue"
+      requestBody:
+        required: true
+        content: { application/json: { schema: { type: array, maxItems: 1000, items: { $ref: "#/components/schemas/Verdict" } } } }
+      responses:
+        "200":
+          description: One result for each verdict.
+          content: { application/json: { schema: { type: object, required: [results], properties: { results: { type: array, items: { $ref: "#/components/schemas/Settled" } } } } } }
+        4XX: { $ref: "#/components/responses/Problem" }
+        5XX: { $ref: "#/components/responses/Problem" }
+  /v1/delayed/{ticket}:
+    delete:
+      operationId: cancel
+      summary: Cancel a delayed event
+      description: >-
+        The status is 409 if the event may be delivered, or has been. Needs `publish` on its topic.
+      parameters:
+        - { name: ticket, in: path, required: true, schema: { type: string } }
+      responses:
+        "204": { description: No queue will deliver the event. }
+        4XX: { $ref: "#/components/responses/Problem" }
+        5XX: { $ref: "#/components/responses/Problem" }
 components:
   securitySchemes:
     bearer: { type: http, scheme: bearer, description: An API token or a JWT. }
   parameters:
     topic: { name: topic, in: path, required: true, schema: { $ref: "#/components/schemas/TopicName" }, example: fees }
     group: { name: group, in: path, required: true, schema: { type: string, minLength: 1 }, example: sms }
+    queue: { name: queue, in: path, required: true, schema: { type: string, minLength: 1 }, example: billing }
+    create: { name: create, in: query, schema: { type: boolean, default: false }, description: "Whether a missing topic is created, which needs `create` on it." }
     from:
       name: from
       in: query
@@ -203,6 +338,69 @@ components:
         topic: { type: string }
         partition: { type: integer }
         offset: { type: integer, format: int64 }
+        ticket: { type: [string, "null"], description: "With `after` or `at`: it cancels the event." }
+        handling: { enum: [handled, not_handled, pending, unknown], description: With `handled_by`. }
+    QueueSettings:
+      type: object
+      additionalProperties: false
+      properties:
+        lock: { type: string, default: 30s }
+        max-deliveries: { type: [integer, string], default: 5, description: 1 to 1000 or `unlimited`. }
+        first-pause: { type: string, default: 1s }
+        longest-pause: { type: string, default: 1m }
+        order: { enum: [none, key], default: none }
+        types: { type: [array, string], items: { type: string }, description: The values of `ce_type` to deliver. }
+        dead-letters: { type: string, default: "{topic}.dlq" }
+    Queue:
+      type: object
+      description: A response to GET has all fields of `quipu queue describe -o json`.
+      required: [queue, topic, settings]
+      properties:
+        queue: { type: string }
+        topic: { type: string }
+        settings: { $ref: "#/components/schemas/QueueSettings" }
+        unsettled: { type: integer }
+    Wait: { type: string, default: 0s, description: "How long to wait for a record, at most `30s`." }
+    Receive:
+      type: object
+      additionalProperties: false
+      properties:
+        max: { type: integer, minimum: 1, maximum: 1000, default: 1 }
+        wait: { $ref: "#/components/schemas/Wait" }
+    Deliveries:
+      type: object
+      required: [records]
+      properties:
+        records:
+          type: array
+          items:
+            allOf:
+              - $ref: "#/components/schemas/Record"
+              - type: object
+                required: [receipt, deliveries, alone, lock_ms]
+                properties:
+                  receipt: { type: string }
+                  deliveries: { type: integer, description: Counts from 1. }
+                  alone: { type: boolean, description: The record may have crashed earlier receivers. }
+                  lock_ms: { type: integer, description: How long the lock lasts unless it is renewed. }
+        error: { $ref: "#/components/schemas/Problem", description: Why a dead letter could not be stored. }
+    Verdict:
+      type: object
+      required: [receipt, verdict]
+      additionalProperties: false
+      properties:
+        receipt: { type: string }
+        verdict: { enum: [ack, nack, defer, renew, reject] }
+        pause: { type: string, description: "For `nack` and `defer`, such as `10s`." }
+        error: { type: string, description: For the dead letter. }
+        error_type: { type: string, default: http }
+        metadata: { type: object, maxProperties: 32, additionalProperties: { type: string } }
+    Settled:
+      type: object
+      description: It has one of the two fields.
+      properties:
+        outcome: { enum: [done, already_settled, dead_letter] }
+        error: { $ref: "#/components/schemas/Problem" }
     Headers:
       type: array
       description: Pairs of a name and its Bytes. A name may repeat.

@@ -18,6 +18,19 @@ POST topics/bad/events?partition=1 | | 404 UNKNOWN_PARTITION
 POST topics/bad/events?key=a&key=b | | 400 MALFORMED key
 POST topics/bad/events?kye=a | | 400 MALFORMED kye
 POST topics/bad/events?key=R&D | | 400 MALFORMED D
+POST topics/bad/events?after=soon | | 400 MALFORMED after
+POST topics/bad/events?after=1s&at=0 | | 400 MALFORMED at
+POST topics/bad/events?after=1s | | 400 INVALID_DELAY
+POST topics/bad/events?wait=1s | | 400 MALFORMED wait
+POST topics/bad/events?handled_by=q | | 404 UNKNOWN_QUEUE
+PUT topics/missing/queues/q?create=true | {"lock":"13h"} | 400 INVALID_QUEUE
+PUT topics/bad/queues/q | {"types":["a,b"]} | 400 MALFORMED types
+PUT topics/bad/queues/%00 | | 400 INVALID_QUEUE
+POST topics/bad/queues/q/receive | | 404 UNKNOWN_QUEUE
+POST topics/bad/queues/q/receive | {"max":0} | 400 MALFORMED max 1000
+POST topics/bad/queues/q/wait | {"wait":"31s"} | 400 MALFORMED wait 30s
+POST topics/bad/queues/q/settle | {} | 400 MALFORMED body
+DELETE delayed/x | | 400 MALFORMED
 POST topics/missing/events | | 404 UNKNOWN_TOPIC
 POST topics/a%20b/events | | 400 INVALID_TOPIC_NAME topic
 POST topics/%FF/events | | 400 MALFORMED path

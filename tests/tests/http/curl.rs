@@ -46,9 +46,11 @@ impl Curl {
     }
 
     pub(super) async fn send(&self, method: &str, path: &str, body: &str) -> Result<Response> {
-        let (flag, value) = if method == "POST" { ("--data-binary", "@-") } else { ("-X", method) };
-        let (mut child, request) =
-            (self.with(flag, value).spawn(path)?, format!("{method} {path}"));
+        let mut curl = self.with("-X", method);
+        if matches!(method, "POST" | "PUT") {
+            curl = curl.with("--data-binary", "@-");
+        }
+        let (mut child, request) = (curl.spawn(path)?, format!("{method} {path}"));
         child.stdin.take().context("no input")?.write_all(body.as_bytes()).await?;
         let output = child.wait_with_output().await?;
         ensure!(output.status.success(), "{request}: {}", String::from_utf8_lossy(&output.stderr));

@@ -2,6 +2,7 @@
 
 use anyhow::{Result, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
+use quipu_client::queue::NewQueue;
 use quipu_client::schemas::{NewSchema, SchemaFormat, SchemaSource};
 use quipu_client::{Client, NewRecord};
 use quipu_testkit::read_all;
@@ -31,6 +32,7 @@ async fn fill(client: &Client, tenant: &str) -> Result<()> {
     let record = record.header(HOSTILE, HOSTILE).header("ce_correlationid", "C-1");
     client.publish(quipu_events::add_envelope(record, HOSTILE, HOSTILE)?).await?;
     client.admin().commit_offsets(&format!("{tenant}.{HOSTILE}"), [(&topic, 0, 0)]).await?;
+    client.queues().declare(NewQueue::new(&topic, format!("{tenant}.{HOSTILE}"))).await?;
     let schema = json!({"description": format!("{tenant}-schema{HOSTILE}")}).to_string();
     let schema =
         NewSchema::new(format!("{topic}-value"), SchemaSource::new(SchemaFormat::Json, &schema));
@@ -44,13 +46,14 @@ pub(super) async fn walk(curl: &Curl, method: &str, tenant: &str) -> Result<Vec<
     let request = async |(_, route): (&str, &str)| {
         let path =
             route.replace("letters/{topic}", "letters/{topic}.dlq").replace("{topic}", &topic);
-        let path = path.replace("{group}", &format!("{tenant}.{hostile}"));
+        let path =
+            path.replace("{queue}", "{group}").replace("{group}", &format!("{tenant}.{hostile}"));
         let path = path.replace("{subject}", &format!("{topic}-value"));
         let own = match route.rsplit('/').next() {
             Some("alter") => "key=retention-time&value=5h".to_owned(),
             Some("publish") => format!("key={hostile}&value=1"),
             Some("search") => "q=.".to_owned(),
-            _ => format!("at={topic}/0@1&id=C-1&col={hostile}&subject={topic}-value"),
+            _ => format!("at={topic}/0@1&id=C-1&col={hostile}&subject={topic}-value&topic={topic}"),
         };
         let fields =
             format!("{own}&name={tenant}.new&target={topic}.dlq&to=end&letters=0@0&step=apply");

@@ -4,9 +4,13 @@ mod events;
 mod groups;
 mod page;
 mod publish;
+mod queues;
+mod receive;
 mod records;
+mod settle;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::StatusCode;
@@ -14,14 +18,16 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use quipu_client::ErrorCode;
+use quipu_client::{ErrorCode, framework};
 use quipu_runtime::TaskGroup;
 use quipu_types::TopicName;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 use crate::exchange::Exchange;
-use crate::limits::RECORDS_MAX;
+use crate::limits::{RECEIVE_WAIT_MAX, RECORDS_MAX, SMALL_BODY_BYTES_MAX};
 use crate::problem::{Problem, Result};
-use crate::route::Route;
+use crate::route::{self, Route};
 use crate::session::Session;
 
 const OPENAPI: &str = include_str!("../openapi.yaml");
@@ -33,14 +39,20 @@ const ROUTES: &[Route<Handler>] = &[
     (
         "POST",
         "/v1/topics/{topic}/events",
-        (&["key", "partition", "encode"], |it| Box::pin(publish::event(it))),
+        (&["key", "partition", "encode", "create", "after", "at", "handled_by", "wait"], |it| {
+            Box::pin(publish::event(it))
+        }),
     ),
     (
         "GET",
         "/v1/topics/{topic}/events",
         (&["from", "after", "partition"], |it| Box::pin(events::stream(it))),
     ),
-    ("POST", "/v1/topics/{topic}/records", (&["encode"], |it| Box::pin(publish::records(it)))),
+    (
+        "POST",
+        "/v1/topics/{topic}/records",
+        (&["encode", "create"], |it| Box::pin(publish::records(it))),
+    ),
     (
         "GET",
         "/v1/topics/{topic}/records",
@@ -52,14 +64,32 @@ const ROUTES: &[Route<Handler>] = &[
         (&["topic", "wait", "from", "limit", "partition"], |it| Box::pin(groups::receive(it))),
     ),
     ("POST", "/v1/groups/{group}/acks", (&[], |it| Box::pin(groups::acknowledge(it)))),
+    ("GET", "/v1/topics/{topic}/queues", (&[], |it| Box::pin(queues::list(it)))),
+    (
+        "PUT",
+        "/v1/topics/{topic}/queues/{queue}",
+        (&["from", "create"], |it| Box::pin(queues::declare(it))),
+    ),
+    ("GET", "/v1/topics/{topic}/queues/{queue}", (&[], |it| Box::pin(queues::describe(it)))),
+    ("DELETE", "/v1/topics/{topic}/queues/{queue}", (&[], |it| Box::pin(queues::delete(it)))),
+    ("POST", "/v1/topics/{topic}/queues/{queue}/wait", (&[], |it| Box::pin(receive::wait(it)))),
+    (
+        "POST",
+        "/v1/topics/{topic}/queues/{queue}/receive",
+        (&[], |it| Box::pin(receive::receive(it))),
+    ),
+    ("POST", "/v1/topics/{topic}/queues/{queue}/settle", (&[], |it| Box::pin(settle::settle(it)))),
+    ("DELETE", "/v1/delayed/{ticket}", (&[], |it| Box::pin(queues::cancel(it)))),
 ];
 
 /// An authenticated request.
 struct Call {
     exchange: Arc<Exchange>,
     session: Arc<Session>,
-    /// The topic or group in the path.
+    /// The topic, group or ticket in the path.
     name: String,
+    /// Empty if the path names no queue.
+    queue: String,
     body: Bytes,
     tasks: TaskGroup,
 }
@@ -74,7 +104,8 @@ pub(crate) async fn respond(
     }
     let session = exchange.authenticate(None).await?;
     let body = exchange.read(body).await?;
-    let ((parameters, handler), name) = exchange.route(ROUTES)?;
+    let ((parameters, handler), [name, queue]) =
+        route::find(ROUTES, &exchange.head.method, &exchange.path)?;
     exchange.query.check_names(parameters)?;
     if exchange.header("content-encoding").is_some_and(|it| it != "identity") {
         let problem = Problem::invalid("Content-Encoding", "send the body without compression");
@@ -83,7 +114,10 @@ pub(crate) async fn respond(
     if exchange.path.starts_with("/v1/topics/") {
         check_topic(&name)?;
     }
-    handler(Call { exchange, session, name, body, tasks: tasks.clone() }).await
+    if !queue.is_empty() {
+        quipu_types::queue::check_name(&queue)?;
+    }
+    handler(Call { exchange, session, name, queue, body, tasks: tasks.clone() }).await
 }
 
 impl Call {
@@ -102,6 +136,34 @@ impl Call {
             .is_allowed
             .then_some(())
             .ok_or_else(|| Problem::new(ErrorCode::Denied, detail).with("permission", permission))
+    }
+
+    /// With `create=true`, creates a missing topic, unless a policy sets `auto-create=false`.
+    async fn create_topic(&self) -> Result<()> {
+        let client = &self.session.client;
+        if self.exchange.query.one("create")? == Some(true)
+            && let Err(error) = Box::pin(framework::topic(client, &self.name)).await
+        {
+            if error.code() != Some(ErrorCode::UnknownTopic)
+                || framework::auto_create(&error) == Some(false)
+            {
+                return Err(error.into());
+            }
+            Box::pin(framework::create_missing(client, &self.name)).await?;
+        }
+        Ok(())
+    }
+
+    /// Parses a small body. An empty one stands for `{}`.
+    fn object<T: DeserializeOwned>(&self, example: &str) -> Result<T> {
+        let parsed = match self.body.len() {
+            0 => serde_json::from_str("{}"),
+            1..=SMALL_BODY_BYTES_MAX => serde_json::from_slice(&self.body),
+            _ => Err(serde::de::Error::custom(format!("more than {SMALL_BODY_BYTES_MAX} bytes"))),
+        };
+        parsed.map_err(|why| {
+            Problem::invalid("body", format_args!("{:.200}: send {example}", why.to_string()))
+        })
     }
 
     /// The parameter `limit`.
@@ -124,14 +186,31 @@ fn check_topic(name: &str) -> Result<()> {
     })
 }
 
+fn duration(field: &str, text: &str) -> Result<Duration> {
+    quipu_types::parse_duration(text)
+        .ok_or_else(|| Problem::invalid(field, "use a duration, such as 500ms, 10m or 3d"))
+}
+
+/// The value of `wait`.
+fn wait_time(text: Option<&str>) -> Result<Duration> {
+    let wait = text.map_or(Some(Duration::ZERO), quipu_types::parse_duration);
+    wait.filter(|wait| *wait <= RECEIVE_WAIT_MAX).ok_or_else(|| {
+        let limit = format!("{RECEIVE_WAIT_MAX:?}");
+        Problem::invalid("wait", format_args!("use a duration of up to {limit}, such as 20s"))
+            .with("limit", limit)
+    })
+}
+
+fn document(value: &Value) -> Response {
+    json(format!("{value}\n"))
+}
+
 fn json(body: impl Into<Body>) -> Response {
     ([(CONTENT_TYPE, "application/json")], body.into()).into_response()
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::Value;
-
     use super::*;
 
     #[test]

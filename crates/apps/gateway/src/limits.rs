@@ -27,6 +27,10 @@ pub(crate) const STOP_WAIT: Duration = Duration::from_secs(2);
 pub(crate) const RECORDS_MAX: usize = 1_000;
 /// Maximum size of the events between two ids of a stream, which a reconnect may repeat.
 pub(crate) const WRITE_BYTES_MAX: usize = 256 << 10;
+/// The records that one request locks. Their documents are larger.
+pub(crate) const RECEIVE_BYTES_MAX: u32 = 2 << 20;
+/// The dead letters that one request writes concurrently, each with a job of its principal.
+pub(crate) const DEAD_LETTERS_MAX: usize = 8;
 /// These two stay below the idle timeouts of common proxies.
 pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(15);
 pub(crate) const RECEIVE_WAIT_MAX: Duration = Duration::from_secs(30);

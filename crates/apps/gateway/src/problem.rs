@@ -9,6 +9,8 @@ use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use quipu_client::{Effect, Error, ErrorCode, Retry};
 use quipu_insight::encode::EncodeError;
+use quipu_types::OperationError;
+use quipu_types::queue::QueueError;
 use serde_json::{Value, json};
 
 /// The codes whose status does not follow from their class in [`status_of`].
@@ -18,6 +20,8 @@ const STATUSES: &[(ErrorCode, StatusCode)] = &[
     (ErrorCode::Denied, StatusCode::FORBIDDEN),
     (ErrorCode::TopicProtected, StatusCode::FORBIDDEN),
     (ErrorCode::TopicNotApproved, StatusCode::CONFLICT),
+    (ErrorCode::LockLost, StatusCode::CONFLICT),
+    (ErrorCode::TooLate, StatusCode::CONFLICT),
     (ErrorCode::OffsetOutOfRange, StatusCode::GONE),
     (ErrorCode::LogReplaced, StatusCode::GONE),
     (ErrorCode::UnknownTopicId, StatusCode::GONE),
@@ -148,6 +152,13 @@ impl From<EncodeError> for Problem {
             return Self { effect: Effect::None, ..error.into() };
         }
         Self::new(ErrorCode::InvalidRecord, error.to_string())
+    }
+}
+
+impl From<QueueError> for Problem {
+    fn from(error: QueueError) -> Self {
+        let problem = Self::new(error.code(), error.to_string());
+        error.fields().into_iter().fold(problem, |it, (name, value)| it.with(name, value))
     }
 }
 

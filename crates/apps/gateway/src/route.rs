@@ -5,27 +5,27 @@ use percent_encoding::percent_decode_str;
 
 use crate::problem::{Problem, Result};
 
-/// A method, a path in which one segment may be `{NAME}`, and a handler.
+/// A method, a path in which up to two segments may be `{NAME}`, and a handler.
 pub type Route<H> = (&'static str, &'static str, H);
 
-/// The handler for a request, and the decoded value of its variable segment.
+/// The handler for a request, and the decoded values of its variable segments.
 pub(crate) fn find<'r, H>(
     routes: &'r [Route<H>],
     method: &Method,
     path: &str,
-) -> Result<(&'r H, String)> {
+) -> Result<(&'r H, [String; 2])> {
     let method = if method == Method::HEAD { "GET" } else { method.as_str() };
     let mut allowed = Vec::new();
     for (own, pattern, handler) in routes {
-        let Some(name) = matched(pattern, path) else { continue };
+        let Some(names) = matched(pattern, path) else { continue };
         if *own == method {
             // The path and the query may contain event data, so they are never logged.
             tracing::debug!(method, route = pattern, "HTTP request");
-            let name = percent_decode_str(name).decode_utf8();
-            return Ok((
-                handler,
-                name.map_err(|_| Problem::invalid("path", "a name must be UTF-8"))?.into_owned(),
-            ));
+            let [Ok(first), Ok(second)] = names.map(|it| percent_decode_str(it).decode_utf8())
+            else {
+                return Err(Problem::invalid("path", "a name must be UTF-8"));
+            };
+            return Ok((handler, [first.into_owned(), second.into_owned()]));
         }
         allowed.push(*own);
     }
@@ -38,10 +38,16 @@ pub(crate) fn find<'r, H>(
     Err(problem.status(StatusCode::METHOD_NOT_ALLOWED).with("allow", allowed.join(", ")))
 }
 
-fn matched<'p>(pattern: &str, path: &'p str) -> Option<&'p str> {
-    let Some((before, rest)) = pattern.split_once('{') else {
-        return (pattern == path).then_some("");
-    };
-    let name = path.strip_prefix(before)?.strip_suffix(rest.split_once('}')?.1)?;
-    (!name.is_empty() && !name.contains('/')).then_some(name)
+fn matched<'p>(pattern: &str, path: &'p str) -> Option<[&'p str; 2]> {
+    let (mut names, mut segments) = ([""; 2], path.split('/'));
+    let mut free = names.iter_mut();
+    for expected in pattern.split('/') {
+        let segment = segments.next()?;
+        if expected.starts_with('{') && !segment.is_empty() {
+            *free.next()? = segment;
+        } else if expected != segment {
+            return None;
+        }
+    }
+    segments.next().is_none().then_some(names)
 }

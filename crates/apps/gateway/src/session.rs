@@ -17,6 +17,7 @@ use quipu_client::{
 };
 use quipu_insight::decode::Decoder;
 use quipu_insight::encode::Encoder;
+use quipu_worker::DeadLetterWriter;
 use sha2::{Digest, Sha256};
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
@@ -35,6 +36,7 @@ pub struct Session {
     pub producer: Producer,
     pub decoder: Decoder,
     pub identity: Identity,
+    pub(crate) dead_letters: DeadLetterWriter,
     pub(crate) share: Share,
     streams: Arc<Semaphore>,
     /// Recent results of [`Self::may`].
@@ -200,6 +202,7 @@ impl Sessions {
                 .buffer_bytes(PRODUCER_BYTES)
                 .delivery_timeout(CALL_WAIT)
                 .build()?,
+            dead_letters: DeadLetterWriter::new(&client)?,
             decoder: Decoder::new(&client),
             client,
             identity,

@@ -170,7 +170,7 @@ fn local_path<'p>(path: &'p str, prefix: &str) -> &'p str {
 /// Grants a CORS request, without credentials.
 fn preflight(exchange: &Exchange) -> Response {
     let headers = [
-        ("access-control-allow-methods", "GET, POST"),
+        ("access-control-allow-methods", "GET, POST, PUT, DELETE"),
         (
             "access-control-allow-headers",
             exchange.header("access-control-request-headers").unwrap_or_default(),

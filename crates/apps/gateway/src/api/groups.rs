@@ -1,7 +1,6 @@
 //! Consumer groups without members: a request reads from the group's positions, and an ack moves them.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
@@ -13,8 +12,8 @@ use serde::Deserialize;
 use sha2::{Digest, Sha256};
 use tokio::time::{Instant, timeout_at};
 
-use super::{Call, check_topic, json, page};
-use crate::limits::{RECEIVE_WAIT_MAX, RECORDS_MAX};
+use super::{Call, check_topic, json, page, wait_time};
+use crate::limits::RECORDS_MAX;
 use crate::problem::{Problem, Result};
 
 pub(super) async fn receive(call: Call) -> Result<Response> {
@@ -24,14 +23,7 @@ pub(super) async fn receive(call: Call) -> Result<Response> {
         .one("topic")?
         .ok_or_else(|| Problem::invalid("topic", "name the topic: ?topic=NAME"))?;
     check_topic(&topic)?;
-    let wait = query
-        .one::<String>("wait")?
-        .map_or(Some(Duration::ZERO), |it| quipu_types::parse_duration(&it));
-    let wait = wait.filter(|wait| *wait <= RECEIVE_WAIT_MAX).ok_or_else(|| {
-        let limit = format!("{RECEIVE_WAIT_MAX:?}");
-        Problem::invalid("wait", format_args!("use a duration of up to {limit}, such as 20s"))
-            .with("limit", limit)
-    })?;
+    let wait = wait_time(query.one::<String>("wait")?.as_deref())?;
     let (deadline, stopping) = (Instant::now() + wait, call.tasks.token());
     let (lines, extent, skipped) = loop {
         let (mut extent, skipped) = Box::pin(unread(&call, &topic)).await?;

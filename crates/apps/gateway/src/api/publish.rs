@@ -1,18 +1,21 @@
 //! Publishes one event, or a list of records.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::http::header::RETRY_AFTER;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use percent_encoding::percent_decode;
+use quipu_client::queue::Due;
 use quipu_client::{Effect, ErrorCode, Receipt, RecordHeader, TRACEPARENT, TRACESTATE};
-use quipu_insight::document::Draft;
+use quipu_insight::document::{Draft, timestamp};
 use quipu_insight::extent::READ_BYTES_MAX;
+use quipu_types::queue::Handling;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::{Call, json};
+use super::{Call, document, duration, wait_time};
 use crate::exchange::Exchange;
 use crate::limits::{CALL_WAIT, RECORDS_MAX};
 use crate::problem::{Problem, Result};
@@ -35,7 +38,12 @@ pub(super) async fn event(call: Call) -> Result<Response> {
             quipu_events::add_envelope(draft.into_record(name.as_str()), SOURCE, event_type);
         draft = record.map_err(|error| Problem::invalid("ce-*", error))?.into();
     }
-    if encodes(exchange)? {
+    let (due, handled_by, encodes) = (due(exchange)?, handled_by(exchange)?, encodes(exchange)?);
+    // A new topic would have no queue.
+    if due.is_none() && handled_by.is_none() {
+        call.create_topic().await?;
+    }
+    if encodes {
         let encoder = session.encoder(name, &draft.headers).await?;
         if !encoder.is_identity() {
             draft = session
@@ -43,8 +51,51 @@ pub(super) async fn event(call: Call) -> Result<Response> {
                 .await?;
         }
     }
-    let receipt = session.publish(draft.into_record(name.as_str())).await?;
-    Ok(json(format!("{}\n", position(&receipt))))
+    let (mut record, queues) = (draft.into_record(name.as_str()), session.client.queues());
+    if let Some(due) = due {
+        record = Box::pin(queues.delay(record, due)).await?;
+    }
+    let mut awaited = None;
+    if let Some((queue, wait)) = handled_by {
+        let event_type =
+            exchange.header("ce-type").map(|it| percent_decode(it.as_bytes()).decode_utf8_lossy());
+        let handler = Box::pin(queues.handler(name, &queue, event_type.as_deref())).await?;
+        awaited = Some((handler, wait, session.stream()?));
+        record = record.header(quipu_events::HANDLED_BY, queue);
+    }
+    let receipt = session.publish(record).await?;
+    // The event is stored, so nothing below may fail.
+    let mut stored = position(&receipt);
+    if due.is_some() {
+        stored["ticket"] = json!(Box::pin(queues.ticket(&receipt)).await.ok());
+    }
+    if let Some((queue, wait, _permit)) = awaited {
+        let waiting = Box::pin(queues.wait_settled(&queue, &receipt, wait));
+        let handling = call.tasks.token().run_until_cancelled(waiting).await;
+        stored["handling"] = json!(handling.unwrap_or(Handling::Pending));
+    }
+    Ok(document(&stored))
+}
+
+fn due(Exchange { query, .. }: &Exchange) -> Result<Option<Due>> {
+    match (query.one::<String>("after")?, query.one::<String>("at")?) {
+        (None, None) => Ok(None),
+        (Some(after), None) => Ok(Some(duration("after", &after)?.into())),
+        (None, Some(at)) => {
+            let why = "use a time such as 2027-01-01T09:00Z, and write + as %2B";
+            Ok(Some(timestamp(&at).ok_or_else(|| Problem::invalid("at", why))?.into()))
+        }
+        (Some(_), Some(_)) => Err(Problem::invalid("at", "`after` is also given: remove one")),
+    }
+}
+
+/// The queue to wait for, and how long.
+fn handled_by(Exchange { query, .. }: &Exchange) -> Result<Option<(String, Duration)>> {
+    match (query.one("handled_by")?, query.one::<String>("wait")?) {
+        (None, None) => Ok(None),
+        (None, Some(_)) => Err(Problem::invalid("wait", "name the queue: ?handled_by=NAME")),
+        (Some(queue), wait) => Ok(Some((queue, wait_time(wait.as_deref().or(Some("10s")))?))),
+    }
 }
 
 /// Checks what both routes accept, and returns whether values are encoded with their schema.
@@ -83,6 +134,7 @@ fn headers(exchange: &Exchange) -> Vec<RecordHeader> {
 }
 
 pub(super) async fn records(call: Call) -> Result<Response> {
+    call.create_topic().await?;
     let call = Arc::new(call);
     let parsing = Arc::clone(&call);
     let drafts = call.session.run(|| Box::pin(async move { parse(&parsing).await })).await?;
@@ -169,7 +221,7 @@ fn report(results: &[Result<Receipt>]) -> Response {
     };
     let listed = Value::from_iter(results.iter().map(shown));
     let Some(mut problem) = results.iter().find_map(|result| result.clone().err()) else {
-        return json(format!("{}\n", json!({ "results": listed })));
+        return document(&json!({ "results": listed }));
     };
     let stored = results.iter().flatten().count();
     if !results.iter().all(|result| result.as_ref().is_err_and(|it| it.effect == Effect::None)) {

@@ -1,0 +1,64 @@
+//! Declares, describes and deletes queues, and cancels delayed events.
+
+use std::collections::BTreeMap;
+
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use quipu_client::Start;
+use quipu_client::queue::{Declared, NewQueue, Ticket};
+use quipu_insight::queues;
+use serde_json::{Value, json};
+
+use super::{Call, document};
+use crate::problem::{Problem, Result};
+
+pub(super) async fn list(call: Call) -> Result<Response> {
+    let queues = queues::list(&call.session.client.queues(), Some(&call.name)).await?;
+    Ok(document(&json!({ "queues": queues })))
+}
+
+pub(super) async fn describe(call: Call) -> Result<Response> {
+    Ok(document(&json!(queues::get(&call.session.client.queues(), &call.name, &call.queue).await?)))
+}
+
+pub(super) async fn declare(call: Call) -> Result<Response> {
+    let given: BTreeMap<String, Value> = call.object(r#"{"lock":"1m","max-deliveries":3}"#)?;
+    let start = call.exchange.query.one("from")?.unwrap_or(Start::Earliest);
+    let mut new = NewQueue::new(&*call.name, &*call.queue).start(start);
+    for (key, value) in given {
+        let why = "use a text, a number, or a list of texts without commas";
+        let value = setting(&value).ok_or_else(|| Problem::invalid(&key, why))?;
+        new.settings.insert(key, value);
+    }
+    // Invalid settings must not create the topic.
+    quipu_types::queue::QueueSettings::parse(&new.settings)
+        .and_then(|settings| settings.dead_letter_topic(&call.name))?;
+    call.create_topic().await?;
+    let Declared { queue, is_new } = Box::pin(call.session.client.queues().declare(new)).await?;
+    let shown = json!({ "queue": queue.name, "topic": queue.topic, "settings": queue.settings });
+    let status = if is_new { StatusCode::CREATED } else { StatusCode::OK };
+    Ok((status, document(&shown)).into_response())
+}
+
+fn setting(value: &Value) -> Option<String> {
+    match value {
+        Value::String(text) => Some(text.clone()),
+        Value::Number(number) => Some(number.to_string()),
+        Value::Array(items) => {
+            let texts = items.iter().map(|it| it.as_str().filter(|text| !text.contains(',')));
+            Some(texts.collect::<Option<Vec<_>>>()?.join(","))
+        }
+        Value::Null | Value::Bool(_) | Value::Object(_) => None,
+    }
+}
+
+pub(super) async fn delete(call: Call) -> Result<Response> {
+    Box::pin(call.session.client.queues().delete(&call.name, &call.queue)).await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+pub(super) async fn cancel(call: Call) -> Result<Response> {
+    let ticket: Ticket = call.name.parse()?;
+    Box::pin(call.session.client.queues().cancel(&ticket)).await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
+}

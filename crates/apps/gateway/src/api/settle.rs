@@ -1,0 +1,179 @@
+//! Applies verdicts to the records of a queue. A dead letter is written only after the leader has
+//! confirmed the caller's lock, and only from the stored record.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::response::Response;
+use futures::{StreamExt, stream};
+use quipu_client::queue::{Locked, Receipt, Settlement};
+use quipu_client::{Effect, ErrorCode, framework};
+use quipu_insight::extent::Extent;
+use quipu_types::queue::{QueueSettings, SettleOutcome, Verdict, checked_pause};
+use quipu_worker::Failure;
+use serde::Deserialize;
+use serde_json::value::RawValue;
+use serde_json::{Value, json};
+
+use super::{Call, document, duration};
+use crate::limits::{DEAD_LETTERS_MAX, RECORDS_MAX, SMALL_BODY_BYTES_MAX};
+use crate::problem::{Problem, Result};
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Item {
+    receipt: String,
+    verdict: Verdict,
+    pause: Option<String>,
+    error: Option<String>,
+    error_type: Option<String>,
+    #[serde(default)]
+    metadata: BTreeMap<String, String>,
+}
+
+/// A valid [`Item`].
+struct Checked {
+    settlement: Settlement,
+    deliveries: u32,
+    failure: Failure,
+}
+
+/// The receipt also carries the number of deliveries, which a dead letter states.
+pub(super) fn print_receipt(locked: &Locked) -> String {
+    format!("{}~{}", locked.receipt, locked.deliveries)
+}
+
+fn parse_receipt(queue: &str, text: &str) -> Option<(Receipt, u32)> {
+    let (receipt, deliveries) = text.rsplit_once('~')?;
+    Some((Receipt::parse(queue, receipt).ok()?, deliveries.parse().ok()?))
+}
+
+pub(super) async fn settle(call: Call) -> Result<Response> {
+    let (call, mut seen) = (Arc::new(call), BTreeSet::new());
+    let items: Vec<&RawValue> = serde_json::from_slice(&call.body).map_err(malformed)?;
+    if items.len() > RECORDS_MAX {
+        let why = format!("send at most {RECORDS_MAX} verdicts");
+        return Err(Problem::invalid("body", why).with("limit", RECORDS_MAX));
+    }
+    let topics = Box::pin(framework::topics_of(&call.session.client, &call.name)).await?;
+    let items = Vec::from_iter(items.iter().map(|it| check(it, &call.queue, &topics, &mut seen)));
+    let settlements = Vec::from_iter(items.iter().flatten().map(|it| it.settlement.clone()));
+    let mut outcomes =
+        Box::pin(call.session.client.queues().settle(&settlements)).await.into_iter();
+    let finishing = Vec::from_iter(items.into_iter().map(|item| {
+        let applied = item.and_then(|it| Ok((it, outcomes.next().expect("one for each")?)));
+        finish(Arc::clone(&call), applied)
+    }));
+    let results: Vec<_> = stream::iter(finishing).buffered(DEAD_LETTERS_MAX).collect().await;
+    let results = results.into_iter().map(|result| match result {
+        Ok(outcome) => json!({ "outcome": outcome }),
+        Err(problem) => json!({ "error": problem.document() }),
+    });
+    Ok(document(&json!({ "results": Value::from_iter(results) })))
+}
+
+fn malformed(why: impl ToString) -> Problem {
+    let why = why.to_string();
+    Problem::invalid(
+        "body",
+        format_args!(r#"{why:.200}: send [{{"receipt":"…","verdict":"ack"}}]"#),
+    )
+}
+
+fn check(
+    item: &RawValue,
+    queue: &str,
+    topics: &[Arc<str>],
+    seen: &mut BTreeSet<Receipt>,
+) -> Result<Checked> {
+    if item.get().len() > SMALL_BODY_BYTES_MAX {
+        let why =
+            format!("a verdict has more than {SMALL_BODY_BYTES_MAX} bytes: shorten its error");
+        return Err(Problem::invalid("body", why).with("limit", SMALL_BODY_BYTES_MAX));
+    }
+    let Item { receipt, verdict, pause, error, error_type, metadata } =
+        serde_json::from_str(item.get()).map_err(malformed)?;
+    let invalid = |why| Problem::new(ErrorCode::InvalidReceipt, why).with("field", "receipt");
+    let (receipt, deliveries) = parse_receipt(queue, &receipt)
+        .filter(|(receipt, _)| topics.contains(&receipt.topic))
+        .ok_or_else(|| {
+            invalid("it is not a receipt of this queue: pass one from `receive`, unchanged")
+        })?;
+    let pause = pause.map(|text| duration("pause", &text)).transpose()?;
+    if let Some(pause) = pause {
+        checked_pause(pause.as_millis().try_into().unwrap_or(u64::MAX))?;
+        if !matches!(verdict, Verdict::Nack | Verdict::Defer) {
+            return Err(Problem::invalid("pause", "only nack and defer have one: remove it"));
+        }
+    }
+    let error = error.as_deref().unwrap_or("the receiver gave no reason");
+    let failure =
+        Failure::new(error_type.as_deref().unwrap_or("http"), error).metadata(metadata)?;
+    if !seen.insert(receipt.clone()) {
+        return Err(invalid("the receipt is in the list twice: send one verdict for it"));
+    }
+    Ok(Checked { settlement: Settlement { receipt, verdict, pause }, deliveries, failure })
+}
+
+/// Only a dead letter needs a job of the principal, so reads never delay an ack or a renewal.
+async fn finish(
+    call: Arc<Call>,
+    applied: Result<(Checked, SettleOutcome)>,
+) -> Result<&'static str> {
+    let (item, outcome) = applied?;
+    match (outcome, item.settlement.verdict) {
+        (SettleOutcome::Exhausted, Verdict::Nack | Verdict::Reject) => {
+            let session = Arc::clone(&call.session);
+            let storing = session.run(|| Box::pin(dead_letter(call, item)));
+            storing.await.map(|()| "dead_letter").map_err(unstored)
+        }
+        (SettleOutcome::Done | SettleOutcome::Exhausted, _) => Ok("done"),
+        (SettleOutcome::AlreadySettled, _) => Ok("already_settled"),
+        (SettleOutcome::LockLost, _) => Err(Problem::new(
+            ErrorCode::LockLost,
+            "the lock has ended, or another receiver has the record: renew a lock before it expires",
+        )),
+    }
+}
+
+async fn dead_letter(call: Arc<Call>, item: Checked) -> Result<()> {
+    let (Checked { settlement, deliveries, failure }, client) = (item, &call.session.client);
+    let (receipt, queues) = (settlement.receipt, client.queues());
+    let reading = async {
+        let Receipt { topic, queue, partition, offset, .. } = &receipt;
+        // The request may have waited for its job until another receiver got the record.
+        let renewed = queues.settle_one(receipt.renew()).await?;
+        if matches!(renewed, SettleOutcome::LockLost | SettleOutcome::AlreadySettled) {
+            return Err(Problem::new(ErrorCode::LockLost, "its lock has ended"));
+        }
+        let settings = QueueSettings::parse(&queues.get(topic, queue).await?.settings)?;
+        let extent = Extent::of(client, topic, &[*partition]).await?;
+        let record = extent.read(*partition, *offset..offset + 1, 1).await?.0.pop();
+        let missing = || Problem::new(ErrorCode::InvalidRecord, "the record cannot be read");
+        Ok(Locked {
+            record: record.ok_or_else(missing)?,
+            receipt: receipt.clone(),
+            deliveries,
+            is_exhausted: true,
+            is_alone: false,
+            lock_time: settings.lock,
+            dead_letters: settings.dead_letters.into(),
+        })
+    };
+    match Box::pin(reading).await {
+        Ok(locked) => Ok(call.session.dead_letters.settle(&locked, failure).await.map(drop)?),
+        Err(problem) => {
+            // Otherwise the caller could ack a record that has no dead letter.
+            let _ = queues.settle_one(receipt.defer(Duration::ZERO)).await;
+            Err(problem)
+        }
+    }
+}
+
+pub(super) fn unstored(error: impl Into<Problem>) -> Problem {
+    let mut problem = error.into();
+    problem.detail.insert_str(0, "a record stays in its queue until its dead letter is stored: ");
+    problem.effect = Effect::Unknown;
+    problem
+}

@@ -1,0 +1,131 @@
+//! Queues and delays under `/v1`.
+
+use anyhow::{Result, ensure};
+use futures::future::select_all;
+use quipu_client::NewRecord;
+use quipu_testkit::until;
+use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use super::{Plain, WAIT, bare, items};
+
+/// A queue that is declared at node 1, received from at node 2, and settled at node 3.
+struct Queue<'p>(&'p Plain, String);
+
+impl<'p> Queue<'p> {
+    async fn new(plain: &'p Plain, topic: &str, name: &str, settings: &str) -> Result<Self> {
+        let path = format!("/v1/topics/{topic}/queues/{name}");
+        plain.at(1).send("PUT", &format!("{path}?create=true"), settings).await?.json(201)?;
+        Ok(Self(plain, path))
+    }
+
+    async fn receive(&self, wait: &str) -> Result<Value> {
+        let (path, body) = (format!("{}/receive", self.1), json!({"wait": wait}).to_string());
+        Ok(self.0.at(2).post(&path, &body).await?.json(200)?["records"][0].clone())
+    }
+
+    /// The outcome or the error of each verdict.
+    async fn settle(&self, verdicts: Value) -> Result<String> {
+        let response =
+            self.0.at(3).post(&format!("{}/settle", self.1), &verdicts.to_string()).await?;
+        let shown = |it: &Value| bare(it.get("outcome").unwrap_or_else(|| &it["error"]["title"]));
+        Ok(Vec::from_iter(items(&response.json(200)?["results"]).map(shown)).join(" "))
+    }
+
+    async fn unsettled(&self) -> Result<Value> {
+        Ok(self.0.at(1).get(&self.1).await?.json(200)?["unsettled"].take())
+    }
+}
+
+fn verdict(record: &Value, verdict: &str) -> Value {
+    json!({"receipt": record["receipt"], "verdict": verdict})
+}
+
+pub(super) async fn three_nodes_publish_receive_and_ack(plain: &Plain) -> Result<()> {
+    let (queue, one) = (Queue::new(plain, "jobs", "a%2Fb", "").await?, plain.at(1));
+    let handling = async {
+        let record = queue.receive("30s").await?;
+        ensure!(record["value"]["n"] == 1 && record["deliveries"] == 1, "{record}");
+        for expected in ["done", "already_settled"] {
+            ensure!(queue.settle(json!([verdict(&record, "ack")])).await? == expected);
+        }
+        Ok(())
+    };
+    let publishing = one.post("/v1/topics/jobs/events?handled_by=a/b&wait=30s", r#"{"n":1}"#);
+    ensure!(tokio::try_join!(publishing, handling)?.0.json(200)?["handling"] == "handled");
+
+    let cancel = async |query: &str| {
+        let stored = one.post(&format!("/v1/topics/jobs/events?{query}"), "").await?.json(200)?;
+        plain.at(2).send("DELETE", &format!("/v1/delayed/{}", bare(&stored["ticket"])), "").await
+    };
+    cancel("after=1h").await?.is(204, "")?;
+    cancel("at=2020-01-01T00:00Z").await?.is(409, "TOO_LATE")?;
+    ensure!(queue.receive("30s").await?["offset"] == 2 && queue.unsettled().await? == 1);
+
+    one.send("PUT", &queue.1, r#"{"lock":"1h"}"#).await?.is(200, r#""lock":"30s""#)?;
+    one.send("PUT", &queue.1, r#"{"types":["A"]}"#).await?.is(409, "QUEUE_CONFLICT")?;
+    one.get("/v1/topics/jobs/queues").await?.is(200, r#""queue":"a/b""#)?;
+    one.send("DELETE", &queue.1, "").await?.is(204, "")?;
+    until("the deletion", WAIT, async || {
+        one.get(&queue.1).await?.is(404, "UNKNOWN_QUEUE").map(drop)
+    })
+    .await
+}
+
+pub(super) async fn only_the_holder_of_a_lock_causes_a_dead_letter(plain: &Plain) -> Result<()> {
+    let own = Queue::new(plain, "faulty", "own", r#"{"lock":"1h"}"#).await?;
+    let other = Queue::new(plain, "faulty", "other", r#"{"lock":"1s","max-deliveries":1}"#).await?;
+    plain.publish([NewRecord::new("faulty", &b"\0\0\0\x09\x09\xff"[..])]).await?;
+    let (stale, foreign) = (own.receive("30s").await?, other.receive("30s").await?);
+    ensure!(stale["schema_error"].is_string(), "{stale}");
+    own.settle(json!([{"receipt": stale["receipt"], "verdict": "nack", "pause": "0s"}])).await?;
+    let held = own.receive("30s").await?;
+    let receipt = bare(&held["receipt"]);
+    let verdicts = json!([
+        verdict(&stale, "reject"),
+        verdict(&foreign, "reject"),
+        {"receipt": receipt.replace("faulty", "fees"), "verdict": "reject"},
+        {"receipt": "x", "verdict": "reject"},
+        verdict(&held, "drop"),
+        {"receipt": receipt, "verdict": "nack", "pause": "366d"},
+        {"receipt": receipt, "verdict": "reject", "error": "no ink", "metadata": {"desk": "7"}},
+        verdict(&held, "reject"),
+    ]);
+    let (results, bad) = (own.settle(verdicts).await?, "INVALID_RECEIPT");
+    let expected =
+        format!("LOCK_LOST UNKNOWN_QUEUE {bad} {bad} MALFORMED INVALID_DELAY dead_letter {bad}");
+    ensure!(results == expected && own.unsettled().await? == 0, "{results}");
+    until("the expired lock", WAIT, async || {
+        assert_eq!(other.receive("1s").await?, Value::Null);
+        ensure!(other.unsettled().await? == 0);
+        Ok(())
+    })
+    .await?;
+    let letters = plain.at(1).get("/v1/topics/faulty.dlq/records").await?;
+    for part in [r#"meta-desk","7""#, r#"attempts","2""#, "no ink", "lock-expired"] {
+        ensure!(letters.body.contains(part), "no {part}: {letters}");
+    }
+    ensure!(items(&letters.json(200)?["records"]).map(|it| &it["value"]).eq([&held["value"]; 2]));
+    Ok(())
+}
+
+pub(super) async fn waiting_callers_block_no_verdict_and_may_leave(plain: &Plain) -> Result<()> {
+    plain.topic("polled", 1, [0]).await?;
+    let queue = Queue::new(plain, "polled", "q", r#"{"lock":"1h"}"#).await?;
+    let (record, mut callers) = (queue.receive("30s").await?, Vec::new());
+    let host = plain.cluster.http_url(3).replace("http://", "");
+    let head = format!("POST {}/receive HTTP/1.1\r\nhost: {host}\r\ncontent-length: 14", queue.1);
+    for _ in 0..=200 {
+        let mut caller = TcpStream::connect(&host).await?;
+        caller.write_all(format!("{head}\r\n\r\n{}", json!({"wait": "30s"})).as_bytes()).await?;
+        callers.push(caller);
+    }
+    let statuses = callers.iter_mut().map(|it| Box::pin(it.read_u128()));
+    ensure!(select_all(statuses).await.0?.to_be_bytes().starts_with(b"HTTP/1.1 429"));
+    ensure!(queue.settle(json!([verdict(&record, "renew")])).await? == "done");
+    drop(callers);
+    ensure!(queue.settle(json!([verdict(&record, "defer")])).await? == "done");
+    ensure!(queue.receive("30s").await?["deliveries"] == 1);
+    Ok(())
+}
