@@ -13,7 +13,7 @@ from scene import CORRELATION_ID
 
 # The path of each page, and the link that opens its dialog or panel. `SECTIONS` need no data.
 SECTIONS = {"overview": "/", "login": "/login", "missing": "/topics/missing", "search": "/search?q=court"}
-SECTIONS |= {name: f"/{name}" for name in ("topics", "groups", "dead-letters", "map", "schemas", "nodes")}
+SECTIONS |= {name: f"/{name}" for name in ("topics", "groups", "queues", "dead-letters", "map", "schemas", "nodes")}
 PAGES = SECTIONS | {
     "records": "/topics/permits",
     "panel": "/topics/permits tr:nth-child(3) a[data-panel]",
@@ -23,6 +23,7 @@ PAGES = SECTIONS | {
     "partitions": "/topics/permits/partitions",
     "settings": "/topics/permits/settings",
     "group": "/groups/ledger-export",
+    "queue": "/queues/inspections?topic=permits",
     "subject": "/schemas/payments-value",
     "trace": f"/trace?id={CORRELATION_ID}",
     "service": "/map?service=orchestrator",
@@ -33,6 +34,7 @@ DIALOGS = {
     "replay": "/topics/permits a[href*=replay]",
     "delete": "/topics/permits/settings a[href*='/delete']",
     "reset": "/groups/nightly-report a[href*=reset]",
+    "delete-queue": "/queues/inspections a[href*=delete]",
     "redrive": "/dead-letters a[href*='redrive?cause']",
     "register": "/schemas a[href*=register-schema]",
 }

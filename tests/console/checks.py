@@ -123,6 +123,27 @@ def a_group_is_reset(scene: Scene, tab: Tab) -> None:
     assert_equal([it["committed"] for it in scene.positions("nightly-report")], [42] * 6)
 
 
+def a_queue_is_purged_as_previewed_and_deleted(scene: Scene, tab: Tab) -> None:
+    scene.quipu("pub", "letters", "--create", stdin="1\n2\n")
+    scene.quipu("queue", "create", "printing", "--topic=letters")
+    scene.quipu("pub", "letters", "3", "--after=1h")
+    search(tab, "printing")
+    expect(tab.page.get_by_label("Reasons")).to_contain_text(re.compile("no receiver.*not due yet"))
+    tab.press("link", "Reset")
+    tab.type(tab.page.get_by_label("Continue from"), "end\n")
+    expect(tab.page.get_by_label("Starts")).to_be_visible()
+    scene.quipu("pub", "letters", "4")
+    tab.press("button", "Skip 3 unsettled records")
+    expect(tab.page.get_by_role("dialog")).to_contain_text("Reset the queue")
+    assert_equal(scene.quipu("sub", "letters", "--queue=printing", "--until=end", "-o", "raw"), ["4"])
+    # Dead letters link to their reader as a group.
+    tab.page.goto("/groups/printing")
+    tab.press("link", "Delete")
+    tab.type(tab.page.get_by_label("to confirm"), "printing\n")
+    expect(tab.page.get_by_role("dialog")).to_contain_text("Deleted the queue")
+    assert_equal(scene.query("queue", "list", "--topic=letters"), [])
+
+
 def a_replay_copies_what_it_has_previewed(scene: Scene, tab: Tab) -> None:
     wanted = [it for it in scene.events("permits") if it["offset"] < 800 and it["value"]["office"] == "north"]
     tab.page.goto("/topics/permits?until=800&q=office = north")
@@ -136,6 +157,7 @@ def a_replay_copies_what_it_has_previewed(scene: Scene, tab: Tab) -> None:
 
 def the_api_conforms_to_its_description(scene: Scene, _: Tab) -> None:
     scene.quipu("pub", "fees", "--create", "{}")
+    scene.quipu("queue", "create", "billing", "--topic=fees")
     command = [sys.executable, "-c", SCHEMATHESIS, "--config-file", Path(__file__).with_name("schemathesis.toml")]
     command += ["run", f"{scene.urls[1]}/v1/openapi.yaml", f"--url={scene.urls[1]}"]
     program = scene.start(command, PYTHONPATH=os.pathsep.join(sys.path), TOKEN=scene.tokens["admin"])
@@ -159,6 +181,7 @@ POPULATED = [
     a_search_stops_and_continues,
     dead_letters_with_one_error_are_redriven,
     a_group_is_reset,
+    a_queue_is_purged_as_previewed_and_deleted,
     a_replay_copies_what_it_has_previewed,
     the_api_conforms_to_its_description,
     pages_work_while_a_node_is_down,

@@ -158,6 +158,9 @@ class Scene(WebCluster):
         slowly = "while read -r line; do sleep 0.5; done"
         self.start(["sh", "-c", f"quipu sub payments --group ledger-export --from @-2h -o json | {slowly}"])
         self.quipu("group", "reset", "nightly-report", "--topic=permits", "--to=@-40m", "--yes")
+        # One queue is healthy, and one has no receiver.
+        self.start(["sh", "-c", "quipu sub payments --queue receipts --from end > /dev/null"])
+        self.quipu("queue", "create", "inspections", "--topic=permits", "--from=@-5m", "--order=key")
         # The publishers announce themselves for the map. A policy without a title becomes a dead letter.
         self.run([examples / "court_filing", "CASE-100", "JUV-9"])
         self.run([examples / "update_fee", "135"])

@@ -4,6 +4,7 @@
 pub(crate) mod dead_letters;
 pub(crate) mod groups;
 pub(crate) mod publish;
+pub(crate) mod queues;
 pub(crate) mod replay;
 pub(crate) mod schemas;
 pub(crate) mod topics;

@@ -12,10 +12,11 @@ use crate::parts::{self, Tone};
 use crate::viewer::{Page, Viewer};
 
 /// The label, the path and the icon of each section.
-const SECTIONS: [(&str, &str, &str); 7] = [
+const SECTIONS: [(&str, &str, &str); 8] = [
     ("Overview", "/", "overview"),
     ("Topics", "/topics", "topics"),
     ("Groups", "/groups", "groups"),
+    ("Queues", "/queues", "queues"),
     ("Dead letters", "/dead-letters", "dead-letters"),
     ("Map", "/map", "map"),
     ("Schemas", "/schemas", "schemas"),

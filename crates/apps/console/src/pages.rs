@@ -6,6 +6,7 @@ pub(crate) mod groups;
 pub(crate) mod map;
 pub(crate) mod nodes;
 pub(crate) mod overview;
+pub(crate) mod queues;
 pub(crate) mod record;
 pub(crate) mod records;
 pub(crate) mod schemas;

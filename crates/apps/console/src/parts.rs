@@ -7,6 +7,7 @@ use quipu_client::Effect;
 use quipu_gateway::{Problem, Result};
 use quipu_insight::doctor::finding::named;
 use quipu_insight::summary::Summary;
+use quipu_insight::trace::State;
 
 use crate::assets::icon;
 use crate::shown;
@@ -50,6 +51,12 @@ impl Tone {
     pub(crate) fn notice(self, text: impl Render) -> Markup {
         html! { div.notice.(self.name()) { (icon(self.name())) div { (text) } } }
     }
+}
+
+/// What a group or a queue has done with an event.
+pub(crate) fn handling(state: State) -> Markup {
+    let is_good = matches!(state, State::Handled | State::Committed);
+    if is_good { Tone::Good } else { Tone::Note }.status(state.word())
 }
 
 /// The title of a page, its command and its buttons. `parent` is the list that it belongs to.
@@ -161,7 +168,7 @@ pub(crate) fn is_wanted(viewer: &Viewer) -> impl Fn(&str) -> bool {
 
 /// Keeps the items of the requested page, and returns the links to its neighbours.
 pub(crate) fn paged<T>(viewer: &Viewer, items: &mut Vec<T>) -> Result<Markup> {
-    let (total, url) = (items.len(), viewer.url(&["q", "sort"]));
+    let (total, url) = (items.len(), viewer.url(&["q", "sort", "topic"]));
     let pages = total.div_ceil(ROWS).max(1);
     let page = viewer.get::<usize>("page")?.unwrap_or(1).clamp(1, pages);
     items.truncate(page * ROWS);

@@ -88,6 +88,10 @@ pub(crate) fn group(name: &str) -> Markup {
     link(&Url::group(name), name)
 }
 
+pub(crate) fn queue(topic: &str, name: &str) -> Markup {
+    link(&Url::queue(topic, name), name)
+}
+
 pub(crate) fn node(id: u64) -> Markup {
     html! { a href={ "/nodes#node-" (id) } { "node " (id) } }
 }

@@ -27,6 +27,10 @@ impl Url {
         Self::new("/groups").join(name)
     }
 
+    pub(crate) fn queue(topic: &str, name: &str) -> Self {
+        Self::new("/queues").join(name).with("topic", topic)
+    }
+
     pub(crate) fn subject(name: &str) -> Self {
         Self::new("/schemas").join(name)
     }

@@ -96,6 +96,7 @@ pub(crate) async fn delete(viewer: &Viewer) -> Result<Reply> {
             ));
         }
         let summary = Summary::named(viewer.client(), std::slice::from_ref(name), &[]).await?;
+        let queues = quipu_insight::queues::declared(&viewer.client().queues(), Some(name)).await?;
         let records = summary
             .topics
             .get(name)
@@ -106,6 +107,7 @@ pub(crate) async fn delete(viewer: &Viewer) -> Result<Reply> {
                 "This deletes " (records) " and cannot be undone."
                 @if !viewer.session.may("inspect").await { p { "Groups that you may not see may read it." } }
                 @if !summary.groups.is_empty() { p { "The topic is read by " (shown::list(summary.groups.keys().map(|it| shown::group(it)))) "." } }
+                @if !queues.is_empty() { p { "Its queues are deleted too: " (shown::list(queues.iter().map(|it| shown::queue(name, &it.name)))) "." } }
             }))
             (hidden("id", id)) (typed_name(viewer))
         };

@@ -135,7 +135,7 @@ async fn section(viewer: &Viewer, url: &Url, cause: &Cause, found: Found) -> Mar
             div {
                 h2 { (Tone::Broken.status(shown::number(found.count))) @if cause.error_type.is_empty() { "failed" } @else { (cause.error_type) } }
                 p.muted {
-                    @if !cause.group.is_empty() { "Group " (shown::group(&cause.group)) " " }
+                    @if !cause.group.is_empty() { "From " (shown::group(&cause.group)) " " }
                     @if !cause.topic.is_empty() { "reading " (shown::topic(&cause.topic)) }
                 }
             }

@@ -19,7 +19,13 @@ const MEMBERS_MAX: usize = 200;
 
 pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let (name, url) = (&viewer.name, Url::group(&viewer.name));
-    let group = Box::pin(in_full(&viewer.admin, name)).await?;
+    let group = match Box::pin(in_full(&viewer.admin, name)).await {
+        // A dead letter does not record whether its reader was a group or a queue.
+        Err(error) if error.is_not_found() => {
+            return Ok(Reply::Redirect(super::queues::by_name(viewer).await.ok_or(error)?));
+        }
+        group => group?,
+    };
     let mut summary = Summary::named(viewer.client(), &[], std::slice::from_ref(name)).await?;
     let mut partitions = Vec::from_iter(group.partitions.iter().filter(|it| !it.topic.is_empty()));
     partitions.sort_by_key(|it| Reverse(it.lag_ms.filter(|_| is_behind(it))));

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::future::join_all;
 use maud::{Markup, html};
 use quipu_gateway::Result;
+use quipu_insight::queues::{self, Status};
 use quipu_insight::summary::Summary;
 
 use crate::letters::Letters;
@@ -33,7 +34,9 @@ struct Graph {
     types: BTreeMap<String, BTreeSet<String>>,
     /// The groups of each handling service.
     groups: BTreeMap<String, Vec<String>>,
-    /// The open dead letters of each group.
+    /// The queues of each handling service.
+    queues: BTreeMap<String, Vec<Status>>,
+    /// The open dead letters of each group or queue.
     dead_letters: BTreeMap<String, usize>,
 }
 
@@ -81,6 +84,11 @@ impl Graph {
                 members.map(|it| &it.client).find(|it| services.contains(*it)).unwrap_or(name);
             graph.handles.extend(group.topics.keys().map(|topic| (service.clone(), topic.clone())));
             graph.groups.entry(service.clone()).or_default().push(name.clone());
+        }
+        // A queue has no members, so it belongs to a service only if it has the same name.
+        for queue in queues::list(&viewer.client().queues(), None).await? {
+            graph.handles.insert((queue.queue.clone(), queue.topic.clone()));
+            graph.queues.entry(queue.queue.clone()).or_default().push(queue);
         }
         for (topic, _) in super::dead_letters::topics(&graph.summary)
             .into_iter()
@@ -168,13 +176,19 @@ impl Graph {
             return html! { div.entry.topic { p { (shown::topic(name)) span.muted.wide { (rate) } } p.muted { span { (types) } } } };
         }
         let groups = self.groups.get(name).filter(|_| kind == Kind::Handlers).into_iter().flatten();
-        let dead: usize = groups.clone().filter_map(|it| self.dead_letters.get(it)).sum();
+        let queues = self.queues.get(name).filter(|_| kind == Kind::Handlers).into_iter().flatten();
+        let queue = queues.min_by_key(|it| it.state);
+        let readers = BTreeSet::from_iter(groups.clone().chain(queue.map(|it| &it.queue)));
+        let dead: usize = readers.into_iter().filter_map(|it| self.dead_letters.get(it)).sum();
         let worst = groups.map(|it| (it, &self.summary.groups[it])).max_by_key(|(_, it)| it.lag_ms);
         html! { div.entry.centre[is_centre] {
             p { (shown::link(&Url::service(name), name)) }
-            @if let Some((group, figures)) = worst { p {
-                @let (tone, word) = super::groups::state(figures);
-                a.wide[dead > 0] href=(Url::group(group)) { (tone.status(if tone == Tone::Warning { format!("{} behind, {}", shown::number(figures.lag), shown::age(figures.lag_ms)) } else { word.to_owned() })) }
+            @if worst.is_some() || queue.is_some() { p {
+                @if let Some(it) = queue { a.wide[dead > 0] href=(Url::queue(&it.topic, name)) { (super::queues::state(it)) } }
+                @if let Some((group, figures)) = worst {
+                    @let (tone, word) = super::groups::state(figures);
+                    a.wide[dead > 0] href=(Url::group(group)) { (tone.status(if tone == Tone::Warning { format!("{} behind, {}", shown::number(figures.lag), shown::age(figures.lag_ms)) } else { word.to_owned() })) }
+                }
                 @if dead > 0 { a href="/dead-letters" { (Tone::Broken.status(shown::counted(dead, "dead letter"))) } }
             } }
         } }
@@ -216,7 +230,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         html! {
             (parts::header(parent, title, "quipu catalog build", "")) (parts::silent(&graph.summary))
             @if columns.len() < 2 {
-                (parts::empty("map", "No connections are known", "A service appears here when it publishes or handles typed events, or reads as a group.", "quipu sub TOPIC --group billing"))
+                (parts::empty("map", "No connections are known", "A service appears here when it publishes or handles typed events, or reads as a group or from a queue.", "quipu sub TOPIC --group billing"))
             } @else { div.map { @for (at, column) in columns.iter().enumerate() {
                 @if at > 0 { (graph.lines(&columns[at - 1], column, rows)) }
                 section {

@@ -6,6 +6,7 @@ use maud::{Markup, html};
 use quipu_gateway::Result;
 use quipu_insight::doctor::cluster::{self, Sample};
 use quipu_insight::doctor::finding::{Finding, Severity, named};
+use quipu_insight::doctor::queues::KINDS as QUEUE_KINDS;
 use quipu_insight::doctor::views::Views;
 use quipu_insight::summary::{GroupFigures, Summary};
 use quipu_insight::text;
@@ -37,7 +38,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
             @if may_inspect {
                 // The parameter makes the script load the findings again as soon as a node fails or returns.
                 div #findings data-src=(Url::new("/findings").with_all("silent", &summary.silent)) data-every="15" data-lazy {
-                    (Tone::Note.notice(html! { strong { "Checking the cluster…" } p.muted { "Nodes, replicas, disks, clocks and groups." } }))
+                    (Tone::Note.notice(html! { strong { "Checking the cluster…" } p.muted { "Nodes, replicas, disks, clocks, groups and queues." } }))
                 }
             } @else { (parts::silent(&summary)) }
             (totals(&summary))
@@ -106,6 +107,8 @@ pub(crate) async fn findings(viewer: &Viewer) -> Result<Reply> {
     let summary = Summary::named(viewer.client(), &[], &names).await?;
     findings.extend(groups::by_lag(&summary).into_iter().filter_map(|(name, it)| behind(name, it)));
     findings.sort_by_key(|it| it.severity);
+    let mut queues = 0..SHOWN;
+    findings.retain(|it| !QUEUE_KINDS.contains(&it.kind) || queues.next().is_some());
     let worst = findings.first().filter(|it| it.severity != Severity::Note);
     let others = &findings[usize::from(worst.is_some())..];
     Ok(Reply::Part(html! {
@@ -138,7 +141,11 @@ fn finding(finding: &Finding) -> Markup {
         Severity::Warning => Tone::Warning,
         Severity::Note => Tone::Note,
     };
-    let url = finding.place.strip_prefix("group ").map_or_else(|| Url::new("/nodes"), Url::group);
+    let url = match finding.place.split_once(' ') {
+        Some(("group", name)) => Url::group(name),
+        Some(("queue", _)) => Url::new("/queues"),
+        _ => Url::new("/nodes"),
+    };
     let is_predicate =
         ["has ", "is ", "does ", "responds "].iter().any(|verb| finding.what.starts_with(verb));
     tone.notice(html! { strong.sentence { a href=(url) { (finding.place) } (if is_predicate { " " } else { ": " }) (finding.what.replace("this command", "the console")) } p.muted { (parts::sentence(&finding.advice)) } })

@@ -8,8 +8,9 @@ use quipu_insight::decode::{Decoded, Form};
 use quipu_insight::filter::Content;
 use quipu_insight::json::{DEPTH_MAX, Json};
 use quipu_insight::summary::Summary;
-use quipu_insight::{document, text};
+use quipu_insight::{document, queues, text};
 use quipu_types::dead_letters::TOPIC_SUFFIX;
+use quipu_types::queue::TYPE_HEADER;
 use quipu_worker::DeadLetter;
 
 use crate::assets::icon;
@@ -42,7 +43,8 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
             &[format!("publish:{}", record.topic)],
         )
         .await;
-    let (groups, form) = futures::join!(
+    let (queues, groups, form) = futures::join!(
+        Box::pin(queues(viewer, &record)),
         Box::pin(groups(viewer, &record)),
         Box::pin(form(viewer, content.value.as_ref()))
     );
@@ -70,7 +72,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
             }
             h2 { "Value" span.muted { (form) @if let Some(value) = &record.value { ", " (text::bytes(value.len() as u64)) } } }
             @if let Some(value) = &content.value { (tree.whole(value, content.json())) }
-            (groups.unwrap_or_else(|problem| parts::problem(&problem)))
+            @for readers in [groups, queues] { (readers.unwrap_or_else(|problem| parts::problem(&problem))) }
             @if !record.headers.is_empty() {
                 h2 { "Headers" @if record.headers.len() > HEADERS_MAX { span.muted { "the first " (HEADERS_MAX) } } }
                 div.tree { @for header in record.headers.iter().take(HEADERS_MAX) {
@@ -130,6 +132,23 @@ async fn groups(viewer: &Viewer, record: &Record) -> Result<Markup> {
                 Ok(false) => (Tone::Note.status("waiting")),
                 Err(_) => (shown::known(None)),
             }
+        } } }
+    } })
+}
+
+/// What the queues have done with the record.
+async fn queues(viewer: &Viewer, record: &Record) -> Result<Markup> {
+    let client = viewer.client().queues();
+    let event_type = record.header(TYPE_HEADER).flatten().and_then(|it| str::from_utf8(it).ok());
+    let mut all = queues::declared(&client, Some(&record.topic)).await?;
+    all.retain(|it| queues::delivers(it, record, event_type));
+    let first = all.iter().take(GROUPS_MAX);
+    let states =
+        join_all(first.map(|it| client.handling(it, record.partition, record.offset))).await;
+    Ok(html! { @if !all.is_empty() {
+        h2 { "Queues" @if all.len() > GROUPS_MAX { a href=(Url::topic(&record.topic).join("queues")) { "All " (all.len()) } } }
+        ul.pairs { @for (it, state) in all.iter().zip(states) { li {
+            (shown::queue(&it.topic, &it.name)) (state.map_or_else(|_| shown::known(None), |it| parts::handling(it.into())))
         } } }
     } })
 }

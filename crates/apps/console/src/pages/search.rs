@@ -61,7 +61,9 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
 async fn names(viewer: &Viewer) -> Result<BTreeMap<(String, String), (&'static str, Url)>> {
     let (schemas, is_wanted, mut hits) =
         (viewer.client().schemas(), parts::is_wanted(viewer), BTreeMap::new());
-    let (summary, subjects, announced) = futures::try_join!(
+    let queues = viewer.client().queues();
+    let (queues, summary, subjects, announced) = futures::try_join!(
+        quipu_insight::queues::declared(&queues, None),
         Summary::all(viewer.client()),
         schemas.subjects(""),
         schemas.announcements()
@@ -73,6 +75,11 @@ async fn names(viewer: &Viewer) -> Result<BTreeMap<(String, String), (&'static s
     };
     summary.topics.keys().for_each(|name| add(name, "topic", "topics", &Url::topic));
     summary.groups.keys().for_each(|name| add(name, "group", "groups", &Url::group));
+    for it in &queues {
+        add(&it.name, &format!("queue of {}", it.topic), "queues", &|name| {
+            Url::queue(&it.topic, name)
+        });
+    }
     subjects.iter().for_each(|it| add(&it.latest.subject, "subject", "schemas", &Url::subject));
     for it in announced.iter().map(|it| &it.announcement) {
         add(&it.service, "service", "map", &Url::service);

@@ -31,6 +31,7 @@ pub(super) async fn head(
     let tabs = [
         ("Records", url.clone()),
         ("Groups", url.join("groups")),
+        ("Queues", url.join("queues")),
         ("Partitions", url.join("partitions")),
         ("Settings", url.join("settings")),
     ];
@@ -71,6 +72,12 @@ pub(crate) async fn groups(viewer: &Viewer) -> Result<Reply> {
         &topic.name,
         html! { (head) (super::groups::listed(viewer, &summary, &topic.name).await?) },
     )
+}
+
+pub(crate) async fn queues(viewer: &Viewer) -> Result<Reply> {
+    let (topic, _, head) = head(viewer, "queue list --topic").await?;
+    let listed = super::queues::listed(viewer, Some(&topic.name)).await?;
+    Reply::live(&topic.name, html! { (head) (listed) })
 }
 
 pub(crate) async fn partitions(viewer: &Viewer) -> Result<Reply> {

@@ -7,9 +7,7 @@ use std::time::Duration;
 use maud::{Markup, html};
 use quipu_client::{SearchKey, Start, framework};
 use quipu_gateway::{Problem, Result};
-use quipu_insight::trace::{
-    self, Event, Findings, Group, ID_BYTES_MAX, Query, Report, State, Stop,
-};
+use quipu_insight::trace::{self, Event, Findings, Group, ID_BYTES_MAX, Query, Report, Stop};
 use tokio::time::{Instant, timeout_at};
 
 use crate::parts::{self, Tone, figure, row};
@@ -116,13 +114,15 @@ async fn events(viewer: &Viewer, events: &[Event]) -> Markup {
             (figure("Events", events.len(), html! { "from " (shown::time(first)) })) (figure("Services", services.len(), "that published them"))
             (figure("Duration", shown::age(whole), "first to last event")) (figure("Dead letters", html! { @if open > 0 { (Tone::Broken.status(open)) } @else { "0" } }, "open"))
         }
-        (parts::table("Events", &["Event|third lines", "Time", "After|num s", "Groups|third lines"], rows))
+        (parts::table("Events", &["Event|third lines", "Time", "After|num s", "Groups and queues|third lines"], rows))
     }
 }
 
 async fn state(viewer: &Viewer, event: &Event, group: &Group) -> Markup {
-    html! { p.state { (shown::group(&group.group)) @match &group.dead_letter {
-        None => ((if group.state == State::Waiting { Tone::Note } else { Tone::Good }).status(group.state.word())),
+    let name = &group.group;
+    let link = if group.is_queue { shown::queue(&event.topic, name) } else { shown::group(name) };
+    html! { p.state { (link) @match &group.dead_letter {
+        None => (parts::handling(group.state)),
         Some(letter) if letter.is_settled => (Tone::Note.status("dead letter, settled")),
         Some(letter) => {
             (Tone::Broken.status(if letter.is_unverified { "dead letter (unverified)" } else { "dead letter" }))

@@ -1,0 +1,87 @@
+//! Resets a queue, or deletes it.
+
+use axum::http::StatusCode;
+use maud::html;
+use quipu_gateway::{Problem, Result};
+use quipu_insight::queues::{RESET_EFFECT, Status};
+
+use super::{Change, Outcome, check_typed_name, hidden, input, typed_name};
+use crate::pages::queues::named;
+use crate::parts::{self, Tone, row};
+use crate::selection::{self, Position};
+use crate::shown;
+use crate::url::Url;
+use crate::viewer::{Reply, Viewer};
+
+/// A confirmed change fails if the queue was reset or created again since its preview.
+async fn previewed(viewer: &Viewer, is_confirmed: bool) -> Result<Status> {
+    let queue = named(viewer).await?;
+    if is_confirmed && viewer.text("id") != queue.queue_id {
+        let why = "the queue was reset since the preview, so nothing was changed: start again";
+        return Err(Problem::invalid("id", why).status(StatusCode::CONFLICT));
+    }
+    Ok(queue)
+}
+
+pub(crate) async fn reset(viewer: &Viewer) -> Result<Reply> {
+    let name = &viewer.name;
+    let fields = html! { (viewer.hidden(&["topic"])) (input("Continue from", "to", &viewer.text("to"), "start")) (super::position_help()) };
+    let act = async |is_confirmed: bool| {
+        let queue = previewed(viewer, is_confirmed).await?;
+        let topic = &queue.topic;
+        if is_confirmed {
+            let moves: Vec<Position> = viewer.query.all("move")?;
+            if moves.is_empty() {
+                return Err(Problem::invalid("move", "preview the reset first"));
+            }
+            let starts = moves.iter().map(|it| (it.partition, it.offset)).collect();
+            viewer.client().queues().reset_to(topic, name, starts).await?;
+            return Ok(Outcome::done(
+                format!("Reset the queue {name}."),
+                Some(Url::queue(topic, name)),
+            ));
+        }
+        let to = selection::position(viewer, "to")?.unwrap_or_default();
+        let moves = queue.preview_reset(viewer.client(), to, |_| {}).await?;
+        let button = match moves.iter().map(|it| it.unsettled_after).sum::<u64>() {
+            0 => format!("Skip {}", queue.unsettled()),
+            count => format!("Start again with {}", shown::counted(count, "record")),
+        };
+        let rows = moves.iter().map(|it| {
+            row![
+                format!("{topic}/{}", it.partition),
+                shown::number(it.start),
+                shown::known(it.unsettled_before.map(shown::number)),
+                shown::number(it.unsettled_after)
+            ]
+        });
+        let preview = html! {
+            div.scroll tabindex="0" { (parts::table("Starts", &["Partition|mono", "Start|num s", "Unsettled|num s", "Afterwards|num m"], rows)) }
+            @for it in &moves { (hidden("move", format!("{topic}/{}@{}", it.partition, it.start))) }
+            (hidden("id", &queue.queue_id)) (Tone::Warning.notice(format!("This {RESET_EFFECT}.")))
+        };
+        Ok(Outcome::Preview(preview, Some(button)))
+    };
+    Change::new(viewer, format!("Reset {name}"), Some(fields)).run(act).await
+}
+
+pub(crate) async fn delete(viewer: &Viewer) -> Result<Reply> {
+    let name = &viewer.name;
+    let act = async |is_confirmed: bool| {
+        let queue = previewed(viewer, is_confirmed).await?;
+        if is_confirmed {
+            check_typed_name(viewer)?;
+            viewer.client().queues().delete(&queue.topic, name).await?;
+            return Ok(Outcome::done(
+                format!("Deleted the queue {name}."),
+                Some(Url::new("/queues")),
+            ));
+        }
+        let preview = html! {
+            (Tone::Warning.notice(html! { "This deletes a queue with " (queue.unsettled()) ", and stops its receivers. The records stay in " (shown::topic(&queue.topic)) "." }))
+            (hidden("topic", &queue.topic)) (hidden("id", &queue.queue_id)) (typed_name(viewer))
+        };
+        Ok(Outcome::Preview(preview, Some(format!("Delete {name}"))))
+    };
+    Change::new(viewer, "Delete a queue", None).destructive().run(act).await
+}
