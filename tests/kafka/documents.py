@@ -1,9 +1,7 @@
-"""Runs the Kafka section of the README and the programs in examples/."""
+"""Runs the Kafka section of the README and the Kafka programs in examples/."""
 
 import json
 import re
-import sqlite3
-from contextlib import closing
 from datetime import datetime, timezone
 
 import install
@@ -11,7 +9,6 @@ from clients import Kcat, Program
 from cluster import Cluster
 from node import ROOT, Node, assert_equal, until
 
-COURT_CASES = ROOT / "examples/court-cases"
 HEALTHCARE = ROOT / "examples/healthcare"
 POLICY_UPDATES = ROOT / "examples/policy-updates"
 
@@ -35,36 +32,6 @@ def the_readme_program_reads_its_event(node: Node, client: Program) -> None:
     program = readme_block(node, "python")
     assert_equal(node.run([*client.runtime, "-c", program]), ['permit-1 {"amount":120}'])
     assert_equal(node.committed("mailer"), 1)
-
-
-def court_cases() -> list:
-    return install.python(COURT_CASES / "requirements.txt")
-
-
-def cases_filed_during_an_outage_are_evaluated_once(node: Node, python: list) -> None:
-    def file_case(case: str) -> None:
-        node.run([*python, COURT_CASES / "court_filing.py", case, "JUV-9"])
-
-    def cases(lines: list[str]) -> list[str]:
-        return [line.split(":")[0] for line in lines]
-
-    service = node.start([*python, COURT_CASES / "youth_eval.py"])
-    until("the service to report the missing topic", lambda: "not available" in service.read("err"))
-    file_case("CASE-123")
-    until("the first evaluation", lambda: node.committed("youth-eval") == 1)
-    assert_equal(cases(service.lines()), ["CASE-123"])
-
-    service.kill()
-    # Publish the first event again, as a duplicate.
-    (first,) = node.quipu("sub", "court.case.filed", "--from=start", "--count=1", "-o", "raw")
-    node.quipu("pub", "court.case.filed", first)
-    file_case("CASE-124")
-    service = node.start([*python, COURT_CASES / "youth_eval.py"])
-    until("the service to catch up", lambda: node.committed("youth-eval") == 3)
-    assert_equal(cases(service.lines()), ["CASE-124"])
-    with closing(sqlite3.connect(node.home / "evaluations.db")) as database:
-        stored = database.execute("SELECT case_id FROM evaluations ORDER BY case_id").fetchall()
-    assert_equal(stored, [("CASE-123",), ("CASE-124",)])
 
 
 def policy_updates() -> list:

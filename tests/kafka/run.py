@@ -119,7 +119,6 @@ SUITES = {
     "streams": Suite(streams.java, streams.TESTS),
     "readme": Suite(clients.confluent, [documents.the_readme_program_reads_its_event], Node),
     "healthcare": Suite(documents.healthcare, [documents.the_healthcare_platform_works_while_a_node_is_killed]),
-    "court-cases": Suite(documents.court_cases, [documents.cases_filed_during_an_outage_are_evaluated_once], Node),
     "policy-updates": Suite(documents.policy_updates, [documents.every_service_gets_every_policy_update], Node),
     "connect": Suite(foreign_build.connect, [foreign_tools.connect_copies_every_line_while_each_node_is_killed_in_turn]),
     "debezium": Suite(debezium.tools, [debezium.debezium_delivers_every_row_and_heartbeats_while_a_node_is_killed]),
@@ -144,7 +143,7 @@ ALIASES = {
     "java": ["java-3", "java-4"],
     "secure": [name for name in SUITES if name.startswith("secure-")],
     "serializers": [name for name in SUITES if name.startswith("serializers-")],
-    "examples": ["court-cases", "policy-updates", "healthcare"],
+    "examples": ["policy-updates", "healthcare"],
 }
 
 

@@ -19,6 +19,7 @@ mod lints;
 mod packages;
 mod planted;
 mod progress;
+mod python;
 mod reach;
 mod release;
 mod rocksdb;
@@ -54,6 +55,7 @@ Usage: cargo xtask <verb>
           --help builds the suite, then lists its options
   kafka   build, then run Kafka clients in Python, Node, Java and Go against real nodes; see --help
   console build, then test the console in Chromium and the HTTP API with schemathesis; see --help
+  python  build, then test the Python package and its examples; arguments go to pytest
   fuzz    run fuzz targets under libFuzzer: [--seconds N] [TARGET…]. Default: all, 120 s each
   bench   build and benchmark against other systems. micro: benchmarks inside a node.
           --help builds the benchmark, then lists its options
@@ -97,6 +99,7 @@ fn dispatch(verb: &str, rest: &[String]) -> Result<bool> {
         "chaos" => chaos::chaos(rest)?,
         "kafka" => kafka::kafka(rest)?,
         "console" => console::console(rest)?,
+        "python" => python::python(rest)?,
         "fuzz" => fuzz::fuzz(rest)?,
         "bench" => bench::bench(rest)?,
         "planted" => planted::planted(rest)?,

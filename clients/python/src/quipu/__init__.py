@@ -1,0 +1,40 @@
+"""Publishes and consumes the events of a Quipu cluster, through its HTTP API.
+
+The settings are environment variables: `QUIPU_URL` (one or more nodes, separated by commas),
+`QUIPU_TOKEN` or `QUIPU_TOKEN_FILE`, `QUIPU_TLS_CA` and `QUIPU_SERVICE`.
+"""
+
+from ._batch import BatchError, BatchEventPublisher
+from ._breaker import CircuitBreaker, CircuitBreakerOpenError
+from ._consumer import EventConsumer, create_consumer_for_service, run, subscribe
+from ._event import DeadLetterHandler, Defer, Event, Reject, UndecodableError, ack, get_dlq_handler
+from ._http import QuipuError
+from ._publish import EventPublisher, Published, cancel, get_publisher, new_event_id, publish, publish_event
+from ._stream import stream
+
+__all__ = [
+    "BatchError",
+    "BatchEventPublisher",
+    "CircuitBreaker",
+    "CircuitBreakerOpenError",
+    "DeadLetterHandler",
+    "Defer",
+    "Event",
+    "EventConsumer",
+    "EventPublisher",
+    "Published",
+    "QuipuError",
+    "Reject",
+    "UndecodableError",
+    "ack",
+    "cancel",
+    "create_consumer_for_service",
+    "get_dlq_handler",
+    "get_publisher",
+    "new_event_id",
+    "publish",
+    "publish_event",
+    "run",
+    "stream",
+    "subscribe",
+]

@@ -1,0 +1,163 @@
+"""A received event, and the ways to settle it."""
+
+import json
+from collections.abc import Mapping
+from contextvars import ContextVar
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from functools import cached_property
+from typing import Any
+
+from ._http import RESPONSE_WAIT, RETRY_WAIT, Nodes, QuipuError, retry
+
+# The event that is being handled. It is the cause of the events that its handler publishes.
+handled: ContextVar["Event | None"] = ContextVar("handled", default=None)
+
+
+class Reject(Exception):
+    """Raise it in a handler to store the event as a dead letter, without a retry."""
+
+
+class Defer(Exception):
+    """Raise it in a handler to get the event again after `pause` seconds. The delivery does not count."""
+
+    def __init__(self, pause: float | timedelta = 1.0) -> None:
+        super().__init__(pause)
+        self.pause = pause
+
+
+class UndecodableError(ValueError):
+    """The schema of an event is unavailable, may not be read, or does not fit the event."""
+
+
+@dataclass
+class Lock:
+    nodes: Nodes
+    queue: str
+    receipt: str
+    renewal_interval: float
+    is_held: bool = True
+
+    def settle(self, verdict: str, **details: Any) -> None:
+        """Only the first final verdict is sent, so that an ack never follows a dead letter that failed."""
+        # If a node hangs, another one must be tried before the lock expires.
+        timeout = RESPONSE_WAIT if "error" in details else min(max(self.renewal_interval, 1), RESPONSE_WAIT)
+        body = [{"receipt": self.receipt, "verdict": verdict, **details}]
+
+        def attempt() -> None:
+            (result,) = self.nodes.send("POST", f"{self.queue}/settle", json=body, timeout=timeout)["results"]
+            if "error" in result:
+                raise QuipuError(result["error"])
+
+        if self.is_held:
+            if verdict != "renew":
+                self.is_held = False
+            retry(f"{verdict} {self.receipt}", attempt, self.renewal_interval if self.is_held else RETRY_WAIT)
+
+
+class Event:
+    """An event of a topic. `event["name"]` is short for `event.payload["name"]`.
+
+    Attributes:
+        event_id: The same for each delivery, and for the copies that a retried publish has stored.
+        deliveries: Counts from 1.
+        record: The record as the HTTP API returns it.
+    """
+
+    def __init__(self, record: dict[str, Any], lock: Lock | None = None) -> None:
+        self.record, self._lock = record, lock
+        self.topic: str = record["topic"]
+        self.partition: int = record["partition"]
+        self.offset: int = record["offset"]
+        self.deliveries: int = record.get("deliveries", 1)
+        self.key: str | bytes | None = content(record["key"])
+        self.headers: dict[str, str | bytes | None] = {name: content(it) for name, it in record["headers"]}
+
+        def attribute(name: str, header: str) -> str | None:
+            value = record.get("envelope", {}).get(name) or self.headers.get(header)
+            return value if isinstance(value, str) else None
+
+        position = attribute("id", "quipu-redrive-origin") or f"{self.topic}/{self.partition}@{self.offset}"
+        self.event_id = attribute("id", "ce_id") or position
+        self.event_type = attribute("type", "ce_type") or text_field(record.get("decoded", record["value"]), "type")
+        self.tenant_id = attribute("tenant", "ce_tenant")
+        self.source_service = attribute("source", "ce_source")
+        self.source_user_id = attribute("user", "ce_authid")
+        self.correlation_id = attribute("correlation_id", "ce_correlationid")
+        self.causation_id = attribute("causation_id", "ce_causationid")
+
+    @property
+    def timestamp(self) -> datetime:
+        """When the event was published."""
+        return datetime.fromisoformat(self.record.get("envelope", {}).get("time") or self.record["timestamp"])
+
+    @cached_property
+    def payload(self) -> Any:
+        """The parsed JSON, or else text, or else bytes. Raises `UndecodableError`."""
+        if "decoded" in self.record:
+            return self.record["decoded"]
+        if "schema_error" in self.record:
+            raise UndecodableError(f"cannot decode {self}: {self.record['schema_error']}")
+        value = content(self.record["value"])
+        if text_field(value, "specversion") and "ce_type" not in self.headers:
+            return value.get("data", value)
+        try:
+            return json.loads(value) if isinstance(value, str) else value
+        except ValueError:
+            return value
+
+    def __getitem__(self, name: str) -> Any:
+        return self.payload[name]
+
+    def __repr__(self) -> str:
+        return f"<Event {self.topic}/{self.partition}@{self.offset}>"
+
+
+def content(value: Any) -> Any:
+    return bytes.fromhex(value["hex"]) if isinstance(value, dict) and value.keys() == {"hex"} else value
+
+
+def text_field(value: Any, name: str) -> str | None:
+    return value[name] if isinstance(value, Mapping) and isinstance(value.get(name), str) else None
+
+
+def failure(error: BaseException | str) -> dict[str, str]:
+    return {"error": str(error)[:2000].encode(errors="replace").decode(), "error_type": type(error).__name__}
+
+
+def lock_of(event: Event) -> Lock:
+    if event._lock is None:
+        raise ValueError(f"{event} is from a stream: only the events of a queue can be settled")
+    return event._lock
+
+
+def ack(event: Event) -> None:
+    """Acknowledges an event now. Without this call, that happens when its handler returns."""
+    lock_of(event).settle("ack")
+
+
+class DeadLetterHandler:
+    """Stores dead letters on request."""
+
+    def send_to_dlq(
+        self,
+        event: Event,
+        error: BaseException | str,
+        retry_count: int | None = None,
+        metadata: Mapping[str, object] | None = None,
+    ) -> None:
+        """Moves the event that is being handled to its queue's dead-letter topic, and blocks until it is stored.
+
+        `metadata` and `retry_count` become headers. After a `QuipuError`, the event stays in the queue.
+        """
+        pairs = {
+            name: str(it) for name, it in {"retry_count": retry_count, **(metadata or {})}.items() if it is not None
+        }
+        if not lock_of(event).is_held:
+            raise ValueError(f"{event} is already settled: call this once in its handler, and without `ack`")
+        lock_of(event).settle("reject", metadata=pairs, **failure(error))
+
+
+def get_dlq_handler() -> DeadLetterHandler:
+    """Returns the object whose `send_to_dlq` stores a dead letter."""
+    return DeadLetterHandler()

@@ -1,0 +1,138 @@
+"""Requests to any node. They block, so that no connection belongs to an event loop."""
+
+import logging
+import os
+import random
+import ssl
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from datetime import timedelta
+from functools import cache
+from pathlib import Path
+from typing import Any, TypeVar
+from urllib.parse import quote
+
+import httpx
+
+T = TypeVar("T")
+log = logging.getLogger("quipu")
+
+# In seconds. A node reports an unavailable cluster after 10 s, so a longer silence is its own failure.
+RESPONSE_WAIT = 12.0
+RETRY_WAIT = 30.0
+
+
+class QuipuError(Exception):
+    """A request failed.
+
+    Attributes:
+        code: The name of the error code, such as `DENIED`, or `UNREACHABLE` if no node responded.
+        effect: `none`, or `unknown` if the request may have taken effect.
+        is_transient: Whether the same request may succeed later.
+        problem: The node's problem document.
+    """
+
+    def __init__(self, problem: dict[str, Any]) -> None:
+        super().__init__(problem)
+        self.problem = problem
+        self.code: str = problem.get("title", "UNREACHABLE")
+        self.effect: str = problem.get("effect", "unknown")
+        self.is_transient: bool = problem["status"] in (408, 429, 502, 503, 504)
+
+    def __str__(self) -> str:
+        return f"{self.code}: {self.problem['detail']}"
+
+
+class Nodes:
+    """The nodes of a cluster. Requests go to one of them until it fails."""
+
+    def __init__(self, urls: str, ca: str | None) -> None:
+        scheme = "https" if ca or "https://" in urls else "http"
+        self.urls = [(it if "://" in it else f"{scheme}://{it}").rstrip("/") for it in urls.replace(",", " ").split()]
+        if not self.urls or not all(it.startswith(("http://", "https://")) for it in self.urls):
+            raise ValueError(f"the nodes are {urls!r}: use their HTTP ports, such as http://127.0.0.1:8080")
+        self.current = 0
+        # With a bounded pool, requests that wait for events could delay the renewal of locks.
+        limits = httpx.Limits(max_connections=None)
+        self.client = httpx.Client(verify=ssl.create_default_context(cafile=ca), limits=limits)
+
+    @contextmanager
+    def open(self, method: str, path: str, timeout: float = RESPONSE_WAIT, **options: Any) -> Iterator[httpx.Response]:
+        """Makes one attempt, and yields a successful response whose body is not read yet."""
+        at, file = self.current, os.environ.get("QUIPU_TOKEN_FILE")
+        if token := (os.environ.get("QUIPU_TOKEN") or (Path(file).read_text() if file else "")).strip():
+            options["headers"] = {**options.get("headers", {}), "authorization": f"Bearer {token}"}
+        timeouts = httpx.Timeout(timeout, connect=min(timeout, 5))
+        try:
+            with self.client.stream(method, self.urls[at] + path, timeout=timeouts, **options) as response:
+                if response.is_success:
+                    yield response
+                    return
+                response.read()
+                problem = {"status": response.status_code, "detail": f"{self.urls[at]} returned {response}"}
+                if response.headers.get("content-type") == "application/problem+json":
+                    problem |= response.json()
+        except QuipuError as reported:
+            problem = reported.problem
+        except httpx.LocalProtocolError:
+            # Its message would show the token.
+            raise ValueError("the token is invalid: it must be one line of text") from None
+        except httpx.TransportError as failure:
+            is_unsent = isinstance(failure, httpx.ConnectError | httpx.ConnectTimeout)
+            detail = f"{self.urls[at]}: {failure!r}: check QUIPU_URL, and with TLS also QUIPU_TLS_CA"
+            status = 400 if is_untrusted(failure) else 503
+            problem = {"status": status, "detail": detail, "effect": "none" if is_unsent else "unknown"}
+        error = QuipuError(problem)
+        if (error.is_transient or error.code == "UNREACHABLE") and self.current == at:
+            self.current = (at + 1) % len(self.urls)
+        raise error
+
+    def send(self, method: str, path: str, **options: Any) -> Any:
+        """Makes one attempt, and returns the JSON of the response."""
+        with self.open(method, path, **options) as response:
+            return response.json() if response.read() else None
+
+
+def is_untrusted(error: BaseException | None) -> bool:
+    return error is not None and (isinstance(error, ssl.SSLCertVerificationError) or is_untrusted(error.__context__))
+
+
+@cache
+def connect(urls: str, ca: str | None, _process: int) -> Nodes:
+    return Nodes(urls, ca)
+
+
+def nodes(urls: str | None = None) -> Nodes:
+    """The shared connections for the current settings. A forked process gets its own."""
+    urls = urls or os.environ.get("QUIPU_URL") or "127.0.0.1:8080"
+    return connect(urls, os.environ.get("QUIPU_TLS_CA") or None, os.getpid())
+
+
+def retry(what: str, attempt: Callable[[], T], seconds: float = RETRY_WAIT) -> T:
+    """Repeats an attempt after transient errors. No attempt starts after `seconds`."""
+    deadline, pause, is_unknown = time.monotonic() + seconds, 0.05, False
+    while True:
+        try:
+            return attempt()
+        except QuipuError as error:
+            if is_unknown := is_unknown or error.effect == "unknown":
+                error.effect = "unknown"
+            if not error.is_transient or time.monotonic() + pause >= deadline:
+                raise
+            log.warning("cannot %s, retrying: %s", what, error)
+        time.sleep(random.uniform(pause / 2, pause))
+        pause = min(2 * pause, 2)
+
+
+def route(topic: str, *rest: str) -> str:
+    return "/v1/topics/" + "/".join(quote(it, safe="") for it in (topic, *rest))
+
+
+def duration(span: float | timedelta) -> str:
+    return f"{round(1000 * (span.total_seconds() if isinstance(span, timedelta) else span))}ms"
+
+
+def service() -> str:
+    return os.environ.get("QUIPU_SERVICE") or Path(sys.argv[0]).stem or "python"

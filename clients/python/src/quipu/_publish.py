@@ -1,0 +1,165 @@
+"""Publishes single events."""
+
+import asyncio
+import dataclasses
+import json
+from collections.abc import Mapping
+from datetime import UTC, date, datetime, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from typing import Any, Literal, TypedDict, Unpack
+from urllib.parse import quote
+from uuid import UUID, uuid4
+
+from ._event import handled, text_field
+from ._http import RESPONSE_WAIT, RETRY_WAIT, duration, nodes, retry, route, service
+
+
+class Attributes(TypedDict, total=False):
+    """The optional attributes of an event. They are stored as text."""
+
+    event_id: object
+    key: object
+    source_service: object
+    source_user_id: object
+    correlation_id: object
+
+
+@dataclasses.dataclass(frozen=True)
+class Published:
+    """A stored event. It has a `ticket` if it is delayed, and `handling` if `handled_by` was given."""
+
+    event_id: str
+    topic: str
+    partition: int
+    offset: int | None
+    ticket: str | None
+    handling: Literal["handled", "not_handled", "pending", "unknown"] | None
+
+
+def new_event_id() -> str:
+    """Returns a random UUID."""
+    return str(uuid4())
+
+
+def text(value: object) -> str:
+    return str(value.value if isinstance(value, Enum) else value)
+
+
+def to_json(value: object) -> object:
+    if isinstance(value, date | time):
+        return value.isoformat()
+    if isinstance(value, UUID | Decimal):
+        return str(value)
+    if isinstance(value, Enum):
+        return value.value
+    if dataclasses.is_dataclass(value) and not isinstance(value, type):
+        return dataclasses.asdict(value)
+    raise TypeError(f"a payload cannot contain {type(value).__name__}: convert it to a JSON value")
+
+
+def new_record(event_type: object, tenant_id: object, payload: Any, given: Attributes) -> dict[str, Any]:
+    """A record as the HTTP API accepts it. It gets its id here, so that every attempt sends the same."""
+    if unknown := given.keys() - Attributes.__optional_keys__:
+        raise TypeError(f"unknown arguments {sorted(unknown)}: use {sorted(Attributes.__optional_keys__)}")
+    cause, user = handled.get(), given.get("source_user_id")
+    event_id = new_event_id() if given.get("event_id") is None else given["event_id"]
+    attributes = {
+        "id": event_id,
+        "type": event_type,
+        "source": given.get("source_service") or service(),
+        "tenant": tenant_id,
+        "authid": user,
+        "authtype": None if user is None else "app_user",
+        "correlationid": given.get("correlation_id") or (cause and cause.correlation_id) or event_id,
+        "causationid": cause and cause.event_id,
+    }
+    headers = {f"ce_{name}": text(it) for name, it in attributes.items() if it is not None}
+    for name, value in headers.items():
+        if not 0 < len(value.encode()) <= (limit := 256 if name == "ce_correlationid" else 512):
+            raise ValueError(f"the attribute {name} has {len(value.encode())} bytes: use 1 to {limit}")
+    key = given.get("key", tenant_id)
+    value = json.dumps(payload, default=to_json, allow_nan=False, ensure_ascii=False, separators=(",", ":"))
+    return {"key": None if key is None else text(key), "value": value, "headers": headers}
+
+
+def publish(
+    topic: str,
+    payload: Any = None,
+    *,
+    event: Mapping[str, Any] | None = None,
+    event_type: str | Enum | None = None,
+    tenant_id: object = None,
+    after: float | timedelta | None = None,
+    at: datetime | None = None,
+    handled_by: str | None = None,
+    wait: float = 10.0,
+    retry_for: float = RETRY_WAIT,
+    **attributes: Unpack[Attributes],
+) -> Published:
+    """Publishes JSON, and blocks until a quorum has it on disk. Creates a missing topic.
+
+    Args:
+        event: Instead of `payload`: an object whose fields `id` and `type` are those of the event.
+        tenant_id: Also the default `key`. Events with the same key keep their order.
+        after: Queues deliver the event after this many seconds.
+        at: Queues deliver the event at this time.
+        handled_by: Waits up to `wait` seconds until this queue has settled the event.
+        retry_for: How many seconds transient errors are retried before `QuipuError` is raised.
+    """
+    if (event is None) == (payload is None):
+        raise TypeError("pass either `payload` or `event`")
+    if at is not None and at.utcoffset() is None:
+        raise ValueError("`at` has no time zone: use a time such as datetime.now(UTC)")
+    if event is not None:
+        payload, event_type = dict(event), event_type or text_field(event, "type")
+        attributes.setdefault("event_id", event.get("id"))
+    record = new_record(event_type, tenant_id, payload, attributes)
+    parameters = {
+        "create": "true",
+        "key": record["key"],
+        "after": None if after is None else duration(after),
+        "at": at and at.astimezone(UTC).isoformat(),
+        "handled_by": handled_by,
+        "wait": handled_by and duration(wait),
+    }
+    request = {
+        "params": {name: it for name, it in parameters.items() if it is not None},
+        "headers": {name.replace("_", "-"): quote(it) for name, it in record["headers"].items()},
+        "content": record["value"],
+        "timeout": RESPONSE_WAIT + (wait if handled_by else 0),
+    }
+    stored = retry(f"publish to {topic}", lambda: nodes().send("POST", route(topic, "events"), **request), retry_for)
+    return Published(
+        record["headers"]["ce_id"], *map(stored.get, ("topic", "partition", "offset", "ticket", "handling"))
+    )
+
+
+def cancel(published: Published | str) -> None:
+    """Withdraws a delayed event, or that of a ticket. Raises `QuipuError` with the code `TOO_LATE` if it is due."""
+    ticket = published if isinstance(published, str) else published.ticket
+    if not ticket:
+        raise ValueError("the event is not delayed: publish it with `after` or `at`")
+    retry("cancel an event", lambda: nodes().send("DELETE", f"/v1/delayed/{quote(ticket, safe='')}"))
+
+
+class EventPublisher:
+    """Publishes typed events from code that is not asynchronous."""
+
+    def publish(
+        self, event_type: str | Enum, tenant_id: object, payload: Any, *, topic: str, **attributes: Unpack[Attributes]
+    ) -> str:
+        """The blocking form of `publish_event`."""
+        return publish(topic, payload, event_type=event_type, tenant_id=tenant_id, **attributes).event_id
+
+
+def get_publisher() -> EventPublisher:
+    """Returns a publisher. All publishers of a process share their connections."""
+    return EventPublisher()
+
+
+async def publish_event(
+    event_type: str | Enum, tenant_id: object, payload: Any, *, topic: str, **attributes: Unpack[Attributes]
+) -> str:
+    """Publishes a typed event as `publish` does, and returns its id. If cancelled, it may still be stored."""
+    return await asyncio.to_thread(get_publisher().publish, event_type, tenant_id, payload, topic=topic, **attributes)

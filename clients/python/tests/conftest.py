@@ -1,0 +1,51 @@
+"""Three nodes that require TLS and a token. The tests share them, each with its own topics."""
+
+import os
+import sys
+
+import pytest
+from cluster import Cluster
+from node import Process, until
+
+
+class HttpCluster(Cluster):
+    def reserve_listeners(self) -> dict[str, str]:
+        return super().reserve_listeners() | {"http": self.reserve_address()}
+
+    def python(self, *arguments: object, **variables: str) -> Process:
+        inherited = {name: os.environ[name] for name in ("PYTHONPATH", "QUIPU_URL", "QUIPU_TOKEN")}
+        return self.start([sys.executable, *arguments], **inherited | variables)
+
+    def figure(self, topic: str, name: str) -> list[int]:
+        """A figure of each queue of the topic."""
+        return [it[name] for it in self.query("queue", "list", f"--topic={topic}")]
+
+    def wait_settled(self, topic: str, queues: int = 1) -> None:
+        until(f"empty queues of {topic}", lambda: self.figure(topic, "state") == ["empty"] * queues)
+
+    def dead_letters(self, topic: str, *headers: str) -> list[tuple]:
+        letters = [(it["value"], dict(it["headers"])) for it in self.events(f"{topic}.dlq")]
+        return [(value, *(found.get(f"quipu-dlq-{it}") for it in headers)) for value, found in letters]
+
+
+@pytest.fixture(scope="session")
+def shared():
+    with HttpCluster(secure=True) as cluster:
+        yield cluster, cluster.token("service", "publish:*", "subscribe:*", "create:*", "join:*")
+
+
+@pytest.fixture
+def cluster(shared, monkeypatch):
+    cluster, token = shared
+    monkeypatch.setenv("QUIPU_URL", ",".join(f"https://{it['http']}" for it in cluster.listeners.values()))
+    monkeypatch.setenv("QUIPU_TLS_CA", cluster.environment["QUIPU_TLS_CA"])
+    monkeypatch.setenv("QUIPU_TOKEN", token)
+    yield cluster
+    print(cluster.output())
+    cluster.kill_programs()
+
+
+@pytest.fixture
+def topic(request, cluster):
+    """The name of a topic that does not exist yet."""
+    return request.node.name.replace("[", "-").rstrip("]")

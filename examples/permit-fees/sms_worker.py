@@ -1,0 +1,10 @@
+from quipu import ack, run, subscribe
+
+
+@subscribe("FeeUpdated")
+def on_fee_updated(event):
+    print(f"Permit fee is now ${event.payload['amount']}.")
+    ack(event)
+
+
+run()
