@@ -8,6 +8,7 @@ mod groups;
 mod http;
 mod kafka;
 mod load;
+mod queues;
 mod schemas;
 mod security;
 mod storage;
