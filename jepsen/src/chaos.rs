@@ -10,11 +10,11 @@ use crate::checker::{Checker, Report, Verdict};
 use crate::cluster::{Cluster, FaultEquipment, Lab};
 use crate::figures::Figures;
 use crate::history::{Event, Limits, Phase, Reader, Recorder, Start};
-use crate::initial_state::{Conditions, InitialState};
+use crate::initial_state::{Condition, Conditions, InitialState};
 use crate::nemesis::{Kind, Needs, Nemesis, Plan, Remarks};
 use crate::page;
 use crate::say::say;
-use crate::services::Services;
+use crate::services::{HABITS, QUEUE_HABITS, Services};
 use crate::workload::{self, Workload};
 
 /// Interval for polling the number of acknowledged records.
@@ -111,7 +111,10 @@ pub async fn run(options: &Options) -> Result<Outcome> {
     }
     say(&format!("{}: {} faults planned", name(options), plan.steps().len()));
     say(&format!("initial state: {state}"));
-    let services = state.has_services().then(|| Services::start(&recorder, &cluster, &dir));
+    let mut habits = Vec::new();
+    habits.extend(HABITS.into_iter().filter(|_| state.has_services()));
+    habits.extend(QUEUE_HABITS.into_iter().filter(|_| state.has_queues()));
+    let services = (!habits.is_empty()).then(|| Services::start(habits, &recorder, &cluster, &dir));
     let services = services.transpose()?;
     state.reach(&mut cluster, options.seed).await?;
     if options.tls {
@@ -154,6 +157,9 @@ fn initial_state(options: &Options) -> InitialState {
 
 /// Returns the reason why the clocks must be correct in this run, if any.
 fn clocks_obstacle(options: &Options) -> Option<String> {
+    if matches!(&options.conditions, Conditions::Exactly(all) if all.contains(&Condition::Queues)) {
+        return Some("with queues, they would make records early or late".to_owned());
+    }
     let of_tls = options.tls.then(|| "with --tls, they would make certificates invalid".to_owned());
     of_tls.or_else(FaultEquipment::clocks_obstacle)
 }

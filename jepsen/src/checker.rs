@@ -20,6 +20,7 @@ mod log;
 mod presence;
 mod producers;
 mod progress;
+mod queues;
 mod reads;
 mod replicas;
 mod report;
@@ -91,6 +92,7 @@ impl Checker {
             Box::new(cycles::Cycles::default()),
             Box::new(bystanders::Bystanders::default()),
             Box::new(services::Services::default()),
+            Box::new(queues::Queue::default()),
         ];
         Self {
             start: None,

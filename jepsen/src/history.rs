@@ -13,7 +13,7 @@ mod writer;
 pub use call::{Acks, Call, Membership, Stamp, Starts, Value};
 pub use event::{Event, Line};
 pub use observation::{
-    Fault, LeaderSeen, Note, Owned, Phase, ReplicaSeen, ServiceSeen, SizeSeen, Stage,
+    Fault, LeaderSeen, Note, Owned, Phase, ReplicaSeen, ServiceSeen, SizeSeen, Stage, Step,
     TopicSettings, TrimCause, Trimmed,
 };
 pub use outcome::{Batch, Effect, Failure, Outcome, Polled};

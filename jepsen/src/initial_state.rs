@@ -37,16 +37,20 @@ pub enum Condition {
     DefaultSettings,
     /// Typical user services run from before the cluster starts until the end of the run.
     Services,
+    /// Publishers and receivers use a queue, and are killed repeatedly. It is never drawn, because
+    /// its checks need correct clocks.
+    Queues,
 }
 
 /// The conditions, each with its name and its probability in thirds.
-const ALL: [(Condition, &str, u64); 6] = [
+const ALL: [(Condition, &str, u64); 7] = [
     (Condition::Grown, "grown", 1),
     (Condition::WrongClocks, "wrong-clocks", 1),
     (Condition::SmallDisks, "small-disks", 1),
     (Condition::Restarted, "restarted", 1),
     (Condition::DefaultSettings, "default-settings", 1),
     (Condition::Services, "services", 1),
+    (Condition::Queues, "queues", 0),
 ];
 
 /// Which conditions a run begins with.
@@ -78,7 +82,8 @@ impl InitialState {
     #[must_use]
     pub fn draw(seed: u64, nodes: u64, wanted: &Conditions) -> Self {
         let mut rng = Rng::seeded(seed ^ SALT);
-        let drawn = ALL.map(|(condition, _, of_three)| (condition, rng.below(3) < of_three));
+        let drawn = ALL
+            .map(|(condition, _, of_three)| (condition, of_three > 0 && rng.below(3) < of_three));
         let conditions: Vec<Condition> = match wanted {
             Conditions::Drawn => drawn.iter().filter(|it| it.1).map(|(it, _)| *it).collect(),
             Conditions::Exactly(conditions) => conditions.clone(),
@@ -118,6 +123,10 @@ impl InitialState {
 
     pub(crate) fn has_services(&self) -> bool {
         self.conditions.contains(&Condition::Services)
+    }
+
+    pub(crate) fn has_queues(&self) -> bool {
+        self.conditions.contains(&Condition::Queues)
     }
 
     pub(crate) fn has_default_settings(&self) -> bool {
@@ -207,9 +216,10 @@ mod tests {
         let draw = |seed| InitialState::draw(seed, 3, &Conditions::Drawn);
         assert_eq!(draw(7), draw(7));
         let all: Vec<_> = (0..300).map(draw).collect();
-        for (condition, name, _) in ALL {
+        for (condition, name, of_three) in ALL {
             let count = all.iter().filter(|it| it.conditions.contains(&condition)).count();
-            assert!((60..150).contains(&count), "{name}: {count} of 300");
+            let expected = if of_three == 0 { 0..1 } else { 60..150 };
+            assert!(expected.contains(&count), "{name}: {count} of 300");
         }
         assert!(all.iter().any(|state| state.conditions.is_empty()));
     }

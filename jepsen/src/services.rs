@@ -22,7 +22,8 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::cluster::{Cluster, GUEST, Servers};
-use crate::history::{Event, Note, Partition, Recorder, ServiceSeen, Session};
+use crate::history::{Event, Note, Partition, Recorder, ServiceSeen, Session, Step};
+use crate::queues::{self, QUEUE};
 use crate::say::say;
 
 /// The topic that the services publish to and consume.
@@ -54,17 +55,19 @@ const LIVES_MAX: u64 = 1_000;
 
 /// A usage pattern of a service.
 #[derive(Clone, Copy, Debug)]
-struct Habit {
+pub(crate) struct Habit {
     name: &'static str,
     /// Whether the service consumes events. Otherwise it publishes them.
     reads: bool,
     /// Maximum time for which an event may wait for the service while no fault is active.
     patience: Duration,
+    /// Whether it uses the queue. Its processes then get SIGKILL, and sooner.
+    uses_queue: bool,
 }
 
 /// The usage patterns of all services. A service that causes delays through its own behaviour is
 /// allowed more time per event.
-const HABITS: [Habit; 5] = [
+pub(crate) const HABITS: [Habit; 5] = [
     Habit::new("publishes", false, 8),
     Habit::new("pipes", false, 60),
     Habit::new("blocks", true, 8),
@@ -72,15 +75,25 @@ const HABITS: [Habit; 5] = [
     Habit::new("forgets", true, 40),
 ];
 
+/// The publishers and the receivers of [`queues`].
+pub(crate) const QUEUE_HABITS: [Habit; 2] = [
+    Habit { uses_queue: true, ..Habit::new("enqueues", false, 0) },
+    Habit { uses_queue: true, ..Habit::new(QUEUE, true, 0) },
+];
+
 impl Habit {
     const fn new(name: &'static str, reads: bool, seconds: u64) -> Self {
-        Self { name, reads, patience: Duration::from_secs(seconds) }
+        Self { name, reads, patience: Duration::from_secs(seconds), uses_queue: false }
+    }
+
+    const fn has_group(self) -> bool {
+        self.reads && !self.uses_queue
     }
 
     fn started(self) -> Note {
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         Note::Started {
-            attempts: if self.reads { ATTEMPTS.into() } else { 0 },
+            attempts: if self.has_group() { ATTEMPTS.into() } else { 0 },
             patience_ms: ms(self.patience),
             silence_ms: ms(self.patience.max(SESSION_TIMEOUT * 3 / 2)),
         }
@@ -90,6 +103,7 @@ impl Habit {
 /// The running services. Dropping this value kills them.
 #[derive(Debug)]
 pub(crate) struct Services {
+    habits: Vec<Habit>,
     recorder: Recorder,
     processes: Arc<Mutex<Vec<Process>>>,
     /// The monitoring task, which is aborted when this value is dropped.
@@ -98,10 +112,15 @@ pub(crate) struct Services {
 
 impl Services {
     /// Starts the services. The cluster does not need to be running yet.
-    pub(crate) fn start(recorder: &Recorder, cluster: &Cluster, dir: &Path) -> Result<Self> {
+    pub(crate) fn start(
+        habits: Vec<Habit>,
+        recorder: &Recorder,
+        cluster: &Cluster,
+        dir: &Path,
+    ) -> Result<Self> {
         let (program, servers) = (program()?, cluster.operator());
         let mut processes = Vec::new();
-        for (place, habit) in (0..).zip(HABITS) {
+        for (place, &habit) in (0..).zip(&habits) {
             for second in [0, 1] {
                 let lab = cluster.lab().filter(|_| second > 0);
                 let mut words = lab.map(|lab| lab.at(GUEST)).unwrap_or_default();
@@ -120,8 +139,8 @@ impl Services {
         }
         let processes = Arc::new(Mutex::new(processes));
         let mut watching = JoinSet::new();
-        watching.spawn(watch(processes.clone(), recorder.clone(), servers));
-        Ok(Self { recorder: recorder.clone(), processes, _watching: watching })
+        watching.spawn(watch(habits.clone(), processes.clone(), recorder.clone(), servers));
+        Ok(Self { habits, recorder: recorder.clone(), processes, _watching: watching })
     }
 
     /// Pauses or resumes the second process of each service.
@@ -141,7 +160,12 @@ impl Services {
     pub(crate) async fn finish(self, client: &Client) -> Result<()> {
         self.end(|habit| !habit.reads).await?;
         let handled = until("all events to be handled", HANDLE_WAIT, async || {
-            for habit in HABITS.iter().filter(|habit| habit.reads) {
+            if self.habits.iter().any(|habit| habit.uses_queue) {
+                for queue in client.queues().describe(Some(queues::TOPIC), Some(QUEUE)).await? {
+                    ensure!(queue.unavailable.is_empty() && queue.unsettled() == 0, "{queue:?}");
+                }
+            }
+            for habit in self.habits.iter().filter(|habit| habit.has_group()) {
                 let group = client.admin().describe_group(habit.name).await?;
                 let lag: Option<u64> = group.partitions.iter().map(|it| it.lag).sum();
                 ensure!(lag == Some(0), "{}: {:?}", habit.name, group.partitions);
@@ -153,7 +177,8 @@ impl Services {
             say(&format!("{late:#}"));
         }
         self.end(|_| true).await?;
-        self.letters(client).await
+        self.letters(client, TOPIC).await?;
+        self.letters(client, queues::TOPIC).await
     }
 
     async fn end(&self, is_selected: impl Fn(Habit) -> bool) -> Result<()> {
@@ -170,8 +195,8 @@ impl Services {
         .await
     }
 
-    async fn letters(&self, client: &Client) -> Result<()> {
-        let mut letters = match DeadLetters::new(client).open(&format!("{TOPIC}.dlq")).await {
+    async fn letters(&self, client: &Client, topic: &str) -> Result<()> {
+        let mut letters = match DeadLetters::new(client).open(&format!("{topic}.dlq")).await {
             Err(error) if error.is_not_found() => return Ok(()),
             letters => letters?,
         };
@@ -179,7 +204,10 @@ impl Services {
             let letter = letter?;
             let place = (letter.group.as_deref(), letter.partition, letter.offset);
             let (Some(group), Some(index), Some(offset)) = place else { continue };
-            let note = Note::GivenUp { partition: partition(index), offset };
+            let note = match group {
+                QUEUE => Note::Queue { record: (index, offset), step: Step::Dead },
+                _ => Note::GivenUp { partition: partition(index), offset },
+            };
             self.recorder.observe(None, seen(group, note));
         }
         Ok(())
@@ -206,17 +234,23 @@ fn seen(name: &str, note: Note) -> Event {
     Event::Service(ServiceSeen { name: name.to_owned(), note })
 }
 
-/// Records the services' output, and sends SIGTERM to one process after another.
-async fn watch(processes: Arc<Mutex<Vec<Process>>>, recorder: Recorder, servers: Servers) {
+/// Records the services' output, and stops one process after another.
+async fn watch(
+    habits: Vec<Habit>,
+    processes: Arc<Mutex<Vec<Process>>>,
+    recorder: Recorder,
+    servers: Servers,
+) {
     let mut client = None;
     loop {
         tokio::time::sleep(PACE).await;
         // Fetch the offsets before reading the output, so that the events that led to an offset are
         // recorded before it.
-        let asked = tokio::time::timeout(ASK_WAIT, positions(&mut client, &servers)).await;
+        let asked = tokio::time::timeout(ASK_WAIT, positions(&habits, &mut client, &servers)).await;
         let mut processes = processes.lock();
         for (place, process) in (0..).zip(processes.iter_mut()) {
-            let is_old = process.started.elapsed() > LIFE + place * LIFE_MORE;
+            let life = if process.habit.uses_queue { LIFE / 2 } else { LIFE };
+            let is_old = process.started.elapsed() > life + place * LIFE_MORE;
             let asked = if is_old { process.terminate() } else { Ok(()) };
             if let Err(error) = asked.and_then(|()| process.poll_output()) {
                 say(&format!("{}: {error:#}", process.habit.name));
@@ -230,13 +264,17 @@ async fn watch(processes: Arc<Mutex<Vec<Process>>>, recorder: Recorder, servers:
 
 /// Fetches the committed offsets of all groups. The result is empty while the cluster does not
 /// respond.
-async fn positions(client: &mut Option<Client>, servers: &Servers) -> Vec<(&'static str, Note)> {
+async fn positions(
+    habits: &[Habit],
+    client: &mut Option<Client>,
+    servers: &Servers,
+) -> Vec<(&'static str, Note)> {
     if client.is_none() {
         *client = servers.connect().await.ok();
     }
     let mut found = Vec::new();
     let Some(client) = client else { return found };
-    for habit in HABITS.iter().filter(|habit| habit.reads) {
+    for habit in habits.iter().filter(|habit| habit.has_group()) {
         let stored = client.admin().fetch_offsets(habit.name).await.unwrap_or_default();
         let notes = stored.into_iter().map(|(name, stored)| {
             let note =
@@ -314,9 +352,9 @@ impl Process {
         Ok(())
     }
 
-    fn terminate(&self) -> Result<()> {
-        let child = self.child.as_ref().filter(|_| !self.is_paused);
-        child.map_or(Ok(()), |child| signal::terminate(child.id()))
+    fn terminate(&mut self) -> Result<()> {
+        let Some(child) = self.child.as_mut().filter(|_| !self.is_paused) else { return Ok(()) };
+        if self.habit.uses_queue { Ok(child.kill()?) } else { signal::terminate(child.id()) }
     }
 
     /// Records the process's new output, and restarts the process if it has exited.

@@ -94,6 +94,11 @@ anomalies! {
     FencedAppend = "P5", "fenced-append", "A record of an older producer epoch is stored after a record of a newer epoch.";
     GapAccepted = "P6", "gap-accepted", "An append that skipped sequence numbers was accepted.";
     SharedProducerId = "P7", "shared-producer-id", "A producer id was issued twice.";
+    RecordLost = "Q1", "record-lost", "A record of a queue was neither acked nor kept as a dead letter.";
+    DeliveredAfterAck = "Q2", "delivered-after-ack", "A queue delivered a record again after confirming its ack.";
+    AckedAndDead = "Q3", "acked-and-dead", "A record of a queue has a dead letter although a handler's ack was confirmed.";
+    KeyOrder = "Q4", "key-order", "A queue delivered a record while an earlier record of its key was unsettled.";
+    Early = "Q5", "early", "A queue delivered a delayed record before its due time.";
     LogStartWentBack = "R1", "log-start-went-back", "The log start decreased.";
     DeletedTooEarly = "R2", "deleted-too-early", "Records were deleted although no rule allowed their deletion.";
     BelowStart = "R3", "read-below-start", "A read below the log start got a wrong response, or a read inside the log got an \

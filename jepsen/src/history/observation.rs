@@ -219,6 +219,32 @@ pub enum Note {
         /// The message.
         text: String,
     },
+    /// Something happened to a record of the queue.
+    Queue {
+        /// The record's partition and offset.
+        record: (u32, u64),
+        step: Step,
+    },
+}
+
+/// A step of a record through a queue. Times are on the wall clock that all clients share.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum Step {
+    /// Its publisher got the acknowledgement.
+    Published { key: u64, due_ms: Option<i64> },
+    /// A call that started at `requested_ms` returned it.
+    Delivered { requested_ms: i64, at_ms: i64 },
+    /// A handler is about to send an ack.
+    Acking { lock: u64, at_ms: i64 },
+    /// That ack removed it from the queue.
+    Acked { at_ms: i64 },
+    /// That ack had no effect.
+    LockLost { lock: u64 },
+    /// A receiver is about to store its dead letter.
+    Exhausted { at_ms: i64 },
+    /// Its dead letter was read at the end of the run.
+    Dead,
 }
 
 /// Partitions that a member was assigned, released or lost.

@@ -59,3 +59,17 @@ fn services_as_users_write_them_handle_every_event() -> Result<()> {
     run(3, &["--begin", "services", "--faults", "kill,partition,new-addresses", "--seed", "7"])
         .map(drop)
 }
+
+#[test]
+#[ignore = "long: two minutes"]
+fn a_queue_settles_every_record_while_leaders_receivers_and_clusters_are_killed() -> Result<()> {
+    let faults = ["--begin", "queues", "--faults", "kill-leader,kill-all"];
+    let (result, _) = run(2, &[&faults[..], &["--rate", "250", "--seed", "9"]].concat())?;
+    let notes = &result["report"]["notes"];
+    for (name, least) in
+        [("records", 1_000), ("delayed", 100), ("redelivered", 100), ("dead_letters", 10)]
+    {
+        assert!(notes[format!("queue_{name}")].as_u64() >= Some(least), "{name}: {notes}");
+    }
+    Ok(())
+}

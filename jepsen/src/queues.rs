@@ -1,0 +1,115 @@
+//! The publishers and receivers of a queue, which run as processes of `chaos-service`.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use futures::future::try_join_all;
+use quipu_client::queue::{Locked, NewQueue, SettleOutcome};
+use quipu_client::{Client, NewRecord, NewTopic};
+use quipu_runtime::Rng;
+use quipu_worker::{DeadLetterWriter, Failure};
+use tokio::time::sleep;
+
+use crate::history::{Note, Step};
+
+/// The topic of the queue.
+pub(crate) const TOPIC: &str = "tasks";
+/// The name of the queue, and of the service that receives from it.
+pub(crate) const QUEUE: &str = "receives";
+const SETTINGS: [(&str, &str); 4] =
+    [("order", "key"), ("lock", "3s"), ("max-deliveries", "3"), ("first-pause", "100ms")];
+/// Few keys, so that most retries block later records.
+const KEYS: u64 = 32;
+/// The pause after each round of ten records.
+const PACE: Duration = Duration::from_millis(250);
+
+/// Writes a note to the log of the process.
+type Log = fn(&Note) -> Result<()>;
+
+/// Creates the topic and its queue.
+pub(crate) async fn create(client: &Client) -> Result<()> {
+    client.admin().create_topic(NewTopic::new(TOPIC).partitions(3)).await?;
+    let queue = NewQueue::new(TOPIC, QUEUE);
+    let queue = SETTINGS.into_iter().fold(queue, |queue, (key, value)| queue.set(key, value));
+    client.queues().declare(queue).await?;
+    Ok(())
+}
+
+/// Publishes records, and delays one in ten by up to 10 s.
+///
+/// # Errors
+/// The first failure, after which the process is restarted.
+pub async fn publish(client: &Client, log: Log) -> Result<()> {
+    let publish_one = async |is_delayed: bool| {
+        let mut rng = Rng::from_entropy();
+        let key = rng.below(KEYS);
+        let due_ms = is_delayed.then(|| client.now().get() + rng.below(10_000).cast_signed());
+        let mut record = NewRecord::new(TOPIC, "task").key(key.to_string());
+        if let Some(due_ms) = due_ms {
+            record = record.header("quipu-due", due_ms.to_string());
+        }
+        let receipt = client.publish(record).await?;
+        let record = (receipt.partition, receipt.offset.context("the offset is not known")?);
+        log(&Note::Queue { record, step: Step::Published { key, due_ms } })
+    };
+    loop {
+        try_join_all((0..10).map(|number| publish_one(number == 0))).await?;
+        sleep(PACE).await;
+    }
+}
+
+/// Runs four receivers.
+///
+/// # Errors
+/// As [`publish`].
+pub async fn receive(client: &Client, log: Log) -> Result<()> {
+    let writer = DeadLetterWriter::new(client)?;
+    let receive = async || -> Result<()> {
+        let mut receiver = client.queues().receiver([(TOPIC, QUEUE)]);
+        loop {
+            let requested_ms = client.now().get();
+            let records = receiver.receive(16, Duration::MAX).await?;
+            try_join_all(records.iter().map(|it| handle(client, &writer, it, requested_ms, log)))
+                .await?;
+        }
+    };
+    try_join_all((0..4).map(|_| receive())).await.map(drop)
+}
+
+/// Acks most records. Some fail or outlast their lock, either at random or at every delivery.
+async fn handle(
+    client: &Client,
+    writer: &DeadLetterWriter,
+    locked: &Locked,
+    requested_ms: i64,
+    log: Log,
+) -> Result<()> {
+    let (receipt, lock, now) = (&locked.receipt, locked.receipt.lock, || client.now().get());
+    let note = |step| log(&Note::Queue { record: (receipt.partition, receipt.offset), step });
+    note(Step::Delivered { requested_ms, at_ms: now() })?;
+    if !locked.is_exhausted {
+        let mut rng = Rng::from_entropy();
+        sleep(if rng.below(200) == 0 { locked.lock_time } else { Duration::from_millis(20) }).await;
+        let settlement = match (receipt.offset % 200, rng.below(100)) {
+            (7, _) => return Ok(()),
+            (13, _) | (_, 0..10) => receipt.nack(),
+            (_, 10) => receipt.reject(),
+            (_, 11) => receipt.defer(PACE),
+            _ => {
+                note(Step::Acking { lock, at_ms: now() })?;
+                return match client.queues().settle_one(receipt.ack()).await? {
+                    SettleOutcome::Done => note(Step::Acked { at_ms: now() }),
+                    SettleOutcome::LockLost => note(Step::LockLost { lock }),
+                    _ => Ok(()),
+                };
+            }
+        };
+        if client.queues().settle_one(settlement).await? != SettleOutcome::Exhausted {
+            return Ok(());
+        }
+    }
+    note(Step::Exhausted { at_ms: now() })?;
+    // The writer logs a failure, and the record is then delivered again.
+    let _ = writer.settle(locked, Failure::new("chaos", "the task failed")).await;
+    Ok(())
+}
