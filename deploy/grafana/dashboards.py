@@ -23,6 +23,7 @@ CLUSTER = 'job=~"$job",cluster=~"$cluster"'
 NODE = f'{CLUSTER},instance=~"$node"'
 TOPIC = f'{CLUSTER},topic=~"$topic"'
 GROUP = f'{CLUSTER},group=~"$group",topic=~"$topic"'
+QUEUE = f'{CLUSTER},topic=~"$topic"'
 SERVICE = 'cluster=~"$cluster",service=~"$service"'
 RATE = "[$__rate_interval]"
 
@@ -327,6 +328,21 @@ CONSUMERS = Dashboard(
                 Query(f'sum by (group) (increase(quipu_group_unread_deleted_total{{{CLUSTER},group=~"$group"}}{RATE}))',
                       "{{group}}"),
             ], "Records that were deleted before the group read them.", runbooks=["ConsumerLostData"]),
+        ]),
+        Row("Queues", [
+            graph("Unsettled records", [
+                Query(f"sum by (queue, topic, state) (quipu_queue_records{{{QUEUE}}})", "{{queue}} {{topic}} {{state}}"),
+            ], "Records that each queue has not settled, by state.", width=12, runbooks=["QueueStalled"]),
+            graph("Longest wait of a ready record", [
+                Query(f"max by (queue, topic) (quipu_queue_oldest_seconds{{{QUEUE}}})", "{{queue}} {{topic}}"),
+            ], "It grows while a queue has no receivers, or too few.", "s", width=12, runbooks=["QueueStalled"]),
+            graph("Full partitions", [
+                Query(f"sum by (queue, topic) (quipu_queue_full{{{QUEUE}}})", "{{queue}} {{topic}}"),
+            ], "Partitions in which later records wait in the log, even if they are due.", width=12,
+                  runbooks=["QueueFull"]),
+            graph("Deleted before they were settled", [
+                Query(f"sum by (queue, topic) (increase(quipu_queue_lost_total{{{QUEUE}}}{RATE}))", "{{queue}} {{topic}}"),
+            ], "Unsettled records that retention or a trim deleted.", width=12, runbooks=["QueueLostData"]),
         ]),
     ],
 )

@@ -101,6 +101,45 @@ groups:
           description: 'In the last fifteen minutes, retention, compaction or a manual trim deleted about {{ $value | humanize }} records that group {{ $labels.group }} had not read. The group will never receive them.'
           runbook_url: https://quipu.example/docs/runbooks/ConsumerLostData.md
 
+  - name: quipu.queues
+    rules:
+      - alert: QueueStalled
+        expr: max by (cluster, topic, queue) (quipu_queue_oldest_seconds) > 600
+        for: 5m
+        labels:
+          severity: critical
+          component: quipu
+        annotations:
+          summary: 'Queue {{ $labels.queue }} of {{ $labels.topic }} is not being received'
+          description: 'A record in queue {{ $labels.queue }} of topic {{ $labels.topic }} has been ready for {{ $value | humanizeDuration }}, and no receiver has taken it.'
+          runbook_url: https://quipu.example/docs/runbooks/QueueStalled.md
+
+      - alert: QueueFull
+        expr: sum by (cluster, topic, queue) (quipu_queue_full) > 0
+        for: 5m
+        labels:
+          severity: warning
+          component: quipu
+        annotations:
+          summary: 'Queue {{ $labels.queue }} of {{ $labels.topic }} is full'
+          description: 'In {{ $value }} of its partitions, queue {{ $labels.queue }} of topic {{ $labels.topic }} tracks as many unsettled records as it can. Later records wait in the log, even if they are due.'
+          runbook_url: https://quipu.example/docs/runbooks/QueueFull.md
+
+      # A new leader starts a series, whose first sample may already include a loss.
+      - alert: QueueLostData
+        expr: |-
+          sum by (cluster, topic, queue) (
+            (quipu_queue_lost_total unless last_over_time(quipu_queue_lost_total[10m] offset 15m))
+            or increase(quipu_queue_lost_total[15m])
+          ) > 0
+        labels:
+          severity: critical
+          component: quipu
+        annotations:
+          summary: 'Records of {{ $labels.topic }} were deleted before queue {{ $labels.queue }} settled them'
+          description: 'In the last fifteen minutes, retention or a manual trim deleted about {{ $value | humanize }} records of topic {{ $labels.topic }} that queue {{ $labels.queue }} had not settled.'
+          runbook_url: https://quipu.example/docs/runbooks/QueueLostData.md
+
   # Metrics reported by services that use the client crate.
   - name: quipu.applications
     rules:

@@ -104,6 +104,7 @@ class Lab:
         lines = "".join(f'{{"amount":{amount}}}\n' for amount in range(400))
         self.run("pub", "fees", input=lines)
         self.run("sub", "fees", "--group", "archive", "--from", "start", "-n", 150)
+        self.run("queue", "create", "refunds", "--topic", "fees", "--types", "FeeRefunded")
         self.run("pub", "audit", input=lines)
         self.run("topic", "trim", "audit", "--partition", 0, "--before", 100, "--yes")
         self.run("sub", "audit", "--group", "auditors", "--from", "start", "-n", 300)

@@ -1,0 +1,82 @@
+# promtool test rules queues.yaml: cases in which each alert must and must not fire.
+
+rule_files:
+  - ../rules.yaml
+
+evaluation_interval: 1m
+
+tests:
+  - name: 'QueueStalled: fires after five minutes above the limit'
+    interval: 1m
+    input_series:
+      - series: 'quipu_queue_oldest_seconds{cluster="a",topic="fees",queue="billing",job="quipu",instance="quipu-1"}'
+        values: '590x10 900x10'
+    alert_rule_test:
+      - alertname: QueueStalled
+        eval_time: 14m
+        exp_alerts: []
+      - alertname: QueueStalled
+        eval_time: 17m
+        exp_alerts:
+          - exp_labels: {component: quipu, severity: critical, cluster: a, topic: fees, queue: billing}
+            exp_annotations:
+              summary: 'Queue billing of fees is not being received'
+              description: 'A record in queue billing of topic fees has been ready for 15m 0s, and no receiver has taken it.'
+              runbook_url: https://quipu.example/docs/runbooks/QueueStalled.md
+
+  - name: 'QueueFull: a short time at the bound does not fire'
+    interval: 1m
+    input_series:
+      - series: 'quipu_queue_full{cluster="a",topic="fees",queue="billing",job="quipu",instance="quipu-1"}'
+        values: '1x3 0x3 2x10'
+    alert_rule_test:
+      - alertname: QueueFull
+        eval_time: 3m
+        exp_alerts: []
+      - alertname: QueueFull
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {component: quipu, severity: warning, cluster: a, topic: fees, queue: billing}
+            exp_annotations:
+              summary: 'Queue billing of fees is full'
+              description: 'In 2 of its partitions, queue billing of topic fees tracks as many unsettled records as it can. Later records wait in the log, even if they are due.'
+              runbook_url: https://quipu.example/docs/runbooks/QueueFull.md
+
+  - name: 'QueueLostData: fires immediately and clears after fifteen minutes'
+    interval: 1m
+    input_series:
+      - series: 'quipu_queue_lost_total{cluster="a",topic="fees",queue="billing",job="quipu",instance="quipu-1"}'
+        values: '0x30 40x40'
+    alert_rule_test:
+      - alertname: QueueLostData
+        eval_time: 30m
+        exp_alerts: []
+      - alertname: QueueLostData
+        eval_time: 32m
+        exp_alerts:
+          - exp_labels: {component: quipu, severity: critical, cluster: a, topic: fees, queue: billing}
+            exp_annotations:
+              summary: 'Records of fees were deleted before queue billing settled them'
+              description: 'In the last fifteen minutes, retention or a manual trim deleted about 40 records of topic fees that queue billing had not settled.'
+              runbook_url: https://quipu.example/docs/runbooks/QueueLostData.md
+      - alertname: QueueLostData
+        eval_time: 50m
+        exp_alerts: []
+
+  - name: 'QueueLostData: a loss before the first scrape of a new leader'
+    interval: 1m
+    input_series:
+      - series: 'quipu_queue_lost_total{cluster="a",topic="fees",queue="billing",job="quipu",instance="quipu-1"}'
+        values: '_x30 40x40'
+    alert_rule_test:
+      - alertname: QueueLostData
+        eval_time: 32m
+        exp_alerts:
+          - exp_labels: {component: quipu, severity: critical, cluster: a, topic: fees, queue: billing}
+            exp_annotations:
+              summary: 'Records of fees were deleted before queue billing settled them'
+              description: 'In the last fifteen minutes, retention or a manual trim deleted about 40 records of topic fees that queue billing had not settled.'
+              runbook_url: https://quipu.example/docs/runbooks/QueueLostData.md
+      - alertname: QueueLostData
+        eval_time: 50m
+        exp_alerts: []
