@@ -1,0 +1,152 @@
+#!/usr/bin/env python3
+"""Measures queues on three nodes with default settings. RabbitMQ needs Go and Debian's rabbitmq-server.
+
+    cargo build --release && cargo build --release -p quipu-benches --bin queue_pace
+    python3 benches/queues.py --baseline OLDER_QUIPU [receive] [publish] [memory]
+
+The rounds of the contenders alternate. Each figure is a median, followed by the lowest and the highest.
+"""
+
+import argparse
+import re
+import socket
+import statistics
+import subprocess
+import sys
+import time
+from functools import partial
+from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parents[1] / "tests/kafka"))
+import node
+from cluster import NODES, Cluster
+from node import ROOT, until
+
+RABBITMQ = Path("/usr/lib/rabbitmq/bin")
+
+
+def cluster_of(binary: Path) -> Cluster:
+    node.QUIPU, cluster = binary, Cluster()
+    cluster.settings = ["cluster.form-after=0s"]
+    return cluster
+
+
+def report(name: str, values: list[float], digits: int = 0) -> None:
+    median, low, high = (f"{it(values):,.{digits}f}" for it in (statistics.median, min, max))
+    print(f"{name}: {median} ({low} to {high})", flush=True)
+
+
+def compare(args, contenders: dict, ratios: list[tuple[str, str]]) -> None:
+    rates = {name: [] for name in contenders}
+    for number in range(args.rounds):
+        for name in reversed(rates) if number % 2 else rates:
+            rates[name].append(contenders[name]())
+    for name, values in rates.items():
+        report(f"{name} (records/s)", values)
+    for ours, theirs in ratios:
+        report(f"{ours} / {theirs}", [a / b for a, b in zip(rates[ours], rates[theirs])], 2)
+
+
+def start_rabbitmq(cluster: Cluster) -> str:
+    """Starts three nodes with their own name service, and returns the address of the last."""
+
+    def free_port() -> str:
+        return cluster.reserve_address().split(":")[1]
+
+    def listens(port: str) -> bool:
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", int(port))) == 0
+
+    cluster.environment |= {"ERL_EPMD_PORT": free_port(), "ERL_EPMD_ADDRESS": "127.0.0.1"}
+    cluster.start(["epmd"])
+    for number in NODES:
+        port, base = free_port(), f"{cluster.home}/rabbitmq-{number}"
+        lines = [f"listeners.tcp.1 = 127.0.0.1:{port}", "distribution.listener.interface = 127.0.0.1"]
+        lines += ["cluster_formation.classic_config.nodes.1 = r1@localhost"]
+        Path(f"{base}.conf").write_text("\n".join(lines) + "\n")
+        paths = ("CONF_ENV_FILE", "ENABLED_PLUGINS_FILE", "MNESIA_BASE", "LOG_BASE")
+        settings = {name: f"{base}-{name}" for name in paths}
+        settings |= {"CONFIG_FILE": f"{base}.conf", "NODENAME": f"r{number}@localhost", "DIST_PORT": free_port()}
+        cluster.start([RABBITMQ / "rabbitmq-server"], **{f"RABBITMQ_{name}": it for name, it in settings.items()})
+        until("RabbitMQ", partial(listens, port))
+    cluster.run([RABBITMQ / "rabbitmqctl", "--node=r1@localhost", "await_online_nodes", "3"])
+    print("RabbitMQ", *cluster.run([RABBITMQ / "rabbitmqctl", "version"]))
+    return f"127.0.0.1:{port}"
+
+
+def receive(args):
+    """One process with empty handlers consumes a backlog of records of 256 bytes."""
+    with cluster_of(args.quipu) as cluster:
+        subprocess.run(["go", "build", "-buildvcs=false", "-o", cluster.home / "bin"], cwd=ROOT / "benches/amqp", check=True)
+        address, sizes = start_rabbitmq(cluster), [str(args.records), str(args.seconds)]
+
+        def quipu(kind: str, topic: str) -> float:
+            rate = float(*cluster.run([args.client, kind, topic, *sizes]))
+            cluster.quipu(kind, "delete", "bench", "--yes")
+            return rate
+
+        def rabbitmq(prefetch: int) -> float:
+            return float(*cluster.run(["amqp", address, str(args.rabbitmq_records), str(prefetch)]))
+
+        peers = {f"RabbitMQ, prefetch {it}": partial(rabbitmq, it) for it in (256, 2000)}
+        contenders, ratios = dict(peers), []
+        for partitions in (1, 12):
+            topic = f"partitions-{partitions}"
+            cluster.quipu("topic", "create", topic, f"--partitions={partitions}")
+            cluster.run([args.client, "fill", topic, *sizes])
+            contenders |= {f"{kind}, {topic}": partial(quipu, kind, topic) for kind in ("queue", "group")}
+            ratios += [(f"queue, {topic}", other) for other in (f"group, {topic}", *peers)]
+        compare(args, contenders, ratios)
+
+
+def publish(args):
+    """The same client publishes to a topic without queues, on this build and on the baseline."""
+    if not args.baseline:
+        return print("publish: skipped, because it needs --baseline")
+
+    def rate(cluster: Cluster) -> float:
+        options = [f"--servers={cluster.environment['QUIPU_SERVERS']}", "--warmup=1s", f"--duration={args.seconds}s"]
+        result = old.query("bench", "--record-bytes=256", *options)
+        assert result["failed"] == 0, result
+        return result["records_per_second"]
+
+    with cluster_of(args.quipu) as new, cluster_of(args.baseline) as old:
+        contenders = {"publish": partial(rate, new), "publish, baseline": partial(rate, old)}
+        compare(args, contenders, [tuple(contenders)])
+
+
+def memory(args):
+    """The resident memory of each node, before and after a queue admits delayed records."""
+
+    def resident() -> list[float]:
+        # The allocator returns free memory within 10 s.
+        time.sleep(3 * args.seconds)
+        texts = (Path(f"/proc/{it.child.pid}/status").read_text() for it in cluster.nodes.values())
+        return [int(re.search(r"VmRSS:\s*(\d+)", text)[1]) / 1024 for text in texts]
+
+    def delayed() -> int:
+        return cluster.query("queue", "describe", "bench")["delayed"]
+
+    with cluster_of(args.quipu) as cluster:
+        cluster.quipu("topic", "create", "later", "--partitions=36")
+        cluster.run([args.client, "delay", "later", str(args.records), "0"])
+        before = resident()
+        cluster.quipu("queue", "create", "bench", "--topic=later")
+        until("an entry for each record", lambda: delayed() == args.records)
+        after = resident()
+        report(f"a node with {args.records:,} entries (MiB)", after)
+        report("more than without the queue (MiB)", [a - b for a, b in zip(after, before)])
+
+
+if __name__ == "__main__":
+    parts = {it.__name__: it for it in (receive, publish, memory)}
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("parts", nargs="*", default=list(parts))
+    release = ROOT / "target/release"
+    for flag, default in {"quipu": release / "quipu", "client": release / "queue_pace", "baseline": None}.items():
+        parser.add_argument(f"--{flag}", type=lambda it: Path(it).absolute(), default=default, metavar="BINARY")
+    for flag, default in {"rounds": 3, "seconds": 4, "records": 1_000_000, "rabbitmq-records": 50_000}.items():
+        parser.add_argument(f"--{flag}", type=int, default=default)
+    arguments = parser.parse_args()
+    for part in arguments.parts:
+        parts[part](arguments)
