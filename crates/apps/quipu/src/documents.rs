@@ -148,7 +148,8 @@ fn settings_that_are_shown_are_settings() {
 fn rust_that_is_shown_is_compiled() {
     let tested = concat!(
         include_str!("../../../sdk/client/src/lib.rs"),
-        include_str!("../../../sdk/events/src/lib.rs")
+        include_str!("../../../sdk/events/src/lib.rs"),
+        include_str!("../../outbox/src/lib.rs")
     );
     for (place, block) in blocks_in("rust") {
         let path = place.split(':').next().unwrap();
