@@ -36,7 +36,7 @@ def test_the_result_of_a_handler_decides_the_verdict(cluster, topic):
             if event.payload == "reject":
                 raise Reject("invalid")
             if seen == ["defer1"]:
-                raise Defer(0.01)
+                raise Defer(-1)
             if seen[-1] == "hang1":
                 await asyncio.Event().wait()
 
@@ -66,6 +66,7 @@ def test_a_record_stays_if_its_dead_letter_is_denied(cluster, topic):
     )
     service = cluster.python("-c", program, QUIPU_TOKEN=cluster.token("reader", f"subscribe:{topic}", "join:q"))
     until("the errors of settle and receive", lambda: service.read("err").count("DENIED") >= 2)
+    until("the state", lambda: cluster.figure(topic, "state") == ["stuck"])
     service.stop()
     assert cluster.figure(topic, "unsettled") == [1]
 
@@ -126,8 +127,29 @@ def test_a_stop_waits_for_handlers_and_nacks_those_that_hang(cluster, topic, nam
     service = cluster.python("-c", program)
     until("both handlers", lambda: len(service.lines()) == 2)
     service.child.send_signal(signal.Signals[name])
+    time.sleep(0.2)
+    if name == "SIGTERM":
+        service.child.terminate()
     service.finish()
     assert cluster.figure(topic, "unsettled") + cluster.figure(topic, "locked") == [1, 0]
+
+
+def test_an_exit_in_a_coroutine_waits_for_the_other_handlers(cluster, topic):
+    publish(topic, "defer", after=-1)
+    program = f"""import asyncio, sys, quipu
+exited = asyncio.Event()
+@quipu.subscribe({topic!r}, queue='q', max_deliveries=1)
+async def handler(event):
+    if event.payload == 'exit':
+        exited.set()
+        sys.exit(3)
+    quipu.publish(event.topic, 'exit')
+    await exited.wait()
+    await asyncio.sleep(0.2)
+    raise quipu.Defer(1e9)
+quipu.run(concurrency=2)"""
+    assert cluster.python("-c", program).child.wait(WAIT) == 3
+    assert cluster.figure(topic, "unsettled") + cluster.figure(topic, "retrying") == [1, 1]
 
 
 @pytest.mark.parametrize("name", ["SIGKILL", "SIGSTOP"])

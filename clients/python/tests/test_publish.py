@@ -1,6 +1,6 @@
 import asyncio
 import multiprocessing
-from datetime import date
+from datetime import date, timedelta
 from enum import Enum
 from itertools import islice
 from uuid import UUID
@@ -8,7 +8,7 @@ from uuid import UUID
 import httpx
 import pytest
 from quipu import BatchError, BatchEventPublisher, EventConsumer, QuipuError, publish, publish_event, stream
-from quipu._http import nodes
+from quipu._http import nodes, route
 
 EventType = Enum("EventType", {"PAID": "Fee paid, 100%"})
 
@@ -43,6 +43,20 @@ def test_a_retry_after_a_lost_response_keeps_the_id(topic, monkeypatch):
     monkeypatch.setitem(nodes().client.event_hooks, "response", hooks := [lose])
     event_id = publish(topic, {}).event_id
     assert [it.event_id for it in islice(stream(topic), 2)] == [event_id] * 2
+
+
+def test_a_failed_wait_neither_raises_nor_stores_the_event_again(cluster, topic, monkeypatch):
+    def fail(request):
+        if request.method == "GET":
+            raise failures.pop() if failures else httpx.ReadError("lost")
+
+    cluster.quipu("topic", "create", topic)
+    nodes().send("PUT", route(topic, "queues", "idle"))
+    failures = [QuipuError({"status": 403, "detail": "denied"}), httpx.ReadError("lost")]
+    monkeypatch.setitem(nodes().client.event_hooks, "request", [fail])
+    assert publish(topic, {}, handled_by="idle", wait=timedelta(minutes=2)).handling == "unknown"
+    assert publish(topic, {}, handled_by="idle", wait=0.3).handling == "pending"
+    assert len(cluster.events(topic)) == 2
 
 
 def test_permanent_errors_are_raised_without_a_retry(cluster, topic, monkeypatch, caplog):

@@ -26,7 +26,7 @@ paths:
         - { name: after, in: query, schema: { type: string }, description: "Queues deliver the event after this time, such as `10m`." }
         - { name: at, in: query, schema: { type: string }, description: "Queues deliver the event at this time: RFC 3339, or milliseconds since 1970." }
         - { name: handled_by, in: query, schema: { type: string }, description: Respond when this queue has settled the event. }
-        - { name: wait, in: query, schema: { type: string }, description: "How long to wait with `handled_by`: by default `10s`, at most `30s`." }
+        - { name: wait, in: query, schema: { type: string }, description: "How long to wait with `handled_by`: by default `10s`, at most `30s`. With `0s`, `handling` is always `pending`." }
         - name: ce-type
           in: header
           schema: { type: string, minLength: 1, maxLength: 512 }
@@ -286,12 +286,32 @@ paths:
           content: { application/json: { schema: { type: object, required: [results], properties: { results: { type: array, items: { $ref: "#/components/schemas/Settled" } } } } } }
         4XX: { $ref: "#/components/responses/Problem" }
         5XX: { $ref: "#/components/responses/Problem" }
+  /v1/topics/{topic}/queues/{queue}/handling:
+    get:
+      operationId: waitUntilHandled
+      summary: Wait until a queue has settled an event
+      description: >-
+        Pass the Position of the event. The request can be repeated. Needs `publish` on the topic, or
+        `join` or `inspect` on the queue.
+      parameters:
+        - $ref: "#/components/parameters/topic"
+        - $ref: "#/components/parameters/queue"
+        - { name: partition, in: query, required: true, schema: { $ref: "#/components/schemas/Partition" }, example: 0 }
+        - { name: offset, in: query, required: true, schema: { type: integer, format: int64, minimum: 0 }, example: 0 }
+        - { name: wait, in: query, schema: { $ref: "#/components/schemas/Wait" } }
+      responses:
+        "200":
+          description: What the queue has done with the event so far.
+          content: { application/json: { schema: { type: object, required: [handling], properties: { handling: { enum: [handled, not_handled, pending, unknown] } } } } }
+        4XX: { $ref: "#/components/responses/Problem" }
+        5XX: { $ref: "#/components/responses/Problem" }
   /v1/delayed/{ticket}:
     delete:
       operationId: cancel
       summary: Cancel a delayed event
       description: >-
-        The status is 409 if the event may be delivered, or has been. Needs `publish` on its topic.
+        The status is 409 if it is too late: the event may be delivered, or has been, unless it was cancelled before.
+        Needs `publish` on its topic.
       parameters:
         - { name: ticket, in: path, required: true, schema: { type: string } }
       responses:

@@ -30,6 +30,8 @@ POST topics/bad/queues/q/receive | | 404 UNKNOWN_QUEUE
 POST topics/bad/queues/q/receive | {"max":0} | 400 MALFORMED max 1000
 POST topics/bad/queues/q/wait | {"wait":"31s"} | 400 MALFORMED wait 30s
 POST topics/bad/queues/q/settle | {} | 400 MALFORMED body
+GET topics/bad/queues/q/handling?partition=0 | | 400 MALFORMED offset
+GET topics/bad/queues/q/handling?partition=0&offset=0 | | 404 UNKNOWN_QUEUE
 DELETE delayed/x | | 400 MALFORMED
 POST topics/missing/events | | 404 UNKNOWN_TOPIC
 POST topics/a%20b/events | | 400 INVALID_TOPIC_NAME topic

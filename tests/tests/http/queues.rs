@@ -53,7 +53,10 @@ pub(super) async fn three_nodes_publish_receive_and_ack(plain: &Plain) -> Result
         Ok(())
     };
     let publishing = one.post("/v1/topics/jobs/events?handled_by=a/b&wait=30s", r#"{"n":1}"#);
-    ensure!(tokio::try_join!(publishing, handling)?.0.json(200)?["handling"] == "handled");
+    let event = tokio::try_join!(publishing, handling)?.0.json(200)?;
+    ensure!(event["handling"] == "handled");
+    let again = format!("{}/handling?partition={}&offset=0&wait=30s", queue.1, event["partition"]);
+    ensure!(plain.at(2).get(&again).await?.json(200)?["handling"] == "handled");
 
     let cancel = async |query: &str| {
         let stored = one.post(&format!("/v1/topics/jobs/events?{query}"), "").await?.json(200)?;

@@ -130,8 +130,12 @@ def route(topic: str, *rest: str) -> str:
     return "/v1/topics/" + "/".join(quote(it, safe="") for it in (topic, *rest))
 
 
+def in_seconds(span: float | timedelta) -> float:
+    return span.total_seconds() if isinstance(span, timedelta) else span
+
+
 def duration(span: float | timedelta) -> str:
-    return f"{round(1000 * (span.total_seconds() if isinstance(span, timedelta) else span))}ms"
+    return f"{round(1000 * in_seconds(span))}ms"
 
 
 def service() -> str:

@@ -7,12 +7,16 @@ from collections.abc import Mapping
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
+from time import monotonic, sleep
 from typing import Any, Literal, TypedDict, Unpack
 from urllib.parse import quote
 from uuid import UUID, uuid4
 
 from ._event import handled, text_field
-from ._http import RESPONSE_WAIT, RETRY_WAIT, duration, nodes, retry, route, service
+from ._http import RETRY_WAIT, QuipuError, duration, in_seconds, log, nodes, retry, route, service
+
+# In seconds. It is below `RESPONSE_WAIT`, after which a request moves to another node.
+POLL_WAIT = 8.0
 
 
 class Attributes(TypedDict, total=False):
@@ -93,7 +97,7 @@ def publish(
     after: float | timedelta | None = None,
     at: datetime | None = None,
     handled_by: str | None = None,
-    wait: float = 10.0,
+    wait: float | timedelta = 10.0,
     retry_for: float = RETRY_WAIT,
     **attributes: Unpack[Attributes],
 ) -> Published:
@@ -104,7 +108,8 @@ def publish(
         tenant_id: Also the default `key`. Events with the same key keep their order.
         after: Queues deliver the event after this many seconds.
         at: Queues deliver the event at this time.
-        handled_by: Waits up to `wait` seconds until this queue has settled the event.
+        handled_by: Waits up to `wait` seconds until this queue has settled the event. If the wait fails,
+            `handling` is `pending` or `unknown`.
         retry_for: How many seconds transient errors are retried before `QuipuError` is raised.
     """
     if (event is None) == (payload is None):
@@ -114,25 +119,51 @@ def publish(
     if event is not None:
         payload, event_type = dict(event), event_type or text_field(event, "type")
         attributes.setdefault("event_id", event.get("id"))
+    seconds = wait.total_seconds() if isinstance(wait, timedelta) else float(wait)
     record = new_record(event_type, tenant_id, payload, attributes)
     parameters = {
         "create": "true",
         "key": record["key"],
-        "after": None if after is None else duration(after),
+        "after": None if after is None else duration(max(in_seconds(after), 0)),
         "at": at and at.astimezone(UTC).isoformat(),
         "handled_by": handled_by,
-        "wait": handled_by and duration(wait),
+        # The wait is a separate request, so that its retries do not store the event again.
+        "wait": handled_by and "0s",
     }
     request = {
         "params": {name: it for name, it in parameters.items() if it is not None},
         "headers": {name.replace("_", "-"): quote(it) for name, it in record["headers"].items()},
         "content": record["value"],
-        "timeout": RESPONSE_WAIT + (wait if handled_by else 0),
     }
     stored = retry(f"publish to {topic}", lambda: nodes().send("POST", route(topic, "events"), **request), retry_for)
+    if handled_by:
+        stored["handling"] = wait_settled(stored, handled_by, seconds)
     return Published(
         record["headers"]["ce_id"], *map(stored.get, ("topic", "partition", "offset", "ticket", "handling"))
     )
+
+
+def wait_settled(stored: Mapping[str, Any], queue: str, seconds: float) -> str:
+    """The event is stored, so a failure is logged and not raised."""
+    if stored["offset"] is None:
+        return "unknown"
+    path, deadline = route(stored["topic"], "queues", queue, "handling"), monotonic() + seconds
+
+    def poll() -> str:
+        wait = duration(min(POLL_WAIT, max(0, deadline - monotonic())))
+        parameters = {"partition": stored["partition"], "offset": stored["offset"], "wait": wait}
+        return str(nodes().send("GET", path, params=parameters)["handling"])
+
+    try:
+        while (left := deadline - monotonic()) > 0:
+            if (handling := retry(f"wait for queue {queue}", poll, left)) != "pending":
+                return handling
+            sleep(0.05)  # A node that is stopping responds immediately.
+    except Exception as error:
+        log.warning("cannot check whether queue %s has handled the event: %s", queue, error)
+        if not (isinstance(error, QuipuError) and error.is_transient):
+            return "unknown"
+    return "pending"
 
 
 def cancel(published: Published | str) -> None:

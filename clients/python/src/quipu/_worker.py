@@ -21,11 +21,12 @@ from queue import SimpleQueue
 from typing import Any
 
 from ._event import Defer, Event, Lock, Reject, failure, handled, lock_of
-from ._http import RESPONSE_WAIT, QuipuError, duration, log, nodes, route
+from ._http import RESPONSE_WAIT, QuipuError, duration, in_seconds, log, nodes, route
 
 Handler = Callable[[Event], object]
 POLL_WAIT = 10
 CONCURRENCY_MAX = 200
+PAUSE_MIN, PAUSE_MAX = 0.01, 365 * 24 * 3600
 
 
 @dataclass
@@ -46,7 +47,7 @@ class Job:
     event: Event
     handler: Handler
     error: Future[BaseException | None] = field(default_factory=Future)
-    coroutine: Future[None] | None = None
+    coroutine: Future[SystemExit | None] | None = None
 
 
 class Worker:
@@ -176,7 +177,7 @@ class Worker:
             if error is None:
                 settle(job.event, "ack")
             elif isinstance(error, Defer):
-                settle(job.event, "defer", pause=duration(error.pause))
+                settle(job.event, "defer", pause=duration(min(max(PAUSE_MIN, in_seconds(error.pause)), PAUSE_MAX)))
             else:
                 log.warning("delivery %d of %s failed", job.event.deliveries, job.event, exc_info=error)
                 settle(job.event, "reject" if isinstance(error, Reject) else "nack", **failure(error))
@@ -223,15 +224,19 @@ class Worker:
             job.error.set_result(error)
 
     def call(self, job: Job) -> BaseException | None:
-        async def finish(result: Awaitable[object]) -> None:
-            await result
+        async def finish(result: Awaitable[object]) -> SystemExit | None:
+            try:
+                await result
+            except SystemExit as error:  # Raised from a task, it would stop the loop and the other handlers.
+                return error
+            return None
 
         handled.set(job.event)
         try:
             if inspect.isawaitable(result := job.handler(job.event)):
                 job.coroutine = asyncio.run_coroutine_threadsafe(finish(result), self.loop)
-                job.coroutine.result()
-            elif inspect.isgenerator(result) or inspect.isasyncgen(result):
+                return job.coroutine.result()
+            if inspect.isgenerator(result) or inspect.isasyncgen(result):
                 raise TypeError("the handler is a generator, so its code does not run: remove `yield`")
         except BaseException as error:
             return error
@@ -246,7 +251,7 @@ def settle(event: Event, verdict: str, **details: str) -> None:
 
 
 def terminate(*_: object) -> None:
-    signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    """Stays installed until the workers have stopped, because `timeout` sends SIGTERM twice."""
     for worker in Worker.running:
         worker.is_terminated = True
         worker.stop()

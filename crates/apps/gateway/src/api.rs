@@ -79,6 +79,11 @@ const ROUTES: &[Route<Handler>] = &[
         (&[], |it| Box::pin(receive::receive(it))),
     ),
     ("POST", "/v1/topics/{topic}/queues/{queue}/settle", (&[], |it| Box::pin(settle::settle(it)))),
+    (
+        "GET",
+        "/v1/topics/{topic}/queues/{queue}/handling",
+        (&["partition", "offset", "wait"], |it| Box::pin(queues::handling(it))),
+    ),
     ("DELETE", "/v1/delayed/{ticket}", (&[], |it| Box::pin(queues::cancel(it)))),
 ];
 

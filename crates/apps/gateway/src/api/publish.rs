@@ -60,7 +60,8 @@ pub(super) async fn event(call: Call) -> Result<Response> {
         let event_type =
             exchange.header("ce-type").map(|it| percent_decode(it.as_bytes()).decode_utf8_lossy());
         let handler = Box::pin(queues.handler(name, &queue, event_type.as_deref())).await?;
-        awaited = Some((handler, wait, session.stream()?));
+        let permit = if wait.is_zero() { None } else { Some(session.stream()?) };
+        awaited = Some((handler, wait, permit));
         record = record.header(quipu_events::HANDLED_BY, queue);
     }
     let receipt = session.publish(record).await?;
@@ -71,7 +72,12 @@ pub(super) async fn event(call: Call) -> Result<Response> {
     }
     if let Some((queue, wait, _permit)) = awaited {
         let waiting = Box::pin(queues.wait_settled(&queue, &receipt, wait));
-        let handling = call.tasks.token().run_until_cancelled(waiting).await;
+        // Even a single check would delay the response while the partition has no leader.
+        let handling = if wait.is_zero() {
+            None
+        } else {
+            call.tasks.token().run_until_cancelled(waiting).await
+        };
         stored["handling"] = json!(handling.unwrap_or(Handling::Pending));
     }
     Ok(document(&stored))

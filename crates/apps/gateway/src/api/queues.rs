@@ -1,15 +1,16 @@
-//! Declares, describes and deletes queues, and cancels delayed events.
+//! Declares, describes and deletes queues, waits until an event is handled, and cancels one.
 
 use std::collections::BTreeMap;
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use quipu_client::Start;
 use quipu_client::queue::{Declared, NewQueue, Ticket};
+use quipu_client::{Receipt, Start};
 use quipu_insight::queues;
+use quipu_types::queue::Handling;
 use serde_json::{Value, json};
 
-use super::{Call, document};
+use super::{Call, document, wait_time};
 use crate::problem::{Problem, Result};
 
 pub(super) async fn list(call: Call) -> Result<Response> {
@@ -55,6 +56,26 @@ fn setting(value: &Value) -> Option<String> {
 pub(super) async fn delete(call: Call) -> Result<Response> {
     Box::pin(call.session.client.queues().delete(&call.name, &call.queue)).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+pub(super) async fn handling(call: Call) -> Result<Response> {
+    let (query, client) = (&call.exchange.query, &call.session.client);
+    let missing = |name: &str| Problem::invalid(name, "it is missing: pass that of the event");
+    let partition: u32 = query.one("partition")?.ok_or_else(|| missing("partition"))?;
+    let offset: u64 = query.one("offset")?.ok_or_else(|| missing("offset"))?;
+    let wait = wait_time(query.one::<String>("wait")?.as_deref())?;
+    let (_permit, queues) = (call.session.stream()?, client.queues());
+    let queue = Box::pin(queues.get(&call.name, &call.queue)).await?;
+    let receipt = Receipt {
+        topic: queue.topic.as_str().into(),
+        partition,
+        offset: Some(offset),
+        timestamp: client.now(),
+        is_duplicate: false,
+    };
+    let waiting = Box::pin(queues.wait_settled(&queue, &receipt, wait));
+    let handling = call.tasks.token().run_until_cancelled(waiting).await;
+    Ok(document(&json!({ "handling": handling.unwrap_or(Handling::Pending) })))
 }
 
 pub(super) async fn cancel(call: Call) -> Result<Response> {
