@@ -343,6 +343,9 @@ CONSUMERS = Dashboard(
             graph("Deleted before they were settled", [
                 Query(f"sum by (queue, topic) (increase(quipu_queue_lost_total{{{QUEUE}}}{RATE}))", "{{queue}} {{topic}}"),
             ], "Unsettled records that retention or a trim deleted.", width=12, runbooks=["QueueLostData"]),
+            graph("Dead letters that could not be stored", [
+                Query(f"sum by (queue, topic) (quipu_queue_unstored_dead_letters{{{QUEUE}}})", "{{queue}} {{topic}}"),
+            ], "Their records stay in the queue.", width=24, runbooks=["QueueStuck"]),
         ]),
     ],
 )

@@ -24,6 +24,24 @@ tests:
               description: 'A record in queue billing of topic fees has been ready for 15m 0s, and no receiver has taken it.'
               runbook_url: https://quipu.example/docs/runbooks/QueueStalled.md
 
+  - name: 'QueueStuck: ignores one failure, and keeps firing while the record is locked again'
+    interval: 1m
+    input_series:
+      - series: 'quipu_queue_unstored_dead_letters{cluster="a",topic="fees",queue="billing",job="quipu",instance="quipu-1"}'
+        values: '1 0x10 1 0 1x9 0 0 1'
+    alert_rule_test:
+      - alertname: QueueStuck
+        eval_time: 11m
+        exp_alerts: []
+      - alertname: QueueStuck
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {component: quipu, severity: warning, cluster: a, topic: fees, queue: billing}
+            exp_annotations:
+              summary: 'Queue billing of fees cannot store dead letters'
+              description: 'Failed records stay in queue billing of topic fees. With key order, they block the later records of their keys.'
+              runbook_url: https://quipu.example/docs/runbooks/QueueStuck.md
+
   - name: 'QueueFull: a short time at the bound does not fire'
     interval: 1m
     input_series:

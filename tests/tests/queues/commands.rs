@@ -73,7 +73,7 @@ async fn a_queue_is_created_explained_reset_and_deleted() -> Result<()> {
     let bench = Bench::start(&["a", "b", "c", "d"]).await?;
     bench.run("queue create $Q --topic $T --lock 13h", 2, "12h").await?;
     bench.run("queue create $Q --topic $T --dry-run", 0, "nothing was changed").await?;
-    bench.run("queue describe $Q", 3, "no topic has a queue").await?;
+    bench.run("queue describe $Q", 3, "no topic has a queue \"$Q\", or you lack").await?;
     bench.run("queue create $Q --topic $T --from 1", 0, "30s").await?;
     bench.run("queue create $Q --topic $T --lock 1h", 6, "quipu queue set").await?;
     bench.run("queue set $Q --lock 1h", 0, "1h").await?;
@@ -160,13 +160,15 @@ async fn each_delayed_line_has_a_ticket_that_cancels_it() -> Result<()> {
     bench.run("pub $T a --after 1h", 2, "no queue").await?;
     bench.run("queue create $Q --topic $T", 0, "").await?;
     bench.run("pub $T a --at tomorrow", 2, "expected a time").await?;
-    bench.run("queue cancel $T/0@0", 2, "ticket").await?;
+    bench.run("queue cancel $T/0", 2, "ticket").await?;
     std::fs::write(bench.operator.home().join("lines"), "a\nb\n")?;
     let tickets = bench.run("pub $T --file lines --after 1h -o raw", 0, "").await?.stdout;
     let past = bench.run("pub $T c --at 2020-01-01T00:00Z -o raw", 0, "").await?.stdout;
-    bench.run(&format!("queue cancel {}", past.trim()), 6, "").await?;
+    bench.run(&format!("queue cancel {}", past.trim()), 6, "cancelled before").await?;
     ensure!(bench.drained().await? == "c\n");
     bench.becomes(json!({"delayed": 2})).await?;
+    bench.run("queue cancel $T/0@1", 0, "$T/0@1 is cancelled").await?;
+    bench.becomes(json!({"delayed": 1})).await?;
     for ticket in tickets.lines() {
         bench.run(&format!("queue cancel {ticket}"), 0, "is cancelled").await?;
     }

@@ -1,8 +1,8 @@
 //! `quipu queue`: creates, shows, changes, resets and deletes queues.
 
 use anyhow::ensure;
-use quipu_client::queue::{NewQueue, Queue, Queues};
-use quipu_client::{Client, Start};
+use quipu_client::queue::{NewQueue, Queue, Queues, Ticket};
+use quipu_client::{Client, Start, framework};
 use quipu_insight::doctor::finding::named;
 use quipu_insight::doctor::queues::findings;
 use quipu_insight::queues::{self, Figures, Status};
@@ -55,6 +55,7 @@ pub fn run(global: &Global, verb: QueueVerb) -> anyhow::Result<()> {
                 Ok(())
             }
             QueueVerb::Cancel { ticket } => {
+                let ticket = ticket_of(&client, &ticket).await?;
                 queues.cancel(&ticket).await?;
                 let (topic, partition, offset) = (ticket.topic, ticket.partition, ticket.offset);
                 output::note(&format!("{topic}/{partition}@{offset} is cancelled"));
@@ -62,6 +63,22 @@ pub fn run(global: &Global, verb: QueueVerb) -> anyhow::Result<()> {
             }
         }
     }))
+}
+
+/// Accepts a ticket, or a position in the topic that now has that name.
+async fn ticket_of(client: &Client, text: &str) -> anyhow::Result<Ticket> {
+    if let Ok(ticket) = text.parse::<Ticket>() {
+        return Ok(ticket);
+    }
+    let position = text.split_once('/').and_then(|(topic, rest)| {
+        let (partition, offset) = rest.split_once('@')?;
+        Some((topic, partition.parse::<u32>().ok()?, offset.parse::<u64>().ok()?))
+    });
+    let (topic, partition, offset) = position.ok_or_else(|| {
+        Failure::usage(format!("{text:?}: expected a ticket, or a position such as fees/0@42"))
+    })?;
+    let topic_id = Box::pin(framework::current_topic(client, topic)).await?.id;
+    Ok(Ticket { topic: topic.into(), topic_id, partition, offset })
 }
 
 async fn topic_of(queues: &Queues, queue: &QueueName) -> anyhow::Result<String> {
@@ -77,7 +94,10 @@ async fn topic_of(queues: &Queues, queue: &QueueName) -> anyhow::Result<String> 
         [topic] => Ok(topic.clone()),
         [] => Err(Failure::with_code(
             NOT_FOUND,
-            format!("no topic has a queue {name:?}; `quipu queue list` shows the queues"),
+            format!(
+                "no topic has a queue {name:?}, or you lack the permission to see it (join or \
+                 inspect on the queue, and describe on its topic); `quipu queue list` shows the queues"
+            ),
         )),
         topics => Err(Failure::usage(format!(
             "{} each have a queue {name:?}: choose one with --topic",

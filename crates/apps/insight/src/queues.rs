@@ -58,6 +58,8 @@ pub struct Figures {
     pub delayed: u64,
     pub retrying: u64,
     pub blocked: u64,
+    /// The ready or retrying records whose dead letter could not be stored.
+    pub unstored: u64,
     pub lost: u64,
     pub is_full: bool,
     pub oldest_ready_ms: u64,
@@ -91,6 +93,8 @@ pub struct Move {
 pub enum State {
     Full,
     NoReceiver,
+    /// A dead letter cannot be stored.
+    Stuck,
     Behind,
     Unknown,
     KeepingUp,
@@ -186,6 +190,7 @@ impl Figures {
             delayed: sum(|it| it.delayed),
             retrying: sum(|it| it.retrying),
             blocked: sum(|it| it.blocked),
+            unstored: sum(|it| it.unstored),
             lost: sum(|it| it.lost),
             is_full: partitions.iter().any(|it| it.is_full),
             oldest_ready_ms: partitions.iter().map(|it| it.oldest_ready_ms).max().unwrap_or(0),
@@ -207,6 +212,7 @@ impl Figures {
         match self.ready {
             _ if self.is_full => State::Full,
             1.. if !self.has_receiver() => State::NoReceiver,
+            _ if self.unstored > 0 => State::Stuck,
             1.. if self.oldest_ready_ms >= STUCK_AFTER_MS => State::Behind,
             _ if self.unsettled > 0 => State::KeepingUp,
             _ => State::Empty,
@@ -224,6 +230,7 @@ impl State {
         match self {
             Self::Full => "full",
             Self::NoReceiver => "no receiver",
+            Self::Stuck => "stuck",
             Self::Behind => "behind",
             Self::Unknown => "unknown",
             Self::KeepingUp => "keeping up",
@@ -246,12 +253,19 @@ impl Status {
             Some(ms) => format!("no receiver has requested records for {}", duration(ms)),
             None => "no receiver has requested records".to_owned(),
         };
+        let retrying = match total.unstored {
+            0 => "failed or deferred, and delivered again after a pause".to_owned(),
+            count => format!(
+                "failed or deferred; {} could not be stored: see the receiver's log",
+                counted(count, "dead letter")
+            ),
+        };
         let reasons = [
             backlog,
             &format!("{ready}; the oldest has waited {}", duration(total.oldest_ready_ms)),
             "held by a receiver, until it settles them or their lock ends",
             "not due yet",
-            "failed or deferred, and delivered again after a pause",
+            &retrying,
             "behind an earlier record with the same key",
         ];
         let all = Figures::COLUMNS.into_iter().zip(total.counts()).zip(reasons.map(str::to_owned));

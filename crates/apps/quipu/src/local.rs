@@ -109,7 +109,7 @@ fn show(node: &Node) {
 }
 
 fn show_ports(layout: &Layout) {
-    let [kafka, schemas] = [KAFKA, SCHEMA_REGISTRY].map(|listener| {
+    let [kafka, schemas, http] = [KAFKA, SCHEMA_REGISTRY, HTTP].map(|listener| {
         Vec::from_iter(layout.members().filter_map(|node| ports::address(node, listener))).join(",")
     });
     if !kafka.is_empty() {
@@ -120,6 +120,9 @@ fn show_ports(layout: &Layout) {
     }
     if !schemas.is_empty() {
         output::note(&format!("schemas {schemas}"));
+    }
+    if !http.is_empty() {
+        output::note(&format!("python QUIPU_URL={http}"));
     }
     // Every node's console shows the whole cluster. `quipu local status` lists the others.
     if let Some(url) = layout.members().find_map(|node| ports::address(node, HTTP)) {

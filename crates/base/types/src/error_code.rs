@@ -124,7 +124,7 @@ error_codes! {
     QueueFull = 1906, "QUEUE_FULL", "The queues of the partition track the maximum number of records.";
     InvalidDelay = 1907, "INVALID_DELAY", "The delay or pause is too long, no queue would obey it, or the record to cancel has no due \
          time.";
-    InvalidReceipt = 1908, "INVALID_RECEIPT", "The receipt is malformed, or belongs to another queue or to the time before a reset.";
+    InvalidReceipt = 1908, "INVALID_RECEIPT", "The receipt is malformed; pass it as it was received.";
     NotLeader = 2001, "NOT_LEADER", "Another node is the leader of this partition.";
     LeaderUnknown = 2002, "LEADER_UNKNOWN", "No leader is currently known; an election may be in progress.";
     LeadershipLost = 2003, "LEADERSHIP_LOST", "Leadership was lost while the operation was in progress.";

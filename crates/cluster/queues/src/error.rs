@@ -37,7 +37,10 @@ pub enum QueueError {
     )]
     #[op(InvalidDelay, effect = None, offset)]
     NotDelayed { offset: Offset },
-    #[error("it is too late to cancel offset {offset}: the record may be delivered, or has been")]
+    #[error(
+        "it is too late to cancel offset {offset}: the record may be delivered, or has been, \
+         unless it was cancelled before"
+    )]
     #[op(TooLate, effect = None, offset)]
     TooLate { offset: Offset },
     #[error(

@@ -28,6 +28,11 @@ const FULL: Metric = (
     "Partitions that this node leads in which a limit on unsettled records keeps later records \
      from being delivered, by topic and queue.",
 );
+const UNSTORED: Metric = (
+    "quipu_queue_unstored_dead_letters",
+    "Records in the partitions that this node leads that wait for another attempt to store their \
+     dead letter, by topic and queue.",
+);
 const LOST: Metric = (
     "quipu_queue_lost_total",
     "Records that were deleted before they were settled while this node led their partition, by \
@@ -39,6 +44,7 @@ pub fn describe() {
     describe_gauge!(RECORDS.0, Unit::Count, RECORDS.1);
     describe_gauge!(OLDEST.0, Unit::Seconds, OLDEST.1);
     describe_gauge!(FULL.0, Unit::Count, FULL.1);
+    describe_gauge!(UNSTORED.0, Unit::Count, UNSTORED.1);
     describe_counter!(LOST.0, Unit::Count, LOST.1);
 }
 
@@ -76,6 +82,7 @@ impl Queues {
                 }
                 add(OLDEST, &labels, oldest_ms as f64 / 1e3);
                 add(FULL, &labels, sum(|it| it.is_full.into()));
+                add(UNSTORED, &labels, sum(|it| it.unstored));
                 add(LOST, &labels, self.activity(queue.id).lost.load(Ordering::Relaxed) as f64);
             }
         }

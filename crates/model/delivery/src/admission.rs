@@ -26,10 +26,13 @@ pub fn delivers(record: &Record, name: &str, settings: &QueueSettings) -> bool {
         && text(record, REDRIVE_GROUP).is_none_or(|target| target == name)
 }
 
-/// The due time of a record. A header that is not a number is ignored.
+/// The due time of a record, rounded up. A header that is not a number is ignored.
 #[must_use]
 pub fn due(record: &Record) -> Option<TimestampMs> {
-    text(record, DUE_HEADER)?.parse().ok().map(TimestampMs::new)
+    // SQL and scripts compute times with a fraction or an exponent.
+    let ms = text(record, DUE_HEADER)?.trim().parse::<f64>().ok().filter(|ms| ms.is_finite())?;
+    #[expect(clippy::cast_possible_truncation, reason = "it saturates")]
+    Some(TimestampMs::new(ms.ceil() as i64))
 }
 
 fn text<'a>(record: &'a Record, header: &str) -> Option<&'a str> {

@@ -85,6 +85,14 @@ impl Entries {
         true
     }
 
+    /// Notes that the first entry of a key was blocked until `now`, so that this time does not count
+    /// as a wait for a receiver.
+    pub(crate) fn note_unblocked(&mut self, key_hash: u32, now: TimestampMs) {
+        if let Some(first) = self.first_of(key_hash) {
+            self.put(first, self.by_offset[&first].hidden_until(now));
+        }
+    }
+
     fn first_of(&self, key_hash: u32) -> Option<Offset> {
         self.by_key
             .range((key_hash, Offset::ZERO)..=(key_hash, LAST))

@@ -52,6 +52,10 @@ impl Entry {
         Self { visible_at, lock: 0, key_hash, bytes, deliveries: 0, phase, health }
     }
 
+    pub(crate) fn hidden_until(self, time: TimestampMs) -> Self {
+        Self { visible_at: self.visible_at.max(time), ..self }
+    }
+
     pub(crate) fn is_exhausted(self) -> bool {
         self.health == Health::Exhausted
     }

@@ -162,6 +162,7 @@ impl Queue {
         let outcome = entry.settle(settlement, now, rules);
         if (settlement.verdict, outcome) == (Verdict::Ack, SettleOutcome::Done) {
             self.entries.remove(offset);
+            self.entries.note_unblocked(entry.key_hash, now);
             if entry.is_exhausted() {
                 self.note_unhandled(offset);
             }

@@ -103,6 +103,8 @@ fn admission_obeys_types_redrives_keys_and_due_times() {
         (record(&[(TYPE_HEADER, "Other")]), None),
         (record(&[fee, (REDRIVE_GROUP, "sms")]), None),
         (record(&[fee, (DUE_HEADER, "50")]), Some(EntryState::Delayed)),
+        (record(&[fee, (DUE_HEADER, "1.1")]), Some(EntryState::Delayed)),
+        (record(&[fee, (DUE_HEADER, " 1.8E12")]), Some(EntryState::Delayed)),
         (record(&[fee, (REDRIVE_GROUP, "billing")]), Some(EntryState::Ready)),
         (record(&[fee, (DUE_HEADER, "soon")]), Some(EntryState::Blocked)),
         (record(&[fee, (DUE_HEADER, "-5")]), Some(EntryState::Blocked)),
@@ -136,6 +138,19 @@ fn only_the_record_that_crashes_its_receiver_is_exhausted() {
         }
         let unhandled = (0..20).filter(|offset| rig.handling(A, *offset) != Handling::Handled);
         assert_eq!((crashes, unhandled.collect()), (limit, vec![7]));
+    }
+}
+
+#[test]
+fn only_an_exhausted_record_that_is_deferred_counts_as_unstored() {
+    let mut rig = Rig::new(&[]);
+    rig.admit(A, 2, &record(&[]));
+    let records = rig.receive();
+    for (index, verdict, unstored) in
+        [(0, Verdict::Defer, 0), (1, Verdict::Reject, 0), (1, Verdict::Defer, 1)]
+    {
+        rig.settle(records[index], verdict);
+        assert_eq!(rig.admit(A, 2, &record(&[])).unstored, unstored);
     }
 }
 

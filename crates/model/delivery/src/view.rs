@@ -58,6 +58,9 @@ pub struct Summary {
     pub delayed: u64,
     pub retrying: u64,
     pub blocked: u64,
+    /// The ready or retrying entries that were deferred while exhausted, which a receiver does
+    /// when it cannot store the dead letter.
+    pub unstored: u64,
     pub lost: u64,
     /// The longest time for which a ready entry has been visible.
     pub oldest_ready_ms: u64,
@@ -98,9 +101,11 @@ impl Queues {
         let queue = self.get(id)?;
         let backlog = high_watermark.get().saturating_sub(queue.cursor().get());
         let oldest = queue.entries.ready_times(now).next();
+        let deferred = queue.entries.all().values().filter(|it| it.phase == Phase::Deferred);
         let mut summary = Summary {
             cursor: queue.cursor(),
             backlog,
+            unstored: deferred.map(|it| u64::from(it.is_exhausted())).sum(),
             lost: queue.lost(),
             oldest_ready_ms: oldest.map_or(0, |since| now.get().abs_diff(since.get())),
             is_full: backlog > 0 && oldest.is_none() && self.admissible(queue, shard_capacity) == 0,

@@ -9,7 +9,7 @@ use quipu_types::ErrorCode;
 use crate::clock::FOREVER;
 use crate::cluster_view::{ConnectionState, Topic};
 use crate::shared::Shared;
-use crate::{Error, backoff};
+use crate::{Error, ServerError, backoff};
 
 mod answers;
 
@@ -121,7 +121,8 @@ pub(crate) async fn lookup(client: &Shared, name: &str) -> Result<Arc<Topic>, Er
     Err(refused.unwrap_or_else(|| {
         if is_listed {
             let text = format!("only outdated metadata of topic {name:?} is available: retry");
-            return Error::local(ErrorCode::ControllerUnavailable, text);
+            let error = ServerError::local(ErrorCode::ControllerUnavailable, text);
+            return Error::Server(Arc::new(ServerError { retry: OTHERS_WAIT.into(), ..error }));
         }
         Error::local(ErrorCode::UnknownTopic, format!("topic {name:?} not found"))
     }))

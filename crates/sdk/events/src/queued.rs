@@ -59,7 +59,7 @@ impl Bus {
     /// Withdraws a delayed event from every queue of its topic. The event stays in the topic.
     ///
     /// # Errors
-    /// `TOO_LATE` if the event may be delivered, or has been.
+    /// `TOO_LATE` if it is due: it may be delivered, or has been, unless it was cancelled before.
     pub async fn cancel(&self, ticket: &Ticket) -> Result<(), BusError> {
         Ok(Box::pin(self.client().queues().cancel(ticket)).await?)
     }

@@ -152,6 +152,7 @@ fn describe_partition(
         delayed: summary.delayed,
         retrying: summary.retrying,
         blocked: summary.blocked,
+        unstored: summary.unstored,
         lost: summary.lost,
         is_full: summary.is_full,
         oldest_ready_ms: summary.oldest_ready_ms,

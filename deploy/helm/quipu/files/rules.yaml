@@ -114,6 +114,18 @@ groups:
           description: 'A record in queue {{ $labels.queue }} of topic {{ $labels.topic }} has been ready for {{ $value | humanizeDuration }}, and no receiver has taken it.'
           runbook_url: https://quipu.example/docs/runbooks/QueueStalled.md
 
+      # A record does not count while it is locked for the next attempt.
+      - alert: QueueStuck
+        expr: max by (cluster, topic, queue) (max_over_time(quipu_queue_unstored_dead_letters[5m])) > 0
+        for: 10m
+        labels:
+          severity: warning
+          component: quipu
+        annotations:
+          summary: 'Queue {{ $labels.queue }} of {{ $labels.topic }} cannot store dead letters'
+          description: 'Failed records stay in queue {{ $labels.queue }} of topic {{ $labels.topic }}. With key order, they block the later records of their keys.'
+          runbook_url: https://quipu.example/docs/runbooks/QueueStuck.md
+
       - alert: QueueFull
         expr: sum by (cluster, topic, queue) (quipu_queue_full) > 0
         for: 5m

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
-use quipu_client::queue::Ticket;
 
 /// `quipu queue …`.
 #[derive(Debug, Subcommand)]
@@ -88,8 +87,9 @@ pub enum QueueVerb {
     #[command(after_help = "Example:\n  ticket=$(quipu pub reminders '{}' --after 72h -o raw)\n  \
         quipu queue cancel $ticket")]
     Cancel {
-        /// The ticket that `quipu pub` printed for --after or --at.
-        ticket: Ticket,
+        /// The ticket that `quipu pub` printed for --after or --at, or the event's position
+        /// TOPIC/PARTITION@OFFSET.
+        ticket: String,
     },
 }
 

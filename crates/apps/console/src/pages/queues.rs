@@ -152,7 +152,7 @@ fn wait(figures: &Figures) -> String {
 
 pub(super) fn state(queue: &Status) -> Markup {
     let tone = match queue.state {
-        State::Full | State::NoReceiver | State::Behind => Tone::Warning,
+        State::Full | State::NoReceiver | State::Stuck | State::Behind => Tone::Warning,
         State::Unknown => Tone::Note,
         State::KeepingUp | State::Empty => Tone::Good,
     };

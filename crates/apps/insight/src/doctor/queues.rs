@@ -1,4 +1,4 @@
-//! Finds queues that are full, have lost records, or whose ready records wait.
+//! Finds queues that are full or stuck, have lost records, or whose ready records wait.
 
 use std::time::Duration;
 
@@ -14,9 +14,10 @@ const SAMPLE_WAIT: Duration = Duration::from_secs(4);
 const WAIT_MS_MAX: u64 = 300_000;
 
 /// The kinds of findings, of which there may be one for every queue.
-pub const KINDS: [&str; 4] = [FULL, WITHOUT_RECEIVER, BEHIND, LOST];
+pub const KINDS: [&str; 5] = [FULL, WITHOUT_RECEIVER, STUCK, BEHIND, LOST];
 const FULL: &str = "queue-full";
 const WITHOUT_RECEIVER: &str = "queue-without-receiver";
+const STUCK: &str = "queue-stuck";
 const BEHIND: &str = "queue-behind";
 const LOST: &str = "queue-lost-records";
 
@@ -58,7 +59,18 @@ pub fn findings(queue: &Status) -> Vec<Finding> {
             format!("is behind: {waiting}"),
             "add receivers, raise their concurrency, or speed up the handler",
         ),
-        State::Unknown | State::KeepingUp | State::Empty => {}
+        State::Stuck | State::Unknown | State::KeepingUp | State::Empty => {}
+    }
+    if total.unstored > 0 {
+        add(
+            Severity::Warning,
+            STUCK,
+            format!(
+                "has {} whose dead letter could not be stored",
+                counted(total.unstored, "record")
+            ),
+            "see the receiver's log, and check that it may create and publish to the dead-letter topic",
+        );
     }
     if total.lost > 0 {
         // The count stays until a reset, so it cannot make the cluster unhealthy.
@@ -92,6 +104,8 @@ mod tests {
         assert_eq!(found(&[], |it| it.idle_ms = Some(0)), []);
         assert_eq!(found(&[], |it| (it.locked, it.lost) = (1, 1)), [(Severity::Note, LOST)]);
         assert_eq!(found(&[], |it| it.is_full = true), [(Severity::Warning, FULL)]);
+        let stuck = found(&[], |it| (it.locked, it.unstored) = (1, 1));
+        assert_eq!(stuck, [(Severity::Warning, STUCK)]);
         let slow = found(&[], |it| (it.locked, it.oldest_ready_ms) = (1, WAIT_MS_MAX));
         assert_eq!(slow, [(Severity::Warning, BEHIND)]);
     }

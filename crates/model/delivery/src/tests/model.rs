@@ -113,6 +113,19 @@ impl Model {
         self.delivered[before..].to_vec()
     }
 
+    fn settle(&mut self, it: Settlement, now: i64) -> SettleOutcome {
+        let at = it.offset.get();
+        let outcome = self.row(at).settle(it, now);
+        if (it.verdict, outcome) == (Verdict::Ack, SettleOutcome::Done)
+            && !at.is_multiple_of(3)
+            && let Some(next) = (at..self.cursor).step_by(3).find(|at| self.rows[at].fate.is_none())
+        {
+            // The next record of the key waits for a receiver only from now on.
+            self.row(next).visible_at = now;
+        }
+        outcome
+    }
+
     /// Returns the expected reply, or `None` if the command has no effect whatever its reply.
     fn apply(&mut self, command: &Command, latest: i64) -> Option<Reply> {
         Some(match *command {
@@ -130,7 +143,7 @@ impl Model {
                 Reply::Settled(vec![if at < self.cursor && self.rows[&at].fate.is_some() {
                     SettleOutcome::AlreadySettled
                 } else {
-                    self.row(at).settle(settlements[0], now.get())
+                    self.settle(settlements[0], now.get())
                 }])
             }
             Command::Cancel { offset, due, .. } => match self.row(offset.get()) {

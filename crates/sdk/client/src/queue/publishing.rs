@@ -179,7 +179,8 @@ impl Queues {
     /// Withdraws a delayed record from every queue of its topic.
     ///
     /// # Errors
-    /// `TOO_LATE` if it may be delivered, or has been; `INVALID_DELAY` if it has no due time.
+    /// `TOO_LATE` if it is due: it may be delivered, or has been, unless it was cancelled before;
+    /// `INVALID_DELAY` if it has no due time.
     pub async fn cancel(&self, ticket: &Ticket) -> Result<()> {
         let Ticket { topic, topic_id, partition, offset } = ticket.clone();
         self.shared.topic(&topic).await?;

@@ -36,7 +36,7 @@ impl Failure {
     #[must_use]
     pub fn lock_expired() -> Self {
         let text = "the last receiver of the event exited, lost its lock, or could not store the \
-                    dead letter: see its log";
+                    dead letter, or max-deliveries was lowered: see that receiver's log";
         Self::new("lock-expired", text)
     }
 

@@ -199,6 +199,7 @@ fn state(described: DescribedPartition) -> v1::QueuePartition {
         delayed: summary.delayed,
         retrying: summary.retrying,
         blocked: summary.blocked,
+        unstored: summary.unstored,
         lost: summary.lost,
         is_full: summary.is_full,
         oldest_ready_ms: summary.oldest_ready_ms,
