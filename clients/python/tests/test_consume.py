@@ -6,7 +6,7 @@ from itertools import islice
 
 import pytest
 from node import WAIT, until
-from quipu import Defer, EventConsumer, Reject, publish, stream
+from quipu import Defer, EventConsumer, Reject, get_dlq_handler, publish, stream
 from quipu._http import nodes, route
 
 
@@ -135,6 +135,8 @@ def test_a_stop_waits_for_handlers_and_nacks_those_that_hang(cluster, topic, nam
 
 
 def test_an_exit_in_a_coroutine_waits_for_the_other_handlers(cluster, topic):
+    cluster.quipu("topic", "create", topic)
+    cluster.quipu("queue", "create", "q", f"--topic={topic}", "--order=key", "--max-deliveries=1")
     publish(topic, "defer", after=-1)
     program = f"""import asyncio, sys, quipu
 exited = asyncio.Event()
@@ -146,10 +148,24 @@ async def handler(event):
     quipu.publish(event.topic, 'exit')
     await exited.wait()
     await asyncio.sleep(0.2)
-    raise quipu.Defer(1e9)
-quipu.run(concurrency=2)"""
+    raise quipu.Defer('1e9')
+quipu.run(concurrency=2, stop_timeout=float('inf'))"""
     assert cluster.python("-c", program).child.wait(WAIT) == 3
     assert cluster.figure(topic, "unsettled") + cluster.figure(topic, "retrying") == [1, 1]
+
+
+def test_a_batch_survives_sigterm_and_a_dead_letter_its_large_metadata(cluster, topic):
+    program = f"""import asyncio, os, quipu
+async def main():
+    async with quipu.BatchEventPublisher(topic={topic!r}) as publisher:
+        await publisher.add_event('A', None, 1)
+        asyncio.get_running_loop().call_soon(os.kill, os.getpid(), 15)
+        await asyncio.sleep(600)
+asyncio.run(main())"""
+    assert cluster.python("-c", program).child.wait(WAIT) == 143
+    consume(cluster, [topic], lambda it: get_dlq_handler().send_to_dlq(it, "the cause", metadata={"a": "x" * 9000}))
+    (letter,) = cluster.events(f"{topic}.dlq")
+    assert "the cause" in str(letter) and "metadata_error" in str(letter)
 
 
 @pytest.mark.parametrize("name", ["SIGKILL", "SIGSTOP"])

@@ -172,6 +172,7 @@ async fn invalid_blocked_and_locked_rows_and_a_missing_topic_stop_no_other_row()
     let rows = format!(
         r#"INSERT INTO quipu_outbox (topic, key, headers, created_at) VALUES
             ('orders', 'bad', '[]', '2020-01-01'), ('orders', NULL, '{{"a": {{}}}}', now()),
+            ('orders', NULL, '{{"quipu-due": 1800000000}}', now()),
             ('orders', NULL, '{{"ce_type": ""}}', now()), ('not a name', NULL, '{{}}', now());
         {INSERT} VALUES ('orders', NULL, repeat('x', 20000000)::bytea), ('orders', 'locked', '');
         {INSERT} SELECT 'orders', 'bad', '' FROM generate_series(1, 5000);
@@ -187,11 +188,19 @@ async fn invalid_blocked_and_locked_rows_and_a_missing_topic_stop_no_other_row()
 
     operator.batch_execute("ROLLBACK").await?;
     shop.client.admin().create_topic(NewTopic::new("missing")).await?;
-    postgres.shows(COUNT, "5005").await?;
+    postgres.shows(COUNT, "5006").await?;
     let rejected = "SELECT array_agg(n ORDER BY n) FROM quipu_outbox WHERE error IS NOT NULL";
-    postgres.shows(rejected, "{1,2,3,4,5}").await?;
+    postgres.shows(rejected, "{1,2,3,4,5,6}").await?;
     assert_eq!(read_all(&shop.client, "missing").await?.len(), 5000);
     assert_eq!(shop.values(None).await?, ["NULL"]);
+
+    let hide = format!(
+        "CREATE USER tenant PASSWORD '{PASSWORD}'; GRANT ALL ON quipu_outbox TO tenant;
+        ALTER TABLE quipu_outbox ENABLE ROW LEVEL SECURITY"
+    );
+    postgres.execute(&hide).await?;
+    let line = "quipu outbox run --postgres $DATABASE_URL?user=tenant";
+    assert!(shop.spawn(line)?.exits(4).await?.contains("row-level security"));
     Ok(())
 }
 

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple, Self, Unpack
 
 from ._http import QuipuError, log, nodes, retry, route
 from ._publish import Attributes, new_record
+from ._worker import handle_sigterm, release_sigterm
 
 # The limits of one request.
 RECORDS_MAX = 1000
@@ -41,7 +42,8 @@ class BatchError(Exception):
 class BatchEventPublisher:
     """Collects events, and sends them when `batch_size` have accumulated. Call `stop`, or use `async with`.
 
-    Each event is either stored, or returned in the `BatchError` of a later call.
+    Each event is either stored, or returned in the `BatchError` of a later call. `async with` also flushes
+    after SIGTERM.
 
     Args:
         bootstrap_servers: The HTTP ports of the nodes. The default is `QUIPU_URL`.
@@ -113,10 +115,14 @@ class BatchEventPublisher:
 
     async def __aenter__(self) -> Self:
         await self.start_auto_flush()
+        handle_sigterm(self)
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        await self.stop()
+        try:
+            await self.stop()
+        finally:
+            release_sigterm(self)
 
     def _send_pending(self) -> None:
         with self._sending:

@@ -28,7 +28,7 @@ class Settings(TypedDict, total=False):
     first_pause: float | timedelta
     longest_pause: float | timedelta
     order: Literal["key", "none"]
-    types: list[str]
+    types: list[str]  # Compared with the header `ce_type`, never with a field of the payload.
     dead_letters: str
 
 

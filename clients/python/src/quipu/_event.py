@@ -23,7 +23,7 @@ class Defer(Exception):
 
     def __init__(self, pause: float | timedelta = 1.0) -> None:
         super().__init__(pause)
-        self.pause = pause
+        self.pause = pause if isinstance(pause, timedelta) else float(pause)
 
 
 class UndecodableError(ValueError):
@@ -149,13 +149,20 @@ class DeadLetterHandler:
         """Moves the event that is being handled to its queue's dead-letter topic, and blocks until it is stored.
 
         `metadata` and `retry_count` become headers. After a `QuipuError`, the event stays in the queue.
+        Metadata that is invalid or too large is replaced by `metadata_error`.
         """
         pairs = {
             name: str(it) for name, it in {"retry_count": retry_count, **(metadata or {})}.items() if it is not None
         }
         if not lock_of(event).is_held:
             raise ValueError(f"{event} is already settled: call this once in its handler, and without `ack`")
-        lock_of(event).settle("reject", metadata=pairs, **failure(error))
+        try:
+            lock_of(event).settle("reject", metadata=pairs, **failure(error))
+        except QuipuError as failed:
+            if not pairs or failed.problem["status"] not in (400, 413):
+                raise
+            lock_of(event).is_held = True
+            lock_of(event).settle("reject", metadata={"metadata_error": str(failed)[:500]}, **failure(error))
 
 
 def get_dlq_handler() -> DeadLetterHandler:

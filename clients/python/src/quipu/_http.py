@@ -62,7 +62,11 @@ class Nodes:
     def open(self, method: str, path: str, timeout: float = RESPONSE_WAIT, **options: Any) -> Iterator[httpx.Response]:
         """Makes one attempt, and yields a successful response whose body is not read yet."""
         at, file = self.current, os.environ.get("QUIPU_TOKEN_FILE")
-        if token := (os.environ.get("QUIPU_TOKEN") or (Path(file).read_text() if file else "")).strip():
+        try:
+            token = (os.environ.get("QUIPU_TOKEN") or (Path(file).read_text() if file else "")).strip()
+        except OSError as cause:  # The file may be missing while it is replaced.
+            raise QuipuError({"status": 503, "detail": f"QUIPU_TOKEN_FILE: {cause}", "effect": "none"}) from None
+        if token:
             options["headers"] = {**options.get("headers", {}), "authorization": f"Bearer {token}"}
         timeouts = httpx.Timeout(timeout, connect=min(timeout, 5))
         try:
@@ -81,7 +85,7 @@ class Nodes:
             raise ValueError("the token is invalid: it must be one line of text") from None
         except httpx.TransportError as failure:
             is_unsent = isinstance(failure, httpx.ConnectError | httpx.ConnectTimeout)
-            detail = f"{self.urls[at]}: {failure!r}: check QUIPU_URL, and with TLS also QUIPU_TLS_CA"
+            detail = f"{self.urls[at]}: {failure!r}: the node is down, or QUIPU_URL or QUIPU_TLS_CA is wrong"
             status = 400 if is_untrusted(failure) else 503
             problem = {"status": status, "detail": detail, "effect": "none" if is_unsent else "unknown"}
         error = QuipuError(problem)

@@ -47,6 +47,8 @@ def new_event_id() -> str:
 
 
 def text(value: object) -> str:
+    if isinstance(value, bytes | type):
+        raise TypeError(f"{value!r} cannot be a type, key or id: pass a string")
     return str(value.value if isinstance(value, Enum) else value)
 
 

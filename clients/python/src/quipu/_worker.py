@@ -57,7 +57,7 @@ class Worker:
         if not 1 <= concurrency <= CONCURRENCY_MAX or handler_timeout <= 0:
             raise ValueError(f"concurrency must be from 1 to {CONCURRENCY_MAX}, and handler_timeout positive")
         self.nodes, self.concurrency = nodes(urls), concurrency
-        self.handler_timeout, self.stop_timeout = handler_timeout, stop_timeout
+        self.handler_timeout, self.stop_timeout = handler_timeout, min(in_seconds(stop_timeout), PAUSE_MAX)
         self.loop, self.context = asyncio.get_running_loop(), copy_context()
         self.jobs: SimpleQueue[Job | None] = SimpleQueue()
         self.aborted: Future[Any] = Future()
@@ -74,8 +74,7 @@ class Worker:
         is_main = threading.current_thread() is threading.main_thread()
         if is_main:
             Worker.running.add(self)
-            if signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
-                signal.signal(signal.SIGTERM, terminate)
+        handle_sigterm(self)
         for subscription in subscriptions:
             self.spawn(self.watch, subscription)
         for _ in range(self.concurrency):
@@ -89,9 +88,9 @@ class Worker:
             raise
         finally:
             Worker.running.discard(self)
-            if is_main and not Worker.running and signal.getsignal(signal.SIGTERM) is terminate:
-                signal.signal(signal.SIGTERM, signal.SIG_DFL)
-        if self.error:
+            release_sigterm(self)
+        # An exit ends the loop, so the last worker raises it.
+        if self.error and not (isinstance(self.error, SystemExit) and is_main and Worker.running):
             raise self.error
         if self.is_terminated and not Worker.running:
             raise SystemExit
@@ -182,7 +181,8 @@ class Worker:
                 log.warning("delivery %d of %s failed", job.event.deliveries, job.event, exc_info=error)
                 settle(job.event, "reject" if isinstance(error, Reject) else "nack", **failure(error))
                 if isinstance(error, SystemExit):
-                    self.stop(error)
+                    for worker in (self, *Worker.running):
+                        worker.stop(error)
         finally:
             with self.changed:
                 self.locked.remove(job.event)
@@ -250,8 +250,28 @@ def settle(event: Event, verdict: str, **details: str) -> None:
         log.error("cannot %s %s, so it may be delivered again: %s", verdict, event, error)
 
 
+# What must finish before SIGTERM ends the process, and whether it has seen that signal.
+unfinished: dict[object, bool] = {}
+
+
+def handle_sigterm(owner: object) -> None:
+    if threading.current_thread() is threading.main_thread():
+        unfinished[owner] = False
+        if signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
+            signal.signal(signal.SIGTERM, terminate)
+
+
+def release_sigterm(owner: object) -> None:
+    if unfinished.pop(owner, None) is not None and not unfinished and signal.getsignal(signal.SIGTERM) is terminate:
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+
+
 def terminate(*_: object) -> None:
-    """Stays installed until the workers have stopped, because `timeout` sends SIGTERM twice."""
+    """Stays installed until its owners have finished, because `timeout` sends SIGTERM twice."""
+    is_repeated = any(unfinished.values())
+    unfinished.update(dict.fromkeys(unfinished, True))
+    if not Worker.running and not is_repeated:
+        raise SystemExit(128 + signal.SIGTERM)
     for worker in Worker.running:
         worker.is_terminated = True
         worker.stop()
@@ -260,6 +280,7 @@ def terminate(*_: object) -> None:
 def forget_workers() -> None:
     """A forked process has none of their threads, so SIGTERM must end it as usual."""
     Worker.running.clear()
+    unfinished.clear()
     if signal.getsignal(signal.SIGTERM) is terminate:
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
 

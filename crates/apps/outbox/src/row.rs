@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use quipu_client::{Error, ErrorCode, NewRecord, Producer};
 use quipu_types::limits::BATCH_BYTES_MAX;
+use quipu_types::queue::DUE_HEADER;
 use serde_json::Value;
 
 /// The errors that a row's content causes. An operator fixes any other error, such as a missing
@@ -71,6 +72,12 @@ pub(crate) async fn publish(producer: &Producer, topic: &str, rows: Vec<Row>) ->
     outcome
 }
 
+/// Whether a value is in the years 2001 to 2286 as milliseconds, which a time in another unit is not.
+fn is_time(value: &Value) -> bool {
+    let ms = value.as_f64().or_else(|| value.as_str()?.trim().parse().ok());
+    ms.is_some_and(|it| (1e12..1e13).contains(&it))
+}
+
 impl Row {
     fn into_record(self, topic: &str) -> Result<NewRecord, String> {
         if self.payload_bytes > BATCH_BYTES_MAX {
@@ -83,7 +90,15 @@ impl Row {
         let Ok(Value::Object(mut headers)) = serde_json::from_str(&self.headers) else {
             return Err("the column headers must be a JSON object with strings as values".into());
         };
-        headers.insert("ce_id".to_owned(), self.id.into());
+        if headers.get(DUE_HEADER).is_some_and(|it| !it.is_null() && !is_time(it)) {
+            return Err(format!(
+                "the header {DUE_HEADER} must be in milliseconds since 1970: \
+                 use extract(epoch FROM time) * 1000"
+            ));
+        }
+        if headers.get("ce_id").is_none_or(Value::is_null) {
+            headers.insert("ce_id".to_owned(), self.id.into());
+        }
         let event_type = headers.get("ce_type").and_then(Value::as_str).map(str::to_owned);
         if event_type.is_some() {
             headers.entry("ce_time").or_insert_with(|| self.created_at.into());

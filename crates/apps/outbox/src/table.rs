@@ -13,8 +13,9 @@ pub(crate) const PAGE_ROWS: usize = 1_000;
 const LOCK_CLASS: i32 = i32::from_be_bytes(*b"quip");
 /// The table grows and shrinks faster than its statistics follow, so the planner must use the
 /// indexes. A commit that is lost in a crash only repeats events, so it need not be awaited.
+/// A row security policy must be an error, because it would hide rows or prevent their deletion.
 const SETTINGS: &str = "SET enable_seqscan = off; SET enable_bitmapscan = off; \
-    SET enable_sort = off; SET jit = off; SET synchronous_commit = off; \
+    SET enable_sort = off; SET jit = off; SET synchronous_commit = off; SET row_security = off; \
     SET default_transaction_isolation = 'read committed'";
 /// Whether the row `o` may be published. With `=` instead of `BETWEEN`, the planner could search the
 /// primary key. The search runs backwards, because a key's deleted rows stay at its start in the

@@ -83,7 +83,10 @@ pub(super) async fn event(call: Call) -> Result<Response> {
     Ok(document(&stored))
 }
 
-fn due(Exchange { query, .. }: &Exchange) -> Result<Option<Due>> {
+fn due(exchange @ Exchange { query, .. }: &Exchange) -> Result<Option<Due>> {
+    if exchange.header("quipu-due").is_some() {
+        return Err(Problem::invalid("quipu-due", "use ?after=10m or ?at=2027-01-01T09:00Z"));
+    }
     match (query.one::<String>("after")?, query.one::<String>("at")?) {
         (None, None) => Ok(None),
         (Some(after), None) => Ok(Some(duration("after", &after)?.into())),
