@@ -12,7 +12,7 @@ use quipu_client::{Client, Codec, ConsumerBuilder, NewRecord};
 use quipu_worker::Worker;
 
 const RECORD_BYTES: usize = 256;
-const CONCURRENCY: usize = 256;
+const CONCURRENCY: usize = 2_000;
 const HOUR_MS: i64 = 3_600_000;
 
 #[tokio::main]
