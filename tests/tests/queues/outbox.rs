@@ -196,7 +196,7 @@ async fn invalid_blocked_and_locked_rows_and_a_missing_topic_stop_no_other_row()
 
     let hide = format!(
         "CREATE USER tenant PASSWORD '{PASSWORD}'; GRANT ALL ON quipu_outbox TO tenant;
-        ALTER TABLE quipu_outbox ENABLE ROW LEVEL SECURITY"
+        ALTER TABLE quipu_outbox enable row level security"
     );
     postgres.execute(&hide).await?;
     let line = "quipu outbox run --postgres $DATABASE_URL?user=tenant";
