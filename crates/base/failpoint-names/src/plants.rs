@@ -52,6 +52,7 @@ const DEPOSED: Finder = Finder::Test("lib", "a_deposed_leader_settles_nothing");
 const MEMBERS: Finder = Finder::Test("seeds", "l1::nothing_that_was_promised_is_lost");
 const CLIENTS: Finder = Finder::Test("seeds", "l2::clients_are_given_what_they_are_promised");
 const QUEUES: Finder = Finder::Test("seeds", "l2::queues_settle_every_record_once");
+const STREAMS: Finder = Finder::Test("seeds", "l2::streams_are_linearizable");
 
 /// Every defect, in order of name.
 pub const PLANTS: &[Plant] = &[
@@ -281,6 +282,24 @@ pub const PLANTS: &[Plant] = &[
         name: "plant.rebuild.without-majority",
         does: "a node is given new replicas even if there is no majority without it",
         finder: REBUILD,
+        nodes: Nodes::Every,
+    },
+    Plant {
+        name: "plant.streams.read-unconfirmed",
+        does: "a leader reads a stream without confirming that it still leads",
+        finder: STREAMS,
+        nodes: Nodes::Every,
+    },
+    Plant {
+        name: "plant.streams.slot-unchecked",
+        does: "an append is stored although its stream changed after the check",
+        finder: STREAMS,
+        nodes: Nodes::Every,
+    },
+    Plant {
+        name: "plant.streams.slots-not-installed",
+        does: "a snapshot or a move does not carry the slots of streams",
+        finder: STREAMS,
         nodes: Nodes::Every,
     },
     Plant {

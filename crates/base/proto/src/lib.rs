@@ -21,6 +21,7 @@ mod announcement;
 mod methods;
 mod queue;
 mod rpc;
+mod stream;
 
 pub use rpc::Rpc;
 pub use tonic_prost::ProstCodec;

@@ -125,6 +125,22 @@ error_codes! {
     InvalidDelay = 1907, "INVALID_DELAY", "The delay or pause is too long, no queue would obey it, or the record to cancel has no due \
          time.";
     InvalidReceipt = 1908, "INVALID_RECEIPT", "The receipt is malformed; pass it as it was received.";
+    InvalidStream = 1921, "INVALID_STREAM", "The name of the stream is empty or too long, or the stream is in another partition.";
+    InvalidAppend = 1922, "INVALID_APPEND", "The append has no events or too many, or an event has a reserved header or no id of its own.";
+    StreamConflict = 1923, "STREAM_CONFLICT", "The stream is not at the expected revision; the error has the actual one, and nothing was \
+         stored.";
+    StreamDeleted = 1924, "STREAM_DELETED", "The stream was deleted, and can be neither read nor written.";
+    HistoryTruncated = 1925, "HISTORY_TRUNCATED", "The requested events of the stream were removed; the error has the first retained revision.";
+    StreamsOnly = 1926, "STREAMS_ONLY", "The topic is a store, which accepts only appends to its streams.";
+    NotAStore = 1927, "NOT_A_STORE", "The topic was not created with `streams=on`, or the name is an alias.";
+    EventIdInUse = 1928, "EVENT_ID_IN_USE", "The stream has some of the ids of the append, but not all; nothing was stored.";
+    InvalidFlow = 1941, "INVALID_FLOW", "The definition of the flow is invalid, or a name, an input or a signal is invalid or exceeds \
+         a limit.";
+    UnknownFlow = 1942, "UNKNOWN_FLOW", "No flow has this name; store its definition with `quipu flow apply`.";
+    UnknownInstance = 1943, "UNKNOWN_INSTANCE", "The flow has no instance with this key.";
+    InstanceExists = 1944, "INSTANCE_EXISTS", "The flow has an instance with this key and a different input.";
+    WrongFlowState = 1945, "WRONG_FLOW_STATE", "The state of the instance does not allow the operation; nothing changed.";
+    InvalidRules = 1946, "INVALID_RULES", "The rules are invalid; the error names the line.";
     NotLeader = 2001, "NOT_LEADER", "Another node is the leader of this partition.";
     LeaderUnknown = 2002, "LEADER_UNKNOWN", "No leader is currently known; an election may be in progress.";
     LeadershipLost = 2003, "LEADERSHIP_LOST", "Leadership was lost while the operation was in progress.";

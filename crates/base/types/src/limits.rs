@@ -164,6 +164,15 @@ pub const SHARD_QUEUE_ENTRIES_MAX: usize = 1_000_000;
 /// Number of entries that a queue may always have in a partition, so that no queue stops another.
 pub const QUEUE_ENTRIES_RESERVED: usize = 100;
 
+/// Maximum length of the name of a stream. It is part of the keys of the index.
+pub const STREAM_NAME_BYTES_MAX: usize = 200;
+/// Maximum number of events in an append to a stream, and in a read of one.
+pub const STREAM_CALL_EVENTS_MAX: usize = 1_000;
+/// Maximum size of the events of one read of a stream. A larger event is returned alone.
+pub const STREAM_READ_BYTES_MAX: usize = 4 << 20;
+/// Maximum length of the id of an event.
+pub const EVENT_ID_BYTES_MAX: usize = 512;
+
 /// Maximum length of a schema subject. It is enough for a topic name and a full record name.
 pub const SUBJECT_BYTES_MAX: usize = 512;
 /// Maximum size of the text of a schema. Even with every byte escaped, it fits in one Raft entry.
