@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use quipu_partition::AppendRefused;
+use quipu_partition::{AppendRefused, SlotCheck};
 use quipu_runtime::{Clock, Deadline};
 use quipu_types::record::ValidatedBatch;
 use quipu_types::{Acks, NodeId, Offset, OperationError, PartitionId, Retry, TimestampMs};
@@ -24,6 +24,8 @@ pub struct AppendRequest {
     pub partition: PartitionId,
     /// The batch. The caller has already set the log-append time.
     pub batch: ValidatedBatch,
+    /// For an append to a stream, the condition that apply verifies. It needs [`Acks::Quorum`].
+    pub check: Option<SlotCheck>,
     /// The acknowledgement level.
     pub acks: Acks,
     /// With [`Acks::Quorum`], the number of replicas that must have flushed the batch. It can only
@@ -93,7 +95,7 @@ pub enum AppendError {
         /// The limit.
         limit: usize,
     },
-    /// The producer's sequence or epoch was rejected.
+    /// The producer's sequence or epoch was rejected, or the check did not hold.
     #[error(transparent)]
     Refused(AppendRefused),
     /// The deadline passed; the append may still happen.

@@ -6,7 +6,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quipu_consensus::COMMAND_BYTES_MAX;
-use quipu_partition::PartitionCheckpoint;
+use quipu_partition::{PartitionCheckpoint, Slot, SlotCheck};
 use quipu_types::record::{InvalidBatch, ValidatedBatch};
 use quipu_types::{
     LeaderEpoch, MoveId, Offset, PartitionId, PartitionIndex, Progress, TimestampMs, TopicId,
@@ -37,8 +37,11 @@ mod tag {
     pub(super) const TAKE_OVER: u8 = 11;
     pub(super) const GROUP: u8 = 16;
     pub(super) const QUEUE: u8 = 17;
+    pub(super) const APPEND_IF: u8 = 18;
 }
 
+/// Bytes of an `AppendIf` command's body before its batch.
+const APPEND_IF_BYTES: usize = 12;
 /// Bytes of an `Import` command's body before its batch.
 const IMPORT_BYTES: usize = 16;
 /// Bytes of an `Adopt` command's body before the partition's state.
@@ -69,6 +72,15 @@ pub enum Command {
         /// The target partition.
         partition: PartitionId,
         /// The batch. Offsets are assigned at apply.
+        batch: ValidatedBatch,
+    },
+    /// Append the events of one stream, if the stream is unchanged since the leader checked it.
+    AppendIf {
+        /// The target partition.
+        partition: PartitionId,
+        /// The condition.
+        check: SlotCheck,
+        /// The batch.
         batch: ValidatedBatch,
     },
     /// Append a stored batch of an incoming partition, keeping its offsets and leader epoch.
@@ -234,6 +246,12 @@ pub enum InvalidBundle {
         /// The affected partition.
         partition: PartitionId,
     },
+    /// A conditional append names a slot that does not exist.
+    #[error("there is no slot {found}")]
+    Slot {
+        /// The slot's number.
+        found: u32,
+    },
     /// A queue command is malformed.
     #[error("queue command for partition {partition}: {source}")]
     Queue {
@@ -258,6 +276,7 @@ impl Command {
     pub const fn partition(&self) -> PartitionId {
         match self {
             Self::Append { partition, .. }
+            | Self::AppendIf { partition, .. }
             | Self::Import { partition, .. }
             | Self::Queue { partition, .. } => *partition,
             Self::Control(control) => control.partition(),
@@ -271,6 +290,7 @@ impl Command {
         COMMAND_HEADER_BYTES
             + match self {
                 Self::Append { batch, .. } => batch.bytes().len(),
+                Self::AppendIf { batch, .. } => APPEND_IF_BYTES + batch.bytes().len(),
                 Self::Import { batch, .. } => IMPORT_BYTES + batch.bytes().len(),
                 Self::Control(control) => control.layout().1,
                 Self::Group(command) => command.len(),
@@ -281,6 +301,7 @@ impl Command {
     fn encode(&self, into: &mut BytesMut) {
         let tag = match self {
             Self::Append { .. } => tag::APPEND,
+            Self::AppendIf { .. } => tag::APPEND_IF,
             Self::Import { .. } => tag::IMPORT,
             Self::Control(control) => control.layout().0,
             Self::Group(_) => tag::GROUP,
@@ -292,6 +313,11 @@ impl Command {
         put_partition(into, self.partition());
         match self {
             Self::Append { batch, .. } => into.extend_from_slice(batch.bytes()),
+            Self::AppendIf { check, batch, .. } => {
+                into.put_u32(check.slot.get());
+                into.put_u64(check.checked_at.get());
+                into.extend_from_slice(batch.bytes());
+            }
             Self::Import { by, log_start, batch, .. } => {
                 into.put_u64(by.get());
                 into.put_u64(log_start.get());
@@ -317,6 +343,15 @@ impl Command {
             tag::APPEND => ValidatedBatch::parse(body)
                 .map(|batch| Self::Append { partition, batch })
                 .map_err(|source| InvalidBundle::Batch { partition, source }),
+            tag::APPEND_IF => {
+                need(&body, APPEND_IF_BYTES)?;
+                let found = body.get_u32();
+                let slot = Slot::new(found).ok_or(InvalidBundle::Slot { found })?;
+                let check = SlotCheck { slot, checked_at: Offset::new(body.get_u64()) };
+                ValidatedBatch::parse(body)
+                    .map(|batch| Self::AppendIf { partition, check, batch })
+                    .map_err(|source| InvalidBundle::Batch { partition, source })
+            }
             tag::IMPORT => {
                 let found = body.len();
                 if found < IMPORT_BYTES {

@@ -87,7 +87,7 @@ impl Shard {
         request: AppendRequest,
         permit: Option<Permit>,
     ) -> Result<AppendFuture, AppendError> {
-        let AppendRequest { partition, batch, acks, min_insync, deadline, begun } = request;
+        let AppendRequest { partition, batch, check, acks, min_insync, deadline, begun } = request;
         let bytes = batch.bytes().len();
         if bytes > BATCH_BYTES_MAX {
             return Err(AppendError::TooLarge { bytes, limit: BATCH_BYTES_MAX });
@@ -108,11 +108,14 @@ impl Shard {
         let (answer, answered) = oneshot::channel();
         let answer = (acks != Acks::None).then_some(answer);
         let waiter = AppendWaiter { acks, min_insync, log_append_time, begun, answer };
-        self.push(Command::Append { partition, batch }, Responder::Append(waiter), permit)
-            .map_err(|full| match full {
-                Full::Closed => AppendError::Stopping,
-                Full::Bytes => AppendError::Overloaded,
-            })?;
+        let command = match check {
+            Some(check) => Command::AppendIf { partition, check, batch },
+            None => Command::Append { partition, batch },
+        };
+        self.push(command, Responder::Append(waiter), permit).map_err(|full| match full {
+            Full::Closed => AppendError::Stopping,
+            Full::Bytes => AppendError::Overloaded,
+        })?;
         if acks == Acks::None {
             let log_start = progress.unwrap_or_default().log_start();
             let appended =

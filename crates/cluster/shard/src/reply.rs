@@ -36,6 +36,7 @@ mod reason {
     pub(super) const FENCED: u8 = 2;
     pub(super) const UNKNOWN_PRODUCER: u8 = 3;
     pub(super) const DUPLICATE: u8 = 4;
+    pub(super) const SLOT_CHANGED: u8 = 5;
 }
 
 /// The outcome of one command. It is the same on every replica.
@@ -44,7 +45,7 @@ pub enum Outcome {
     /// The batch is stored. Its offsets were assigned by this command or, if the command is a
     /// retry, by an earlier attempt.
     Appended(Appended),
-    /// The producer's sequence or epoch was rejected.
+    /// The producer's sequence or epoch was rejected, or the check did not hold.
     Refused(AppendRefused),
     /// The shard does not host the partition.
     UnknownPartition,
@@ -198,6 +199,7 @@ fn decode_one(mut bytes: &[u8], answers: &mut &[u8]) -> Result<Outcome, InvalidR
             Outcome::Refused(AppendRefused::UnknownProducer)
         }
         (kind::REFUSED, reason::DUPLICATE) => Outcome::Refused(AppendRefused::DuplicateSequence),
+        (kind::REFUSED, reason::SLOT_CHANGED) => Outcome::Refused(AppendRefused::SlotChanged),
         (kind::UNKNOWN_PARTITION, _) => Outcome::UnknownPartition,
         (kind::OPENED, _) => Outcome::Opened { is_new: flag },
         (kind::CLOSED, _) => Outcome::Closed,
@@ -237,6 +239,7 @@ fn to_fields(outcome: &Outcome) -> Fields {
         }
         Outcome::Refused(AppendRefused::UnknownProducer) => refused(reason::UNKNOWN_PRODUCER, 0, 0),
         Outcome::Refused(AppendRefused::DuplicateSequence) => refused(reason::DUPLICATE, 0, 0),
+        Outcome::Refused(AppendRefused::SlotChanged) => refused(reason::SLOT_CHANGED, 0, 0),
         Outcome::UnknownPartition => pair(kind::UNKNOWN_PARTITION, 0, 0),
         Outcome::Opened { is_new } => (kind::OPENED, 0, *is_new, [0; 4]),
         Outcome::Closed => pair(kind::CLOSED, 0, 0),
@@ -278,6 +281,7 @@ mod tests {
             Outcome::Refused(AppendRefused::ProducerFenced { current: ProducerEpoch::new(9) }),
             Outcome::Refused(AppendRefused::UnknownProducer),
             Outcome::Refused(AppendRefused::DuplicateSequence),
+            Outcome::Refused(AppendRefused::SlotChanged),
             Outcome::UnknownPartition,
             Outcome::Opened { is_new: true },
             Outcome::Opened { is_new: false },

@@ -274,15 +274,18 @@ impl ShardStateMachine {
         groups: &mut impl Iterator<Item = quipu_group_state::Command>,
     ) -> Result<Outcome, StateMachineError> {
         match command {
-            Command::Append { partition, batch } => {
+            Command::Append { partition, batch } | Command::AppendIf { partition, batch, .. } => {
                 let Some(hosted) = self.open_mut(*partition) else {
                     return Ok(Outcome::UnknownPartition);
                 };
                 let epoch = leader_epoch(hosted.epoch_base, id.term);
-                let applied = hosted
-                    .partition
-                    .apply_append(epoch, batch)
-                    .map_err(|error| failed("append to partition", partition, error))?;
+                let applied = if let Command::AppendIf { check, .. } = command {
+                    hosted.partition.apply_append_if(epoch, *check, batch)
+                } else {
+                    hosted.partition.apply_append(epoch, batch)
+                };
+                let applied =
+                    applied.map_err(|error| failed("append to partition", partition, error))?;
                 self.touched.insert(*partition);
                 Ok(applied.map_or_else(Outcome::Refused, Outcome::Appended))
             }
@@ -415,6 +418,7 @@ fn decode_groups(
     let commands = bundle.commands.iter().filter_map(|command| match command {
         Command::Group(bytes) => Some(quipu_group_state::Command::decode(bytes)),
         Command::Append { .. }
+        | Command::AppendIf { .. }
         | Command::Import { .. }
         | Command::Control(_)
         | Command::Queue { .. } => None,

@@ -57,6 +57,11 @@ impl Tally {
                         state.follow(&batch);
                     }
                 }
+                Command::AppendIf { partition, check, batch } => {
+                    if let Some(state) = self.0.get_mut(&partition) {
+                        state.follow_if(check, &batch);
+                    }
+                }
                 Command::Control(PartitionControl::Open { partition, .. }) => {
                     self.0.entry(partition).or_default();
                 }

@@ -11,6 +11,7 @@ use quipu_types::record::ValidatedBatch;
 use quipu_types::{Offset, ProducerEpoch, ProducerId, Progress, Sequence, TimestampMs};
 
 use crate::producers::{KeptBatch, Producer, Producers, SequenceCheck};
+use crate::slots::{SlotCheck, Slots};
 
 /// The format version of a checkpoint without sections. Persisted; never reuse.
 const VERSION: u8 = 1;
@@ -18,6 +19,8 @@ const VERSION: u8 = 1;
 const VERSION_WITH_SECTIONS: u8 = 2;
 /// The kind of the section that holds the queues. Persisted; never reuse.
 const QUEUES_SECTION: u8 = 1;
+/// The kind of the section that holds the slots of streams. Persisted; never reuse.
+const SLOTS_SECTION: u8 = 2;
 const SECTION_HEADER_BYTES: usize = 5;
 const HEADER_BYTES: usize = 48;
 const PRODUCER_BYTES: usize = 12;
@@ -33,6 +36,7 @@ pub struct PartitionCheckpoint {
     pub(crate) end: LogEnd,
     pub(crate) producers: Arc<Producers>,
     pub(crate) queues: Arc<Queues>,
+    pub(crate) slots: Slots,
 }
 
 /// The bytes are not a valid checkpoint, or were written by a newer release.
@@ -73,7 +77,8 @@ impl PartitionCheckpoint {
     pub const BYTES_MAX: usize = HEADER_BYTES
         + PARTITION_PRODUCERS_MAX * PRODUCER_BYTES
         + 3 * PARTITION_BATCHES_KEPT * BATCH_BYTES
-        + SECTION_HEADER_BYTES
+        + 2 * SECTION_HEADER_BYTES
+        + Slots::BYTES_MAX
         + quipu_delivery::STATE_BYTES_MAX
         + CRC_BYTES;
 
@@ -93,6 +98,14 @@ impl PartitionCheckpoint {
         let base = self.progress.high_watermark();
         Arc::make_mut(&mut self.producers).record(batch.header(), base);
         self.progress.advance_high_watermark_to(base.plus(batch.record_count().into()));
+    }
+
+    /// Like [`Self::follow`], for [`crate::Partition::apply_append_if`].
+    pub fn follow_if(&mut self, check: SlotCheck, batch: &ValidatedBatch) {
+        if self.slots.allow(check, self.progress.high_watermark()) {
+            self.follow(batch);
+            self.slots.record(check.slot, self.progress.high_watermark());
+        }
     }
 
     /// The log start and high watermark at the checkpoint.
@@ -122,7 +135,8 @@ impl PartitionCheckpoint {
         let count = u32::try_from(self.producer_count()).expect("PARTITION_PRODUCERS_MAX fits");
         let mut bytes = BytesMut::with_capacity(HEADER_BYTES + CRC_BYTES);
         let has_queues = *self.queues != Queues::default();
-        bytes.put_u8(if has_queues { VERSION_WITH_SECTIONS } else { VERSION });
+        let slots = self.slots.encode();
+        bytes.put_u8(if has_queues || slots.is_some() { VERSION_WITH_SECTIONS } else { VERSION });
         bytes.put_bytes(0, 3);
         bytes.put_u32(count);
         bytes.put_u64(self.progress.log_start().get());
@@ -135,6 +149,9 @@ impl PartitionCheckpoint {
         }
         if has_queues {
             put_section(&mut bytes, QUEUES_SECTION, &self.queues.encode());
+        }
+        if let Some(slots) = slots {
+            put_section(&mut bytes, SLOTS_SECTION, &slots);
         }
         bytes.put_u32(crc32c::crc32c(&bytes));
         bytes.freeze()
@@ -176,10 +193,14 @@ impl PartitionCheckpoint {
                 Queues::decode(section, progress).ok().filter(|it| *it != Queues::default());
             queues = stored.ok_or_else(|| inconsistent("queues"))?;
         }
+        let mut slots = Slots::default();
+        if has_sections && let Some(section) = get_section(&mut fields, SLOTS_SECTION) {
+            slots = Slots::decode(section, end.next).ok_or_else(|| inconsistent("slots"))?;
+        }
         if fields.has_remaining() {
             return Err(inconsistent("length"));
         }
-        Ok(Self { progress, end, producers: Arc::new(producers), queues: Arc::new(queues) })
+        Ok(Self { progress, end, producers: Arc::new(producers), queues: Arc::new(queues), slots })
     }
 }
 

@@ -1,5 +1,7 @@
 //! The error types, one per operation.
 
+use std::time::Duration;
+
 use quipu_segment::{Corruption, FileFailure, WriteError};
 use quipu_types::{Offset, OperationError, ProducerEpoch, Sequence};
 
@@ -32,6 +34,10 @@ pub enum AppendRefused {
     #[error("batch was already appended, but its offset is no longer known")]
     #[op(DuplicateSequence, effect = Unknown)]
     DuplicateSequence,
+    /// The [`SlotCheck`](crate::SlotCheck) does not hold, so the leader must decide again.
+    #[error("another append was stored after the stream had been checked")]
+    #[op(PartitionNotReady, effect = None, retry = Duration::from_millis(20))]
+    SlotChanged,
 }
 
 /// The partition's files cannot be written. This is fatal for the process, which replays from its

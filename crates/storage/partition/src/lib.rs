@@ -19,6 +19,7 @@ mod partition;
 mod producers;
 mod reader;
 pub mod retention;
+mod slots;
 
 pub use checkpoint::{InvalidCheckpoint, PartitionCheckpoint};
 pub use error::{AppendRefused, ReadError, StorageError};
@@ -29,6 +30,7 @@ pub use quipu_segment::{
     OpenError, Prefix, PrefixCopy, Repair, RepairError,
 };
 pub use reader::PartitionHandle;
+pub use slots::{Slot, SlotCheck};
 
 #[cfg(test)]
 mod test_batch;

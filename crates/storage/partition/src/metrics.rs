@@ -13,6 +13,7 @@ const OUT_OF_ORDER: &str = "out_of_order";
 const FENCED: &str = "fenced";
 const UNKNOWN_PRODUCER: &str = "unknown_producer";
 const OLD_DUPLICATE: &str = "old_duplicate";
+const SLOT_CHANGED: &str = "slot_changed";
 
 /// Registers descriptions; call once after the recorder is installed.
 pub fn describe() {
@@ -26,7 +27,7 @@ pub fn describe() {
     );
     counter!(DUPLICATES).increment(0);
     counter!(FORGOTTEN).increment(0);
-    for reason in [OUT_OF_ORDER, FENCED, UNKNOWN_PRODUCER, OLD_DUPLICATE] {
+    for reason in [OUT_OF_ORDER, FENCED, UNKNOWN_PRODUCER, OLD_DUPLICATE, SLOT_CHANGED] {
         counter!(REFUSED, "reason" => reason).increment(0);
     }
 }
@@ -41,6 +42,7 @@ pub(crate) fn count_refused(refused: &AppendRefused) {
         AppendRefused::ProducerFenced { .. } => FENCED,
         AppendRefused::UnknownProducer => UNKNOWN_PRODUCER,
         AppendRefused::DuplicateSequence => OLD_DUPLICATE,
+        AppendRefused::SlotChanged => SLOT_CHANGED,
     };
     counter!(REFUSED, "reason" => reason).increment(1);
 }

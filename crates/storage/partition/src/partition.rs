@@ -16,6 +16,7 @@ use crate::error::{AppendRefused, StorageError};
 use crate::metrics;
 use crate::producers::{Producers, SequenceCheck};
 use crate::reader::PartitionHandle;
+use crate::slots::{SlotCheck, Slots};
 
 /// The environment that a partition needs.
 #[derive(Clone, Debug)]
@@ -56,6 +57,7 @@ pub struct Partition {
     progress: Progress,
     producers: Arc<Producers>,
     queues: watch::Sender<Arc<Queues>>,
+    slots: Slots,
     published: watch::Sender<Progress>,
     handle: PartitionHandle,
     is_dirty: bool,
@@ -104,7 +106,7 @@ impl Partition {
     }
 
     fn around(id: PartitionId, log: SegmentLog, checkpoint: PartitionCheckpoint) -> Self {
-        let PartitionCheckpoint { progress, end, producers, queues } = checkpoint;
+        let PartitionCheckpoint { progress, end, producers, queues, slots } = checkpoint;
         debug_assert_eq!(
             log.end().next,
             progress.high_watermark(),
@@ -120,6 +122,7 @@ impl Partition {
             progress,
             producers,
             queues,
+            slots,
             published,
             handle,
             is_dirty: false,
@@ -173,6 +176,27 @@ impl Partition {
             "a retry gets the offset of the first attempt"
         );
         Ok(Ok(self.appended(base, header.max_timestamp)))
+    }
+
+    /// Like [`Self::apply_append`], but only if `check` holds.
+    ///
+    /// # Errors
+    /// As [`Self::apply_append`], and [`AppendRefused::SlotChanged`].
+    pub fn apply_append_if(
+        &mut self,
+        epoch: LeaderEpoch,
+        check: SlotCheck,
+        batch: &ValidatedBatch,
+    ) -> Result<Result<Appended, AppendRefused>, StorageError> {
+        if !self.slots.allow(check, self.progress.high_watermark()) {
+            metrics::count_refused(&AppendRefused::SlotChanged);
+            return Ok(Err(AppendRefused::SlotChanged));
+        }
+        let applied = self.apply_append(epoch, batch)?;
+        if applied.is_ok_and(|appended| !appended.is_duplicate) {
+            self.slots.record(check.slot, self.progress.high_watermark());
+        }
+        Ok(applied)
     }
 
     fn appended(&self, base_offset: Offset, max_timestamp: TimestampMs) -> Appended {
@@ -295,7 +319,8 @@ impl Partition {
     pub fn handover(&self) -> PartitionCheckpoint {
         let producers = Arc::clone(&self.producers);
         let queues = Arc::clone(&self.queues.borrow());
-        PartitionCheckpoint { producers, queues, ..PartitionCheckpoint::bare(self.progress) }
+        let slots = self.slots.clone();
+        PartitionCheckpoint { producers, queues, slots, ..PartitionCheckpoint::bare(self.progress) }
     }
 
     /// Deletes the segments below the log start of the last [`Self::checkpoint`], and makes the
@@ -407,6 +432,9 @@ impl Partition {
             "the log ends with the snapshot"
         );
         self.producers = state.producers;
+        if !quipu_failpoint::is_planted("plant.streams.slots-not-installed") {
+            self.slots = state.slots;
+        }
         if !quipu_failpoint::is_planted("plant.queues.not-installed") {
             self.queues.send_replace(state.queues);
         }

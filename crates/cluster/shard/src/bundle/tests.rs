@@ -51,6 +51,11 @@ fn every_move() -> Bundle {
 fn shape(command: &Command) -> (PartitionId, Option<Bytes>, Option<PartitionControl>) {
     match command {
         Command::Append { partition, batch } => (*partition, Some(batch.bytes().clone()), None),
+        Command::AppendIf { partition, check, batch } => (
+            *partition,
+            Some([format!("{check:?}").as_bytes(), batch.bytes()].concat().into()),
+            None,
+        ),
         Command::Import { partition, by, log_start, batch } => {
             let bytes =
                 [&by.get().to_be_bytes()[..], &log_start.get().to_be_bytes(), batch.bytes()];
@@ -159,7 +164,7 @@ fn unknown_versions_and_tags_are_refused_by_name() {
     };
     assert_eq!(with(0, 2), InvalidBundle::Version { found: 2 });
     assert_eq!(with(1, 1), InvalidBundle::Reserved);
-    assert_eq!(with(BUNDLE_HEADER_BYTES, 18), InvalidBundle::Tag { found: 18 });
+    assert_eq!(with(BUNDLE_HEADER_BYTES, 19), InvalidBundle::Tag { found: 19 });
     assert_eq!(with(BUNDLE_HEADER_BYTES + 1, 1), InvalidBundle::Reserved);
     assert_eq!(with(BUNDLE_HEADER_BYTES, tag::TRIM), InvalidBundle::Body { tag: 4, found: 20 });
     let batch_at = BUNDLE_HEADER_BYTES + COMMAND_HEADER_BYTES + 20 + COMMAND_HEADER_BYTES;

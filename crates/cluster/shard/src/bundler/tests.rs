@@ -442,7 +442,7 @@ async fn imported_batches_are_not_measured_as_appends() {
         .commands
         .iter()
         .map(|it| match it {
-            Command::Append { .. } => appended(0),
+            Command::Append { .. } | Command::AppendIf { .. } => appended(0),
             Command::Import { .. }
             | Command::Control(_)
             | Command::Group(_)

@@ -31,7 +31,9 @@ async fn append_with(
     let (partition, batch, acks, min_insync) = fields;
     let deadline = cluster.deadline(WAIT);
     let begun = cluster.clock.monotonic();
-    shard.append(AppendRequest { partition, batch, acks, min_insync, deadline, begun }).await
+    shard
+        .append(AppendRequest { partition, batch, acks, min_insync, deadline, begun, check: None })
+        .await
 }
 
 async fn append(
@@ -93,6 +95,7 @@ async fn one_node_appends_deduplicates_trims_and_comes_back_after_a_restart() {
     for n in 0..200 {
         let deadline = cluster.deadline(WAIT);
         let request = AppendRequest {
+            check: None,
             partition: if n % 4 == 0 { b } else { a },
             batch: of_producer(7, n / 4, n % 4 != 0),
             acks: Acks::Quorum,
@@ -292,6 +295,7 @@ async fn a_minority_rejects_appends_with_not_enough_replicas() {
     loop {
         let short = cluster.deadline(Duration::from_millis(300));
         let request = AppendRequest {
+            check: None,
             partition: id,
             batch: batch(1),
             acks: Acks::Quorum,

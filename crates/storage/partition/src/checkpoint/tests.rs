@@ -23,6 +23,7 @@ fn sample() -> PartitionCheckpoint {
         end: LogEnd { segment: Offset::new(80), bytes: 2048, next: Offset::new(100) },
         producers: Arc::new(producers),
         queues: Arc::default(),
+        slots: Slots::default(),
     }
 }
 

@@ -2,6 +2,7 @@
 
 use bytes::BytesMut;
 use quipu_delivery::{Admitted, Command as QueueCommand, Rules};
+use quipu_partition::{AppendRefused, Slot, SlotCheck};
 use quipu_types::LeaderEpoch;
 use quipu_types::limits::PARTITION_PRODUCERS_MAX;
 use quipu_types::queue::{QueueId, QueueSettings};
@@ -163,6 +164,31 @@ fn a_partition_continues_in_another_shard_where_it_was_sealed() {
     assert_eq!(base_offset(&outcomes[1]), before.high_watermark().get());
     let last = stored(&mut to, 0, before.high_watermark());
     assert!(last[0].header().leader_epoch > epoch, "the leader epoch increases across a move");
+}
+
+#[test]
+fn a_stale_check_is_refused_after_a_restart_a_snapshot_and_a_move() {
+    let stores = |replica: &mut Replica, stream, checked_at| {
+        let check = SlotCheck { slot: Slot::of(stream), checked_at: Offset::new(checked_at) };
+        let batch = batch_of((-1, -1, -1), 2, 5, 0);
+        let outcomes =
+            replica.apply(vec![Command::AppendIf { partition: partition(0), check, batch }]);
+        outcomes != [Outcome::Refused(AppendRefused::SlotChanged)]
+    };
+    let (mut from, mut follower, mut to) = (Replica::new(), Replica::new(), Replica::new());
+    from.apply(vec![open(0)]);
+    assert!(stores(&mut from, "a", 0) && stores(&mut from, "b", 0));
+    from.checkpoint();
+    from.restart();
+    send(&mut from, &mut follower);
+    to.apply(vec![receive(0, BY, false)]);
+    let batches = stored(&mut from, 0, Offset::ZERO).into_iter();
+    to.apply(batches.map(|it| import(0, BY, Offset::ZERO, it)).collect());
+    let (epoch, state) = sealed(&mut from, 1);
+    to.apply(vec![adopt(0, BY, epoch.get(), state)]);
+    for replica in [&mut follower, &mut to] {
+        assert_eq!([1, 5, 2, 4].map(|at| stores(replica, "a", at)), [false, false, true, false]);
+    }
 }
 
 fn to_queues(command: QueueCommand) -> Command {

@@ -1,0 +1,82 @@
+//! The state with which apply verifies that a stream is unchanged since its leader checked it
+//! (docs/adr/2026-12-30-workflows.md).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::{Buf, BufMut};
+use quipu_types::Offset;
+
+/// Streams that share a slot are appended to one at a time. Persisted; never change.
+const SLOTS: u32 = 1_024;
+
+/// The position of a stream in its partition's table of last appends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Slot(u32);
+
+impl Slot {
+    /// The slot of a stream.
+    #[must_use]
+    pub fn of(stream: &str) -> Self {
+        Self(crc32c::crc32c(stream.as_bytes()) % SLOTS)
+    }
+
+    /// The slot with this number, if there is one.
+    #[must_use]
+    pub fn new(number: u32) -> Option<Self> {
+        (number < SLOTS).then_some(Self(number))
+    }
+
+    #[must_use]
+    pub const fn get(self) -> u32 {
+        self.0
+    }
+}
+
+/// The condition of an append: no stream of the slot has a record at or after `checked_at`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SlotCheck {
+    pub slot: Slot,
+    /// The end of the log that the leader's decision is based on.
+    pub checked_at: Offset,
+}
+
+/// For each slot that was ever used, the offset after its last append.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Slots(Arc<BTreeMap<Slot, Offset>>);
+
+impl Slots {
+    pub(crate) const BYTES_MAX: usize = SLOTS as usize * (size_of::<u32>() + size_of::<u64>());
+
+    pub(crate) fn allow(&self, check: SlotCheck, high_watermark: Offset) -> bool {
+        let last = self.0.get(&check.slot).copied().unwrap_or(Offset::ZERO);
+        (last..=high_watermark).contains(&check.checked_at)
+            || quipu_failpoint::is_planted("plant.streams.slot-unchecked")
+    }
+
+    pub(crate) fn record(&mut self, slot: Slot, end: Offset) {
+        Arc::make_mut(&mut self.0).insert(slot, end);
+    }
+
+    /// Returns `None` if no slot was ever used.
+    pub(crate) fn encode(&self) -> Option<Vec<u8>> {
+        let mut bytes = Vec::new();
+        for (slot, end) in self.0.iter() {
+            bytes.put_u32(slot.0);
+            bytes.put_u64(end.get());
+        }
+        Some(bytes).filter(|it| !it.is_empty())
+    }
+
+    pub(crate) fn decode(mut bytes: &[u8], high_watermark: Offset) -> Option<Self> {
+        let mut ends = BTreeMap::new();
+        while ends.is_empty() || bytes.has_remaining() {
+            let slot = Slot::new(bytes.try_get_u32().ok()?)?;
+            let end = Offset::new(bytes.try_get_u64().ok()?);
+            if end > high_watermark || ends.insert(slot, end).is_some() {
+                return None;
+            }
+        }
+        Some(Self(Arc::new(ends)))
+    }
+}
