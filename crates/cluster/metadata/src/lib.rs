@@ -51,6 +51,7 @@ pub use admission::Admission;
 pub use announcements::Announcements;
 pub use audit::AuditHeads;
 pub use bootstrap::{Bootstrap, BootstrapError};
+pub use calls::CONFIRM_INDEXED;
 pub use command::{
     Command, NewTopic, NodeRebuild, NodeRegistration, Outcome, parse_keys, parse_settings,
 };

@@ -71,6 +71,13 @@ pub enum NameRefusal {
     #[error("the limit of {ALIASES_MAX} aliases is reached: remove one first")]
     #[op(InvalidAlias, limit = ALIASES_MAX)]
     TooManyAliases,
+    /// An alias lists a store. Changing the alias would split each stream over two topics.
+    #[error("topic {name} is a store, which cannot have an alias: use its own name")]
+    #[op(InvalidAlias, topic = name)]
+    ListsStore {
+        /// The store.
+        name: TopicName,
+    },
     /// An alias lists its own name.
     #[error("alias {name} lists itself: give the alias a name that none of its topics has")]
     #[op(InvalidAlias, alias = name)]

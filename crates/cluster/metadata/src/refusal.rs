@@ -108,6 +108,18 @@ pub enum Refusal {
         /// The current count.
         existing: u32,
     },
+    /// The partition of a stream depends on the number of partitions.
+    #[error(
+        "topic {name} is a store and keeps its {existing} partitions, because a stream cannot \
+         change its partition: create another store"
+    )]
+    #[op(InvalidPartitions, topic = name, existing)]
+    StorePartitions {
+        /// The topic's name.
+        name: TopicName,
+        /// The current count.
+        existing: u32,
+    },
     /// Too few or too many partitions for one topic.
     #[error("a topic has 1 to {} partitions, not {given}", limits::TOPIC_PARTITIONS_MAX)]
     #[op(InvalidPartitions, limit = limits::TOPIC_PARTITIONS_MAX, actual = given)]

@@ -349,6 +349,9 @@ fn create_topic(
     }
     let policy = state.image.policies.creation(new.name.as_str());
     let count = match new.partitions {
+        0 if new.config.contains(&Setting::Streams(true)) => {
+            policy.partitions.unwrap_or(quipu_types::stream::PARTITIONS_DEFAULT)
+        }
         0 if state.image.level >= FormatLevel::V0_1 => policy.partitions.unwrap_or(1),
         given => given,
     };
@@ -367,8 +370,8 @@ fn create_topic(
     let mut config = TopicConfig::for_replication(replication);
     config.min_insync = policy.min_insync(replication);
     new.config.iter().for_each(|setting| config.set(setting));
-    let own = new.config.iter().map(Setting::key).collect();
-    config.derive_defaults(&own, state.image.level);
+    let mut own = new.config.iter().map(Setting::key).collect();
+    config.derive_defaults(&mut own, state.image.level);
     config.check(replication)?;
     config.check_name(&new.name)?;
     // All checks have passed, so the state may be modified from here on.
@@ -405,6 +408,9 @@ fn add_partitions(
     let before = u32::try_from(known.partitions.len())
         .expect("the partition count is limited to TOPIC_PARTITIONS_MAX");
     check_partitions(&state.image, total, before)?;
+    if known.config.is_store && total != before {
+        return Err(Refusal::StorePartitions { name: known.name.clone(), existing: before });
+    }
     if total < before {
         let name = known.name.clone();
         return Err(Refusal::FewerPartitions { name, given: total, existing: before });
@@ -467,10 +473,14 @@ fn altered(
     let defaults = TopicConfig::for_replication(topic.replication);
     reset.iter().for_each(|key| config.set(&defaults.get(*key)));
     set.iter().for_each(|setting| config.set(setting));
+    if config.is_store != topic.config.is_store {
+        let rule = "it is fixed when a topic is created: create another topic";
+        return Err(config.refuse(ConfigKey::Streams, rule.to_owned()).into());
+    }
     let mut own = topic.own_keys();
     own.retain(|key| !reset.contains(key));
     own.extend(set.iter().map(Setting::key));
-    config.derive_defaults(&own, level);
+    config.derive_defaults(&mut own, level);
     config.check(topic.replication)?;
     config.check_name(&topic.name)?;
     if config.cleanup.is_compacted() && !topic.queues.is_empty() {

@@ -21,6 +21,10 @@ pub use key::{ConfigKey, KEYS, KeyDoc};
 pub use setting::{InvalidConfig, Setting};
 pub use validation::Validation;
 
+/// The settings that every store has.
+const STORE_FIXED: [Setting; 2] =
+    [Setting::MinAcks(Acks::Quorum), Setting::TimestampType(TimestampType::LogAppend)];
+
 /// The complete settings of a topic.
 ///
 /// The settings are stored and displayed as key-value strings. The defaults are part of the
@@ -63,6 +67,8 @@ pub struct TopicConfig {
     pub schema_subject: Option<Arc<str>>,
     /// `event-types`: the types that validation accepts, separated by commas; all types if `None`.
     pub event_types: Option<Arc<str>>,
+    /// `streams`: whether the topic is a store. Requires format level 6.
+    pub is_store: bool,
 }
 
 /// How old records are cleaned up.
@@ -121,6 +127,7 @@ impl TopicConfig {
             validation: Validation::Off,
             schema_subject: None,
             event_types: None,
+            is_store: false,
         }
     }
 
@@ -147,11 +154,17 @@ impl TopicConfig {
             | Setting::Replication(_)
             | Setting::AutoCreate(_) => {}
             Setting::EventTypes(types) => self.event_types.clone_from(types),
+            Setting::Streams(is_on) => self.is_store = *is_on,
         }
     }
 
     /// Updates the defaults that depend on other settings. `own` has the keys that the topic sets.
-    pub(crate) fn derive_defaults(&mut self, own: &BTreeSet<ConfigKey>, level: FormatLevel) {
+    pub(crate) fn derive_defaults(&mut self, own: &mut BTreeSet<ConfigKey>, level: FormatLevel) {
+        if self.is_store {
+            // A store always sets its own retention, so that no policy deletes its events.
+            own.extend([ConfigKey::RetentionTime, ConfigKey::RetentionBytes]);
+            STORE_FIXED.iter().filter(|it| own.insert(it.key())).for_each(|it| self.set(it));
+        }
         if level >= FormatLevel::V0_1 && !own.contains(&ConfigKey::CompactionLagMax) {
             let default = Self::default().compaction_lag_max_ms;
             self.compaction_lag_max_ms = default.max(self.compaction_lag_min_ms);
@@ -194,6 +207,7 @@ impl TopicConfig {
             ConfigKey::Replication => Setting::Replication(1),
             ConfigKey::AutoCreate => Setting::AutoCreate(false),
             ConfigKey::EventTypes => Setting::EventTypes(self.event_types.clone()),
+            ConfigKey::Streams => Setting::Streams(self.is_store),
         }
     }
 
@@ -226,7 +240,20 @@ impl TopicConfig {
             let rule = format!("expected at most compaction-lag-max, which is {most}");
             return Err(self.refuse(ConfigKey::CompactionLagMin, rule));
         }
-        Ok(())
+        if self.is_store { self.check_store() } else { Ok(()) }
+    }
+
+    fn check_store(&self) -> Result<(), InvalidConfig> {
+        if self.cleanup.is_compacted() {
+            let rule = "expected delete or none, because a store needs every event of a stream";
+            return Err(self.refuse(ConfigKey::CleanupPolicy, rule.to_owned()));
+        }
+        match STORE_FIXED.into_iter().find(|fixed| self.get(fixed.key()) != *fixed) {
+            Some(fixed) => {
+                Err(self.refuse(fixed.key(), format!("a store always has {}", fixed.value())))
+            }
+            None => Ok(()),
+        }
     }
 
     /// Checks the constraints that involve the topic's name.
@@ -236,10 +263,14 @@ impl TopicConfig {
             let rule = "expected off, because a dead-letter topic must accept invalid records";
             return Err(self.refuse(ConfigKey::SchemaValidation, rule.to_owned()));
         }
+        if self.is_store && name.as_str().ends_with(dead_letters::TOPIC_SUFFIX) {
+            let rule = "expected off, because a dead-letter topic must accept any record";
+            return Err(self.refuse(ConfigKey::Streams, rule.to_owned()));
+        }
         Ok(())
     }
 
-    fn refuse(&self, key: ConfigKey, rule: String) -> InvalidConfig {
+    pub(crate) fn refuse(&self, key: ConfigKey, rule: String) -> InvalidConfig {
         InvalidConfig::Value { key, value: self.get(key).value(), rule }
     }
 }
@@ -262,7 +293,7 @@ impl From<TopicConfig> for BTreeMap<String, String> {
         let is_stored = |key: &ConfigKey| {
             let is_optional = key.is_of_compaction()
                 || key.is_of_validation()
-                || *key == ConfigKey::TimestampAheadMax;
+                || matches!(key, ConfigKey::TimestampAheadMax | ConfigKey::Streams);
             !is_optional || config.get(*key) != defaults.get(*key)
         };
         let keys = ConfigKey::all().filter(is_stored);

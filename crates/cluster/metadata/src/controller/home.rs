@@ -51,7 +51,16 @@ impl PreferredLeaderTransfers {
         let Some(due) = due else { return };
         let payload = calls::encode_transfer(due.shard, due.target);
         let deadline = Deadline::after(&controller.clock, STEP_WAIT);
-        let call = controller.consensus.call(due.source, calls::TRANSFER_LEADER, payload, deadline);
+        let call = async {
+            if image.partitions_of(due.shard).any(|(_, topic)| topic.config.is_store) {
+                let shard = calls::encode_shard(due.shard);
+                controller
+                    .consensus
+                    .call(due.home, calls::CONFIRM_INDEXED, shard, deadline)
+                    .await?;
+            }
+            controller.consensus.call(due.source, calls::TRANSFER_LEADER, payload, deadline).await
+        };
         match call.await {
             Ok(_) => {
                 tracing::info!(shard = %due.shard, source = %due.source, home = %due.home, "leadership moved back to the preferred leader");

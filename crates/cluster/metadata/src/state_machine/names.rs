@@ -35,7 +35,9 @@ fn check_alias(image: &Image, name: &TopicName, topics: &[TopicName]) -> Result<
         return Err(NameRefusal::TakenByTopic { name: name.clone() }.into());
     }
     for (at, topic) in topics.iter().enumerate() {
-        find(image, topic)?;
+        if find(image, topic)?.config.is_store {
+            return Err(NameRefusal::ListsStore { name: topic.clone() }.into());
+        }
         if topics[..at].contains(topic) {
             return Err(NameRefusal::ListedTwice { name: topic.clone() }.into());
         }

@@ -18,6 +18,7 @@ mod names;
 mod partitions;
 mod queues;
 mod rebuild;
+mod stores;
 mod validation;
 
 const RULE: Rule = Rule::LeastLoaded;

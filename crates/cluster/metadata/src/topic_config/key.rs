@@ -68,6 +68,8 @@ pub enum ConfigKey {
     Replication,
     /// `auto-create`, which only policies have
     AutoCreate,
+    /// `streams`
+    Streams,
 }
 
 /// The documentation of one key: its allowed values and its purpose.
@@ -215,6 +217,15 @@ pub const KEYS: &[KeyDoc] = &[
         doc: "How far the timestamp of a record may be in the future. `retention-time` counts from \
              that timestamp, so such a record also keeps all later records. If a stored timestamp \
              exceeds this limit, the age of its segment counts from the time when it was written.",
+    },
+    KeyDoc {
+        key: ConfigKey::Streams,
+        name: "streams",
+        values: "`on` or `off`",
+        doc: "With `on`, the topic is a store, which accepts only appends to its streams. This \
+             setting and the number of partitions (default 12) are then fixed. A store is never \
+             compacted, takes no retention from a policy, and always has `min-acks` `quorum` and \
+             `timestamp-type` `log-append`.",
     },
 ];
 

@@ -55,6 +55,8 @@ pub enum Setting {
     Replication(u8),
     /// `auto-create`
     AutoCreate(bool),
+    /// `streams`
+    Streams(bool),
 }
 
 /// An invalid setting and the rule that it violates.
@@ -147,6 +149,7 @@ impl ConfigKey {
             | Self::Partitions
             | Self::Replication
             | Self::AutoCreate
+            | Self::Streams
             | Self::EventTypes => None,
         }
     }
@@ -195,6 +198,7 @@ impl Setting {
             ConfigKey::Partitions => parse_partitions(value).map(Self::Partitions),
             ConfigKey::Replication => parse_replicas(value).map(Self::Replication),
             ConfigKey::AutoCreate => parse_bool(value).map(Self::AutoCreate),
+            ConfigKey::Streams => parse_switch(value).map(Self::Streams),
             ConfigKey::EventTypes => parse_event_types(value).map(Self::EventTypes),
         };
         parsed.map_err(|rule| InvalidConfig::Value { key, value: value.to_owned(), rule })
@@ -228,6 +232,7 @@ impl Setting {
             Self::Partitions(_) => ConfigKey::Partitions,
             Self::Replication(_) => ConfigKey::Replication,
             Self::AutoCreate(_) => ConfigKey::AutoCreate,
+            Self::Streams(_) => ConfigKey::Streams,
             Self::EventTypes(_) => ConfigKey::EventTypes,
         }
     }
@@ -256,6 +261,7 @@ impl Setting {
             | Self::CompactionLagMax(ms)
             | Self::TimestampAheadMax(ms) => print_duration(*ms),
             Self::RequireTicket(is_on) | Self::AutoCreate(is_on) => is_on.to_string(),
+            Self::Streams(is_on) => if *is_on { "on" } else { "off" }.to_owned(),
             Self::SchemaValidation(validation) => validation.name().to_owned(),
             Self::SchemaSubject(text) | Self::EventTypes(text) => {
                 text.as_deref().unwrap_or_default().to_owned()
@@ -270,6 +276,15 @@ fn unlimited() -> String {
 
 fn parse_bool(value: &str) -> Result<bool, String> {
     value.trim().parse().map_err(|_| "expected true or false".to_owned())
+}
+
+/// Accepts `true` and `false` too, because some YAML tools convert `on` and `off` to them.
+fn parse_switch(value: &str) -> Result<bool, String> {
+    match value.trim() {
+        "on" | "true" => Ok(true),
+        "off" | "false" => Ok(false),
+        _ => Err("expected on or off".to_owned()),
+    }
 }
 
 fn parse_partitions(value: &str) -> Result<u32, String> {

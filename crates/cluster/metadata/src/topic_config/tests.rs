@@ -41,12 +41,12 @@ fn what_is_refused_is_refused_with_key_value_and_rule() {
         (
             "colour",
             "blue",
-            r#"there is no topic setting "colour": the settings are min-insync, min-acks, max-batch-bytes, timestamp-type, retention-time, retention-bytes, segment-bytes, segment-time, cleanup-policy, tombstone-retention, compaction-lag-min, compaction-lag-max, schema-validation, schema-subject, event-types, timestamp-ahead-max"#,
+            r#"there is no topic setting "colour": the settings are min-insync, min-acks, max-batch-bytes, timestamp-type, retention-time, retention-bytes, segment-bytes, segment-time, cleanup-policy, tombstone-retention, compaction-lag-min, compaction-lag-max, schema-validation, schema-subject, event-types, timestamp-ahead-max, streams"#,
         ),
         (
             "",
             "1",
-            r#"there is no topic setting "": the settings are min-insync, min-acks, max-batch-bytes, timestamp-type, retention-time, retention-bytes, segment-bytes, segment-time, cleanup-policy, tombstone-retention, compaction-lag-min, compaction-lag-max, schema-validation, schema-subject, event-types, timestamp-ahead-max"#,
+            r#"there is no topic setting "": the settings are min-insync, min-acks, max-batch-bytes, timestamp-type, retention-time, retention-bytes, segment-bytes, segment-time, cleanup-policy, tombstone-retention, compaction-lag-min, compaction-lag-max, schema-validation, schema-subject, event-types, timestamp-ahead-max, streams"#,
         ),
         ("min-insync", "0", r#"min-insync = "0": expected a number of replicas, 1 to 7"#),
         ("min-insync", "8", r#"min-insync = "8": expected a number of replicas, 1 to 7"#),

@@ -24,7 +24,7 @@ fn declare() -> Command {
     change(QueueChange::Declare { id: QueueId::new(u64::MAX), settings, starts: vec![(1, 7)] })
 }
 
-fn refusal(state: &mut State, command: Command) -> ErrorCode {
+pub(super) fn refusal(state: &mut State, command: Command) -> ErrorCode {
     let before = state.clone();
     let code = run(state, command).expect_err("refused").code();
     assert_eq!(*state, before);
