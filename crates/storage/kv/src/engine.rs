@@ -4,8 +4,8 @@ use std::path::Path;
 
 use bytes::Bytes;
 use rocksdb::{
-    BlockBasedOptions, Cache, DB, Direction, FlushOptions, IteratorMode, LogLevel, Options,
-    ReadOptions, WriteOptions,
+    BlockBasedIndexType, BlockBasedOptions, Cache, DB, Direction, Env, FlushOptions, IteratorMode,
+    LogLevel, Options, ReadOptions, WriteOptions,
 };
 
 #[cfg(feature = "sim")]
@@ -20,6 +20,10 @@ const WRITE_BUFFER_BYTES: usize = 8 << 20;
 const BLOCK_CACHE_BYTES: usize = 8 << 20;
 /// Maximum number of open table files. There are only a few.
 const OPEN_FILES_MAX: i32 = 64;
+/// The cache of an index. It also holds the Bloom filters, so it bounds the memory of any index.
+const INDEX_CACHE_BYTES: usize = 64 << 20;
+/// Enough for 16 GiB. A larger index reopens files.
+const INDEX_OPEN_FILES_MAX: i32 = 256;
 
 /// A stored key and its value.
 pub(crate) type RawRow = (Box<[u8]>, Bytes);
@@ -44,6 +48,35 @@ impl Engine {
         options.create_if_missing(false);
         let db = DB::open_for_read_only(&options, dir, false);
         Ok(Self::Rocks(db.map_err(|error| KvError::new("open", dir, &error))?))
+    }
+
+    /// Opens RocksDB in `dir` for many rows, and for lookups of which most find nothing.
+    pub(crate) fn open_index(dir: &Path) -> Result<Self, KvError> {
+        let mut blocks = BlockBasedOptions::default();
+        blocks.set_block_cache(&Cache::new_lru_cache(INDEX_CACHE_BYTES));
+        blocks.set_bloom_filter(10.0, false);
+        blocks.set_cache_index_and_filter_blocks(true);
+        // Without partitions, a cache miss would read the filter of a whole file.
+        blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+        blocks.set_partition_filters(true);
+        let mut options = options();
+        options.set_block_based_table_factory(&blocks);
+        options.set_write_buffer_size(2 * WRITE_BUFFER_BYTES);
+        options.set_max_open_files(INDEX_OPEN_FILES_MAX);
+        // All databases share RocksDB's threads. A second one for flushes and for compactions
+        // keeps checkpoints from waiting for the index.
+        let failed = |error| KvError::new("open", dir, &error);
+        let mut threads = Env::new().map_err(failed)?;
+        threads.set_high_priority_background_threads(2);
+        threads.set_background_threads(2);
+        DB::open(&options, dir).map(Self::Rocks).map_err(failed)
+    }
+
+    pub(crate) fn destroy(dir: &Path) -> Result<(), KvError> {
+        if !dir.exists() {
+            return Ok(());
+        }
+        DB::destroy(&options(), dir).map_err(|error| KvError::new("delete", dir, &error))
     }
 
     pub(crate) fn get(&self, dir: &Path, key: &[u8]) -> Result<Option<Bytes>, KvError> {
@@ -81,16 +114,17 @@ impl Engine {
         dir: &Path,
         start: &[u8],
         end: Vec<u8>,
+        rows_max: usize,
     ) -> Result<Vec<RawRow>, KvError> {
         match self {
             Self::Rocks(db) => {
                 let mut reading = ReadOptions::default();
                 reading.set_iterate_upper_bound(end);
                 let mode = IteratorMode::From(start, Direction::Forward);
-                rows(dir, db.iterator_opt(mode, reading)).collect()
+                rows(dir, db.iterator_opt(mode, reading)).take(rows_max).collect()
             }
             #[cfg(feature = "sim")]
-            Self::Simulated(tables) => Ok(tables.range(start, &end)),
+            Self::Simulated(tables) => Ok(tables.range(start, &end, rows_max)),
         }
     }
 
@@ -100,8 +134,9 @@ impl Engine {
                 let mut changes = rocksdb::WriteBatch::default();
                 for change in batch.changes() {
                     match change {
-                        Change::Put(key, value) => changes.put(key.encode(), value),
-                        Change::Delete(key) => changes.delete(key.encode()),
+                        Change::Put(key, value) => changes.put(key, value),
+                        Change::Delete(key) => changes.delete(key),
+                        Change::DeleteRange(keys) => changes.delete_range(&keys.start, &keys.end),
                     }
                 }
                 let mut writing = WriteOptions::default();

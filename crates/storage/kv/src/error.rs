@@ -50,6 +50,12 @@ pub enum KvError {
 }
 
 impl KvError {
+    /// Whether only a write failed, as on a full disk, so that the flushed rows are still intact.
+    #[must_use]
+    pub fn is_failed_write(&self) -> bool {
+        matches!(self, Self::Io { operation: "write" | "flush", .. })
+    }
+
     /// Classifies a RocksDB error.
     pub(crate) fn new(
         operation: &'static str,

@@ -6,15 +6,16 @@
 //! only after [`Store::flush`], and the journal is not purged before that flush.
 //!
 //! - Must not know: the meaning of the values. It does know the keys: [`Key`] lists everything that
-//!   is ever stored, with its lifetime.
+//!   is ever stored in a [`Store`], with its lifetime. Derived rows are in an [`IndexTable`].
 //! - Invariants: a [`WriteBatch`] becomes durable atomically, and batches become durable in the
 //!   order in which they were written. An unreadable row is an error and is never reported as
 //!   absent.
-//! - Tasks: none, apart from one RocksDB background thread. All calls block.
+//! - Tasks: none, apart from RocksDB's background threads. All calls block.
 //! - Start reading at [`Key`].
 
 mod engine;
 mod error;
+mod index;
 mod key;
 #[cfg(feature = "sim")]
 mod sim;
@@ -22,8 +23,9 @@ mod store;
 mod write_batch;
 
 pub use error::KvError;
+pub use index::{IndexLocation, IndexTable};
 pub use key::{InvalidKey, Key, KeyPrefix};
 #[cfg(feature = "sim")]
 pub use sim::{FaultHook, SimTables};
 pub use store::Store;
-pub use write_batch::WriteBatch;
+pub use write_batch::{Change, WriteBatch};

@@ -64,12 +64,16 @@ impl SimTables {
         self.lock().seen.get(key).cloned()
     }
 
+    pub(crate) fn clear(&self) {
+        *self.lock() = Tables::default();
+    }
+
     pub(crate) fn first(&self) -> Option<RawRow> {
         self.lock().seen.iter().next().map(row)
     }
 
-    pub(crate) fn range(&self, start: &[u8], end: &[u8]) -> Vec<RawRow> {
-        self.lock().seen.range(start.to_vec()..end.to_vec()).map(row).collect()
+    pub(crate) fn range(&self, start: &[u8], end: &[u8], rows_max: usize) -> Vec<RawRow> {
+        self.lock().seen.range(start.to_vec()..end.to_vec()).take(rows_max).map(row).collect()
     }
 
     pub(crate) fn write(&self, dir: &Path, batch: WriteBatch) -> Result<(), KvError> {
@@ -115,9 +119,10 @@ fn row((key, value): (&Vec<u8>, &Bytes)) -> RawRow {
 fn apply(batch: &WriteBatch, rows: &mut Rows) {
     for change in batch.changes() {
         match change {
-            Change::Put(key, value) => rows.insert(key.encode(), value.clone()),
-            Change::Delete(key) => rows.remove(&key.encode()),
-        };
+            Change::Put(key, value) => drop(rows.insert(key.clone(), value.clone())),
+            Change::Delete(key) => drop(rows.remove(key)),
+            Change::DeleteRange(keys) => rows.retain(|key, _| !keys.contains(key)),
+        }
     }
 }
 

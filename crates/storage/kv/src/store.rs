@@ -125,7 +125,7 @@ impl Store {
     /// If any of the rows cannot be read.
     pub fn scan(&self, prefix: KeyPrefix) -> Result<Vec<(Key, Bytes)>, KvError> {
         let start = prefix.encode();
-        let rows = self.inner.engine.range(&self.inner.dir, &start, end_of(&start))?;
+        let rows = self.inner.engine.range(&self.inner.dir, &start, end_of(&start), usize::MAX)?;
         rows.into_iter().map(|(key, value)| self.row(&key, value)).collect()
     }
 

@@ -1,5 +1,7 @@
 //! Atomic batches of changes.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 
 use crate::Key;
@@ -10,10 +12,12 @@ pub struct WriteBatch {
     changes: Vec<Change>,
 }
 
+/// A change of rows, by their encoded keys.
 #[derive(Clone, Debug)]
-pub(crate) enum Change {
-    Put(Key, Bytes),
-    Delete(Key),
+pub enum Change {
+    Put(Vec<u8>, Bytes),
+    Delete(Vec<u8>),
+    DeleteRange(Range<Vec<u8>>),
 }
 
 impl WriteBatch {
@@ -25,12 +29,17 @@ impl WriteBatch {
 
     /// Sets a row, overriding any earlier change to the same key.
     pub fn put(&mut self, key: &Key, value: Bytes) {
-        self.changes.push(Change::Put(key.clone(), value));
+        self.changes.push(Change::Put(key.encode(), value));
     }
 
     /// Removes a row. It is not an error if the row does not exist.
     pub fn delete(&mut self, key: &Key) {
-        self.changes.push(Change::Delete(key.clone()));
+        self.changes.push(Change::Delete(key.encode()));
+    }
+
+    /// Adds a change for an [`IndexTable`](crate::IndexTable).
+    pub fn push(&mut self, change: Change) {
+        self.changes.push(change);
     }
 
     /// How many changes there are.

@@ -1,0 +1,92 @@
+//! The database that holds the indexes of all partitions. All calls block.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
+use quipu_kv::{IndexLocation, IndexTable};
+use quipu_types::PartitionId;
+
+use crate::error::StreamsError;
+use crate::index::{Index, decode};
+use crate::row::COVERAGE;
+
+/// It is opened at its first use. After a failure, every use fails until [`Self::restore`].
+pub(crate) struct Database {
+    location: IndexLocation,
+    state: RwLock<State>,
+}
+
+#[derive(Default)]
+struct State {
+    table: OnceLock<Result<Arc<IndexTable>, StreamsError>>,
+    indexes: Mutex<BTreeMap<PartitionId, Arc<Mutex<Index>>>>,
+    failure: OnceLock<StreamsError>,
+}
+
+impl Database {
+    pub(crate) fn new(location: IndexLocation) -> Self {
+        Self { location, state: RwLock::default() }
+    }
+
+    fn with_table<T>(
+        &self,
+        job: impl FnOnce(&State, &Arc<IndexTable>) -> Result<T, StreamsError>,
+    ) -> Result<T, StreamsError> {
+        let state = self.state.read();
+        if let Some(failure) = state.failure.get() {
+            return Err(failure.clone());
+        }
+        let table = state.table.get_or_init(|| Ok(Arc::new(self.location.open()?))).clone();
+        let result = table.and_then(|table| job(&state, &table));
+        if let Err(error @ StreamsError::Index { .. }) = &result {
+            let _ = state.failure.set(error.clone());
+        }
+        result
+    }
+
+    /// Runs `job` with exclusive access to the rows of a partition.
+    pub(crate) fn with<T>(
+        &self,
+        partition: PartitionId,
+        job: impl FnOnce(&mut Index) -> Result<T, StreamsError>,
+    ) -> Result<T, StreamsError> {
+        self.with_table(|state, table| {
+            let new = || Arc::new(Mutex::new(Index::new(Arc::clone(table), partition)));
+            let index = Arc::clone(state.indexes.lock().entry(partition).or_insert_with(new));
+            job(&mut index.lock())
+        })
+    }
+
+    pub(crate) fn flush(&self) -> Result<(), StreamsError> {
+        self.with_table(|_, table| Ok(table.flush()?))
+    }
+
+    /// Deletes the rows of all other partitions.
+    pub(crate) fn retain(&self, keep: impl Fn(PartitionId) -> bool) -> Result<(), StreamsError> {
+        let stored: Vec<PartitionId> = self.with_table(|state, table| {
+            state.indexes.lock().retain(|id, index| keep(*id) || Arc::strong_count(index) > 1);
+            let rows = table.range(&[COVERAGE], vec![COVERAGE + 1], usize::MAX)?;
+            rows.into_iter().map(|(key, _)| decode(Bytes::from(key).slice(1..))).collect()
+        })?;
+        stored.into_iter().filter(|id| !keep(*id)).try_for_each(|id| self.with(id, Index::clear))
+    }
+
+    /// Closes the database if it has failed, and deletes it if it is damaged.
+    pub(crate) fn restore(&self) -> Result<(), StreamsError> {
+        let failure = self.state.read().failure.get().cloned();
+        match failure {
+            Some(StreamsError::Index { is_damaged: true, .. }) => self.delete()?,
+            Some(_) => *self.state.write() = State::default(),
+            None => {}
+        }
+        Ok(())
+    }
+
+    pub(crate) fn delete(&self) -> Result<(), StreamsError> {
+        let mut state = self.state.write();
+        *state = State::default();
+        Ok(self.location.delete()?)
+    }
+}

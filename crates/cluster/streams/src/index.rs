@@ -1,0 +1,213 @@
+//! The rows of one partition: how they follow its log, and how they are searched. All calls block.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quipu_kv::{Change, IndexTable, WriteBatch};
+use quipu_node::Payload;
+use quipu_partition::PartitionHandle;
+use quipu_types::record::{BatchHeader, Codec, HEADER_BYTES, RecordsIter};
+use quipu_types::stream::{Entry, Head, StreamError};
+use quipu_types::{Offset, PartitionId, Progress};
+use tokio::sync::watch;
+
+use crate::error::StreamsError;
+use crate::row::{self, Coverage, EventRow};
+
+#[cfg(test)]
+mod tests;
+
+/// How much of the log one step indexes, and how many rows it checks for deletion. The calls for
+/// the partition wait meanwhile.
+const STEP_BYTES: usize = 256 << 10;
+const STEP_ROWS: usize = 2_000;
+
+type Result<T> = std::result::Result<T, StreamsError>;
+
+pub(crate) struct Index {
+    table: Arc<IndexTable>,
+    id: PartitionId,
+    /// `None` if there are no rows.
+    coverage: Option<Coverage>,
+    /// The copy of the partition with which `coverage` was compared.
+    verified: Option<watch::Receiver<Progress>>,
+    /// The log at the last step. Rows below its start do not count.
+    log: Progress,
+    /// The key at which the deletion of such rows continues.
+    pruning: Option<Vec<u8>>,
+}
+
+impl Index {
+    pub(crate) fn new(table: Arc<IndexTable>, id: PartitionId) -> Self {
+        Self { table, id, coverage: None, verified: None, log: Progress::default(), pruning: None }
+    }
+
+    /// Indexes some records, and returns how many remain. A follower whose log is behind the index
+    /// waits for its log. If a leader gets 0, lookups see the log as it was at the call.
+    pub(crate) fn step(&mut self, handle: &PartitionHandle, is_leader: bool) -> Result<u64> {
+        self.log = handle.progress();
+        if !self.verify(handle, is_leader)? {
+            return Ok(0);
+        }
+        if self.end() < self.log.log_start() {
+            self.clear()?;
+        }
+        if self.lag() > 0 {
+            self.extend(handle)?;
+        }
+        Ok(self.lag())
+    }
+
+    pub(crate) fn end(&self) -> Offset {
+        self.coverage.map_or_else(|| self.log.log_start(), |it| it.end)
+    }
+
+    pub(crate) fn lag(&self) -> u64 {
+        self.log.high_watermark().get().saturating_sub(self.end().get())
+    }
+
+    /// Discards the rows if they are those of another log: `quipu recover` and a relaxed
+    /// `journal.flush` can assign offsets again. Returns `false` if that cannot be decided yet.
+    fn verify(&mut self, handle: &PartitionHandle, is_leader: bool) -> Result<bool> {
+        let copy = handle.watch();
+        if self.verified.as_ref().is_some_and(|it| it.same_channel(&copy)) {
+            return Ok(true);
+        }
+        (self.verified, self.pruning) = (None, None);
+        self.coverage = self.get(&row::coverage_key(self.id))?;
+        if let Some(Coverage { start, end, checksum }) = self.coverage {
+            let is_behind = self.log.high_watermark() < end || self.log.log_start() < start;
+            if is_behind && !is_leader {
+                return Ok(false);
+            }
+            if is_behind || handle.checksum_before(end) != Some(checksum) {
+                tracing::info!(partition = %self.id, %end, "the log lacks the last indexed batch; indexing its streams again");
+                self.clear()?;
+            }
+        }
+        self.verified = Some(copy);
+        Ok(true)
+    }
+
+    fn extend(&mut self, handle: &PartitionHandle) -> Result<()> {
+        let (from, mut rows) = (self.end(), WriteBatch::new());
+        let mut coverage =
+            self.coverage.unwrap_or(Coverage { start: from, end: from, checksum: 0 });
+        let batches = read_batches(handle, from, STEP_BYTES)?;
+        for (header, section) in
+            batches.take_while(|it| it.0.base_offset < self.log.high_watermark())
+        {
+            (coverage.end, coverage.checksum) = (header.end_offset(), header.crc);
+            // A leader compresses nothing, so such a batch has only redriven copies.
+            if header.codec() != Some(Codec::None) {
+                continue;
+            }
+            for (offset, record) in RecordsIter::new(header, section).flatten() {
+                let Some(Entry { stream, id, head }) = Entry::of(&record) else { break };
+                let value = EventRow { offset, head }.encode();
+                let mut put = |key| rows.push(Change::Put(key, value.clone()));
+                put(row::revision_key(self.id, stream, head.revision));
+                put(row::id_key(self.id, stream, id));
+                if offset.plus(1) == coverage.end {
+                    put(row::head_key(self.id, stream));
+                }
+            }
+        }
+        self.write(rows, Some(coverage))
+    }
+
+    /// Deletes some rows below the log start, and returns whether more may remain. A pass reads all
+    /// rows, so it starts only when a quarter of them can be deleted.
+    pub(crate) fn prune(&mut self) -> Result<bool> {
+        let Some(mut coverage) = self.coverage.filter(|_| self.verified.is_some()) else {
+            return Ok(false);
+        };
+        let log_start = self.log.log_start();
+        let trimmed = log_start.get().saturating_sub(coverage.start.get());
+        if self.pruning.is_none() && trimmed <= (coverage.end.get() - coverage.start.get()) / 4 {
+            return Ok(false);
+        }
+        let (keys, mut rows) = (row::event_keys(self.id), WriteBatch::new());
+        let from = self.pruning.take().unwrap_or_else(|| {
+            coverage.start = log_start;
+            keys.start
+        });
+        let found = self.table.range(&from, keys.end, STEP_ROWS)?;
+        self.pruning = found.get(STEP_ROWS - 1).map(|(key, _)| key.to_vec());
+        for (key, value) in found {
+            if decode::<EventRow>(value)?.offset < coverage.start {
+                rows.push(Change::Delete(key.into()));
+            }
+        }
+        self.write(rows, Some(coverage))?;
+        Ok(self.pruning.is_some())
+    }
+
+    pub(crate) fn clear(&mut self) -> Result<()> {
+        let mut rows = WriteBatch::new();
+        rows.push(Change::DeleteRange(row::event_keys(self.id)));
+        self.write(rows, None)
+    }
+
+    fn write(&mut self, mut rows: WriteBatch, coverage: Option<Coverage>) -> Result<()> {
+        let key = row::coverage_key(self.id);
+        rows.push(match coverage {
+            Some(coverage) => Change::Put(key, coverage.encode()),
+            None => Change::Delete(key),
+        });
+        self.table.write(rows)?;
+        self.coverage = coverage;
+        Ok(())
+    }
+
+    fn get<T: Payload>(&self, key: &[u8]) -> Result<Option<T>> {
+        self.table.get(key)?.map(decode).transpose()
+    }
+
+    fn retained(&self, key: &[u8]) -> Result<Option<EventRow>> {
+        Ok(self.get(key)?.filter(|row: &EventRow| row.offset >= self.log.log_start()))
+    }
+
+    pub(crate) fn head(&self, stream: &str) -> Result<Head> {
+        let row = self.retained(&row::head_key(self.id, stream.as_bytes()))?;
+        Ok(row.map(|row| row.head).unwrap_or_default())
+    }
+
+    /// The revision and offset of the event with an id.
+    pub(crate) fn find(&self, stream: &str, id: &[u8]) -> Result<Option<(u64, Offset)>> {
+        let row = self.retained(&row::id_key(self.id, stream.as_bytes(), id))?;
+        Ok(row.map(|row| (row.head.revision, row.offset)))
+    }
+
+    /// The offset of a revision that is not above the head.
+    pub(crate) fn offset(&self, stream: &str, revision: u64) -> Result<Offset> {
+        let at = |revision| self.retained(&row::revision_key(self.id, stream.as_bytes(), revision));
+        if let Some(row) = at(revision)? {
+            return Ok(row.offset);
+        }
+        let (mut missing, mut first) = (revision, self.head(stream)?.revision);
+        while missing + 1 < first {
+            let middle = missing.midpoint(first);
+            (missing, first) =
+                if at(middle)?.is_some() { (missing, middle) } else { (middle, first) };
+        }
+        Err(StreamError::Truncated { stream: stream.to_owned(), first }.into())
+    }
+}
+
+pub(crate) fn decode<T: Payload>(bytes: Bytes) -> Result<T> {
+    T::decode(bytes).ok_or_else(|| StreamsError::damaged_index("a row is malformed"))
+}
+
+/// The headers and the records of stored batches, from the one that contains `from`.
+pub(crate) fn read_batches(
+    handle: &PartitionHandle,
+    from: Offset,
+    bytes_max: usize,
+) -> Result<impl Iterator<Item = (BatchHeader, Bytes)>> {
+    let stored =
+        handle.read(from, bytes_max).map_err(|error| StreamsError::of_log(from, &error))?;
+    Ok(stored.into_iter().map(|batch| {
+        (BatchHeader::decode(&batch).expect("the log has verified it"), batch.slice(HEADER_BYTES..))
+    }))
+}

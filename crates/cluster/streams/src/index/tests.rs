@@ -1,0 +1,131 @@
+use quipu_disk::{Faults, FaultyDisk};
+use quipu_kv::IndexLocation;
+use quipu_partition::{Partition, PartitionEnv};
+use quipu_types::dead_letters::REDRIVE_COUNT;
+use quipu_types::record::{BatchBuilder, Record, RecordHeader};
+use quipu_types::stream::{Expected, ID_HEADER, Write};
+use quipu_types::{LeaderEpoch, PartitionIndex, TimestampMs, TopicId};
+use tempfile::TempDir;
+
+use super::*;
+use crate::database::Database;
+
+const ID: PartitionId = PartitionId::new(TopicId::from_bytes([1; 16]), PartitionIndex::new(0));
+
+/// A log with one batch for each stream and number of events. An event's id is its revision.
+fn log(batches: &[(&str, u64)]) -> Partition {
+    let disk = Arc::new(FaultyDisk::new(0, Faults::default()));
+    let env = PartitionEnv { disk, root_dir: "/partitions".into(), segment: <_>::default() };
+    let mut partition = Partition::open(&env, ID, <_>::default()).unwrap();
+    for (at, &(stream, count)) in batches.iter().enumerate() {
+        let head: u64 = batches[..at].iter().filter(|it| it.0 == stream).map(|it| it.1).sum();
+        let ids = (head + 1..=head + count)
+            .map(|id| RecordHeader::new(ID_HEADER, Some(id.to_string().into())));
+        let events = ids.map(|id| Record { headers: vec![id], ..Record::default() }).collect();
+        let write = Write::append(stream.to_owned(), Expected::Any, events).unwrap();
+        let batch = write.batch(head, TimestampMs::new(1)).unwrap();
+        partition.apply_append(LeaderEpoch::new(1), &batch).unwrap().unwrap();
+    }
+    partition.publish();
+    partition
+}
+
+fn open(dir: &TempDir) -> Database {
+    Database::new(IndexLocation::Dir(dir.path().into()))
+}
+
+/// A directory with the flushed index of a log.
+fn indexed(partition: &Partition) -> TempDir {
+    let dir = TempDir::new().unwrap();
+    let database = open(&dir);
+    heads(&database, partition, true).unwrap();
+    database.flush().unwrap();
+    dir
+}
+
+/// The heads of the streams `a` and `b`, after indexing and pruning.
+fn heads(database: &Database, partition: &Partition, is_leader: bool) -> Result<[u64; 2]> {
+    database.with(ID, |index| {
+        while index.step(&partition.handle(), is_leader)? > 0 || index.prune()? {}
+        Ok([index.head("a")?.revision, index.head("b")?.revision])
+    })
+}
+
+fn rows(database: &Database) -> usize {
+    database.with(ID, |index| Ok(index.table.range(&[], vec![u8::MAX], usize::MAX)?.len())).unwrap()
+}
+
+#[test]
+fn a_restart_continues_at_the_end_of_the_index() {
+    let long = log(&[("a", 1_000); 20]);
+    let lag = |dir| open(&dir).with(ID, |index| index.step(&long.handle(), true)).unwrap();
+    assert!(lag(TempDir::new().unwrap()) > 0);
+    assert_eq!(lag(indexed(&long)), 0);
+}
+
+#[test]
+fn rows_of_lost_events_are_discarded() {
+    let (shorter, other) = (log(&[("a", 2)]), log(&[("a", 2), ("a", 3)]));
+    for (now, is_leader, expected) in
+        [(&shorter, false, [2, 3]), (&shorter, true, [2, 0]), (&other, false, [5, 0])]
+    {
+        let dir = indexed(&log(&[("a", 2), ("b", 3)]));
+        assert_eq!(heads(&open(&dir), now, is_leader), Ok(expected));
+    }
+}
+
+#[test]
+fn trimmed_events_do_not_count_and_their_rows_are_deleted() {
+    let batches = [("b", 1), ("a", 1_000), ("a", 1_000)];
+    let mut partition = log(&batches);
+    let dir = indexed(&partition);
+    let database = open(&dir);
+    for (first, rows_left) in [(7, 4_005), (1_901, 202)] {
+        partition.apply_trim(Offset::new(first)).unwrap();
+        partition.publish();
+        assert_eq!(heads(&database, &partition, true), Ok([2_000, 0]));
+        let truncated = StreamError::Truncated { stream: "a".into(), first };
+        assert_eq!(database.with(ID, |index| index.offset("a", 1)), Err(truncated.into()));
+        let find = |id: u64| {
+            database.with(ID, |index| index.find("a", id.to_string().as_bytes())).unwrap()
+        };
+        assert_eq!([find(first - 1), find(first)], [None, Some((first, Offset::new(first)))]);
+        assert_eq!(rows(&database), rows_left);
+    }
+    assert_eq!(heads(&database, &log(&batches), true), Ok([2_000, 1]), "the trim was lost");
+    database.retain(|_| false).unwrap();
+    assert_eq!(rows(&database), 0);
+}
+
+#[test]
+fn a_redriven_copy_does_not_change_its_stream() {
+    let mut partition = log(&[("a", 2)]);
+    let (header, section) =
+        read_batches(&partition.handle(), Offset::ZERO, 0).unwrap().next().unwrap();
+    let (_, mut copy) = RecordsIter::new(header, section).next().unwrap().unwrap();
+    copy.headers.push(RecordHeader::new(REDRIVE_COUNT, Some("1".into())));
+    let mut batch = BatchBuilder::new(copy.timestamp);
+    batch.push(&copy).unwrap();
+    partition.apply_append(LeaderEpoch::new(1), &batch.finish_plain()).unwrap().unwrap();
+    partition.publish();
+    assert_eq!(heads(&open(&TempDir::new().unwrap()), &partition, true), Ok([2, 0]));
+}
+
+#[test]
+fn a_damaged_database_is_rebuilt() {
+    let partition = log(&[("a", 2), ("b", 3)]);
+    for name in [".sst", "CURRENT", "MANIFEST"] {
+        let dir = indexed(&partition);
+        for file in std::fs::read_dir(&dir).unwrap().flatten() {
+            if file.file_name().to_string_lossy().contains(name) {
+                let mut bytes = std::fs::read(file.path()).unwrap();
+                bytes[10] ^= 1;
+                std::fs::write(file.path(), bytes).unwrap();
+            }
+        }
+        let database = open(&dir);
+        assert!(heads(&database, &partition, true).is_err(), "{name}");
+        database.restore().unwrap();
+        assert_eq!(heads(&database, &partition, true), Ok([2, 3]), "{name}");
+    }
+}

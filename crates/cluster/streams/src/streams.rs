@@ -1,0 +1,157 @@
+//! The state that the task and the calls of this crate share, and the steps that all calls take.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use quipu_kv::IndexLocation;
+use quipu_node::error::RouteError;
+use quipu_node::{Node, Route};
+use quipu_partition::{PartitionHandle, Slot};
+use quipu_runtime::{Deadline, run_blocking};
+use quipu_types::{Offset, PartitionId, ShardId};
+use tokio::sync::{Mutex as AsyncMutex, Semaphore};
+
+use crate::database::Database;
+use crate::error::StreamsError;
+use crate::index::Index;
+
+/// The blocking threads that calls use, in total and for one partition. A slow partition therefore
+/// delays neither other partitions nor fetches.
+const THREADS_MAX: usize = 32;
+const PARTITION_THREADS_MAX: usize = 4;
+/// How long a call waits for an index that is behind.
+const INDEXING_WAIT: Duration = Duration::from_secs(2);
+
+type Repair = Box<dyn Fn(PartitionId, Offset) + Send + Sync>;
+
+/// The streams in the stores of a node.
+pub struct Streams {
+    pub(crate) node: Arc<Node>,
+    pub(crate) database: Database,
+    pub(crate) callers: Mutex<BTreeMap<PartitionId, Arc<Callers>>>,
+    /// What the task last found for each local partition: whether calls could be served promptly.
+    pub(crate) health: Mutex<BTreeMap<PartitionId, Result<(), StreamsError>>>,
+    confirmations: Mutex<BTreeMap<ShardId, Arc<Confirmations>>>,
+    threads: Arc<Semaphore>,
+    repair: OnceLock<Repair>,
+}
+
+/// What the calls for one partition wait for.
+pub(crate) struct Callers {
+    pub(crate) slots: Mutex<BTreeMap<Slot, Arc<AsyncMutex<()>>>>,
+    threads: Arc<Semaphore>,
+}
+
+/// Numbers the requests to confirm a leader, so that one round serves all that preceded it.
+#[derive(Default)]
+struct Confirmations {
+    requested: AtomicU64,
+    served: AsyncMutex<u64>,
+}
+
+impl Streams {
+    pub(crate) fn new(node: Arc<Node>, location: IndexLocation) -> Self {
+        let (callers, health, confirmations, repair) = Default::default();
+        let (database, threads) = (Database::new(location), Arc::new(Semaphore::new(THREADS_MAX)));
+        Self { node, database, callers, health, confirmations, threads, repair }
+    }
+
+    /// Sets the function that has damaged records repaired. Only the first call has an effect.
+    pub fn on_damage(&self, repair: impl Fn(PartitionId, Offset) + Send + Sync + 'static) {
+        let _ = self.repair.set(Box::new(repair));
+    }
+
+    pub(crate) fn note_damage(&self, partition: PartitionId, error: &StreamsError) {
+        if let (StreamsError::Corrupt { offset, .. }, Some(repair)) = (error, self.repair.get()) {
+            repair(partition, *offset);
+        }
+    }
+
+    pub(crate) fn callers(&self, partition: PartitionId) -> Arc<Callers> {
+        Arc::clone(self.callers.lock().entry(partition).or_insert_with(|| {
+            let threads = Arc::new(Semaphore::new(PARTITION_THREADS_MAX));
+            Arc::new(Callers { slots: Mutex::default(), threads })
+        }))
+    }
+
+    /// Waits until the shard has applied everything that was committed before the call. That does
+    /// not prove that it still has a partition, which [`Self::look_up`] checks afterwards.
+    pub(crate) async fn confirm(
+        &self,
+        shard: ShardId,
+        deadline: Deadline,
+    ) -> Result<(), StreamsError> {
+        self.node.led_shard(shard)?;
+        if quipu_failpoint::is_planted("plant.streams.read-unconfirmed") {
+            return Ok(());
+        }
+        let shared = Arc::clone(self.confirmations.lock().entry(shard).or_default());
+        let number = shared.requested.fetch_add(1, Ordering::SeqCst) + 1;
+        let served = deadline.timeout(&self.node.clock, shared.served.lock()).await;
+        let mut served = served.map_err(|_| StreamsError::Unconfirmed)?;
+        if *served < number {
+            let requested = shared.requested.load(Ordering::SeqCst);
+            if self.node.led_shard(shard)?.group().ensure_linearizable(deadline).await.is_err() {
+                self.node.led_shard(shard)?;
+                return Err(StreamsError::Unconfirmed);
+            }
+            *served = requested;
+        }
+        Ok(())
+    }
+
+    /// Indexes a partition that this node leads up to its high watermark, and then calls `find`.
+    /// The index does not change during that call.
+    pub(crate) async fn look_up<T: Send + 'static>(
+        self: &Arc<Self>,
+        route: &Route,
+        deadline: Deadline,
+        find: impl Fn(&Index, PartitionHandle) -> Result<T, StreamsError> + Send + Sync + 'static,
+    ) -> Result<T, StreamsError> {
+        let (partition, route, clock) = (route.partition, route.clone(), &self.node.clock);
+        let attempt = Arc::new(move |own: &Self| {
+            own.database.with(partition, |index| {
+                let handle = route.find(&own.node.led_shard(route.shard)?)?;
+                match index.step(&handle, true)? {
+                    0 => find(index, handle),
+                    lag => Err(StreamsError::Indexing { lag }),
+                }
+            })
+        });
+        // The wait ends before the deadline, so that the caller learns the cause.
+        let wait = Deadline::after(clock, INDEXING_WAIT.min(deadline.remaining(clock) / 2));
+        loop {
+            let attempt = Arc::clone(&attempt);
+            match self.blocking(partition, deadline, move |own| attempt(own)).await {
+                Err(StreamsError::Indexing { .. }) if !wait.is_past(clock) => {}
+                result => return result,
+            }
+        }
+    }
+
+    /// Runs a job that may wait for the disk. It keeps its permits if the future is dropped.
+    pub(crate) async fn blocking<T: Send + 'static>(
+        self: &Arc<Self>,
+        partition: PartitionId,
+        deadline: Deadline,
+        job: impl FnOnce(&Self) -> Result<T, StreamsError> + Send + 'static,
+    ) -> Result<T, StreamsError> {
+        let (own, threads) = (Arc::clone(self), Arc::clone(&self.callers(partition).threads));
+        let running = async {
+            let permits =
+                (threads.acquire_owned().await, Arc::clone(&own.threads).acquire_owned().await);
+            let job = move || {
+                let _permits = permits;
+                job(&own)
+            };
+            run_blocking(job).await.map_err(|_| RouteError::Stopping)?
+        };
+        let result = deadline.timeout(&self.node.clock, running).await;
+        result
+            .map_err(|_| StreamsError::Deadline)?
+            .inspect_err(|it| self.note_damage(partition, it))
+    }
+}
