@@ -11,6 +11,7 @@ use quipu_node::Node;
 use quipu_queues::Queues;
 use quipu_runtime::{Clock, LogLimiter};
 use quipu_security::audit::Recorder;
+use quipu_streams::Streams;
 use quipu_types::{NodeId, TimestampMs, TopicId, TopicName};
 use tokio::sync::{Notify, Semaphore};
 
@@ -32,6 +33,7 @@ pub(crate) struct Inner {
     pub(crate) hosting: Hosting,
     pub(crate) groups: Arc<Coordinator>,
     pub(crate) queues: Arc<Queues>,
+    pub(crate) streams: Arc<Streams>,
     /// Limits concurrent inspections of large batches.
     pub(crate) inspecting: Semaphore,
     /// Limits concurrent schema validations, which must not delay the inspections of other topics.
@@ -124,6 +126,12 @@ impl Broker {
     #[must_use]
     pub(crate) fn queues(&self) -> &Queues {
         &self.inner.queues
+    }
+
+    /// The index of streams, and the decisions about their writes.
+    #[must_use]
+    pub(crate) fn streams(&self) -> &Arc<Streams> {
+        &self.inner.streams
     }
 }
 

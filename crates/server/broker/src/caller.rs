@@ -19,6 +19,7 @@ mod quotas;
 mod records;
 mod schema_users;
 mod schemas;
+mod streams;
 mod topics;
 
 use std::fmt;

@@ -240,6 +240,7 @@ impl Broker {
                     .into_iter()
                     .chain(self.node.clock_problem())
                     .chain(self.queues().problem())
+                    .chain(self.streams().problem())
                     .collect()
             },
         }

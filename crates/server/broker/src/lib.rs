@@ -44,6 +44,7 @@ pub mod schemas;
 pub mod search;
 mod stand_ins;
 mod start;
+pub mod streams;
 pub mod summary;
 pub mod topics;
 pub mod transfer;

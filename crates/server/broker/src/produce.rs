@@ -17,8 +17,9 @@ use futures::FutureExt;
 use quipu_metadata::{Image, TopicRecord, Validation};
 use quipu_node::{Known, Route};
 use quipu_runtime::Deadline;
-use quipu_shard::{AppendError, AppendRequest, Permit};
+use quipu_shard::{AppendError, AppendRequest, Permit, SlotCheck};
 use quipu_types::record::ValidatedBatch;
+use quipu_types::stream::StreamError;
 use quipu_types::{Acks, MoveId, PartitionId, PartitionIndex, ShardId, TimestampMs, TopicId};
 
 use crate::Broker;
@@ -78,11 +79,17 @@ pub(crate) struct Admitted {
     room: BTreeMap<ShardId, Permit>,
     /// Whether a node wrote the batches, which may then be for an internal topic.
     is_of_node: bool,
+    /// The condition, if the command is one append to a stream.
+    check: Option<SlotCheck>,
 }
 
 impl Admitted {
     pub(crate) fn of_node(self) -> Self {
         Self { is_of_node: true, ..self }
+    }
+
+    pub(crate) fn only_if(self, check: SlotCheck) -> Self {
+        Self { check: Some(check), ..self }
     }
 
     pub(crate) fn entries(&self) -> &[ProduceEntry] {
@@ -105,6 +112,7 @@ struct ProduceParams {
     acks: Acks,
     deadline: Deadline,
     begun: Duration,
+    check: Option<SlotCheck>,
 }
 
 /// A batch that passed all checks that precede its submission to the shard.
@@ -186,7 +194,7 @@ impl Broker {
                 room.insert(id, permit.map_err(|_| ProduceError::Append(AppendError::Overloaded))?);
             }
         }
-        Ok(Admitted { command, known, inspected, room, is_of_node: false })
+        Ok(Admitted { command, known, inspected, room, is_of_node: false, check: None })
     }
 
     /// Appends the batches. When this returns, all of them are in their queues, in order. Returns
@@ -198,13 +206,13 @@ impl Broker {
     /// The futures return [`ProduceError`].
     #[must_use = "the futures carry the acknowledgements"]
     pub(crate) fn produce(&self, admitted: Admitted) -> Vec<ProduceFuture> {
-        let Admitted { command, known, inspected, mut room, is_of_node } = admitted;
+        let Admitted { command, known, inspected, mut room, is_of_node, check } = admitted;
         let ProduceCommand { acks, deadline, begun, entries } = command;
-        let terms = ProduceParams { acks, deadline, begun };
+        let terms = ProduceParams { acks, deadline, begun, check };
         let entries = entries.into_iter().zip(inspected);
         let check = |(entry, found): (ProduceEntry, _)| {
             let place = (entry.topic, entry.partition);
-            let checked = self.check(&known, entry, found, acks);
+            let checked = self.check(&known, entry, found, terms);
             (place, checked.and_then(|it| if is_of_node { Ok(it) } else { it.unless_internal() }))
         };
         let checked: Vec<_> = entries.map(check).collect();
@@ -254,9 +262,15 @@ impl Broker {
         known: &Known,
         entry: ProduceEntry,
         inspected: Inspected,
-        acks: Acks,
+        ProduceParams { acks, check, .. }: ProduceParams,
     ) -> Result<Checked, ProduceError> {
         let route = known.route(entry.topic, entry.partition)?;
+        if route.topic.config.is_store
+            && check.is_none()
+            && inspected.as_ref().is_ok_and(|it| !it.is_redrive)
+        {
+            return Err(StreamError::StreamsOnly { topic: route.topic.name.to_string() }.into());
+        }
         if let Err(full) = self.node.consensus.disk().admit(entry.batch.bytes().len()) {
             // If this node is not the leader, redirect instead of reporting a full disk. The leader
             // may have space.
@@ -315,7 +329,7 @@ impl Broker {
     fn append(
         &self,
         checked: Checked,
-        ProduceParams { acks, deadline, begun }: ProduceParams,
+        ProduceParams { acks, deadline, begun, check }: ProduceParams,
         permit: Option<Permit>,
     ) -> ProduceFuture {
         let Checked { topic, partition, shard, arrived_by, batch, is_expired } = checked;
@@ -339,7 +353,7 @@ impl Broker {
             partition,
             batch: batch.clone(),
         });
-        let request = AppendRequest { partition, batch, acks, min_insync, deadline, begun };
+        let request = AppendRequest { partition, batch, acks, min_insync, deadline, begun, check };
         ProduceFuture::waiting(shard.append_admitted(request, permit), sent, counted, is_expired)
     }
 }

@@ -8,6 +8,7 @@ use quipu_hosting::Hosting;
 use quipu_node::{Node, Payload, calls};
 use quipu_queues::Queues;
 use quipu_runtime::{Deadline, LogLimiter, OnExit};
+use quipu_streams::{IndexLocation, Streams};
 use quipu_types::limits;
 use tokio::sync::{Notify, Semaphore};
 
@@ -28,6 +29,7 @@ impl Broker {
         hosting: Hosting,
         groups: Arc<Coordinator>,
         queues: Arc<Queues>,
+        index: IndexLocation,
     ) -> Self {
         node.on_call(calls::PARTITION_BOUNDS, |local, payload| async move {
             let partition = Payload::decode(payload).ok_or("payload is not a partition")?;
@@ -44,6 +46,7 @@ impl Broker {
             hosting,
             groups,
             queues,
+            streams: Streams::start(&node, index),
             inspecting: Semaphore::new(limits::BATCH_CHECKS_MAX),
             validating: Arc::new(Semaphore::new(limits::BATCH_CHECKS_MAX)),
             invalid_log: LogLimiter::default(),
@@ -60,11 +63,13 @@ impl Broker {
             counting_since_ms: node.clock.wall_ms(),
         });
         let (weak, local) = (Arc::downgrade(&inner), Arc::clone(&node));
-        inner.queues.on_damage(move |partition, at| {
+        let repair = move |partition, at| {
             if let Some(inner) = weak.upgrade() {
                 inner.hosting.note_damage(&local.image(), partition, at);
             }
-        });
+        };
+        inner.queues.on_damage(repair.clone());
+        inner.streams.on_damage(repair);
         let broker = Self { node, inner };
         crate::audit::serve_peers(&broker);
         broker.node.tasks.spawn("stand-ins", OnExit::StopNode, stand_ins::run(broker.clone()));

@@ -33,6 +33,7 @@ mod schemas;
 mod search;
 mod server;
 mod services;
+mod streams;
 mod summary;
 mod topics;
 mod validate;

@@ -155,7 +155,9 @@ pub(crate) async fn start(
         scrub_interval: config.storage.scrub_interval,
         duties: vec![groups.clone(), queues.clone()],
     };
-    let broker = Broker::start(Arc::clone(&node), Hosting::start(&node, env), groups, queues);
+    let index = quipu_streams::IndexLocation::Dir(config.node.data_dir.join("index"));
+    let broker =
+        Broker::start(Arc::clone(&node), Hosting::start(&node, env), groups, queues, index);
     tasks.spawn("noted-time", OnExit::StopNode, noted.run(node));
     let when = CheckpointConfig {
         journal_bytes_max: config.storage.checkpoint_bytes,

@@ -97,6 +97,7 @@ pub fn describe() {
     quipu_hosting::describe_metrics();
     quipu_groups::describe_metrics();
     quipu_queues::describe_metrics();
+    quipu_streams::describe_metrics();
     quipu_broker::describe_metrics();
     quipu_listener::describe_metrics();
 }

@@ -4,6 +4,7 @@ use quipu_compression::DecompressError;
 use quipu_shard::AppendError;
 use quipu_types::record::{InvalidBatch, RecordError};
 use quipu_types::schema::SchemaId;
+use quipu_types::stream::StreamError;
 use quipu_types::{Acks, Offset, OperationError, ProducerId, Sequence, TopicName};
 
 use crate::error::{RETRY_LATER, RouteError, not_leader};
@@ -15,6 +16,9 @@ pub enum ProduceError {
     /// The request could not be routed to the partition's leader.
     #[error(transparent)]
     Route(#[from] RouteError),
+    /// The topic is a store.
+    #[error(transparent)]
+    Store(#[from] StreamError),
     /// The topic is internal.
     #[error("only the nodes write to topic {0}: publish to another topic")]
     #[op(TopicProtected, effect = None, topic = _0)]

@@ -11,6 +11,7 @@ use quipu_node::Known;
 use quipu_runtime::{Deadline, run_blocking};
 use quipu_shard::AppendError;
 use quipu_types::TimestampMs;
+use quipu_types::dead_letters::REDRIVE_COUNT;
 use quipu_types::limits::BATCH_PLAIN_BYTES_MAX;
 use quipu_types::record::{
     BatchHeader, Inspection, RecordError, RecordsIter, TimestampType, ValidatedBatch,
@@ -41,6 +42,8 @@ pub(super) struct Findings {
     pub(super) first_without_key: Option<i32>,
     /// The batch to store instead, if its `max_timestamp` was raised.
     pub(super) corrected: Option<ValidatedBatch>,
+    /// Whether the batch is for a store, and has only redriven records.
+    pub(super) is_redrive: bool,
 }
 
 /// A batch that is still to be inspected, and the type of timestamp with which it will be stored.
@@ -49,6 +52,7 @@ struct UninspectedBatch {
     batch: ValidatedBatch,
     timestamps: TimestampType,
     corrects_max_timestamp: bool,
+    is_for_store: bool,
 }
 
 impl Broker {
@@ -64,11 +68,13 @@ impl Broker {
     ) -> Result<Vec<Inspected>, ProduceError> {
         let uninspected = |entry: &ProduceEntry| {
             let route = known.route(entry.topic, entry.partition);
+            let is_for_store = route.as_ref().is_ok_and(|route| route.topic.config.is_store);
             let timestamps = route.map(|route| route.topic.config.timestamp_type);
             UninspectedBatch {
                 batch: entry.batch.clone(),
                 timestamps: timestamps.unwrap_or(TimestampType::Create),
                 corrects_max_timestamp: entry.corrects_max_timestamp,
+                is_for_store,
             }
         };
         let mut found = Vec::with_capacity(entries.len());
@@ -152,12 +158,21 @@ fn inspect(uninspected: &UninspectedBatch, limit: usize) -> (Inspected, usize) {
 /// Checks the records of a batch, given its decompressed `section`.
 fn check_records(uninspected: &UninspectedBatch, section: &[u8]) -> Result<Findings, RecordError> {
     match uninspected.batch.inspect(section, uninspected.timestamps) {
-        Ok(Inspection { first_without_key }) => Ok(Findings { first_without_key, corrected: None }),
+        Ok(Inspection { first_without_key }) => {
+            let is_redrive = uninspected.is_for_store && is_redrive(&uninspected.batch, section);
+            Ok(Findings { first_without_key, corrected: None, is_redrive })
+        }
         Err(RecordError::Timestamp { .. }) if uninspected.corrects_max_timestamp => {
             correct_max_timestamp(&uninspected.batch, section)
         }
         Err(error) => Err(error),
     }
+}
+
+fn is_redrive(batch: &ValidatedBatch, section: &[u8]) -> bool {
+    let mut records =
+        batch.records().unwrap_or_else(|_| batch.records_of(Bytes::copy_from_slice(section)));
+    records.all(|it| it.is_ok_and(|(_, record)| record.header(REDRIVE_COUNT).is_some()))
 }
 
 /// Checks the records without an upper bound on their timestamps, and copies the batch with the
@@ -177,14 +192,18 @@ fn correct_max_timestamp(batch: &ValidatedBatch, section: &[u8]) -> Result<Findi
     header.seal(&mut bytes);
     let corrected = ValidatedBatch::parse(bytes.freeze());
     let corrected = corrected.expect("a higher max_timestamp keeps a header valid");
-    Ok(Findings { first_without_key, corrected: Some(corrected) })
+    Ok(Findings { first_without_key, corrected: Some(corrected), is_redrive: false })
 }
 
 /// Inspects a batch in the same way as a request with a single batch.
 #[cfg(test)]
 pub(super) fn alone(batch: &ValidatedBatch, timestamps: TimestampType) -> Inspected {
-    let uninspected =
-        [UninspectedBatch { batch: batch.clone(), timestamps, corrects_max_timestamp: false }];
+    let uninspected = [UninspectedBatch {
+        batch: batch.clone(),
+        timestamps,
+        corrects_max_timestamp: false,
+        is_for_store: false,
+    }];
     let mut found = Vec::new();
     futures::FutureExt::now_or_never(inspect_inline(&uninspected, &mut found));
     found.pop().unwrap_or_else(|| inspect_on_pool(&uninspected).remove(0))

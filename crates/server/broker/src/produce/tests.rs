@@ -74,7 +74,8 @@ fn broker() -> Broker {
         duties: Vec::new(),
     };
     let (groups, queues) = (Coordinator::new(&node, None), quipu_queues::Queues::new(&node));
-    Broker::start(Arc::clone(&node), Hosting::start(&node, env), groups, queues)
+    let index = quipu_streams::IndexLocation::Dir("never-opened".into());
+    Broker::start(Arc::clone(&node), Hosting::start(&node, env), groups, queues, index)
 }
 
 #[tokio::test]

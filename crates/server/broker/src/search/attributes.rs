@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
 /// Maximum length of an attribute, and therefore of an id that can be found.
-pub const ID_BYTES_MAX: usize = 512;
+pub const ID_BYTES_MAX: usize = quipu_types::limits::EVENT_ID_BYTES_MAX;
 /// Maximum number of `quipu-` headers that are returned for an event. A dead letter has up to 15.
 const HEADERS_MAX: usize = 24;
 /// Maximum length of the name and of the value of such a header. Any topic or group name fits.

@@ -95,7 +95,7 @@ pub(super) async fn answer<Q: Rpc, F: Future<Output = Handled<Q::Response>>>(
     let mut request = request.into_inner();
     let bytes = request.encoded_len();
     let kept = connection.as_ref().map(|connection| connection.keep(bytes));
-    if let Err(throttled) = quotas::admit_call(&context.caller, Q::OPERATION.quota()).await {
+    if let Err(throttled) = quotas::admit_call(&context.caller, Q::OPERATION.quota(), bytes).await {
         let took = context.caller.clock().monotonic().saturating_sub(begun);
         metrics::request(api, Some(throttled.code()), took);
         return Err(error_map::status(&throttled));

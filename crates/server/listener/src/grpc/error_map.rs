@@ -73,6 +73,10 @@ fn status_code(code: ErrorCode) -> Code {
         | E::InvalidQueue
         | E::InvalidDelay
         | E::InvalidReceipt
+        | E::InvalidStream
+        | E::InvalidAppend
+        | E::InvalidFlow
+        | E::InvalidRules
         | E::InvalidRecord
         | E::InvalidSubject
         | E::InvalidSchema
@@ -93,13 +97,17 @@ fn status_code(code: ErrorCode) -> Code {
         | E::UnknownAccessEntry
         | E::UnknownAlias
         | E::UnknownQueue
+        | E::StreamDeleted
+        | E::HistoryTruncated
+        | E::UnknownFlow
+        | E::UnknownInstance
         | E::UnknownSubject
         | E::UnknownSchemaVersion
         | E::UnknownSchema
         | E::SubjectDeleted
         | E::SchemaVersionDeleted
         | E::UnknownShard => Code::NotFound,
-        E::TopicExists => Code::AlreadyExists,
+        E::TopicExists | E::EventIdInUse | E::InstanceExists => Code::AlreadyExists,
         E::TopicProtected | E::Denied => Code::PermissionDenied,
         E::Unauthenticated | E::CredentialExpired => Code::Unauthenticated,
         E::OutOfOrderSequence
@@ -122,6 +130,10 @@ fn status_code(code: ErrorCode) -> Code {
         | E::QueueConflict
         | E::LockLost
         | E::TooLate
+        | E::StreamConflict
+        | E::StreamsOnly
+        | E::NotAStore
+        | E::WrongFlowState
         | E::IncompatibleSchema
         | E::SubjectNotDeleted
         | E::SchemaVersionNotDeleted

@@ -81,6 +81,7 @@ fn topic(topic: Result<TopicView, TopicMissing>) -> v1::TopicMetadata {
             partitions_first: topic.partitions_first,
             requires_keys: topic.config.cleanup.is_compacted(),
             requires_schemas: topic.config.validation != Validation::Off,
+            is_store: topic.config.is_store,
             accepts_future_timestamps: topic.config.timestamp_ahead_max_ms
                 > TIMESTAMP_AHEAD_MS_MAX.unsigned_abs(),
             has_log_append_time: topic.config.timestamp_type == TimestampType::LogAppend,

@@ -10,7 +10,7 @@ use std::task::{self, Poll};
 use futures::future::BoxFuture;
 use futures::{FutureExt, Stream};
 use prost::Message;
-use quipu_proto::{ProstCodec, Rpc};
+use quipu_proto::{ProstCodec, Rpc, v1};
 use quipu_types::limits::GRPC_MESSAGE_BYTES_MAX;
 use tonic::body::Body;
 use tonic::codegen::{Service, http};
@@ -97,7 +97,7 @@ fn grpc<Q: Message + Default + 'static, A: Message + 'static>(
     path: &str,
 ) -> Grpc<ProstCodec<A, Q>> {
     let (grpc, limit) = (Grpc::new(ProstCodec::default()), GRPC_MESSAGE_BYTES_MAX);
-    if path.starts_with("/quipu.v1.Log/") {
+    if path.starts_with("/quipu.v1.Log/") || path == v1::AppendStreamRequest::PATH {
         grpc.max_decoding_message_size(limit).max_encoding_message_size(limit)
     } else {
         grpc.max_decoding_message_size(ADMIN_MESSAGE_BYTES_MAX)

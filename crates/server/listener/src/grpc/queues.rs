@@ -163,13 +163,10 @@ fn definition(NamedQueue { topic, name, record }: NamedQueue) -> v1::Queue {
 }
 
 fn locked((delivery, record): (Delivery, Record)) -> v1::LockedRecord {
-    let headers = record.headers.iter();
-    let headers = headers
-        .map(|it| v1::LockedHeader { name: it.key().to_owned(), value: it.value().cloned() });
     v1::LockedRecord {
         offset: delivery.offset.get(),
         timestamp_ms: record.timestamp.get(),
-        headers: headers.collect(),
+        headers: record.headers.iter().map(Into::into).collect(),
         key: record.key,
         value: record.value,
         lock: delivery.lock,

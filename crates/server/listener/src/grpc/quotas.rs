@@ -20,11 +20,16 @@ const CALL_WAIT: Duration = Duration::from_secs(1);
 /// clients abandon a silent stream, so that they learn the reason.
 const STREAM_WAIT: Duration = Duration::from_secs(5);
 
-/// Waits until the caller's quota admits a call.
-pub(super) async fn admit_call(caller: &Caller, usage: operation::Usage) -> Result<(), Throttled> {
+/// Waits until the caller's quota admits a call whose request has `bytes`.
+pub(super) async fn admit_call(
+    caller: &Caller,
+    usage: operation::Usage,
+    bytes: usize,
+) -> Result<(), Throttled> {
     match usage {
         operation::Usage::Requests => caller.throttle(Usage::Other, CALL_WAIT).await,
         operation::Usage::Fetch => caller.throttle(Usage::Fetch, CALL_WAIT).await,
+        operation::Usage::Produce => caller.throttle(Usage::Publish(bytes), CALL_WAIT).await,
         operation::Usage::Exempt => Ok(()),
     }
 }

@@ -11,6 +11,7 @@ use quipu_proto::v1::groups_server::GroupsServer;
 use quipu_proto::v1::log_server::LogServer;
 use quipu_proto::v1::queues_server::QueuesServer;
 use quipu_proto::v1::schemas_server::SchemasServer;
+use quipu_proto::v1::streams_server::StreamsServer;
 use quipu_runtime::{OnExit, TaskGroup};
 use quipu_tls::Encryption;
 use tonic::service::Routes;
@@ -86,9 +87,11 @@ pub fn routes(gate: &Gate, memory: RequestMemory, spans: Spans, tasks: &TaskGrou
     let methods = Arc::new(services::methods());
     let log = WithMessages(Named::<LogServer<()>>::new(&methods, &shared));
     let queues = WithMessages(Named::<QueuesServer<()>>::new(&methods, &shared));
+    let streams = WithMessages(Named::<StreamsServer<()>>::new(&methods, &shared));
     Routes::default()
         .add_service(Authenticated(gate.clone(), log))
         .add_service(Authenticated(gate.clone(), queues))
+        .add_service(Authenticated(gate.clone(), streams))
         .add_service(Authenticated(gate.clone(), Named::<AdminServer<()>>::new(&methods, &shared)))
         .add_service(Authenticated(gate.clone(), Named::<GroupsServer<()>>::new(&methods, &shared)))
         .add_service(Authenticated(

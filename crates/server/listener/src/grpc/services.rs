@@ -20,7 +20,7 @@ use super::pipeline::{self, Pipeline};
 use super::produce::ProducePipeline;
 use super::{
     access, cluster, error_map, groups, init_producer, join, list_offsets, metadata, names, nodes,
-    policies, queues, quotas, schemas, search, summary, topics,
+    policies, queues, quotas, schemas, search, streams, summary, topics,
 };
 use crate::config::STREAM_ANSWERS_MAX;
 use crate::metrics::StreamCount;
@@ -39,6 +39,7 @@ pub(super) fn methods() -> Methods {
     policies::register(&mut methods);
     queues::register(&mut methods);
     schemas::register(&mut methods);
+    streams::register(&mut methods);
     topics::register(&mut methods);
     methods
 }

@@ -239,6 +239,7 @@ fn from_kafka(key: ConfigKey, value: &str, replication: u8) -> Result<String, St
         | ConfigKey::Partitions
         | ConfigKey::Replication
         | ConfigKey::AutoCreate
+        | ConfigKey::Streams
         | ConfigKey::EventTypes => Ok(value.to_owned()),
         ConfigKey::TimestampType => match value {
             "CreateTime" => Ok(Setting::TimestampType(TimestampType::Create).value()),
@@ -310,6 +311,7 @@ pub(super) fn to_kafka(setting: &Setting) -> String {
         | Setting::Partitions(_)
         | Setting::Replication(_)
         | Setting::AutoCreate(_)
+        | Setting::Streams(_)
         | Setting::EventTypes(_) => setting.value(),
         Setting::MaxBatchBytes(bytes) => bytes.to_string(),
         Setting::RetentionTime(None) | Setting::RetentionBytes(None) => "-1".to_owned(),

@@ -72,7 +72,9 @@ fn candidates(api: ApiKey, version: i16, code: ErrorCode) -> &'static [KafkaErro
         }
         // The name of a topic to create on first use needs a higher format level.
         E::LevelUnsupported if api == ApiKey::Metadata => &[K::InvalidTopicException],
-        E::TopicNameNotAllowed | E::TopicNotApproved => &[K::PolicyViolation, K::InvalidTopicException],
+        E::TopicNameNotAllowed | E::TopicNotApproved | E::StreamsOnly => {
+            &[K::PolicyViolation, K::InvalidTopicException]
+        }
         // Not `UnknownTopicOrPartition`, which clients retry while they wait for the topic.
         E::InvalidAlias => &[K::InvalidTopicException, K::InvalidRequest, K::UnknownTopicOrPartition],
         E::FencedEpoch => &[K::FencedLeaderEpoch],

@@ -124,7 +124,8 @@ fn correct_and_understated(timestamps: &[i64], codec: Codec) -> (ValidatedBatch,
 
 fn with_correction(batch: &ValidatedBatch) -> Inspected {
     let (batch, timestamps) = (batch.clone(), TimestampType::Create);
-    let uninspected = UninspectedBatch { batch, timestamps, corrects_max_timestamp: true };
+    let uninspected =
+        UninspectedBatch { batch, timestamps, corrects_max_timestamp: true, is_for_store: false };
     inspect(&uninspected, BATCH_PLAIN_BYTES_MAX).0
 }
 
@@ -185,5 +186,5 @@ fn inline(uninspected: &[UninspectedBatch]) -> (usize, usize) {
 
 fn uninspected(batch: &ValidatedBatch) -> UninspectedBatch {
     let (batch, timestamps) = (batch.clone(), TimestampType::Create);
-    UninspectedBatch { batch, timestamps, corrects_max_timestamp: false }
+    UninspectedBatch { batch, timestamps, corrects_max_timestamp: false, is_for_store: false }
 }

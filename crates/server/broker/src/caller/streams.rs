@@ -1,0 +1,114 @@
+//! The permissions for streams, which are those of their store.
+
+use std::iter::once;
+use std::sync::Arc;
+
+use quipu_access::{AccessError, Action};
+use quipu_partition::AppendRefused;
+use quipu_runtime::Deadline;
+use quipu_shard::AppendError;
+use quipu_streams::{Decision, StreamsError};
+use quipu_types::limits::{BATCH_BYTES_MAX_DEFAULT, STREAM_READ_BYTES_MAX};
+use quipu_types::stream::{Appended, Page, Write};
+use quipu_types::{Acks, PartitionId};
+
+use super::Caller;
+use super::audit::{Act, Refusable};
+use crate::fetch::{Admitted, FetchPermit, FetchQuota};
+use crate::produce::{ProduceCommand, ProduceEntry, ProduceError};
+use crate::streams::{ReadStream, WriteError};
+
+/// A read reserves this much for each event, so that many short streams can be read concurrently. It
+/// returns fewer events if they are larger.
+const RESERVED_EVENT_BYTES: usize = 64 << 10;
+
+impl Refusable for WriteError {
+    fn refused(error: AccessError) -> Self {
+        StreamsError::Route(error.into()).into()
+    }
+}
+
+impl Caller {
+    /// Appends to a stream, which needs `publish`, or deletes it, which needs `delete`. Dropping the
+    /// future does not cancel a write that is queued.
+    pub async fn write_stream(
+        &self,
+        partition: PartitionId,
+        write: Write,
+        deadline: Deadline,
+    ) -> Result<Appended, WriteError> {
+        let action = if write.is_deletion() { Action::Delete } else { Action::Publish };
+        let allowed = self.check_topics(action, once(partition.topic)).await.swap_remove(0);
+        allowed.map_err(StreamsError::from)?;
+        let write = Arc::new(write);
+        let writing = Box::pin(self.decide_and_append(partition, &write, deadline));
+        if !write.is_deletion() {
+            return writing.await;
+        }
+        let store = self.broker().topic_name(&partition.topic);
+        let act = Act::new("DeleteStream", action, store.as_ref().map_or("", |it| it.as_str()));
+        self.audited(act.detail(write.stream().to_owned()), writing).await
+    }
+
+    /// Repeats the decision until apply accepts it. A decision fails after the deadline.
+    async fn decide_and_append(
+        &self,
+        at: PartitionId,
+        write: &Arc<Write>,
+        deadline: Deadline,
+    ) -> Result<Appended, WriteError> {
+        let (broker, begun) = (self.broker(), self.clock().monotonic());
+        let PartitionId { topic, index: partition } = at;
+        loop {
+            let route = broker.route_stream(at, write.stream(), deadline).await?;
+            let (head, check, _lock) =
+                match broker.streams().decide(&route, write, deadline).await? {
+                    Decision::Duplicate(earlier) => return Ok(earlier),
+                    Decision::Propose { head, check, lock } => (head, check, lock),
+                };
+            let batch =
+                write.batch(head, broker.node.cluster_time()).map_err(StreamsError::from)?;
+            let entries =
+                vec![ProduceEntry { topic, partition, batch, corrects_max_timestamp: false }];
+            let command = ProduceCommand { acks: Acks::Quorum, deadline, begun, entries };
+            let mut admitted = broker.admit(command).await?.only_if(check);
+            self.hide_schemas(admitted.invalid_records());
+            match self.produce_audited(admitted).swap_remove(0).await {
+                Err(ProduceError::Append(AppendError::Refused(AppendRefused::SlotChanged))) => {}
+                result => {
+                    let offset = result?.base_offset.expect("a committed batch has an offset");
+                    return Ok(write.stored(head, offset));
+                }
+            }
+        }
+    }
+
+    /// Reads a page of a stream. Needs `subscribe`, and is charged like a fetch. Hold the permit until
+    /// the response has been sent.
+    pub async fn read_stream(
+        &self,
+        request: &ReadStream,
+        share: &FetchQuota,
+        deadline: Deadline,
+    ) -> Result<(Page, FetchPermit), StreamsError> {
+        let (broker, &ReadStream { partition, ref stream, from, max }) = (self.broker(), request);
+        self.check_topics(Action::Subscribe, once(partition.topic)).await.swap_remove(0)?;
+        let route = broker.route_stream(partition, stream, deadline).await?;
+        let located = broker.streams().locate(&route, stream, from, max, deadline).await?;
+        let reserved = located.event_count() * RESERVED_EVENT_BYTES;
+        let reserved = reserved.clamp(BATCH_BYTES_MAX_DEFAULT, STREAM_READ_BYTES_MAX);
+        // The first event is returned whatever its size.
+        let largest = reserved.max(route.topic.config.max_batch_bytes);
+        let (memory, mut permit) = (&broker.inner.fetch_memory, FetchPermit::default());
+        let admitted = deadline.timeout(self.clock(), memory.admit(share, &mut permit, largest));
+        let Ok(Some(Admitted { room, bytes_max })) = admitted.await else {
+            return Err(StreamsError::NoResponseMemory);
+        };
+        let bytes_max = self.fetch_bytes_max(reserved.min(bytes_max));
+        let (page, bytes) = broker.streams().load(located, bytes_max, deadline).await?;
+        room.into_iter().for_each(|room| permit.grow(room, bytes));
+        self.charge_read([bytes as u64]);
+        self.record_offsets(None, partition, page.events.iter().map(|(offset, _)| *offset));
+        Ok((page, permit))
+    }
+}
