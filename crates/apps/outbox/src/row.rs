@@ -1,6 +1,8 @@
 //! Publishes rows as records, and decides which failures are a row's own.
 
 use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::join_all;
 use quipu_client::{Error, ErrorCode, NewRecord, Producer};
 use quipu_types::limits::BATCH_BYTES_MAX;
 use quipu_types::queue::DUE_HEADER;
@@ -8,13 +10,18 @@ use serde_json::Value;
 
 /// The errors that a row's content causes. An operator fixes any other error, such as a missing
 /// topic or permission, in the cluster, and should not have to change rows afterwards.
-const REJECTIONS: [ErrorCode; 5] = [
+const REJECTIONS: [ErrorCode; 8] = [
     ErrorCode::InvalidTopicName,
     ErrorCode::TopicProtected,
     ErrorCode::RecordTooLarge,
     ErrorCode::KeyRequired,
     ErrorCode::InvalidRecord,
+    ErrorCode::InvalidStream,
+    ErrorCode::InvalidAppend,
+    ErrorCode::StreamDeleted,
 ];
+/// Maximum number of concurrent appends to a store.
+const APPENDS_MAX: usize = 64;
 
 /// The content of a row.
 pub(crate) struct Row {
@@ -47,20 +54,25 @@ impl Outcome {
     }
 }
 
-/// Publishes rows in their order, and waits for the result of each.
+/// Publishes rows of different keys, and waits for the result of each.
 pub(crate) async fn publish(producer: &Producer, topic: &str, rows: Vec<Row>) -> Outcome {
     let (mut outcome, mut deliveries) = (Outcome::default(), Vec::new());
-    for row in rows {
-        let n = row.n;
-        match row.into_record(topic) {
-            Ok(record) => match producer.enqueue(record).await {
+    // The first row is sent alone, because it may have to look the topic up.
+    let (mut rows, mut count) = (rows.into_iter(), 1);
+    while !rows.as_slice().is_empty() && outcome.failure.is_none() {
+        let mut submitted = Vec::new();
+        for row in rows.by_ref().take(std::mem::replace(&mut count, APPENDS_MAX)) {
+            let n = row.n;
+            match row.into_record(topic) {
+                Ok(record) => submitted.push(producer.submit(record).map(move |it| (n, it))),
+                Err(reason) => outcome.rejected.push((n, reason)),
+            }
+        }
+        for (n, result) in join_all(submitted).await {
+            match result {
                 Ok(delivery) => deliveries.push((n, delivery)),
                 Err(error) => outcome.fail(n, error),
-            },
-            Err(reason) => outcome.rejected.push((n, reason)),
-        }
-        if outcome.failure.is_some() {
-            break;
+            }
         }
     }
     for (n, delivery) in deliveries {

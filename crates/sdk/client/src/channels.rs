@@ -12,9 +12,10 @@ use parking_lot::Mutex;
 use quipu_proto::v1::groups_client::GroupsClient;
 use quipu_proto::v1::log_client::LogClient;
 use quipu_proto::{ProstCodec, Rpc, v1};
-use quipu_types::limits::GRPC_MESSAGE_BYTES_MAX;
+use quipu_types::limits::{GRPC_MESSAGE_BYTES_MAX, QUEUE_WAIT_MS_MAX};
 use quipu_types::{NodeId, TimestampMs};
 use tokio::runtime::Runtime;
+use tokio::sync::watch;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Code, Request, Response, Status};
@@ -82,6 +83,15 @@ impl Channels {
 
     pub(crate) fn now(&self) -> TimestampMs {
         self.transport.now()
+    }
+
+    pub(crate) fn topic_changes(&self) -> Option<watch::Receiver<()>> {
+        self.transport.topic_changes()
+    }
+
+    /// The longest wait of a call to a queue.
+    pub(crate) fn long_poll_ms(&self) -> u32 {
+        if self.topic_changes().is_some() { u32::MAX } else { QUEUE_WAIT_MS_MAX }
     }
 
     /// Chooses a connection to `node` that has capacity for a long poll.

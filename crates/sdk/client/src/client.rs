@@ -24,6 +24,7 @@ use crate::record::{NewRecord, Receipt};
 use crate::schemas::Schemas;
 use crate::security::{Protection, Security};
 use crate::shared::{Settings, Shared};
+use crate::stream::Streams;
 use crate::transport::{Tcp, Transport};
 use crate::{Error, NodeId, Result};
 
@@ -209,6 +210,12 @@ impl Client {
     #[must_use]
     pub fn queues(&self) -> Queues {
         Queues::new(self.shared.clone())
+    }
+
+    /// The streams of stores: conditional appends, and reads of one key.
+    #[must_use]
+    pub fn streams(&self) -> Streams {
+        Streams { shared: self.shared.clone() }
     }
 
     /// The time from which delays count. It is that of the system clock, except that the clients of

@@ -94,6 +94,8 @@ pub struct Topic {
     pub requires_keys: bool,
     /// Whether the topic validates schemas.
     pub requires_schemas: bool,
+    /// Whether the topic has streams, and accepts only appends.
+    pub is_store: bool,
     /// Whether the leader replaces timestamps, or allows them more than an hour ahead.
     pub(crate) accepts_future_timestamps: bool,
     /// Number of consecutive responses that reported the topic as unknown.
@@ -340,6 +342,7 @@ impl ClusterView {
             partitions: partitions.collect(),
             max_batch_bytes: limit.and_then(|it| u32::try_from(it.get()).ok()).unwrap_or(0),
             requires_keys: setting("cleanup-policy").contains("compact"),
+            is_store: setting(quipu_types::stream::SETTING) == "on",
             requires_schemas: matches!(setting("schema-validation"), "id" | "full"),
             accepts_future_timestamps: setting("timestamp-type") == "log-append"
                 || !matches!(setting("timestamp-ahead-max"), "" | "1h"),
@@ -435,6 +438,7 @@ fn merge_topic_metadata(view: &mut View, topic: &v1::TopicMetadata, alive: &[u64
         batch_bytes_max,
         requires_keys: topic.requires_keys,
         requires_schemas: topic.requires_schemas,
+        is_store: topic.is_store,
         accepts_future_timestamps: topic.has_log_append_time || topic.accepts_future_timestamps,
         missed: 0,
     };

@@ -15,6 +15,7 @@ mod transport;
 
 pub use consuming::{AckError, NoPosition, ProcessingTimeout, RunError};
 pub use server::ServerError;
+pub(crate) use server::rejected;
 pub use transport::{ConnectError, TransportError};
 
 /// The reason why a call failed. Cheap to clone, because all records of a batch share one error.
@@ -293,6 +294,8 @@ impl Error {
                     | ErrorCode::UnknownPartition
                     | ErrorCode::UnknownGroup
                     | ErrorCode::UnknownQueue
+                    | ErrorCode::UnknownFlow
+                    | ErrorCode::UnknownInstance
                     | ErrorCode::UnknownNode
                     | ErrorCode::UnknownShard
                     | ErrorCode::UnknownAccessEntry
@@ -303,8 +306,8 @@ impl Error {
         })
     }
 
-    /// Whether the object to be created already exists, the object to be changed is in use, or a
-    /// schema is incompatible.
+    /// Whether the object to be created already exists, the object to be changed is in use or not
+    /// in the expected state, or a schema is incompatible.
     #[must_use]
     pub fn is_conflict(&self) -> bool {
         self.code().is_some_and(|code| {
@@ -313,12 +316,22 @@ impl Error {
                 ErrorCode::TopicExists
                     | ErrorCode::GroupNotEmpty
                     | ErrorCode::QueueConflict
+                    | ErrorCode::StreamConflict
+                    | ErrorCode::EventIdInUse
+                    | ErrorCode::InstanceExists
+                    | ErrorCode::WrongFlowState
                     | ErrorCode::TooLate
                     | ErrorCode::InstanceInUse
                     | ErrorCode::IncompatibleSchema
                     | ErrorCode::SchemaReferenced
             )
         })
+    }
+
+    /// For `STREAM_CONFLICT`, the stream's last revision, or 0 if it does not exist.
+    #[must_use]
+    pub fn actual_revision(&self) -> Option<u64> {
+        self.number("actual").filter(|_| self.code() == Some(ErrorCode::StreamConflict))
     }
 
     /// A value of the metrics' label `error`.

@@ -19,8 +19,12 @@ pub fn auto_create(error: &Error) -> Option<bool> {
 }
 
 impl Shared {
-    /// Creates a topic with the settings of the policies, unless another publisher is faster.
-    pub(crate) async fn create_missing(&self, name: &str) -> Result<Arc<Topic>> {
+    /// Creates a topic, unless another publisher is faster.
+    pub(crate) async fn create_missing(
+        &self,
+        request: v1::CreateTopicRequest,
+    ) -> Result<Arc<Topic>> {
+        let name = request.name.as_str();
         // The lock only saves requests, so a call that has waited too long continues without it.
         let _turn = tokio::time::timeout(self.settings.request_timeout, self.creating.lock()).await;
         if let Some(topic) = self.view.written_topic(name) {
@@ -28,10 +32,9 @@ impl Shared {
         }
         let action = format!("create topic {name:?} on first use");
         let call = Call { action, target: Target::Any, is_repeatable: true };
-        let request = v1::CreateTopicRequest { name: name.to_owned(), ..<_>::default() };
         // The topic may exist after an error, but no event was sent.
         let effect = Effect::None;
-        match self.retry(&call, request).await {
+        match self.retry(&call, request.clone()).await {
             Ok(_) => tracing::info!(topic = name, "created a missing topic"),
             Err(error) if error.code() == Some(ErrorCode::TopicExists) => {}
             Err(Error::Server(error)) => {

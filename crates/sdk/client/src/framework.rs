@@ -2,6 +2,7 @@
 //! `#[doc(hidden)]`. Not for applications: it may change in any release.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use quipu_proto::v1;
 
@@ -13,8 +14,8 @@ pub use crate::first_use::auto_create;
 pub use crate::metrics::{Consuming, SkipReason, skipped};
 pub use crate::reader::cursor::Undecodable;
 pub use crate::record::REDRIVE_TIMESTAMP;
-pub use crate::tasks::{Task, spawn_owned};
-use crate::{Client, Result, TopicPartition};
+pub use crate::tasks::{Task, spawn_detached, spawn_owned};
+use crate::{Client, NewTopic, Result, TopicPartition};
 
 /// The cached metadata of a topic, or of the last topic of an alias. It is looked up if it is not
 /// known yet.
@@ -22,9 +23,14 @@ pub async fn topic(client: &Client, name: &str) -> Result<Arc<Topic>> {
     client.shared.written_topic(name).await
 }
 
+/// The longest wait of a call to a queue.
+pub fn long_poll(client: &Client) -> Duration {
+    Duration::from_millis(client.shared.channels.long_poll_ms().into())
+}
+
 /// Creates a topic that a lookup did not find, unless another client is faster.
-pub async fn create_missing(client: &Client, name: &str) -> Result<()> {
-    client.shared.create_missing(name).await.map(drop)
+pub async fn create_missing(client: &Client, topic: NewTopic) -> Result<()> {
+    client.shared.create_missing(topic.into_proto()).await.map(drop)
 }
 
 /// The metadata of a topic, from a node instead of the cache.

@@ -56,9 +56,9 @@ mod error;
 mod first_use;
 #[doc(hidden)]
 pub mod framework;
+mod leader;
 mod link;
 mod metrics;
-mod partitioner;
 mod position;
 mod producer;
 pub mod queue;
@@ -72,6 +72,7 @@ mod signals;
 #[cfg(feature = "sim")]
 pub mod sim;
 mod stall;
+pub mod stream;
 mod tasks;
 mod token;
 mod trace;
@@ -102,9 +103,9 @@ pub use error::{
 };
 #[doc(hidden)]
 pub use metrics::describe as describe_metrics;
-pub use partitioner::partition_for_key;
 pub use position::{End, InvalidPosition, Start};
 pub use producer::{Delivery, Producer, ProducerBuilder, TryEnqueueError};
+pub use quipu_types::partition_for_key;
 pub use quipu_types::record::{Codec, RecordHeader};
 pub use quipu_types::{
     Acks, Effect, ErrorCode, NodeId, Retry, Secret, ShardId, TimestampMs, TopicId,

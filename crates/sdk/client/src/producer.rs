@@ -16,8 +16,9 @@ use crate::first_use::auto_create;
 use crate::record::{NewRecord, Receipt};
 use crate::refresh::lookup;
 use crate::shared::Shared;
+use crate::stream::Streams;
 use crate::trace::TraceContext;
-use crate::{Error, Result, clock, metrics};
+use crate::{Error, NewTopic, Result, clock, metrics};
 
 mod buffer;
 mod builder;
@@ -117,6 +118,9 @@ impl Producer {
     ///   events of its batch are stored.
     /// - A missing topic is created if a policy sets `auto-create` for it. That needs `create`.
     /// - An event for an alias goes to the topic that is the alias's last at the time of the call.
+    /// - An event for a store is [appended](Streams::append) to the stream of its key, or else of
+    ///   its `ce_id`, unless that stream has the id. The producer's settings do not apply, and
+    ///   concurrent calls have no order.
     /// - Waits while the buffer is full, up to the delivery timeout.
     /// - Dropping the future does not cancel the event once it is in the buffer. Publishing it again
     ///   after a timeout of the caller's own therefore stores it twice: the producer deduplicates
@@ -128,7 +132,29 @@ impl Producer {
     /// before anything is sent; or an error from the server. [`Error::effect`] tells whether the
     /// event may have been stored anyway.
     pub async fn publish(&self, record: NewRecord) -> Result<Receipt> {
-        self.enqueue(record).await?.await
+        self.submit(record).await?.await
+    }
+
+    /// As [`Self::enqueue`], but it also accepts an event for a store. It then waits until the event
+    /// is stored, which keeps the order of consecutive calls.
+    ///
+    /// # Errors
+    /// As [`Self::publish`].
+    pub async fn submit(&self, record: NewRecord) -> Result<Delivery> {
+        let topic = self.topic(&record.topic).await?;
+        if !topic.known().is_store {
+            return self.enqueue_to(topic, record).await;
+        }
+        if self.handle.inbox.is_closed() {
+            return Err(Error::Closed);
+        }
+        let (streams, begun) = (Streams { shared: self.handle.client.clone() }, Instant::now());
+        let stored = Box::pin(streams.publish(record)).await;
+        match &stored {
+            Ok(_) => topic.metrics().stored(1, begun.elapsed()),
+            Err(error) => topic.metrics().failed(1, error.label()),
+        }
+        stored.map(Delivery::ready)
     }
 
     /// Puts one event into the buffer and resolves with its [`Delivery`]. It waits only for buffer
@@ -138,11 +164,16 @@ impl Producer {
     /// If the future is dropped before it resolves, the event is not published.
     ///
     /// # Errors
-    /// As [`Self::publish`], always with effect none.
+    /// As [`Self::publish`], always with effect none. A delivery to a store fails with
+    /// `STREAMS_ONLY`: use [`Self::submit`].
     pub async fn enqueue(&self, record: NewRecord) -> Result<Delivery> {
+        let topic = self.topic(&record.topic).await?;
+        self.enqueue_to(topic, record).await
+    }
+
+    async fn enqueue_to(&self, mut topic: Arc<TopicState>, record: NewRecord) -> Result<Delivery> {
         let record = record.trace_context(&TraceContext::current());
         let handle = &*self.handle;
-        let mut topic = self.topic(&record.topic).await?;
         let limit = topic.batch_bytes_max();
         let is_too_large = bytes_at_most(&record) > limit
             && exact_bytes(&record) > dead_letters::limit_for_event(limit, &record.headers);
@@ -228,7 +259,8 @@ impl Producer {
         }
         let mut known = self.handle.client.written_topic(name).await;
         if known.as_ref().err().and_then(auto_create) == Some(true) {
-            known = Box::pin(self.handle.client.create_missing(name)).await;
+            known =
+                Box::pin(self.handle.client.create_missing(NewTopic::new(name).into_proto())).await;
         }
         let known =
             known.inspect_err(|error| self.handle.count_rejected(metrics::NOT_FOUND, error))?;

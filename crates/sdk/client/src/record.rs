@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quipu_types::TimestampMs;
+use quipu_types::dead_letters::REDRIVE_COUNT;
 use quipu_types::record::RecordHeader;
+use quipu_types::stream::{DELETED_HEADER, REVISION_HEADER};
 
 use crate::convert::{IntoName, IntoPayload};
 
@@ -105,7 +107,7 @@ pub struct Receipt {
     /// arrived so late that the server knew that the event was stored, but no longer knew its
     /// offset.
     pub offset: Option<u64>,
-    /// The timestamp readers will see.
+    /// The timestamp readers will see. For a store, it is the client's time of the response.
     pub timestamp: TimestampMs,
     /// Whether a retry found the event already stored.
     pub is_duplicate: bool,
@@ -141,6 +143,21 @@ impl Record {
     #[must_use]
     pub fn header_text(&self, key: &str) -> Option<&str> {
         str::from_utf8(self.header(key)??).ok()
+    }
+
+    /// The event's number in its stream, from 1, if it was appended to a store.
+    #[must_use]
+    pub fn revision(&self) -> Option<u64> {
+        self.header_text(REVISION_HEADER)?.parse().ok()
+    }
+
+    /// Whether a record of a store is an event of its stream, and neither a redriven copy nor the
+    /// mark of a deletion.
+    #[must_use]
+    pub fn is_stream_event(&self) -> bool {
+        self.revision().is_some()
+            && self.header(REDRIVE_COUNT).is_none()
+            && self.header(DELETED_HEADER).is_none()
     }
 
     /// When the event originally occurred. This is its timestamp, except for a redriven dead

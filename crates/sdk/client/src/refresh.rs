@@ -28,6 +28,7 @@ const ALIAS_INTERVAL: Duration = Duration::from_secs(10);
 /// is dropped.
 pub(crate) async fn keep_fresh(client: Weak<Shared>, interval: Duration) {
     let mut failures = 0;
+    let mut changes = client.upgrade().and_then(|client| client.channels.topic_changes());
     loop {
         let Some((wanted, has_aliases)) = client
             .upgrade()
@@ -36,8 +37,14 @@ pub(crate) async fn keep_fresh(client: Weak<Shared>, interval: Duration) {
             return;
         };
         let interval = if has_aliases { interval.min(ALIAS_INTERVAL) } else { interval };
-        // Refresh in either case, on timeout or on request.
-        let _ = tokio::time::timeout(interval, wanted.notified()).await;
+        if tokio::time::timeout(interval, wanted.notified()).await.is_err()
+            && let Some(changes) = &mut changes
+        {
+            tokio::select! {
+                _ = changes.changed() => {}
+                () = wanted.notified() => {}
+            }
+        }
         let Some(client) = client.upgrade() else { return };
         match refresh(&client).await {
             Ok(()) => failures = 0,

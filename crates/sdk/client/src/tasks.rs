@@ -70,7 +70,7 @@ pub(crate) fn spawn_on<T: Send + 'static>(
 }
 
 /// Starts a task that runs until it finishes on its own.
-pub(crate) fn spawn_detached(future: impl Future<Output = ()> + Send + 'static) {
+pub fn spawn_detached(future: impl Future<Output = ()> + Send + 'static) {
     drop(spawn(future));
 }
 

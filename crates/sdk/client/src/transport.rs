@@ -12,6 +12,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use quipu_tls::Connector;
 use quipu_types::TimestampMs;
+use tokio::sync::watch;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::Service;
@@ -46,6 +47,12 @@ pub trait Transport: fmt::Debug + Send + Sync {
     /// The time from which delays count.
     fn now(&self) -> TimestampMs {
         crate::clock::wall()
+    }
+
+    /// For a broker in this process, a signal at each change of its topics. An idle client then
+    /// makes almost no calls, so that days of paused time take no real time.
+    fn topic_changes(&self) -> Option<watch::Receiver<()>> {
+        None
     }
 }
 

@@ -8,6 +8,7 @@ use futures::future::{self, BoxFuture};
 use quipu_client::transport::{Channel, Transport};
 use quipu_client::{Client, ClientBuilder, TimestampMs};
 use quipu_proto::v1;
+use tokio::sync::watch;
 
 use crate::service;
 use crate::state::Shared;
@@ -67,5 +68,12 @@ impl Transport for InProcess {
 
     fn now(&self) -> TimestampMs {
         self.0.read(|state| state.clock.now())
+    }
+
+    fn topic_changes(&self) -> Option<watch::Receiver<()>> {
+        let mut changes = self.0.topics_changed.subscribe();
+        // The client may have read its metadata before this call.
+        changes.mark_changed();
+        Some(changes)
     }
 }

@@ -10,7 +10,7 @@ use quipu_types::{ByteCount, ErrorCode, limits};
 use crate::refusal::{Refusal, Result};
 
 /// Every setting with its default on a cluster of three nodes.
-const DEFAULTS: [(&str, &str); 16] = [
+const DEFAULTS: [(&str, &str); 17] = [
     ("min-insync", "2"),
     ("min-acks", "none"),
     ("max-batch-bytes", "1MiB"),
@@ -27,6 +27,14 @@ const DEFAULTS: [(&str, &str); 16] = [
     ("schema-subject", ""),
     ("event-types", ""),
     ("timestamp-ahead-max", "1h"),
+    ("streams", "off"),
+];
+/// The settings that a store gets unless the request has them.
+const OF_STORES: [(&str, &str); 4] = [
+    ("min-acks", "quorum"),
+    ("timestamp-type", "log-append"),
+    ("retention-time", "unlimited"),
+    ("retention-bytes", "unlimited"),
 ];
 
 /// The settings that decide which batches a topic accepts, and the text of those that were set.
@@ -36,16 +44,23 @@ pub(crate) struct Config {
     pub(crate) batch_bytes_max: usize,
     pub(crate) timestamps: TimestampType,
     pub(crate) requires_keys: bool,
+    pub(crate) is_store: bool,
     given: BTreeMap<String, String>,
 }
 
 impl Config {
-    pub(crate) fn parse(settings: BTreeMap<String, String>) -> Result<Self> {
+    pub(crate) fn parse(mut settings: BTreeMap<String, String>) -> Result<Self> {
+        if settings.get("streams").is_some_and(|it| it.trim() == "on") {
+            for (key, value) in OF_STORES {
+                settings.entry(key.to_owned()).or_insert_with(|| value.to_owned());
+            }
+        }
         let mut config = Self {
             min_acks: v1::Acks::None,
             batch_bytes_max: limits::BATCH_BYTES_MAX_DEFAULT,
             timestamps: TimestampType::Create,
             requires_keys: false,
+            is_store: false,
             given: BTreeMap::new(),
         };
         for (key, value) in settings {
@@ -53,6 +68,9 @@ impl Config {
                 Refusal::new(ErrorCode::InvalidConfig, format!("{key} = {value:?}: {rule}"))
             })?;
             config.given.insert(key, shown);
+        }
+        if config.is_store && config.requires_keys {
+            return Err(Refusal::new(ErrorCode::InvalidConfig, "a store cannot be compacted"));
         }
         Ok(config)
     }
@@ -74,6 +92,8 @@ impl Config {
             ("cleanup-policy", _) => {
                 return Err("expected delete, compact, compact,delete or none".into());
             }
+            ("streams", "on" | "off") => self.is_store = value == "on",
+            ("streams", _) => return Err("expected on or off".into()),
             ("max-batch-bytes", _) => {
                 let size: ByteCount = value.parse().map_err(|error| format!("{error}"))?;
                 self.batch_bytes_max = usize::try_from(size.get())

@@ -15,8 +15,8 @@
 //!
 //! - It has no socket, thread, task or file, and all its timers are tokio's. With
 //!   `#[tokio::test(start_paused = true)]`, timeouts, pauses, locks and delays take no time. The
-//!   timestamps of records still come from the system clock, which is not paused.
-//! - It supports publishing, reading, offset lookups, all calls of consumer groups and queues,
+//!   timestamps of records, except in stores, come from the system clock, which is not paused.
+//! - It supports publishing, reading, offset lookups, all calls of groups, queues and streams,
 //!   creating, describing, growing and deleting topics, and deleting records. Every other call
 //!   fails with `LEVEL_UNSUPPORTED`, except those of the next item.
 //! - It gives an id to every schema that is registered, and keeps announcements without their day.
@@ -44,6 +44,7 @@ mod refusal;
 mod registry;
 mod service;
 mod state;
+mod streams;
 mod topics;
 
 pub use broker::MemoryBroker;

@@ -19,6 +19,8 @@ pub(crate) struct Partition {
     /// The headers of each producer's most recent batches, all of one producer epoch.
     producers: BTreeMap<ProducerId, VecDeque<BatchHeader>>,
     pub(crate) queues: Queues,
+    /// The records of each stream of a store, including those below the log start.
+    pub(crate) streams: BTreeMap<String, Vec<(Offset, Record)>>,
 }
 
 /// The header with which a batch is stored.
@@ -138,6 +140,12 @@ impl Partition {
     pub(crate) fn record(&self, offset: Offset) -> Result<Record> {
         let found = self.records(offset).next().filter(|(at, _)| *at == offset);
         found.map(|(_, record)| record).ok_or_else(|| self.out_of_range(offset.get()))
+    }
+
+    /// The retained records of a stream.
+    pub(crate) fn stream(&self, name: &str) -> &[(Offset, Record)] {
+        let all = self.streams.get(name).map_or(&[][..], Vec::as_slice);
+        &all[all.partition_point(|(offset, _)| offset.get() < self.log_start)..]
     }
 
     pub(crate) fn apply(&mut self, command: &Command) -> Reply {

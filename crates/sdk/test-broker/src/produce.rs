@@ -7,6 +7,7 @@ use futures::{StreamExt, TryStreamExt};
 use quipu_client::framework::wall;
 use quipu_proto::v1;
 use quipu_types::record::{InvalidBatch, TimestampType, ValidatedBatch};
+use quipu_types::stream::StreamError;
 use quipu_types::{ErrorCode, OperationError, dead_letters, limits};
 use tonic::{Status, Streaming};
 
@@ -51,6 +52,9 @@ fn append(
     let topic = topics.get_mut(parse_id(&sent.topic_id)?)?;
     check_limits(&batch, &topic.config, acks)?;
     let batch = check_records(batch, &topic.config)?;
+    if topic.config.is_store && !is_redriven(&batch) {
+        return Err(StreamError::StreamsOnly { topic: topic.name.to_string() }.into());
+    }
     let partition = topic.partition_mut(sent.partition)?;
     let Appended { header, is_duplicate } = partition.append(&batch)?;
     let has_leader_time = header.timestamp_type() == TimestampType::LogAppend;
@@ -64,7 +68,7 @@ fn append(
     })
 }
 
-fn check_limits(batch: &ValidatedBatch, config: &Config, acks: v1::Acks) -> Result<()> {
+pub(crate) fn check_limits(batch: &ValidatedBatch, config: &Config, acks: v1::Acks) -> Result<()> {
     let required = if batch.header().is_idempotent() { v1::Acks::Quorum } else { config.min_acks };
     if acks < required {
         let message = format!(
@@ -104,6 +108,12 @@ fn check_records(batch: ValidatedBatch, config: &Config) -> Result<ValidatedBatc
         return Err(Refusal::new(ErrorCode::KeyRequired, message).field("record", index));
     }
     Ok(if has_leader_time { batch.with_log_append_time(now) } else { batch })
+}
+
+fn is_redriven(batch: &ValidatedBatch) -> bool {
+    quipu_compression::records(batch, limits::BATCH_PLAIN_BYTES_MAX).is_ok_and(|records| {
+        records.flatten().all(|(_, it)| it.header(dead_letters::REDRIVE_COUNT).is_some())
+    })
 }
 
 fn invalid(error: InvalidBatch) -> Refusal {

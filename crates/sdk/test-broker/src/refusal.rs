@@ -5,6 +5,7 @@ use std::fmt::Display;
 use prost::Message;
 use quipu_proto::v1;
 use quipu_types::queue::QueueError;
+use quipu_types::stream::StreamError;
 use quipu_types::{ErrorCode, OperationError, Retry};
 use tonic::{Code, Status};
 
@@ -39,6 +40,12 @@ impl From<quipu_group_state::Refusal> for Refusal {
 
 impl From<QueueError> for Refusal {
     fn from(error: QueueError) -> Self {
+        Self { fields: error.fields(), ..Self::new(error.code(), error) }
+    }
+}
+
+impl From<StreamError> for Refusal {
+    fn from(error: StreamError) -> Self {
         Self { fields: error.fields(), ..Self::new(error.code(), error) }
     }
 }

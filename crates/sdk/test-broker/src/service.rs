@@ -19,7 +19,7 @@ use tonic_prost::ProstCodec;
 
 use crate::refusal::Refusal;
 use crate::state::{Shared, State};
-use crate::{fetch, join, offsets, produce, queues};
+use crate::{fetch, join, offsets, produce, queues, streams};
 
 type HttpRequest = http::Request<Body>;
 type Responding = BoxFuture<'static, http::Response<Body>>;
@@ -64,6 +64,9 @@ pub(crate) fn call(shared: Arc<Shared>, request: HttpRequest) -> Responding {
         "Queues/Settle" => call.unary(queues::records::settle),
         "Queues/Cancel" => call.unary(queues::records::cancel),
         "Queues/WaitSettled" => call.waiting(queues::records::wait_settled),
+        "Streams/Append" => call.unary(streams::append),
+        "Streams/Read" => call.unary(streams::read),
+        "Streams/Delete" => call.unary(streams::delete),
         "Schemas/RegisterSchema" => call.unary(|state, request| state.registry.register(request)),
         "Schemas/Announce" => call.unary(|state, request| state.registry.announce(request)),
         "Schemas/ListAnnouncements" => {

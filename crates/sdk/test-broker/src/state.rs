@@ -45,6 +45,7 @@ impl Clock {
 pub(crate) struct Shared {
     state: Mutex<State>,
     changed: watch::Sender<()>,
+    pub(crate) topics_changed: watch::Sender<()>,
 }
 
 impl Shared {
@@ -63,6 +64,7 @@ impl Shared {
         let result = change(state);
         if state.topics.version() != version {
             state.members.follow(&state.topics);
+            self.topics_changed.send_replace(());
         }
         state.topics.admit(state.clock.now());
         drop(guard);

@@ -123,7 +123,10 @@ impl Topics {
     ) -> Result<v1::CreateTopicResponse> {
         let name = parse_name(&request.name)?;
         let config = Config::parse(request.config)?;
-        let partitions_first = request.partitions.max(1);
+        let partitions_first = match request.partitions {
+            0 if config.is_store => quipu_types::stream::PARTITIONS_DEFAULT,
+            given => given.max(1),
+        };
         check_partitions(partitions_first, 1)?;
         let (replication, most) = (request.replication, limits::REPLICATION_MAX);
         if replication > most.into() {
@@ -167,6 +170,10 @@ impl Topics {
         let topic = self.named_mut(&request.name)?;
         let (before, total) = (topic.partition_count(), request.total);
         check_partitions(total, before)?;
+        if topic.config.is_store && total > before {
+            let message = "the number of partitions of a store is fixed";
+            return Err(Refusal::new(ErrorCode::InvalidPartitions, message));
+        }
         topic.partitions.resize_with(total as usize, Partition::default);
         let description = topic.description();
         if request.validate_only {
@@ -257,6 +264,7 @@ impl Topic {
             error: None,
             partitions_first: self.partitions_first,
             requires_keys: self.config.requires_keys,
+            is_store: self.config.is_store,
             // The setting is accepted, but this broker does not validate.
             requires_schemas: false,
             accepts_future_timestamps: false,

@@ -191,6 +191,12 @@ impl ReplicaDescription {
 }
 
 impl TopicDescription {
+    /// Whether the topic is a store, whose keys are streams.
+    #[must_use]
+    pub fn is_store(&self) -> bool {
+        self.config.iter().any(|it| it.key == quipu_types::stream::SETTING && it.value == "on")
+    }
+
     /// Whether the topic rejects events until it is approved.
     #[must_use]
     pub fn awaits_approval(&self) -> bool {

@@ -36,6 +36,13 @@ impl NewTopic {
         }
     }
 
+    /// A store: a topic with [streams](crate::stream). By default it has 12 partitions and keeps
+    /// its events forever.
+    #[must_use]
+    pub fn store(name: impl Into<String>) -> Self {
+        Self::new(name).set(quipu_types::stream::SETTING, "on")
+    }
+
     /// Sets the number of partitions.
     #[must_use]
     pub fn partitions(self, partitions: u32) -> Self {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use prost::Message;
 use quipu_proto::v1;
-use quipu_types::{Effect, ErrorCode, NodeId, Retry};
+use quipu_types::{Effect, ErrorCode, NodeId, OperationError, Retry};
 
 use super::Error;
 
@@ -101,6 +101,13 @@ fn retry(retry: Option<v1::Retry>) -> Retry {
         }
         Some(v1::Retry { after_ms: None, node_id: None }) | None => Retry::Never,
     }
+}
+
+/// The error with which a server would reject a request that is therefore not sent.
+pub(crate) fn rejected(error: impl OperationError) -> Error {
+    let fields = error.fields().into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
+    let local = ServerError::local(error.code(), error.to_string());
+    Error::Server(Arc::new(ServerError { fields, ..local }))
 }
 
 impl Error {

@@ -96,6 +96,15 @@ pub struct Delivery {
 }
 
 impl Delivery {
+    /// The delivery of a record that is already stored.
+    pub(super) fn ready(receipt: Receipt) -> Self {
+        let Receipt { topic, partition, offset, timestamp, is_duplicate } = receipt;
+        let (sender, batch) = cell();
+        let outcome = Ok(Stored { base_offset: offset, is_duplicate, log_append_time: None });
+        sender.send(BatchResult { outcome, removed: None }).expect("the receiver exists");
+        Self { batch, index: 0, topic, partition, timestamp }
+    }
+
     /// The partition the record goes to.
     #[must_use]
     pub const fn partition(&self) -> u32 {

@@ -146,7 +146,13 @@ impl Sender {
 
     async fn wait(&mut self) {
         let now = self.inbox.now();
-        let tick = if self.inbox.is_settled() { now + UNRESPONSIVE_AFTER } else { self.next_tick };
+        let is_idle = self.inbox.is_settled();
+        let tick = match self.client.channels.topic_changes() {
+            _ if !is_idle => self.next_tick,
+            // A broker in this process cannot become unresponsive.
+            Some(_) => now + crate::clock::FOREVER,
+            None => now + UNRESPONSIVE_AFTER,
+        };
         let timer = self.timers.peek().map_or(tick, |Reverse((at, _))| (*at).min(tick));
         let inbox = self.inbox.clone();
         tokio::select! {
@@ -156,6 +162,9 @@ impl Sender {
             Ok(()) = self.view_changes.changed() => self.on_view(),
             () = inbox.woken() => {}
             () = tokio::time::sleep_until(self.inbox.instant(timer)) => {}
+        }
+        if is_idle {
+            self.stored_at = self.inbox.now();
         }
         // Handle all events that are already queued, so that the next requests are larger.
         while let Ok(event) = self.events.try_recv() {

@@ -9,7 +9,7 @@ use quipu_types::{ErrorCode, TopicId, limits};
 use super::buffer::Buffer;
 use crate::cluster_view::Topic;
 use crate::metrics::Publishing;
-use crate::partitioner::partition_for_key;
+use crate::partition_for_key;
 use crate::record::NewRecord;
 use crate::{Error, Result, backoff, clock};
 
@@ -66,6 +66,10 @@ impl TopicState {
 
     pub(crate) fn known(&self) -> &Arc<Topic> {
         &self.known
+    }
+
+    pub(crate) fn metrics(&self) -> &Publishing {
+        &self.info.metrics
     }
 
     pub(crate) fn partitions(&self) -> u32 {
@@ -165,6 +169,7 @@ mod tests {
             batch_bytes_max: 1 << 20,
             requires_keys: false,
             requires_schemas: false,
+            is_store: false,
             accepts_future_timestamps: false,
             missed: 0,
         };

@@ -67,7 +67,7 @@ impl Queues {
             Ok(response) => response,
             Err(error) => return drop(reply.send(Err(error))),
         };
-        self.note_leader(&topic, partition, node);
+        self.shared.note_leader(&topic, partition, node);
         let (queue_id, queue) = (queue.queue_id, queue.name.into());
         let receipt = Receipt { topic, queue, queue_id, partition, offset: 0, lock: 0 };
         let has_more = response.has_more;

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quipu_proto::v1::{self, Queue};
-use quipu_types::limits::QUEUE_WAIT_MS_MAX;
 use quipu_types::queue::{DUE_HEADER, Handling, QueueSettings};
 use quipu_types::record::RecordHeader;
 use quipu_types::{ErrorCode, Retry, TimestampMs, TopicId, print_duration};
@@ -186,7 +185,7 @@ impl Queues {
         self.shared.topic(&topic).await?;
         let topic_id = topic_id.to_bytes().to_vec().into();
         let request = v1::CancelDelayedRequest { topic_id, partition, offset, timeout_ms: 0 };
-        self.call_leader("cancel a record of", (&topic, partition), request).await.map(drop)
+        self.shared.call_leader("cancel a record of", (&topic, partition), request).await.map(drop)
     }
 
     /// The queue for [`Self::wait_settled`]. Call it before the event is published.
@@ -267,7 +266,8 @@ impl Queues {
     pub async fn handling(&self, queue: &Queue, partition: u32, offset: u64) -> Result<Handling> {
         let request =
             v1::WaitSettledRequest { queue: Some(reference(queue)), partition, offset, wait_ms: 0 };
-        self.call_leader("check a record of", (&queue.topic, partition), request)
+        self.shared
+            .call_leader("check a record of", (&queue.topic, partition), request)
             .await
             .map(handling)
     }
@@ -289,7 +289,8 @@ impl Queues {
             let node = leader.or_else(|| self.shared.view.any_node(true));
             let node = node.ok_or_else(|| Error::invalid("no node is known"))?;
             let left_ms = millis(deadline.saturating_duration_since(Instant::now()));
-            let wait_ms = u32::try_from(left_ms).unwrap_or(u32::MAX).min(QUEUE_WAIT_MS_MAX);
+            let wait_ms =
+                u32::try_from(left_ms).unwrap_or(u32::MAX).min(self.shared.channels.long_poll_ms());
             let request = v1::WaitSettledRequest {
                 queue: Some(reference(queue)),
                 partition,
@@ -299,7 +300,7 @@ impl Queues {
             let result = tokio::select! {
                 biased;
                 result = self.shared.long_poll(node, wait_ms, request) => result,
-                () = self.leader_changed(topic, partition, leader) => continue,
+                () = self.shared.leader_changed(topic, partition, leader) => continue,
             };
             let error = match result {
                 Ok(response) => return Ok(handling(response)),
@@ -315,7 +316,7 @@ impl Queues {
                         continue;
                     }
                 }
-                Retry::At(node) => self.note_leader(topic, partition, node),
+                Retry::At(node) => self.shared.note_leader(topic, partition, node),
                 Retry::After(_) | Retry::Never => self.shared.want_refresh(),
             }
             return Err(error);

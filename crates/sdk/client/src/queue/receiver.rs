@@ -16,14 +16,15 @@ use futures::future::try_join_all;
 use quipu_proto::v1::{self, Queue};
 use quipu_types::NodeId;
 use quipu_types::limits::{
-    QUEUE_CALL_ITEMS_MAX, QUEUE_RECEIVE_BYTES_MAX, QUEUE_RECEIVER_BYTES_MAX, QUEUE_WAIT_MS_MAX,
+    QUEUE_CALL_ITEMS_MAX, QUEUE_RECEIVE_BYTES_MAX, QUEUE_RECEIVER_BYTES_MAX,
 };
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::calls::{OVERDUE, Queues, is_permanent, reference};
+use super::calls::{Queues, is_permanent, reference};
 use super::locking::{Locked, Offer};
 use crate::clock::FOREVER;
+use crate::leader::OVERDUE;
 use crate::stall::StallWarning;
 use crate::tasks::{Task, spawn_detached, spawn_owned};
 use crate::{ConnectionState, Error, IntoName, Result, backoff};
@@ -337,7 +338,7 @@ impl Receiver {
                 return node.paused_until;
             }
             let is_healthy = node.is_probed && node.failure.is_none();
-            let wait_ms = if is_healthy { QUEUE_WAIT_MS_MAX } else { 0 };
+            let wait_ms = if is_healthy { self.client.shared.channels.long_poll_ms() } else { 0 };
             let queues = self.queues.values().map(reference).collect();
             let shared = Arc::clone(&self.client.shared);
             node.wait = Some(spawn_owned(async move {

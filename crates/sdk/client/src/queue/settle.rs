@@ -167,7 +167,7 @@ impl Queues {
                 settlements: settlements.collect(),
                 timeout_ms: 0,
             };
-            self.call_leader("settle records of", (topic, *partition), request)
+            self.shared.call_leader("settle records of", (topic, *partition), request)
         };
         let response = match call(self.shared.topic(topic).await?.id).await {
             // The receipt may belong to a new topic of the same name.

@@ -341,6 +341,7 @@ impl State {
             requires_keys: false,
             requires_schemas: false,
             accepts_future_timestamps: false,
+            is_store: false,
             has_log_append_time: false,
         }
     }

@@ -82,7 +82,7 @@ fn locked(delivery: &Delivery, record: Record) -> v1::LockedRecord {
     v1::LockedRecord {
         offset: delivery.offset.get(),
         timestamp_ms: record.timestamp.get(),
-        headers: headers.map(|(name, value)| v1::LockedHeader { name, value }).collect(),
+        headers: headers.map(|(name, value)| v1::RecordHeader { name, value }).collect(),
         key: record.key,
         value: record.value,
         lock: delivery.lock,

@@ -5,6 +5,7 @@ mod dead_letters;
 mod groups;
 mod queues;
 mod records;
+mod streams;
 mod topics;
 mod wire;
 
@@ -94,6 +95,16 @@ suite! {
         each_verdict_has_its_own_result,
         a_receiver_follows_a_reset_and_new_partitions_until_the_queue_is_deleted,
         a_queue_keeps_its_settings_until_it_is_altered,
+    ]
+    streams: [
+        an_append_is_stored_only_if_the_stream_is_as_expected,
+        a_stream_stores_each_id_once,
+        a_long_stream_is_read_in_pages,
+        a_deleted_stream_stays_in_its_topic,
+        trimmed_history_is_reported_until_the_stream_no_longer_exists,
+        a_store_accepts_published_and_redriven_records_but_no_batches,
+        invalid_calls_for_streams_are_rejected_without_effect,
+        a_client_follows_a_store_that_is_created_again,
     ]
     dead_letters: [
         a_failed_event_is_retried_before_the_next_of_its_key,

@@ -1,0 +1,68 @@
+//! Unary calls to the leader of a partition.
+
+use std::time::Duration;
+
+use quipu_proto::Rpc;
+use quipu_types::NodeId;
+use tokio::time::{Instant, timeout};
+
+use crate::call::Target;
+use crate::shared::Shared;
+use crate::{Error, Result};
+
+/// After this time without a response, the client checks whether the leader has changed.
+pub(crate) const OVERDUE: Duration = Duration::from_millis(500);
+
+impl Shared {
+    /// Makes a repeatable call to the leader of a partition. It moves to a new leader without
+    /// waiting for the old one to time out, during which locks could end.
+    pub(crate) async fn call_leader<Q: Rpc>(
+        &self,
+        verb: &str,
+        (topic, partition): (&str, u32),
+        request: Q,
+    ) -> Result<Q::Response> {
+        let (begun, mut is_repeated) = (Instant::now(), false);
+        loop {
+            let leader = self.view.leader(topic, partition);
+            let target = leader.map_or(Target::Any, Target::Node);
+            let action = format!("{verb} {topic}/{partition}");
+            let may_move = begun.elapsed() < self.settings.request_timeout;
+            tokio::select! {
+                biased;
+                result = Box::pin(self.call_on(target, action, request.clone())) => {
+                    let unknown = |it: Error| if is_repeated { it.with_unknown_effect() } else { it };
+                    let (response, address) = result.map_err(unknown)?;
+                    if let Some(node) = self.view.load().node_at(&address) {
+                        self.note_leader(topic, partition, node);
+                    }
+                    return Ok(response);
+                }
+                () = self.leader_changed(topic, partition, leader), if may_move => {
+                    is_repeated = !request.is_read_only();
+                }
+            }
+        }
+    }
+
+    /// Resolves when another node than `leader` leads the partition. Until then, it requests
+    /// metadata at growing intervals.
+    pub(crate) async fn leader_changed(&self, topic: &str, partition: u32, leader: Option<NodeId>) {
+        let (view, mut pause) = (&self.view, OVERDUE);
+        let mut changes = view.changes();
+        let is_changed =
+            |_: &u64| view.leader(topic, partition).is_some_and(|it| Some(it) != leader);
+        while timeout(pause, changes.wait_for(is_changed)).await.is_err() {
+            self.want_refresh();
+            pause += pause / 2;
+        }
+    }
+
+    pub(crate) fn note_leader(&self, topic: &str, partition: u32, node: NodeId) {
+        match self.view.topic(topic).filter(|it| partition < it.partitions()) {
+            Some(known) if known.leader(partition) == Some(node) => {}
+            Some(_) => self.view.set_leader(topic, partition, node),
+            None => self.want_refresh(),
+        }
+    }
+}

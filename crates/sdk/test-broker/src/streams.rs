@@ -1,0 +1,86 @@
+//! The service `Streams`.
+
+use quipu_proto::v1;
+use quipu_types::Offset;
+use quipu_types::limits::STREAM_READ_BYTES_MAX;
+use quipu_types::record::Record;
+use quipu_types::stream::{Appended, Entry, Head, Page, StreamError, Write, check_place};
+
+use crate::produce::check_limits;
+use crate::refusal::Result;
+use crate::state::State;
+use crate::topics::{Topic, parse_id};
+
+pub(crate) fn append(
+    state: &mut State,
+    request: v1::AppendStreamRequest,
+) -> Result<v1::AppendStreamResponse> {
+    let stream = request.stream.clone().unwrap_or_default();
+    Ok(write(state, &stream, &request.try_into()?)?.into())
+}
+
+pub(crate) fn delete(
+    state: &mut State,
+    request: v1::DeleteStreamRequest,
+) -> Result<v1::DeleteStreamResponse> {
+    let stream = request.stream.clone().unwrap_or_default();
+    let revision = write(state, &stream, &request.try_into()?)?.last_revision;
+    Ok(v1::DeleteStreamResponse { revision, error: None })
+}
+
+pub(crate) fn read(
+    state: &mut State,
+    request: v1::ReadStreamRequest,
+) -> Result<v1::ReadStreamResponse> {
+    let (stream, now) = (request.stream.unwrap_or_default(), state.clock.now());
+    let events = store(state, &stream)?.partition_mut(stream.partition)?.stream(&stream.name);
+    let (first, head) = (head_at(events.first()).revision, head_at(events.last()));
+    let wanted = head.to_read(&stream.name, request.from, request.max)?;
+    if *wanted.start() < first {
+        return Err(StreamError::Truncated { stream: stream.name, first }.into());
+    }
+    let (mut page, mut bytes) = (Page { events: Vec::new(), head: head.revision, now }, 0);
+    for (_, event) in (first..).zip(events).filter(|(revision, _)| wanted.contains(revision)) {
+        bytes += event.1.value.as_ref().map_or(0, |value| value.len());
+        if bytes > STREAM_READ_BYTES_MAX && !page.events.is_empty() {
+            break;
+        }
+        page.events.push(event.clone());
+    }
+    Ok(page.into())
+}
+
+fn write(state: &mut State, stream: &v1::StreamRef, write: &Write) -> Result<Appended> {
+    let now = state.clock.now();
+    let topic = store(state, stream)?;
+    let events = topic.partition_mut(stream.partition)?.stream(&stream.name);
+    let find = |id| {
+        events.iter().find_map(|(offset, record)| {
+            Entry::of(record).filter(|it| it.id == id).map(|it| (it.head.revision, *offset))
+        })
+    };
+    let head = head_at(events.last());
+    if let Some(earlier) = write.decide(head, &Vec::from_iter(write.ids().map(find)))? {
+        return Ok(earlier);
+    }
+    let batch = write.batch(head.revision, now)?.with_log_append_time(now);
+    check_limits(&batch, &topic.config, v1::Acks::Quorum)?;
+    let partition = topic.partition_mut(stream.partition)?;
+    let offset = partition.append(&batch)?.header.base_offset;
+    let stored = Vec::from_iter(partition.records(offset));
+    partition.streams.entry(stream.name.clone()).or_default().extend(stored);
+    Ok(write.stored(head.revision, offset))
+}
+
+fn store<'a>(state: &'a mut State, stream: &v1::StreamRef) -> Result<&'a mut Topic> {
+    let topic = state.topics.get_mut(parse_id(&stream.topic_id)?)?;
+    if !topic.config.is_store {
+        return Err(StreamError::NotAStore { topic: topic.name.to_string() }.into());
+    }
+    check_place(&stream.name, stream.partition, topic.partition_count())?;
+    Ok(topic)
+}
+
+fn head_at(event: Option<&(Offset, Record)>) -> Head {
+    event.and_then(|(_, record)| Entry::of(record)).map(|entry| entry.head).unwrap_or_default()
+}

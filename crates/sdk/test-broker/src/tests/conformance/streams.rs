@@ -1,0 +1,189 @@
+//! Stores and their streams.
+
+use anyhow::Result;
+use quipu_client::stream::Expected::{self, Any, Exists, NoStream, Revision};
+use quipu_client::stream::{Appended, Page};
+use quipu_client::{Effect, ErrorCode, NewRecord, NewTopic};
+use quipu_types::dead_letters::REDRIVE_COUNT;
+use quipu_types::stream::RESERVED_HEADERS;
+
+use super::{Fixture, assert_fails, read, value, values};
+
+const STREAM: &str = "7f3a";
+
+impl Fixture {
+    async fn create_store(&self) -> Result<()> {
+        self.client.admin().create_topic(NewTopic::store(&self.topic).partitions(1)).await?;
+        Ok(())
+    }
+
+    fn event(&self, id: &str) -> NewRecord {
+        self.record(id).header("ce_id", id.to_owned())
+    }
+
+    async fn append(&self, expected: Expected, ids: &[&str]) -> quipu_client::Result<Appended> {
+        let events = ids.iter().map(|id| self.event(id)).collect();
+        self.client.streams().append(&self.topic, STREAM, expected, events).await
+    }
+
+    async fn history(&self, from: u64) -> quipu_client::Result<String> {
+        self.client.streams().read_all(&self.topic, STREAM, from).await.map(shown)
+    }
+}
+
+/// The revision and the value of each event, and the head.
+fn shown(page: Page) -> String {
+    let events = page.events.iter().map(|it| format!("{}{} ", it.revision().unwrap(), value(it)));
+    format!("{}of {}", String::from_iter(events), page.head)
+}
+
+pub(super) async fn an_append_is_stored_only_if_the_stream_is_as_expected(
+    it: &Fixture,
+) -> Result<()> {
+    it.create_store().await?;
+    let conflicts = async |expected, actual| {
+        let error = it.append(expected, &["x"]).await.unwrap_err();
+        assert_eq!((error.actual_revision(), error.effect()), (Some(actual), Effect::None));
+    };
+    it.client.publish(it.event("a").key("another")).await?;
+    assert_eq!(it.history(1).await?, "of 0");
+    conflicts(Exists, 0).await;
+    conflicts(Revision(1), 0).await;
+    let first = it.append(NoStream, &["a", "b"]).await?;
+    assert_eq!((first.first_revision, first.last_revision, first.receipt.offset), (1, 2, Some(1)));
+    for expected in [NoStream, Revision(0), Revision(1), Revision(3), Revision(u64::MAX)] {
+        conflicts(expected, 2).await;
+    }
+    for (expected, id) in [(Revision(2), "c"), (Exists, "d"), (Any, "e")] {
+        it.append(expected, &[id]).await?;
+    }
+    assert_eq!(it.history(1).await?, "1a 2b 3c 4d 5e of 5");
+    let page = it.client.streams().read_all(&it.topic, STREAM, 1).await?;
+    assert_eq!(page.events, read(it.replay()).await?[1..]);
+    Ok(())
+}
+
+pub(super) async fn a_stream_stores_each_id_once(it: &Fixture) -> Result<()> {
+    it.create_store().await?;
+    it.append(NoStream, &["a"]).await?;
+    assert!(!it.append(Revision(1), &["b", "c"]).await?.receipt.is_duplicate);
+    it.append(Any, &["d"]).await?;
+    for expected in [Revision(1), Revision(9), NoStream, Any] {
+        let again = it.append(expected, &["b", "c"]).await?;
+        assert_eq!((again.first_revision, again.last_revision), (2, 3));
+        assert_eq!((again.receipt.offset, again.receipt.is_duplicate), (Some(1), true));
+    }
+    assert_fails(it.append(Any, &["e", "c"]).await, ErrorCode::EventIdInUse);
+    assert_eq!(it.history(1).await?, "1a 2b 3c 4d of 4");
+    Ok(())
+}
+
+pub(super) async fn a_long_stream_is_read_in_pages(it: &Fixture) -> Result<()> {
+    it.create_store().await?;
+    let (streams, store) = (it.client.streams(), &it.topic);
+    streams.append(store, STREAM, Any, vec![it.record("a"); 1_000]).await?;
+    for _ in 0..5 {
+        streams.append(store, STREAM, Any, vec![it.record(&"x".repeat(1_000_000))]).await?;
+    }
+    it.append(Any, &["z"]).await?;
+    assert_eq!(shown(streams.read(store, STREAM, 7, 2).await?), "7a 8a of 1006");
+    assert_eq!(streams.read(store, STREAM, 1, u32::MAX).await?.next_revision(), Some(1_001));
+    assert_eq!(streams.read(store, STREAM, 1_001, 0).await?.next_revision(), Some(1_005));
+    assert_eq!(shown(streams.last(store, STREAM).await?), "1006z of 1006");
+    assert_eq!(it.history(u64::MAX).await?, "of 1006");
+    let all = streams.read_all(store, STREAM, 0).await?.events;
+    assert!(all.iter().map(|event| event.revision()).eq((1..=1_006).map(Some)));
+    Ok(())
+}
+
+pub(super) async fn a_deleted_stream_stays_in_its_topic(it: &Fixture) -> Result<()> {
+    it.create_store().await?;
+    let delete = async |expected| it.client.streams().delete(&it.topic, STREAM, expected).await;
+    it.append(Any, &["a"]).await?;
+    assert_fails(delete(Revision(2)).await, ErrorCode::StreamConflict);
+    assert_eq!(delete(Revision(1)).await?, 2);
+    assert_fails(delete(Any).await, ErrorCode::StreamDeleted);
+    assert_fails(it.append(Any, &["b"]).await, ErrorCode::StreamDeleted);
+    assert_fails(it.history(1).await, ErrorCode::StreamDeleted);
+    let records = read(it.replay()).await?;
+    let kinds = Vec::from_iter(records.iter().map(|it| (it.value.is_some(), it.is_stream_event())));
+    assert_eq!(kinds, [(true, true), (false, false)]);
+    Ok(())
+}
+
+pub(super) async fn trimmed_history_is_reported_until_the_stream_no_longer_exists(
+    it: &Fixture,
+) -> Result<()> {
+    it.create_store().await?;
+    it.append(Any, &["a", "b", "c"]).await?;
+    it.client.admin().delete_records(&it.topic, 0, Some(2)).await?;
+    assert_fails(it.history(2).await, ErrorCode::HistoryTruncated);
+    it.append(Revision(3), &["a"]).await?;
+    assert_eq!(it.history(3).await?, "3c 4a of 4");
+    it.client.admin().delete_records(&it.topic, 0, None).await?;
+    assert_eq!(it.history(1).await?, "of 0");
+    it.append(NoStream, &["c"]).await?;
+    assert_eq!(it.history(1).await?, "1c of 1");
+    Ok(())
+}
+
+pub(super) async fn a_store_accepts_published_and_redriven_records_but_no_batches(
+    it: &Fixture,
+) -> Result<()> {
+    it.create_store().await?;
+    for is_duplicate in [false, true] {
+        for record in [it.event("a").key(STREAM), it.event("b")] {
+            assert_eq!(it.client.publish(record).await?.is_duplicate, is_duplicate);
+        }
+    }
+    assert_eq!(shown(it.client.streams().last(&it.topic, "b").await?), "1b of 1");
+    let copy = it.event("c").key(STREAM).header("quipu-revision", "2");
+    assert_fails(it.client.enqueue(copy.clone()).await?.await, ErrorCode::StreamsOnly);
+    it.client.enqueue(copy.header(REDRIVE_COUNT, "1")).await?.await?;
+    it.client.publish(it.record("d")).await?;
+    assert_eq!(it.history(1).await?, "1a of 1");
+    assert_eq!(values(it.replay()).await?, ["a", "b", "c", "d"]);
+    Ok(())
+}
+
+pub(super) async fn invalid_calls_for_streams_are_rejected_without_effect(
+    it: &Fixture,
+) -> Result<()> {
+    let (admin, streams) = (it.client.admin(), it.client.streams());
+    let compacted = NewTopic::store(&it.topic).set("cleanup-policy", "compact");
+    assert_fails(admin.create_topic(compacted).await, ErrorCode::InvalidConfig);
+    assert_eq!(admin.create_topic(NewTopic::store(&it.topic)).await?.partitions.len(), 12);
+    assert_fails(admin.add_partitions(&it.topic, 13).await, ErrorCode::InvalidPartitions);
+    for key in [vec![], vec![b'x'; 201], vec![0xff]] {
+        assert_fails(it.client.publish(it.event("a").key(key)).await, ErrorCode::InvalidStream);
+    }
+    let append = async |events| streams.append(&it.topic, STREAM, Any, events).await;
+    let reserved = RESERVED_HEADERS.map(|name| it.event("b").header(name, "1"));
+    let misplaced = [it.event("b").key("another"), it.event("b").partition(0)];
+    for second in [it.event("a"), it.event("")].into_iter().chain(reserved).chain(misplaced) {
+        assert_fails(append(vec![it.event("a"), second]).await, ErrorCode::InvalidAppend);
+    }
+    for count in [0, 1_001] {
+        assert_fails(append(vec![it.record("a"); count]).await, ErrorCode::InvalidAppend);
+    }
+    for count in [2, 40] {
+        let large = it.record(&"x".repeat(600_000));
+        assert_fails(append(vec![large; count]).await, ErrorCode::RecordTooLarge);
+    }
+    assert_eq!(read(it.replay()).await?, []);
+    Ok(())
+}
+
+pub(super) async fn a_client_follows_a_store_that_is_created_again(it: &Fixture) -> Result<()> {
+    let admin = Box::pin(it.builder.clone().connect()).await?.admin();
+    assert_fails(it.history(1).await, ErrorCode::UnknownTopic);
+    it.create(1).await?;
+    assert_fails(it.append(Any, &["a"]).await, ErrorCode::NotAStore);
+    for id in ["b", "c"] {
+        admin.delete_topic(&it.topic).await?;
+        admin.create_topic(NewTopic::store(&it.topic)).await?;
+        it.append(NoStream, &[id]).await?;
+    }
+    assert_eq!(it.history(1).await?, "1c of 1");
+    Ok(())
+}
