@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use quipu_client::framework::{self, with_jitter};
-use quipu_client::{Client, ClientBuilder, ErrorCode, Producer, Receipt};
+use quipu_client::{Client, ClientBuilder, ErrorCode, NewRecord, NewTopic, Producer, Receipt};
 use quipu_worker::{Attempt, Failure, Nack};
 use tokio::time::Instant;
 
@@ -54,6 +54,7 @@ pub struct Bus {
 ///   fix that order, await each event, or its [`Self::enqueue`], before the next.
 /// - It waits while 32 MiB of events are unacknowledged. Retries never store a duplicate.
 /// - Dropping the future does not cancel the event once it is in the buffer.
+/// - In a store, the event is appended to the stream of its key, or else of its [id](Self::id).
 ///
 /// # Errors
 /// [`BusError::effect`] reports whether the event may be stored despite the error.
@@ -149,7 +150,8 @@ impl Bus {
     }
 
     /// The topic that this bus uses for a type that declares `topic`.
-    pub(crate) fn prefixed(&self, topic: &'static str) -> Cow<'static, str> {
+    #[must_use]
+    pub fn prefixed<'a>(&self, topic: &'a str) -> Cow<'a, str> {
         if self.prefix.is_empty() { topic.into() } else { format!("{}{topic}", self.prefix).into() }
     }
 
@@ -203,6 +205,24 @@ impl Bus {
     /// [`BusError::MissingTopic`] if the service lacks the permission `create`, or
     /// [`Self::create_topics`] or a policy prevents the creation.
     pub async fn ensure_topic(&self, topic: &str) -> Result<(), BusError> {
+        self.ensure(topic, false).await
+    }
+
+    /// As [`Self::ensure_topic`], for a [`NewTopic::store`] with its settings. An existing topic is
+    /// neither changed nor checked.
+    ///
+    /// # Errors
+    /// As [`Self::ensure_topic`].
+    pub async fn ensure_store(&self, store: NewTopic) -> Result<(), BusError> {
+        Box::pin(self.ensure_with(&store.name, || store.clone())).await
+    }
+
+    pub(crate) async fn ensure(&self, topic: &str, is_store: bool) -> Result<(), BusError> {
+        let new = || if is_store { NewTopic::store(topic) } else { NewTopic::new(topic) };
+        self.ensure_with(topic, new).await
+    }
+
+    async fn ensure_with(&self, topic: &str, new: impl Fn() -> NewTopic) -> Result<(), BusError> {
         let Err(error) = framework::topic(&self.client, topic).await else { return Ok(()) };
         let reason = if error.code() != Some(ErrorCode::UnknownTopic) {
             return Err(error.into());
@@ -211,12 +231,14 @@ impl Bus {
         } else if framework::auto_create(&error) == Some(false) {
             "a policy sets auto-create=false for it".to_owned()
         } else {
-            match Box::pin(framework::create_missing(&self.client, topic)).await {
+            match Box::pin(framework::create_missing(&self.client, new())).await {
                 Err(error) if error.code() == Some(ErrorCode::Denied) => error.to_string(),
                 created => return Ok(created?),
             }
         };
-        Err(BusError::MissingTopic { topic: topic.to_owned(), reason })
+        let options =
+            new().config.iter().map(|(key, value)| format!(" -c {key}={value}")).collect();
+        Err(BusError::MissingTopic { topic: topic.to_owned(), reason, options })
     }
 
     /// Registers the schema of a type that this service publishes, and returns its URI.
@@ -235,17 +257,40 @@ impl Bus {
     pub(crate) async fn enqueue(
         &self,
         producer: &Producer,
-        mut event: Outgoing,
+        event: Outgoing,
     ) -> Result<Delivery, BusError> {
-        let topic = self.prefixed(event.event_type.topic);
+        let (id, record) = self.record_of(event).await?;
+        if framework::topic(&self.client, &record.topic).await?.is_store {
+            let text = format!(
+                "topic {} is a store, which accepts no batches: await each `bus.publish(…)`",
+                record.topic
+            );
+            return Err(quipu_client::Error::local(ErrorCode::StreamsOnly, text).into());
+        }
+        Ok(Delivery { id, record: producer.enqueue(record).await? })
+    }
+
+    /// Returns the id and the record of an event, once its schema and its topic exist.
+    pub(crate) async fn record_of(
+        &self,
+        mut event: Outgoing,
+    ) -> Result<(EventId, NewRecord), BusError> {
+        let (topic, is_store) =
+            (self.prefixed(event.event_type.topic), event.event_type.is_in_store);
         event.envelope.schema = self.register(&event.event_type).await?;
         let (id, record) = event.into_record(&topic, self.service_name())?;
-        self.ensure_topic(&topic).await?;
-        Ok(Delivery { id, record: producer.enqueue(record).await? })
+        self.ensure(&topic, is_store).await?;
+        Ok((id, record))
     }
 }
 
 impl Publish {
+    /// Sets the event's id, 1 to 512 bytes. Default: a new UUID. A store drops an event whose stream
+    /// has the id, and reports [`Receipt::is_duplicate`]. A plain topic stores it again.
+    pub fn id(self, id: impl Into<String>) -> Self {
+        Self { event: self.event.map(|event| event.with_id(&id.into())), ..self }
+    }
+
     /// Sets the tenant, 1 to 512 bytes. It is also the key, unless the event has one.
     pub fn tenant(self, tenant: impl Into<String>) -> Self {
         Self { event: self.event.map(|event| event.with_tenant(tenant.into())), ..self }
@@ -268,10 +313,17 @@ impl Publish {
     /// If the future is dropped before it resolves, the event is not published.
     ///
     /// # Errors
-    /// [`BusError`]; the event is then not published.
+    /// [`BusError`]; the event is then not published. `STREAMS_ONLY` if the topic is a store.
     pub async fn enqueue(self) -> Result<Delivery, BusError> {
         let producer = self.bus.client.default_producer()?;
         self.bus.enqueue(&producer, self.event?).await
+    }
+
+    /// As [`Self::enqueue`], but appends the event if its topic is a store.
+    pub(crate) async fn submit(self) -> Result<Delivery, BusError> {
+        let producer = self.bus.client.default_producer()?;
+        let (id, record) = self.bus.record_of(self.event?).await?;
+        Ok(Delivery { id, record: producer.submit(record).await? })
     }
 }
 
@@ -280,7 +332,7 @@ impl IntoFuture for Publish {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async move { self.enqueue().await?.await })
+        Box::pin(async move { self.submit().await?.await })
     }
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quipu_client::schemas::schema_uri;
 use quipu_client::{Record, RecordHeader, TimestampMs, TraceContext};
+use quipu_types::stream::{DELETED_HEADER, REVISION_HEADER};
 
 use crate::error::{DecodeError, EnvelopeError, QUOTED_CHARS_MAX, shorten};
 use crate::event::Event;
@@ -20,6 +21,8 @@ pub(crate) use id::origin_of;
 pub(crate) use write::Envelope;
 pub use write::add_envelope;
 
+/// The type of the last event of a deleted stream. It has no data, and its key is the stream.
+pub const STREAM_DELETED: &str = "StreamDeleted";
 /// The start of the content type of every structured event.
 const STRUCTURED: &str = "application/cloudevents";
 /// The content type of a structured event in JSON.
@@ -75,6 +78,13 @@ pub struct AnyEvent {
 }
 
 impl Meta {
+    /// The event's number in its stream, from 1, if it was appended to a store.
+    #[must_use]
+    pub fn revision(&self) -> Option<u64> {
+        let header = self.headers.iter().find(|header| header.key() == REVISION_HEADER)?;
+        str::from_utf8(header.value()?).ok()?.parse().ok()
+    }
+
     /// The context for handling this event. Events that are published in its
     /// [scope](TraceContext::scope) continue the trace, keep the correlation id, and name this event
     /// as their cause.
@@ -125,7 +135,8 @@ impl AnyEvent {
     ///    the value is JSON, the prefix is removed and the next rules apply.
     /// 4. The value is a JSON object with a text field `type`. The data is its field `data`, or else
     ///    the whole object. If it also has the fields `specversion` and `id`, rule 1 applies.
-    /// 5. `only_type_of_topic`, which the caller passes if it expects one type in the topic.
+    /// 5. The record ends a stream: the type is [`STREAM_DELETED`].
+    /// 6. `only_type_of_topic`, which the caller passes if it expects one type in the topic.
     ///
     /// # Errors
     /// [`EnvelopeError`] if no rule matches or an attribute is invalid. An attribute has 1 to 512
@@ -157,7 +168,9 @@ impl AnyEvent {
             attributes.set(Attribute::Type, tagged.event_type.into())?;
             data = tagged.data;
         }
-        let Some(event_type) = attributes.get(Attribute::Type).or(only_type_of_topic) else {
+        let is_deletion = record.value.is_none() && record.header(DELETED_HEADER).is_some();
+        let implied_type = if is_deletion { Some(STREAM_DELETED) } else { only_type_of_topic };
+        let Some(event_type) = attributes.get(Attribute::Type).or(implied_type) else {
             let has_schema = schema_id.is_some() || record.header(SCHEMA_HEADER).is_some();
             return Err(if has_schema { EnvelopeError::OnlySchema } else { EnvelopeError::NoType });
         };

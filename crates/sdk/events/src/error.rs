@@ -185,13 +185,15 @@ pub enum BusError {
     /// The topic does not exist, and this service may not create it.
     #[error(
         "topic {topic:?} does not exist, and this service may not create it ({reason}): run \
-         `quipu topic create {topic}`"
+         `quipu topic create {topic}{options}`"
     )]
     MissingTopic {
         /// The topic's name.
         topic: String,
         /// What forbids the creation.
         reason: String,
+        /// The options that the command needs, each after a space.
+        options: String,
     },
     /// The schema of a type cannot be registered or looked up. No event was sent.
     #[error("cannot register the schema of subject {subject:?}: {error}{}", cure(.error))]
@@ -201,7 +203,8 @@ pub enum BusError {
         /// The cause, such as `INCOMPATIBLE_SCHEMA`.
         error: quipu_client::Error,
     },
-    /// The topic validates schemas, and would reject every event of the type.
+    /// The topic validates schemas, and would reject every event of the type. Or it is the store of
+    /// an aggregate that could not load the event.
     #[error("topic {topic:?} does not accept {name}: {reason}")]
     NotAccepted {
         /// The name of the type.
@@ -209,6 +212,18 @@ pub enum BusError {
         /// The topic's name.
         topic: String,
         /// Why, and what to change.
+        reason: String,
+    },
+    /// An aggregate cannot be loaded, because one of its events is unknown or invalid.
+    #[error("cannot load {id:?} of store {store} at revision {revision}: {reason}")]
+    Fold {
+        /// The store's name.
+        store: String,
+        /// The aggregate's id.
+        id: String,
+        /// The event's revision.
+        revision: u64,
+        /// What is wrong.
         reason: String,
     },
     /// The client or the cluster failed.
@@ -226,6 +241,20 @@ fn cure(error: &quipu_client::Error) -> &'static str {
 }
 
 impl BusError {
+    /// The cluster's stable error code, if the error has one.
+    #[must_use]
+    pub fn code(&self) -> Option<ErrorCode> {
+        let (Self::Client(error) | Self::Schema { error, .. }) = self else { return None };
+        error.code()
+    }
+
+    /// For `STREAM_CONFLICT`, the stream's last revision, or 0 if it does not exist.
+    #[must_use]
+    pub fn actual_revision(&self) -> Option<u64> {
+        let Self::Client(error) = self else { return None };
+        error.actual_revision()
+    }
+
     /// Whether the operation may have happened.
     #[must_use]
     pub fn effect(&self) -> Effect {
@@ -235,6 +264,7 @@ impl BusError {
             | Self::Envelope(_)
             | Self::MissingTopic { .. }
             | Self::NotAccepted { .. }
+            | Self::Fold { .. }
             | Self::Schema { .. } => Effect::None,
         }
     }
@@ -247,9 +277,21 @@ impl BusError {
             Self::Encode { .. }
             | Self::Envelope(_)
             | Self::MissingTopic { .. }
+            | Self::Fold { .. }
             | Self::NotAccepted { .. } => Retry::Never,
         }
     }
+}
+
+/// The reason why [`crate::Aggregates::change`] failed.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum ChangeError<E> {
+    /// The application's decision returned this error. Nothing was stored.
+    #[error("{0}")]
+    Rejected(E),
+    /// The load or the append failed.
+    #[error(transparent)]
+    Bus(#[from] BusError),
 }
 
 /// The reason why a call of a [`crate::BatchPublisher`] failed.
@@ -291,7 +333,7 @@ impl fmt::Display for Named<'_> {
     }
 }
 
-/// An error item of a [`crate::EventStream`].
+/// An error item of a [`crate::EventStream`] or a [`crate::Replay`].
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StreamError {

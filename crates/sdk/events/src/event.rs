@@ -21,6 +21,7 @@ mod schema;
 /// | `key = ticket` | the field whose text is the key; it may be an `Option` | the tenant, if any |
 /// | `version = 2` | increase it when old readers cannot read the new data | 1 |
 /// | `from = FeeV1` | the type of the previous version, converted through [`From`] | none |
+/// | `store` | a missing topic is created as a store, which an [`Aggregate`](crate::Aggregate) needs | a plain topic |
 /// | `command` | the type is a [`Kind::Command`] | [`Kind::Event`] |
 /// | `schema` | the [schema](Self::schema) comes from `#[derive(schemars::JsonSchema)]`; needs the feature `schema` | no schema |
 /// | `schema = "fee.json"` | the schema is this file, relative to the source file | no schema |
@@ -64,6 +65,8 @@ pub trait Event: Serialize + DeserializeOwned + Send + 'static {
     const VERSION: u32;
     /// Whether it is a fact or a request.
     const KIND: Kind;
+    /// Whether its topic is created as a store if it is missing.
+    const IS_IN_STORE: bool = false;
 
     /// The key of the record. Events with the same key stay in order.
     fn key(&self) -> Option<String>;
@@ -91,6 +94,7 @@ pub struct EventType {
     pub(crate) topic: &'static str,
     pub(crate) version: u32,
     pub(crate) kind: Kind,
+    pub(crate) is_in_store: bool,
     pub(crate) schema: fn() -> Option<String>,
     /// Whether the type can be parsed from data of this version.
     pub(crate) parses: fn(u32, &[u8]) -> bool,
@@ -104,6 +108,7 @@ impl EventType {
             topic: E::TOPIC,
             version: E::VERSION,
             kind: E::KIND,
+            is_in_store: E::IS_IN_STORE,
             schema: E::schema,
             parses: |version, data| E::decode(version, data).is_ok(),
         }

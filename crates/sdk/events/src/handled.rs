@@ -8,10 +8,7 @@ tokio::task_local! {
 }
 
 /// Runs the handler of an event with this tenant.
-pub(crate) fn scope<F: Future>(
-    tenant: Option<String>,
-    handler: F,
-) -> impl Future<Output = F::Output> {
+pub fn scope<F: Future>(tenant: Option<String>, handler: F) -> impl Future<Output = F::Output> {
     TENANT.scope(tenant.map(Bytes::from), handler)
 }
 
@@ -21,6 +18,6 @@ pub(crate) fn is_in_handler() -> bool {
 }
 
 /// The tenant of the event that the caller handles.
-pub(crate) fn tenant() -> Option<Bytes> {
+pub fn tenant() -> Option<Bytes> {
     TENANT.try_with(Clone::clone).ok().flatten()
 }

@@ -16,7 +16,8 @@ mod reply;
 
 pub use arguments::{Arguments, Call, FromEvent, State, Stopping};
 pub(crate) use arguments::{Context, StateType};
-pub use reply::{Outcome, Reply};
+pub(crate) use reply::Replies;
+pub use reply::{Outcome, Reply, not_published};
 
 /// A function or closure that takes a `First` argument and up to five more, and returns the future
 /// `F`. See [`crate::Service::on`].

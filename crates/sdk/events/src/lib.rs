@@ -23,8 +23,8 @@
 //!   `CloudEvents` 1.0 (binary mode of the Kafka binding), so any Kafka client can read it.
 //!   [`AnyEvent::read`] also accepts records without these headers.
 //! - Must not know: the wire protocol. It reaches a cluster only through the client.
-//! - Tasks: one per running [`Service`], one per call of a handler, one per health probe,
-//!   and one per [`Bus`] that announces its types for `quipu catalog build`.
+//! - Tasks: one per running [`Service`], one per call of a handler, one per health probe, one
+//!   per snapshot that is being saved, and one per [`Bus`] that announces its types for `quipu catalog build`.
 //! - Invariants: every envelope that it writes can be read back; a record has the same event id at
 //!   every delivery; an event of a newer version than the reader's type is an error, and is never
 //!   skipped.
@@ -36,6 +36,7 @@
 #[cfg(test)]
 extern crate self as quipu_events;
 
+mod aggregate;
 mod announcer;
 mod batch;
 mod blob;
@@ -43,7 +44,8 @@ mod bus;
 mod envelope;
 mod error;
 mod event;
-mod handled;
+#[doc(hidden)]
+pub mod handled;
 mod handler;
 mod members;
 #[cfg(feature = "memory")]
@@ -57,14 +59,19 @@ mod service;
 mod stream;
 mod window;
 
+pub use aggregate::{Aggregate, Aggregates, Fold, Loaded, Replay};
 pub use batch::{Add, BatchPublisher};
 pub use blob::{Blob, BlobMismatch};
 pub use bus::{Bus, Delivery, Publish, Published};
-pub use envelope::{AnyEvent, EventId, Meta, add_envelope, has_envelope};
-pub use error::{BatchError, BusError, DecodeError, EnvelopeError, FailedEvent, StreamError};
+pub use envelope::{AnyEvent, EventId, Meta, STREAM_DELETED, add_envelope, has_envelope};
+pub use error::{
+    BatchError, BusError, ChangeError, DecodeError, EnvelopeError, FailedEvent, StreamError,
+};
 #[doc(hidden)]
 pub use event::derive as __derive;
 pub use event::{AsEvent, Event, Kind};
+#[doc(hidden)]
+pub use handler::not_published;
 pub use handler::{
     Arguments, Call, FromEvent, Handler, Incoming, Next, Outcome, Reply, State, Stopping,
 };
@@ -72,7 +79,8 @@ pub use outbox::OutboxRow;
 pub use prepare::EventTypes;
 pub use queued::HANDLED_BY;
 pub use quipu_client::queue::Ticket;
-pub use quipu_client::{End, Start, TimestampMs};
+pub use quipu_client::stream::{Appended, Expected};
+pub use quipu_client::{End, ErrorCode, Start, TimestampMs};
 pub use quipu_macros::Event;
 #[cfg(feature = "memory")]
 pub use quipu_test_broker::MemoryBroker;
@@ -91,6 +99,8 @@ mod shown {
     mod queues {}
     #[doc = include_str!("../../../../docs/how-to/delays.md")]
     mod delays {}
+    #[doc = include_str!("../../../../docs/how-to/event-store.md")]
+    mod event_store {}
     #[doc = include_str!("../../../../docs/tutorial.md")]
     mod tutorial {}
 }

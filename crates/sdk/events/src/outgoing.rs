@@ -16,8 +16,8 @@ pub(crate) struct Outgoing {
     pub(crate) envelope: Envelope,
     /// The headers in addition to those of the envelope.
     pub(crate) headers: Vec<RecordHeader>,
-    key: Option<Bytes>,
-    data: Bytes,
+    pub(crate) key: Option<Bytes>,
+    pub(crate) data: Bytes,
 }
 
 impl Outgoing {
@@ -36,6 +36,11 @@ impl Outgoing {
             key: event.key().map(Bytes::from),
             data: data.into(),
         })
+    }
+
+    pub(crate) fn with_id(mut self, id: &str) -> Self {
+        self.envelope.id = EventId::of_text(id);
+        self
     }
 
     pub(crate) fn with_tenant(mut self, tenant: String) -> Self {

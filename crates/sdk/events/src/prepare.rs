@@ -54,7 +54,7 @@ impl Bus {
     /// as [`Self::ensure_topic`].
     pub async fn prepare<T: EventTypes>(&self) -> Result<(), BusError> {
         for event_type in T::types() {
-            self.ensure_topic(&self.prefixed(event_type.topic)).await?;
+            self.ensure(&self.prefixed(event_type.topic), event_type.is_in_store).await?;
             self.prepare_schema(&event_type).await?;
         }
         Ok(())

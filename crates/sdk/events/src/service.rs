@@ -2,6 +2,7 @@
 
 use std::any::Any;
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_client::{Start, stop_signal};
@@ -90,6 +91,7 @@ pub struct Service {
     grace: Duration,
     dead_letters: Option<String>,
     health: Option<String>,
+    metrics: Option<health::Render>,
 }
 
 impl Service {
@@ -114,6 +116,7 @@ impl Service {
             grace: Duration::from_secs(25),
             dead_letters: None,
             health: None,
+            metrics: None,
         }
     }
 
@@ -272,6 +275,12 @@ impl Service {
     /// state [`ServiceState::Ready`], and otherwise with 503.
     pub fn health(self, address: impl Into<String>) -> Self {
         Self { health: Some(address.into()), ..self }
+    }
+
+    /// Also serves `/metrics` on the address of [`Self::health`]. `render` returns the page, as
+    /// `PrometheusHandle::render` does.
+    pub fn metrics(self, render: impl Fn() -> String + Send + Sync + 'static) -> Self {
+        Self { metrics: Some(Arc::new(render)), ..self }
     }
 
     /// Runs the service until the process receives SIGTERM or Ctrl-C. See [`Self::run_until`].

@@ -75,7 +75,7 @@ impl<E: Event> EventStream<E> {
                     let topic = bus.prefixed(E::TOPIC);
                     let reader = bus.client().reader(&topic).from(self.start).until(self.end);
                     self.state = State::Opening(Box::pin(async move {
-                        bus.ensure_topic(&topic).await?;
+                        bus.ensure(&topic, E::IS_IN_STORE).await?;
                         bus.announce_handler(&EventType::of::<E>());
                         Ok(reader.open().await?)
                     }));

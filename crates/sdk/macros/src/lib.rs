@@ -16,8 +16,8 @@ mod options;
 use options::{Options, Schema};
 
 /// Implements `quipu_events::Event` from `#[event(topic = "…")]`. The optional arguments are
-/// `name = "…"`, `key = field`, `version = 2`, `from = PreviousVersion`, `command`, `schema` or
-/// `schema = "file.json"`, and `owner = "…"`.
+/// `name = "…"`, `key = field`, `version = 2`, `from = PreviousVersion`, `command`, `store`,
+/// `schema` or `schema = "file.json"`, and `owner = "…"`.
 #[proc_macro_derive(Event, attributes(event))]
 pub fn derive_event(input: proc_macro::TokenStream) -> proc_macro::TokenStream {
     let expanded = syn::parse(input).and_then(|input| expand(&input));
@@ -31,7 +31,7 @@ fn expand(input: &DeriveInput) -> Result<TokenStream> {
                    shape of data: use concrete, owned fields";
         return Err(Error::new_spanned(&input.generics, why));
     }
-    let Options { topic, name, key, version, from, is_command, schema, owner } =
+    let Options { topic, name, key, version, from, is_command, is_in_store, schema, owner } =
         Options::of(input)?;
     let kind = if is_command { quote!(Command) } else { quote!(Event) };
     let key = match key {
@@ -51,6 +51,7 @@ fn expand(input: &DeriveInput) -> Result<TokenStream> {
             const TOPIC: &'static str = #topic;
             const VERSION: u32 = #version;
             const KIND: ::quipu_events::Kind = ::quipu_events::Kind::#kind;
+            const IS_IN_STORE: bool = #is_in_store;
 
             fn key(&self) -> ::core::option::Option<::std::string::String> {
                 #key

@@ -28,6 +28,7 @@ pub(crate) struct Options {
     pub(crate) version: u32,
     pub(crate) from: Option<Path>,
     pub(crate) is_command: bool,
+    pub(crate) is_in_store: bool,
     pub(crate) schema: Option<Schema>,
     pub(crate) owner: Option<LitStr>,
 }
@@ -42,6 +43,7 @@ impl Options {
             version: 1,
             from: None,
             is_command: false,
+            is_in_store: false,
             schema: None,
             owner: None,
         };
@@ -94,6 +96,10 @@ impl Options {
                 return Err(meta.error("write `command`, without a value"));
             }
             "command" => self.is_command = true,
+            "store" if meta.input.peek(Token![=]) => {
+                return Err(meta.error("write `topic = \"patients\", store`"));
+            }
+            "store" => self.is_in_store = true,
             "schema" if meta.input.peek(Token![=]) => {
                 let usage = "write `schema`, or `schema = \"case_filed.json\"`";
                 self.schema = Some(Schema::File(value(meta, usage)?));
@@ -107,7 +113,7 @@ impl Options {
             _ => {
                 return Err(meta.error(format!(
                     "unknown argument `{argument}`: use topic, name, key, version, from, command, \
-                     schema or owner"
+                     store, schema or owner"
                 )));
             }
         }

@@ -42,8 +42,8 @@ impl EventId {
         Self::of_text(id.hyphenated().encode_lower(&mut Uuid::encode_buffer()))
     }
 
-    /// The caller has checked the length of `text`.
-    pub(super) fn of_text(text: &str) -> Self {
+    /// The length of `text` is checked when an envelope is read or written.
+    pub(crate) fn of_text(text: &str) -> Self {
         Self(Bytes::copy_from_slice(text.as_bytes()))
     }
 

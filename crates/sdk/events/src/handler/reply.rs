@@ -7,7 +7,7 @@ use quipu_client::{Error, Retry};
 use quipu_worker::Nack;
 
 use super::arguments::Call;
-use crate::envelope::EventId;
+use crate::envelope::{EventId, Meta};
 use crate::error::BusError;
 use crate::event::{Event, EventType};
 use crate::outgoing::Outgoing;
@@ -54,7 +54,7 @@ impl<R: Reply> Outcome for Result<R, Nack> {
 /// - A reply has the correlation id and the tenant of the handled event, and names it as its cause.
 /// - Its id is a hash of the group, the source and the id of the handled event, its own type, and
 ///   its position among the replies. A handler that is called again therefore publishes events with
-///   the same ids, by which readers can detect the repetition.
+///   the same ids, by which readers can detect the repetition. A store drops it.
 /// - While the cluster is unavailable, the event is deferred and the handler is called again. If a
 ///   reply is rejected permanently, for example because it is too large, the handled event becomes
 ///   a dead letter immediately. The other replies may then be stored.
@@ -134,24 +134,32 @@ tuple!(0: A, 1: B, 2: C, 3: D);
 
 /// The encoded replies of one call.
 #[derive(Debug)]
-pub struct Replies(Vec<Outgoing>);
+pub struct Replies(pub(crate) Vec<Outgoing>);
 
 impl Replies {
     /// Publishes the replies, and waits until all are stored.
     pub(super) async fn publish(self, call: &Call) -> Result<(), Nack> {
         let (context, handled) = (&call.context, call.event.meta());
-        let source = handled.source.as_deref().unwrap_or_default();
-        let cause = [context.group.as_str(), source, handled.id.as_str()];
         let mut deliveries = Vec::with_capacity(self.0.len());
         for (position, mut reply) in (0..).zip(self.0) {
-            reply.envelope.id = reply_id(position, &reply.envelope.event_type, cause);
-            let enqueued = Box::pin(context.bus.send(reply).enqueue()).await;
+            reply.envelope.id = handled.reply_id(&context.group, position, reply.event_type.name);
+            let enqueued = Box::pin(context.bus.send(reply).submit()).await;
             deliveries.push(enqueued.map_err(not_published)?);
         }
         for delivery in deliveries {
             delivery.await.map_err(not_published)?;
         }
         Ok(())
+    }
+}
+
+impl Meta {
+    /// The id of a reply to this event.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn reply_id(&self, group: &str, position: u64, event_type: &str) -> EventId {
+        let source = self.source.as_deref().unwrap_or_default();
+        reply_id(position, event_type.as_bytes(), [group, source, self.id.as_str()])
     }
 }
 
@@ -175,7 +183,8 @@ fn reply_id(position: u64, event_type: &[u8], cause: [&str; 3]) -> EventId {
     EventId::of_uuid(builder.into_uuid())
 }
 
-fn not_published(error: BusError) -> Nack {
+/// What happens to a handled event whose reply has failed.
+pub fn not_published(error: BusError) -> Nack {
     let why = format!("cannot publish the reply: {error}");
     let is_deleted = matches!(&error, BusError::Client(error) if error.is_not_found());
     let nack = if is_deleted {

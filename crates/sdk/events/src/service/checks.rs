@@ -48,6 +48,13 @@ impl Service {
         topics
     }
 
+    /// Whether a type of the service declares that this topic is a store.
+    pub(super) fn needs_store(&self, topic: &str) -> bool {
+        let mut types =
+            self.routes.iter().flat_map(|it| it.event_type.iter().chain(&it.reply_types));
+        types.any(|it| it.is_in_store && self.bus.prefixed(it.topic) == topic)
+    }
+
     pub(super) fn patterns(&self) -> impl Iterator<Item = &String> {
         self.topics.iter().filter(|name| name.contains('*'))
     }
@@ -170,6 +177,9 @@ impl Service {
         }
         if !(TIMEOUT_MIN..=TIMEOUT_MAX).contains(timeout) {
             problems.push(setting("timeout", format!("it is {timeout:?}; it must be 1 s to 24 h")));
+        }
+        if self.metrics.is_some() && self.health.is_none() {
+            problems.push(setting("metrics", "it needs an address: call Service::health"));
         }
         if *grace > TIMEOUT_MAX {
             problems.push(setting("grace", format!("it is {grace:?}; it must be at most 24 h")));

@@ -161,6 +161,7 @@ impl Dispatcher {
         let is_expected = has_commands
             || self.listed_types.contains(&meta.event_type)
             || attempt.header_text(HANDLED_BY) == Some(&self.context.group);
+        let is_expected = is_expected && meta.event_type != crate::envelope::STREAM_DELETED;
         let default = if is_expected { UnknownTypes::DeadLetter } else { UnknownTypes::Skip };
         match self.unknown_types.unwrap_or(default) {
             UnknownTypes::Skip => {

@@ -1,4 +1,4 @@
-//! The liveness and readiness probes of a service.
+//! The liveness and readiness probes of a service, and its page of metrics.
 //!
 //! A probe is one short request per connection. Reading it here, without an HTTP framework, keeps
 //! the dependencies of a service small and bounds the memory that callers can use.
@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_client::framework::spawn_owned;
@@ -23,6 +24,9 @@ const REQUEST_BYTES_MAX: u64 = 8 << 10;
 /// Pause after a failed accept, which usually means that the process has too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
+/// Returns the page of metrics.
+pub(super) type Render = Arc<dyn Fn() -> String + Send + Sync>;
+
 pub(super) fn bind(address: &str) -> Result<TcpListener, StartProblem> {
     let bound = std::net::TcpListener::bind(address).and_then(|listener| {
         listener.set_nonblocking(true)?;
@@ -37,7 +41,11 @@ pub(super) fn bind(address: &str) -> Result<TcpListener, StartProblem> {
 }
 
 /// Responds to probes until the future is dropped, which also closes their connections.
-pub(super) async fn serve(listener: Option<TcpListener>, status: &Status) -> Infallible {
+pub(super) async fn serve(
+    listener: Option<TcpListener>,
+    status: &Status,
+    metrics: Option<Render>,
+) -> Infallible {
     let Some(listener) = listener else { return std::future::pending().await };
     let mut connections = VecDeque::new();
     loop {
@@ -48,28 +56,29 @@ pub(super) async fn serve(listener: Option<TcpListener>, status: &Status) -> Inf
         if connections.len() == CONNECTIONS_MAX {
             connections.pop_front();
         }
-        connections.push_back(spawn_owned(respond(socket, status.clone())));
+        connections.push_back(spawn_owned(respond(socket, status.clone(), metrics.clone())));
     }
 }
 
-async fn respond(mut socket: TcpStream, status: Status) -> io::Result<()> {
+async fn respond(mut socket: TcpStream, status: Status, metrics: Option<Render>) -> io::Result<()> {
     let mut request = BufReader::new((&mut socket).take(REQUEST_BYTES_MAX)).split(b'\n');
     let first_line = request.next_segment().await?.unwrap_or_default();
     // Closing a socket with unread bytes resets the connection, so read the headers too.
     while request.next_segment().await?.is_some_and(|line| !line.trim_ascii().is_empty()) {}
-    let response = response(&String::from_utf8_lossy(&first_line), status.state());
+    let response = response(&String::from_utf8_lossy(&first_line), status.state(), metrics);
     socket.write_all(response.as_bytes()).await
 }
 
-fn response(request_line: &str, state: ServiceState) -> String {
+fn response(request_line: &str, state: ServiceState, metrics: Option<Render>) -> String {
     let mut words = request_line.split([' ', '?']);
     let (method, path) = (words.next(), words.next());
-    let (code, text) = match (method, path) {
-        (Some("GET" | "HEAD"), Some("/health/live")) => ("200 OK", "live".to_owned()),
-        (Some("GET" | "HEAD"), Some("/health/ready")) => {
+    let (code, text) = match (method, path, metrics) {
+        (Some("GET" | "HEAD"), Some("/health/live"), _) => ("200 OK", "live".to_owned()),
+        (Some("GET" | "HEAD"), Some("/health/ready"), _) => {
             let is_ready = state == ServiceState::Ready;
             (if is_ready { "200 OK" } else { "503 Service Unavailable" }, state.to_string())
         }
+        (Some("GET" | "HEAD"), Some("/metrics"), Some(render)) => ("200 OK", render()),
         _ => ("404 Not Found", "use GET /health/live or GET /health/ready".to_owned()),
     };
     let head = format!(

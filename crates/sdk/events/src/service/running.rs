@@ -47,11 +47,11 @@ impl Running {
         }
         let (own_status, own_member) = (status.clone(), Arc::downgrade(&member));
         let task = async move {
-            let group = service.reader();
+            let (group, metrics) = (service.reader(), service.metrics.clone());
             let result = if problems.is_empty() {
                 tokio::select! {
                     result = run(service, &phase, &own_status.stopping) => result,
-                    never = health::serve(listener, &own_status) => match never {},
+                    never = health::serve(listener, &own_status, metrics) => match never {},
                 }
             } else {
                 drop(listener);
@@ -152,7 +152,7 @@ async fn run(
 /// Ensures the topics and the schemas of the replies, and announces the types of the service.
 async fn prepare(service: &Service) -> Result<(), ServiceError> {
     let ensured = join_all(service.used_topics().into_iter().map(|topic| async move {
-        let error = service.bus.ensure_topic(&topic).await.err()?;
+        let error = service.bus.ensure(&topic, service.needs_store(&topic)).await.err()?;
         Some(StartProblem::Topic { topic, error })
     }));
     let mut problems: Vec<_> = ensured.await.into_iter().flatten().collect();

@@ -1,5 +1,6 @@
 //! The tests of `quipu-events` through its public API. They share one binary, to link only once.
 
+mod aggregates;
 mod publishing;
 mod schemas;
 mod service;

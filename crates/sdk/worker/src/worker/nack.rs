@@ -80,7 +80,9 @@ impl Nack {
     }
 
     /// Creates the `Nack` for a handler that panicked.
-    pub(super) fn panicked(payload: &(dyn Any + Send)) -> Self {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn panicked(payload: &(dyn Any + Send)) -> Self {
         let text = payload.downcast_ref::<&str>().map(|text| (*text).to_owned());
         let text = text.or_else(|| payload.downcast_ref::<String>().cloned());
         let text = text.unwrap_or_else(|| "no message".to_owned());
@@ -97,9 +99,20 @@ impl Nack {
         }
     }
 
+    /// Unless the event is deferred: whether the failure is final, and the requested pause.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn as_failure(&self) -> Option<(bool, Option<Duration>)> {
+        match self.verdict {
+            NackAction::Retry(pause) => Some((false, pause)),
+            NackAction::DeadLetter => Some((true, None)),
+            NackAction::Defer(_) | NackAction::Suspend(_) => None,
+        }
+    }
+
     /// Whether the attempt counts as a failure.
     pub(super) const fn is_failure(&self) -> bool {
-        !matches!(self.verdict, NackAction::Defer(_) | NackAction::Suspend(_))
+        self.as_failure().is_some()
     }
 }
 

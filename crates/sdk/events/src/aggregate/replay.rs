@@ -1,0 +1,95 @@
+//! Reads the events of all streams of a store.
+
+use std::collections::BTreeSet;
+
+use quipu_client::{End, NewTopic, Reader, ReaderBuilder, Start};
+use quipu_types::dead_letters::REDRIVE_COUNT;
+
+use crate::bus::Bus;
+use crate::envelope::AnyEvent;
+use crate::error::{BusError, StreamError};
+
+/// The events of a store, in order within each partition, and therefore within each aggregate.
+/// Create one with [`Aggregates::events`](crate::Aggregates::events).
+///
+/// It filters in the client, and skips redriven copies. The first call of [`Self::next`] fixes its
+/// start and its end.
+#[derive(Debug)]
+#[must_use = "call next()"]
+pub struct Replay {
+    bus: Bus,
+    store: NewTopic,
+    range: ReaderBuilder,
+    tenant: Option<String>,
+    types: Option<BTreeSet<String>>,
+    /// `Some(None)` if the store could not be opened.
+    reader: Option<Option<Reader>>,
+}
+
+impl Replay {
+    pub(super) fn new(bus: Bus, store: &str, tenant: Option<String>) -> Self {
+        let range = bus.client().replay(store);
+        Self { bus, store: NewTopic::store(store), range, tenant, types: None, reader: None }
+    }
+
+    /// Where to start. Default: at the earliest event.
+    pub fn from(self, start: Start) -> Self {
+        Self { range: self.range.from(start), ..self }
+    }
+
+    /// Where to stop. Default: after the latest event. With [`End::Never`], it waits for new events.
+    pub fn until(self, end: End) -> Self {
+        Self { range: self.range.until(end), ..self }
+    }
+
+    /// The first offset to read in individual partitions. It overrides [`Self::from`].
+    pub fn start_offsets(self, offsets: impl IntoIterator<Item = (u32, u64)>) -> Self {
+        Self { range: self.range.start_offsets(offsets), ..self }
+    }
+
+    /// Returns only the events of this tenant. An event [`crate::STREAM_DELETED`] has no tenant.
+    pub fn tenant(self, tenant: impl Into<String>) -> Self {
+        Self { tenant: Some(tenant.into()), ..self }
+    }
+
+    /// Returns only the events of these types, such as `[PatientCreated::NAME]`.
+    pub fn types(self, names: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        Self { types: Some(names.into_iter().map(Into::into).collect()), ..self }
+    }
+
+    /// Returns the next event, or `None` at the end. Cancel-safe: dropping the future loses no
+    /// event.
+    pub async fn next(&mut self) -> Option<Result<AnyEvent, StreamError>> {
+        self.read().await.transpose()
+    }
+
+    async fn read(&mut self) -> Result<Option<AnyEvent>, StreamError> {
+        if self.reader.is_none() {
+            let opened = Box::pin(open(&self.bus, self.store.clone(), self.range.clone())).await;
+            self.reader = Some(None);
+            self.reader = Some(Some(opened?));
+        }
+        while let Some(Some(reader)) = &mut self.reader
+            && let Some(record) = reader.next().await.transpose().map_err(BusError::from)?
+        {
+            if record.header(REDRIVE_COUNT).is_some() {
+                continue;
+            }
+            let event = AnyEvent::read(&record, None).map_err(|error| {
+                let (topic, partition, offset) = (record.topic, record.partition, record.offset);
+                StreamError::Envelope { topic, partition, offset, error }
+            })?;
+            if (self.tenant.is_none() || self.tenant == event.meta().tenant)
+                && self.types.as_ref().is_none_or(|it| it.contains(&event.meta().event_type))
+            {
+                return Ok(Some(event));
+            }
+        }
+        Ok(None)
+    }
+}
+
+async fn open(bus: &Bus, store: NewTopic, range: ReaderBuilder) -> Result<Reader, BusError> {
+    bus.ensure_store(store).await?;
+    Ok(range.open().await?)
+}
