@@ -1,0 +1,282 @@
+//! Conditions in the Common Expression Language (CEL) over JSON, for rules and flows.
+//!
+//! - It is the only crate that uses `cel`.
+//! - Must not know: events, clocks, the network.
+//! - Invariant: the limits below bound the time, memory and stack of every call, so a result never
+//!   depends on a deadline.
+
+use std::collections::HashMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, LazyLock};
+
+use cel::parser::PrattParser;
+use cel::{Context, Env, ExecutionError, IdedExpr, RuntimeOptions};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+mod outline;
+
+use outline::Outline;
+
+const TEXT_BYTES_MAX: usize = 4 << 10;
+/// The parser does not limit a chain such as `1+1+1`, and its tree is dropped recursively.
+const PUNCTUATION_MAX: usize = 1_000;
+const NODES_MAX: usize = 200;
+/// The parser and the interpreter are recursive.
+const DEPTH_MAX: u16 = 16;
+const ITERATIONS_MAX: u64 = 1_000;
+/// For all fields together. Each mention of a field counts, because each may copy it.
+const READ_BYTES_MAX: usize = 256 << 10;
+/// For the fields that are read again in every iteration.
+const LOOP_READ_BYTES_MAX: usize = 4 << 10;
+/// What a value counts in addition to its text.
+const VALUE_BYTES: usize = 16;
+/// The messages of `cel` quote whole values.
+const REASON_CHARS_MAX: usize = 200;
+
+static ENV: LazyLock<Arc<Env>> = LazyLock::new(|| {
+    let mut env = Env::stdlib();
+    env.set_options(RuntimeOptions::default().with_max_iterations(ITERATIONS_MAX));
+    Arc::new(env)
+});
+
+/// Why a condition is not accepted, or is neither true nor false.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ConditionError {
+    #[error("invalid condition: {0}")]
+    Invalid(String),
+    #[error("the condition exceeds the limit of {limit} {unit}: simplify it")]
+    TooLarge { limit: usize, unit: &'static str },
+    #[error("the condition cannot be evaluated: {0}")]
+    Failed(String),
+}
+
+/// A parsed condition. Cheap to clone. It is serialized as its text.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(try_from = "String")]
+pub struct Condition(Arc<Parsed>);
+
+#[derive(Debug)]
+struct Parsed {
+    text: String,
+    tree: IdedExpr,
+    outline: Outline,
+}
+
+impl Condition {
+    /// # Errors
+    /// If the text is not CEL, exceeds a limit, or calls an unknown function.
+    pub fn parse(text: &str) -> Result<Self, ConditionError> {
+        within(text.len(), TEXT_BYTES_MAX, "bytes")?;
+        let marks = text.bytes().filter(u8::is_ascii_punctuation).count();
+        within(marks, PUNCTUATION_MAX, "punctuation marks")?;
+        let parser = PrattParser::new().max_recursion_depth(DEPTH_MAX);
+        let tree = guarded(|| {
+            parser.parse(text).map_err(|all| {
+                let first = all.errors.first();
+                first.map(|it| format!("at character {}: {}", it.pos.1, it.msg)).unwrap_or_default()
+            })
+        })
+        .map_err(ConditionError::Invalid)?;
+        Ok(Self(Arc::new(Parsed { text: text.to_owned(), outline: Outline::of(&tree)?, tree })))
+    }
+
+    #[must_use]
+    pub fn as_str(&self) -> &str {
+        &self.0.text
+    }
+
+    /// Finds misspelled names. An allowed name is a variable, or a field such as `event.data`.
+    ///
+    /// # Errors
+    /// If the condition reads anything else.
+    pub fn check_variables(&self, allowed: &[&str]) -> Result<(), ConditionError> {
+        for read in &self.0.outline.reads {
+            if !allowed.iter().any(|name| name.split('.').zip(&read.path).all(|(a, b)| a == b)) {
+                let (name, allowed) = (read.path.join("."), allowed.join(", "));
+                return Err(ConditionError::Invalid(format!("{name} is unknown: use {allowed}")));
+            }
+        }
+        Ok(())
+    }
+
+    /// # Errors
+    /// If a field is missing, has an unsuitable type or is too large, or the result is no boolean.
+    pub fn evaluate(&self, variables: &[(&str, &Value)]) -> Result<bool, ConditionError> {
+        let (mut bytes, mut loop_bytes) = (0, 0);
+        let mut context = Context::with_env(Arc::clone(&ENV));
+        for &(name, value) in variables {
+            let mut paths = Vec::new();
+            for read in self.0.outline.reads.iter().filter(|read| read.path[0] == name) {
+                let path = &read.path[1..];
+                let size = path.iter().try_fold(value, |it, key| it.get(key)).map_or(0, size_bytes);
+                bytes += size;
+                loop_bytes += if read.is_in_loop { size } else { 0 };
+                within(bytes, READ_BYTES_MAX, "bytes of data")?;
+                within(loop_bytes, LOOP_READ_BYTES_MAX, "bytes of other data inside a loop")?;
+                paths.push(path);
+            }
+            context.add_variable_from_value(name, select(value, &paths));
+        }
+        guarded(|| match context.resolve(&self.0.tree) {
+            Ok(cel::Value::Bool(result)) => Ok(result),
+            Ok(other) => Err(format!("its result has the type {}, not bool", other.type_of())),
+            Err(ExecutionError::NoSuchKey(key)) => {
+                Err(format!("there is no field {key:?}: test an optional field with has() first"))
+            }
+            Err(error) => Err(error.to_string()),
+        })
+        .map_err(ConditionError::Failed)
+    }
+}
+
+impl TryFrom<String> for Condition {
+    type Error = ConditionError;
+
+    fn try_from(text: String) -> Result<Self, ConditionError> {
+        Self::parse(&text)
+    }
+}
+
+impl Serialize for Condition {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self.as_str())
+    }
+}
+
+impl PartialEq for Condition {
+    fn eq(&self, other: &Self) -> bool {
+        self.as_str() == other.as_str()
+    }
+}
+
+impl Eq for Condition {}
+
+const fn within(count: usize, limit: usize, unit: &'static str) -> Result<(), ConditionError> {
+    if count > limit { Err(ConditionError::TooLarge { limit, unit }) } else { Ok(()) }
+}
+
+/// Calls `cel`, so that a panic in it fails only this condition.
+fn guarded<T>(call: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
+    catch_unwind(AssertUnwindSafe(call))
+        .unwrap_or_else(|_| Err("the CEL library failed on it: write it differently".to_owned()))
+        .map_err(|reason| reason.chars().take(REASON_CHARS_MAX).collect())
+}
+
+fn size_bytes(value: &Value) -> usize {
+    VALUE_BYTES
+        + match value {
+            Value::Null | Value::Bool(_) | Value::Number(_) => 0,
+            Value::String(text) => text.len(),
+            Value::Array(items) => items.iter().map(size_bytes).sum(),
+            Value::Object(fields) => {
+                fields.iter().map(|(key, it)| key.len() + size_bytes(it)).sum()
+            }
+        }
+}
+
+/// Converts the parts of `value` that the paths lead to. An empty path selects all of it.
+fn select(value: &Value, paths: &[&[String]]) -> cel::Value {
+    let is_whole = paths.iter().any(|path| path.is_empty());
+    match value {
+        Value::Null => cel::Value::Null,
+        Value::Bool(it) => cel::Value::Bool(*it),
+        // Signed if possible, because CEL does not add the literal 1 to an unsigned number.
+        Value::Number(it) => (it.as_i64().map(cel::Value::Int))
+            .or_else(|| it.as_u64().map(cel::Value::UInt))
+            .unwrap_or_else(|| cel::Value::Float(it.as_f64().unwrap_or(f64::NAN))),
+        Value::String(text) => if is_whole { text.as_str() } else { "" }.into(),
+        Value::Array(items) => {
+            let items = items.iter().take_while(|_| is_whole);
+            items.map(|it| select(it, &[&[]])).collect::<Vec<_>>().into()
+        }
+        Value::Object(fields) => {
+            let selected = fields.iter().filter_map(|(key, it)| {
+                let rest: Vec<&[String]> = if is_whole {
+                    vec![&[]]
+                } else {
+                    paths.iter().filter(|path| path[0] == *key).map(|path| &path[1..]).collect()
+                };
+                (!rest.is_empty()).then(|| (key.as_str(), select(it, &rest)))
+            });
+            selected.collect::<HashMap<_, _>>().into()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn result(text: &str) -> Result<bool, ConditionError> {
+        let condition = Condition::parse(text)?;
+        condition.check_variables(&["it"])?;
+        let it = json!({
+            "n": 3, "price": 2.5, "name": "ana", "none": null, "a-b": {"c": [{"d": 1}, {"d": 5}]},
+            "many": vec![0; 1_001], "large": "x".repeat(READ_BYTES_MAX),
+        });
+        condition.evaluate(&[("it", &it)])
+    }
+
+    #[test]
+    fn conditions_read_json() {
+        for text in [
+            "it.n + 1 == 4 && it.n == 3.0 && it.price > 2 && it.n > 2.5",
+            "it.name.startsWith('a') && it.name in ['ana', 'bo'] && size(it.name) == 3",
+            "has(it.name) && !has(it.other) && it.none == null && type(it.n) == int",
+            "it['a-b'].c.exists(x, x.d > it.n) && it['a-b'].c[0].d == 1 && 'c' in it['a-b']",
+            "size(it['a-b'].c.filter(x, x.d > 1)) == 1",
+            &["it.n == 3"; 30].join(" && "),
+        ] {
+            assert_eq!(result(text), Ok(true), "{text}");
+            assert_eq!(result(&format!("!({text})")), Ok(false), "{text}");
+        }
+    }
+
+    #[test]
+    fn each_error_names_its_cause() {
+        for (text, cause) in [
+            ("", "invalid condition"),
+            ("it.n = 3", "at character 6"),
+            ("ti.n == 3", "ti.n is unknown"),
+            ("it.name.matches('a')", "function matches"),
+            ("[1].all(x, [2].all(y, x < y))", "loop"),
+            ("[1].map(x, x + x).all(y, y > 0)", "loop"),
+            (&format!("{:?} == []", [0; NODES_MAX]), "200 terms"),
+            (&" ".repeat(TEXT_BYTES_MAX + 1), "4096 bytes"),
+            ("it.other > 1", "no field \"other\""),
+            ("it.n", "not bool"),
+            ("it.name > 1", "cannot be evaluated"),
+            ("it.large == ''", "bytes of data"),
+            ("[1].all(x, x in it.many)", "inside a loop"),
+            ("it.many.all(x, x == 0)", "1000"),
+        ] {
+            let error = result(text).expect_err(text).to_string();
+            assert!(error.contains(cause), "{text}: {error}");
+        }
+    }
+
+    #[test]
+    fn no_nesting_needs_more_than_half_of_the_stack_of_a_thread() {
+        let prefixes = ["(", "[", "{1:", "int(", "-", "!", "-!", "1+(", "true?1:", "a{b:", "it["];
+        let suffixes =
+            ["", ")", "]", "}", "+1", "in-1", ".a", "[0]", ".size()", "||true", ".all(x,x)"];
+        let run = move || {
+            for (before, after) in
+                prefixes.iter().chain(&[""]).flat_map(|a| suffixes.map(|b| (a, b)))
+            {
+                let most = (TEXT_BYTES_MAX - 1) / (before.len() + after.len()).max(1);
+                for depth in
+                    [usize::from(DEPTH_MAX) - 1, PUNCTUATION_MAX / 3, PUNCTUATION_MAX, most]
+                {
+                    let text = format!("{}1{}", before.repeat(depth), after.repeat(depth));
+                    let outcome = Condition::parse(&text).and_then(|it| it.evaluate(&[]));
+                    assert!(!format!("{outcome:?}").contains("library failed"), "{text}");
+                }
+            }
+        };
+        std::thread::Builder::new().stack_size(1 << 20).spawn(run).unwrap().join().unwrap();
+    }
+}

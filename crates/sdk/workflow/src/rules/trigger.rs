@@ -1,0 +1,104 @@
+//! The event for which rules fire: what conditions see of it, and the events that follow from it.
+
+use quipu_client::{Error, NewRecord, Record};
+use quipu_events::{AnyEvent, BusError, Meta, add_envelope};
+use quipu_expression::Condition;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use serde_json::value::RawValue;
+use serde_json::{Value, json};
+
+/// The header that counts the rules between the first trigger and an event.
+const HOPS: &str = "quipu-hops";
+const HOPS_MAX: u32 = 32;
+
+pub(super) struct Trigger<'a> {
+    pub(super) meta: &'a Meta,
+    value: &'a [u8],
+    tag: Option<Tag<'a>>,
+    hops: u32,
+}
+
+/// The fields of a value that names its own type. They are slices of that value.
+#[derive(Deserialize)]
+struct Tag<'a> {
+    #[serde(borrow)]
+    r#type: &'a RawValue,
+    #[serde(borrow)]
+    data: Option<&'a RawValue>,
+    specversion: Option<IgnoredAny>,
+}
+
+impl<'a> Trigger<'a> {
+    pub(super) fn new(event: &'a AnyEvent, record: &'a Record) -> Self {
+        let (meta, whole) = (event.meta(), record.value.as_deref().unwrap_or_default());
+        // A field `type` with another value is ordinary data.
+        let tag = serde_json::from_slice(whole).ok().filter(|tag: &Tag<'_>| {
+            let named = serde_json::from_str::<String>(tag.r#type.get());
+            tag.specversion.is_none() && named.is_ok_and(|it| it == meta.event_type)
+        });
+        let hops = record.header_text(HOPS).and_then(|it| it.parse().ok()).unwrap_or(0);
+        Self { meta, value: if tag.is_some() { whole } else { event.data() }, tag, hops }
+    }
+
+    /// Whether a rule with this condition fires.
+    pub(super) fn fires(&self, condition: Option<&Condition>) -> Result<bool, String> {
+        if let Some(condition) = condition {
+            let event = json!({"type": self.meta.event_type, "data": self.data()?});
+            if !condition.evaluate(&[("event", &event)]).map_err(|it| it.to_string())? {
+                return Ok(false);
+            }
+        }
+        if self.hops >= HOPS_MAX {
+            return Err(format!(
+                "the event has passed {HOPS_MAX} rules in a row: remove their cycle"
+            ));
+        }
+        Ok(true)
+    }
+
+    /// The input of a flow.
+    pub(super) fn input(&self) -> Result<Value, Error> {
+        self.data().map_err(Error::invalid)
+    }
+
+    fn data(&self) -> Result<Value, String> {
+        let inner = self.tag.as_ref().and_then(|tag| tag.data);
+        parse(inner.map_or(self.value, |it| it.get().as_bytes()))
+    }
+
+    /// The event to emit. Its correlation and causation ids are those of the handler's context.
+    pub(super) fn follower(
+        &self,
+        event_type: &str,
+        topic: &str,
+        group: &str,
+        source: &str,
+    ) -> Result<NewRecord, BusError> {
+        let mut value = self.value.to_vec();
+        if let Some(old) = self.tag.as_ref().map(|tag| tag.r#type.get()) {
+            // Encoding the whole value again would round its numbers.
+            let start = old.as_ptr().addr() - self.value.as_ptr().addr();
+            value.splice(start..start + old.len(), json!(event_type).to_string().into_bytes());
+        }
+        let content_type = self.meta.content_type.as_deref().or_else(|| {
+            serde_json::from_slice::<IgnoredAny>(&value).err().map(|_| "application/octet-stream")
+        });
+        let key = self.meta.key.clone().filter(|key| !key.is_empty());
+        let mut record = NewRecord { key, ..NewRecord::new(topic, value) }
+            .header("ce_id", self.meta.reply_id(group, 0, event_type).to_string())
+            .header(HOPS, (self.hops + 1).to_string());
+        for (name, text) in
+            [("ce_tenant", self.meta.tenant.as_deref()), ("content-type", content_type)]
+        {
+            if let Some(text) = text {
+                record = record.header(name, text.to_owned());
+            }
+        }
+        Ok(add_envelope(record, source, event_type)?)
+    }
+}
+
+fn parse(data: &[u8]) -> Result<Value, String> {
+    serde_json::from_slice(data).map_err(|error| format!("the event's data is not JSON: {error}"))
+}
