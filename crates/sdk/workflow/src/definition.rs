@@ -1,0 +1,291 @@
+//! The definition of a flow, as `docs/reference/flows.md` describes it.
+
+use std::collections::BTreeSet;
+
+use quipu_client::{Error, ErrorCode, Result};
+use quipu_expression::Condition;
+use quipu_types::{parse_duration_ms, print_duration};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use serde_saphyr::Spanned;
+
+/// The built-in action, which every worker offers.
+pub(crate) const TIMER: &str = "timer";
+/// The limit of a definition, an input, an output and a signal.
+pub(crate) const BYTES_MAX: usize = 64 << 10;
+pub(crate) const DAY_MS: u64 = 86_400_000;
+/// The longest delay that queues support.
+pub(crate) const TIMER_MS_MAX: u64 = 365 * DAY_MS;
+/// Below the longest time for which a `Worker` lets a handler run, so that the result can be stored.
+const TIMEOUT_MS_MAX: u64 = DAY_MS / 2;
+/// With their compensations, the actions of this many steps fit into a topic's 100 queues.
+const STEPS_MAX: usize = 40;
+const ATTEMPTS_MAX: u32 = 100;
+const NAME_BYTES_MAX: usize = 64;
+
+/// The steps of a flow.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Definition {
+    /// The name by which programs refer to the flow.
+    pub flow: String,
+    /// A title for people.
+    pub name: Option<String>,
+    /// A description for people.
+    pub description: Option<String>,
+    pub(crate) compensation: Option<bool>,
+    pub(crate) compensate_failed_step: Option<UndoFailed>,
+    pub(crate) deadline: Option<Millis>,
+    pub(crate) steps: Vec<Step>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Step {
+    pub(crate) id: String,
+    pub(crate) name: Option<String>,
+    description: Option<String>,
+    #[serde(rename = "if")]
+    pub(crate) condition: Option<Condition>,
+    pub(crate) action: Option<String>,
+    pub(crate) compensation: Option<String>,
+    timeout: Option<Millis>,
+    attempts: Option<u32>,
+    pub(crate) sleep: Option<Millis>,
+    pub(crate) signal: Option<String>,
+    pub(crate) parallel: Option<Vec<Step>>,
+}
+
+/// When a step that did not succeed is undone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "Value", rename_all = "lowercase")]
+pub(crate) enum UndoFailed {
+    Unknown,
+    True,
+    False,
+}
+
+impl TryFrom<Value> for UndoFailed {
+    type Error = &'static str;
+
+    fn try_from(value: Value) -> Result<Self, Self::Error> {
+        match value.to_string().trim_matches('"') {
+            "unknown" => Ok(Self::Unknown),
+            "true" => Ok(Self::True),
+            "false" => Ok(Self::False),
+            _ => Err("compensate_failed_step must be unknown, true or false"),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub(crate) struct Millis(pub(crate) u64);
+
+impl TryFrom<String> for Millis {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        let ms = parse_duration_ms(&text).filter(|ms| (1..=TIMER_MS_MAX).contains(ms));
+        let invalid = || format!("\"{text:.64}\" is not a duration of 1ms to 365d, such as 30s");
+        ms.map(Self).ok_or_else(invalid)
+    }
+}
+
+impl From<Millis> for String {
+    fn from(time: Millis) -> Self {
+        print_duration(time.0)
+    }
+}
+
+impl Definition {
+    /// Parses and checks a definition in YAML or JSON.
+    ///
+    /// # Errors
+    /// `INVALID_FLOW`, with the line.
+    pub fn parse(text: &str) -> Result<Self> {
+        check_size("the definition", text.len()).map_err(invalid)?;
+        let definition: Self = from_yaml(text).map_err(invalid)?;
+        check_name("flow", &definition.flow).map_err(invalid)?;
+        let count = definition.leaves().count();
+        if definition.steps.is_empty() || count > STEPS_MAX {
+            return Err(invalid(format!("the flow has {count} steps: use 1 to {STEPS_MAX}")));
+        }
+        let mut ids = BTreeSet::new();
+        let steps = definition.steps.iter();
+        let steps = steps.flat_map(|it| [it].into_iter().chain(it.parallel.iter().flatten()));
+        for (index, step) in steps.enumerate() {
+            let repeated = "an earlier step has the same id: rename one of them";
+            let checked = if ids.insert(&step.id) { step.check() } else { Err(repeated.into()) };
+            checked.map_err(|why| {
+                let line = line_of_step(text, index).unwrap_or_default();
+                invalid(format!("{line}step {:.64}: {why}", step.id))
+            })?;
+        }
+        Ok(definition)
+    }
+
+    /// The steps in their order, with a parallel step replaced by its branches.
+    pub(crate) fn leaves(&self) -> impl Iterator<Item = &Step> {
+        self.steps.iter().flat_map(Step::branches)
+    }
+
+    /// The actions and compensations, and the timer.
+    pub(crate) fn actions(&self) -> BTreeSet<&str> {
+        let named = self.leaves().flat_map(|step| [&step.action, &step.compensation]);
+        named.filter_map(Option::as_deref).chain([TIMER]).collect()
+    }
+}
+
+impl Step {
+    /// The steps of a parallel step, or else this step.
+    pub(crate) fn branches(&self) -> &[Self] {
+        self.parallel.as_deref().unwrap_or_else(|| std::slice::from_ref(self))
+    }
+
+    pub(crate) fn timeout_ms(&self) -> u64 {
+        self.timeout.map_or(60_000, |it| it.0)
+    }
+
+    pub(crate) fn attempts(&self) -> u32 {
+        self.attempts.unwrap_or(5)
+    }
+
+    fn check(&self) -> Result<(), String> {
+        check_name("step", &self.id)?;
+        self.signal.iter().try_for_each(|it| check_name("signal", it))?;
+        let actions = || self.action.iter().chain(&self.compensation);
+        actions().try_for_each(|it| check_name("action", it))?;
+        if let Some(condition) = &self.condition {
+            condition.check_variables(&["input", "outputs"]).map_err(|it| it.to_string())?;
+        }
+        let (is_action, is_signal) = (self.action.is_some(), self.signal.is_some());
+        let kinds = [is_action, is_signal, self.sleep.is_some(), self.parallel.is_some()];
+        let problem = if kinds.into_iter().filter(|is_given| *is_given).count() != 1 {
+            "give exactly one of action, sleep, signal and parallel"
+        } else if !is_action && (self.compensation.is_some() || self.attempts.is_some()) {
+            "compensation and attempts apply only to an action: remove them"
+        } else if !is_action && !is_signal && self.timeout.is_some() {
+            "timeout applies only to an action or a signal: remove it"
+        } else if is_signal && self.timeout.is_none() {
+            "a signal needs a timeout, such as 7d"
+        } else if is_action && self.timeout_ms() > TIMEOUT_MS_MAX {
+            "the timeout of an action is at most 12h: start longer work, and wait for a signal"
+        } else if !(1..=ATTEMPTS_MAX).contains(&self.attempts()) {
+            "attempts must be 1 to 100"
+        } else if actions().any(|it| it == TIMER) {
+            "the action timer is built in: choose another name"
+        } else if self.branches().is_empty()
+            || self.branches().iter().any(|it| it.parallel.is_some())
+        {
+            "parallel needs at least one step, and none of them may be parallel"
+        } else {
+            return Ok(());
+        };
+        Err(problem.to_owned())
+    }
+}
+
+/// The start of a message about the step with this index, counted in the order of the text.
+fn line_of_step(text: &str, index: usize) -> Option<String> {
+    #[derive(Deserialize)]
+    struct Outline {
+        #[serde(alias = "flow")]
+        id: Spanned<String>,
+        #[serde(alias = "parallel")]
+        steps: Option<Vec<Outline>>,
+    }
+    let steps = from_yaml::<Outline>(text).ok()?.steps?;
+    let mut steps = steps.iter().flat_map(|it| [it].into_iter().chain(it.steps.iter().flatten()));
+    Some(format!("line {}: ", steps.nth(index)?.id.referenced.line()))
+}
+
+/// Parses YAML. An error is one line that starts with its location.
+pub(crate) fn from_yaml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
+    // YAML reads the negation as a tag and drops it.
+    for (number, line) in (1..).zip(text.lines()).filter(|(_, it)| !it.trim().starts_with('#')) {
+        let fields = line.split(['{', ',']).map(|it| it.trim_start_matches([' ', '-']));
+        if fields.filter_map(|it| it.strip_prefix("if: ")).any(|it| it.trim().starts_with('!')) {
+            return Err(format!("line {number}: put a condition that starts with ! in quotes"));
+        }
+    }
+    serde_saphyr::from_str(text).map_err(|error| {
+        let reason = error.without_snippet().to_string();
+        let reason = reason.lines().next().unwrap_or_default();
+        let Some(at) = error.location() else { return format!("{reason:.500}") };
+        let at = format!("line {}, column {}", at.line(), at.column());
+        format!("{at}: {:.500}", reason.strip_suffix(&format!(" at {at}")).unwrap_or(reason))
+    })
+}
+
+/// A name has no dot, so that a permission on `flow.NAME.*` covers no other flow.
+pub(crate) fn check_name(kind: &str, name: &str) -> Result<(), String> {
+    let is_allowed = |it: char| it.is_ascii_alphanumeric() || matches!(it, '-' | '_');
+    if (1..=NAME_BYTES_MAX).contains(&name.len()) && name.chars().all(is_allowed) {
+        return Ok(());
+    }
+    let start = format!("{name:.80}");
+    Err(format!(
+        "invalid {kind} name {start:?}: use 1 to {NAME_BYTES_MAX} letters, digits, - and _"
+    ))
+}
+
+pub(crate) fn check_size(what: &str, bytes: usize) -> Result<(), String> {
+    if bytes > BYTES_MAX {
+        return Err(format!("{what} has {bytes} bytes, and the limit is {BYTES_MAX}"));
+    }
+    Ok(())
+}
+
+pub(crate) fn invalid(message: String) -> Error {
+    Error::local(ErrorCode::InvalidFlow, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mistake_is_reported_with_its_line() {
+        for (step, expected) in [
+            ("{id: a, action: x}", "same id"),
+            ("{id: b, parallel: [{id: a, action: x}]}", "same id"),
+            ("{id: b, action: x, retries: 3}", "retries"),
+            ("{id: b, action: x, sleep: 1s}", "exactly one of"),
+            ("{id: b, action: x, timeout: 30}", "not a duration"),
+            ("{id: b, action: x, timeout: 1d}", "at most 12h"),
+            ("{id: b, action: x, attempts: 0}", "1 to 100"),
+            ("{id: b, action: 'x,y'}", "invalid action name"),
+            ("{id: b, action: x, compensation: timer}", "built in"),
+            ("{id: b, action: x, if: inptu.ok}", "inptu"),
+            ("{id: b, sleep: 1s, compensation: x}", "only to an action"),
+            ("{id: b, sleep: 1s, timeout: 1s}", "only to an action or a signal"),
+            ("{id: b, signal: x}", "needs a timeout"),
+            ("{id: b, parallel: []}", "at least one step"),
+            ("{id: b, parallel: [{id: c, parallel: []}]}", "none of them"),
+        ] {
+            let text = format!("flow: f\nsteps:\n- {{id: a, action: x}}\n- {step}");
+            let error = Definition::parse(&text).unwrap_err().to_string();
+            assert!(error.contains("line 4") && error.contains(expected), "{step}: {error}");
+        }
+    }
+
+    #[test]
+    fn a_definition_is_bounded() {
+        let accepts = |steps, padding| {
+            let steps = String::from_iter((0..steps).map(|n| format!("{{id: s{n}, action: x}},")));
+            Definition::parse(&format!("flow: f\nsteps: [{steps}]{}", " ".repeat(padding))).is_ok()
+        };
+        assert!(accepts(40, 0) && !accepts(41, 0) && !accepts(0, 0) && !accepts(1, BYTES_MAX));
+    }
+
+    #[test]
+    fn the_example_of_the_reference_is_valid_and_is_read_back_from_its_stored_form() {
+        let page = include_str!("../../../../docs/reference/flows.md");
+        let (_, text) = page.split("```").nth(1).unwrap().split_once('\n').unwrap();
+        let definition = Definition::parse(text).unwrap();
+        let stored = serde_json::to_string(&definition).unwrap();
+        assert_eq!(serde_json::from_str::<Definition>(&stored).unwrap(), definition);
+    }
+}

@@ -1,0 +1,358 @@
+//! The handle of a flow, and the versions of its definition.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use quipu_client::queue::{NewQueue, Queue};
+use quipu_client::stream::Expected;
+use quipu_client::{
+    Client, Error, ErrorCode, NewRecord, NewTopic, Record, Result, Start, TimestampMs, framework,
+};
+use quipu_events::{Bus, add_envelope};
+use serde::Serialize;
+use serde_json::json;
+use tokio::sync::watch;
+
+use crate::definition::{Definition, TIMER, check_name, invalid};
+use crate::event::{ID_HEADER, decode, task_type};
+use crate::metrics;
+
+/// The pause before a call is repeated, after the client's own retries have failed.
+const OUTAGE_PAUSE: Duration = Duration::from_secs(1);
+/// The number of versions that a handle keeps parsed.
+const CACHED_MAX: usize = 16;
+
+/// A flow: its definition, its instances and its workers. Clones share a cache of definitions.
+///
+/// A method that takes the `id` of an instance accepts `NAME/KEY`, or the key alone.
+#[derive(Clone, Debug)]
+pub struct Flow(pub(crate) Arc<Shared>);
+
+#[derive(Debug)]
+pub(crate) struct Shared {
+    client: Client,
+    name: String,
+    /// The start of the names of its stores and queues.
+    prefix: String,
+    events: String,
+    definitions: String,
+    /// By the id of their event, because version numbers repeat if a flow is deleted.
+    cache: Mutex<BTreeMap<String, Arc<Definition>>>,
+    /// The error with which a worker of this handle has stopped.
+    pub(crate) failure: watch::Sender<Option<Error>>,
+}
+
+/// The result of [`Flow::apply`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Applied {
+    /// The flow's name.
+    pub flow: String,
+    /// The version that new instances get, from 1.
+    pub version: u64,
+    /// Whether this call stored it.
+    pub is_new: bool,
+    /// What the change requires of the deployment.
+    pub warnings: Vec<String>,
+}
+
+/// The versions of a flow.
+pub(crate) struct Versions {
+    pub(crate) head: u64,
+    /// Those that this program can read, by number.
+    all: BTreeMap<u64, Definition>,
+}
+
+impl Flow {
+    /// Creates a handle, with the topic prefix of the bus. It makes no call yet.
+    #[must_use]
+    pub fn new(bus: &Bus, name: &str) -> Self {
+        let prefix = format!("{}{name}.", bus.prefixed("flow."));
+        Self(Arc::new(Shared {
+            client: bus.client().clone(),
+            name: name.to_owned(),
+            events: format!("{prefix}events"),
+            definitions: format!("{prefix}definition"),
+            prefix,
+            cache: Mutex::default(),
+            failure: watch::Sender::default(),
+        }))
+    }
+
+    /// Checks the name of a flow, as every call does.
+    ///
+    /// # Errors
+    /// `INVALID_FLOW`.
+    pub fn check_name(name: &str) -> Result<()> {
+        check_name("flow", name).map_err(invalid)
+    }
+
+    /// The flows that the caller may see.
+    ///
+    /// # Errors
+    /// If the topics cannot be listed.
+    pub async fn names(bus: &Bus) -> Result<Vec<String>> {
+        let (topics, prefix) = (bus.client().admin().list_topics().await?, bus.prefixed("flow."));
+        let names = topics
+            .iter()
+            .filter_map(|it| it.name.strip_prefix(&*prefix)?.strip_suffix(".definition"));
+        Ok(names.filter(|it| Self::check_name(it).is_ok()).map(str::to_owned).collect())
+    }
+
+    /// The flow's name.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.0.name
+    }
+
+    /// The topic with the events of its instances.
+    #[must_use]
+    pub fn store(&self) -> &str {
+        &self.0.events
+    }
+
+    /// Makes a definition the one that new instances get, and creates the stores and queues that
+    /// it needs. Running instances keep their version. It is safe to repeat.
+    ///
+    /// # Errors
+    /// `INVALID_FLOW`, `DENIED`.
+    pub async fn apply(&self, text: &str) -> Result<Applied> {
+        let (definition, flow) = (Definition::parse(text)?, self.name().to_owned());
+        if definition.flow != flow {
+            let other = definition.flow;
+            return Err(invalid(format!("the definition is that of {other}, not of {flow:.64}")));
+        }
+        Box::pin(self.create(NewTopic::store(self.store()))).await?;
+        Box::pin(self.create(NewTopic::store(&self.0.definitions).partitions(1))).await?;
+        loop {
+            let versions = Box::pin(self.versions()).await?;
+            Box::pin(self.declare(&definition, &versions)).await?;
+            let head = versions.head;
+            if versions.all.get(&head) == Some(&definition) {
+                return Ok(Applied { flow, version: head, is_new: false, warnings: Vec::new() });
+            }
+            let record = NewRecord::new(&self.0.definitions, json!(definition).to_string());
+            let events = vec![self.with_envelope(record, "FlowDefined")?];
+            let streams = self.client().streams();
+            match Box::pin(streams.append(&self.0.definitions, &flow, expected(head), events)).await
+            {
+                Err(error) if error.actual_revision().is_some() => continue,
+                appended => appended?,
+            };
+            let warnings = versions.warnings(&definition);
+            warnings.iter().for_each(|warning| tracing::warn!(flow, "{warning}"));
+            return Ok(Applied { flow, version: head + 1, is_new: true, warnings });
+        }
+    }
+
+    /// The version that new instances get.
+    ///
+    /// # Errors
+    /// `UNKNOWN_FLOW`.
+    pub async fn definition(&self) -> Result<(u64, Arc<Definition>)> {
+        let (record, _) = self.latest().await?;
+        Ok((record.revision().unwrap_or(0), self.parsed(&record)?))
+    }
+
+    /// The actions and compensations of all versions.
+    ///
+    /// # Errors
+    /// `UNKNOWN_FLOW`.
+    pub async fn actions(&self) -> Result<BTreeSet<String>> {
+        let versions = self.versions().await?;
+        Ok(versions.actions().into_iter().filter(|it| *it != TIMER).map(str::to_owned).collect())
+    }
+
+    /// The topic and the name of each queue from which a worker with these actions receives. A
+    /// queue that was deleted is created again.
+    ///
+    /// # Errors
+    /// `UNKNOWN_FLOW`; `INVALID_FLOW` for an action that no version names.
+    pub async fn queues(&self, actions: &[String]) -> Result<Vec<(String, String)>> {
+        let actions = BTreeSet::from_iter(actions.iter().map(String::as_str).chain([TIMER]));
+        for action in &actions {
+            if self.call(self.find_queue(action)).await.is_err() {
+                self.check_actions(&self.versions().await?, &actions)?;
+                self.call(self.client().queues().declare(self.new_queue(action))).await?;
+            }
+        }
+        Ok(actions.into_iter().map(|it| (self.store().to_owned(), self.queue(it))).collect())
+    }
+
+    pub(crate) fn check_actions(
+        &self,
+        versions: &Versions,
+        actions: &BTreeSet<&str>,
+    ) -> Result<()> {
+        let (known, flow) = (versions.actions(), self.name());
+        match actions.difference(&known).next() {
+            None => Ok(()),
+            Some(_) if versions.head == 0 => Err(self.unknown()),
+            Some(action) => Err(invalid(format!(
+                "no version of flow {flow} has the action \"{action:.64}\": apply the definition \
+                 first, or use one of {}",
+                Vec::from_iter(known.iter().copied().filter(|it| *it != TIMER)).join(", ")
+            ))),
+        }
+    }
+
+    pub(crate) fn client(&self) -> &Client {
+        &self.0.client
+    }
+
+    pub(crate) fn queue(&self, action: &str) -> String {
+        format!("{}{action}", self.0.prefix)
+    }
+
+    fn new_queue(&self, action: &str) -> NewQueue {
+        let queue = NewQueue::new(self.store(), self.queue(action));
+        queue.set("types", task_type(action)).set("max-deliveries", "unlimited")
+    }
+
+    /// The client caches the result for a few seconds.
+    pub(crate) async fn find_queue(&self, action: &str) -> Result<Queue> {
+        self.client()
+            .queues()
+            .handler(self.store(), &self.queue(action), Some(&task_type(action)))
+            .await
+    }
+
+    pub(crate) fn id(&self, key: &str) -> String {
+        format!("{}/{key}", self.name())
+    }
+
+    pub(crate) fn key<'a>(&self, id: &'a str) -> &'a str {
+        id.strip_prefix(self.name()).and_then(|it| it.strip_prefix('/')).unwrap_or(id)
+    }
+
+    pub(crate) fn with_envelope(&self, record: NewRecord, name: &str) -> Result<NewRecord> {
+        add_envelope(record, self.client().service(), name).map_err(|it| invalid(it.to_string()))
+    }
+
+    /// Makes a call to one of the flow's stores.
+    pub(crate) fn call<T>(
+        &self,
+        call: impl Future<Output = Result<T>>,
+    ) -> impl Future<Output = Result<T>> {
+        let call = Box::pin(call);
+        async move {
+            Self::check_name(self.name())?;
+            call.await.map_err(|error| if error.is_not_found() { self.unknown() } else { error })
+        }
+    }
+
+    pub(crate) async fn pause(&self, verb: &str, error: &Error) {
+        tracing::warn!(flow = self.name(), %error, "cannot {verb}; retrying");
+        tokio::time::sleep(framework::with_jitter(OUTAGE_PAUSE)).await;
+    }
+
+    /// The event of the latest version, and the cluster's time.
+    pub(crate) async fn latest(&self) -> Result<(Record, TimestampMs)> {
+        let mut page =
+            self.call(self.client().streams().last(&self.0.definitions, self.name())).await?;
+        Ok((page.events.pop().ok_or_else(|| self.unknown())?, page.now))
+    }
+
+    /// The version with this number, whose event has this id.
+    pub(crate) async fn version(&self, version: u64, id: &str) -> Result<Arc<Definition>> {
+        if let Some(cached) = self.0.cache.lock().get(id) {
+            return Ok(Arc::clone(cached));
+        }
+        let store = &self.0.definitions;
+        let page = self.call(self.client().streams().read(store, self.name(), version, 1)).await?;
+        let record = page.events.first().filter(|it| it.header_text(ID_HEADER) == Some(id));
+        self.parsed(record.ok_or_else(|| {
+            let text = format!("the instance's version {version} was deleted from {store}");
+            Error::local(ErrorCode::HistoryTruncated, text)
+        })?)
+    }
+
+    pub(crate) fn parsed(&self, record: &Record) -> Result<Arc<Definition>> {
+        let (id, mut cache) =
+            (record.header_text(ID_HEADER).unwrap_or_default(), self.0.cache.lock());
+        if !cache.contains_key(id) {
+            if cache.len() == CACHED_MAX {
+                cache.pop_first();
+            }
+            cache.insert(id.to_owned(), decode(record)?);
+            metrics::register(self.name());
+        }
+        Ok(Arc::clone(&cache[id]))
+    }
+
+    pub(crate) async fn versions(&self) -> Result<Versions> {
+        let page = self
+            .call(self.client().streams().read_all(&self.0.definitions, self.name(), 1))
+            .await?;
+        let all = page.events.iter().filter_map(|it| it.revision().zip(decode(it).ok()));
+        Ok(Versions { head: page.head, all: all.collect() })
+    }
+
+    fn unknown(&self) -> Error {
+        let text = format!("flow {} not found: apply its definition first", self.name());
+        Error::local(ErrorCode::UnknownFlow, text)
+    }
+
+    /// Looks the store up first, so that an unchanged flow needs no permission `create`.
+    async fn create(&self, store: NewTopic) -> Result<()> {
+        match framework::current_topic(self.client(), &store.name).await {
+            Ok(topic) if topic.is_store => Ok(()),
+            Ok(topic) => Err(invalid(format!(
+                "the flow needs the topic {}, which exists without streams=on: delete that topic",
+                topic.name
+            ))),
+            Err(error) if !error.is_not_found() => Err(error),
+            Err(_) => match self.client().admin().create_topic(store).await {
+                Err(error) if error.code() != Some(ErrorCode::TopicExists) => Err(error),
+                Ok(_) | Err(_) => Ok(()),
+            },
+        }
+    }
+
+    async fn declare(&self, definition: &Definition, versions: &Versions) -> Result<()> {
+        let known = versions.actions();
+        let is_complete = versions.head > 0 && versions.all.len() as u64 == versions.head;
+        for action in definition.actions() {
+            // An added action has no task yet, so its queue need not scan the store.
+            let is_added = is_complete && !known.contains(action);
+            let queue = self.new_queue(action).start(if is_added {
+                Start::Latest
+            } else {
+                Start::Earliest
+            });
+            self.client().queues().declare(queue).await?;
+        }
+        Ok(())
+    }
+}
+
+impl Versions {
+    pub(crate) fn actions(&self) -> BTreeSet<&str> {
+        self.all.values().flat_map(Definition::actions).collect()
+    }
+
+    fn warnings(&self, next: &Definition) -> Vec<String> {
+        let (flow, version, mut warnings) = (&next.flow, self.head + 1, Vec::new());
+        let before = self.all.get(&self.head).map(Definition::actions).unwrap_or_default();
+        let removed = Vec::from_iter(&before - &next.actions()).join(", ");
+        if !removed.is_empty() {
+            warnings.push(format!(
+                "version {version} no longer has {removed}, but running instances keep their \
+                 version: keep each in a worker until `quipu flow list {flow} --unfinished` shows \
+                 no earlier version"
+            ));
+        }
+        if let Some((earlier, _)) = self.all.iter().rfind(|(_, it)| *it == next) {
+            warnings.push(format!(
+                "version {version} restores version {earlier}: unless this is a rollback, an \
+                 outdated program has applied it, so apply the current definition again"
+            ));
+        }
+        warnings
+    }
+}
+
+pub(crate) const fn expected(head: u64) -> Expected {
+    if head == 0 { Expected::NoStream } else { Expected::Revision(head) }
+}

@@ -1,0 +1,186 @@
+//! An instance as programs and people see it.
+
+use std::time::Duration;
+
+use quipu_client::queue::Handling;
+use quipu_client::{Error, Receipt, Record, Result, TimestampMs, framework};
+use serde::Serialize;
+use serde_json::Value;
+use tokio::time::{Instant, sleep};
+
+use crate::definition::{DAY_MS, TIMER_MS_MAX};
+use crate::event::{FlowEvent, FlowState, ID_HEADER, Stored, decode};
+use crate::flow::Flow;
+use crate::history::History;
+use crate::progress::{StepState, StepStatus};
+use crate::wait::{Wait, WaitReason};
+
+/// No timer is longer, so an instance without an event in this time is stalled.
+const STALLED: Duration = Duration::from_millis(TIMER_MS_MAX + DAY_MS);
+
+/// The state and the history of an instance.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct Instance {
+    /// `NAME/KEY`.
+    pub id: String,
+    /// The name of its flow.
+    pub flow: String,
+    /// The name of its stream.
+    pub key: String,
+    /// The version of the definition with which it started.
+    pub version: u64,
+    /// Its state.
+    pub state: FlowState,
+    /// Its tenant.
+    pub tenant: Option<String>,
+    /// The correlation id of its events.
+    pub correlation_id: String,
+    /// The time of its first event.
+    pub started_at: TimestampMs,
+    /// The time of its last event.
+    pub updated_at: TimestampMs,
+    /// The cluster's time when it was read.
+    pub now: TimestampMs,
+    /// Its input.
+    pub input: Value,
+    /// Why it did not complete.
+    pub error: Option<String>,
+    /// The step whose compensation has failed, or else the step that failed.
+    pub failed_step: Option<String>,
+    /// The verbs that its state allows.
+    pub verbs: Vec<&'static str>,
+    /// Its steps, with a parallel step replaced by its branches.
+    pub steps: Vec<StepStatus>,
+    /// What it waits for.
+    pub waits: Vec<Wait>,
+    /// Its events.
+    pub history: Vec<Entry>,
+}
+
+/// An event in the history of an instance.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct Entry {
+    /// Its revision, from 1.
+    pub revision: u64,
+    /// Its id.
+    pub id: String,
+    /// Its offset.
+    pub offset: u64,
+    /// When it was stored.
+    pub time: TimestampMs,
+    /// The state of the instance after it.
+    pub state: FlowState,
+    /// What happened.
+    #[serde(flatten)]
+    pub event: FlowEvent,
+}
+
+impl Flow {
+    /// Reads an instance, and finds out why it waits.
+    ///
+    /// # Errors
+    /// `UNKNOWN_FLOW`, `UNKNOWN_INSTANCE`.
+    pub async fn get(&self, id: &str) -> Result<Instance> {
+        let mut history = self.load(self.key(id)).await?;
+        loop {
+            let waits = self.waits(&history).await;
+            // A task also leaves its queue if it gets its result after the read.
+            if waits.iter().any(|it| it.reason == WaitReason::Lost) {
+                let revision = history.progress.revision;
+                history = self.load(&history.key).await?;
+                if history.progress.revision != revision {
+                    continue;
+                }
+            }
+            return self.instance(history, waits);
+        }
+    }
+
+    /// Waits until an instance is finished or needs an operator, also through an outage. Cancel-safe.
+    ///
+    /// # Errors
+    /// As [`Self::get`]; the error of a worker that this handle [started](crate::FlowWorker::start);
+    /// the reason why the instance has waited for more than a year, which in a test with paused time
+    /// reports a missing action immediately.
+    pub async fn finished(&self, id: &str) -> Result<Instance> {
+        let mut failure = self.0.failure.subscribe();
+        let (mut revision, mut changed_at, mut has_left) = (0, Instant::now(), false);
+        loop {
+            let history = match self.load(self.key(id)).await {
+                Err(error) if error.is_unavailable() => {
+                    self.pause("read an instance", &error).await;
+                    continue;
+                }
+                loaded => loaded?,
+            };
+            if revision != history.progress.revision {
+                (revision, changed_at, has_left) =
+                    (history.progress.revision, Instant::now(), false);
+            }
+            // A step has a task exactly while the instance is running or compensating.
+            let Some(task) = history.progress.steps.iter().find_map(|it| it.task) else {
+                let waits = self.waits(&history).await;
+                return self.instance(history, waits);
+            };
+            if changed_at.elapsed() > STALLED {
+                let reasons =
+                    Vec::from_iter(self.waits(&history).await.into_iter().map(|it| it.message));
+                return Err(Error::invalid(format!("{id} is stalled: {}", reasons.join("; "))));
+            }
+            // A verb can end the instance without settling its task, so the wait is limited.
+            let longest = framework::long_poll(self.client()) / 6;
+            let pause = changed_at.elapsed().clamp(Duration::from_secs(1), longest);
+            let settled = Box::pin(self.settled(&history, task, longest));
+            tokio::select! {
+                            is_settled = settled, if !has_left => has_left = is_settled,
+            () = sleep(pause), if has_left => {}
+                            _ = failure.wait_for(Option::is_some) => {}
+                        }
+            self.0.failure.borrow().clone().map_or(Ok(()), Err)?;
+        }
+    }
+
+    /// Waits up to `pause` for a task to leave its queue. Returns false if it is still there.
+    async fn settled(&self, history: &History, task: u64, pause: Duration) -> bool {
+        let Record { topic, partition, offset, timestamp, .. } = history.record(task).clone();
+        let receipt =
+            Receipt { topic, partition, offset: Some(offset), timestamp, is_duplicate: false };
+        let (queues, action) = (self.client().queues(), &history.progress.tasks[&task].0.action);
+        match self.find_queue(action).await {
+            Ok(queue) => queues.wait_settled(&queue, &receipt, pause).await != Handling::Pending,
+            Err(_) => true,
+        }
+    }
+
+    fn instance(&self, history: History, waits: Vec<Wait>) -> Result<Instance> {
+        let History { key, tenant, context, records, progress, read_at } = history;
+        let mut history = Vec::new();
+        for (revision, record) in (1..).zip(&records) {
+            let Stored { event, state, .. } = decode(record)?;
+            let id = record.header_text(ID_HEADER).unwrap_or_default().to_owned();
+            let (offset, time) = (record.offset, record.timestamp);
+            history.push(Entry { revision, id, offset, time, state, event });
+        }
+        let failed = progress.find(StepState::CompensationFailed).or(progress.failed_step);
+        let failed = failed.or_else(|| progress.find(StepState::Failed));
+        Ok(Instance {
+            id: self.id(&key),
+            flow: self.name().to_owned(),
+            key,
+            version: progress.version,
+            state: progress.state,
+            tenant,
+            correlation_id: context.correlation_id().unwrap_or_default().to_owned(),
+            started_at: history[0].time,
+            updated_at: history[history.len() - 1].time,
+            now: read_at.0,
+            failed_step: failed.map(|it| progress.defined(it).id.clone()),
+            input: progress.input,
+            error: progress.error,
+            verbs: progress.state.verbs().to_vec(),
+            steps: progress.steps.into_iter().map(|it| it.status).collect(),
+            waits,
+            history,
+        })
+    }
+}

@@ -1,0 +1,68 @@
+//! The metrics of flows. The process that appends an event counts it.
+
+use std::time::Duration;
+
+use metrics::{counter, describe_counter, describe_histogram, histogram};
+
+use crate::decide::Decision;
+use crate::event::{FlowEvent, FlowState};
+use crate::progress::Progress;
+
+const TRANSITIONS: &str = "quipu_workflow_transitions_total";
+const STEP_SECONDS: &str = "quipu_workflow_step_seconds";
+const COMPENSATIONS: &str = "quipu_workflow_compensations_total";
+
+fn add(name: &'static str, flow: &str, label: &'static str, value: impl ToString, count: u64) {
+    counter!(name, "workflow" => flow.to_owned(), label => value.to_string()).increment(count);
+}
+
+/// Starts a flow's counters at 0, so that an alert sees their first increase.
+pub(crate) fn register(flow: &str) {
+    describe();
+    FlowState::ALL.iter().for_each(|state| add(TRANSITIONS, flow, "state", state, 0));
+    ["ok", "failed", "skipped"].iter().for_each(|it| add(COMPENSATIONS, flow, "result", it, 0));
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "the other events end no compensation")]
+pub(crate) fn count(flow: &str, before: &Progress, decision: &Decision) {
+    let mut state = (before.revision > 0).then_some(before.state);
+    for stored in &decision.events {
+        let result = match stored.event {
+            FlowEvent::StepCompensated { .. } => Some("ok"),
+            FlowEvent::CompensationFailed { .. } => Some("failed"),
+            FlowEvent::CompensationSkipped { .. } => Some("skipped"),
+            _ => None,
+        };
+        if let Some(result) = result {
+            add(COMPENSATIONS, flow, "result", result, 1);
+        }
+        if state.replace(stored.state) != Some(stored.state) || result == Some("failed") {
+            add(TRANSITIONS, flow, "state", stored.state, 1);
+        }
+    }
+    for (old, new) in before.steps.iter().zip(&decision.progress.steps) {
+        let (old, new) = (&old.status, &new.status);
+        if let (Some(start), None, Some(end)) = (old.started_at, old.ended_at, new.ended_at) {
+            histogram!(STEP_SECONDS, "workflow" => flow.to_owned(), "step" => new.id.clone())
+                .record(Duration::from_millis(end.get().abs_diff(start.get())));
+        }
+    }
+}
+
+/// Registers the description of each metric.
+pub fn describe() {
+    describe_counter!(
+        TRANSITIONS,
+        "Instances that entered a state, by workflow and state. One that stays in \
+         COMPENSATION_FAILED counts again each day."
+    );
+    describe_histogram!(
+        STEP_SECONDS,
+        "Time from the start of a step to its end, with all waits and retries, by workflow and step."
+    );
+    describe_counter!(
+        COMPENSATIONS,
+        "Compensations that ended, by workflow and result: ok, failed or skipped. A failed one \
+         counts again each day."
+    );
+}

@@ -1,0 +1,306 @@
+//! The state of an instance: the fold of its events.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use quipu_client::TimestampMs;
+use serde::Serialize;
+use serde_json::Value;
+
+use crate::definition::{Definition, Step, UndoFailed};
+use crate::event::{FlowEvent, FlowState, Known, Purpose, Scheduled};
+
+/// The state of a step.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum StepState {
+    /// It has not started.
+    #[default]
+    Pending,
+    /// It has an open task.
+    Running,
+    /// An attempt succeeded, its sleep ended, or its signal arrived.
+    Succeeded,
+    /// Its condition was false.
+    Skipped,
+    /// It gets no further attempt.
+    Failed,
+    /// The instance was cancelled or terminated while the step had an open task.
+    Cancelled,
+    /// Its compensation has an open task.
+    Compensating,
+    /// Its compensation succeeded.
+    Compensated,
+    /// Its compensation has no attempts left.
+    CompensationFailed,
+    /// An operator skipped its compensation.
+    CompensationSkipped,
+}
+
+impl fmt::Display for StepState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+/// One step of an instance.
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+pub struct StepStatus {
+    /// Its id.
+    pub id: String,
+    /// Its title.
+    pub name: Option<String>,
+    /// The id of the parallel step to which it belongs.
+    pub parent: Option<String>,
+    /// Its action, unless it sleeps or waits for a signal.
+    pub action: Option<String>,
+    /// Its state.
+    pub state: StepState,
+    /// The number of attempts that were scheduled, without those of its compensation.
+    pub attempts: u32,
+    /// The number of attempts that were scheduled for its compensation.
+    pub undo_attempts: u32,
+    /// The result of its action, or the data of its signal.
+    pub output: Option<Value>,
+    /// The last error of the step or of its compensation.
+    pub error: Option<String>,
+    /// When its first task was scheduled.
+    pub started_at: Option<TimestampMs>,
+    /// When it stopped running. Its compensation does not count.
+    pub ended_at: Option<TimestampMs>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct StepProgress {
+    pub(crate) status: StepStatus,
+    /// The revision of the task that the step waits for.
+    pub(crate) task: Option<u64>,
+    /// The revision at which each round of undoing started.
+    pub(crate) rounds: Vec<u64>,
+    /// The revision of the last event that reports an effect to undo, or 0.
+    effect_at: u64,
+    /// The effects that were reported before this revision are undone.
+    undone_at: u64,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Progress {
+    pub(crate) definition: Arc<Definition>,
+    pub(crate) version: u64,
+    pub(crate) revision: u64,
+    pub(crate) state: FlowState,
+    pub(crate) input: Value,
+    /// Why the instance stopped running its steps.
+    pub(crate) error: Option<String>,
+    pub(crate) failed_step: Option<usize>,
+    /// In the order of [`Definition::leaves`].
+    pub(crate) steps: Vec<StepProgress>,
+    /// By revision.
+    pub(crate) tasks: BTreeMap<u64, (Scheduled, Known)>,
+    /// The revision of the deadline or the reminder, if the state has one.
+    timer: Option<u64>,
+    /// Each signal's name and, until a step consumes it, its data.
+    pub(crate) signals: Vec<(String, Option<Value>)>,
+}
+
+impl Progress {
+    pub(crate) fn new(version: u64, definition: Arc<Definition>) -> Self {
+        let mut steps = Vec::new();
+        for outer in &definition.steps {
+            for step in outer.branches() {
+                let (id, name, action) = (step.id.clone(), step.name.clone(), step.action.clone());
+                let parent = outer.parallel.is_some().then(|| outer.id.clone());
+                let status = StepStatus { id, name, action, parent, ..StepStatus::default() };
+                steps.push(StepProgress { status, ..StepProgress::default() });
+            }
+        }
+        let (revision, input, error, failed_step, tasks, timer, signals) = Default::default();
+        let state = FlowState::Running;
+        Self {
+            definition,
+            version,
+            revision,
+            state,
+            input,
+            error,
+            failed_step,
+            steps,
+            tasks,
+            timer,
+            signals,
+        }
+    }
+
+    pub(crate) fn index(&self, step: Option<&str>) -> Option<usize> {
+        self.steps.iter().position(|it| Some(&*it.status.id) == step)
+    }
+
+    pub(crate) fn defined(&self, index: usize) -> &Step {
+        self.definition.leaves().nth(index).expect("each step is a leaf of the definition")
+    }
+
+    pub(crate) fn find(&self, state: StepState) -> Option<usize> {
+        self.steps.iter().position(|it| it.status.state == state)
+    }
+
+    /// The revisions of the tasks that the instance waits for. Those of steps are first.
+    pub(crate) fn wanted(&self) -> Vec<u64> {
+        self.steps.iter().filter_map(|it| it.task).chain(self.timer).collect()
+    }
+
+    pub(crate) fn outputs(&self) -> impl Iterator<Item = (String, Value)> {
+        self.steps.iter().filter_map(|it| Some((it.status.id.clone(), it.status.output.clone()?)))
+    }
+
+    /// The oldest signal that a step can consume.
+    pub(crate) fn signal_for(&self, index: usize) -> Option<usize> {
+        let wanted = self.defined(index).signal.as_ref()?;
+        self.signals.iter().position(|(name, data)| name == wanted && data.is_some())
+    }
+
+    /// The last step with an effect that is not undone.
+    pub(crate) fn next_to_undo(&self) -> Option<usize> {
+        (0..self.steps.len()).rfind(|&index| {
+            let step = &self.steps[index];
+            step.effect_at > step.undone_at && self.defined(index).compensation.is_some()
+        })
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other events are about a step")]
+    pub(crate) fn apply(&mut self, event: &FlowEvent, time: TimestampMs) {
+        self.revision += 1;
+        match event {
+            FlowEvent::FlowStarted { input, .. } => self.input = input.clone(),
+            FlowEvent::Task(task) => {
+                self.tasks.insert(self.revision, (task.clone(), Known::Nothing));
+                if task.step.is_none() {
+                    self.timer = Some(self.revision);
+                }
+            }
+            FlowEvent::SignalReceived { name, data } => {
+                self.signals.push((name.clone(), Some(data.clone())));
+            }
+            FlowEvent::CompensationStarted { error } => {
+                self.stop(FlowState::Compensating, error, time);
+            }
+            FlowEvent::FlowFailed { error } => self.stop(FlowState::Failed, error, time),
+            FlowEvent::FlowTerminated { reason } => {
+                self.stop(FlowState::Terminated, reason.as_deref().unwrap_or("terminated"), time);
+            }
+            FlowEvent::FlowCompleted => self.enter(FlowState::Completed),
+            FlowEvent::FlowCompensated => self.enter(FlowState::Compensated),
+            _ => {}
+        }
+        if let Some(index) = self.index(event.step()) {
+            self.apply_to_step(index, event, time);
+            let is_stuck = self.find(StepState::CompensationFailed).is_some();
+            match self.state {
+                FlowState::Compensating if is_stuck => self.enter(FlowState::CompensationFailed),
+                FlowState::CompensationFailed if !is_stuck => self.enter(FlowState::Compensating),
+                _ => {}
+            }
+        }
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other events have no step")]
+    fn apply_to_step(&mut self, index: usize, event: &FlowEvent, time: TimestampMs) {
+        let (signal, mut round) = (self.signal_for(index), 0);
+        if let Some((task, known)) = event.result()
+            && let Some(task) = self.tasks.get_mut(&task)
+        {
+            (task.1, round) = (known, task.0.round);
+            if task.0.purpose == Purpose::Run {
+                self.note_effect(index, known);
+            }
+        }
+        let step = &mut self.steps[index];
+        match event {
+            FlowEvent::Task(task) => step.wait_for(self.revision, task, time),
+            FlowEvent::AttemptFailed { error, .. } | FlowEvent::AttemptUnknown { error, .. }
+                if step.task == event.task() =>
+            {
+                step.status.error = Some(error.clone())
+            }
+            FlowEvent::StepSucceeded { output, .. } => step.succeed(output.clone(), time),
+            FlowEvent::SignalConsumed { .. } => {
+                let data = signal.and_then(|it| self.signals[it].1.take());
+                step.succeed(data.unwrap_or_default(), time);
+            }
+            FlowEvent::StepFailed { error, .. } => {
+                step.status.error = Some(error.clone());
+                step.end(StepState::Failed, time);
+            }
+            FlowEvent::StepSkipped { .. } => step.end(StepState::Skipped, time),
+            // A late result of an earlier round says nothing about the effects since then.
+            FlowEvent::StepCompensated { .. } if round == step.rounds.len() => {
+                step.undone_at = step.undone_at.max(step.rounds.last().copied().unwrap_or(0));
+                step.end(StepState::Compensated, time);
+            }
+            FlowEvent::CompensationFailed { .. } => step.end(StepState::CompensationFailed, time),
+            FlowEvent::CompensationRetried { .. } => step.status.state = StepState::Compensating,
+            FlowEvent::CompensationSkipped { .. } => {
+                step.undone_at = self.revision;
+                step.end(StepState::CompensationSkipped, time);
+            }
+            _ => {}
+        }
+    }
+
+    fn note_effect(&mut self, index: usize, known: Known) {
+        let (policy, step) = (self.definition.compensate_failed_step, &mut self.steps[index]);
+        let needs_undo = match known {
+            Known::Succeeded => true,
+            Known::Failed => policy == Some(UndoFailed::True),
+            Known::Nothing | Known::Presumed | Known::Unknown => {
+                policy != Some(UndoFailed::False) || step.status.output.is_some()
+            }
+        };
+        if needs_undo {
+            step.effect_at = self.revision;
+        }
+    }
+
+    /// Abandons the open tasks. A worker may be running them.
+    fn stop(&mut self, state: FlowState, error: &str, time: TimestampMs) {
+        self.error.get_or_insert_with(|| error.to_owned());
+        self.failed_step = self.failed_step.or_else(|| self.find(StepState::Failed));
+        while let Some(index) = self.steps.iter().position(|it| it.task.is_some()) {
+            self.note_effect(index, Known::Nothing);
+            self.steps[index].end(StepState::Cancelled, time);
+        }
+        self.enter(state);
+    }
+
+    const fn enter(&mut self, state: FlowState) {
+        (self.state, self.timer) = (state, None);
+    }
+}
+
+impl StepProgress {
+    fn wait_for(&mut self, revision: u64, task: &Scheduled, time: TimestampMs) {
+        self.task = Some(revision);
+        self.status.started_at.get_or_insert(time);
+        if task.purpose == Purpose::Undo {
+            self.status.state = StepState::Compensating;
+            self.status.undo_attempts += 1;
+            self.rounds.extend((task.round > self.rounds.len()).then_some(revision));
+        } else {
+            (self.status.state, self.status.attempts) = (StepState::Running, task.attempt);
+        }
+    }
+
+    /// The first output stays, because later steps may have used it.
+    fn succeed(&mut self, output: Value, time: TimestampMs) {
+        self.status.output.get_or_insert(output);
+        if self.rounds.is_empty() {
+            self.status.error = None;
+            self.end(StepState::Succeeded, time);
+        }
+    }
+
+    fn end(&mut self, state: StepState, time: TimestampMs) {
+        (self.status.state, self.task) = (state, None);
+        self.status.ended_at.get_or_insert(time);
+    }
+}

@@ -1,0 +1,307 @@
+//! Flows on the memory broker, with paused time.
+
+mod crashes;
+mod deployments;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use parking_lot::Mutex;
+use quipu_client::queue::{Locked, Receipt};
+use quipu_client::{ErrorCode, Start};
+use quipu_events::Bus;
+use quipu_worker::DeadLetterWriter;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use crate::FlowState::{Compensated, CompensationFailed, Completed, Failed, Terminated};
+use crate::{Filter, Flow, FlowState, Nack, Outcome, Running, State, Task, Verb, WaitReason};
+
+const DAY: Duration = Duration::from_hours(24);
+const STEPS: &str = "steps:
+- {id: a, action: a, compensation: un-a, attempts: 2}
+- {id: b, action: b, compensation: un-b, attempts: 2}
+- {id: c, action: c, compensation: un-c, attempts: 2}
+- {id: d, action: d}";
+
+#[derive(Clone)]
+struct Test {
+    flow: Flow,
+    calls: Arc<Mutex<Vec<Task>>>,
+}
+
+/// The input lists, for each action, what its first calls do. Further calls succeed.
+async fn scripted(task: Task, State(test): State<Test>) -> Result<Value, Nack> {
+    let earlier = test.calls.lock().iter().filter(|it| it.action == task.action).count();
+    test.calls.lock().push(task.clone());
+    match task.input[&task.action][earlier].as_str() {
+        Some("fail") => Err("no".into()),
+        Some("final") => Err(Nack::dead_letter("never")),
+        Some("tomorrow") => Err(Nack::retry_after(DAY, "closed")),
+        Some("defer") => Err(Nack::defer(DAY, "closed")),
+        Some("hang") => std::future::pending().await,
+        Some("large") => Ok(json!("x".repeat(70_000))),
+        Some(other) => panic!("{other}"),
+        None => Ok(json!({ "by": task.action })),
+    }
+}
+
+impl Test {
+    /// Applies a definition, and starts an instance with the key `1`.
+    async fn start(definition: &str, input: Value) -> Result<Self> {
+        let flow = Flow::new(&Bus::memory("test").topic_prefix("north"), "f");
+        flow.apply(&format!("flow: f\n{definition}")).await?;
+        flow.start(&input).key("1").tenant("north").await?;
+        Ok(Self { flow, calls: Arc::default() })
+    }
+
+    fn work(&self, actions: impl IntoIterator<Item = impl AsRef<str>>) -> Running {
+        let worker = self.flow.worker().state(self.clone());
+        actions.into_iter().fold(worker, |it, name| it.action(name.as_ref(), scripted)).start()
+    }
+
+    /// Runs a worker until the instance stops, and checks its state and all calls so far.
+    async fn ends(&self, state: FlowState, calls: &str) -> Result<()> {
+        let worker = self.work(self.flow.actions().await?);
+        let instance = self.flow.finished("f/1").await?;
+        let actual = Vec::from_iter(self.calls.lock().iter().map(|it| it.action.clone())).join(" ");
+        assert_eq!((instance.state, &*actual), (state, calls), "{instance:#?}");
+        Ok(worker.stop().await?)
+    }
+
+    async fn receive(&self, action: &str) -> Result<Locked> {
+        let queue = (self.flow.store().to_owned(), self.flow.queue(action));
+        Ok(self.flow.client().queues().receiver([queue]).receive(1, DAY).await?.remove(0))
+    }
+
+    async fn prepare(&self, locked: &Locked) -> quipu_client::Result<Option<Task>> {
+        self.flow.prepare(locked, &DeadLetterWriter::new(self.flow.client())?).await
+    }
+
+    async fn take(&self, action: &str) -> Result<(Task, Receipt)> {
+        let locked = self.receive(action).await?;
+        Ok((self.prepare(&locked).await?.unwrap(), locked.receipt))
+    }
+
+    async fn reason(&self, key: &str) -> Result<WaitReason> {
+        Ok(self.flow.get(key).await?.waits[0].reason)
+    }
+
+    async fn unsettled(&self) -> Result<u64> {
+        let queues = self.flow.client().queues().describe(None, None).await?;
+        Ok(queues.iter().map(|it| it.unsettled()).sum())
+    }
+}
+
+fn code<T>(result: quipu_client::Result<T>) -> Option<ErrorCode> {
+    result.err()?.code()
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_results_of_a_step_decide_what_is_undone() -> Result<()> {
+    let (always, never) = ("compensate_failed_step: true", "compensate_failed_step: false");
+    for (option, results, state, calls) in [
+        ("", "fail", Completed, "a b c c d"),
+        ("", "defer defer hang", Completed, "a b c c c c d"),
+        ("", "fail fail", Compensated, "a b c c un-b un-a"),
+        ("", "final", Compensated, "a b c un-b un-a"),
+        ("", "hang fail", Compensated, "a b c c un-c un-b un-a"),
+        ("", "panic fail", Compensated, "a b c c un-c un-b un-a"),
+        ("", "large", Compensated, "a b c un-c un-b un-a"),
+        (always, "final", Compensated, "a b c un-c un-b un-a"),
+        (never, "hang hang", Compensated, "a b c c un-b un-a"),
+        ("compensation: false", "final", Failed, "a b c"),
+        ("deadline: 1h", "tomorrow", Compensated, "a b c un-c un-b un-a"),
+        ("deadline: 2d", "tomorrow", Completed, "a b c c d"),
+    ] {
+        let input = json!({ "c": Vec::from_iter(results.split(' ')) });
+        let test = Test::start(&format!("{option}\n{STEPS}"), input).await?;
+        test.ends(state, calls).await?;
+        assert_eq!(test.unsettled().await?, 0, "{option} {results}");
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn attempts_share_a_key_and_an_undo_gets_that_key_and_the_output() -> Result<()> {
+    let test = Test::start(STEPS, json!({ "a": ["fail"], "b": ["final"] })).await?;
+    test.ends(Compensated, "a a b un-a").await?;
+    let [first, second, next, undo] = test.calls.lock().clone().try_into().unwrap();
+    assert_eq!((&second.effect_key, second.attempt), (&first.effect_key, 2));
+    assert!(next.effect_key != first.effect_key && undo.effect_key != first.effect_key);
+    let (effect_key, output) = (first.effect_key, Some(json!({ "by": "a" })));
+    assert_eq!(next.output::<Option<Value>>("a")?, output);
+    assert_eq!(undo.undo, Some(crate::Undo { effect_key, output }));
+    assert_eq!(undo.tenant.as_deref(), Some("north"));
+    let instance = test.flow.get("1").await?;
+    assert_eq!(instance.failed_step.as_deref(), Some("b"));
+    assert_eq!(instance.error.as_deref(), Some("step b failed: never"));
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_compensation_is_reported_daily_until_an_operator_acts() -> Result<()> {
+    for (verb, state, calls) in [
+        (Verb::Retry, Compensated, "a b c un-b un-b un-b un-b un-a"),
+        (Verb::Skip, Compensated, "a b c un-b un-b un-a"),
+        (Verb::Terminate { reason: None }, Terminated, "a b c un-b un-b"),
+    ] {
+        let input = json!({ "c": ["final"], "un-b": ["fail", "fail", "fail"] });
+        let test = Test::start(STEPS, input).await?;
+        test.ends(CompensationFailed, "a b c un-b un-b").await?;
+        assert_eq!(test.flow.get("1").await?.steps[1].undo_attempts, 2);
+        let _timers = test.work(["a"]);
+        sleep(DAY * 5 / 2).await;
+        let history = test.flow.get("1").await?.history;
+        assert_eq!(history.iter().filter(|it| it.event.name() == "CompensationFailed").count(), 3);
+        assert_eq!(test.reason("1").await?, WaitReason::Operator);
+        assert_eq!(code(test.flow.cancel("1").await), Some(ErrorCode::WrongFlowState));
+        for _ in 0..2 {
+            test.flow.send("1", verb.clone(), Some("once")).await?;
+        }
+        test.ends(state, calls).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_success_is_undone_again_with_a_new_key() -> Result<()> {
+    let test = Test::start(STEPS, json!({})).await?;
+    let (task, receipt) = test.take("a").await?;
+    test.flow.cancel("1").await?;
+    test.ends(Compensated, "un-a").await?;
+    for _ in 0..2 {
+        test.flow.report("1", &task.id, &receipt, Outcome::Succeeded(json!(7))).await?;
+        test.ends(Compensated, "un-a un-a").await?;
+    }
+    let [early, late] = test.calls.lock().clone().try_into().unwrap();
+    assert_ne!(early.effect_key, late.effect_key);
+    assert_eq!([early, late].map(|it| it.undo.unwrap().output), [None, Some(json!(7))]);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_instance_says_why_it_waits_and_a_day_without_workers_uses_no_attempt() -> Result<()> {
+    let test = Test::start("steps: [{id: a, action: a, attempts: 1}]", json!({})).await?;
+    let (flow, queues) = (&test.flow, test.flow.client().queues());
+    sleep(DAY).await;
+    assert_eq!(test.reason("1").await?, WaitReason::NoWorker);
+    let (_, receipt) = test.take("a").await?;
+    flow.start(&()).key("2").await?;
+    assert_eq!(test.reason("1").await?, WaitReason::Locked);
+    assert_eq!(test.reason("2").await?, WaitReason::WorkersBusy);
+    flow.terminate("2").await?;
+    queues.settle_one(receipt.defer(DAY)).await?;
+    assert_eq!(test.reason("1").await?, WaitReason::Deferred);
+    queues.reset(flow.store(), &flow.queue("a"), Start::Latest).await?;
+    assert_eq!(test.reason("1").await?, WaitReason::Lost);
+    queues.reset(flow.store(), &flow.queue("a"), Start::Earliest).await?;
+    test.ends(Completed, "a").await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_signal_is_kept_if_early_and_fails_its_step_if_late() -> Result<()> {
+    let steps = "steps:
+- {id: a, action: a, compensation: un-a}
+- {id: rest, sleep: 3d}
+- {id: review, signal: reviewed, timeout: 300d}
+- {id: b, action: b, if: outputs.review.ok}";
+    for (day, data, days, state, calls) in [
+        (1, Some(json!({ "ok": true })), 3, Completed, "a b"),
+        (5, Some(json!({ "ok": false })), 5, Completed, "a"),
+        (5, Some(json!({})), 5, Compensated, "a un-a"),
+        (5, None, 303, Compensated, "a un-a"),
+    ] {
+        let (test, begun) = (Test::start(steps, json!({})).await?, Instant::now());
+        let _worker = test.work(["a"]);
+        sleep(DAY * day).await;
+        let expected = if day < 3 { WaitReason::NotDue } else { WaitReason::Signal };
+        assert_eq!(test.reason("1").await?, expected);
+        if let Some(data) = data {
+            test.flow.signal("1", "reviewed", data).await?;
+        }
+        test.ends(state, calls).await?;
+        assert_eq!(begun.elapsed().as_secs(), days * DAY.as_secs());
+    }
+    Ok(())
+}
+
+/// Paused time passes in one jump per timer, so periodic timers make the tests of users slow.
+#[tokio::test(start_paused = true)]
+async fn an_idle_worker_has_no_periodic_timer() -> Result<()> {
+    let test = Test::start("steps: [{id: a, action: a}, {id: b, sleep: 3d}]", json!({})).await?;
+    test.ends(Completed, "a").await?;
+    let parks = tokio::runtime::Handle::current().metrics().worker_park_count(0);
+    assert!(parks < 500, "the runtime was idle {parks} times");
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn undoing_starts_when_all_parallel_steps_have_ended() -> Result<()> {
+    let steps = "steps:
+- {id: none, if: 'false', parallel: [{id: x, action: x}]}
+- id: both
+  parallel: [{id: a, action: a, compensation: un-a}, {id: b, action: b, compensation: un-b}]
+- {id: c, action: c}";
+    let failed = Outcome::Failed { error: "no".to_owned(), is_final: true };
+    for (outcome, state, calls) in
+        [(failed, Compensated, "a un-a"), (Outcome::Succeeded(json!(1)), Completed, "a c")]
+    {
+        let test = Test::start(steps, json!({})).await?;
+        let (task, receipt) = test.take("b").await?;
+        test.flow.report("1", &task.id, &receipt, outcome).await?;
+        assert_eq!(test.flow.get("1").await?.state, FlowState::Running);
+        test.ends(state, calls).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_repeated_start_and_bad_requests_have_no_effect() -> Result<()> {
+    use ErrorCode::{InstanceExists, InvalidFlow, UnknownFlow, UnknownInstance};
+    let steps = "steps: [{id: a, action: a}, {id: b, signal: go, timeout: 1d}]";
+    let flow = Test::start(steps, json!(1)).await?.flow;
+    assert_eq!(flow.start(&1).key("1").tenant("north").await?, "f/1");
+    assert_eq!(code(flow.start(&2).key("1").tenant("north").await), Some(InstanceExists));
+    assert_eq!(code(flow.start(&1).key("1").tenant("south").await), Some(InstanceExists));
+    assert_eq!(code(flow.start(&1).key("f/2").await), Some(InvalidFlow));
+    let [high, low] = ["[18446744073709551617]", "-9223372036854775809"].map(str::parse::<Value>);
+    for data in
+        [high?, low?, json!("x".repeat(65_536)), (0..127).fold(json!(1), |it, _| json!([it]))]
+    {
+        assert_eq!(code(flow.start(&data).key("2").await), Some(InvalidFlow));
+        assert_eq!(code(flow.signal("1", "go", data).await), Some(InvalidFlow));
+    }
+    assert_eq!(code(flow.signal("1", "og", ()).await), Some(InvalidFlow));
+    assert_eq!(code(flow.get("2").await), Some(UnknownInstance));
+    assert_eq!(code(Flow::new(&Bus::memory("test"), "g").start(&1).await), Some(UnknownFlow));
+    assert_eq!(flow.get("1").await?.history.len(), 2);
+    for count in 1..=101 {
+        assert_eq!(code(flow.signal("1", "go", ()).await), (count > 100).then_some(InvalidFlow));
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_listing_selects_by_the_last_event() -> Result<()> {
+    let test = Test::start("steps: [{id: a, signal: go, timeout: 9d}]", json!({})).await?;
+    for key in ["2", "3"] {
+        sleep(DAY).await;
+        test.flow.start(&()).key(key).await?;
+    }
+    sleep(DAY).await;
+    test.flow.signal("2", "go", ()).await?;
+    let all = Filter::default();
+    for (filter, keys) in [
+        (all, "231"),
+        (Filter { is_unfinished: true, ..all }, "31"),
+        (Filter { state: Some(Completed), ..all }, "2"),
+        (Filter { limit: 2, ..all }, "23"),
+    ] {
+        let listing = test.flow.list(filter).await?;
+        assert_eq!(String::from_iter(listing.instances.into_iter().map(|it| it.key)), keys);
+        assert_eq!(listing.is_truncated, filter.limit == 2);
+    }
+    Ok(())
+}

@@ -1,0 +1,72 @@
+//! Definitions, workers and formats that change while instances run.
+
+use quipu_client::NewRecord;
+use quipu_client::stream::Expected;
+
+use super::*;
+
+const OLD: &str = "steps: [{id: a, action: old}]";
+const NEW: &str = "flow: f\nsteps: [{id: a, action: new}, {id: b, action: added}]";
+
+#[tokio::test(start_paused = true)]
+async fn an_instance_keeps_its_version_and_names_the_action_that_a_release_dropped() -> Result<()> {
+    let test = Test::start(OLD, json!({})).await?;
+    let flow = &test.flow;
+    let _early = test.work(["new"]);
+    assert_eq!(code(flow.finished("1").await), Some(ErrorCode::InvalidFlow));
+    assert!(flow.apply(NEW).await?.warnings[0].starts_with("version 2 no longer has old,"));
+    assert!(!flow.apply(&format!("# the same\n{NEW}")).await?.is_new);
+    let _worker = test.work(["new", "added"]);
+    assert_eq!(flow.finished(&flow.start(&()).await?).await?.version, 2);
+    let error = flow.finished("1").await.unwrap_err().to_string();
+    assert!(error.contains("no worker polls for old, which version 2 no longer has"), "{error}");
+    flow.client().queues().delete(flow.store(), &flow.queue("old")).await?;
+    test.ends(Completed, "new added old").await?;
+    let restored = flow.apply(&format!("flow: f\n{OLD}")).await?;
+    assert!(restored.warnings[1].starts_with("version 3 restores version 1"));
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unreadable_input_fails_only_an_instance_of_the_workers_own_version() -> Result<()> {
+    let test = Test::start(OLD, json!("text")).await?;
+    let flow = &test.flow;
+    flow.apply(&format!("flow: f\ndescription: takes a number\n{OLD}")).await?;
+    let worker = flow.worker().action("old", |_: Task<u32>| async { Ok(()) }).start();
+    assert_eq!(flow.finished(&flow.start("text").await?).await?.state, Compensated);
+    worker.stop().await?;
+    assert_eq!(flow.get("1").await?.steps[0].attempts, 1);
+    test.ends(Completed, "old").await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_newer_event_defers_a_task_and_missing_history_dead_letters_it() -> Result<()> {
+    let test = Test::start(OLD, json!({})).await?;
+    let (client, store) = (test.flow.client(), test.flow.store());
+    let newer = NewRecord::new(store, r#"{"type":"FlowPaused","state":"RUNNING","version":1}"#);
+    client.streams().append(store, "1", Expected::Any, vec![newer]).await?;
+    assert_eq!(
+        code(test.prepare(&test.receive("old").await?).await),
+        Some(ErrorCode::LevelUnsupported)
+    );
+    let locked = test.receive("old").await?;
+    assert_eq!(locked.deliveries, 1);
+    client.admin().delete_records(store, locked.record.partition, Some(1)).await?;
+    assert_eq!((test.prepare(&locked).await?, test.unsettled().await?), (None, 0));
+    assert!(client.replay(&format!("{store}.dlq")).open().await?.next().await.is_some());
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_stored_events_are_those_of_the_format_page() -> Result<()> {
+    let test = Test::start(STEPS, json!({ "b": ["final"] })).await?;
+    test.ends(Compensated, "a b un-a").await?;
+    let id = test.flow.latest().await?.0.header_text("ce_id").unwrap().to_owned();
+    let page = include_str!("../../../../../docs/formats/flows.md").replace("019b…", &id);
+    let shown = page.lines().filter(|it| it.starts_with('{'));
+    let shown: Vec<Value> = shown.map(|it| it.parse().unwrap()).collect();
+    let records = test.flow.load("1").await?.records;
+    let stored: Vec<Value> = records.iter().map(|it| crate::event::decode(it).unwrap()).collect();
+    assert_eq!(stored, shown);
+    Ok(())
+}

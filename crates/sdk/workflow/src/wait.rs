@@ -1,0 +1,188 @@
+//! Why an instance waits.
+
+use std::fmt;
+
+use futures::future::join_all;
+use quipu_client::queue::{Handling, QueueDescription};
+use quipu_client::{Record, Result, TimestampMs};
+use serde::Serialize;
+
+use crate::definition::TIMER;
+use crate::event::{Purpose, Scheduled};
+use crate::flow::Flow;
+use crate::history::History;
+
+/// A queue has no worker if none has polled it for this long, and none holds a lock.
+const IDLE_MS_MAX: u64 = 2_000;
+
+/// A task that an instance waits for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Wait {
+    /// Its step, unless it is a timer of the whole instance.
+    pub step: Option<String>,
+    /// Its action.
+    pub action: String,
+    /// Why it has no result yet.
+    pub reason: WaitReason,
+    /// Its due time, if that is in the future.
+    pub until: Option<TimestampMs>,
+    /// The reason for people, and what to do.
+    pub message: String,
+}
+
+/// Why a task has no result yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum WaitReason {
+    /// No worker polls its queue.
+    NoWorker,
+    /// Its workers are running tasks.
+    WorkersBusy,
+    /// A worker is about to receive it.
+    Ready,
+    /// A worker has received it.
+    Locked,
+    /// A worker has returned it without a result.
+    Deferred,
+    /// It is a timer or a retry whose time has not come.
+    NotDue,
+    /// Its step waits for a signal.
+    Signal,
+    /// A compensation has failed.
+    Operator,
+    /// Its queue has reached the limit of waiting records.
+    QueueFull,
+    /// Its queue no longer has it.
+    Lost,
+    /// Its queue cannot be described.
+    Unknown,
+}
+
+impl fmt::Display for WaitReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+impl Flow {
+    pub(crate) async fn waits(&self, history: &History) -> Vec<Wait> {
+        join_all(history.progress.wanted().into_iter().map(|it| self.wait(history, it))).await
+    }
+
+    async fn wait(&self, history: &History, task: u64) -> Wait {
+        let progress = &history.progress;
+        let Scheduled { action, purpose, step, attempt, due, .. } = progress.tasks[&task].0.clone();
+        let until = due.filter(|due| *due > history.now() && purpose != Purpose::Reminder);
+        let (reason, message) = match purpose {
+            Purpose::Reminder => {
+                let text = "a compensation has failed: fix the cause and retry, or undo the step by hand and skip";
+                (WaitReason::Operator, text.to_owned())
+            }
+            _ if until.is_none() => {
+                let found = Box::pin(self.find_in_queue(&action, history.record(task))).await;
+                let unknown = |it| (WaitReason::Unknown, format!("cannot check the task: {it}"));
+                found.unwrap_or_else(unknown)
+            }
+            Purpose::Run | Purpose::Undo => {
+                (WaitReason::NotDue, format!("attempt {attempt} of {action} is not due yet"))
+            }
+            Purpose::Sleep => (WaitReason::NotDue, "the step sleeps".to_owned()),
+            Purpose::Deadline => (WaitReason::NotDue, "the deadline has not passed".to_owned()),
+            Purpose::Signal => {
+                let name = progress
+                    .index(step.as_deref())
+                    .and_then(|it| progress.defined(it).signal.as_deref());
+                (
+                    WaitReason::Signal,
+                    format!("the signal {} has not arrived", name.unwrap_or_default()),
+                )
+            }
+        };
+        Wait { step, action, reason, until, message }
+    }
+
+    /// Whether describing this queue, or any queue of the flow, would be denied and audited.
+    pub(crate) async fn is_hidden(&self, queue: Option<&str>) -> Result<bool> {
+        let all = self.client().queues().list(Some(self.store()), queue).await?;
+        let prefix = self.queue("");
+        Ok(all.iter().any(|it| it.is_state_hidden && it.name.starts_with(&prefix)))
+    }
+
+    async fn find_in_queue(&self, action: &str, task: &Record) -> Result<(WaitReason, String)> {
+        let (queues, store, name) = (self.client().queues(), self.store(), self.queue(action));
+        if self.is_hidden(Some(&name)).await? {
+            let text =
+                format!("{action} has no result yet; seeing why needs the permission join:{name}");
+            return Ok((WaitReason::Unknown, text));
+        }
+        let described = match queues.describe(Some(store), Some(&name)).await {
+            // A worker creates it again.
+            Err(error) if error.is_not_found() => return Ok(self.without_worker(action).await),
+            described => described?.remove(0),
+        };
+        if described.unavailable.contains(&task.partition) {
+            let text = format!("the leader of {store}/{} does not respond", task.partition);
+            return Ok((WaitReason::Unknown, text));
+        }
+        if queues.handling(&described.queue, task.partition, task.offset).await?
+            != Handling::Pending
+        {
+            let text = format!(
+                "the task has left its queue without a result: deliver it again with \
+                 `quipu queue reset {name} --topic {store} --to start`"
+            );
+            return Ok((WaitReason::Lost, text));
+        }
+        match with_worker(&described, action, task) {
+            Some(found) => Ok(found),
+            None => Ok(self.without_worker(action).await),
+        }
+    }
+
+    async fn without_worker(&self, action: &str) -> (WaitReason, String) {
+        let text = match self.definition().await {
+            Ok((version, latest)) if !latest.actions().contains(action) => format!(
+                "no worker polls for {action}, which version {version} no longer has, but this \
+                 instance keeps its version: add the action to a worker again"
+            ),
+            _ if action == TIMER => {
+                "a timer is due, but no worker polls: start any worker of the flow".to_owned()
+            }
+            _ => format!("no worker polls for {action}: start one that has this action"),
+        };
+        (WaitReason::NoWorker, text)
+    }
+}
+
+/// Why an unsettled task waits, unless its queue has no worker.
+fn with_worker(
+    queue: &QueueDescription,
+    action: &str,
+    task: &Record,
+) -> Option<(WaitReason, String)> {
+    let part = queue.partitions.iter().find(|it| it.partition == task.partition)?;
+    let is_admitted = task.offset < part.cursor;
+    // Only the oldest entries are listed, but the counts can leave a single possibility.
+    let entry = part.oldest.iter().find(|it| it.offset == task.offset);
+    let is =
+        |state: &str, others: u64| entry.map_or(is_admitted && others == 0, |it| it.state == state);
+    let is_polled = queue.partitions.iter().any(|it| it.idle_ms.is_some_and(|ms| ms < IDLE_MS_MAX));
+    let (locked, waiting) = (queue.sum(|it| it.locked), queue.sum(|it| it.ready + it.retrying));
+    Some(if is("locked", part.ready + part.retrying) {
+        let holder = entry.and_then(|it| it.holder.as_deref()).unwrap_or("a worker");
+        (WaitReason::Locked, format!("{holder} runs {action}; if it has died, its lock expires"))
+    } else if is("retrying", part.ready + part.locked) {
+        (WaitReason::Deferred, format!("a worker has deferred {action}: see its log"))
+    } else if part.is_full && !is_admitted {
+        let name = &queue.queue.name;
+        (WaitReason::QueueFull, format!("queue {name} is full until earlier tasks or timers end"))
+    } else if locked > 0 {
+        let text =
+            format!("the workers of {action} are busy with {locked} task(s), and {waiting} wait");
+        (WaitReason::WorkersBusy, text)
+    } else if is_polled {
+        (WaitReason::Ready, format!("a worker is about to receive {action}"))
+    } else {
+        return None;
+    })
+}
