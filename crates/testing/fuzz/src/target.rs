@@ -109,6 +109,7 @@ targets! {
     // Topic requests, from decoding to the metadata state machine.
     "topic_requests", t::topic_requests::run, t::topic_requests::seeds;
     // Names and patterns of a subscription.
+    "stream_index", t::stream_index::run, t::stream_index::seeds;
     "subscription", t::subscription::run, t::subscription::seeds;
     // Commands of the metadata group, decoded and applied.
     "metadata_commands", t::metadata_commands::run, t::metadata_commands::seeds;

@@ -42,5 +42,6 @@ pub(crate) mod shard_apply;
 mod shard_rig;
 pub(crate) mod shard_rows;
 pub(crate) mod shard_snapshot;
+pub(crate) mod stream_index;
 pub(crate) mod subscription;
 pub(crate) mod topic_requests;

@@ -57,6 +57,7 @@ mutations! {
     kafka_connection: 1_000,
     classic_group: 2_000,
     topic_requests: 2_000,
+    stream_index: 2_000,
     subscription: 2_000,
     metadata_commands: 1_500,
     metadata_state: 1_500,

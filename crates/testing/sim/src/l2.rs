@@ -11,7 +11,8 @@
 //!   offset commits.
 //! - There is no metadata group, and the simulator issues the producer ids. In every fourth seed,
 //!   `controller` declares and resets queues and moves partitions, the nodes learn of that late,
-//!   and `receiver` is a further application.
+//!   and `receiver` is a further application. In every eighth seed, `stream_client` uses a store
+//!   whose partitions move.
 //! - The checker consists of the modules `books`, which holds its state, and `rules`. It runs when
 //!   a command is first applied and when a client receives a response, and checks these properties:
 //!   - An acknowledged record is stored exactly once, at its offset.
@@ -25,6 +26,7 @@
 //!   - Only eligible records are deleted.
 //!   - Only the last lock settles a record of a queue, and an acked record is not delivered again.
 //!   - A partition keeps a queue for as long as the queue exists.
+//!   - The appends, conflicts and reads of each stream are linearizable.
 //!   - At the end of every run, all records are read, committed and acked.
 //! - Retention trusts a wall clock that has been wrong since its process started, which is a
 //!   documented limitation. The simulator therefore makes clocks jump only while a process runs.
@@ -44,6 +46,7 @@ mod producer;
 mod receiver;
 mod rules;
 mod run;
+mod stream_client;
 mod tap;
 mod trouble;
 mod way;

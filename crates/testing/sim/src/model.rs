@@ -64,6 +64,10 @@ impl Model {
                 Some(found) => found.append(id.term, batch),
                 None => Outcome::UnknownPartition,
             },
+            Command::AppendIf { partition, check, batch } => match self.partition(*partition) {
+                Some(found) => found.append_if(id.term, *check, batch),
+                None => Outcome::UnknownPartition,
+            },
             Command::Import { partition, by, log_start, batch } => {
                 let found = self.hosted(*partition).filter(|it| it.ownership.is_receiving(*by));
                 found.map_or(Outcome::Misplaced, |found| found.import(*log_start, batch))

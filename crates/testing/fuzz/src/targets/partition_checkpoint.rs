@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use quipu_partition::{Partition, PartitionCheckpoint, PartitionEnv};
+use quipu_partition::{Partition, PartitionCheckpoint, PartitionEnv, Slot, SlotCheck};
 use quipu_types::{LeaderEpoch, Offset, limits};
 
 use crate::input::{also_resealed, disk};
@@ -83,5 +83,9 @@ pub(crate) fn seeds() -> Vec<Seed> {
     partition.apply_to_queues(&super::queues::commands()[0]);
     let state = partition.checkpoint().expect("the disk has no faults");
     seeds.push(("ok-queues", state.encode().to_vec()));
+    let check = SlotCheck { slot: Slot::of("a"), checked_at: Offset::ZERO };
+    let applied = partition.apply_append_if(LeaderEpoch::new(1), check, &samples::batch(1, b"x"));
+    assert!(applied.expect("the disk has no faults").is_ok());
+    seeds.push(("ok-slots", partition.handover().encode().to_vec()));
     seeds
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quipu_partition::PartitionCheckpoint;
-use quipu_shard::{Bundle, Command, Outcome, PartitionConfig, PartitionControl};
+use quipu_shard::{Bundle, Command, Outcome, PartitionConfig, PartitionControl, Slot, SlotCheck};
 use quipu_types::{LeaderEpoch, MoveId, Offset, Progress, TimestampMs};
 
 use super::shard_rig::{apply, assert_survives, bundle, filled, open_partition};
@@ -58,6 +58,7 @@ fn is_within_bounds(bytes: &Bytes) -> bool {
             !command.is_ok_and(|command| !group_commands::is_within_limits(&command))
         }
         Command::Append { .. }
+        | Command::AppendIf { .. }
         | Command::Import { .. }
         | Command::Control(_)
         | Command::Queue { .. } => true,
@@ -101,12 +102,17 @@ pub(crate) fn seeds() -> Vec<Seed> {
         Command::Group(group_commands::commit("bert", 5).encode()),
     ]);
     let queues = super::queues::commands().map(|command| Command::Queue { partition, command });
+    let streams = [0, 0, 3].map(|at| {
+        let check = SlotCheck { slot: Slot::of("a"), checked_at: Offset::new(at) };
+        Command::AppendIf { partition, check, batch: samples::batch(3, b"x") }
+    });
     vec![
         ("ok-appends", all_joined(&[&appends])),
         ("ok-controls", all_joined(&[&controls, &appends])),
         ("ok-moves", all_joined(&[&moves, &appends])),
         ("ok-group", all_joined(&[&group, &appends])),
         ("ok-queues", all_joined(&[&appends, &bundle(queues.to_vec())])),
+        ("ok-streams", all_joined(&[&bundle(streams.to_vec())])),
         ("ok-open", all_joined(&[&at(vec![open_partition(5)]).encode()])),
         ("ok-nothing", all_joined(&[&at(Vec::new()).encode()])),
     ]

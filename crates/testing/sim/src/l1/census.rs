@@ -130,6 +130,16 @@ pub enum Event {
     SettledLate,
     /// A partition moved to another shard.
     Adopted,
+    /// An append to a stream was acknowledged.
+    StreamAppended,
+    /// A repeated append to a stream was recognised.
+    StreamDuplicate,
+    /// A stream was not at the expected revision.
+    StreamConflict,
+    /// A stream was read.
+    StreamRead,
+    /// Apply refused an append because its check was outdated.
+    SlotChanged,
 }
 
 /// Counts of events.

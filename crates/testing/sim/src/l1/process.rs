@@ -216,7 +216,9 @@ impl Process {
             scrub_interval: Duration::ZERO,
             duties: vec![groups.clone(), queues.clone()],
         };
-        let broker = Broker::start(Arc::clone(&node), Hosting::start(&node, env), groups, queues);
+        let index = broker_env.index(node.id);
+        let broker =
+            Broker::start(Arc::clone(&node), Hosting::start(&node, env), groups, queues, index);
         let routes = quipu_listener::routes(
             &quipu_broker::Gate::new(broker.clone(), Default::default(), Vec::new),
             Default::default(),

@@ -3,6 +3,7 @@
 mod groups;
 mod members;
 mod queues;
+mod streams;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
@@ -31,6 +32,7 @@ pub(super) struct Checker {
     commits: BTreeMap<u64, groups::Commit>,
     members: BTreeMap<String, members::MemberState>,
     queues: BTreeMap<queues::QueueKey, queues::QueueState>,
+    streams: BTreeMap<String, streams::History>,
 }
 
 /// A record that a producer has enqueued. Its value is its number, and numbers increase in the
@@ -77,6 +79,7 @@ impl Checker {
             commits: BTreeMap::new(),
             members: BTreeMap::new(),
             queues: BTreeMap::new(),
+            streams: BTreeMap::new(),
         }
     }
 

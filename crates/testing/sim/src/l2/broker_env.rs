@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
+use quipu_kv::{FaultHook, IndexLocation, SimTables};
 use quipu_metadata::topic_config::TopicConfig;
 use quipu_metadata::{
     Image, Images, Metadata, NodeRecord, NodeState, ShardRecord, TopicRecord, sim,
@@ -24,6 +25,8 @@ use crate::l1::ids::replica_on;
 use crate::l1::oracle::Watch;
 use crate::l1::run_context::RunContext;
 
+/// The store. It is not among the topics of the plan, which producers and groups use.
+pub(super) const STORE: TopicId = TopicId::from_bytes([9; 16]);
 /// The start time of every run. Unit: milliseconds since 1970.
 const BEGIN_MS: i64 = 1_700_000_000_000;
 /// How often a wall clock advances.
@@ -39,6 +42,7 @@ pub(crate) struct BrokerSimEnv {
     /// The current metadata. The images of the nodes lag behind it.
     pub(crate) latest: Images,
     lags: Mutex<Rng>,
+    indexes: Mutex<BTreeMap<NodeId, SimTables>>,
     checker: Arc<Mutex<Checker>>,
     context: RunContext,
     /// The error of each machine's wall clock.
@@ -69,7 +73,8 @@ impl BrokerSimEnv {
         }
         let checker = Arc::new(Mutex::new(checker));
         let (latest, lags) = (Images::default(), Mutex::new(Rng::seeded(plan.seed)));
-        let own = Self { plan, latest, lags, checker, context, walls: Mutex::new(walls) };
+        let (indexes, walls) = (Mutex::default(), Mutex::new(walls));
+        let own = Self { plan, latest, lags, indexes, checker, context, walls };
         sim::publish(&own.latest, &own.image());
         Arc::new(own)
     }
@@ -87,6 +92,21 @@ impl BrokerSimEnv {
                 metadata.catch_up_with_simulator();
             }
         }
+    }
+
+    /// The index of streams as a starting process finds it, with half of its unflushed writes.
+    pub(crate) fn index(&self, node: NodeId) -> IndexLocation {
+        let no_faults = || -> FaultHook { Arc::new(|_| Ok(())) };
+        let mut indexes = self.indexes.lock();
+        let index = indexes.entry(node).or_insert_with(|| SimTables::new(no_faults()));
+        *index = index.crash(index.unflushed() / 2, no_faults());
+        IndexLocation::Simulated(index.clone())
+    }
+
+    /// The partitions of the store, if there is one.
+    pub(super) fn store_partitions(&self) -> Vec<PartitionId> {
+        let indexes = (0..PARTITIONS).filter(|_| self.plan.has_store());
+        indexes.map(|at| PartitionId::new(STORE, PartitionIndex::new(at))).collect()
     }
 
     /// The checker's state.
@@ -190,12 +210,14 @@ impl BrokerSimEnv {
             members.rotate_left(at % nodes.len());
             image.insert_shard(*shard, ShardRecord::new(members, class));
         }
-        for (id, topic) in self.topics() {
+        let store = TopicPlan { name: "ledger", age_ms: None, bytes: None, segment_bytes: 6_000 };
+        for (id, topic) in self.topics().chain(self.plan.has_store().then_some((STORE, &store))) {
             let config = TopicConfig {
                 retention_ms: topic.age_ms,
                 retention_bytes: topic.bytes,
                 segment_bytes: topic.segment_bytes,
                 segment_ms: 2_000,
+                is_store: id == STORE,
                 ..TopicConfig::for_replication(class)
             };
             let partitions = shards.iter().cycle().copied();

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use quipu_metadata::PartitionMove;
 use quipu_runtime::Rng;
-use quipu_types::MoveId;
 use quipu_types::queue::QueueChange;
+use quipu_types::{MoveId, PartitionId};
 use tokio_util::sync::CancellationToken;
 
 use super::changes::{UNREAD, change, change_queue};
@@ -43,22 +43,32 @@ pub(super) async fn run(env: ClientEnv, mut rng: Rng, stop: CancellationToken) {
             return;
         }
         let partition = pick(&mut rng, &env.broker_env.all_partitions());
-        let from = latest.image().shard_of(partition);
-        let target = env.cluster_env.shards().find(|shard| Some(*shard) != from);
-        match target.filter(|_| one_in(&mut rng, 3)) {
-            Some(to) => change(latest, partition.topic, |topic, version| {
-                let moving = PartitionMove { id: MoveId::new(version), to };
-                topic.moves.entry(partition.index).or_insert(moving);
-            }),
-            None if one_in(&mut rng, 3) => {
-                change_queue(latest, partition.topic, QUEUES[1].0, reset)
-            }
-            None => {
-                // The next leader may find a queue in the partition that its image lacks.
-                change_queue(latest, partition.topic, UNREAD, reset);
-                tokio::time::sleep(SYNC_WAIT).await;
-                trouble.hand_over().await;
-            }
+        if one_in(&mut rng, 3) {
+            start_move(&env, partition);
+        } else if one_in(&mut rng, 3) {
+            change_queue(latest, partition.topic, QUEUES[1].0, reset);
+        } else {
+            // The next leader may find a queue in the partition that its image lacks.
+            change_queue(latest, partition.topic, UNREAD, reset);
+            tokio::time::sleep(SYNC_WAIT).await;
+            trouble.hand_over().await;
         }
     }
+}
+
+/// Moves the partitions of the store until cancelled.
+pub(super) async fn move_store(env: ClientEnv, mut rng: Rng, stop: CancellationToken) {
+    while !stop.is_cancelled() {
+        start_move(&env, pick(&mut rng, &env.broker_env.store_partitions()));
+        tokio::time::sleep(Duration::from_millis(rng.below(4 * PAUSE_MS))).await;
+    }
+}
+
+fn start_move(env: &ClientEnv, partition: PartitionId) {
+    let from = env.broker_env.latest.image().shard_of(partition);
+    let to = env.cluster_env.shards().find(|shard| Some(*shard) != from).expect("there are two");
+    change(&env.broker_env.latest, partition.topic, |topic, version| {
+        let moving = PartitionMove { id: MoveId::new(version), to };
+        topic.moves.entry(partition.index).or_insert(moving);
+    });
 }

@@ -66,6 +66,11 @@ impl Plan {
         self.seed % 4 == 3
     }
 
+    /// Whether there is also a store, whose partitions move.
+    pub(super) const fn has_store(&self) -> bool {
+        self.seed % 8 == 6
+    }
+
     pub(super) fn draw(seed: u64, rng: &mut Rng) -> Self {
         let cluster = cluster(rng);
         let is_limited = one_in(rng, 2);
@@ -84,7 +89,7 @@ impl Plan {
             retention_interval: Duration::from_millis(pick(rng, &[500, 1_500])),
             trouble_ms: pick(rng, &[1_500, 4_000]),
         };
-        if plan.has_queues() {
+        if plan.has_queues() || plan.has_store() {
             // A move needs a second shard, and slow members would only keep idle receivers running.
             plan.cluster.storage.shards = 2;
             plan.groups.iter_mut().for_each(|group| group.handle_ms = 20);

@@ -55,11 +55,17 @@ pub enum Plant {
     LockIsUnchecked,
     /// A leader creates and removes queues without confirming its metadata.
     SyncIsUnconfirmed,
+    /// Apply stores an append to a stream without checking its slot.
+    SlotIsUnchecked,
+    /// Snapshots and moves omit the slots of streams.
+    SlotsNotInstalled,
+    /// A stream is read without confirming leadership with a quorum.
+    StreamReadIsUnconfirmed,
 }
 
 impl Plant {
     /// The planted bugs that are detected within a few dozen seeds.
-    pub const QUICK: [Self; 23] = [
+    pub const QUICK: [Self; 26] = [
         Self::CommitsAreUnfenced,
         Self::EpochStays,
         Self::GrantedEarly,
@@ -83,6 +89,9 @@ impl Plant {
         Self::QueuesNotInstalled,
         Self::LockIsUnchecked,
         Self::SyncIsUnconfirmed,
+        Self::SlotIsUnchecked,
+        Self::SlotsNotInstalled,
+        Self::StreamReadIsUnconfirmed,
     ];
 
     /// The name in `quipu_failpoint_names::PLANTS`, if the bug is planted in product code.
@@ -110,6 +119,9 @@ impl Plant {
             Self::QueuesNotInstalled => Some("plant.queues.not-installed"),
             Self::LockIsUnchecked => Some("plant.queues.lock-unchecked"),
             Self::SyncIsUnconfirmed => Some("plant.queues.sync-unconfirmed"),
+            Self::SlotIsUnchecked => Some("plant.streams.slot-unchecked"),
+            Self::SlotsNotInstalled => Some("plant.streams.slots-not-installed"),
+            Self::StreamReadIsUnconfirmed => Some("plant.streams.read-unconfirmed"),
             Self::RetentionFollowsTheWall => None,
         }
     }

@@ -89,6 +89,13 @@ impl Watch for Rules {
                     checker.appended(*partition, base, batch)
                 }
             }
+            (Command::AppendIf { batch, .. }, Outcome::Appended(appended)) => {
+                checker.stream_appended(appended.base_offset.get(), batch)
+            }
+            (Command::AppendIf { check, .. }, Outcome::Refused(_)) => {
+                self.context.count(Event::SlotChanged, format_args!("{check:?} is outdated"));
+                Ok(())
+            }
             (Command::Control(PartitionControl::Trim { partition, .. }), Outcome::Trimmed(_)) => {
                 let (log_start, _) =
                     step.after.progress(*partition).expect("a trimmed partition is hosted");

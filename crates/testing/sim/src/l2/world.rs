@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use quipu_client::{Client, OutOfRange};
 use quipu_runtime::Rng;
 use quipu_types::PartitionId;
@@ -16,6 +17,7 @@ use super::network::Network;
 use super::offset_observer::OffsetObserver;
 use super::plan::{GroupPlan, Plan};
 use super::producer::Publisher;
+use super::stream_client::StreamClient;
 use super::trouble::Trouble;
 use super::way::ClientEnv;
 use super::{controller, receiver};
@@ -34,6 +36,7 @@ const READS_WITHIN: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Number of receivers per queue.
 const RECEIVERS: usize = 3;
+const STREAM_CLIENTS: usize = 6;
 
 /// A cluster and its clients, driven by one seed.
 pub(crate) struct World {
@@ -99,7 +102,7 @@ impl World {
 
     /// Waits until every partition is writable.
     async fn all_are_open(&self) {
-        let all = self.broker_env.all_partitions();
+        let all = [self.broker_env.all_partitions(), self.broker_env.store_partitions()].concat();
         let shards: Vec<_> = self.cluster.cluster_env.shards().collect();
         self.cluster
             .until("all partitions", || {
@@ -145,7 +148,16 @@ impl World {
         let mut writing = Vec::new();
         for number in 1..=self.broker_env.plan.producers {
             let producer = Publisher { env: self.env(), number, rng: self.draw() };
-            writing.push(producer.work(stop.clone()));
+            writing.push(producer.work(stop.clone()).boxed_local());
+        }
+        if self.broker_env.plan.has_store() {
+            writing
+                .push(controller::move_store(self.env(), self.draw(), stop.clone()).boxed_local());
+            for _ in 0..STREAM_CLIENTS {
+                writing.push(
+                    StreamClient::new(self.env(), self.draw()).work(stop.clone()).boxed_local(),
+                );
+            }
         }
         let cluster_env = self.cluster.cluster_env.clone();
         let hosts = Arc::clone(&self.cluster.hosts);
@@ -211,7 +223,8 @@ impl World {
             behind.collect::<Vec<_>>()
         };
         let latest = self.broker_env.latest.image();
-        let moving = self.broker_env.all_partitions().into_iter();
+        let moving =
+            self.broker_env.all_partitions().into_iter().chain(self.broker_env.store_partitions());
         let moving = moving.filter_map(|id| latest.move_of(id).map(|_| format!("{id} is moving")));
         let groups = self.broker_env.plan.groups.iter().flat_map(of);
         moving.chain(groups).chain(checker.unsettled(&latest)).collect()

@@ -1,8 +1,10 @@
 //! Models one partition as a list of batches.
 
+use std::collections::BTreeMap;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quipu_delivery::{Command, Queues};
-use quipu_partition::{Appended, PartitionHandle};
+use quipu_partition::{AppendRefused, Appended, PartitionHandle, SlotCheck};
 use quipu_shard::{Outcome, Ownership, Stage};
 use quipu_types::record::ValidatedBatch;
 use quipu_types::{LeaderEpoch, LogIndex, Offset, Progress, Term};
@@ -26,6 +28,7 @@ pub(super) struct PartitionModel {
     batches: Vec<(u64, u64, Bytes)>,
     producers: Producers,
     queues: Queues,
+    slots: BTreeMap<u32, u64>,
     pub(super) ownership: Ownership,
 }
 
@@ -39,6 +42,7 @@ impl PartitionModel {
             batches: Vec::new(),
             producers: Producers::default(),
             queues: Queues::default(),
+            slots: BTreeMap::new(),
             ownership: Ownership::default(),
         }
     }
@@ -88,6 +92,21 @@ impl PartitionModel {
         }
     }
 
+    pub(super) fn append_if(
+        &mut self,
+        term: Term,
+        check: SlotCheck,
+        batch: &ValidatedBatch,
+    ) -> Outcome {
+        let (slot, checked_at) = (check.slot.get(), check.checked_at.get());
+        if self.slots.get(&slot) > Some(&checked_at) || checked_at > self.high_watermark {
+            return Outcome::Refused(AppendRefused::SlotChanged);
+        }
+        let outcome = self.append(term, batch);
+        self.slots.insert(slot, self.high_watermark);
+        outcome
+    }
+
     pub(super) fn change_queues(&mut self, command: &Command) -> Outcome {
         Outcome::Queue(self.queues.apply(command, self.progress()).encode().into())
     }
@@ -108,7 +127,7 @@ impl PartitionModel {
     /// The state that a seal returns. Layout: `docs/formats/partition-checkpoint.md`.
     pub(super) fn state(&self) -> Bytes {
         let (end, has_queues) = (self.high_watermark, self.queues != Queues::default());
-        let mut bytes = vec![1 + u8::from(has_queues), 0, 0, 0];
+        let mut bytes = vec![1 + u8::from(has_queues || !self.slots.is_empty()), 0, 0, 0];
         bytes.put_uint(self.producers.count() as u64, 4);
         bytes.extend([self.log_start, end, end, 0, end].map(u64::to_be_bytes).concat());
         self.producers.encode(&mut bytes);
@@ -117,6 +136,14 @@ impl PartitionModel {
             bytes.put_u8(1);
             bytes.put_uint(queues.len() as u64, 4);
             bytes.extend(queues);
+        }
+        if !self.slots.is_empty() {
+            bytes.put_u8(2);
+            bytes.put_uint(12 * self.slots.len() as u64, 4);
+            for (slot, end) in &self.slots {
+                bytes.put_u32(*slot);
+                bytes.put_u64(*end);
+            }
         }
         bytes.put_u32(crc32c::crc32c(&bytes));
         bytes.into()
@@ -136,8 +163,14 @@ impl PartitionModel {
         self.high_watermark = end;
         let log = self.trim(Offset::new(start));
         self.producers = Producers::decode(producers, &mut fields);
-        if let Some(section) = fields.get(5..) {
-            self.queues = Queues::decode(section, log).expect("a model returned this state");
+        while let (Ok(kind), Ok(length)) = (fields.try_get_u8(), fields.try_get_u32()) {
+            let mut section = fields.copy_to_bytes(length as usize);
+            if kind == 1 {
+                self.queues = Queues::decode(&section, log).expect("a model returned this state");
+            } else {
+                let slots = (0..length / 12).map(|_| (section.get_u32(), section.get_u64()));
+                self.slots = slots.collect();
+            }
         }
         self.epoch_base += (after.get() + 1 - self.epoch(term).get()).max(0);
         self.ownership.stage = Stage::Open;

@@ -23,16 +23,45 @@ fn clients_are_given_what_they_are_promised() {
     );
 }
 
-/// Runs the first seeds that have queues.
-fn run_with_queues(seeds: u64) {
+/// Runs the first `seeds` of a series, in which each event must have its frequency per seed.
+fn run_series(seeds: u64, nth: fn(u64) -> u64, frequencies: &[(Event, u64)]) {
     let mut census = Census::default();
-    for seed in (0..seeds).map(|at| 4 * at + 3) {
+    for seed in (0..seeds).map(nth) {
         let run = run_seeds(program(), seed..seed + 1, 1, None, &|| {});
         census.merge(&run.unwrap_or_else(|failure| panic!("{failure}")));
     }
-    for (event, least) in [(Event::Settled, 100), (Event::SettledLate, 3), (Event::Adopted, 1)] {
+    for &(event, least) in frequencies {
         assert!(census.of(event) >= least * seeds, "{event:?} is too rare: {census}");
     }
+}
+
+fn run_with_queues(seeds: u64) {
+    let frequencies = [(Event::Settled, 100), (Event::SettledLate, 3), (Event::Adopted, 1)];
+    run_series(seeds, |at| 4 * at + 3, &frequencies);
+}
+
+fn run_with_store(seeds: u64, nth: fn(u64) -> u64) {
+    let frequencies = [
+        (Event::StreamAppended, 30),
+        (Event::StreamDuplicate, 5),
+        (Event::StreamConflict, 10),
+        (Event::StreamRead, 30),
+        (Event::SlotChanged, 1),
+        (Event::Adopted, 1),
+    ];
+    run_series(seeds, nth, &frequencies);
+}
+
+#[test]
+fn streams_are_linearizable() {
+    // These two seeds detect all planted defects of streams.
+    run_with_store(2, |at| 24 * at + 6);
+}
+
+#[test]
+#[ignore = "long: a wide range of seeds"]
+fn streams_are_linearizable_in_many_seeds() {
+    run_with_store(SEEDS, |at| 8 * at + 6);
 }
 
 #[test]

@@ -1,0 +1,21 @@
+//! Decodes the values of the index of streams.
+
+use bytes::Bytes;
+use quipu_node::Payload;
+use quipu_streams::row::{Coverage, EventRow};
+
+use crate::{Seed, Verdict};
+
+pub(crate) fn run(input: &[u8]) -> Verdict {
+    Verdict::when(decodes::<Coverage>(input) || decodes::<EventRow>(input))
+}
+
+fn decodes<T: Payload>(input: &[u8]) -> bool {
+    T::decode(Bytes::copy_from_slice(input))
+        .inspect(|row| assert_eq!(row.encode(), input))
+        .is_some()
+}
+
+pub(crate) fn seeds() -> Vec<Seed> {
+    vec![("ok-coverage", vec![1; 20]), ("ok-event", vec![1; 17])]
+}
