@@ -6,6 +6,7 @@ mod cluster;
 mod dlq;
 mod doctor;
 mod events;
+mod flow;
 mod group;
 mod issuer;
 mod local;
@@ -14,8 +15,10 @@ mod outbox;
 mod queue;
 mod quota;
 mod recover;
+mod rules;
 mod schema;
 mod security;
+mod stream;
 mod top;
 mod topic;
 mod trace;
@@ -37,6 +40,7 @@ pub use cluster::{
 pub use dlq::{DeadLetterArgs, DlqVerb};
 pub use doctor::DoctorArgs;
 pub use events::{BenchArgs, PubArgs, RangeArgs, ReplayArgs, SubArgs};
+pub use flow::{FlowVerb, InstanceId, InstancesArgs, StartArgs};
 pub use group::{GroupVerb, ResetArgs};
 pub use issuer::{IssuerArgs, IssuerVerb, UserGroupVerb};
 pub use local::{DevArgs, LocalNode, LocalVerb};
@@ -45,11 +49,13 @@ pub use outbox::OutboxVerb;
 pub use queue::{QueueName, QueueSettingArgs, QueueVerb};
 pub use quota::{QuotaLimitArgs, QuotaTargetArgs, QuotaVerb};
 pub use recover::RecoverArgs;
+pub use rules::{RulesRunArgs, RulesVerb};
 pub use schema::{SchemaFile, SchemaScope, SchemaVerb};
 pub use security::{
     AccessVerb, CaDir, CertVerb, Credentials, Deletion, IssueArgs, RoleVerb, Roles, TokenVerb,
     UserVerb,
 };
+pub use stream::{AppendArgs, StreamName, StreamVerb};
 pub use top::TopArgs;
 pub use topic::{PartitionVerb, PolicyVerb, ShardVerb, TopicVerb};
 pub use trace::{FindArgs, SearchArgs, TraceArgs};
@@ -125,7 +131,8 @@ pub struct Global {
 }
 
 /// Subcommands that appear in hints and connect to a cluster.
-const HINTED: [&str; 8] = ["cluster", "dlq", "doctor", "group", "node", "queue", "schema", "topic"];
+const HINTED: [&str; 9] =
+    ["cluster", "dlq", "doctor", "flow", "group", "node", "queue", "schema", "topic"];
 
 impl Global {
     /// Resolves `--servers` and `--context`, which both select a cluster. A flag on the command
@@ -215,12 +222,21 @@ pub enum Command {
     /// Manages queues, in which each record is locked, retried and acknowledged by itself.
     #[command(subcommand)]
     Queue(QueueVerb),
+    /// Appends to, reads and deletes the streams of an event store.
+    #[command(subcommand)]
+    Stream(StreamVerb),
+    /// Manages flows, which are sagas: steps that are undone in reverse order if one fails.
+    #[command(subcommand)]
+    Flow(FlowVerb),
     /// Shows dead letters (events that services failed to process) and sends them again.
     #[command(subcommand)]
     Dlq(DlqVerb),
     /// Publishes the events that services store in PostgreSQL together with their own changes.
     #[command(subcommand)]
     Outbox(OutboxVerb),
+    /// Turns events into further events and flows, by the rules in a YAML file.
+    #[command(subcommand)]
+    Rules(RulesVerb),
     /// Shows, upgrades and rebalances the cluster, and applies topics, policies, roles and users from
     /// a file.
     #[command(subcommand)]
@@ -276,7 +292,7 @@ pub enum Command {
     Sub(SubArgs),
     /// Prints a range of past events and stops at its end.
     #[command(
-        after_help = "Examples:\n  quipu replay fees --from @2026-01-01T00:00Z --until @2026-02-01T00:00Z\n  quipu replay fees --from @-1d --to-topic fees.north --filter office=north --dry-run"
+        after_help = "Examples:\n  quipu replay fees --from @2026-01-01T00:00Z --until @2026-02-01T00:00Z\n  quipu replay patients --tenant north --type PatientAdmitted\n  quipu replay fees --from @-1d --to-topic fees.north --filter office=north --dry-run"
     )]
     Replay(ReplayArgs),
     /// Shows the events with a correlation id as a tree of causes, and what each group and

@@ -9,6 +9,8 @@ mod quota_spec;
 mod topology;
 mod upgrade;
 
+pub(crate) use apply::read;
+
 use crate::args::{ClusterVerb, Format, Global, RollingArgs};
 use crate::confirm::confirm;
 use crate::output::optional;
@@ -172,8 +174,15 @@ mod tests {
         let found = quipu_testkit::document::blocks_in("yaml");
         // The Helm chart's values are checked by the chart's own test suite.
         for (place, block) in found.iter().filter(|(place, _)| !place.starts_with("deploy/helm/")) {
-            let error = super::topology::Topology::parse(&block.text).err();
-            assert_eq!(error.map(|error| error.to_string()), None, "{place}");
+            let text = &block.text;
+            let error = if text.starts_with("- ") {
+                quipu_workflow::rules::Rules::parse(text).err().map(|it| it.to_string())
+            } else if text.lines().any(|line| line.starts_with("flow:")) {
+                quipu_workflow::Definition::parse(text).err().map(|it| it.to_string())
+            } else {
+                super::topology::Topology::parse(text).err().map(|it| it.to_string())
+            };
+            assert_eq!(error, None, "{place}");
         }
         assert!(!found.is_empty());
     }

@@ -330,11 +330,12 @@ async fn show_one(global: &Global, printer: &Printer, letter: &DeadLetter) -> an
         })?),
         Format::Raw => printer.show(&letter.record).await.map(drop),
         Format::Table => output::line(&format!(
-            "{}  {source}  {}  group={} attempts={}  {error}{}",
+            "{}  {source}  {}  group={} attempts={} error-type={}  {error}{}",
             place(letter),
             optional(time(letter.failed_at)),
             letter.group.as_deref().unwrap_or("-"),
             optional(letter.attempts),
+            optional(letter.error_type.as_ref()),
             String::from_iter(metadata.iter().map(|(key, value)| format!("  {key}={value}"))),
         )),
     }

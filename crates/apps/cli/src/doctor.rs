@@ -18,6 +18,9 @@ use quipu_insight::doctor::builds::Builds;
 /// Checks the data directory of a stopped node. The flag asks for a read of every segment.
 pub type ExamineDir = fn(&Path, bool) -> anyhow::Result<Vec<Finding>>;
 
+/// How long the histories of flows are searched for failed compensations.
+const FLOWS_WAIT: std::time::Duration = std::time::Duration::from_secs(30);
+
 /// Runs the subcommand.
 pub fn run(global: &Global, args: &DoctorArgs, examine_dir: ExamineDir) -> anyhow::Result<()> {
     let mut findings = match &args.dir {
@@ -57,6 +60,10 @@ async fn examine(global: &Global, args: &DoctorArgs) -> anyhow::Result<Vec<Findi
                 responding.filter(|it| second.views.responses.contains_key(&it.node_id));
             let builds = Builds::collect(&admin, responding).await;
             findings.extend(nodes::mixed_builds(&second.views, &builds));
+            findings.extend(
+                quipu_insight::doctor::flows::findings(&client, &second.queues, FLOWS_WAIT).await,
+            );
+            findings.sort_by_key(|it| it.severity);
             Ok(findings)
         }
         (Err(error), _) | (_, Err(error)) if error.is_unavailable() => {

@@ -76,7 +76,7 @@ fn known_code(cause: &(dyn std::error::Error + 'static)) -> Option<u8> {
     let error = cause.downcast_ref::<quipu_client::Error>().or(redriven)?;
     Some(if error.is_denied() {
         DENIED
-    } else if error.is_not_found() {
+    } else if error.is_not_found() || error.code() == Some(ErrorCode::StreamDeleted) {
         NOT_FOUND
     } else if error.is_conflict() {
         CONFLICT
@@ -90,7 +90,7 @@ fn known_code(cause: &(dyn std::error::Error + 'static)) -> Option<u8> {
 }
 
 /// The errors by which a node rejects a name or a setting from the command line.
-const INVALID_ARGUMENTS: [ErrorCode; 15] = [
+const INVALID_ARGUMENTS: [ErrorCode; 20] = [
     ErrorCode::InvalidAcks,
     ErrorCode::InvalidTopicName,
     ErrorCode::InvalidPartitions,
@@ -106,4 +106,9 @@ const INVALID_ARGUMENTS: [ErrorCode; 15] = [
     ErrorCode::InvalidQueue,
     ErrorCode::InvalidDelay,
     ErrorCode::InvalidReceipt,
+    ErrorCode::InvalidStream,
+    ErrorCode::InvalidAppend,
+    ErrorCode::NotAStore,
+    ErrorCode::InvalidFlow,
+    ErrorCode::InvalidRules,
 ];

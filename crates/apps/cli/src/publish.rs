@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use bytes::Bytes;
 use futures::FutureExt;
+use futures::future::{BoxFuture, Either};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use quipu_client::{
     Client, Delivery, NewRecord, NewTopic, Producer, Receipt, RecordHeader, framework, stop_signal,
@@ -25,6 +26,7 @@ use crate::exit::{DENIED, FAILED, Failure, NOT_FOUND, code_of};
 use crate::{connect, output};
 
 mod account;
+pub(crate) mod appended;
 mod lines;
 mod queued;
 
@@ -45,7 +47,7 @@ pub fn run(global: &Global, args: PubArgs) -> anyhow::Result<()> {
     let why = "--handled-by waits for one event: give it as an argument";
     ensure!(args.handled_by.is_none() || value.is_some(), Failure::usage(why));
     connect::block_on(async {
-        let client = connect::client(global).await?;
+        let mut client = connect::client(global).await?;
         if args.create {
             create(&client, &args.topic).await?;
         }
@@ -54,6 +56,10 @@ pub fn run(global: &Global, args: PubArgs) -> anyhow::Result<()> {
         let topic = framework::topic(&client, &args.topic).await;
         if topic.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::Denied)) {
             Box::pin(check_permission(&client, &args.topic)).await?;
+        }
+        template.is_store = topic.as_ref().is_ok_and(|it| it.is_store);
+        if template.is_store {
+            client = Box::pin(store_client(global, &args)).await?;
         }
         if !args.no_encode {
             template.choose_schemas(&client).await?;
@@ -74,7 +80,10 @@ pub fn run(global: &Global, args: PubArgs) -> anyhow::Result<()> {
                 Box::pin(until_handled(global, &client, &producer, record, queue, wait)).await
             }
             (Some(record), None) => match producer.publish(record).await {
-                Ok(stored) => show(global, &stored, template.delay.as_ref()),
+                Ok(stored) => {
+                    template.note_duplicates(stored.is_duplicate.into());
+                    show(global, &stored, template.delay.as_ref())
+                }
                 Err(error) => Err(error.into()),
             },
             (None, _) => many(global, &producer, &template, args.file.as_deref()).await,
@@ -90,6 +99,18 @@ pub fn run(global: &Global, args: PubArgs) -> anyhow::Result<()> {
         producer.close(Duration::from_secs(10)).await?;
         Ok(())
     })
+}
+
+/// An append is a request of the client, to which the producer's settings do not apply.
+async fn store_client(global: &Global, args: &PubArgs) -> anyhow::Result<Client> {
+    let why =
+        "a store always waits for a quorum, and does not compress: omit --acks and --compression";
+    let is_plain = ["auto", "none"].contains(&args.compression.as_str());
+    ensure!(args.acks == "quorum" && is_plain, Failure::usage(why));
+    let why = "a tombstone does not delete a stream of a store: use `quipu stream delete`";
+    ensure!(!args.tombstone, Failure::usage(why));
+    let builder = crate::context::target(global)?.builder(connect::SERVICE);
+    Ok(builder.request_timeout(crate::start_point::duration(&args.timeout)?).connect().await?)
 }
 
 /// Fails if `publish` is denied. A denied lookup names only `describe`, which `publish` includes.
@@ -136,8 +157,10 @@ async fn create(client: &Client, name: &str) -> anyhow::Result<()> {
 }
 
 /// The topic, key and headers with which every event is published.
+#[derive(Default)]
 struct Template {
     topic: String,
+    is_store: bool,
     key: Option<Bytes>,
     partition: Option<u32>,
     key_field: Option<String>,
@@ -150,26 +173,15 @@ struct Template {
 
 impl Template {
     fn new(args: &PubArgs) -> anyhow::Result<Self> {
-        let headers = args
-            .headers
-            .iter()
-            .map(|header| {
-                let (name, value) = header
-                    .split_once('=')
-                    .ok_or_else(|| Failure::usage(format!("-H {header}: expected name=value")))?;
-                Ok(RecordHeader::new(name, Some(value.to_owned().into())))
-            })
-            .collect::<anyhow::Result<_>>()?;
         Ok(Self {
             topic: args.topic.clone(),
             key: args.key.clone().map(Bytes::from),
             partition: args.partition,
             key_field: args.key_field.clone(),
             value_field: args.value_field.clone(),
-            headers,
+            headers: headers(&args.headers)?,
             event_type: args.event_type.clone(),
-            encoder: Encoder::default(),
-            delay: None,
+            ..Self::default()
         })
     }
 
@@ -186,6 +198,15 @@ impl Template {
             );
         }
         Ok(())
+    }
+
+    fn note_duplicates(&self, count: u64) {
+        if self.is_store && count > 0 {
+            let events = output::counted(count, "event");
+            output::note(&format!(
+                "note: {events} had a known ce_id, which a stream stores only once"
+            ));
+        }
     }
 
     /// Builds the record for an input event.
@@ -219,6 +240,15 @@ impl Template {
         self.encoder.encode(&mut draft).map_err(failure)?;
         Ok(draft.into_record(&self.topic))
     }
+}
+
+fn headers(flags: &[String]) -> anyhow::Result<Vec<RecordHeader>> {
+    let header = |flag: &String| {
+        let invalid = || Failure::usage(format!("-H {flag}: expected name=value"));
+        let (name, value) = flag.split_once('=').ok_or_else(invalid)?;
+        Ok(RecordHeader::new(name, Some(value.to_owned().into())))
+    };
+    flags.iter().map(header).collect()
 }
 
 /// Adds the exit code, and the flag that helps.
@@ -342,8 +372,9 @@ async fn many(
 ) -> anyhow::Result<()> {
     let mut lines = Lines::open(file)?;
     let bar = progress(lines.bytes);
-    let mut shown = Ok(());
+    let (mut shown, mut duplicates) = (Ok(()), 0);
     let on_stored = &mut |receipt: &Receipt| {
+        duplicates += u64::from(receipt.is_duplicate);
         if template.delay.is_some() && shown.is_ok() {
             shown = bar.suspend(|| show(global, receipt, template.delay.as_ref()));
         }
@@ -361,10 +392,11 @@ async fn many(
         () = stop_signal() => return Err(sending.abandoned()),
     }
     bar.finish_and_clear();
-    let mut account = sending.account;
+    let Sending { mut account, .. } = { sending };
     if let Err(why) = end {
         account.end(why);
     }
+    template.note_duplicates(duplicates);
     let last = account.last.as_ref().map(document);
     let published = account.close()?;
     if template.delay.is_some() {
@@ -384,8 +416,8 @@ async fn many(
 struct Sending<'a> {
     producer: &'a Producer,
     on_stored: &'a mut dyn FnMut(&Receipt),
-    /// The deliveries of these lines, in line order.
-    waiting: VecDeque<Delivery>,
+    /// The deliveries of these lines, in line order, or the one append to a store.
+    waiting: VecDeque<Either<Delivery, BoxFuture<'a, quipu_client::Result<Receipt>>>>,
     account: LineOutcomes,
 }
 
@@ -413,8 +445,14 @@ impl Sending<'_> {
                 while self.waiting.len() >= DELIVERIES_IN_FLIGHT {
                     self.oldest().await;
                 }
-                let delivery = self.producer.enqueue(template.record(line)?).await?;
-                self.waiting.push_back(delivery);
+                let record = template.record(line)?;
+                if !template.is_store {
+                    self.waiting.push_back(Either::Left(self.producer.enqueue(record).await?));
+                } else if !self.account.is_over() {
+                    // The append is kept outside this future, so that its outcome is known after Ctrl-C.
+                    self.waiting.push_back(Either::Right(self.producer.publish(record).boxed()));
+                    self.oldest().await;
+                }
             }
             bar.inc(bytes);
         }

@@ -1,4 +1,4 @@
-//! `quipu replay --to-topic`: copies past events to another topic.
+//! `quipu replay`: prints past events, or copies them to another topic.
 
 use anyhow::Context;
 use indicatif::{ProgressBar, ProgressFinish};
@@ -14,8 +14,12 @@ use crate::{connect, output, start_point, subscribe};
 
 /// Runs `quipu replay`.
 pub fn run(global: &Global, args: ReplayArgs) -> anyhow::Result<()> {
-    let Some(target) = &args.to_topic else { return subscribe::replay(global, args.range) };
-    let count = connect::block_on(Box::pin(copy(global, &args, target)))?;
+    let filter = Filter::parse(&args.filters).map_err(|error| Failure::usage(error.to_string()))?;
+    let filter = filter.with_events(args.tenant.as_deref(), &args.types);
+    let Some(target) = &args.to_topic else {
+        return subscribe::replay(global, args.range, &filter);
+    };
+    let count = connect::block_on(Box::pin(copy(global, &args, filter, target)))?;
     let events = output::counted(count, "event");
     match global.output {
         Format::Json => output::json(
@@ -29,11 +33,15 @@ pub fn run(global: &Global, args: ReplayArgs) -> anyhow::Result<()> {
     }
 }
 
-async fn copy(global: &Global, args: &ReplayArgs, target: &str) -> anyhow::Result<u64> {
+async fn copy(
+    global: &Global,
+    args: &ReplayArgs,
+    filter: Filter,
+    target: &str,
+) -> anyhow::Result<u64> {
     let from = args.range.from.as_deref().map_or(Ok(Start::Earliest), start_point::start)?;
     let until = args.range.until.as_deref().map_or(Ok(End::Latest), start_point::end)?;
     anyhow::ensure!(until != End::Never, Failure::usage("--until never: a copy needs an end"));
-    let filter = Filter::parse(&args.filters).map_err(|error| Failure::usage(error.to_string()))?;
     let client = connect::client(global).await?;
     let mut extent = Extent::of(&client, &args.range.topic, &args.range.partitions).await?;
     // A relative start has moved since the first run, and may now be beyond the token.

@@ -11,6 +11,7 @@ use quipu_client::{
 };
 use quipu_insight::decode::{Decoded, Decoder, Form, Resolved};
 use quipu_insight::document::Document;
+use quipu_insight::filter::{Content, Filter};
 
 use crate::args::{Format, Global, RangeArgs, SubArgs};
 use crate::escape::{escaped, escaped_bytes};
@@ -29,13 +30,13 @@ pub fn run(global: &Global, args: SubArgs) -> anyhow::Result<()> {
     match (args.group, args.queue) {
         (_, Some(queue)) => queue::run(global, &args.range, &queue),
         (Some(group), None) => consume_as_group(global, args.range, &group),
-        (None, None) => print(global, args.range, Start::Latest, End::Never),
+        (None, None) => print(global, args.range, &Filter::default(), Start::Latest, End::Never),
     }
 }
 
 /// Prints a range of past events, by default everything up to the current end.
-pub fn replay(global: &Global, args: RangeArgs) -> anyhow::Result<()> {
-    print(global, args, Start::Earliest, End::Latest)
+pub fn replay(global: &Global, args: RangeArgs, filter: &Filter) -> anyhow::Result<()> {
+    print(global, args, filter, Start::Earliest, End::Latest)
 }
 
 /// Interval for checking how much of the printed output has been read.
@@ -142,7 +143,13 @@ async fn take(
     Ok(())
 }
 
-fn print(global: &Global, args: RangeArgs, start: Start, end: End) -> anyhow::Result<()> {
+fn print(
+    global: &Global,
+    args: RangeArgs,
+    filter: &Filter,
+    start: Start,
+    end: End,
+) -> anyhow::Result<()> {
     if args.topic.contains('*') {
         let text = format!("only a group reads a pattern: quipu sub '{}' --group NAME", args.topic);
         return Err(Failure::usage(text));
@@ -174,8 +181,14 @@ fn print(global: &Global, args: RangeArgs, start: Start, end: End) -> anyhow::Re
                     damages += 1;
                 }
                 record => {
-                    printer.show(&record?).await?;
-                    left -= 1;
+                    let record = record?;
+                    if filter.is_empty()
+                        || filter
+                            .selects(&Content::new(&record, &printer.schemas(&record).await))?
+                    {
+                        printer.show(&record).await?;
+                        left -= 1;
+                    }
                 }
             }
         }

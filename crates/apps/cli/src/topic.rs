@@ -9,7 +9,7 @@ use indicatif::HumanBytes;
 use quipu_client::{Admin, Alias, GrownTopic, NewTopic, TopicChange, TopicDescription};
 use quipu_insight::doctor::finding::named;
 use quipu_insight::{leaders, queues};
-use quipu_types::ErrorCode;
+use quipu_types::{ErrorCode, stream};
 use serde::Serialize;
 
 use crate::args::{Format, Global, TopicVerb};
@@ -143,6 +143,7 @@ async fn create(
     if_not_exists: bool,
 ) -> anyhow::Result<()> {
     let (name, is_dry) = (topic.name.clone(), topic.validate_only);
+    let is_store = topic.config.get(stream::SETTING).is_some_and(|it| it == "on");
     match admin.create_topic(topic).await.inspect(approval::warn) {
         Ok(valid) if is_dry => {
             output::note(&format!("topic {name} could be created"));
@@ -154,6 +155,10 @@ async fn create(
         }
         Ok(created) => describe(global, admin, created).await,
         Err(error) if if_not_exists && error.code() == Some(ErrorCode::TopicExists) => {
+            if is_store && !admin.describe_topic(&name).await?.is_store() {
+                let why = "a plain topic cannot become a store, so choose another name";
+                return Err(anyhow::Error::from(error).context(why));
+            }
             output::note(&format!("topic {name} already exists"));
             if global.output == Format::Table {
                 return Ok(());
@@ -228,6 +233,11 @@ async fn describe(
         topic.name, topic.topic_id, topic.replication
     ))?;
     approval::line(&topic).map_or(Ok(()), |line| output::line(&line))?;
+    if topic.is_store() {
+        output::line(
+            "an event store: each key is a stream, which `quipu stream` appends to and reads",
+        )?;
+    }
     let partitions = topic.partitions.iter().map(|partition| {
         vec![
             partition.index.to_string(),

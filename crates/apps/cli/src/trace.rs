@@ -77,7 +77,7 @@ pub(crate) fn checked(id: String) -> anyhow::Result<String> {
 }
 
 /// The time that `--since` names. `None` means no limit.
-fn since(text: &str, now: TimestampMs) -> anyhow::Result<Option<TimestampMs>> {
+pub(crate) fn since(text: &str, now: TimestampMs) -> anyhow::Result<Option<TimestampMs>> {
     if text == "all" {
         return Ok(None);
     }

@@ -29,7 +29,7 @@ impl<'r> Content<'r> {
     /// An object that looks like [`Content::Bytes`] is rendered as text.
     pub(crate) fn of(bytes: &'r [u8]) -> Self {
         let json = structured(bytes).filter(|json| only_hex(json).is_none());
-        let json = json.and_then(|json| RawValue::from_string(json).ok());
+        let json = json.and_then(embedded);
         json.map_or_else(|| Self::plain(bytes), Self::Json)
     }
 
@@ -51,6 +51,28 @@ impl<'r> Content<'r> {
         }
         Ok(Some(json.to_owned().into()))
     }
+}
+
+/// JSON as a part of a document, unless its depth or a number is beyond the limits of common
+/// parsers, which would then reject a whole page of documents.
+pub(crate) fn embedded(json: String) -> Option<Box<RawValue>> {
+    const DEPTH_MAX: usize = 120;
+    const DIGITS_MAX: usize = 308;
+    let (mut depth, mut digits, mut is_text, mut bytes) = (0_usize, 0, false, json.bytes());
+    while let Some(byte) = bytes.next() {
+        digits = if !is_text && byte.is_ascii_digit() { digits + 1 } else { 0 };
+        match byte {
+            b'\\' => _ = bytes.next(),
+            b'"' => is_text = !is_text,
+            b'[' | b'{' if !is_text => depth += 1,
+            b']' | b'}' if !is_text => depth = depth.checked_sub(1)?,
+            _ => {}
+        }
+        if depth > DEPTH_MAX || digits > DIGITS_MAX {
+            return None;
+        }
+    }
+    RawValue::from_string(json).ok()
 }
 
 /// A JSON object or array, on one line.
@@ -92,6 +114,11 @@ mod tests {
         assert_eq!(shown(&[0xff, 0]), r#"{"hex":"ff00"}"#);
         assert_eq!(shown(br#"{"hex":"ff00"}"#), r#""{\"hex\":\"ff00\"}""#);
         assert_eq!(shown(b"[\"a\nb\"]"), r#""[\"a\nb\"]""#, "invalid JSON stays text");
+        for json in ["[".repeat(2000) + &"]".repeat(2000), format!("[{}]", "9".repeat(5000))] {
+            assert_eq!(shown(json.as_bytes()), format!("{json:?}"));
+            let quoted = format!(r#"["\"{json}"]"#);
+            assert_eq!(shown(quoted.as_bytes()), quoted);
+        }
         let key = Content::plain(b"12e3");
         assert_eq!(
             serde_json::to_string(&key).expect("the content can be serialized"),

@@ -3,6 +3,7 @@
 pub mod builds;
 pub mod cluster;
 pub mod finding;
+pub mod flows;
 pub mod groups;
 pub mod nodes;
 pub mod queues;

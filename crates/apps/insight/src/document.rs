@@ -7,8 +7,8 @@ use quipu_client::{Record, RecordHeader, TimestampMs};
 use serde::Serialize;
 use serde_json::value::RawValue;
 
-use crate::content::Content;
 pub use crate::content::hex;
+use crate::content::{Content, embedded};
 use crate::decode::{Decoded, Form, Resolved};
 use crate::named::Named;
 pub use draft::{Draft, InvalidDocument, timestamp};
@@ -28,6 +28,8 @@ pub struct Document<'r> {
     partition: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
     offset: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    revision: Option<u64>,
     timestamp: String,
     key: Option<Content<'r>>,
     value: Option<Content<'r>>,
@@ -57,6 +59,7 @@ impl<'r> Document<'r> {
             topic: &record.topic,
             partition: record.partition,
             offset: Some(record.offset),
+            revision: record.revision(),
             timestamp: time(record.timestamp),
             key: record.key.as_deref().map(Content::plain),
             value: record.value.as_deref().map(Content::of),
@@ -69,8 +72,13 @@ impl<'r> Document<'r> {
     /// Like [`Self::of`], and also decodes a key or a value that names a schema.
     pub fn decoded(record: &'r Record, schemas: &Resolved) -> Self {
         let fields = |Decoded { form, text, schema_error }| match form {
-            Form::Schema { id, .. } => (RawValue::from_string(text).ok(), Some(id), None),
-            Form::Json => (RawValue::from_string(text).ok(), None, schema_error),
+            Form::Schema { id, .. } => {
+                let json = embedded(text);
+                let why = "the JSON is nested too deeply, or a number has too many digits";
+                let error = json.is_none().then(|| why.to_owned());
+                (json, Some(id), error)
+            }
+            Form::Json => (embedded(text), None, schema_error),
             Form::Text | Form::Hex => (None, None, schema_error),
         };
         let mut it = Self::of(record);

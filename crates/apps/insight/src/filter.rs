@@ -4,6 +4,8 @@ use std::cmp::Ordering;
 
 use quipu_client::{Error, Record, Result};
 use quipu_events::{AnyEvent, Meta, has_envelope};
+use quipu_types::dead_letters::{origin, origin_topic};
+use quipu_worker::REDRIVE_ORIGIN;
 
 use crate::decode::{Decoded, Form, Resolved};
 use crate::json::{DEPTH_MAX, Json};
@@ -56,6 +58,17 @@ impl<'r> Content<'r> {
         }
     }
 
+    fn is_event(&self, tenant: Option<&str>, types: &[String]) -> bool {
+        let (record, mut has_type) = (self.record, types.is_empty());
+        self.at("type", &mut |found, _| has_type |= types.iter().any(|it| it == found));
+        let is_tenant = |wanted| {
+            record.header_text("ce_tenant") == Some(wanted)
+                || self.envelope().is_some_and(|it| it.tenant.as_deref() == Some(wanted))
+        };
+        let first = record.header_text(REDRIVE_ORIGIN).map(origin_topic);
+        has_type && tenant.is_none_or(is_tenant) && first != Some(&*record.topic)
+    }
+
     /// `wanted` is in lower case.
     fn contains(&self, wanted: &str) -> bool {
         let has = |text: &str| text.to_lowercase().contains(wanted);
@@ -77,6 +90,7 @@ pub struct Filter(Vec<Term>);
 #[derive(Clone, Debug)]
 enum Term {
     Text(String),
+    Event { tenant: Option<String>, types: Vec<String> },
     Condition { path: String, order: Ordering, is_negated: bool, value: String },
 }
 
@@ -93,20 +107,47 @@ impl Filter {
         terms.iter().map(|term| Term::parse(term.trim())).collect::<Result<_>>().map(Self)
     }
 
+    /// Also requires a tenant and one of the types, as far as they are given. An event then matches
+    /// only once, even if it was redriven.
+    #[must_use]
+    pub fn with_events(mut self, tenant: Option<&str>, types: &[String]) -> Self {
+        if tenant.is_some() || !types.is_empty() {
+            let types = types.iter().map(|it| it.trim().to_owned()).collect();
+            self.0.push(Term::Event { tenant: tenant.map(str::to_owned), types });
+        }
+        self
+    }
+
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Why [`Self::matches`] cannot judge a record: it needs a value that could not be decoded.
     pub fn obstacle<'c>(&self, content: &'c Content<'_>) -> Option<&'c str> {
-        let needs_value = |term: &Term| !matches!(term, Term::Condition { path, .. } if path == "key" || path == "type" || path.starts_with("header."));
+        let needs_value = |term: &Term| match term {
+            Term::Text(_) => true,
+            Term::Event { .. } => false,
+            Term::Condition { path, .. } => {
+                path != "key" && path != "type" && !path.starts_with("header.")
+            }
+        };
         let why = content.value.as_ref()?.schema_error.as_deref();
         why.filter(|_| content.json().is_none() && self.0.iter().any(needs_value))
+    }
+
+    /// Like [`Self::matches`], but an obstacle is an error.
+    pub fn selects(&self, content: &Content<'_>) -> Result<bool> {
+        let Some(why) = self.obstacle(content) else { return Ok(self.matches(content)) };
+        Err(Error::invalid(format!(
+            "cannot filter {} by its value ({why}): retry, leave it out of the range, or filter by key, type or header",
+            origin(&content.record.topic, content.record.partition, content.record.offset)
+        )))
     }
 
     pub fn matches(&self, content: &Content<'_>) -> bool {
         self.0.iter().all(|term| match term {
             Term::Text(text) => content.contains(text),
+            Term::Event { tenant, types } => content.is_event(tenant.as_deref(), types),
             Term::Condition { path, order, is_negated, value } => {
                 let mut holds = false;
                 content.at(path, &mut |found, is_string| {

@@ -7,6 +7,7 @@ pub mod diff;
 pub mod doctor;
 pub mod extent;
 pub mod filter;
+pub mod flows;
 pub mod groups;
 pub mod json;
 pub mod leaders;

@@ -3,6 +3,7 @@
 
 use quipu_client::{Client, Error, NewRecord, Producer, Record, Result, framework};
 use quipu_types::dead_letters::origin;
+use quipu_types::stream::{DELETED_HEADER, REVISION_HEADER};
 use tokio::time::Instant;
 
 use crate::decode::Decoder;
@@ -26,7 +27,7 @@ pub struct Replay {
 }
 
 impl Replay {
-    /// Fails if the target is missing, or is the source.
+    /// Fails if the target is missing, the source, or a store.
     pub async fn new(
         client: &Client,
         decoder: Decoder,
@@ -38,6 +39,12 @@ impl Replay {
         if target.name == extent.topic {
             return Err(Error::invalid(format!(
                 "topic {:?} is both source and target: choose another target, or reset a group to make it read the events again",
+                target.name
+            )));
+        }
+        if target.is_store {
+            return Err(Error::invalid(format!(
+                "topic {:?} is a store, whose streams must not get copies: choose a plain topic",
                 target.name
             )));
         }
@@ -75,14 +82,7 @@ impl Replay {
         let (schemas, mut matches) = (Box::pin(self.decoder.resolve(&records)).await, Vec::new());
         for record in records {
             let (partition, next) = (record.partition, record.offset + 1);
-            let content = Content::new(&record, &schemas);
-            if let Some(why) = self.filter.obstacle(&content) {
-                return Err(Error::invalid(format!(
-                    "cannot filter {} by its value ({why}): retry, leave it out of the range, or filter by key, type or header",
-                    origin(&record.topic, partition, record.offset)
-                )));
-            }
-            if self.filter.matches(&content) {
+            if self.filter.selects(&Content::new(&record, &schemas))? {
                 matches.push(record);
             }
             if matches.len() == count || begun.elapsed() >= 2 * STEP_TIME {
@@ -98,7 +98,7 @@ impl Replay {
     fn copy_of(&self, record: Record) -> NewRecord {
         let Record { topic, partition, offset, key, value, mut headers, .. } = record;
         let origin = origin(&topic, partition, offset);
-        headers.retain(|header| header.key() != HEADER);
+        headers.retain(|header| ![HEADER, REVISION_HEADER, DELETED_HEADER].contains(&header.key()));
         // Records without a key keep their order only if they stay together.
         let partition = key.is_none().then(|| partition % self.target.partitions());
         NewRecord {

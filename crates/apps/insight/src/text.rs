@@ -7,6 +7,13 @@ pub fn counted(count: impl ToString, noun: &str) -> String {
     format!("{count} {noun}{plural}")
 }
 
+/// The first characters of a text.
+pub fn cut(text: &str, chars: usize) -> String {
+    text.char_indices()
+        .nth(chars)
+        .map_or_else(|| text.to_owned(), |(at, _)| format!("{}…", &text[..at]))
+}
+
 /// A size with a binary unit, such as `1.50 GiB`.
 pub fn bytes(count: u64) -> String {
     let power = count.max(1).ilog(1024);

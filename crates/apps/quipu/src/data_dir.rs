@@ -49,7 +49,7 @@ pub(crate) fn examine(dir: &Path, reads_all: bool) -> anyhow::Result<Vec<Finding
         }
     }
     // Check each subdirectory too, because a subdirectory on its own disk has its own quarantine.
-    for place in ["", "journal", "partitions", "meta", "snapshots"] {
+    for place in ["", "journal", "partitions", "meta", "index", "snapshots"] {
         quarantine(&*disk, &dir.join(place).join("quarantine"), &mut found);
     }
     journal(&*disk, &dir.join("journal"), &mut found);

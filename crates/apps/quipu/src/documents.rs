@@ -149,6 +149,7 @@ fn rust_that_is_shown_is_compiled() {
     let tested = concat!(
         include_str!("../../../sdk/client/src/lib.rs"),
         include_str!("../../../sdk/events/src/lib.rs"),
+        include_str!("../../../sdk/workflow/src/lib.rs"),
         include_str!("../../outbox/src/lib.rs")
     );
     for (place, block) in blocks_in("rust") {

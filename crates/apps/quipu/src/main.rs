@@ -67,9 +67,12 @@ fn run(invocation: Invocation) -> ExitCode {
         Command::Schema(verb) => schema::run(&global, verb),
         Command::Catalog(verb) => catalog::run(&global, verb),
         Command::Queue(verb) => queue::run(&global, verb),
+        Command::Stream(verb) => quipu_cli::stream::run(&global, verb),
+        Command::Flow(verb) => quipu_cli::flow::run(&global, verb),
         Command::Group(verb) => group::run(&global, verb),
         Command::Dlq(verb) => dlq::run(&global, verb),
         Command::Outbox(verb) => quipu_cli::outbox::run(&global, verb),
+        Command::Rules(verb) => quipu_cli::rules::run(&global, verb),
         Command::Cluster(verb) => {
             cluster::run(&global, verb, |it| Box::pin(local::rolling_restart(it)))
         }

@@ -29,11 +29,14 @@ pub(crate) fn run() -> anyhow::Result<()> {
     output::lines("\n## Services that link the client crate\n")?;
     output::lines(
         "These metrics go to the recorder of the `metrics` crate that the service installs. Every \
-         series has the label `service`, with the name that the client was built with.\n",
+         series, except those of flows, has the label `service`, \
+         with the name that the client was built with.\n",
     )?;
     table(|| {
         quipu_client::describe_metrics();
         quipu_worker::describe_metrics();
+        quipu_workflow::describe_metrics();
+        quipu_workflow::rules::describe_metrics();
     })
 }
 

@@ -87,6 +87,7 @@ pub struct ApplyArgs {
     pub dry_run: bool,
     /// Delete the topics, policies and settings that the file does not list. Queues are deleted
     /// only from topics that have `queues:`.
+    /// The stores and queues of flows are kept.
     #[arg(long)]
     pub prune: bool,
     /// Do not ask for confirmation.

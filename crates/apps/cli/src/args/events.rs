@@ -21,6 +21,7 @@ pub struct PubArgs {
     #[arg(long = "type", value_name = "TYPE", conflicts_with = "tombstone")]
     pub event_type: Option<String>,
     /// Key of every event. Events with the same key go to the same partition and stay in order.
+    /// In a store, the key is the stream.
     #[arg(short, long)]
     pub key: Option<String>,
     /// Publish to this partition, whatever the key. Use it for the tombstone of a key that was
@@ -100,10 +101,16 @@ pub struct ReplayArgs {
     /// header quipu-replay with the position of its original.
     #[arg(long, value_name = "TOPIC", conflicts_with = "count")]
     pub to_topic: Option<String>,
-    /// Copy only events that contain this text, or for which a condition such as office=north,
+    /// Only events that contain this text, or for which a condition such as office=north,
     /// key!=p1 or amount>100 holds; may be repeated.
-    #[arg(long = "filter", value_name = "TERM", requires = "to_topic")]
+    #[arg(long = "filter", value_name = "TERM")]
     pub filters: Vec<String>,
+    /// Only events of this tenant, without their redriven copies.
+    #[arg(long)]
+    pub tenant: Option<String>,
+    /// Only events of these types, without their redriven copies; may be repeated.
+    #[arg(long = "type", value_name = "TYPE,TYPE", value_delimiter = ',')]
+    pub types: Vec<String>,
     /// Continue a copy that was interrupted, at the token that it printed.
     #[arg(long, value_name = "TOKEN", requires = "to_topic")]
     pub after: Option<quipu_insight::extent::Cursor>,

@@ -7,13 +7,14 @@ use clap::Subcommand;
 pub enum TopicVerb {
     /// Creates a topic and waits until it can be written.
     #[command(
-        after_help = "Example:\n  quipu topic create fees --partitions 12 --config retention-time=90d"
+        after_help = "Examples:\n  quipu topic create fees --partitions 12 --config retention-time=90d\n  \
+            quipu topic create patients --config streams=on    an event store"
     )]
     Create {
         /// Name of the topic: 1 to 249 characters from A-Z a-z 0-9 . _ -
         name: String,
         /// Number of partitions. With more than one, events are ordered only per key. Default: that
-        /// of a policy, or else 1.
+        /// of a policy, or else 1, or 12 for a store.
         #[arg(short, long, value_parser = clap::value_parser!(u32).range(1..))]
         partitions: Option<u32>,
         /// Number of replicas of each partition. Default: that of a policy, or else 3, or the number

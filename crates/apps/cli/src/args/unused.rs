@@ -20,7 +20,7 @@ const CONNECTION_FLAGS: [&str; 8] = [
 ];
 
 /// Commands that use no cluster, or that find theirs in a directory or in a node's settings.
-const WITHOUT_CONNECTION: [&str; 18] = [
+const WITHOUT_CONNECTION: [&str; 19] = [
     "cert",
     "cluster rolling-restart",
     "completion",
@@ -38,12 +38,22 @@ const WITHOUT_CONNECTION: [&str; 18] = [
     "node health --local",
     "outbox schema",
     "recover",
+    "rules check",
     "serve",
 ];
 
 /// Commands that have only one output format.
-const WITHOUT_FORMATS: [&str; 8] =
-    ["cert check", "completion", "config reference", "dev", "errors", "metrics", "outbox", "serve"];
+const WITHOUT_FORMATS: [&str; 9] = [
+    "cert check",
+    "completion",
+    "config reference",
+    "dev",
+    "errors",
+    "metrics",
+    "outbox",
+    "rules",
+    "serve",
+];
 
 /// Commands whose output is a report that has no list of names or values.
 const WITHOUT_RAW: [&str; 6] =

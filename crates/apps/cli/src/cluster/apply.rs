@@ -23,7 +23,8 @@ pub(super) async fn export(
     args: &ExportArgs,
 ) -> anyhow::Result<()> {
     let (topics, policies) = (admin.list_topics().await?, admin.list_policies().await?);
-    let queues = quipu_insight::queues::declared(&admin.queues(), None).await?;
+    let mut queues = quipu_insight::queues::declared(&admin.queues(), None).await?;
+    queues.retain(|it| quipu_insight::flows::of_queue(&it.topic, &it.name).is_none());
     let mut topology = Topology::of(&topics, &policies)?.with_queues(queues);
     match admin.describe_names().await {
         Ok(names) => topology = topology.with_names(names),
@@ -130,7 +131,8 @@ pub(super) async fn apply(global: &Global, admin: &Admin, args: &ApplyArgs) -> a
     Err(Failure::with_code(FAILED, message))
 }
 
-fn read(file: &Path) -> anyhow::Result<String> {
+/// Reads a file, or standard input for `-`.
+pub(crate) fn read(file: &Path) -> anyhow::Result<String> {
     if file == Path::new("-") {
         let mut text = String::new();
         std::io::stdin().lock().read_to_string(&mut text).context("read standard input")?;

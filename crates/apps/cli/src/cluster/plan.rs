@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_client::queue::{NewQueue, Queue};
 use quipu_client::{AccessChange, Admin, NewTopic, Policy, TopicChange, TopicDescription};
+use quipu_insight::flows;
 use serde::Serialize;
 
 use super::topology::{PolicySpec, TopicSpec, Topology, own_settings};
@@ -162,6 +163,8 @@ pub(super) async fn plan(
     let declared: BTreeSet<&str> = topology.topics.iter().map(|it| it.name.as_str()).collect();
     let kept: BTreeSet<&str> = topology.policies.iter().map(|it| it.pattern.as_str()).collect();
     let topics = topics.values().filter(|topic| !declared.contains(topic.name.as_str()));
+    // `quipu flow apply` manages the stores of a flow, which hold its running instances.
+    let topics = topics.filter(|it| !it.is_store() || flows::of_topic(&it.name).is_none());
     let topics = topics.map(|topic| deletion(TOPIC, &topic.name, Step::DeleteTopic));
     let policies = policies.values().filter(|policy| !kept.contains(policy.pattern.as_str()));
     let policies = policies.map(|policy| deletion(POLICY, &policy.pattern, Step::DeletePolicy));

@@ -5,6 +5,7 @@ use std::time::Duration;
 use quipu_client::{Admin, Result};
 
 use super::finding::{Finding, Severity};
+use crate::flows;
 use crate::queues::{State, Status};
 use crate::text::{counted, duration};
 
@@ -51,7 +52,11 @@ pub fn findings(queue: &Status) -> Vec<Finding> {
             by_wait,
             WITHOUT_RECEIVER,
             format!("has no receiver: {waiting}"),
-            "start its service, or delete the queue if it is no longer needed",
+            if flows::of_queue(&queue.topic, &queue.queue).is_some() {
+                "start a worker of the flow that offers this action; every worker runs the timers"
+            } else {
+                "start its service, or delete the queue if it is no longer needed"
+            },
         ),
         State::Behind => add(
             by_wait,

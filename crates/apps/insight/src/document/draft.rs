@@ -77,7 +77,7 @@ impl Draft {
                 self.timestamp = Some(timestamp(json.get()).ok_or(expected)?);
             }
             "headers" => self.headers = headers(json.get())?,
-            "topic" | "offset" | "envelope" | "ack" => {}
+            "topic" | "offset" | "revision" | "envelope" | "ack" => {}
             "receipt" | "deliveries" | "alone" | "lock_ms" => {}
             "decoded" | "schema_id" | "schema_error" => {}
             "decoded_key" | "key_schema_id" | "key_schema_error" => {}

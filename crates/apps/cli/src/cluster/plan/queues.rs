@@ -64,6 +64,7 @@ impl Plan {
             let change = Change { kind: QUEUE, name, action: "delete", details: Vec::new() };
             Planned { change, step: Step::DeleteQueue(queue) }
         };
+        present.retain(|it| quipu_insight::flows::of_queue(topic, &it.name).is_none());
         Ok(present.into_iter().map(deletion).collect())
     }
 }

@@ -1,0 +1,41 @@
+//! Arguments of `quipu rules`.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+
+/// `quipu rules`.
+#[derive(Debug, Subcommand)]
+pub enum RulesVerb {
+    /// Checks a file of rules without a cluster, and prints what each rule does.
+    #[command(after_help = "Example:\n  quipu rules check rules.yml")]
+    Check {
+        /// The rules, as YAML.
+        file: PathBuf,
+    },
+    /// Applies the rules to each event of the topics, until it is stopped. A change of the file takes
+    /// effect within a second.
+    #[command(after_help = "Example:\n  quipu rules run rules.yml --topics complaints.v1")]
+    Run(RulesRunArgs),
+}
+
+/// `quipu rules run`.
+#[derive(Debug, Args)]
+pub struct RulesRunArgs {
+    /// The rules, as YAML.
+    pub file: PathBuf,
+    /// The topics to read, separated by commas. In a name, * matches any characters.
+    #[arg(long, required = true, value_delimiter = ',')]
+    pub topics: Vec<String>,
+    /// The consumer group, which is also the source of the emitted events. Its processes share the
+    /// events, so give each file its own group.
+    #[arg(long, default_value = "rules")]
+    pub group: String,
+    /// Where a new group starts: start, end, or a time such as @-1h. An existing group continues at
+    /// its position.
+    #[arg(long, value_name = "POSITION", default_value = "end", allow_hyphen_values = true)]
+    pub from: String,
+    /// Serve /metrics, /health/live and /health/ready on this address, such as 127.0.0.1:9464.
+    #[arg(long, value_name = "ADDRESS")]
+    pub metrics: Option<String>,
+}

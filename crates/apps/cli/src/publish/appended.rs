@@ -1,0 +1,52 @@
+//! The events of `quipu stream append`, which get their envelope and schema as those of `quipu pub`.
+
+use anyhow::{Context, ensure};
+use quipu_client::{Client, NewRecord, RecordHeader};
+use quipu_types::limits::{BATCH_BYTES_MAX, STREAM_CALL_EVENTS_MAX};
+use quipu_types::stream::ID_HEADER;
+
+use super::lines::Lines;
+use super::{Template, headers};
+use crate::args::AppendArgs;
+use crate::exit::Failure;
+
+pub(crate) async fn events(client: &Client, args: &AppendArgs) -> anyhow::Result<Vec<NewRecord>> {
+    let header = |name: &str, value: String| RecordHeader::new(name, Some(value.into()));
+    let mut template = Template {
+        topic: args.name.store.clone(),
+        headers: headers(&args.headers)?,
+        event_type: args.event_type.clone(),
+        ..Template::default()
+    };
+    template.headers.extend(args.tenant.clone().map(|it| header("ce_tenant", it)));
+    if !args.no_encode {
+        template.choose_schemas(client).await?;
+    }
+    let (shared, mut events) = (template.headers.len(), Vec::new());
+    for (number, value) in (1..).zip(values(&args.events).await?) {
+        let id = args.id.clone().map(|id| if number == 1 { id } else { format!("{id}.{number}") });
+        template.headers.truncate(shared);
+        template.headers.extend(id.map(|id| header(ID_HEADER, id)));
+        events.push(template.record(value).with_context(|| format!("event {number}"))?);
+    }
+    Ok(events)
+}
+
+async fn values(given: &[String]) -> anyhow::Result<Vec<Vec<u8>>> {
+    if !given.is_empty() && given != ["-"] {
+        return Ok(given.iter().map(|it| it.as_bytes().to_vec()).collect());
+    }
+    let (mut lines, mut values, mut total) = (Lines::open(None)?, Vec::new(), 0);
+    while let Some((chunk, bytes)) = lines.next().await.transpose()? {
+        values.extend(chunk.into_iter().filter(|line| !line.is_empty()));
+        total += usize::try_from(bytes)?;
+        ensure!(
+            values.len() <= STREAM_CALL_EVENTS_MAX && total <= BATCH_BYTES_MAX,
+            Failure::usage(format!(
+                "an append has at most {STREAM_CALL_EVENTS_MAX} events and {BATCH_BYTES_MAX} \
+                 bytes: split the input"
+            ))
+        );
+    }
+    Ok(values)
+}

@@ -1,0 +1,120 @@
+//! `quipu rules`.
+
+use std::convert::Infallible;
+use std::fs::File;
+use std::io::Read as _;
+use std::path::Path;
+use std::time::Duration;
+
+use metrics_exporter_prometheus::PrometheusBuilder;
+use quipu_events::{Bus, BusError, ServiceError, StartProblem};
+use quipu_workflow::rules::{FILE_BYTES_MAX, Orchestrator, Rules};
+use tokio::time::sleep;
+
+use crate::args::{Global, RulesRunArgs, RulesVerb};
+use crate::exit::Failure;
+use crate::{connect, context, output, start_point};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const BUCKETS_SECONDS: [f64; 10] = [0.001, 0.005, 0.01, 0.025, 0.1, 0.25, 1.0, 5.0, 10.0, 60.0];
+
+/// The text of the file, or why it cannot be read.
+type Content = Result<String, String>;
+
+/// Runs `quipu rules`.
+pub fn run(global: &Global, verb: RulesVerb) -> anyhow::Result<()> {
+    let (RulesVerb::Check { file } | RulesVerb::Run(RulesRunArgs { file, .. })) = &verb;
+    let content = read(file);
+    let rules = parse(file, &content).map_err(Failure::usage)?;
+    let RulesVerb::Run(args) = verb else { return output::lines(rules.to_string().trim_end()) };
+    let start = start_point::start(&args.from)?;
+    let page = PrometheusBuilder::new().set_buckets(&BUCKETS_SECONDS)?.install_recorder()?;
+    connect::block_on(Box::pin(async {
+        let bus = Bus::new(context::target(global)?.builder(&args.group).connect().await?);
+        let orchestrator = Orchestrator::new(&bus, &args.group, rules);
+        orchestrator.prepare().await;
+        let mut service = orchestrator.service().topics(&args.topics).start_at(start);
+        if let Some(address) = &args.metrics {
+            let page = page.clone();
+            service = service.health(address).metrics(move || page.render());
+        }
+        // Histograms keep their samples until this call or a scrape.
+        let upkeep = async {
+            loop {
+                sleep(POLL_INTERVAL).await;
+                page.run_upkeep();
+            }
+        };
+        tokio::select! {
+            result = service.run() => result.map_err(failure),
+            never = follow(&args.file, content, &orchestrator), if args.file.is_file() => match never {},
+            never = upkeep => never,
+        }
+    }))
+}
+
+fn read(path: &Path) -> Content {
+    let mut text = String::new();
+    File::open(path)
+        .and_then(|file| file.take(FILE_BYTES_MAX as u64 + 1).read_to_string(&mut text))
+        .map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+    Ok(text)
+}
+
+fn parse(path: &Path, content: &Content) -> Result<Rules, String> {
+    Rules::parse(content.as_ref()?).map_err(|error| format!("{}: {error}", path.display()))
+}
+
+/// Applies each change of the file.
+async fn follow(path: &Path, first: Content, orchestrator: &Orchestrator) -> Infallible {
+    let mut content = changed(path, &first).await;
+    loop {
+        let apply = async {
+            match parse(path, &content) {
+                Ok(rules) => {
+                    orchestrator.replace(rules);
+                    output::note(&format!("applied the changed rules of {}", path.display()));
+                    orchestrator.prepare().await;
+                }
+                Err(reason) => orchestrator.reject_edit(&reason),
+            }
+            std::future::pending().await
+        };
+        // An unavailable cluster must not delay the next change.
+        content = tokio::select! {
+            next = changed(path, &content) => next,
+            never = apply => never,
+        };
+    }
+}
+
+/// Waits until two reads in a row have the same new content, because a partly written file may be
+/// valid.
+async fn changed(path: &Path, known: &Content) -> Content {
+    let mut previous = known.clone();
+    loop {
+        sleep(POLL_INTERVAL).await;
+        let content = read(path);
+        if content == previous && content != *known {
+            return content;
+        }
+        previous = content;
+    }
+}
+
+/// Names flags instead of the methods of a service, and keeps the exit code of a client's error.
+fn failure(error: ServiceError) -> anyhow::Error {
+    if let ServiceError::Client(error) = error {
+        return error.into();
+    }
+    let ServiceError::Start(problems) = &error else { return error.into() };
+    match problems.first() {
+        Some(StartProblem::Setting { setting, reason }) => Failure::usage(match *setting {
+            "health" => format!("--metrics: {reason}"),
+            "group" => format!("--group: {reason}"),
+            _ => format!("--topics: {reason}"),
+        }),
+        Some(StartProblem::Topic { error: BusError::Client(error), .. }) => error.clone().into(),
+        _ => error.into(),
+    }
+}

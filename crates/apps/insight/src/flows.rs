@@ -1,0 +1,84 @@
+//! The flows of a cluster, as their queues show them. That needs no right to read instances.
+
+use std::collections::BTreeMap;
+
+use quipu_client::{Client, Result};
+use quipu_events::Bus;
+use quipu_workflow::{Flow, Instance, Verb, Wait, WaitReason};
+use serde::Serialize;
+
+use crate::queues::{self, State};
+
+/// A flow with the sum of its queues. Field names are those of `-o json`.
+#[derive(Debug, Serialize)]
+pub struct Status {
+    pub flow: String,
+    /// The open tasks and timers, if all are known.
+    pub tasks: Option<u64>,
+    /// Whether further tasks may wait in the log, which the queues have not counted yet.
+    pub has_more: bool,
+    /// That of the most urgent queue.
+    pub state: State,
+}
+
+impl Status {
+    /// The number of tasks, for people.
+    pub fn tasks(&self, number: fn(u64) -> String) -> Option<String> {
+        Some(number(self.tasks?) + if self.has_more { "+" } else { "" })
+    }
+}
+
+/// The flow to which a topic belongs.
+pub fn of_topic(topic: &str) -> Option<&str> {
+    let (name, part) = topic.strip_prefix("flow.")?.split_once('.')?;
+    ["events", "definition"].contains(&part).then_some(name)
+}
+
+/// The flow whose tasks a queue delivers.
+pub fn of_queue<'t>(topic: &'t str, queue: &str) -> Option<&'t str> {
+    of_topic(topic).filter(|flow| queue.starts_with(&format!("flow.{flow}.")))
+}
+
+/// All flows that the caller may see, by name.
+pub async fn list(client: &Client, queues: &[queues::Status]) -> Result<Vec<Status>> {
+    let names = Box::pin(Flow::names(&Bus::new(client.clone()))).await?;
+    let mut by_flow = BTreeMap::new();
+    for it in queues {
+        by_flow.entry(of_queue(&it.topic, &it.queue)).or_insert_with(Vec::new).push(it);
+    }
+    let tasks = |it: &&queues::Status| {
+        // A backlog also counts the records of other actions.
+        it.unavailable.is_empty().then_some(it.total.unsettled - it.total.backlog)
+    };
+    let status = |flow: &String| {
+        let own = by_flow.get(&Some(flow.as_str()));
+        let state = own.into_iter().flatten().map(|it| it.state).min().unwrap_or(State::Unknown);
+        let mut totals = own.into_iter().flatten().map(|it| it.total);
+        let has_more = totals.any(|it| it.backlog > 0 && (it.ready > 0 || it.is_full));
+        Status {
+            flow: flow.clone(),
+            has_more,
+            tasks: own.and_then(|it| it.iter().map(tasks).sum()),
+            state,
+        }
+    };
+    Ok(names.iter().map(status).collect())
+}
+
+/// The step that a wait is about, unless it is about the whole instance.
+pub fn waiting_step<'i>(instance: &'i Instance, wait: &'i Wait) -> Option<&'i str> {
+    if wait.reason == WaitReason::Operator { &instance.failed_step } else { &wait.step }.as_deref()
+}
+
+/// Completes the sentence "this …".
+pub const fn effect(verb: &Verb) -> &'static str {
+    match verb {
+        Verb::Signal { .. } => {
+            "completes the step that waits for the signal, now or when it starts"
+        }
+        Verb::Cancel { .. } => "stops the instance, and undoes its steps in reverse order",
+        Verb::Retry => "runs the failed compensation again",
+        Verb::Skip => "leaves the effect of one step in place, and undoes the remaining steps",
+        Verb::Terminate { .. } => "ends the instance, and leaves the effects of its steps in place",
+    }
+}
