@@ -27,6 +27,7 @@ paths:
         - { name: at, in: query, schema: { type: string }, description: "Queues deliver the event at this time: RFC 3339, or milliseconds since 1970." }
         - { name: handled_by, in: query, schema: { type: string }, description: Respond when this queue has settled the event. }
         - { name: wait, in: query, schema: { type: string }, description: "How long to wait with `handled_by`: by default `10s`, at most `30s`. With `0s`, `handling` is always `pending`." }
+        - $ref: "#/components/parameters/idempotencyKey"
         - name: ce-type
           in: header
           schema: { type: string, minLength: 1, maxLength: 512 }
@@ -73,6 +74,7 @@ paths:
         - $ref: "#/components/parameters/topic"
         - $ref: "#/components/parameters/encode"
         - $ref: "#/components/parameters/create"
+        - $ref: "#/components/parameters/idempotencyKey"
       requestBody:
         required: true
         content:
@@ -318,6 +320,211 @@ paths:
         "204": { description: No queue will deliver the event. }
         4XX: { $ref: "#/components/responses/Problem" }
         5XX: { $ref: "#/components/responses/Problem" }
+  /v1/topics/{topic}/streams/{stream}:
+    post:
+      operationId: appendToStream
+      summary: Append 1 to 1,000 events, all or none
+      description: >-
+        If the stream is not as expected, the status is 409, and `fields.actual` is its head. If it has all
+        ids of the events, the append succeeds as a duplicate. Needs `publish` on the store.
+      parameters:
+        - $ref: "#/components/parameters/topic"
+        - $ref: "#/components/parameters/stream"
+        - $ref: "#/components/parameters/encode"
+        - $ref: "#/components/parameters/create"
+        - { name: retention, in: query, schema: { type: string }, description: "The retention time of the store that `create` creates. By default it is unlimited." }
+        - $ref: "#/components/parameters/idempotencyKey"
+      requestBody:
+        required: true
+        content: { application/json: { schema: { $ref: "#/components/schemas/Append" } } }
+      responses:
+        "200":
+          description: The events are stored. The position is that of the first.
+          content: { application/json: { schema: { $ref: "#/components/schemas/Position" } } }
+        4XX: { $ref: "#/components/responses/Problem" }
+        5XX: { $ref: "#/components/responses/Problem" }
+    get:
+      operationId: readStream
+      summary: Read one page of a stream
+      description: >-
+        It sees every acknowledged append. Needs `subscribe` on the store.
+      parameters:
+        - $ref: "#/components/parameters/topic"
+        - $ref: "#/components/parameters/stream"
+        - { name: from, in: query, schema: { type: string, default: "1" }, description: "The first revision, or `last` for only the last event." }
+        - $ref: "#/components/parameters/limit"
+      responses:
+        "200":
+          description: Up to `limit` events or 4 MiB.
+          content: { application/json: { schema: { $ref: "#/components/schemas/StreamPage" } } }
+        4XX: { $ref: "#/components/responses/Problem" }
+        5XX: { $ref: "#/components/responses/Problem" }
+    delete:
+      operationId: deleteStream
+      summary: End a stream
+      description: >-
+        Later requests for it get 410. Its events stay in the topic. Needs `delete` on the store.
+      parameters:
+        - $ref: "#/components/parameters/topic"
+        - $ref: "#/components/parameters/stream"
+        - { name: expected, in: query, schema: { type: string, default: exists }, description: "The head, `exists`, `no-stream` or `any`." }
+      responses:
+        "204": { description: The stream is deleted. }
+        4XX: { $ref: "#/components/responses/Problem" }
+        5XX: { $ref: "#/components/responses/Problem" }
+  /v1/flows/{flow}:
+    put:
+      operationId: applyFlow
+      summary: Store a definition
+      description: >-
+        Running instances keep their version. Needs `create`, `publish`, `subscribe` and `join` on `flow.NAME.*`.
+      parameters:
+        - $ref: "#/components/parameters/flow"
+      requestBody:
+        required: true
+        content:
+          application/yaml: { schema: { type: object } }
+          application/json: { schema: { type: object }, example: { flow: trip, steps: [{ id: hotel, action: book_hotel }] } }
+      responses:
+        "200":
+          description: The definition is unchanged.
+          content: { application/json: { schema: { $ref: "#/components/schemas/Applied" } } }
+        "201":
+          description: The version is new.
+          content: { application/json: { schema: { $ref: "#/components/schemas/Applied" } } }
+        4XX: { $ref: "#/components/responses/Problem" }
+        5XX: { $ref: "#/components/responses/Problem" }
+    get:
+      operationId: describeFlow
+      summary: Read the latest definition
+      description: >-
+        Needs `subscribe` on `flow.NAME.definition`.
+      parameters:
+        - $ref: "#/components/parameters/flow"
+      responses:
+        "200":
+          description: The definition, and the actions of all versions.
+          content: { application/json: { schema: { type: object, required: [version, definition, actions], properties: { version: { type: integer }, definition: { type: object }, actions: { type: array, items: { type: string } } } } } }
+        4XX: { $ref: "#/components/responses/Problem" }
+        5XX: { $ref: "#/components/responses/Problem" }
+  /v1/flows/{flow}/instances:
+    post:
+      operationId: startInstance
+      summary: Start an instance
+      description: >-
+        The same key returns the same id, or 409 if the input differs. Needs `subscribe` on `flow.NAME.*`,
+        and `publish` on `flow.NAME.events`.
+      parameters:
+        - $ref: "#/components/parameters/flow"
+        - $ref: "#/components/parameters/idempotencyKey"
+      requestBody:
+        content: { application/json: { schema: { $ref: "#/components/schemas/Start" } } }
+      responses:
+        "200":
+          description: The instance exists.
+          content: { application/json: { schema: { type: object, required: [id, key], properties: { id: { type: string }, key: { type: string } } } } }
+        4XX: { $ref: "#/components/responses/Problem" }
+        5XX: { $ref: "#/components/responses/Problem" }
+    get:
+      operationId: listInstances
+      summary: List instances, the most recently changed first
+      description: >-
+        Needs `subscribe` on `flow.NAME.*`.
+      parameters:
+        - $ref: "#/components/parameters/flow"
+        - { name: since, in: query, schema: { type: string }, description: "A time (`@2026-01-01T00:00Z`) or an age (`@-1h`)." }
+        - { name: unfinished, in: query, schema: { type: boolean, default: false } }
+        - { name: state, in: query, schema: { $ref: "#/components/schemas/FlowState" } }
+        - $ref: "#/components/parameters/limit"
+      responses:
+        "200":
+          description: Up to `limit` instances.
+          content: { application/json: { schema: { type: object, required: [instances, is_truncated], properties: { instances: { type: array, items: { $ref: "#/components/schemas/Instance" } }, is_truncated: { type: boolean } } } } }
+        4XX: { $ref: "#/components/responses/Problem" }
+        5XX: { $ref: "#/components/responses/Problem" }
+  /v1/flows/{flow}/instances/{key}:
+    get:
+      operationId: getInstance
+      summary: Describe an instance
+      description: >-
+        Needs `subscribe` on `flow.NAME.*`.
+      parameters:
+        - $ref: "#/components/parameters/flow"
+        - $ref: "#/components/parameters/instance"
+      responses:
+        "200":
+          description: Its state, its history, and what it waits for.
+          content: { application/json: { schema: { $ref: "#/components/schemas/Instance" } } }
+        4XX: { $ref: "#/components/responses/Problem" }
+        5XX: { $ref: "#/components/responses/Problem" }
+  /v1/flows/{flow}/instances/{key}/{verb}:
+    post:
+      operationId: sendVerb
+      summary: Send a signal or an operator's command
+      description: >-
+        The status is 409 if the instance's state does not allow it. Needs the permissions of a start.
+      parameters:
+        - $ref: "#/components/parameters/flow"
+        - $ref: "#/components/parameters/instance"
+        - { name: verb, in: path, required: true, schema: { enum: [signal, cancel, retry, skip, terminate] } }
+        - $ref: "#/components/parameters/idempotencyKey"
+      requestBody:
+        content: { application/json: { schema: { $ref: "#/components/schemas/VerbArguments" } } }
+      responses:
+        "200":
+          description: The state afterwards.
+          content: { application/json: { schema: { type: object, required: [state], properties: { state: { $ref: "#/components/schemas/FlowState" } } } } }
+        4XX: { $ref: "#/components/responses/Problem" }
+        5XX: { $ref: "#/components/responses/Problem" }
+  /v1/flows/{flow}/wait:
+    post:
+      operationId: waitForTasks
+      summary: Wait until a task or a timer is ready
+      description: >-
+        It locks nothing. Needs the permissions of `tasks`.
+      parameters:
+        - $ref: "#/components/parameters/flow"
+      requestBody:
+        required: true
+        content: { application/json: { schema: { $ref: "#/components/schemas/Poll" } } }
+      responses:
+        "200":
+          description: Whether one was ready in time.
+          content: { application/json: { schema: { type: object, required: [is_ready], properties: { is_ready: { type: boolean } } } } }
+        4XX: { $ref: "#/components/responses/Problem" }
+        5XX: { $ref: "#/components/responses/Problem" }
+  /v1/flows/{flow}/tasks:
+    post:
+      operationId: receiveTasks
+      summary: Run the due timers, and lock and return tasks
+      description: >-
+        Needs the permissions of a start, and `join` on `flow.NAME.*`.
+      parameters:
+        - $ref: "#/components/parameters/flow"
+      requestBody:
+        required: true
+        content: { application/json: { schema: { $ref: "#/components/schemas/Poll" } } }
+      responses:
+        "200":
+          description: Up to `max` tasks, and at most 64. `error` says why another task has to wait.
+          content: { application/json: { schema: { type: object, required: [tasks], properties: { tasks: { type: array, items: { $ref: "#/components/schemas/Task" } }, error: { $ref: "#/components/schemas/Problem" } } } } }
+        4XX: { $ref: "#/components/responses/Problem" }
+        5XX: { $ref: "#/components/responses/Problem" }
+  /v1/flows/{flow}/results:
+    post:
+      operationId: reportResult
+      summary: Store the result of a task, or renew or defer it
+      description: >-
+        A result can be repeated, and is accepted after the lock has ended. Needs the permissions of `tasks`.
+      parameters:
+        - $ref: "#/components/parameters/flow"
+      requestBody:
+        required: true
+        content: { application/json: { schema: { $ref: "#/components/schemas/Result" } } }
+      responses:
+        "204": { description: It is stored. }
+        4XX: { $ref: "#/components/responses/Problem" }
+        5XX: { $ref: "#/components/responses/Problem" }
 components:
   securitySchemes:
     bearer: { type: http, scheme: bearer, description: An API token or a JWT. }
@@ -325,6 +532,10 @@ components:
     topic: { name: topic, in: path, required: true, schema: { $ref: "#/components/schemas/TopicName" }, example: fees }
     group: { name: group, in: path, required: true, schema: { type: string, minLength: 1 }, example: sms }
     queue: { name: queue, in: path, required: true, schema: { type: string, minLength: 1 }, example: billing }
+    stream: { name: stream, in: path, required: true, schema: { type: string, minLength: 1, maxLength: 200 }, example: P-1 }
+    flow: { name: flow, in: path, required: true, schema: { type: string, minLength: 1 }, example: trip }
+    instance: { name: key, in: path, required: true, schema: { type: string, minLength: 1, maxLength: 200 }, example: T-1 }
+    idempotencyKey: { name: Idempotency-Key, in: header, schema: { type: string, minLength: 1, maxLength: 200 }, description: A repeated request has no second effect. Only stores and flows accept it. }
     create: { name: create, in: query, schema: { type: boolean, default: false }, description: "Whether a missing topic is created, which needs `create` on it." }
     from:
       name: from
@@ -360,6 +571,93 @@ components:
         offset: { type: integer, format: int64 }
         ticket: { type: [string, "null"], description: "With `after` or `at`: it cancels the event." }
         handling: { enum: [handled, not_handled, pending, unknown], description: With `handled_by`. }
+        is_duplicate: { type: boolean, description: "For a store: whether it already had the event." }
+        first_revision: { type: integer, format: int64, description: Of an append. }
+        last_revision: { type: integer, format: int64, description: Of an append. }
+    Append:
+      type: object
+      required: [expected, events]
+      additionalProperties: false
+      properties:
+        expected: { oneOf: [{ type: integer, minimum: 0 }, { enum: [any, no-stream, exists] }], description: "The stream's head, which is 0 if it has no events." }
+        events: { type: array, minItems: 1, maxItems: 1000, items: { $ref: "#/components/schemas/NewRecord" }, description: Each has only `value` and `headers`. }
+    StreamPage:
+      type: object
+      required: [events, head, has_more]
+      properties:
+        events: { type: array, items: { $ref: "#/components/schemas/Record" } }
+        head: { type: integer, format: int64, description: 0 if the stream does not exist. }
+        has_more: { type: boolean }
+    Applied:
+      type: object
+      required: [flow, version, is_new, warnings]
+      properties:
+        flow: { type: string }
+        version: { type: integer }
+        is_new: { type: boolean }
+        warnings: { type: array, items: { type: string } }
+    Start:
+      type: object
+      additionalProperties: false
+      properties:
+        input: { default: {}, description: Up to 64 KiB. }
+        key: { type: string, description: "By default the `Idempotency-Key`, or else a new UUID." }
+        tenant: { type: string }
+    FlowState: { enum: [RUNNING, COMPLETED, COMPENSATING, COMPENSATED, COMPENSATION_FAILED, FAILED, TERMINATED] }
+    Instance:
+      type: object
+      description: It has all fields of `quipu flow get -o json`, or in a list those of `quipu flow list -o json`.
+      required: [id, key, version, state]
+      properties:
+        id: { type: string }
+        key: { type: string }
+        version: { type: integer }
+        state: { $ref: "#/components/schemas/FlowState" }
+    VerbArguments:
+      type: object
+      additionalProperties: false
+      properties:
+        name: { type: string, description: Of a signal. }
+        data: { description: Of a signal. }
+        reason: { type: string, description: For `cancel` and `terminate`. }
+    Poll:
+      type: object
+      required: [actions]
+      additionalProperties: false
+      properties:
+        actions: { type: array, items: { type: string }, description: The actions and compensations that the caller runs. }
+        max: { type: integer, minimum: 1, maximum: 1000, default: 1 }
+        wait: { $ref: "#/components/schemas/Wait" }
+    Task:
+      type: object
+      required: [id, instance, step, action, attempt, timeout_ms, effect_key, input, outputs, receipt, lock_ms]
+      properties:
+        id: { type: string }
+        instance: { type: string }
+        tenant: { type: [string, "null"] }
+        correlation_id: { type: string }
+        step: { type: string }
+        action: { type: string }
+        attempt: { type: integer, description: Counts from 1. }
+        timeout_ms: { type: integer, description: "After this time, the caller reports `unknown`." }
+        effect_key: { type: string, description: The same in each attempt. }
+        input: {}
+        outputs: { type: object, description: "Those of the earlier steps, by their ids." }
+        signal_steps: { type: array, items: { type: string }, description: The steps whose output is the data of a signal. }
+        undo: { type: [object, "null"], description: "For a compensation: the `effect_key` and the `output` of its step." }
+        receipt: { type: string }
+        lock_ms: { type: integer, description: How long the lock lasts unless it is renewed. }
+    Result:
+      type: object
+      required: [receipt, result]
+      additionalProperties: false
+      properties:
+        receipt: { type: string }
+        result: { enum: [succeeded, failed, unknown, renew, defer] }
+        output: { description: "For `succeeded`, up to 64 KiB." }
+        error: { type: string, description: Required for `failed` and `unknown`. }
+        is_final: { type: boolean, description: "For `failed`: the step gets no further attempt." }
+        pause: { type: string, description: "For `defer`, by default `1s`." }
     QueueSettings:
       type: object
       additionalProperties: false
@@ -445,6 +743,7 @@ components:
         key: { $ref: "#/components/schemas/Bytes" }
         value: { $ref: "#/components/schemas/Bytes" }
         headers: { $ref: "#/components/schemas/Headers" }
+        revision: { type: integer, format: int64, description: The position of an event in its stream. }
         envelope: { type: object, description: The CloudEvents attributes of a typed event. }
         decoded: { description: "The value as JSON, if it is encoded with a schema." }
         schema_id: { type: integer }

@@ -1,6 +1,7 @@
 //! The routes under `/v1`. `openapi.yaml` and `docs/reference/http.md` describe each.
 
 mod events;
+mod flows;
 mod groups;
 mod page;
 mod publish;
@@ -8,6 +9,8 @@ mod queues;
 mod receive;
 mod records;
 mod settle;
+mod streams;
+mod tasks;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,10 +21,12 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use quipu_client::{ErrorCode, framework};
+use quipu_client::{ErrorCode, NewTopic, framework};
 use quipu_runtime::TaskGroup;
 use quipu_types::TopicName;
-use serde::de::DeserializeOwned;
+use quipu_types::limits::STREAM_NAME_BYTES_MAX;
+use quipu_workflow::Flow;
+use serde::Deserialize;
 use serde_json::Value;
 
 use crate::exchange::Exchange;
@@ -85,16 +90,45 @@ const ROUTES: &[Route<Handler>] = &[
         (&["partition", "offset", "wait"], |it| Box::pin(queues::handling(it))),
     ),
     ("DELETE", "/v1/delayed/{ticket}", (&[], |it| Box::pin(queues::cancel(it)))),
+    (
+        "POST",
+        "/v1/topics/{topic}/streams/{stream}",
+        (&["encode", "create", "retention"], |it| Box::pin(streams::append(it))),
+    ),
+    (
+        "GET",
+        "/v1/topics/{topic}/streams/{stream}",
+        (&["from", "limit"], |it| Box::pin(it.run(streams::read))),
+    ),
+    (
+        "DELETE",
+        "/v1/topics/{topic}/streams/{stream}",
+        (&["expected"], |it| Box::pin(streams::delete(it))),
+    ),
+    ("PUT", "/v1/flows/{flow}", (&[], |it| Box::pin(it.run(flows::apply)))),
+    ("GET", "/v1/flows/{flow}", (&[], |it| Box::pin(it.run(flows::describe)))),
+    ("POST", "/v1/flows/{flow}/instances", (&[], |it| Box::pin(it.run(flows::start)))),
+    (
+        "GET",
+        "/v1/flows/{flow}/instances",
+        (&["since", "unfinished", "state", "limit"], |it| Box::pin(it.run(flows::list))),
+    ),
+    ("GET", "/v1/flows/{flow}/instances/{key}", (&[], |it| Box::pin(it.run(flows::get)))),
+    ("POST", "/v1/flows/{flow}/instances/{key}/{verb}", (&[], |it| Box::pin(it.run(flows::send)))),
+    ("POST", "/v1/flows/{flow}/wait", (&[], |it| Box::pin(tasks::wait(it)))),
+    ("POST", "/v1/flows/{flow}/tasks", (&[], |it| Box::pin(tasks::receive(it)))),
+    ("POST", "/v1/flows/{flow}/results", (&[], |it| Box::pin(tasks::report(it)))),
 ];
 
 /// An authenticated request.
 struct Call {
     exchange: Arc<Exchange>,
     session: Arc<Session>,
-    /// The topic, group or ticket in the path.
+    /// The topic, group, flow or ticket in the path.
     name: String,
-    /// Empty if the path names no queue.
-    queue: String,
+    /// The queue, stream or instance in the path, if it has one.
+    item: String,
+    verb: String,
     body: Bytes,
     tasks: TaskGroup,
 }
@@ -109,7 +143,7 @@ pub(crate) async fn respond(
     }
     let session = exchange.authenticate(None).await?;
     let body = exchange.read(body).await?;
-    let ((parameters, handler), [name, queue]) =
+    let ((parameters, handler), [name, item, verb]) =
         route::find(ROUTES, &exchange.head.method, &exchange.path)?;
     exchange.query.check_names(parameters)?;
     if exchange.header("content-encoding").is_some_and(|it| it != "identity") {
@@ -119,10 +153,10 @@ pub(crate) async fn respond(
     if exchange.path.starts_with("/v1/topics/") {
         check_topic(&name)?;
     }
-    if !queue.is_empty() {
-        quipu_types::queue::check_name(&queue)?;
+    if exchange.path.split('/').nth(4) == Some("queues") && !item.is_empty() {
+        quipu_types::queue::check_name(&item)?;
     }
-    handler(Call { exchange, session, name, queue, body, tasks: tasks.clone() }).await
+    handler(Call { exchange, session, name, item, verb, body, tasks: tasks.clone() }).await
 }
 
 impl Call {
@@ -143,10 +177,36 @@ impl Call {
             .ok_or_else(|| Problem::new(ErrorCode::Denied, detail).with("permission", permission))
     }
 
+    /// Runs a handler as a job of the principal, which continues if the caller disconnects.
+    async fn run<F: Future<Output = Result<Response>> + 'static>(
+        self,
+        handler: impl FnOnce(Self) -> F + Send + 'static,
+    ) -> Result<Response> {
+        Arc::clone(&self.session).run(move || Box::pin(handler(self))).await
+    }
+
+    fn flow(&self) -> Result<Flow> {
+        self.session.flow(&self.name)
+    }
+
+    /// The header's value, which may become the name of a stream.
+    fn idempotency_key(&self) -> Result<Option<&str>> {
+        let key = self.exchange.header("idempotency-key");
+        if key.is_some_and(|it| !it.is_ascii() || quipu_types::stream::check_name(it).is_err()) {
+            let why = format!("use 1 to {STREAM_NAME_BYTES_MAX} characters of ASCII");
+            return Err(Problem::invalid("Idempotency-Key", why));
+        }
+        Ok(key)
+    }
+
+    fn creates(&self) -> Result<bool> {
+        Ok(self.exchange.query.one("create")?.unwrap_or(false))
+    }
+
     /// With `create=true`, creates a missing topic, unless a policy sets `auto-create=false`.
-    async fn create_topic(&self) -> Result<()> {
+    async fn create(&self, topic: NewTopic) -> Result<()> {
         let client = &self.session.client;
-        if self.exchange.query.one("create")? == Some(true)
+        if self.creates()?
             && let Err(error) = Box::pin(framework::topic(client, &self.name)).await
         {
             if error.code() != Some(ErrorCode::UnknownTopic)
@@ -154,17 +214,21 @@ impl Call {
             {
                 return Err(error.into());
             }
-            Box::pin(framework::create_missing(client, &self.name)).await?;
+            Box::pin(framework::create_missing(client, topic)).await?;
         }
         Ok(())
     }
 
     /// Parses a small body. An empty one stands for `{}`.
-    fn object<T: DeserializeOwned>(&self, example: &str) -> Result<T> {
+    fn object<'b, T: Deserialize<'b>>(&'b self, example: &str) -> Result<T> {
+        self.object_within(SMALL_BODY_BYTES_MAX, example)
+    }
+
+    fn object_within<'b, T: Deserialize<'b>>(&'b self, limit: usize, example: &str) -> Result<T> {
         let parsed = match self.body.len() {
             0 => serde_json::from_str("{}"),
-            1..=SMALL_BODY_BYTES_MAX => serde_json::from_slice(&self.body),
-            _ => Err(serde::de::Error::custom(format!("more than {SMALL_BODY_BYTES_MAX} bytes"))),
+            bytes if bytes <= limit => serde_json::from_slice(&self.body),
+            _ => Err(serde::de::Error::custom(format!("more than {limit} bytes"))),
         };
         parsed.map_err(|why| {
             Problem::invalid("body", format_args!("{:.200}: send {example}", why.to_string()))

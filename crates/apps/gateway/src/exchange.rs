@@ -51,7 +51,7 @@ impl Exchange {
 
     /// The handler for this request, and the name in its path.
     pub fn route<'r, H>(&self, routes: &'r [Route<H>]) -> Result<(&'r H, String)> {
-        route::find(routes, &self.head.method, &self.path).map(|(it, [name, _])| (it, name))
+        route::find(routes, &self.head.method, &self.path).map(|(it, [name, ..])| (it, name))
     }
 
     /// Authenticates the caller by this token, or else by the header `Authorization`.

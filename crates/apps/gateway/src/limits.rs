@@ -31,6 +31,14 @@ pub(crate) const WRITE_BYTES_MAX: usize = 256 << 10;
 pub(crate) const RECEIVE_BYTES_MAX: u32 = 2 << 20;
 /// The dead letters that one request writes concurrently, each with a job of its principal.
 pub(crate) const DEAD_LETTERS_MAX: usize = 8;
+/// A body with an input, an output or a signal of 64 KiB, each byte of which may be escaped.
+pub(crate) const FLOW_BODY_BYTES_MAX: usize = 512 << 10;
+/// The tasks that one request locks. Their locks are not renewed until it responds.
+pub(crate) const TASKS_MAX: usize = 64;
+/// The histories that such a request has in memory.
+pub(crate) const INSTANCES_MAX: usize = 8;
+/// The flows whose definitions a session remembers between two sweeps.
+pub(crate) const FLOWS_MAX: usize = 32;
 /// These two stay below the idle timeouts of common proxies.
 pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(15);
 pub(crate) const RECEIVE_WAIT_MAX: Duration = Duration::from_secs(30);

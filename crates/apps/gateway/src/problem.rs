@@ -11,6 +11,7 @@ use quipu_client::{Effect, Error, ErrorCode, Retry};
 use quipu_insight::encode::EncodeError;
 use quipu_types::OperationError;
 use quipu_types::queue::QueueError;
+use quipu_types::stream::StreamError;
 use serde_json::{Value, json};
 
 /// The codes whose status does not follow from their class in [`status_of`].
@@ -22,6 +23,8 @@ const STATUSES: &[(ErrorCode, StatusCode)] = &[
     (ErrorCode::TopicNotApproved, StatusCode::CONFLICT),
     (ErrorCode::LockLost, StatusCode::CONFLICT),
     (ErrorCode::TooLate, StatusCode::CONFLICT),
+    (ErrorCode::StreamDeleted, StatusCode::GONE),
+    (ErrorCode::HistoryTruncated, StatusCode::GONE),
     (ErrorCode::OffsetOutOfRange, StatusCode::GONE),
     (ErrorCode::LogReplaced, StatusCode::GONE),
     (ErrorCode::UnknownTopicId, StatusCode::GONE),
@@ -157,9 +160,19 @@ impl From<EncodeError> for Problem {
 
 impl From<QueueError> for Problem {
     fn from(error: QueueError) -> Self {
-        let problem = Self::new(error.code(), error.to_string());
-        error.fields().into_iter().fold(problem, |it, (name, value)| it.with(name, value))
+        rejection(&error)
     }
+}
+
+impl From<StreamError> for Problem {
+    fn from(error: StreamError) -> Self {
+        rejection(&error)
+    }
+}
+
+fn rejection(error: &impl OperationError) -> Problem {
+    let problem = Problem::new(error.code(), error.to_string());
+    error.fields().into_iter().fold(problem, |it, (name, value)| it.with(name, value))
 }
 
 impl IntoResponse for Problem {

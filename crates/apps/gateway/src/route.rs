@@ -5,7 +5,7 @@ use percent_encoding::percent_decode_str;
 
 use crate::problem::{Problem, Result};
 
-/// A method, a path in which up to two segments may be `{NAME}`, and a handler.
+/// A method, a path in which up to three segments may be `{NAME}`, and a handler.
 pub type Route<H> = (&'static str, &'static str, H);
 
 /// The handler for a request, and the decoded values of its variable segments.
@@ -13,7 +13,7 @@ pub(crate) fn find<'r, H>(
     routes: &'r [Route<H>],
     method: &Method,
     path: &str,
-) -> Result<(&'r H, [String; 2])> {
+) -> Result<(&'r H, [String; 3])> {
     let method = if method == Method::HEAD { "GET" } else { method.as_str() };
     let mut allowed = Vec::new();
     for (own, pattern, handler) in routes {
@@ -21,11 +21,12 @@ pub(crate) fn find<'r, H>(
         if *own == method {
             // The path and the query may contain event data, so they are never logged.
             tracing::debug!(method, route = pattern, "HTTP request");
-            let [Ok(first), Ok(second)] = names.map(|it| percent_decode_str(it).decode_utf8())
+            let [Ok(first), Ok(second), Ok(third)] =
+                names.map(|it| percent_decode_str(it).decode_utf8())
             else {
                 return Err(Problem::invalid("path", "a name must be UTF-8"));
             };
-            return Ok((handler, [first.into_owned(), second.into_owned()]));
+            return Ok((handler, [first, second, third].map(String::from)));
         }
         allowed.push(*own);
     }
@@ -38,8 +39,8 @@ pub(crate) fn find<'r, H>(
     Err(problem.status(StatusCode::METHOD_NOT_ALLOWED).with("allow", allowed.join(", ")))
 }
 
-fn matched<'p>(pattern: &str, path: &'p str) -> Option<[&'p str; 2]> {
-    let (mut names, mut segments) = ([""; 2], path.split('/'));
+fn matched<'p>(pattern: &str, path: &'p str) -> Option<[&'p str; 3]> {
+    let (mut names, mut segments) = ([""; 3], path.split('/'));
     let mut free = names.iter_mut();
     for expected in pattern.split('/') {
         let segment = segments.next()?;

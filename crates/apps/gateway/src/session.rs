@@ -15,17 +15,19 @@ use quipu_client::{
     Client, ClientBuilder, Effect, ErrorCode, Identity, NewRecord, Producer, Receipt, RecordHeader,
     Secret,
 };
+use quipu_events::Bus;
 use quipu_insight::decode::Decoder;
 use quipu_insight::encode::Encoder;
 use quipu_worker::DeadLetterWriter;
+use quipu_workflow::Flow;
 use sha2::{Digest, Sha256};
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use tonic::codegen::Service;
 
 use crate::limits::{
-    ADDRESSES_MAX, CALL_WAIT, CLUSTER_WAIT, IDLE_WAIT, LOGINS_MAX, PORT, PRINCIPAL, PRODUCER_BYTES,
-    REFRESH_INTERVAL, STREAMS_MAX, VERDICTS_MAX,
+    ADDRESSES_MAX, CALL_WAIT, CLUSTER_WAIT, FLOWS_MAX, IDLE_WAIT, LOGINS_MAX, PORT, PRINCIPAL,
+    PRODUCER_BYTES, REFRESH_INTERVAL, STREAMS_MAX, VERDICTS_MAX,
 };
 use crate::problem::{Problem, Result};
 use crate::share::Share;
@@ -41,6 +43,7 @@ pub struct Session {
     streams: Arc<Semaphore>,
     /// Recent results of [`Self::may`].
     verdicts: Mutex<HashMap<String, bool>>,
+    flows: Mutex<HashMap<String, Flow>>,
 }
 
 impl Session {
@@ -91,6 +94,17 @@ impl Session {
             return Err(Problem::new(ErrorCode::ControllerUnavailable, detail));
         }
         Ok(encoder)
+    }
+
+    /// A flow, with the definitions that earlier requests have read.
+    pub fn flow(&self, name: &str) -> Result<Flow> {
+        Flow::check_name(name)?;
+        let mut flows = self.flows.lock();
+        if flows.len() >= FLOWS_MAX && !flows.contains_key(name) {
+            flows.clear();
+        }
+        let new = || Flow::new(&Bus::new(self.client.clone()), name);
+        Ok(flows.entry(name.to_owned()).or_insert_with(new).clone())
     }
 
     /// The permit for a request that waits for events.
@@ -209,6 +223,7 @@ impl Sessions {
             share,
             streams: Arc::new(Semaphore::new(STREAMS_MAX)),
             verdicts: <_>::default(),
+            flows: <_>::default(),
         });
         open.insert(key, Entry { session: Arc::clone(&session), used: Instant::now() });
         Ok(session)
@@ -240,11 +255,12 @@ impl Sessions {
         self.open.lock().retain(|_, entry| !Arc::ptr_eq(&entry.session, session));
     }
 
-    /// Closes the sessions that are no longer used, and clears the verdicts of the others.
+    /// Closes the sessions that are no longer used, and clears the caches of the others.
     pub(crate) fn sweep(&self) {
         self.shares.lock().retain(|_, share| share.is_used());
         self.open.lock().retain(|_, entry| {
             entry.session.verdicts.lock().clear();
+            entry.session.flows.lock().clear();
             !entry.is_idle() || entry.used.elapsed() < IDLE_WAIT
         });
     }

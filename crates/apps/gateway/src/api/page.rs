@@ -7,6 +7,7 @@ use quipu_client::{Error, OffsetOutOfRange, Reader, Record};
 use quipu_insight::document::Document;
 use quipu_insight::extent::{Cursor, Extent};
 use quipu_insight::scan::STEP_TIME;
+use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::limits::{BODY_BYTES_MAX, CLUSTER_WAIT};
@@ -85,6 +86,16 @@ pub(super) async fn take(
     let (lines, rest) = reading.await?;
     *extent = rest;
     Ok(lines)
+}
+
+/// The documents that fit into a response, and at least one.
+pub(super) fn fitting(documents: impl Iterator<Item = impl Serialize>) -> Vec<String> {
+    let mut bytes = 0;
+    let lines = documents.map(|it| serde_json::to_string(&it).expect("a document is JSON"));
+    Vec::from_iter(lines.take_while(|line| {
+        bytes += line.len();
+        bytes <= BODY_BYTES_MAX || bytes == line.len()
+    }))
 }
 
 /// A reader for the records after the extent, which holds as little as it can.

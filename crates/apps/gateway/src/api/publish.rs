@@ -8,10 +8,13 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use percent_encoding::percent_decode;
 use quipu_client::queue::Due;
-use quipu_client::{Effect, ErrorCode, Receipt, RecordHeader, TRACEPARENT, TRACESTATE};
+use quipu_client::{
+    Effect, ErrorCode, NewTopic, Receipt, RecordHeader, TRACEPARENT, TRACESTATE, framework,
+};
 use quipu_insight::document::{Draft, timestamp};
 use quipu_insight::extent::READ_BYTES_MAX;
 use quipu_types::queue::Handling;
+use quipu_types::stream::ID_HEADER;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -33,16 +36,16 @@ pub(super) async fn event(call: Call) -> Result<Response> {
         value: Some(body.clone()),
         headers: headers(exchange),
     };
-    if let Some(event_type) = exchange.header("ce-type") {
-        let record =
-            quipu_events::add_envelope(draft.into_record(name.as_str()), SOURCE, event_type);
-        draft = record.map_err(|error| Problem::invalid("ce-*", error))?.into();
+    if let Some(key) = call.idempotency_key()? {
+        identify(&mut draft, key)?;
     }
+    draft = add_envelope(draft, name)?;
     let (due, handled_by, encodes) = (due(exchange)?, handled_by(exchange)?, encodes(exchange)?);
     // A new topic would have no queue.
     if due.is_none() && handled_by.is_none() {
-        call.create_topic().await?;
+        create(&call).await?;
     }
+    let is_store = is_store(&call).await?;
     if encodes {
         let encoder = session.encoder(name, &draft.headers).await?;
         if !encoder.is_identity() {
@@ -66,7 +69,7 @@ pub(super) async fn event(call: Call) -> Result<Response> {
     }
     let receipt = session.publish(record).await?;
     // The event is stored, so nothing below may fail.
-    let mut stored = position(&receipt);
+    let mut stored = position(&receipt, is_store);
     if due.is_some() {
         stored["ticket"] = json!(Box::pin(queues.ticket(&receipt)).await.ok());
     }
@@ -107,18 +110,61 @@ fn handled_by(Exchange { query, .. }: &Exchange) -> Result<Option<(String, Durat
     }
 }
 
-/// Checks what both routes accept, and returns whether values are encoded with their schema.
-fn encodes(exchange: &Exchange) -> Result<bool> {
-    if exchange.header("idempotency-key").is_some() {
-        let why = "this topic does not recognise a repeated request: omit the header, and give the \
-                   event a ce-id by which its consumers can";
-        return Err(Problem::invalid("Idempotency-Key", why));
+/// Only a store can serve a request that has an `Idempotency-Key`.
+async fn create(call: &Call) -> Result<()> {
+    let new = if call.idempotency_key()?.is_some() { NewTopic::store } else { NewTopic::new };
+    call.create(new(&call.name)).await
+}
+
+/// Fails if the request needs a store, and the topic is none.
+async fn is_store(call: &Call) -> Result<bool> {
+    let has_key = call.idempotency_key()?.is_some();
+    match Box::pin(framework::topic(&call.session.client, &call.name)).await {
+        Ok(topic) if has_key && !topic.is_store => {
+            let why = "only a store (streams=on) recognises a repeated request: omit the header, \
+                       and give the event a ce-id by which its consumers can";
+            Err(Problem::invalid("Idempotency-Key", why))
+        }
+        // A policy may let the producer create it.
+        Err(error) if !has_key && error.is_not_found() => Ok(false),
+        found => Ok(found?.is_store),
     }
+}
+
+/// Gives an event the id that follows from the `Idempotency-Key`.
+fn identify(draft: &mut Draft, id: &str) -> Result<()> {
+    match text(&draft.headers, ID_HEADER) {
+        None => draft.headers.push(RecordHeader::new(ID_HEADER, Some(id.to_owned().into()))),
+        Some(own) if own == id => {}
+        Some(_) => {
+            let why = "the event has its own id, by which the store recognises it: remove one";
+            return Err(Problem::invalid("Idempotency-Key", why));
+        }
+    }
+    Ok(())
+}
+
+/// Completes the envelope of an event that has a type.
+pub(super) fn add_envelope(draft: Draft, topic: &str) -> Result<Draft> {
+    if draft.headers.iter().all(|it| it.key() != "ce_type") {
+        return Ok(draft);
+    }
+    // The header replaces this type, and is checked with the others.
+    let record = quipu_events::add_envelope(draft.into_record(topic), SOURCE, "Event");
+    Ok(record.map_err(|error| Problem::invalid("ce-*", error))?.into())
+}
+
+pub(super) fn text<'h>(headers: &'h [RecordHeader], key: &str) -> Option<&'h str> {
+    str::from_utf8(headers.iter().find(|it| it.key() == key)?.value()?).ok()
+}
+
+/// Whether values are encoded with their schema.
+pub(super) fn encodes(exchange: &Exchange) -> Result<bool> {
     Ok(exchange.query.one("encode")?.unwrap_or(true))
 }
 
 /// Converts the HTTP binding of `CloudEvents` to its Kafka binding.
-fn headers(exchange: &Exchange) -> Vec<RecordHeader> {
+pub(super) fn headers(exchange: &Exchange) -> Vec<RecordHeader> {
     let is_typed = exchange.header("ce-type").is_some();
     let converted = exchange.head.headers.iter().filter_map(|(name, value)| {
         let (name, value) = (name.as_str(), value.as_bytes());
@@ -143,33 +189,40 @@ fn headers(exchange: &Exchange) -> Vec<RecordHeader> {
 }
 
 pub(super) async fn records(call: Call) -> Result<Response> {
-    call.create_topic().await?;
-    let call = Arc::new(call);
-    let parsing = Arc::clone(&call);
-    let drafts = call.session.run(|| Box::pin(async move { parse(&parsing).await })).await?;
-    let mut results = store(&call, &drafts).await?;
+    create(&call).await?;
+    let (is_store, call) = (is_store(&call).await?, Arc::new(call));
+    let own = Arc::clone(&call);
+    let parsing = call.session.run(|| {
+        Box::pin(async move {
+            parse(&own, encodes(&own.exchange)?, "line", own.body.split(|it| *it == b'\n'), Ok)
+                .await
+        })
+    });
+    let drafts = parsing.await?;
+    let mut results = store(&call, &drafts, is_store).await?;
     if results.iter().all(|result| result.as_ref().is_err_and(is_for_deleted_topic)) {
-        results = store(&call, &drafts).await?;
+        results = store(&call, &drafts, is_store).await?;
     }
-    Ok(report(&results))
+    Ok(report(&results, is_store))
 }
 
-async fn store(call: &Call, drafts: &[Draft]) -> Result<Vec<Result<Receipt>>> {
+async fn store(call: &Call, drafts: &[Draft], is_store: bool) -> Result<Vec<Result<Receipt>>> {
     let producer = &call.session.producer;
     producer.prepare(&call.name).await?;
     let (deadline, mut deliveries) = (Instant::now() + CALL_WAIT, Vec::new());
+    let late =
+        || Problem::new(ErrorCode::Overloaded, "earlier records are not stored yet: retry later");
     for draft in drafts {
-        let enqueuing = tokio::time::timeout_at(
-            deadline,
-            producer.enqueue(draft.clone().into_record(call.name.as_str())),
-        );
-        deliveries.push(match enqueuing.await {
-            Ok(delivery) => delivery.map_err(Problem::from),
-            Err(_) => Err(Problem::new(
-                ErrorCode::Overloaded,
-                "earlier records are not stored yet: retry later",
-            )),
-        });
+        let submitting = Box::pin(producer.submit(draft.clone().into_record(call.name.as_str())));
+        let submitted = if Instant::now() >= deadline {
+            None
+        } else if is_store {
+            // An append has its own timeout, and only its result says whether it had an effect.
+            Some(submitting.await)
+        } else {
+            tokio::time::timeout_at(deadline, submitting).await.ok()
+        };
+        deliveries.push(submitted.ok_or_else(late).and_then(|delivery| Ok(delivery?)));
     }
     let mut results = Vec::new();
     for delivery in deliveries {
@@ -178,18 +231,23 @@ async fn store(call: &Call, drafts: &[Draft]) -> Result<Vec<Result<Receipt>>> {
     Ok(results)
 }
 
-/// Parses and encodes every line before one is sent, so that an invalid body stores nothing.
-async fn parse(call: &Call) -> Result<Vec<Draft>> {
-    let encodes = encodes(&call.exchange)?;
+/// Parses, completes and encodes every document before one is sent, so that an invalid body stores
+/// nothing. An error calls a document `unit`.
+pub(super) async fn parse(
+    call: &Call,
+    encodes: bool,
+    unit: &str,
+    documents: impl Iterator<Item = &[u8]>,
+    complete: impl Fn(Draft) -> Result<Draft>,
+) -> Result<Vec<Draft>> {
+    let key = call.idempotency_key()?;
     let too_large = |limit: usize, what| {
         let detail =
             format!("the body has more than {limit} {what}: split it into several requests");
         Problem::new(ErrorCode::RequestTooLarge, detail).with("field", "body").with("limit", limit)
     };
     let (mut drafts, mut bytes) = (Vec::new(), 0);
-    for (line, number) in
-        call.body.split(|byte| *byte == b'\n').zip(1..).filter(|it| !it.0.trim_ascii().is_empty())
-    {
+    for (line, number) in documents.zip(1..).filter(|it| !it.0.trim_ascii().is_empty()) {
         if drafts.len() == RECORDS_MAX {
             return Err(too_large(RECORDS_MAX, "records"));
         }
@@ -198,17 +256,27 @@ async fn parse(call: &Call) -> Result<Vec<Draft>> {
                 let field = if it.field.is_empty() { "body" } else { &it.field };
                 Problem::new(ErrorCode::Malformed, it.to_string()).with("field", field)
             })?;
+            if let Some(key) = key {
+                identify(&mut draft, &format!("{key}/{number}"))?;
+            }
+            draft = complete(draft)?;
             if encodes {
                 call.session.encoder(&call.name, &draft.headers).await?.encode(&mut draft)?;
             }
             Ok(draft)
         };
         let draft = parsed.await.map_err(|mut problem: Problem| {
-            problem.detail = format!("line {number}: {}", problem.detail);
-            problem.with("line", number)
+            problem.detail = format!("{unit} {number}: {}", problem.detail);
+            problem.with(unit, number)
         })?;
         // The defaults of a schema can make a value much larger than its JSON.
         bytes += draft.key.iter().chain(&draft.value).map(Bytes::len).sum::<usize>();
+        // So can the headers that every event of an append gets.
+        bytes += draft
+            .headers
+            .iter()
+            .map(|it| it.key().len() + it.value().map_or(0, Bytes::len))
+            .sum::<usize>();
         if bytes > 2 * READ_BYTES_MAX {
             return Err(too_large(2 * READ_BYTES_MAX, "bytes after encoding"));
         }
@@ -224,9 +292,11 @@ async fn parse(call: &Call) -> Result<Vec<Draft>> {
 }
 
 /// The result of each record. Unless all are stored, the response is the problem of the first failure.
-fn report(results: &[Result<Receipt>]) -> Response {
+fn report(results: &[Result<Receipt>], is_store: bool) -> Response {
     let shown = |result: &Result<Receipt>| {
-        result.as_ref().map_or_else(|it| json!({ "error": it.document() }), position)
+        result
+            .as_ref()
+            .map_or_else(|it| json!({ "error": it.document() }), |it| position(it, is_store))
     };
     let listed = Value::from_iter(results.iter().map(shown));
     let Some(mut problem) = results.iter().find_map(|result| result.clone().err()) else {
@@ -251,6 +321,11 @@ fn report(results: &[Result<Receipt>]) -> Response {
     response
 }
 
-fn position(receipt: &Receipt) -> Value {
-    json!({ "topic": receipt.topic, "partition": receipt.partition, "offset": receipt.offset })
+pub(super) fn position(receipt: &Receipt, is_store: bool) -> Value {
+    let Receipt { topic, partition, offset, is_duplicate, .. } = receipt;
+    let mut position = json!({ "topic": topic, "partition": partition, "offset": offset });
+    if is_store {
+        position["is_duplicate"] = json!(is_duplicate);
+    }
+    position
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use quipu_client::queue::{Declared, NewQueue, Ticket};
-use quipu_client::{Receipt, Start};
+use quipu_client::{NewTopic, Receipt, Start};
 use quipu_insight::queues;
 use quipu_types::queue::Handling;
 use serde_json::{Value, json};
@@ -19,13 +19,13 @@ pub(super) async fn list(call: Call) -> Result<Response> {
 }
 
 pub(super) async fn describe(call: Call) -> Result<Response> {
-    Ok(document(&json!(queues::get(&call.session.client.queues(), &call.name, &call.queue).await?)))
+    Ok(document(&json!(queues::get(&call.session.client.queues(), &call.name, &call.item).await?)))
 }
 
 pub(super) async fn declare(call: Call) -> Result<Response> {
     let given: BTreeMap<String, Value> = call.object(r#"{"lock":"1m","max-deliveries":3}"#)?;
     let start = call.exchange.query.one("from")?.unwrap_or(Start::Earliest);
-    let mut new = NewQueue::new(&*call.name, &*call.queue).start(start);
+    let mut new = NewQueue::new(&*call.name, &*call.item).start(start);
     for (key, value) in given {
         let why = "use a text, a number, or a list of texts without commas";
         let value = setting(&value).ok_or_else(|| Problem::invalid(&key, why))?;
@@ -34,7 +34,7 @@ pub(super) async fn declare(call: Call) -> Result<Response> {
     // Invalid settings must not create the topic.
     quipu_types::queue::QueueSettings::parse(&new.settings)
         .and_then(|settings| settings.dead_letter_topic(&call.name))?;
-    call.create_topic().await?;
+    call.create(NewTopic::new(&*call.name)).await?;
     let Declared { queue, is_new } = Box::pin(call.session.client.queues().declare(new)).await?;
     let shown = json!({ "queue": queue.name, "topic": queue.topic, "settings": queue.settings });
     let status = if is_new { StatusCode::CREATED } else { StatusCode::OK };
@@ -54,7 +54,7 @@ fn setting(value: &Value) -> Option<String> {
 }
 
 pub(super) async fn delete(call: Call) -> Result<Response> {
-    Box::pin(call.session.client.queues().delete(&call.name, &call.queue)).await?;
+    Box::pin(call.session.client.queues().delete(&call.name, &call.item)).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
@@ -65,7 +65,7 @@ pub(super) async fn handling(call: Call) -> Result<Response> {
     let offset: u64 = query.one("offset")?.ok_or_else(|| missing("offset"))?;
     let wait = wait_time(query.one::<String>("wait")?.as_deref())?;
     let (_permit, queues) = (call.session.stream()?, client.queues());
-    let queue = Box::pin(queues.get(&call.name, &call.queue)).await?;
+    let queue = Box::pin(queues.get(&call.name, &call.item)).await?;
     let receipt = Receipt {
         topic: queue.topic.as_str().into(),
         partition,

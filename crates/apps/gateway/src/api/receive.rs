@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::response::Response;
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::future::{LocalBoxFuture, join_all};
 use quipu_client::queue::{Locked, Receipt, Receiver};
 use quipu_insight::document::Document;
 use quipu_runtime::OnExit;
@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::{Call, document, json, settle, wait_time};
-use crate::limits::{BODY_BYTES_MAX, RECEIVE_BYTES_MAX, RECORDS_MAX};
+use super::{Call, document, json, page, settle, wait_time};
+use crate::limits::{RECEIVE_BYTES_MAX, RECORDS_MAX};
 use crate::problem::{Problem, Result};
 
 #[derive(Deserialize)]
@@ -42,9 +42,34 @@ struct Delivery<'r> {
 }
 
 /// Locks that the caller has not got. Dropping them defers their records, so no delivery counts.
-struct Unsent {
+pub(super) struct Unsent {
     call: Arc<Call>,
-    receipts: Vec<Receipt>,
+    pub(super) receipts: Vec<Receipt>,
+}
+
+/// The body of a response and its locks, unless there is nothing to report.
+pub(super) type Taken = Option<(Bytes, Unsent)>;
+
+impl Unsent {
+    pub(super) fn new(call: &Arc<Call>, receipts: impl IntoIterator<Item = Receipt>) -> Self {
+        Self { call: Arc::clone(call), receipts: Vec::from_iter(receipts) }
+    }
+
+    /// `lines` are the documents of the locked records, and `error` concerns another record.
+    pub(super) async fn respond(
+        self,
+        field: &str,
+        lines: &[String],
+        error: Option<Problem>,
+    ) -> Result<Taken> {
+        if lines.is_empty() && error.is_none() {
+            return Ok(None);
+        }
+        let error = error.map(|it| format!(",\"error\":{}", it.document())).unwrap_or_default();
+        let body = format!("{{\"{field}\":[{}]{error}}}\n", lines.join(","));
+        let body = self.call.exchange.memory().hold(body.into()).await?;
+        Ok(Some((body, self)))
+    }
 }
 
 impl Drop for Unsent {
@@ -61,24 +86,53 @@ impl Drop for Unsent {
 
 pub(super) async fn wait(call: Call) -> Result<Response> {
     let Wait { wait } = call.object(r#"{"wait":"20s"}"#)?;
-    let is_ready = ready(&call, &mut receiver(&call), wait_time(wait.as_deref())?).await?;
+    wait_for(&call, &[(call.name.clone(), call.item.clone())], wait).await
+}
+
+pub(super) async fn wait_for(
+    call: &Call,
+    queues: &[(String, String)],
+    wait: Option<String>,
+) -> Result<Response> {
+    let is_ready = ready(call, &mut receiver(call, queues), wait_time(wait.as_deref())?).await?;
     Ok(document(&json!({ "is_ready": is_ready })))
 }
 
 pub(super) async fn receive(call: Call) -> Result<Response> {
     let Receive { max, wait } = call.object(r#"{"max":10,"wait":"20s"}"#)?;
+    let (queues, max) = ([(call.name.clone(), call.item.clone())], checked_max(max)?);
+    poll(call, &queues, max, wait, "records", |call, it| Box::pin(take(call, it))).await
+}
+
+pub(super) fn checked_max(max: Option<usize>) -> Result<usize> {
     let max @ 1..=RECORDS_MAX = max.unwrap_or(1) else {
         let why = format!("use a number from 1 to {RECORDS_MAX}");
         return Err(Problem::invalid("max", why).with("limit", RECORDS_MAX));
     };
+    Ok(max)
+}
+
+/// Locks records until `take` makes a response of them. After `wait`, the list `field` is empty.
+pub(super) async fn poll(
+    call: Call,
+    queues: &[(String, String)],
+    max: usize,
+    wait: Option<String>,
+    field: &str,
+    take: fn(Arc<Call>, Vec<Locked>) -> LocalBoxFuture<'static, Result<Taken>>,
+) -> Result<Response> {
     let (deadline, call) = (Instant::now() + wait_time(wait.as_deref())?, Arc::new(call));
     loop {
-        let (mut receiver, own) = (receiver(&call), Arc::clone(&call));
+        let (mut receiver, own) = (receiver(&call, queues), Arc::clone(&call));
         if !ready(&call, &mut receiver, deadline - Instant::now()).await? {
             break;
         }
         // Waiting uses no job of the principal, and nothing is locked before a job is free.
-        let taking = call.session.run(move || Box::pin(take(own, receiver, max)));
+        let taking = call.session.run(move || {
+            Box::pin(async move {
+                take(own, Box::pin(receiver.receive(max, Duration::ZERO)).await?).await
+            })
+        });
         if let Some((body, mut unsent)) = taking.await? {
             unsent.receipts.clear();
             return Ok(json(body));
@@ -87,11 +141,11 @@ pub(super) async fn receive(call: Call) -> Result<Response> {
             break;
         }
     }
-    Ok(document(&json!({ "records": [] })))
+    Ok(document(&json!({ field: [] })))
 }
 
-fn receiver(call: &Call) -> Receiver {
-    let receiver = call.session.client.queues().receiver([(&*call.name, &*call.queue)]);
+fn receiver(call: &Call, queues: &[(String, String)]) -> Receiver {
+    let receiver = call.session.client.queues().receiver(queues.iter().cloned());
     receiver.named(&format!("http {}", call.exchange.peer.address)).max_bytes(RECEIVE_BYTES_MAX)
 }
 
@@ -101,52 +155,27 @@ async fn ready(call: &Call, receiver: &mut Receiver, wait: Duration) -> Result<b
     Ok(ready.unwrap_or(Ok(false))?)
 }
 
-/// Locks records and returns the response, unless there is nothing to report.
-async fn take(
-    call: Arc<Call>,
-    mut receiver: Receiver,
-    max: usize,
-) -> Result<Option<(Bytes, Unsent)>> {
-    let locked = Box::pin(receiver.receive(max, Duration::ZERO)).await?;
+async fn take(call: Arc<Call>, locked: Vec<Locked>) -> Result<Taken> {
     let (exhausted, locked): (Vec<_>, Vec<_>) = locked.into_iter().partition(|it| it.is_exhausted);
-    let unsent = |receipts| Unsent { call: Arc::clone(&call), receipts };
-    let mut held = unsent(locked.iter().map(|it| it.receipt.clone()).collect());
+    let mut held = Unsent::new(&call, locked.iter().map(|it| it.receipt.clone()));
     if locked.is_empty() || !exhausted.is_empty() {
         // Their locks could expire while the dead letters are written.
         drop(held);
         let writer = &call.session.dead_letters;
         let stored =
             join_all(exhausted.iter().map(|it| writer.settle(it, Failure::lock_expired())));
-        return Ok(stored.await.into_iter().find_map(Result::err).map(|error| {
-            let error = settle::unstored(error).document();
-            (format!("{}\n", json!({ "records": [], "error": error })).into(), unsent(Vec::new()))
-        }));
+        let error = stored.await.into_iter().find_map(Result::err).map(settle::unstored);
+        return Unsent::new(&call, []).respond("records", &[], error).await;
     }
-    let lines = render(&call, &locked).await;
-    drop(unsent(held.receipts.split_off(lines.len())));
-    let body = format!("{{\"records\":[{}]}}\n", lines.join(","));
-    Ok(Some((call.exchange.memory().hold(body.into()).await?, held)))
-}
-
-/// The documents that fit into a response, and at least one.
-async fn render(call: &Call, locked: &[Locked]) -> Vec<String> {
     let records = Vec::from_iter(locked.iter().map(|it| it.record.clone()));
     let schemas = Box::pin(call.session.decoder.resolve(&records)).await;
-    let (mut lines, mut bytes) = (Vec::new(), 0);
-    for it in locked {
-        let delivery = Delivery {
-            record: Document::decoded(&it.record, &schemas),
-            receipt: settle::print_receipt(it),
-            deliveries: it.deliveries,
-            alone: it.is_alone,
-            lock_ms: it.lock_time.as_millis(),
-        };
-        let line = serde_json::to_string(&delivery).expect("a document is JSON");
-        bytes += line.len();
-        if bytes > BODY_BYTES_MAX && !lines.is_empty() {
-            break;
-        }
-        lines.push(line);
-    }
-    lines
+    let lines = page::fitting(locked.iter().map(|it| Delivery {
+        record: Document::decoded(&it.record, &schemas),
+        receipt: settle::print_receipt(it),
+        deliveries: it.deliveries,
+        alone: it.is_alone,
+        lock_ms: it.lock_time.as_millis(),
+    }));
+    drop(Unsent::new(&call, held.receipts.split_off(lines.len())));
+    held.respond("records", &lines, None).await
 }

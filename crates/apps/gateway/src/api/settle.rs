@@ -57,7 +57,7 @@ pub(super) async fn settle(call: Call) -> Result<Response> {
         return Err(Problem::invalid("body", why).with("limit", RECORDS_MAX));
     }
     let topics = Box::pin(framework::topics_of(&call.session.client, &call.name)).await?;
-    let items = Vec::from_iter(items.iter().map(|it| check(it, &call.queue, &topics, &mut seen)));
+    let items = Vec::from_iter(items.iter().map(|it| check(it, &call.item, &topics, &mut seen)));
     let settlements = Vec::from_iter(items.iter().flatten().map(|it| it.settlement.clone()));
     let mut outcomes =
         Box::pin(call.session.client.queues().settle(&settlements)).await.into_iter();
@@ -130,11 +130,15 @@ async fn finish(
         }
         (SettleOutcome::Done | SettleOutcome::Exhausted, _) => Ok("done"),
         (SettleOutcome::AlreadySettled, _) => Ok("already_settled"),
-        (SettleOutcome::LockLost, _) => Err(Problem::new(
-            ErrorCode::LockLost,
-            "the lock has ended, or another receiver has the record: renew a lock before it expires",
-        )),
+        (SettleOutcome::LockLost, _) => Err(lock_lost()),
     }
+}
+
+pub(super) fn lock_lost() -> Problem {
+    Problem::new(
+        ErrorCode::LockLost,
+        "the lock has ended, or another receiver has the record: renew a lock before it expires",
+    )
 }
 
 async fn dead_letter(call: Arc<Call>, item: Checked) -> Result<()> {

@@ -1,0 +1,110 @@
+//! Stores the definition of a flow, and starts, describes and steers its instances.
+
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use quipu_client::{ErrorCode, TraceContext};
+use quipu_workflow::{Filter, Verb};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{Call, document, publish};
+use crate::limits::{CALL_WAIT, FLOW_BODY_BYTES_MAX};
+use crate::problem::{Problem, Result};
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Start {
+    input: Option<Value>,
+    key: Option<String>,
+    tenant: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Arguments {
+    name: Option<String>,
+    data: Option<Value>,
+    reason: Option<String>,
+}
+
+pub(super) async fn apply(call: Call) -> Result<Response> {
+    let text = str::from_utf8(&call.body)
+        .map_err(|_| Problem::invalid("body", "send the definition as YAML or JSON, in UTF-8"))?;
+    let applied = Box::pin(call.flow()?.apply(text)).await?;
+    let status = if applied.is_new { StatusCode::CREATED } else { StatusCode::OK };
+    Ok((status, document(&json!(applied))).into_response())
+}
+
+pub(super) async fn describe(call: Call) -> Result<Response> {
+    let flow = call.flow()?;
+    let (version, definition) = Box::pin(flow.definition()).await?;
+    let actions = Box::pin(flow.actions()).await?;
+    Ok(document(&json!({ "version": version, "definition": *definition, "actions": actions })))
+}
+
+pub(super) async fn start(call: Call) -> Result<Response> {
+    let Start { input, key, tenant } =
+        call.object_within(FLOW_BODY_BYTES_MAX, r#"{"key":"4711","input":{}}"#)?;
+    let key = key.as_deref().or(call.idempotency_key()?);
+    let (flow, input) = (call.flow()?, input.unwrap_or_else(|| json!({})));
+    let starting = async {
+        let mut start = flow.start(&input);
+        if let Some(key) = key {
+            start = start.key(key);
+        }
+        if let Some(tenant) = tenant {
+            start = start.tenant(tenant);
+        }
+        start.await
+    };
+    let id = trace(&call).scope(Box::pin(starting)).await?;
+    Ok(document(&json!({ "id": id, "key": id.split_once('/').map(|(_, key)| key) })))
+}
+
+/// The request's `traceparent`, `ce-correlationid` and `ce-causationid`.
+fn trace(call: &Call) -> TraceContext {
+    let headers = publish::headers(&call.exchange);
+    let cause = publish::text(&headers, "ce_causationid");
+    cause.into_iter().fold(TraceContext::of_headers(&headers), TraceContext::with_causation_id)
+}
+
+pub(super) async fn list(call: Call) -> Result<Response> {
+    let (query, flow) = (&call.exchange.query, call.flow()?);
+    let filter = Filter {
+        since: query.one("since")?,
+        is_unfinished: query.one("unfinished")?.unwrap_or(false),
+        state: query.one("state")?,
+        limit: call.limit()?,
+    };
+    let listing = tokio::time::timeout(CALL_WAIT, Box::pin(flow.list(filter))).await;
+    let listing = listing.map_err(|_| {
+        let detail =
+            format!("the flow's events were not read in {CALL_WAIT:?}: pass a later `since`");
+        Problem::new(ErrorCode::DeadlineExceeded, detail).status(StatusCode::SERVICE_UNAVAILABLE)
+    })?;
+    Ok(document(&json!(listing?)))
+}
+
+pub(super) async fn get(call: Call) -> Result<Response> {
+    Ok(document(&json!(Box::pin(call.flow()?.get(&id(&call))).await?)))
+}
+
+pub(super) async fn send(call: Call) -> Result<Response> {
+    let example = r#"{"name":"approved","data":{}} to signal, {"reason":"…"} to cancel or terminate, and nothing to retry or skip"#;
+    let Arguments { name, data, reason } = call.object_within(FLOW_BODY_BYTES_MAX, example)?;
+    let verb = match (call.verb.as_str(), name, data, reason) {
+        ("signal", Some(name), data, None) => Verb::Signal { name, data: data.unwrap_or_default() },
+        ("cancel", None, None, reason) => Verb::Cancel { reason },
+        ("terminate", None, None, reason) => Verb::Terminate { reason },
+        ("retry", None, None, None) => Verb::Retry,
+        ("skip", None, None, None) => Verb::Skip,
+        _ => return Err(Problem::invalid("verb", format_args!("send {example}"))),
+    };
+    let state = Box::pin(call.flow()?.send(&id(&call), verb, call.idempotency_key()?)).await?;
+    Ok(document(&json!({ "state": state })))
+}
+
+/// The whole id, because a key may itself begin with the flow's name.
+fn id(call: &Call) -> String {
+    format!("{}/{}", call.name, call.item)
+}

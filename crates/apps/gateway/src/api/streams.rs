@@ -1,0 +1,114 @@
+//! Appends to, reads and deletes a stream of a store.
+
+use std::sync::Arc;
+
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use quipu_client::stream::Expected;
+use quipu_client::{NewRecord, NewTopic, framework};
+use quipu_insight::document::Document;
+use quipu_types::stream::{check_count, check_name};
+use serde::Deserialize;
+use serde_json::json;
+use serde_json::value::RawValue;
+
+use super::{Call, document, json, page, publish};
+use crate::limits::BODY_BYTES_MAX;
+use crate::problem::{Problem, Result};
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Append<'b> {
+    /// It has no default, so that a forgotten condition is not taken for `any`.
+    #[serde(borrow)]
+    expected: &'b RawValue,
+    #[serde(borrow)]
+    events: Vec<&'b RawValue>,
+}
+
+pub(super) async fn append(call: Call) -> Result<Response> {
+    check_name(&call.item)?;
+    let mut store = NewTopic::store(&*call.name);
+    if let Some(retention) = call.exchange.query.one::<String>("retention")? {
+        if !call.creates()? {
+            return Err(Problem::invalid("retention", "it is for a new store: add create=true"));
+        }
+        store = store.set("retention-time", retention);
+    }
+    let (encodes, call) = (publish::encodes(&call.exchange)?, Arc::new(call));
+    let parsed = |encodes: bool| {
+        let own = Arc::clone(&call);
+        call.session.run(move || Box::pin(async move { parse(&own, encodes).await }))
+    };
+    // Encoding would look a missing store up for each event.
+    match Box::pin(framework::topic(&call.session.client, &call.name)).await {
+        Ok(_) => {}
+        Err(error) if error.is_not_found() && call.creates()? => {
+            // An invalid body must not create it.
+            parsed(false).await?;
+            call.create(store).await?;
+        }
+        Err(error) => return Err(error.into()),
+    }
+    let (expected, events) = parsed(encodes).await?;
+    let streams = call.session.client.streams();
+    let appended = Box::pin(streams.append(&call.name, &call.item, expected, events)).await?;
+    let mut stored = publish::position(&appended.receipt, true);
+    stored["first_revision"] = json!(appended.first_revision);
+    stored["last_revision"] = json!(appended.last_revision);
+    Ok(document(&stored))
+}
+
+async fn parse(call: &Call, encodes: bool) -> Result<(Expected, Vec<NewRecord>)> {
+    let Append { expected, events } =
+        call.object_within(BODY_BYTES_MAX, r#"{"expected":0,"events":[{"value":{}}]}"#)?;
+    let expected = expected.get().trim_matches('"').parse()?;
+    check_count(events.len())?;
+    let shared = publish::headers(&call.exchange);
+    let documents = events.iter().map(|it| it.get().as_bytes());
+    let drafts = publish::parse(call, encodes, "event", documents, |mut draft| {
+        if draft.partition.is_some() || draft.timestamp.is_some() {
+            let why = "the store chooses the partition and the timestamp: remove them";
+            return Err(Problem::invalid("events", why));
+        }
+        for header in &shared {
+            if draft.headers.iter().all(|own| own.key() != header.key()) {
+                draft.headers.push(header.clone());
+            }
+        }
+        publish::add_envelope(draft, &call.name)
+    });
+    Ok((expected, drafts.await?.into_iter().map(|it| it.into_record(&call.name)).collect()))
+}
+
+pub(super) async fn read(call: Call) -> Result<Response> {
+    let query = &call.exchange.query;
+    let from = match query.one::<String>("from")?.as_deref() {
+        Some("last") => None,
+        text => Some(text.unwrap_or("1").parse::<u64>().map_err(|_| {
+            Problem::invalid("from", "use a revision, which counts from 1, or `last`")
+        })?),
+    };
+    let max = call.limit()?.try_into().expect("at most 1,000");
+    let Call { session, name, item, .. } = call;
+    let streams = session.client.streams();
+    let page = match from {
+        Some(from) => Box::pin(streams.read(&name, &item, from, max)).await?,
+        None => Box::pin(streams.last(&name, &item)).await?,
+    };
+    let schemas = Box::pin(session.decoder.resolve(&page.events)).await;
+    let lines = page::fitting(page.events.iter().map(|it| Document::decoded(it, &schemas)));
+    let (last, head) = (page.events[..lines.len()].last(), page.head);
+    let (events, has_more) = (lines.join(","), last.is_some_and(|it| it.revision() < Some(head)));
+    let body = format!("{{\"events\":[{events}],\"head\":{head},\"has_more\":{has_more}}}\n");
+    Ok(json(body))
+}
+
+pub(super) async fn delete(call: Call) -> Result<Response> {
+    if !call.body.is_empty() {
+        return Err(Problem::invalid("body", "send none, and pass the condition as ?expected="));
+    }
+    let expected = call.exchange.query.one("expected")?.unwrap_or(Expected::Exists);
+    Box::pin(call.session.client.streams().delete(&call.name, &call.item, expected)).await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
+}

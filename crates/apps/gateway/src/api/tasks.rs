@@ -1,0 +1,165 @@
+//! The worker of a flow, except for its actions, which the caller runs between two requests.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use futures::{StreamExt, stream};
+use quipu_client::ErrorCode;
+use quipu_client::queue::{Locked, Receipt};
+use quipu_types::queue::SettleOutcome;
+use quipu_workflow::{Outcome, Task};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::receive::{self, Taken, Unsent};
+use super::{Call, duration, settle};
+use crate::limits::{BODY_BYTES_MAX, FLOW_BODY_BYTES_MAX, INSTANCES_MAX, TASKS_MAX};
+use crate::problem::{Problem, Result};
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Poll {
+    actions: Vec<String>,
+    max: Option<usize>,
+    wait: Option<String>,
+}
+
+#[derive(Serialize)]
+struct Delivery {
+    #[serde(flatten)]
+    task: Task,
+    receipt: String,
+    lock_ms: u128,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, tag = "result", rename_all = "snake_case")]
+enum Report {
+    Succeeded {
+        receipt: String,
+        #[serde(default)]
+        output: Value,
+    },
+    Failed {
+        receipt: String,
+        error: String,
+        #[serde(default)]
+        is_final: bool,
+    },
+    Unknown {
+        receipt: String,
+        error: String,
+    },
+    Renew {
+        receipt: String,
+    },
+    Defer {
+        receipt: String,
+        pause: Option<String>,
+    },
+}
+
+pub(super) async fn wait(call: Call) -> Result<Response> {
+    let (Poll { wait, .. }, queues) = queues(&call).await?;
+    receive::wait_for(&call, &queues, wait).await
+}
+
+pub(super) async fn receive(call: Call) -> Result<Response> {
+    let (Poll { max, wait, .. }, queues) = queues(&call).await?;
+    let max = receive::checked_max(max)?.min(TASKS_MAX);
+    receive::poll(call, &queues, max, wait, "tasks", |call, it| Box::pin(take(call, it))).await
+}
+
+async fn queues(call: &Call) -> Result<(Poll, Vec<(String, String)>)> {
+    let poll: Poll = call.object(r#"{"actions":["assign_bed"],"wait":"20s"}"#)?;
+    let flow = call.flow()?;
+    let queues = Box::pin(flow.queues(&poll.actions)).await?;
+    // Otherwise the caller would run actions whose results it cannot store.
+    call.require(&format!("publish:{}", flow.store())).await?;
+    Ok((poll, queues))
+}
+
+/// Runs the timers and settles the obsolete tasks. The response has the other tasks.
+async fn take(call: Arc<Call>, locked: Vec<Locked>) -> Result<Taken> {
+    let (flow, writer) = (call.flow()?, &call.session.dead_letters);
+    let mut prepared = stream::iter(&locked)
+        .map(|it| Box::pin(flow.prepare(it, writer)))
+        .buffered(INSTANCES_MAX)
+        .zip(stream::iter(&locked));
+    let (mut held, mut surplus) = (Unsent::new(&call, []), Unsent::new(&call, []));
+    let (mut lines, mut bytes, mut failure) = (Vec::new(), 0, None);
+    while let Some((task, Locked { receipt, lock_time, .. })) = prepared.next().await {
+        match task {
+            Ok(Some(_)) if bytes > BODY_BYTES_MAX => surplus.receipts.push(receipt.clone()),
+            Ok(Some(task)) => {
+                held.receipts.push(receipt.clone());
+                let (receipt, lock_ms) = (print_receipt(receipt, &task), lock_time.as_millis());
+                let line = serde_json::to_string(&Delivery { task, receipt, lock_ms })
+                    .expect("a task is JSON");
+                bytes += line.len();
+                lines.push(line);
+            }
+            Ok(None) => {}
+            Err(error) => failure = Some(error.into()),
+        }
+    }
+    held.respond("tasks", &lines, failure).await
+}
+
+/// The receipt names the lock, the instance and the task, so that any node can store the result.
+fn print_receipt(lock: &Receipt, task: &Task) -> String {
+    let parts: [&str; 4] = [&lock.queue, &lock.to_string(), &task.key, &task.id];
+    parts.map(|it| URL_SAFE_NO_PAD.encode(it)).join(".")
+}
+
+fn parse_receipt(text: &str, store: &str) -> Result<(Receipt, String, String)> {
+    let mut parts =
+        text.splitn(4, '.').map(|it| String::from_utf8(URL_SAFE_NO_PAD.decode(it).ok()?).ok());
+    let mut parse = || {
+        let lock = Receipt::parse(parts.next()??, &parts.next()??).ok()?;
+        (*lock.topic == *store).then_some((lock, parts.next()??, parts.next()??))
+    };
+    parse().ok_or_else(|| {
+        let why = "it is not a receipt of this flow: pass one from `tasks`, unchanged";
+        Problem::new(ErrorCode::InvalidReceipt, why).with("field", "receipt")
+    })
+}
+
+pub(super) async fn report(call: Call) -> Result<Response> {
+    let example = r#"{"receipt":"…","result":"succeeded","output":{}}"#;
+    let (receipt, outcome) = match call.object_within(FLOW_BODY_BYTES_MAX, example)? {
+        Report::Succeeded { receipt, output } => (receipt, Outcome::Succeeded(output)),
+        Report::Failed { receipt, error, is_final } => {
+            (receipt, Outcome::Failed { error, is_final })
+        }
+        Report::Unknown { receipt, error } => (receipt, Outcome::Unknown { error }),
+        Report::Renew { receipt } => return keep(&call, &receipt, None).await,
+        Report::Defer { receipt, pause } => {
+            let pause = duration("pause", pause.as_deref().unwrap_or("1s"))?;
+            return keep(&call, &receipt, Some(pause)).await;
+        }
+    };
+    let flow = call.flow()?;
+    let (lock, key, task) = parse_receipt(&receipt, flow.store())?;
+    call.run(|_| async move {
+        Box::pin(flow.report(&key, &task, &lock, outcome)).await?;
+        Ok(StatusCode::NO_CONTENT.into_response())
+    })
+    .await
+}
+
+/// Defers a task, or without a pause renews its lock. Neither waits for a job of the principal.
+async fn keep(call: &Call, receipt: &str, pause: Option<Duration>) -> Result<Response> {
+    let (lock, ..) = parse_receipt(receipt, call.flow()?.store())?;
+    let settlement = pause.map_or_else(|| lock.renew(), |pause| lock.defer(pause));
+    match Box::pin(call.session.client.queues().settle_one(settlement)).await? {
+        SettleOutcome::Done | SettleOutcome::Exhausted => {
+            Ok(StatusCode::NO_CONTENT.into_response())
+        }
+        SettleOutcome::LockLost | SettleOutcome::AlreadySettled => Err(settle::lock_lost()),
+    }
+}
