@@ -14,6 +14,7 @@ from scene import CORRELATION_ID
 # The path of each page, and the link that opens its dialog or panel. `SECTIONS` need no data.
 SECTIONS = {"overview": "/", "login": "/login", "missing": "/topics/missing", "search": "/search?q=court"}
 SECTIONS |= {name: f"/{name}" for name in ("topics", "groups", "queues", "dead-letters", "map", "schemas", "nodes")}
+SECTIONS |= {"stores": "/stores", "flows": "/flows"}
 PAGES = SECTIONS | {
     "records": "/topics/permits",
     "panel": "/topics/permits tr:nth-child(3) a[data-panel]",
@@ -24,6 +25,12 @@ PAGES = SECTIONS | {
     "settings": "/topics/permits/settings",
     "group": "/groups/ledger-export",
     "queue": "/queues/inspections?topic=permits",
+    "store": "/stores/patients",
+    "stream": "/stores/patients/stream?key=7f3a",
+    "flow": "/flows/patient-admission",
+    "saga": "/flows/patient-admission/instance?key=4711",
+    "waiting-saga": "/flows/patient-admission/instance?key=4710",
+    "stuck-saga": "/flows/patient-admission/instance?key=4712",
     "subject": "/schemas/payments-value",
     "trace": f"/trace?id={CORRELATION_ID}",
     "service": "/map?service=orchestrator",
@@ -36,9 +43,11 @@ DIALOGS = {
     "reset": "/groups/nightly-report a[href*=reset]",
     "delete-queue": "/queues/inspections a[href*=delete]",
     "redrive": "/dead-letters a[href*='redrive?cause']",
+    "skip": "/flows/patient-admission/instance?key=4712 a[href*=skip]",
     "register": "/schemas a[href*=register-schema]",
 }
 DOCUMENTED = {"overview": "console", "panel": "console-records", "trace": "console-trace", "map": "console-map"}
+DOCUMENTED |= {"stream": "console-stream", "saga": "console-saga"}
 VIEWS = [("light", 1280), ("dark", 1280), ("dark", 768), ("light", 768)]
 # The parts of the page that scroll sideways.
 OVERFLOWING = """[...document.querySelectorAll("html, #main, #panel, dialog")]

@@ -155,9 +155,23 @@ def a_replay_copies_what_it_has_previewed(scene: Scene, tab: Tab) -> None:
     assert_equal(sorted(it["key"] for it in scene.events("permits.review")), sorted(it["key"] for it in wanted))
 
 
+def a_failed_compensation_is_found_and_retried(scene: Scene, tab: Tab) -> None:
+    search(tab, "patient-admission")
+    expect(tab.page.locator("tbody tr").first).to_contain_text("4712")
+    tab.press("link", "4712")
+    error = scene.broken.pop(("release_bed_hold", 4))
+    expect(tab.page.locator(".lane .error", has_text=error)).to_be_visible()
+    tab.press("link", "Retry")
+    tab.press("button", "Retry")
+    scene.await_state(4712, "COMPENSATED")
+
+
 def the_api_conforms_to_its_description(scene: Scene, _: Tab) -> None:
     scene.quipu("pub", "fees", "--create", "{}")
     scene.quipu("queue", "create", "billing", "--topic=fees")
+    scene.quipu("topic", "create", "streamed", "-c", "streams=on")
+    scene.quipu("flow", "apply", "-", stdin="{flow: trip, steps: [{id: hotel, action: book_hotel}]}")
+    scene.quipu("flow", "start", "trip", "--key=T-1")
     command = [sys.executable, "-c", SCHEMATHESIS, "--config-file", Path(__file__).with_name("schemathesis.toml")]
     command += ["run", f"{scene.urls[1]}/v1/openapi.yaml", f"--url={scene.urls[1]}"]
     program = scene.start(command, PYTHONPATH=os.pathsep.join(sys.path), TOKEN=scene.tokens["admin"])
@@ -183,6 +197,7 @@ POPULATED = [
     a_group_is_reset,
     a_queue_is_purged_as_previewed_and_deleted,
     a_replay_copies_what_it_has_previewed,
+    a_failed_compensation_is_found_and_retried,
     the_api_conforms_to_its_description,
     pages_work_while_a_node_is_down,
 ]

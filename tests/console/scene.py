@@ -4,6 +4,7 @@ import http.client
 import json
 import math
 import random
+import re
 import ssl
 import sys
 import threading
@@ -22,6 +23,14 @@ PARTITIONS = {"permits": 6, "permits.review": 1, "payments": 1, "FeeUpdated": 1,
 PARTITIONS |= dict.fromkeys(["complaints.v1", "notify.v1", "hr.v1", "court.case.filed", "court.risk.scored"], 2)
 PAYMENT = [{"name": "permit", "type": "string"}, {"name": "cents", "type": "long"}]
 METHOD = {"name": "method", "type": "string", "default": "card"}
+ADMISSION = """flow: patient-admission
+description: Admits a patient to a ward
+steps:
+  - {id: check-bed, action: check_beds, compensation: release_bed_hold}
+  - {id: create-admission, action: create_admission, compensation: cancel_admission}
+  - {id: assign-bed, action: assign_bed, compensation: unassign_bed, attempts: 3}
+  - {id: await-consent, signal: consent, timeout: 2d}
+"""
 
 
 def pick(choices: str) -> str:
@@ -145,9 +154,56 @@ class Scene(WebCluster):
                 self.publish(connection, topic, records)
         self.start_services()
         self.fail_cases()
+        self.fill_store()
         stopped = threading.Event()
         self.resources.callback(stopped.set)
         threading.Thread(target=self.feed, args=[stopped], daemon=True).start()
+        self.admit_patients(stopped)
+
+    def fill_store(self) -> None:
+        def append(stream: str, kind: str, *values: dict, store: str = "patients") -> None:
+            flags = [f"--type={kind}", "--tenant=north", f"--header=ce_authid={pick('dr.sato,nurse.quispe')}"]
+            self.quipu("stream", "append", store, stream, *flags, *map(json.dumps, values))
+
+        for store in ("patients", "patients.snapshots"):
+            self.quipu("topic", "create", store, "--partitions=2", "--config=streams=on")
+        for stream, name in (("19c2", "Omar Haddad"), ("7f3a", "Ada Byron")):
+            append(stream, "PatientAdmitted", {"name": name, "ward": 3})
+        append("7f3a", "VitalsTaken", *({"pulse": random.randrange(60, 90), "celsius": 37.1} for _ in range(100)))
+        append("7f3a", "MedicationGiven", {"drug": "amoxicillin", "mg": 500})
+        append("7f3a", "PatientTransferred", {"from": 3, "to": 1})
+        append("7f3a", "PatientDischarged", {"follow_up": "in two weeks"})
+        state = {"name": "Ada Byron", "ward": 3, "vitals": {"pulse": 72, "celsius": 37.1}}
+        append("7f3a", "Snapshot", {"tag": "Patient.1", "revision": 100, "state": state}, store="patients.snapshots")
+
+    def admit_patients(self, stopped: threading.Event) -> None:
+        """4709 completes, 4710 waits for a signal, 4711 is compensated, and a compensation of 4712 fails."""
+        self.quipu("flow", "apply", "-", stdin=ADMISSION)
+        # The error of each action that fails for a ward.
+        self.broken = {("assign_bed", ward): f"no bed is free in ward {ward}" for ward in (3, 4)}
+        self.broken["release_bed_hold", 4] = "the bed register is read-only"
+        threading.Thread(target=self.run_actions, args=[stopped], daemon=True).start()
+        for ward, key in enumerate(range(4709, 4713), 1):
+            data = json.dumps({"patient": f"P-{key % 89}", "ward": ward})
+            self.quipu("flow", "start", "patient-admission", data, f"--key={key}", "--tenant=north")
+        self.quipu("flow", "signal", "patient-admission/4709", "consent")
+        self.await_state(4711, "COMPENSATED")
+        self.await_state(4712, "COMPENSATION_FAILED")
+
+    def await_state(self, key: int, state: str) -> None:
+        until(state, lambda: self.query("flow", "get", f"patient-admission/{key}")["state"] == state)
+
+    def run_actions(self, stopped: threading.Event) -> None:
+        path, login = "/v1/flows/patient-admission", {"Authorization": f"Bearer {self.tokens['admin']}"}
+        wanted = json.dumps({"actions": re.findall(r"(?:action|compensation): (\w+)", ADMISSION), "wait": "10s"})
+        while not stopped.wait(0.1):
+            with suppress(OSError, http.client.HTTPException, AssertionError), closing(self.connect()) as connection:
+                connection.request("POST", f"{path}/tasks", wanted, login)
+                for task in json.load(connection.getresponse()).get("tasks", []):
+                    result = {"result": "succeeded", "output": {"reference": task["effect_key"][24:32]}}
+                    if error := self.broken.get((task["action"], task["input"]["ward"])):
+                        result = {"result": "failed", "error": error, "is_final": bool(task["undo"])}
+                    request(connection, f"{path}/results", login, json.dumps(result | {"receipt": task["receipt"]}))
 
     def start_services(self) -> None:
         examples = QUIPU.parent / "examples"

@@ -2,6 +2,7 @@
 //! shown, and the change acts on exactly that.
 
 pub(crate) mod dead_letters;
+pub(crate) mod flows;
 pub(crate) mod groups;
 pub(crate) mod publish;
 pub(crate) mod queues;

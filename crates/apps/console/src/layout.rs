@@ -12,12 +12,14 @@ use crate::parts::{self, Tone};
 use crate::viewer::{Page, Viewer};
 
 /// The label, the path and the icon of each section.
-const SECTIONS: [(&str, &str, &str); 8] = [
+const SECTIONS: [(&str, &str, &str); 10] = [
     ("Overview", "/", "overview"),
     ("Topics", "/topics", "topics"),
     ("Groups", "/groups", "groups"),
     ("Queues", "/queues", "queues"),
     ("Dead letters", "/dead-letters", "dead-letters"),
+    ("Stores", "/stores", "stores"),
+    ("Flows", "/flows", "flows"),
     ("Map", "/map", "map"),
     ("Schemas", "/schemas", "schemas"),
     ("Nodes", "/nodes", "nodes"),

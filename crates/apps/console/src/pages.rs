@@ -1,8 +1,10 @@
 //! The pages that only read.
 
 pub(crate) mod dead_letters;
+pub(crate) mod flows;
 pub(crate) mod group;
 pub(crate) mod groups;
+pub(crate) mod instance;
 pub(crate) mod map;
 pub(crate) mod nodes;
 pub(crate) mod overview;
@@ -11,6 +13,7 @@ pub(crate) mod record;
 pub(crate) mod records;
 pub(crate) mod schemas;
 pub(crate) mod search;
+pub(crate) mod stores;
 pub(crate) mod topic;
 pub(crate) mod topics;
 pub(crate) mod trace;

@@ -161,6 +161,13 @@ pub(crate) fn name_filter(viewer: &Viewer, label: &str) -> Markup {
     } }
 }
 
+/// The box that opens a page with the parameter `key`.
+pub(crate) fn opener(page: &Url, label: &str) -> Markup {
+    html! { form.field action=(page) {
+        (icon("search")) input #key type="search" name="key" required placeholder=(label) aria-label=(label) autocomplete="off";
+    } }
+}
+
 pub(crate) fn is_wanted(viewer: &Viewer) -> impl Fn(&str) -> bool {
     let wanted = viewer.text("q").trim().to_lowercase();
     move |name| wanted.is_empty() || name.to_lowercase().contains(&wanted)
@@ -168,7 +175,7 @@ pub(crate) fn is_wanted(viewer: &Viewer) -> impl Fn(&str) -> bool {
 
 /// Keeps the items of the requested page, and returns the links to its neighbours.
 pub(crate) fn paged<T>(viewer: &Viewer, items: &mut Vec<T>) -> Result<Markup> {
-    let (total, url) = (items.len(), viewer.url(&["q", "sort", "topic"]));
+    let (total, url) = (items.len(), viewer.url(&["q", "sort", "topic", "state", "from"]));
     let pages = total.div_ceil(ROWS).max(1);
     let page = viewer.get::<usize>("page")?.unwrap_or(1).clamp(1, pages);
     items.truncate(page * ROWS);

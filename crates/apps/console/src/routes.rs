@@ -40,6 +40,12 @@ const PAGES: &[(&str, Handler)] = &[
     ("/queues/{queue}", |it| Box::pin(pages::queues::page(it))),
     ("/dead-letters", |it| Box::pin(pages::dead_letters::page(it))),
     ("/dead-letters/{topic}", |it| Box::pin(pages::dead_letters::page(it))),
+    ("/stores", |it| Box::pin(pages::stores::list(it))),
+    ("/stores/{store}", |it| Box::pin(pages::stores::store(it))),
+    ("/stores/{store}/stream", |it| Box::pin(pages::stores::stream(it))),
+    ("/flows", |it| Box::pin(pages::flows::list(it))),
+    ("/flows/{flow}", |it| Box::pin(pages::flows::page(it))),
+    ("/flows/{flow}/instance", |it| Box::pin(pages::instance::page(it))),
     ("/schemas", |it| Box::pin(pages::schemas::list(it))),
     ("/schemas/{subject}", |it| Box::pin(pages::schemas::subject(it))),
     ("/nodes", |it| Box::pin(pages::nodes::page(it))),
@@ -60,6 +66,7 @@ const CHANGES: &[(&str, Handler)] = &[
     ("/queues/{queue}/delete", |it| Box::pin(changes::queues::delete(it))),
     ("/dead-letters/{topic}/redrive", |it| Box::pin(changes::dead_letters::redrive(it))),
     ("/dead-letters/{topic}/discard", |it| Box::pin(changes::dead_letters::discard(it))),
+    ("/flows/{flow}/send", |it| Box::pin(changes::flows::send(it))),
     ("/register-schema", |it| Box::pin(changes::schemas::register(it))),
 ];
 

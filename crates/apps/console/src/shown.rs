@@ -2,6 +2,7 @@
 
 use maud::{Markup, html};
 use quipu_client::TimestampMs;
+pub(crate) use quipu_insight::text::cut;
 use quipu_insight::{document, text};
 
 use crate::url::Url;
@@ -57,13 +58,6 @@ pub(crate) fn time(at: TimestampMs) -> Markup {
 /// A figure that is not known is never shown as 0.
 pub(crate) fn known(value: Option<String>) -> Markup {
     html! { @if let Some(value) = value { (value) } @else { span.muted data-tip="No node has reported this figure" { "unknown" } } }
-}
-
-/// The first characters of a text.
-pub(crate) fn cut(text: &str, chars: usize) -> String {
-    text.char_indices()
-        .nth(chars)
-        .map_or_else(|| text.to_owned(), |(at, _)| format!("{}…", &text[..at]))
 }
 
 /// A word of a command, quoted so that a name cannot run a command in the viewer's shell.

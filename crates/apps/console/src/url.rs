@@ -31,6 +31,22 @@ impl Url {
         Self::new("/queues").join(name).with("topic", topic)
     }
 
+    pub(crate) fn store(name: &str) -> Self {
+        Self::new("/stores").join(name)
+    }
+
+    pub(crate) fn stream(store: &str, name: &str) -> Self {
+        Self::store(store).join("stream").with("key", name)
+    }
+
+    pub(crate) fn flow(name: &str) -> Self {
+        Self::new("/flows").join(name)
+    }
+
+    pub(crate) fn instance(flow: &str, key: &str) -> Self {
+        Self::flow(flow).join("instance").with("key", key)
+    }
+
     pub(crate) fn subject(name: &str) -> Self {
         Self::new("/schemas").join(name)
     }

@@ -86,9 +86,12 @@ impl Graph {
             graph.groups.entry(service.clone()).or_default().push(name.clone());
         }
         // A queue has no members, so it belongs to a service only if it has the same name.
+        // The queues of a flow are one handler.
         for queue in queues::list(&viewer.client().queues(), None).await? {
-            graph.handles.insert((queue.queue.clone(), queue.topic.clone()));
-            graph.queues.entry(queue.queue.clone()).or_default().push(queue);
+            let flow = quipu_insight::flows::of_queue(&queue.topic, &queue.queue);
+            let service = flow.unwrap_or(&queue.queue).to_owned();
+            graph.handles.insert((service.clone(), queue.topic.clone()));
+            graph.queues.entry(service).or_default().push(queue);
         }
         for (topic, _) in super::dead_letters::topics(&graph.summary)
             .into_iter()
@@ -184,7 +187,7 @@ impl Graph {
         html! { div.entry.centre[is_centre] {
             p { (shown::link(&Url::service(name), name)) }
             @if worst.is_some() || queue.is_some() { p {
-                @if let Some(it) = queue { a.wide[dead > 0] href=(Url::queue(&it.topic, name)) { (super::queues::state(it)) } }
+                @if let Some(it) = queue { a.wide[dead > 0] href=(Url::queue(&it.topic, &it.queue)) { (super::queues::state(it.state)) } }
                 @if let Some((group, figures)) = worst {
                     @let (tone, word) = super::groups::state(figures);
                     a.wide[dead > 0] href=(Url::group(group)) { (tone.status(if tone == Tone::Warning { format!("{} behind, {}", shown::number(figures.lag), shown::age(figures.lag_ms)) } else { word.to_owned() })) }

@@ -106,6 +106,14 @@ pub(crate) async fn findings(viewer: &Viewer) -> Result<Reply> {
     findings.retain(|it| !["group-stuck", "group-without-members"].contains(&it.kind));
     let summary = Summary::named(viewer.client(), &[], &names).await?;
     findings.extend(groups::by_lag(&summary).into_iter().filter_map(|(name, it)| behind(name, it)));
+    findings.extend(
+        quipu_insight::doctor::flows::findings(
+            viewer.client(),
+            &second.queues,
+            super::flows::READ_TIME,
+        )
+        .await,
+    );
     findings.sort_by_key(|it| it.severity);
     let mut queues = 0..SHOWN;
     findings.retain(|it| !QUEUE_KINDS.contains(&it.kind) || queues.next().is_some());
@@ -135,7 +143,7 @@ fn behind(name: &str, group: &GroupFigures) -> Option<Finding> {
     Some(Finding::new(severity, "group-behind", format!("group {name}"), what, advice))
 }
 
-fn finding(finding: &Finding) -> Markup {
+pub(super) fn finding(finding: &Finding) -> Markup {
     let tone = match finding.severity {
         Severity::Error => Tone::Broken,
         Severity::Warning => Tone::Warning,
@@ -143,6 +151,7 @@ fn finding(finding: &Finding) -> Markup {
     };
     let url = match finding.place.split_once(' ') {
         Some(("group", name)) => Url::group(name),
+        Some(("flow", name)) => Url::flow(name),
         Some(("queue", _)) => Url::new("/queues"),
         _ => Url::new("/nodes"),
     };

@@ -46,7 +46,7 @@ pub(super) async fn listed(viewer: &Viewer, topic: Option<&str>) -> Result<Marku
         row![
             shown::queue(&it.topic, &it.queue),
             shown::topic(&it.topic),
-            state(it),
+            state(it.state),
             count(unsettled),
             count(locked),
             count(delayed),
@@ -108,7 +108,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
             @if let Some(gap) = queue.gap() { (Tone::Warning.notice(parts::sentence(&gap))) }
             @for it in findings(&queue) { (Tone::Warning.notice(html! { strong { "The queue " (it.what) } p.muted { (parts::sentence(&format!("{}.", it.advice))) } })) }
             div.figures {
-                (figure("State", state(&queue), html! { "on " (shown::topic(topic)) }))
+                (figure("State", state(queue.state), html! { "on " (shown::topic(topic)) }))
                 (figure("Unsettled", known(shown::number(total.unsettled)), "records"))
                 (figure("Locked", known(shown::number(total.locked)), "held by receivers"))
                 (figure("Wait", known(wait(total)), "of the oldest ready record"))
@@ -150,11 +150,11 @@ fn wait(figures: &Figures) -> String {
     if figures.ready > 0 { shown::age(figures.oldest_ready_ms) } else { "–".to_owned() }
 }
 
-pub(super) fn state(queue: &Status) -> Markup {
-    let tone = match queue.state {
+pub(super) fn state(state: State) -> Markup {
+    let tone = match state {
         State::Full | State::NoReceiver | State::Stuck | State::Behind => Tone::Warning,
         State::Unknown => Tone::Note,
         State::KeepingUp | State::Empty => Tone::Good,
     };
-    tone.status(parts::sentence(queue.state.word()))
+    tone.status(parts::sentence(state.word()))
 }

@@ -8,7 +8,7 @@ use quipu_insight::decode::{Decoded, Form};
 use quipu_insight::filter::Content;
 use quipu_insight::json::{DEPTH_MAX, Json};
 use quipu_insight::summary::Summary;
-use quipu_insight::{document, queues, text};
+use quipu_insight::{document, flows, queues, text};
 use quipu_types::dead_letters::TOPIC_SUFFIX;
 use quipu_types::queue::TYPE_HEADER;
 use quipu_worker::DeadLetter;
@@ -34,7 +34,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let (content, at, topic) =
         (Content::new(&record, &schemas), viewer.text("at"), Url::topic(&record.topic));
     let (envelope, letter) = (content.envelope(), DeadLetter::read(record.clone()));
-    let mut tree = Tree { topic: topic.clone(), left: SHOWN_BYTES };
+    let mut tree = Tree { topic: Some(topic.clone()), left: SHOWN_BYTES };
     let similar = viewer
         .button(
             "Publish similar",
@@ -65,6 +65,13 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
                 @if let Some(envelope) = &envelope {
                     dt { "Type" } dd.leaf { (envelope.event_type) (tree.filter("type", &envelope.event_type)) }
                     @if let Some(source) = &envelope.source { dt { "Source" } dd { (shown::link(&Url::service(source), source)) } }
+                }
+                @if let Some(stream) = super::stores::stream_of(&record) {
+                    @let store = letter.topic.as_deref().unwrap_or(&record.topic);
+                    @match flows::of_topic(store).filter(|_| store.ends_with(".events")) {
+                        Some(flow) => { dt { "Instance" } dd { (shown::link(&Url::instance(flow, stream), &format!("{flow}/{stream}"))) } }
+                        None => { dt { "Stream" } dd { (shown::link(&Url::stream(store, stream), stream)) } }
+                    }
                 }
                 @if let (Some(topic), Some(partition), Some(offset)) = (&letter.topic, letter.partition, letter.offset) {
                     dt { "Original" } dd { (shown::record(topic, partition, offset, format!("{topic}/{partition}@{offset}"))) }
@@ -178,9 +185,16 @@ pub(super) fn field_path(name: &str) -> String {
     if is_reserved { format!("value.{name}") } else { name.to_owned() }
 }
 
+/// JSON that is not the value of a record.
+pub(super) fn value_tree(json: &str) -> Markup {
+    let value = Decoded { form: Form::Json, text: json.to_owned(), schema_error: None };
+    Tree { topic: None, left: SHOWN_BYTES }.whole(&value, Some(Json::new(json)))
+}
+
 /// Renders a value as a tree, whose fields can become filters and columns.
 struct Tree {
-    topic: Url,
+    /// The page of those filters and columns.
+    topic: Option<Url>,
     /// The bytes that may still be shown.
     left: usize,
 }
@@ -196,7 +210,7 @@ impl Tree {
                     None => pre { (self.take(&value.text)) },
                 }
             }
-            @if self.left == 0 { p.muted { "The value is longer. Download it to see the rest." } }
+            @if self.left == 0 { p.muted { "The value is longer." @if self.topic.is_some() { " Download it to see the rest." } } }
         }
     }
 
@@ -229,7 +243,7 @@ impl Tree {
         html! { div.leaf {
             span.muted { (name) } span.literal[!is_string] { (text) }
             (self.filter(path, text))
-            a.add href=(self.topic.with("col", path)) aria-label={ "Show " (path) " as a column" } data-tip="Show as a column" { (icon("column")) }
+            @if let Some(topic) = &self.topic { a.add href=(topic.with("col", path)) aria-label={ "Show " (path) " as a column" } data-tip="Show as a column" { (icon("column")) } }
         } }
     }
 
@@ -238,8 +252,8 @@ impl Tree {
             !text.is_empty() && !text.contains(|it: char| it.is_whitespace() || it == '"');
         let term =
             if is_plain { format!("{path} = {text}") } else { format!("{path} = \"{text}\"") };
-        html! { @if text.len() <= SHORT_CHARS {
-            a.add href=(self.topic.with("q", term)) aria-label={ "Filter by " (path) } data-tip="Show only records with this value" { (icon("filter")) }
+        html! { @if let Some(topic) = self.topic.as_ref().filter(|_| text.len() <= SHORT_CHARS) {
+            a.add href=(topic.with("q", term)) aria-label={ "Filter by " (path) } data-tip="Show only records with this value" { (icon("filter")) }
         } }
     }
 }

@@ -6,8 +6,8 @@ use maud::{Markup, html};
 use quipu_gateway::Result;
 use quipu_insight::extent::Extent;
 use quipu_insight::filter::{Content, Filter};
-use quipu_insight::scan;
 use quipu_insight::summary::Summary;
+use quipu_insight::{flows, scan};
 use tokio::time::{Duration, Instant, timeout_at};
 
 use crate::assets::icon;
@@ -75,6 +75,13 @@ async fn names(viewer: &Viewer) -> Result<BTreeMap<(String, String), (&'static s
     };
     summary.topics.keys().for_each(|name| add(name, "topic", "topics", &Url::topic));
     summary.groups.keys().for_each(|name| add(name, "group", "groups", &Url::group));
+    let text = viewer.text("q");
+    for flow in summary.topics.keys().filter_map(|it| flows::of_topic(it)) {
+        add(flow, "flow", "flows", &Url::flow);
+        if let Some((_, key)) = text.trim().split_once('/').filter(|(name, _)| *name == flow) {
+            add(text.trim(), "instance", "flows", &|_| Url::instance(flow, key));
+        }
+    }
     for it in &queues {
         add(&it.name, &format!("queue of {}", it.topic), "queues", &|name| {
             Url::queue(&it.topic, name)

@@ -25,6 +25,7 @@ pub(super) async fn head(
     let (name, url) = (&topic.name, Url::topic(&topic.name));
     let replay = url.join("replay").keep(&viewer.query, &selection::PARAMETERS);
     let buttons = html! {
+        @if topic.is_store() { a.button href=(Url::store(name)) { "Streams" } }
         (viewer.button("Replay", "", &replay, &[format!("subscribe:{name}")]).await)
         (viewer.button("Publish", "primary", &url.join("publish"), &[format!("publish:{name}")]).await)
     };

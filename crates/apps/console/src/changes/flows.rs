@@ -1,0 +1,74 @@
+//! Sends a signal or an operator's verb to an instance.
+
+use axum::http::StatusCode;
+use maud::html;
+use quipu_gateway::{Problem, Result};
+use quipu_insight::flows::effect;
+use quipu_workflow::Verb;
+
+use super::{Change, Outcome, area, hidden, input};
+use crate::pages::flows::status;
+use crate::pages::instance::label;
+use crate::parts::Tone;
+use crate::url::Url;
+use crate::viewer::{Reply, Viewer};
+
+pub(crate) async fn send(viewer: &Viewer) -> Result<Reply> {
+    let (flow, key, name) =
+        (viewer.session.flow(&viewer.name)?, viewer.text("key"), viewer.text("verb"));
+    let fields = match name.as_str() {
+        "signal" => Some(
+            html! { (input("Signal", "signal", &viewer.text("signal"), "approved")) (area("Data", "data", &viewer.text("data"), "JSON", 4)) },
+        ),
+        "cancel" | "terminate" => Some(input("Reason", "reason", &viewer.text("reason"), "none")),
+        _ => None,
+    };
+    let target = viewer.hidden(&["key", "verb"]);
+    let act = async |is_confirmed: bool| {
+        let (verb, instance) = (verb(viewer)?, Box::pin(flow.get(&key)).await?);
+        // An instance may run further steps after the preview, but the verb must mean the same.
+        let seen =
+            format!("{} {}", instance.state, instance.failed_step.as_deref().unwrap_or_default());
+        if is_confirmed && viewer.text("seen") != seen {
+            let why =
+                "the instance has changed since the preview, so nothing was sent: start again";
+            return Err(Problem::invalid("seen", why).status(StatusCode::CONFLICT));
+        }
+        if is_confirmed {
+            let state = Box::pin(flow.send(&key, verb, None)).await?;
+            let text = html! { "The state is now " (status(state)) };
+            return Ok(Outcome::done(text, Some(Url::instance(flow.name(), &key))));
+        }
+        let is_allowed = instance.verbs.contains(&name.as_str());
+        let preview = html! {
+            dl {
+                dt { "Instance" } dd.mono { (instance.id) } dt { "State" } dd { (status(instance.state)) }
+                @if let Some(step) = &instance.failed_step { dt { "Step" } dd.mono { (step) } }
+                @if let Verb::Signal { name, data } = &verb { dt { "Signal" } dd.mono { (name) " " (data) } }
+                @if viewer.has("reason") { dt { "Reason" } dd { (viewer.text("reason")) } }
+            }
+            (Tone::Warning.notice(format!("This {}.", if is_allowed { effect(&verb) } else { "is not possible in that state" })))
+            @if fields.is_none() { (target) } (hidden("seen", seen))
+        };
+        Ok(Outcome::Preview(preview, is_allowed.then(|| label(&name).to_owned())))
+    };
+    let change =
+        Change::new(viewer, label(&name), fields.as_ref().map(|it| html! { (target) (it) }));
+    Change { is_destructive: !["signal", "retry"].contains(&name.as_str()), ..change }
+        .run(act)
+        .await
+}
+
+fn verb(viewer: &Viewer) -> Result<Verb> {
+    Ok(match viewer.text("verb").as_str() {
+        "signal" => {
+            let data = viewer.get("data")?.unwrap_or_else(|| serde_json::json!({}));
+            Verb::Signal { name: viewer.text("signal").trim().to_owned(), data }
+        }
+        "cancel" => Verb::Cancel { reason: viewer.get("reason")? },
+        "retry" => Verb::Retry,
+        "skip" => Verb::Skip,
+        "terminate" => Verb::Terminate { reason: viewer.get("reason")? },
+        _ => return Err(Problem::invalid("verb", "use signal, cancel, retry, skip or terminate")),
+    })
+}

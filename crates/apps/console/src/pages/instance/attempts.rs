@@ -1,0 +1,120 @@
+//! The attempts of an instance's steps, as bars on a time axis. Times are in milliseconds.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use maud::{Markup, html};
+use quipu_workflow::{Entry, FlowEvent, Instance, Purpose};
+
+use crate::parts::Tone;
+use crate::shown;
+
+/// A shorter period is never drawn narrow.
+const FOLD_MS_MIN: u64 = 10_000;
+
+/// A task, from the time at which it could start until its result, or until now.
+pub(super) struct Attempt<'i> {
+    pub(super) step: &'i str,
+    pub(super) action: &'i str,
+    pub(super) is_undo: bool,
+    pub(super) start: i64,
+    pub(super) end: i64,
+    pub(super) tone: Tone,
+    pub(super) error: Option<&'i str>,
+}
+
+pub(super) fn of(instance: &Instance) -> Vec<Attempt<'_>> {
+    let results = BTreeMap::from_iter(instance.history.iter().map(|it| (it.event.task(), it)));
+    let mut attempts = Vec::new();
+    for (at, entry) in instance.history.iter().enumerate() {
+        let FlowEvent::Task(task) = &entry.event else { continue };
+        let Some(step) = task.step.as_deref().filter(|_| task.purpose != Purpose::Reminder) else {
+            continue;
+        };
+        // A task without a result ends when its step or the instance moves on.
+        let moves_on = |it: &&Entry| it.event.step() == Some(step) || it.state != entry.state;
+        let result = results.get(&Some(entry.revision)).copied();
+        let result = result.or_else(|| instance.history[at + 1..].iter().find(moves_on));
+        let (tone, error) = match result.map(|it| &it.event) {
+            Some(
+                FlowEvent::StepSucceeded { .. }
+                | FlowEvent::StepCompensated { .. }
+                | FlowEvent::SignalConsumed { .. },
+            ) => (Tone::Good, None),
+            Some(FlowEvent::AttemptFailed { error, .. } | FlowEvent::StepFailed { error, .. }) => {
+                (Tone::Broken, Some(error.as_str()))
+            }
+            Some(FlowEvent::AttemptUnknown { error, .. }) => (Tone::Warning, Some(error.as_str())),
+            Some(_) | None => (Tone::Note, None),
+        };
+        let is_undo = task.purpose == Purpose::Undo;
+        let due = task.due.filter(|_| is_undo || task.purpose == Purpose::Run);
+        let end = result.map_or(instance.now, |it| it.time).get();
+        let start = due.unwrap_or(entry.time).get().min(end);
+        attempts.push(Attempt { step, action: &task.action, is_undo, start, end, tone, error });
+    }
+    attempts
+}
+
+/// A period without events is drawn narrow if it is longer than a fifth of the whole.
+pub(super) struct Axis {
+    /// The position of each time, in percent.
+    positions: BTreeMap<i64, f64>,
+    folds: Vec<(i64, i64)>,
+}
+
+impl Axis {
+    pub(super) fn new(attempts: &[Attempt<'_>]) -> Self {
+        Self::of_times(&attempts.iter().flat_map(|it| [it.start, it.end]).collect())
+    }
+
+    fn of_times(times: &BTreeSet<i64>) -> Self {
+        let periods = || times.iter().copied().zip(times.iter().copied().skip(1));
+        let length = |(start, end): (i64, i64)| end.abs_diff(start);
+        let longest = (periods().map(length).sum::<u64>() / 5).max(FOLD_MS_MIN);
+        let narrow = periods().map(length).filter(|it| *it <= longest).sum::<u64>() / 8 + 1;
+        let width = |it| (if length(it) > longest { narrow } else { length(it) }) as f64;
+        let (whole, mut x) = (periods().map(width).sum::<f64>(), 0.0);
+        let mut positions = BTreeMap::from_iter(times.first().map(|it| (*it, x)));
+        for period in periods() {
+            x += 100.0 * width(period) / whole;
+            positions.insert(period.1, x);
+        }
+        Self { positions, folds: periods().filter(|it| length(*it) > longest).collect() }
+    }
+
+    fn x(&self, time: i64) -> String {
+        format!("{:.1}%", self.positions[&time])
+    }
+
+    pub(super) fn bars(&self, attempts: &[&Attempt<'_>]) -> Markup {
+        let line = |class: &str, start: i64, end: i64, error: Option<&str>| {
+            html! {
+                line class=(class) x1=(self.x(start)) x2=(self.x(end)) y1="50%" y2="50%"
+                    data-tip={ (shown::age(end.abs_diff(start))) @if let Some(error) = error { ": " (shown::cut(error, 200)) } } {}
+            }
+        };
+        html! { svg.span aria-hidden="true" {
+            @for (start, end) in &self.folds { (line("fold", *start, *end, None)) }
+            @for it in attempts { (line(it.tone.name(), it.start, it.end, it.error)) }
+        } }
+    }
+
+    pub(super) fn legend(&self) -> Markup {
+        let lengths =
+            Vec::from_iter(self.folds.iter().map(|(start, end)| shown::age(end.abs_diff(*start))));
+        html! { @if !lengths.is_empty() { p.progress { "Hatched periods are drawn narrow: " (lengths.join(", ")) "." } } }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_wait_leaves_most_of_the_axis_to_the_work() {
+        let axis = Axis::of_times(&[0, 40, 240_040, 240_080].into());
+        assert_eq!(axis.folds, [(40, 240_040)]);
+        assert_eq!([40, 240_040, 240_080].map(|it| axis.x(it)), ["44.0%", "56.0%", "100.0%"]);
+        assert_eq!(Axis::of_times(&[7].into()).x(7), "0.0%");
+    }
+}

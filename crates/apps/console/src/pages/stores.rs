@@ -1,0 +1,197 @@
+//! The list of stores, the streams that a store wrote last, and one stream as a timeline.
+
+use std::collections::BTreeSet;
+
+use axum::http::StatusCode;
+use maud::{Markup, html};
+use quipu_client::{Error, ErrorCode, Record};
+use quipu_gateway::{Problem, Result};
+use quipu_insight::filter::{Content, Filter};
+use quipu_insight::json::Json;
+use quipu_insight::summary::Summary;
+use quipu_insight::{flows, scan, text};
+use quipu_types::dead_letters::REDRIVE_COUNT;
+
+use super::record::value_tree;
+use crate::parts::{self, ROWS, Tone, row};
+use crate::url::Url;
+use crate::viewer::{Reply, Viewer};
+use crate::{selection, shown};
+
+/// The end of the name of the store that has the snapshots of another.
+const SNAPSHOTS: &str = ".snapshots";
+/// The streams of this many records are listed.
+const NEWEST: usize = 10 * ROWS;
+/// How much of an event the timeline shows. The side panel has the rest.
+const VALUE_CHARS: usize = 300;
+
+pub(crate) async fn list(viewer: &Viewer) -> Result<Reply> {
+    let header = parts::header(None, "Stores", "quipu topic list", "");
+    let (mut all, summary) =
+        futures::try_join!(viewer.admin.list_topics(), Summary::all(viewer.client()))?;
+    let is_own = |name: &str| flows::of_topic(name).is_none() && !name.ends_with(SNAPSHOTS);
+    all.retain(|it| it.is_store() && is_own(&it.name));
+    if all.is_empty() {
+        let text = "A store keeps the events of each aggregate as a stream with revisions.";
+        let line = "quipu topic create patients --config streams=on";
+        return Reply::live(
+            "Stores",
+            html! { (header) (parts::empty("stores", "No stores yet", text, line)) },
+        );
+    }
+    let is_wanted = parts::is_wanted(viewer);
+    all.retain(|it| is_wanted(&it.name));
+    let pager = parts::paged(viewer, &mut all)?;
+    let rows = all.iter().map(|it| {
+        let figures = summary.topics.get(&it.name).filter(|it| it.is_complete);
+        row![
+            shown::link(&Url::store(&it.name), &it.name),
+            shown::known(figures.and_then(|it| it.rate).map(shown::rate)),
+            shown::known(figures.map(|it| shown::number(it.records))),
+            shown::known(figures.map(|it| text::bytes(it.bytes))),
+        ]
+    });
+    Reply::live(
+        "Stores",
+        html! {
+            (header) div #tools .tools { (parts::name_filter(viewer, "Filter by name")) }
+            @if !all.is_empty() { (parts::table("Stores", &["Store", "Written|num m", "Events|num m", "Size|num m"], rows)) (pager) }
+        },
+    )
+}
+
+pub(crate) async fn store(viewer: &Viewer) -> Result<Reply> {
+    let name = &viewer.name;
+    if !viewer.admin.describe_topic(name).await?.is_store() {
+        return Ok(Reply::Redirect(Url::topic(name)));
+    }
+    let row = |it: &Content<'_>| {
+        let (record, stream) = (it.record, stream_of(it.record)?);
+        let last = html! { @if record.is_stream_event() { (event_type(it)) } @else { (Tone::Note.status("deleted")) } };
+        let link = shown::link(&Url::stream(name, stream), stream);
+        let head = shown::number(record.revision()?);
+        Some((stream.to_owned(), row![link, head, last, shown::time(record.timestamp)]))
+    };
+    let (mut extent, mut seen) = (selection::extent(viewer).await?, BTreeSet::new());
+    let (decoder, all) = (&viewer.session.decoder, Filter::default());
+    let rows = scan::newest(&mut extent, decoder, &all, NEWEST, row).await?.rows.into_iter();
+    let rows = rows.flatten().filter_map(|(stream, row)| seen.insert(stream).then_some(row));
+    let rows = Vec::from_iter(rows.take(ROWS));
+    let records = html! { a.button href=(Url::topic(name)) { "All records" } };
+    Reply::page(
+        name,
+        None,
+        html! {
+            (parts::header(Some(("Stores", "/stores")), name, &format!("quipu stream read {name} STREAM"), records))
+            div #tools .tools { (parts::opener(&Url::store(name).join("stream"), "Open a stream by its name")) span.muted { "The streams of the newest events" } }
+            @if rows.is_empty() { (parts::empty("stores", "No streams yet", "The first event of a name creates its stream.", &format!("quipu stream append {name} 7f3a '{{}}' --type Created"))) }
+            @else { (parts::table("Streams", &["Stream", "Revision|num s", "Last event", "Time|time mono"], rows)) }
+        },
+    )
+}
+
+/// The stream of a record in a store.
+pub(super) fn stream_of(record: &Record) -> Option<&str> {
+    let is_original = record.revision().is_some() && record.header(REDRIVE_COUNT).is_none();
+    str::from_utf8(record.key.as_deref()?).ok().filter(|_| is_original)
+}
+
+fn event_type(content: &Content<'_>) -> String {
+    content.envelope().map_or_else(|| "(no type)".to_owned(), |it| it.event_type)
+}
+
+/// Shows the events from the revision in the parameter `from`, or else the newest.
+pub(crate) async fn stream(viewer: &Viewer) -> Result<Reply> {
+    let (store, name, streams) = (&viewer.name, viewer.text("key"), viewer.client().streams());
+    let (head, count) = (streams.last(store, &name).await?.head, ROWS as u64);
+    if head == 0 {
+        let detail = format!("store {store} has no stream {name:?}");
+        return Err(Problem::new(ErrorCode::InvalidStream, detail).status(StatusCode::NOT_FOUND));
+    }
+    let mut from =
+        viewer.get("from")?.unwrap_or_else(|| head.saturating_sub(count - 1)).clamp(1, head);
+    let read = |from| streams.read(store, &name, from, u32::try_from(ROWS).unwrap_or(0));
+    let mut page = read(from).await;
+    let retained = match &page {
+        Err(Error::Server(it)) => it.fields.get("first").and_then(|it| it.parse().ok()),
+        Ok(_) | Err(_) => None,
+    };
+    if let Some(first) = retained {
+        (from, page) = (first, read(first).await);
+    }
+    let (events, url) = (page?.events, Url::stream(store, &name));
+    let last = events.last().and_then(Record::revision).unwrap_or(head);
+    let schemas = Box::pin(viewer.session.decoder.resolve(&events)).await;
+    let line = format!("quipu stream read {store} {}", shown::quoted(&name));
+    Reply::page(
+        &name,
+        None,
+        html! {
+            (parts::header(Some((store, &Url::store(store).to_string())), &name, &line, ""))
+            div.beside {
+                section {
+                    h2 { "Events" span.muted { "revisions " (shown::number(last)) " to " (shown::number(from)) " of " (shown::number(head.max(last))) } }
+                    ol.timeline { @for record in events.iter().rev() { (event(&Content::new(record, &schemas))) } }
+                    nav.pager aria-label="Pages" {
+                        @if last < head { a.button href=(url.with("from", last + 1)) { "Newer events" } }
+                        @if retained.is_some() { span.muted { "Older events are no longer retained." } }
+                        @else if from > 1 { a.button href=(url.with("from", from.saturating_sub(count).max(1))) { "Older events" } a.button href=(url.with("from", 1)) { "First events" } }
+                    }
+                }
+                section { (Box::pin(snapshot(viewer, &name, head)).await) }
+            }
+        },
+    )
+}
+
+fn event(content: &Content<'_>) -> Markup {
+    let Record { topic, partition, offset, timestamp, .. } = content.record;
+    html! { li {
+        span.count { (content.record.revision().unwrap_or_default()) }
+        div {
+            p {
+                strong { (shown::record(topic, *partition, *offset, event_type(content))) } span.muted { (shown::time(*timestamp)) }
+                @if let Some(it) = content.envelope() {
+                    @if let Some(user) = &it.user { span.muted { "by " (user) } }
+                    @if let Some(tenant) = &it.tenant { span.muted.wide { "tenant " (tenant) } }
+                    a.button.quiet href=(Url::trace(&it.correlation_id)) { "Trace" }
+                }
+            }
+            @if let Some(value) = &content.value { code { (shown::cut(&value.text, VALUE_CHARS)) } }
+        }
+    } }
+}
+
+/// The console cannot compute the current state, because the fold is the application's code.
+async fn snapshot(viewer: &Viewer, stream: &str, head: u64) -> Markup {
+    let store = format!("{}{SNAPSHOTS}", viewer.name);
+    let mut why = "This stream has none. An aggregate saves one every 100 events.".to_owned();
+    let last = match viewer.client().streams().last(&store, stream).await {
+        Ok(mut page) => page.events.pop(),
+        Err(error) if error.is_not_found() => None,
+        Err(error) => {
+            why = error.to_string();
+            None
+        }
+    };
+    let Some(record) = last else {
+        return html! { h2 { "Latest snapshot" } p.muted { (parts::sentence(&why)) } };
+    };
+    let value = String::from_utf8_lossy(record.value.as_deref().unwrap_or_default());
+    let [tag, revision, state] = ["tag", "revision", "state"].map(|name| {
+        let mut found = String::new();
+        Json::new(&value).members(&mut |it, member| {
+            if it == name {
+                found = member.text().into_owned();
+            }
+        });
+        found
+    });
+    html! {
+        h2 { "Latest snapshot" (shown::record(&store, record.partition, record.offset, if tag.is_empty() { "(no tag)".to_owned() } else { shown::cut(&tag, 40) })) }
+        @if let Ok(revision) = revision.parse::<u64>() {
+            p.progress { "At revision " (shown::number(revision)) ", " (shown::counted(head.saturating_sub(revision), "event")) " ago" }
+            (value_tree(&state))
+        } @else { p.muted { "It has no revision, so a load ignores it." } }
+    }
+}
