@@ -3,9 +3,11 @@
 import os
 import sys
 
+import httpx
 import pytest
 from cluster import Cluster
 from node import Process, until
+from quipu._http import nodes
 
 
 class HttpCluster(Cluster):
@@ -49,3 +51,16 @@ def cluster(shared, monkeypatch):
 def topic(request, cluster):
     """The name of a topic that does not exist yet."""
     return request.node.name.replace("[", "-").rstrip("]")
+
+
+@pytest.fixture
+def lose_response(cluster, monkeypatch):
+    """A function after whose call the next successful response is lost."""
+
+    def lose(response):
+        if response.is_success:
+            hooks.clear()
+            raise httpx.ReadError("lost")
+
+    monkeypatch.setitem(nodes().client.event_hooks, "response", hooks := [])
+    return lambda: hooks.append(lose)

@@ -34,13 +34,8 @@ def test_events_keep_their_attributes_across_event_loops_and_forks(topic):
         assert it.payload == {"day": "2026-01-02", "id": str(UUID(int=0)), "text": "a\u2028b"}
 
 
-def test_a_retry_after_a_lost_response_keeps_the_id(topic, monkeypatch):
-    def lose(response):
-        if response.is_success:
-            hooks.clear()
-            raise httpx.ReadError("lost")
-
-    monkeypatch.setitem(nodes().client.event_hooks, "response", hooks := [lose])
+def test_a_retry_after_a_lost_response_keeps_the_id(topic, lose_response):
+    lose_response()
     event_id = publish(topic, {}).event_id
     assert [it.event_id for it in islice(stream(topic), 2)] == [event_id] * 2
 

@@ -9,10 +9,10 @@ from datetime import timedelta
 from enum import Enum
 from typing import Any, Literal, TypedDict, TypeVar, Unpack
 
-from ._event import Event, Reject, handled
+from ._event import Event, Reject
 from ._http import duration, log, service
 from ._publish import text
-from ._worker import Handler, Subscription, Worker
+from ._worker import Handler, Stoppable, Subscription, Worker
 
 H = TypeVar("H", bound=Handler)
 # Unrelated programs with one of these names would take each other's events.
@@ -38,7 +38,7 @@ def declaration(settings: Settings) -> dict[str, Any]:
     return {name.replace("_", "-"): duration(it) if name in times else it for name, it in given.items()}
 
 
-class EventConsumer:
+class EventConsumer(Stoppable):
     """Handles the events of the queue `group_id` on each topic. Creates missing queues and topics.
 
     A handler that returns acknowledges its event. One that raises gets it again after a pause, until
@@ -67,7 +67,6 @@ class EventConsumer:
         self.group_id, self.topics, self._settings = group_id, topics, declaration(settings)
         self._options = (bootstrap_servers, concurrency, handler_timeout, stop_timeout)
         self._handlers: dict[str, Handler] = {}
-        self._worker: Worker | None = None
 
     def register_handler(self, event_type: str | Enum, handler: Handler) -> None:
         """Sets the handler of a type, or with `"*"` of all other events. Types without a handler are skipped."""
@@ -78,19 +77,8 @@ class EventConsumer:
         """Handles events until `stop`, cancellation or SIGTERM. Raises `QuipuError` if a retry cannot help."""
         if not self._handlers or self._worker:
             raise RuntimeError("call register_handler first, and start a consumer only once at a time")
-        self._worker = Worker(*self._options)
-        try:
-            await self._worker.run([Subscription(it, self.group_id, self._settings, self._route) for it in self.topics])
-        finally:
-            self._worker = None
-
-    async def stop(self) -> None:
-        """Stops receiving. Unless a handler calls it, it waits for the running handlers."""
-        await asyncio.sleep(0)  # A task that was just created for `start` has not run yet.
-        if worker := self._worker:
-            worker.stop()
-            if handled.get() is None:
-                await worker.finished.wait()
+        queues = [Subscription(it, self.group_id, self._settings, self._route) for it in self.topics]
+        await self._run(Worker(*self._options), lambda: queues)
 
     def _route(self, event: Event) -> object:
         if handler := self._handlers.get(event.event_type or "*", self._handlers.get("*")):
@@ -135,7 +123,7 @@ def run(*, concurrency: int = 1, handler_timeout: float = 300.0, stop_timeout: f
     taken, subscriptions[:] = subscriptions[:], []
 
     async def work() -> None:
-        await Worker(None, concurrency, handler_timeout, stop_timeout).run(taken)
+        await Worker(None, concurrency, handler_timeout, stop_timeout).run(lambda: taken)
 
     with suppress(KeyboardInterrupt):
         asyncio.run(work())

@@ -3,19 +3,25 @@
 import json
 from collections.abc import Mapping
 from contextvars import ContextVar
-from dataclasses import dataclass
 from datetime import datetime, timedelta
+from enum import Enum
 from functools import cached_property
-from typing import Any
+from typing import Any, NamedTuple
 
 from ._http import RESPONSE_WAIT, RETRY_WAIT, Nodes, QuipuError, retry
 
-# The event that is being handled. It is the cause of the events that its handler publishes.
-handled: ContextVar["Event | None"] = ContextVar("handled", default=None)
+
+class Cause(NamedTuple):
+    event_id: str
+    correlation_id: str | None
+
+
+# The event or task that is being handled. It is the cause of the events that its handler publishes.
+handled: ContextVar[Cause | None] = ContextVar("handled", default=None)
 
 
 class Reject(Exception):
-    """Raise it in a handler to store the event as a dead letter, without a retry."""
+    """Raise it in a handler to store the event as a dead letter, or in an action to fail its step, without a retry."""
 
 
 class Defer(Exception):
@@ -30,29 +36,44 @@ class UndecodableError(ValueError):
     """The schema of an event is unavailable, may not be read, or does not fit the event."""
 
 
-@dataclass
 class Lock:
-    nodes: Nodes
-    queue: str
-    receipt: str
-    renewal_interval: float
-    is_held: bool = True
+    retry_wait = RETRY_WAIT
+
+    def __init__(self, nodes: Nodes, path: str, delivery: dict[str, Any]) -> None:
+        self.nodes, self.path, self.receipt, self.is_held = nodes, path, delivery["receipt"], True
+        self.renewal_interval: float = delivery["lock_ms"] / 3000
 
     def settle(self, verdict: str, **details: Any) -> None:
         """Only the first final verdict is sent, so that an ack never follows a dead letter that failed."""
         # If a node hangs, another one must be tried before the lock expires.
         timeout = RESPONSE_WAIT if "error" in details else min(max(self.renewal_interval, 1), RESPONSE_WAIT)
-        body = [{"receipt": self.receipt, "verdict": verdict, **details}]
-
-        def attempt() -> None:
-            (result,) = self.nodes.send("POST", f"{self.queue}/settle", json=body, timeout=timeout)["results"]
-            if "error" in result:
-                raise QuipuError(result["error"])
-
         if self.is_held:
             if verdict != "renew":
                 self.is_held = False
-            retry(f"{verdict} {self.receipt}", attempt, self.renewal_interval if self.is_held else RETRY_WAIT)
+            seconds = self.renewal_interval if self.is_held else self.retry_wait
+            retry(f"send {verdict!r} to {self.path}", lambda: self.send(verdict, details, timeout), seconds)
+
+    def send(self, verdict: str, details: dict[str, Any], timeout: float) -> None:
+        body = [{"receipt": self.receipt, "verdict": verdict, **details}]
+        (result,) = self.nodes.send("POST", f"{self.path}/settle", json=body, timeout=timeout)["results"]
+        if "error" in result:
+            raise QuipuError(result["error"])
+
+
+class TypeName(str):
+    """The type of an event. It also equals an enum member with this `value`."""
+
+    @property
+    def value(self) -> str:
+        return str(self)
+
+    def __eq__(self, other: object) -> bool:
+        return bool(self.value == (str(other.value) if isinstance(other, Enum) else other))
+
+    def __ne__(self, other: object) -> bool:
+        return not self == other
+
+    __hash__ = str.__hash__
 
 
 class Event:
@@ -61,6 +82,7 @@ class Event:
     Attributes:
         event_id: The same for each delivery, and for the copies that a retried publish has stored.
         deliveries: Counts from 1.
+        version: In a store, the revision of the event in the stream `aggregate_id`.
         record: The record as the HTTP API returns it.
     """
 
@@ -79,7 +101,12 @@ class Event:
 
         position = attribute("id", "quipu-redrive-origin") or f"{self.topic}/{self.partition}@{self.offset}"
         self.event_id = attribute("id", "ce_id") or position
-        self.event_type = attribute("type", "ce_type") or text_field(record.get("decoded", record["value"]), "type")
+        name = attribute("type", "ce_type") or text_field(record.get("decoded", record["value"]), "type")
+        if "quipu-deleted" in self.headers:
+            name = "StreamDeleted"
+        self.event_type = None if name is None else TypeName(name)
+        self.version: int | None = record.get("revision")
+        self.aggregate_id, self.aggregate_type = self.key, attribute("aggregatetype", "ce_aggregatetype")
         self.tenant_id = attribute("tenant", "ce_tenant")
         self.source_service = attribute("source", "ce_source")
         self.source_user_id = attribute("user", "ce_authid")
@@ -103,7 +130,7 @@ class Event:
             return value.get("data", value)
         try:
             return json.loads(value) if isinstance(value, str) else value
-        except ValueError:
+        except (ValueError, RecursionError):
             return value
 
     def __getitem__(self, name: str) -> Any:

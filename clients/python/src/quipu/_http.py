@@ -8,7 +8,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from datetime import timedelta
+from datetime import UTC, date, datetime, timedelta
 from functools import cache
 from pathlib import Path
 from typing import Any, TypeVar
@@ -114,8 +114,8 @@ def nodes(urls: str | None = None) -> Nodes:
     return connect(urls, os.environ.get("QUIPU_TLS_CA") or None, os.getpid())
 
 
-def retry(what: str, attempt: Callable[[], T], seconds: float = RETRY_WAIT) -> T:
-    """Repeats an attempt after transient errors. No attempt starts after `seconds`."""
+def retry(what: str, attempt: Callable[[], T], seconds: float = RETRY_WAIT, attempts: int = 1) -> T:
+    """Repeats an attempt after transient errors. Only the first `attempts` may start after `seconds`."""
     deadline, pause, is_unknown = time.monotonic() + seconds, 0.05, False
     while True:
         try:
@@ -123,15 +123,27 @@ def retry(what: str, attempt: Callable[[], T], seconds: float = RETRY_WAIT) -> T
         except QuipuError as error:
             if is_unknown := is_unknown or error.effect == "unknown":
                 error.effect = "unknown"
-            if not error.is_transient or time.monotonic() + pause >= deadline:
+            attempts -= 1
+            if not error.is_transient or (attempts <= 0 and time.monotonic() + pause >= deadline):
                 raise
             log.warning("cannot %s, retrying: %s", what, error)
         time.sleep(random.uniform(pause / 2, pause))
         pause = min(2 * pause, 2)
 
 
-def route(topic: str, *rest: str) -> str:
-    return "/v1/topics/" + "/".join(quote(it, safe="") for it in (topic, *rest))
+def route(*names: str, root: str = "topics") -> str:
+    if "" in names:
+        raise ValueError(f"one of the names {names} is empty")
+    # httpx would resolve the segments `.` and `..`.
+    return f"/v1/{root}/" + "/".join("%2E" * len(it) if it in (".", "..") else quote(it, safe="") for it in names)
+
+
+def present(**fields: Any) -> dict[str, Any]:
+    return {name: it for name, it in fields.items() if it is not None}
+
+
+def position(at: date) -> str:
+    return "@" + (at if isinstance(at, datetime) else datetime(at.year, at.month, at.day)).astimezone(UTC).isoformat()
 
 
 def in_seconds(span: float | timedelta) -> float:

@@ -13,7 +13,7 @@ from urllib.parse import quote
 from uuid import UUID, uuid4
 
 from ._event import handled, text_field
-from ._http import RETRY_WAIT, QuipuError, duration, in_seconds, log, nodes, retry, route, service
+from ._http import RETRY_WAIT, QuipuError, duration, in_seconds, log, nodes, present, retry, route, service
 
 # In seconds. It is below `RESPONSE_WAIT`, after which a request moves to another node.
 POLL_WAIT = 8.0
@@ -64,6 +64,10 @@ def to_json(value: object) -> object:
     raise TypeError(f"a payload cannot contain {type(value).__name__}: convert it to a JSON value")
 
 
+def encode(value: object) -> str:
+    return json.dumps(value, default=to_json, allow_nan=False, ensure_ascii=False, separators=(",", ":"))
+
+
 def new_record(event_type: object, tenant_id: object, payload: Any, given: Attributes) -> dict[str, Any]:
     """A record as the HTTP API accepts it. It gets its id here, so that every attempt sends the same."""
     if unknown := given.keys() - Attributes.__optional_keys__:
@@ -85,8 +89,7 @@ def new_record(event_type: object, tenant_id: object, payload: Any, given: Attri
         if not 0 < len(value.encode()) <= (limit := 256 if name == "ce_correlationid" else 512):
             raise ValueError(f"the attribute {name} has {len(value.encode())} bytes: use 1 to {limit}")
     key = given.get("key", tenant_id)
-    value = json.dumps(payload, default=to_json, allow_nan=False, ensure_ascii=False, separators=(",", ":"))
-    return {"key": None if key is None else text(key), "value": value, "headers": headers}
+    return {"key": None if key is None else text(key), "value": encode(payload), "headers": headers}
 
 
 def publish(
@@ -133,7 +136,7 @@ def publish(
         "wait": handled_by and "0s",
     }
     request = {
-        "params": {name: it for name, it in parameters.items() if it is not None},
+        "params": present(**parameters),
         "headers": {name.replace("_", "-"): quote(it) for name, it in record["headers"].items()},
         "content": record["value"],
     }

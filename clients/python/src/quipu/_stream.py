@@ -3,11 +3,11 @@
 import json
 import time
 from collections.abc import Iterator
-from datetime import UTC, datetime
+from datetime import datetime
 from typing import Literal
 
 from ._event import Event
-from ._http import RESPONSE_WAIT, QuipuError, log, nodes, route
+from ._http import RESPONSE_WAIT, QuipuError, log, nodes, position, route
 
 # A node sends a comment after this many seconds of silence.
 KEEP_ALIVE = 15
@@ -19,7 +19,7 @@ def stream(topic: str, offset: Literal["earliest", "latest"] | int | datetime = 
     It stores no position, and waits for a topic that does not exist yet. After a node fails, it
     continues at the next event. It raises `QuipuError` if events are deleted before it has read them.
     """
-    start = f"@{offset.astimezone(UTC).isoformat()}" if isinstance(offset, datetime) else str(offset)
+    start = position(offset) if isinstance(offset, datetime) else str(offset)
     parameters, pause = {"from": {"earliest": "start", "latest": "end"}.get(start, start)}, 0.1
     while True:
         try:

@@ -11,17 +11,18 @@ import os
 import signal
 import threading
 import time
+from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from contextlib import suppress
 from contextvars import copy_context
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from queue import SimpleQueue
 from typing import Any
 
-from ._event import Defer, Event, Lock, Reject, failure, handled, lock_of
-from ._http import RESPONSE_WAIT, QuipuError, duration, in_seconds, log, nodes, route
+from ._event import Cause, Defer, Event, Lock, Reject, failure, handled
+from ._http import RESPONSE_WAIT, Nodes, QuipuError, duration, in_seconds, log, nodes, route
 
 Handler = Callable[[Event], object]
 POLL_WAIT = 10
@@ -29,8 +30,73 @@ CONCURRENCY_MAX = 200
 PAUSE_MIN, PAUSE_MAX = 0.01, 365 * 24 * 3600
 
 
+class Job(ABC):
+    """A locked event or task. Without a `timeout`, it has that of the worker."""
+
+    is_alone = False
+
+    def __init__(self, name: str, cause: Cause, lock: Lock, timeout: float | None = None) -> None:
+        self.name, self.cause, self.lock, self.timeout = name, cause, lock, timeout
+        self.error: Future[BaseException | None] = Future()
+        self.coroutine: Future[SystemExit | None] | None = None
+
+    @abstractmethod
+    def call(self) -> object:
+        """Calls the handler. The worker awaits the result if it can."""
+
+    @abstractmethod
+    def finish(self, error: BaseException | None) -> None:
+        """Reports how the handler has ended."""
+
+    def settle(self, verdict: str, **details: Any) -> None:
+        try:
+            self.lock.settle(verdict, **details)
+        except QuipuError as error:
+            log.error("cannot send %r for %s, so it may be delivered again: %s", verdict, self.name, error)
+
+
+class Delivery(Job):
+    def __init__(self, record: dict[str, Any], lock: Lock, handler: Handler) -> None:
+        self.event, self.handler, self.is_alone = Event(record, lock), handler, record["alone"]
+        super().__init__(str(self.event), Cause(self.event.event_id, self.event.correlation_id), lock)
+
+    def call(self) -> object:
+        return self.handler(self.event)
+
+    def finish(self, error: BaseException | None) -> None:
+        if error is None:
+            return self.settle("ack")
+        log.warning("delivery %d of %s failed", self.event.deliveries, self.event, exc_info=error)
+        self.settle("reject" if isinstance(error, Reject) else "nack", **failure(error))
+
+
+class Source(ABC):
+    """A queue, or the queues of a workflow."""
+
+    @property
+    @abstractmethod
+    def path(self) -> str: ...
+
+    @abstractmethod
+    def wait(self, nodes: Nodes) -> bool:
+        """Whether a job is ready within `POLL_WAIT`."""
+
+    @abstractmethod
+    def receive(self, nodes: Nodes, count: int) -> list[Job]: ...
+
+    def tend(self, nodes: Nodes) -> None:
+        """Called every second while a job is ready, but the worker has no capacity."""
+
+    def poll(self, nodes: Nodes, verb: str, seconds: float, **body: object) -> Any:
+        body["wait"] = duration(seconds)
+        response = nodes.send("POST", f"{self.path}/{verb}", json=body, timeout=seconds + RESPONSE_WAIT)
+        if "error" in response:
+            log.error("%s: %s", self, QuipuError(response["error"]))
+        return response
+
+
 @dataclass
-class Subscription:
+class Subscription(Source):
     topic: str
     queue: str
     settings: dict[str, Any]
@@ -41,19 +107,26 @@ class Subscription:
     def path(self) -> str:
         return route(self.topic, "queues", self.queue)
 
+    def __str__(self) -> str:
+        return f"queue {self.queue} of {self.topic}"
 
-@dataclass
-class Job:
-    event: Event
-    handler: Handler
-    error: Future[BaseException | None] = field(default_factory=Future)
-    coroutine: Future[SystemExit | None] | None = None
+    def wait(self, nodes: Nodes) -> bool:
+        if not self.is_declared:
+            nodes.send("PUT", self.path, params={"create": "true"}, json=self.settings)
+            self.is_declared = True
+        return bool(self.poll(nodes, "wait", POLL_WAIT)["is_ready"])
+
+    def receive(self, nodes: Nodes, count: int) -> list[Job]:
+        records = self.poll(nodes, "receive", 0, max=count)["records"]
+        return [Delivery(it, Lock(nodes, self.path, it), self.handler) for it in records]
 
 
 class Worker:
     running: set["Worker"] = set()
 
-    def __init__(self, urls: str | None, concurrency: int, handler_timeout: float, stop_timeout: float) -> None:
+    def __init__(
+        self, urls: str | None, concurrency: int, handler_timeout: float = 300, stop_timeout: float = 20
+    ) -> None:
         if not 1 <= concurrency <= CONCURRENCY_MAX or handler_timeout <= 0:
             raise ValueError(f"concurrency must be from 1 to {CONCURRENCY_MAX}, and handler_timeout positive")
         self.nodes, self.concurrency = nodes(urls), concurrency
@@ -66,17 +139,22 @@ class Worker:
         self.is_terminated = False
         # Guards the fields below.
         self.changed = threading.Condition()
-        self.ready: deque[Subscription] = deque()
-        self.locked: set[Event] = set()
+        self.ready: deque[Source] = deque()
+        self.locked: set[Job] = set()
         self.is_stopping = False
 
-    async def run(self, subscriptions: list[Subscription]) -> None:
+    async def run(self, sources: Callable[[], Sequence[Source]]) -> None:
+        """`sources` may block."""
+
+        def watch_all() -> None:
+            for source in sources():
+                self.spawn(self.watch, source)
+
         is_main = threading.current_thread() is threading.main_thread()
         if is_main:
             Worker.running.add(self)
         handle_sigterm(self)
-        for subscription in subscriptions:
-            self.spawn(self.watch, subscription)
+        self.spawn(watch_all)
         for _ in range(self.concurrency):
             self.spawn(self.call_handlers)
         self.spawn(self.dispatch)
@@ -113,7 +191,7 @@ class Worker:
         with self.changed:
             return bool(self.changed.wait_for(condition, seconds))
 
-    def watch(self, it: Subscription, error: QuipuError | None = None) -> None:
+    def watch(self, it: Source, error: QuipuError | None = None) -> None:
         """Waits until a queue has ready events. `error` is that of its last request."""
         pause = 0.25
         while not self.is_stopping:
@@ -121,15 +199,11 @@ class Worker:
                 # The next request reads the token again, which may have been renewed.
                 if not error.is_transient and (error.code != "CREDENTIAL_EXPIRED" or pause > 1):
                     raise error
-                log.warning("cannot receive from queue %s of %s, retrying: %s", it.queue, it.topic, error)
+                log.warning("cannot receive from %s, retrying: %s", it, error)
                 time.sleep(pause)
             error, pause = None, min(2 * pause, 2) if error else 0.25
             try:
-                if not it.is_declared:
-                    self.nodes.send("PUT", it.path, params={"create": "true"}, json=it.settings)
-                    it.is_declared = True
-                body = {"wait": duration(POLL_WAIT)}
-                if self.nodes.send("POST", f"{it.path}/wait", json=body, timeout=POLL_WAIT + RESPONSE_WAIT)["is_ready"]:
+                if it.wait(self.nodes):
                     with self.changed:
                         self.ready.append(it)
                         return self.changed.notify_all()
@@ -138,12 +212,17 @@ class Worker:
 
     def capacity(self) -> int:
         with self.changed:
-            return 0 if any(it.record["alone"] for it in self.locked) else self.concurrency - len(self.locked)
+            return 0 if any(it.is_alone for it in self.locked) else self.concurrency - len(self.locked)
 
     def dispatch(self) -> None:
         try:
-            while self.until(lambda: self.is_stopping or (self.ready and self.capacity())) and not self.is_stopping:
-                self.receive(self.ready.popleft())
+            while not self.is_stopping:
+                if not self.until(lambda: self.is_stopping or (self.ready and self.capacity()), 1):
+                    for source in self.ready.copy():
+                        with suppress(QuipuError):  # The next `receive` reports it.
+                            source.tend(self.nodes)
+                elif not self.is_stopping:
+                    self.receive(self.ready.popleft())
         except BaseException as error:
             self.stop(error)
         self.until(lambda: not self.locked, self.stop_timeout)
@@ -154,58 +233,52 @@ class Worker:
         with suppress(RuntimeError):  # The loop is closed after a second Ctrl-C.
             self.loop.call_soon_threadsafe(self.finished.set)
 
-    def receive(self, it: Subscription) -> None:
+    def receive(self, it: Source) -> None:
         try:
-            response = self.nodes.send("POST", f"{it.path}/receive", json={"max": self.capacity()})
+            jobs = it.receive(self.nodes, self.capacity())
         except QuipuError as error:
             return self.spawn(self.watch, it, error)
-        if "error" in response:
-            log.error("queue %s of %s: %s", it.queue, it.topic, QuipuError(response["error"]))
-        if not response["records"]:
+        if not jobs:
             return self.spawn(self.watch, it)
         with self.changed:
             self.ready.append(it)
-            for record in response["records"]:
-                event = Event(record, Lock(self.nodes, it.path, record["receipt"], record["lock_ms"] / 3000))
-                self.locked.add(event)
-                self.spawn(self.deliver, Job(event, it.handler))
+            self.locked.update(jobs)
+            for job in jobs:
+                self.spawn(self.deliver, job)
 
     def deliver(self, job: Job) -> None:
         try:
             error = self.supervise(job)
-            if error is None:
-                settle(job.event, "ack")
-            elif isinstance(error, Defer):
-                settle(job.event, "defer", pause=duration(min(max(PAUSE_MIN, in_seconds(error.pause)), PAUSE_MAX)))
+            if isinstance(error, Defer):
+                job.settle("defer", pause=duration(min(max(PAUSE_MIN, in_seconds(error.pause)), PAUSE_MAX)))
             else:
-                log.warning("delivery %d of %s failed", job.event.deliveries, job.event, exc_info=error)
-                settle(job.event, "reject" if isinstance(error, Reject) else "nack", **failure(error))
+                job.finish(error)
                 if isinstance(error, SystemExit):
                     for worker in (self, *Worker.running):
                         worker.stop(error)
         finally:
             with self.changed:
-                self.locked.remove(job.event)
+                self.locked.remove(job)
                 self.changed.notify_all()
 
     def supervise(self, job: Job) -> BaseException | None:
         """Renews the lock until the handler has finished, and returns its error."""
-        event, interval = job.event, lock_of(job.event).renewal_interval
+        timeout, interval = job.timeout or self.handler_timeout, job.lock.renewal_interval
         renewal = time.monotonic() + interval
 
         def renew_if_due() -> float:
             nonlocal renewal
             if time.monotonic() >= renewal:
                 renewal = time.monotonic() + interval
-                settle(event, "renew")
+                job.settle("renew")
             return max(renewal - time.monotonic(), 0)
 
-        while event.record["alone"] and not self.until(lambda: len(self.locked) == 1, renew_if_due()):
+        while job.is_alone and not self.until(lambda: len(self.locked) == 1, renew_if_due()):
             pass
         if self.is_stopping:
             return Defer(0)
         self.jobs.put(job)
-        deadline = time.monotonic() + self.handler_timeout
+        deadline = time.monotonic() + timeout
         while not job.error.done() and not self.aborted.done() and time.monotonic() < deadline:
             wait([job.error, self.aborted], min(renew_if_due(), deadline - time.monotonic()), FIRST_COMPLETED)
         if not job.error.cancel():
@@ -214,7 +287,8 @@ class Worker:
             job.coroutine.cancel()
         # A thread cannot be interrupted, so another one takes its place.
         self.spawn(self.call_handlers)
-        return TimeoutError(f"the handler exceeded {'stop_timeout' if self.aborted.done() else 'handler_timeout'}")
+        limit = f"its timeout of {timeout:g} s" if job.timeout else "handler_timeout"
+        return TimeoutError(f"the handler exceeded {'stop_timeout' if self.aborted.done() else limit}")
 
     def call_handlers(self) -> None:
         while job := self.jobs.get():
@@ -231,9 +305,9 @@ class Worker:
                 return error
             return None
 
-        handled.set(job.event)
+        handled.set(job.cause)
         try:
-            if inspect.isawaitable(result := job.handler(job.event)):
+            if inspect.isawaitable(result := job.call()):
                 job.coroutine = asyncio.run_coroutine_threadsafe(finish(result), self.loop)
                 return job.coroutine.result()
             if inspect.isgenerator(result) or inspect.isasyncgen(result):
@@ -243,11 +317,25 @@ class Worker:
         return None
 
 
-def settle(event: Event, verdict: str, **details: str) -> None:
-    try:
-        lock_of(event).settle(verdict, **details)
-    except QuipuError as error:
-        log.error("cannot %s %s, so it may be delivered again: %s", verdict, event, error)
+class Stoppable:
+    """The owner of a worker."""
+
+    _worker: Worker | None = None
+
+    async def stop(self) -> None:
+        """Stops receiving. Unless a handler calls it, it waits for the running handlers."""
+        await asyncio.sleep(0)  # A task that was just created for the worker has not run yet.
+        if worker := self._worker:
+            worker.stop()
+            if handled.get() is None:
+                await worker.finished.wait()
+
+    async def _run(self, worker: Worker, sources: Callable[[], Sequence[Source]]) -> None:
+        self._worker = worker
+        try:
+            await worker.run(sources)
+        finally:
+            self._worker = None
 
 
 # What must finish before SIGTERM ends the process, and whether it has seen that signal.
