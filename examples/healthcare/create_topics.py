@@ -2,9 +2,9 @@
 
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from events import CLUSTER, DEAD_LETTERS, PATIENTS, WORKFLOWS
+from events import CLUSTER, DEAD_LETTERS, PATIENTS
 
-RETENTION_DAYS = {PATIENTS: 90, WORKFLOWS: 30, DEAD_LETTERS: 90}
+RETENTION_DAYS = {PATIENTS: 90, DEAD_LETTERS: 90}
 
 admin = AdminClient(CLUSTER)
 topics = [

@@ -10,7 +10,6 @@ from confluent_kafka import Consumer, KafkaException, Producer
 
 CLUSTER = {"bootstrap.servers": os.environ.get("KAFKA_SERVERS", "127.0.0.1:9092")}
 PATIENTS = "healthtech.patient.events"
-WORKFLOWS = "healthtech.workflow.events"
 DEAD_LETTERS = "healthtech.dlq.patient"
 
 

@@ -37,8 +37,6 @@ def rebuild(tenant_id, since="1970-01-01T00:00+00:00"):
             event = json.loads(message.value())
             patient = patients.setdefault(event["payload"]["patient_id"], {})
             patient.update(event["payload"])
-            if event["event_type"] == "PatientAdmitted":
-                patient["is_admitted"] = True
     return patients.values()
 
 

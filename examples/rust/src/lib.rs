@@ -5,6 +5,7 @@ pub mod complaints;
 pub mod court;
 pub mod fees;
 pub mod health;
+pub mod patient;
 pub mod policies;
 
 /// The `N` arguments of the program, or an error that shows `usage`.

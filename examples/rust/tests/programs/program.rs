@@ -64,7 +64,7 @@ impl Program {
         self.succeeds().await
     }
 
-    async fn succeeds(&mut self) -> Result<()> {
+    pub(crate) async fn succeeds(&mut self) -> Result<()> {
         let status = tokio::time::timeout(WAIT, self.child.wait()).await;
         let status = status.with_context(|| format!("{} did not exit", self.name))??;
         ensure!(status.success(), "{}: {status}\n{}", self.name, self.output()?);
@@ -88,6 +88,9 @@ impl Program {
 
 /// Cargo stores the examples in a directory next to that of the test binary.
 fn binary(name: &str) -> Result<PathBuf> {
+    if name == "quipu" {
+        return quipu_testkit::quipu_binary();
+    }
     let test = std::env::current_exe()?;
     let mut paths = test.ancestors().map(|dir| dir.join("examples").join(name));
     let found = paths.find(|path| path.is_file());

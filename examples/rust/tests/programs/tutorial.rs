@@ -13,6 +13,8 @@ use crate::program::Program;
 async fn the_typed_service_of_the_tutorial_does_what_it_says() -> Result<()> {
     let text = std::fs::read_to_string(package_dir().join("../../docs/tutorial.md"))?;
     let (_, part) = text.split_once("\n## A typed service").context("the section is missing")?;
+    // The tests of the Python package run the next part.
+    let (part, _) = part.split_once("\n## ").context("the next section is missing")?;
     let blocks = document::blocks(part).into_iter().filter(|block| block.language == "console");
     let (cluster, home) = (Cluster::start().await?, tempfile::tempdir()?);
     let (mut service, mut compared) = (None, 0);

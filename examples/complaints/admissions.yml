@@ -1,0 +1,4 @@
+- when: ApplicationSubmitted
+  then:
+    - RunEligibilityCheck
+    - ScheduleInterview

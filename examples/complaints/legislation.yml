@@ -1,0 +1,5 @@
+- when: BillSigned
+  then:
+    - UpdateStatutes
+    - AlertAgencies
+    - ArchivePDF

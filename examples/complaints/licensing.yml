@@ -1,0 +1,4 @@
+- when: CasinoAuditCompleted
+  then:
+    - GenerateReport
+    - NotifyTribeCouncil

@@ -1,0 +1,5 @@
+# rules.yml  (very small)
+- when: ComplaintFiled
+  then:
+    - SendAcknowledgment
+    - AssignInvestigator
