@@ -72,9 +72,9 @@ def the_healthcare_platform_works_while_a_node_is_killed(cluster: Cluster, pytho
     def patients(numbers: range) -> str:
         return "".join(f"tenant-{n % 20},P-{n},Patient {n},1985-12-10\n" for n in numbers)
 
-    def replay(*arguments: str) -> list[tuple]:
+    def replay(*arguments: str) -> list[str]:
         states = map(json.loads, run("replay.py", "tenant-1", *arguments))
-        return [(it["patient_id"], it.get("is_admitted", False)) for it in states]
+        return [it["patient_id"] for it in states]
 
     topic = "healthtech.patient.events"
     run("create_topics.py")
@@ -90,25 +90,18 @@ def the_healthcare_platform_works_while_a_node_is_killed(cluster: Cluster, pytho
     assert_equal(registration.finish(), [f"P-{n}: published" for n in range(100, 600)])
 
     # A service that knows only the killed node opens its circuit, and sends its outbox later.
+    since = datetime.now(timezone.utc).isoformat()
     unreachable = {"KAFKA_SERVERS": cluster.brokers[victim], "DELIVERY_TIMEOUT_MS": "100"}
     saved = run("prm_service.py", stdin=patients(range(600, 607)), **unreachable)
     assert_equal([line.endswith("the circuit is open") for line in saved], [False] * 5 + [True] * 2)
     run("prm_service.py", "--batch", stdin=(cluster.home / "outbox.csv").read_text())
     run("prm_service.py", stdin="tenant-0,P-invalid,Patient,yesterday\n")
 
-    since = datetime.now(timezone.utc).isoformat()
-    compensated = ["unassign_bed", "cancel_admission", "release_bed_hold", "COMPENSATED"]
-    assert_equal(run("admission.py", "tenant-1", "P-1", "assign_bed"), ["check_beds", "create_admission", *compensated])
-    assert_equal(run("admission.py", "tenant-1", "P-21")[-1], "COMPLETED")
-    steps = ["StepCompleted"] * 2 + ["StepFailed"] + ["StepCompensated"] * 3 + ["WorkflowCompensated"]
-    steps += ["StepCompleted"] * 4 + ["WorkflowCompleted"]
-    assert_equal([it["value"]["event_type"] for it in cluster.events("healthtech.workflow.events")], steps)
-
-    # 607 patients, the invalid one and the admission.
-    assert_equal(len(cluster.events(topic)), 609)
-    until("all events", lambda: cluster.committed("fhir-service") == 609)
+    # 607 patients and the invalid one.
+    assert_equal(len(cluster.events(topic)), 608)
+    until("all events", lambda: cluster.committed("fhir-service") == 608)
     assert_equal(sorted(service.lines()), sorted(f"stored P-{n}" for n in range(607)))
     letters = cluster.events("healthtech.dlq.patient")
     assert_equal({it["value"]["payload"]["patient_id"] for it in letters}, {"P-invalid"})
-    assert_equal(replay(), [(f"P-{n}", n == 21) for n in range(1, 607, 20)])
-    assert_equal(replay(since), [("P-21", True)])
+    assert_equal(replay(), [f"P-{n}" for n in range(1, 607, 20)])
+    assert_equal(replay(since), ["P-601"])

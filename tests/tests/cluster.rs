@@ -7,4 +7,4 @@ mod elasticity;
 mod many_partitions;
 mod membership;
 mod rebuild;
-mod recover;
+pub(crate) mod recover;

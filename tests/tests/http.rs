@@ -4,9 +4,11 @@ mod api;
 mod bad_input;
 mod changes;
 mod curl;
+mod flows;
 mod logins;
 mod pages;
 mod queues;
+mod stores;
 mod streams;
 mod walk;
 
@@ -22,7 +24,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use self::curl::Curl;
-use self::{api::*, bad_input::*, changes::*, pages::*, queues::*, streams::*, walk::*};
+use self::{
+    api::*, bad_input::*, changes::*, flows::*, pages::*, queues::*, stores::*, streams::*, walk::*,
+};
 use crate::cli::operator::Operator;
 use crate::security::cases;
 
@@ -62,6 +66,8 @@ async fn any_node_serves_the_api_even_if_the_advertised_addresses_are_unreachabl
         three_nodes_publish_receive_and_ack
         only_the_holder_of_a_lock_causes_a_dead_letter
         waiting_callers_block_no_verdict_and_may_leave
+        a_store_checks_revisions_and_drops_repeated_requests
+        any_node_stores_the_result_of_a_task_once
         a_stream_reports_a_trimmed_deleted_or_recreated_topic
     }
     Box::pin(a_stream_misses_nothing_when_its_node_or_a_leader_is_killed(&mut plain)).await?;
@@ -88,6 +94,8 @@ async fn the_console_shows_and_changes_the_same_as_the_command() -> Result<()> {
         a_group_is_changed_as_previewed
         only_the_previewed_dead_letters_are_settled
         a_replay_copies_the_previewed_records
+        a_stream_is_the_same_in_the_command_and_in_the_timeline
+        a_saga_opens_at_its_failed_step
     }
     plain.cluster.end();
     Ok(())

@@ -12,3 +12,4 @@ mod queues;
 mod schemas;
 mod security;
 mod storage;
+mod workflows;

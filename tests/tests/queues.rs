@@ -1,6 +1,6 @@
 //! Queues, delays and the outbox.
 
-mod cluster;
+pub(crate) mod cluster;
 mod commands;
 mod outbox;
 mod receiver;

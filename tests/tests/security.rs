@@ -23,6 +23,7 @@ mod queues;
 mod quotas;
 mod requests;
 pub(crate) mod secured;
+mod stores;
 pub(crate) mod tls;
 
 use std::time::Duration;

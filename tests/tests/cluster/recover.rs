@@ -216,12 +216,16 @@ async fn started_with(nodes: u64, more: &[&str]) -> Result<Cluster> {
     Cluster::start_with(ClusterOptions { nodes, settings, ..<_>::default() }).await
 }
 
-fn data(cluster: &mut Cluster, node: u64) -> PathBuf {
+pub(crate) fn data(cluster: &mut Cluster, node: u64) -> PathBuf {
     cluster.node(node).dir().join("data")
 }
 
 /// Runs the command on these directories, without a terminal.
-fn recover(dirs: &[&PathBuf], words: &[&str], failpoints: Option<&str>) -> Result<Output> {
+pub(crate) fn recover(
+    dirs: &[&PathBuf],
+    words: &[&str],
+    failpoints: Option<&str>,
+) -> Result<Output> {
     let mut command = Command::new(quipu_binary()?);
     command.arg("recover").args(words).stdin(Stdio::null());
     for dir in dirs {
@@ -232,7 +236,7 @@ fn recover(dirs: &[&PathBuf], words: &[&str], failpoints: Option<&str>) -> Resul
     Ok(command.output()?)
 }
 
-fn said(output: &Output) -> String {
+pub(crate) fn said(output: &Output) -> String {
     let words = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
     words.concat()
 }

@@ -32,6 +32,20 @@ POST topics/bad/queues/q/wait | {"wait":"31s"} | 400 MALFORMED wait 30s
 POST topics/bad/queues/q/settle | {} | 400 MALFORMED body
 GET topics/bad/queues/q/handling?partition=0 | | 400 MALFORMED offset
 GET topics/bad/queues/q/handling?partition=0&offset=0 | | 404 UNKNOWN_QUEUE
+POST topics/bad/records | Idempotency-Key: 1 | 400 MALFORMED Idempotency-Key
+POST topics/bad/streams/a | {"expected":0,"events":[{"value":1}]} | 400 NOT_A_STORE
+POST topics/missing/streams/a?create=true | {"events":[{"value":1}]} | 400 MALFORMED body
+POST topics/missing/streams/a?create=true | {"expected":null,"events":[{"value":1}]} | 400 INVALID_APPEND
+POST topics/missing/streams/a?create=true | {"expected":0,"events":[]} | 400 INVALID_APPEND 1000
+POST topics/missing/streams/a?create=true | {"expected":0,"events":[{"data":1}]} | 400 MALFORMED data
+GET topics/bad/streams/a?from=-1 | | 400 MALFORMED from
+DELETE topics/bad/streams/a | {"expected":1} | 400 MALFORMED body
+PUT flows/bad | {"flow":"bad","stepz":[]} | 400 INVALID_FLOW
+POST flows/bad/instances | | 404 UNKNOWN_FLOW
+POST flows/bad/instances | {"ward":3} | 400 MALFORMED body
+POST flows/bad/instances/a/signal | | 400 MALFORMED verb
+POST flows/bad/results | {"receipt":"x","result":"renew"} | 400 INVALID_RECEIPT receipt
+POST flows/bad/results | {"receipt":"x","result":"succeeded","error":"x"} | 400 MALFORMED body
 DELETE delayed/x | | 400 MALFORMED
 POST topics/missing/events | | 404 UNKNOWN_TOPIC
 POST topics/a%20b/events | | 400 INVALID_TOPIC_NAME topic

@@ -7,10 +7,10 @@ use super::curl::{Response, encoded, parameter};
 use super::{AVRO, Plain, WAIT, dead_letter, numbered, sorted};
 
 /// The action and the fields of a preview's form.
-struct Preview<'p>(&'p Plain, String, String);
+pub(super) struct Preview<'p>(&'p Plain, String, String);
 
 /// Waits for a preview with this text at node 1, which may not know the latest change yet.
-async fn preview<'p>(
+pub(super) async fn preview<'p>(
     plain: &'p Plain,
     path: &str,
     fields: &str,
@@ -26,7 +26,7 @@ async fn preview<'p>(
 
 impl Preview<'_> {
     /// Submits the form at node 2, after the same fields in a link have had no result.
-    async fn confirm(&self, typed: &str, status: u16, result: &str) -> Result<Response> {
+    pub(super) async fn confirm(&self, typed: &str, status: u16, result: &str) -> Result<Response> {
         let (curl, form) = (self.0.at(2), format!("{}&typed={typed}", self.2));
         let link = curl.get(&format!("{}?{form}", self.1)).await?;
         ensure!(!link.text().contains(result), "{link}");

@@ -47,7 +47,7 @@ impl Curl {
 
     pub(super) async fn send(&self, method: &str, path: &str, body: &str) -> Result<Response> {
         let mut curl = self.with("-X", method);
-        if matches!(method, "POST" | "PUT") {
+        if matches!(method, "POST" | "PUT") || !body.is_empty() {
             curl = curl.with("--data-binary", "@-");
         }
         let (mut child, request) = (curl.spawn(path)?, format!("{method} {path}"));

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use quipu_client::queue::NewQueue;
 use quipu_client::schemas::{NewSchema, SchemaFormat, SchemaSource};
-use quipu_client::{Client, NewRecord};
+use quipu_client::{Client, NewRecord, NewTopic};
 use quipu_testkit::read_all;
 use serde_json::json;
 
@@ -28,11 +28,20 @@ const HEADERS: [(&str, &str); 7] = [
 async fn fill(client: &Client, tenant: &str) -> Result<()> {
     let (topic, secret) = (format!("{tenant}.fees"), format!("{tenant}-secret{HOSTILE}"));
     Box::pin(dead_letter(client, tenant, &[&secret])).await?;
-    let record = NewRecord::new(&*topic, json!({HOSTILE: secret}).to_string()).key(secret);
+    let record = NewRecord::new(&*topic, json!({HOSTILE: secret}).to_string()).key(secret.clone());
     let record = record.header(HOSTILE, HOSTILE).header("ce_correlationid", "C-1");
     client.publish(quipu_events::add_envelope(record, HOSTILE, HOSTILE)?).await?;
     client.admin().commit_offsets(&format!("{tenant}.{HOSTILE}"), [(&topic, 0, 0)]).await?;
     client.queues().declare(NewQueue::new(&topic, format!("{tenant}.{HOSTILE}"))).await?;
+    let store = format!("{tenant}.stays");
+    client.admin().create_topic(NewTopic::store(&store).partitions(1)).await?;
+    let event = NewRecord::new(&*store, json!([secret]).to_string()).key(HOSTILE);
+    client.publish(quipu_events::add_envelope(event, HOSTILE, HOSTILE)?).await?;
+    let flow = quipu_workflow::Flow::new(&quipu_events::Bus::new(client.clone()), tenant);
+    let steps = json!([{"id": "pay", "name": HOSTILE, "action": "pay"}]);
+    Box::pin(flow.apply(&json!({"flow": tenant, "name": HOSTILE, "steps": steps}).to_string()))
+        .await?;
+    flow.start(&[secret]).key(HOSTILE).tenant(HOSTILE).await?;
     let schema = json!({"description": format!("{tenant}-schema{HOSTILE}")}).to_string();
     let schema =
         NewSchema::new(format!("{topic}-value"), SchemaSource::new(SchemaFormat::Json, &schema));
@@ -49,9 +58,11 @@ pub(super) async fn walk(curl: &Curl, method: &str, tenant: &str) -> Result<Vec<
         let path =
             path.replace("{queue}", "{group}").replace("{group}", &format!("{tenant}.{hostile}"));
         let path = path.replace("{subject}", &format!("{topic}-value"));
+        let path = path.replace("{store}", &format!("{tenant}.stays")).replace("{flow}", tenant);
         let own = match route.rsplit('/').next() {
             Some("alter") => "key=retention-time&value=5h".to_owned(),
             Some("publish") => format!("key={hostile}&value=1"),
+            Some("stream" | "instance" | "send") => format!("key={hostile}&verb=cancel"),
             Some("search") => "q=.".to_owned(),
             _ => format!("at={topic}/0@1&id=C-1&col={hostile}&subject={topic}-value&topic={topic}"),
         };

@@ -9,7 +9,7 @@ use quipu_client::{Client, NewRecord, NewTopic, ShardId};
 use quipu_proto::v1::{self, queues_client::QueuesClient};
 use quipu_testkit::{Cluster, ClusterOptions, metrics, replicas, until};
 
-const TOPIC: &str = "fees";
+pub(crate) const TOPIC: &str = "fees";
 const QUEUE: &str = "billing";
 const WAIT: Duration = Duration::from_secs(60);
 
@@ -36,7 +36,7 @@ async fn next(receiver: &mut Receiver) -> Result<Locked> {
 }
 
 /// Moves the partition to another shard, which `node` leads as its preferred leader.
-async fn move_to(client: &Client, node: u64) -> Result<()> {
+pub(crate) async fn move_to(client: &Client, node: u64) -> Result<()> {
     let admin = client.admin();
     let shard = async || anyhow::Ok(admin.describe_topic(TOPIC).await?.partitions[0].shard);
     let from = shard().await?;

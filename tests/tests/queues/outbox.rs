@@ -317,3 +317,24 @@ async fn the_page_runs_and_its_handler_charges_a_repeated_event_once() -> Result
     ensure!(meta.event_type == "BalanceChanged" && meta.causation_id.is_some(), "{meta:?}");
     Ok(service.stop().await?)
 }
+
+#[tokio::test]
+#[ignore = "long: a variant of the first test"]
+async fn a_store_gets_a_repeated_row_once() -> Result<()> {
+    let shop = Shop::start().await?;
+    shop.client.admin().create_topic(NewTopic::store("ledger")).await?;
+    let _relay = shop.relay("")?;
+    let rows = "INSERT INTO quipu_outbox (id, topic, key, payload)
+        SELECT md5(i::text)::uuid, 'ledger', nullif(i % 100, 0), i::text::bytea
+        FROM generate_series(0, 299) i";
+    shop.postgres.execute(&format!("{INSERT} VALUES ('ledger', repeat('k', 201), 'x')")).await?;
+    for _ in 0..2 {
+        shop.postgres.execute(rows).await?;
+        shop.postgres.shows(&format!("{COUNT} WHERE error IS NULL"), "0").await?;
+    }
+    shop.postgres.shows(COUNT, "1").await?;
+    assert_eq!(read_all(&shop.client, "ledger").await?.len(), 300);
+    let stream = shop.client.streams().read_all("ledger", "7", 1).await?;
+    assert_eq!(Vec::from_iter(stream.events.iter().map(value)), ["7", "107", "207"]);
+    Ok(())
+}

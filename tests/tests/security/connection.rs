@@ -161,7 +161,8 @@ impl Connection {
         if let Some(address) = &self.claimed_address {
             request.metadata_mut().insert(CLAIMED_ADDRESS, address.parse().expect("it is ASCII"));
         }
-        let mut grpc = tonic::client::Grpc::new(self.channel.clone());
+        let mut grpc = tonic::client::Grpc::new(self.channel.clone())
+            .max_decoding_message_size(quipu_types::limits::GRPC_MESSAGE_BYTES_MAX);
         let starting = async {
             grpc.ready().await.map_err(|error| Status::unavailable(format!("{error:?}")))?;
             grpc.streaming(request, path.parse().expect("the path is valid"), Encoded).await

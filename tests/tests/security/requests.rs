@@ -159,3 +159,25 @@ pub(super) fn settle(
     let settlements = vec![v1::Settlement { offset, lock, verdict, pause_ms: None }];
     v1::SettleRequest { queue: Some(queue.clone()), settlements, ..<_>::default() }
 }
+
+pub(super) fn stream(topic: &Bytes, name: &str) -> v1::StreamRef {
+    v1::StreamRef { topic_id: topic.clone(), partition: 0, name: name.into() }
+}
+
+/// Appends one event for each id, without a condition.
+pub(super) fn append(stream: &v1::StreamRef, ids: &[&str]) -> v1::AppendStreamRequest {
+    let event = |id: &&str| {
+        let id = v1::RecordHeader { name: "ce_id".into(), value: Some(id.to_string().into()) };
+        v1::NewStreamEvent { value: Some("sent".into()), headers: vec![id] }
+    };
+    let events = ids.iter().map(event).collect();
+    v1::AppendStreamRequest { stream: Some(stream.clone()), events, ..<_>::default() }
+}
+
+pub(super) fn read_stream(stream: &v1::StreamRef) -> v1::ReadStreamRequest {
+    v1::ReadStreamRequest { stream: Some(stream.clone()), from: Some(1), ..<_>::default() }
+}
+
+pub(super) fn delete_stream(stream: &v1::StreamRef) -> v1::DeleteStreamRequest {
+    v1::DeleteStreamRequest { stream: Some(stream.clone()), id: "end".into(), ..<_>::default() }
+}

@@ -104,6 +104,15 @@ fn of_queues(queue: &v1::QueueRef) -> Vec<Probe> {
     ]
 }
 
+/// The topic is no store, which only a caller with the permission learns.
+fn of_streams(stream: &v1::StreamRef) -> Vec<Probe> {
+    vec![
+        guarded(&["publish:fees"], requests::append(stream, &["1"])),
+        guarded(&["subscribe:fees"], requests::read_stream(stream)),
+        guarded(&["delete:fees"], requests::delete_stream(stream)),
+    ]
+}
+
 fn of_access(others_token: &str) -> Vec<Probe> {
     let test = |user: &str| v1::TestAccessRequest {
         user: user.into(),
@@ -302,8 +311,9 @@ impl Probe {
 /// Checks that every method has left an audit record, unless it is known to administer nothing.
 async fn check_audited(site: &Site, paths: &BTreeSet<String>) -> Result<()> {
     const READS: [&str; 7] = ["Wait", "List", "Describe", "Get", "Fetch", "LookUp", "WhoAmI"];
-    const OTHERS: [&str; 13] = [
+    const OTHERS: [&str; 15] = [
         "Announce",
+        "Append",
         "CheckSchema",
         "CommitOffsets",
         "InitProducer",
@@ -311,6 +321,7 @@ async fn check_audited(site: &Site, paths: &BTreeSet<String>) -> Result<()> {
         "Metadata",
         "PartitionChecksum",
         "Produce",
+        "Read",
         "Receive",
         "Search",
         "Settle",
@@ -375,6 +386,7 @@ async fn every_method_needs_a_login_and_a_rule() -> Result<()> {
     probes.extend(of_access(token_id(&site.token(OTHER).await?)?));
     let queue = admin.call(requests::declare(TOPIC, GROUP)).await?.queue;
     probes.extend(of_queues(&requests::queue_ref(queue)));
+    probes.extend(of_streams(&requests::stream(&id, "a")));
     probes.extend(of_names());
     probes.extend(of_announcements());
     probes.extend(of_schemas());

@@ -1,0 +1,123 @@
+//! Stores and flows, in the command line and in the console.
+
+use anyhow::{Result, ensure};
+use quipu_client::Start;
+use quipu_events::{AnyEvent, Bus, Nack, Service};
+use quipu_testkit::{read_all, until};
+use quipu_workflow::{Flow, FlowState, Task};
+use serde_json::{Value, json};
+
+use super::changes::preview;
+use super::{Plain, WAIT};
+use crate::cli::operator::Operator;
+
+const ADMISSION: &str = "flow: admission
+steps:
+  - {id: check-bed, action: work, compensation: undo}
+  - {id: create-admission, action: work, compensation: undo}
+  - {id: assign-bed, action: assign, compensation: undo}
+  - {id: consent, signal: signed, timeout: 1d}
+";
+
+/// Runs lines of the form `COMMAND => EXIT-CODE TEXT`. The output must contain the text.
+async fn check(operator: &Operator, lines: &str) -> Result<()> {
+    for (command, expected) in lines.lines().filter_map(|it| it.trim().split_once(" => ")) {
+        let ended = operator.run(&Vec::from_iter(command.split(' '))).await?;
+        let (code, text) = expected.split_once(' ').unwrap_or((expected, ""));
+        let has_text = ended.stdout.contains(text) || ended.stderr.contains(text);
+        ensure!(ended.code == code.parse().ok() && has_text, "{command}: {ended:?}");
+    }
+    Ok(())
+}
+
+pub(super) async fn a_saga_opens_at_its_failed_step(plain: &Plain) -> Result<()> {
+    let operator = Operator::of(&plain.cluster)?;
+    std::fs::write(operator.home().join("admission.yaml"), ADMISSION)?;
+    let lines = "flow apply admission.yaml => 0 is now at version 1
+        flow start admission 3 --key 4711 => 0 admission/4711
+        flow get admission/4711 => 0 no worker polls for work";
+    check(&operator, lines).await?;
+    let flow = Flow::new(&Bus::new(plain.client.clone()), "admission");
+    // The input is the ward. Only ward 1 has a bed, and ward 4 cannot release its hold.
+    let worker = flow.worker().action("work", async |_: Task<u32>| Ok::<Value, Nack>(json!({})));
+    let worker = worker.action("assign", async |task: Task<u32>| match task.input {
+        1 => Ok(()),
+        ward => Err(Nack::dead_letter(format!("no bed in ward {ward}"))),
+    });
+    let worker = worker.action("undo", async |task: Task<u32>| match (task.input, &*task.step) {
+        (4, "check-bed") => Err(Nack::dead_letter("the hold is locked")),
+        _ => Ok(()),
+    });
+    let _running = worker.start();
+    ensure!(flow.finished("4711").await?.state == FlowState::Compensated);
+    let page = plain.at(2).get("/flows/admission/instance?key=4711").await?;
+    let open = page.tags().filter(|(tag, _)| tag.contains("lane") && tag.ends_with(" open"));
+    ensure!(Vec::from_iter(open.map(|(tag, _)| tag.contains("assign-bed"))) == [true], "{page}");
+    let mut rest = &*page.text();
+    for part in [
+        "assign-bed failed",
+        "no bed in ward 3",
+        "undo create-admission compensated",
+        "undo check-bed compensated",
+    ] {
+        rest = rest.split_once(part).ok_or_else(|| anyhow::anyhow!("no {part} in {page}"))?.1;
+    }
+
+    let lines = "flow start admission 4 --key stuck --wait 1m => 1 the hold is locked
+        flow list admission --unfinished => 0 admission/stuck
+        flow retry admission/4711 => 6 COMPENSATED
+        flow start admission 1 --key good => 0
+        flow signal admission/good signed => 0
+        flow start admission 1 --key good --wait 1m => 0 COMPLETED";
+    check(&operator, lines).await?;
+    // Both limit the time for which they read.
+    until("the failed compensation", WAIT, async || {
+        check(&operator, "doctor --interval 10ms => 1 failed compensation in instance stuck")
+            .await?;
+        plain.at(1).get("/flows/admission").await?.is(200, "Changed stuck compensation failed")
+    })
+    .await?;
+    let skip = preview(plain, "/flows/admission/send", "key=stuck&verb=skip", "check-bed").await?;
+    skip.confirm("", 200, "The state is now compensated").await?;
+    skip.confirm("", 409, "changed since the preview").await.map(drop)
+}
+
+pub(super) async fn a_stream_is_the_same_in_the_command_and_in_the_timeline(
+    plain: &Plain,
+) -> Result<()> {
+    let operator = Operator::of(&plain.cluster)?;
+    std::fs::write(operator.home().join("lines"), "[3]\n[4]\n")?;
+    let lines = "topic create stays -p 1 -c streams=on => 0 an event store
+        stream append stays a [1] [2] --type In --tenant north --id x --expect 0 => 0 revisions 1 to 2
+        stream append stays a [1] [2] --id x => 0 appended nothing
+        stream append stays a [0] --expect 1 => 6
+        pub stays --key a --type Out --file lines => 0 published 2 events
+        stream read stays a --from last => 0 Out  [4]
+        stream read stays b => 3 no stream";
+    check(&operator, lines).await?;
+
+    // A redriven copy is in the topic, but neither in its stream nor in a replay by tenant.
+    let service =
+        Service::new(&Bus::new(plain.client.clone())).group("wards").start_at(Start::Earliest);
+    let service =
+        service.topics(["stays"]).on(async |_: AnyEvent| Err::<(), _>(Nack::dead_letter("closed")));
+    let failed = until("the dead letters", WAIT, async || {
+        ensure!(plain.positions("wards").await? == [4]);
+        Ok(())
+    });
+    Box::pin(service.dead_letters("stays.dlq").run_until(failed)).await?;
+    check(&operator, "dlq redrive stays.dlq --for-all => 0 redriven 4").await?;
+    ensure!(read_all(&plain.client, "stays").await?.len() == 8);
+    for (command, values) in [
+        ("stream read stays a", "[1][2][3][4]"),
+        ("replay stays --tenant north --type In,Out", "[1][2]"),
+        ("replay stays --type Out", "[3][4]"),
+    ] {
+        let ended = operator.run(&Vec::from_iter(command.split(' ').chain(["-o", "raw"]))).await?;
+        ensure!(ended.stdout.replace('\n', "") == values, "{command}: {ended:?}");
+    }
+    plain.at(2).get("/stores/stays").await?.is(200, "a 4 Out")?;
+    let timeline = plain.at(2).get("/stores/stays/stream?key=a").await?.records();
+    ensure!(timeline == [3, 2, 1, 0].map(|it| format!("stays/0@{it}")), "{timeline:?}");
+    check(&operator, "stream delete stays a --yes => 0\nstream read stays a => 3 deleted").await
+}

@@ -1,0 +1,48 @@
+//! Stores and flows in `/v1`, with each request at another node.
+
+use anyhow::{Result, ensure};
+use serde_json::json;
+
+use super::Plain;
+
+pub(super) async fn a_store_checks_revisions_and_drops_repeated_requests(
+    plain: &Plain,
+) -> Result<()> {
+    for (key, path, body, flag) in [
+        (1, "streams/a?create=true", r#"{"expected":0,"events":[{"value":1},{"value":2}]}"#, ""),
+        (2, "events?key=a", "3", ""),
+        (3, "records", "{\"key\":\"a\",\"value\":4}\n{\"key\":\"a\",\"value\":5}", "/results/1"),
+    ] {
+        for node in [1, 2] {
+            let curl = plain.at(node).with("-H", format!("Idempotency-Key: {key}"));
+            let stored = curl.post(&format!("/v1/topics/stays/{path}"), body).await?.json(200)?;
+            let is_duplicate = stored.pointer(&format!("{flag}/is_duplicate"));
+            ensure!(node == 1 || is_duplicate == Some(&json!(true)), "{stored}");
+        }
+    }
+    let (curl, path) = (plain.at(3), "/v1/topics/stays/streams/a");
+    let late = curl.post(path, r#"{"expected":2,"events":[{"value":6}]}"#).await?.json(409)?;
+    ensure!(late["fields"]["actual"] == "5", "{late}");
+    let page = curl.get(&format!("{path}?from=3&limit=2")).await?.json(200)?;
+    ensure!(page["events"][1]["value"] == "4" && page["head"] == 5 && page["has_more"] == true);
+    curl.send("DELETE", &format!("{path}?expected=5"), "").await?.is(204, "")?;
+    curl.get(path).await?.json(410).map(drop)
+}
+
+pub(super) async fn any_node_stores_the_result_of_a_task_once(plain: &Plain) -> Result<()> {
+    let definition = "{flow: trip, steps: [{id: nap, sleep: 1ms}, {id: hotel, action: book}]}";
+    plain.at(1).send("PUT", "/v1/flows/trip", definition).await?.json(201)?;
+    plain.at(2).post("/v1/flows/trip/instances", r#"{"key":"T/1","input":7}"#).await?.json(200)?;
+    let poll = r#"{"actions":["book"],"wait":"30s"}"#;
+    let task = &plain.at(3).post("/v1/flows/trip/tasks", poll).await?.json(200)?["tasks"][0];
+    ensure!(task["input"] == 7, "{task}");
+    for (node, result, status) in
+        [(1, "renew", 204), (2, "succeeded", 204), (1, "succeeded", 204), (3, "renew", 409)]
+    {
+        let body = json!({ "receipt": task["receipt"], "result": result }).to_string();
+        plain.at(node).post("/v1/flows/trip/results", &body).await?.is(status, "")?;
+    }
+    let instance = plain.at(1).get("/v1/flows/trip/instances/T%2F1").await?.json(200)?;
+    ensure!(instance["state"] == "COMPLETED", "{instance}");
+    plain.at(1).post("/v1/flows/trip/instances/T%2F1/cancel", "").await?.json(409).map(drop)
+}

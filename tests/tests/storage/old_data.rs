@@ -1,0 +1,47 @@
+//! A data directory of an earlier release opens. `tests/golden/data.sh` has written it.
+
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use quipu_client::{ErrorCode, NewRecord, NewTopic};
+use quipu_testkit::{Cluster, ClusterOptions, package_dir, read_all};
+
+use crate::cli::operator::Operator;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn data_of_level_5_is_kept_and_a_store_can_be_used_after_finalizing() -> Result<()> {
+    let mut cluster = Cluster::prepare(ClusterOptions { nodes: 1, ..<_>::default() })?;
+    let (archive, dir) = (package_dir().join("golden/level-5.tar.gz"), cluster.node(1).dir());
+    std::fs::create_dir_all(dir)?;
+    ensure!(Command::new("tar").arg("-xzf").arg(archive).current_dir(dir).status()?.success());
+    cluster.start_all()?;
+    cluster.wait_healthy().await?;
+    let (client, operator) = (cluster.client().await?, Operator::of(&cluster)?);
+    let create = async || client.admin().create_topic(NewTopic::store("cases")).await;
+    ensure!(create().await.is_err_and(|error| error.code() == Some(ErrorCode::LevelUnsupported)));
+    operator.run(&["cluster", "upgrade", "finalize", "--yes"]).await?.good()?;
+    create().await?;
+    client.publish(NewRecord::new("cases", "filed").key("17")).await?;
+    client.publish(NewRecord::new("fees", "100")).await?;
+    cluster.node(1).terminate(Duration::from_secs(60)).await?;
+    cluster.start_all()?;
+    cluster.wait_healthy().await?;
+
+    let fees = read_all(&client, "fees").await?.into_iter().map(|record| record.value);
+    ensure!(fees.eq((0..=100).map(|number| Some(number.to_string().into()))));
+    let positions = client.admin().fetch_offsets("billing").await?;
+    ensure!(positions.values().map(|it| it.offset).eq([50]), "{positions:?}");
+    for (command, expected) in [
+        ("sub people --from start --until end", "judge"),
+        ("policy list", "7GiB"),
+        ("role list", "publish:fees"),
+        ("schema list", "CaseFiled"),
+        ("stream read cases 17", "filed"),
+    ] {
+        let ended = operator.run(&Vec::from_iter(command.split(' '))).await?.good()?;
+        ensure!(ended.stdout.contains(expected), "{command}: {ended:?}");
+    }
+    cluster.end();
+    Ok(())
+}

@@ -1,0 +1,3 @@
+//! Streams, aggregates, rules and sagas.
+
+mod streams;
