@@ -14,7 +14,7 @@ use crate::initial_state::{Condition, Conditions, InitialState};
 use crate::nemesis::{Kind, Needs, Nemesis, Plan, Remarks};
 use crate::page;
 use crate::say::say;
-use crate::services::{HABITS, QUEUE_HABITS, Services};
+use crate::services::{HABITS, QUEUE_HABITS, STREAM_HABIT, Services};
 use crate::workload::{self, Workload};
 
 /// Interval for polling the number of acknowledged records.
@@ -114,6 +114,7 @@ pub async fn run(options: &Options) -> Result<Outcome> {
     let mut habits = Vec::new();
     habits.extend(HABITS.into_iter().filter(|_| state.has_services()));
     habits.extend(QUEUE_HABITS.into_iter().filter(|_| state.has_queues()));
+    habits.extend(state.has_streams().then_some(STREAM_HABIT));
     let services = (!habits.is_empty()).then(|| Services::start(habits, &recorder, &cluster, &dir));
     let services = services.transpose()?;
     state.reach(&mut cluster, options.seed).await?;

@@ -28,6 +28,7 @@ mod retention;
 mod run;
 mod sends;
 mod services;
+mod streams;
 mod timeline;
 mod topics;
 
@@ -93,6 +94,7 @@ impl Checker {
             Box::new(bystanders::Bystanders::default()),
             Box::new(services::Services::default()),
             Box::new(queues::Queue::default()),
+            Box::new(streams::Streams::default()),
         ];
         Self {
             start: None,

@@ -14,7 +14,7 @@ pub use call::{Acks, Call, Membership, Stamp, Starts, Value};
 pub use event::{Event, Line};
 pub use observation::{
     Fault, LeaderSeen, Note, Owned, Phase, ReplicaSeen, ServiceSeen, SizeSeen, Stage, Step,
-    TopicSettings, TrimCause, Trimmed,
+    StreamStep, TopicSettings, TrimCause, Trimmed,
 };
 pub use outcome::{Batch, Effect, Failure, Outcome, Polled};
 pub use partition::{InvalidPartition, Partition};

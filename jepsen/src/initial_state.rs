@@ -40,10 +40,12 @@ pub enum Condition {
     /// Publishers and receivers use a queue, and are killed repeatedly. It is never drawn, because
     /// its checks need correct clocks.
     Queues,
+    /// Writers compete for the streams of a store. It is never drawn.
+    Streams,
 }
 
 /// The conditions, each with its name and its probability in thirds.
-const ALL: [(Condition, &str, u64); 7] = [
+const ALL: [(Condition, &str, u64); 8] = [
     (Condition::Grown, "grown", 1),
     (Condition::WrongClocks, "wrong-clocks", 1),
     (Condition::SmallDisks, "small-disks", 1),
@@ -51,6 +53,7 @@ const ALL: [(Condition, &str, u64); 7] = [
     (Condition::DefaultSettings, "default-settings", 1),
     (Condition::Services, "services", 1),
     (Condition::Queues, "queues", 0),
+    (Condition::Streams, "streams", 0),
 ];
 
 /// Which conditions a run begins with.
@@ -127,6 +130,10 @@ impl InitialState {
 
     pub(crate) fn has_queues(&self) -> bool {
         self.conditions.contains(&Condition::Queues)
+    }
+
+    pub(crate) fn has_streams(&self) -> bool {
+        self.conditions.contains(&Condition::Streams)
     }
 
     pub(crate) fn has_default_settings(&self) -> bool {

@@ -6,7 +6,7 @@
 //! - [`search`]: a slow, independent checker that tries every order, for short histories and tests.
 //! - [`chaos`]: one run, with a [`cluster`] of real processes, a workload, a [`nemesis`] that
 //!   follows a plan derived from a seed, the verdict, and an HTML report ([`page`]).
-//! - [`services`], [`queues`] and [`neglect`]: typical user clients that run as separate processes.
+//! - [`services`], [`queues`], [`streams`] and [`neglect`]: typical clients in separate processes.
 //! - [`campaign`]: the results of many runs, with the impact of each fault ([`figures`]).
 //! - The checker must not depend on how a cluster is started, loaded or faulted.
 //! - Invariants: the checker never guesses. An operation without a response may or may not have
@@ -32,5 +32,6 @@ pub mod queues;
 mod say;
 pub mod search;
 pub mod services;
+pub mod streams;
 pub mod table;
 mod workload;

@@ -24,7 +24,7 @@ const KEYS: u64 = 32;
 const PACE: Duration = Duration::from_millis(250);
 
 /// Writes a note to the log of the process.
-type Log = fn(&Note) -> Result<()>;
+pub(crate) type Log = fn(&Note) -> Result<()>;
 
 /// Creates the topic and its queue.
 pub(crate) async fn create(client: &Client) -> Result<()> {

@@ -25,6 +25,7 @@ use crate::cluster::{Cluster, GUEST, Servers};
 use crate::history::{Event, Note, Partition, Recorder, ServiceSeen, Session, Step};
 use crate::queues::{self, QUEUE};
 use crate::say::say;
+use crate::streams;
 
 /// The topic that the services publish to and consume.
 pub const TOPIC: &str = "orders";
@@ -80,6 +81,9 @@ pub(crate) const QUEUE_HABITS: [Habit; 2] = [
     Habit { uses_queue: true, ..Habit::new("enqueues", false, 0) },
     Habit { uses_queue: true, ..Habit::new(QUEUE, true, 0) },
 ];
+
+/// The writers of [`streams`]. They do not handle SIGTERM, so it ends them in the middle of a call.
+pub(crate) const STREAM_HABIT: Habit = Habit::new(streams::SERVICE, false, 0);
 
 impl Habit {
     const fn new(name: &'static str, reads: bool, seconds: u64) -> Self {
@@ -177,6 +181,11 @@ impl Services {
             say(&format!("{late:#}"));
         }
         self.end(|_| true).await?;
+        if self.habits.iter().any(|habit| habit.name == streams::SERVICE) {
+            for note in streams::stored(client).await? {
+                self.recorder.observe(None, seen(streams::SERVICE, note));
+            }
+        }
         self.letters(client, TOPIC).await?;
         self.letters(client, queues::TOPIC).await
     }

@@ -11,8 +11,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use quipu_client::{Client, ConsumerBuilder, NewRecord, Record, stop_signal};
 use quipu_jepsen::history::Note;
-use quipu_jepsen::queues;
 use quipu_jepsen::services::{ATTEMPTS, EVENTS_MAX, SESSION_TIMEOUT, TOPIC};
+use quipu_jepsen::{queues, streams};
 use quipu_runtime::Rng;
 use quipu_types::limits::BATCH_BYTES_MAX_DEFAULT;
 use quipu_worker::{Attempt, Nack, Retries, Worker};
@@ -74,6 +74,7 @@ fn serve() -> Result<()> {
                 Worker::new(orders).retries(retries).run_until(hang, stop_signal()).await?;
             }
             "forgets" => forget(orders).await?,
+            "appends" => streams::write(&client, note).await?,
             "enqueues" => queues::publish(&client, note).await?,
             "receives" => queues::receive(&client, note).await?,
             _ => bail!("unknown habit {habit:?}"),

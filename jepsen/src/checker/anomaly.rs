@@ -108,6 +108,12 @@ anomalies! {
     ClockJumpDeletes = "R6", "clock-jump-deletes", "A jump of the wall clock deleted records that had not expired.";
     TopicLifecycle = "R7", "topic-lifecycle", "A deleted topic served a request, or its data or id reappeared.";
     KeptTooLong = "R8", "kept-too-long", "Records were kept long after their age limit.";
+    RevisionHole = "S1", "revision-hole", "The log of a stream skips a revision.";
+    RevisionTwice = "S2", "revision-twice", "The log of a stream repeats a revision or an event.";
+    AppendLost = "S3", "append-lost", "An event that was acknowledged or read is not at its revision in the final log.";
+    FalseConflict = "S4", "false-conflict", "An append failed with a conflict although its condition held, or although it was stored.";
+    StaleRead = "S5", "stale-read", "A read of a stream lacks an event that was acknowledged or read before.";
+    ConflictMissed = "S6", "conflict-missed", "An append was stored although its stream was not at the expected revision.";
     SlowedDown = "U1", "slowed-down", "While some clients misbehaved, another client had less than half its normal throughput.";
     HeldUp = "U2", "held-up", "While some clients misbehaved, a short call of another client took too long.";
     Unhandled = "W1", "unhandled", "An acknowledged event was neither handled by a service nor kept as a dead letter.";

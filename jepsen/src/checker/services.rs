@@ -79,7 +79,7 @@ impl Family for Services {
                 service.moved(name, partition, *offset, now, out);
                 return;
             }
-            Note::Queue { .. } => return,
+            Note::Queue { .. } | Note::Stream { .. } => return,
             Note::Said { .. } => {}
         }
         service.acted(seen.process, now, matches!(note, Note::Said { .. }));

@@ -225,6 +225,22 @@ pub enum Note {
         record: (u32, u64),
         step: Step,
     },
+    /// Something happened to the stream with this number.
+    Stream { stream: u64, step: StreamStep },
+}
+
+/// What was seen of a stream. Times are on the wall clock that all clients share.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum StreamStep {
+    /// A call that started at `requested_ms` returned the head and its event.
+    Read { head: u64, event: Option<u64>, requested_ms: i64, at_ms: i64 },
+    /// The events got the revisions from `first` on.
+    Appended { events: Vec<u64>, expected: Option<u64>, first: u64, at_ms: i64 },
+    /// The events were rejected.
+    Conflict { events: Vec<u64>, expected: Option<u64>, actual: u64 },
+    /// The next record of the stream in the log, at the end of the run.
+    Stored { revision: u64, event: u64 },
 }
 
 /// A step of a record through a queue. Times are on the wall clock that all clients share.

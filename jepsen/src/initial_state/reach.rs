@@ -11,7 +11,7 @@ use quipu_testkit::until;
 use super::{InitialState, SALT};
 use crate::cluster::Cluster;
 use crate::workload::{self, topic_names};
-use crate::{queues, services};
+use crate::{queues, services, streams};
 
 /// How long topics may take to get all their replicas.
 const REPLICATION_WAIT: Duration = Duration::from_secs(120);
@@ -44,6 +44,9 @@ impl InitialState {
             tokio::time::sleep(Duration::from_millis(least + rng.below(more))).await;
         }
         let client = cluster.wait_ready().await?;
+        if self.has_streams() {
+            streams::create(&client).await?;
+        }
         if self.has_queues() {
             queues::create(&client).await?;
         }

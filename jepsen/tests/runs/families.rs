@@ -73,3 +73,15 @@ fn a_queue_settles_every_record_while_leaders_receivers_and_clusters_are_killed(
     }
     Ok(())
 }
+
+#[test]
+#[ignore = "long: two minutes"]
+fn streams_stay_linearizable_while_nodes_are_killed_and_paused() -> Result<()> {
+    let faults = ["--begin", "streams", "--faults", "kill-leader,kill-all,pause"];
+    let (result, _) = run(2, &[&faults[..], &["--rate", "250", "--seed", "10"]].concat())?;
+    let notes = &result["report"]["notes"];
+    for (name, least) in [("stream_appends", 100), ("stream_conflicts", 20)] {
+        assert!(notes[name].as_u64() >= Some(least), "{name}: {notes}");
+    }
+    Ok(())
+}
