@@ -522,25 +522,41 @@ APPLICATIONS = Dashboard(
     ],
 )
 
+# Workers and rules are scraped by jobs of their own.
+ANY_JOB = 'cluster=~"$cluster"'
+FLOW_QUEUE = f'{CLUSTER},topic=~"(.+[.])?flow[.][^.]+[.]events"'
+
 WORKFLOWS = Dashboard(
     "quipu-workflows", "Quipu / Workflows",
-    "Instances of workflows, their steps and compensations.",
+    "Flows, rules and streams. The panels of a feature that is not in use are empty.",
     [JOB, CLUSTERS],
     [
-        Row("Workflows", [
-            Panel("", "text", about="", width=24, height=2,
-                  text="For services with workflows. Without workflows, these panels are empty."),
-            graph("Instances by state", [
-                Query(f"sum by (workflow, state) (quipu_workflow_instances{{{CLUSTER}}})", "{{workflow}} {{state}}"),
-            ], "Running instances, and finished instances that are retained.", width=12, stack=True),
+        Row("Flows", [
+            graph("Transitions by state", [
+                Query(rate("quipu_workflow_transitions_total", ANY_JOB, "workflow, state"), "{{workflow}} {{state}}"),
+            ], "Instances that entered each state.", "ops", width=12, stack=True),
             graph("Step latency, p99", [
-                Query(quantile(0.99, "quipu_workflow_step_seconds", CLUSTER, "workflow, step"), "{{workflow}} {{step}}"),
+                Query(quantile(0.99, "quipu_workflow_step_seconds", ANY_JOB, "workflow, step"), "{{workflow}} {{step}}"),
             ], "From a step's start to its result.", "s", width=12),
             graph("Compensations", [
-                Query(rate("quipu_workflow_compensations_total", CLUSTER, "workflow, result"), "{{workflow}} {{result}}"),
+                Query(rate("quipu_workflow_compensations_total", ANY_JOB, "workflow, result"), "{{workflow}} {{result}}"),
             ], "Steps that were undone, and those that could not be.", "ops", width=12, runbooks=["CompensationFailed"]),
-            graph("Timers overdue", [Query(f"max by (workflow) (quipu_timers_overdue{{{CLUSTER}}})", "{{workflow}}")],
-                  "Expired timers that no worker has processed.", width=12, runbooks=["WorkflowStuck"]),
+            graph("Wait for a worker", [Query(f"max by (queue) (quipu_queue_oldest_seconds{{{FLOW_QUEUE}}})", "{{queue}}")],
+                  "The longest wait of a task or a due timer, by action.", "s", width=12, runbooks=["WorkflowStuck"]),
+        ]),
+        Row("Rules", [
+            graph("Rules fired", [Query(rate("rules_fired_total", ANY_JOB, "service, rule"), "{{service}} {{rule}}")],
+                  "Triggers for which a rule ran all its actions.", "ops", width=8),
+            graph("Rule errors", [Query(rate("rule_errors_total", ANY_JOB, "service, rule"), "{{service}} {{rule}}")],
+                  "Attempts in which a condition or an action failed.", "ops", width=8, runbooks=["RulesFailing"]),
+            graph("Invalid files", [Query(f"sum by (service) (rules_file_invalid{{{ANY_JOB}}})", "{{service}}")],
+                  "Processes that still run their previous rules.", width=8, runbooks=["RulesFailing"]),
+        ]),
+        Row("Streams", [
+            graph("Conflicts", [Query(rate("quipu_stream_conflicts_total", CLUSTER, "instance"), "{{instance}}")],
+                  "Appends that expected another revision. Their writers usually retry.", "ops", width=12),
+            graph("Index lag", [Query(f"sum by (instance) (quipu_stream_index_lag{{{CLUSTER}}})", "{{instance}}")],
+                  "Events that a node has not indexed yet.", width=12, runbooks=["StreamIndexBehind"]),
         ]),
     ],
 )

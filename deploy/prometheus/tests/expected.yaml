@@ -5,14 +5,6 @@
 # not export them.
 sometimes: {}
 
-# Metrics of features that this release lacks; standin.py simulates them. When the code exports one,
-# remove it here and in standin.py.
-not_yet:
-  quipu_workflow_instances: no workflows
-  quipu_workflow_step_seconds: no workflows
-  quipu_workflow_compensations_total: no workflows
-  quipu_timers_overdue: no workflows
-
 # Panels that may be empty on a healthy cluster.
 empty_panels: {}
 

@@ -4,23 +4,25 @@ temporary directory.
 The workload: a steady load on court.case.filed with a group that keeps up; a group that read part of
 fees and left, which gives a constant lag; manually deleted records in audit, and a group that read
 the rest; a service that publishes orders and mails their customers
-(crates/testing/testkit/src/bin/orders-service.rs); and simulated metrics of future features (standin.py).
+(crates/testing/testkit/src/bin/orders-service.rs); and a rule that starts a flow, whose worker uses HTTP.
 """
 
 import json
 import os
 import shutil
+import ssl
 import subprocess
 import tempfile
+import threading
 import time
+import tomllib
 import urllib.error
 import urllib.parse
 import urllib.request
+from contextlib import suppress
 from pathlib import Path
 
 import yaml
-
-from standin import StandIn
 
 SCRAPE_SECONDS = 1
 HERE = Path(__file__).resolve().parent
@@ -32,15 +34,17 @@ class Lab:
         self.quipu, self.port = str(quipu), port
         self.dir = Path(tempfile.mkdtemp(prefix="quipu-lab-"))
         self.environment = os.environ | {"XDG_CONFIG_HOME": str(self.dir / "config")}
-        self.processes, self.service, self.stand_in, self.is_up = [], None, None, False
+        self.processes, self.service, self.is_up = [], None, False
         self.prometheus = f"http://127.0.0.1:{port + 80}"
         self.alertmanager = f"http://127.0.0.1:{port + 81}"
         self.service_page = f"127.0.0.1:{port + 82}"
+        self.rules_page = f"127.0.0.1:{port + 84}"
 
     def __enter__(self):
         try:
             self._cluster()
             self._load()
+            self._workflows()
             self._prometheus()
         except BaseException:
             self.__exit__()
@@ -114,7 +118,38 @@ class Lab:
         program, servers = Path(self.quipu).parent / "orders-service", ",".join(self.nodes("client"))
         self.service = self.start([program, f"quipus://{servers}", self.port + 82], "orders.log",
                                   stdin=subprocess.PIPE, text=True)
-        self.stand_in = StandIn(self.port + 84, self.nodes()[0])
+
+    def _workflows(self):
+        flow, rules = self.dir / "review.yml", self.dir / "rules.yml"
+        flow.write_text("{flow: review, steps: [{id: check, action: check}]}")
+        rules.write_text("[{when: PermitFiled, then: [{flow: review}]}]")
+        self.run("flow", "apply", flow)
+        self.run("topic", "create", "permits", "--partitions", 1)
+        process = self.start([self.quipu, "rules", "run", rules, "--topics=permits", "--metrics", self.rules_page], "rules.log")
+        address = tomllib.loads(min(self.dir.glob("cluster/*/quipu.toml")).read_text())["listeners"]["http"]
+        token = self.run("token", "create", "--for=admin").split()[0]
+        headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
+        tls = ssl.create_default_context(cafile=self.environment["QUIPU_TLS_CA"])
+
+        def post(path, **body):
+            request = urllib.request.Request(f"https://{address}/v1/{path}", json.dumps(body).encode(), headers)
+            with urllib.request.urlopen(request, timeout=60, context=tls) as response:
+                return json.loads(response.read() or "{}")
+
+        def review():
+            post("topics/permits/events", type="PermitFiled")
+            for task in post("flows/review/tasks", actions=["check"], max=10, wait="1s").get("tasks", []):
+                post("flows/review/results", receipt=task["receipt"], result="succeeded")
+
+        def repeat():
+            while process.poll() is None:
+                # The checks kill nodes.
+                with suppress(OSError):
+                    review()
+                time.sleep(2)
+
+        review()
+        threading.Thread(target=repeat, daemon=True).start()
 
     def bend(self, **knobs):
         """Tells the service which failures to simulate from now on."""
@@ -142,9 +177,7 @@ class Lab:
         nodes["static_configs"][0]["targets"] = self.nodes()
         # All nodes share one address here, so the port identifies them.
         del nodes["relabel_configs"]
-        services["static_configs"][0]["targets"] = [self.service_page, f"127.0.0.1:{self.port + 84}"]
-        # Simulated node series get the labels of real nodes.
-        services["honor_labels"] = True
+        services["static_configs"][0]["targets"] = [self.service_page, self.rules_page]
         own["static_configs"][0]["targets"] = [self.prometheus[7:]]
         (self.dir / "prometheus.yml").write_text(yaml.safe_dump(config))
         self.start(["prometheus", f"--config.file={self.dir}/prometheus.yml", f"--storage.tsdb.path={self.dir}/tsdb",

@@ -57,25 +57,25 @@ def unclean(pages):
 
 
 def exported(lab):
-    """The metrics exported by the nodes, and those exported by a service and the stand-in."""
+    """The metrics exported by the nodes, and those exported by a service and by rules."""
     nodes = {}
     for text in pages_of(lab):
         nodes |= types(text)
-    return nodes, types(page(lab.service_page)) | types(lab.stand_in.page())
+    return nodes, types(page(lab.service_page)) | types(page(lab.rules_page))
 
 
 def missing(lab, lacks):
     lists = offline.expected()
     nodes, service = exported(lab)
-    sources = (offline.ROOT / f"crates/sdk/{name}/src/metrics.rs" for name in ("client", "worker"))
+    sources = offline.ROOT.glob("crates/sdk/*/src/**/*.rs")
     client = {name for source in sources for name in offline.METRIC.findall(source.read_text())}
     histograms = {name for name, kind in (nodes | service).items() if kind == "histogram"}
     for name, places in sorted(offline.named().items()):
         metric = promql.base(name, histograms)
         fine = (
             metric in nodes or metric in lists["sometimes"] or metric in lacks
-            # A metric that nodes do not export may come from a service, if the client crate defines it.
-            or (metric in service and (metric in client or metric in lists["not_yet"]))
+            # A metric that nodes do not export may come from a service, if the SDK defines it.
+            or (metric in service and metric in client)
         )
         if not fine:
             yield f"{metric} is exported by nobody; named by {', '.join(sorted(set(places)))}"
@@ -85,10 +85,9 @@ def stale(pages):
     nodes = set().union(*(types(text) for text in pages))
     named = {promql.base(name, nodes) for name in offline.named()}
     bare = {name.removesuffix(suffix) for name in named for suffix in ("", *promql.SUFFIXES)}
-    for kind in ("sometimes", "not_yet"):
-        for name in offline.expected()[kind]:
-            if name not in bare:
-                yield f"{kind}: {name} is named by no rule and no dashboard"
+    for name in offline.expected()["sometimes"]:
+        if name not in bare:
+            yield f"sometimes: {name} is named by no rule and no dashboard"
 
 
 def unhealthy(lab):
@@ -120,10 +119,9 @@ def silent(lab):
 
 def check_panels(lab, report, lacks):
     allowed = offline.expected()["empty_panels"]
-    lists = offline.expected()
     # One deadline for all panels, because the wait for one panel also benefits the next.
     deadline = time.monotonic() + PATIENCE_SECONDS
-    empty, needless, made_up, unjudged = [], [], [], []
+    empty, needless, unjudged = [], [], []
     count = queries = 0
     for title, panel in offline.panels():
         count += 1
@@ -148,13 +146,9 @@ def check_panels(lab, report, lacks):
                     empty.append(f"{title}: no data: {expr}")
         if title in allowed and has_data:
             needless.append(f"expected.yaml, empty_panels: {title} has data")
-        histograms = {name.removesuffix("_bucket") for name in names}
-        if (names | histograms) & set(lists["not_yet"]):
-            made_up.append(title)
         if names & lacks:
             unjudged.append(title)
     report.check(f"every one of {queries} queries of {count} panels has data", empty + needless)
-    report.note(f"of the stand-in's made-up series: {', '.join(made_up)}")
     if unjudged:
         report.note(f"not judged, for the binary lacks what they need: {', '.join(unjudged)}")
 

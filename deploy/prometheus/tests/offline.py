@@ -4,6 +4,7 @@ import json
 import re
 import subprocess
 import sys
+from functools import cache
 from pathlib import Path
 
 import yaml
@@ -17,9 +18,10 @@ GRAFANA = ROOT / "deploy/grafana"
 RUNBOOKS = ROOT / "docs/runbooks"
 # Every runbook must have these sections.
 SECTIONS = ["## Meaning", "## Impact", "## Diagnosis", "## Resolution", "## Escalation"]
-METRIC = re.compile(r"\b(?:quipu|process|event|events|consumer|circuit_breaker|dlq)_[a-z0-9_]+\b")
+METRIC = re.compile(r"\b(?:quipu|process|event|events|consumer|circuit_breaker|dlq|rules?)_[a-z0-9_]+\b")
 
 
+@cache
 def rules():
     groups = yaml.safe_load((DEPLOY / "rules.yaml").read_text())["groups"]
     return [rule for group in groups for rule in group["rules"]]
@@ -83,7 +85,7 @@ def check(report):
     report.check("dashboards are what dashboards.py writes",
                  tool(sys.executable, GRAFANA / "dashboards.py", "--check"))
     report.check("dashboards are well formed", malformed())
-    report.check("every metric that is named is in the code, or listed with a reason", unknown())
+    report.check("every metric that is named is in the code", unknown())
 
 
 def tool(*words, cwd=DEPLOY):
@@ -140,7 +142,7 @@ def runbooks():
 
 def runbook_words():
     verbs = command_words()
-    known = in_source() | set(expected()["not_yet"]) | recorded()
+    known = in_source() | recorded()
     for path in sorted(RUNBOOKS.glob("*.md")):
         text = path.read_text()
         for words in map(str.split, commands(text)):
@@ -200,12 +202,9 @@ def malformed():
 def unknown():
     lists, source = expected(), in_source()
     for name, places in sorted(named().items()):
-        metric = promql.base(name, source | set(lists["not_yet"]))
-        if metric not in source and metric not in lists["not_yet"]:
+        metric = promql.base(name, source)
+        if metric not in source:
             yield f"{name} is not in the code; named by {', '.join(sorted(set(places)))}"
-    for name in lists["not_yet"]:
-        if name in source:
-            yield f"expected.yaml, not_yet: {name} is in the code by now"
     for name in lists["sometimes"]:
         if name not in source:
             yield f"expected.yaml, sometimes: {name} is not in the code"

@@ -6,12 +6,12 @@ rule_files:
 evaluation_interval: 1m
 
 tests:
-  - name: 'CompensationFailed: one that fails'
+  - name: 'CompensationFailed: the first failure of a process, and its reminder'
     interval: 1m
     input_series:
-      - series: 'quipu_workflow_compensations_total{cluster="a",workflow="admission",result="failed"}'
-        values: '0x5 1x20'
-      - series: 'quipu_workflow_compensations_total{cluster="a",workflow="admission",result="ok"}'
+      - series: 'quipu_workflow_transitions_total{cluster="a",workflow="admission",state="COMPENSATION_FAILED"}'
+        values: '_x6 1x20 2x5'
+      - series: 'quipu_workflow_transitions_total{cluster="a",workflow="admission",state="COMPENSATED"}'
         values: '0+1x25'
     alert_rule_test:
       - alertname: CompensationFailed
@@ -19,7 +19,7 @@ tests:
         exp_alerts: []
       - alertname: CompensationFailed
         eval_time: 6m
-        exp_alerts:
+        exp_alerts: &failed
           - exp_labels:
               component: quipu
               severity: critical
@@ -32,50 +32,85 @@ tests:
       - alertname: CompensationFailed
         eval_time: 15m
         exp_alerts: []
+      - alertname: CompensationFailed
+        eval_time: 28m
+        exp_alerts: *failed
 
   - name: 'CompensationFailed: those that succeed'
     interval: 1m
     input_series:
-      - series: 'quipu_workflow_compensations_total{cluster="a",workflow="admission",result="failed"}'
+      - series: 'quipu_workflow_transitions_total{cluster="a",workflow="admission",state="COMPENSATION_FAILED"}'
         values: '0x25'
-      - series: 'quipu_workflow_compensations_total{cluster="a",workflow="admission",result="ok"}'
+      - series: 'quipu_workflow_transitions_total{cluster="a",workflow="admission",state="COMPENSATED"}'
         values: '0+1x25'
     alert_rule_test:
       - alertname: CompensationFailed
         eval_time: 15m
         exp_alerts: []
 
-  - name: 'WorkflowStuck: timers that are overdue for five minutes'
+  - name: 'WorkflowStuck: only the queues of flows whose tasks keep waiting'
     interval: 1m
     input_series:
-      - series: 'quipu_timers_overdue{cluster="a",workflow="admission",job="quipu",instance="quipu-1"}'
-        values: '3x20'
+      - series: 'quipu_queue_oldest_seconds{cluster="a",topic="flow.admission.events",queue="flow.admission.bed"}'
+        values: '0+60x20'
+      - series: 'quipu_queue_oldest_seconds{cluster="a",topic="flow.admission.events",queue="flow.admission.timer"}'
+        values: '0 90 0x20'
+      - series: 'quipu_queue_oldest_seconds{cluster="a",topic="healthtech.workflow.events",queue="sms"}'
+        values: '0+60x20'
     alert_rule_test:
-      - alertname: WorkflowStuck
-        eval_time: 4m
-        exp_alerts: []
       - alertname: WorkflowStuck
         eval_time: 6m
-        exp_alerts:
-          - exp_labels:
-              component: quipu
-              severity: warning
-              cluster: a
-              workflow: admission
-            exp_annotations:
-              summary: 'Timers of workflow admission are overdue'
-              description: '3 timers of workflow admission have been overdue for five minutes. No worker is processing its instances.'
-              runbook_url: https://quipu.example/docs/runbooks/WorkflowStuck.md
-
-  - name: 'WorkflowStuck: a timer that is a little late'
-    interval: 1m
-    input_series:
-      - series: 'quipu_timers_overdue{cluster="a",workflow="admission",job="quipu",instance="quipu-1"}'
-        values: '0 3 0x20'
-    alert_rule_test:
-      - alertname: WorkflowStuck
-        eval_time: 1m
         exp_alerts: []
       - alertname: WorkflowStuck
         eval_time: 8m
+        exp_alerts:
+          - exp_labels: {component: quipu, severity: warning, cluster: a, topic: flow.admission.events, queue: flow.admission.bed}
+            exp_annotations:
+              summary: 'Tasks of flow.admission.bed wait for a worker'
+              description: 'No worker has this action, or all are busy. The instances that need it are stalled.'
+              runbook_url: https://quipu.example/docs/runbooks/WorkflowStuck.md
+
+  - name: 'RulesFailing: a failing rule and an invalid file'
+    interval: 1m
+    input_series:
+      - series: 'rule_errors_total{cluster="a",service="tolls",rule="large"}'
+        values: '0x5 1x10'
+      - series: 'rules_file_invalid{cluster="a",service="fees"}'
+        values: '0x5 1x10'
+    alert_rule_test:
+      - alertname: RulesFailing
+        eval_time: 5m
         exp_alerts: []
+      - alertname: RulesFailing
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {component: quipu, severity: warning, cluster: a, service: tolls, rule: large}
+            exp_annotations:
+              summary: 'The rules of group tolls are failing'
+              description: 'A rule has failed, or the file is invalid. The log of the process has the cause.'
+              runbook_url: https://quipu.example/docs/runbooks/RulesFailing.md
+          - exp_labels: {component: quipu, severity: warning, cluster: a, service: fees}
+            exp_annotations:
+              summary: 'The rules of group fees are failing'
+              description: 'A rule has failed, or the file is invalid. The log of the process has the cause.'
+              runbook_url: https://quipu.example/docs/runbooks/RulesFailing.md
+
+  - name: 'StreamIndexBehind: one node stays behind, and one catches up'
+    interval: 1m
+    input_series:
+      - series: 'quipu_stream_index_lag{cluster="a",instance="quipu-1"}'
+        values: '5000x20'
+      - series: 'quipu_stream_index_lag{cluster="a",instance="quipu-2"}'
+        values: '5000x5 20x15'
+    alert_rule_test:
+      - alertname: StreamIndexBehind
+        eval_time: 9m
+        exp_alerts: []
+      - alertname: StreamIndexBehind
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {component: quipu, severity: warning, cluster: a, instance: quipu-1}
+            exp_annotations:
+              summary: 'The index of streams on quipu-1 is behind'
+              description: 'Appends and reads wait or fail in the partitions that this node leads and has not indexed.'
+              runbook_url: https://quipu.example/docs/runbooks/StreamIndexBehind.md

@@ -580,12 +580,16 @@ groups:
           description: 'Node {{ $labels.instance }} has failed for five minutes to append its audit records to the topic __audit. They wait in its data directory.'
           runbook_url: https://quipu.example/docs/runbooks/AuditLogStalled.md
 
-  # For services with workflows. Otherwise these series do not exist.
+  # For clusters with stores, flows or rules. Otherwise these series do not exist.
   - name: quipu.workflows
     rules:
       - alert: CompensationFailed
         expr: |-
-          sum by (cluster, workflow) (increase(quipu_workflow_compensations_total{result="failed"}[5m])) > 0
+          sum by (cluster, workflow) (
+            (quipu_workflow_transitions_total{state="COMPENSATION_FAILED"}
+              unless last_over_time(quipu_workflow_transitions_total{state="COMPENSATION_FAILED"}[10m] offset 5m))
+            or increase(quipu_workflow_transitions_total{state="COMPENSATION_FAILED"}[5m])
+          ) > 0
         labels:
           severity: critical
           component: quipu
@@ -595,15 +599,39 @@ groups:
           runbook_url: https://quipu.example/docs/runbooks/CompensationFailed.md
 
       - alert: WorkflowStuck
-        expr: max by (cluster, workflow) (quipu_timers_overdue) > 0
+        expr: max by (cluster, topic, queue) (quipu_queue_oldest_seconds{topic=~"(.+[.])?flow[.][^.]+[.]events"}) > 60
         for: 5m
         labels:
           severity: warning
           component: quipu
         annotations:
-          summary: 'Timers of workflow {{ $labels.workflow }} are overdue'
-          description: '{{ $value | humanize }} timers of workflow {{ $labels.workflow }} have been overdue for five minutes. No worker is processing its instances.'
+          summary: 'Tasks of {{ $labels.queue }} wait for a worker'
+          description: 'No worker has this action, or all are busy. The instances that need it are stalled.'
           runbook_url: https://quipu.example/docs/runbooks/WorkflowStuck.md
+
+      - alert: RulesFailing
+        expr: |-
+          sum by (cluster, service, rule) (increase(rule_errors_total[5m])) > 0
+          or max by (cluster, service) (rules_file_invalid) > 0
+        for: 1m
+        labels:
+          severity: warning
+          component: quipu
+        annotations:
+          summary: 'The rules of group {{ $labels.service }} are failing'
+          description: 'A rule has failed, or the file is invalid. The log of the process has the cause.'
+          runbook_url: https://quipu.example/docs/runbooks/RulesFailing.md
+
+      - alert: StreamIndexBehind
+        expr: sum by (cluster, instance) (quipu_stream_index_lag) > 1000
+        for: 10m
+        labels:
+          severity: warning
+          component: quipu
+        annotations:
+          summary: 'The index of streams on {{ $labels.instance }} is behind'
+          description: 'Appends and reads wait or fail in the partitions that this node leads and has not indexed.'
+          runbook_url: https://quipu.example/docs/runbooks/StreamIndexBehind.md
 
   # For clusters with a canary, which publishes events and reads them back.
   - name: quipu.canary
