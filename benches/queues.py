@@ -138,15 +138,19 @@ def memory(args):
         report("more than without the queue (MiB)", [a - b for a, b in zip(after, before)])
 
 
-if __name__ == "__main__":
-    parts = {it.__name__: it for it in (receive, publish, memory)}
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+def main(about: str, client: str, functions: tuple, sizes: dict[str, int]) -> None:
+    parts = {it.__name__: it for it in functions}
+    parser = argparse.ArgumentParser(description=about, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("parts", nargs="*", default=list(parts))
     release = ROOT / "target/release"
-    for flag, default in {"quipu": release / "quipu", "client": release / "queue_pace", "baseline": None}.items():
+    for flag, default in {"quipu": release / "quipu", "client": release / client, "baseline": None}.items():
         parser.add_argument(f"--{flag}", type=lambda it: Path(it).absolute(), default=default, metavar="BINARY")
-    for flag, default in {"rounds": 3, "seconds": 4, "records": 1_000_000, "rabbitmq-records": 50_000}.items():
+    for flag, default in {"rounds": 3, "seconds": 4, **sizes}.items():
         parser.add_argument(f"--{flag}", type=int, default=default)
     arguments = parser.parse_args()
     for part in arguments.parts:
         parts[part](arguments)
+
+
+if __name__ == "__main__":
+    main(__doc__, "queue_pace", (receive, publish, memory), {"records": 1_000_000, "rabbitmq-records": 50_000})
