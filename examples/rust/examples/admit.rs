@@ -1,8 +1,8 @@
 //! Starts the admission of a patient, and waits for its end.
 
 use quipu_events::Bus;
+use quipu_examples::admission::Admission;
 use quipu_examples::arguments;
-use quipu_examples::health::Admission;
 use quipu_workflow::Flow;
 
 #[tokio::main]

@@ -16,10 +16,3 @@ pub struct PatientCreated {
 pub struct AppointmentCreated {
     pub patient_id: String,
 }
-
-/// The input of the flow `patient-admission`.
-#[derive(Serialize, Deserialize)]
-pub struct Admission {
-    pub patient_id: String,
-    pub ward_id: String,
-}

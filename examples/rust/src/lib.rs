@@ -1,11 +1,14 @@
 //! What the example programs share: their event types, and the reading of their arguments.
 
+pub mod admission;
 pub mod commands;
 pub mod complaints;
 pub mod court;
 pub mod fees;
 pub mod health;
 pub mod patient;
+mod patient_events;
+mod patient_fold;
 pub mod policies;
 
 /// The `N` arguments of the program, or an error that shows `usage`.

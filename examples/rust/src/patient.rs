@@ -1,38 +1,13 @@
-//! A patient as an aggregate in the store `patients`.
+//! The state of a patient, and the decisions that depend on it.
 
-use quipu_events::{Aggregate, Event, Fold};
 use serde::{Deserialize, Serialize};
 
-#[derive(Event, Serialize, Deserialize)]
-#[event(topic = "patients", store)]
-pub struct PatientCreated {
-    pub first_name: String,
-    pub last_name: String,
-    pub email: String,
-}
-
-#[derive(Event, Serialize, Deserialize)]
-#[event(topic = "patients", store)]
-pub struct PatientUpdated {
-    pub email: String,
-}
+pub use crate::patient_events::{PatientCreated, PatientUpdated};
 
 #[derive(Default, Serialize, Deserialize)]
 pub struct Patient {
     pub name: String,
     pub email: String,
-}
-
-impl Aggregate for Patient {
-    const STORE: &str = "patients";
-    const SNAPSHOT: &str = "Patient.1";
-
-    fn fold(on: Fold<Self>) -> Fold<Self> {
-        on.event(|it, PatientCreated { first_name, last_name, email }| {
-            *it = Self { name: format!("{first_name} {last_name}"), email };
-        })
-        .event(|it, PatientUpdated { email }| it.email = email)
-    }
 }
 
 impl Patient {

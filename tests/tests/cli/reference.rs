@@ -48,6 +48,9 @@ const LATER: &[&str] = &[
     "quipu_tls_cert_not_after_seconds",
     "quipu_tls_crl_next_update_seconds",
     "quipu_tls_reloads_total",
+    "quipu_workflow_compensations_total",
+    "quipu_workflow_step_seconds",
+    "quipu_workflow_transitions_total",
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

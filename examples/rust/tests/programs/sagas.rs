@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use quipu_events::Bus;
-use quipu_examples::health::Admission;
+use quipu_examples::admission::Admission;
 use quipu_testkit::{Cluster, until};
 use quipu_workflow::{Filter, Flow, FlowState};
 
@@ -18,7 +18,7 @@ const UNDONE: &str = "check_beds create_admission unassign_bed cancel_admission 
 
 async fn apply(cluster: &Cluster) -> Result<Flow> {
     let flow = Flow::new(&Bus::new(cluster.client().await?), "patient-admission");
-    flow.apply(include_str!("../../examples/admission.yaml")).await?;
+    flow.apply(include_str!("../../admission.yaml")).await?;
     Ok(flow)
 }
 

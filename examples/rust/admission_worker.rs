@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quipu_events::Bus;
-use quipu_examples::health::Admission;
+use quipu_examples::admission::Admission;
 use quipu_workflow::{Flow, Nack, Task};
 
 /// Stands in for a call to another system, which drops a repeat of the same key.
