@@ -20,7 +20,7 @@ const STREAMS: [&str; 3] = ["a", "ab", "b"];
 
 async fn start() -> Result<(Cluster, Client)> {
     let cluster = Cluster::start().await?;
-    let client = Client::builder(&cluster.url()).request_timeout(WAIT).connect().await?;
+    let client = Client::builder(&cluster.url()).connect().await?;
     client.admin().create_topic(NewTopic::store(STORE).partitions(1)).await?;
     Ok((cluster, client))
 }
@@ -64,16 +64,15 @@ async fn append(client: &Client, id: &str, mut expected: Expected) -> Result<u64
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long: a thousand commits, one after another"]
+#[ignore = "long: a thousand commits, and up to 99 conflicts for each"]
 async fn each_event_of_a_hundred_writers_is_stored_once_while_the_leader_is_killed_twice()
 -> Result<()> {
     let (mut cluster, client) = start().await?;
     let (acked, mut progress) = watch::channel(BTreeSet::new());
     let write = async |writer: u32| {
-        // If all writers had a condition, most of the time would go to 50,000 conflicts.
-        let expected = if writer < 10 { Expected::NoStream } else { Expected::Any };
+        let mut revision = 0;
         for id in (0..10).map(|number| format!("{writer}-{number}")) {
-            let revision = append(&client, &id, expected).await?;
+            revision = append(&client, &id, Expected::Revision(revision)).await?;
             acked.send_modify(|all| _ = all.insert((revision, id)));
         }
         anyhow::Ok(())

@@ -12,7 +12,10 @@ use std::str::FromStr;
 use bytes::Bytes;
 
 use crate::dead_letters::REDRIVE_COUNT;
-use crate::limits::{EVENT_ID_BYTES_MAX, STREAM_CALL_EVENTS_MAX, STREAM_NAME_BYTES_MAX};
+use crate::limits::{
+    BATCH_BYTES_MAX_DEFAULT, EVENT_ID_BYTES_MAX, STREAM_CALL_EVENTS_MAX, STREAM_NAME_BYTES_MAX,
+    STREAM_READ_BYTES_MAX,
+};
 use crate::record::{BatchBuilder, PushError, Record, RecordHeader, ValidatedBatch};
 use crate::{Offset, OperationError, TimestampMs, partition_for_key};
 
@@ -108,6 +111,13 @@ impl Head {
         let first = from.unwrap_or(self.revision).max(1);
         Ok(first..=self.revision.min(first.saturating_add(count - 1)))
     }
+}
+
+/// The size at which a page for `events` ends. A node reserves that much memory before it knows
+/// their sizes, so a short read gets less than the limit, and many of them can run concurrently.
+#[must_use]
+pub fn page_bytes_max(events: usize) -> usize {
+    events.saturating_mul(64 << 10).clamp(BATCH_BYTES_MAX_DEFAULT, STREAM_READ_BYTES_MAX)
 }
 
 /// What a stored record says about its stream.
@@ -240,8 +250,8 @@ impl Write {
         let is_repeat =
             |(revision, _)| (head.is_deleted && revision == head.revision) == self.is_deletion;
         if found.iter().all(|it| it.is_some_and(is_repeat))
-            && let Some(&Some((first_revision, offset))) = found.first()
-            && let Some(&Some((last_revision, _))) = found.last()
+            && let Some(&Some((first_revision, offset))) = found.iter().min()
+            && let Some(&Some((last_revision, _))) = found.iter().max()
         {
             let is_duplicate = true;
             return Ok(Some(Appended { first_revision, last_revision, offset, is_duplicate }));

@@ -123,7 +123,8 @@ impl Streams {
     }
 
     /// Reads up to `max` events from the revision `from` on. A page has at most 1,000 events and
-    /// 4 MiB, and a `max` of 0 requests that many. It sees every acknowledged append.
+    /// 4 MiB, and a `max` of 0 requests that many. A page can end earlier, so continue at
+    /// [`Page::next_revision`]. It sees every acknowledged append.
     ///
     /// # Errors
     /// `HISTORY_TRUNCATED` if the event at `from` was removed.

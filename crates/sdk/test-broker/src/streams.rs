@@ -2,9 +2,10 @@
 
 use quipu_proto::v1;
 use quipu_types::Offset;
-use quipu_types::limits::STREAM_READ_BYTES_MAX;
 use quipu_types::record::Record;
-use quipu_types::stream::{Appended, Entry, Head, Page, StreamError, Write, check_place};
+use quipu_types::stream::{
+    Appended, Entry, Head, Page, StreamError, Write, check_place, page_bytes_max,
+};
 
 use crate::produce::check_limits;
 use crate::refusal::Result;
@@ -39,10 +40,11 @@ pub(crate) fn read(
     if *wanted.start() < first {
         return Err(StreamError::Truncated { stream: stream.name, first }.into());
     }
+    let bytes_max = page_bytes_max(wanted.clone().count());
     let (mut page, mut bytes) = (Page { events: Vec::new(), head: head.revision, now }, 0);
     for (_, event) in (first..).zip(events).filter(|(revision, _)| wanted.contains(revision)) {
         bytes += event.1.value.as_ref().map_or(0, |value| value.len());
-        if bytes > STREAM_READ_BYTES_MAX && !page.events.is_empty() {
+        if bytes > bytes_max && !page.events.is_empty() {
             break;
         }
         page.events.push(event.clone());

@@ -103,7 +103,7 @@ impl From<UserSpec> for User {
 pub(super) struct TopicSpec {
     pub(super) name: String,
     /// The number of partitions. If omitted, an existing topic keeps its count and a new topic gets
-    /// that of a policy, or else 1.
+    /// that of a policy, or else 1, or 12 for a store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) partitions: Option<u32>,
     /// The replication factor. If omitted, an existing topic keeps its value and a new topic gets

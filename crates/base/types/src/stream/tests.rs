@@ -50,6 +50,14 @@ fn appends_and_deletions_are_not_duplicates_of_each_other() {
 }
 
 #[test]
+fn a_reordered_duplicate_has_the_result_of_the_original() {
+    let write = append(1, 3, 1).expect("valid");
+    let found = [3, 1, 2].map(|revision| Some((revision, Offset::new(revision + 6))));
+    let original = Appended { is_duplicate: true, ..write.stored(0, Offset::new(7)) };
+    assert_eq!(write.decide(Head { revision: 3, is_deleted: false }, &found), Ok(Some(original)));
+}
+
+#[test]
 fn a_read_stays_within_the_stream_and_the_limit() {
     let read = |revision, from, max| {
         Head { revision, is_deleted: false }.to_read("s", from, max).expect("not deleted")

@@ -10,7 +10,7 @@ use quipu_proto::v1;
 pub struct NewTopic {
     /// Its name.
     pub name: String,
-    /// Number of partitions; 0 = that of a policy, or else 1.
+    /// Number of partitions; 0 = that of a policy, or else 1, or 12 for a store.
     pub partitions: u32,
     /// Number of replicas; 0 = that of a policy, or else 3, or the number of nodes if it is lower.
     pub replication: u32,

@@ -8,8 +8,7 @@ use quipu_partition::AppendRefused;
 use quipu_runtime::Deadline;
 use quipu_shard::AppendError;
 use quipu_streams::{Decision, StreamsError};
-use quipu_types::limits::{BATCH_BYTES_MAX_DEFAULT, STREAM_READ_BYTES_MAX};
-use quipu_types::stream::{Appended, Page, Write};
+use quipu_types::stream::{Appended, Page, Write, page_bytes_max};
 use quipu_types::{Acks, PartitionId};
 
 use super::Caller;
@@ -17,10 +16,6 @@ use super::audit::{Act, Refusable};
 use crate::fetch::{Admitted, FetchPermit, FetchQuota};
 use crate::produce::{ProduceCommand, ProduceEntry, ProduceError};
 use crate::streams::{ReadStream, WriteError};
-
-/// A read reserves this much for each event, so that many short streams can be read concurrently. It
-/// returns fewer events if they are larger.
-const RESERVED_EVENT_BYTES: usize = 64 << 10;
 
 impl Refusable for WriteError {
     fn refused(error: AccessError) -> Self {
@@ -95,8 +90,7 @@ impl Caller {
         self.check_topics(Action::Subscribe, once(partition.topic)).await.swap_remove(0)?;
         let route = broker.route_stream(partition, stream, deadline).await?;
         let located = broker.streams().locate(&route, stream, from, max, deadline).await?;
-        let reserved = located.event_count() * RESERVED_EVENT_BYTES;
-        let reserved = reserved.clamp(BATCH_BYTES_MAX_DEFAULT, STREAM_READ_BYTES_MAX);
+        let reserved = page_bytes_max(located.event_count());
         // The first event is returned whatever its size.
         let largest = reserved.max(route.topic.config.max_batch_bytes);
         let (memory, mut permit) = (&broker.inner.fetch_memory, FetchPermit::default());

@@ -17,7 +17,7 @@ use crate::{AdminError, Broker};
 pub struct CreateTopic {
     /// Its name.
     pub name: String,
-    /// The number of partitions. 0 means that of a policy, or else 1.
+    /// The number of partitions. 0 means that of a policy, or else 1, or 12 for a store.
     pub partitions: u32,
     /// The replication factor. 0 means that of a policy, or else the cluster's default.
     pub replication: u32,

@@ -88,7 +88,9 @@ pub(super) async fn a_long_stream_is_read_in_pages(it: &Fixture) -> Result<()> {
     it.append(Any, &["z"]).await?;
     assert_eq!(shown(streams.read(store, STREAM, 7, 2).await?), "7a 8a of 1006");
     assert_eq!(streams.read(store, STREAM, 1, u32::MAX).await?.next_revision(), Some(1_001));
-    assert_eq!(streams.read(store, STREAM, 1_001, 0).await?.next_revision(), Some(1_005));
+    assert_eq!(streams.read(store, STREAM, 901, 0).await?.next_revision(), Some(1_005));
+    // A read of few events has a smaller page.
+    assert_eq!(streams.read(store, STREAM, 1_001, 0).await?.next_revision(), Some(1_002));
     assert_eq!(shown(streams.last(store, STREAM).await?), "1006z of 1006");
     assert_eq!(it.history(u64::MAX).await?, "of 1006");
     let all = streams.read_all(store, STREAM, 0).await?.events;
