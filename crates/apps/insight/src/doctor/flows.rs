@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
-use quipu_client::Client;
+use quipu_client::{Client, Error};
 use quipu_events::Bus;
 use quipu_workflow::{Filter, Flow, FlowState, Listing};
 use tokio::time::{Instant, timeout_at};
@@ -27,8 +27,8 @@ pub async fn findings(client: &Client, queues: &[Status], time: Duration) -> Vec
         let filter = Filter { is_unfinished: true, state, ..Filter::default() };
         match timeout_at(deadline, Box::pin(Flow::new(&bus, name).list(filter))).await {
             Ok(Ok(listing)) => failed(name, &listing),
-            Ok(Err(error)) => Some(unexamined(name, &error.to_string())),
-            Err(_) => Some(unexamined(name, &format!("reading it takes more than {time:?}"))),
+            Ok(Err(error)) => Some(unexamined(name, Some(&error), time)),
+            Err(_) => Some(unexamined(name, None, time)),
         }
     };
     let found = stream::iter(names).map(examine).buffered(READS_IN_FLIGHT);
@@ -47,12 +47,37 @@ fn failed(flow: &str, listing: &Listing) -> Option<Finding> {
         .then(|| Finding::new(Severity::Warning, "flow-compensation-failed", place, what, advice))
 }
 
-fn unexamined(flow: &str, why: &str) -> Finding {
+/// Without an error, the search has taken more than `time`.
+fn unexamined(flow: &str, error: Option<&Error>, time: Duration) -> Finding {
+    // It is no fault of the cluster that the caller may not read a flow, or that it was deleted.
+    let is_harmless = error.is_some_and(|it| it.is_denied() || it.is_not_found());
+    let why =
+        error.map_or_else(|| format!("reading it takes more than {time:?}"), Error::to_string);
     Finding::new(
-        Severity::Note,
+        if is_harmless { Severity::Note } else { Severity::Warning },
         "flow-not-examined",
         format!("flow {flow}"),
         format!("has not been checked for failed compensations: {why}"),
         format!("quipu flow list {flow} --state compensation_failed"),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_client::ErrorCode::{DeadlineExceeded, Denied, UnknownFlow};
+
+    use super::*;
+
+    #[test]
+    fn a_search_that_times_out_or_fails_is_not_healthy() {
+        for (code, severity) in [
+            (None, Severity::Warning),
+            (Some(DeadlineExceeded), Severity::Warning),
+            (Some(Denied), Severity::Note),
+            (Some(UnknownFlow), Severity::Note),
+        ] {
+            let error = code.map(|it| Error::local(it, String::new()));
+            assert_eq!(unexamined("f", error.as_ref(), Duration::ZERO).severity, severity);
+        }
+    }
 }
