@@ -199,6 +199,7 @@ paths:
         - $ref: "#/components/parameters/queue"
         - $ref: "#/components/parameters/from"
         - $ref: "#/components/parameters/create"
+        - { name: store, in: query, schema: { type: boolean, default: false }, description: "Whether the topic that `create` creates is a store." }
       requestBody:
         content: { application/json: { schema: { $ref: "#/components/schemas/QueueSettings" } } }
       responses:

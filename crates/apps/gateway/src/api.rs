@@ -73,7 +73,7 @@ const ROUTES: &[Route<Handler>] = &[
     (
         "PUT",
         "/v1/topics/{topic}/queues/{queue}",
-        (&["from", "create"], |it| Box::pin(queues::declare(it))),
+        (&["from", "create", "store"], |it| Box::pin(queues::declare(it))),
     ),
     ("GET", "/v1/topics/{topic}/queues/{queue}", (&[], |it| Box::pin(queues::describe(it)))),
     ("DELETE", "/v1/topics/{topic}/queues/{queue}", (&[], |it| Box::pin(queues::delete(it)))),

@@ -33,6 +33,8 @@ const CONFLICT_PAUSES_MS: [u64; 5] = [0, 10, 40, 160, 640];
 
 /// The state of an entity, computed from its events. The default is the state before the first
 /// event. See [`Bus::aggregates`].
+///
+/// Snapshots are JSON, in which `Some(None)` and `Some(f64::NAN)` become `None`.
 pub trait Aggregate: Default + Serialize + DeserializeOwned + Send + 'static {
     /// The store, which is also the topic of the events. It is created on first use.
     const STORE: &str;

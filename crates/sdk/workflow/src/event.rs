@@ -254,9 +254,15 @@ pub(crate) fn decode<T: DeserializeOwned>(record: &Record) -> Result<T> {
     };
     decoded.map_err(|why| {
         let Record { topic, partition, offset, .. } = record;
+        let remedy = if topic.rsplit('.').next() == Some("definition") {
+            "apply the definition again".to_owned()
+        } else {
+            let key = String::from_utf8_lossy(record.key.as_deref().unwrap_or_default());
+            format!("remove {key:?}, without undoing it, with `quipu stream delete {topic} KEY`")
+        };
         let text = format!(
             "cannot read the event {topic}/{partition}@{offset}: {why:.80}; if a newer version of \
-             Quipu wrote it, upgrade this program"
+             Quipu wrote it, upgrade this program; if another program did, {remedy}"
         );
         Error::local(ErrorCode::LevelUnsupported, text)
     })
@@ -267,13 +273,6 @@ pub(crate) fn check_data(what: &str, data: &Value) -> Result<(), String> {
     fn check(data: &Value, depth: usize) -> Result<(), String> {
         if depth > DEPTH_MAX {
             return Err(format!("is nested more than {DEPTH_MAX} levels deep: flatten it"));
-        }
-        // The parser rounds such an integer to a float, so the two cannot be told apart.
-        let is_large = |it: f64| it >= 2_f64.powi(64) || it <= (-2_f64).powi(63);
-        if data.is_f64() && data.as_f64().is_some_and(is_large) {
-            return Err(format!(
-                "has a number beyond 64-bit integers, about {data}: pass it as a string"
-            ));
         }
         let fields = data.as_object().into_iter().flat_map(|it| it.values());
         let mut children = fields.chain(data.as_array().into_iter().flatten());

@@ -37,7 +37,7 @@ pub use metrics::describe as describe_metrics;
 pub use progress::{StepState, StepStatus};
 pub use quipu_events::{Nack, State};
 pub use task::{Task, Undo};
-pub use verbs::StartFlow;
+pub use verbs::{StartFlow, check_integers};
 pub use wait::{Wait, WaitReason};
 pub use worker::{Action, FlowWorker, Running};
 

@@ -266,10 +266,7 @@ async fn a_repeated_start_and_bad_requests_have_no_effect() -> Result<()> {
     assert_eq!(code(flow.start(&2).key("1").tenant("north").await), Some(InstanceExists));
     assert_eq!(code(flow.start(&1).key("1").tenant("south").await), Some(InstanceExists));
     assert_eq!(code(flow.start(&1).key("f/2").await), Some(InvalidFlow));
-    let [high, low] = ["[18446744073709551617]", "-9223372036854775809"].map(str::parse::<Value>);
-    for data in
-        [high?, low?, json!("x".repeat(65_536)), (0..127).fold(json!(1), |it, _| json!([it]))]
-    {
+    for data in [json!("x".repeat(65_536)), (0..127).fold(json!(1), |it, _| json!([it]))] {
         assert_eq!(code(flow.start(&data).key("2").await), Some(InvalidFlow));
         assert_eq!(code(flow.signal("1", "go", data).await), Some(InvalidFlow));
     }
@@ -302,6 +299,23 @@ async fn a_listing_selects_by_the_last_event() -> Result<()> {
         let listing = test.flow.list(filter).await?;
         assert_eq!(String::from_iter(listing.instances.into_iter().map(|it| it.key)), keys);
         assert_eq!(listing.is_truncated, filter.limit == 2);
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_floats_are_stored_but_integers_are_never_rounded() -> Result<()> {
+    let floats = json!([1e30, -1e30, f64::MAX]);
+    let flow = Test::start("steps: [{id: a, signal: go, timeout: 1d}]", floats.clone()).await?.flow;
+    flow.signal("1", "go", floats).await?;
+    assert_eq!(flow.get("1").await?.state, Completed);
+    for (json, is_valid) in [
+        ("[1e+30, true, 18446744073709551616.0, 18446744073709551615, -9223372036854775808]", true),
+        (r#""\"18446744073709551616""#, true),
+        (r#"{"\\":18446744073709551616}"#, false),
+        ("-9223372036854775809", false),
+    ] {
+        assert_eq!(crate::check_integers(json.as_bytes()).is_ok(), is_valid, "{json}");
     }
     Ok(())
 }

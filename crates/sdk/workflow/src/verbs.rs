@@ -4,8 +4,7 @@ use futures::future::BoxFuture;
 use quipu_client::{Error, ErrorCode, Result, TraceContext};
 use quipu_events::handled;
 use serde::Serialize;
-use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::time::Instant;
 use uuid::Uuid;
 
@@ -67,7 +66,7 @@ impl StartFlow {
         let starting = flow.change(&mut history, Some(&started), |history, decision| {
             if history.records.is_empty() {
                 decision.start(defined.to_owned(), input.clone());
-            } else if history.tenant != tenant || !is_stored_as(&input, &history.progress.input) {
+            } else if history.tenant != tenant || input != history.progress.input {
                 let what = if history.tenant == tenant { "input" } else { "tenant" };
                 let text = format!("{id} was started with another {what}: use another key");
                 return Err(Error::local(ErrorCode::InstanceExists, text));
@@ -107,7 +106,7 @@ impl Flow {
             if let Some(revision) = request_id.and_then(|it| history.find(it)) {
                 let stored: FlowEvent = decode(history.record(revision))?;
                 let (_, event) = verb.clone().event(stored.step().unwrap_or_default());
-                if !is_stored_as(&event, &stored) {
+                if event != stored {
                     let text = format!("another request to {id} had the same id: use a new one");
                     return Err(Error::local(ErrorCode::EventIdInUse, text));
                 }
@@ -146,11 +145,29 @@ impl Flow {
     }
 }
 
-fn to_json(data: impl Serialize) -> Result<Value> {
-    serde_json::to_value(data).map_err(|it| invalid(format!("the data is not JSON: {it}")))
+/// Checks the JSON text of an input, an output or a signal. The parser rounds an integer beyond 64
+/// bits, so only the text distinguishes it from a float.
+///
+/// # Errors
+/// `INVALID_FLOW` if it has such an integer.
+pub fn check_integers(json: &[u8]) -> Result<()> {
+    let (mut is_text, mut is_escaped) = (false, false);
+    let words = json.split(|&byte| {
+        is_text ^= byte == b'"' && !is_escaped;
+        is_escaped = byte == b'\\' && !is_escaped;
+        is_text || !matches!(byte, b'0'..=b'9' | b'-' | b'+' | b'.' | b'e' | b'E')
+    });
+    for word in words.filter(|it| !it.is_empty()).map(String::from_utf8_lossy) {
+        let is_integer = !word.contains(['.', 'e', 'E']);
+        if is_integer && word.parse::<i64>().is_err() && word.parse::<u64>().is_err() {
+            return Err(invalid(format!(
+                "the integer {word:.64} exceeds 64 bits: pass it as a string or as a float"
+            )));
+        }
+    }
+    Ok(())
 }
 
-/// Parsing can change the last digit of a float, so both values must have been parsed.
-fn is_stored_as<T: Serialize + DeserializeOwned + PartialEq>(new: &T, stored: &T) -> bool {
-    serde_json::from_str::<T>(&json!(new).to_string()).is_ok_and(|it| it == *stored)
+fn to_json(data: impl Serialize) -> Result<Value> {
+    serde_json::to_value(data).map_err(|it| invalid(format!("the data is not JSON: {it}")))
 }

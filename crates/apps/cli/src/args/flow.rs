@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use quipu_workflow::FlowState;
+use quipu_workflow::{FlowState, check_integers};
 use serde_json::Value;
 
 /// `quipu flow …`.
@@ -139,5 +139,6 @@ pub struct InstancesArgs {
 }
 
 fn json(text: &str) -> Result<Value, String> {
-    serde_json::from_str(text).map_err(|error| format!("expected JSON: {error}"))
+    let value = serde_json::from_str(text).map_err(|error| format!("expected JSON: {error}"))?;
+    check_integers(text.as_bytes()).map(|()| value).map_err(|error| error.to_string())
 }

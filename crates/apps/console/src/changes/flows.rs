@@ -4,7 +4,7 @@ use axum::http::StatusCode;
 use maud::html;
 use quipu_gateway::{Problem, Result};
 use quipu_insight::flows::effect;
-use quipu_workflow::Verb;
+use quipu_workflow::{Verb, check_integers};
 
 use super::{Change, Outcome, area, hidden, input};
 use crate::pages::flows::status;
@@ -63,6 +63,7 @@ fn verb(viewer: &Viewer) -> Result<Verb> {
     Ok(match viewer.text("verb").as_str() {
         "signal" => {
             let data = viewer.get("data")?.unwrap_or_else(|| serde_json::json!({}));
+            check_integers(viewer.text("data").as_bytes())?;
             Verb::Signal { name: viewer.text("signal").trim().to_owned(), data }
         }
         "cancel" => Verb::Cancel { reason: viewer.get("reason")? },

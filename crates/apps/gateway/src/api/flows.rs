@@ -3,7 +3,7 @@
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use quipu_client::{ErrorCode, TraceContext};
-use quipu_workflow::{Filter, Verb};
+use quipu_workflow::{Filter, Verb, check_integers};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -45,6 +45,7 @@ pub(super) async fn describe(call: Call) -> Result<Response> {
 pub(super) async fn start(call: Call) -> Result<Response> {
     let Start { input, key, tenant } =
         call.object_within(FLOW_BODY_BYTES_MAX, r#"{"key":"4711","input":{}}"#)?;
+    check_integers(&call.body)?;
     let key = key.as_deref().or(call.idempotency_key()?);
     let (flow, input) = (call.flow()?, input.unwrap_or_else(|| json!({})));
     let starting = async {
@@ -92,6 +93,7 @@ pub(super) async fn get(call: Call) -> Result<Response> {
 pub(super) async fn send(call: Call) -> Result<Response> {
     let example = r#"{"name":"approved","data":{}} to signal, {"reason":"…"} to cancel or terminate, and nothing to retry or skip"#;
     let Arguments { name, data, reason } = call.object_within(FLOW_BODY_BYTES_MAX, example)?;
+    check_integers(&call.body)?;
     let verb = match (call.verb.as_str(), name, data, reason) {
         ("signal", Some(name), data, None) => Verb::Signal { name, data: data.unwrap_or_default() },
         ("cancel", None, None, reason) => Verb::Cancel { reason },

@@ -34,7 +34,12 @@ pub(super) async fn declare(call: Call) -> Result<Response> {
     // Invalid settings must not create the topic.
     quipu_types::queue::QueueSettings::parse(&new.settings)
         .and_then(|settings| settings.dead_letter_topic(&call.name))?;
-    call.create(NewTopic::new(&*call.name)).await?;
+    let is_store = call.exchange.query.one("store")?.unwrap_or(false);
+    if is_store && !call.creates()? {
+        return Err(Problem::invalid("store", "it is for a new store: add create=true"));
+    }
+    let topic = if is_store { NewTopic::store } else { NewTopic::new };
+    call.create(topic(&call.name)).await?;
     let Declared { queue, is_new } = Box::pin(call.session.client.queues().declare(new)).await?;
     let shown = json!({ "queue": queue.name, "topic": queue.topic, "settings": queue.settings });
     let status = if is_new { StatusCode::CREATED } else { StatusCode::OK };

@@ -11,7 +11,7 @@ use futures::{StreamExt, stream};
 use quipu_client::ErrorCode;
 use quipu_client::queue::{Locked, Receipt};
 use quipu_types::queue::SettleOutcome;
-use quipu_workflow::{Outcome, Task};
+use quipu_workflow::{Outcome, Task, check_integers};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -143,6 +143,7 @@ pub(super) async fn report(call: Call) -> Result<Response> {
             return keep(&call, &receipt, Some(pause)).await;
         }
     };
+    check_integers(&call.body)?;
     let flow = call.flow()?;
     let (lock, key, task) = parse_receipt(&receipt, flow.store())?;
     call.run(|_| async move {

@@ -159,15 +159,20 @@ impl Meta {
     #[must_use]
     pub fn reply_id(&self, group: &str, position: u64, event_type: &str) -> EventId {
         let source = self.source.as_deref().unwrap_or_default();
-        reply_id(position, event_type.as_bytes(), [group, source, self.id.as_str()])
+        let (event_type, id) = (event_type.as_bytes(), self.id.as_str());
+        // In a store, different streams may have the same id.
+        match self.revision().and(self.key.as_deref()).map(String::from_utf8_lossy) {
+            Some(stream) => reply_id(position, event_type, [group, source, id, &*stream]),
+            None => reply_id(position, event_type, [group, source, id]),
+        }
     }
 }
 
-/// A version 8 UUID from a hash. `cause` is the group, and the source and id of the handled event;
-/// `CloudEvents` makes an id unique only within its source.
+/// A version 8 UUID from a hash. `cause` is the group, and the source, id and any stream of the
+/// handled event; `CloudEvents` makes an id unique only within its source.
 ///
 /// Never change this function: a new release must repeat the ids of the previous one.
-fn reply_id(position: u64, event_type: &[u8], cause: [&str; 3]) -> EventId {
+fn reply_id<const N: usize>(position: u64, event_type: &[u8], cause: [&str; N]) -> EventId {
     let mut hash = FNV_OFFSET_BASIS;
     let mut add = |bytes: &[u8]| {
         for byte in bytes {

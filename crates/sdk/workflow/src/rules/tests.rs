@@ -97,6 +97,17 @@ async fn a_repeated_trigger_has_no_effect_even_if_the_rules_were_reordered() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_same_id_in_two_streams_starts_two_flows() {
+    let bus = Bus::memory("rules");
+    bus.ensure_store(NewTopic::store("in")).await.unwrap();
+    let flow = Flow::new(&bus, "review");
+    flow.apply("{flow: review, steps: [{id: read, action: read}]}").await.unwrap();
+    let triggers = ["a", "b"].map(|stream| typed("{}").key(stream).header("ce_id", "E-1"));
+    run(&bus, "[{when: A, then: [{flow: review}]}]", triggers).await;
+    assert_eq!(flow.list(Filter::default()).await.unwrap().instances.len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
 async fn failing_rules_give_one_dead_letter_and_the_others_emit_once() {
     let bus = Bus::memory("rules");
     bus.ensure_topic("Plain").await.unwrap();

@@ -44,7 +44,7 @@ impl<'a> Trigger<'a> {
     /// Whether a rule with this condition fires.
     pub(super) fn fires(&self, condition: Option<&Condition>) -> Result<bool, String> {
         if let Some(condition) = condition {
-            let event = json!({"type": self.meta.event_type, "data": self.data()?});
+            let event = json!({"type": self.meta.event_type, "data": parse(self.data())?});
             if !condition.evaluate(&[("event", &event)]).map_err(|it| it.to_string())? {
                 return Ok(false);
             }
@@ -59,12 +59,13 @@ impl<'a> Trigger<'a> {
 
     /// The input of a flow.
     pub(super) fn input(&self) -> Result<Value, Error> {
-        self.data().map_err(Error::invalid)
+        let input = parse(self.data()).map_err(Error::invalid)?;
+        crate::check_integers(self.data()).map(|()| input)
     }
 
-    fn data(&self) -> Result<Value, String> {
+    fn data(&self) -> &[u8] {
         let inner = self.tag.as_ref().and_then(|tag| tag.data);
-        parse(inner.map_or(self.value, |it| it.get().as_bytes()))
+        inner.map_or(self.value, |it| it.get().as_bytes())
     }
 
     /// The event to emit. Its correlation and causation ids are those of the handler's context.
