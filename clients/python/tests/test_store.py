@@ -5,7 +5,8 @@ from itertools import islice
 
 import pytest
 import quipu
-from quipu import Conflict, EventStore, QuipuError, publish
+from node import WAIT, until
+from quipu import Conflict, EventConsumer, EventStore, QuipuError, publish
 
 
 @dataclass
@@ -49,11 +50,26 @@ def test_an_append_is_conditional_and_its_retry_is_exact(cluster, topic, lose_re
     assert "StreamDeleted" in [it.event_type for it in islice(quipu.stream(topic), 5)]
 
 
+def test_a_consumer_that_starts_first_creates_the_store(cluster, topic):
+    async def main():
+        store, seen = EventStore(topic), asyncio.Queue()
+        consumer = EventConsumer("tests", [store])
+        consumer.register_handler("Added", seen.put)
+        running = asyncio.create_task(consumer.start())
+        await asyncio.to_thread(until, "the queue", lambda: topic in str(cluster.query("queue", "list")))
+        await store.append_event("Sum", "a", "Added", {}, version=1)
+        assert (await asyncio.wait_for(seen.get(), WAIT)).version == 1
+        await consumer.stop()
+        await running
+
+    asyncio.run(main())
+
+
 def test_a_load_starts_at_a_snapshot_only_if_it_is_valid(cluster, topic, monkeypatch):
     store = EventStore(topic)
     ids = add(store, "a", 1000) + add(store, "a", 150)
     assert [store.rebuild_aggregate("a", Sum) for _ in "12"] == [Sum(1150, 1150), Sum(1150, 50)]
-    for state in ({7: 105}, {"a": [(1, 2)]}):
+    for state in ({7: 105}, {"a": [(1, 2)]}, [[]] * 2):
         pytest.raises(TypeError, asyncio.run, store.save_snapshot("Sum", "a", state, 1)).match("JSON would change")
     with monkeypatch.context() as patch:
         patch.setenv("QUIPU_URL", "https://127.0.0.1:1", prepend=",")
@@ -81,5 +97,7 @@ def test_a_replay_selects_by_tenant_type_and_date(topic):
     assert replay(datetime(2024, 1, 1), tomorrow) == [*ids, last]
     assert replay(event_types="Closed") == [last]
     assert replay(tomorrow) == replay(to_date=datetime(2024, 1, 1)) == []
+    add(store, "c", metadata={"ce_time": "0000-01-01T00:00:00Z"})
+    assert store.get_events("c")[0].timestamp.year > 2024
     deep = "[" * 20_000 + "]" * 20_000
     assert quipu.Event(store.get_events("a")[0].record | {"value": deep}).payload == deep

@@ -99,7 +99,7 @@ def test_an_action_that_succeeds_after_its_timeout_is_compensated_again(cluster,
 
 
 def test_an_output_that_cannot_be_stored_is_compensated(cluster):
-    outputs, undone = [object(), "x" * (100 << 10), "x" * (5 << 20), "\ud800"], set()
+    outputs, undone = [object(), "x" * (100 << 10), "x" * (5 << 20), "\ud800", 2**64], set()
 
     def hold(context, data):
         return outputs[context["n"]]
@@ -128,6 +128,7 @@ def test_an_operator_steers_an_instance_whose_definition_was_replaced(cluster, m
     old = Saga("verbs", [Step(step_id="a", action="hold", compensation_action="undo"), wait])
     first = old.start("a/1")
     pytest.raises(QuipuError, old.start, "a/1", other=1).match("INSTANCE_EXISTS")
+    pytest.raises(QuipuError, old.start, n=2**64).match("exceeds 64 bits")
     pytest.raises(TimeoutError, asyncio.run, old.wait_for_workflow(first, 3)).match("no worker polls for hold")
     with monkeypatch.context() as patch:
         patch.setenv("QUIPU_TOKEN", cluster.token("starter", "publish:flow.verbs.events", "subscribe:flow.verbs.*"))

@@ -12,6 +12,7 @@ from typing import Any, Literal, TypedDict, TypeVar, Unpack
 from ._event import Event, Reject
 from ._http import duration, log, service
 from ._publish import text
+from ._store import EventStore
 from ._worker import Handler, Stoppable, Subscription, Worker
 
 H = TypeVar("H", bound=Handler)
@@ -38,6 +39,11 @@ def declaration(settings: Settings) -> dict[str, Any]:
     return {name.replace("_", "-"): duration(it) if name in times else it for name, it in given.items()}
 
 
+def subscription(topic: str | EventStore, queue: str, settings: dict[str, Any], handler: Handler) -> Subscription:
+    name = topic.name if isinstance(topic, EventStore) else topic
+    return Subscription(name, queue, settings, handler, isinstance(topic, EventStore))
+
+
 class EventConsumer(Stoppable):
     """Handles the events of the queue `group_id` on each topic. Creates missing queues and topics.
 
@@ -45,6 +51,7 @@ class EventConsumer(Stoppable):
     it becomes a dead letter. A handler that is not asynchronous runs in a thread.
 
     Args:
+        topics: Their names. For a store, pass its `EventStore`, so that a missing one is created as a store.
         bootstrap_servers: The HTTP ports of the nodes. The default is `QUIPU_URL`.
         concurrency: The number of events that are locked and handled at a time.
         handler_timeout: The seconds after which a handler has failed.
@@ -54,7 +61,7 @@ class EventConsumer(Stoppable):
     def __init__(
         self,
         group_id: str,
-        topics: Sequence[str],
+        topics: Sequence[str | EventStore],
         *,
         bootstrap_servers: str | None = None,
         concurrency: int = 10,
@@ -62,7 +69,7 @@ class EventConsumer(Stoppable):
         stop_timeout: float = 20.0,
         **settings: Unpack[Settings],
     ) -> None:
-        if isinstance(topics, str) or not topics:
+        if isinstance(topics, str | EventStore) or not topics:
             raise ValueError(f"topics is {topics!r}: pass a list of one or more names")
         self.group_id, self.topics, self._settings = group_id, topics, declaration(settings)
         self._options = (bootstrap_servers, concurrency, handler_timeout, stop_timeout)
@@ -77,7 +84,7 @@ class EventConsumer(Stoppable):
         """Handles events until `stop`, cancellation or SIGTERM. Raises `QuipuError` if a retry cannot help."""
         if not self._handlers or self._worker:
             raise RuntimeError("call register_handler first, and start a consumer only once at a time")
-        queues = [Subscription(it, self.group_id, self._settings, self._route) for it in self.topics]
+        queues = [subscription(it, self.group_id, self._settings, self._route) for it in self.topics]
         await self._run(Worker(*self._options), lambda: queues)
 
     def _route(self, event: Event) -> object:
@@ -89,13 +96,13 @@ class EventConsumer(Stoppable):
         return None
 
 
-def create_consumer_for_service(service_name: str, topics: Sequence[str], **options: Any) -> EventConsumer:
+def create_consumer_for_service(service_name: str, topics: Sequence[str | EventStore], **options: Any) -> EventConsumer:
     """Returns an `EventConsumer` whose queue is `SERVICE_NAME-consumer`."""
     return EventConsumer(f"{service_name}-consumer", topics, **options)
 
 
 def subscribe(
-    topic: str, callback: Handler | None = None, *, queue: str | None = None, **settings: Unpack[Settings]
+    topic: str | EventStore, callback: Handler | None = None, *, queue: str | None = None, **settings: Unpack[Settings]
 ) -> Callable[[H], H]:
     """Registers the handler of a topic for `run`. Without `callback`, it is a decorator.
 
@@ -106,9 +113,10 @@ def subscribe(
         raise ValueError(f"other programs may also be called {name!r}: pass `queue`, or set QUIPU_SERVICE")
 
     def register(handler: H) -> H:
-        if any((it.topic, it.queue) == (topic, name) for it in subscriptions):
-            raise ValueError(f"queue {name!r} of {topic} already has a handler: pass another `queue`")
-        subscriptions.append(Subscription(topic, name, declaration(settings), handler))
+        new = subscription(topic, name, declaration(settings), handler)
+        if any((it.topic, it.queue) == (new.topic, name) for it in subscriptions):
+            raise ValueError(f"queue {name!r} of {new.topic} already has a handler: pass another `queue`")
+        subscriptions.append(new)
         return handler
 
     if callback is not None:

@@ -116,7 +116,10 @@ class Event:
     @property
     def timestamp(self) -> datetime:
         """When the event was published."""
-        return datetime.fromisoformat(self.record.get("envelope", {}).get("time") or self.record["timestamp"])
+        try:
+            return datetime.fromisoformat(self.record.get("envelope", {}).get("time") or self.record["timestamp"])
+        except ValueError:  # A publisher can state a year that `datetime` lacks.
+            return datetime.fromisoformat(self.record["timestamp"])
 
     @cached_property
     def payload(self) -> Any:

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from datetime import date
 from enum import Enum
 from typing import Any, TypeVar, Unpack
+from uuid import UUID, uuid5
 
 from ._event import Event
 from ._http import RETRY_WAIT, QuipuError, log, nodes, position, retry, route
@@ -80,7 +81,8 @@ class EventStore:
             records.append(record := new_record(event_type, tenant_id, data, attributes))
             record["headers"] = headers | record["headers"]
             if len(records) > 1 and attributes.get("event_id") is not None:
-                record["headers"]["ce_id"] += f"/{len(records)}"
+                # A readable suffix could equal another id of the caller, whose event would then be dropped.
+                record["headers"]["ce_id"] = str(uuid5(UUID(int=len(records)), record["headers"]["ce_id"]))
         if not records:
             return []
         body = {"expected": "any" if version is None else version - 1, "events": records}
@@ -251,23 +253,25 @@ def tag_of(kind: Any, event: Event) -> str:
     return text(getattr(kind, "snapshot_tag", None) or event.aggregate_type or kind.__name__)
 
 
-def check_round_trip(value: Any, path: str) -> None:
+def check_round_trip(value: Any, path: str, seen: dict[int, str]) -> None:
     """Compares types, because an enum member or a `defaultdict` equals what JSON makes of it."""
+    if type(value) in (dict, list) and (first := seen.setdefault(id(value), path)) != path:
+        raise TypeError(f"JSON would change {path} into a copy of {first}: store it once, or copy it")
     if type(value) is dict:
         for key, it in value.items():
             if type(key) is not str:
                 raise TypeError(f"JSON would change the key {key!r} of {path}: use a str")
-            check_round_trip(it, f"{path}[{key!r}]")
+            check_round_trip(it, f"{path}[{key!r}]", seen)
     elif type(value) is list:
         for index, it in enumerate(value):
-            check_round_trip(it, f"{path}[{index}]")
+            check_round_trip(it, f"{path}[{index}]", seen)
     elif value is not None and type(value) not in (str, int, float, bool):
         raise TypeError(f"JSON would change the {type(value).__name__} at {path}: use a dict, list, str or number")
 
 
 def new_snapshot(tag: str, event: Event, state: Any, tenant_id: object) -> dict[str, Any]:
     """The request that stores a snapshot, in the format of the Rust library."""
-    check_round_trip(state, "state")
+    check_round_trip(state, "state", {})
     value = {"tag": tag, "revision": event.version, "event_id": event.event_id, "state": state}
     body = {"expected": "any", "events": [new_record("Snapshot", tenant_id, value, {"key": None})]}
     return {"params": {"create": "true", "retention": "30d", "encode": "false"}, "json": body}

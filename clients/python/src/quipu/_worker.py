@@ -101,6 +101,7 @@ class Subscription(Source):
     queue: str
     settings: dict[str, Any]
     handler: Handler
+    is_store: bool
     is_declared: bool = False
 
     @property
@@ -112,7 +113,8 @@ class Subscription(Source):
 
     def wait(self, nodes: Nodes) -> bool:
         if not self.is_declared:
-            nodes.send("PUT", self.path, params={"create": "true"}, json=self.settings)
+            parameters = {"create": "true"} | ({"store": "true"} if self.is_store else {})
+            nodes.send("PUT", self.path, params=parameters, json=self.settings)
             self.is_declared = True
         return bool(self.poll(nodes, "wait", POLL_WAIT)["is_ready"])
 
