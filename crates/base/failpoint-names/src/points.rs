@@ -74,6 +74,8 @@ pub const POINTS: &[&str] = &[
     "metadata.checkpoint.after",
     "metadata.checkpoint.before",
     "metadata.checkpoint.rows-written",
+    "metadata.enrol.granted",
+    "metadata.enrol.noted",
     "metadata.install.after",
     "metadata.install.before",
     "metadata.rebuild.aside",

@@ -43,7 +43,7 @@ pub enum Usage {
     },
     /// The links between nodes: TLS 1.3, with a certificate on both sides.
     Peers {
-        /// This node.
+        /// This node, or [`NodeId::UNASSIGNED`] if its certificate must fit any id.
         node: NodeId,
         /// The form of the nodes' names.
         names: PeerNames,
@@ -397,6 +397,10 @@ fn check_for_peers(
         );
     }
     match names.node(certificate) {
+        Ok(Some(named)) if node == NodeId::UNASSIGNED => Err(format!(
+            "the certificate is only for node {named}, but node.id is not set: set it to {named}, \
+             or use the files from `quipu cert node --shared`"
+        )),
         Ok(Some(named)) if named != node => Err(format!(
             "the certificate is for node {named}, but this is node {node}: use the files from \
              `quipu cert node {node}`"

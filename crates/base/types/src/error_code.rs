@@ -99,6 +99,7 @@ error_codes! {
     NodeInUse = 1704, "NODE_IN_USE", "The node still hosts replicas or is still reachable, so it cannot be removed or replaced \
          yet.";
     LevelUnsupported = 1705, "LEVEL_UNSUPPORTED", "A node does not support this format level, or the cluster is already at a higher level.";
+    NodeNeeded = 1706, "NODE_NEEDED", "The node may not stop now, because shards would have too few replicas to accept writes.";
     InvalidSubject = 1801, "INVALID_SUBJECT", "The name of a schema subject violates the naming rules.";
     InvalidSchema = 1802, "INVALID_SCHEMA", "The schema cannot be parsed, is too complex, or refers to a version that does not exist.";
     SchemaTooLarge = 1803, "SCHEMA_TOO_LARGE", "The text of the schema exceeds the size limit.";

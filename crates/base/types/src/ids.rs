@@ -106,9 +106,15 @@ macro_rules! uuid_id {
 }
 
 number_id! {
-    /// A server process with its data directory, as configured by the operator.
+    /// A server process with its data directory. The operator or the cluster assigns the id.
     NodeId, u64
 }
+
+impl NodeId {
+    /// Stands for a node whose id is not known yet. No member has it.
+    pub const UNASSIGNED: Self = Self::new(0);
+}
+
 number_id! {
     /// One replica of one shard: the Raft node id. Allocated from committed metadata, never reused.
     ReplicaId, u64

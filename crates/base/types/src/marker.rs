@@ -24,6 +24,8 @@ pub mod rejection {
     pub const WRONG_ADDRESS: &str = "check the addresses";
     /// Marks a rejection as temporary when it appears in the message.
     pub const TRY_AGAIN: &str = "try again";
+    /// Marks the rejection by a process that does not act as any node yet.
+    pub const NOT_JOINED: &str = "has not joined the cluster yet";
     /// Marks the rejection of a sender that is no longer a member of the cluster.
     pub const REMOVED: &str = "was removed from the cluster";
 }

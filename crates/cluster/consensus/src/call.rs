@@ -9,6 +9,9 @@ use futures::future::BoxFuture;
 use parking_lot::RwLock;
 use quipu_types::NodeId;
 
+/// The kind of [`crate::Consensus::call_address`]. It is the only request without a hello.
+pub const CALL_BY_ADDRESS: u32 = 0x0006;
+
 /// Handles one kind of call.
 pub trait CallHandler: Send + Sync + 'static {
     /// Handles a call from the node `from`. An error message is returned to the caller.

@@ -7,7 +7,9 @@ use futures::future::BoxFuture;
 use quipu_peer_proto::message::Body;
 use quipu_runtime::Rng;
 use quipu_types::StartId;
-use quipu_types::marker::rejection::{DUPLICATE_NODE, DUPLICATE_NODE_BEFORE_0_2, WRONG_ADDRESS};
+use quipu_types::marker::rejection::{
+    DUPLICATE_NODE, DUPLICATE_NODE_BEFORE_0_2, NOT_JOINED, WRONG_ADDRESS,
+};
 
 use crate::exchange::{self, Exchange, Frames, Refused};
 use crate::frame::frame_bytes;
@@ -45,7 +47,9 @@ pub(crate) async fn keep_connected(peers: Arc<Peers>, peer: Arc<Peer>) {
     loop {
         let end = connection(&peers, &peer).await;
         pause = next_pause(&end, pause, shortest, longest);
-        if let End::Absent(why) | End::Silent(why) = &end {
+        if let End::Absent(why) | End::Silent(why) = &end
+            && !peers.policy().is_shut_out(peer.node())
+        {
             let now = peers.clock().monotonic();
             if now >= *tell_at.get_or_insert(now + MISSING_FIRST) {
                 tracing::warn!(node = %peer.node(), why, "a peer cannot be reached; still retrying");
@@ -159,12 +163,16 @@ struct Opened {
 /// Tries the peer's addresses in turn, because the peer may have moved and a different node may
 /// respond at the old address.
 async fn open(peers: &Arc<Peers>, peer: &Arc<Peer>) -> Result<Opened, End> {
+    if let Some(successor) = peers.successor(peer.node()) {
+        peer.set_rejected_by(None);
+        return Err(End::Absent(format!("node {successor} is replacing it")));
+    }
     let addresses = peers.addresses(peer);
     let mut refused = None;
     let mut absent = Vec::new();
     let mut is_silent = false;
+    let timeout = peers.config().connect_timeout * 2;
     for address in &addresses {
-        let timeout = peers.config().connect_timeout * 2;
         let opened = tokio::time::timeout(timeout, open_at(peers, peer, address.clone())).await;
         match opened {
             Ok(Ok(opened)) => {
@@ -188,6 +196,15 @@ async fn open(peers: &Arc<Peers>, peer: &Arc<Peer>) -> Result<Opened, End> {
     }
     if addresses.is_empty() {
         absent.push("the node has no known address".to_owned());
+    } else if let Some(source) = peer.source().map(|source| source.to_string()) {
+        // DNS may still have the IP address of the peer's previous process. A failure here says
+        // nothing about the peer, because the source may be a proxy.
+        let opened = tokio::time::timeout(timeout, open_at(peers, peer, source.clone())).await;
+        if let Ok(Ok(opened)) = opened {
+            tracing::info!(node = %peer.node(), source, "the peer's name does not reach it: using the address from which it connected");
+            peer.reached(source);
+            return Ok(opened);
+        }
     }
     let absent = absent.join("; ");
     let end = if is_silent { End::Silent(absent) } else { End::Absent(absent) };
@@ -221,6 +238,7 @@ async fn welcomed(peers: &Peers, peer: &Peer, frames: &mut Frames) -> Result<Sta
     let first = first.and_then(|frame| frame.messages.into_iter().next());
     let welcome = match first.and_then(|message| message.body) {
         Some(Body::Welcome(welcome)) => welcome,
+        Some(Body::Refused(why)) if why.contains(NOT_JOINED) => return Err(End::Absent(why)),
         Some(Body::Refused(why)) => return Err(End::RejectedBy(why)),
         _ => return Err(End::Absent("the connection handshake did not complete".to_owned())),
     };

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quipu_types::marker::rejection::{
-    DUPLICATE_NODE, NOT_ALLOWED, SAME_PROCESS, WRONG_ADDRESS, WRONG_CLUSTER, WRONG_NODE,
+    DUPLICATE_NODE, NOT_ALLOWED, NOT_JOINED, SAME_PROCESS, WRONG_ADDRESS, WRONG_CLUSTER, WRONG_NODE,
 };
 use quipu_types::{
     ClusterId, DirectoryId, Incarnation, NodeId, ReplicaId, ShardId, StartHistory, StartId,
@@ -166,6 +166,12 @@ pub trait AddressBook: Send + Sync + 'static {
         let _ = node;
         false
     }
+
+    /// The node that replaces `node` at the same address.
+    fn successor(&self, node: NodeId) -> Option<NodeId> {
+        let _ = node;
+        None
+    }
 }
 
 fn is_nil(cluster: ClusterId) -> bool {
@@ -178,6 +184,10 @@ pub(crate) fn check_hello(
     hello: &Hello,
     policy: &dyn HelloPolicy,
 ) -> Result<(), Rejection> {
+    if own.node == NodeId::UNASSIGNED {
+        policy.check(own, hello)?;
+        return Err(Rejection::WrongNode(format!("the process there {NOT_JOINED}: see its log")));
+    }
     if hello.receiver != own.node {
         return Err(Rejection::WrongNode(format!(
             "this is node {}, not node {}: {WRONG_ADDRESS}",

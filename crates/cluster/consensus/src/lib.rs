@@ -51,7 +51,7 @@ mod type_config;
 mod vote;
 mod wire;
 
-pub use call::CallHandler;
+pub use call::{CALL_BY_ADDRESS, CallHandler};
 pub use config::Config;
 pub use consensus::{Consensus, fits};
 pub use dial::ProbeResult;
@@ -64,7 +64,7 @@ pub use group::{COMMAND_BYTES_MAX, Proposed, RaftGroup};
 pub use identity::{
     AddressBook, Hello, HelloPolicy, MembersOnly, PeerIdentity, PeerRequest, Rejection,
 };
-pub use listen::serve_peers;
+pub use listen::{serve_peers, serve_peers_on};
 pub use metrics::describe as describe_metrics;
 pub use offline::{OfflineError, OfflineLog, membership_since};
 pub use peer_channel::{Connector, PeerChannel, ResponseFuture};

@@ -1,6 +1,7 @@
 //! The peer port. It serves both gRPC calls and exchanges, which are the streams of Raft messages
 //! between nodes.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use quipu_connections::{Connection, ConnectionHandle, ConnectionLayer, Port, refuse_http2};
@@ -30,7 +31,17 @@ pub async fn serve_peers(
     consensus: Arc<Consensus>,
     port: impl Into<Port>,
 ) -> Result<(), tonic::transport::Error> {
-    let mut port = port.into();
+    serve_peers_on(consensus, &mut port.into()).await
+}
+
+/// As [`serve_peers`], but the port stays open when the future is dropped.
+///
+/// # Errors
+/// If the gRPC server for calls stops.
+pub async fn serve_peers_on(
+    consensus: Arc<Consensus>,
+    port: &mut Port,
+) -> Result<(), tonic::transport::Error> {
     let (calls, connections) = mpsc::channel(ACCEPTED_MAX);
     let service = consensus.peer_service();
     let incoming = ReceiverStream::new(connections);
@@ -80,7 +91,7 @@ async fn route(consensus: Arc<Consensus>, connection: Connection) -> Option<Stre
     let certified = certified.inspect_err(|rejection| handle.handshake_failed(from, rejection));
     if session.as_ref().map_or(first == GREETING[0], |session| session.protocol == EXCHANGE) {
         // An exchange sends the rejection as its response to the hello.
-        Box::pin(exchange(&consensus, stream, session.as_deref(), &handle)).await;
+        Box::pin(exchange(&consensus, stream, session.as_deref(), from, &handle)).await;
     } else if let Err(rejection) = certified {
         refuse_http2(stream, &rejection.to_string()).await;
     } else {
@@ -94,6 +105,7 @@ async fn exchange(
     consensus: &Arc<Consensus>,
     stream: Stream<Connection>,
     session: Option<&Session>,
+    from: SocketAddr,
     visitor: &ConnectionHandle,
 ) {
     let (source, target) = tokio::io::split(stream);
@@ -104,6 +116,7 @@ async fn exchange(
     }
     match peer_service::begin(consensus, Frames::Socket(reader), session).await {
         Ok((incoming, answers)) => {
+            incoming.note_source(from);
             visitor.mark_valid();
             tokio::select! {
                 biased;

@@ -10,11 +10,12 @@ use quipu_peer_proto::message::Body;
 use quipu_peer_proto::peer_server::{Peer as PeerRpc, PeerServer};
 use quipu_runtime::{Deadline, OnExit};
 use quipu_tls::Session;
-use quipu_types::{ShardId, limits};
+use quipu_types::{NodeId, ShardId, limits};
 use tokio::sync::Semaphore;
 use tokio_stream::StreamExt;
 use tonic::{Extensions, Request, Response, Status, Streaming};
 
+use crate::call::CALL_BY_ADDRESS;
 use crate::config::Config;
 use crate::consensus::Consensus;
 use crate::exchange::Frames;
@@ -190,11 +191,21 @@ impl PeerRpc for Service {
         request: Request<proto::CallRequest>,
     ) -> Result<Response<proto::CallReply>, Status> {
         let (_, call, request) = request.into_parts();
-        let hello = self.admit(request.hello.as_ref(), &call)?;
-        self.check(&hello.sender, PeerRequest::Call { kind: request.kind })?;
+        let from = if request.kind == CALL_BY_ADDRESS {
+            // The holder of one node's certificate must not obtain other ids.
+            let encryption = &self.consensus.peer_table().config().encryption;
+            secure::check_sender(encryption, session_of(&call), NodeId::UNASSIGNED)
+                .map_err(|rejection| Status::failed_precondition(rejection.to_string()))?;
+            quipu_connections::mark_valid();
+            NodeId::UNASSIGNED
+        } else {
+            let sender = self.admit(request.hello.as_ref(), &call)?.sender;
+            self.check(&sender, PeerRequest::Call { kind: request.kind })?;
+            sender.node
+        };
         let handler = self.consensus.handlers().get(request.kind);
         let handler = handler.ok_or_else(|| Status::unimplemented("no handler of this kind"))?;
-        let result = match handler.call(hello.sender.node, request.payload).await {
+        let result = match handler.call(from, request.payload).await {
             Ok(payload) => proto::call_reply::Result::Payload(payload),
             Err(why) => proto::call_reply::Result::Refused(why),
         };

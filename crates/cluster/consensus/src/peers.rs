@@ -186,6 +186,11 @@ impl Peers {
         addresses
     }
 
+    /// The live node that replaces `node` at the same address.
+    pub(crate) fn successor(&self, node: NodeId) -> Option<NodeId> {
+        self.addresses.successor(node).filter(|successor| self.is_alive(*successor))
+    }
+
     /// The address at which a node last responded.
     pub(crate) fn answering_address(&self, node: NodeId) -> Option<String> {
         self.peer(node)?.answering_address()
@@ -222,6 +227,7 @@ impl Peers {
             .and_then(|()| check_hello(&self.identity(), hello, policy.as_ref()));
         if let Err(rejection) = &verdict
             && *rejection != Rejection::SameProcess
+            && self.node() != NodeId::UNASSIGNED
         {
             // A rejected peer retries every second, so a reason is logged only when it is new.
             let known = self.peer(hello.sender.node).map(|it| it.status(self.clock.monotonic()));

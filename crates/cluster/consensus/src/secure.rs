@@ -49,7 +49,8 @@ pub(crate) fn check_sender(
     }
 }
 
-/// Connects to `node` at an address, for an application protocol.
+/// Connects to `node` at an address, for an application protocol. [`NodeId::UNASSIGNED`] stands for
+/// any node.
 ///
 /// With `tls.peer = accept`, it connects again in plain text if the node responds without TLS. No
 /// other failure leads to plain text.
@@ -63,7 +64,11 @@ pub(crate) async fn connect(
     let Some(port) = config.encryption.port() else { return Ok(Stream::plain(socket)) };
     match Box::pin(port.dial(socket, protocol)).await {
         Ok(stream) => {
-            let checked = check_sender(&config.encryption, stream.session().map(|it| &**it), node);
+            let session = stream.session().map(|it| &**it);
+            let checked = match node {
+                NodeId::UNASSIGNED => certified_node(&config.encryption, session).map(drop),
+                _ => check_sender(&config.encryption, session, node),
+            };
             checked
                 .map_err(|rejection| io::Error::other(format!("{rejection}: {WRONG_ADDRESS}")))?;
             Ok(stream)

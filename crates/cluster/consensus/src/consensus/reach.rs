@@ -1,5 +1,6 @@
 //! Node-to-node requests: forwarding commands to a shard's leader, and calls.
 
+use std::error::Error;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,6 +11,7 @@ use quipu_types::{Effect, NodeId, ShardId};
 use tonic::{Code, Status};
 
 use super::Consensus;
+use crate::call::CALL_BY_ADDRESS;
 use crate::error::{CallError, ProposeError};
 use crate::group::COMMAND_BYTES_MAX;
 use crate::state_machine::Reply;
@@ -54,6 +56,30 @@ impl Consensus {
             }
             Err(status) if was_rejected(&status) => Err(CallError::Unreachable { node }),
             Err(_) => Err(CallError::Lost { node }),
+        }
+    }
+
+    /// Calls the handler of [`CALL_BY_ADDRESS`] on the node at an address, over a new connection.
+    ///
+    /// # Errors
+    /// The handler's message, or why there was no response. The handler may have run.
+    pub async fn call_address(
+        &self,
+        address: &str,
+        payload: Bytes,
+        deadline: Deadline,
+    ) -> Result<Bytes, String> {
+        let carrier = self.peers.connect(NodeId::UNASSIGNED, address.to_owned()).await?;
+        let request = proto::CallRequest { hello: None, kind: CALL_BY_ADDRESS, payload };
+        let mut client = transport::client(carrier);
+        let reply = deadline.timeout(self.peers.clock(), client.call(request)).await;
+        let reply = reply.map_err(|_| "no response in time")?.map_err(|status| {
+            let cause = std::iter::successors(status.source(), |it| (*it).source()).last();
+            cause.map_or_else(|| status.message().to_owned(), ToString::to_string)
+        })?;
+        match reply.into_inner().result.ok_or("the response is empty")? {
+            proto::call_reply::Result::Payload(payload) => Ok(payload),
+            proto::call_reply::Result::Refused(why) => Err(why),
         }
     }
 

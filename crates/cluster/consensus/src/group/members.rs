@@ -20,6 +20,17 @@ impl RaftGroup {
         status::members(&self.inner.raft.metrics().borrow_watched().membership_config)
     }
 
+    /// The sets of voters of which a commit needs a majority each: two in joint consensus, else one.
+    #[must_use]
+    pub fn voter_sets(&self) -> Vec<Vec<Member>> {
+        let stored = self.inner.raft.metrics().borrow_watched().membership_config.clone();
+        let members = status::members(&stored);
+        let of = |set: &BTreeSet<u64>| {
+            members.iter().copied().filter(|it| set.contains(&it.replica.get())).collect()
+        };
+        stored.membership().get_joint_config().iter().map(of).collect()
+    }
+
     /// The progress of the latest membership change.
     #[must_use]
     pub fn change_of_members(&self) -> MembersChange {

@@ -34,7 +34,11 @@ impl RaftGroup {
         }
     }
 
-    fn may_succeed(&self, to: ReplicaId) -> Result<(), TransferError> {
+    /// Checks, on the leader, that a replica is a connected voter that has nearly caught up.
+    ///
+    /// # Errors
+    /// Why it could not take over the leadership.
+    pub fn may_succeed(&self, to: ReplicaId) -> Result<(), TransferError> {
         if self.leadership().is_none() {
             return Err(TransferError::NotLeader { leader: self.other_leader() });
         }

@@ -2,6 +2,7 @@
 //! are sent back.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
@@ -61,6 +62,13 @@ impl Incoming {
         let (allowed, work) = (BTreeSet::new(), FuturesUnordered::new());
         let incoming = Self { consensus, peer, sender, allowed, frames, answers, work };
         (incoming, Outgoing::new(queue, no_bulk, Arc::default()))
+    }
+
+    /// Records from where the peer has connected, if it advertises a host name.
+    pub(crate) fn note_source(&self, from: SocketAddr) {
+        let name = Some(&self.sender.address).filter(|it| it.parse::<SocketAddr>().is_err());
+        let port = name.and_then(|name| name.rsplit_once(':')?.1.parse().ok());
+        self.peer.set_source(port.map(|port| SocketAddr::new(from.ip().to_canonical(), port)));
     }
 
     pub(crate) async fn run(mut self) {
@@ -150,6 +158,7 @@ impl Incoming {
         }
         if let Some(peer) = peers.guest(self.sender.node).filter(|peer| !peer.is_guest()) {
             peer.record_identity(&self.sender, peers.clock().monotonic());
+            peer.set_source(self.peer.source());
             peer.opened();
             std::mem::replace(&mut self.peer, peer).closed();
             peers.note_change();

@@ -1,6 +1,7 @@
 //! The state of one peer: the connection to it and its liveness.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -89,6 +90,7 @@ pub(super) struct Health {
     duplicate: Option<Duplicate>,
     /// The address at which the peer last responded.
     address: Option<String>,
+    source: Option<SocketAddr>,
     /// Whether the peer's process may be suspended rather than dead. This is true from the moment
     /// the connection breaks until an attempt to reconnect finishes. It is also true while the
     /// peer's address accepts connections without responding.
@@ -238,6 +240,16 @@ impl Peer {
     /// The address at which the peer last responded.
     pub(crate) fn answering_address(&self) -> Option<String> {
         self.health().address.clone()
+    }
+
+    /// The IP address of the peer's open connection to this node, with the port that it advertises.
+    pub(crate) fn source(&self) -> Option<SocketAddr> {
+        let health = self.health();
+        health.source.filter(|_| health.incoming > 0)
+    }
+
+    pub(crate) fn set_source(&self, source: Option<SocketAddr>) {
+        self.health().source = source;
     }
 
     /// Records that a second process of the peer was rejected.

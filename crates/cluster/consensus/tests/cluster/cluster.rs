@@ -63,6 +63,7 @@ impl Cluster {
             cluster: ClusterId::from_bytes([1; 16]),
             directory: directory.path().join(id.to_string()),
             addresses: Arc::clone(&addresses),
+            advertised: String::new(),
             config: config.clone(),
             disk: quipu_disk::real(),
         });

@@ -40,6 +40,21 @@ async fn a_node_at_anothers_address_is_not_taken_for_it() {
     assert!(!one.consensus.is_alive(NodeId::new(3)));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_whose_name_does_not_resolve_is_dialed_at_the_address_it_came_from() {
+    let mut cluster = Cluster::plan(Config::default());
+    let one = Node::start(cluster.plan_of(1).clone()).await;
+    // Node 2 gets an address book of its own, so that node 1 knows only the advertised name.
+    let mut plan = cluster.plan_of(2).clone();
+    let shared = std::mem::take(&mut plan.addresses);
+    plan.addresses.set(one.id(), shared.get(one.id()).unwrap());
+    drop(Node::start(plan.clone()).await.kill());
+    plan.advertised = format!("no such name:{}", plan.addresses.get(plan.node).unwrap().port());
+    let two = Node::start(plan).await;
+    two.connect(one.id()).await;
+    one.connect(two.id()).await;
+}
+
 struct Open;
 
 impl HelloPolicy for Open {

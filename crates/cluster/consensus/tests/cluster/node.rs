@@ -50,6 +50,7 @@ pub(crate) struct Plan {
     pub(crate) cluster: ClusterId,
     pub(crate) directory: PathBuf,
     pub(crate) addresses: Arc<Addresses>,
+    pub(crate) advertised: String,
     pub(crate) config: Config,
     pub(crate) disk: Arc<dyn Disk>,
 }
@@ -99,7 +100,7 @@ impl Node {
             directory: DirectoryId::from_bytes([7; 16]),
             incarnation: Incarnation::new(1),
             starts: StartHistory::default(),
-            address: String::new(),
+            address: plan.advertised.clone(),
         };
         let own = plan.clone();
         let started = runtime.spawn(async move {
