@@ -39,4 +39,8 @@ impl AddressBook for Addresses {
     fn is_removed(&self, node: NodeId) -> bool {
         self.images.image().is_shut_out(node)
     }
+
+    fn successor(&self, node: NodeId) -> Option<NodeId> {
+        self.images.image().successor(node)
+    }
 }

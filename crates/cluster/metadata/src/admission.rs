@@ -59,6 +59,8 @@ impl Admission {
             // An unknown id belongs to a joining node. Admit the joining node only after the local
             // node has received the metadata of its own cluster.
             None if self.images.image().is_formed() => Ok(()),
+            // That metadata may have to come from a member that is not a founder.
+            None if sender.cluster != ClusterId::default() => Ok(()),
             None => Err(Rejection::WrongNode(format!(
                 "node {node} is not known here yet: this node has not received the cluster \
                  metadata; {TRY_AGAIN}"
@@ -309,6 +311,7 @@ mod tests {
         let admission = admission(Image::default());
         let refused = send_hello(&admission, ClusterId::default(), 4, 4, 1).unwrap_err();
         assert!(refused.contains("try again"), "{refused}");
+        assert_eq!(send_hello(&admission, cluster(), 4, 4, 1), Ok(()), "it may be the controller");
         assert_eq!(
             send_hello(&admission, ClusterId::default(), 2, 2, 1),
             Ok(()),

@@ -17,11 +17,16 @@
 //!   crash between those two steps.
 //! - If a founder returns with a different data directory (a wiped disk), every node rejects it
 //!   before it can vote a second time under its old id.
+//!
+//! A node without a configured id runs an [`Enrolment`] first, and arrives here as a member.
 
 mod discover;
 mod duplicate;
+mod enrol;
 mod error;
+mod introduction;
 mod phase;
+mod settings;
 mod status;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,7 +41,6 @@ use quipu_types::{ClusterId, NodeId, ReplicaId, ShardId};
 
 use crate::admission::Admission;
 use crate::calls;
-use crate::command::NodeRegistration;
 use crate::controller::{Controller, voters_wanted};
 use crate::error::MetadataError;
 use crate::handle::Metadata;
@@ -46,8 +50,10 @@ use crate::level;
 use crate::rebuild;
 use crate::replica::{Images, MetadataStateMachine};
 
+pub use enrol::{Enrolled, Enrolment};
 pub use error::BootstrapError;
 use phase::Phase;
+pub use settings::Settings;
 
 /// Timeout of one registration attempt.
 const REGISTER_WAIT: Duration = Duration::from_secs(2);
@@ -58,29 +64,6 @@ const REJECTION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The startup phase that a member reports while it registers.
 const NO_MAJORITY: &str = "waiting for a majority of the metadata group";
-
-/// The operator's configuration of this node.
-#[derive(Clone, Debug)]
-pub struct Settings {
-    /// The nodes that form the cluster, with their peer addresses. The list must be the same on
-    /// each of them. Empty means a single-node cluster.
-    pub bootstrap: Vec<(NodeId, String)>,
-    /// How long a fresh node waits before it forms a cluster. If its id already belongs to an
-    /// existing cluster, the members of that cluster can connect to it during this time.
-    pub form_after: Duration,
-    /// Target number of shard leaders per node. Fixed when the cluster is formed.
-    pub shards_per_node: u32,
-    /// How long the cluster must be stable before automatic rebalancing starts. Zero disables it.
-    pub rebalance_after: Duration,
-    /// `host:port` advertised to clients.
-    pub address_client: String,
-    /// `host:port` advertised to other nodes.
-    pub address_peer: String,
-    /// Failure domain; empty when there is none.
-    pub rack: String,
-    /// The release of this process.
-    pub version: String,
-}
 
 /// The dependencies needed to start the metadata subsystem. The peer listener is already serving.
 #[derive(Debug)]
@@ -132,6 +115,7 @@ impl Bootstrap {
         status::answer(&consensus, &identity, &images, &settings.bootstrap);
         let metadata = Metadata::new(images.clone(), Arc::clone(&consensus), clock.clone());
         rebuild::answer(&consensus, &metadata, &clock);
+        introduction::answer(&consensus, &identity, &metadata, &clock, &settings);
         let rejected = BTreeMap::new();
         let mut node = Node { identity, consensus, clock, settings, rejected };
         node.connect(&images);
@@ -150,6 +134,7 @@ impl Bootstrap {
             clock: node.clock.clone(),
             shards_per_node: node.settings.shards_per_node,
             rebalance_after: node.settings.rebalance_after,
+            dns_cache_time: node.settings.dns_cache_time,
         };
         tasks.spawn("controller", OnExit::StopNode, controller.run());
         node.register(&metadata, &mut phase).await?;
@@ -177,6 +162,7 @@ impl Node {
     fn connect(&self, images: &Images) {
         let configured = self.settings.bootstrap.iter().map(|(node, _)| *node);
         let image = images.image();
+        let configured = configured.filter(|node| !image.removed.contains_key(node));
         for node in configured.chain(image.nodes.keys().copied()) {
             self.consensus.connect_peer(node);
         }
@@ -237,18 +223,7 @@ impl Node {
         metadata: &Metadata,
         phase: &mut Phase<'_>,
     ) -> Result<(), BootstrapError> {
-        let peer = self.identity.peer_identity();
-        let registration = NodeRegistration {
-            node: peer.node,
-            directory: peer.directory,
-            incarnation: peer.incarnation,
-            starts: peer.starts,
-            address_client: self.settings.address_client.clone(),
-            address_peer: self.settings.address_peer.clone(),
-            rack: self.settings.rack.clone(),
-            version: self.settings.version.clone(),
-            levels: level::own(),
-        };
+        let registration = self.settings.registration(&self.identity);
         phase.enter(NO_MAJORITY.to_owned());
         loop {
             let deadline = Deadline::after(&self.clock, REGISTER_WAIT);

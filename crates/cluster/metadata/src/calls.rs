@@ -10,7 +10,7 @@ use quipu_runtime::{Clock, Deadline};
 use quipu_types::{NodeId, ReplicaId, ShardId};
 
 /// The call kinds of this crate are 0x0001 to 0x00FF. Nodes of different releases exchange them, so
-/// never reuse a number.
+/// never reuse a number. 0x0006 is [`quipu_consensus::CALL_BY_ADDRESS`].
 ///
 /// Requests a node's bootstrap status.
 pub(crate) const BOOTSTRAP_STATUS: u32 = 0x0001;
@@ -64,6 +64,28 @@ async fn confirm(
     let deadline = Deadline::after(&clock, CONFIRM_WAIT);
     let confirmed = group.ensure_linearizable(deadline).await;
     confirmed.map(|()| Bytes::new()).map_err(|error| error.to_string())
+}
+
+/// Requests that the leader of a shard confirm its quorum with its followers. The node `without`
+/// takes no part in Raft, so it cannot be a member of the quorum that responds.
+pub(crate) async fn confirm_majority(
+    consensus: &Consensus,
+    clock: &Clock,
+    shard: ShardId,
+    without: NodeId,
+    deadline: Deadline,
+) -> Result<(), String> {
+    let none = |why: &str| {
+        format!(
+            "no majority of shard {shard} is available without node {without} ({why}): start the \
+             other nodes that host it"
+        )
+    };
+    let leader = consensus.leader_hint(shard).map(|hint| hint.node);
+    let leader = leader.filter(|leader| *leader != without).ok_or_else(|| none("no leader"))?;
+    let wait = deadline.earlier(Deadline::after(clock, CONFIRM_WAIT));
+    let confirmed = consensus.call(leader, CONFIRM_LEADER, encode_shard(shard), wait).await;
+    confirmed.map(drop).map_err(|error| none(&error.to_string()))
 }
 
 /// Encodes a shard id, big-endian.

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use quipu_types::queue::{QueueChange, QueueRecord};
 use quipu_types::{
     ClusterId, DirectoryId, FormatLevel, Incarnation, LevelRange, MetadataVersion, MoveId, NodeId,
-    PartitionIndex, ProducerId, ReplicaId, ShardId, StartHistory, TopicId, TopicName,
+    PartitionIndex, ProducerId, ReplicaId, ShardId, StartHistory, StartId, TopicId, TopicName,
 };
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -50,6 +50,15 @@ pub enum Command {
     },
     /// A node has started.
     RegisterNode(NodeRegistration),
+    /// Registers a data directory under the id that it already has, or else under one that was never
+    /// used. Requires format level 6.
+    JoinNode {
+        /// The new node. Its id is ignored.
+        registration: NodeRegistration,
+        /// The nodes at the same peer address, which are decommissioned. The proposer has confirmed
+        /// that they are down, and that their shards have a majority.
+        replaces: BTreeSet<NodeId>,
+    },
     /// Creates shards of a class (a replication factor) until every node leads its target number of
     /// such shards.
     CreateShards {
@@ -110,11 +119,30 @@ pub enum Command {
         /// The new state.
         state: NodeState,
     },
+    /// Drains a node, unless a node on which the proposer counted has been drained or restarted
+    /// since. Requires format level 6.
+    DrainNode {
+        /// The node.
+        node: NodeId,
+        /// Its drained state.
+        state: NodeState,
+        /// The other nodes that were to keep running.
+        counted: Vec<(NodeId, StartId)>,
+    },
     /// Decommissions a node. Topics with more replicas than there are remaining nodes are reduced
     /// to one replica per remaining node.
     Shrink {
         /// The node.
         node: NodeId,
+    },
+    /// Decommissions several nodes in one step, so that none receives the replicas of another.
+    Scale {
+        /// The nodes to decommission.
+        remove: BTreeSet<NodeId>,
+        /// The nodes whose decommissioning is cancelled.
+        keep: BTreeSet<NodeId>,
+        /// Whether topics may lose replicas, as with `Shrink`.
+        lower_replication: bool,
     },
     /// Removes a node that no longer hosts any replica. Idempotent.
     RemoveNode {
@@ -346,6 +374,8 @@ pub enum Outcome {
     Formed,
     /// The node is registered.
     Registered,
+    /// The node is registered under this id.
+    Joined(NodeId),
     /// The shards that were created. Empty if every node already led its target number of shards.
     ShardsCreated(Vec<ShardId>),
     /// The topic exists.

@@ -48,6 +48,8 @@ pub(crate) struct Controller {
     pub(crate) shards_per_node: u32,
     /// How long the cluster must be stable before automatic rebalancing starts. Zero disables it.
     pub(crate) rebalance_after: Duration,
+    /// How long clients may be unable to reach a node after its start.
+    pub(crate) dns_cache_time: Duration,
 }
 
 impl Controller {
@@ -55,7 +57,7 @@ impl Controller {
     pub(crate) async fn run(self) {
         let mut images = self.metadata.watch();
         let mut raft_status = self.group.status();
-        let mut liveness = Liveness::default();
+        let mut liveness = Liveness::new(self.dns_cache_time);
         let mut preferred_leaders = PreferredLeaderTransfers::default();
         let mut drain = Drain::default();
         let mut rebalance = Rebalance::default();

@@ -81,17 +81,18 @@ impl Identity {
     /// Locks a directory, checks that it belongs to this node, and increments the incarnation,
     /// which is durable on return. An empty or missing directory is initialized for this node.
     ///
-    /// `cluster` is the cluster id that the operator expects, if any. Blocks.
+    /// `node` and `cluster` are the ids that the operator expects, if any. Blocks.
     ///
     /// # Errors
     /// [`IdentityError`], whose message says what to do. Nothing is changed on error.
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
-        node: NodeId,
+        node: impl Into<Option<NodeId>>,
         cluster: Option<ClusterId>,
     ) -> Result<Self, IdentityError> {
-        if !(1..=NODE_ID_MAX).contains(&node.get()) {
+        let node = node.into();
+        if let Some(node) = node.filter(|node| !(1..=NODE_ID_MAX).contains(&node.get())) {
             return Err(IdentityError::InvalidNodeId { node, max: NODE_ID_MAX });
         }
         let refused = |error| IdentityError::Io { path: dir.to_owned(), error };
@@ -112,6 +113,7 @@ impl Identity {
             }
             None => {
                 refuse_orphans(&*disk, dir)?;
+                let node = node.unwrap_or(NodeId::UNASSIGNED);
                 VersionFile::new(node, DirectoryId::new(Uuid::new_v4()), start)
             }
         };
@@ -143,6 +145,34 @@ impl Identity {
         Ok(())
     }
 
+    /// Durably records the id of a node that belongs to no cluster, and so has never voted. Blocks.
+    pub(crate) fn assign(&self, node: NodeId, address: String) -> Result<(), IdentityError> {
+        assert!(!self.is_member(), "a member keeps its id");
+        quipu_failpoint::hit("metadata.enrol.granted");
+        self.change(|file| {
+            // Count a new start, so that any copy of the still empty directory is an old copy.
+            *file = file.clone().with_start(StartId::new(Uuid::new_v4()));
+            (file.node, file.address) = (node, Some(address));
+        })?;
+        quipu_failpoint::hit("metadata.enrol.noted");
+        Ok(())
+    }
+
+    /// The peer address at which the directory was last used without a configured id.
+    pub(crate) fn address(&self) -> Option<String> {
+        self.file().address.clone()
+    }
+
+    /// Durably records that address, unless an earlier release must still read the file. Blocks.
+    pub(crate) fn note_address(&self, address: String) -> Result<(), IdentityError> {
+        self.change(|file| {
+            if file.address.is_some() || file.level >= FormatLevel::V0_1 {
+                file.address = Some(address);
+            }
+        })
+    }
+
+    /// The node; [`NodeId::UNASSIGNED`] until it has an id.
     #[must_use]
     pub fn node(&self) -> NodeId {
         self.file().node

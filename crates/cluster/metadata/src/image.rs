@@ -227,6 +227,10 @@ pub struct TopicRecord {
     pub partitions_first: u32,
     /// The replication factor.
     pub replication: u8,
+    /// Whether the factor is below three only because the cluster had too few nodes. If so, the
+    /// controller raises it when there are enough. False below format level 6.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_nodes: bool,
     /// The topic's settings, excluding those that it inherits from policies.
     pub config: TopicConfig,
     /// The keys that the topic sets explicitly; `None` if an older release did not record them.
@@ -260,14 +264,17 @@ impl TopicRecord {
 
     /// Returns the topic with a different replication factor. The topic's explicit settings are
     /// kept, except that `min-insync` is reset if it is invalid for the new factor.
-    pub(crate) fn with_replication(&self, replication: u8) -> Self {
+    pub(crate) fn with_replication(&self, replication: u8, level: FormatLevel) -> Self {
         let mut own = self.own_keys();
         if !(majority(replication)..=replication).contains(&self.config.min_insync) {
             own.remove(&ConfigKey::MinInsync);
         }
         let mut config = TopicConfig::for_replication(replication);
         own.iter().for_each(|key| config.set(&self.config.get(*key)));
-        Self { replication, config, own: Some(own), ..self.clone() }
+        let lacks_nodes = level >= FormatLevel::V0_1
+            && replication < REPLICATION_DEFAULT
+            && (self.lacks_nodes || self.replication >= REPLICATION_DEFAULT);
+        Self { replication, lacks_nodes, config, own: Some(own), ..self.clone() }
     }
 
     /// The partitions that are moving to another shard.
@@ -545,6 +552,7 @@ pub(crate) mod tests {
             replication: 3,
             config: TopicConfig::default(),
             own: None,
+            lacks_nodes: false,
             was_compacted: false,
             moves: BTreeMap::new(),
             arrived: BTreeMap::new(),

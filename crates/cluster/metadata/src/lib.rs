@@ -39,6 +39,7 @@ pub mod rebuild;
 mod recover;
 mod refusal;
 mod replica;
+pub mod scale;
 pub mod schemas;
 #[cfg(feature = "sim")]
 pub mod sim;

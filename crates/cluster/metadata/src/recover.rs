@@ -76,21 +76,25 @@ impl Recovery {
             };
         }
         let topics: Vec<Arc<TopicRecord>> = image.topics.values().cloned().collect();
-        topics
-            .iter()
-            .for_each(|topic| image.insert_topic(Arc::new(with_single_replica(topic, &emptied))));
+        topics.iter().for_each(|topic| {
+            image.insert_topic(Arc::new(with_single_replica(topic, &emptied, image.level)))
+        });
         next
     }
 }
 
 /// Returns the topic with a replication factor of one and no partition moves in progress.
-fn with_single_replica(topic: &TopicRecord, emptied: &BTreeSet<ShardId>) -> TopicRecord {
+fn with_single_replica(
+    topic: &TopicRecord,
+    emptied: &BTreeSet<ShardId>,
+    level: FormatLevel,
+) -> TopicRecord {
     let mut arrived = topic.arrived.clone();
     // A partition that restarts empty was not placed by any move.
     for (partition, _) in topic.placed().filter(|(_, shard)| emptied.contains(shard)) {
         arrived.remove(&partition.index);
     }
-    TopicRecord { moves: BTreeMap::new(), arrived, ..topic.with_replication(1) }
+    TopicRecord { moves: BTreeMap::new(), arrived, ..topic.with_replication(1, level) }
 }
 
 impl MetadataStateMachine {
@@ -177,6 +181,7 @@ mod tests {
             replication: 3,
             config,
             own,
+            lacks_nodes: false,
             was_compacted: false,
             moves: [(first, moved)].into(),
             arrived: [(first, MoveId::new(3)), (second, MoveId::new(4))].into(),

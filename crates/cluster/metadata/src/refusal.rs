@@ -239,6 +239,13 @@ pub enum Refusal {
         /// The node.
         node: NodeId,
     },
+    /// The check of a drain no longer holds.
+    #[error("the state of a node changed while the drain of node {node} was checked: repeat it")]
+    #[op(NodeNeeded, node)]
+    DrainOutdated {
+        /// The node to drain.
+        node: NodeId,
+    },
     /// The node still hosts replicas.
     #[error(
         "node {node} holds replicas of {shards} shards: decommission it, and it is removed \
@@ -394,7 +401,8 @@ fn replacement_steps(node: NodeId) -> String {
     format!(
         "move this directory away (it is marked as node {node}'s, even if it was empty), set a \
          node.id that is new to the cluster, list that id instead of {node} in cluster.bootstrap \
-         together with the other nodes, start the node, then use `quipu node replace {node}`"
+         together with the other nodes, start the node, then use `quipu node replace {node}`. A \
+         node without node.id needs only an empty directory"
     )
 }
 

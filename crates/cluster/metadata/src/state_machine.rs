@@ -1,6 +1,6 @@
 //! Applies commands to the metadata. Pure: no clock, no randomness, no I/O.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quipu_types::queue::QueueError;
@@ -12,7 +12,7 @@ use quipu_types::{
 use crate::approval;
 use crate::command::{Command, NewTopic, NodeRegistration, Outcome};
 use crate::identity::Founder;
-use crate::image::{Image, NodeRecord, ShardRecord, TopicRecord};
+use crate::image::{Image, NodeRecord, NodeState, REPLICATION_DEFAULT, ShardRecord, TopicRecord};
 use crate::placement::{self, Placed, Rule, Site};
 use crate::policy::{Creation, POLICIES_MAX, Policy};
 use crate::refusal::Refusal;
@@ -94,6 +94,7 @@ fn execute(
             Outcome::Formed
         }
         Command::RegisterNode(registration) => register(&mut state.image, registration)?,
+        Command::JoinNode { registration, replaces } => join(state, registration, &replaces)?,
         Command::CreateShards { class, rule } => {
             check_replication(&state.image, class)?;
             Outcome::ShardsCreated(create_shards(state, class, rule))
@@ -146,6 +147,10 @@ fn execute(
         Command::AllocateProducerIds { count } => return allocate_producer_ids(state, count),
         Command::SetNodeState { node, state: duty } => nodes::set_state(state, node, duty)?,
         Command::Shrink { node } => nodes::shrink(state, node)?,
+        Command::Scale { remove, keep, lower_replication } => {
+            levels::require(&state.image, FormatLevel::V0_1)?;
+            nodes::scale(state, &remove, &keep, lower_replication)?
+        }
         Command::RemoveNode { node } => nodes::remove(&mut state.image, node)?,
         Command::RemoveShard { shard } => moves::remove_shard(&mut state.image, shard)?,
         // A dry run changes nothing.
@@ -175,6 +180,9 @@ fn execute(
         Command::ChangeSchemas(change) => {
             levels::require(&state.image, FormatLevel::SCHEMAS)?;
             Outcome::SchemasChanged(Arc::make_mut(&mut state.image.schemas).apply(change)?)
+        }
+        Command::DrainNode { node, state: drained, counted } => {
+            nodes::drain(state, node, drained, &counted)?
         }
         Command::ExpelNode { node } => {
             levels::require(&state.image, FormatLevel::ACCESS)?;
@@ -211,6 +219,36 @@ fn execute(
 fn find<'a>(image: &'a Image, name: &TopicName) -> Result<&'a Arc<TopicRecord>, Refusal> {
     image.names.check_not_alias(name)?;
     image.topic(name).ok_or_else(|| Refusal::UnknownTopic { name: name.clone() })
+}
+
+fn join(
+    state: &mut State,
+    new: NodeRegistration,
+    replaces: &BTreeSet<NodeId>,
+) -> Result<Outcome, Refusal> {
+    let image = &mut state.image;
+    levels::require(image, FormatLevel::V0_1)?;
+    if let Some(node) = image.owner_of(new.directory) {
+        return register(image, NodeRegistration { node, ..new }).map(|_| Outcome::Joined(node));
+    }
+    if let Some(node) = image.hosts_at(&new.address_peer).find(|it| !replaces.contains(it)) {
+        return Err(Refusal::ShardsChanged { node });
+    }
+    let is_unused = |it: &NodeId| image.known_directory(*it).is_none() && !image.is_shut_out(*it);
+    let node = (1..u64::MAX).map(NodeId::new).find(is_unused).expect("few ids are in use");
+    let mut next = state.clone();
+    register(&mut next.image, NodeRegistration { node, ..new })?;
+    for old in replaces {
+        if state.image.nodes.contains_key(old) {
+            nodes::set_state(&mut next, *old, NodeState::Decommissioning)?;
+            // Kafka clients must not see two brokers at one address.
+            next.image.kafka.remove(old);
+        } else if let Some(directory) = state.image.founders.get(old) {
+            next.image.removed.insert(*old, *directory);
+        }
+    }
+    *state = next;
+    Ok(Outcome::Joined(node))
 }
 
 fn register(image: &mut Image, new: NodeRegistration) -> Result<Outcome, Refusal> {
@@ -252,13 +290,8 @@ fn check_directory(image: &Image, new: &NodeRegistration) -> Result<(), Refusal>
         let (known, given) = (latest.incarnation, new.incarnation);
         return Err(Refusal::OldDirectory { node, known, given });
     }
-    let registered = image.nodes.iter().map(|(node, record)| (*node, record.directory));
-    let founders = image.founders.iter().map(|(node, directory)| (*node, *directory));
-    let removed = image.removed.iter().map(|(node, directory)| (*node, *directory));
-    let known = registered.chain(founders).chain(removed);
-    let owner = known.into_iter().find(|(owner, of)| *of == given && *owner != node);
-    match owner {
-        Some((known, directory)) => Err(Refusal::DirectoryTaken { directory, known, given: node }),
+    match image.owner_of(given).filter(|owner| *owner != node) {
+        Some(known) => Err(Refusal::DirectoryTaken { directory: given, known, given: node }),
         None => Ok(()),
     }
 }
@@ -359,8 +392,8 @@ fn create_topic(
     if state.image.shards.is_empty() {
         return Err(Refusal::NotFormed);
     }
-    let replication =
-        new.replication.or(policy.replication).unwrap_or_else(|| state.image.default_replication());
+    let chosen = new.replication.or(policy.replication);
+    let replication = chosen.unwrap_or_else(|| state.image.default_replication());
     check_replication(&state.image, replication)?;
     levels::require_settings(&state.image, &new.config, &[])?;
     Setting::check_for_topic(&new.config)?;
@@ -383,6 +416,9 @@ fn create_topic(
         partitions,
         partitions_first: count,
         replication,
+        lacks_nodes: chosen.is_none()
+            && replication < REPLICATION_DEFAULT
+            && state.image.level >= FormatLevel::V0_1,
         was_compacted: config.cleanup.is_compacted(),
         config,
         own: Some(own),

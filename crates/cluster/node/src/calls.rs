@@ -40,5 +40,8 @@ pub const AUDIT_APPEND: u32 = 0x0120;
 /// Requests that a node store all its audit records in the topic, and report its head.
 pub const AUDIT_FLUSH: u32 = 0x0121;
 
+/// Requests the state of a node's replicas, to decide whether a node may stop. The response is JSON.
+pub const STOP_REPORT: u32 = 0x0130;
+
 /// Timeout for handling a request from another node.
 pub const WAIT_MAX: Duration = Duration::from_secs(10);

@@ -26,6 +26,20 @@ pub enum BootstrapError {
         /// The reason that the rejecting node gave.
         why: String,
     },
+    /// The data directory was last used at another address of the same installation.
+    #[error(
+        "the data directory belongs to node {node} at {known}, but this is {given}: it was swapped \
+         or copied. Use this node's own directory or an empty one; if node {node} has really \
+         moved, remove its old address from cluster.bootstrap and cluster.join"
+    )]
+    OtherPlace {
+        /// The node that owns the directory.
+        node: NodeId,
+        /// The peer address that the directory records.
+        known: String,
+        /// The configured peer address.
+        given: String,
+    },
     /// Two nodes have different bootstrap lists.
     #[error(
         "cluster.bootstrap differs: here it is {ours}, on node {node} it is {theirs}: make it the \

@@ -94,7 +94,7 @@ fn the_replicated_form_of_a_drain_is_the_documented_one() {
     let cases = [
         (NodeState::drained_until(9), r#"{"until_ms":9}"#.to_owned()),
         (
-            NodeState::Drained { until_ms: 9, start },
+            NodeState::Drained { until_ms: 9, start, is_forced: false },
             format!(r#"{{"until_ms":9,"start":{}}}"#, serde_json::json!(start)),
         ),
     ];
@@ -152,6 +152,7 @@ fn responses_round_trip() {
         replication: 3,
         config: TopicConfig::for_replication(3),
         own: None,
+        lacks_nodes: false,
         was_compacted: false,
         moves: BTreeMap::from([(
             PartitionIndex::new(1),

@@ -94,7 +94,7 @@ async fn hand_over_metadata(controller: &Controller, image: &Image, liveness: &L
         return;
     }
     let members = controller.group.members();
-    let may_take = |node: NodeId| may_lead(node) && liveness.is_alive(node);
+    let may_take = |node: NodeId| may_lead(node) && liveness.is_resolvable(node);
     for member in members.iter().filter(|member| member.is_voter && may_take(member.node)) {
         match controller.group.transfer_leadership(member.replica).await {
             Ok(()) => return,
@@ -108,9 +108,7 @@ async fn hand_over_metadata(controller: &Controller, image: &Image, liveness: &L
 /// Nodes whose drain is over.
 fn expired_drains(image: &Image, now_ms: u64) -> Vec<NodeId> {
     let is_over = |record: &NodeRecord| match record.state {
-        NodeState::Drained { until_ms, start } => {
-            until_ms <= now_ms || start.is_some_and(|start| start != record.start)
-        }
+        NodeState::Drained { until_ms, .. } => until_ms <= now_ms || !record.may_stop(),
         NodeState::Active | NodeState::Decommissioning => false,
     };
     let nodes = image.nodes.iter().filter(|(_, record)| is_over(record));
@@ -133,7 +131,7 @@ fn due(
         let held = record.replicas.iter().chain(&record.leaving);
         let lost: Vec<(ReplicaId, NodeId)> = record.lost().collect();
         let may_take = |held: &&(ReplicaId, NodeId)| {
-            may_lead(held.1) && liveness.is_alive(held.1) && !lost.contains(held)
+            may_lead(held.1) && liveness.is_resolvable(held.1) && !lost.contains(held)
         };
         let successors: Vec<ReplicaId> =
             held.filter(may_take).map(|(replica, _)| *replica).collect();
@@ -196,6 +194,20 @@ mod tests {
     }
 
     #[test]
+    fn a_restarted_node_takes_over_only_after_the_dns_cache_time() {
+        let image = image([DRAINED, NodeState::Active, NodeState::Active]);
+        let mut liveness = Liveness::new(Duration::from_secs(30));
+        for (second, transfers) in [(5, 0), (34, 0), (35, 1)] {
+            let nodes = image.nodes.iter().map(|(node, record)| (*node, record.start));
+            liveness.observe(nodes, |_| true, Duration::from_secs(second));
+            assert_eq!(
+                due(&image, &liveness, |_| Some(NodeId::new(1)), |_| false).len(),
+                transfers
+            );
+        }
+    }
+
+    #[test]
     fn a_drain_ends_with_its_time() {
         let image = image([DRAINED, NodeState::Active, NodeState::Decommissioning]);
         assert_eq!(expired_drains(&image, 99), []);
@@ -205,7 +217,8 @@ mod tests {
     #[test]
     fn a_drain_until_restart_ends_at_the_restart() {
         let [first, second] = [1, 2].map(|byte| StartId::from_bytes([byte; 16]));
-        let until_restart = NodeState::Drained { until_ms: 100, start: Some(first) };
+        let until_restart =
+            NodeState::Drained { until_ms: 100, start: Some(first), is_forced: false };
         let mut image = image([until_restart, DRAINED, NodeState::Active]);
         for record in image.nodes.values_mut() {
             record.start = first;

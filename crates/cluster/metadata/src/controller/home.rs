@@ -88,6 +88,7 @@ impl PreferredLeaderTransfers {
                 && !record.is_moving()
                 && self.not_before.get(shard).is_none_or(|at| now >= *at)
                 && liveness.is_steady(home, STEADY, now)
+                && liveness.is_resolvable(home)
                 && liveness.is_alive(source);
             is_due.then_some(Move { shard: *shard, source, target, home })
         })

@@ -10,9 +10,15 @@ use quipu_types::{NodeId, StartId};
 #[derive(Debug, Default)]
 pub(super) struct Liveness {
     since: BTreeMap<NodeId, (StartId, Duration)>,
+    observed_at: Duration,
+    dns_cache_time: Duration,
 }
 
 impl Liveness {
+    pub(super) fn new(dns_cache_time: Duration) -> Self {
+        Self { dns_cache_time, ..Self::default() }
+    }
+
     /// Records which of `nodes` are reachable at `now`, and returns their number. `nodes` must list
     /// every node with its latest start id. A new start id resets the node's timer, because a
     /// restart may be too quick to be noticed as an outage.
@@ -27,13 +33,18 @@ impl Liveness {
             let known = self.since.get(&node).filter(|(known, _)| *known == start);
             since.insert(node, known.copied().unwrap_or((start, now)));
         }
-        self.since = since;
+        (self.since, self.observed_at) = (since, now);
         self.since.len()
     }
 
     /// Whether a node is reachable.
     pub(super) fn is_alive(&self, node: NodeId) -> bool {
         self.since.contains_key(&node)
+    }
+
+    /// Whether a node has been reachable for so long that clients resolve its name to it.
+    pub(super) fn is_resolvable(&self, node: NodeId) -> bool {
+        self.is_steady(node, self.dns_cache_time, self.observed_at)
     }
 
     /// Whether a node has been reachable for at least `span`.

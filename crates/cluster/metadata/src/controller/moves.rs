@@ -9,8 +9,8 @@ use super::Controller;
 use super::liveness::Liveness;
 use crate::command::Command;
 use crate::image::{Image, NodeState, ReplicaMove, ShardRecord};
-use crate::placement::{self, Placed, Site};
-use crate::state_machine;
+use crate::placement::{self, Placed, Rule, Site};
+use crate::{scale, state_machine};
 
 /// Maximum number of concurrent moves, unless the plan sets one.
 const DEFAULT_MAX_CONCURRENT_MOVES: usize = 2;
@@ -31,7 +31,8 @@ pub(super) async fn step(controller: &Controller, image: &Image, liveness: &Live
         // Continue with the next image, which reflects the removals.
         return;
     }
-    for due in next(image, |node| liveness.is_alive(node)) {
+    let moves = next(image, |node| liveness.is_alive(node));
+    for due in moves.into_iter().filter(|due| !waits_for_dns(image, due, liveness)) {
         let shard = due.shard;
         tracing::info!(%shard, to = ?due.to, "starting to move replicas of a shard");
         if let Err(error) = controller.propose(Command::MoveReplicas(due)).await {
@@ -39,6 +40,7 @@ pub(super) async fn step(controller: &Controller, image: &Image, liveness: &Live
             return;
         }
     }
+    raise_replication(controller, image, liveness).await;
     let voters = controller.group.members();
     for node in empty(image) {
         // The node remains a voter of the metadata group until another node has replaced it.
@@ -49,6 +51,30 @@ pub(super) async fn step(controller: &Controller, image: &Image, liveness: &Live
             Ok(_) => tracing::info!(%node, "removed a node that no longer hosts any replica"),
             Err(error) => tracing::warn!(%node, %error, "cannot remove a node yet"),
         }
+    }
+}
+
+/// Whether the move could transfer the leadership to a node whose name clients do not resolve yet.
+/// A move that only adds replicas or replaces unreachable ones keeps the leader, and does not wait.
+fn waits_for_dns(image: &Image, due: &ReplicaMove, liveness: &Liveness) -> bool {
+    let may_hand_over = |node: &NodeId| liveness.is_alive(*node) && !due.to.contains(node);
+    let is_new = |node: &NodeId| liveness.is_alive(*node) && !liveness.is_resolvable(*node);
+    image.shards[&due.shard].nodes().iter().any(may_hand_over) && due.to.iter().any(is_new)
+}
+
+/// Raises the replication factor of one topic that lacked nodes. It waits for the shards of consumer
+/// groups to grow, because the partitions on those shards then need not move.
+async fn raise_replication(controller: &Controller, image: &Image, liveness: &Liveness) {
+    let replication = image.default_replication();
+    let live = live_sites(image, |node| liveness.is_resolvable(node)).len();
+    if live < replication.into() || !scale::growing_shards(image).is_empty() {
+        return;
+    }
+    let Some(topic) = scale::growing_topics(image).next() else { return };
+    let command = Command::SetReplication { topic: topic.id, replication, rule: Rule::LeastLoaded };
+    match controller.propose(command).await {
+        Ok(_) => tracing::info!(topic = %topic.name, replication, "raised the replication"),
+        Err(error) => tracing::warn!(topic = %topic.name, %error, "cannot raise the replication"),
     }
 }
 
@@ -171,6 +197,8 @@ fn replication_increases(image: &Image, is_alive: impl Fn(NodeId) -> bool) -> Ve
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use quipu_types::ReplicaId;
 
     use super::*;
@@ -224,6 +252,24 @@ mod tests {
         assert_eq!(next(&image, |_| true), []);
         image.planned.at_once = 3;
         assert_eq!(next(&image, |_| true), [to(1, [4, 2, 3]), to(2, [4, 3, 1])]);
+    }
+
+    #[test]
+    fn a_move_to_a_new_node_waits_for_dns_unless_it_is_a_repair() {
+        let image = image(&[[1, 2, 3]], 4, &[]);
+        let mut liveness = Liveness::new(Duration::from_secs(30));
+        let mut waits = |second, down: &[u64]| {
+            let nodes = image.nodes.iter().map(|(node, record)| (*node, record.start));
+            liveness.observe(
+                nodes,
+                |node| !down.contains(&node.get()),
+                Duration::from_secs(second),
+            );
+            waits_for_dns(&image, &to(1, [4, 2, 3]), &liveness)
+        };
+        assert!(!waits(0, &[1]));
+        assert!(waits(29, &[]));
+        assert!(!waits(30, &[]));
     }
 
     #[test]

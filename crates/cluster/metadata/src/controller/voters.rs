@@ -131,7 +131,8 @@ fn next(
     {
         // Remove lost voters in the same change. They cannot vote, and dropping them keeps the
         // quorum smaller.
-        let lost = leaving.iter().filter(|member| is_lost(member)).map(|member| member.replica);
+        let is_replaced = |it: &Member| it.replica != own && image.successor(it.node).is_some();
+        let lost = leaving.iter().filter(|it| is_lost(it) || is_replaced(it)).map(|it| it.replica);
         let lost: BTreeSet<ReplicaId> = lost.collect();
         let mut voters: BTreeSet<ReplicaId> = voters.difference(&lost).copied().collect();
         voters.insert(joins);

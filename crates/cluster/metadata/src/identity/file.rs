@@ -46,6 +46,9 @@ pub(super) struct VersionFile {
     /// The target cluster, while `quipu recover` is rewriting the directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) recovering: Option<ClusterId>,
+    /// The peer address of a node without a configured id.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) address: Option<String>,
 }
 
 /// The fields common to all formats.
@@ -73,18 +76,23 @@ impl VersionFile {
             replica: None,
             rebuild: None,
             recovering: None,
+            address: None,
         }
     }
 
     /// Records another start, after checking that the directory belongs to this node.
     pub(super) fn started(
-        self,
+        mut self,
         dir: &Path,
-        node: NodeId,
+        node: Option<NodeId>,
         cluster: Option<ClusterId>,
         start: StartId,
     ) -> Result<Self, IdentityError> {
         let dir = dir.to_owned();
+        let node = node.unwrap_or(self.node);
+        if self.node == NodeId::UNASSIGNED && self.cluster == ClusterId::default() {
+            self.node = node;
+        }
         if self.node != node {
             return Err(IdentityError::OtherNode { dir, found: self.node, expected: node });
         }
@@ -100,7 +108,7 @@ impl VersionFile {
         }
     }
 
-    fn with_start(mut self, start: StartId) -> Self {
+    pub(super) fn with_start(mut self, start: StartId) -> Self {
         self.starts.push(start);
         Self { incarnation: self.incarnation.next(), ..self }
     }

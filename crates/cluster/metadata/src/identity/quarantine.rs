@@ -18,14 +18,18 @@ use std::io;
 use std::path::Path;
 
 use quipu_disk::{DirEntry, Disk, write_atomic};
-use quipu_types::{ByteCount, ReplicaId};
+use quipu_types::{ByteCount, ClusterId, DirectoryId, NodeId, ReplicaId};
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
-use super::{CONTENTS, Identity, IdentityError, JOURNAL, QUARANTINE, stays_on_disk};
+use super::file::VersionFile;
+use super::{CONTENTS, Identity, IdentityError, JOURNAL, QUARANTINE, VERSION_FILE, stays_on_disk};
 use crate::metrics;
 
 /// The file that records why a quarantine folder was created.
 const REASON_FILE: &str = "REASON";
+/// The quarantine folder for the data of a removed node that has joined again.
+const REMOVED_FOLDER: &str = "removed";
 
 /// The stage of a rebuild. Persisted; never reuse a name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -100,6 +104,37 @@ impl Identity {
         Ok(())
     }
 
+    /// Gives the directory of a removed node a new identity without a node id. The data is moved to
+    /// quarantine as in steps 3 and 4, where it replaces that of an earlier removal. Blocks.
+    pub(crate) fn renew(&self, removed_by: ClusterId) -> Result<(), IdentityError> {
+        let mut rebuild = self.rebuild();
+        if self.is_member() {
+            let disk = &*self.inner.disk;
+            // After `quipu recover`, the data may have events that the new cluster lacks, so no later
+            // removal may replace it.
+            let folder = match self.cluster() {
+                own if own == removed_by => REMOVED_FOLDER.to_owned(),
+                own => format!("{REMOVED_FOLDER}-{own}"),
+            };
+            for mounted in CONTENTS.into_iter().chain([""]) {
+                let parent = self.dir().join(mounted).join(QUARANTINE);
+                let earlier = parent.join(&folder);
+                if disk.exists(&earlier) {
+                    let deleted = disk.remove_dir_all(&earlier);
+                    deleted.and_then(|()| disk.sync_dir(&parent)).map_err(|it| io(&earlier, it))?;
+                }
+            }
+            let previous = self.file().encode();
+            self.keep(&folder, VERSION_FILE, &previous)?;
+            rebuild = Some(Rebuild::Moving { folder });
+        }
+        self.change(|file| {
+            let directory = DirectoryId::new(Uuid::new_v4());
+            *file = VersionFile::new(NodeId::UNASSIGNED, directory, file.starts.current());
+            file.rebuild = rebuild;
+        })
+    }
+
     /// Moves any remaining old data into its quarantine folder and returns the folder's name. Does
     /// nothing unless a rebuild is in the `Moving` stage. Blocks.
     ///
@@ -161,7 +196,9 @@ impl Identity {
     pub fn end_rebuild(&self) -> Result<(), IdentityError> {
         quipu_failpoint::hit("metadata.rebuild.end.before");
         self.change(|file| file.rebuild = None)?;
-        metrics::node_quarantined();
+        if self.is_rebuilt() {
+            metrics::node_quarantined();
+        }
         quipu_failpoint::hit("metadata.rebuild.end.after");
         Ok(())
     }
@@ -221,7 +258,6 @@ mod tests {
     use std::sync::Arc;
 
     use quipu_disk::{Faults, FaultyDisk, OpenMode};
-    use quipu_types::{ClusterId, NodeId};
 
     use super::*;
 
@@ -298,6 +334,33 @@ mod tests {
         roots.retain(|root| get(disk, &root.join(name).join("deep/file")) == expected);
         assert_eq!(roots.len(), 1, "{context}: {name} is in {roots:?}");
         roots.remove(0)
+    }
+
+    #[test]
+    fn a_renewed_directory_keeps_only_its_latest_data_aside_despite_a_power_cut() {
+        let rejoin = |disk: &FaultyDisk| {
+            let identity =
+                Identity::open(Arc::new(disk.clone()), Path::new(DIR), None, None).ok()?;
+            if identity.is_member() {
+                identity.renew(identity.cluster()).ok()?;
+            }
+            identity.move_aside().ok()?;
+            new_journal(disk).ok()?;
+            identity.end_rebuild().ok().map(|()| identity)
+        };
+        let aside = Path::new(DIR).join("quarantine/removed");
+        for seed in 0..240 {
+            let disk = member(seed);
+            let old = open(&disk).unwrap().directory();
+            put(&disk, "quarantine/removed/journal/earlier", "of an earlier removal");
+            disk.set_faults(Faults { power_cut_at: Some(1 + seed % 80), ..Faults::default() });
+            drop(rejoin(&disk));
+            let disk = disk.power_cut();
+            let identity = rejoin(&disk).unwrap();
+            assert!(identity.node() == NodeId::UNASSIGNED && identity.directory() != old);
+            assert!(MOVED.iter().all(|name| place(&disk, name, "renewed") == aside), "seed {seed}");
+            assert!(!disk.exists(&aside.join("journal/earlier")), "seed {seed}");
+        }
     }
 
     /// After a power cut at any point, no data is lost, no old data remains in the directories that

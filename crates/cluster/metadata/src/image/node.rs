@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quipu_types::{DirectoryId, Incarnation, LevelRange, ReplicaId, StartId};
+use quipu_types::{DirectoryId, Incarnation, LevelRange, NodeId, ReplicaId, StartId};
 use serde::{Deserialize, Serialize};
 
 /// The `host:port` that a node advertises to Kafka clients, by the name of the listener.
@@ -36,6 +36,18 @@ pub struct NodeRecord {
     pub rebuilt: Option<Rebuilt>,
 }
 
+impl NodeRecord {
+    /// Whether the node's current process is drained or leaving, so that no drain may count on it.
+    #[must_use]
+    pub fn may_stop(&self) -> bool {
+        match self.state {
+            NodeState::Active => false,
+            NodeState::Drained { start, .. } => start.is_none_or(|start| start == self.start),
+            NodeState::Decommissioning => true,
+        }
+    }
+}
+
 /// Records that a node was rebuilt with replica ids that were never used before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rebuilt {
@@ -62,6 +74,9 @@ pub enum NodeState {
         /// drained until `until_ms`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         start: Option<StartId>,
+        /// Whether the node may stop even if shards need it. Requires format level 6.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_forced: bool,
     },
     /// The node's replicas are moved to other nodes, and then it is removed.
     Decommissioning,
@@ -71,7 +86,7 @@ impl NodeState {
     /// A drain that lasts until `until_ms`, even across restarts.
     #[must_use]
     pub const fn drained_until(until_ms: u64) -> Self {
-        Self::Drained { until_ms, start: None }
+        Self::Drained { until_ms, start: None, is_forced: false }
     }
 
     /// Whether a node in this state may lead shards.
@@ -88,6 +103,26 @@ impl NodeState {
 }
 
 impl super::Image {
+    /// The node to which a data directory belongs or belonged.
+    pub(crate) fn owner_of(&self, directory: DirectoryId) -> Option<NodeId> {
+        let registered = self.nodes.iter().map(|(node, record)| (node, &record.directory));
+        let mut known = registered.chain(&self.founders).chain(&self.removed);
+        known.find(|(_, of)| **of == directory).map(|(node, _)| *node)
+    }
+
+    /// The nodes with this peer address that are not being decommissioned.
+    pub(crate) fn hosts_at(&self, address: &str) -> impl Iterator<Item = NodeId> {
+        let there = self.hosts().filter(move |it| it.1.address_peer.eq_ignore_ascii_case(address));
+        there.map(|(node, _)| node)
+    }
+
+    /// The node that has taken over the peer address of a node that is being decommissioned.
+    #[must_use]
+    pub fn successor(&self, node: NodeId) -> Option<NodeId> {
+        let record = self.nodes.get(&node).filter(|record| !record.state.may_host())?;
+        self.hosts_at(&record.address_peer).next().filter(|_| !record.address_peer.is_empty())
+    }
+
     /// The number of founding nodes that have never registered.
     #[must_use]
     pub fn pending_founders(&self) -> usize {

@@ -40,6 +40,7 @@ fn topic(name: &str, own: Option<&[(&str, &str)]>) -> TopicRecord {
         partitions_first: 1,
         replication: 3,
         own: own.map(|_| settings.iter().map(Setting::key).collect()),
+        lacks_nodes: false,
         was_compacted: false,
         moves: BTreeMap::new(),
         arrived: BTreeMap::new(),

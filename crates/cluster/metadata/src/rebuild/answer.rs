@@ -17,8 +17,6 @@ use crate::handle::Metadata;
 
 /// Timeout for handling one request. The requesting node waits slightly longer.
 pub(super) const HANDLER_TIMEOUT: Duration = Duration::from_secs(8);
-/// How long the leader of a shard may take to confirm its quorum.
-const CONFIRM_WAIT: Duration = Duration::from_secs(3);
 
 /// Registers the handler for rebuild requests.
 pub(crate) fn answer(consensus: &Arc<Consensus>, metadata: &Metadata, clock: &Clock) {
@@ -65,8 +63,12 @@ impl RebuildHandler {
         let image = self.metadata.image();
         let held: BTreeSet<ShardId> = image.shards_on(self.from).map(|(shard, _)| shard).collect();
         if !quipu_failpoint::is_planted("plant.rebuild.without-majority") {
+            let stopping = || not_now("this node is stopping".to_owned());
+            let consensus = self.consensus.upgrade().ok_or_else(stopping)?;
             for shard in &held {
-                self.confirm(*shard, deadline).await?;
+                calls::confirm_majority(&consensus, &self.clock, *shard, self.from, deadline)
+                    .await
+                    .map_err(not_now)?;
             }
         }
         if !self.rebuild_request.is_in_earnest {
@@ -94,25 +96,6 @@ impl RebuildHandler {
                 Err(RebuildResponse::Refused { why: error.to_string(), is_final })
             }
         }
-    }
-
-    /// Requests that the leader of a shard confirm its quorum with its followers. The node to be
-    /// rebuilt takes no part in Raft, so it cannot be a member of the quorum that responds.
-    async fn confirm(&self, shard: ShardId, deadline: Deadline) -> Result<(), RebuildResponse> {
-        let from = self.from;
-        let none = |why: &str| {
-            not_now(format!(
-                "no majority of shard {shard} is available without node {from} ({why}): start the \
-                 other nodes that host it"
-            ))
-        };
-        let consensus = self.consensus.upgrade().ok_or_else(|| none("this node is stopping"))?;
-        let leader = consensus.leader_hint(shard).map(|hint| hint.node);
-        let leader = leader.filter(|leader| *leader != from).ok_or_else(|| none("no leader"))?;
-        let wait = deadline.earlier(Deadline::after(&self.clock, CONFIRM_WAIT));
-        let payload = calls::encode_shard(shard);
-        let confirmed = consensus.call(leader, calls::CONFIRM_LEADER, payload, wait).await;
-        confirmed.map(drop).map_err(|error| none(&error.to_string()))
     }
 }
 

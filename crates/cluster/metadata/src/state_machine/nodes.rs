@@ -1,12 +1,13 @@
 //! Draining, decommissioning and removing nodes.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quipu_types::{NodeId, ShardId};
+use quipu_types::{NodeId, ShardId, StartId};
 
 use super::{State, moves};
 use crate::command::Outcome;
-use crate::image::{Image, KafkaAddresses, NodeState, ReplicaMove, TopicRecord};
+use crate::image::{Image, KafkaAddresses, NodeRecord, NodeState, ReplicaMove, TopicRecord};
 use crate::refusal::Refusal;
 
 /// Sets a node's state. Decommissioning is rejected while topics need the node for their
@@ -30,7 +31,9 @@ pub(super) fn set_state(
         // The replication factor of an internal topic follows the cluster.
         for topic in internal {
             let replication = u8::try_from(left.len()).expect("it is below the topic's factor");
-            state.image.insert_topic(Arc::new(topic.with_replication(replication)));
+            state
+                .image
+                .insert_topic(Arc::new(topic.with_replication(replication, state.image.level)));
         }
         debug_assert!(
             wider_than(&state.image, left.len()).is_empty(),
@@ -48,6 +51,24 @@ pub(super) fn set_state(
     Ok(Outcome::NodeStateSet)
 }
 
+/// Drains a node. Of two drains that count on each other's node, the second is rejected.
+pub(super) fn drain(
+    state: &mut State,
+    node: NodeId,
+    drained: NodeState,
+    counted: &[(NodeId, StartId)],
+) -> Result<Outcome, Refusal> {
+    super::levels::require(&state.image, quipu_types::FormatLevel::V0_1)?;
+    let nodes = &state.image.nodes;
+    let stays = |(other, start): &(NodeId, StartId)| {
+        nodes.get(other).is_some_and(|it| it.start == *start && !it.may_stop())
+    };
+    if !counted.iter().all(stays) || nodes.get(&node).is_some_and(|it| !it.state.may_host()) {
+        return Err(Refusal::DrainOutdated { node });
+    }
+    set_state(state, node, drained)
+}
+
 /// Decommissions a node. Lowers the replication factor of topics that would have more replicas than
 /// there are remaining nodes.
 pub(super) fn shrink(state: &mut State, node: NodeId) -> Result<Outcome, Refusal> {
@@ -56,10 +77,38 @@ pub(super) fn shrink(state: &mut State, node: NodeId) -> Result<Outcome, Refusal
     // If no node would remain, `set_state` rejects the command below.
     if let Some(replication) = u8::try_from(left).ok().filter(|left| *left > 0) {
         for topic in wider_than(&state.image, left) {
-            state.image.insert_topic(Arc::new(topic.with_replication(replication)));
+            state
+                .image
+                .insert_topic(Arc::new(topic.with_replication(replication, state.image.level)));
         }
     }
     set_state(state, node, NodeState::Decommissioning)
+}
+
+/// Decommissions the nodes in `remove` and activates those in `keep`: all of them or none.
+pub(super) fn scale(
+    state: &mut State,
+    remove: &BTreeSet<NodeId>,
+    keep: &BTreeSet<NodeId>,
+    lower_replication: bool,
+) -> Result<Outcome, Refusal> {
+    let mut next = state.clone();
+    for node in keep {
+        set_state(&mut next, *node, NodeState::Active)?;
+    }
+    // Mark all of them first, so that the steps below count none of them as a remaining node.
+    for (_, record) in next.image.nodes.iter_mut().filter(|(node, _)| remove.contains(node)) {
+        record.state = NodeState::Decommissioning;
+    }
+    for node in remove.iter().filter(|node| !state.image.removed.contains_key(node)) {
+        if lower_replication {
+            shrink(&mut next, *node)?;
+        } else {
+            set_state(&mut next, *node, NodeState::Decommissioning)?;
+        }
+    }
+    *state = next;
+    Ok(Outcome::NodeStateSet)
 }
 
 /// Decommissions a node that is no longer trusted. Unlike a decommissioning, this cannot be undone.
@@ -102,15 +151,24 @@ pub(super) fn advertise_kafka(
     Ok(Outcome::Registered)
 }
 
-pub(super) fn check_known(image: &Image, node: NodeId) -> Result<(), Refusal> {
-    if image.nodes.contains_key(&node) {
-        return Ok(());
+impl Image {
+    /// The record of a node.
+    ///
+    /// # Errors
+    /// If the node is unknown or was removed.
+    pub fn member(&self, node: NodeId) -> Result<&NodeRecord, Refusal> {
+        self.nodes.get(&node).ok_or_else(|| {
+            if self.removed.contains_key(&node) {
+                Refusal::NodeRemoved { node }
+            } else {
+                Refusal::UnknownNode { node }
+            }
+        })
     }
-    Err(if image.removed.contains_key(&node) {
-        Refusal::NodeRemoved { node }
-    } else {
-        Refusal::UnknownNode { node }
-    })
+}
+
+pub(super) fn check_known(image: &Image, node: NodeId) -> Result<(), Refusal> {
+    image.member(node).map(drop)
 }
 
 /// The nodes other than `node` that may host replicas.

@@ -77,6 +77,11 @@ pub(super) fn replicate(
     topic.config = TopicConfig::for_replication(replication);
     let own = known.own_keys();
     own.iter().for_each(|key| topic.config.set(&known.config.get(*key)));
+    if known.lacks_nodes && replication > known.replication {
+        // A `min-insync` that suited the small cluster must not keep the topic unreplicated.
+        topic = known.with_replication(replication, state.image.level);
+    }
+    topic.lacks_nodes = false;
     topic.config.check(replication)?;
     let image = &state.image;
     let is_right =

@@ -12,12 +12,14 @@ mod approval;
 mod compaction;
 mod creation;
 mod elastic;
+mod joining;
 mod levels;
 mod moving;
 mod names;
 mod partitions;
 mod queues;
 mod rebuild;
+mod scaling;
 mod stores;
 mod validation;
 
@@ -171,10 +173,10 @@ fn what_is_refused_says_why_and_changes_nothing() {
         ("too many producer ids", &three, Command::AllocateProducerIds { count: 1_000_001 }, "a block of 1000001 producer ids is out of bounds: use 1 to 1000000".into()),
         ("all producer ids", &three, Command::AllocateProducerIds { count: u64::MAX }, "a block of 18446744073709551615 producer ids is out of bounds: use 1 to 1000000".into()),
         ("another cluster", &three, Command::FormCluster { cluster: cluster(8), founders: vec![], shards_per_node: 1, level: FormatLevel::FIRST }, "this cluster is 09090909-0909-0909-0909-090909090909, not 08080808-0808-0808-0808-080808080808".into()),
-        ("wiped disk", &three, other(2, |new| new.directory = DirectoryId::default()), format!("node 2 is known with data directory 02020202-0202-0202-0202-020202020202, this one is {zeros}: it was wiped or swapped. Start the node on its own directory; if that is permanently lost, move this directory away (it is marked as node 2's, even if it was empty), set a node.id that is new to the cluster, list that id instead of 2 in cluster.bootstrap together with the other nodes, start the node, then use `quipu node replace 2`")),
-        ("wiped disk of a founder that never registered", &forming, other(3, |new| new.directory = DirectoryId::default()), format!("node 3 is known with data directory 03030303-0303-0303-0303-030303030303, this one is {zeros}: it was wiped or swapped. Start the node on its own directory; if that is permanently lost, move this directory away (it is marked as node 3's, even if it was empty), set a node.id that is new to the cluster, list that id instead of 3 in cluster.bootstrap together with the other nodes, start the node, then use `quipu node replace 3`")),
-        ("swapped disks", &three, other(2, |new| new.directory = directory(1)), "node 2 is known with data directory 02020202-0202-0202-0202-020202020202, this one is 01010101-0101-0101-0101-010101010101: it was wiped or swapped. Start the node on its own directory; if that is permanently lost, move this directory away (it is marked as node 2's, even if it was empty), set a node.id that is new to the cluster, list that id instead of 2 in cluster.bootstrap together with the other nodes, start the node, then use `quipu node replace 2`".into()),
-        ("old copy", &three, other(2, |new| new.starts = starts(&[9])), "node 2 has a data directory, now at start 3, that has no record of the node's start 3: it is an old copy. Start the node on the directory it used last; if that is permanently lost, move this directory away (it is marked as node 2's, even if it was empty), set a node.id that is new to the cluster, list that id instead of 2 in cluster.bootstrap together with the other nodes, start the node, then use `quipu node replace 2`".into()),
+        ("wiped disk", &three, other(2, |new| new.directory = DirectoryId::default()), format!("node 2 is known with data directory 02020202-0202-0202-0202-020202020202, this one is {zeros}: it was wiped or swapped. Start the node on its own directory; if that is permanently lost, move this directory away (it is marked as node 2's, even if it was empty), set a node.id that is new to the cluster, list that id instead of 2 in cluster.bootstrap together with the other nodes, start the node, then use `quipu node replace 2`. A node without node.id needs only an empty directory")),
+        ("wiped disk of a founder that never registered", &forming, other(3, |new| new.directory = DirectoryId::default()), format!("node 3 is known with data directory 03030303-0303-0303-0303-030303030303, this one is {zeros}: it was wiped or swapped. Start the node on its own directory; if that is permanently lost, move this directory away (it is marked as node 3's, even if it was empty), set a node.id that is new to the cluster, list that id instead of 3 in cluster.bootstrap together with the other nodes, start the node, then use `quipu node replace 3`. A node without node.id needs only an empty directory")),
+        ("swapped disks", &three, other(2, |new| new.directory = directory(1)), "node 2 is known with data directory 02020202-0202-0202-0202-020202020202, this one is 01010101-0101-0101-0101-010101010101: it was wiped or swapped. Start the node on its own directory; if that is permanently lost, move this directory away (it is marked as node 2's, even if it was empty), set a node.id that is new to the cluster, list that id instead of 2 in cluster.bootstrap together with the other nodes, start the node, then use `quipu node replace 2`. A node without node.id needs only an empty directory".into()),
+        ("old copy", &three, other(2, |new| new.starts = starts(&[9])), "node 2 has a data directory, now at start 3, that has no record of the node's start 3: it is an old copy. Start the node on the directory it used last; if that is permanently lost, move this directory away (it is marked as node 2's, even if it was empty), set a node.id that is new to the cluster, list that id instead of 2 in cluster.bootstrap together with the other nodes, start the node, then use `quipu node replace 2`. A node without node.id needs only an empty directory".into()),
         ("directory under another id", &three, other(4, |new| new.directory = directory(1)), "data directory 01010101-0101-0101-0101-010101010101 belongs to node 1, not to node 4: give the node its own id, or an empty directory".into()),
         ("directory of a founder under another id", &forming, other(4, |new| new.directory = directory(2)), "data directory 02020202-0202-0202-0202-020202020202 belongs to node 2, not to node 4: give the node its own id, or an empty directory".into()),
     ];

@@ -56,11 +56,13 @@ impl Site {
             bootstrap,
             shards_per_node: 2,
             rebalance_after: Duration::ZERO,
+            dns_cache_time: Duration::ZERO,
             form_after: Duration::ZERO,
             address_client: format!("client-{node}:9192"),
             address_peer: self.addresses[node - 1].clone(),
             rack: String::new(),
             version: "test".to_owned(),
+            ..Settings::default()
         }
     }
 

@@ -161,7 +161,9 @@ fn is_within_limits(command: &Command) -> bool {
         | Command::SetPolicy(_)
         | Command::DeletePolicy { .. }
         | Command::SetNodeState { .. }
+        | Command::DrainNode { .. }
         | Command::Shrink { .. }
+        | Command::Scale { .. }
         | Command::RemoveNode { .. }
         | Command::RemoveShard { .. }
         | Command::RebuildNode(_)
@@ -169,6 +171,7 @@ fn is_within_limits(command: &Command) -> bool {
         | Command::ChangeSchemas(_)
         | Command::ChangeNames(_)
         | Command::ExpelNode { .. }
+        | Command::JoinNode { .. }
         | Command::AdvertiseKafka { .. }
         | Command::Announce { .. }
         | Command::RecordAuditHead(_)

@@ -47,7 +47,7 @@ impl Mover {
             loop {
                 let pause = Duration::from_millis(self.rng.below(self.pause_ms));
                 tokio::time::sleep(pause).await;
-                self.move_some().await;
+                Box::pin(self.move_some()).await;
             }
         })
         .await;

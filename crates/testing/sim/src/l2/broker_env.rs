@@ -230,6 +230,7 @@ impl BrokerSimEnv {
                 replication: class,
                 config,
                 own: None,
+                lacks_nodes: false,
                 was_compacted: false,
                 moves: BTreeMap::new(),
                 arrived: BTreeMap::new(),

@@ -1,0 +1,72 @@
+use quipu_types::DirectoryId;
+
+use super::*;
+
+/// An empty node. The first three pods are listed.
+fn empty(pod: u8) -> Introduction {
+    Introduction {
+        directory: DirectoryId::from_bytes([pod; 16]),
+        address: format!("pod-{pod}:1"),
+        bootstrap: (1..=3).map(|it| (NodeId::new(it), format!("pod-{it}:1"))).collect(),
+        ..Introduction::default()
+    }
+}
+
+fn member(pod: u8, cluster: u8) -> Introduction {
+    let cluster = Some(ClusterId::from_bytes([cluster; 16]));
+    Introduction { cluster, has_majority: true, ..empty(pod) }
+}
+
+fn founders() -> Vec<Founder> {
+    let founder =
+        |pod: u8| Founder { node: NodeId::new(pod.into()), directory: empty(pod).directory };
+    (1..=3).map(founder).collect()
+}
+
+fn responses(all: impl IntoIterator<Item = Introduction>) -> Responses {
+    all.into_iter().map(|it| (it.address.clone(), Ok(it))).collect()
+}
+
+#[test]
+fn a_cluster_is_formed_only_by_the_first_node_and_only_if_no_other_can_exist() {
+    let agreed = responses([1, 2, 3, 4].map(empty));
+    assert_eq!(decide(&empty(1), &agreed), Ok(Step::Form(founders())));
+    for own in [empty(2), empty(4), Introduction { bootstrap: Vec::new(), ..empty(1) }] {
+        assert!(decide(&own, &agreed).is_err(), "{own:?}");
+    }
+    for (pod, response, reason) in [
+        (4, Err("timed out".to_owned()), "missing: pod-4:1 (timed out)"),
+        (4, Ok(Introduction { has_majority: false, ..member(4, 9) }), "waiting for a majority"),
+        (3, Ok(Introduction { has_seen_cluster: true, ..empty(3) }), "an existing cluster"),
+        (3, Ok(empty(2)), "no node advertises pod-3:1"),
+        (3, Ok(Introduction { bootstrap: Vec::new(), ..empty(3) }), "another cluster.bootstrap"),
+        (3, Ok(Introduction { directory: empty(2).directory, ..empty(3) }), "has a copy"),
+    ] {
+        let mut changed = agreed.clone();
+        changed.insert(empty(pod).address, response);
+        let why = decide(&empty(1), &changed).unwrap_err();
+        assert!(why.contains(reason), "{why}");
+    }
+}
+
+#[test]
+fn only_the_directory_of_a_founder_gets_the_id_of_its_position() {
+    let first = Introduction { founders: founders(), ..member(1, 9) };
+    let formed = responses([first.clone()]);
+    assert_eq!(decide(&empty(2), &formed), Ok(Step::Adopt(NodeId::new(2), &first)));
+    let copy = Introduction { directory: empty(2).directory, ..empty(4) };
+    assert!(decide(&copy, &formed).unwrap_err().contains("belongs to pod-2:1"));
+    let wiped = Introduction { directory: empty(7).directory, ..empty(2) };
+    assert_eq!(decide(&wiped, &formed), Ok(Step::Join(vec![("pod-1:1", &first)])));
+}
+
+#[test]
+fn a_node_does_not_guess_which_cluster_is_its_own() {
+    let why = decide(&empty(3), &responses([member(1, 8), member(2, 9)])).unwrap_err();
+    assert!(why.contains("different clusters"), "{why}");
+    let settings = Settings { join: vec!["ours:1".to_owned()], ..Settings::default() };
+    for (name, is_related) in [("ours:1", true), ("theirs:1", false)] {
+        let other = Introduction { join: vec![name.to_owned()], ..member(1, 9) };
+        assert_eq!(check_related(&settings, other).is_ok(), is_related);
+    }
+}

@@ -1,0 +1,193 @@
+//! The requests of a node that knows only addresses, and how the other nodes respond. Nodes of
+//! different releases exchange these messages, and a release may add fields.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quipu_consensus::{CALL_BY_ADDRESS, Consensus};
+use quipu_runtime::{Clock, Deadline};
+use quipu_types::{ClusterId, DirectoryId, FormatLevel, NodeId, ShardId};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::settings::Settings;
+use crate::calls;
+use crate::command::{Command, NodeRegistration, Outcome};
+use crate::handle::Metadata;
+use crate::identity::{Founder, Identity};
+use crate::state_machine::levels;
+
+/// Timeout for handling [`Request::Join`].
+pub(super) const JOIN_WAIT: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Request {
+    /// Requests an [`Introduction`], for the node with this data directory.
+    Introduce(DirectoryId),
+    /// Requests a node id.
+    Join(NodeRegistration),
+}
+
+impl Request {
+    pub(super) async fn send<T: DeserializeOwned>(
+        &self,
+        consensus: &Consensus,
+        address: &str,
+        deadline: Deadline,
+    ) -> Result<T, String> {
+        let response = consensus.call_address(address, encode(self), deadline).await?;
+        serde_json::from_slice(&response).map_err(|error| format!("unexpected response: {error}"))
+    }
+}
+
+/// What a node reports about itself and its cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Introduction {
+    /// `None` unless the node is a member.
+    pub(super) cluster: Option<ClusterId>,
+    pub(super) directory: DirectoryId,
+    /// The advertised peer address.
+    pub(super) address: String,
+    pub(super) bootstrap: Vec<(NodeId, String)>,
+    pub(super) join: Vec<String>,
+    pub(super) founders: Vec<Founder>,
+    /// The members with their peer addresses. A later entry overrides an earlier one.
+    pub(super) members: Vec<(NodeId, String)>,
+    /// Whether the node has had contact with a member since it started.
+    pub(super) has_seen_cluster: bool,
+    /// Whether the node reaches a majority of the metadata group.
+    pub(super) has_majority: bool,
+    /// The id under which the caller's directory was removed from the cluster.
+    pub(super) removed: Option<NodeId>,
+    /// Whether the caller was removed because it is not trusted.
+    pub(super) is_expelled: bool,
+}
+
+impl Introduction {
+    /// What a node knows without the metadata.
+    pub(super) fn of(identity: &Identity, settings: &Settings) -> Self {
+        let cluster = identity.is_member().then(|| identity.cluster());
+        let address = settings.address_peer.clone();
+        Self {
+            cluster,
+            directory: identity.directory(),
+            members: Vec::from_iter(cluster.map(|_| (identity.node(), address.clone()))),
+            address,
+            bootstrap: settings.bootstrap.clone(),
+            join: settings.join.clone(),
+            founders: identity.founders(),
+            ..Self::default()
+        }
+    }
+}
+
+pub(super) fn encode(body: &impl Serialize) -> Bytes {
+    Bytes::from(serde_json::to_vec(body).expect("strings, numbers and lists serialize to JSON"))
+}
+
+/// Registers the handler of a node that has opened its metadata.
+pub(super) fn answer(
+    consensus: &Arc<Consensus>,
+    identity: &Identity,
+    metadata: &Metadata,
+    clock: &Clock,
+    settings: &Settings,
+) {
+    // Use weak references, because `Consensus` owns the handler.
+    let weak = (Arc::downgrade(consensus), metadata.downgrade());
+    let owned = (identity.clone(), clock.clone(), settings.clone());
+    let handler = move |_: NodeId, payload: Bytes| {
+        let running = weak.0.upgrade().zip(weak.1.upgrade());
+        let (identity, clock, settings) = owned.clone();
+        async move {
+            let (consensus, metadata) = running.ok_or("the node is shutting down")?;
+            let handler = Handler { consensus, metadata, clock, settings };
+            match serde_json::from_slice(&payload).map_err(|error| error.to_string())? {
+                Request::Introduce(caller) => Ok(encode(&handler.introduce(&identity, caller))),
+                Request::Join(new) => handler.join(new).await.map(|node| encode(&node)),
+            }
+        }
+    };
+    consensus.on_call(CALL_BY_ADDRESS, Arc::new(handler));
+}
+
+struct Handler {
+    consensus: Arc<Consensus>,
+    metadata: Metadata,
+    clock: Clock,
+    settings: Settings,
+}
+
+impl Handler {
+    fn introduce(&self, identity: &Identity, caller: DirectoryId) -> Introduction {
+        let (own, image) = (Introduction::of(identity, &self.settings), self.metadata.image());
+        let present = image.nodes.iter().filter(|(node, _)| image.successor(**node).is_none());
+        let members = present.map(|(node, record)| (*node, record.address_peer.clone()));
+        let group = self.consensus.group(ShardId::METADATA).filter(|_| image.is_formed());
+        let removed = image.owner_of(caller).filter(|node| image.is_shut_out(*node));
+        Introduction {
+            members: members.chain(own.members).collect(),
+            has_majority: group.is_some_and(|group| self.consensus.has_majority(&group)),
+            removed,
+            is_expelled: removed.is_some_and(|node| image.expelled.contains(&node)),
+            ..own
+        }
+    }
+
+    /// Checks that a node has the address that it advertises. A machine with a copy of a member's
+    /// settings would otherwise replace that member during an ordinary restart.
+    async fn check_address(&self, new: &NodeRegistration, until: Deadline) -> Result<(), String> {
+        let (address, request) = (&new.address_peer, Request::Introduce(new.directory));
+        let why = match request.send(&self.consensus, address, until).await {
+            Ok(Introduction { directory, .. }) if directory == new.directory => return Ok(()),
+            Ok(_) => "another node responds".to_owned(),
+            Err(why) => why,
+        };
+        Err(format!(
+            "{address} does not lead to this node ({why}): wait until DNS has its new address, or \
+             correct listeners.peer-advertise"
+        ))
+    }
+
+    async fn join(&self, registration: NodeRegistration) -> Result<NodeId, String> {
+        let (image, deadline) = (self.metadata.image(), Deadline::after(&self.clock, JOIN_WAIT));
+        // A node of an earlier release stops at a command that it cannot decode.
+        levels::require(&image, FormatLevel::V0_1).map_err(|refusal| refusal.to_string())?;
+        let mut replaces = BTreeSet::new();
+        if image.owner_of(registration.directory).is_none() {
+            let address = &registration.address_peer;
+            // Only the bootstrap list has the address of a founder that has never registered.
+            let listed = self.settings.listed_at(address);
+            replaces.extend(listed.filter(|node| !image.nodes.contains_key(node)));
+            replaces.extend(image.hosts_at(address));
+        }
+        for old in replaces.iter().copied() {
+            if self.consensus.is_up(old) {
+                return Err(format!(
+                    "node {old} has the same peer address and still responds: stop it, or correct \
+                     listeners.peer-advertise"
+                ));
+            }
+            self.check_address(&registration, deadline).await?;
+            for (shard, _) in image.shards_on(old).filter(|(shard, _)| !image.is_idle(*shard)) {
+                let confirmed =
+                    calls::confirm_majority(&self.consensus, &self.clock, shard, old, deadline);
+                confirmed.await.map_err(|why| {
+                    format!(
+                        "node {old} had this address and cannot be replaced yet: {why}, or restore \
+                         the data directory of node {old}; if the data is permanently lost, delete \
+                         the shard's topics or use `quipu recover`"
+                    )
+                })?;
+            }
+        }
+        match self.metadata.propose(Command::JoinNode { registration, replaces }, deadline).await {
+            Ok(Outcome::Joined(node)) => Ok(node),
+            Ok(_) => Err("the metadata group responded to a different request".to_owned()),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+}

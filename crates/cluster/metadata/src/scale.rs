@@ -1,0 +1,236 @@
+//! Compares the members of the cluster with the peer addresses that it should have. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use quipu_types::{FormatLevel, NodeId, OperationError, ShardId};
+
+use crate::command::Command;
+use crate::controller::voters_wanted;
+use crate::image::{Image, REPLICATION_DEFAULT, TopicRecord};
+use crate::refusal::Refusal;
+use crate::{balance, state_machine};
+
+/// The nodes that a cluster should have.
+#[derive(Clone, Debug, Default)]
+pub struct Target {
+    /// Their peer addresses, in lower case.
+    pub addresses: BTreeSet<String>,
+    /// Whether addresses without a member are ignored.
+    pub remove_only: bool,
+    /// Whether topics may lose replicas.
+    pub lower_replication: bool,
+}
+
+/// The difference between a cluster and a [`Target`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Plan {
+    /// The nodes to decommission, with their addresses.
+    pub remove: BTreeMap<NodeId, String>,
+    /// The nodes whose decommissioning is to be cancelled, with their addresses.
+    pub keep: BTreeMap<NodeId, String>,
+    /// The addresses at which a node has yet to join.
+    pub missing: Vec<String>,
+    /// The work that is not complete, one sentence each.
+    pub pending: Vec<String>,
+    /// Whether the load is uneven, and all nodes are available for a rebalance.
+    pub needs_rebalance: bool,
+    /// The weaknesses that scaling does not remove, one sentence each.
+    pub warnings: Vec<String>,
+}
+
+/// Why a cluster cannot reach a [`Target`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
+pub enum ScaleError {
+    /// The list is misspelled, or belongs to another cluster.
+    #[error("no listed address is the peer address of a member: the members have {members}")]
+    #[op(InvalidPlacement, effect = None)]
+    NoMember {
+        /// The addresses of the first members.
+        members: String,
+    },
+    /// Topics have more replicas than there would be nodes.
+    #[error(
+        "{left} node(s) would remain, but these topics have more replicas: {topics}. Keep more \
+         nodes, or pass --lower-replication to accept {left} replica(s)"
+    )]
+    #[op(InvalidPlacement, effect = None, actual = left)]
+    TooFewNodes {
+        /// The number of remaining nodes.
+        left: usize,
+        /// The first of those topics.
+        topics: String,
+    },
+    /// The replicas have nowhere to move.
+    #[error("node(s) {nodes} must take over replicas, but do not respond: start them first")]
+    #[op(InvalidPlacement, effect = None)]
+    Down {
+        /// The remaining nodes that are down.
+        nodes: String,
+    },
+    /// The format level is too low.
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+}
+
+impl Target {
+    /// Compares the cluster with this target. `voters` are those of the metadata group.
+    ///
+    /// # Errors
+    /// If the target cannot be reached.
+    pub fn plan(
+        &self,
+        image: &Image,
+        voters: &[NodeId],
+        is_alive: impl Fn(NodeId) -> bool,
+    ) -> Result<Plan, ScaleError> {
+        let mut plan = Plan::default();
+        let mut staying = BTreeSet::new();
+        for address in &self.addresses {
+            let member = member_at(image, address, &is_alive);
+            staying.extend(member);
+            if member.is_none() && !self.remove_only {
+                plan.missing.push(address.clone());
+            }
+        }
+        if staying.is_empty() {
+            let members = named(image.nodes.values().map(|record| &record.address_peer));
+            return Err(ScaleError::NoMember { members });
+        }
+        for (node, record) in &image.nodes {
+            let (address, stays) = (&record.address_peer, staying.contains(node));
+            if stays != record.state.may_host() {
+                let changed = if stays { &mut plan.keep } else { &mut plan.remove };
+                changed.insert(*node, address.clone());
+            }
+            // A predecessor may need a successor that starts only after a removal has returned.
+            let is_listed = self.addresses.contains(&address.to_ascii_lowercase());
+            if !(stays || self.remove_only && is_listed) {
+                let shards = image.shards_on(*node).count();
+                plan.pending.push(format!("node {node} has yet to leave, with {shards} shard(s)"));
+            }
+        }
+        let down: Vec<NodeId> = staying.iter().copied().filter(|node| !is_alive(*node)).collect();
+        if !plan.remove.is_empty() {
+            self.check_fits(image, staying.len() + plan.missing.len(), &down)?;
+        }
+        if !(plan.remove.is_empty() && plan.keep.is_empty()) {
+            state_machine::levels::require(image, FormatLevel::V0_1)?;
+        }
+        plan.warnings.extend(down.iter().map(|node| format!("node {node} does not respond")));
+        if !self.remove_only {
+            let is_available = staying.iter().all(|it| image.nodes[it].state.may_lead());
+            plan.add_growth(image, voters, is_available && down.is_empty());
+        }
+        Ok(plan)
+    }
+
+    /// Checks that `left` nodes, of which some are `down`, can take over all replicas.
+    fn check_fits(&self, image: &Image, left: usize, down: &[NodeId]) -> Result<(), ScaleError> {
+        let wide = image.listed_topics().filter(|topic| usize::from(topic.replication) > left);
+        let topics = named(wide.map(|topic| &topic.name));
+        if !(topics.is_empty() || self.lower_replication) {
+            return Err(ScaleError::TooFewNodes { left, topics });
+        }
+        let used = image.shards.iter().filter(|(shard, _)| !image.is_idle(**shard));
+        let needed = used.map(|(_, it)| it.class.into()).fold(voters_wanted(left), usize::max);
+        if left - down.len() < needed.min(left) {
+            return Err(ScaleError::Down { nodes: named(down.iter()) });
+        }
+        Ok(())
+    }
+
+    /// The part of a plan that can start now. No node leaves until all new nodes have joined.
+    #[must_use]
+    pub fn command(&self, plan: &Plan) -> Option<Command> {
+        let remove: BTreeSet<NodeId> =
+            plan.remove.keys().copied().filter(|_| plan.missing.is_empty()).collect();
+        (remove.len() + plan.keep.len() > 0).then(|| Command::Scale {
+            remove,
+            keep: plan.keep.keys().copied().collect(),
+            lower_replication: self.lower_replication,
+        })
+    }
+}
+
+impl Plan {
+    /// Adds what the controller has yet to do for new nodes. Unless all nodes are available, only
+    /// the work that makes the cluster tolerate a failure counts.
+    fn add_growth(&mut self, image: &Image, voters: &[NodeId], is_available: bool) {
+        let mut wanted = voters_wanted(image.hosts().count());
+        let mut moves = 0;
+        if is_available {
+            let moving = image.shards.values().filter(|shard| shard.is_moving());
+            moves = moving.count() + image.planned.moves.len();
+            let all = |_| true;
+            self.needs_rebalance = (balance::is_uneven(image, all)
+                || balance::is_crowded(image, all))
+                && !balance::plan(image, all).is_empty();
+        } else {
+            wanted = wanted.min(REPLICATION_DEFAULT.into());
+        }
+        let is_narrow = |shard: &ShardId| {
+            image.shards.get(shard).is_some_and(|record| record.class < REPLICATION_DEFAULT)
+        };
+        let narrow = || image.topics.values().filter(|it| it.partitions.iter().any(is_narrow));
+        let copying = narrow().filter(|topic| topic.replication >= REPLICATION_DEFAULT).count();
+        let counts = [
+            (wanted.saturating_sub(voters.len()), "missing voter(s) of the metadata group"),
+            (growing_shards(image).len(), "shard(s) to replicate"),
+            (growing_topics(image).count() + copying, "topic(s) to replicate"),
+            (moves, "shard(s) to move"),
+        ];
+        let counts = counts.iter().filter(|(count, _)| *count > 0);
+        self.pending.extend(counts.map(|(count, what)| format!("{count} {what}")));
+        let chosen = image.listed_topics().filter(|it| it.replication < REPLICATION_DEFAULT);
+        let chosen = named(chosen.filter(|it| !it.lacks_nodes).map(|topic| &topic.name));
+        if has_three_nodes(image) && !chosen.is_empty() {
+            self.warnings.push(format!(
+                "these topics are set to fewer than 3 replicas, and may stop when one node fails: \
+                 {chosen}. Raise them with `quipu topic set-replication TOPIC 3`"
+            ));
+        }
+    }
+}
+
+/// The node that an address stands for. A node that is being decommissioned counts only if it is
+/// alive and has no successor, so that a lost node is never made a member again.
+fn member_at(image: &Image, address: &str, is_alive: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+    let nodes = image.nodes.iter().filter(|(node, record)| {
+        record.address_peer.eq_ignore_ascii_case(address) && !image.is_shut_out(**node)
+    });
+    let ranked = nodes.map(|(node, record)| (record.state.may_host(), is_alive(*node), *node));
+    ranked.max().and_then(|(may_host, is_alive, node)| (may_host || is_alive).then_some(node))
+}
+
+fn has_three_nodes(image: &Image) -> bool {
+    image.default_replication() == REPLICATION_DEFAULT
+}
+
+/// The shards of consumer groups that have yet to reach three replicas, although they could.
+pub(crate) fn growing_shards(image: &Image) -> BTreeSet<ShardId> {
+    let is_narrow = |shard: &ShardId| {
+        let record = image.shards.get(shard);
+        record.is_some_and(|it| {
+            it.class.min(it.class_before.unwrap_or(it.class)) < REPLICATION_DEFAULT
+        })
+    };
+    image.slices.iter().copied().filter(|it| is_narrow(it) && has_three_nodes(image)).collect()
+}
+
+/// The topics whose replication factor the controller has yet to raise to three.
+pub(crate) fn growing_topics(image: &Image) -> impl Iterator<Item = &Arc<TopicRecord>> {
+    let topics = has_three_nodes(image).then(|| image.topics.values()).into_iter().flatten();
+    topics.filter(|it| {
+        it.replication < REPLICATION_DEFAULT && (it.lacks_nodes || it.name.is_internal())
+    })
+}
+
+/// The first few items, separated by commas.
+fn named(mut all: impl Iterator<Item = impl ToString>) -> String {
+    let first: Vec<String> = all.by_ref().take(10).map(|item| item.to_string()).collect();
+    match all.count() {
+        0 => first.join(", "),
+        more => format!("{} and {more} more", first.join(", ")),
+    }
+}
