@@ -209,6 +209,14 @@ impl Broker {
             let own = own.or(duplicate);
             by.or_else(|| Some(format!("this node rejects node {}: {}", peer.node, own?)))
         };
+        let alive = image.nodes.keys().filter(|node| consensus.is_alive(**node));
+        let returned = alive.filter_map(|old| {
+            let new = image.successor(*old).filter(|new| !consensus.is_up(*new))?;
+            Some(format!(
+                "node {old} has returned to the address of node {new}, which was replacing it: to \
+                 keep it, run `quipu node undrain {old}` and `quipu node replace {new}`"
+            ))
+        });
         let is_known =
             |node: &NodeId| image.nodes.contains_key(node) || image.removed.contains_key(node);
         let unregistered = image.founders.keys().filter(|node| !is_known(node));
@@ -218,7 +226,7 @@ impl Broker {
             down: down.map(|(node, record)| (*node, record.address_peer.clone())).collect(),
             unregistered: unregistered.copied().collect(),
             reasons,
-            rejections: peers.into_iter().filter_map(describe_rejection).collect(),
+            rejections: peers.into_iter().filter_map(describe_rejection).chain(returned).collect(),
             shards: shards.map(|shard| (*shard, self.survey_shard(image, *shard))).collect(),
             has_controller: match consensus.group(ShardId::METADATA) {
                 Some(group) => {

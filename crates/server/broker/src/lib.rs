@@ -44,6 +44,7 @@ pub mod schemas;
 pub mod search;
 mod stand_ins;
 mod start;
+mod stopping;
 pub mod streams;
 pub mod summary;
 pub mod topics;

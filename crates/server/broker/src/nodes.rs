@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 pub use quipu_metadata::NodeState;
+pub use quipu_metadata::scale;
 use quipu_metadata::{
-    Command, Image, MetadataError, NodeRecord, PlannedMoves, ReplicaMove, balance,
+    Command, Image, MetadataError, NodeRecord, PlannedMoves, Refusal, ReplicaMove, balance,
 };
 use quipu_runtime::Deadline;
-use quipu_types::{NodeId, OperationError, ShardId};
+use quipu_types::{FormatLevel, NodeId, OperationError, ShardId};
 
 use crate::Broker;
 use crate::error::RETRY_LATER;
@@ -16,16 +17,26 @@ use crate::quorum::{Isolation, LostMajority};
 /// The maximum drain duration: longer than any maintenance, but short enough that a forgotten drain
 /// ends.
 const DRAIN_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
+/// How long a drain waits for nodes that are about to catch up, and the pause between its checks.
+const CATCH_UP_WAIT: Duration = Duration::from_secs(4);
+const CHECK_PAUSE: Duration = Duration::from_millis(200);
 /// The highest number of concurrent moves that may be requested.
 const AT_ONCE_MAX: u32 = 100;
 
 /// A requested change to a node's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeChange {
-    /// Moves leaderships off the node, for at most the given time.
-    Drain(Duration),
-    /// Like `Drain`, but the node becomes active again as soon as it restarts.
-    DrainUntilRestart(Duration),
+    /// Moves leaderships off the node, if the shards can do without it.
+    Drain {
+        /// When the drain ends at the latest: after 1 s to 7 days.
+        span: Duration,
+        /// Whether a restart ends it. A longer drain without this flag then stays in effect.
+        until_restart: bool,
+        /// Whether to drain the node even if shards need it.
+        force: bool,
+    },
+    /// Makes only the check of a drain, and changes nothing.
+    CheckStop,
     /// Makes the node active again. A node that is being decommissioned stays in the cluster.
     Activate,
     /// Moves the node's replicas to other nodes, then removes it permanently.
@@ -66,6 +77,28 @@ pub enum ClusterChangeError {
         /// The node.
         node: NodeId,
     },
+    /// The replicas of the node to be replaced have nowhere to move.
+    #[error(
+        "too few nodes could take over the replicas of node {node}: start its replacement, wait \
+         until `quipu node list` shows it, and repeat this command"
+    )]
+    #[op(InvalidPlacement, effect = None, node)]
+    NoReplacement {
+        /// The node.
+        node: NodeId,
+    },
+    /// The cluster cannot be scaled to the listed addresses.
+    #[error(transparent)]
+    Scale(#[from] scale::ScaleError),
+    /// Shards cannot do without the node now.
+    #[error("node {node} may not stop now, because {why}")]
+    #[op(NodeNeeded, effect = None, node)]
+    Needed {
+        /// The node.
+        node: NodeId,
+        /// The shards, and the nodes that they lack.
+        why: String,
+    },
     /// The change could never complete, because shards have no majority.
     #[error(transparent)]
     #[op(InvalidPlacement, effect = None)]
@@ -95,8 +128,7 @@ pub enum ClusterChangeError {
 
 impl Broker {
     /// Changes a node's state. Returns once the change is committed; leaderships and replicas move
-    /// afterwards. A drain has no effect on a node that is being decommissioned.
-    /// `DrainUntilRestart` has no effect on a node that is already under a longer `Drain`.
+    /// afterwards. A drain returns warnings about the writes that fail while the node is stopped.
     ///
     /// # Errors
     /// [`ClusterChangeError`]. A rejected request changes nothing.
@@ -105,26 +137,20 @@ impl Broker {
         node: NodeId,
         change: NodeChange,
         deadline: Deadline,
-    ) -> Result<(), ClusterChangeError> {
+    ) -> Result<Vec<String>, ClusterChangeError> {
         let state = match change {
-            NodeChange::Drain(span) => {
-                let drained = NodeState::drained_until(self.end_of_drain(span)?);
-                let Some(state) = state_after_drain(self.image().nodes.get(&node), drained) else {
-                    return Ok(());
-                };
-                state
-            }
-            NodeChange::DrainUntilRestart(span) => {
+            NodeChange::Drain { span, until_restart, force } => {
                 let until_ms = self.end_of_drain(span)?;
-                let image = self.image();
-                let record = image.nodes.get(&node);
-                let start = record.map(|record| record.start);
-                let Some(state) = state_after_drain(record, NodeState::Drained { until_ms, start })
-                else {
-                    return Ok(());
+                let drained = |record: &NodeRecord| {
+                    let start = until_restart.then_some(record.start);
+                    state_after_drain(
+                        record,
+                        NodeState::Drained { until_ms, start, is_forced: force },
+                    )
                 };
-                state
+                return self.drain(node, force, drained, deadline).await;
             }
+            NodeChange::CheckStop => return self.drain(node, false, |_| None, deadline).await,
             NodeChange::Activate => NodeState::Active,
             NodeChange::Decommission => {
                 self.check_can_leave(node)?;
@@ -136,7 +162,9 @@ impl Broker {
                     return Err(ClusterChangeError::Alive { node });
                 }
                 self.check_can_leave(node)?;
-                NodeState::Decommissioning
+                let command = Command::SetNodeState { node, state: NodeState::Decommissioning };
+                let replaced = self.node.metadata.propose(command, deadline).await;
+                return replaced.map(|_| Vec::new()).map_err(of_replacement);
             }
             NodeChange::Expel => {
                 let image = self.image();
@@ -150,16 +178,83 @@ impl Broker {
                     shards.chain([ShardId::METADATA]),
                     Some(node),
                 )?;
-                return Ok(self.node.metadata.expel_node(node, deadline).await?);
+                self.node.metadata.expel_node(node, deadline).await.map_err(of_replacement)?;
+                return Ok(Vec::new());
             }
             NodeChange::Shrink => {
                 self.check_can_leave(node)?;
                 self.node.metadata.propose(Command::Shrink { node }, deadline).await?;
-                return Ok(());
+                return Ok(Vec::new());
             }
         };
         self.node.metadata.propose(Command::SetNodeState { node, state }, deadline).await?;
-        Ok(())
+        Ok(Vec::new())
+    }
+
+    /// Checks that a node may stop, and gives it the state that `drained` returns, if any. A drained
+    /// node is checked again, because another node may have failed since.
+    async fn drain(
+        &self,
+        node: NodeId,
+        force: bool,
+        drained: impl Fn(&NodeRecord) -> Option<NodeState>,
+        deadline: Deadline,
+    ) -> Result<Vec<String>, ClusterChangeError> {
+        let patience = deadline.earlier(Deadline::after(self.clock(), CATCH_UP_WAIT));
+        loop {
+            self.check_isolation(&self.image())?;
+            if !self.node.confirm_image(deadline).await {
+                return Err(MetadataError::ControllerUnavailable.into());
+            }
+            let image = self.image();
+            let record = image.member(node).map_err(MetadataError::from)?;
+            let verdict = self.judge_stop(&image, node).await;
+            self.check_isolation(&image)?;
+            let may_retry = !patience.is_past(self.clock());
+            if let Some(why) = verdict.objection().filter(|_| !force && !was_forced(record)) {
+                if may_retry && verdict.may_pass() {
+                    tokio::time::sleep(CHECK_PAUSE).await;
+                    continue;
+                }
+                tracing::info!(%node, why, "the node may not stop now");
+                return Err(ClusterChangeError::Needed { node, why });
+            }
+            let Some(state) = drained(record) else { return Ok(verdict.warnings()) };
+            match self.node.metadata.propose(drain_command(&image, node, state), deadline).await {
+                Err(MetadataError::Refused(Refusal::DrainOutdated { .. })) if may_retry => {}
+                proposed => return Ok(proposed.map(|_| verdict.warnings())?),
+            }
+        }
+    }
+
+    /// Compares the cluster with a target, and starts the changes that are due.
+    ///
+    /// # Errors
+    /// [`ClusterChangeError`]. A rejected request changes nothing.
+    pub(crate) async fn scale(
+        &self,
+        target: &scale::Target,
+        is_validate_only: bool,
+        deadline: Deadline,
+    ) -> Result<scale::Plan, ClusterChangeError> {
+        self.check_isolation(&self.image())?;
+        // An outdated image could report that nothing is left to do.
+        if !self.node.confirm_image(deadline).await {
+            return Err(MetadataError::ControllerUnavailable.into());
+        }
+        let (image, consensus) = (self.image(), &self.node.consensus);
+        let voters = self.voters(&image, ShardId::METADATA);
+        let mut plan = target.plan(&image, &voters, |node| consensus.is_up(node))?;
+        plan.remove.keys().try_for_each(|node| self.check_can_leave(*node))?;
+        if !plan.pending.is_empty()
+            && let Err(lost) = image.nodes.keys().try_for_each(|node| self.check_can_leave(*node))
+        {
+            plan.warnings.push(lost.to_string());
+        }
+        if let Some(command) = target.command(&plan).filter(|_| !is_validate_only) {
+            self.node.metadata.propose(command, deadline).await?;
+        }
+        Ok(plan)
     }
 
     /// Checks that a node's replicas can be moved. Empty shards need no majority, because they are
@@ -258,18 +353,46 @@ impl Broker {
     }
 }
 
-/// The state of a node after a drain, or `None` if its state must not change. The state is kept if
-/// the node is being decommissioned, or if a drain until restart would replace a longer drain that
-/// survives restarts.
-fn state_after_drain(record: Option<&NodeRecord>, drained: NodeState) -> Option<NodeState> {
-    let NodeState::Drained { until_ms: until, start } = drained else { return Some(drained) };
-    match record.map(|record| record.state) {
-        Some(NodeState::Decommissioning) => None,
-        Some(NodeState::Drained { until_ms, start: None }) if start.is_some() => {
-            (until_ms < until).then_some(drained)
+/// The state of a node after a drain, or `None` if it is being decommissioned. A drain until restart
+/// does not shorten a drain that survives restarts, and a forced drain stays forced.
+fn state_after_drain(record: &NodeRecord, mut drained: NodeState) -> Option<NodeState> {
+    if let NodeState::Drained { until_ms, start, is_forced } = &mut drained {
+        *is_forced |= was_forced(record);
+        if let NodeState::Drained { until_ms: longer, start: None, .. } = record.state
+            && start.is_some()
+            && longer >= *until_ms
+        {
+            (*until_ms, *start) = (longer, None);
         }
-        Some(NodeState::Active | NodeState::Drained { .. }) | None => Some(drained),
     }
+    record.state.may_host().then_some(drained)
+}
+
+fn was_forced(record: &NodeRecord) -> bool {
+    record.may_stop() && matches!(record.state, NodeState::Drained { is_forced: true, .. })
+}
+
+/// The command for a drain that was checked against `image`. Below format level 6, the cluster can
+/// neither order drains nor record that one was forced.
+fn drain_command(image: &Image, node: NodeId, mut state: NodeState) -> Command {
+    if image.level >= FormatLevel::V0_1 {
+        let staying = image.nodes.iter().filter(|(other, it)| **other != node && !it.may_stop());
+        let counted = staying.map(|(other, record)| (*other, record.start)).collect();
+        return Command::DrainNode { node, state, counted };
+    }
+    if let NodeState::Drained { is_forced, .. } = &mut state {
+        *is_forced = false;
+    }
+    Command::SetNodeState { node, state }
+}
+
+/// The usual advice for too few nodes, to lower the replication, is harmful while a replacement is
+/// about to join.
+fn of_replacement(error: MetadataError) -> ClusterChangeError {
+    if let MetadataError::Refused(Refusal::TooFewNodes { node, .. }) = error {
+        return ClusterChangeError::NoReplacement { node };
+    }
+    error.into()
 }
 
 fn view(image: &Image, planned: &ReplicaMove) -> MoveView {
@@ -301,18 +424,15 @@ mod tests {
     #[test]
     fn a_drain_does_not_override_a_decommission_or_a_longer_persistent_drain() {
         let start = Some(StartId::from_bytes([7; 16]));
-        let hook = NodeState::Drained { until_ms: 50, start };
+        let hook = NodeState::Drained { until_ms: 50, start, is_forced: false };
         let person = NodeState::drained_until(100);
-        let becomes =
-            |is: NodeState, drained: NodeState| state_after_drain(Some(&record(is)), drained);
+        let becomes = |is: NodeState, drained: NodeState| state_after_drain(&record(is), drained);
         assert_eq!(becomes(NodeState::Active, hook), Some(hook));
-        assert_eq!(
-            state_after_drain(None, hook),
-            Some(hook),
-            "an unknown node is left for the metadata group to reject"
-        );
+        let forced = |start| NodeState::Drained { until_ms: 50, start, is_forced: true };
+        assert_eq!(becomes(forced(Some(StartId::default())), hook), Some(forced(start)));
+        assert_eq!(becomes(forced(start), hook), Some(hook), "only another process was forced");
         assert_eq!(becomes(hook, person), Some(person));
-        assert_eq!(becomes(person, hook), None, "a restart must not end a longer drain");
+        assert_eq!(becomes(person, hook), Some(person), "a restart must not end a longer drain");
         assert_eq!(becomes(NodeState::drained_until(49), hook), Some(hook));
         assert_eq!(becomes(person, NodeState::drained_until(9)), Some(NodeState::drained_until(9)));
         for drained in [hook, person] {

@@ -68,7 +68,7 @@ impl fmt::Display for LostMajority {
 
 impl std::error::Error for LostMajority {}
 
-fn named(noun: &str, all: &BTreeSet<impl ToString>) -> String {
+pub(crate) fn named(noun: &str, all: &BTreeSet<impl ToString>) -> String {
     let first: Vec<String> = all.iter().take(NAMED_MAX).map(ToString::to_string).collect();
     let first = first.join(", ");
     match all.len() {

@@ -72,6 +72,7 @@ impl Broker {
         inner.streams.on_damage(repair);
         let broker = Self { node, inner };
         crate::audit::serve_peers(&broker);
+        crate::stopping::serve_peers(&broker);
         broker.node.tasks.spawn("stand-ins", OnExit::StopNode, stand_ins::run(broker.clone()));
         broker.node.tasks.spawn("rates", OnExit::StopNode, crate::summary::run(broker.clone()));
         broker.node.tasks.spawn(

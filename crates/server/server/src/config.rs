@@ -57,8 +57,8 @@ pub struct Config {
 /// The node's identity and resources.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
-    /// The node id, which is never reused in the cluster.
-    pub id: NodeId,
+    /// The node id, which is never reused in the cluster. `None` if the cluster assigns it.
+    pub id: Option<NodeId>,
     /// The directory for all of the node's data.
     pub data_dir: PathBuf,
     /// Failure domain.
@@ -74,10 +74,16 @@ pub struct NodeConfig {
 pub struct ClusterConfig {
     /// The initial nodes, with their peer addresses.
     pub bootstrap: Vec<(NodeId, String)>,
+    /// Further `host:port` at which a node without an id looks for its cluster.
+    pub join: Vec<String>,
+    /// Whether a removed node joins again as a new node.
+    pub rejoins: bool,
     /// Target number of shard leaders per node.
     pub shards_per_node: u32,
     /// How long the cluster must be stable before automatic rebalancing starts. Zero disables it.
     pub rebalance_after: Duration,
+    /// How long clients may be unable to reach a node after its start.
+    pub dns_cache_time: Duration,
     /// How long a fresh node waits before it forms a cluster.
     pub form_after: Duration,
 }

@@ -31,9 +31,10 @@ pub mod telemetry;
 
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use quipu_listener::kafka::Address;
 use quipu_runtime::{Clock, Fatal, TaskGroup};
+use quipu_types::marker::rejection::REMOVED;
 
 use config::Config;
 use progress::StartProgress;
@@ -48,6 +49,7 @@ pub struct Ready {
     /// The time since startup.
     pub elapsed: Duration,
     pub cluster: quipu_types::ClusterId,
+    pub node: quipu_types::NodeId,
     /// The advertised addresses of its Kafka ports, in the order of the settings.
     pub kafka: Vec<Address>,
     /// The schema registry's HTTP port, if it is configured. The receiver must serve it.
@@ -83,10 +85,11 @@ pub fn run(config: Config, on_ready: impl FnOnce(Ready) + Send + 'static) -> any
 async fn node(config: Config, on_ready: impl FnOnce(Ready) + Send + 'static) -> anyhow::Result<()> {
     let clock = Clock::system();
     let (fatal, mut reason) = Fatal::new();
+    let probes = TaskGroup::root("probes", fatal.clone());
     let tasks = TaskGroup::root("node", fatal);
     let mut signals = signal::Signals::new(&config).context("listen for signals")?;
     let progress = StartProgress::new();
-    let starting = startup::start(&config, &clock, &tasks, &progress);
+    let starting = startup::start(&config, &clock, &tasks, &probes, &progress);
     let mut node = tokio::select! {
         started = starting => started?,
         reason = reason.wait() => bail!("{reason}"),
@@ -107,13 +110,23 @@ async fn node(config: Config, on_ready: impl FnOnce(Ready) + Send + 'static) -> 
     on_ready(Ready {
         elapsed: clock.monotonic(),
         cluster: node.broker.cluster_id(),
+        node: node.broker.node(),
         kafka: node.kafka.clone(),
         schema_registry,
         http,
         listeners: node.listeners.clone(),
     });
     tokio::select! {
-        reason = reason.wait() => bail!("{reason}"),
+        reason = reason.wait() => {
+            ensure!(config.cluster.rejoins && reason.contains(REMOVED), "{reason}");
+            // A process that exited would be restarted, and would undo the removal by joining.
+            progress.idle(&format!(
+                "this node {REMOVED} and is idle: stop it, or restart it to join as a new node"
+            ));
+            shutdown::close(node, &config, &tasks).await?;
+            signals.wait().await;
+            return Ok(());
+        }
         name = signals.wait() => tracing::info!(signal = name, "stopping"),
     }
     tokio::select! {

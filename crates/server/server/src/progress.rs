@@ -36,6 +36,14 @@ impl StartProgress {
         service_manager::status("serving");
     }
 
+    /// Records that the broker no longer serves, although the process keeps running.
+    pub(crate) fn idle(&self, why: &str) {
+        tracing::warn!("{why}");
+        service_manager::status(why);
+        self.phase.store(Arc::new(why.to_owned()));
+        self.broker.store(None);
+    }
+
     /// The current startup phase.
     pub(crate) fn phase(&self) -> String {
         self.phase.load().as_ref().clone()

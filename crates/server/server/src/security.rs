@@ -15,7 +15,7 @@ use quipu_journal::Journal;
 use quipu_metadata::KafkaAddresses;
 use quipu_runtime::{Clock, OnExit, TaskGroup, run_blocking};
 use quipu_tls::{Certificate, Encryption, FileError, PortTls, Usage};
-use quipu_types::Enforcement;
+use quipu_types::{Enforcement, NodeId};
 
 use crate::config::{Config, OidcConfig, PortConfig};
 use crate::slow_disk;
@@ -104,7 +104,8 @@ impl Security {
         let hosts = advertised.map(|(host, _)| host.to_owned()).into_iter().chain(kafka).collect();
         let usage = Usage::Clients { hosts, requires_certificate: settings.requires_certificate };
         let client = load("client", &settings.client, usage)?;
-        let usage = Usage::Peers { node: config.node.id, names: settings.auth.node_names.clone() };
+        let node = config.node.id.unwrap_or(NodeId::UNASSIGNED);
+        let usage = Usage::Peers { node, names: settings.auth.node_names.clone() };
         let peer = load("peer", &settings.peer, usage)?;
         config.http.oidc.iter().try_for_each(check_oidc)?;
         let token = settings.admin_token.as_ref().map(|it| it.read_admin_token()).transpose()?;
@@ -334,7 +335,8 @@ pub(crate) fn check_exposure(config: &Config) -> anyhow::Result<()> {
         tracing::warn!("{problem}: see {GUIDE}, or accept the risk with listeners.insecure = true");
         return Ok(());
     }
-    let (node, advertised) = (config.node.id, &config.listeners.client_advertise);
+    let node = config.node.id.map_or_else(|| "--shared".to_owned(), |node| node.to_string());
+    let advertised = &config.listeners.client_advertise;
     let host = advertised.rsplit_once(':').map_or(advertised.as_str(), |(host, _)| host);
     bail!(
         "{problem}, and so could read and delete all data. Create certificates:\n  \

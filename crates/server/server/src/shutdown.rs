@@ -20,6 +20,11 @@ const TASKS_WAIT: Duration = Duration::from_secs(10);
 /// make failover quick.
 pub(crate) async fn stop(node: Node, config: &Config, tasks: &TaskGroup) -> anyhow::Result<()> {
     service_manager::stopping();
+    close(node, config, tasks).await
+}
+
+/// As [`stop`], but the service manager is not notified, so the process may keep running.
+pub(crate) async fn close(node: Node, config: &Config, tasks: &TaskGroup) -> anyhow::Result<()> {
     // A Kafka client looks up the leaders when its connection closes. If this node is still among
     // them, librdkafka looks again only a second or two later.
     let _ = tokio::time::timeout(TRANSFER_WAIT, hand_over(&node)).await;

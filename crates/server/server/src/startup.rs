@@ -7,10 +7,11 @@ mod rebuild;
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use quipu_broker::Broker;
 use quipu_connections::{Port, PortState, Shares};
 use quipu_consensus::{Consensus, PeerIdentity};
@@ -19,13 +20,13 @@ use quipu_hosting::{Hosting, HostingEnv};
 use quipu_journal::Journal;
 use quipu_listener::RequestMemory;
 use quipu_listener::kafka::{Address, KafkaEnv};
-use quipu_metadata::bootstrap::Settings;
+use quipu_metadata::bootstrap::{Enrolled, Enrolment, Settings};
 use quipu_metadata::{Addresses, Bootstrap, Identity, Images};
 use quipu_node::NodeEnv;
 use quipu_queues::Queues;
 use quipu_runtime::{Clock, OnExit, TaskGroup};
 use quipu_shard::{CheckpointConfig, Shards, spawn_checkpointer};
-use quipu_types::ShardId;
+use quipu_types::{NodeId, ShardId};
 use tokio::net::{TcpListener, TcpSocket};
 
 use crate::config::Config;
@@ -73,7 +74,7 @@ impl Node {
     }
 }
 
-/// Starts a node, from the lowest layer to the highest.
+/// Starts a node, from the lowest layer to the highest. The metrics port runs in `probes`.
 ///
 /// # Errors
 /// Describes the first step that failed.
@@ -81,6 +82,7 @@ pub(crate) async fn start(
     config: &Config,
     clock: &Clock,
     tasks: &TaskGroup,
+    probes: &TaskGroup,
     progress: &StartProgress,
 ) -> anyhow::Result<Node> {
     let metrics = telemetry::start_metrics()?;
@@ -90,23 +92,24 @@ pub(crate) async fn start(
     let hosts = config.listeners.http_hosts.clone();
     let routes = Routes { metrics, pages: Pages::default(), progress: progress.clone(), hosts };
     let mut shares = Shares::new(descriptors::raise(), config.limits.connections);
-    http::serve(config.listeners.metrics, shares.metrics, routes, clock, tasks).await?;
-    let listener = bind(config, "listeners.client", config.listeners.client)?;
+    http::serve(config.listeners.metrics, shares.metrics, routes, clock, probes).await?;
+    let listener = bind("listeners.client", config.listeners.client)?;
     let http_ports = HttpPort::bind(config, &mut shares, &security.client, clock)?;
     let client_limits = shares.per_client_port(1 + config.listeners.kafka.len());
-    let client_port = Port::new(listener, "client", client_limits, clock);
+    let mut client_port = Port::new(listener, "client", client_limits, clock);
     let kafka_ports = kafka::bind(config, client_limits, clock)?;
-    let listener = bind(config, "listeners.peer", config.listeners.peer)?;
-    let peer_port = Port::new(listener, "peer", shares.peer, clock);
+    let listener = bind("listeners.peer", config.listeners.peer)?;
+    let mut peer_port = Port::new(listener, "peer", shares.peer, clock);
     let mut ports = vec![client_port.state(), peer_port.state()];
     ports.extend(kafka_ports.iter().map(|(port, _)| port.state()));
     ports.extend(http_ports.iter().flatten().map(|http| http.port.state()));
 
     progress.enter("opening the data directory");
-    let mut local = open(config, &security, clock, tasks, progress).await?;
-    security::note_checked(config)?;
+    let both = (&mut peer_port, &mut client_port);
+    let (mut local, config) = open(config, &security, clock, tasks, progress, both).await?;
+    let (config, id, own) = (&config, local.identity.node(), local.identity.peer_identity());
     progress.enter("joining the peers");
-    let consensus = consensus(config, &security, clock, tasks, &local.identity, &local.images);
+    let consensus = consensus(config, &security, clock, tasks, own, &local.images);
     serve_peers(&consensus, peer_port, tasks);
     service_manager::up();
     let gauge = DiskGauge {
@@ -130,8 +133,7 @@ pub(crate) async fn start(
     let metadata = bootstrap.run(|phase| progress.enter(phase)).await?;
 
     let addresses = kafka::addresses(&kafka_ports);
-    let publishing =
-        metadata.clone().advertise_kafka(config.node.id, addresses.clone(), clock.clone());
+    let publishing = metadata.clone().advertise_kafka(id, addresses.clone(), clock.clone());
     tasks.spawn("kafka-addresses", OnExit::Log, publishing);
 
     progress.enter("opening shards");
@@ -139,7 +141,7 @@ pub(crate) async fn start(
     let shards = Shards::new();
     let noted = SavedClock::new(quipu_disk::real(), &config.node.data_dir);
     let node = quipu_node::Node::new(NodeEnv {
-        id: config.node.id,
+        id,
         consensus: Arc::clone(&consensus),
         metadata,
         shards: shards.clone(),
@@ -175,7 +177,7 @@ pub(crate) async fn start(
     crate::log_filter::serve(&broker, config.log.filter.clone(), &listeners);
     let memory = RequestMemory::new(usize::try_from(config.limits.request_memory_bytes)?);
     broker.add_health_check(move || ports.iter().filter_map(PortState::problem).collect());
-    let (requests, spans) = spans::start(&config.tracing, config.node.id)?;
+    let (requests, spans) = spans::start(&config.tracing, id)?;
     let kafka = kafka_ports.iter().map(|(_, config)| config.advertised.clone()).collect();
     let gate = security.gate(config, &broker, addresses, Arc::downgrade(&local.journal));
     crate::issuer_keys::keep(gate.clone(), &listeners);
@@ -190,9 +192,8 @@ pub(crate) async fn start(
     Ok(Node { broker, consensus, journal, listeners, checkpointing, spans, kafka, http_ports })
 }
 
-fn bind(config: &Config, key: &str, address: SocketAddr) -> anyhow::Result<TcpListener> {
-    listen(address)
-        .with_context(|| format!("node {}: cannot listen on {key} {address}", config.node.id))
+fn bind(key: &str, address: SocketAddr) -> anyhow::Result<TcpListener> {
+    listen(address).with_context(|| format!("cannot listen on {key} {address}"))
 }
 
 /// Listens on `address`. If it is in use and `may_change_port` is set, listens on a free port.
@@ -215,25 +216,74 @@ fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
 }
 
 /// Opens the data on disk. If votes or acknowledged entries may have been lost, the data is
-/// quarantined, provided that the other nodes can rebuild this node's replicas.
+/// quarantined, provided that the other nodes can rebuild this node's replicas. Also returns the
+/// settings, in whose bootstrap list a node without a configured id now has its actual peers.
 async fn open(
     config: &Config,
     security: &Security,
     clock: &Clock,
     tasks: &TaskGroup,
     progress: &StartProgress,
-) -> anyhow::Result<Local> {
+    ports: (&mut Port, &mut Port),
+) -> anyhow::Result<(Local, Config)> {
     let identity = local::identify(config).await?;
-    loop {
+    security::note_checked(config)?;
+    let (mut config, mut adopted) = (config.clone(), None);
+    if config.node.id.is_none() {
+        let own = PeerIdentity { node: NodeId::UNASSIGNED, ..identity.peer_identity() };
+        let consensus = consensus(&config, security, clock, tasks, own, &Images::default());
+        let enrolled = enrol(&config, &identity, consensus, clock, progress, ports).await?;
+        config.cluster.bootstrap = enrolled.peers;
+        adopted = Some((enrolled.cluster, enrolled.founders));
+        progress.enter("opening the journal");
+    }
+    let local = loop {
+        let config = &config;
         let (why, has_tables) = match local::open(config, &identity, tasks).await? {
-            Found::Whole(local) => return Ok(*local),
+            Found::Whole(local) => break *local,
             Found::Lost(why) => (why, true),
             Found::TablesLost(why) => (why, false),
         };
         let node =
             Lost { config, security, clock, tasks, identity: &identity, why: &why, has_tables };
         node.rebuild(progress).await?;
+    };
+    // Adopt the cluster only now, because a member without a journal refuses to start.
+    if let Some((cluster, founders)) = adopted {
+        tokio::task::spawn_blocking(move || identity.adopt_cluster(cluster, founders)).await??;
     }
+    Ok((local, config))
+}
+
+/// Finds the node's id and its peers. This can take indefinitely, so clients are disconnected instead
+/// of kept waiting.
+async fn enrol(
+    config: &Config,
+    identity: &Identity,
+    consensus: Arc<Consensus>,
+    clock: &Clock,
+    progress: &StartProgress,
+    (peer_port, client_port): (&mut Port, &mut Port),
+) -> anyhow::Result<Enrolled> {
+    let enrolment =
+        Enrolment::new(identity.clone(), Arc::clone(&consensus), clock.clone(), settings(config));
+    let report = |phase: &str| {
+        service_manager::up();
+        progress.enter(phase);
+    };
+    // The clients of a single node have no other node to try, and it waits for none.
+    let is_alone = config.cluster.bootstrap.is_empty() && config.cluster.join.is_empty();
+    let mut enrolling = pin!(enrolment.run(report));
+    let mut serving = pin!(quipu_consensus::serve_peers_on(Arc::clone(&consensus), peer_port));
+    let enrolled = loop {
+        tokio::select! {
+            enrolled = &mut enrolling => break enrolled?,
+            served = &mut serving => bail!("the peer listener failed: {served:?}"),
+            client = client_port.accept(), if !is_alone => drop(client),
+        }
+    };
+    consensus.shutdown().await;
+    Ok(enrolled)
 }
 
 fn consensus(
@@ -241,7 +291,7 @@ fn consensus(
     security: &Security,
     clock: &Clock,
     tasks: &TaskGroup,
-    identity: &Identity,
+    own: PeerIdentity,
     images: &Images,
 ) -> Arc<Consensus> {
     let raft = quipu_consensus::Config {
@@ -258,15 +308,18 @@ fn consensus(
     };
     let addresses = Addresses::new(&config.cluster.bootstrap, images.clone());
     let address = config.listeners.peer_advertise.clone();
-    let own = PeerIdentity { address, ..identity.peer_identity() };
+    let own = PeerIdentity { address, ..own };
     Consensus::new(raft, own, Arc::new(addresses), clock.clone(), tasks)
 }
 
 fn settings(config: &Config) -> Settings {
     Settings {
         bootstrap: config.cluster.bootstrap.clone(),
+        join: config.cluster.join.clone(),
+        rejoins: config.cluster.rejoins,
         shards_per_node: config.cluster.shards_per_node,
         rebalance_after: config.cluster.rebalance_after,
+        dns_cache_time: config.cluster.dns_cache_time,
         form_after: config.cluster.form_after,
         address_client: config.listeners.client_advertise.clone(),
         address_peer: config.listeners.peer_advertise.clone(),

@@ -209,6 +209,5 @@ async fn report(broker: Broker, recorder: Arc<Recorder>) {
     loop {
         tokio::time::sleep(recorder.config.interval).await;
         broker.report_heads(&recorder, Deadline::after(broker.clock(), FLUSH_WAIT)).await;
-        topic::follow_cluster(&broker, Deadline::after(broker.clock(), FLUSH_WAIT)).await;
     }
 }

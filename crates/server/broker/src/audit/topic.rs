@@ -122,16 +122,3 @@ fn partitions_that_fit(image: &Image) -> u32 {
     let count = max.saturating_sub(image.partitions_total()).clamp(1, PARTITIONS);
     u32::try_from(count).expect("the count is small")
 }
-
-/// Raises the topic's replication factor after the cluster has grown. The metadata group lowers it
-/// when a node leaves.
-pub(super) async fn follow_cluster(broker: &Broker, deadline: Deadline) {
-    let image = broker.image();
-    let replication = image.default_replication();
-    if let Some(topic) = image.audit_topic().filter(|topic| topic.replication < replication) {
-        match broker.node.metadata.set_replication(topic.id, replication, deadline).await {
-            Ok(_) => tracing::info!(replication, "raised the replication of the audit topic"),
-            Err(error) => tracing::debug!(%error, "cannot raise the audit topic's replication"),
-        }
-    }
-}

@@ -17,7 +17,7 @@ use crate::describe_replica::{DescribeReplicaError, ReplicaView};
 use crate::gate::NodeWarning;
 use crate::levels::FinalizedLevel;
 use crate::log_filter::LogFilterError;
-use crate::nodes::{ClusterChangeError, MoveView, NodeChange};
+use crate::nodes::{ClusterChangeError, MoveView, NodeChange, scale};
 use crate::summary::{Selection, Summary};
 use crate::topics::{MovePartitions, TopicDescription};
 use crate::transfer::TransferLeaderError;
@@ -144,11 +144,27 @@ impl Caller {
         node: NodeId,
         change: NodeChange,
         deadline: Deadline,
-    ) -> Changed<()> {
-        let is_drain = matches!(change, NodeChange::Drain(_) | NodeChange::DrainUntilRestart(_));
-        let action = if is_drain && self.principal().may_be(node) { Inspect } else { Operate };
+    ) -> Changed<Vec<String>> {
+        let is_check = change == NodeChange::CheckStop;
+        let is_own = matches!(change, NodeChange::Drain { .. }) && self.principal().may_be(node);
+        let action = if is_check || is_own { Inspect } else { Operate };
         let act = Act::new("ChangeNode", action, "").detail(format!("node {node}: {change:?}"));
-        self.perform(act, self.broker().change_node(node, change, deadline)).await
+        self.perform(act.dry_run(is_check), self.broker().change_node(node, change, deadline)).await
+    }
+
+    /// Compares the cluster with a target, and starts the changes that are due.
+    ///
+    /// # Errors
+    /// [`ClusterChangeError`]. A rejected request changes nothing.
+    pub async fn scale(
+        &self,
+        target: &scale::Target,
+        is_validate_only: bool,
+        deadline: Deadline,
+    ) -> Changed<scale::Plan> {
+        let act = Act::new("Scale", Operate, "").detail(format!("{target:?}"));
+        let scaled = self.broker().scale(target, is_validate_only, deadline);
+        self.perform(act.dry_run(is_validate_only), scaled).await
     }
 
     /// Starts moving the replicas of a shard.

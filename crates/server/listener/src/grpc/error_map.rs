@@ -119,6 +119,7 @@ fn status_code(code: ErrorCode) -> Code {
         | E::UnknownEpoch
         | E::WrongNode
         | E::NodeInUse
+        | E::NodeNeeded
         | E::TopicNotApproved
         | E::InvalidApproval
         | E::LevelUnsupported

@@ -53,7 +53,7 @@ pub(super) fn filter(request: v1::MetadataRequest) -> Result<TopicFilter, Refusa
 pub(super) fn node(node: NodeView) -> v1::Node {
     let (state, drained_until_ms, start) = match node.state {
         NodeState::Active => (v1::NodeState::Active, 0, None),
-        NodeState::Drained { until_ms, start } => (v1::NodeState::Drained, until_ms, start),
+        NodeState::Drained { until_ms, start, .. } => (v1::NodeState::Drained, until_ms, start),
         NodeState::Decommissioning => (v1::NodeState::Decommissioning, 0, None),
     };
     v1::Node {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quipu_broker::nodes::scale::Target;
 use quipu_broker::nodes::{MoveView, NodeChange};
 use quipu_proto::v1;
 use quipu_proto::v1::change_node_request::Change;
@@ -10,24 +11,25 @@ use quipu_types::{NodeId, ShardId};
 use super::call::{Call, Handled};
 use super::methods::Methods;
 use super::refusal::Refusal;
+use super::validate;
 
 /// Adds the handlers of this file.
 pub(super) fn register(methods: &mut Methods) {
-    methods.unary(change).unary(move_replicas).unary(rebalance);
+    methods.unary(change).unary(move_replicas).unary(rebalance).unary(scale);
 }
 
 /// Handles a request to change a node.
 async fn change(call: Call, request: v1::ChangeNodeRequest) -> Handled<v1::ChangeNodeResponse> {
+    let (until_restart, force) = (request.until_restart, request.force);
     let change = match request.change {
-        Some(Change::DrainForMs(span)) if request.until_restart => {
-            NodeChange::DrainUntilRestart(Duration::from_millis(span))
+        Some(Change::DrainForMs(span)) => {
+            NodeChange::Drain { span: Duration::from_millis(span), until_restart, force }
         }
-        Some(_) if request.until_restart => {
-            return Err(
-                Refusal::malformed("until_restart", "allowed only together with a drain").into()
-            );
+        Some(_) if until_restart || force => {
+            let field = if force { "force" } else { "until_restart" };
+            return Err(Refusal::malformed(field, "allowed only together with a drain").into());
         }
-        Some(Change::DrainForMs(span)) => NodeChange::Drain(Duration::from_millis(span)),
+        Some(Change::CheckStop(_)) => NodeChange::CheckStop,
         Some(Change::Activate(_)) => NodeChange::Activate,
         Some(Change::Decommission(_)) => NodeChange::Decommission,
         Some(Change::Replace(_)) => NodeChange::Replace,
@@ -36,8 +38,8 @@ async fn change(call: Call, request: v1::ChangeNodeRequest) -> Handled<v1::Chang
         None => return Err(Refusal::malformed("change", "no change is specified").into()),
     };
     let node = NodeId::new(request.node_id);
-    call.caller.change_node(node, change, call.deadline).await?;
-    Ok(v1::ChangeNodeResponse::default())
+    let warnings = call.caller.change_node(node, change, call.deadline).await?;
+    Ok(v1::ChangeNodeResponse { warnings, error: None })
 }
 
 /// Handles a request to move replicas.
@@ -59,6 +61,37 @@ async fn rebalance(call: Call, request: v1::RebalanceRequest) -> Handled<v1::Reb
         call.caller.rebalance(request.at_once, request.validate_only, call.deadline).await?
     };
     Ok(v1::RebalanceResponse { moves: moves.into_iter().map(replica_move).collect(), error: None })
+}
+
+/// Handles a request to scale.
+async fn scale(call: Call, request: v1::ScaleRequest) -> Handled<v1::ScaleResponse> {
+    let v1::ScaleRequest { addresses, remove_only, lower_replication, .. } = request;
+    validate::count(addresses.len(), "addresses")?;
+    if let Some(invalid) = addresses.iter().find(|address| !is_address(address)) {
+        let why = format!("\"{invalid:.100}\" is not of the form host:port");
+        return Err(Refusal::malformed("addresses", why).into());
+    }
+    let addresses = addresses.iter().map(|address| address.to_ascii_lowercase()).collect();
+    let target = Target { addresses, remove_only, lower_replication };
+    let plan = call.caller.scale(&target, request.validate_only, call.deadline).await?;
+    let numbered = |(node, address): (NodeId, String)| (node.get(), address);
+    Ok(v1::ScaleResponse {
+        remove: plan.remove.into_iter().map(numbered).collect(),
+        keep: plan.keep.into_iter().map(numbered).collect(),
+        missing: plan.missing,
+        pending: plan.pending,
+        needs_rebalance: plan.needs_rebalance,
+        warnings: plan.warnings,
+        error: None,
+    })
+}
+
+/// A malformed address would match no member, so that the node that it means would be removed.
+fn is_address(text: &str) -> bool {
+    text.rsplit_once(':').is_some_and(|(host, port)| {
+        let is_plain = |it: char| it.is_ascii_alphanumeric() || ".-_:[]%".contains(it);
+        (1..=255).contains(&host.len()) && host.chars().all(is_plain) && port.parse::<u16>().is_ok()
+    })
 }
 
 /// Converts a move to its protocol message.

@@ -58,7 +58,7 @@ fn new_topic(
     topic: &CreatableTopic,
     is_validate_only: bool,
 ) -> Result<CreateTopic, Failure> {
-    let (partitions, replication) = counts(call, topic)?;
+    let (partitions, given) = counts(call, topic)?;
     let policy = call.caller.broker().creation_policy(&topic.name);
     let default = policy.partitions.unwrap_or(call.config.default_partitions);
     let partitions = positive(partitions, default).ok_or_else(|| {
@@ -66,14 +66,15 @@ fn new_topic(
         call.reject(ErrorCode::InvalidPartitions, message)
     })?;
     let default = policy.replication.unwrap_or_else(|| call.caller.broker().default_replication());
-    let replication = positive(replication, default.into()).ok_or_else(|| {
-        let message =
-            format!("replication factor {replication} is not valid: use 1 or more, or -1");
+    let replication = positive(given, default.into()).ok_or_else(|| {
+        let message = format!("replication factor {given} is not valid: use 1 or more, or -1");
         call.reject(ErrorCode::InvalidReplication, message)
     })?;
     let configs = topic.configs.iter().map(|it| (it.name.as_str(), it.value.as_deref()));
     let config = config_map::settings(configs, u8::try_from(replication).unwrap_or(u8::MAX))
         .map_err(|message| call.reject(ErrorCode::InvalidConfig, message))?;
+    // A topic without a factor of its own gets more replicas when a small cluster grows.
+    let replication = if given < 0 { 0 } else { replication };
     let (name, assumed_name_rule) = (topic.name.clone(), None);
     Ok(CreateTopic { name, partitions, replication, config, is_validate_only, assumed_name_rule })
 }

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
 use std::path::PathBuf;
 
-use quipu_types::NodeId;
-
 use super::layers::ConfigError;
+use super::parse::check_reachable;
 use super::reader::Reader;
 use super::security::{SecretSource, contradiction};
 
@@ -18,8 +17,8 @@ pub struct HttpConfig {
     pub url: Option<String>,
     /// The origins that may call `/v1`, as browsers send them.
     pub origins: Vec<String>,
-    /// Where this node reaches the client ports of nodes, instead of their advertised addresses.
-    pub node_addresses: BTreeMap<NodeId, String>,
+    /// Where this node reaches the client ports of nodes, by their advertised addresses.
+    pub node_addresses: BTreeMap<String, String>,
     /// Whether the console refuses changes.
     pub is_read_only: bool,
     /// The login with an identity provider. It implies that `url` is set.
@@ -45,7 +44,8 @@ impl HttpConfig {
         let config = Self {
             url: reader.parse("http.url", |it| (!it.is_empty()).then(|| url(it)).transpose())?,
             origins: reader.parse("http.origins", |list| items(list).map(origin).collect())?,
-            node_addresses: reader.peers("http.node-addresses")?.into_iter().collect(),
+            node_addresses: reader
+                .parse("http.node-addresses", |list| items(list).map(node_address).collect())?,
             is_read_only: reader.boolean("console.read-only")?,
             oidc: oidc(reader)?,
         };
@@ -83,6 +83,14 @@ fn oidc(reader: &Reader<'_>) -> Result<Option<OidcConfig>, ConfigError> {
 
 fn items(list: &str) -> impl Iterator<Item = &str> {
     list.split([',', ' ']).filter(|item| !item.is_empty())
+}
+
+fn node_address(item: &str) -> Result<(String, String), String> {
+    let (advertised, reached) =
+        item.split_once('=').ok_or_else(|| format!("{item:?} is not host:port=host:port"))?;
+    check_reachable(advertised)?;
+    check_reachable(reached)?;
+    Ok((advertised.to_owned(), reached.to_owned()))
 }
 
 fn issuer(text: &str) -> Result<String, String> {

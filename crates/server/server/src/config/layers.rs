@@ -363,8 +363,8 @@ mod tests {
         assert!(syntax.starts_with("quipu.toml:2: "), "{syntax}");
         let missing = Layers::defaults();
         assert_eq!(
-            missing.get("node.id").expect_err("no default").to_string(),
-            "setting node.id is missing: put it into the file, set QUIPU_NODE__ID, or pass --set node.id=…"
+            missing.get("node.data-dir").expect_err("no default").to_string(),
+            "setting node.data-dir is missing: put it into the file, set QUIPU_NODE__DATA_DIR, or pass --set node.data-dir=…"
         );
     }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use quipu_connections::{Hosts, Limits};
@@ -23,7 +24,10 @@ impl Config {
     pub fn from_layers(layers: &Layers) -> Result<Self, ConfigError> {
         let reader = Reader { layers };
         let node = NodeConfig {
-            id: NodeId::new(reader.number("node.id")?),
+            id: match reader.text("node.id")?.as_str() {
+                "auto" => None,
+                _ => Some(NodeId::new(reader.number("node.id")?)),
+            },
             data_dir: reader.non_empty("node.data-dir")?.into(),
             rack: reader.text("node.rack")?,
             worker_threads: reader.count("node.worker-threads")?,
@@ -31,9 +35,14 @@ impl Config {
         };
         let cluster = ClusterConfig {
             bootstrap: reader.peers("cluster.bootstrap")?,
+            join: reader.parse("cluster.join", |list| {
+                items(list).map(|it| check_reachable(it).map(|()| it.to_owned())).collect()
+            })?,
+            rejoins: reader.boolean("cluster.rejoin")?,
             shards_per_node: u32::try_from(reader.number("cluster.shards-per-node")?)
                 .expect("the setting's bounds were checked"),
             rebalance_after: reader.duration("cluster.rebalance-after")?,
+            dns_cache_time: reader.duration("cluster.dns-cache-time")?,
             form_after: reader.duration("cluster.form-after")?,
         };
         let http = HttpConfig::parse(&reader)?;
@@ -112,11 +121,17 @@ impl Config {
                 raft.election_max, raft.election_min
             ));
         }
-        let bootstrap = &self.cluster.bootstrap;
-        if !bootstrap.is_empty() && !bootstrap.iter().any(|(id, _)| *id == self.node.id) {
+        let ClusterConfig { bootstrap, join, rejoins, .. } = &self.cluster;
+        let Some(node) = self.node.id else { return Ok(()) };
+        if !bootstrap.is_empty() && !bootstrap.iter().any(|(id, _)| *id == node) {
             return contradiction(format!(
-                "node.id {} is not in cluster.bootstrap: list the existing nodes and this one",
-                self.node.id
+                "node.id {node} is not in cluster.bootstrap: list the existing nodes and this one"
+            ));
+        }
+        if !join.is_empty() || *rejoins {
+            return contradiction(format!(
+                "cluster.join and cluster.rejoin let the cluster assign the id, but node.id is \
+                 {node}: remove node.id; a data directory keeps the id that it has"
             ));
         }
         Ok(())
@@ -184,7 +199,22 @@ impl Reader<'_> {
             _ => Ok(()),
         })?;
         let peer = self.address("listeners.peer")?;
-        let own = cluster.bootstrap.iter().find(|(id, _)| *id == node.id).map(|(_, at)| at);
+        let own = cluster.bootstrap.iter().find(|(id, _)| Some(*id) == node.id).map(|(_, at)| at);
+        let peer_advertise = self.advertise("listeners.peer-advertise", own, peer)?;
+        // The address identifies a node without an id, and the default is the same on every machine.
+        if node.id.is_none()
+            && cluster.bootstrap.len() + cluster.join.len() > 0
+            && cluster.bootstrap.iter().all(|(_, at)| *at != peer_advertise)
+            && ["listeners.peer", "listeners.peer-advertise"]
+                .iter()
+                .all(|it| self.layers.is_default(it))
+        {
+            let reason = format!(
+                "other nodes cannot identify this node by the default address {peer}: set \
+                 listeners.peer and listeners.peer-advertise"
+            );
+            return Err(ConfigError::Contradiction { reason });
+        }
         let client_advertise = self.advertise("listeners.client-advertise", None, client)?;
         let hosts = self.parse("http.hosts", |list| Hosts::new(list, &client_advertise))?;
         Ok(ListenersConfig {
@@ -192,7 +222,7 @@ impl Reader<'_> {
             http_hosts: hosts.with(http.host()),
             client_advertise,
             peer,
-            peer_advertise: self.advertise("listeners.peer-advertise", own, peer)?,
+            peer_advertise,
             metrics: self.address("listeners.metrics")?,
             kafka: self.kafka_listeners()?,
             schema_registry: self.http_listener("listeners.schema-registry")?,
@@ -259,11 +289,20 @@ impl Reader<'_> {
     pub(super) fn peers(&self, key: &'static str) -> Result<Vec<(NodeId, String)>, ConfigError> {
         self.parse(key, |text| {
             let mut peers = Vec::new();
-            for item in text.split(',').map(str::trim).filter(|item| !item.is_empty()) {
-                let (id, address) =
-                    item.split_once('@').ok_or_else(|| format!("{item:?} is not id@host:port"))?;
-                let id: NodeId =
-                    id.parse().map_err(|_| format!("{id:?} in {item:?} is not a node id"))?;
+            for (position, item) in (1..).zip(items(text)) {
+                let (id, address) = match item.split_once('@') {
+                    Some((id, address)) => {
+                        let invalid = |_| format!("{id:?} in {item:?} is not a node id");
+                        (
+                            NodeId::new(id.parse::<NonZeroU32>().map_err(invalid)?.get().into()),
+                            address,
+                        )
+                    }
+                    None if text.contains('@') => {
+                        return Err(format!("{item:?} is not id@host:port like the other entries"));
+                    }
+                    None => (NodeId::new(position), item),
+                };
                 check_reachable(address)?;
                 if peers.iter().any(|(other, _)| *other == id) {
                     return Err(format!("node {id} is listed twice"));
@@ -307,6 +346,10 @@ impl Reader<'_> {
     }
 }
 
+fn items(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',').map(str::trim).filter(|item| !item.is_empty())
+}
+
 fn wildcard(listener: SocketAddr) -> String {
     format!(
         "cannot advertise the wildcard address {listener}: set the host:port that others should \
@@ -324,7 +367,7 @@ fn collide(one: SocketAddr, other: SocketAddr) -> bool {
 }
 
 /// Checks an address that other machines connect to.
-fn check_reachable(text: &str) -> Result<(), String> {
+pub(super) fn check_reachable(text: &str) -> Result<(), String> {
     check_host_port(text)?;
     match text.parse::<SocketAddr>() {
         Ok(address) if address.ip().is_unspecified() => Err(wildcard(address)),
@@ -335,6 +378,7 @@ fn check_reachable(text: &str) -> Result<(), String> {
 fn check_host_port(text: &str) -> Result<(), String> {
     let fits = text
         .rsplit_once(':')
+        .filter(|(host, _)| !host.contains(['@', ' ', '/']))
         .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok_and(|p| p > 0));
     fits.then_some(()).ok_or_else(|| format!("{text:?} is not host:port"))
 }
@@ -387,14 +431,18 @@ mod tests {
             ("http.url=quipu.example.org", "not http(s)://HOST[:PORT][/PATH]"),
             ("http.origins=https://a,https://b/app", "\"https://b/app\" is not http(s)://HOST"),
             ("http.origins=https://*.example.org", "without a path or a wildcard"),
-            ("http.node-addresses=h:1", "is not id@host:port"),
+            ("http.node-addresses=h:1", "is not host:port=host:port"),
             ("console.oidc-issuer=http://id", "not https://HOST"),
             ("console.oidc-issuer=https://id", "console.oidc-client-id: set both"),
             ("console.oidc-ca=ca.crt", "needs console.oidc-issuer"),
             ("console.oidc-client-secret=s3cret", "write file:PATH or env:NAME"),
             ("console.oidc-scopes=email", "add the scope openid"),
             ("kafka.create-topics=yes", "expected true or false"),
-            ("cluster.bootstrap=1", "\"1\" is not id@host:port"),
+            ("cluster.bootstrap=1", "\"1\" is not host:port"),
+            ("cluster.bootstrap=1@h:1,i:1", "\"i:1\" is not id@host:port"),
+            ("cluster.join=1@h:1", "\"1@h:1\" is not host:port"),
+            ("cluster.join=h:1", "remove node.id"),
+            ("cluster.rejoin=true", "remove node.id"),
             ("cluster.bootstrap=x@h:1", "\"x\" in \"x@h:1\" is not a node id"),
             ("cluster.bootstrap=1@h:1,1@i:1", "node 1 is listed twice"),
             ("cluster.bootstrap=1@h:0", "\"h:0\" is not host:port"),

@@ -42,7 +42,7 @@ pub enum Kind {
     Text,
     /// `file:PATH` or `env:NAME`, or empty for none.
     Secret,
-    /// A list of `node-id@host:port`.
+    /// A list of `host:port` or of `node-id@host:port`.
     Peers,
     /// One of these words.
     OneOf(&'static [&'static str]),
@@ -75,9 +75,10 @@ const SETTINGS: &[Setting] = &[
     Setting {
         key: "node.id",
         kind: Kind::Number { min: 1, max: 1_000_000 },
-        default: None,
-        doc: "This node's id. It must be unique in the cluster and never be reused for another \
-             data directory.",
+        default: Some("auto"),
+        doc: "This node's id. With auto, the node has the id that its data directory records, and \
+             the cluster assigns a new one to an empty directory. A number must be unique in the \
+             cluster and never be reused for another data directory.",
     },
     Setting {
         key: "node.data-dir",
@@ -112,8 +113,26 @@ const SETTINGS: &[Setting] = &[
         key: "cluster.bootstrap",
         kind: Kind::Peers,
         default: Some(""),
-        doc: "The nodes that form the cluster, as [\"1@host:9292\", …]. The list must be the same \
-             on each of them. Empty means a single-node cluster.",
+        doc: "The peer addresses of the nodes that form the cluster, as [\"host:9292\", …]. Their \
+             ids are their positions, unless they are written as \"1@host:9292\". The list must be \
+             the same on each of them. A node that is not listed only joins. Without this list and \
+             cluster.join, the node forms a cluster alone.",
+    },
+    Setting {
+        key: "cluster.join",
+        kind: Kind::Text,
+        default: Some(""),
+        doc: "Where a node without node.id also looks for its cluster, as [\"host:9292\", …]. It \
+             queries every address of each name, and forms no cluster unless all of them respond \
+             that they are empty.",
+    },
+    Setting {
+        key: "cluster.rejoin",
+        kind: Kind::OneOf(&["true", "false"]),
+        default: Some("false"),
+        doc: "Whether a removed node without node.id may return. It then stays idle until it is \
+             stopped, and joins as a new node at its next start. Its old data replaces the \
+             contents of quarantine/removed. Otherwise a removed node exits.",
     },
     Setting {
         key: "cluster.shards-per-node",
@@ -122,6 +141,14 @@ const SETTINGS: &[Setting] = &[
         doc: "Number of Raft groups that each node leads, fixed when the cluster is formed. Fewer \
              groups give larger bundles; more groups use more cores. The value of \
              node.worker-threads suits most clusters.",
+    },
+    Setting {
+        key: "cluster.dns-cache-time",
+        kind: Kind::Duration { min_ms: 0, max_ms: 120_000 },
+        default: Some("0s"),
+        doc: "How long clients may resolve the name of a restarted node to its previous IP address. \
+             For this time, the node does not get its leaderships back or take over those of a \
+             drained node. Set it if a restart changes a node's IP address, as in Kubernetes.",
     },
     Setting {
         key: "cluster.rebalance-after",
@@ -163,7 +190,7 @@ const SETTINGS: &[Setting] = &[
         kind: Kind::Text,
         default: Some(""),
         doc: "The host:port advertised to other nodes. If empty, this node's entry in \
-             cluster.bootstrap is used, or else the listener's own address.",
+             cluster.bootstrap is used if node.id is set, or else the listener's own address.",
     },
     Setting {
         key: "listeners.metrics",
@@ -496,7 +523,7 @@ impl std::fmt::Display for Kind {
             Self::OptionalAddress => f.write_str("ip:port, or empty"),
             Self::Text => f.write_str("text"),
             Self::Secret => f.write_str("file:PATH or env:NAME"),
-            Self::Peers => f.write_str("list of id@host:port"),
+            Self::Peers => f.write_str("list of host:port or id@host:port"),
             Self::OneOf(words) => f.write_str(&words.join(", ")),
             Self::Flush => f.write_str("always, or a duration"),
         }

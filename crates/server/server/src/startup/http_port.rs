@@ -34,9 +34,8 @@ impl HttpPort {
             let Some(HttpListener { name, address, may_change_port }) = listener else {
                 return anyhow::Ok(None);
             };
-            let socket = super::listen_or_move(address, may_change_port).with_context(|| {
-                format!("node {}: cannot listen on listeners.{name} {address}", config.node.id)
-            })?;
+            let socket = super::listen_or_move(address, may_change_port)
+                .with_context(|| format!("cannot listen on listeners.{name} {address}"))?;
             let address = socket.local_addr()?;
             let port = Port::new(socket, name, shares.take_http(), clock);
             Ok(Some(Self { port, address, encryption: encryption.clone() }))

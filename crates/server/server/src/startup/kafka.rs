@@ -18,9 +18,8 @@ pub(super) fn bind(
     let mut ports = Vec::new();
     for listener in &config.listeners.kafka {
         let KafkaListener { name, address, advertise, may_change_port } = listener;
-        let socket = super::listen_or_move(*address, *may_change_port).with_context(|| {
-            format!("node {}: cannot listen on listeners.{name} {address}", config.node.id)
-        })?;
+        let socket = super::listen_or_move(*address, *may_change_port)
+            .with_context(|| format!("cannot listen on listeners.{name} {address}"))?;
         let bound = Address::from(socket.local_addr()?);
         let settings = kafka::Config {
             listener: name,

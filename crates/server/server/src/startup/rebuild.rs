@@ -52,9 +52,9 @@ impl Lost<'_> {
     }
 
     async fn request_replicas(&self, tasks: &TaskGroup) -> anyhow::Result<ReplicaId> {
-        let images = Images::default();
+        let (own, images) = (self.identity.peer_identity(), Images::default());
         let consensus =
-            super::consensus(self.config, self.security, self.clock, tasks, self.identity, &images);
+            super::consensus(self.config, self.security, self.clock, tasks, own, &images);
         let bootstrap = &self.config.cluster.bootstrap;
         let identity = self.identity.clone();
         let client = RebuildClient::new(identity, consensus.clone(), self.clock.clone(), bootstrap);

@@ -31,11 +31,11 @@ pub(super) const SETTINGS: &[Setting] = &[
     },
     Setting {
         key: "http.node-addresses",
-        kind: Kind::Peers,
+        kind: Kind::Text,
         default: Some(""),
         doc: "The addresses at which the console and the HTTP API reach the client ports of the \
-             nodes, as [\"1@host:9192\", …]. Needed only if this node cannot reach the addresses \
-             that they advertise.",
+             nodes, as [\"advertised:9192=reachable:9192\", …]. Needed only if this node cannot \
+             reach the addresses that they advertise.",
     },
     Setting {
         key: "console.read-only",

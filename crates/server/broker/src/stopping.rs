@@ -1,0 +1,293 @@
+//! Decides whether a node may stop, from a fresh report of every node.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use quipu_consensus::{CallError, Member, Role};
+use quipu_metadata::Image;
+use quipu_node::calls;
+use quipu_runtime::Deadline;
+use quipu_types::{FormatLevel, NodeId, ShardId};
+use serde::{Deserialize, Serialize};
+
+use crate::Broker;
+use crate::quorum::named;
+
+/// Timeout of a report.
+const REPORT_WAIT: Duration = Duration::from_secs(2);
+
+/// The nodes of a set of voters, each with whether its replica keeps up with the leader.
+type Voters = Vec<(NodeId, bool)>;
+
+/// What a node knows first-hand. Nodes of different releases exchange it as JSON.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Report {
+    /// Whether it has caught up since its start, and is not shutting down.
+    is_ready: bool,
+    /// The nodes with which it has connections in both directions, and itself.
+    connected: BTreeSet<NodeId>,
+    running: BTreeSet<ShardId>,
+    /// The voters of the shards that it leads. A joint membership has two sets.
+    led: Vec<(ShardId, Voters)>,
+}
+
+/// Why the replica on a node cannot be counted on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Absence {
+    Down,
+    Drained,
+    Leaving,
+    Silent,
+    Behind,
+    Disconnected,
+}
+
+/// What would happen if a node stopped.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Verdict {
+    /// Shards that need the node until other nodes are back.
+    needing: BTreeSet<ShardId>,
+    absent: BTreeSet<(NodeId, Absence)>,
+    /// Shards that always need all their replicas, so that waiting cannot help.
+    without_spare: BTreeSet<ShardId>,
+    /// Shards that reject writes even with the node.
+    lost: BTreeSet<ShardId>,
+}
+
+impl Verdict {
+    /// Why the node should not stop now.
+    pub(crate) fn objection(&self) -> Option<String> {
+        let reasons = self.absent.iter().map(|(node, absence)| match absence {
+            Absence::Down => format!("node {node} is down"),
+            Absence::Drained => format!(
+                "node {node} is drained and may stop at any time (`quipu node undrain {node}` \
+                 ends that)"
+            ),
+            Absence::Leaving => format!("node {node} is being decommissioned"),
+            Absence::Silent => format!("node {node} does not respond"),
+            Absence::Behind => format!("node {node} is not ready or has not caught up"),
+            Absence::Disconnected => format!("node {node} lacks a connection to another replica"),
+        });
+        let (shards, reasons) = (named("shard", &self.needing), Vec::from_iter(reasons).join(", "));
+        (!self.needing.is_empty())
+            .then(|| format!("{shards} would have too few replicas to accept writes: {reasons}"))
+    }
+
+    /// Whether the objection may be gone in a moment.
+    pub(crate) fn may_pass(&self) -> bool {
+        self.absent.iter().any(|(_, absence)| {
+            matches!(absence, Absence::Silent | Absence::Behind | Absence::Disconnected)
+        })
+    }
+
+    /// The consequences of a stop, one sentence each.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let kinds = [
+            (&self.without_spare, "fail while the node is down: there is no spare replica"),
+            (&self.lost, "already fail, because too few replicas are running"),
+        ];
+        let kinds = kinds.into_iter().filter(|(shards, _)| !shards.is_empty());
+        let told =
+            kinds.map(|(shards, what)| format!("writes to {} {what}", named("shard", shards)));
+        told.chain(self.objection()).collect()
+    }
+}
+
+/// The state of all nodes at one moment.
+#[derive(Debug, Default)]
+struct Reports {
+    of: BTreeMap<NodeId, Report>,
+    /// Nodes that seem to run but sent no report.
+    silent: BTreeSet<NodeId>,
+    /// Nodes that may stop without asking again.
+    stopping: BTreeMap<NodeId, Absence>,
+}
+
+impl Reports {
+    fn runs(&self, node: NodeId, shard: ShardId) -> bool {
+        self.silent.contains(&node)
+            || self.of.get(&node).is_some_and(|it| it.running.contains(&shard))
+    }
+
+    fn absence(&self, shard: ShardId, (node, keeps_up): (NodeId, bool)) -> Option<Absence> {
+        let Some(report) = self.of.get(&node) else {
+            return Some(if self.silent.contains(&node) { Absence::Silent } else { Absence::Down });
+        };
+        let is_current = keeps_up && report.is_ready && self.runs(node, shard);
+        self.stopping.get(&node).copied().or_else(|| (!is_current).then_some(Absence::Behind))
+    }
+
+    /// Adds to `verdict` what a stop of `node` means for writes that need `required` of `voters`.
+    fn judge(
+        &self,
+        verdict: &mut Verdict,
+        node: NodeId,
+        (shard, voters): (ShardId, &Voters),
+        required: usize,
+    ) {
+        let running = voters.iter().filter(|(voter, _)| self.runs(*voter, shard));
+        if running.clone().all(|(voter, _)| *voter != node) {
+            return;
+        }
+        let others = voters.iter().copied().filter(|(voter, _)| *voter != node);
+        let present = others.clone().filter(|it| self.absence(shard, *it).is_none());
+        let present: BTreeSet<NodeId> = present.map(|(voter, _)| voter).collect();
+        let reach = |leader: &NodeId| self.of[leader].connected.intersection(&present).count();
+        if running.count() < required {
+            verdict.lost.insert(shard);
+        } else if required == voters.len() {
+            verdict.without_spare.insert(shard);
+        } else if present.iter().all(|leader| reach(leader) < required) {
+            verdict.needing.insert(shard);
+            verdict.absent.extend(others.filter_map(|it| Some((it.0, self.absence(shard, it)?))));
+            let apart = present.iter().filter(|voter| reach(voter) < present.len());
+            verdict.absent.extend(apart.map(|voter| (*voter, Absence::Disconnected)));
+        }
+    }
+}
+
+pub(crate) fn serve_peers(broker: &Broker) {
+    // The broker owns the handler, so a strong reference would form a cycle.
+    let inner = Arc::downgrade(&broker.inner);
+    broker.node.on_call(calls::STOP_REPORT, move |node, _| {
+        let broker = inner.upgrade().map(|inner| Broker { node, inner });
+        async move {
+            let report = broker.ok_or("the node is shutting down")?.stop_report();
+            serde_json::to_vec(&report).map(Bytes::from).map_err(|error| error.to_string())
+        }
+    });
+}
+
+impl Broker {
+    fn stop_report(&self) -> Report {
+        let (image, consensus) = (self.image(), &self.node.consensus);
+        let mut report = Report {
+            is_ready: self.ready_problems().is_empty(),
+            connected: image.nodes.keys().copied().filter(|it| consensus.is_mutual(*it)).collect(),
+            ..Report::default()
+        };
+        for group in consensus.groups() {
+            if group.status().borrow().role != Role::Stopped {
+                report.running.insert(group.shard());
+            }
+            if group.leadership().is_some() && consensus.has_majority(&group) {
+                let voter = |it: &Member| (it.node, group.may_succeed(it.replica).is_ok());
+                let sets = group.voter_sets().into_iter();
+                report.led.extend(sets.map(|set| (group.shard(), set.iter().map(voter).collect())));
+            }
+        }
+        report
+    }
+
+    async fn stop_reports(&self, image: &Image) -> Reports {
+        let (consensus, deadline) =
+            (&self.node.consensus, Deadline::after(self.clock(), REPORT_WAIT));
+        let ask = |node: &NodeId| consensus.call(*node, calls::STOP_REPORT, Bytes::new(), deadline);
+        let responses = join_all(image.nodes.keys().map(ask)).await;
+        let mut reports = Reports::default();
+        for ((&node, record), response) in image.nodes.iter().zip(responses) {
+            let report = match response {
+                Ok(bytes) => serde_json::from_slice(&bytes).ok(),
+                // Of an earlier release, it is known only that it responds.
+                Err(CallError::NoHandler { .. }) if !record.levels.contains(FormatLevel::V0_1) => {
+                    Some(Report {
+                        is_ready: true,
+                        connected: image.nodes.keys().copied().collect(),
+                        running: image.shards.keys().copied().chain([ShardId::METADATA]).collect(),
+                        led: Vec::new(),
+                    })
+                }
+                Err(_) => None,
+            };
+            reports.silent.extend((report.is_none() && consensus.is_up(node)).then_some(node));
+            reports.of.extend(report.map(|report| (node, report)));
+            if record.may_stop() {
+                let why = if record.state.may_host() { Absence::Drained } else { Absence::Leaving };
+                reports.stopping.insert(node, why);
+            }
+        }
+        reports
+    }
+
+    /// What would happen to the metadata group and to each shard with data if `node` stopped now.
+    pub(crate) async fn judge_stop(&self, image: &Image, node: NodeId) -> Verdict {
+        let reports = self.stop_reports(image).await;
+        let mut verdict = Verdict::default();
+        let unmeasured = |nodes: Vec<NodeId>| nodes.into_iter().map(|it| (it, true)).collect();
+        let shards = image.shards.keys().copied().filter(|shard| !image.is_idle(*shard));
+        for shard in shards.chain([ShardId::METADATA]) {
+            let led = reports.of.values().flat_map(|it| &it.led).filter(|(led, _)| *led == shard);
+            let mut sets: Vec<Voters> = led.map(|(_, voters)| voters.clone()).collect();
+            if sets.is_empty() {
+                sets.push(unmeasured(self.voters(image, shard)));
+            }
+            // A move may complete before the node stops.
+            let moving = image.shards.get(&shard).filter(|record| record.is_moving());
+            sets.extend(moving.map(|record| unmeasured(record.nodes())));
+            let topics = image.partitions_of(shard).map(|(_, topic)| self.min_insync(topic, shard));
+            let min_insyncs: BTreeSet<u8> = topics.chain([1]).collect();
+            for voters in &sets {
+                for min_insync in &min_insyncs {
+                    let required = usize::from(*min_insync).max(voters.len() / 2 + 1);
+                    reports.judge(&mut verdict, node, (shard, voters), required);
+                }
+            }
+        }
+        verdict
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The verdict on node 1. Each letter describes one voter: well, down, silent, drained (`r`),
+    /// lagging, not ready, or cut off from the others.
+    fn verdict(letters: &str, required: usize) -> Verdict {
+        let (shard, nodes) = (ShardId::new(7), (1..).map(NodeId::new).zip(letters.chars()));
+        let mut reports = Reports::default();
+        for (node, letter) in nodes.clone() {
+            let reached = nodes.clone().filter(|it| it.0 == node || ![it.1, letter].contains(&'c'));
+            let report = Report {
+                is_ready: letter != 'n',
+                connected: reached.map(|it| it.0).collect(),
+                running: [shard].into(),
+                led: Vec::new(),
+            };
+            reports.of.extend((!"ds".contains(letter)).then_some((node, report)));
+            reports.silent.extend((letter == 's').then_some(node));
+            reports.stopping.extend((letter == 'r').then_some((node, Absence::Drained)));
+        }
+        let voters = nodes.map(|(node, letter)| (node, letter != 'l')).collect();
+        let mut verdict = Verdict::default();
+        reports.judge(&mut verdict, NodeId::new(1), (shard, &voters), required);
+        verdict
+    }
+
+    #[test]
+    fn a_stop_is_refused_only_if_it_ends_writes_and_waiting_can_help() {
+        for (letters, required) in [("www", 2), ("rww", 2), ("dwd", 2), ("wwwwd", 3)] {
+            assert_eq!(verdict(letters, required), Verdict::default(), "{letters}");
+        }
+        for (letters, required, is_refused, text) in [
+            ("wwd", 2, true, "node 3 is down"),
+            ("wss", 2, true, "node 2 does not respond"),
+            ("rwr", 2, true, "node 3 is drained"),
+            ("wlw", 2, true, "node 2 is not ready"),
+            ("wnw", 2, true, "node 2 is not ready"),
+            ("wwc", 2, true, "node 3 lacks a connection"),
+            ("wwwwd", 4, true, "node 5 is down"),
+            ("w", 1, false, "no spare"),
+            ("wr", 2, false, "no spare"),
+            ("www", 3, false, "no spare"),
+            ("wdd", 2, false, "already fail"),
+        ] {
+            let verdict = verdict(letters, required);
+            assert_eq!(verdict.objection().is_some(), is_refused, "{letters}");
+            assert!(verdict.warnings().concat().contains(text), "{letters}: {verdict:?}");
+        }
+    }
+}
