@@ -35,7 +35,8 @@ use quipu_types::{LogIndex, ShardId};
 pub use audit::{AuditExportArgs, AuditPeriod, AuditTailArgs, AuditVerb, AuditVerifyArgs};
 pub use catalog::CatalogVerb;
 pub use cluster::{
-    ApplyArgs, ClusterVerb, ExportArgs, FinalizeArgs, NameRuleVerb, RollingArgs, UpgradeVerb,
+    ApplyArgs, ClusterVerb, ExportArgs, FinalizeArgs, NameRuleVerb, RollingArgs, ScaleArgs,
+    UpgradeVerb,
 };
 pub use dlq::{DeadLetterArgs, DlqVerb};
 pub use doctor::DoctorArgs;

@@ -6,6 +6,7 @@ mod health;
 mod name_rule;
 mod plan;
 mod quota_spec;
+mod scale;
 mod topology;
 mod upgrade;
 
@@ -40,6 +41,7 @@ pub fn run(global: &Global, verb: ClusterVerb, restart: RollingRestart) -> anyho
             ClusterVerb::Rebalance { at_once, no_wait, yes, .. } => {
                 rebalance(global, &admin().await?, at_once, no_wait, yes).await
             }
+            ClusterVerb::Scale(args) => Box::pin(scale::run(global, args)).await,
             ClusterVerb::Export(args) => apply::export(global, &admin().await?, &args).await,
             ClusterVerb::Apply(args) => {
                 Box::pin(apply::apply(global, &admin().await?, &args)).await

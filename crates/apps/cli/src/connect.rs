@@ -37,7 +37,7 @@ impl Target {
 }
 
 /// Finds the id and the client port of the node on this machine, from the node's settings.
-pub type OwnNode = fn(&ServeArgs) -> anyhow::Result<(NodeId, Target)>;
+pub type OwnNode = fn(&ServeArgs) -> anyhow::Result<(Option<NodeId>, Target)>;
 
 /// The client's warnings about long waits, and the logs of the outbox relay and of rules. The
 /// commands report skipped records themselves.

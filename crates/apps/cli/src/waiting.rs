@@ -119,6 +119,10 @@ pub(crate) async fn wait_until_done<T, F: Future<Output = quipu_client::Result<T
                 most = most.max(count);
                 bar.set_length(u64::try_from(most)?);
                 bar.set_position(u64::try_from(most - count)?);
+                // Without a terminal there is no bar, and a log must still show what is awaited.
+                if bar.is_hidden() && bar.message() != message {
+                    output::note(&message);
+                }
                 bar.set_message(message);
             }
             Err(error) => {

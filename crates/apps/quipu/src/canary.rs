@@ -74,22 +74,19 @@ pub(crate) fn describe_metrics() {
 }
 
 /// Starts the canary of a ready node, if one is configured. It runs until the process exits.
-pub(crate) fn start(config: &Config) {
+pub(crate) fn start(config: &Config, node: NodeId) {
     if config.canary.interval.is_zero() {
         return;
     }
     describe_metrics();
-    if let Err(error) = start_thread(config) {
+    if let Err(error) = start_thread(config, node) {
         tracing::warn!(error = format!("{error:#}"), "cannot start the canary");
     }
 }
 
-fn start_thread(config: &Config) -> anyhow::Result<()> {
-    let canary = Canary {
-        target: crate::own_node::target(config)?,
-        node: config.node.id,
-        interval: config.canary.interval,
-    };
+fn start_thread(config: &Config, node: NodeId) -> anyhow::Result<()> {
+    let canary =
+        Canary { target: crate::own_node::target(config)?, node, interval: config.canary.interval };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let live = move || runtime.block_on(canary.live());
     std::thread::Builder::new()

@@ -59,7 +59,7 @@ pub(crate) fn run(global: &Global, args: &DevArgs) -> anyhow::Result<()> {
     let saved = Arc::new(OnceLock::new());
     let saving = Arc::clone(&saved);
     let ended = quipu_server::run(config, move |ready| {
-        let Ready { elapsed, cluster, kafka, schema_registry, http, listeners } = ready;
+        let Ready { elapsed, cluster, node, kafka, schema_registry, http, listeners } = ready;
         let schemas = schema_registry.map(|port| gateway::start(&settings, port, &listeners));
         let schemas = schemas.map(|url| format!("   schemas {url}")).unwrap_or_default();
         let name: &String = saving.get_or_init(|| name);
@@ -93,7 +93,7 @@ pub(crate) fn run(global: &Global, args: &DevArgs) -> anyhow::Result<()> {
             }
             Err(error) => output::note(&format!("the context was not saved: {error:#}")),
         }
-        canary::start(&settings);
+        canary::start(&settings, node);
     });
     // Remove the context. Otherwise commands would keep connecting to a node that has stopped.
     if let Some(Err(error)) = saved.get().map(|name| context::forget(name)) {

@@ -110,7 +110,8 @@ fn gateway(config: &Config) -> anyhow::Result<Gateway> {
         Enforcement::Accept | Enforcement::Require => Logins::Required,
     };
     let mut addresses = config.http.node_addresses.clone();
-    addresses.insert(config.node.id, target.servers.parse::<Bootstrap>()?.addresses()[0].clone());
+    let local = target.servers.parse::<Bootstrap>()?.addresses()[0].clone();
+    addresses.insert(config.listeners.client_advertise.clone(), local);
     let node = target.builder("quipu-gateway").node_addresses(addresses);
     let hosts = config.listeners.http_hosts.clone();
     Ok(Gateway { node, logins, is_insecure: security.auth.is_insecure, hosts })

@@ -10,7 +10,7 @@ use quipu_server::config::{Config, SecurityConfig};
 use quipu_tls::read_certificates;
 
 /// The id and the client port of the node whose settings these arguments name.
-pub(crate) fn of_args(args: &ServeArgs) -> anyhow::Result<(NodeId, Target)> {
+pub(crate) fn of_args(args: &ServeArgs) -> anyhow::Result<(Option<NodeId>, Target)> {
     let config = crate::config::parse(args)?;
     Ok((config.node.id, target(&config)?))
 }

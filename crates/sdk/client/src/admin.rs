@@ -33,7 +33,7 @@ pub use describe::{
 };
 pub use groups::{GroupDescription, GroupMember, GroupOffset, GroupPartition};
 pub use levels::FinalizedLevel;
-pub use nodes::{NodeChange, ReplicaMove};
+pub use nodes::{NodeChange, ReplicaMove, ScalePlan, ScaleRequest};
 pub use offsets::{OffsetAt, OffsetFound};
 // Messages that callers can use as they are.
 pub use quipu_proto::v1::access_change::Change as AccessChange;

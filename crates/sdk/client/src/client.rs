@@ -26,7 +26,7 @@ use crate::security::{Protection, Security};
 use crate::shared::{Settings, Shared};
 use crate::stream::Streams;
 use crate::transport::{Tcp, Transport};
-use crate::{Error, NodeId, Result};
+use crate::{Error, Result};
 
 /// A connection to a cluster. Cheap to clone; all clones share connections and cluster metadata.
 ///
@@ -66,7 +66,7 @@ pub struct ClientBuilder {
     cluster_wait: Duration,
     /// A custom transport. `None` means TCP.
     transport: Option<Arc<dyn Transport>>,
-    node_addresses: BTreeMap<NodeId, String>,
+    node_addresses: BTreeMap<String, String>,
 }
 
 impl Client {
@@ -300,8 +300,8 @@ impl ClientBuilder {
         Self { cluster_id: Some(id.into()), ..self }
     }
 
-    /// Reaches these nodes at the given `host:port` instead of the address that they advertise.
-    pub fn node_addresses(self, node_addresses: BTreeMap<NodeId, String>) -> Self {
+    /// Maps the `host:port` that a node advertises to the one at which this client reaches it.
+    pub fn node_addresses(self, node_addresses: BTreeMap<String, String>) -> Self {
         Self { node_addresses, ..self }
     }
 

@@ -124,7 +124,7 @@ pub(crate) struct ClusterView {
     view: ArcSwap<View>,
     bootstrap: Vec<String>,
     /// Addresses to use instead of those that the nodes advertise.
-    pub(crate) node_addresses: std::sync::OnceLock<BTreeMap<NodeId, String>>,
+    pub(crate) node_addresses: std::sync::OnceLock<BTreeMap<String, String>>,
     /// The round-robin index of the node to query next.
     rotation: AtomicUsize,
     contacts: Mutex<Contacts>,
@@ -308,8 +308,10 @@ impl ClusterView {
             }
             if !response.nodes.is_empty() {
                 view.nodes = response.nodes.iter().map(node).collect();
-                for (node, address) in self.node_addresses.get().into_iter().flatten() {
-                    view.nodes.entry(*node).and_modify(|known| known.clone_from(address));
+                for address in view.nodes.values_mut() {
+                    if let Some(other) = self.node_addresses.get().and_then(|it| it.get(address)) {
+                        address.clone_from(other);
+                    }
                 }
                 view.lost = lost(&response.nodes);
             }

@@ -87,8 +87,8 @@ pub use admin::{
     ConfigEntry, FinalizedLevel, Group, GroupDescription, GroupMember, GroupOffset, GroupPartition,
     GrownTopic, Issuer, Names, NewTopic, NodeChange, NodeDescription, NodeWarning, OffsetAt,
     OffsetFound, PartitionChecksum, PartitionDescription, Policy, Quota, ReplicaDescription,
-    ReplicaMove, Role, ShardDescription, SnapshotReceipt, StorageFull, Ticket, TopicChange,
-    TopicDescription, Traffic, User, UserGroup, Verdict, summary,
+    ReplicaMove, Role, ScalePlan, ScaleRequest, ShardDescription, SnapshotReceipt, StorageFull,
+    Ticket, TopicChange, TopicDescription, Traffic, User, UserGroup, Verdict, summary,
 };
 pub use client::{Client, ClientBuilder};
 pub use cluster_view::ConnectionState;

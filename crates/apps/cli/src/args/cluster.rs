@@ -37,6 +37,13 @@ pub enum ClusterVerb {
         #[arg(long, short)]
         yes: bool,
     },
+    /// Makes the cluster consist of the nodes at these peer addresses.
+    ///
+    /// Waits for the missing nodes to join, decommissions the nodes that are not listed, and
+    /// rebalances. It starts and stops no process, and can be repeated at any time.
+    #[command(after_help = "Examples:\n  quipu cluster scale a:9292,b:9292,c:9292 --dry-run\n  \
+        quipu cluster scale a:9292,b:9292,c:9292 --yes --timeout 1h")]
+    Scale(ScaleArgs),
     /// Prints topics, queues, policies, aliases and the topic-name-rule as YAML, for `apply`.
     #[command(after_help = "Examples:\n  quipu cluster export > topology.yaml\n  \
         quipu cluster export --file topology.yaml")]
@@ -66,6 +73,33 @@ pub enum ClusterVerb {
          stopped.\n\nExamples:\n  quipu cluster rolling-restart\n  quipu cluster rolling-restart \
          --node 2 --node 3")]
     RollingRestart(RollingArgs),
+}
+
+/// `quipu cluster scale`.
+#[derive(Debug, Args)]
+pub struct ScaleArgs {
+    /// The address that each node advertises to its peers, separated by commas.
+    #[arg(required = true, value_name = "ADDRESS", value_delimiter = ',')]
+    pub addresses: Vec<String>,
+    /// Do not wait for missing nodes, and do not rebalance.
+    #[arg(long)]
+    pub remove_only: bool,
+    /// If a topic has more replicas than there are remaining nodes, lower its replication.
+    #[arg(long)]
+    pub lower_replication: bool,
+    /// If no majority responds at the start, print a warning and succeed without a change.
+    #[arg(long)]
+    pub if_reachable: bool,
+    /// Wait at most this long, then exit with code 5. Moves that have started continue. Without
+    /// --remove-only or --if-reachable, this also waits for a cluster that does not respond yet.
+    #[arg(long, value_name = "DURATION")]
+    pub timeout: Option<String>,
+    /// Show the plan without changing anything.
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Do not ask for confirmation.
+    #[arg(long, short)]
+    pub yes: bool,
 }
 
 /// `quipu cluster export`.

@@ -19,13 +19,19 @@ pub enum NodeVerb {
         --local    the node of this machine"
     )]
     Health(HealthArgs),
-    /// Moves leaderships off a node before it is stopped, and keeps them off.
+    /// Checks that a node may stop, then moves its leaderships away and keeps them off.
+    ///
+    /// The drain is refused if a shard would lose its majority or fall below min-insync. Nodes that
+    /// are down, behind or drained do not count. Shards that always need all their replicas, or
+    /// that already reject writes, cause only a warning.
     ///
     /// Waits until every leadership that can move has moved. The node remains the leader of shards
     /// with one replica, and of any shard for which no other node is available.
     #[command(
         after_help = "Examples:\n  quipu node drain 2 --for 30m && systemctl restart quipu\n  \
-        quipu node drain --local --until-restart --timeout 45s    before a service stops"
+        quipu node drain --local --until-restart --wait-until-safe    before a service stops\n  \
+        quipu node drain --all --dry-run    before a rolling restart\n  \
+        quipu node drain --all --force      before the whole cluster stops"
     )]
     Drain(DrainArgs),
     /// Makes a drained node active again. A node that is being decommissioned stays in the cluster.
@@ -78,14 +84,36 @@ pub struct HealthArgs {
 
 /// `quipu node drain`.
 #[derive(Debug, Args)]
+#[command(group = clap::ArgGroup::new("which").required(true).args(["node", "local", "all"]))]
+#[command(group = clap::ArgGroup::new("mode").args(["dry_run", "force"]))]
 pub struct DrainArgs {
     /// Node id.
-    #[arg(required_unless_present = "local", conflicts_with = "local")]
     pub node: Option<u64>,
-    /// Drain the node on this machine. Its id and address are read from the same settings as `quipu
-    /// serve` uses. With this flag it is not an error if no other node can take over.
+    /// Drain the node on this machine. Its address is read from the same settings as `quipu serve`
+    /// uses. It is not an error if the node is alone, removed or cut off from the majority.
     #[arg(long)]
     pub local: bool,
+    /// With --dry-run, check for each node that it could stop while the others run. With --force,
+    /// allow all nodes to stop together; this implies --until-restart and --no-wait.
+    #[arg(long, requires = "mode")]
+    pub all: bool,
+    /// Only check whether the node may stop.
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Drain the node even if shards need it. Until this drain ends, other drains of the node pass
+    /// too, such as that of a stop hook.
+    #[arg(long)]
+    pub force: bool,
+    /// If the node may not stop yet, say why and wait.
+    #[arg(long, conflicts_with = "force")]
+    pub wait_until_safe: bool,
+    /// Succeed as soon as DNS reports that this name does not exist. In Kubernetes, a deleted
+    /// service shows that the other nodes will not return.
+    #[arg(long, value_name = "HOST", requires = "wait_until_safe")]
+    pub while_resolves: Option<String>,
+    /// Succeed if no node responds, or if the cluster has no majority that could be kept.
+    #[arg(long)]
+    pub if_reachable: bool,
     /// End the drain automatically after this time. Default: 1h, or 15m with --until-restart.
     #[arg(long = "for", value_name = "DURATION")]
     pub span: Option<String>,
@@ -93,7 +121,7 @@ pub struct DrainArgs {
     /// this flag stays in effect.
     #[arg(long)]
     pub until_restart: bool,
-    /// Wait at most this long, then list the shards that the node still leads and exit with code 5.
+    /// Wait at most this long, then say what is missing and exit with code 5.
     #[arg(long, value_name = "DURATION", conflicts_with = "no_wait")]
     pub timeout: Option<String>,
     /// Return once the drain is accepted, without waiting for the leaderships to move.

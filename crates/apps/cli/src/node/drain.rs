@@ -1,17 +1,22 @@
-//! `quipu node drain`: moves leaderships off a node before it is stopped.
+//! `quipu node drain`: asks whether a node may stop, and moves its leaderships away.
 
 mod left;
 
 use std::cell::RefCell;
+use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use quipu_client::{Admin, ClusterDescription, NodeChange, NodeId};
+use futures::future::BoxFuture;
+use quipu_client::transport::{Channel, Transport};
+use quipu_client::{Admin, ClusterDescription, Error, ErrorCode, NodeChange, NodeId, stop_signal};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::args::{DrainArgs, Global};
-use crate::connect::OwnNode;
-use crate::exit::{Failure, UNAVAILABLE};
-use crate::{connect, context, output, start_point, waiting};
+use crate::connect::{OwnNode, SERVICE, Target};
+use crate::exit::{FAILED, Failure, UNAVAILABLE};
+use crate::{context, output, start_point, waiting};
 use left::RemainingLeaderships;
 
 /// Default duration of a drain, in case the operator forgets to end it.
@@ -19,133 +24,221 @@ const SPAN: Duration = Duration::from_secs(3600);
 /// Default duration of a drain until restart. If no restart follows, the node becomes active again
 /// after this time. It is longer than the time that a node is given to stop.
 const SPAN_UNTIL_RESTART: Duration = Duration::from_secs(15 * 60);
-
-/// The node to drain, and the servers to send the request to.
-struct Target {
-    node: NodeId,
-    cluster: connect::Target,
-    /// Whether the node is on this machine and receives the request itself.
-    is_local: bool,
-}
+/// The pause between two requests grows with the wait, because the audit log records each of them.
+const PAUSE_MIN: Duration = Duration::from_millis(500);
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// How long the majority must be missing before a wait gives up on it.
+const MAJORITY_WAIT: Duration = Duration::from_secs(10);
+/// Timeout for the leaderships to move. It is longer than any `cluster.dns-cache-time`.
+const HANDOVER_WAIT: Duration = Duration::from_secs(180);
 
 /// Runs the subcommand.
 pub(super) async fn run(global: &Global, args: DrainArgs, own_node: OwnNode) -> anyhow::Result<()> {
     let limit = args.timeout.as_deref().map(start_point::duration).transpose();
-    let limit = limit.context("--timeout")?;
+    let limit = limit.context("--timeout")?.unwrap_or(Duration::MAX);
     let change = change(&args)?;
-    let target = target(global, &args, own_node)?;
-    let left = RefCell::new(None);
-    let drained = drained(&target, change, args.no_wait, &left);
-    let Some(limit) = limit else { return drained.await };
-    match tokio::time::timeout(limit, drained).await {
-        Ok(ended) => ended,
-        Err(_) => Err(late(target.node, limit, left.take().as_ref())),
+    let (node, target) = if args.local {
+        own_node(&args.settings)?
+    } else {
+        (args.node.map(NodeId::new), context::target(global)?)
+    };
+    let obstacle = RefCell::new("the cluster has not responded".to_owned());
+    let drain = Drain { args: &args, change, node, obstacle };
+    tokio::select! {
+        ended = timeout(limit, Box::pin(drain.run(&target))) => {
+            ended.unwrap_or_else(|_| Err(drain.late(limit)))
+        }
+        Some(host) = vanished(args.while_resolves.as_deref()) => {
+            output::note(&format!("{host} no longer exists: not waiting for the other nodes"));
+            Ok(())
+        }
+        () = stop_signal() => {
+            Err(Failure::with_code(FAILED, format!("stopped waiting: {}", drain.obstacle.take())))
+        }
     }
 }
 
 /// The node change that the arguments request.
 fn change(args: &DrainArgs) -> anyhow::Result<NodeChange> {
     let span = args.span.as_deref().map(start_point::duration).transpose().context("--for")?;
-    Ok(if args.until_restart {
-        NodeChange::DrainUntilRestart(span.unwrap_or(SPAN_UNTIL_RESTART))
-    } else {
-        NodeChange::Drain(span.unwrap_or(SPAN))
-    })
+    let until_restart = args.until_restart || args.all;
+    let span = span.unwrap_or(if until_restart { SPAN_UNTIL_RESTART } else { SPAN });
+    let drain = NodeChange::Drain { span, until_restart, force: args.force };
+    Ok(if args.dry_run { NodeChange::CheckStop } else { drain })
 }
 
-fn target(global: &Global, args: &DrainArgs, own_node: OwnNode) -> anyhow::Result<Target> {
-    let Some(node) = args.node else {
-        let (node, cluster) = own_node(&args.settings)?;
-        return Ok(Target { node, cluster, is_local: true });
-    };
-    Ok(Target { node: NodeId::new(node), cluster: context::target(global)?, is_local: false })
+/// Waits until DNS denies that `host` exists. A failure of the resolver does not count.
+async fn vanished(host: Option<&str>) -> Option<&str> {
+    /// `EAI_NONAME` and `EAI_NODATA` in glibc and musl. The standard library keeps only the text.
+    const DENIALS: [&str; 4] = ["not known", "No address", "does not resolve", "no usable address"];
+    loop {
+        sleep(4 * PAUSE_MIN).await;
+        let found = tokio::net::lookup_host((host?, 0)).await;
+        if found.is_err_and(|error| DENIALS.iter().any(|it| error.to_string().contains(it))) {
+            return host;
+        }
+    }
 }
 
-/// Drains the node and waits, and keeps `noted` updated with the remaining leaderships.
-async fn drained(
-    target: &Target,
+/// Sends every request to one address, so that no advertised name has to resolve.
+#[derive(Debug)]
+struct Pinned(Arc<dyn Transport>, String);
+
+impl Transport for Pinned {
+    fn connect(&self, _: &str) -> BoxFuture<'static, io::Result<Channel>> {
+        self.0.connect(&self.1)
+    }
+}
+
+/// One run of the command.
+struct Drain<'a> {
+    args: &'a DrainArgs,
     change: NodeChange,
-    is_decision_enough: bool,
-    noted: &RefCell<Option<RemainingLeaderships>>,
-) -> anyhow::Result<()> {
-    let admin = connect::to(&target.cluster).await?.admin();
-    let node = target.node.get();
-    if target.is_local && !is_drain_useful(&admin, target.node).await? {
-        return Ok(());
-    }
-    if let Err(error) = admin.change_node(target.node, change).await {
-        // The node may have been removed from the cluster since its last metadata update. A removed
-        // node leads no shards.
-        if target.is_local && admin.describe_cluster().await?.removed_nodes.contains(&node) {
-            output::note(&format!("node {node} was removed: there is nothing to hand over"));
-            return Ok(());
-        }
-        return Err(error.into());
-    }
-    if is_decision_enough {
-        return Ok(());
-    }
-    let look = |cluster: &ClusterDescription| {
-        let left = RemainingLeaderships::of(cluster, node);
-        let words = || format!("node {node} leads {}", left::named(&left.pending));
-        let pending = (!left.pending.is_empty()).then(|| (left.pending.len(), words()));
-        noted.replace(Some(left));
-        pending
-    };
-    let waited = if target.is_local {
-        waiting::wait_until_done(|| admin.describe_cluster_at(target.node), look).await
-    } else {
-        waiting::wait_until_done(|| admin.describe_cluster(), look).await
-    };
-    waited.with_context(|| format!("node {node} may still lead some shards"))?;
-    output::note(&format!(
-        "node {node} leads no shard that another node could lead: it may be stopped"
-    ));
-    let skipped = noted.borrow().as_ref().map(RemainingLeaderships::skipped).unwrap_or_default();
-    skipped.iter().for_each(|sentence| output::note(sentence));
-    Ok(())
+    /// `None` for all nodes, or for the node that responds.
+    node: Option<NodeId>,
+    /// What the command is waiting for.
+    obstacle: RefCell<String>,
 }
 
-/// Whether the node is a member of the cluster and another node could take over its leaderships.
-/// Otherwise a drain has no benefit.
-async fn is_drain_useful(admin: &Admin, node: NodeId) -> anyhow::Result<bool> {
-    let cluster = match admin.describe_cluster_at(node).await {
-        Ok(cluster) => cluster,
-        Err(error) if error.is_unavailable() => return Err(error.into()),
-        // The cluster does not list the node, or a different node responds at its address.
-        Err(error) => {
-            let cluster = admin.describe_cluster().await?;
-            if cluster.nodes.iter().any(|known| known.node_id == node.get()) {
-                return Err(error.into());
+impl Drain<'_> {
+    async fn run(&self, target: &Target) -> anyhow::Result<()> {
+        let args = self.args;
+        let Some(admin) = self.connect(target).await? else { return Ok(()) };
+        let (mut majority_seen, mut pause, mut told) = (Instant::now(), PAUSE_MIN, String::new());
+        loop {
+            let attempt = match admin.describe_cluster().await {
+                Ok(cluster) => {
+                    if let Some(why) = self.why_useless(&cluster, majority_seen) {
+                        output::note(&format!("{why}: there is nothing to hand over"));
+                        return Ok(());
+                    }
+                    if !cluster.is_isolated {
+                        majority_seen = Instant::now();
+                    }
+                    self.attempt(&admin, &cluster).await
+                }
+                // A node that is removed during the wait closes its port.
+                Err(_) if matches!(self.connect(target).await, Ok(None)) => return Ok(()),
+                Err(error) => Err(error.into()),
+            };
+            let Err(error) = attempt else { return Ok(()) };
+            let cause = error.downcast_ref::<Error>();
+            let is_needed = cause.and_then(Error::code) == Some(ErrorCode::NodeNeeded);
+            let may_pass =
+                is_needed || error.is::<NoMajority>() || cause.is_some_and(Error::is_unavailable);
+            // The full text names a different server each time, and a wrong one with `Pinned`.
+            let why = match cause {
+                Some(Error::Server(it)) if is_needed => {
+                    format!("QP{} {}", ErrorCode::NodeNeeded.number(), it.message)
+                }
+                _ => format!("{error:#}"),
+            };
+            if is_needed && !args.wait_until_safe {
+                anyhow::bail!("{why}\nwait with --wait-until-safe, or accept that with --force");
+            } else if !(may_pass && args.wait_until_safe) {
+                return Err(error);
             }
-            cluster
+            if why != told {
+                output::note(&format!("waiting: {why}"));
+                told.clone_from(&why);
+            }
+            self.obstacle.replace(why);
+            sleep(pause).await;
+            pause = PAUSE_MAX.min(pause + pause / 32);
         }
-    };
-    let useless = left::why_useless(&cluster, node.get());
-    if let Some(why) = &useless {
-        output::note(&format!("{why}: there is nothing to hand over"));
     }
-    Ok(useless.is_none())
+
+    /// Returns `None` if no node responds, and the arguments accept that.
+    async fn connect(&self, target: &Target) -> anyhow::Result<Option<Admin>> {
+        let mut builder = target.builder(SERVICE).request_timeout(MAJORITY_WAIT);
+        if self.args.local {
+            let (bootstrap, transport) = builder.prepare().await?;
+            let address = bootstrap.addresses().first().context("the node has no address")?;
+            builder = builder.transport(Pinned(transport, address.clone()));
+        }
+        match builder.connect().await {
+            Err(Error::Connect(failed))
+                if self.args.if_reachable && !failed.has_response() && !failed.is_about_tls() =>
+            {
+                output::note(&format!("nothing was checked: {failed}"));
+                Ok(None)
+            }
+            connected => Ok(Some(connected?.admin())),
+        }
+    }
+
+    fn node(&self, cluster: &ClusterDescription) -> u64 {
+        self.node.map_or(cluster.answering_node, NodeId::get)
+    }
+
+    /// Why a hook has nothing to protect.
+    fn why_useless(&self, cluster: &ClusterDescription, majority_seen: Instant) -> Option<String> {
+        let DrainArgs { local, if_reachable, wait_until_safe, .. } = *self.args;
+        let is_lost =
+            cluster.is_isolated && (!wait_until_safe || majority_seen.elapsed() > MAJORITY_WAIT);
+        let lost = (is_lost && (local || if_reachable)).then(|| NoMajority.to_string());
+        left::why_useless(cluster, self.node(cluster)).filter(|_| local).or(lost)
+    }
+
+    async fn attempt(&self, admin: &Admin, cluster: &ClusterDescription) -> anyhow::Result<()> {
+        if cluster.is_isolated {
+            let advice = "`quipu doctor` shows which nodes are missing";
+            return Err(Failure::with_code(UNAVAILABLE, advice).context(NoMajority));
+        }
+        let DrainArgs { all, dry_run, no_wait, .. } = *self.args;
+        let members = cluster.nodes.iter().map(|it| it.node_id);
+        let mut notes = Vec::new();
+        for node in if all { members.collect() } else { vec![self.node(cluster)] } {
+            let ask = || admin.change_node(NodeId::new(node), self.change);
+            let mut warnings = ask().await?;
+            if dry_run {
+                notes.push(format!("node {node} could stop while the other nodes run"));
+            } else if all || no_wait {
+                notes.push(format!("node {node} is drained"));
+            } else {
+                let moved = timeout(HANDOVER_WAIT, self.handed_over(admin, node)).await;
+                // Another node may have failed in the meantime.
+                warnings = ask().await?;
+                let skipped = moved.map_err(|_| self.late(HANDOVER_WAIT))??;
+                notes.push(format!(
+                    "node {node} leads no shard that another node could lead: it may be stopped"
+                ));
+                notes.extend(skipped);
+            }
+            notes.extend(warnings.iter().map(|warning| format!("warning: {warning}")));
+        }
+        notes.iter().for_each(|note| output::note(note));
+        Ok(())
+    }
+
+    /// Waits until the leaderships have moved, and describes those that cannot move.
+    async fn handed_over(&self, admin: &Admin, node: u64) -> anyhow::Result<Vec<String>> {
+        let skipped = RefCell::default();
+        let look = |cluster: &ClusterDescription| {
+            let left = RemainingLeaderships::of(cluster, node);
+            skipped.replace(left.skipped());
+            if left.pending.is_empty() {
+                self.obstacle.replace(format!("it is not certain that node {node} leads nothing"));
+                return None;
+            }
+            let words = format!("node {node} still leads {}", left::named(&left.pending));
+            self.obstacle.replace(format!("{words}; leadership moves when it stops"));
+            Some((left.pending.len(), words))
+        };
+        let waited = waiting::wait_until_done(|| admin.describe_cluster(), look).await;
+        waited.with_context(|| format!("node {node} may still lead some shards"))?;
+        Ok(skipped.take())
+    }
+
+    fn late(&self, limit: Duration) -> anyhow::Error {
+        let (limit, obstacle) = (limit.as_secs_f64(), self.obstacle.borrow());
+        Failure::with_code(UNAVAILABLE, format!("gave up after {limit} s: {obstacle}"))
+    }
 }
 
-/// The error for a drain that did not complete within the timeout.
-fn late(node: NodeId, limit: Duration, left: Option<&RemainingLeaderships>) -> anyhow::Error {
-    let limit = limit.as_secs_f64();
-    let message = match left {
-        Some(left) if !left.pending.is_empty() => {
-            let pending = left::named(&left.pending);
-            format!(
-                "node {node} still leads {pending} after {limit} s; leadership moves when it stops"
-            )
-        }
-        Some(_) => format!("after {limit} s it is not certain yet that node {node} leads nothing"),
-        None => format!(
-            "the drain of node {node} was not accepted within {limit} s: a majority of the nodes \
-             may be down. Its leaderships move when it stops"
-        ),
-    };
-    Failure::with_code(UNAVAILABLE, message)
-}
+#[derive(Debug, thiserror::Error)]
+#[error("no majority of the cluster can be reached")]
+struct NoMajority;
 
 #[cfg(test)]
 mod tests {
@@ -153,7 +246,6 @@ mod tests {
 
     use super::*;
     use crate::args::{Command, Invocation, NodeVerb};
-    use quipu_insight::doctor::samples;
 
     fn args(words: &[&str]) -> Result<DrainArgs, clap::Error> {
         let words = ["quipu", "node", "drain"].iter().chain(words);
@@ -169,6 +261,7 @@ mod tests {
         assert!(args(&["2"]).is_ok());
         assert!(args(&["--local"]).is_ok());
         assert!(args(&[]).is_err(), "which?");
+        assert!(args(&["--all"]).is_err(), "it needs --dry-run or --force");
         assert!(args(&["2", "--local"]).is_err(), "a node id and --local are mutually exclusive");
         assert!(
             args(&["2", "--timeout", "1s", "--no-wait"]).is_err(),
@@ -180,28 +273,10 @@ mod tests {
     fn a_drain_has_an_end() {
         let of =
             |words: &[&str]| change(&args(words).expect("words")).expect("the duration is valid");
-        assert_eq!(of(&["2"]), NodeChange::Drain(SPAN));
-        assert_eq!(of(&["2", "--for", "5m"]), NodeChange::Drain(Duration::from_secs(300)));
-        let restart = ["--local", "--until-restart"];
-        assert_eq!(of(&restart), NodeChange::DrainUntilRestart(SPAN_UNTIL_RESTART));
-        let named = [&restart[..], &["--for", "5m"]].concat();
-        assert_eq!(of(&named), NodeChange::DrainUntilRestart(Duration::from_secs(300)));
-    }
-
-    #[test]
-    fn a_drain_that_times_out_lists_the_remaining_leaderships() {
-        let of = |left: Option<&RemainingLeaderships>| {
-            let error = late(NodeId::new(2), Duration::from_millis(1500), left);
-            let code = error.downcast_ref::<Failure>().map(|failure| failure.code);
-            assert_eq!(code, Some(UNAVAILABLE));
-            error.to_string()
-        };
-        let left = RemainingLeaderships::of(&samples::cluster(3), 2);
-        assert_eq!(
-            of(Some(&left)),
-            "node 2 still leads shard 2 after 1.5 s; leadership moves when it stops"
-        );
-        assert!(of(Some(&RemainingLeaderships::default())).contains("not certain"));
-        assert!(of(None).contains("a majority"));
+        let until_restart = |span, force| NodeChange::Drain { span, until_restart: true, force };
+        assert_eq!(of(&["2"]), NodeChange::drain(SPAN));
+        assert_eq!(of(&["--local", "--until-restart"]), until_restart(SPAN_UNTIL_RESTART, false));
+        let all = of(&["--all", "--force", "--for", "5m"]);
+        assert_eq!(all, until_restart(Duration::from_secs(300), true));
     }
 }

@@ -168,12 +168,6 @@ impl Restarter<'_> {
             );
         }
         if process::find(node).is_some() {
-            say("waiting until the other nodes can do without it");
-            let mut target = None;
-            until("the other nodes to be healthy", self.wait, async || {
-                self.others_are_well(node.id, &mut target).await
-            })
-            .await?;
             if !others.is_empty() {
                 say("draining");
                 self.drain(node.id).await?;
@@ -197,24 +191,13 @@ impl Restarter<'_> {
         Ok(())
     }
 
-    /// Checks that the other nodes respond, see each other as alive, and have every entry that was
-    /// committed at the first check.
-    async fn others_are_well(&self, node: u64, target: &mut Target) -> anyhow::Result<()> {
-        let views = Views::collect(&self.admin).await?;
-        let committed = target.get_or_insert_with(|| views.committed());
-        for other in self.layout.members().map(|it| it.id).filter(|other| *other != node) {
-            ensure!(views.is_seen_alive(other), "node {other} does not respond");
-            let behind = views.behind(other, committed);
-            let behind = behind.with_context(|| format!("node {other} does not respond"))?;
-            ensure!(behind.is_empty(), "node {other} lacks {}", describe_lag(&behind));
-        }
-        Ok(())
-    }
-
     async fn drain(&self, node: u64) -> anyhow::Result<()> {
         // The drain expires automatically in case the node is never activated again.
         let span = (4 * self.wait).max(Duration::from_secs(60));
-        self.admin.change_node(NodeId::new(node), NodeChange::Drain(span)).await?;
+        let warnings = until("the other nodes to do without it", self.wait, async || {
+            Ok(self.admin.change_node(NodeId::new(node), NodeChange::drain(span)).await?)
+        });
+        warnings.await?.iter().for_each(|warning| output::note(&format!("warning: {warning}")));
         until("its leaderships to move", self.wait, async || {
             let cluster = self.admin.describe_cluster().await?;
             let leads = cluster.shards.iter();

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use quipu_proto::v1;
 use quipu_proto::v1::change_node_request::Change;
+pub use quipu_proto::v1::{ScaleRequest, ScaleResponse as ScalePlan};
 use quipu_types::{NodeId, ShardId};
 use serde::Serialize;
 
@@ -13,11 +14,17 @@ use crate::Result;
 /// A requested change to a node's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeChange {
-    /// Moves leaderships off the node, for at most the given time (1 s to 7 days).
-    Drain(Duration),
-    /// Like `Drain`, but the node becomes active again as soon as it restarts. An existing
-    /// [`Self::Drain`] that lasts longer stays in effect.
-    DrainUntilRestart(Duration),
+    /// Moves leaderships off the node, if the shards can do without it.
+    Drain {
+        /// When the drain ends at the latest: after 1 s to 7 days.
+        span: Duration,
+        /// Whether a restart ends it. A longer drain without this flag then stays in effect.
+        until_restart: bool,
+        /// Whether to drain the node even if shards need it.
+        force: bool,
+    },
+    /// Makes only the check of a drain, and changes nothing.
+    CheckStop,
     /// Makes the node active again. A node that is being decommissioned stays in the cluster.
     Activate,
     /// Moves the node's replicas to other nodes, then removes it. Its id is never used again.
@@ -30,6 +37,14 @@ pub enum NodeChange {
     /// Removes a live or dead node in order to shrink the cluster. If a topic has more replicas
     /// than there are remaining nodes, its replication is lowered to the number of those nodes.
     Shrink,
+}
+
+impl NodeChange {
+    /// A drain that is not forced, and that a restart does not end.
+    #[must_use]
+    pub const fn drain(span: Duration) -> Self {
+        Self::Drain { span, until_restart: false, force: false }
+    }
 }
 
 /// The current and the target placement of a shard's replicas.
@@ -51,7 +66,8 @@ impl ReplicaMove {
 
 impl Admin {
     /// Changes a node's state, and returns once the change is committed. Leaderships and replicas
-    /// move afterwards; [`Self::describe_cluster`] shows their progress.
+    /// move afterwards; [`Self::describe_cluster`] shows their progress. A drain and its check
+    /// return warnings about the writes that fail while the node is stopped.
     ///
     /// ```no_run
     /// # async fn example(client: quipu_client::Client) -> quipu_client::Result<()> {
@@ -59,7 +75,7 @@ impl Admin {
     ///
     /// use quipu_client::{NodeChange, NodeId};
     ///
-    /// let rest = NodeChange::Drain(Duration::from_secs(600));
+    /// let rest = NodeChange::drain(Duration::from_secs(600));
     /// client.admin().change_node(NodeId::new(2), rest).await?;
     /// # Ok(())
     /// # }
@@ -67,14 +83,17 @@ impl Admin {
     ///
     /// # Errors
     /// `UNKNOWN_NODE`; `INVALID_PLACEMENT` if the other nodes cannot hold its replicas;
-    /// `NODE_IN_USE` for an attempt to replace a node that still responds.
-    pub async fn change_node(&self, node: NodeId, change: NodeChange) -> Result<()> {
-        let until_restart = matches!(change, NodeChange::DrainUntilRestart(_));
+    /// `NODE_IN_USE` for an attempt to replace a node that still responds; `NODE_NEEDED` if the
+    /// node may not stop now.
+    pub async fn change_node(&self, node: NodeId, change: NodeChange) -> Result<Vec<String>> {
+        let until_restart = matches!(change, NodeChange::Drain { until_restart: true, .. });
+        let force = matches!(change, NodeChange::Drain { force: true, .. });
         let (action, change) = match change {
-            NodeChange::Drain(span) | NodeChange::DrainUntilRestart(span) => {
+            NodeChange::Drain { span, .. } => {
                 let span = u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
                 ("drain", Change::DrainForMs(span))
             }
+            NodeChange::CheckStop => ("check", Change::CheckStop(v1::Nothing {})),
             NodeChange::Activate => ("activate", Change::Activate(v1::Nothing {})),
             NodeChange::Decommission => ("decommission", Change::Decommission(v1::Nothing {})),
             NodeChange::Replace => ("replace", Change::Replace(v1::Nothing {})),
@@ -87,9 +106,9 @@ impl Admin {
             change: Some(change),
             timeout_ms: 0,
             until_restart,
+            force,
         };
-        self.shared.call(action, request).await?;
-        Ok(())
+        Ok(self.shared.call(action, request).await?.warnings)
     }
 
     /// Starts moving the replicas of a shard to these nodes, with the preferred leader first. To
@@ -137,6 +156,16 @@ impl Admin {
     pub async fn cancel_moves(&self) -> Result<Vec<ReplicaMove>> {
         let request = v1::RebalanceRequest { cancel: true, ..<_>::default() };
         self.plan("cancel planned moves", request).await
+    }
+
+    /// Starts to decommission the nodes that have none of the listed peer addresses. Repeat the
+    /// request with `validate_only` to follow the progress.
+    ///
+    /// # Errors
+    /// `INVALID_PLACEMENT` if no address belongs to a member, or if the remaining nodes cannot take
+    /// over all replicas. Nothing is changed then.
+    pub async fn scale(&self, request: ScaleRequest) -> Result<ScalePlan> {
+        self.shared.call("scale the cluster", request).await
     }
 
     async fn plan(&self, action: &str, request: v1::RebalanceRequest) -> Result<Vec<ReplicaMove>> {

@@ -1,6 +1,7 @@
 //! The shards that a node leads, and whether another node could lead them instead.
 
 use quipu_client::{ClusterDescription, ShardDescription};
+use quipu_types::marker::rejection::REMOVED;
 
 /// The shards that a draining node still leads.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -47,20 +48,18 @@ impl RemainingLeaderships {
     }
 }
 
-/// The reason why a drain would transfer no leadership, if there is one.
+/// Why a node needs no drain, if it is not one of several members.
 pub(super) fn why_useless(cluster: &ClusterDescription, node: u64) -> Option<String> {
-    if cluster.removed_nodes.contains(&node) {
+    // A node usually learns of its own removal only from the rejections of its peers.
+    let removal = format!("node {node} {REMOVED}");
+    let is_rejected = cluster.problems.iter().any(|problem| problem.starts_with(&removal));
+    if is_rejected || cluster.removed_nodes.contains(&node) {
         return Some(format!("node {node} is removed from the cluster"));
     }
     if !cluster.nodes.iter().any(|known| known.node_id == node) {
         return Some(format!("node {node} is not registered in the cluster"));
     }
-    let mut others = cluster.nodes.iter().map(|other| other.node_id).filter(|id| *id != node);
-    if others.clone().next().is_none() {
-        return Some(format!("node {node} is the only one"));
-    }
-    (!others.any(|other| may_lead(cluster, other)))
-        .then(|| format!("no other responding node could take over the leaderships of node {node}"))
+    (cluster.nodes.len() == 1).then(|| format!("node {node} is the only one"))
 }
 
 /// Formats a list of shards, such as `shards 1, 4`.
@@ -125,14 +124,10 @@ mod tests {
     }
 
     #[test]
-    fn a_drain_is_useful_only_if_another_node_could_lead() {
+    fn a_drain_is_useful_only_for_one_of_several_members() {
         let mut cluster = samples::cluster(3);
         assert_eq!(why_useless(&cluster, 1), None);
-        cluster.nodes[1].is_alive = false;
-        assert_eq!(why_useless(&cluster, 1), None);
-        cluster.nodes[2].state = "drained";
         let why = |cluster: &ClusterDescription, node| why_useless(cluster, node).expect("useless");
-        assert!(why(&cluster, 1).contains("no other responding node"));
         assert!(why(&cluster, 4).contains("not registered"));
         cluster.removed_nodes = vec![4];
         assert!(why(&cluster, 4).contains("removed"));
