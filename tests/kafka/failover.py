@@ -234,7 +234,7 @@ def a_group_survives_a_rolling_restart(cluster: Cluster, programs: dict) -> None
     began = now()
     for node in NODES:
         with workload.undisturbed():
-            cluster.quipu("node", "drain", str(node), "--until-restart")
+            cluster.quipu("node", "drain", str(node), "--until-restart", "--wait-until-safe")
             cluster.stop(node)
             cluster.start_node(node)
             cluster.wait_healthy()

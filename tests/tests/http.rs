@@ -42,14 +42,16 @@ struct Plain {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn any_node_serves_the_api_even_if_the_advertised_addresses_are_unreachable() -> Result<()> {
     let mut cluster = Cluster::prepare(ClusterOptions::default())?;
-    let real = cluster.nodes().iter().map(|it| format!("{}@{}", it.id(), it.client_address()));
-    let real = Vec::from_iter(real).join(",");
-    for (node, closed) in (1..).zip(free_ports(3)?) {
+    let closed = Vec::from_iter(free_ports(3)?.iter().map(ToString::to_string));
+    let open = cluster.nodes().iter().map(|it| it.client_address().to_string());
+    let addresses = Vec::from_iter(closed.iter().cloned().zip(open));
+    let real = Vec::from_iter(addresses.iter().map(|(from, to)| format!("{from}={to}"))).join(",");
+    for (node, closed) in (1..).zip(closed) {
         cluster.node(node).set_flag(&format!("listeners.client-advertise={closed}"));
         cluster.node(node).set_flag(&format!("http.node-addresses={real}"));
         cluster.node(node).set_flag("http.origins=https://app.example");
     }
-    let mut plain = Plain::start(cluster).await?;
+    let mut plain = Plain::start(cluster, addresses).await?;
     plain.topic("fees", 1, []).await?;
     the_documented_commands_work([1, 2, 3].map(|node| plain.at(node))).await?;
     cases! {
@@ -83,7 +85,7 @@ async fn the_console_shows_and_changes_the_same_as_the_command() -> Result<()> {
     let mut cluster = Cluster::prepare(options)?;
     cluster.node(3).set_flag("console.read-only=true");
     cluster.node(3).set_flag("http.url=https://ops.example/quipu");
-    let plain = Plain::start(cluster).await?;
+    let plain = Plain::start(cluster, Vec::new()).await?;
     cases! {
         plain;
         the_trace_and_the_map_equal_the_command_and_the_catalogue
@@ -102,13 +104,12 @@ async fn the_console_shows_and_changes_the_same_as_the_command() -> Result<()> {
 }
 
 impl Plain {
-    async fn start(mut cluster: Cluster) -> Result<Self> {
+    async fn start(mut cluster: Cluster, addresses: Vec<(String, String)>) -> Result<Self> {
         cluster.open_http()?;
         cluster.start_all()?;
         cluster.wait_healthy().await?;
-        let nodes = cluster.nodes().iter();
-        let real = nodes.map(|it| (NodeId::new(it.id()), it.client_address().to_string()));
-        let builder = Client::builder(&cluster.url()).service("sms").node_addresses(real.collect());
+        let addresses = addresses.into_iter().collect();
+        let builder = Client::builder(&cluster.url()).service("sms").node_addresses(addresses);
         Ok(Self { client: Box::pin(builder.connect()).await?, cluster })
     }
 

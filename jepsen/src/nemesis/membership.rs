@@ -35,7 +35,10 @@ impl Fault for Drain {
             let node = world.leader()?;
             let admin = admin(world).await?;
             self.rests = Some(node);
-            admin.change_node(NodeId::new(node), NodeChange::Drain(DRAIN_DURATION)).await?;
+            // Other faults may be active, and the node is not stopped.
+            let drain =
+                NodeChange::Drain { span: DRAIN_DURATION, until_restart: false, force: true };
+            admin.change_node(NodeId::new(node), drain).await?;
             let left = until("leaderships to move off the node", LEAVE_WAIT, async || {
                 let cluster = admin.describe_cluster().await?;
                 let leads = cluster.shards.iter().any(|shard| shard.leader == Some(node));

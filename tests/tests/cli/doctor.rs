@@ -60,7 +60,7 @@ async fn an_unhealthy_cluster_is_explained_and_a_healthy_one_has_no_findings() -
     becomes_healthy(&operator).await?;
 
     // A node was drained and never reactivated.
-    let rest = NodeChange::Drain(Duration::from_secs(3600));
+    let rest = NodeChange::drain(Duration::from_secs(3600));
     client.admin().change_node(NodeId::new(2), rest).await?;
     until("the drain to be found", WAIT, async || {
         has(&ask(&operator, &[]).await?, "warning", "node-drained", "node 2")

@@ -4,6 +4,7 @@
 mod draining;
 pub(crate) mod field;
 mod partitions;
+mod scaling;
 mod shrinking;
 mod steps;
 
@@ -131,7 +132,7 @@ async fn a_new_node_gets_its_share_by_itself() -> Result<()> {
 #[ignore = "long: half a minute"]
 async fn a_drained_node_leads_nothing_until_it_is_activated() -> Result<()> {
     let mut field = Field::start(3).await?;
-    let rest = NodeChange::Drain(Duration::from_secs(600));
+    let rest = NodeChange::drain(Duration::from_secs(600));
     field.admin().change_node(NodeId::new(2), rest).await?;
     field.leads_nothing(2).await?;
     // Drains are meant for restarts, so a restart does not end the drain.
@@ -141,7 +142,7 @@ async fn a_drained_node_leads_nothing_until_it_is_activated() -> Result<()> {
     field.leads_nothing(2).await?;
     field.admin().change_node(NodeId::new(2), NodeChange::Activate).await?;
     field.leads(2).await?;
-    let short = NodeChange::Drain(Duration::from_secs(15));
+    let short = NodeChange::drain(Duration::from_secs(15));
     field.admin().change_node(NodeId::new(3), short).await?;
     field.leads_nothing(3).await?;
     field.leads(3).await?;

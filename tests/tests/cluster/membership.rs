@@ -2,6 +2,7 @@
 //! that lost its disk and outdated addresses have no influence. As in real deployments, the
 //! clusters start with one node and others join later.
 
+mod assigned;
 mod copies;
 mod grown;
 

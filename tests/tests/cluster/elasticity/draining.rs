@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use quipu_client::{ClusterDescription, NewTopic, NodeChange, NodeId};
+use quipu_client::{ClusterDescription, ErrorCode, NewTopic, NodeChange, NodeId};
 use quipu_testkit::{Cluster, ClusterOptions, until};
 
 use crate::cli::operator::{Ended, Operator};
@@ -16,17 +16,15 @@ const HOOK: [&str; 6] = ["node", "drain", "--local", "--until-restart", "--timeo
 /// Drains a node as a hook on its own machine would: with the node's settings and without the
 /// addresses of other nodes.
 async fn drain(cluster: &mut Cluster, node: u64, words: &[&str]) -> Result<Ended> {
-    drain_as(cluster.node(node).client_address(), node, words).await
+    drain_as(cluster.node(node).client_address(), None, words).await
 }
 
-/// Drains the node at `address`, using the settings of an arbitrary node id.
-async fn drain_as(address: SocketAddr, node: u64, words: &[&str]) -> Result<Ended> {
-    let (id, address) = (node.to_string(), address.to_string());
-    let settings = [
-        ("QUIPU_NODE__ID", id.as_str()),
-        ("QUIPU_NODE__DATA_DIR", "data"),
-        ("QUIPU_LISTENERS__CLIENT", address.as_str()),
-    ];
+/// Drains the node at `address`, with or without a node id in the settings.
+async fn drain_as(address: SocketAddr, id: Option<&str>, words: &[&str]) -> Result<Ended> {
+    let address = address.to_string();
+    let mut settings =
+        vec![("QUIPU_NODE__DATA_DIR", "data"), ("QUIPU_LISTENERS__CLIENT", address.as_str())];
+    settings.extend(id.map(|id| ("QUIPU_NODE__ID", id)));
     Operator::new()?.run_with(words, &settings).await
 }
 
@@ -96,7 +94,7 @@ async fn every_node_is_drained_by_its_own_machine_and_leads_again_after_its_star
             .await?;
     }
     // An operator requests a longer drain, which the next restart must not end.
-    let rest = NodeChange::Drain(Duration::from_secs(3600));
+    let rest = NodeChange::drain(Duration::from_secs(3600));
     field.admin().change_node(NodeId::new(2), rest).await?;
     drain(&mut field.cluster, 2, &HOOK).await?.good()?;
     restart(&mut field, 2).await?;
@@ -107,18 +105,35 @@ async fn every_node_is_drained_by_its_own_machine_and_leads_again_after_its_star
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_drain_that_is_late_ends_with_5_and_a_drain_alone_with_0() -> Result<()> {
+async fn a_node_may_stop_only_while_the_majority_can_do_without_it() -> Result<()> {
     let settings = ["cluster.shards-per-node=1", "raft.heartbeat=100ms", "log.format=text"];
     let settings: Vec<String> = settings.iter().map(|it| (*it).to_owned()).collect();
     let options = ClusterOptions { nodes: 3, settings, ..<_>::default() };
     let mut cluster = Cluster::start_with(options).await?;
-    // The timeout is too short to determine the outcome.
-    let hurried = ["node", "drain", "--local", "--timeout", "1ms"];
-    let ended = drain(&mut cluster, 1, &hurried).await?;
-    ensure!(ended.code == Some(5) && ended.stderr.contains("node 1"), "{ended:?}");
-    let client = cluster.client().await?;
-    client.admin().change_node(NodeId::new(1), NodeChange::Activate).await?;
+    let (client, operator) = (cluster.client().await?, Operator::of(&cluster)?);
+    let check = ["node", "drain", "--all", "--dry-run", "--if-reachable", "--wait-until-safe"];
+    operator.run(&check).await?.good()?;
+    // Of concurrent drains, only one is granted.
+    let (admin, nodes) = (client.admin(), [1, 2, 3].map(NodeId::new));
+    let drains = nodes.map(|node| admin.change_node(node, NodeChange::drain(10 * MOVE_WAIT)));
+    let results = futures::future::join_all(drains).await;
+    let codes = Vec::from_iter(results.iter().filter_map(|it| Some(it.as_ref().err()?.code())));
+    ensure!(codes == [Some(ErrorCode::NodeNeeded); 2], "{results:?}");
+    for node in [1, 2] {
+        admin.change_node(NodeId::new(node), NodeChange::Activate).await?;
+    }
+    let patient = ["node", "drain", "--local", "--wait-until-safe"];
+    drain(&mut cluster, 3, &patient).await?.good()?;
+    // The grant no longer holds after another node has failed.
     cluster.retire(1)?;
+    let ended = operator.run(&["node", "drain", "3"]).await?;
+    ensure!(ended.code == Some(1) && ended.stderr.contains("writes: node 1"), "{ended:?}");
+    ensure!(operator.run(&check[..5]).await?.code == Some(1));
+    let ended = drain(&mut cluster, 3, &[&patient[..], &["--timeout=1s"]].concat()).await?;
+    ensure!(ended.code == Some(5) && ended.stderr.contains("gave up after 1 s"), "{ended:?}");
+    let force = ["node", "drain", "--all", "--force"];
+    let (ended, _) = tokio::try_join!(drain(&mut cluster, 3, &patient), operator.run(&force))?;
+    ensure!(ended.good()?.stderr.contains("warning: shard"));
     cluster.retire(2)?;
     until("the loss to be noticed", MOVE_WAIT, async || {
         let seen = client.admin().describe_cluster_at(NodeId::new(3)).await?;
@@ -129,13 +144,14 @@ async fn a_drain_that_is_late_ends_with_5_and_a_drain_alone_with_0() -> Result<(
     // Without a majority, the drain cannot be committed and no node can take over, so the command
     // does not wait.
     let ended = drain(&mut cluster, 3, &HOOK).await?.good()?;
-    ensure!(ended.stderr.contains("no other responding node"), "{ended:?}");
+    ensure!(ended.stderr.contains("no majority"), "{ended:?}");
     // No node responds at this address.
     let address = cluster.node(3).client_address();
     cluster.node(3).kill()?;
     let ended = drain(&mut cluster, 3, &HOOK).await?;
     ensure!(ended.code == Some(5), "{ended:?}");
     ensure!(ended.stderr.contains(&address.to_string()), "{ended:?}");
+    drain(&mut cluster, 3, &["node", "drain", "--local", "--if-reachable"]).await?.good()?;
     Ok(())
 }
 
@@ -147,7 +163,7 @@ async fn the_only_node_has_no_other_node_to_hand_over_to() -> Result<()> {
     let seen = cluster.client().await?.admin().describe_cluster().await?;
     ensure!(state(&seen, 1) == Some("active"), "{:?}", seen.nodes);
     // The settings are those of a different node than the one that responds at this address.
-    let ended = drain_as(cluster.node(1).client_address(), 2, &HOOK).await?.good()?;
+    let ended = drain_as(cluster.node(1).client_address(), Some("2"), &HOOK).await?.good()?;
     ensure!(ended.stderr.contains("node 2 is not registered"), "{ended:?}");
     Ok(())
 }

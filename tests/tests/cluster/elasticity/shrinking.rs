@@ -32,6 +32,12 @@ async fn a_cluster_that_lost_its_third_node_goes_on_with_two_and_then_with_one()
     field.admin().reset_offsets("sms", [(TOPIC, 0, 3)], false).await?;
     field.cluster.retire(3)?;
     let operator = Operator::of(&field.cluster)?;
+    until("advice to wait for the replacement", MOVE_WAIT, async || {
+        let early = operator.run(&["node", "replace", "3", "--yes"]).await?;
+        ensure!(early.stderr.contains("start its replacement, wait"), "{early:?}");
+        Ok(())
+    })
+    .await?;
     for (leaves, left) in [(3, &[1, 2][..]), (1, &[2])] {
         let node = leaves.to_string();
         let words = ["node", "decommission", &node, "--lower-replication", "--yes"];

@@ -237,6 +237,7 @@ fn of_topics_and_cluster(id: &Bytes) -> Vec<Probe> {
         guarded(&["operate", "describe:fees"], moved),
         guarded(&["operate"], v1::TransferLeaderRequest { shard: 1, to_node: 1 }),
         guarded(&["operate"], v1::MoveReplicasRequest { shard: 1, to_nodes, timeout_ms: 0 }),
+        guarded(&["operate"], v1::ScaleRequest::default()),
         guarded(&["operate"], v1::RebalanceRequest::default()),
         guarded(&["operate"], v1::RebalanceRequest { cancel: true, ..<_>::default() }),
         guarded(&["operate"], v1::FinalizeLevelRequest::default()),

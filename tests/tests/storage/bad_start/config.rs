@@ -69,8 +69,8 @@ async fn what_cannot_be_read_is_refused() -> Result<()> {
 
     let empty = dir.path().join("empty.toml");
     std::fs::write(&empty, "")?;
-    let expected = "setting node.id is missing: put it into the file, set QUIPU_NODE__ID, or pass \
-                    --set node.id=…";
+    let expected = "setting node.data-dir is missing: put it into the file, set \
+                    QUIPU_NODE__DATA_DIR, or pass --set node.data-dir=…";
     both(&mut failures, "empty", &["--config", &shown(&empty)], &[], expected).await?;
     verdict(dir.path(), &failures)
 }

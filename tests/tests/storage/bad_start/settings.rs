@@ -162,7 +162,7 @@ pub(crate) const FILES: &[(&str, &str, &str)] = &[
     (
         "a peer without an address",
         "{base}[cluster]\nbootstrap = [\"1\"]\n",
-        "{file}:5: cluster.bootstrap = \"1\": \"1\" is not id@host:port",
+        "{file}:5: cluster.bootstrap = \"1\": \"1\" is not host:port",
     ),
     (
         "a peer without a number",
@@ -205,9 +205,9 @@ pub(crate) const FILES: &[(&str, &str, &str)] = &[
     ("YAML instead of TOML", "node:\n  id: 1\n", "{file}:1: …\n"),
     // --- missing ---
     (
-        "no node id",
-        "[node]\nrack = \"a\"\n",
-        "setting node.id is missing: put it into the file, set QUIPU_NODE__ID, or pass --set node.id=…",
+        "neither a node id nor a peer address",
+        "[node]\ndata-dir = \"d\"\n[cluster]\nbootstrap = [\"h:1\"]\n",
+        "other nodes cannot identify this node by the default address 127.0.0.1:9292: set listeners.peer and listeners.peer-advertise",
     ),
     (
         "no directory",

@@ -202,6 +202,7 @@ const STARTING: &str = "a starting node is not a leader yet";
 const LEADS: &str = "only a leader reaches it";
 const LAGS: &str = "only a replica that lags behind its leader reaches it";
 const REBUILDS: &str = "tests/rebuild.rs damages journals and crashes at each of these";
+const ENROLS: &str = "tests/cluster/membership/assigned.rs crashes a joining node at each of these";
 const MOVES: &str = "replicas that move are the subject of tests/elasticity";
 const PARTITIONS: &str = "tests/elasticity moves partitions and crashes at each of these";
 const ROTS: &str = "damage to compacted topics is the subject of tests/damage";
@@ -233,6 +234,8 @@ pub(crate) const OUT_OF_REACH: &[(&str, &[Role], &str)] = &[
     ("shard.evict.noted", BOTH, MOVES),
     ("shard.evict.journal-removed", BOTH, MOVES),
     ("shard.evict.dirs-removed", BOTH, MOVES),
+    ("metadata.enrol.granted", BOTH, ENROLS),
+    ("metadata.enrol.noted", BOTH, ENROLS),
     ("metadata.rebuild.aside", BOTH, REBUILDS),
     ("metadata.rebuild.asking", BOTH, REBUILDS),
     ("metadata.rebuild.end.after", BOTH, REBUILDS),
