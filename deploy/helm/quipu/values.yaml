@@ -21,28 +21,25 @@ image:
   # -- Names of image pull secrets.
   pullSecrets: []
 
-# -- Number of nodes: 1, or at least 3. Pod n runs node n unless `nodeIds` overrides it. Read "Scale down"
-# before you lower this; the chart rejects a change that it cannot verify as safe.
+# -- Number of nodes: 1, or at least 3. An upgrade adds or decommissions nodes, and moves the replicas.
 replicas: 3
 
-# -- Node IDs that differ from the pod's ordinal, such as `{"2": 102}`. Needed for a pod that lost its volume,
-# or that is recreated after its node was decommissioned. IDs are never reused.
-nodeIds: {}
-# -- IDs of decommissioned or replaced nodes. No pod may use these IDs, and their pods may be removed.
-removedNodes: []
-
-scaleDown:
-  # -- `refuse`: a pod is removed only if its node is in `removedNodes`. `decommission`: a pre-upgrade hook
-  # decommissions the surplus nodes and waits until they are removed; if it fails, the upgrade is not applied.
-  mode: refuse
-  # -- Current number of pods, for rendering without access to the cluster (`helm template`, GitOps). If
-  # empty, the chart queries the cluster.
-  from: null
-  # -- Timeout of the decommission hook.
+scaling:
+  # -- Timeout of the hooks that move replicas. Helm stops waiting for them at its own `--timeout`.
   timeoutSeconds: 3600
-  # -- Installs a ValidatingAdmissionPolicy that rejects `kubectl scale` and any other scale-down that does
-  # not come from this chart. Needs Kubernetes 1.30 and permission to create the policy.
-  admissionPolicy: false
+  # -- Allows a scale-down to fewer nodes than a topic has replicas, such as from 3 to 1.
+  lowerReplication: false
+  # -- Makes Kubernetes 1.30 and later reject `kubectl scale` down. Set it to false if you may not create
+  # a ValidatingAdmissionPolicy, which is cluster-wide.
+  admissionPolicy: true
+
+# -- Stops all pods and keeps their volumes.
+stopped: false
+maintenance:
+  # -- Ordinals of the pods whose volumes a maintenance pod mounts at `/volumes/ORDINAL` while `stopped` is set.
+  volumes: []
+  # -- An image with `sh` and `tar`, for the container `tools` of the maintenance pod.
+  toolsImage: ""
 
 # -- Node settings by section and key, as in docs/reference/config.md: `{storage: {min-free: 2GiB}}`.
 # Settings that the chart manages (IDs, addresses, directories, certificates) are rejected.
@@ -52,7 +49,7 @@ rack:
   # -- Pod label whose value is the node's rack; replicas are spread across racks. Kubernetes 1.35 and later
   # sets the default label to the zone. If this value is empty or the label is missing, the node has no rack.
   podLabel: topology.kubernetes.io/zone
-  # -- Racks by pod ordinal, such as `{"1": zone-a}`. Overrides the label.
+  # -- Racks of all pods by ordinal, such as `{"1": zone-a}`. Overrides the label.
   byOrdinal: {}
 
 listeners:
@@ -82,7 +79,7 @@ external:
   enabled: false
   # -- Type of the per-pod services.
   type: LoadBalancer
-  # -- Advertised host:port of each pod, in ordinal order.
+  # -- Advertised host:port of each pod, in ordinal order. A change restarts the pods, so list future pods too.
   addresses: []
   # -- Node ports in ordinal order, for type NodePort.
   nodePorts: []
@@ -126,7 +123,7 @@ schemaRegistry:
   port: 8081
 
 storage:
-  # -- Size of a node's volume.
+  # -- Size of a node's volume; see "Grow the volumes".
   size: 20Gi
   # -- Storage class. Defaults to the cluster's default class. Prefer local SSDs, because Quipu replicates the data itself.
   className: ""
@@ -148,9 +145,9 @@ probes:
   startup:
     # -- Interval between startup probes. The node responds before it replays the journal, so a long recovery
     # does not cause a restart.
-    periodSeconds: 2
+    periodSeconds: 1
     # -- Failures after which the container is restarted.
-    failureThreshold: 60
+    failureThreshold: 120
     # -- Timeout of a probe.
     timeoutSeconds: 2
   liveness:
@@ -162,22 +159,17 @@ probes:
     timeoutSeconds: 5
   readiness:
     # -- Interval between probes of `/health/ready`.
-    periodSeconds: 5
+    periodSeconds: 1
     # -- Failures after which the pod gets no new clients.
-    failureThreshold: 3
+    failureThreshold: 10
     # -- Timeout of a probe.
     timeoutSeconds: 3
 
-drain:
-  # -- Runs `quipu node drain` before a pod stops. Leaderships move back after its next start. If disabled,
-  # leaderships are transferred at SIGTERM, when the node no longer accepts clients.
-  enabled: true
-  # -- Timeout of the drain. The rest of the grace period is available for the shutdown.
-  timeoutSeconds: 45
-# -- Time from the request to stop a pod until SIGKILL.
-terminationGracePeriodSeconds: 90
-# -- A pod must be ready for this long before the next one is restarted, so that it can catch up.
-minReadySeconds: 15
+# -- How long a stopping pod may keep serving because a shard needs it for a majority. The last 30 seconds
+# are for the shutdown.
+terminationGracePeriodSeconds: 3600
+# -- A pod must be ready for this long before the next one is restarted.
+minReadySeconds: 0
 
 updateStrategy:
   # -- `RollingUpdate`, or `OnDelete` to restart pods manually.

@@ -1,6 +1,5 @@
 {{/* Checks that the schema cannot express. The StatefulSet includes them, so they always run. */}}
 {{- define "quipu.checks" -}}
-{{- $root := . -}}
 {{- $replicas := int .Values.replicas -}}
 
 {{- if not (or .Values.tls.source .Values.insecure) -}}
@@ -31,47 +30,27 @@
 {{- end -}}
 {{- end -}}
 
-{{/* Node IDs are unique and are never reused. */}}
-{{- $removed := list -}}
-{{- range .Values.removedNodes }}{{ $removed = append $removed (int64 .) }}{{ end -}}
-{{- $owners := dict -}}
+{{- if gt (int .Values.updateStrategy.partition) $replicas -}}
+{{- fail (printf "updateStrategy.partition: no pod would be updated: use at most %d, the highest ordinal" $replicas) -}}
+{{- end -}}
 {{- range $ordinal := untilStep 1 (int (add1 $replicas)) 1 -}}
-{{- $id := include "quipu.nodeId" (list $root $ordinal) -}}
-{{- with get $owners $id -}}
-{{- fail (printf "nodeIds: pods %s and %d would both be node %s: give one of them an id that has never been used" . $ordinal $id) -}}
-{{- end -}}
-{{- $_ := set $owners $id (toString $ordinal) -}}
-{{- if has (int64 $id) $removed -}}
-{{- fail (printf "pod %d would be node %s, which is in removedNodes: ids are never reused. Delete the old volume (kubectl delete pvc data-%s) and give the pod another id: nodeIds: {\"%d\": %d}" $ordinal $id (include "quipu.podName" (list $root $ordinal)) $ordinal (add 100 $id)) -}}
+{{- if and $.Values.rack.byOrdinal (not (hasKey $.Values.rack.byOrdinal (toString $ordinal))) -}}
+{{- fail (printf "rack.byOrdinal: pod %d has no rack: list every pod" $ordinal) -}}
 {{- end -}}
 {{- end -}}
-{{- range $ordinal, $id := .Values.nodeIds -}}
-{{- if gt (int $ordinal) 1000000 -}}
-{{- fail (printf "nodeIds: there is no pod %s" $ordinal) -}}
+{{- if and .Values.service.nodePort (eq .Values.service.type "ClusterIP") -}}
+{{- fail "service.nodePort needs service.type NodePort or LoadBalancer" -}}
 {{- end -}}
-{{- end -}}
-
-{{/* A pod can be removed only after its node has been removed. */}}
-{{- range $ordinal := include "quipu.goingOrdinals" . | fromJsonArray -}}
-{{- $id := include "quipu.nodeId" (list $root $ordinal) -}}
-{{- if not (has (int64 $id) $removed) -}}
-{{- if ne $root.Values.scaleDown.mode "decommission" -}}
-{{- $pod := include "quipu.podName" (list $root 1) -}}
-{{- fail (printf "replicas: %s would be stopped, and node %s holds data. First: kubectl exec -n %s %s -- quipu node decommission %s --yes. When it reports that the node is removed, repeat the upgrade with %s in removedNodes. (Or let a hook do it: scaleDown.mode=decommission.)" (include "quipu.podName" (list $root $ordinal)) $id $root.Release.Namespace $pod $id $id) -}}
-{{- end -}}
-{{- end -}}
-{{- end -}}
-
 {{- range .Values.topology.topics -}}
 {{- if gt (int (default 0 .replication)) $replicas -}}
 {{- fail (printf "topology.topics: topic %s needs %d replicas, but there are only %d nodes" .name (int .replication) $replicas) -}}
 {{- end -}}
 {{- end -}}
 {{- if .Values.external.enabled -}}
-{{- if ne (len .Values.external.addresses) $replicas -}}
+{{- if lt (len .Values.external.addresses) $replicas -}}
 {{- fail (printf "external.addresses: %d are given for %d replicas: one host:port each, in ordinal order" (len .Values.external.addresses) $replicas) -}}
 {{- end -}}
-{{- if and (eq .Values.external.type "NodePort") (ne (len .Values.external.nodePorts) $replicas) -}}
+{{- if and (eq .Values.external.type "NodePort") (lt (len .Values.external.nodePorts) $replicas) -}}
 {{- fail (printf "external.nodePorts: %d are given for %d replicas: one each, in ordinal order" (len .Values.external.nodePorts) $replicas) -}}
 {{- end -}}
 {{- end -}}
@@ -103,55 +82,63 @@
 {{- if and (or $issuer $client .Values.http.oidcSecret) (not (and $issuer $client (dig "http" "url" "" .Values.config))) -}}
 {{- fail "the login with a provider needs config.console.oidc-issuer, config.console.oidc-client-id and config.http.url: set all three" -}}
 {{- end -}}
-{{- $ports := list .Values.listeners.client.port .Values.listeners.peer.port .Values.listeners.metrics.port -}}
-{{- if .Values.kafka.enabled }}{{ $ports = append $ports .Values.kafka.port }}{{ end -}}
-{{- if .Values.kafka.external.enabled }}{{ $ports = append $ports .Values.kafka.external.containerPort }}{{ end -}}
-{{- if .Values.http.enabled }}{{ $ports = append $ports .Values.http.port }}{{ end -}}
-{{- if .Values.schemaRegistry.enabled }}{{ $ports = append $ports .Values.schemaRegistry.port }}{{ end -}}
-{{- /* Through JSON, because a number from --set differs in type from the same number in a file. */ -}}
-{{- if ne (len (toJson $ports | fromJsonArray | uniq)) (len $ports) -}}
+{{- $ports := include "quipu.ports" . | fromYaml | values -}}
+{{- if ne (len (uniq $ports)) (len $ports) -}}
 {{- fail "listeners: client, peer, metrics, http, the Kafka listeners and the schema registry need a port each" -}}
 {{- end -}}
-{{- if and .Values.drain.enabled (le (int .Values.terminationGracePeriodSeconds) (int .Values.drain.timeoutSeconds)) -}}
-{{- fail "terminationGracePeriodSeconds must be more than drain.timeoutSeconds: the node stops after it was drained" -}}
-{{- end -}}
-{{- range .Values.extraEnv -}}
-{{- if has .name (list "POD_NAME" "QUIPU_CONFIG" "QUIPU_SERVERS" "QUIPU_TLS_CA" "QUIPU_TLS_CERT" "QUIPU_TLS_KEY" "QUIPU_NODE__ID" "QUIPU_NODE__DATA_DIR" "QUIPU_CLUSTER__BOOTSTRAP") -}}
+{{- $names := list "QUIPU_CONFIG" "QUIPU_NODE__ID" -}}
+{{- range $variable := (first (include "quipu.pod" . | fromYaml).spec.containers).env -}}
+{{- if and (has .name $names) (has $variable $.Values.extraEnv) -}}
 {{- fail (printf "extraEnv: %s is set by the chart" .name) -}}
 {{- end -}}
+{{- $names = append $names .name -}}
+{{- end -}}
+{{- range $label, $_ := merge dict .Values.commonLabels .Values.podTemplate.labels -}}
+{{- if hasKey (include "quipu.selector" $ | fromYaml) $label -}}
+{{- fail (printf "commonLabels, podTemplate.labels: %s is set by the chart" $label) -}}
+{{- end -}}
+{{- end -}}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "quipu.fullname" .) -}}
+{{- include "quipu.checkFixed" (list $ .) -}}
 {{- end -}}
 {{- end -}}
 
-{{/* The current number of pods: from the values, else from the cluster, else empty (unknown). */}}
-{{- define "quipu.livePods" -}}
-{{- if not (kindIs "invalid" .Values.scaleDown.from) -}}
-{{- int .Values.scaleDown.from -}}
-{{- else -}}
-{{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "quipu.fullname" .) -}}
-{{- with $live -}}{{- int .spec.replicas -}}{{- end -}}
+{{/* Rejects changes that a running release cannot take: (list context StatefulSet). */}}
+{{- define "quipu.checkFixed" -}}
+{{- $root := index . 0 -}}
+{{- $live := index . 1 -}}
+{{- $storage := $root.Values.storage -}}
+{{- range (first $live.spec.template.spec.containers).env -}}
+{{- if and $live.status.readyReplicas (eq .name "QUIPU_CLUSTER__JOIN") (ne .value (get (include "quipu.ownSettings" $root | fromYaml) "cluster.join")) -}}
+{{- fail (printf "clusterDomain and listeners.peer.port cannot change, because the nodes know each other at %s" .value) -}}
+{{- end -}}
+{{- end -}}
+{{- $claim := first $live.spec.volumeClaimTemplates -}}
+{{- $size := $claim.spec.resources.requests.storage -}}
+{{- $growth := sub (include "quipu.mebibytes" $storage.size) (include "quipu.mebibytes" $size) -}}
+{{- $before := list (default "" $claim.spec.storageClassName) $claim.spec.accessModes (default dict $claim.metadata.annotations) -}}
+{{- if or $growth (ne (toJson $before) (list $storage.className $storage.accessModes (default dict $storage.annotations) | toJson)) -}}
+{{- $kubectl := printf "\n  kubectl -n %s" $root.Release.Namespace -}}
+{{- $bound := list -}}
+{{- $unbound := list -}}
+{{- range (lookup "v1" "PersistentVolumeClaim" $root.Release.Namespace "").items -}}
+{{- if regexMatch (printf "^data-%s-[0-9]+$" $live.metadata.name) .metadata.name -}}
+{{- if .spec.volumeName }}{{ $bound = append $bound .metadata.name }}{{ else }}{{ $unbound = append $unbound .metadata.name }}{{ end -}}
+{{- end -}}
+{{- end -}}
+{{- $steps := printf "%s delete statefulset %s --cascade=orphan" $kubectl $live.metadata.name -}}
+{{- if and $bound (gt $growth 0) -}}
+{{- $patch := dict "spec" (dict "resources" (dict "requests" (dict "storage" $storage.size))) | toJson -}}
+{{- $steps = printf "%s patch pvc %s -p '%s'%s" $kubectl (join " " $bound) $patch $steps -}}
+{{- end -}}
+{{- range $unbound -}}
+{{- $steps = printf "%s%s delete pod/%s pvc/%s --ignore-not-found" $steps $kubectl (trimPrefix "data-" .) . -}}
+{{- end -}}
+{{- fail (printf "storage: Kubernetes cannot change the claims of a StatefulSet (now %s). Existing volumes can only grow; other changes apply to new volumes. Run these commands, which stop no running pod, and repeat the upgrade:%s\n" $size $steps) -}}
 {{- end -}}
 {{- end -}}
 
-{{/* Ordinals of pods that would be removed, the highest first, as JSON. */}}
-{{- define "quipu.goingOrdinals" -}}
-{{- $going := list -}}
-{{- with include "quipu.livePods" . -}}
-{{- range $ordinal := untilStep (int .) (int $.Values.replicas) -1 }}{{ $going = append $going $ordinal }}{{ end -}}
-{{- end -}}
-{{- toJson $going -}}
-{{- end -}}
-
-{{/* Ids of nodes that the hook is to decommission, the highest ordinal first, as JSON. */}}
-{{- define "quipu.toDecommission" -}}
-{{- $root := . -}}
-{{- $removed := list -}}
-{{- range .Values.removedNodes }}{{ $removed = append $removed (int64 .) }}{{ end -}}
-{{- $ids := list -}}
-{{- if eq .Values.scaleDown.mode "decommission" -}}
-{{- range $ordinal := include "quipu.goingOrdinals" . | fromJsonArray -}}
-{{- $id := include "quipu.nodeId" (list $root $ordinal) | int64 -}}
-{{- if not (has $id $removed) }}{{ $ids = append $ids $id }}{{ end -}}
-{{- end -}}
-{{- end -}}
-{{- toJson $ids -}}
+{{/* Kubernetes stores 1024Mi as 1Gi, so sizes are compared as numbers. */}}
+{{- define "quipu.mebibytes" -}}
+{{- mul (regexFind "^[0-9]+" .) (get (dict "Mi" 1 "Gi" 1024 "Ti" 1048576) (trunc -2 .)) -}}
 {{- end -}}

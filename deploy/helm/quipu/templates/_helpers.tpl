@@ -32,7 +32,7 @@
 {{- if .Values.image.digest -}}
 {{- printf "%s@%s" .Values.image.repository .Values.image.digest -}}
 {{- else -}}
-{{- printf "%s:%s" .Values.image.repository (default .Chart.AppVersion .Values.image.tag) -}}
+{{- printf "%s:%s" .Values.image.repository (default .Chart.AppVersion .Values.image.tag | include "quipu.text") -}}
 {{- end -}}
 {{- end -}}
 
@@ -58,20 +58,18 @@ helm.sh/chart: {{ printf "%s-%s" $root.Chart.Name $root.Chart.Version | replace 
 {{- end }}
 {{- end -}}
 
-{{/* Ordinals begin at 1, so that pod n is node n. (list context ordinal) */}}
-{{- define "quipu.nodeId" -}}
-{{- $root := index . 0 -}}
-{{- $ordinal := index . 1 | toString -}}
-{{- get $root.Values.nodeIds $ordinal | default $ordinal | int64 -}}
+{{/* (list context ordinal). The ordinal may be a reference to a variable. */}}
+{{- define "quipu.podName" -}}
+{{- printf "%s-%v" (include "quipu.fullname" (index . 0)) (index . 1) -}}
 {{- end -}}
 
-{{- define "quipu.podName" -}}
-{{- printf "%s-%d" (include "quipu.fullname" (index . 0)) (index . 1 | int) -}}
+{{/* The DNS name of the headless service. */}}
+{{- define "quipu.domain" -}}
+{{- include "quipu.headless" . }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain -}}
 {{- end -}}
 
 {{- define "quipu.podHost" -}}
-{{- $root := index . 0 -}}
-{{- printf "%s.%s.%s.svc.%s" (include "quipu.podName" .) (include "quipu.headless" $root) $root.Release.Namespace $root.Values.clusterDomain -}}
+{{- include "quipu.podName" . }}.{{ include "quipu.domain" (index . 0) -}}
 {{- end -}}
 
 {{/* The bootstrap service for clients. */}}
@@ -115,151 +113,18 @@ helm.sh/chart: {{ printf "%s-%s" $root.Chart.Name $root.Chart.Version | replace 
 {{- end -}}
 {{- end -}}
 
-{{/* A setting's value as TOML text: the node parses durations, sizes and numbers from text alike. */}}
-{{- define "quipu.toml" -}}
-{{- if kindIs "float64" . -}}
-{{- . | int64 | toString | quote -}}
-{{- else -}}
-{{- . | toString | quote -}}
-{{- end -}}
-{{- end -}}
-
-{{/* The settings that are common to all nodes, by section. */}}
-{{- define "quipu.sections" -}}
-{{- $config := deepCopy .Values.config }}
-{{- if and .Values.http.enabled .Values.external.enabled }}
-{{- /* The console is a client of all nodes, and a pod may not reach their external addresses. */}}
-{{- $nodes := list }}
-{{- range $ordinal := untilStep 1 (int (add1 .Values.replicas)) 1 }}
-{{- $pod := list $ $ordinal }}
-{{- $nodes = append $nodes (printf "%s@%s:%d" (include "quipu.nodeId" $pod) (include "quipu.podHost" $pod) (int $.Values.listeners.client.port)) }}
-{{- end }}
-{{- $config = merge $config (dict "http" (dict "node-addresses" (join "," $nodes))) }}
-{{- end }}
-{{- range $section, $keys := $config }}
-{{- if not (has $section (list "node" "cluster" "listeners" "tls")) }}
-
-[{{ $section }}]
-{{- range $key, $value := $keys }}
-{{ $key }} = {{ include "quipu.toml" $value }}
-{{- end }}
-{{- end }}
-{{- end }}
-{{- end -}}
-
-{{/* The configuration file of a pod: (list context ordinal). */}}
-{{- define "quipu.config" -}}
-{{- $root := index . 0 -}}
-{{- $ordinal := index . 1 | int -}}
-{{- $values := $root.Values -}}
-{{- $peer := $values.listeners.peer.port | int -}}
-[node]
-id = {{ include "quipu.nodeId" . }}
-# A subdirectory, because the root of the volume contains files such as lost+found.
-data-dir = "/var/lib/quipu/data"
-{{- with get $values.rack.byOrdinal ($ordinal | toString) }}
-rack = {{ . | quote }}
-{{- end }}
-{{- range $key, $value := $values.config.node }}
-{{ $key }} = {{ include "quipu.toml" $value }}
-{{- end }}
-
-[cluster]
-bootstrap = [
-{{- range $other := untilStep 1 (int (add1 $values.replicas)) 1 }}
-  "{{ include "quipu.nodeId" (list $root $other) }}@{{ include "quipu.podHost" (list $root $other) }}:{{ $peer }}",
-{{- end }}
-]
-{{- range $key, $value := $values.config.cluster }}
-{{ $key }} = {{ include "quipu.toml" $value }}
-{{- end }}
-
-[listeners]
-client = "{{ include "quipu.bind" (list $root $values.listeners.client.port) }}"
-{{- if $values.external.enabled }}
-client-advertise = "{{ index $values.external.addresses (sub $ordinal 1 | int) }}"
-{{- else }}
-client-advertise = "{{ include "quipu.podHost" . }}:{{ int $values.listeners.client.port }}"
-{{- end }}
-peer = "{{ include "quipu.bind" (list $root $values.listeners.peer.port) }}"
-metrics = "{{ include "quipu.bind" (list $root $values.listeners.metrics.port) }}"
-{{- if $values.kafka.enabled }}
-kafka = "{{ include "quipu.bind" (list $root $values.kafka.port) }}"
-kafka-advertise = "{{ include "quipu.podHost" . }}:{{ int $values.kafka.port }}"
-{{- end }}
-{{- if $values.kafka.external.enabled }}
-kafka-external = "{{ include "quipu.bind" (list $root $values.kafka.external.containerPort) }}"
-kafka-external-advertise = "{{ include "quipu.kafkaExternal" . }}"
-{{- end }}
-{{- if $values.http.enabled }}
-http = "{{ include "quipu.bind" (list $root $values.http.port) }}"
-{{- end }}
-{{- if $values.schemaRegistry.enabled }}
-schema-registry = "{{ include "quipu.bind" (list $root $values.schemaRegistry.port) }}"
-{{- end }}
-{{- if $values.insecure }}
-insecure = true
-{{- end }}
-{{- if $values.tls.source }}
-
-[tls]
-certificate = "/etc/quipu-tls/tls.crt"
-key = "/etc/quipu-tls/tls.key"
-ca = "/etc/quipu-tls/ca.crt"
-peer-names = "{{ include "quipu.trustDomain" $root }}/node"
-{{- range $key, $value := $values.config.tls }}
-{{ $key }} = {{ include "quipu.toml" $value }}
-{{- end }}
-{{- end }}
-{{- include "quipu.sections" $root }}
-{{ end -}}
-
-{{/* Changes when a restart is needed. It excludes the list of nodes, which a member no longer needs. */}}
-{{- define "quipu.configChecksum" -}}
-{{- $values := .Values -}}
-{{- $settings := list $values.config $values.listeners $values.external.enabled $values.external.addresses $values.rack.byOrdinal -}}
-{{- /* The other Kafka values change the container's ports, which also restarts the pods. */ -}}
-{{- if $values.kafka.external.enabled }}{{ $settings = append $settings $values.kafka.external.address }}{{ end -}}
-{{- $settings | toJson | sha256sum -}}
-{{- end -}}
-
-{{/* A pod that runs one quipu command against the cluster: (dict "root" "name" "args" "mounts"). */}}
-{{- define "quipu.commandContainer" -}}
-- name: {{ .name }}
-  image: {{ include "quipu.image" .root }}
-  imagePullPolicy: {{ .root.Values.image.pullPolicy }}
-  command: [/usr/bin/quipu]
-  args: {{ toJson .args }}
-  env:
-    - name: QUIPU_SERVERS
-      value: {{ include "quipu.podServers" .root }}
-    - name: HOME
-      value: /tmp
-    {{- if .root.Values.tls.source }}
-    {{- include "quipu.adminEnv" . | nindent 4 }}
-    {{- end }}
-  securityContext:
-    {{- toYaml .root.Values.securityContext | nindent 4 }}
-  resources:
-    requests:
-      cpu: 10m
-      memory: 32Mi
-    limits:
-      memory: 128Mi
-  {{- if or .mounts .root.Values.tls.source }}
-  volumeMounts:
-    {{- with .mounts }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
-    {{- if .root.Values.tls.source }}
-    {{- include "quipu.secretMount" "admin" | nindent 4 }}
-    {{- end }}
-  {{- end }}
+{{/* Fields common to all containers that run quipu. */}}
+{{- define "quipu.containerCommon" -}}
+image: {{ include "quipu.image" . }}
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+command: [/usr/bin/quipu]
+terminationMessagePolicy: FallbackToLogsOnError
+securityContext:
+  {{- toYaml .Values.securityContext | nindent 2 }}
 {{- end -}}
 
 {{/* Fields common to all pods of the chart, other than containers and volumes. */}}
 {{- define "quipu.podCommon" -}}
-serviceAccountName: {{ include "quipu.serviceAccount" . }}
 automountServiceAccountToken: false
 enableServiceLinks: false
 {{- with .Values.image.pullSecrets }}

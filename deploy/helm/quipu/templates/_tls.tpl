@@ -49,10 +49,6 @@ spiffe://{{ dig "cluster" "name" "quipu" .Values.config }}
     defaultMode: 0440
 {{- end -}}
 
-{{- define "quipu.adminVolume" -}}
-{{- include "quipu.secretVolume" (list "admin" (include "quipu.adminSecret" .)) -}}
-{{- end -}}
-
 {{/* The hosts under which clients reach the nodes, as JSON. The wildcard covers future pods. */}}
 {{- define "quipu.hosts" -}}
 {{- $name := include "quipu.fullname" . -}}

@@ -1,47 +1,53 @@
-{{- if .Values.scaleDown.admissionPolicy }}
-{{- $name := printf "%s.%s.scale-down" (include "quipu.fullname" .) .Release.Namespace }}
+{{- if and .Values.scaling.admissionPolicy (semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version) }}
+{{- /* The Scale object omits a count of zero. */}}
+{{- $new := "(has(object.spec.replicas) ? object.spec.replicas : 0)" }}
+{{- $old := replace "object" "oldObject" $new }}
+{{- $upgrade := printf "helm upgrade %s CHART -n %s --reuse-values --set" .Release.Name .Release.Namespace }}
+{{- $command := printf "%s ' + (%s == 0 ? 'stopped=true' : '%sreplicas=' + string(%s))" $upgrade $new (ternary "stopped=false," "" .Values.stopped) $new }}
+{{- $down := dict "action" "Deny" "passes" ">=" "why" "the pods hold replicas that must be moved first" }}
+{{- $up := dict "action" "Warn" "passes" "<=" "why" "the next helm upgrade undoes this" }}
+{{- if or .Values.stopped .Values.external.enabled .Values.kafka.external.enabled .Values.rack.byOrdinal }}
+{{- $up = dict "action" "Deny" "passes" "<=" "why" "new pods need services or settings from the chart" }}
+{{- end }}
+{{- range $direction, $rule := dict "down" $down "up" $up }}
+{{- $name := printf "%s.%s.scale-%s" (include "quipu.fullname" $) (default "default" $.Release.Namespace) $direction }}
+---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
   name: {{ $name }}
   labels:
-    {{- include "quipu.labels" (list . "node") | nindent 4 }}
+    {{- include "quipu.labels" (list $ "node") | nindent 4 }}
 spec:
-  failurePolicy: Fail
   matchConstraints:
+    namespaceSelector:
+      matchLabels:
+        kubernetes.io/metadata.name: {{ $.Release.Namespace | quote }}
     resourceRules:
       - apiGroups: [apps]
         apiVersions: [v1]
         operations: [UPDATE]
         resources: [statefulsets, statefulsets/scale]
-        scope: Namespaced
-  matchConditions:
-    - name: this-release
-      expression: object.metadata.namespace == '{{ .Release.Namespace }}' && object.metadata.name == '{{ include "quipu.fullname" . }}'
+        resourceNames: [{{ include "quipu.fullname" $ }}]
   validations:
-    # The chart writes the number into the annotation, after its own checks. `kubectl scale` cannot.
-    # A scale to zero has no replicas field.
+    # Only the chart writes the number into the annotation too.
     - expression: >-
-        (has(object.spec.replicas) ? object.spec.replicas : 0) >=
-        (has(oldObject.spec.replicas) ? oldObject.spec.replicas : 0) ||
+        {{ $new }} {{ $rule.passes }}
+        {{ $old }} ||
         (has(object.metadata.annotations) && 'quipu/replicas' in object.metadata.annotations &&
-        has(object.spec.replicas) &&
-        object.metadata.annotations['quipu/replicas'] == string(object.spec.replicas))
-      message: >-
-        pods can be removed only after their nodes are decommissioned: use helm upgrade, which
-        checks it
+        object.metadata.annotations['quipu/replicas'] == string({{ $new }}))
+      messageExpression: >-
+        '{{ $rule.why }}. Run: {{ $command }} +
+        ' (after a kubectl scale, Helm 4 also needs --force-conflicts)'
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
   name: {{ $name }}
   labels:
-    {{- include "quipu.labels" (list . "node") | nindent 4 }}
+    {{- include "quipu.labels" (list $ "node") | nindent 4 }}
 spec:
   policyName: {{ $name }}
-  validationActions: [Deny]
-  matchResources:
-    namespaceSelector:
-      matchLabels:
-        kubernetes.io/metadata.name: {{ .Release.Namespace }}
+  validationActions: [{{ $rule.action }}]
+{{- end }}
 {{- end }}

@@ -6,7 +6,5 @@ metadata:
   labels:
     {{- include "quipu.labels" (list . "node") | nindent 4 }}
 data:
-  {{- range $ordinal := untilStep 1 (int (add1 .Values.replicas)) 1 }}
-  {{ include "quipu.podName" (list $ $ordinal) }}.toml: |
-    {{- include "quipu.config" (list $ $ordinal) | nindent 4 }}
-  {{- end }}
+  # Only a node with an empty volume uses this list, so it is not part of the pod template.
+  bootstrap: {{ include "quipu.peers" . }}

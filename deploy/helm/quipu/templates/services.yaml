@@ -1,3 +1,5 @@
+{{- /* The preStop hook stops waiting for a majority when this service is gone. */ -}}
+{{- if not .Values.stopped -}}
 # DNS names for all pods, ready or not, because nodes connect to each other before they are ready.
 apiVersion: v1
 kind: Service
@@ -30,6 +32,7 @@ spec:
       targetPort: kafka
     {{- end }}
 ---
+{{- end }}
 # The bootstrap service. After the first request, clients connect to the nodes by name.
 apiVersion: v1
 kind: Service

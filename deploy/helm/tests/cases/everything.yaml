@@ -12,7 +12,7 @@ config:
   cluster:
     name: prod
     shards-per-node: 8
-    rebalance-after: 10m
+    rebalance-after: 1h30m
   journal:
     file-bytes: 128MiB
   storage:
@@ -25,7 +25,7 @@ config:
   http:
     url: https://events.example.org/quipu
     hosts: quipu.example.org
-    origins: https://app.example.org,https://admin.example.org
+    origins: [https://app.example.org, https://admin.example.org]
   console:
     read-only: true
     oidc-issuer: https://id.example.org/realms/staff
@@ -42,11 +42,8 @@ service:
   type: LoadBalancer
   annotations:
     example.org/internal: "true"
-scaleDown:
-  admissionPolicy: true
-drain:
-  enabled: true
-  timeoutSeconds: 60
+scaling:
+  lowerReplication: true
 terminationGracePeriodSeconds: 120
 updateStrategy:
   partition: 2

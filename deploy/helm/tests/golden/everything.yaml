@@ -47,6 +47,7 @@ An application needs ca.crt, a role and a token:
   kubectl -n events exec quipu-events-1 -- quipu token create --for fees-service
 
 # admissionpolicy.yaml
+---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -61,29 +62,26 @@ metadata:
     helm.sh/chart: quipu-0.1.0
     cost-centre: "42"
 spec:
-  failurePolicy: Fail
   matchConstraints:
+    namespaceSelector:
+      matchLabels:
+        kubernetes.io/metadata.name: "events"
     resourceRules:
       - apiGroups: [apps]
         apiVersions: [v1]
         operations: [UPDATE]
         resources: [statefulsets, statefulsets/scale]
-        scope: Namespaced
-  matchConditions:
-    - name: this-release
-      expression: object.metadata.namespace == 'events' && object.metadata.name == 'quipu-events'
+        resourceNames: [quipu-events]
   validations:
-    # The chart writes the number into the annotation, after its own checks. `kubectl scale` cannot.
-    # A scale to zero has no replicas field.
+    # Only the chart writes the number into the annotation too.
     - expression: >-
         (has(object.spec.replicas) ? object.spec.replicas : 0) >=
         (has(oldObject.spec.replicas) ? oldObject.spec.replicas : 0) ||
         (has(object.metadata.annotations) && 'quipu/replicas' in object.metadata.annotations &&
-        has(object.spec.replicas) &&
-        object.metadata.annotations['quipu/replicas'] == string(object.spec.replicas))
-      message: >-
-        pods can be removed only after their nodes are decommissioned: use helm upgrade, which
-        checks it
+        object.metadata.annotations['quipu/replicas'] == string((has(object.spec.replicas) ? object.spec.replicas : 0)))
+      messageExpression: >-
+        'the pods hold replicas that must be moved first. Run: helm upgrade quipu CHART -n events --reuse-values --set ' + ((has(object.spec.replicas) ? object.spec.replicas : 0) == 0 ? 'stopped=true' : 'replicas=' + string((has(object.spec.replicas) ? object.spec.replicas : 0))) +
+        ' (after a kubectl scale, Helm 4 also needs --force-conflicts)'
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
@@ -101,10 +99,58 @@ metadata:
 spec:
   policyName: quipu-events.events.scale-down
   validationActions: [Deny]
-  matchResources:
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: quipu-events.events.scale-up
+  labels:
+    app.kubernetes.io/name: events
+    app.kubernetes.io/instance: quipu
+    app.kubernetes.io/component: node
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: quipu
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: quipu-0.1.0
+    cost-centre: "42"
+spec:
+  matchConstraints:
     namespaceSelector:
       matchLabels:
-        kubernetes.io/metadata.name: events
+        kubernetes.io/metadata.name: "events"
+    resourceRules:
+      - apiGroups: [apps]
+        apiVersions: [v1]
+        operations: [UPDATE]
+        resources: [statefulsets, statefulsets/scale]
+        resourceNames: [quipu-events]
+  validations:
+    # Only the chart writes the number into the annotation too.
+    - expression: >-
+        (has(object.spec.replicas) ? object.spec.replicas : 0) <=
+        (has(oldObject.spec.replicas) ? oldObject.spec.replicas : 0) ||
+        (has(object.metadata.annotations) && 'quipu/replicas' in object.metadata.annotations &&
+        object.metadata.annotations['quipu/replicas'] == string((has(object.spec.replicas) ? object.spec.replicas : 0)))
+      messageExpression: >-
+        'new pods need services or settings from the chart. Run: helm upgrade quipu CHART -n events --reuse-values --set ' + ((has(object.spec.replicas) ? object.spec.replicas : 0) == 0 ? 'stopped=true' : 'replicas=' + string((has(object.spec.replicas) ? object.spec.replicas : 0))) +
+        ' (after a kubectl scale, Helm 4 also needs --force-conflicts)'
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: quipu-events.events.scale-up
+  labels:
+    app.kubernetes.io/name: events
+    app.kubernetes.io/instance: quipu
+    app.kubernetes.io/component: node
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: quipu
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: quipu-0.1.0
+    cost-centre: "42"
+spec:
+  policyName: quipu-events.events.scale-up
+  validationActions: [Deny]
 
 # certificates.yaml
 # All pods share this certificate, because a StatefulSet mounts the same Secret into each of them.
@@ -196,191 +242,8 @@ metadata:
     helm.sh/chart: quipu-0.1.0
     cost-centre: "42"
 data:
-  quipu-events-1.toml: |
-    [node]
-    id = 1
-    # A subdirectory, because the root of the volume contains files such as lost+found.
-    data-dir = "/var/lib/quipu/data"
-    worker-threads = "4"
-    
-    [cluster]
-    bootstrap = [
-      "1@quipu-events-1.quipu-events-headless.events.svc.k8s.example.org:19292",
-      "2@quipu-events-2.quipu-events-headless.events.svc.k8s.example.org:19292",
-      "3@quipu-events-3.quipu-events-headless.events.svc.k8s.example.org:19292",
-    ]
-    name = "prod"
-    rebalance-after = "10m"
-    shards-per-node = "8"
-    
-    [listeners]
-    client = "0.0.0.0:19192"
-    client-advertise = "quipu-events-1.quipu-events-headless.events.svc.k8s.example.org:19192"
-    peer = "0.0.0.0:19292"
-    metrics = "0.0.0.0:19644"
-    kafka = "0.0.0.0:19092"
-    kafka-advertise = "quipu-events-1.quipu-events-headless.events.svc.k8s.example.org:19092"
-    kafka-external = "0.0.0.0:19094"
-    kafka-external-advertise = "kafka-1.example.org:9092"
-    http = "0.0.0.0:18080"
-    schema-registry = "0.0.0.0:18081"
-    
-    [tls]
-    certificate = "/etc/quipu-tls/tls.crt"
-    key = "/etc/quipu-tls/tls.key"
-    ca = "/etc/quipu-tls/ca.crt"
-    peer-names = "spiffe://prod/node"
-    reload-interval = "30s"
-    
-    [auth]
-    client-certificate = "required"
-    
-    [console]
-    oidc-client-id = "quipu-console"
-    oidc-issuer = "https://id.example.org/realms/staff"
-    read-only = "true"
-    
-    [http]
-    hosts = "quipu.example.org"
-    origins = "https://app.example.org,https://admin.example.org"
-    url = "https://events.example.org/quipu"
-    
-    [journal]
-    file-bytes = "128MiB"
-    
-    [limits]
-    request-memory = "512MiB"
-    
-    [log]
-    filter = "info,quipu_consensus=debug"
-    
-    [storage]
-    journal-entries-kept = "1000000"
-    min-free = "2GiB"
-    
-  quipu-events-2.toml: |
-    [node]
-    id = 2
-    # A subdirectory, because the root of the volume contains files such as lost+found.
-    data-dir = "/var/lib/quipu/data"
-    worker-threads = "4"
-    
-    [cluster]
-    bootstrap = [
-      "1@quipu-events-1.quipu-events-headless.events.svc.k8s.example.org:19292",
-      "2@quipu-events-2.quipu-events-headless.events.svc.k8s.example.org:19292",
-      "3@quipu-events-3.quipu-events-headless.events.svc.k8s.example.org:19292",
-    ]
-    name = "prod"
-    rebalance-after = "10m"
-    shards-per-node = "8"
-    
-    [listeners]
-    client = "0.0.0.0:19192"
-    client-advertise = "quipu-events-2.quipu-events-headless.events.svc.k8s.example.org:19192"
-    peer = "0.0.0.0:19292"
-    metrics = "0.0.0.0:19644"
-    kafka = "0.0.0.0:19092"
-    kafka-advertise = "quipu-events-2.quipu-events-headless.events.svc.k8s.example.org:19092"
-    kafka-external = "0.0.0.0:19094"
-    kafka-external-advertise = "kafka-2.example.org:9092"
-    http = "0.0.0.0:18080"
-    schema-registry = "0.0.0.0:18081"
-    
-    [tls]
-    certificate = "/etc/quipu-tls/tls.crt"
-    key = "/etc/quipu-tls/tls.key"
-    ca = "/etc/quipu-tls/ca.crt"
-    peer-names = "spiffe://prod/node"
-    reload-interval = "30s"
-    
-    [auth]
-    client-certificate = "required"
-    
-    [console]
-    oidc-client-id = "quipu-console"
-    oidc-issuer = "https://id.example.org/realms/staff"
-    read-only = "true"
-    
-    [http]
-    hosts = "quipu.example.org"
-    origins = "https://app.example.org,https://admin.example.org"
-    url = "https://events.example.org/quipu"
-    
-    [journal]
-    file-bytes = "128MiB"
-    
-    [limits]
-    request-memory = "512MiB"
-    
-    [log]
-    filter = "info,quipu_consensus=debug"
-    
-    [storage]
-    journal-entries-kept = "1000000"
-    min-free = "2GiB"
-    
-  quipu-events-3.toml: |
-    [node]
-    id = 3
-    # A subdirectory, because the root of the volume contains files such as lost+found.
-    data-dir = "/var/lib/quipu/data"
-    worker-threads = "4"
-    
-    [cluster]
-    bootstrap = [
-      "1@quipu-events-1.quipu-events-headless.events.svc.k8s.example.org:19292",
-      "2@quipu-events-2.quipu-events-headless.events.svc.k8s.example.org:19292",
-      "3@quipu-events-3.quipu-events-headless.events.svc.k8s.example.org:19292",
-    ]
-    name = "prod"
-    rebalance-after = "10m"
-    shards-per-node = "8"
-    
-    [listeners]
-    client = "0.0.0.0:19192"
-    client-advertise = "quipu-events-3.quipu-events-headless.events.svc.k8s.example.org:19192"
-    peer = "0.0.0.0:19292"
-    metrics = "0.0.0.0:19644"
-    kafka = "0.0.0.0:19092"
-    kafka-advertise = "quipu-events-3.quipu-events-headless.events.svc.k8s.example.org:19092"
-    kafka-external = "0.0.0.0:19094"
-    kafka-external-advertise = "kafka-3.example.org:9092"
-    http = "0.0.0.0:18080"
-    schema-registry = "0.0.0.0:18081"
-    
-    [tls]
-    certificate = "/etc/quipu-tls/tls.crt"
-    key = "/etc/quipu-tls/tls.key"
-    ca = "/etc/quipu-tls/ca.crt"
-    peer-names = "spiffe://prod/node"
-    reload-interval = "30s"
-    
-    [auth]
-    client-certificate = "required"
-    
-    [console]
-    oidc-client-id = "quipu-console"
-    oidc-issuer = "https://id.example.org/realms/staff"
-    read-only = "true"
-    
-    [http]
-    hosts = "quipu.example.org"
-    origins = "https://app.example.org,https://admin.example.org"
-    url = "https://events.example.org/quipu"
-    
-    [journal]
-    file-bytes = "128MiB"
-    
-    [limits]
-    request-memory = "512MiB"
-    
-    [log]
-    filter = "info,quipu_consensus=debug"
-    
-    [storage]
-    journal-entries-kept = "1000000"
-    min-free = "2GiB"
+  # Only a node with an empty volume uses this list, so it is not part of the pod template.
+  bootstrap: quipu-events-1.quipu-events-headless.events.svc.k8s.example.org:19292,quipu-events-2.quipu-events-headless.events.svc.k8s.example.org:19292,quipu-events-3.quipu-events-headless.events.svc.k8s.example.org:19292
 
 # extra.yaml
 ---
@@ -391,6 +254,380 @@ kind: ConfigMap
 metadata:
   name: 'quipu-events-more'
   namespace: 'events'
+
+# hooks.yaml
+apiVersion: v1
+kind: Pod
+metadata:
+  name: quipu-events-check
+  namespace: events
+  labels:
+    app.kubernetes.io/name: events
+    app.kubernetes.io/instance: quipu
+    app.kubernetes.io/component: hook
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: quipu
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: quipu-0.1.0
+    cost-centre: "42"
+  annotations:
+    helm.sh/hook: pre-install,pre-upgrade
+    helm.sh/hook-weight: "0"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+spec:
+  serviceAccountName: "default"
+  automountServiceAccountToken: false
+  enableServiceLinks: false
+  imagePullSecrets:
+    - name: registry
+  securityContext:
+    fsGroup: 10001
+    fsGroupChangePolicy: OnRootMismatch
+    runAsGroup: 10001
+    runAsNonRoot: true
+    runAsUser: 10001
+    seccompProfile:
+      type: RuntimeDefault
+  priorityClassName: high
+  nodeSelector:
+    pool: events
+  tolerations:
+    - effect: NoSchedule
+      key: events
+      operator: Exists
+  restartPolicy: Never
+  terminationGracePeriodSeconds: 0
+  containers:
+    - name: settings
+      image: registry.example.org/events/quipu@sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef
+      imagePullPolicy: Always
+      command: [/usr/bin/quipu]
+      terminationMessagePolicy: FallbackToLogsOnError
+      securityContext:
+        allowPrivilegeEscalation: false
+        capabilities:
+          drop:
+          - ALL
+        readOnlyRootFilesystem: true
+      args: ["config","check"]
+      resources:
+        requests: {cpu: 10m, memory: 32Mi}
+        limits: {memory: 128Mi}
+      env:
+        - name: POD_ORDINAL
+          value: "1"
+        - name: QUIPU_CLUSTER__BOOTSTRAP
+          value: quipu-events-1.quipu-events-headless.events.svc.k8s.example.org:19292,quipu-events-2.quipu-events-headless.events.svc.k8s.example.org:19292,quipu-events-3.quipu-events-headless.events.svc.k8s.example.org:19292
+        - name: QUIPU_AUTH__CLIENT_CERTIFICATE
+          value: required
+        - name: QUIPU_CLUSTER__DNS_CACHE_TIME
+          value: 32s
+        - name: QUIPU_CLUSTER__JOIN
+          value: quipu-events-headless.events.svc.k8s.example.org:19292
+        - name: QUIPU_CLUSTER__NAME
+          value: prod
+        - name: QUIPU_CLUSTER__REBALANCE_AFTER
+          value: 1h30m
+        - name: QUIPU_CLUSTER__REJOIN
+          value: "true"
+        - name: QUIPU_CLUSTER__SHARDS_PER_NODE
+          value: "8"
+        - name: QUIPU_CONSOLE__OIDC_CLIENT_ID
+          value: quipu-console
+        - name: QUIPU_CONSOLE__OIDC_CLIENT_SECRET
+          value: file:/etc/quipu-oidc/client-secret
+        - name: QUIPU_CONSOLE__OIDC_ISSUER
+          value: https://id.example.org/realms/staff
+        - name: QUIPU_CONSOLE__READ_ONLY
+          value: "true"
+        - name: QUIPU_HTTP__HOSTS
+          value: quipu.example.org
+        - name: QUIPU_HTTP__ORIGINS
+          value: https://app.example.org,https://admin.example.org
+        - name: QUIPU_HTTP__URL
+          value: https://events.example.org/quipu
+        - name: QUIPU_JOURNAL__FILE_BYTES
+          value: 128MiB
+        - name: QUIPU_LIMITS__REQUEST_MEMORY
+          value: 512MiB
+        - name: QUIPU_LISTENERS__CLIENT
+          value: 0.0.0.0:19192
+        - name: QUIPU_LISTENERS__CLIENT_ADVERTISE
+          value: quipu-events-$(POD_ORDINAL).quipu-events-headless.events.svc.k8s.example.org:19192
+        - name: QUIPU_LISTENERS__HTTP
+          value: 0.0.0.0:18080
+        - name: QUIPU_LISTENERS__INSECURE
+          value: "false"
+        - name: QUIPU_LISTENERS__KAFKA
+          value: 0.0.0.0:19092
+        - name: QUIPU_LISTENERS__KAFKA_ADVERTISE
+          value: quipu-events-$(POD_ORDINAL).quipu-events-headless.events.svc.k8s.example.org:19092
+        - name: QUIPU_LISTENERS__KAFKA_EXTERNAL
+          value: 0.0.0.0:19094
+        - name: QUIPU_LISTENERS__KAFKA_EXTERNAL_ADVERTISE
+          value: kafka-$(POD_ORDINAL).example.org:9092
+        - name: QUIPU_LISTENERS__METRICS
+          value: 0.0.0.0:19644
+        - name: QUIPU_LISTENERS__PEER
+          value: 0.0.0.0:19292
+        - name: QUIPU_LISTENERS__PEER_ADVERTISE
+          value: quipu-events-$(POD_ORDINAL).quipu-events-headless.events.svc.k8s.example.org:19292
+        - name: QUIPU_LISTENERS__SCHEMA_REGISTRY
+          value: 0.0.0.0:18081
+        - name: QUIPU_LOG__FILTER
+          value: info,quipu_consensus=debug
+        - name: QUIPU_NODE__DATA_DIR
+          value: /var/lib/quipu/data
+        - name: QUIPU_NODE__WORKER_THREADS
+          value: "4"
+        - name: QUIPU_STORAGE__JOURNAL_ENTRIES_KEPT
+          value: "1000000"
+        - name: QUIPU_STORAGE__MIN_FREE
+          value: 2GiB
+        - name: QUIPU_TLS__CA
+          value: /etc/quipu-tls/ca.crt
+        - name: QUIPU_TLS__CERTIFICATE
+          value: /etc/quipu-tls/tls.crt
+        - name: QUIPU_TLS__KEY
+          value: /etc/quipu-tls/tls.key
+        - name: QUIPU_TLS__PEER_NAMES
+          value: spiffe://prod/node
+        - name: QUIPU_TLS__RELOAD_INTERVAL
+          value: 30s
+        - name: RUST_BACKTRACE
+          value: "1"
+---
+apiVersion: v1
+kind: Pod
+metadata:
+  name: quipu-events-rollback
+  namespace: events
+  labels:
+    app.kubernetes.io/name: events
+    app.kubernetes.io/instance: quipu
+    app.kubernetes.io/component: hook
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: quipu
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: quipu-0.1.0
+    cost-centre: "42"
+  annotations:
+    helm.sh/hook: pre-rollback
+    helm.sh/hook-weight: "1"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+spec:
+  serviceAccountName: "events"
+  automountServiceAccountToken: false
+  enableServiceLinks: false
+  imagePullSecrets:
+    - name: registry
+  securityContext:
+    fsGroup: 10001
+    fsGroupChangePolicy: OnRootMismatch
+    runAsGroup: 10001
+    runAsNonRoot: true
+    runAsUser: 10001
+    seccompProfile:
+      type: RuntimeDefault
+  priorityClassName: high
+  nodeSelector:
+    pool: events
+  tolerations:
+    - effect: NoSchedule
+      key: events
+      operator: Exists
+  restartPolicy: Never
+  terminationGracePeriodSeconds: 0
+  volumes:
+  - name: admin
+    secret:
+      defaultMode: 288
+      secretName: quipu-events-admin
+  containers:
+    - name: remove
+      image: registry.example.org/events/quipu@sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef
+      imagePullPolicy: Always
+      command: [/usr/bin/quipu]
+      terminationMessagePolicy: FallbackToLogsOnError
+      securityContext:
+        allowPrivilegeEscalation: false
+        capabilities:
+          drop:
+          - ALL
+        readOnlyRootFilesystem: true
+      args: ["cluster","scale","quipu-events-1.quipu-events-headless.events.svc.k8s.example.org:19292,quipu-events-2.quipu-events-headless.events.svc.k8s.example.org:19292,quipu-events-3.quipu-events-headless.events.svc.k8s.example.org:19292","--yes","--timeout=3600s","--lower-replication","--remove-only","--if-reachable"]
+      resources:
+        requests: {cpu: 10m, memory: 32Mi}
+        limits: {memory: 128Mi}
+      env:
+        - name: QUIPU_SERVERS
+          value: quipu-events-1.quipu-events-headless.events.svc.k8s.example.org:19192,quipu-events-2.quipu-events-headless.events.svc.k8s.example.org:19192,quipu-events-3.quipu-events-headless.events.svc.k8s.example.org:19192
+        - name: QUIPU_TLS_CA
+          value: /etc/quipu-admin/ca.crt
+        - name: QUIPU_TLS_CERT
+          value: /etc/quipu-admin/tls.crt
+        - name: QUIPU_TLS_KEY
+          value: /etc/quipu-admin/tls.key
+      volumeMounts:
+        - mountPath: /etc/quipu-admin
+          name: admin
+          readOnly: true
+---
+apiVersion: v1
+kind: Pod
+metadata:
+  name: quipu-events-scale
+  namespace: events
+  labels:
+    app.kubernetes.io/name: events
+    app.kubernetes.io/instance: quipu
+    app.kubernetes.io/component: hook
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: quipu
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: quipu-0.1.0
+    cost-centre: "42"
+  annotations:
+    helm.sh/hook: post-install,post-rollback,post-upgrade
+    helm.sh/hook-weight: "1"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+spec:
+  serviceAccountName: "events"
+  automountServiceAccountToken: false
+  enableServiceLinks: false
+  imagePullSecrets:
+    - name: registry
+  securityContext:
+    fsGroup: 10001
+    fsGroupChangePolicy: OnRootMismatch
+    runAsGroup: 10001
+    runAsNonRoot: true
+    runAsUser: 10001
+    seccompProfile:
+      type: RuntimeDefault
+  priorityClassName: high
+  nodeSelector:
+    pool: events
+  tolerations:
+    - effect: NoSchedule
+      key: events
+      operator: Exists
+  restartPolicy: Never
+  terminationGracePeriodSeconds: 0
+  volumes:
+  - name: admin
+    secret:
+      defaultMode: 288
+      secretName: quipu-events-admin
+  containers:
+    - name: scale
+      image: registry.example.org/events/quipu@sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef
+      imagePullPolicy: Always
+      command: [/usr/bin/quipu]
+      terminationMessagePolicy: FallbackToLogsOnError
+      securityContext:
+        allowPrivilegeEscalation: false
+        capabilities:
+          drop:
+          - ALL
+        readOnlyRootFilesystem: true
+      args: ["cluster","scale","quipu-events-1.quipu-events-headless.events.svc.k8s.example.org:19292,quipu-events-2.quipu-events-headless.events.svc.k8s.example.org:19292,quipu-events-3.quipu-events-headless.events.svc.k8s.example.org:19292","--yes","--timeout=3600s","--lower-replication"]
+      resources:
+        requests: {cpu: 10m, memory: 32Mi}
+        limits: {memory: 128Mi}
+      env:
+        - name: QUIPU_SERVERS
+          value: quipu-events-1.quipu-events-headless.events.svc.k8s.example.org:19192,quipu-events-2.quipu-events-headless.events.svc.k8s.example.org:19192,quipu-events-3.quipu-events-headless.events.svc.k8s.example.org:19192
+        - name: QUIPU_TLS_CA
+          value: /etc/quipu-admin/ca.crt
+        - name: QUIPU_TLS_CERT
+          value: /etc/quipu-admin/tls.crt
+        - name: QUIPU_TLS_KEY
+          value: /etc/quipu-admin/tls.key
+      volumeMounts:
+        - mountPath: /etc/quipu-admin
+          name: admin
+          readOnly: true
+---
+apiVersion: v1
+kind: Pod
+metadata:
+  name: quipu-events-test-health
+  namespace: events
+  labels:
+    app.kubernetes.io/name: events
+    app.kubernetes.io/instance: quipu
+    app.kubernetes.io/component: hook
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: quipu
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: quipu-0.1.0
+    cost-centre: "42"
+  annotations:
+    helm.sh/hook: test
+    helm.sh/hook-weight: "0"
+    helm.sh/hook-delete-policy: before-hook-creation
+    helm.sh/hook-output-log-policy: hook-failed
+spec:
+  serviceAccountName: "events"
+  automountServiceAccountToken: false
+  enableServiceLinks: false
+  imagePullSecrets:
+    - name: registry
+  securityContext:
+    fsGroup: 10001
+    fsGroupChangePolicy: OnRootMismatch
+    runAsGroup: 10001
+    runAsNonRoot: true
+    runAsUser: 10001
+    seccompProfile:
+      type: RuntimeDefault
+  priorityClassName: high
+  nodeSelector:
+    pool: events
+  tolerations:
+    - effect: NoSchedule
+      key: events
+      operator: Exists
+  restartPolicy: Never
+  terminationGracePeriodSeconds: 0
+  volumes:
+  - name: admin
+    secret:
+      defaultMode: 288
+      secretName: quipu-events-admin
+  containers:
+    - name: health
+      image: registry.example.org/events/quipu@sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef
+      imagePullPolicy: Always
+      command: [/usr/bin/quipu]
+      terminationMessagePolicy: FallbackToLogsOnError
+      securityContext:
+        allowPrivilegeEscalation: false
+        capabilities:
+          drop:
+          - ALL
+        readOnlyRootFilesystem: true
+      args: ["cluster","health"]
+      resources:
+        requests: {cpu: 10m, memory: 32Mi}
+        limits: {memory: 128Mi}
+      env:
+        - name: QUIPU_SERVERS
+          value: quipu-events-1.quipu-events-headless.events.svc.k8s.example.org:19192,quipu-events-2.quipu-events-headless.events.svc.k8s.example.org:19192,quipu-events-3.quipu-events-headless.events.svc.k8s.example.org:19192
+        - name: QUIPU_TLS_CA
+          value: /etc/quipu-admin/ca.crt
+        - name: QUIPU_TLS_CERT
+          value: /etc/quipu-admin/tls.crt
+        - name: QUIPU_TLS_KEY
+          value: /etc/quipu-admin/tls.key
+      volumeMounts:
+        - mountPath: /etc/quipu-admin
+          name: admin
+          readOnly: true
 
 # monitoring.yaml
 ---
@@ -770,15 +1007,16 @@ spec:
   serviceName: quipu-events-headless
   # Pods must start together: the first pod cannot become ready without a quorum.
   podManagementPolicy: Parallel
-  # Pod n is node n: ids begin at 1.
+  # The first nodes get the IDs 1, 2, 3, like their pods.
   ordinals:
     start: 1
-  minReadySeconds: 15
+  minReadySeconds: 0
   revisionHistoryLimit: 5
   updateStrategy:
     type: RollingUpdate
     rollingUpdate:
-      partition: 2
+      # Kubernetes counts from the first ordinal.
+      partition: 1
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: Retain
     whenScaled: Retain
@@ -789,38 +1027,18 @@ spec:
       app.kubernetes.io/component: node
   template:
     metadata:
-      labels:
-        app.kubernetes.io/name: events
-        app.kubernetes.io/instance: quipu
-        app.kubernetes.io/component: node
-        cost-centre: "42"
-        team: events
       annotations:
-        checksum/config: 9ec9725a8e461a81b5150a19448c9ec734ef6c42eae54725f4d282210bf50244
-        kubectl.kubernetes.io/default-container: quipu
         example.org/owner: events
+        kubectl.kubernetes.io/default-container: quipu
+        quipu/revision: ae43f18ab1cd36564c227e5ab200ba8613898e285ac88b7c5a2d07cf33b81e67
+      labels:
+        app.kubernetes.io/component: node
+        app.kubernetes.io/instance: quipu
+        app.kubernetes.io/name: events
+        cost-centre: "42"
+        quipu/anti-affinity: hard
+        team: events
     spec:
-      serviceAccountName: events
-      automountServiceAccountToken: false
-      enableServiceLinks: false
-      imagePullSecrets:
-        - name: registry
-      securityContext:
-        fsGroup: 10001
-        fsGroupChangePolicy: OnRootMismatch
-        runAsGroup: 10001
-        runAsNonRoot: true
-        runAsUser: 10001
-        seccompProfile:
-          type: RuntimeDefault
-      priorityClassName: high
-      nodeSelector:
-        pool: events
-      tolerations:
-        - effect: NoSchedule
-          key: events
-          operator: Exists
-      terminationGracePeriodSeconds: 120
       affinity:
         nodeAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -830,152 +1048,249 @@ spec:
                 operator: In
                 values:
                 - ssd
-      topologySpreadConstraints:
-        - topologyKey: topology.kubernetes.io/zone
-          maxSkew: 1
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels:
-              app.kubernetes.io/name: events
-              app.kubernetes.io/instance: quipu
-              app.kubernetes.io/component: node
+      automountServiceAccountToken: false
       containers:
-        - name: quipu
-          image: registry.example.org/events/quipu@sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef
-          imagePullPolicy: Always
-          command: [/usr/bin/quipu]
-          args: [serve]
-          env:
-            - name: POD_NAME
-              valueFrom:
-                fieldRef:
-                  fieldPath: metadata.name
-            # Each pod has a file of its own: node ids may differ from ordinals.
-            - name: QUIPU_CONFIG
-              value: /etc/quipu/$(POD_NAME).toml
-            # For `kubectl exec … -- quipu node list`.
-            - name: QUIPU_SERVERS
-              value: $(POD_NAME).quipu-events-headless.events.svc.k8s.example.org:19192
-            - name: HOME
-              value: /tmp
-            - name: QUIPU_TLS_CA
-              value: /etc/quipu-admin/ca.crt
-            - name: QUIPU_TLS_CERT
-              value: /etc/quipu-admin/tls.crt
-            - name: QUIPU_TLS_KEY
-              value: /etc/quipu-admin/tls.key
-            - name: QUIPU_NODE__RACK
-              valueFrom:
-                fieldRef:
-                  fieldPath: metadata.labels['topology.kubernetes.io/zone']
-            - name: QUIPU_CONSOLE__OIDC_CLIENT_SECRET
-              value: file:/etc/quipu-oidc/client-secret
-            - name: RUST_BACKTRACE
-              value: "1"
-          ports:
-            - name: client
-              containerPort: 19192
-            - name: peer
-              containerPort: 19292
-            - name: metrics
-              containerPort: 19644
-            - name: kafka
-              containerPort: 19092
-            - name: kafka-external
-              containerPort: 19094
-            - name: http
-              containerPort: 18080
-            - name: schema-registry
-              containerPort: 18081
-          # Succeeds while the journal is still being replayed, so that recovery is never interrupted.
-          startupProbe:
-            httpGet:
-              path: /health/live
-              port: metrics
-            failureThreshold: 60
-            periodSeconds: 2
-            timeoutSeconds: 2
-          livenessProbe:
-            httpGet:
-              path: /health/live
-              port: metrics
-            failureThreshold: 3
-            periodSeconds: 30
-            timeoutSeconds: 5
-          readinessProbe:
-            httpGet:
-              path: /health/ready
-              port: metrics
-            failureThreshold: 3
-            periodSeconds: 5
-            timeoutSeconds: 3
-          lifecycle:
-            preStop:
-              exec:
-                command:
-                  - /usr/bin/quipu
-                  - node
-                  - drain
-                  - --local
-                  - --until-restart
-                  - --timeout=60s
-          resources:
-            limits:
-              memory: 2Gi
-            requests:
-              cpu: "1"
-              memory: 1Gi
-          securityContext:
-            allowPrivilegeEscalation: false
-            capabilities:
-              drop:
-              - ALL
-            readOnlyRootFilesystem: true
-          volumeMounts:
-            - name: data
-              mountPath: /var/lib/quipu
-            - name: config
-              mountPath: /etc/quipu
-              readOnly: true
-            - name: tmp
-              mountPath: /tmp
-            - name: tls
-              mountPath: /etc/quipu-tls
-              readOnly: true
-            - name: admin
-              mountPath: /etc/quipu-admin
-              readOnly: true
-            - name: oidc
-              mountPath: /etc/quipu-oidc
-              readOnly: true
-            - mountPath: /more
-              name: more
-        - image: registry.example.org/logger:3.1
-          name: logger
-          volumeMounts:
-          - mountPath: /more
-            name: more
-      volumes:
-        - name: config
-          configMap:
-            name: quipu-events
-        - name: tmp
-          emptyDir:
-            sizeLimit: 16Mi
-        - name: tls
-          secret:
-            secretName: quipu-events-tls
-            defaultMode: 0440
-        - name: admin
-          secret:
-            secretName: quipu-events-admin
-            defaultMode: 0440
-        - name: oidc
-          secret:
-            secretName: quipu-oidc
-            defaultMode: 0440
-        - emptyDir: {}
+      - args:
+        - serve
+        command:
+        - /usr/bin/quipu
+        env:
+        - name: POD_ORDINAL
+          valueFrom:
+            fieldRef:
+              fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
+        - name: QUIPU_CLUSTER__BOOTSTRAP
+          valueFrom:
+            configMapKeyRef:
+              key: bootstrap
+              name: quipu-events
+        - name: QUIPU_AUTH__CLIENT_CERTIFICATE
+          value: required
+        - name: QUIPU_CLUSTER__DNS_CACHE_TIME
+          value: 32s
+        - name: QUIPU_CLUSTER__JOIN
+          value: quipu-events-headless.events.svc.k8s.example.org:19292
+        - name: QUIPU_CLUSTER__NAME
+          value: prod
+        - name: QUIPU_CLUSTER__REBALANCE_AFTER
+          value: 1h30m
+        - name: QUIPU_CLUSTER__REJOIN
+          value: "true"
+        - name: QUIPU_CLUSTER__SHARDS_PER_NODE
+          value: "8"
+        - name: QUIPU_CONSOLE__OIDC_CLIENT_ID
+          value: quipu-console
+        - name: QUIPU_CONSOLE__OIDC_CLIENT_SECRET
+          value: file:/etc/quipu-oidc/client-secret
+        - name: QUIPU_CONSOLE__OIDC_ISSUER
+          value: https://id.example.org/realms/staff
+        - name: QUIPU_CONSOLE__READ_ONLY
+          value: "true"
+        - name: QUIPU_HTTP__HOSTS
+          value: quipu.example.org
+        - name: QUIPU_HTTP__ORIGINS
+          value: https://app.example.org,https://admin.example.org
+        - name: QUIPU_HTTP__URL
+          value: https://events.example.org/quipu
+        - name: QUIPU_JOURNAL__FILE_BYTES
+          value: 128MiB
+        - name: QUIPU_LIMITS__REQUEST_MEMORY
+          value: 512MiB
+        - name: QUIPU_LISTENERS__CLIENT
+          value: 0.0.0.0:19192
+        - name: QUIPU_LISTENERS__CLIENT_ADVERTISE
+          value: quipu-events-$(POD_ORDINAL).quipu-events-headless.events.svc.k8s.example.org:19192
+        - name: QUIPU_LISTENERS__HTTP
+          value: 0.0.0.0:18080
+        - name: QUIPU_LISTENERS__INSECURE
+          value: "false"
+        - name: QUIPU_LISTENERS__KAFKA
+          value: 0.0.0.0:19092
+        - name: QUIPU_LISTENERS__KAFKA_ADVERTISE
+          value: quipu-events-$(POD_ORDINAL).quipu-events-headless.events.svc.k8s.example.org:19092
+        - name: QUIPU_LISTENERS__KAFKA_EXTERNAL
+          value: 0.0.0.0:19094
+        - name: QUIPU_LISTENERS__KAFKA_EXTERNAL_ADVERTISE
+          value: kafka-$(POD_ORDINAL).example.org:9092
+        - name: QUIPU_LISTENERS__METRICS
+          value: 0.0.0.0:19644
+        - name: QUIPU_LISTENERS__PEER
+          value: 0.0.0.0:19292
+        - name: QUIPU_LISTENERS__PEER_ADVERTISE
+          value: quipu-events-$(POD_ORDINAL).quipu-events-headless.events.svc.k8s.example.org:19292
+        - name: QUIPU_LISTENERS__SCHEMA_REGISTRY
+          value: 0.0.0.0:18081
+        - name: QUIPU_LOG__FILTER
+          value: info,quipu_consensus=debug
+        - name: QUIPU_NODE__DATA_DIR
+          value: /var/lib/quipu/data
+        - name: QUIPU_NODE__WORKER_THREADS
+          value: "4"
+        - name: QUIPU_STORAGE__JOURNAL_ENTRIES_KEPT
+          value: "1000000"
+        - name: QUIPU_STORAGE__MIN_FREE
+          value: 2GiB
+        - name: QUIPU_TLS__CA
+          value: /etc/quipu-tls/ca.crt
+        - name: QUIPU_TLS__CERTIFICATE
+          value: /etc/quipu-tls/tls.crt
+        - name: QUIPU_TLS__KEY
+          value: /etc/quipu-tls/tls.key
+        - name: QUIPU_TLS__PEER_NAMES
+          value: spiffe://prod/node
+        - name: QUIPU_TLS__RELOAD_INTERVAL
+          value: 30s
+        - name: QUIPU_SERVERS
+          value: quipu-events-$(POD_ORDINAL).quipu-events-headless.events.svc.k8s.example.org:19192
+        - name: HOME
+          value: /tmp
+        - name: QUIPU_TLS_CA
+          value: /etc/quipu-admin/ca.crt
+        - name: QUIPU_TLS_CERT
+          value: /etc/quipu-admin/tls.crt
+        - name: QUIPU_TLS_KEY
+          value: /etc/quipu-admin/tls.key
+        - name: QUIPU_NODE__RACK
+          valueFrom:
+            fieldRef:
+              fieldPath: metadata.labels['topology.kubernetes.io/zone']
+        - name: RUST_BACKTRACE
+          value: "1"
+        image: registry.example.org/events/quipu@sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef
+        imagePullPolicy: Always
+        lifecycle:
+          preStop:
+            exec:
+              command:
+              - /usr/bin/quipu
+              - node
+              - drain
+              - --local
+              - --until-restart
+              - --wait-until-safe
+              - --if-reachable
+              - --while-resolves=quipu-events-headless.events.svc.k8s.example.org.
+              - --timeout=90s
+        livenessProbe:
+          failureThreshold: 3
+          httpGet:
+            path: /health/live
+            port: metrics
+          periodSeconds: 30
+          terminationGracePeriodSeconds: 30
+          timeoutSeconds: 5
+        name: quipu
+        ports:
+        - containerPort: 19192
+          name: client
+        - containerPort: 18080
+          name: http
+        - containerPort: 19092
+          name: kafka
+        - containerPort: 19094
+          name: kafka-external
+        - containerPort: 19644
+          name: metrics
+        - containerPort: 19292
+          name: peer
+        - containerPort: 18081
+          name: schema-registry
+        readinessProbe:
+          failureThreshold: 10
+          httpGet:
+            path: /health/ready
+            port: metrics
+          periodSeconds: 1
+          timeoutSeconds: 3
+        resources:
+          limits:
+            memory: 2Gi
+          requests:
+            cpu: "1"
+            memory: 1Gi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        startupProbe:
+          failureThreshold: 120
+          httpGet:
+            path: /health/live
+            port: metrics
+          periodSeconds: 1
+          terminationGracePeriodSeconds: 30
+          timeoutSeconds: 2
+        terminationMessagePolicy: FallbackToLogsOnError
+        volumeMounts:
+        - mountPath: /var/lib/quipu
+          name: data
+        - mountPath: /tmp
+          name: tmp
+        - mountPath: /etc/quipu-tls
+          name: tls
+          readOnly: true
+        - mountPath: /etc/quipu-admin
+          name: admin
+          readOnly: true
+        - mountPath: /etc/quipu-oidc
+          name: oidc
+          readOnly: true
+        - mountPath: /more
           name: more
+      - image: registry.example.org/logger:3.1
+        name: logger
+        volumeMounts:
+        - mountPath: /more
+          name: more
+      enableServiceLinks: false
+      imagePullSecrets:
+      - name: registry
+      nodeSelector:
+        pool: events
+      priorityClassName: high
+      securityContext:
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
+        seccompProfile:
+          type: RuntimeDefault
+      serviceAccountName: events
+      terminationGracePeriodSeconds: 120
+      tolerations:
+      - effect: NoSchedule
+        key: events
+        operator: Exists
+      topologySpreadConstraints:
+      - labelSelector:
+          matchLabels:
+            app.kubernetes.io/component: node
+            app.kubernetes.io/instance: quipu
+            app.kubernetes.io/name: events
+        maxSkew: 1
+        topologyKey: topology.kubernetes.io/zone
+        whenUnsatisfiable: ScheduleAnyway
+      volumes:
+      - emptyDir:
+          sizeLimit: 16Mi
+        name: tmp
+      - name: tls
+        secret:
+          defaultMode: 288
+          secretName: quipu-events-tls
+      - name: admin
+        secret:
+          defaultMode: 288
+          secretName: quipu-events-admin
+      - name: oidc
+        secret:
+          defaultMode: 288
+          secretName: quipu-oidc
+      - emptyDir: {}
+        name: more
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim
@@ -991,86 +1306,6 @@ spec:
         resources:
           requests:
             storage: 20Gi
-
-# tests/health.yaml
-# `helm test`: runs the cluster health check.
-apiVersion: v1
-kind: Pod
-metadata:
-  name: quipu-events-test-health
-  namespace: events
-  labels:
-    app.kubernetes.io/name: events
-    app.kubernetes.io/instance: quipu
-    app.kubernetes.io/component: test
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: quipu
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: quipu-0.1.0
-    cost-centre: "42"
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-spec:
-  serviceAccountName: events
-  automountServiceAccountToken: false
-  enableServiceLinks: false
-  imagePullSecrets:
-    - name: registry
-  securityContext:
-    fsGroup: 10001
-    fsGroupChangePolicy: OnRootMismatch
-    runAsGroup: 10001
-    runAsNonRoot: true
-    runAsUser: 10001
-    seccompProfile:
-      type: RuntimeDefault
-  priorityClassName: high
-  nodeSelector:
-    pool: events
-  tolerations:
-    - effect: NoSchedule
-      key: events
-      operator: Exists
-  restartPolicy: Never
-  containers:
-    - name: health
-      image: registry.example.org/events/quipu@sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef
-      imagePullPolicy: Always
-      command: [/usr/bin/quipu]
-      args: ["cluster","health"]
-      env:
-        - name: QUIPU_SERVERS
-          value: quipu-events-1.quipu-events-headless.events.svc.k8s.example.org:19192,quipu-events-2.quipu-events-headless.events.svc.k8s.example.org:19192,quipu-events-3.quipu-events-headless.events.svc.k8s.example.org:19192
-        - name: HOME
-          value: /tmp
-        - name: QUIPU_TLS_CA
-          value: /etc/quipu-admin/ca.crt
-        - name: QUIPU_TLS_CERT
-          value: /etc/quipu-admin/tls.crt
-        - name: QUIPU_TLS_KEY
-          value: /etc/quipu-admin/tls.key
-      securityContext:
-        allowPrivilegeEscalation: false
-        capabilities:
-          drop:
-          - ALL
-        readOnlyRootFilesystem: true
-      resources:
-        requests:
-          cpu: 10m
-          memory: 32Mi
-        limits:
-          memory: 128Mi
-      volumeMounts:
-        - name: admin
-          mountPath: /etc/quipu-admin
-          readOnly: true
-  volumes:
-    - name: admin
-      secret:
-        secretName: quipu-events-admin
-        defaultMode: 0440
 
 # topology.yaml
 apiVersion: v1
@@ -1111,15 +1346,15 @@ data:
         roles:
         - clerk
 ---
-apiVersion: batch/v1
-kind: Job
+apiVersion: v1
+kind: Pod
 metadata:
   name: quipu-events-topology
   namespace: events
   labels:
     app.kubernetes.io/name: events
     app.kubernetes.io/instance: quipu
-    app.kubernetes.io/component: topology
+    app.kubernetes.io/component: hook
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/part-of: quipu
     app.kubernetes.io/managed-by: Helm
@@ -1127,86 +1362,71 @@ metadata:
     cost-centre: "42"
   annotations:
     helm.sh/hook: post-install,post-upgrade
+    helm.sh/hook-weight: "2"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
 spec:
-  backoffLimit: 20
+  serviceAccountName: "events"
+  automountServiceAccountToken: false
+  enableServiceLinks: false
+  imagePullSecrets:
+    - name: registry
+  securityContext:
+    fsGroup: 10001
+    fsGroupChangePolicy: OnRootMismatch
+    runAsGroup: 10001
+    runAsNonRoot: true
+    runAsUser: 10001
+    seccompProfile:
+      type: RuntimeDefault
+  priorityClassName: high
+  nodeSelector:
+    pool: events
+  tolerations:
+    - effect: NoSchedule
+      key: events
+      operator: Exists
   activeDeadlineSeconds: 600
-  template:
-    metadata:
-      labels:
-        app.kubernetes.io/name: events
-        app.kubernetes.io/instance: quipu
-        app.kubernetes.io/component: topology
-        app.kubernetes.io/version: "0.1.0"
-        app.kubernetes.io/part-of: quipu
-        app.kubernetes.io/managed-by: Helm
-        helm.sh/chart: quipu-0.1.0
-        cost-centre: "42"
-    spec:
-      serviceAccountName: events
-      automountServiceAccountToken: false
-      enableServiceLinks: false
-      imagePullSecrets:
-        - name: registry
+  restartPolicy: OnFailure
+  terminationGracePeriodSeconds: 0
+  volumes:
+  - configMap:
+      name: quipu-events-topology
+    name: topology
+  - name: admin
+    secret:
+      defaultMode: 288
+      secretName: quipu-events-admin
+  containers:
+    - name: apply
+      image: registry.example.org/events/quipu@sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef
+      imagePullPolicy: Always
+      command: [/usr/bin/quipu]
+      terminationMessagePolicy: FallbackToLogsOnError
       securityContext:
-        fsGroup: 10001
-        fsGroupChangePolicy: OnRootMismatch
-        runAsGroup: 10001
-        runAsNonRoot: true
-        runAsUser: 10001
-        seccompProfile:
-          type: RuntimeDefault
-      priorityClassName: high
-      nodeSelector:
-        pool: events
-      tolerations:
-        - effect: NoSchedule
-          key: events
-          operator: Exists
-      # Retry until the nodes respond. Applying the topology is idempotent.
-      restartPolicy: OnFailure
-      containers:
-        - name: apply
-          image: registry.example.org/events/quipu@sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef
-          imagePullPolicy: Always
-          command: [/usr/bin/quipu]
-          args: ["cluster","apply","--file","/etc/quipu-topology/topology.yaml","--yes"]
-          env:
-            - name: QUIPU_SERVERS
-              value: quipu-events-1.quipu-events-headless.events.svc.k8s.example.org:19192,quipu-events-2.quipu-events-headless.events.svc.k8s.example.org:19192,quipu-events-3.quipu-events-headless.events.svc.k8s.example.org:19192
-            - name: HOME
-              value: /tmp
-            - name: QUIPU_TLS_CA
-              value: /etc/quipu-admin/ca.crt
-            - name: QUIPU_TLS_CERT
-              value: /etc/quipu-admin/tls.crt
-            - name: QUIPU_TLS_KEY
-              value: /etc/quipu-admin/tls.key
-          securityContext:
-            allowPrivilegeEscalation: false
-            capabilities:
-              drop:
-              - ALL
-            readOnlyRootFilesystem: true
-          resources:
-            requests:
-              cpu: 10m
-              memory: 32Mi
-            limits:
-              memory: 128Mi
-          volumeMounts:
-            - mountPath: /etc/quipu-topology
-              name: topology
-              readOnly: true
-            - name: admin
-              mountPath: /etc/quipu-admin
-              readOnly: true
-      volumes:
-        - name: topology
-          configMap:
-            name: quipu-events-topology
-        - name: admin
-          secret:
-            secretName: quipu-events-admin
-            defaultMode: 0440
+        allowPrivilegeEscalation: false
+        capabilities:
+          drop:
+          - ALL
+        readOnlyRootFilesystem: true
+      args: ["cluster","apply","--file","/etc/quipu-topology/topology.yaml","--yes"]
+      resources:
+        requests: {cpu: 10m, memory: 32Mi}
+        limits: {memory: 128Mi}
+      env:
+        - name: QUIPU_SERVERS
+          value: quipu-events-1.quipu-events-headless.events.svc.k8s.example.org:19192,quipu-events-2.quipu-events-headless.events.svc.k8s.example.org:19192,quipu-events-3.quipu-events-headless.events.svc.k8s.example.org:19192
+        - name: QUIPU_TLS_CA
+          value: /etc/quipu-admin/ca.crt
+        - name: QUIPU_TLS_CERT
+          value: /etc/quipu-admin/tls.crt
+        - name: QUIPU_TLS_KEY
+          value: /etc/quipu-admin/tls.key
+      volumeMounts:
+        - mountPath: /etc/quipu-topology
+          name: topology
+          readOnly: true
+        - mountPath: /etc/quipu-admin
+          name: admin
+          readOnly: true
 

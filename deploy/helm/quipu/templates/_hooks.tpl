@@ -1,0 +1,111 @@
+{{/*
+What Kubernetes knows about the nodes' pods, as JSON. Without access to it, there are no pods.
+  highest: the highest ordinal
+  ready: the ordinals of the ready pods
+  outdated: whether a rolling update would restart a pod
+  access: how a hook reaches the ready pods, whose port and TLS may differ from the new values
+*/}}
+{{- define "quipu.live" -}}
+{{- $live := dict "highest" 0 "ready" list "outdated" false -}}
+{{- $revision := include "quipu.pod" . | fromYaml | toJson | sha256sum -}}
+{{- $strategy := .Values.updateStrategy -}}
+{{- $servers := list -}}
+{{- range $pod := (lookup "v1" "Pod" .Release.Namespace "").items -}}
+{{- if eq (dig "spec" "subdomain" "" $pod) (include "quipu.headless" $) -}}
+{{- $ordinal := splitList "-" $pod.metadata.name | last | int -}}
+{{- $_ := set $live "highest" (max $live.highest $ordinal) -}}
+{{- $isUpdated := and (eq $strategy.type "RollingUpdate") (ge $ordinal (int $strategy.partition)) -}}
+{{- if and $isUpdated (ne $revision (dig "annotations" "quipu/revision" "" $pod.metadata)) -}}
+{{- $_ := set $live "outdated" true -}}
+{{- end -}}
+{{- range $pod.status.conditions -}}
+{{- if and (eq .type "Ready") (eq .status "True") (not $pod.metadata.deletionTimestamp) -}}
+{{- $_ := set $live "ready" (append $live.ready (toString $ordinal)) -}}
+{{- range $pod.spec.containers }}{{ range .ports }}{{ if eq (toString .name) "client" -}}
+{{- $servers = append $servers (printf "%s:%d" (include "quipu.podHost" (list $ $ordinal)) (int .containerPort)) -}}
+{{- end }}{{ end }}{{ end -}}
+{{- $_ := set $live "access" (dict "servers" (join "," $servers) "account" $pod.spec.serviceAccountName) -}}
+{{- range $pod.spec.volumes }}{{ if eq .name "admin" }}{{ $_ := set $live.access "secret" .secret.secretName }}{{ end }}{{ end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- toJson $live -}}
+{{- end -}}
+
+{{/*
+A pod that runs quipu commands: (dict "root" "name" "events" "weight" "access" "containers" "spec").
+It is not a Job, because a Job deletes its pod, and with it the log, at a deadline.
+*/}}
+{{- define "quipu.hook" -}}
+{{- $root := .root -}}
+{{- $access := .access -}}
+{{- $spec := default dict .spec -}}
+apiVersion: v1
+kind: Pod
+metadata:
+  name: {{ include "quipu.fullname" $root }}-{{ .name }}
+  namespace: {{ $root.Release.Namespace }}
+  labels:
+    {{- include "quipu.labels" (list $root "hook") | nindent 4 }}
+  annotations:
+    helm.sh/hook: {{ .events }}
+    helm.sh/hook-weight: {{ .weight | quote }}
+    {{- /* `helm test --logs` reads the pod after it has succeeded. */}}
+    helm.sh/hook-delete-policy: before-hook-creation{{ if ne .events "test" }},hook-succeeded{{ end }}
+    helm.sh/hook-output-log-policy: hook-failed
+spec:
+  serviceAccountName: {{ $access.account | quote }}
+  {{- include "quipu.podCommon" $root | nindent 2 }}
+  {{- if $access.secret }}
+  {{- $_ := set $spec "volumes" (concat (default list $spec.volumes) (include "quipu.secretVolume" (list "admin" $access.secret) | fromYamlArray)) }}
+  {{- end }}
+  {{- /* No grace period, because Helm 4 creates a hook without waiting until its predecessor is deleted. */}}
+  {{- merge $spec (dict "restartPolicy" "Never" "terminationGracePeriodSeconds" 0) | toYaml | nindent 2 }}
+  containers:
+    {{- range .containers }}
+    - name: {{ .name }}
+      {{- include "quipu.containerCommon" $root | nindent 6 }}
+      args: {{ toJson .args }}
+      resources:
+        requests: {cpu: 10m, memory: 32Mi}
+        limits: {memory: 128Mi}
+      {{- $mounts := default list .mounts }}
+      env:
+        {{- with .env }}
+        {{- toYaml . | nindent 8 }}
+        {{- else }}
+        - name: QUIPU_SERVERS
+          value: {{ $access.servers }}
+        {{- if $access.secret }}
+        {{- include "quipu.adminEnv" . | nindent 8 }}
+        {{- $mounts = concat $mounts (include "quipu.secretMount" "admin" | fromYamlArray) }}
+        {{- end }}
+        {{- end }}
+      {{- with $mounts }}
+      volumeMounts:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
+    {{- end }}
+{{- end -}}
+
+{{/* How a hook reaches the pods that the values describe, as YAML. */}}
+{{- define "quipu.access" -}}
+servers: {{ include "quipu.podServers" . }}
+account: {{ include "quipu.serviceAccount" . | quote }}
+secret: {{ if .Values.tls.source }}{{ include "quipu.adminSecret" . | quote }}{{ end }}
+{{- end -}}
+
+{{/* The environment of the first pod, for a hook that runs before the release's objects exist. */}}
+{{- define "quipu.checkedEnv" -}}
+- {name: POD_ORDINAL, value: "1"}
+- {name: QUIPU_CLUSTER__BOOTSTRAP, value: {{ include "quipu.peers" . | quote }}}
+{{- if and .Values.external.enabled .Values.external.addresses }}
+- {name: QUIPU_LISTENERS__CLIENT_ADVERTISE, value: {{ first .Values.external.addresses | quote }}}
+{{- end }}
+{{ include "quipu.settings" . }}
+{{- range deepCopy .Values.extraEnv }}
+{{- range pick (default dict .valueFrom) "secretKeyRef" "configMapKeyRef" }}{{ $_ := set . "optional" true }}{{ end }}
+- {{ toJson . }}
+{{- end }}
+{{- end -}}

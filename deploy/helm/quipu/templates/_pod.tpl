@@ -1,0 +1,204 @@
+{{/* The pod of a node. It must not depend on the number of pods, so that scaling restarts none. */}}
+{{- define "quipu.pod" -}}
+{{- $files := include "quipu.podFiles" . | fromJson -}}
+metadata:
+  labels:
+    {{- include "quipu.selector" . | nindent 4 }}
+    quipu/anti-affinity: {{ .Values.antiAffinity }}
+    {{- with .Values.commonLabels }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+    {{- with .Values.podTemplate.labels }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+  annotations:
+    {{- range $ordinal, $text := $files }}
+    quipu/pod-{{ $ordinal }}: {{ $text | quote }}
+    {{- end }}
+    kubectl.kubernetes.io/default-container: quipu
+    {{- with .Values.podTemplate.annotations }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+spec:
+  serviceAccountName: {{ include "quipu.serviceAccount" . | quote }}
+  {{- include "quipu.podCommon" . | nindent 2 }}
+  terminationGracePeriodSeconds: {{ int .Values.terminationGracePeriodSeconds }}
+  {{- if .Values.affinity }}
+  affinity:
+    {{- toYaml .Values.affinity | nindent 4 }}
+  {{- else }}
+  affinity:
+    podAntiAffinity:
+      requiredDuringSchedulingIgnoredDuringExecution:
+        - topologyKey: kubernetes.io/hostname
+          labelSelector:
+            matchLabels:
+              {{- include "quipu.selector" . | nindent 14 }}
+              {{- if ne .Values.antiAffinity "hard" }}
+              # Such pods repel this one anyway. Naming them makes the scheduler retry as soon as they are gone.
+              quipu/anti-affinity: hard
+              {{- end }}
+      {{- if eq .Values.antiAffinity "soft" }}
+      preferredDuringSchedulingIgnoredDuringExecution:
+        - weight: 100
+          podAffinityTerm:
+            topologyKey: kubernetes.io/hostname
+            labelSelector:
+              matchLabels:
+                {{- include "quipu.selector" . | nindent 16 }}
+      {{- end }}
+  {{- end }}
+  {{- with .Values.topologySpread.key }}
+  topologySpreadConstraints:
+    - topologyKey: {{ . }}
+      maxSkew: {{ int $.Values.topologySpread.maxSkew }}
+      whenUnsatisfiable: {{ $.Values.topologySpread.whenUnsatisfiable }}
+      labelSelector:
+        matchLabels:
+          {{- include "quipu.selector" $ | nindent 10 }}
+  {{- end }}
+  containers:
+    - name: quipu
+      {{- include "quipu.containerCommon" . | nindent 6 }}
+      args: [serve]
+      env:
+        - name: POD_ORDINAL
+          valueFrom:
+            fieldRef:
+              fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
+        - name: QUIPU_CLUSTER__BOOTSTRAP
+          valueFrom:
+            configMapKeyRef:
+              name: {{ include "quipu.fullname" . }}
+              key: bootstrap
+        {{- include "quipu.settings" . | nindent 8 }}
+        {{- if $files }}
+        - name: QUIPU_CONFIG
+          value: /etc/quipu/pod-$(POD_ORDINAL).toml
+        {{- end }}
+        # For `kubectl exec … -- quipu node list`.
+        - name: QUIPU_SERVERS
+          value: {{ include "quipu.podHost" (list . "$(POD_ORDINAL)") }}:{{ int .Values.listeners.client.port }}
+        - name: HOME
+          value: /tmp
+        {{- if .Values.tls.source }}
+        {{- include "quipu.adminEnv" . | nindent 8 }}
+        {{- end }}
+        {{- if and .Values.rack.podLabel (not .Values.rack.byOrdinal) }}
+        - name: QUIPU_NODE__RACK
+          valueFrom:
+            fieldRef:
+              fieldPath: metadata.labels['{{ .Values.rack.podLabel }}']
+        {{- end }}
+        {{- with .Values.extraEnv }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+      ports:
+        {{- range $name, $port := include "quipu.ports" . | fromYaml }}
+        - name: {{ $name }}
+          containerPort: {{ $port }}
+        {{- end }}
+      # Succeeds while the journal is still being replayed, so that recovery is never interrupted.
+      startupProbe:
+        httpGet:
+          path: /health/live
+          port: metrics
+        terminationGracePeriodSeconds: 30
+        {{- toYaml .Values.probes.startup | nindent 8 }}
+      livenessProbe:
+        httpGet:
+          path: /health/live
+          port: metrics
+        terminationGracePeriodSeconds: 30
+        {{- toYaml .Values.probes.liveness | nindent 8 }}
+      readinessProbe:
+        httpGet:
+          path: /health/ready
+          port: metrics
+        {{- toYaml .Values.probes.readiness | nindent 8 }}
+      lifecycle:
+        preStop:
+          exec:
+            command:
+              - /usr/bin/quipu
+              - node
+              - drain
+              - --local
+              - --until-restart
+              - --wait-until-safe
+              - --if-reachable
+              # Without this service, the whole cluster is being stopped or deleted.
+              - --while-resolves={{ include "quipu.domain" . }}.
+              - --timeout={{ sub .Values.terminationGracePeriodSeconds 30 }}s
+      resources:
+        {{- toYaml .Values.resources | nindent 8 }}
+      volumeMounts:
+        - name: data
+          mountPath: /var/lib/quipu
+        {{- if $files }}
+        - name: config
+          mountPath: /etc/quipu
+          readOnly: true
+        {{- end }}
+        - name: tmp
+          mountPath: /tmp
+        {{- if .Values.tls.source }}
+        {{- include "quipu.secretMount" "tls" | nindent 8 }}
+        {{- include "quipu.secretMount" "admin" | nindent 8 }}
+        {{- end }}
+        {{- if .Values.http.oidcSecret }}
+        {{- include "quipu.secretMount" "oidc" | nindent 8 }}
+        {{- end }}
+        {{- with .Values.extraVolumeMounts }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+    {{- with .Values.extraContainers }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+  volumes:
+    {{- if $files }}
+    - name: config
+      downwardAPI:
+        items:
+          {{- range $ordinal, $_ := $files }}
+          - path: pod-{{ $ordinal }}.toml
+            fieldRef:
+              fieldPath: metadata.annotations['quipu/pod-{{ $ordinal }}']
+          {{- end }}
+    {{- end }}
+    - name: tmp
+      emptyDir:
+        sizeLimit: 16Mi
+    {{- if .Values.tls.source }}
+    {{- include "quipu.secretVolume" (list "tls" (include "quipu.nodeSecret" .)) | nindent 4 }}
+    {{- include "quipu.secretVolume" (list "admin" (include "quipu.adminSecret" .)) | nindent 4 }}
+    {{- end }}
+    {{- with .Values.http.oidcSecret }}
+    {{- include "quipu.secretVolume" (list "oidc" .) | nindent 4 }}
+    {{- end }}
+    {{- with .Values.extraVolumes }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+{{- end -}}
+
+{{- define "quipu.claims" -}}
+- apiVersion: v1
+  kind: PersistentVolumeClaim
+  metadata:
+    name: data
+    # Immutable, so it contains no version.
+    labels:
+      {{- include "quipu.selector" . | nindent 6 }}
+    {{- with .Values.storage.annotations }}
+    annotations:
+      {{- toYaml . | nindent 6 }}
+    {{- end }}
+  spec:
+    accessModes: {{ toJson .Values.storage.accessModes }}
+    {{- with .Values.storage.className }}
+    storageClassName: {{ . }}
+    {{- end }}
+    resources:
+      requests:
+        storage: {{ .Values.storage.size }}
+{{- end -}}

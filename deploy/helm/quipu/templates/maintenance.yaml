@@ -1,0 +1,57 @@
+{{- if and .Values.stopped .Values.maintenance.volumes }}
+{{- $mounts := list (dict "name" "tmp" "mountPath" "/tmp") }}
+{{- range .Values.maintenance.volumes }}
+{{- $mounts = append $mounts (dict "name" (printf "data-%d" (int .)) "mountPath" (printf "/volumes/%d" (int .))) }}
+{{- end }}
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: {{ include "quipu.fullname" . }}-maintenance
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- include "quipu.labels" (list . "maintenance") | nindent 4 }}
+spec:
+  {{- $selector := set (include "quipu.selector" . | fromYaml) "app.kubernetes.io/component" "maintenance" }}
+  strategy:
+    type: Recreate
+  selector:
+    matchLabels:
+      {{- toYaml $selector | nindent 6 }}
+  template:
+    metadata:
+      labels:
+        {{- include "quipu.labels" (list . "maintenance") | nindent 8 }}
+      annotations:
+        kubectl.kubernetes.io/default-container: quipu
+    spec:
+      serviceAccountName: {{ include "quipu.serviceAccount" . | quote }}
+      {{- include "quipu.podCommon" . | nindent 6 }}
+      terminationGracePeriodSeconds: 1
+      containers:
+        - name: quipu
+          {{- include "quipu.containerCommon" . | nindent 10 }}
+          # The image has no `sleep`, so this waits for input that never comes.
+          args: [config, check, --config=/dev/stdin]
+          stdin: true
+          resources: {{ toJson .Values.resources }}
+          volumeMounts: {{ toJson $mounts }}
+        {{- with .Values.maintenance.toolsImage }}
+        - name: tools
+          image: {{ . | quote }}
+          command: [sh]
+          stdin: true
+          securityContext: {{ toJson $.Values.securityContext }}
+          resources:
+            requests: {cpu: 10m, memory: 32Mi}
+            limits: {memory: 256Mi}
+          volumeMounts: {{ toJson $mounts }}
+        {{- end }}
+      volumes:
+        - name: tmp
+          emptyDir: {}
+        {{- range .Values.maintenance.volumes }}
+        - name: data-{{ int . }}
+          persistentVolumeClaim:
+            claimName: data-{{ include "quipu.podName" (list $ .) }}
+        {{- end }}
+{{- end }}

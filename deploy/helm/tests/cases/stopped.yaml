@@ -1,0 +1,6 @@
+# A stopped cluster with its maintenance pod.
+stopped: true
+maintenance:
+  volumes: [1, 3]
+  toolsImage: busybox:1
+insecure: true
