@@ -5,6 +5,8 @@
 #     docker compose -f deploy/compose/cluster.yaml kill quipu-1          # no data is lost
 #     docker compose -f deploy/compose/cluster.yaml down --volumes        # also deletes the data
 #
+# A node that starts with an empty volume gets a new ID, and copies its data from the other two.
+#
 # The service cli logs in as admin. To do the same with a quipu command on this machine:
 #
 #     docker compose -f deploy/compose/cluster.yaml cp ca:/var/lib/quipu/user-admin admin
@@ -52,20 +54,22 @@ x-node: &node
     nofile: 65536
 
 x-settings: &settings
-  QUIPU_CLUSTER__BOOTSTRAP: 1@quipu-1:9292,2@quipu-2:9292,3@quipu-3:9292
+  QUIPU_CLUSTER__BOOTSTRAP: quipu-1:9292,quipu-2:9292,quipu-3:9292
   QUIPU_NODE__DATA_DIR: /var/lib/quipu/data
   QUIPU_LISTENERS__PEER: 0.0.0.0:9292
   QUIPU_LISTENERS__KAFKA: 0.0.0.0:19092
   QUIPU_LISTENERS__SCHEMA_REGISTRY: 0.0.0.0:8081
   QUIPU_LISTENERS__HTTP: 0.0.0.0:8080
   # The console and the HTTP API are clients of all nodes, and localhost is their own container.
-  QUIPU_HTTP__NODE_ADDRESSES: 1@quipu-1:9192,2@quipu-2:9193,3@quipu-3:9194
+  QUIPU_HTTP__NODE_ADDRESSES: ${QUIPU_HOST:-localhost}:9192=quipu-1:9192,${QUIPU_HOST:-localhost}:9193=quipu-2:9193,${QUIPU_HOST:-localhost}:9194=quipu-3:9194
   QUIPU_LISTENERS__METRICS: 0.0.0.0:9644
   # Requests to a published port do not come from a loopback address. This checks their Host too.
   QUIPU_HTTP__HOSTS: localhost
   QUIPU_TLS__CERTIFICATE: /var/lib/quipu/tls/tls.crt
   QUIPU_TLS__KEY: /var/lib/quipu/tls/tls.key
   QUIPU_TLS__CA: /var/lib/quipu/tls/ca.crt
+  # The cluster assigns the node IDs, so the certificates name none.
+  QUIPU_TLS__PEER_NAMES: spiffe://quipu/node
 
 # Issues a node's certificate into its volume at every start, so that a node never has the CA's key.
 x-certificate: &certificate
@@ -92,19 +96,19 @@ services:
 
   certificate-1:
     <<: *certificate
-    command: [cert, node, "1", --host=quipu-1, "--host=${QUIPU_HOST:-localhost}", --dir=/ca,
+    command: [cert, node, --shared, --host=quipu-1, "--host=${QUIPU_HOST:-localhost}", --dir=/ca,
       --out=/var/lib/quipu/tls, --renew]
     volumes: [ca:/ca:ro, data-1:/var/lib/quipu]
 
   certificate-2:
     <<: *certificate
-    command: [cert, node, "2", --host=quipu-2, "--host=${QUIPU_HOST:-localhost}", --dir=/ca,
+    command: [cert, node, --shared, --host=quipu-2, "--host=${QUIPU_HOST:-localhost}", --dir=/ca,
       --out=/var/lib/quipu/tls, --renew]
     volumes: [ca:/ca:ro, data-2:/var/lib/quipu]
 
   certificate-3:
     <<: *certificate
-    command: [cert, node, "3", --host=quipu-3, "--host=${QUIPU_HOST:-localhost}", --dir=/ca,
+    command: [cert, node, --shared, --host=quipu-3, "--host=${QUIPU_HOST:-localhost}", --dir=/ca,
       --out=/var/lib/quipu/tls, --renew]
     volumes: [ca:/ca:ro, data-3:/var/lib/quipu]
 
@@ -114,7 +118,7 @@ services:
       certificate-1: {condition: service_completed_successfully}
     environment:
       <<: *settings
-      QUIPU_NODE__ID: "1"
+      QUIPU_LISTENERS__PEER_ADVERTISE: quipu-1:9292
       QUIPU_LISTENERS__CLIENT: 0.0.0.0:9192
       QUIPU_LISTENERS__CLIENT_ADVERTISE: ${QUIPU_HOST:-localhost}:9192
       QUIPU_LISTENERS__KAFKA_ADVERTISE: quipu-1:19092
@@ -135,7 +139,7 @@ services:
       certificate-2: {condition: service_completed_successfully}
     environment:
       <<: *settings
-      QUIPU_NODE__ID: "2"
+      QUIPU_LISTENERS__PEER_ADVERTISE: quipu-2:9292
       QUIPU_LISTENERS__CLIENT: 0.0.0.0:9193
       QUIPU_LISTENERS__CLIENT_ADVERTISE: ${QUIPU_HOST:-localhost}:9193
       QUIPU_LISTENERS__KAFKA_ADVERTISE: quipu-2:19092
@@ -156,7 +160,7 @@ services:
       certificate-3: {condition: service_completed_successfully}
     environment:
       <<: *settings
-      QUIPU_NODE__ID: "3"
+      QUIPU_LISTENERS__PEER_ADVERTISE: quipu-3:9292
       QUIPU_LISTENERS__CLIENT: 0.0.0.0:9194
       QUIPU_LISTENERS__CLIENT_ADVERTISE: ${QUIPU_HOST:-localhost}:9194
       QUIPU_LISTENERS__KAFKA_ADVERTISE: quipu-3:19092

@@ -31,7 +31,7 @@ services:
       - --set=listeners.schema-registry=0.0.0.0:8081
       # The console and the HTTP API. They are clients of the node, and may not reach QUIPU_HOST.
       - --set=listeners.http=0.0.0.0:8080
-      - --set=http.node-addresses=1@quipu:9192
+      - --set=http.node-addresses=${QUIPU_HOST:-localhost}:9192=quipu:9192
       - --set=listeners.metrics=0.0.0.0:9644
       # Requests to a published port do not come from a loopback address. This checks their Host too.
       - --set=http.hosts=localhost

@@ -3,7 +3,6 @@
 import ipaddress
 import json
 import os
-import secrets
 import shutil
 import subprocess
 from functools import cache
@@ -86,16 +85,13 @@ def sign(spec: dict, out: Path, ca: Path | None) -> None:
 class Secrets:
     """The Secrets of a release, each a directory as the kubelet mounts it."""
 
-    def __init__(self, directory: Path, group: int = -1) -> None:
-        self.directory, self.group = directory, group
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
 
-    def issue(self, documents: list[dict], is_renewal: bool = False) -> None:
-        """Issues each Certificate that has no Secret yet. A renewal also replaces all but the CA."""
+    def issue(self, documents: list[dict]) -> None:
+        """Issues each Certificate."""
         issuers = {it["metadata"]["name"]: it["spec"] for it in documents if it["kind"] == "Issuer"}
         for spec in (it["spec"] for it in documents if it["kind"] == "Certificate"):
-            is_due = is_renewal and not spec.get("isCA")
-            if (self.directory / spec["secretName"]).exists() and not is_due:
-                continue
             issuer = issuers.get(spec["issuerRef"]["name"])
             if issuer is None:
                 self.store(spec, self.external_ca())
@@ -110,18 +106,12 @@ class Secrets:
         return self.directory / "external"
 
     def store(self, spec: dict, ca: Path | None) -> None:
-        """Replaces all files of a Secret by changing one link."""
+        """Writes the files of a Secret."""
         secret = self.directory / spec["secretName"]
-        version = secret / f"..{secrets.token_hex(4)}"
-        version.mkdir(parents=True)
-        sign(spec, version, ca)
-        for file in version.iterdir():
-            os.chown(file, -1, self.group)
+        secret.mkdir(parents=True)
+        sign(spec, secret, ca)
+        for file in secret.iterdir():
             file.chmod(0o440)
-            if not (secret / file.name).is_symlink():
-                (secret / file.name).symlink_to(f"..data/{file.name}")
-        (secret / "..new").symlink_to(version.name)
-        (secret / "..new").replace(secret / "..data")
 
     def mounts(self, spec: dict, container: dict) -> dict[str, Path]:
         """The directory of each Secret that a container mounts, by its path in the container."""

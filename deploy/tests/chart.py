@@ -31,8 +31,8 @@ def load(path: Path = CHART) -> helm_python.Chart:
     return helm_python.Chart.load(path)
 
 
-def render(values: dict, path: Path = CHART, cluster: "helm_python.Config | None" = None, is_upgrade: bool = False) -> dict[str, str]:
-    """The manifests by template. If a cluster is given, `lookup` queries it.
+def render(values: dict, path: Path = CHART) -> dict[str, str]:
+    """The manifests by template.
 
     Values that choose neither TLS nor `insecure` get certificates from cert-manager.
     """
@@ -41,8 +41,7 @@ def render(values: dict, path: Path = CHART, cluster: "helm_python.Config | None
     with load(path) as chart:
         try:
             chart.validate_schema(values)
-            options = dict(name=RELEASE, namespace=NAMESPACE, is_upgrade=is_upgrade, is_install=not is_upgrade)
-            made = cluster.render(chart, values, **options) if cluster else chart.render(values, **options)
+            made = chart.render(values, name=RELEASE, namespace=NAMESPACE, is_install=True)
         except (helm_python.HelmValuesError, helm_python.HelmRenderError, helm_python.HelmError) as error:
             raise Refused(str(error)) from error
     return {name.split("/templates/")[1]: text for name, text in made.items() if text.strip()}

@@ -134,7 +134,7 @@ def problems(project: dict, context: Context) -> list[str]:
         if settings["listeners.client-advertise"] in told:
             wrong.append(f"{name}: clients are told to dial {settings['listeners.client-advertise']}, another's address")
         told.add(settings["listeners.client-advertise"])
-        direct = settings["listeners.client"].replace("0.0.0.0", f"{settings['node.id']}@{name}")
+        direct = settings["listeners.client"].replace("0.0.0.0", f"{settings['listeners.client-advertise']}={name}")
         if direct not in settings["http.node-addresses"].split(","):
             wrong.append(f"{name}: http.node-addresses lacks {direct}")
         if settings["listeners.kafka-advertise"] != settings["listeners.kafka"].replace("0.0.0.0", name):
@@ -153,11 +153,13 @@ def problems(project: dict, context: Context) -> list[str]:
         if any(mount(text)[0] == "ca" for text in service.get("volumes", [])):
             wrong.append(f"{name}: can read the key of the CA")
         lists.add(settings["cluster.bootstrap"])
-        own = f"{settings['node.id']}@{name}:{settings['listeners.peer'].rsplit(':', 1)[1]}"
+        own = settings["listeners.peer-advertise"]
+        if own != settings["listeners.peer"].replace("0.0.0.0", name):
+            wrong.append(f"{name}: peers do not reach it at {own}")
         if own not in settings["cluster.bootstrap"].split(","):
             wrong.append(f"{name}: {own} is not in {settings['cluster.bootstrap']}")
         for entry in settings["cluster.bootstrap"].split(","):
-            if entry.split("@")[1].split(":")[0] not in project["services"]:
+            if entry.split(":")[0] not in project["services"]:
                 wrong.append(f"{name}: {entry} is no service")
         if not any(settings["node.data-dir"].startswith(mount(text)[1] + "/") and not mount(text)[0].startswith(".") for text in service.get("volumes", [])):
             wrong.append(f"{name}: {settings['node.data-dir']} is in no volume")
@@ -199,7 +201,7 @@ def service(project: dict, name: str) -> dict:
 
 #: Injected errors, each with a substring of the expected message.
 BREAKAGES = [
-    (lambda it: service(it, "quipu-2")["environment"].update(QUIPU_HTTP__NODE_ADDRESSES="2@quipu-2:9192"), "lacks 2@quipu-2:9193"),
+    (lambda it: service(it, "quipu-2")["environment"].update(QUIPU_HTTP__NODE_ADDRESSES="localhost:9193=quipu-2:9192"), "lacks localhost:9193=quipu-2:9193"),
     (lambda it: service(it, "quipu-1")["environment"].update(QUIPU_NODE__IDD="1"), "knows no variable QUIPU_NODE__IDD"),
     (lambda it: service(it, "quipu-1").update(command=["serve", "--conf"]), "has no flag --conf"),
     (lambda it: service(it, "quipu-1")["healthcheck"].update(test=["CMD-SHELL", "curl localhost"]), "the image has /usr/bin/quipu alone"),
@@ -211,9 +213,9 @@ BREAKAGES = [
     (lambda it: service(it, "quipu-2")["environment"].update(QUIPU_LISTENERS__CLIENT_ADVERTISE="localhost:9192"), "which is not its own"),
     (lambda it: service(it, "quipu-2")["environment"].update(QUIPU_LISTENERS__KAFKA_ADVERTISE="quipu-1:19092"), "containers do not reach it"),
     (lambda it: service(it, "quipu-2")["environment"].update(QUIPU_LISTENERS__KAFKA_EXTERNAL_ADVERTISE="localhost:9094"), "the host does not reach it"),
-    (lambda it: service(it, "quipu-2")["environment"].update(QUIPU_NODE__ID="1"), "1@quipu-2:9292 is not in"),
-    (lambda it: service(it, "quipu-2")["environment"].update(QUIPU_CLUSTER__BOOTSTRAP="1@quipu-1:9292,2@quipu-2:9292"), "different lists"),
-    (lambda it: [service(it, f"quipu-{n}")["environment"].update(QUIPU_CLUSTER__BOOTSTRAP="1@quipu-1:9292,2@quipu-2:9292,3@quipu-4:9292") for n in (1, 2)], "3@quipu-4:9292 is no service"),
+    (lambda it: service(it, "quipu-2")["environment"].update(QUIPU_LISTENERS__PEER_ADVERTISE="quipu-1:9292"), "peers do not reach it"),
+    (lambda it: service(it, "quipu-2")["environment"].update(QUIPU_CLUSTER__BOOTSTRAP="quipu-1:9292,quipu-2:9292"), "different lists"),
+    (lambda it: [service(it, f"quipu-{n}")["environment"].update(QUIPU_CLUSTER__BOOTSTRAP="quipu-1:9292,quipu-2:9292,quipu-4:9292") for n in (1, 2)], "quipu-4:9292 is no service"),
     (lambda it: service(it, "quipu-3")["environment"].update(QUIPU_NODE__DATA_DIR="/data"), "/data is in no volume"),
     (lambda it: service(it, "quipu-3")["environment"].update(QUIPU_STORAGE__MIN_FREE="much"), "would not start"),
     (lambda it: service(it, "quipu-3")["healthcheck"].update(test=["CMD", "/usr/bin/quipu", "node", "health"]), "not the node itself"),
@@ -270,7 +272,7 @@ def check_same_in_both(context: Context) -> None:
 def check_dev_serves(context: Context) -> None:
     """the node that dev.yaml starts becomes healthy and accepts an event"""
     flags = tuple(stack(["dev"])["services"]["quipu"]["command"][1:])
-    with live_node.running(context.product, "", "dev", flags) as node:
+    with live_node.running(context.product, flags) as node:
         health = load("dev")["services"]["quipu"]["healthcheck"]["test"][2:]
         # Poll, as a container engine does: the gRPC health status lags by up to half a second.
         deadline = time.monotonic() + live_node.READY_WAIT
@@ -297,7 +299,7 @@ def check_cluster_serves(context: Context) -> None:
             volumes = {target: directory / source for source, target in map(mount, services[name]["volumes"])}
             text = re.sub(f"(?:^|(?<==))({'|'.join(volumes)})(?=/|$)", lambda it: str(volumes[it[1]]), text)
             text = re.sub(r"(quipu-\d):9292|:(919\d|909\d)\b", lambda it: peers[it[1]] if it[1] else f":{ports[it[2]]}", text)
-            return re.sub(r"0\.0\.0\.0|(?<=@)quipu-\d", "127.0.0.1", text)
+            return re.sub(r"0\.0\.0\.0|(?<=\d=)quipu-\d", "127.0.0.1", text)
 
         def environment(name: str) -> dict[str, str]:
             env = {key: local(name, value) for key, value in services[name].get("environment", {}).items()}

@@ -39,12 +39,11 @@ def rootfs(binary: Path):
 
 @dataclass
 class Container:
-    """One container: its mounts and its network namespace."""
+    """One container and its mounts."""
 
     root: Path
     #: Host directory or file by path in the container; `True` means writable.
     mounts: dict[str, tuple[Path, bool]] = field(default_factory=dict)
-    network: str | None = None
 
     def command(self, words: list[str]) -> list[str]:
         """The command line that sets up the container and execs the program."""
@@ -61,8 +60,7 @@ class Container:
         # The container has no shell: the program runs directly and cannot gain privileges.
         script.append(f'exec setpriv --no-new-privs chroot --userspec={USER}:{USER} --groups= "$root" "$@"')
         body = "\n".join(script)
-        start = ["unshare", "--mount", "sh", "-c", body, "sh", str(self.root), *words]
-        return ["ip", "netns", "exec", self.network, *start] if self.network else start
+        return ["unshare", "--mount", "sh", "-c", body, "sh", str(self.root), *words]
 
     def run(self, words: list[str], env: dict[str, str] | None = None, timeout: float = 60) -> subprocess.CompletedProcess:
         """Runs the program to completion."""

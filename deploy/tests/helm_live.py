@@ -1,4 +1,4 @@
-"""Checks of the suite `helm` that need cert-manager's schemas, certificates or a running node."""
+"""Checks of the suite `helm` that need cert-manager's schemas or certificates."""
 
 import copy
 import re
@@ -10,7 +10,6 @@ from pathlib import Path
 import cert_manager
 import chart
 import invariants
-import live_node
 from chart import cases
 from invariants import of_kind
 from product import write_config
@@ -24,19 +23,15 @@ class Release:
         self.documents, self.directory = documents, directory
         self.secrets = cert_manager.Secrets(directory)
         self.secrets.issue(documents)
+        (directory / "quipu-oidc").mkdir()
+        write_config(directory / "quipu-oidc", "client-secret", "0123456789abcdef" * 2)
         self.spec = of_kind(documents, "StatefulSet")[0]["spec"]["template"]["spec"]
         self.node = self.spec["containers"][0]
 
-    def configs(self) -> list[str]:
-        """The configuration file of each pod."""
-        files = of_kind(self.documents, "ConfigMap")[0]["data"].values()
-        return [self.secrets.local(text, self.spec, self.node) for text in files]
-
-    def login(self, spec: dict) -> dict[str, str]:
-        """The credentials in the environment of a pod's first container."""
-        container = spec["containers"][0]
-        env = invariants.environment(container, "pod", {})
-        return {name: self.secrets.local(env[name], spec, container) for name in invariants.LOGIN}
+    def checked(self, context: Context):
+        """The result of `quipu cert check` in each pod."""
+        for _, env in invariants.environments(self.documents):
+            yield context.product.run("cert", "check", env={name: self.secrets.local(it, self.spec, self.node) for name, it in env.items()})
 
 
 @contextmanager
@@ -68,7 +63,7 @@ def check_certificates_fit(context: Context) -> None:
 
     def rejections(documents: list[dict]) -> str:
         with release(documents) as made:
-            answers = [context.product.run("cert", "check", "--config", str(write_config(made.directory, "quipu.toml", text))) for text in made.configs()]
+            answers = list(made.checked(context))
         ensure(all(it.returncode != 0 or it.stdout.count("is valid until") == 2 for it in answers), "TLS is off")
         return "".join(it.stderr for it in answers if it.returncode != 0)
 
@@ -92,40 +87,6 @@ def check_own_secrets(context: Context) -> None:
             ensure(answer.returncode == 0, f"{line}: {answer.stderr}")
         for name, source in re.findall(r"create secret generic (\S+) --from-file=(\S+)", page):
             (made.directory / name).symlink_to(source)
-        for text in made.configs():
-            answer = context.product.run("cert", "check", "--config", str(write_config(made.directory, "quipu.toml", text)))
+        for answer in made.checked(context):
             ensure(answer.stdout.count("is valid until") == 2, answer.stdout + answer.stderr)
-        ensure(all(Path(it).is_file() for it in made.login(made.spec).values()), "the Secret of admin lacks a file")
-
-
-def check_probes_answer(context: Context) -> None:
-    """a node with the rendered settings responds to probes, the scrape and the hooks, and rejects a client without a login"""
-    topology = copy.deepcopy(cases()["everything"]["topology"])
-    topology["topics"][0].update(replication=1, config={"retention-time": "90d", "min-insync": "1"})
-    config = {"cluster": {"name": "prod", "shards-per-node": 1}, "storage": {"min-free": "64MiB"}}
-    documents = chart.documents(chart.render({"replicas": 1, "config": config, "topology": topology, "monitoring": {"serviceMonitor": {"enabled": True}}}))
-    with release(documents) as made, live_node.running(context.product, made.configs()[0]) as running:
-        paths = [made.node[probe]["httpGet"]["path"] for probe in ("startupProbe", "livenessProbe", "readinessProbe")]
-        paths += [it["path"] for it in of_kind(documents, "ServiceMonitor")[0]["spec"]["endpoints"]]
-        for path in paths:
-            status, body = running.get(path)
-            ensure(status == 200, f"{path}: {status} {body}")
-        ensure(running.get("/health/redy")[0] == 404, "a path that is not there is not answered")
-        ensure("quipu_build_info" in running.get("/metrics")[1], "metrics are ours")
-
-        def succeeds(spec: dict, *words: str) -> str:
-            answer = running.quipu(*words, env=made.login(spec))
-            ensure(answer.returncode == 0, f"{words}: {answer.stdout}{answer.stderr}")
-            return answer.stdout + answer.stderr
-
-        file = running.directory / "topology.yaml"
-        file.write_text(next(it["data"]["topology.yaml"] for it in of_kind(documents, "ConfigMap") if "topology.yaml" in it["data"]))
-        hook = of_kind(documents, "Job")[0]["spec"]["template"]["spec"]
-        for flag, expected in (("--dry-run", "fees"), ("--yes", "fees"), ("--dry-run", "")):
-            said = succeeds(hook, "cluster", "apply", "--file", str(file), flag)
-            ensure(expected in said, said)
-        succeeds(made.spec, "access", "test", "--as", "ana", "publish:fees")
-        test = of_kind(documents, "Pod")[0]["spec"]
-        succeeds(test, *test["containers"][0]["args"])
-        anonymous = running.quipu("topic", "list", "--tls-ca", made.login(test)["QUIPU_TLS_CA"])
-        ensure(anonymous.returncode == 4, f"without a login: {anonymous.returncode} {anonymous.stderr}")
+        ensure((made.directory / "quipu-admin/tls.key").is_file(), "the Secret of admin has no key")

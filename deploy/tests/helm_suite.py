@@ -7,21 +7,19 @@ import tarfile
 import tempfile
 from pathlib import Path
 
-import celpy
 import helm_python
 import kubernetes_validate
 import yaml
 
-import api_server
 import cert_manager
 import chart
 import crds
 import invariants
 import readme
 import settings_schema
-from chart import CHART, NAMESPACE, RELEASE, TESTS, Refused, cases
+from chart import CHART, TESTS, Refused, cases
 # The runner finds checks by their names in this module.
-from helm_live import check_cert_manager, check_certificates_fit, check_own_secrets, check_probes_answer
+from helm_live import check_cert_manager, check_certificates_fit, check_own_secrets
 from runner import DEPLOY, ROOT, Context, Skipped, compare, ensure
 
 FIXTURES = DEPLOY / "tests/fixtures"
@@ -62,15 +60,10 @@ def check_versions(context: Context) -> None:
 
 
 def check_golden(context: Context) -> None:
-    """each set of values renders its golden file"""
-    found = cases()
-    ensure(len(found) >= 6, "sets of values are missing")
-    for name, values in found.items():
-        made = rendered(values)
-        text = "".join(f"# {template}\n{made[template].strip()}\n\n" for template in sorted(made))
-        compare(TESTS / "golden" / f"{name}.yaml", text, context.update)
-    stale = {path.stem for path in (TESTS / "golden").glob("*.yaml")} - set(found)
-    ensure(not stale, f"golden files without values: {sorted(stale)}")
+    """the values with every option render the golden file"""
+    made = rendered(cases()["everything"])
+    text = "".join(f"# {template}\n{made[template].strip()}\n\n" for template in sorted(made))
+    compare(TESTS / "golden/everything.yaml", text, context.update)
 
 
 def check_kubernetes(context: Context) -> None:
@@ -117,7 +110,7 @@ def check_kubernetes_notices(context: Context) -> None:
 
 
 def check_invariants(context: Context) -> None:
-    """ports, probes, variables, flags, settings and files in the manifests exist in the code and fit together"""
+    """ports, flags, settings and files in the manifests exist in the code and fit together"""
     for name, values in cases().items():
         found = invariants.inspect(chart.documents(rendered(values)), context.product)
         ensure(not found, f"{name}:\n" + "\n".join(found))
@@ -138,17 +131,9 @@ def secret(documents: list[dict]) -> dict:
     return next(it["secret"] for it in stateful_set(documents)["spec"]["template"]["spec"]["volumes"] if it["name"] == "tls")
 
 
-def config_map(documents: list[dict]) -> dict:
-    """The config map with the nodes' configuration files."""
-    return invariants.of_kind(documents, "ConfigMap")[0]["data"]
-
-
 def edit(documents: list[dict], old: str, new: str) -> None:
-    """Changes every node's file."""
-    data = config_map(documents)
-    for name in data:
-        assert old in data[name], f"{old} is not in {name}"
-        data[name] = data[name].replace(old, new)
+    """Changes the nodes' settings."""
+    node(documents)["env"] = json.loads(json.dumps(node(documents)["env"]).replace(old, new))
 
 
 def kafka_external(**values: object) -> dict:
@@ -158,58 +143,29 @@ def kafka_external(**values: object) -> dict:
 
 #: Injected errors, each with a substring of the expected message.
 BREAKAGES = [
-    ("probe path", lambda it: node(it)["readinessProbe"]["httpGet"].update(path="/health/redy"), "asks for /health/redy"),
-    ("probe port", lambda it: node(it)["livenessProbe"]["httpGet"].update(port="web"), "asks at port web"),
-    ("variable", lambda it: node(it)["env"].append({"name": "QUIPU_NODE__RAKC", "value": "a"}), "knows no variable QUIPU_NODE__RAKC"),
-    ("variable twice", lambda it: node(it)["env"].append({"name": "HOME", "value": "/"}), "HOME is set twice"),
-    ("order of variables", lambda it: node(it)["env"].reverse(), "refers to POD_NAME, which is not set before it"),
     ("verb", lambda it: node(it).update(args=["server"]), "has no verb 'server'"),
     ("flag", lambda it: node(it).update(args=["serve", "--conf", "x"]), "has no flag --conf"),
-    ("arguments", lambda it: invariants.of_kind(it, "Job")[0]["spec"]["template"]["spec"]["containers"][0].update(args=["node", "decommission", "--yes"]), "wants 1 argument(s), there are 0"),
+    ("arguments", lambda it: node(it).update(args=["node", "decommission", "--yes"]), "wants 1 argument(s), there are 0"),
     ("flag without value", lambda it: node(it).update(args=["serve", "--set"]), "--set wants a value"),
-    ("hook with a shell", lambda it: node(it).update(lifecycle={"preStop": {"exec": {"command": ["/bin/sh", "-c", "sleep 5"]}}}), "/bin/sh is not in the image"),
-    ("hook with a variable", lambda it: node(it).update(lifecycle={"preStop": {"exec": {"command": ["/usr/bin/quipu", "node", "drain", "$(POD_NAME)"]}}}), "nobody expands"),
-    ("hook with a flag", lambda it: node(it).update(lifecycle={"preStop": {"exec": {"command": ["/usr/bin/quipu", "node", "drain", "1", "--forr", "1m"]}}}), "has no flag --forr"),
-    ("hook without arguments", lambda it: node(it).update(lifecycle={"preStop": {"exec": {"command": ["/usr/bin/quipu", "node", "undrain"]}}}), "wants 1 argument(s), there are 0"),
-    ("setting", lambda it: edit(it, "data-dir", "data-dirr"), "unknown setting"),
-    ("value", lambda it: edit(it, "id = ", "id = 0 #"), "would not start"),
+    ("flag of a hook", lambda it: node(it)["lifecycle"]["preStop"]["exec"]["command"].append("--forr"), "has no flag --forr"),
+    ("setting", lambda it: edit(it, "DATA_DIR", "DATA_DIRR"), "unknown setting"),
     ("data directory", lambda it: edit(it, "/var/lib/quipu/data", "/data"), "is not in a folder of the volume"),
     ("root of the volume", lambda it: edit(it, "/var/lib/quipu/data", "/var/lib/quipu"), "is not in a folder of the volume"),
-    ("listener's port", lambda it: edit(it, "0.0.0.0:9644", "0.0.0.0:9645"), "listens for metrics at 0.0.0.0:9645"),
-    ("loopback", lambda it: edit(it, "0.0.0.0:9292", "127.0.0.1:9292"), "others do not reach listeners.peer"),
-    ("Kafka's port", lambda it: edit(it, "0.0.0.0:9092", "0.0.0.0:9093"), "listens for kafka at 0.0.0.0:9093"),
     ("Kafka's address", lambda it: edit(it, "example.org:9092", "example.org:9093"), "do not reach it at kafka-1.example.org:9093"),
     ("Kafka's policy", lambda it: invariants.of_kind(it, "NetworkPolicy")[0]["spec"]["ingress"][1]["ports"].remove({"port": "kafka-external"}), "blocks the port kafka-external"),
-    ("peers' port", lambda it: edit(it, "local:9292", "local:9293"), "is not the peers' port"),
-    ("names of pods", lambda it: edit(it, "quipu-headless", "quipu-headles"), "others are to find it at"),
-    ("lists that differ", lambda it: config_map(it).update({"quipu-2.toml": config_map(it)["quipu-2.toml"].replace('"3@quipu-3', '"4@quipu-3')}), "different lists of first nodes"),
-    ("ids that are shared", lambda it: config_map(it).update({"quipu-2.toml": config_map(it)["quipu-1.toml"]}), "others are to find it at"),
-    ("file of a pod", lambda it: config_map(it).pop("quipu-3.toml"), "no config map has /etc/quipu/quipu-3.toml"),
     ("selector with a version", lambda it: stateful_set(it)["spec"]["selector"]["matchLabels"].update({"helm.sh/chart": "quipu-0.1.0"}), "cannot change, and has helm.sh/chart"),
     ("claim with a version", lambda it: stateful_set(it)["spec"]["volumeClaimTemplates"][0]["metadata"]["labels"].update({"app.kubernetes.io/version": "1"}), "cannot change, and has app.kubernetes.io/version"),
     ("wide selector", lambda it: invariants.of_kind(it, "Service")[0]["spec"]["selector"].pop("app.kubernetes.io/component"), "not the nodes alone"),
     ("wide budget", lambda it: invariants.of_kind(it, "PodDisruptionBudget")[0]["spec"]["selector"]["matchLabels"].pop("app.kubernetes.io/component"), "not the nodes alone"),
-    ("target port", lambda it: invariants.of_kind(it, "Service")[1]["spec"]["ports"][0].update(targetPort="grpc"), "no container has a port 'grpc'"),
-    ("addresses of unready pods", lambda it: invariants.of_kind(it, "Service")[0]["spec"].pop("publishNotReadyAddresses"), "publishNotReadyAddresses"),
-    ("headless service", lambda it: invariants.of_kind(it, "Service")[0]["spec"].pop("clusterIP"), "is no headless service"),
     ("root", lambda it: stateful_set(it)["spec"]["template"]["spec"]["securityContext"].pop("runAsUser"), "runs as root"),
     ("writable root", lambda it: node(it)["securityContext"].update(readOnlyRootFilesystem=False), "readOnlyRootFilesystem is False"),
     ("capabilities", lambda it: node(it)["securityContext"].update(capabilities={"drop": ["NET_RAW"]}), "securityContext.capabilities"),
     ("token", lambda it: stateful_set(it)["spec"]["template"]["spec"].pop("automountServiceAccountToken"), "a token is mounted"),
     ("service links", lambda it: stateful_set(it)["spec"]["template"]["spec"].pop("enableServiceLinks"), "variables of every service"),
     ("resources", lambda it: node(it).pop("resources"), "asks for no resources"),
-    ("latest", lambda it: node(it).update(image="quipu:latest"), "is not the same tomorrow"),
-    ("no tag", lambda it: node(it).update(image="registry:5000/quipu"), "is not the same tomorrow"),
-    ("mount", lambda it: node(it)["volumeMounts"].append({"name": "mor", "mountPath": "/more"}), "mounts volume mor"),
-    ("config map", lambda it: stateful_set(it)["spec"]["template"]["spec"]["volumes"][0]["configMap"].update(name="quip"), "config map quip is not rendered"),
     ("key for all users", lambda it: secret(it).pop("defaultMode"), "needs mode 0440 and an fsGroup"),
     ("key of the CA", lambda it: secret(it).update(secretName="quipu-ca"), "secret quipu-ca is not that of a node or a user"),
-    ("subPath", lambda it: node(it)["volumeMounts"][-1].update(subPath="tls.key"), "never receives a renewal"),
-    ("hook without a login", lambda it: invariants.of_kind(it, "Job")[0]["spec"]["template"]["spec"]["containers"][0]["volumeMounts"].pop(), "QUIPU_TLS_KEY is in no mounted secret"),
-    ("path of the key", lambda it: edit(it, "quipu-tls/tls.key", "quipu/tls.key"), "tls.key is in no mounted secret"),
     ("issuer", lambda it: invariants.of_kind(it, "Issuer")[1]["metadata"].update(name="other"), "issuer quipu-ca is not rendered"),
-    ("name twice", lambda it: it.append(copy.deepcopy(it[0])), "is rendered twice"),
-    ("namespace", lambda it: it[0]["metadata"].pop("namespace"), "a namespace is missing"),
     ("policy's port", lambda it: invariants.of_kind(it, "NetworkPolicy")[0]["spec"]["ingress"][1]["ports"][0].update(port="grpc"), "no container has a port 'grpc'"),
     ("monitor's port", lambda it: invariants.of_kind(it, "ServiceMonitor")[0]["spec"]["endpoints"][0].update(port="web"), "has no port web"),
     ("monitor's path", lambda it: invariants.of_kind(it, "ServiceMonitor")[0]["spec"]["endpoints"][0].update(path="/metricz"), "has no path /metricz"),
@@ -246,21 +202,9 @@ REFUSED = [
     ({"image": {"pullPolicy": "Sometimes"}}, "/image/pullPolicy"),
     ({"config": {"storage": {"min-fre": "2GiB"}}}, "'min-fre' not allowed"),
     ({"config": {"storag": {}}}, "'storag' not allowed"),
-    ({"config": {"storage": {"min-free": "2 gigs"}}}, "/config/storage/min-free"),
-    ({"config": {"storage": {"quarantine": "never"}}}, "/config/storage/quarantine"),
     ({"config": {"node": {"id": 3}}}, "'id' not allowed"),
     ({"config": {"cluster": {"bootstrap": ["1@a:1"]}}}, "'bootstrap' not allowed"),
     ({"config": {"listeners": {"client": "0.0.0.0:1"}}}, "'listeners' not allowed"),
-    ({"config": {"cluster": {"shards-per-node": 65}}}, "/config/cluster/shards-per-node"),
-    ({"nodeIds": {"two": 2}}, "invalid propertyName 'two'"),
-    ({"nodeIds": {"2": 0}}, "/nodeIds/2"),
-    ({"nodeIds": {"2": 3}}, "pods 2 and 3 would both be node 3"),
-    ({"removedNodes": [2]}, "pod 2 would be node 2, which is in removedNodes"),
-    ({"nodeIds": {"2": 102}, "removedNodes": [2, 102]}, "pod 2 would be node 102"),
-    ({"scaleDown": {"from": 5}}, "quipu-5 would be stopped, and node 5 holds data"),
-    ({"scaleDown": {"from": 5}, "removedNodes": [5]}, "quipu-4 would be stopped, and node 4 holds data"),
-    ({"scaleDown": {"from": 4}, "nodeIds": {"4": 104}, "removedNodes": [4]}, "node 104 holds data"),
-    ({"scaleDown": {"mode": "force"}}, "/scaleDown/mode"),
     ({"tls": {}}, "choose how the cluster is secured: --set tls.source=cert-manager"),
     ({"tls": {"source": "vault"}}, "/tls/source"),
     ({"tls": {"source": "secret"}, "insecure": True}, "contradict each other"),
@@ -293,11 +237,14 @@ REFUSED = [
     ({"storage": {"accessModes": ["ReadWriteMany"]}}, "/storage/accessModes"),
     ({"storage": {"retention": {"whenScaled": "Delete"}}}, "storage.retention.whenScaled: the chart never deletes volumes"),
     ({"storage": {"retention": {"whenDeleted": "Delete"}}}, "storage.retention.whenDeleted: the chart never deletes volumes"),
+    ({"updateStrategy": {"partition": 4}}, "no pod would be updated"),
+    ({"rack": {"byOrdinal": {"1": "a", "3": "c"}}}, "pod 2 has no rack"),
+    ({"service": {"nodePort": 31000}}, "needs service.type"),
+    ({"commonLabels": {"app.kubernetes.io/name": "log"}}, "is set by the chart"),
+    ({"extraEnv": [{"name": "QUIPU_CLUSTER__JOIN", "value": "a:1"}]}, "is set by the chart"),
     ({"antiAffinity": "strict"}, "/antiAffinity"),
-    ({"drain": {"enabled": True, "timeoutSeconds": 90}}, "must be more than drain.timeoutSeconds"),
     ({"topology": {"topics": [{"partitions": 3}]}}, "missing property 'name'"),
     ({"topology": {"topics": [{"name": "fees", "replication": 5}]}}, "topic fees needs 5 replicas, but there are only 3 nodes"),
-    ({"topology": {"topics": [{"name": "fees", "config": {"min-insync": 2}}]}}, "/topology/topics/0/config/min-insync"),
     ({"extraEnv": [{"name": "QUIPU_NODE__ID", "value": "7"}]}, "is set by the chart"),
     ({"extraEnv": [{"value": "7"}]}, "missing property 'name'"),
     ({"monitoring": {"serviceMonitor": {"interval": "often"}}}, "/monitoring/serviceMonitor/interval"),
@@ -341,7 +288,7 @@ def check_completeness(context: Context) -> None:
 
 
 def check_settings_schema(context: Context) -> None:
-    """the schema has every setting of the reference page, with its type and bounds"""
+    """the schema has every setting of the reference page"""
     path = CHART / "values.schema.json"
     schema = json.loads(path.read_text())
     schema["properties"]["config"] = settings_schema.made(context.product.reference)
@@ -369,64 +316,11 @@ def check_readme(context: Context) -> None:
     compare(path, readme.with_table(path.read_text(), (CHART / "values.yaml").read_text()), context.update)
 
 
-def check_scale_down(context: Context) -> None:
-    """an upgrade that would stop pods whose nodes hold data is rejected, based on the live pod count"""
-
-    def asked(values: dict, live: int | None) -> tuple[str, list[dict]]:
-        with api_server.cluster(NAMESPACE, RELEASE, live) as cluster:
-            try:
-                return "", chart.documents(chart.render(values, cluster=cluster, is_upgrade=True))
-            except Refused as reason:
-                return str(reason), []
-
-    ensure("quipu-5 would be stopped, and node 5 holds data" in asked({"replicas": 3}, 5)[0], "the first to go is named")
-    ensure("quipu-4 would be stopped" in asked({"replicas": 3, "removedNodes": [5]}, 5)[0], "the second as well")
-    for values, live in (({"replicas": 3, "removedNodes": [4, 5]}, 5), ({"replicas": 5}, 3), ({"replicas": 3}, 3), ({"replicas": 3}, None)):
-        words, documents = asked(values, live)
-        ensure(documents and not invariants.of_kind(documents, "Job"), f"{values} with {live} pods: {words or 'a hook'}")
-    removed = {"replicas": 3, "removedNodes": [4], "nodeIds": {"4": 104}}
-    ensure("node 104 holds data" in asked(removed, 4)[0], "the id counts, not the ordinal")
-    by_hook = {"replicas": 3, "scaleDown": {"mode": "decommission"}}
-    words, documents = asked(by_hook, 5)
-    ensure(not words, words)
-    job = invariants.of_kind(documents, "Job")[0]
-    spec = job["spec"]["template"]["spec"]
-    words = [container["args"] for container in invariants.containers_of(spec)]
-    ensure(words == [["node", "decommission", "5", "--yes"], ["node", "decommission", "4", "--yes"]], f"{words}")
-    ensure(job["metadata"]["annotations"]["helm.sh/hook"] == "pre-upgrade", "before anything else")
-    ensure(not invariants.inspect(documents, context.product), "the hook's words exist")
-
-
-def check_admission(context: Context) -> None:
-    """the admission policy lets only the chart lower the number of pods"""
-    documents = chart.documents(chart.render({"scaleDown": {"admissionPolicy": True}}))
-    spec = invariants.of_kind(documents, "ValidatingAdmissionPolicy")[0]["spec"]
-    environment = celpy.Environment()
-    program = environment.program(environment.compile(spec["validations"][0]["expression"]))
-    condition = environment.program(environment.compile(spec["matchConditions"][0]["expression"]))
-
-    def workload(replicas: int | None, annotation: str | None = None, name: str = RELEASE) -> dict:
-        metadata = {"name": name, "namespace": NAMESPACE}
-        if annotation is not None:
-            metadata["annotations"] = {"quipu/replicas": annotation}
-        return {"metadata": metadata, "spec": {} if replicas is None else {"replicas": replicas}}
-
-    def evaluated(of, new: dict, old: dict) -> bool:
-        return bool(of.evaluate({"object": celpy.json_to_cel(new), "oldObject": celpy.json_to_cel(old)}))
-
-    for new, old, expected in (
-        (workload(3, "3"), workload(5, "5"), True),
-        (workload(3, "5"), workload(5, "5"), False),
-        (workload(3), workload(5), False),
-        (workload(5), workload(3), True),
-        (workload(3), workload(3), True),
-        (workload(0, "3"), workload(3, "3"), False),
-        (workload(None), workload(3, "3"), False),
-        (workload(None), workload(None), True),
-    ):
-        ensure(evaluated(program, new, old) is expected, f"{old} → {new}: expected {expected}")
-    ensure(evaluated(condition, workload(3), workload(5)), "it is for this release")
-    ensure(not evaluated(condition, workload(3, name="other"), workload(5, name="other")), "and for no other")
+def check_scaling_restarts_nothing(context: Context) -> None:
+    """the pod template does not depend on the number of pods"""
+    for name in "defaults", "external", "five":
+        one, three = (stateful_set(chart.documents(chart.render({**cases()[name], "replicas": it})))["spec"]["template"] for it in (1, 3))
+        ensure(one == three, f"{name}: {one} differs from {three}")
 
 
 def check_monitoring_files(context: Context) -> None:

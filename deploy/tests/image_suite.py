@@ -97,7 +97,7 @@ def check_dockerfile(context: Context) -> None:
 
 def check_lint(context: Context) -> None:
     """hadolint and shellcheck report nothing"""
-    for words in ([tool("hadolint"), "--no-color", DOCKERFILE], [tool("shellcheck"), "--shell=sh", DEPLOY / "rootfs.sh"]):
+    for words in ([tool("hadolint"), "--no-color", DOCKERFILE], [tool("shellcheck"), "--shell=sh", DEPLOY / "rootfs.sh"], [tool("shellcheck"), DEPLOY / "tests/kubernetes/cluster.sh"]):
         found = subprocess.run(words, capture_output=True, text=True)
         ensure(found.returncode == 0, found.stdout + found.stderr)
     bad = subprocess.run([tool("hadolint"), "-"], input="FROM debian:latest\nRUN cd /x\n", capture_output=True, text=True)

@@ -1,4 +1,4 @@
-"""Runs one real node on loopback with a given configuration file."""
+"""Runs `quipu dev` on loopback."""
 
 import socket
 import subprocess
@@ -9,7 +9,7 @@ import urllib.request
 from contextlib import contextmanager
 from pathlib import Path
 
-from product import Product, write_config
+from product import Product
 
 #: Timeout for a node to become ready.
 READY_WAIT = 60.0
@@ -50,12 +50,12 @@ class Running:
 
 
 @contextmanager
-def running(product: Product, config: str, verb: str = "serve", flags: tuple[str, ...] = ()):
-    """Starts a node, replacing the file's addresses and paths with local ones."""
+def running(product: Product, flags: tuple[str, ...]):
+    """Starts a node, replacing the addresses in the flags with local ones."""
     client, peer, metrics = free_ports(3)
     with tempfile.TemporaryDirectory(prefix="quipu-live-") as name:
         directory = Path(name)
-        words = [verb, *flags]
+        words = ["dev", *flags]
         places = {
             "listeners.client": f"127.0.0.1:{client}",
             "listeners.client-advertise": f"127.0.0.1:{client}",
@@ -65,11 +65,7 @@ def running(product: Product, config: str, verb: str = "serve", flags: tuple[str
             "http.node-addresses": "",
             "cluster.bootstrap": f"1@127.0.0.1:{peer}",
         }
-        if verb == "dev":
-            places |= {f"listeners.{it}": "127.0.0.1:0" for it in ("kafka", "kafka-external", "schema-registry")}
-        if verb == "serve":
-            words += ["--config", str(write_config(directory, "quipu.toml", config))]
-            places["node.data-dir"] = str(directory / "data")
+        places |= {f"listeners.{it}": "127.0.0.1:0" for it in ("kafka", "kafka-external", "schema-registry")}
         for key, value in places.items():
             words += ["--set", f"{key}={value}"]
         with open(directory / "log", "wb") as log:

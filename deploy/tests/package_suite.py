@@ -153,11 +153,11 @@ def check_contents(context: Context) -> None:
 
 
 def check_settings(context: Context) -> None:
-    """the settings in the deb start nothing until the node has an ID"""
+    """the settings in the deb start nothing until the node has an address"""
     file = str(DEPLOY / "deb/quipu.toml")
     known, why = context.product.settings({}, ["--config", file])
-    ensure(known is None and "node.id" in why, f"{known} {why}")
-    known, why = context.product.settings({"QUIPU_NODE__ID": "1"}, ["--config", file])
+    ensure(known is None and "listeners.peer-advertise" in why, f"{known} {why}")
+    known, why = context.product.settings({"QUIPU_LISTENERS__PEER_ADVERTISE": "quipu-1:9292"}, ["--config", file])
     ensure(known is not None, why)
     ensure(known["node.data-dir"] == "/var/lib/quipu", f"{known}")
     # The commented-out settings must be valid too.
@@ -166,7 +166,7 @@ def check_settings(context: Context) -> None:
         whole = Path(directory) / "quipu.toml"
         whole.write_text(text)
         known, why = context.product.settings({}, ["--config", str(whole)])
-    ensure(known is not None and known["node.id"] == "1" and "quipu-3" in known["cluster.bootstrap"], f"{known} {why}")
+    ensure(known is not None and known["listeners.peer-advertise"] in known["cluster.bootstrap"], f"{known} {why}")
 
 
 def check_bill(context: Context) -> None:
@@ -206,7 +206,7 @@ def check_lintian(context: Context) -> None:
 def settings_of(client: int, peer: int, metrics: int) -> str:
     """The package's settings, filled in as an operator would."""
     text = (DEPLOY / "deb/quipu.toml").read_text()
-    text = re.sub(r"^# (?=(id|certificate|key|ca) = )", "", text, flags=re.MULTILINE)
+    text = re.sub(r"^# (?=(certificate|key|ca|peer-names) = )|^bootstrap = .*", "", text, flags=re.MULTILINE)
     places = f'client = "127.0.0.1:{client}"\npeer = "127.0.0.1:{peer}"\nmetrics = "127.0.0.1:{metrics}"\n'
     return text.replace("[listeners]\n", f"[listeners]\n{places}")
 
@@ -255,13 +255,13 @@ def check_life(context: Context) -> None:
         ensure(copy.good("dpkg --verify quipu") == "", "files differ from what the package says")
         code, said = copy.run("systemctl start quipu.service")
         ended = said or copy.good("cat /run/quipu-test/ended")
-        ensure(code != 0 and ended == "2", f"it starts without a number, or fails otherwise: {ended}\n" + copy.good("cat /run/quipu-test/log"))
+        ensure(code != 0 and ended == "2", f"it starts without an address, or fails otherwise: {ended}\n" + copy.good("cat /run/quipu-test/log"))
         ensure(copy.good("ls /var/lib/quipu") == "", "refused, it has left something behind")
 
         copy.write("/etc/quipu/quipu.toml", settings_of(client, peer, metrics))
         ensure(copy.good("stat -c '%U %G %a' /etc/quipu/tls") == "root quipu 750", "the directory for certificates")
         (installs,) = re.findall(r"^# +(install .*)$", settings_of(client, peer, metrics), re.MULTILINE)
-        copy.good(f"cd /tmp && quipu cert init && quipu cert node 1 && {installs}")
+        copy.good(f"cd /tmp && quipu cert init && quipu cert node --shared && {installs}")
         admin = "/tmp/certs/user-admin"
         servers = f"QUIPU_SERVERS=127.0.0.1:{client} HOME=/tmp QUIPU_TLS_CA={admin}/ca.crt QUIPU_TLS_CERT={admin}/tls.crt QUIPU_TLS_KEY={admin}/tls.key"
         copy.good("systemctl start quipu.service || { cat /run/quipu-test/log; false; }")
@@ -291,7 +291,7 @@ def check_life(context: Context) -> None:
         ensure(copy.good("cat /run/quipu-test/pid") != before, "it still runs as it did")
         ensure(copy.good(f"{servers} quipu sub fees --from start -n 1 -o raw") == "one", "the event is gone")
         ensure(copy.good(f"{servers} quipu pub fees two") == "published fees/0@1", "not published")
-        ensure("id = 1" in copy.good("cat /etc/quipu/quipu.toml").splitlines(), "the settings were replaced")
+        ensure(f'peer = "127.0.0.1:{peer}"' in copy.good("cat /etc/quipu/quipu.toml").splitlines(), "the settings were replaced")
 
         copy.good("dpkg --remove quipu")
         ensure("stop quipu.service" in copy.good(asked), "removing leaves it running")

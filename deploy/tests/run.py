@@ -3,8 +3,7 @@
 
     python3 deploy/tests/run.py [suite …] [--update] [--only TEXT] [--skip TEXT]
 
-Suites: helm, compose, image, systemd, package, pods; all of them by default. `pods` starts what the chart
-renders as real processes in network namespaces, which takes two minutes.
+Suites: helm, compose, image, systemd, package; all of them by default.
 
 The checks compare with the sources in this checkout and with the `quipu` binary in QUIPU_BIN, or in
 ~/.cache/quipu/target/debug by default. Python packages are installed once, in a virtual environment
@@ -15,54 +14,40 @@ import argparse
 import fcntl
 import hashlib
 import os
-import shutil
 import subprocess
 import sys
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
-REQUIREMENTS = HERE / "requirements.txt"
+CACHE = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache")) / "quipu"
 SUITES = ("helm", "compose", "image", "systemd", "package")
-# Needs network namespaces, and root to create them.
-IN_NAMESPACES = ("pods",)
 # Exit code if the required tools cannot be installed.
 NOT_CHECKED = 3
 
 
-def enter_venv() -> None:
+def enter_venv(name: str, requirements: Path, failure_code: int) -> None:
     """Re-executes in the virtual environment, creating it first if it is missing or outdated."""
-    cache = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache"))
-    venv = cache / "quipu/venv/deploy"
+    venv = CACHE / "venv" / name
     python = venv / "bin/python"
     if Path(sys.prefix) == venv:
         return
     venv.parent.mkdir(parents=True, exist_ok=True)
     # Lock, so that concurrent runs create the environment only once.
-    lock = open(venv.parent / "deploy.lock", "w")
+    lock = open(venv.parent / f"{name}.lock", "w")
     fcntl.flock(lock, fcntl.LOCK_EX)
     version = f"{sys.version_info.major}.{sys.version_info.minor}"
-    wanted = hashlib.sha256(version.encode() + REQUIREMENTS.read_bytes()).hexdigest()
+    wanted = hashlib.sha256(version.encode() + requirements.read_bytes()).hexdigest()
     stamp = venv / "requirements.sha256"
     if not stamp.is_file() or stamp.read_text() != wanted:
         print(f"installing what the checks need into {venv} (once)", file=sys.stderr)
         subprocess.run([sys.executable, "-m", "venv", "--clear", venv], check=True)
         install = [python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check"]
-        if subprocess.run([*install, "--no-deps", "-r", REQUIREMENTS]).returncode != 0:
+        if subprocess.run([*install, "--no-deps", "-r", requirements]).returncode != 0:
             print("the packages cannot be installed: nothing was checked", file=sys.stderr)
-            sys.exit(NOT_CHECKED)
+            sys.exit(failure_code)
         stamp.write_text(wanted)
     lock.close()
     os.execv(python, [str(python), *sys.argv])
-
-
-def every_suite() -> list[str]:
-    """All suites that can run on this machine."""
-    probe = f"quipu-probe-{os.getpid()}"
-    if shutil.which("ip") and subprocess.run(["ip", "netns", "add", probe], capture_output=True).returncode == 0:
-        subprocess.run(["ip", "netns", "del", probe], check=True)
-        return [*SUITES, *IN_NAMESPACES]
-    print(f"NOT checked, for want of network namespaces: {', '.join(IN_NAMESPACES)}")
-    return list(SUITES)
 
 
 def main() -> int:
@@ -72,15 +57,15 @@ def main() -> int:
     parser.add_argument("--only", default="", metavar="TEXT", help="checks whose name has this text")
     parser.add_argument("--skip", metavar="TEXT", help="leave out checks whose name has this text")
     options = parser.parse_args()
-    unknown = set(options.suites) - {*SUITES, *IN_NAMESPACES}
+    unknown = set(options.suites) - set(SUITES)
     if unknown:
         parser.error(f"unknown suite: {', '.join(sorted(unknown))}")
-    enter_venv()
+    enter_venv("deploy", HERE / "requirements.txt", NOT_CHECKED)
     sys.path.insert(0, str(HERE))
     sys.dont_write_bytecode = True
     import runner
 
-    return runner.run(options.suites or every_suite(), options.update, options.only, options.skip)
+    return runner.run(options.suites or SUITES, options.update, options.only, options.skip)
 
 
 if __name__ == "__main__":

@@ -11,6 +11,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 DEPLOY = ROOT / "deploy"
+BINARY = Path(os.environ.get("QUIPU_BIN", Path.home() / ".cache/quipu/target/debug/quipu")).absolute()
 
 
 class Skipped(Exception):
@@ -57,8 +58,7 @@ def run(suites: list[str], update: bool, only: str, skip: str | None) -> int:
     """Runs the suites; 0 when nothing failed."""
     import product
 
-    binary = os.environ.get("QUIPU_BIN", str(Path.home() / ".cache/quipu/target/debug/quipu"))
-    context = Context(product.Product(ROOT, Path(binary)), update)
+    context = Context(product.Product(ROOT, BINARY), update)
     passed, failed, skipped = 0, 0, 0
     for suite in suites:
         module = importlib.import_module(f"{suite}_suite")

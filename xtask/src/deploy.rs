@@ -15,7 +15,7 @@ pub(crate) fn deploy(words: &[String]) -> Result<()> {
 }
 
 /// Runs the checks in `deploy/` with the existing binary. The quick set skips the checks that take
-/// minutes: packages, pods as real processes, and alerts and panels on a live cluster.
+/// minutes: packages, and alerts and panels on a live cluster.
 pub(crate) fn check(is_all: bool) -> Result<()> {
     let words = |words: &[&str]| words.iter().map(|&word| word.to_owned()).collect::<Vec<_>>();
     let (quick, offline) = if is_all {

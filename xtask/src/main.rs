@@ -14,6 +14,7 @@ mod failures;
 mod fuzz;
 mod gate;
 mod kafka;
+mod kubernetes;
 mod links;
 mod lints;
 mod packages;
@@ -60,7 +61,9 @@ Usage: cargo xtask <verb>
   bench   build and benchmark against other systems. micro: benchmarks inside a node.
           --help builds the benchmark, then lists its options
   planted enable each planted defect in turn and check that the suites detect it; --only NAME
-  deploy  check charts, Compose files, units, images and packages; `pods` tests a pod's lifecycle
+  deploy  check charts, Compose files, units, images and packages
+  kubernetes
+          build, then run the chart on a real Kubernetes under load; see --help
   release build a tarball, a deb, checksums and a bill of materials; see --help
 ";
 
@@ -91,6 +94,7 @@ fn dispatch(verb: &str, rest: &[String]) -> Result<bool> {
     match verb {
         "kafka" if wants_help => run::python_suite("tests/kafka/run.py", rest, run::QUICK_TIMEOUT)?,
         "console" if wants_help => console::check(rest)?,
+        "kubernetes" if wants_help || rest == ["--down"] => kubernetes::check(rest)?,
         "deploy" if wants_help => {
             run::python_suite("deploy/tests/run.py", rest, run::QUICK_TIMEOUT)?
         }
@@ -105,6 +109,7 @@ fn dispatch(verb: &str, rest: &[String]) -> Result<bool> {
         "planted" => planted::planted(rest)?,
         "release" => release::release(rest)?,
         "deploy" => deploy::deploy(rest)?,
+        "kubernetes" => kubernetes::kubernetes(rest)?,
         "test" => test(rest)?,
         "check" if rest == ["--quick"] => check(lints::Targets::WithoutTests)?,
         // The remaining verbs take no arguments.

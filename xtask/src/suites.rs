@@ -17,7 +17,7 @@ use serde_json::Value;
 
 use crate::run::{self, DEBUG_FEATURES};
 use crate::times::{self, Figures, SuiteFigures, TestFigures};
-use crate::{console, demo, deploy, failures, gate, kafka, lints, packages, python};
+use crate::{console, demo, deploy, failures, gate, kafka, kubernetes, lints, packages, python};
 
 /// Builds the tests together with the binaries that the process-based tests start. A single build
 /// gives them the same dependencies and features, so nothing is compiled twice.
@@ -228,6 +228,12 @@ fn build_and_run(
         ran.extend(is_all.then(|| timed("Kafka clients, alone", kafka::check_timed)));
         ran.extend(is_all.then(|| timed("console, alone", || console::check(&[]))));
         ran.extend(is_all.then(|| timed("Python package, alone", || python::check(&[]))));
+        match is_all.then(kubernetes::obstacle).flatten() {
+            Some(note) => figures.not_run += &note,
+            None => {
+                ran.extend(is_all.then(|| timed("Kubernetes, alone", || kubernetes::check(&[]))))
+            }
+        }
     }
     Ok(ran)
 }

@@ -1,0 +1,186 @@
+"""Scenarios for the life of a release. Each change takes one command, with Helm 3 and with Helm 4."""
+
+import json
+import time
+
+import yaml
+
+import machine
+from load import Load
+from machine import CHART
+from release import Release, until
+from runner import DEPLOY, ensure
+
+#: The suite `helm` checks these objects against their schemas.
+CUSTOM_KINDS = {"cert-manager.io": ("Certificate", "Issuer"), "monitoring.coreos.com": ("ServiceMonitor", "PrometheusRule")}
+
+
+def ensure_spread(kube: Release, count: int) -> None:
+    """Checks that every shard with data has three replicas, and that all nodes have replicas."""
+    kube.settled(count)
+    shards = [it for it in kube.cluster()["shards"] if it["shard"] != 0]
+    ensure(all(it["is_empty"] or len(it["replicas"]) == 3 for it in shards), f"{shards}")
+    ensure({node for it in shards for node in it["replicas"]} == set(kube.nodes().values()), f"{shards}")
+
+
+def ensure_setting(kube: Release, value: str) -> None:
+    """Checks `storage.min-free` in all pods."""
+    for ordinal in kube.pods():
+        lines = [it for it in kube.exec(ordinal, "config", "show").splitlines() if "min-free" in it]
+        ensure(any(value in it for it in lines), f"pod {ordinal} has {lines} instead of {value}")
+
+
+def scenario_dry_run(kube: Release) -> None:
+    """the API server accepts the objects and hooks of every set of values in deploy/helm/tests/cases"""
+    version = {"name": "v1", "served": True, "storage": True, "schema": {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}}
+    machine.apply(*({
+        "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": {"name": f"{kind.lower()}s.{group}"},
+        "spec": {"group": group, "scope": "Namespaced", "names": {"kind": kind, "plural": f"{kind.lower()}s"}, "versions": [version]},
+    } for group, kinds in CUSTOM_KINDS.items() for kind in kinds))
+    kube.kubectl("wait", "crd", "--all", "--for=condition=Established")
+    kube.prepare()
+    # Admission rejects a pod whose priority class or service account does not exist.
+    machine.apply({"apiVersion": "scheduling.k8s.io/v1", "kind": "PriorityClass", "metadata": {"name": "high"}, "value": 1})
+    cases = sorted((DEPLOY / "helm/tests/cases").glob("*.yaml"))
+    ensure(cases, "there are no cases")
+    for case in cases:
+        # Helm's own `--dry-run=server` does not submit the objects for validation.
+        rendered = kube.helm("template", case.stem, CHART, "--values", case, "--dry-run=server")
+        for account in (it for it in yaml.safe_load_all(rendered) if it and it["kind"] == "ServiceAccount"):
+            machine.apply(account)
+        kube.kubectl("apply", "--server-side", "--dry-run=server", "--validate=strict", "--filename=-", input=rendered)
+
+
+def scenario_install(kube: Release) -> None:
+    """three pods form one cluster that requires a login, and `helm test` passes"""
+    kube.is_shared = False
+    kube.three()
+    ensure(set(kube.containers("restartCount").values()) == {0}, "a pod crashed")
+    with Load(kube, running=3):
+        kube.helm("test", "quipu", "--logs")
+    error = kube.quipu("topic", "list", env={"QUIPU_TLS_CA": kube.certs / "ca.crt"}, fails=True)
+    ensure("QP4001" in error, error)
+
+
+def scenario_setting(kube: Release) -> None:
+    """a changed setting reaches all pods, one at a time"""
+    kube.three()
+    with Load(kube, running=2):
+        begun = time.monotonic()
+        kube.upgrade("config.storage.min-free=101MiB")
+        kube.settled(3)
+        print(f"    the rolling update took {time.monotonic() - begun:.0f} s")
+    ensure_setting(kube, "101MiB")
+
+
+def scenario_bad_setting(kube: Release) -> None:
+    """a setting that a node would reject fails the upgrade, and does not reach a pod that restarts later"""
+    kube.three()
+    before = kube.containers()
+    with Load(kube, running=2):
+        error = kube.upgrade("config.raft.election-min=5s", fails=True)
+        ensure("raft.election-max" in error, error)
+        ensure(kube.containers() == before, "a pod was restarted")
+        kube.kubectl("delete", "pod", "quipu-1")
+        kube.settled(3)
+
+
+def scenario_scale(kube: Release) -> None:
+    """1, 3, 5, 3, 5 and 3 pods: the replicas follow, no other pod restarts, and no node ID is used twice"""
+    kube.install("replicas=1")
+    kube.settled(1)
+    removed = set()
+    with Load(kube, running=1) as load:
+        for count in 3, 5, 3, 5, 3:
+            containers, nodes = kube.containers(), set(kube.nodes().values())
+            kube.upgrade(f"replicas={count}")
+            ensure_spread(kube, count)
+            ensure(all(containers.get(ordinal, it) == it for ordinal, it in kube.containers().items()), f"scaling to {count} restarted a pod")
+            members = set(kube.nodes().values())
+            ensure(not members & removed, f"nodes {members & removed} returned after their removal")
+            removed |= nodes - members
+            load.goes_on()
+    # The next scenarios get a cluster with this history.
+    kube.is_shared = True
+
+
+def scenario_pod_down(kube: Release) -> None:
+    """while a pod is down, an upgrade is refused, and a rollout that has started waits"""
+    kube.three()
+    with Load(kube, running=2) as load:
+        with kube.held_down(1):
+            error = kube.upgrade("config.storage.min-free=102MiB", fails=True)
+            ensure("QP1706" in error, error)
+            # Without the hook, this is a rollout during which the pod fails.
+            kube.upgrade("config.storage.min-free=102MiB", "--no-hooks")
+            until("Kubernetes to stop pod 3", lambda: "deletionTimestamp" in kube.get("pod/quipu-3")["metadata"])
+            # Several times as long as a pod takes to stop.
+            for _ in range(5):
+                load.goes_on()
+        kube.settled(3)
+    ensure_setting(kube, "102MiB")
+
+
+def scenario_lost_volume(kube: Release) -> None:
+    """the first pod returns with an empty volume, and replaces its node without a command"""
+    kube.three()
+    before = kube.nodes()
+    with Load(kube, running=2):
+        kube.kubectl("delete", "pvc/data-quipu-1", "pod/quipu-1", "--now")
+        ensure_spread(kube, 3)
+    ensure(kube.nodes()[1] not in before.values(), f"the nodes were {before} and are {kube.nodes()}")
+
+
+def scenario_all_pods_deleted(kube: Release) -> None:
+    """pods that are deleted together stop one at a time"""
+    kube.three()
+    with Load(kube, running=2):
+        kube.kubectl("delete", "pods", "--all")
+        kube.settled(3)
+
+
+def scenario_reinstall(kube: Release) -> None:
+    """after `helm uninstall`, an installation with the first values has the same nodes and events"""
+    kube.three()
+    before = kube.nodes()
+    with Load(kube, running=0):
+        kube.helm("uninstall", "quipu")
+        until("the pods to stop", lambda: not kube.pods())
+        kube.reinstall()
+        kube.settled(3)
+    ensure(kube.nodes() == before, f"the nodes were {before} and are {kube.nodes()}")
+
+
+def scenario_new_image(kube: Release) -> None:
+    """a new image reaches all pods, one at a time"""
+    kube.three()
+    before = set(kube.containers("imageID").values())
+    with Load(kube, running=2):
+        kube.upgrade("image.tag=next")
+        kube.settled(3)
+    ensure(before.isdisjoint(kube.containers("imageID").values()), "a pod has the previous image")
+
+
+def scenario_rollback(kube: Release) -> None:
+    """a rollback from five pods to three decommissions two nodes first"""
+    kube.three()
+    with Load(kube, running=3):
+        revision = json.loads(kube.helm("list", "--output=json"))[0]["revision"]
+        kube.upgrade("replicas=5")
+        ensure_spread(kube, 5)
+        kube.helm("rollback", "quipu", revision)
+        ensure_spread(kube, 3)
+
+
+def scenario_kubectl_scale(kube: Release) -> None:
+    """`kubectl scale` adds nodes, and refuses to remove them with a command that works"""
+    kube.three()
+    with Load(kube, running=3):
+        kube.kubectl("scale", "statefulset/quipu", "--replicas=5")
+        kube.settled(5)
+        kube.quipu("cluster", "rebalance", "--yes")
+        ensure_spread(kube, 5)
+        error = kube.kubectl("scale", "statefulset/quipu", "--replicas=3", fails=True)
+        ensure("helm upgrade" in error and "--force-conflicts" in error, error)
+        kube.upgrade("replicas=3", *(["--force-conflicts"] if kube.helm_version == 4 else []))
+        ensure_spread(kube, 3)

@@ -1,0 +1,214 @@
+"""Scenarios for the procedures in the README of the chart."""
+
+import json
+import shlex
+import ssl
+import urllib.request
+
+import yaml
+from confluent_kafka.admin import AdminClient
+
+from lifecycle import ensure_spread
+from load import Load
+from machine import CHART, STATE, WAIT, run
+from release import VALUES, Release, flags, is_ready, until
+from runner import ensure
+
+#: The address of the Kubernetes node.
+MACHINE = "10.200.0.1"
+
+
+def ensure_in(expected: str, text: str) -> None:
+    ensure(expected in text, f"{expected!r} is not in: {text}")
+
+
+def follow(advice: str) -> None:
+    """Runs the commands that an error of the chart lists."""
+    ensure_in("\n  kubectl ", advice)
+    for line in advice.splitlines():
+        if line.startswith("  kubectl "):
+            run(*shlex.split(line))
+
+
+def ensure_events(kube: Release, *expected: str) -> None:
+    found = kube.exec(1, "sub", "fees", "--from=start", "--until=end", "--output=raw").split()
+    ensure(sorted(found) == list(expected), f"the events are {found}")
+
+
+def scenario_canary(kube: Release) -> None:
+    """a setting that crashes the canary reaches no other pod, and a rollback or an upgrade repairs it"""
+    kube.three()
+    with Load(kube, running=2):
+        for repair in lambda: kube.helm("rollback", "quipu"), lambda: kube.upgrade("config.auth.admin-token="):
+            before = kube.containers()
+            kube.upgrade("updateStrategy.partition=3", "config.auth.admin-token=file:/missing")
+            until("the canary to crash", lambda: kube.containers("restartCount").get(3))
+            ensure("/missing" not in kube.exec(1, "config", "show"), "pod 1 has the setting of the canary")
+            repair()
+            kube.settled(3)
+            ensure(all(kube.containers()[it] == before[it] for it in (1, 2)), "another pod was restarted")
+        kube.upgrade("updateStrategy.partition=0")
+        kube.settled(3)
+
+
+def scenario_eviction(kube: Release) -> None:
+    """a pod cannot be evicted while another is down"""
+    kube.three()
+    eviction = json.dumps({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "quipu-2"}})
+    with Load(kube, running=2):
+        with kube.held_down(1):
+            until("the budget", lambda: kube.get("pdb/quipu")["status"]["currentHealthy"] == 2)
+            path = f"/api/v1/namespaces/{kube.namespace}/pods/quipu-2/eviction"
+            ensure_in("disruption budget", kube.kubectl("create", "--raw", path, "--filename=-", input=eviction, fails=True))
+        kube.settled(3)
+
+
+def scenario_forced_stop(kube: Release) -> None:
+    """a forced drain releases a pod that waits because the majority needs it"""
+    kube.three()
+    before = kube.containers()[2]
+    with kube.held_down(1):
+        kube.kubectl("delete", "pod", "quipu-2", "--wait=false")
+        until("the pod to wait", lambda: "may not stop now" in kube.kubectl("logs", "quipu-2", "--since=10s"))
+        kube.exec(2, "node", "drain", "--local", "--force", "--until-restart", "--no-wait")
+        until("the pod to stop", lambda: kube.containers().get(2) != before)
+    kube.settled(3)
+
+
+def scenario_grow_volumes(kube: Release) -> None:
+    """the commands that a larger storage.size prints enlarge the claims without a restart"""
+    kube.three()
+    before = kube.containers()
+    follow(kube.upgrade("storage.size=30Gi", fails=True))
+    kube.upgrade("storage.size=30Gi")
+    kube.settled(3)
+    claims = kube.get("pvc")["items"] + kube.get("statefulset/quipu")["spec"]["volumeClaimTemplates"]
+    ensure({it["spec"]["resources"]["requests"]["storage"] for it in claims} == {"30Gi"}, f"{claims}")
+    ensure(kube.containers() == before, "a pod was restarted")
+    ensure_in("cannot change", kube.upgrade("listeners.peer.port=9293", fails=True))
+
+
+def maintain(kube: Release, volumes: str) -> None:
+    kube.upgrade("stopped=true", f"maintenance.volumes={{{volumes}}}", "maintenance.toolsImage=busybox:1")
+    kube.kubectl("rollout", "status", "deployment/quipu-maintenance")
+    kube.kubectl("wait", "--for=delete", "pod/quipu-1", "pod/quipu-2", "pod/quipu-3", f"--timeout={WAIT}s")
+
+
+def scenario_back_up(kube: Release) -> None:
+    """a stopped cluster is copied with tar, and later restored from the copy"""
+    kube.three()
+    kube.is_shared = False
+    tools = f"kubectl -n {kube.namespace} exec -i deployment/quipu-maintenance -c tools --"
+    kube.exec(1, "pub", "fees", "1", "--create")
+    ensure_in("--set stopped=true", kube.kubectl("scale", "statefulset/quipu", "--replicas=0", fails=True))
+    for command in "sh -c 'cd /volumes && tar -c */data' > backup.tar", "sh -c 'cd /volumes && rm -rf */data && tar -x' < backup.tar":
+        maintain(kube, "1,2,3")
+        run("sh", "-c", f"{tools} {command}", cwd=STATE)
+        kube.upgrade("stopped=false")
+        kube.settled(3)
+        ensure_events(kube, "1")
+        kube.exec(1, "pub", "fees", "2")
+
+
+def scenario_recover(kube: Release) -> None:
+    """after the loss of two volumes, `quipu recover` continues from the third, and the empty pods join"""
+    kube.three()
+    kube.is_shared = False
+    kube.exec(1, "pub", "fees", "1", "--create")
+    kube.kubectl("delete", "pvc/data-quipu-1", "pvc/data-quipu-2", "pod/quipu-1", "pod/quipu-2", "--now")
+    until("pod 3 to lose its majority", lambda: not is_ready(kube.get("pod/quipu-3")))
+    maintain(kube, "3")
+    kube.kubectl("exec", "deployment/quipu-maintenance", "--", "quipu", "recover", "--dir", "/volumes/3/data", "--yes")
+    kube.upgrade("stopped=false")
+    kube.settled(3)
+    kube.exec(1, "pub", "fees", "2")
+    ensure_events(kube, "1", "2")
+
+
+def scenario_failed_install(kube: Release) -> None:
+    """upgrades correct a first installation with a wrong image, a wrong storage class and too few machines"""
+    error = kube.install("image.tag=typo", "storage.className=typo", "antiAffinity=hard", "--timeout=20s", fails=True)
+    ensure_in("pre-install", error)
+    until("the cause", lambda: "ErrImagePull" in kube.kubectl("describe", "pods"))
+
+    def has_pods() -> bool:
+        kube.upgrade("image.tag=", "--timeout=20s", fails=True)
+        return len(kube.pods()) == 3
+
+    until("the pods", has_pods)
+    follow(kube.upgrade("storage.className=local", fails=True))
+    kube.upgrade("storage.className=local", "--no-hooks")
+    until("one pod to run", lambda: any(kube.containers().values()))
+    kube.upgrade("antiAffinity=soft")
+    kube.settled(3)
+
+
+def scenario_gitops(kube: Release) -> None:
+    """a chart that is rendered without access to Kubernetes scales down"""
+
+    def sync(*values: str) -> None:
+        rendered = kube.helm("template", "quipu", CHART, *flags(VALUES + values))
+        objects = [(it["metadata"].get("annotations", {}).get("helm.sh/hook", "sync"), it) for it in yaml.safe_load_all(rendered) if it]
+        for phase in "pre-upgrade", "sync", "post-upgrade":
+            manifest = yaml.safe_dump_all(it for events, it in objects if phase in events)
+            kube.kubectl("apply", "--filename=-", input=manifest)
+            if phase != "sync":
+                kube.kubectl("wait", "--filename=-", "--for=jsonpath={.status.phase}=Succeeded", f"--timeout={WAIT}s", input=manifest)
+                kube.kubectl("delete", "--filename=-", input=manifest)
+
+    kube.prepare()
+    sync("replicas=5")
+    ensure_spread(kube, 5)
+    with Load(kube, running=3):
+        sync("replicas=3")
+        ensure_spread(kube, 3)
+
+
+def scenario_reinstall_smaller(kube: Release) -> None:
+    """without cluster-wide rights: an installation with too few pods for the kept volumes fails, and an upgrade corrects it"""
+    kube.prepare()
+    kube.kubectl("create", "rolebinding", "team", "--clusterrole=admin", "--user=team")
+    team = ("--kube-as-user=team", "scaling.admissionPolicy=false")
+    kube.reinstall(*team, "replicas=5")
+    kube.settled(5)
+    kube.exec(1, "pub", "fees", "1", "--create")
+    before = kube.nodes()
+    kube.helm("uninstall", "quipu")
+    until("the pods to stop", lambda: not kube.pods())
+    ensure_in("majority", kube.reinstall(*team, "replicas=3", fails=True))
+    kube.upgrade(*team, "replicas=5")
+    kube.settled(5)
+    ensure(kube.nodes() == before, f"the nodes were {before} and are {kube.nodes()}")
+    kube.upgrade(*team, "replicas=1", "scaling.lowerReplication=true")
+    kube.settled(1)
+    ensure_events(kube, "1")
+
+
+def scenario_ports(kube: Release) -> None:
+    """node ports, the console and the schema registry serve clients, and racks and the topology are applied"""
+    kube.prepare()
+    kube.issue("--renew", "--host", MACHINE)
+    ports = [31191, 31192, 31193]
+    values = {
+        "external": {"enabled": True, "type": "NodePort", "addresses": [f"{MACHINE}:{it}" for it in ports], "nodePorts": ports},
+        "kafka": {"external": {"enabled": True, "type": "NodePort", "address": MACHINE + ":3109{ordinal}"}},
+        "schemaRegistry": {"enabled": True},
+        "rack": {"byOrdinal": {"1": "a", "2": "b", "3": "c"}},
+        "topology": {"topics": [{"name": "fees", "config": {"min-insync": 2}}]},
+    }
+    kube.reinstall("--values=-", input=json.dumps(values))
+    kube.settled(3)
+    ensure([it["rack"] for it in kube.cluster()["nodes"]] == ["a", "b", "c"], f"{kube.cluster()}")
+    ensure_in(f"{MACHINE}:31193", kube.quipu("node", "list"))
+    kube.quipu("pub", "fees", "1")
+    load = Load(kube, running=3)
+    brokers = AdminClient({**load.kafka_settings(), "bootstrap.servers": f"{MACHINE}:31091"}).list_topics(timeout=WAIT).brokers
+    ensure({it.port for it in brokers.values()} == {31091, 31092, 31093}, f"{brokers}")
+    tls = urllib.request.HTTPSHandler(context=ssl.create_default_context(cafile=kube.certs / "ca.crt"))
+    for path in "8080/", "8081/subjects":
+        request = urllib.request.Request(f"https://{kube.host}:{path}", headers={"Authorization": f"Bearer {load.token}"})
+        urllib.request.build_opener(urllib.request.ProxyHandler({}), tls).open(request, timeout=WAIT)
+    ensure_in("--set replicas=4", kube.kubectl("scale", "statefulset/quipu", "--replicas=4", fails=True))
+    kube.helm("uninstall", "quipu")
+    until("the pods to stop", lambda: not kube.pods())
+    kube.kubectl("delete", "namespace", kube.namespace)
