@@ -142,6 +142,12 @@ impl Names {
         }
         for change in mem::take(&mut self.pending) {
             if change.path().parent() == Some(folder) {
+                // The entries of a removed directory must not appear in a new one of the same name.
+                if let Change::Clear { path, node: Node::Dir } = &change {
+                    for inner in self.pending.extract_if(.., |it| it.path().starts_with(path)) {
+                        inner.apply(&mut self.durable);
+                    }
+                }
                 change.apply(&mut self.durable);
             } else {
                 self.pending.push(change);
