@@ -50,7 +50,7 @@ async fn a_newer_event_defers_a_task_and_missing_history_dead_letters_it() -> Re
         Some(ErrorCode::LevelUnsupported)
     );
     let error = test.flow.terminate("1").await.unwrap_err().to_string();
-    assert!(error.contains("quipu stream delete flow.f.events"), "{error}");
+    assert!(error.contains("quipu stream delete north.flow.f.events"), "{error}");
     let locked = test.receive("old").await?;
     assert_eq!(locked.deliveries, 1);
     client.admin().delete_records(store, locked.record.partition, Some(1)).await?;
