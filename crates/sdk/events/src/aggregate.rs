@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use postcard::ser_flavors::Size;
 use quipu_client::NewTopic;
 use quipu_client::framework::with_jitter;
 use quipu_client::stream::{Appended, Expected, Page};
@@ -34,7 +35,8 @@ const CONFLICT_PAUSES_MS: [u64; 5] = [0, 10, 40, 160, 640];
 /// The state of an entity, computed from its events. The default is the state before the first
 /// event. See [`Bus::aggregates`].
 ///
-/// Snapshots are JSON, in which `Some(None)` and `Some(f64::NAN)` become `None`.
+/// Snapshots are JSON, in which `Some(None)` and `Some(f64::NAN)` would become `None`. Such a state
+/// gets no snapshot. That check does not cover types that use `#[serde(flatten)]`.
 pub trait Aggregate: Default + Serialize + DeserializeOwned + Send + 'static {
     /// The store, which is also the topic of the events. It is created on first use.
     const STORE: &str;
@@ -90,7 +92,16 @@ impl<A: Aggregate> Folding<A> {
     fn snapshot(&self) -> serde_json::Result<Vec<u8>> {
         let Loaded { ref state, revision } = self.loaded;
         let (tag, event_id) = (A::SNAPSHOT.to_owned(), self.event_id.clone());
-        serde_json::to_vec(&Snapshot { tag, revision, event_id, state })
+        let json = serde_json::to_vec(&Snapshot { tag, revision, event_id, state })?;
+        let parsed: Snapshot<A> = serde_json::from_slice(&json)?;
+        // Postcard encodes every `Some`. Sizes are compared because the order of a map may differ.
+        let size = |it: &A| postcard::serialize_with_flavor(it, Size::default()).ok();
+        if size(state) != size(&parsed.state) {
+            return Err(serde::ser::Error::custom(
+                "JSON would change the state: avoid NaN, infinity and `Some(None)`",
+            ));
+        }
+        Ok(json)
     }
 }
 

@@ -125,6 +125,27 @@ async fn a_snapshot_is_saved_every_hundred_events_and_a_load_folds_the_rest() ->
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_state_that_json_would_change_gets_no_snapshot() -> Result<()> {
+    #[derive(Default, Serialize, Deserialize)]
+    struct Inverse(Option<f64>);
+    impl Aggregate for Inverse {
+        const STORE: &str = "accounts";
+        const SNAPSHOT: &str = "Inverse.1";
+
+        fn fold(on: Fold<Self>) -> Fold<Self> {
+            on.event(|it, Rated(rate)| it.0 = Some(rate.recip()))
+        }
+    }
+    let inverses = Bus::memory("bank").aggregates::<Inverse>();
+    for (rate, is_saved) in [(2.0, true), (0.0, false)] {
+        inverses.append("a", Any, Rated(rate)).await?;
+        assert_eq!(inverses.save_snapshot("a").await.is_ok(), is_saved);
+        assert_eq!(inverses.load("a").await?.state.0, Some(rate.recip()));
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_damaged_or_foreign_snapshot_gives_the_same_state_and_is_replaced() -> Result<()> {
     let bus = Bus::memory("bank");
     bus.aggregates::<Account>().append("a", Any, vec![Paid(1); 150]).await?;
