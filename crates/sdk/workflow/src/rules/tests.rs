@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use quipu_client::{End, NewRecord, NewTopic, Record, Start};
-use quipu_events::Bus;
+use quipu_events::{Bus, Expected};
 
 use super::{Orchestrator, Rules};
 use crate::{Filter, Flow};
@@ -105,6 +105,19 @@ async fn the_same_id_in_two_streams_starts_two_flows() {
     let triggers = ["a", "b"].map(|stream| typed("{}").key(stream).header("ce_id", "E-1"));
     run(&bus, "[{when: A, then: [{flow: review}]}]", triggers).await;
     assert_eq!(flow.list(Filter::default()).await.unwrap().instances.len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deletion_starts_a_flow_with_the_name_of_the_stream() {
+    let bus = Bus::memory("rules");
+    bus.ensure_store(NewTopic::store("in")).await.unwrap();
+    let flow = Flow::new(&bus, "review");
+    flow.apply("{flow: review, steps: [{id: read, action: read}]}").await.unwrap();
+    bus.client().publish(typed("{}")).await.unwrap();
+    bus.client().streams().delete("in", "k", Expected::Any).await.unwrap();
+    run(&bus, "[{when: StreamDeleted, then: [{flow: review}]}]", []).await;
+    let [listed] = flow.list(Filter::default()).await.unwrap().instances.try_into().unwrap();
+    assert_eq!(flow.get(&listed.id).await.unwrap().input.to_string(), r#"{"stream":"k"}"#);
 }
 
 #[tokio::test(start_paused = true)]

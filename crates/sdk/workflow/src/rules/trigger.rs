@@ -1,7 +1,7 @@
 //! The event for which rules fire: what conditions see of it, and the events that follow from it.
 
 use quipu_client::{Error, NewRecord, Record};
-use quipu_events::{AnyEvent, BusError, Meta, add_envelope};
+use quipu_events::{AnyEvent, BusError, Meta, STREAM_DELETED, add_envelope};
 use quipu_expression::Condition;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -44,7 +44,7 @@ impl<'a> Trigger<'a> {
     /// Whether a rule with this condition fires.
     pub(super) fn fires(&self, condition: Option<&Condition>) -> Result<bool, String> {
         if let Some(condition) = condition {
-            let event = json!({"type": self.meta.event_type, "data": parse(self.data())?});
+            let event = json!({"type": self.meta.event_type, "data": self.parse()?});
             if !condition.evaluate(&[("event", &event)]).map_err(|it| it.to_string())? {
                 return Ok(false);
             }
@@ -59,8 +59,16 @@ impl<'a> Trigger<'a> {
 
     /// The input of a flow.
     pub(super) fn input(&self) -> Result<Value, Error> {
-        let input = parse(self.data()).map_err(Error::invalid)?;
+        let input = self.parse().map_err(Error::invalid)?;
         crate::check_integers(self.data()).map(|()| input)
+    }
+
+    fn parse(&self) -> Result<Value, String> {
+        if self.meta.event_type == STREAM_DELETED && self.value.is_empty() {
+            return Ok(json!({"stream": self.meta.key.as_deref().map(String::from_utf8_lossy)}));
+        }
+        serde_json::from_slice(self.data())
+            .map_err(|error| format!("the event's data is not JSON: {error}"))
     }
 
     fn data(&self) -> &[u8] {
@@ -98,8 +106,4 @@ impl<'a> Trigger<'a> {
         }
         Ok(add_envelope(record, source, event_type)?)
     }
-}
-
-fn parse(data: &[u8]) -> Result<Value, String> {
-    serde_json::from_slice(data).map_err(|error| format!("the event's data is not JSON: {error}"))
 }
