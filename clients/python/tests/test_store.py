@@ -91,6 +91,7 @@ def test_a_replay_selects_by_tenant_type_and_date(topic):
         return seen
 
     store, tomorrow = EventStore(topic), datetime.now() + timedelta(days=1)
+    assert replay() == []
     add(store, "b", 600, tenant_id="south")
     ids = add(store, "a", 600, tenant_id="north")
     last = asyncio.run(store.append_event("Sum", "a", "Closed", {}, "north"))

@@ -170,7 +170,12 @@ class EventStore:
             return nodes().send("GET", route(self.name, "records"), params=parameters)
 
         while True:
-            page = await asyncio.to_thread(retry, f"read {self.name}", fetch)
+            try:
+                page = await asyncio.to_thread(retry, f"read {self.name}", fetch)
+            except QuipuError as error:
+                if error.code == "UNKNOWN_TOPIC" and "after" not in parameters:
+                    return 0
+                raise
             for event in map(Event, page["records"]):
                 if event.headers.keys() & {"quipu-deleted", "quipu-redrive-count"}:
                     continue
