@@ -3,10 +3,10 @@
 use anyhow::ensure;
 use quipu_client::queue::{NewQueue, Queue, Queues, Ticket};
 use quipu_client::{Client, Start, framework};
-use quipu_insight::doctor::finding::named;
 use quipu_insight::doctor::queues::findings;
 use quipu_insight::queues::{self, Figures, Status};
 use quipu_insight::text::duration;
+use quipu_types::named;
 use quipu_types::queue::QueueSettings;
 
 use crate::args::{Format, Global, QueueName, QueueVerb};

@@ -7,9 +7,8 @@ use std::collections::BTreeMap;
 
 use indicatif::HumanBytes;
 use quipu_client::{Admin, Alias, GrownTopic, NewTopic, TopicChange, TopicDescription};
-use quipu_insight::doctor::finding::named;
 use quipu_insight::{leaders, queues};
-use quipu_types::{ErrorCode, stream};
+use quipu_types::{ErrorCode, named, stream};
 use serde::Serialize;
 
 use crate::args::{Format, Global, TopicVerb};

@@ -5,9 +5,9 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use maud::{Markup, Render, html};
 use quipu_client::Effect;
 use quipu_gateway::{Problem, Result};
-use quipu_insight::doctor::finding::named;
 use quipu_insight::summary::Summary;
 use quipu_insight::trace::State;
+use quipu_types::named;
 
 use crate::assets::icon;
 use crate::shown;

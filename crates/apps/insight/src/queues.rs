@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use quipu_client::queue::{Queue, QueueDescription, QueueEntry, QueuePartition, Queues};
 use quipu_client::{Client, Error, ErrorCode, Record, Result, Start, TimestampMs};
+use quipu_types::named;
 use quipu_types::queue::QueueSettings;
 use quipu_worker::REDRIVE_GROUP;
 use serde::Serialize;
 
-use crate::doctor::finding::named;
 use crate::doctor::groups::STUCK_AFTER_MS;
 use crate::document;
 use crate::groups::positions;

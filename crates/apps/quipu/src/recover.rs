@@ -49,8 +49,8 @@ pub(crate) fn run(global: &Global, args: &RecoverArgs) -> anyhow::Result<()> {
     let more = if is_small {
         ""
     } else {
-        ", add nodes with new ids to replace the lost ones, and then restore the replication of \
-         each topic: quipu topic set-replication TOPIC 3"
+        ", add empty nodes to replace the lost ones, and then check the replication of each topic: \
+         quipu topic list"
     };
     output::note(&format!(
         "recovered as cluster {cluster}. Now start the recovered nodes, restart services that \
@@ -124,7 +124,7 @@ fn show(report: &Report) -> anyhow::Result<()> {
              another node",
         );
     }
-    output::note("every topic has one replica until you raise its replication");
+    output::note("every topic has one replica until the cluster has three nodes again");
     Ok(())
 }
 

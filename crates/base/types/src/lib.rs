@@ -19,6 +19,7 @@ pub mod error_code;
 mod ids;
 mod level;
 pub mod limits;
+mod list;
 pub mod marker;
 mod name;
 mod offset;
@@ -42,6 +43,7 @@ pub use ids::{
     TopicId,
 };
 pub use level::{FormatLevel, LEVEL, LevelRange, MIN_LEVEL};
+pub use list::named;
 pub use name::{InvalidTopicName, TopicName};
 pub use offset::{Acks, LeaderEpoch, Offset, Progress};
 pub use operation_error::{OperationError, comma_separated};

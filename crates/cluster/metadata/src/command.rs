@@ -56,8 +56,11 @@ pub enum Command {
         /// The new node. Its id is ignored.
         registration: NodeRegistration,
         /// The nodes at the same peer address, which are decommissioned. The proposer has confirmed
-        /// that they are down, and that their shards have a majority.
+        /// that they are down.
         replaces: BTreeSet<NodeId>,
+        /// The shards whose majority the proposer has confirmed. Its image may have lacked some.
+        #[serde(default)]
+        confirmed: BTreeSet<ShardId>,
     },
     /// Creates shards of a class (a replication factor) until every node leads its target number of
     /// such shards.

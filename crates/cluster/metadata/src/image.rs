@@ -413,6 +413,11 @@ impl Image {
         held.map(|(id, shard)| (*id, shard))
     }
 
+    /// The shards on a node that are not idle, and therefore need a majority.
+    pub fn used_shards_on(&self, node: NodeId) -> impl Iterator<Item = ShardId> {
+        self.shards_on(node).map(|(shard, _)| shard).filter(|shard| !self.is_idle(*shard))
+    }
+
     /// A node's replica id in the metadata group; `None` if the node has not registered.
     #[must_use]
     pub fn metadata_replica(&self, node: NodeId) -> Option<ReplicaId> {

@@ -58,6 +58,7 @@ impl Recovery {
         let lost = image.nodes.iter().filter(|(node, _)| !is_left(node));
         image.removed.extend(lost.map(|(node, record)| (*node, record.directory)));
         image.nodes.retain(|node, _| is_left(node));
+        image.kafka.retain(|node, _| is_left(node));
         image.founders =
             image.nodes.iter().map(|(node, record)| (*node, record.directory)).collect();
         let mut emptied = BTreeSet::new();
@@ -163,6 +164,7 @@ mod tests {
         let image = &mut state.image;
         for id in 1..=3 {
             image.nodes.insert(node(id), node_record(NodeState::Active));
+            image.kafka.entry(node(id)).or_default();
         }
         let set = |first: u64| (0..3).map(|at| (replica(first + at), node(at + 1))).collect();
         image.insert_shard(shard(1), ShardRecord::new(set(11), 3));
@@ -196,6 +198,7 @@ mod tests {
         assert_eq!((image.cluster, image.version), (cluster, MetadataVersion::new(70)));
         assert_eq!(image.nodes.keys().copied().collect::<Vec<_>>(), [node(3)]);
         assert_eq!(image.removed.keys().copied().collect::<Vec<_>>(), [node(1), node(2)]);
+        assert!(image.kafka.keys().eq(image.nodes.keys()));
         let held = &image.shards[&shard(1)];
         assert_eq!((held.replicas.as_slice(), held.class), (&[(replica(13), node(3))][..], 1));
         assert!(held.founding.is_empty(), "the Raft group is already initialized");

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quipu_types::{FormatLevel, NodeId, OperationError, ShardId};
+use quipu_types::{FormatLevel, NodeId, OperationError, ShardId, named};
 
 use crate::command::Command;
 use crate::controller::voters_wanted;
@@ -43,7 +43,7 @@ pub struct Plan {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
 pub enum ScaleError {
     /// The list is misspelled, or belongs to another cluster.
-    #[error("no listed address is the peer address of a member: the members have {members}")]
+    #[error("no listed address is the peer address of a member: the cluster has {members}")]
     #[op(InvalidPlacement, effect = None)]
     NoMember {
         /// The addresses of the first members.
@@ -51,7 +51,7 @@ pub enum ScaleError {
     },
     /// Topics have more replicas than there would be nodes.
     #[error(
-        "{left} node(s) would remain, but these topics have more replicas: {topics}. Keep more \
+        "{left} node(s) would remain, which is too few for the replicas of {topics}. Keep more \
          nodes, or pass --lower-replication to accept {left} replica(s)"
     )]
     #[op(InvalidPlacement, effect = None, actual = left)]
@@ -62,7 +62,7 @@ pub enum ScaleError {
         topics: String,
     },
     /// The replicas have nowhere to move.
-    #[error("node(s) {nodes} must take over replicas, but do not respond: start them first")]
+    #[error("no response from {nodes}, to which replicas must move: start every listed node first")]
     #[op(InvalidPlacement, effect = None)]
     Down {
         /// The remaining nodes that are down.
@@ -94,7 +94,7 @@ impl Target {
             }
         }
         if staying.is_empty() {
-            let members = named(image.nodes.values().map(|record| &record.address_peer));
+            let members = named("member", image.nodes.values().map(|record| &record.address_peer));
             return Err(ScaleError::NoMember { members });
         }
         for (node, record) in &image.nodes {
@@ -121,6 +121,10 @@ impl Target {
         if !self.remove_only {
             let is_available = staying.iter().all(|it| image.nodes[it].state.may_lead());
             plan.add_growth(image, voters, is_available && down.is_empty());
+            // A node gets its id before it has started, and its replicas only afterwards.
+            let is_new = |node: &&NodeId| image.used_shards_on(**node).next().is_none();
+            let new = down.iter().filter(is_new).filter(|_| needs_rebalance(image));
+            plan.pending.extend(new.map(|node| format!("node {node} has yet to start")));
         }
         Ok(plan)
     }
@@ -128,14 +132,14 @@ impl Target {
     /// Checks that `left` nodes, of which some are `down`, can take over all replicas.
     fn check_fits(&self, image: &Image, left: usize, down: &[NodeId]) -> Result<(), ScaleError> {
         let wide = image.listed_topics().filter(|topic| usize::from(topic.replication) > left);
-        let topics = named(wide.map(|topic| &topic.name));
-        if !(topics.is_empty() || self.lower_replication) {
-            return Err(ScaleError::TooFewNodes { left, topics });
+        let wide: Vec<_> = wide.map(|topic| &topic.name).collect();
+        if !(wide.is_empty() || self.lower_replication) {
+            return Err(ScaleError::TooFewNodes { left, topics: named("topic", wide) });
         }
         let used = image.shards.iter().filter(|(shard, _)| !image.is_idle(**shard));
         let needed = used.map(|(_, it)| it.class.into()).fold(voters_wanted(left), usize::max);
         if left - down.len() < needed.min(left) {
-            return Err(ScaleError::Down { nodes: named(down.iter()) });
+            return Err(ScaleError::Down { nodes: named("node", down) });
         }
         Ok(())
     }
@@ -162,10 +166,7 @@ impl Plan {
         if is_available {
             let moving = image.shards.values().filter(|shard| shard.is_moving());
             moves = moving.count() + image.planned.moves.len();
-            let all = |_| true;
-            self.needs_rebalance = (balance::is_uneven(image, all)
-                || balance::is_crowded(image, all))
-                && !balance::plan(image, all).is_empty();
+            self.needs_rebalance = needs_rebalance(image);
         } else {
             wanted = wanted.min(REPLICATION_DEFAULT.into());
         }
@@ -183,11 +184,12 @@ impl Plan {
         let counts = counts.iter().filter(|(count, _)| *count > 0);
         self.pending.extend(counts.map(|(count, what)| format!("{count} {what}")));
         let chosen = image.listed_topics().filter(|it| it.replication < REPLICATION_DEFAULT);
-        let chosen = named(chosen.filter(|it| !it.lacks_nodes).map(|topic| &topic.name));
+        let chosen: Vec<_> = chosen.filter(|it| !it.lacks_nodes).map(|it| &it.name).collect();
         if has_three_nodes(image) && !chosen.is_empty() {
             self.warnings.push(format!(
-                "these topics are set to fewer than 3 replicas, and may stop when one node fails: \
-                 {chosen}. Raise them with `quipu topic set-replication TOPIC 3`"
+                "with fewer than 3 replicas, {} may stop when one node fails: run `quipu topic \
+                 set-replication TOPIC 3`",
+                named("topic", chosen)
             ));
         }
     }
@@ -201,6 +203,12 @@ fn member_at(image: &Image, address: &str, is_alive: impl Fn(NodeId) -> bool) ->
     });
     let ranked = nodes.map(|(node, record)| (record.state.may_host(), is_alive(*node), *node));
     ranked.max().and_then(|(may_host, is_alive, node)| (may_host || is_alive).then_some(node))
+}
+
+fn needs_rebalance(image: &Image) -> bool {
+    let all = |_| true;
+    (balance::is_uneven(image, all) || balance::is_crowded(image, all))
+        && !balance::plan(image, all).is_empty()
 }
 
 fn has_three_nodes(image: &Image) -> bool {
@@ -224,13 +232,4 @@ pub(crate) fn growing_topics(image: &Image) -> impl Iterator<Item = &Arc<TopicRe
     topics.filter(|it| {
         it.replication < REPLICATION_DEFAULT && (it.lacks_nodes || it.name.is_internal())
     })
-}
-
-/// The first few items, separated by commas.
-fn named(mut all: impl Iterator<Item = impl ToString>) -> String {
-    let first: Vec<String> = all.by_ref().take(10).map(|item| item.to_string()).collect();
-    match all.count() {
-        0 => first.join(", "),
-        more => format!("{} and {more} more", first.join(", ")),
-    }
 }

@@ -94,7 +94,9 @@ fn execute(
             Outcome::Formed
         }
         Command::RegisterNode(registration) => register(&mut state.image, registration)?,
-        Command::JoinNode { registration, replaces } => join(state, registration, &replaces)?,
+        Command::JoinNode { registration, replaces, confirmed } => {
+            join(state, registration, &replaces, &confirmed)?
+        }
         Command::CreateShards { class, rule } => {
             check_replication(&state.image, class)?;
             Outcome::ShardsCreated(create_shards(state, class, rule))
@@ -225,13 +227,17 @@ fn join(
     state: &mut State,
     new: NodeRegistration,
     replaces: &BTreeSet<NodeId>,
+    confirmed: &BTreeSet<ShardId>,
 ) -> Result<Outcome, Refusal> {
     let image = &mut state.image;
     levels::require(image, FormatLevel::V0_1)?;
     if let Some(node) = image.owner_of(new.directory) {
         return register(image, NodeRegistration { node, ..new }).map(|_| Outcome::Joined(node));
     }
-    if let Some(node) = image.hosts_at(&new.address_peer).find(|it| !replaces.contains(it)) {
+    let is_confirmed = |old: NodeId| {
+        replaces.contains(&old) && image.used_shards_on(old).all(|it| confirmed.contains(&it))
+    };
+    if let Some(node) = image.hosts_at(&new.address_peer).find(|it| !is_confirmed(*it)) {
         return Err(Refusal::ShardsChanged { node });
     }
     let is_unused = |it: &NodeId| image.known_directory(*it).is_none() && !image.is_shut_out(*it);

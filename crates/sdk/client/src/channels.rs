@@ -159,7 +159,8 @@ impl Channels {
             return Ok(());
         }
         let foreign = std::io::Error::other(format!(
-            "it belongs to cluster {found}, this client is connected to {known}"
+            "it belongs to cluster {found}, this client is connected to {known}; after `quipu \
+             recover`, restart the client"
         ));
         Err(Error::unreachable(address, &foreign))
     }

@@ -169,15 +169,8 @@ impl Broker {
             NodeChange::Expel => {
                 let image = self.image();
                 self.check_isolation(&image)?;
-                let shards = image
-                    .shards_on(node)
-                    .map(|(shard, _)| shard)
-                    .filter(|shard| !image.is_idle(*shard));
-                self.check_majorities_without(
-                    &image,
-                    shards.chain([ShardId::METADATA]),
-                    Some(node),
-                )?;
+                let shards = image.used_shards_on(node).chain([ShardId::METADATA]);
+                self.check_majorities_without(&image, shards, Some(node))?;
                 self.node.metadata.expel_node(node, deadline).await.map_err(of_replacement)?;
                 return Ok(Vec::new());
             }
@@ -245,9 +238,11 @@ impl Broker {
         let (image, consensus) = (self.image(), &self.node.consensus);
         let voters = self.voters(&image, ShardId::METADATA);
         let mut plan = target.plan(&image, &voters, |node| consensus.is_up(node))?;
-        plan.remove.keys().try_for_each(|node| self.check_can_leave(*node))?;
+        let leaving = plan.remove.keys().flat_map(|node| image.used_shards_on(*node));
+        self.check_majorities(&image, leaving)?;
+        let used = image.shards.keys().copied().filter(|shard| !image.is_idle(*shard));
         if !plan.pending.is_empty()
-            && let Err(lost) = image.nodes.keys().try_for_each(|node| self.check_can_leave(*node))
+            && let Err(lost) = self.check_majorities(&image, used)
         {
             plan.warnings.push(lost.to_string());
         }
@@ -262,8 +257,7 @@ impl Broker {
     fn check_can_leave(&self, node: NodeId) -> Result<(), ClusterChangeError> {
         let image = self.image();
         self.check_isolation(&image)?;
-        let shards = image.shards_on(node).map(|(shard, _)| shard);
-        Ok(self.check_majorities(&image, shards.filter(|shard| !image.is_idle(*shard)))?)
+        Ok(self.check_majorities(&image, image.used_shards_on(node))?)
     }
 
     /// When a drain of this length ends, in milliseconds since 1970.

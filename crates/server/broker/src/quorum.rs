@@ -8,12 +8,9 @@ use quipu_consensus::PeerStatus;
 use quipu_metadata::Image;
 use quipu_types::marker::problem::UNREACHABLE;
 use quipu_types::marker::rejection::REMOVED;
-use quipu_types::{NodeId, ShardId, TopicName};
+use quipu_types::{NodeId, ShardId, TopicName, named};
 
 use crate::Broker;
-
-/// Maximum number of shards, nodes or topics that the message lists, to keep it readable.
-const NAMED_MAX: usize = 20;
 
 /// Why this node's view of the other nodes is not that of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -67,16 +64,6 @@ impl fmt::Display for LostMajority {
 }
 
 impl std::error::Error for LostMajority {}
-
-pub(crate) fn named(noun: &str, all: &BTreeSet<impl ToString>) -> String {
-    let first: Vec<String> = all.iter().take(NAMED_MAX).map(ToString::to_string).collect();
-    let first = first.join(", ");
-    match all.len() {
-        1 => format!("{noun} {first}"),
-        count if count <= NAMED_MAX => format!("{noun}s {first}"),
-        count => format!("{noun}s {first} and {} more", count - NAMED_MAX),
-    }
-}
 
 impl Broker {
     /// The nodes whose replicas count towards a shard's quorum, including outgoing replicas that

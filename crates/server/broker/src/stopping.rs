@@ -10,11 +10,10 @@ use quipu_consensus::{CallError, Member, Role};
 use quipu_metadata::Image;
 use quipu_node::calls;
 use quipu_runtime::Deadline;
-use quipu_types::{FormatLevel, NodeId, ShardId};
+use quipu_types::{FormatLevel, NodeId, ShardId, named};
 use serde::{Deserialize, Serialize};
 
 use crate::Broker;
-use crate::quorum::named;
 
 /// Timeout of a report.
 const REPORT_WAIT: Duration = Duration::from_secs(2);

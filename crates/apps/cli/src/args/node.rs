@@ -107,10 +107,10 @@ pub struct DrainArgs {
     /// If the node may not stop yet, say why and wait.
     #[arg(long, conflicts_with = "force")]
     pub wait_until_safe: bool,
-    /// Succeed as soon as DNS reports that this name does not exist. In Kubernetes, a deleted
-    /// service shows that the other nodes will not return.
-    #[arg(long, value_name = "HOST", requires = "wait_until_safe")]
-    pub while_resolves: Option<String>,
+    /// Succeed once DNS reports that this name does not exist, or has done so for DURATION. In
+    /// Kubernetes, that shows that the other nodes will not return. May be repeated.
+    #[arg(long, value_name = "HOST[=DURATION]", requires = "wait_until_safe")]
+    pub while_resolves: Vec<String>,
     /// Succeed if no node responds, or if the cluster has no majority that could be kept.
     #[arg(long)]
     pub if_reachable: bool,

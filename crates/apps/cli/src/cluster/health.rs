@@ -1,11 +1,11 @@
 //! `quipu cluster health`: the problems that each node reports about itself and the others.
 
 use quipu_client::Admin;
+use quipu_types::named;
 
 use crate::args::{Format, Global};
 use crate::exit::{FAILED, Failure};
 use crate::{output, top};
-use quipu_insight::doctor::finding::named;
 use quipu_insight::doctor::views::Views;
 
 /// Checks once, or repeatedly with `--watch`.

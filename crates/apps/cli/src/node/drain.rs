@@ -8,9 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use dns_lookup::LookupErrorKind::{NoData, NoName};
+use futures::StreamExt;
 use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
 use quipu_client::transport::{Channel, Transport};
 use quipu_client::{Admin, ClusterDescription, Error, ErrorCode, NodeChange, NodeId, stop_signal};
+use quipu_types::named;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::args::{DrainArgs, Global};
@@ -37,6 +41,12 @@ pub(super) async fn run(global: &Global, args: DrainArgs, own_node: OwnNode) -> 
     let limit = args.timeout.as_deref().map(start_point::duration).transpose();
     let limit = limit.context("--timeout")?.unwrap_or(Duration::MAX);
     let change = change(&args)?;
+    let mut watched = FuturesUnordered::new();
+    for name in &args.while_resolves {
+        let (host, span) = name.split_once('=').unzip();
+        let span = span.map(start_point::duration).transpose().context("--while-resolves")?;
+        watched.push(vanished(host.unwrap_or(name), span.unwrap_or_default()));
+    }
     let (node, target) = if args.local {
         own_node(&args.settings)?
     } else {
@@ -48,7 +58,7 @@ pub(super) async fn run(global: &Global, args: DrainArgs, own_node: OwnNode) -> 
         ended = timeout(limit, Box::pin(drain.run(&target))) => {
             ended.unwrap_or_else(|_| Err(drain.late(limit)))
         }
-        Some(host) = vanished(args.while_resolves.as_deref()) => {
+        Some(host) = watched.next() => {
             output::note(&format!("{host} no longer exists: not waiting for the other nodes"));
             Ok(())
         }
@@ -67,14 +77,17 @@ fn change(args: &DrainArgs) -> anyhow::Result<NodeChange> {
     Ok(if args.dry_run { NodeChange::CheckStop } else { drain })
 }
 
-/// Waits until DNS denies that `host` exists. A failure of the resolver does not count.
-async fn vanished(host: Option<&str>) -> Option<&str> {
-    /// `EAI_NONAME` and `EAI_NODATA` in glibc and musl. The standard library keeps only the text.
-    const DENIALS: [&str; 4] = ["not known", "No address", "does not resolve", "no usable address"];
+/// Waits until DNS has denied for `span` that `host` exists. A failure of the resolver is no denial.
+async fn vanished(host: &str, span: Duration) -> &str {
+    let mut seen = Instant::now();
     loop {
         sleep(4 * PAUSE_MIN).await;
-        let found = tokio::net::lookup_host((host?, 0)).await;
-        if found.is_err_and(|error| DENIALS.iter().any(|it| error.to_string().contains(it))) {
+        let name = host.to_owned();
+        let look_up = move || dns_lookup::getaddrinfo(Some(&name), None, None).err();
+        let error = tokio::task::spawn_blocking(look_up).await.ok().flatten();
+        if !error.is_some_and(|it| matches!(it.kind(), NoName | NoData)) {
+            seen = Instant::now();
+        } else if seen.elapsed() >= span {
             return host;
         }
     }
@@ -221,7 +234,7 @@ impl Drain<'_> {
                 self.obstacle.replace(format!("it is not certain that node {node} leads nothing"));
                 return None;
             }
-            let words = format!("node {node} still leads {}", left::named(&left.pending));
+            let words = format!("node {node} still leads {}", named("shard", &left.pending));
             self.obstacle.replace(format!("{words}; leadership moves when it stops"));
             Some((left.pending.len(), words))
         };

@@ -5,11 +5,12 @@ use std::time::Duration;
 use maud::{Markup, html};
 use quipu_gateway::Result;
 use quipu_insight::doctor::cluster::{self, Sample};
-use quipu_insight::doctor::finding::{Finding, Severity, named};
+use quipu_insight::doctor::finding::{Finding, Severity};
 use quipu_insight::doctor::queues::KINDS as QUEUE_KINDS;
 use quipu_insight::doctor::views::Views;
 use quipu_insight::summary::{GroupFigures, Summary};
 use quipu_insight::text;
+use quipu_types::named;
 
 use super::groups;
 use crate::parts::{self, Tone, figure};

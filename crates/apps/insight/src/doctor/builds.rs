@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use quipu_client::{Admin, NodeDescription, NodeId};
+use quipu_types::named;
 
-use crate::doctor::finding::named;
 use crate::doctor::views::NODE_WAIT;
 
 /// The number of digits of a digest that tables and messages show.

@@ -7,6 +7,7 @@ use quipu_types::marker::problem;
 use quipu_types::marker::rejection::{
     DUPLICATE_NODE, NOT_ALLOWED, SAME_PROCESS, WRONG_CLUSTER, WRONG_NODE,
 };
+use quipu_types::named;
 
 use super::finding::{Finding, Severity};
 use super::groups::{self, GroupSample};
@@ -105,7 +106,7 @@ fn reported(views: &Views) -> Vec<Finding> {
     let is_news = |problem: &str| !FOUND_ALREADY.iter().any(|part| problem.contains(part));
     let news = views.reported_problems().into_iter().filter(|(problem, _)| is_news(problem));
     let reported = news.map(|(problem, by)| {
-        let place = super::finding::named("node", &by);
+        let place = named("node", &by);
         if let Some((what, remedy)) = problem.split_once(problem::REMEDY) {
             return Finding::new(Severity::Error, "shard-stopped", place, what, remedy);
         }

@@ -48,28 +48,3 @@ impl Finding {
         Self { severity, kind, place, what, advice }
     }
 }
-
-/// Maximum number of items that are listed individually.
-const NAMED_MAX: usize = 8;
-
-/// Formats a list such as `node 1` or `nodes 1, 2`. Long lists are cut off.
-pub fn named(noun: &str, items: &[impl ToString]) -> String {
-    let shown: Vec<String> = items.iter().take(NAMED_MAX).map(ToString::to_string).collect();
-    let plural = if items.len() == 1 { "" } else { "s" };
-    let rest = items.len() - shown.len();
-    let rest = if rest == 0 { String::new() } else { format!(" and {rest} more") };
-    format!("{noun}{plural} {}{rest}", shown.join(", "))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn long_lists_are_cut_off_with_a_count() {
-        assert_eq!(named("shard", &[7]), "shard 7");
-        assert_eq!(named("shard", &[7, 8]), "shards 7, 8");
-        let many: Vec<u32> = (1..=10).collect();
-        assert_eq!(named("shard", &many), "shards 1, 2, 3, 4, 5, 6, 7, 8 and 2 more");
-    }
-}

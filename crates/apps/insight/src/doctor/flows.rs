@@ -6,10 +6,11 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 use quipu_client::{Client, Error};
 use quipu_events::Bus;
+use quipu_types::named;
 use quipu_workflow::{Filter, Flow, FlowState, Listing};
 use tokio::time::{Instant, timeout_at};
 
-use super::finding::{Finding, Severity, named};
+use super::finding::{Finding, Severity};
 use crate::flows::of_queue;
 use crate::queues::Status;
 

@@ -4,9 +4,10 @@
 use std::collections::BTreeMap;
 
 use quipu_client::{NodeDescription, TimestampMs};
+use quipu_types::named;
 
 use super::builds::Builds;
-use super::finding::{Finding, Severity, named};
+use super::finding::{Finding, Severity};
 use super::views::Views;
 use crate::document;
 

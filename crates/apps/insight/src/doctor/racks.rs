@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::finding::{Finding, Severity, named};
+use quipu_types::named;
+
+use super::finding::{Finding, Severity};
 use super::views::Views;
 
 /// Findings about racks. There are none if all nodes are in one rack, or if none has a rack.

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_client::ShardDescription;
+use quipu_types::named;
 
-use super::finding::{Finding, Severity, named};
+use super::finding::{Finding, Severity};
 use super::views::Views;
 
 /// Shards with the same problem.

@@ -164,18 +164,21 @@ impl Handler {
             replaces.extend(listed.filter(|node| !image.nodes.contains_key(node)));
             replaces.extend(image.hosts_at(address));
         }
-        for old in replaces.iter().copied() {
-            if self.consensus.is_up(old) {
-                return Err(format!(
-                    "node {old} has the same peer address and still responds: stop it, or correct \
-                     listeners.peer-advertise"
-                ));
-            }
+        if let Some(old) = replaces.iter().find(|old| self.consensus.is_up(**old)) {
+            return Err(format!(
+                "node {old} has the same peer address and still responds: stop it, or correct \
+                 listeners.peer-advertise"
+            ));
+        }
+        if !replaces.is_empty() {
             self.check_address(&registration, deadline).await?;
-            for (shard, _) in image.shards_on(old).filter(|(shard, _)| !image.is_idle(*shard)) {
-                let confirmed =
+        }
+        let mut confirmed = BTreeSet::new();
+        for old in replaces.iter().copied() {
+            for shard in image.used_shards_on(old).filter(|shard| confirmed.insert(*shard)) {
+                let majority =
                     calls::confirm_majority(&self.consensus, &self.clock, shard, old, deadline);
-                confirmed.await.map_err(|why| {
+                majority.await.map_err(|why| {
                     format!(
                         "node {old} had this address and cannot be replaced yet: {why}, or restore \
                          the data directory of node {old}; if the data is permanently lost, delete \
@@ -184,7 +187,8 @@ impl Handler {
                 })?;
             }
         }
-        match self.metadata.propose(Command::JoinNode { registration, replaces }, deadline).await {
+        let command = Command::JoinNode { registration, replaces, confirmed };
+        match self.metadata.propose(command, deadline).await {
             Ok(Outcome::Joined(node)) => Ok(node),
             Ok(_) => Err("the metadata group responded to a different request".to_owned()),
             Err(error) => Err(error.to_string()),

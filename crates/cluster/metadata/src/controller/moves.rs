@@ -8,6 +8,7 @@ use quipu_types::{NodeId, ShardId};
 use super::Controller;
 use super::liveness::Liveness;
 use crate::command::Command;
+use crate::error::MetadataError;
 use crate::image::{Image, NodeState, ReplicaMove, ShardRecord};
 use crate::placement::{self, Placed, Rule, Site};
 use crate::{scale, state_machine};
@@ -70,11 +71,18 @@ async fn raise_replication(controller: &Controller, image: &Image, liveness: &Li
     if live < replication.into() || !scale::growing_shards(image).is_empty() {
         return;
     }
-    let Some(topic) = scale::growing_topics(image).next() else { return };
-    let command = Command::SetReplication { topic: topic.id, replication, rule: Rule::LeastLoaded };
-    match controller.propose(command).await {
-        Ok(_) => tracing::info!(topic = %topic.name, replication, "raised the replication"),
-        Err(error) => tracing::warn!(topic = %topic.name, %error, "cannot raise the replication"),
+    for topic in scale::growing_topics(image) {
+        let command =
+            Command::SetReplication { topic: topic.id, replication, rule: Rule::LeastLoaded };
+        let Err(error) = controller.propose(command).await else {
+            tracing::info!(topic = %topic.name, replication, "raised the replication");
+            return;
+        };
+        tracing::warn!(topic = %topic.name, %error, "cannot raise the replication");
+        // Only a refusal is specific to the topic.
+        if !matches!(error, MetadataError::Refused(_)) {
+            return;
+        }
     }
 }
 

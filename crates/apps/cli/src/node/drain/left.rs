@@ -2,6 +2,7 @@
 
 use quipu_client::{ClusterDescription, ShardDescription};
 use quipu_types::marker::rejection::REMOVED;
+use quipu_types::named;
 
 /// The shards that a draining node still leads.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -37,11 +38,11 @@ impl RemainingLeaderships {
     pub(super) fn skipped(&self) -> Vec<String> {
         let mut told = Vec::new();
         if !self.single.is_empty() {
-            let single = named(&self.single);
+            let single = named("shard", &self.single);
             told.push(format!("skipped: {single}, with one replica; no other node can lead it"));
         }
         if !self.staying.is_empty() {
-            let staying = named(&self.staying);
+            let staying = named("shard", &self.staying);
             told.push(format!("skipped: {staying}; no other node that has it could lead now"));
         }
         told
@@ -60,12 +61,6 @@ pub(super) fn why_useless(cluster: &ClusterDescription, node: u64) -> Option<Str
         return Some(format!("node {node} is not registered in the cluster"));
     }
     (cluster.nodes.len() == 1).then(|| format!("node {node} is the only one"))
-}
-
-/// Formats a list of shards, such as `shards 1, 4`.
-pub(super) fn named(shards: &[u32]) -> String {
-    let ids: Vec<String> = shards.iter().map(u32::to_string).collect();
-    format!("{} {}", if ids.len() == 1 { "shard" } else { "shards" }, ids.join(", "))
 }
 
 fn may_lead(cluster: &ClusterDescription, node: u64) -> bool {

@@ -57,6 +57,8 @@ fn no_node_leaves_until_the_new_nodes_have_joined() {
     let record = state.image.nodes[&NodeId::new(4)].clone();
     let address_peer = registration(5).address_peer;
     state.image.nodes.insert(NodeId::new(5), NodeRecord { address_peer, ..record });
+    let starting = scale(&mut state, &target(&[1, 2, 3, 4, 5]), &[5]).expect("plan");
+    assert_eq!(starting.pending, ["node 5 has yet to start"]);
     scale(&mut state, &target(&[1, 2, 3, 5]), &[]).expect("plan");
     assert_eq!(hosts(&state), [1, 2, 3, 5]);
 }
