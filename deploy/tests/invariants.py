@@ -106,7 +106,10 @@ class Inspection:
 
     def command_lines(self) -> None:
         for owner, container in ours(self.documents):
-            lines = [container["args"], *(it["exec"]["command"][1:] for it in container.get("lifecycle", {}).values())]
+            data = of_kind(self.documents, "ConfigMap")[0]["data"]
+            keys = {it["name"]: it.get("valueFrom", {}).get("configMapKeyRef", {}).get("key") for it in container.get("env", [])}
+            args = [REFERENCE.sub(lambda it: data[keys[it[1]]], word) for word in container["args"]]
+            lines = [args, *(it["exec"]["command"][1:] for it in container.get("lifecycle", {}).values())]
             for sentence in (it for line in lines for it in self.product.command_line(line)):
                 self.note(f"{name_of(owner)}, container {container['name']}: {sentence}")
 

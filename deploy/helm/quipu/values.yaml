@@ -1,7 +1,7 @@
 # Chart values. `deploy/helm/tests/run.py --update` generates the table in README.md from the comments
 # in this file. values.schema.json rejects values that are not listed here.
 
-# -- Overrides the chart name in object names.
+# -- Overrides the chart name in object names. Cannot be changed after installation.
 nameOverride: ""
 # -- Overrides the release and chart name in object names. Cannot be changed after installation, because
 # volume names and addresses contain it.
@@ -198,7 +198,8 @@ topologySpread:
 nodeSelector: {}
 # -- Taints that pods tolerate.
 tolerations: []
-# -- Overrides the affinity generated from `antiAffinity`.
+# -- Overrides the affinity generated from `antiAffinity`. Select `app.kubernetes.io/component: node` in a
+# rule for pods, or it also repels the hooks.
 affinity: {}
 # -- Priority class of the pods.
 priorityClassName: ""
@@ -303,6 +304,15 @@ podTemplate:
   labels: {}
   # -- Annotations of the pods.
   annotations: {}
+hooks:
+  # -- Labels of the hooks' pods.
+  labels: {}
+  # -- Annotations of the hooks' pods, for example to keep out a sidecar that would never exit.
+  annotations: {}
+  # -- CPU and memory of a hook's container, and of the maintenance pod's `tools`.
+  resources:
+    requests: {cpu: 10m, memory: 32Mi}
+    limits: {cpu: 500m, memory: 128Mi}
 # -- Labels of all objects.
 commonLabels: {}
 # -- Environment variables of the nodes.

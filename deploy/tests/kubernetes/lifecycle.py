@@ -78,8 +78,19 @@ def scenario_bad_setting(kube: Release) -> None:
     kube.three()
     before = kube.containers()
     with Load(kube, running=2):
-        error = kube.upgrade("config.raft.election-min=5s", fails=True)
-        ensure("raft.election-max" in error, error)
+        for value, expected in {
+            "config.raft.election-min=5s": "raft.election-max",
+            "tls.nodeSecret=typo": "no Secret typo",
+            "http.oidcSecret=quipu-tls,config.http.url=https://a,config.console.oidc-issuer=https://b,config.console.oidc-client-id=c": "the key client-secret",
+            "config.cluster.name=other": "cannot change",
+            "nameOverride=other,fullnameOverride=quipu": "cannot change",
+            "fullnameOverride=other": "cannot change",
+            "serviceAccount.create=false,serviceAccount.name=typo": '"typo" not found',
+            "replicas=1,scaling.lowerReplication=true,resources.requests.memory=9Gi": "memory limit",
+            "stopped=true,maintenance.volumes={9}": "no volume claim",
+        }.items():
+            error = kube.upgrade(value, fails=True)
+            ensure(expected in error, error)
         ensure(kube.containers() == before, "a pod was restarted")
         kube.kubectl("delete", "pod", "quipu-1")
         kube.settled(3)

@@ -71,3 +71,12 @@ def scenario_ready_is_caught_up(kube: Release) -> None:
     until("pod 3 to be ready", lambda: is_ready(kube.get("pod/quipu-3")))
     states = [until("the state of the replica", lambda: state(it)) for it in range(3)]
     ensure(set(states) <= {"in-sync", "leads"}, f"the pod is ready, but its replicas are {states}")
+
+
+def scenario_namespace_deleted(kube: Release) -> None:
+    """the pods of a deleted namespace stop, although the first one never returns"""
+    kube.three()
+    kube.is_shared = False
+    kube.kubectl("delete", "namespace", kube.namespace, "--wait=false")
+    until("the first pod to stop", lambda: len(kube.pods()) < 3)
+    until("the other pods to stop", lambda: not kube.pods())

@@ -1,6 +1,7 @@
 """Scenarios for the procedures in the README of the chart."""
 
 import json
+import re
 import shlex
 import ssl
 import urllib.request
@@ -47,6 +48,8 @@ def scenario_canary(kube: Release) -> None:
             repair()
             kube.settled(3)
             ensure(all(kube.containers()[it] == before[it] for it in (1, 2)), "another pod was restarted")
+        kube.upgrade("updateStrategy.type=OnDelete", "serviceAccount.name=other")
+        kube.helm("rollback", "quipu")
         kube.upgrade("updateStrategy.partition=0")
         kube.settled(3)
 
@@ -60,6 +63,22 @@ def scenario_eviction(kube: Release) -> None:
             until("the budget", lambda: kube.get("pdb/quipu")["status"]["currentHealthy"] == 2)
             path = f"/api/v1/namespaces/{kube.namespace}/pods/quipu-2/eviction"
             ensure_in("disruption budget", kube.kubectl("create", "--raw", path, "--filename=-", input=eviction, fails=True))
+        kube.settled(3)
+
+
+def scenario_update_in_trouble(kube: Release) -> None:
+    """an upgrade stops no serving pod if the highest pod is down, or if all others are terminating"""
+    kube.three()
+    before = kube.get("statefulset/quipu")["metadata"]["uid"]
+    with Load(kube, running=2) as load:
+        with kube.held_down(3):
+            until("the successor", lambda: 3 in kube.pods())
+            kube.upgrade("config.storage.min-free=103MiB")
+            load.goes_on()
+            ensure(all(is_ready(kube.pods()[it]) for it in (1, 2)), "the update went on without pod 3")
+            kube.kubectl("delete", "pod", "quipu-1", "quipu-2", "--wait=false")
+            kube.upgrade("config.storage.min-free=104MiB")
+            ensure(kube.get("statefulset/quipu")["metadata"]["uid"] == before, "the StatefulSet was replaced")
         kube.settled(3)
 
 
@@ -81,6 +100,8 @@ def scenario_grow_volumes(kube: Release) -> None:
     before = kube.containers()
     follow(kube.upgrade("storage.size=30Gi", fails=True))
     kube.upgrade("storage.size=30Gi")
+    ensure_in("STORAGE_HAS_CHANGED", kube.helm("rollback", "quipu", fails=True))
+    kube.helm("rollback", "quipu")
     kube.settled(3)
     claims = kube.get("pvc")["items"] + kube.get("statefulset/quipu")["spec"]["volumeClaimTemplates"]
     ensure({it["spec"]["resources"]["requests"]["storage"] for it in claims} == {"30Gi"}, f"{claims}")
@@ -95,15 +116,19 @@ def maintain(kube: Release, volumes: str) -> None:
 
 
 def scenario_back_up(kube: Release) -> None:
-    """a stopped cluster is copied with tar, and later restored from the copy"""
+    """a stopped cluster is copied with tar, and later restored from the copy, but not from a part of it"""
     kube.three()
     kube.is_shared = False
-    tools = f"kubectl -n {kube.namespace} exec -i deployment/quipu-maintenance -c tools --"
+    readme = (CHART / "README.md").read_text().replace("-n events", f"-n {kube.namespace}")
+    copy, restore = re.findall(r"kubectl .* -c tools [^`]*? backup.tgz", readme)
     kube.exec(1, "pub", "fees", "1", "--create")
     ensure_in("--set stopped=true", kube.kubectl("scale", "statefulset/quipu", "--replicas=0", fails=True))
-    for command in "sh -c 'cd /volumes && tar -c */data' > backup.tar", "sh -c 'cd /volumes && rm -rf */data && tar -x' < backup.tar":
+    for command in copy, restore:
         maintain(kube, "1,2,3")
-        run("sh", "-c", f"{tools} {command}", cwd=STATE)
+        ensure_in("set replicas=3", kube.upgrade("stopped=false", "replicas=1", fails=True))
+        run("sh", "-c", command, cwd=STATE)
+        (STATE / "part.tgz").write_bytes((STATE / "backup.tgz").read_bytes()[:-1000])
+        run("sh", "-c", restore.replace("backup.tgz", "part.tgz"), cwd=STATE, fails=True)
         kube.upgrade("stopped=false")
         kube.settled(3)
         ensure_events(kube, "1")
@@ -141,6 +166,18 @@ def scenario_failed_install(kube: Release) -> None:
     until("one pod to run", lambda: any(kube.containers().values()))
     kube.upgrade("antiAffinity=soft")
     kube.settled(3)
+
+
+def scenario_removed_pod(kube: Release) -> None:
+    """an upgrade does not succeed while a pod has a removed node, and a restart makes that pod join again"""
+    kube.install("replicas=4")
+    kube.settled(4)
+    kube.exec(1, "node", "decommission", kube.nodes()[4], "--yes")
+    until("pod 4 to be idle", lambda: not is_ready(kube.get("pod/quipu-4")))
+    ensure_in("a removed node must be restarted", kube.upgrade("scaling.timeoutSeconds=20", fails=True))
+    kube.kubectl("delete", "pod", "quipu-4")
+    kube.upgrade()
+    ensure_spread(kube, 4)
 
 
 def scenario_gitops(kube: Release) -> None:

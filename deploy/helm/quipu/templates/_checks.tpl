@@ -19,6 +19,9 @@
 {{- if eq (include "quipu.nodeSecret" .) (include "quipu.adminSecret" .) -}}
 {{- fail "tls.nodeSecret and tls.adminSecret need a Secret each: the certificate of the nodes is not that of the user admin" -}}
 {{- end -}}
+{{- if not (dig "auth" "admins" "admin" .Values.config | toJson | regexMatch "[\", ]admin[\", ]") -}}
+{{- fail "config.auth.admins must include admin, as whom the hooks and the commands in the pods log in" -}}
+{{- end -}}
 {{- if eq $replicas 2 -}}
 {{- fail "replicas: 2 nodes cannot tolerate a failure: use 1, or at least 3" -}}
 {{- end -}}
@@ -94,12 +97,44 @@
 {{- $names = append $names .name -}}
 {{- end -}}
 {{- range $label, $_ := merge dict .Values.commonLabels .Values.podTemplate.labels -}}
-{{- if hasKey (include "quipu.selector" $ | fromYaml) $label -}}
+{{- if or (hasKey (include "quipu.selector" $ | fromYaml) $label) (has $label (list "quipu/anti-affinity" "helm.sh/chart")) -}}
 {{- fail (printf "commonLabels, podTemplate.labels: %s is set by the chart" $label) -}}
 {{- end -}}
 {{- end -}}
-{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "quipu.fullname" .) -}}
+{{- $volumes := list -}}
+{{- range (include "quipu.pod" . | fromYaml).spec.volumes -}}
+{{- if has .name (append $volumes "data") }}{{ fail (printf "extraVolumes: the name %s is in use" .name) }}{{ end -}}
+{{- $volumes = append $volumes .name -}}
+{{- end -}}
+{{- $selector := include "quipu.selector" . | fromYaml -}}
+{{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items -}}
+{{- $labels := default dict .metadata.labels -}}
+{{- if and (eq (get $labels "app.kubernetes.io/instance") $.Release.Name) (regexMatch (printf "^%s-[0-9]+[.]" $.Chart.Name) (get $labels "helm.sh/chart")) -}}
+{{- if not (and (eq .metadata.name (include "quipu.fullname" $)) (deepEqual .spec.selector.matchLabels $selector)) -}}
+{{- fail (printf "nameOverride and fullnameOverride cannot change, because the pods and volumes belong to the StatefulSet %s" .metadata.name) -}}
+{{- end -}}
 {{- include "quipu.checkFixed" (list $ .) -}}
+{{- if and .status.readyReplicas (not $.Values.stopped) }}{{ include "quipu.checkSecrets" $ }}{{ end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* Rejects a missing Secret or key, unless extraObjects may create it. */}}
+{{- define "quipu.checkSecrets" -}}
+{{- $needed := list -}}
+{{- if eq .Values.tls.source "secret" -}}
+{{- range list "ca.crt" "tls.crt" "tls.key" -}}
+{{- $needed = concat $needed (list (dict "name" (include "quipu.nodeSecret" $) "key" .) (dict "name" (include "quipu.adminSecret" $) "key" .)) -}}
+{{- end -}}
+{{- end -}}
+{{- with .Values.http.oidcSecret }}{{ $needed = append $needed (dict "name" . "key" "client-secret") }}{{ end -}}
+{{- range .Values.extraEnv }}{{ with (.valueFrom).secretKeyRef }}{{ $needed = append $needed . }}{{ end }}{{ end -}}
+{{- $extra := include (print .Template.BasePath "/extra.yaml") . -}}
+{{- range $needed -}}
+{{- /* A parent chart may create it too. */ -}}
+{{- if not (or .optional (contains .name $extra) (not $.Chart.IsRoot) (dig "data" .key "" (lookup "v1" "Secret" $.Release.Namespace .name))) -}}
+{{- fail (printf "there is no Secret %s with the key %s, so a restarted pod could not start: create it first" .name .key) -}}
+{{- end -}}
 {{- end -}}
 {{- end -}}
 
@@ -111,6 +146,21 @@
 {{- range (first $live.spec.template.spec.containers).env -}}
 {{- if and $live.status.readyReplicas (eq .name "QUIPU_CLUSTER__JOIN") (ne .value (get (include "quipu.ownSettings" $root | fromYaml) "cluster.join")) -}}
 {{- fail (printf "clusterDomain and listeners.peer.port cannot change, because the nodes know each other at %s" .value) -}}
+{{- end -}}
+{{- if and (ge (int $live.status.readyReplicas) (max 2 $live.spec.replicas)) (eq .name "QUIPU_TLS__PEER_NAMES") (not (contains (print (include "quipu.trustDomain" $root) "/") .value)) -}}
+{{- fail (printf "config.cluster.name cannot change while the nodes run, because they accept only certificates for %s" .value) -}}
+{{- end -}}
+{{- end -}}
+{{- with lookup "v1" "ConfigMap" $root.Release.Namespace $live.metadata.name -}}
+{{- $nodes := splitList "," (default "" .data.bootstrap) | len -}}
+{{- $added := sub $root.Values.replicas $nodes -}}
+{{- if or (and $root.Values.stopped $added) (and (not $live.spec.replicas) (lt $added 0)) -}}
+{{- fail (printf "replicas: a stopped cluster cannot move its data: set replicas=%d, and scale while it runs" $nodes) -}}
+{{- end -}}
+{{- end -}}
+{{- range $root.Values.maintenance.volumes -}}
+{{- if and $root.Values.stopped (not (lookup "v1" "PersistentVolumeClaim" $root.Release.Namespace (printf "data-%s-%d" $live.metadata.name (int .)))) -}}
+{{- fail (printf "maintenance.volumes: pod %d has no volume claim: remove it from the list" (int .)) -}}
 {{- end -}}
 {{- end -}}
 {{- $claim := first $live.spec.volumeClaimTemplates -}}

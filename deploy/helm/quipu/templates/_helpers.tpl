@@ -46,16 +46,15 @@ app.kubernetes.io/component: node
 {{/* Labels of an object: (list context component). */}}
 {{- define "quipu.labels" -}}
 {{- $root := index . 0 -}}
+{{- $labels := dict
+  "app.kubernetes.io/version" $root.Chart.AppVersion
+  "app.kubernetes.io/part-of" "quipu"
+  "app.kubernetes.io/managed-by" $root.Release.Service
+  "helm.sh/chart" (printf "%s-%s" $root.Chart.Name $root.Chart.Version | replace "+" "_") -}}
 app.kubernetes.io/name: {{ include "quipu.name" $root }}
 app.kubernetes.io/instance: {{ $root.Release.Name }}
 app.kubernetes.io/component: {{ index . 1 }}
-app.kubernetes.io/version: {{ $root.Chart.AppVersion | quote }}
-app.kubernetes.io/part-of: quipu
-app.kubernetes.io/managed-by: {{ $root.Release.Service }}
-helm.sh/chart: {{ printf "%s-%s" $root.Chart.Name $root.Chart.Version | replace "+" "_" }}
-{{- with $root.Values.commonLabels }}
-{{ toYaml . }}
-{{- end }}
+{{ mergeOverwrite $labels $root.Values.commonLabels | toYaml }}
 {{- end -}}
 
 {{/* (list context ordinal). The ordinal may be a reference to a variable. */}}

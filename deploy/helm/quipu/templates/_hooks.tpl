@@ -1,7 +1,7 @@
 {{/*
 What Kubernetes knows about the nodes' pods, as JSON. Without access to it, there are no pods.
   highest: the highest ordinal
-  ready: the ordinals of the ready pods
+  ready: the ordinals of the ready pods. A terminating pod may serve for long, unless the whole cluster stops.
   outdated: whether a rolling update would restart a pod
   access: how a hook reaches the ready pods, whose port and TLS may differ from the new values
 */}}
@@ -10,6 +10,7 @@ What Kubernetes knows about the nodes' pods, as JSON. Without access to it, ther
 {{- $revision := include "quipu.pod" . | fromYaml | toJson | sha256sum -}}
 {{- $strategy := .Values.updateStrategy -}}
 {{- $servers := list -}}
+{{- $isRunning := lookup "v1" "Service" .Release.Namespace (include "quipu.headless" .) -}}
 {{- range $pod := (lookup "v1" "Pod" .Release.Namespace "").items -}}
 {{- if eq (dig "spec" "subdomain" "" $pod) (include "quipu.headless" $) -}}
 {{- $ordinal := splitList "-" $pod.metadata.name | last | int -}}
@@ -19,12 +20,12 @@ What Kubernetes knows about the nodes' pods, as JSON. Without access to it, ther
 {{- $_ := set $live "outdated" true -}}
 {{- end -}}
 {{- range $pod.status.conditions -}}
-{{- if and (eq .type "Ready") (eq .status "True") (not $pod.metadata.deletionTimestamp) -}}
+{{- if and (eq .type "Ready") (eq .status "True") (or $isRunning (not $pod.metadata.deletionTimestamp)) -}}
 {{- $_ := set $live "ready" (append $live.ready (toString $ordinal)) -}}
 {{- range $pod.spec.containers }}{{ range .ports }}{{ if eq (toString .name) "client" -}}
 {{- $servers = append $servers (printf "%s:%d" (include "quipu.podHost" (list $ $ordinal)) (int .containerPort)) -}}
 {{- end }}{{ end }}{{ end -}}
-{{- $_ := set $live "access" (dict "servers" (join "," $servers) "account" $pod.spec.serviceAccountName) -}}
+{{- $_ := set $live "access" (dict "servers" (join "," $servers)) -}}
 {{- range $pod.spec.volumes }}{{ if eq .name "admin" }}{{ $_ := set $live.access "secret" .secret.secretName }}{{ end }}{{ end -}}
 {{- end -}}
 {{- end -}}
@@ -45,18 +46,22 @@ apiVersion: v1
 kind: Pod
 metadata:
   name: {{ include "quipu.fullname" $root }}-{{ .name }}
-  namespace: {{ $root.Release.Namespace }}
+  namespace: {{ $root.Release.Namespace | quote }}
   labels:
-    {{- include "quipu.labels" (list $root "hook") | nindent 4 }}
+    {{- merge (include "quipu.labels" (list $root "hook") | fromYaml) $root.Values.hooks.labels | toYaml | nindent 4 }}
   annotations:
     helm.sh/hook: {{ .events }}
     helm.sh/hook-weight: {{ .weight | quote }}
     {{- /* `helm test --logs` reads the pod after it has succeeded. */}}
     helm.sh/hook-delete-policy: before-hook-creation{{ if ne .events "test" }},hook-succeeded{{ end }}
     helm.sh/hook-output-log-policy: hook-failed
+    {{- with $root.Values.hooks.annotations }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
 spec:
   serviceAccountName: {{ $access.account | quote }}
   {{- include "quipu.podCommon" $root | nindent 2 }}
+  affinity: {{ pick $root.Values.affinity "nodeAffinity" | toJson }}
   {{- if $access.secret }}
   {{- $_ := set $spec "volumes" (concat (default list $spec.volumes) (include "quipu.secretVolume" (list "admin" $access.secret) | fromYamlArray)) }}
   {{- end }}
@@ -67,9 +72,7 @@ spec:
     - name: {{ .name }}
       {{- include "quipu.containerCommon" $root | nindent 6 }}
       args: {{ toJson .args }}
-      resources:
-        requests: {cpu: 10m, memory: 32Mi}
-        limits: {memory: 128Mi}
+      resources: {{ toJson $root.Values.hooks.resources }}
       {{- $mounts := default list .mounts }}
       env:
         {{- with .env }}
@@ -77,6 +80,9 @@ spec:
         {{- else }}
         - name: QUIPU_SERVERS
           value: {{ $access.servers }}
+        {{- with .variable }}
+        - {{ toJson . }}
+        {{- end }}
         {{- if $access.secret }}
         {{- include "quipu.adminEnv" . | nindent 8 }}
         {{- $mounts = concat $mounts (include "quipu.secretMount" "admin" | fromYamlArray) }}
@@ -108,4 +114,11 @@ secret: {{ if .Values.tls.source }}{{ include "quipu.adminSecret" . | quote }}{{
 {{- range pick (default dict .valueFrom) "secretKeyRef" "configMapKeyRef" }}{{ $_ := set . "optional" true }}{{ end }}
 - {{ toJson . }}
 {{- end }}
+{{- end -}}
+
+{{/* A key that the ConfigMap has only while the volume claims are those of these values. */}}
+{{- define "quipu.claimsKey" -}}
+{{- with .Values.storage -}}
+claims-{{ list (include "quipu.mebibytes" .size) .className .accessModes .annotations | toJson | sha256sum | trunc 8 }}
+{{- end -}}
 {{- end -}}

@@ -5,10 +5,7 @@ metadata:
   labels:
     {{- include "quipu.selector" . | nindent 4 }}
     quipu/anti-affinity: {{ .Values.antiAffinity }}
-    {{- with .Values.commonLabels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
-    {{- with .Values.podTemplate.labels }}
+    {{- with merge dict .Values.podTemplate.labels .Values.commonLabels }}
     {{- toYaml . | nindent 4 }}
     {{- end }}
   annotations:
@@ -129,6 +126,8 @@ spec:
               - --if-reachable
               # Without this service, the whole cluster is being stopped or deleted.
               - --while-resolves={{ include "quipu.domain" . }}.
+              # If all pods are terminating and none returns, the namespace is being deleted.
+              - --while-resolves={{ include "quipu.fullname" . }}-staying.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}.=3m
               - --timeout={{ sub .Values.terminationGracePeriodSeconds 30 }}s
       resources:
         {{- toYaml .Values.resources | nindent 8 }}

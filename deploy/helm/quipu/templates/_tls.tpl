@@ -74,7 +74,7 @@ apiVersion: cert-manager.io/v1
 kind: {{ index . 1 }}
 metadata:
   name: {{ include "quipu.fullname" $root }}-{{ index . 2 }}
-  namespace: {{ $root.Release.Namespace }}
+  namespace: {{ $root.Release.Namespace | quote }}
   labels:
     {{- include "quipu.labels" (list $root "tls") | nindent 4 }}
 {{- end -}}

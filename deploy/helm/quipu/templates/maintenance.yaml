@@ -7,7 +7,7 @@ apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: {{ include "quipu.fullname" . }}-maintenance
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "quipu.labels" (list . "maintenance") | nindent 4 }}
 spec:
@@ -26,6 +26,7 @@ spec:
     spec:
       serviceAccountName: {{ include "quipu.serviceAccount" . | quote }}
       {{- include "quipu.podCommon" . | nindent 6 }}
+      affinity: {{ pick .Values.affinity "nodeAffinity" | toJson }}
       terminationGracePeriodSeconds: 1
       containers:
         - name: quipu
@@ -41,9 +42,7 @@ spec:
           command: [sh]
           stdin: true
           securityContext: {{ toJson $.Values.securityContext }}
-          resources:
-            requests: {cpu: 10m, memory: 32Mi}
-            limits: {memory: 256Mi}
+          resources: {{ toJson $.Values.hooks.resources }}
           volumeMounts: {{ toJson $mounts }}
         {{- end }}
       volumes:

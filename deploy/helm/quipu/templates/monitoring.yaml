@@ -5,7 +5,7 @@ apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
   name: {{ include "quipu.fullname" $ }}
-  namespace: {{ $.Release.Namespace }}
+  namespace: {{ $.Release.Namespace | quote }}
   labels:
     {{- include "quipu.labels" (list $ "monitoring") | nindent 4 }}
     {{- with .serviceMonitor.labels }}
@@ -48,7 +48,7 @@ apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
   name: {{ include "quipu.fullname" $ }}
-  namespace: {{ $.Release.Namespace }}
+  namespace: {{ $.Release.Namespace | quote }}
   labels:
     {{- include "quipu.labels" (list $ "monitoring") | nindent 4 }}
     {{- with $.Values.monitoring.prometheusRule.labels }}
@@ -65,7 +65,7 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ printf "%s-dashboard-%s" (include "quipu.fullname" $) (base $path | trimSuffix ".json") | trunc 253 }}
-  namespace: {{ $.Release.Namespace }}
+  namespace: {{ $.Release.Namespace | quote }}
   labels:
     {{- include "quipu.labels" (list $ "monitoring") | nindent 4 }}
     {{- with $.Values.monitoring.dashboards.labels }}

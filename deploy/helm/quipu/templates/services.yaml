@@ -5,7 +5,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ include "quipu.headless" . }}
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "quipu.labels" (list . "nodes") | nindent 4 }}
 spec:
@@ -32,13 +32,28 @@ spec:
       targetPort: kafka
     {{- end }}
 ---
+# For the preStop hook: this name resolves while some pod is ready and not terminating.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "quipu.fullname" . }}-staying
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- include "quipu.labels" (list . "staying") | nindent 4 }}
+spec:
+  clusterIP: None
+  selector:
+    {{- include "quipu.selector" . | nindent 4 }}
+  ports:
+    - {name: peer, port: {{ int .Values.listeners.peer.port }}, targetPort: peer}
+---
 {{- end }}
 # The bootstrap service. After the first request, clients connect to the nodes by name.
 apiVersion: v1
 kind: Service
 metadata:
   name: {{ include "quipu.fullname" . }}
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "quipu.labels" (list . "client") | nindent 4 }}
   {{- with .Values.service.annotations }}
@@ -80,7 +95,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ include "quipu.podName" (list $ $ordinal) }}-external
-  namespace: {{ $.Release.Namespace }}
+  namespace: {{ $.Release.Namespace | quote }}
   labels:
     {{- include "quipu.labels" (list $ "external") | nindent 4 }}
   {{- with $.Values.external.annotations }}
@@ -112,7 +127,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ include "quipu.podName" (list $ $ordinal) }}-kafka
-  namespace: {{ $.Release.Namespace }}
+  namespace: {{ $.Release.Namespace | quote }}
   labels:
     {{- include "quipu.labels" (list $ "kafka-external") | nindent 4 }}
   {{- with $.Values.kafka.external.annotations }}

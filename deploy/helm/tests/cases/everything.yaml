@@ -95,7 +95,11 @@ monitoring:
 podTemplate:
   labels: {team: events}
   annotations: {example.org/owner: events}
+hooks:
+  labels: {team: events}
+  annotations: {linkerd.io/inject: disabled}
 commonLabels:
+  app.kubernetes.io/part-of: shop
   cost-centre: "42"
 extraEnv:
   - {name: RUST_BACKTRACE, value: "1"}

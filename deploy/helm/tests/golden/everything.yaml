@@ -56,11 +56,11 @@ metadata:
     app.kubernetes.io/name: events
     app.kubernetes.io/instance: quipu
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: quipu
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: quipu-0.1.0
+    app.kubernetes.io/part-of: shop
+    app.kubernetes.io/version: 0.1.0
     cost-centre: "42"
+    helm.sh/chart: quipu-0.1.0
 spec:
   matchConstraints:
     namespaceSelector:
@@ -91,11 +91,11 @@ metadata:
     app.kubernetes.io/name: events
     app.kubernetes.io/instance: quipu
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: quipu
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: quipu-0.1.0
+    app.kubernetes.io/part-of: shop
+    app.kubernetes.io/version: 0.1.0
     cost-centre: "42"
+    helm.sh/chart: quipu-0.1.0
 spec:
   policyName: quipu-events.events.scale-down
   validationActions: [Deny]
@@ -108,11 +108,11 @@ metadata:
     app.kubernetes.io/name: events
     app.kubernetes.io/instance: quipu
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: quipu
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: quipu-0.1.0
+    app.kubernetes.io/part-of: shop
+    app.kubernetes.io/version: 0.1.0
     cost-centre: "42"
+    helm.sh/chart: quipu-0.1.0
 spec:
   matchConstraints:
     namespaceSelector:
@@ -143,11 +143,11 @@ metadata:
     app.kubernetes.io/name: events
     app.kubernetes.io/instance: quipu
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: quipu
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: quipu-0.1.0
+    app.kubernetes.io/part-of: shop
+    app.kubernetes.io/version: 0.1.0
     cost-centre: "42"
+    helm.sh/chart: quipu-0.1.0
 spec:
   policyName: quipu-events.events.scale-up
   validationActions: [Deny]
@@ -158,16 +158,16 @@ apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
   name: quipu-events-nodes
-  namespace: events
+  namespace: "events"
   labels:
     app.kubernetes.io/name: events
     app.kubernetes.io/instance: quipu
     app.kubernetes.io/component: tls
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: quipu
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: quipu-0.1.0
+    app.kubernetes.io/part-of: shop
+    app.kubernetes.io/version: 0.1.0
     cost-centre: "42"
+    helm.sh/chart: quipu-0.1.0
 spec:
   secretName: quipu-events-tls
   commonName: quipu-events
@@ -201,16 +201,16 @@ apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
   name: quipu-events-admin
-  namespace: events
+  namespace: "events"
   labels:
     app.kubernetes.io/name: events
     app.kubernetes.io/instance: quipu
     app.kubernetes.io/component: tls
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: quipu
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: quipu-0.1.0
+    app.kubernetes.io/part-of: shop
+    app.kubernetes.io/version: 0.1.0
     cost-centre: "42"
+    helm.sh/chart: quipu-0.1.0
 spec:
   secretName: quipu-events-admin
   commonName: admin
@@ -231,19 +231,21 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: quipu-events
-  namespace: events
+  namespace: "events"
   labels:
     app.kubernetes.io/name: events
     app.kubernetes.io/instance: quipu
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: quipu
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: quipu-0.1.0
+    app.kubernetes.io/part-of: shop
+    app.kubernetes.io/version: 0.1.0
     cost-centre: "42"
+    helm.sh/chart: quipu-0.1.0
 data:
   # Only a node with an empty volume uses this list, so it is not part of the pod template.
   bootstrap: quipu-events-1.quipu-events-headless.events.svc.k8s.example.org:19292,quipu-events-2.quipu-events-headless.events.svc.k8s.example.org:19292,quipu-events-3.quipu-events-headless.events.svc.k8s.example.org:19292
+  # An argument of the rollback hook.
+  claims-af7c5af2: if-reachable
 
 # extra.yaml
 ---
@@ -260,21 +262,23 @@ apiVersion: v1
 kind: Pod
 metadata:
   name: quipu-events-check
-  namespace: events
+  namespace: "events"
   labels:
-    app.kubernetes.io/name: events
-    app.kubernetes.io/instance: quipu
     app.kubernetes.io/component: hook
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: quipu
+    app.kubernetes.io/instance: quipu
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: quipu-0.1.0
+    app.kubernetes.io/name: events
+    app.kubernetes.io/part-of: shop
+    app.kubernetes.io/version: 0.1.0
     cost-centre: "42"
+    helm.sh/chart: quipu-0.1.0
+    team: events
   annotations:
     helm.sh/hook: pre-install,pre-upgrade
     helm.sh/hook-weight: "0"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-output-log-policy: hook-failed
+    linkerd.io/inject: disabled
 spec:
   serviceAccountName: "default"
   automountServiceAccountToken: false
@@ -296,6 +300,7 @@ spec:
     - effect: NoSchedule
       key: events
       operator: Exists
+  affinity: {"nodeAffinity":{"requiredDuringSchedulingIgnoredDuringExecution":{"nodeSelectorTerms":[{"matchExpressions":[{"key":"disk","operator":"In","values":["ssd"]}]}]}}}
   restartPolicy: Never
   terminationGracePeriodSeconds: 0
   containers:
@@ -311,9 +316,7 @@ spec:
           - ALL
         readOnlyRootFilesystem: true
       args: ["config","check"]
-      resources:
-        requests: {cpu: 10m, memory: 32Mi}
-        limits: {memory: 128Mi}
+      resources: {"limits":{"cpu":"500m","memory":"128Mi"},"requests":{"cpu":"10m","memory":"32Mi"}}
       env:
         - name: POD_ORDINAL
           value: "1"
@@ -402,23 +405,25 @@ apiVersion: v1
 kind: Pod
 metadata:
   name: quipu-events-rollback
-  namespace: events
+  namespace: "events"
   labels:
-    app.kubernetes.io/name: events
-    app.kubernetes.io/instance: quipu
     app.kubernetes.io/component: hook
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: quipu
+    app.kubernetes.io/instance: quipu
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: quipu-0.1.0
+    app.kubernetes.io/name: events
+    app.kubernetes.io/part-of: shop
+    app.kubernetes.io/version: 0.1.0
     cost-centre: "42"
+    helm.sh/chart: quipu-0.1.0
+    team: events
   annotations:
     helm.sh/hook: pre-rollback
     helm.sh/hook-weight: "1"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-output-log-policy: hook-failed
+    linkerd.io/inject: disabled
 spec:
-  serviceAccountName: "events"
+  serviceAccountName: "default"
   automountServiceAccountToken: false
   enableServiceLinks: false
   imagePullSecrets:
@@ -438,6 +443,7 @@ spec:
     - effect: NoSchedule
       key: events
       operator: Exists
+  affinity: {"nodeAffinity":{"requiredDuringSchedulingIgnoredDuringExecution":{"nodeSelectorTerms":[{"matchExpressions":[{"key":"disk","operator":"In","values":["ssd"]}]}]}}}
   restartPolicy: Never
   terminationGracePeriodSeconds: 0
   volumes:
@@ -457,13 +463,12 @@ spec:
           drop:
           - ALL
         readOnlyRootFilesystem: true
-      args: ["cluster","scale","quipu-events-1.quipu-events-headless.events.svc.k8s.example.org:19292,quipu-events-2.quipu-events-headless.events.svc.k8s.example.org:19292,quipu-events-3.quipu-events-headless.events.svc.k8s.example.org:19292","--yes","--timeout=3600s","--lower-replication","--remove-only","--if-reachable"]
-      resources:
-        requests: {cpu: 10m, memory: 32Mi}
-        limits: {memory: 128Mi}
+      args: ["cluster","scale","quipu-events-1.quipu-events-headless.events.svc.k8s.example.org:19292,quipu-events-2.quipu-events-headless.events.svc.k8s.example.org:19292,quipu-events-3.quipu-events-headless.events.svc.k8s.example.org:19292","--yes","--timeout=3600s","--lower-replication","--remove-only","--$(STORAGE_HAS_CHANGED__ROLL_BACK_TO_THE_DEPLOYED_REVISION_AND_USE_HELM_UPGRADE)"]
+      resources: {"limits":{"cpu":"500m","memory":"128Mi"},"requests":{"cpu":"10m","memory":"32Mi"}}
       env:
         - name: QUIPU_SERVERS
           value: quipu-events-1.quipu-events-headless.events.svc.k8s.example.org:19192,quipu-events-2.quipu-events-headless.events.svc.k8s.example.org:19192,quipu-events-3.quipu-events-headless.events.svc.k8s.example.org:19192
+        - {"name":"STORAGE_HAS_CHANGED__ROLL_BACK_TO_THE_DEPLOYED_REVISION_AND_USE_HELM_UPGRADE","valueFrom":{"configMapKeyRef":{"key":"claims-af7c5af2","name":"quipu-events","optional":true}}}
         - name: QUIPU_TLS_CA
           value: /etc/quipu-admin/ca.crt
         - name: QUIPU_TLS_CERT
@@ -479,21 +484,23 @@ apiVersion: v1
 kind: Pod
 metadata:
   name: quipu-events-scale
-  namespace: events
+  namespace: "events"
   labels:
-    app.kubernetes.io/name: events
-    app.kubernetes.io/instance: quipu
     app.kubernetes.io/component: hook
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: quipu
+    app.kubernetes.io/instance: quipu
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: quipu-0.1.0
+    app.kubernetes.io/name: events
+    app.kubernetes.io/part-of: shop
+    app.kubernetes.io/version: 0.1.0
     cost-centre: "42"
+    helm.sh/chart: quipu-0.1.0
+    team: events
   annotations:
     helm.sh/hook: post-install,post-rollback,post-upgrade
     helm.sh/hook-weight: "1"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-output-log-policy: hook-failed
+    linkerd.io/inject: disabled
 spec:
   serviceAccountName: "events"
   automountServiceAccountToken: false
@@ -515,6 +522,7 @@ spec:
     - effect: NoSchedule
       key: events
       operator: Exists
+  affinity: {"nodeAffinity":{"requiredDuringSchedulingIgnoredDuringExecution":{"nodeSelectorTerms":[{"matchExpressions":[{"key":"disk","operator":"In","values":["ssd"]}]}]}}}
   restartPolicy: Never
   terminationGracePeriodSeconds: 0
   volumes:
@@ -535,9 +543,7 @@ spec:
           - ALL
         readOnlyRootFilesystem: true
       args: ["cluster","scale","quipu-events-1.quipu-events-headless.events.svc.k8s.example.org:19292,quipu-events-2.quipu-events-headless.events.svc.k8s.example.org:19292,quipu-events-3.quipu-events-headless.events.svc.k8s.example.org:19292","--yes","--timeout=3600s","--lower-replication"]
-      resources:
-        requests: {cpu: 10m, memory: 32Mi}
-        limits: {memory: 128Mi}
+      resources: {"limits":{"cpu":"500m","memory":"128Mi"},"requests":{"cpu":"10m","memory":"32Mi"}}
       env:
         - name: QUIPU_SERVERS
           value: quipu-events-1.quipu-events-headless.events.svc.k8s.example.org:19192,quipu-events-2.quipu-events-headless.events.svc.k8s.example.org:19192,quipu-events-3.quipu-events-headless.events.svc.k8s.example.org:19192
@@ -556,21 +562,23 @@ apiVersion: v1
 kind: Pod
 metadata:
   name: quipu-events-test-health
-  namespace: events
+  namespace: "events"
   labels:
-    app.kubernetes.io/name: events
-    app.kubernetes.io/instance: quipu
     app.kubernetes.io/component: hook
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: quipu
+    app.kubernetes.io/instance: quipu
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: quipu-0.1.0
+    app.kubernetes.io/name: events
+    app.kubernetes.io/part-of: shop
+    app.kubernetes.io/version: 0.1.0
     cost-centre: "42"
+    helm.sh/chart: quipu-0.1.0
+    team: events
   annotations:
     helm.sh/hook: test
     helm.sh/hook-weight: "0"
     helm.sh/hook-delete-policy: before-hook-creation
     helm.sh/hook-output-log-policy: hook-failed
+    linkerd.io/inject: disabled
 spec:
   serviceAccountName: "events"
   automountServiceAccountToken: false
@@ -592,6 +600,7 @@ spec:
     - effect: NoSchedule
       key: events
       operator: Exists
+  affinity: {"nodeAffinity":{"requiredDuringSchedulingIgnoredDuringExecution":{"nodeSelectorTerms":[{"matchExpressions":[{"key":"disk","operator":"In","values":["ssd"]}]}]}}}
   restartPolicy: Never
   terminationGracePeriodSeconds: 0
   volumes:
@@ -612,9 +621,7 @@ spec:
           - ALL
         readOnlyRootFilesystem: true
       args: ["cluster","health"]
-      resources:
-        requests: {cpu: 10m, memory: 32Mi}
-        limits: {memory: 128Mi}
+      resources: {"limits":{"cpu":"500m","memory":"128Mi"},"requests":{"cpu":"10m","memory":"32Mi"}}
       env:
         - name: QUIPU_SERVERS
           value: quipu-events-1.quipu-events-headless.events.svc.k8s.example.org:19192,quipu-events-2.quipu-events-headless.events.svc.k8s.example.org:19192,quipu-events-3.quipu-events-headless.events.svc.k8s.example.org:19192
@@ -635,16 +642,16 @@ apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
   name: quipu-events
-  namespace: events
+  namespace: "events"
   labels:
     app.kubernetes.io/name: events
     app.kubernetes.io/instance: quipu
     app.kubernetes.io/component: monitoring
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: quipu
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: quipu-0.1.0
+    app.kubernetes.io/part-of: shop
+    app.kubernetes.io/version: 0.1.0
     cost-centre: "42"
+    helm.sh/chart: quipu-0.1.0
     release: prometheus
 spec:
   selector:
@@ -679,16 +686,16 @@ apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
   name: quipu-events
-  namespace: events
+  namespace: "events"
   labels:
     app.kubernetes.io/name: events
     app.kubernetes.io/instance: quipu
     app.kubernetes.io/component: monitoring
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: quipu
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: quipu-0.1.0
+    app.kubernetes.io/part-of: shop
+    app.kubernetes.io/version: 0.1.0
     cost-centre: "42"
+    helm.sh/chart: quipu-0.1.0
     release: prometheus
 spec:
   groups:
@@ -708,16 +715,16 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: quipu-events-dashboard-overview
-  namespace: events
+  namespace: "events"
   labels:
     app.kubernetes.io/name: events
     app.kubernetes.io/instance: quipu
     app.kubernetes.io/component: monitoring
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: quipu
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: quipu-0.1.0
+    app.kubernetes.io/part-of: shop
+    app.kubernetes.io/version: 0.1.0
     cost-centre: "42"
+    helm.sh/chart: quipu-0.1.0
     grafana_dashboard: "1"
   annotations:
     grafana_folder: Quipu
@@ -730,16 +737,16 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: quipu-events
-  namespace: events
+  namespace: "events"
   labels:
     app.kubernetes.io/name: events
     app.kubernetes.io/instance: quipu
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: quipu
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: quipu-0.1.0
+    app.kubernetes.io/part-of: shop
+    app.kubernetes.io/version: 0.1.0
     cost-centre: "42"
+    helm.sh/chart: quipu-0.1.0
 spec:
   podSelector:
     matchLabels:
@@ -780,16 +787,16 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: quipu-events
-  namespace: events
+  namespace: "events"
   labels:
     app.kubernetes.io/name: events
     app.kubernetes.io/instance: quipu
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: quipu
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: quipu-0.1.0
+    app.kubernetes.io/part-of: shop
+    app.kubernetes.io/version: 0.1.0
     cost-centre: "42"
+    helm.sh/chart: quipu-0.1.0
 spec:
   maxUnavailable: 1
   unhealthyPodEvictionPolicy: AlwaysAllow
@@ -804,16 +811,16 @@ apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: events
-  namespace: events
+  namespace: "events"
   labels:
     app.kubernetes.io/name: events
     app.kubernetes.io/instance: quipu
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: quipu
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: quipu-0.1.0
+    app.kubernetes.io/part-of: shop
+    app.kubernetes.io/version: 0.1.0
     cost-centre: "42"
+    helm.sh/chart: quipu-0.1.0
   annotations:
     example.org/role: events
 automountServiceAccountToken: false
@@ -824,16 +831,16 @@ apiVersion: v1
 kind: Service
 metadata:
   name: quipu-events-headless
-  namespace: events
+  namespace: "events"
   labels:
     app.kubernetes.io/name: events
     app.kubernetes.io/instance: quipu
     app.kubernetes.io/component: nodes
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: quipu
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: quipu-0.1.0
+    app.kubernetes.io/part-of: shop
+    app.kubernetes.io/version: 0.1.0
     cost-centre: "42"
+    helm.sh/chart: quipu-0.1.0
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -858,21 +865,45 @@ spec:
       port: 19092
       targetPort: kafka
 ---
+# For the preStop hook: this name resolves while some pod is ready and not terminating.
+apiVersion: v1
+kind: Service
+metadata:
+  name: quipu-events-staying
+  namespace: "events"
+  labels:
+    app.kubernetes.io/name: events
+    app.kubernetes.io/instance: quipu
+    app.kubernetes.io/component: staying
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/part-of: shop
+    app.kubernetes.io/version: 0.1.0
+    cost-centre: "42"
+    helm.sh/chart: quipu-0.1.0
+spec:
+  clusterIP: None
+  selector:
+    app.kubernetes.io/name: events
+    app.kubernetes.io/instance: quipu
+    app.kubernetes.io/component: node
+  ports:
+    - {name: peer, port: 19292, targetPort: peer}
+---
 # The bootstrap service. After the first request, clients connect to the nodes by name.
 apiVersion: v1
 kind: Service
 metadata:
   name: quipu-events
-  namespace: events
+  namespace: "events"
   labels:
     app.kubernetes.io/name: events
     app.kubernetes.io/instance: quipu
     app.kubernetes.io/component: client
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: quipu
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: quipu-0.1.0
+    app.kubernetes.io/part-of: shop
+    app.kubernetes.io/version: 0.1.0
     cost-centre: "42"
+    helm.sh/chart: quipu-0.1.0
   annotations:
     example.org/internal: "true"
 spec:
@@ -901,16 +932,16 @@ apiVersion: v1
 kind: Service
 metadata:
   name: quipu-events-1-kafka
-  namespace: events
+  namespace: "events"
   labels:
     app.kubernetes.io/name: events
     app.kubernetes.io/instance: quipu
     app.kubernetes.io/component: kafka-external
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: quipu
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: quipu-0.1.0
+    app.kubernetes.io/part-of: shop
+    app.kubernetes.io/version: 0.1.0
     cost-centre: "42"
+    helm.sh/chart: quipu-0.1.0
   annotations:
     external-dns.alpha.kubernetes.io/hostname: "kafka-1.example.org"
 spec:
@@ -930,16 +961,16 @@ apiVersion: v1
 kind: Service
 metadata:
   name: quipu-events-2-kafka
-  namespace: events
+  namespace: "events"
   labels:
     app.kubernetes.io/name: events
     app.kubernetes.io/instance: quipu
     app.kubernetes.io/component: kafka-external
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: quipu
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: quipu-0.1.0
+    app.kubernetes.io/part-of: shop
+    app.kubernetes.io/version: 0.1.0
     cost-centre: "42"
+    helm.sh/chart: quipu-0.1.0
   annotations:
     external-dns.alpha.kubernetes.io/hostname: "kafka-2.example.org"
 spec:
@@ -959,16 +990,16 @@ apiVersion: v1
 kind: Service
 metadata:
   name: quipu-events-3-kafka
-  namespace: events
+  namespace: "events"
   labels:
     app.kubernetes.io/name: events
     app.kubernetes.io/instance: quipu
     app.kubernetes.io/component: kafka-external
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: quipu
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: quipu-0.1.0
+    app.kubernetes.io/part-of: shop
+    app.kubernetes.io/version: 0.1.0
     cost-centre: "42"
+    helm.sh/chart: quipu-0.1.0
   annotations:
     external-dns.alpha.kubernetes.io/hostname: "kafka-3.example.org"
 spec:
@@ -989,16 +1020,16 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: quipu-events
-  namespace: events
+  namespace: "events"
   labels:
     app.kubernetes.io/name: events
     app.kubernetes.io/instance: quipu
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: quipu
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: quipu-0.1.0
+    app.kubernetes.io/part-of: shop
+    app.kubernetes.io/version: 0.1.0
     cost-centre: "42"
+    helm.sh/chart: quipu-0.1.0
   annotations:
     # The admission policy compares replicas with this value, so only the chart can scale down.
     quipu/replicas: "3"
@@ -1030,11 +1061,12 @@ spec:
       annotations:
         example.org/owner: events
         kubectl.kubernetes.io/default-container: quipu
-        quipu/revision: ae43f18ab1cd36564c227e5ab200ba8613898e285ac88b7c5a2d07cf33b81e67
+        quipu/revision: 2912c2fff4edf4d26332ff4e4f2f4dd8b18e2adac0348b6d0978048314a9700f
       labels:
         app.kubernetes.io/component: node
         app.kubernetes.io/instance: quipu
         app.kubernetes.io/name: events
+        app.kubernetes.io/part-of: shop
         cost-centre: "42"
         quipu/anti-affinity: hard
         team: events
@@ -1170,6 +1202,7 @@ spec:
               - --wait-until-safe
               - --if-reachable
               - --while-resolves=quipu-events-headless.events.svc.k8s.example.org.
+              - --while-resolves=quipu-events-staying.events.svc.k8s.example.org.=3m
               - --timeout=90s
         livenessProbe:
           failureThreshold: 3
@@ -1312,16 +1345,16 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: quipu-events-topology
-  namespace: events
+  namespace: "events"
   labels:
     app.kubernetes.io/name: events
     app.kubernetes.io/instance: quipu
     app.kubernetes.io/component: topology
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: quipu
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: quipu-0.1.0
+    app.kubernetes.io/part-of: shop
+    app.kubernetes.io/version: 0.1.0
     cost-centre: "42"
+    helm.sh/chart: quipu-0.1.0
 data:
   topology.yaml: |
     apiVersion: quipu/v1
@@ -1350,21 +1383,23 @@ apiVersion: v1
 kind: Pod
 metadata:
   name: quipu-events-topology
-  namespace: events
+  namespace: "events"
   labels:
-    app.kubernetes.io/name: events
-    app.kubernetes.io/instance: quipu
     app.kubernetes.io/component: hook
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: quipu
+    app.kubernetes.io/instance: quipu
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: quipu-0.1.0
+    app.kubernetes.io/name: events
+    app.kubernetes.io/part-of: shop
+    app.kubernetes.io/version: 0.1.0
     cost-centre: "42"
+    helm.sh/chart: quipu-0.1.0
+    team: events
   annotations:
     helm.sh/hook: post-install,post-upgrade
     helm.sh/hook-weight: "2"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-output-log-policy: hook-failed
+    linkerd.io/inject: disabled
 spec:
   serviceAccountName: "events"
   automountServiceAccountToken: false
@@ -1386,6 +1421,7 @@ spec:
     - effect: NoSchedule
       key: events
       operator: Exists
+  affinity: {"nodeAffinity":{"requiredDuringSchedulingIgnoredDuringExecution":{"nodeSelectorTerms":[{"matchExpressions":[{"key":"disk","operator":"In","values":["ssd"]}]}]}}}
   activeDeadlineSeconds: 600
   restartPolicy: OnFailure
   terminationGracePeriodSeconds: 0
@@ -1410,9 +1446,7 @@ spec:
           - ALL
         readOnlyRootFilesystem: true
       args: ["cluster","apply","--file","/etc/quipu-topology/topology.yaml","--yes"]
-      resources:
-        requests: {cpu: 10m, memory: 32Mi}
-        limits: {memory: 128Mi}
+      resources: {"limits":{"cpu":"500m","memory":"128Mi"},"requests":{"cpu":"10m","memory":"32Mi"}}
       env:
         - name: QUIPU_SERVERS
           value: quipu-events-1.quipu-events-headless.events.svc.k8s.example.org:19192,quipu-events-2.quipu-events-headless.events.svc.k8s.example.org:19192,quipu-events-3.quipu-events-headless.events.svc.k8s.example.org:19192
