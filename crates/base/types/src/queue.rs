@@ -64,7 +64,7 @@ pub enum Verdict {
 pub enum SettleOutcome {
     /// The verdict took effect.
     Done,
-    /// The record had already left the queue.
+    /// The record had already left the queue, possibly by an earlier attempt of the same call.
     AlreadySettled,
     /// The lock has ended or another receiver has the record. Nothing changed.
     LockLost,
