@@ -80,7 +80,7 @@ async fn a_principal_that_does_not_read_holds_a_quarter_of_the_memory_for_30_s()
 
 /// The events per second that are acknowledged while 8 publishers offer 10 per second each. A
 /// publisher that is late does not catch up.
-async fn throughput(client: &Client, seconds: u32) -> Result<f64> {
+pub(super) async fn throughput(client: &Client, seconds: u32) -> Result<f64> {
     let end = Instant::now() + Duration::from_secs(seconds.into());
     let publisher = async || {
         let (mut ticks, mut stored) = (interval(Duration::from_millis(100)), 0);
@@ -136,21 +136,4 @@ pub(super) async fn during_flood<T>(
         Err(error) = guesses => return Err(error),
     };
     Ok((done, rejected.get()))
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long: the flood lasts a minute"]
-async fn clients_keep_their_throughput_during_a_minute_of_half_open_connections_and_guesses()
--> Result<()> {
-    let site = Site::start(1, &[]).await?;
-    site.topic("permits").await?;
-    let client = client(&site, "office", &["publish:permits"], &[]).await?;
-    let before = throughput(&client, 10).await?;
-    let (during, rejected) = during_flood(&site, throughput(&client, 60)).await?;
-    // The lower figure, because other work may have started on this machine.
-    let quiet = before.min(throughput(&client, 10).await?);
-    ensure!(rejected > 500, "only {rejected} guesses were made");
-    ensure!(during >= 0.9 * quiet, "{during:.1} events/s during the flood, {quiet:.1} without it");
-    site.end();
-    Ok(())
 }

@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout};
 
 use super::connection::denied_unnamed;
 use super::consumers::client;
-use super::floods::during_flood;
+use super::floods::{during_flood, throughput};
 use super::streams::{long_poll, revoke_and_disable};
 use super::{EVENT, PROMPT, Site, requests};
 use crate::security::secured::{best_of_three, within_a_second};
@@ -88,6 +88,23 @@ async fn a_client_at_saturation_keeps_most_of_its_throughput_during_a_flood() ->
     }
     ratios.sort_by(f64::total_cmp);
     ensure!(ratios[2] >= 0.7, "the median of {ratios:.2?} is below 0.7");
+    site.end();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: the flood lasts a minute"]
+async fn clients_keep_their_throughput_during_a_minute_of_half_open_connections_and_guesses()
+-> Result<()> {
+    let site = Site::start(1, &[]).await?;
+    site.topic("permits").await?;
+    let client = client(&site, "office", &["publish:permits"], &[]).await?;
+    let before = throughput(&client, 10).await?;
+    let (during, rejected) = during_flood(&site, throughput(&client, 60)).await?;
+    // The lower figure, because other work may have started on this machine.
+    let quiet = before.min(throughput(&client, 10).await?);
+    ensure!(rejected > 500, "only {rejected} guesses were made");
+    ensure!(during >= 0.9 * quiet, "{during:.1} events/s during the flood, {quiet:.1} without it");
     site.end();
     Ok(())
 }
