@@ -5,7 +5,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use postcard::ser_flavors::Size;
 use quipu_client::NewTopic;
 use quipu_client::framework::with_jitter;
 use quipu_client::stream::{Appended, Expected, Page};
@@ -20,6 +19,7 @@ use crate::handler::{Replies, Reply};
 use crate::outgoing::Outgoing;
 
 mod fold;
+mod options;
 mod replay;
 mod snapshots;
 
@@ -36,7 +36,7 @@ const CONFLICT_PAUSES_MS: [u64; 5] = [0, 10, 40, 160, 640];
 /// event. See [`Bus::aggregates`].
 ///
 /// Snapshots are JSON, in which `Some(None)` and `Some(f64::NAN)` would become `None`. Such a state
-/// gets no snapshot. That check does not cover types that use `#[serde(flatten)]`.
+/// gets no snapshot.
 pub trait Aggregate: Default + Serialize + DeserializeOwned + Send + 'static {
     /// The store, which is also the topic of the events. It is created on first use.
     const STORE: &str;
@@ -94,9 +94,7 @@ impl<A: Aggregate> Folding<A> {
         let (tag, event_id) = (A::SNAPSHOT.to_owned(), self.event_id.clone());
         let json = serde_json::to_vec(&Snapshot { tag, revision, event_id, state })?;
         let parsed: Snapshot<A> = serde_json::from_slice(&json)?;
-        // Postcard encodes every `Some`. Sizes are compared because the order of a map may differ.
-        let size = |it: &A| postcard::serialize_with_flavor(it, Size::default()).ok();
-        if size(state) != size(&parsed.state) {
+        if options::count(state)? != options::count(&parsed.state)? {
             return Err(serde::ser::Error::custom(
                 "JSON would change the state: avoid NaN, infinity and `Some(None)`",
             ));
