@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quipu_proto::Rpc;
 use quipu_types::NodeId;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::call::Target;
 use crate::shared::Shared;
@@ -28,6 +28,14 @@ impl Shared {
             let target = leader.map_or(Target::Any, Target::Node);
             let action = format!("{verb} {topic}/{partition}");
             let may_move = begun.elapsed() < self.settings.request_timeout;
+            let moved = async {
+                // A call that was sent to any node finds the leader by itself, unless it hangs.
+                if leader.is_none() {
+                    sleep(OVERDUE).await;
+                    self.want_refresh();
+                }
+                self.leader_changed(topic, partition, leader).await;
+            };
             tokio::select! {
                 biased;
                 result = Box::pin(self.call_on(target, action, request.clone())) => {
@@ -38,7 +46,7 @@ impl Shared {
                     }
                     return Ok(response);
                 }
-                () = self.leader_changed(topic, partition, leader), if may_move => {
+                () = moved, if may_move => {
                     is_repeated = !request.is_read_only();
                 }
             }

@@ -224,9 +224,7 @@ pub(super) async fn a_receiver_follows_a_reset_and_new_partitions_until_the_queu
     operator.publish(it.record("c").partition(1)).await?;
     // This is shorter than the `Wait` calls that are in progress.
     let added = receiver.receive(1, Duration::from_secs(20)).await?.pop().context("no record")?;
-    // The client repeats the call if it learns the leader of the new partition meanwhile.
-    let outcome = it.client.queues().settle_one(added.receipt.ack()).await?;
-    assert!(matches!(outcome, SettleOutcome::Done | SettleOutcome::AlreadySettled), "{outcome:?}");
+    assert_eq!(it.client.queues().settle_one(added.receipt.ack()).await?, SettleOutcome::Done);
     queues.delete(&it.topic, "q").await?;
     assert_fails(receiver.receive(1, WAIT).await, ErrorCode::UnknownQueue);
     Ok(())
