@@ -25,7 +25,7 @@ mod snapshots;
 
 pub use fold::Fold;
 pub use replay::Replay;
-use snapshots::{Snapshot, Snapshots};
+use snapshots::{Encoded, Snapshot, Snapshots};
 
 /// A snapshot is saved at every multiple of this revision.
 const SNAPSHOT_INTERVAL: u64 = 100;
@@ -76,7 +76,7 @@ struct Folding<A> {
     /// The head of the stream of snapshots.
     snapshots: u64,
     /// The snapshot that is to be saved.
-    unsaved: Option<serde_json::Result<Vec<u8>>>,
+    unsaved: Option<Encoded>,
 }
 
 impl<A: Aggregate> Folding<A> {
@@ -89,17 +89,21 @@ impl<A: Aggregate> Folding<A> {
         }
     }
 
-    fn snapshot(&self) -> serde_json::Result<Vec<u8>> {
+    fn snapshot(&self) -> Encoded {
         let Loaded { ref state, revision } = self.loaded;
         let (tag, event_id) = (A::SNAPSHOT.to_owned(), self.event_id.clone());
-        let json = serde_json::to_vec(&Snapshot { tag, revision, event_id, state })?;
-        let parsed: Snapshot<A> = serde_json::from_slice(&json)?;
-        if options::count(state)? != options::count(&parsed.state)? {
-            return Err(serde::ser::Error::custom(
-                "JSON would change the state: avoid NaN, infinity and `Some(None)`",
-            ));
-        }
-        Ok(json)
+        let json = serde_json::to_vec(&Snapshot { tag, revision, event_id, state });
+        let expected = options::count(state);
+        Box::new(move || {
+            let json = json?;
+            let parsed: Snapshot<A> = serde_json::from_slice(&json)?;
+            if expected? != options::count(&parsed.state)? {
+                return Err(serde::ser::Error::custom(
+                    "JSON would change the state: avoid NaN, infinity and `Some(None)`",
+                ));
+            }
+            Ok(json)
+        })
     }
 }
 

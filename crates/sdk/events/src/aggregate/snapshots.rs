@@ -31,6 +31,9 @@ pub(super) struct Snapshot<S> {
     pub(super) state: S,
 }
 
+/// Returns the JSON of a snapshot if it can be parsed back. A load does not wait for that check.
+pub(super) type Encoded = Box<dyn FnOnce() -> serde_json::Result<Vec<u8>> + Send + Sync>;
+
 pub(super) struct Snapshots {
     bus: Bus,
     store: String,
@@ -84,10 +87,10 @@ impl Snapshots {
         &self,
         id: &str,
         expected: Expected,
-        snapshot: serde_json::Result<Vec<u8>>,
+        snapshot: Encoded,
     ) -> Result<(), BusError> {
         let Self { bus, store, .. } = self;
-        let value = snapshot.map_err(|error| BusError::Encode {
+        let value = snapshot().map_err(|error| BusError::Encode {
             name: EVENT_TYPE,
             reason: shorten(&error.to_string(), REASON_CHARS_MAX),
         })?;
@@ -99,12 +102,7 @@ impl Snapshots {
     }
 
     /// Saves a snapshot in the background, unless another was saved after the revision `head`.
-    pub(super) fn save_later(
-        self: &Arc<Self>,
-        id: &str,
-        head: u64,
-        snapshot: serde_json::Result<Vec<u8>>,
-    ) {
+    pub(super) fn save_later(self: &Arc<Self>, id: &str, head: u64, snapshot: Encoded) {
         let (this, id, mut saving) = (Arc::clone(self), id.to_owned(), self.saving.lock());
         if saving.len() == SAVES_MAX || !saving.insert(id.clone()) {
             return;
