@@ -115,7 +115,9 @@ async fn a_deletion_starts_a_flow_with_the_name_of_the_stream() {
     flow.apply("{flow: review, steps: [{id: read, action: read}]}").await.unwrap();
     bus.client().publish(typed("{}")).await.unwrap();
     bus.client().streams().delete("in", "k", Expected::Any).await.unwrap();
-    run(&bus, "[{when: StreamDeleted, then: [{flow: review}]}]", []).await;
+    run(&bus, "[{when: StreamDeleted, then: [{flow: review}, Gone]}]", []).await;
+    let [emitted] = records(&bus, "Gone").await.try_into().unwrap();
+    assert_eq!(emitted.value.unwrap(), r#"{"stream":"k"}"#);
     let [listed] = flow.list(Filter::default()).await.unwrap().instances.try_into().unwrap();
     assert_eq!(flow.get(&listed.id).await.unwrap().input.to_string(), r#"{"stream":"k"}"#);
 }

@@ -1,5 +1,7 @@
 //! The event for which rules fire: what conditions see of it, and the events that follow from it.
 
+use std::borrow::Cow;
+
 use quipu_client::{Error, NewRecord, Record};
 use quipu_events::{AnyEvent, BusError, Meta, STREAM_DELETED, add_envelope};
 use quipu_expression::Condition;
@@ -14,7 +16,7 @@ const HOPS_MAX: u32 = 32;
 
 pub(super) struct Trigger<'a> {
     pub(super) meta: &'a Meta,
-    value: &'a [u8],
+    value: Cow<'a, [u8]>,
     tag: Option<Tag<'a>>,
     hops: u32,
 }
@@ -38,7 +40,12 @@ impl<'a> Trigger<'a> {
             tag.specversion.is_none() && named.is_ok_and(|it| it == meta.event_type)
         });
         let hops = record.header_text(HOPS).and_then(|it| it.parse().ok()).unwrap_or(0);
-        Self { meta, value: if tag.is_some() { whole } else { event.data() }, tag, hops }
+        let mut value = Cow::from(if tag.is_some() { whole } else { event.data() });
+        if meta.event_type == STREAM_DELETED && value.is_empty() {
+            let stream = meta.key.as_deref().map(String::from_utf8_lossy);
+            value = json!({"stream": stream}).to_string().into_bytes().into();
+        }
+        Self { meta, value, tag, hops }
     }
 
     /// Whether a rule with this condition fires.
@@ -64,16 +71,13 @@ impl<'a> Trigger<'a> {
     }
 
     fn parse(&self) -> Result<Value, String> {
-        if self.meta.event_type == STREAM_DELETED && self.value.is_empty() {
-            return Ok(json!({"stream": self.meta.key.as_deref().map(String::from_utf8_lossy)}));
-        }
         serde_json::from_slice(self.data())
             .map_err(|error| format!("the event's data is not JSON: {error}"))
     }
 
     fn data(&self) -> &[u8] {
         let inner = self.tag.as_ref().and_then(|tag| tag.data);
-        inner.map_or(self.value, |it| it.get().as_bytes())
+        inner.map_or(&*self.value, |it| it.get().as_bytes())
     }
 
     /// The event to emit. Its correlation and causation ids are those of the handler's context.
