@@ -1,5 +1,7 @@
 //! `quipu node …`: drains and removes nodes.
 
+use std::time::Duration;
+
 use clap::{Args, Subcommand};
 
 use super::ServeArgs;
@@ -109,8 +111,8 @@ pub struct DrainArgs {
     pub wait_until_safe: bool,
     /// Succeed once DNS reports that this name does not exist, or has done so for DURATION. In
     /// Kubernetes, that shows that the other nodes will not return. May be repeated.
-    #[arg(long, value_name = "HOST[=DURATION]", requires = "wait_until_safe")]
-    pub while_resolves: Vec<String>,
+    #[arg(long, value_name = "HOST[=DURATION]", requires = "wait_until_safe", value_parser = watched)]
+    pub while_resolves: Vec<(String, Duration)>,
     /// Succeed if no node responds, or if the cluster has no majority that could be kept.
     #[arg(long)]
     pub if_reachable: bool,
@@ -173,4 +175,10 @@ pub struct NodeLeave {
     /// Do not ask for confirmation.
     #[arg(long, short)]
     pub yes: bool,
+}
+
+fn watched(text: &str) -> Result<(String, Duration), &'static str> {
+    let (host, span) = text.split_once('=').unzip();
+    let span = span.map_or(Some(Duration::ZERO), quipu_types::parse_duration);
+    Ok((host.unwrap_or(text).to_owned(), span.ok_or("expected a duration such as 30s or 2m")?))
 }

@@ -41,12 +41,8 @@ pub(super) async fn run(global: &Global, args: DrainArgs, own_node: OwnNode) -> 
     let limit = args.timeout.as_deref().map(start_point::duration).transpose();
     let limit = limit.context("--timeout")?.unwrap_or(Duration::MAX);
     let change = change(&args)?;
-    let mut watched = FuturesUnordered::new();
-    for name in &args.while_resolves {
-        let (host, span) = name.split_once('=').unzip();
-        let span = span.map(start_point::duration).transpose().context("--while-resolves")?;
-        watched.push(vanished(host.unwrap_or(name), span.unwrap_or_default()));
-    }
+    let mut watched: FuturesUnordered<_> =
+        args.while_resolves.iter().map(|(host, span)| vanished(host, *span)).collect();
     let (node, target) = if args.local {
         own_node(&args.settings)?
     } else {
