@@ -19,7 +19,6 @@ use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use super::Site;
 use super::connection::{Connection, UNAUTHENTICATED, refused};
-use super::consumers::client;
 use super::requests::{self, WHO_AM_I};
 use crate::security::quotas::noise;
 use crate::security::secured::WAIT;
