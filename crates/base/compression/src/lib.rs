@@ -1,7 +1,7 @@
 //! The four codecs of a record batch.
 //!
 //! Clients compress and decompress. Servers inspect each incoming batch but store and return its
-//! bytes unchanged. The only exception is compaction, which rewrites a batch to remove records.
+//! bytes unchanged. The exceptions are compaction and erasure, which remove records from a batch.
 //!
 //! - Must not know: topics, files, sockets.
 //! - Invariant: decompression never produces more bytes than its limit, regardless of the size that
@@ -10,8 +10,9 @@
 use std::cell::Cell;
 
 use bytes::Bytes;
+use quipu_types::Offset;
 use quipu_types::limits::{BATCH_PLAIN_BYTES_MAX, DECOMPRESSED_BYTES_MAX};
-use quipu_types::record::{BatchBuilder, Codec, RecordsIter, ValidatedBatch};
+use quipu_types::record::{BatchBuilder, Codec, Record, RecordsIter, ValidatedBatch};
 
 mod error;
 mod gzip;
@@ -23,6 +24,8 @@ mod tests;
 mod zstd;
 
 pub use error::{CompressError, DecompressError};
+
+pub use self::zstd::{compress_file, decompress as decompress_file};
 
 /// Compresses `plain` with `codec`.
 ///
@@ -111,6 +114,23 @@ pub fn finish(builder: BatchBuilder, codec: Codec) -> Result<ValidatedBatch, Com
 pub fn records(batch: &ValidatedBatch, bytes_max: usize) -> Result<RecordsIter, DecompressError> {
     let section = decompress(batch.codec(), &batch.section(), bytes_max)?;
     Ok(batch.records_of(section))
+}
+
+/// Returns the batch with a gap for each record that `is_erased` accepts, or `None` if its records
+/// cannot be decoded. A batch without such a record is returned as it is.
+///
+/// Nodes and restores both use this, so that an erased batch has the same bytes everywhere.
+pub fn erase(
+    batch: &ValidatedBatch,
+    mut is_erased: impl FnMut(Offset, &Record) -> bool,
+) -> Option<ValidatedBatch> {
+    let codec = batch.codec();
+    let section = decompress(codec, &batch.section(), BATCH_PLAIN_BYTES_MAX).ok()?;
+    batch.check_records_of(&section).ok()?;
+    let Some(plain) = batch.with_gaps(&section, |at, record| !is_erased(at, record)).ok()? else {
+        return Some(batch.clone());
+    };
+    Some(plain.compressed(codec, |section| compress(codec, section)).unwrap_or(plain))
 }
 
 /// Whether `sent` has the keys, values and headers of `stored`, apart from the records that

@@ -24,7 +24,21 @@ pub(super) fn compress(plain: &[u8]) -> Result<Bytes, CompressError> {
     })
 }
 
-pub(super) fn decompress(stream: &[u8], limit: usize) -> Result<Bytes, DecompressError> {
+/// Compresses a whole file as the `zstd` command does, with a checksum.
+///
+/// # Errors
+/// If the codec runs out of memory.
+pub fn compress_file(plain: &[u8]) -> std::io::Result<Bytes> {
+    let mut compressor = zstd::bulk::Compressor::new(LEVEL)?;
+    compressor.set_parameter(zstd_safe::CParameter::ChecksumFlag(true))?;
+    compressor.compress(plain).map(shrunk)
+}
+
+/// Decompresses a Zstandard file, which may be larger than any batch, to at most `limit` bytes.
+///
+/// # Errors
+/// As [`crate::decompress`].
+pub fn decompress(stream: &[u8], limit: usize) -> Result<Bytes, DecompressError> {
     let mut capacity = first_capacity(stream, limit)?;
     let mut context = DCtx::try_create().ok_or_else(|| DecompressError::Corrupt {
         codec: CODEC,

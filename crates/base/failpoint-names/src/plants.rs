@@ -57,6 +57,12 @@ const STREAMS: Finder = Finder::Test("seeds", "l2::streams_are_linearizable");
 /// Every defect, in order of name.
 pub const PLANTS: &[Plant] = &[
     Plant {
+        name: "plant.backup.without-hold",
+        does: "the nodes take their views for a backup one after the other, while writes continue",
+        finder: Finder::Test("processes", "point::no_reply_lacks_its_cause"),
+        nodes: Nodes::Every,
+    },
+    Plant {
         name: "plant.client.acked-before-commit",
         does: "a member treats a commit as stored as soon as it sends it",
         finder: CLIENTS,

@@ -66,6 +66,8 @@ error_codes! {
     TopicNotApproved = 1215, "TOPIC_NOT_APPROVED", "The topic accepts no events until it is approved with `quipu topic approve`.";
     InvalidApproval = 1216, "INVALID_APPROVAL", "The ticket is malformed, the topic does not wait for approval, or the caller created the \
          topic.";
+    RestoreConflict = 1231, "RESTORE_CONFLICT", "The cluster is not empty, or the topic belongs to another restore.";
+    InvalidRestore = 1232, "INVALID_RESTORE", "The data to restore is damaged, incomplete, or from a newer release.";
     CorruptBatch = 1301, "CORRUPT_BATCH", "The record batch is corrupt or its fields are inconsistent.";
     RecordTooLarge = 1302, "RECORD_TOO_LARGE", "The record batch exceeds the topic's size limit; store the blob elsewhere and send a \
          reference.";
@@ -142,6 +144,9 @@ error_codes! {
     InstanceExists = 1944, "INSTANCE_EXISTS", "The flow has an instance with this key and a different input.";
     WrongFlowState = 1945, "WRONG_FLOW_STATE", "The state of the instance does not allow the operation; nothing changed.";
     InvalidRules = 1946, "INVALID_RULES", "The rules are invalid; the error names the line.";
+    InvalidErasure = 1991, "INVALID_ERASURE", "The keys, topics or ticket of the erasure are invalid, or a key names a stream that is not deleted.";
+    UnknownErasure = 1992, "UNKNOWN_ERASURE", "No erasure has this number, or it is too old to be kept.";
+    ErasureInProgress = 1993, "ERASURE_IN_PROGRESS", "Another erasure is not complete yet; only one runs at a time.";
     NotLeader = 2001, "NOT_LEADER", "Another node is the leader of this partition.";
     LeaderUnknown = 2002, "LEADER_UNKNOWN", "No leader is currently known; an election may be in progress.";
     LeadershipLost = 2003, "LEADERSHIP_LOST", "Leadership was lost while the operation was in progress.";
@@ -153,6 +158,7 @@ error_codes! {
     ControllerUnavailable = 2009, "CONTROLLER_UNAVAILABLE", "The metadata group currently has no leader.";
     NodeIsolated = 2010, "NODE_ISOLATED", "The node is removed or cut off from the majority, so it cannot answer for the cluster; use \
          another node.";
+    TopicRestoring = 2011, "TOPIC_RESTORING", "The topic is not served until `quipu backup restore` has finished.";
     NotEnoughReplicas = 3001, "NOT_ENOUGH_REPLICAS", "Fewer replicas are alive than min-insync requires; nothing was written.";
     StorageFull = 3002, "STORAGE_FULL", "The node is low on disk space and rejects writes.";
     Overloaded = 3003, "OVERLOADED", "A bounded queue is full.";
@@ -161,6 +167,8 @@ error_codes! {
     DataCorrupt = 3006, "DATA_CORRUPT", "Stored data failed its checksum; the error names the affected range, which is never \
          served.";
     Throttled = 3007, "THROTTLED", "The caller is above one of its quotas on this node; the error names the quota and a pause.";
+    BackupPointFailed = 3101, "BACKUP_POINT_FAILED", "The shards could not all pause at the same time; the error names the shard or the node.";
+    BackupPointLost = 3102, "BACKUP_POINT_LOST", "A node can no longer serve its part of the backup point; start the backup again.";
     Unauthenticated = 4001, "UNAUTHENTICATED", "The token or client certificate is missing or invalid; the node's log has the reason.";
     CredentialExpired = 4002, "CREDENTIAL_EXPIRED", "The token or certificate has expired or was revoked, or its user is disabled.";
     Denied = 4003, "DENIED", "No rule allows the action, or a rule denies it; the error names the missing permission.";

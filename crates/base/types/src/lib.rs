@@ -15,6 +15,7 @@ pub mod announcement;
 pub mod dead_letters;
 mod duration;
 pub mod effect;
+pub mod erasure;
 pub mod error_code;
 mod ids;
 mod level;

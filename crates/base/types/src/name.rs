@@ -68,6 +68,8 @@ pub enum InvalidTopicName {
 impl TopicName {
     /// The internal topic that holds the audit log.
     pub const AUDIT: &'static str = "__audit";
+    /// The topic to which the nodes' canaries publish.
+    pub const CANARY: &'static str = "quipu.canary";
 
     /// Like [`Self::new`], but also accepts [`Self::AUDIT`]. Use it for a topic that is only read.
     ///

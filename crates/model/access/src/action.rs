@@ -32,6 +32,8 @@ pub enum Action {
     Inspect,
     /// Drain and remove nodes, move data, finalize upgrades. Includes `Inspect`.
     Operate,
+    /// Back up the cluster, which reads all events and settings whatever their rules are.
+    Backup,
     /// Manage users, roles and tokens. Includes every other action.
     Govern,
 }
@@ -48,7 +50,7 @@ impl Action {
         Self::Approve,
     ];
     const ON_GROUPS: [Self; 3] = [Self::Join, Self::Reset, Self::Forget];
-    const ON_CLUSTER: [Self; 3] = [Self::Inspect, Self::Operate, Self::Govern];
+    const ON_CLUSTER: [Self; 4] = [Self::Inspect, Self::Operate, Self::Backup, Self::Govern];
 
     /// Every action.
     pub fn all() -> impl Iterator<Item = Self> {
@@ -71,6 +73,7 @@ impl Action {
             Self::Forget => "forget",
             Self::Inspect => "inspect",
             Self::Operate => "operate",
+            Self::Backup => "backup",
             Self::Govern => "govern",
         }
     }

@@ -100,9 +100,12 @@ impl Change {
     /// The format level that introduced this change.
     #[must_use]
     pub fn level(&self) -> FormatLevel {
-        // An older release cannot decode a rule with this action.
+        // An older release cannot decode a rule with these actions.
         let approves = |rules: &[Rule]| rules.iter().any(|it| it.action == crate::Action::Approve);
+        let backs_up = |rules: &[Rule]| rules.iter().any(|it| it.action == crate::Action::Backup);
         match self {
+            Self::SetRole(_, it) if backs_up(&it.allow) || backs_up(&it.deny) => FormatLevel::V0_1,
+            Self::AddToken(_, token) if backs_up(&token.scopes) => FormatLevel::V0_1,
             Self::SetSuspended(..) | Self::RefreshIssuer(_) => FormatLevel::V0_1,
             Self::SetIssuer(_, it)
                 if it.is_suspended

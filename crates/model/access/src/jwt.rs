@@ -337,6 +337,8 @@ impl Jwt {
             issuer.audiences.iter().find_map(bare).unwrap_or(word)
         });
         let words = words.map(|word| word.strip_prefix("scope:").unwrap_or(word));
+        // The action `backup` takes no name, and other programs have scopes such as `backup:read`.
+        let words = words.filter(|word| !word.starts_with("backup:"));
         let names_action =
             |word: &&str| Action::all().any(|it| word.split(':').next() == Some(it.name()));
         let words: Vec<&str> = words.filter(names_action).collect();

@@ -115,6 +115,16 @@ impl IndexedRecords {
         size_of::<Self>() + self.section.len() + size_of_val(&*self.ends)
     }
 
+    /// Whether the record at `offset` was removed.
+    #[must_use]
+    pub fn is_gap(&self, offset: Offset) -> bool {
+        if !self.header.has_gaps() || !self.offsets().contains(&offset) {
+            return false;
+        }
+        let is_decoded = offset < self.header.base_offset.plus(self.ends.len() as u64);
+        self.header.is_empty() || is_decoded && self.get(offset).is_none()
+    }
+
     /// Decodes one record from a copy of its bytes, so that it does not keep the batch in memory.
     /// Returns `None` outside the batch, for a gap, and from the first malformed record on.
     #[must_use]

@@ -256,7 +256,7 @@ fn scopes_grant_only_if_the_issuer_may_and_never_more_than_events_case_76() {
 fn scopes_limit_the_roles_of_a_group_and_a_malformed_one_is_not_skipped() {
     let directory = directory(&["publish:*"], &[]);
     let member = |scope: Value| with(&json!({"groups": "clerks", "scope": scope}));
-    assert_rights(&directory, &member(json!("openid email")).unwrap(), &["publish:b"], &[]);
+    assert_rights(&directory, &member(json!("openid backup:read")).unwrap(), &["publish:b"], &[]);
     let limited = member(json!(["publish:a"])).unwrap();
     assert_rights(&directory, &limited, &["publish:a"], &["publish:b"]);
     assert_rejected(member(json!("publish:a*b")), "claim scope");
