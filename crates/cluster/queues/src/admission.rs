@@ -132,12 +132,18 @@ impl Step<'_> {
             let mut offset = admission.next_offset();
             let batch = self.reader.batch(&self.led.handle, offset, STEP_BYTES).await?;
             bytes += batch.size_bytes();
+            // A batch that is only a header can cover billions of offsets.
+            if batch.is_gap(offset) && batch.size_bytes() == size_of_val(&*batch) {
+                admission.skip(Offset::new(batch.offsets().end.get() - 1));
+                continue;
+            }
             while offset < batch.offsets().end && records < STEP_RECORDS && !admission.is_complete()
             {
                 match batch.get(offset) {
                     Some(record) => {
                         admission.push(offset, &record, &self.name, &self.queue.settings)
                     }
+                    None if batch.is_gap(offset) => _ = admission.skip(offset),
                     None => admission.push_undecodable(offset),
                 }
                 (offset, records) = (offset.plus(1), records + 1);

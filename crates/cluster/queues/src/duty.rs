@@ -75,7 +75,7 @@ impl Duty {
             return None;
         }
         let (shard, mut poll, mut new) = (self.shard.id(), None, Vec::new());
-        for (partition, topic) in image.partitions_of(shard) {
+        for (partition, topic) in image.served_by(shard) {
             let arrived_by = topic.arrived.get(&partition.index).copied();
             let route = Route { topic: Arc::clone(topic), partition, shard, arrived_by };
             let Ok(handle) = route.find(&self.shard) else {

@@ -51,6 +51,10 @@ impl Reader {
         }
     }
 
+    pub(crate) fn clear(&self) {
+        *self.cache.lock() = Cache::default();
+    }
+
     pub(crate) fn cached(
         &self,
         partition: PartitionId,
@@ -145,7 +149,7 @@ fn decode_run(stored: &[Bytes], bytes_max: usize) -> Vec<IndexedRecords> {
 }
 
 /// Evicts the oldest batch first, because queues read a batch when they admit it and deliver it
-/// soon afterwards. Committed records never change, so nothing is invalidated.
+/// soon afterwards. Only an erasure changes committed records, and it clears the cache.
 #[derive(Default)]
 struct Cache {
     batches: BTreeMap<(PartitionId, Offset), Arc<IndexedRecords>>,

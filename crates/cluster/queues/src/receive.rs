@@ -92,7 +92,7 @@ impl Queues {
     /// Locks ready records of one partition and returns them. Dropping the future defers them.
     ///
     /// A record whose batch has a valid checksum but cannot be decoded is returned empty and
-    /// exhausted, so that its dead letter names its offset.
+    /// exhausted, so that its dead letter names its offset. An erased record is acknowledged.
     ///
     /// # Errors
     /// [`QueueError`]. A failed read is an error only if no other record was read.
@@ -122,6 +122,11 @@ impl Queues {
         self.node.metrics.topic(&led.topic.borrow()).fetched(bytes);
         let has_more = led.has_ready(queue.id) || led.is_admitting(queue.id, led.end());
         Ok(Received { records, settings: queue.settings.clone(), has_more, bytes })
+    }
+
+    /// Drops the cached batches, which may have records that were erased since.
+    pub fn forget_erased(&self) {
+        self.reader.clear();
     }
 
     /// A task awaits the outcome, so that the records are deferred if the caller has left by then.
@@ -166,7 +171,10 @@ impl Queues {
             match batch {
                 Ok(batch) => {
                     let count = locks.unread.partition_point(|it| it.offset < batch.offsets().end);
-                    for delivery in locks.unread.drain(..count).collect::<Vec<_>>() {
+                    let (erased, kept): (Vec<_>, Vec<_>) =
+                        locks.unread.drain(..count).partition(|it| batch.is_gap(it.offset));
+                    locks.settle(&erased, Verdict::Ack, None);
+                    for delivery in kept {
                         let record = batch.get(delivery.offset).map(|record| (delivery, record));
                         let record =
                             record.unwrap_or_else(|| self.reject_undecodable(&locks, delivery));

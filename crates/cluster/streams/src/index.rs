@@ -143,6 +143,24 @@ impl Index {
         Ok(self.pruning.is_some())
     }
 
+    /// Deletes some rows of erased events, from the key `from` on. Returns where to continue.
+    pub(crate) fn remove(
+        &self,
+        from: &[u8],
+        is_erased: impl Fn(Offset) -> bool,
+    ) -> Result<Option<Vec<u8>>> {
+        let found = self.table.range(from, row::event_keys(self.id).end, STEP_ROWS)?;
+        let (next, mut rows) =
+            (found.get(STEP_ROWS - 1).map(|(key, _)| key.to_vec()), WriteBatch::new());
+        for (key, value) in found {
+            if is_erased(decode::<EventRow>(value)?.offset) {
+                rows.push(Change::Delete(key.into()));
+            }
+        }
+        self.table.write(rows)?;
+        Ok(next)
+    }
+
     pub(crate) fn clear(&mut self) -> Result<()> {
         let mut rows = WriteBatch::new();
         rows.push(Change::DeleteRange(row::event_keys(self.id)));

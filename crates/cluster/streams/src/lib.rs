@@ -10,6 +10,7 @@
 
 mod database;
 mod decide;
+mod erasure;
 mod error;
 mod index;
 mod indexer;

@@ -8,7 +8,7 @@ use quipu_partition::PartitionHandle;
 use quipu_runtime::Deadline;
 use quipu_types::Offset;
 use quipu_types::record::{IndexedRecords, Record, RecordHeader};
-use quipu_types::stream::{Entry, Page};
+use quipu_types::stream::{Entry, Page, StreamError};
 
 use crate::error::StreamsError;
 use crate::index::{Index, read_batches};
@@ -24,6 +24,12 @@ pub struct Located {
 }
 
 impl Located {
+    /// The last revision, or 0 if the stream does not exist.
+    #[must_use]
+    pub const fn head(&self) -> u64 {
+        self.head
+    }
+
     #[must_use]
     pub fn event_count(&self) -> usize {
         self.events.len()
@@ -70,6 +76,10 @@ impl Streams {
             if batch.as_ref().is_none_or(|it| !it.offsets().contains(&offset)) {
                 let stored = read_batches(&located.handle, offset, 0)?.next();
                 batch = stored.map(|(header, section)| IndexedRecords::new(header, section));
+            }
+            // An erasure changes the log before the index.
+            if batch.as_ref().is_some_and(|it| it.is_gap(offset)) {
+                return Err(StreamError::Deleted { stream: located.stream.clone() }.into());
             }
             let wanted = Some((located.stream.as_bytes(), revision));
             let is_wanted =

@@ -9,8 +9,8 @@ use quipu_types::{Offset, PartitionId};
 use sha2::{Digest, Sha256};
 
 /// The first byte of a key. Persisted; never reuse.
-pub(crate) const COVERAGE: u8 = 1;
-const EVENT: u8 = 2;
+pub(crate) const COVERAGE: u8 = 3;
+const EVENT: u8 = 4;
 /// The byte after the partition in the key of an event. Persisted; never reuse.
 const HEAD: u8 = 1;
 const REVISION: u8 = 2;
@@ -77,15 +77,20 @@ pub(crate) fn event_keys(partition: PartitionId) -> Range<Vec<u8>> {
 }
 
 pub(crate) fn head_key(partition: PartitionId, stream: &[u8]) -> Vec<u8> {
-    key(EVENT, partition, &[&[HEAD], stream])
+    key(EVENT, partition, &[&[HEAD], &hash(stream, &[])])
 }
 
 pub(crate) fn revision_key(partition: PartitionId, stream: &[u8], revision: u64) -> Vec<u8> {
-    key(EVENT, partition, &[&[REVISION], stream, &revision.to_be_bytes()])
+    key(EVENT, partition, &[&[REVISION], &hash(stream, &[]), &revision.to_be_bytes()])
 }
 
 pub(crate) fn id_key(partition: PartitionId, stream: &[u8], id: &[u8]) -> Vec<u8> {
+    key(EVENT, partition, &[&[ID], &hash(stream, id)])
+}
+
+/// Keys have no names, because RocksDB keeps deleted keys in its files, also those of erased streams.
+fn hash(stream: &[u8], id: &[u8]) -> [u8; HASH_BYTES] {
     let hash = Sha256::new_with_prefix((stream.len() as u64).to_be_bytes());
     let hash = hash.chain_update(stream).chain_update(id).finalize();
-    key(EVENT, partition, &[&[ID], &hash[..HASH_BYTES]])
+    std::array::from_fn(|at| hash[at])
 }

@@ -93,6 +93,12 @@ impl Queues {
         self.by_id.values_mut().for_each(|queue| queue.trim(log_start));
     }
 
+    /// Replaces the id of each queue. `new_id` must not return an id twice.
+    pub fn rename(&mut self, new_id: impl Fn(QueueId) -> QueueId) {
+        let queues = std::mem::take(&mut self.by_id).into_iter();
+        self.by_id = queues.map(|(id, queue)| (new_id(id), queue)).collect();
+    }
+
     /// The value that the next [`Command::Sync`] must name.
     #[must_use]
     pub fn counter(&self) -> u64 {

@@ -10,7 +10,7 @@ use crate::frame::HEADER_BYTES;
 use crate::frame::{Frame, Kind};
 use crate::group::{Found, RaftGroup, RaftGroupInner};
 use crate::queue::Op;
-use crate::shared::Shared;
+use crate::shared::{Expiry, Shared};
 use crate::{Damage, FlushFailed, JournalPosition, Payload, ReadError};
 
 /// One Raft entry. Its payload is opaque to the journal.
@@ -147,8 +147,25 @@ impl RaftGroupJournal {
     /// files on disk whose other entries were purged long ago.
     #[must_use]
     pub fn last_in_old_files(&self, bytes: u64) -> Option<LogIndex> {
-        let file = self.shared.files.before(bytes, self.shared.file_age_max)?;
-        self.group.lock().index.last_before(file.next().get())
+        let mut end = self.shared.files.before(bytes, self.shared.file_age_max).map(|it| it.next());
+        if let Expiry::Before(file) = *self.shared.expiry.lock() {
+            end = end.max(Some(file));
+        }
+        self.group.lock().index.last_before(end?.get())
+    }
+
+    /// Makes all current files of the journal old, for every Raft group. Once they are purged, they
+    /// are removed or overwritten with zeros. A restart cancels the request.
+    pub fn expire_files(&self) {
+        *self.shared.expiry.lock() = Expiry::Requested;
+    }
+
+    /// Whether no file has anything left that was written before [`Self::expire_files`]. Call it
+    /// repeatedly, because it also wakes an idle writer for its next step.
+    #[must_use]
+    pub fn poll_expired(&self) -> bool {
+        self.barrier(Box::new(drop));
+        *self.shared.expiry.lock() == Expiry::Done
     }
 
     /// Drops the entries up to `upto`. After a snapshot was installed, `upto` may be beyond the

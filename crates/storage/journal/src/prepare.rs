@@ -76,6 +76,8 @@ struct State {
     spares: VecDeque<JournalFileId>,
     /// Whether files are filling up slowly. If so, the next files must not contain leftover data.
     is_filling_slowly: bool,
+    /// Purged files with a lower number must not keep their contents.
+    expired_before: JournalFileId,
     /// How the blocks of a new file are initialized.
     new: Blocks,
     is_stopping: bool,
@@ -113,6 +115,7 @@ impl Preparer {
             has_failed: false,
             spares: spares.into(),
             is_filling_slowly: false,
+            expired_before: JournalFileId::new(0),
             new: Blocks::Zeros,
             is_stopping: false,
         };
@@ -172,6 +175,22 @@ impl Preparer {
         state.spares.extend(used.iter().map(|used| used.id));
         self.changed.notify_all();
         !state.ready.is_empty()
+    }
+
+    /// From now on, a purged file below `end` is erased or removed, however fast files fill up.
+    pub(crate) fn expire_before(&self, end: JournalFileId) {
+        self.state().expired_before = end;
+        self.changed.notify_all();
+    }
+
+    /// Whether all files below `end` are erased or removed.
+    pub(crate) fn has_cleared(&self, end: JournalFileId) -> bool {
+        // A spare is renamed before it is erased. The lock keeps that from starting meanwhile.
+        let state = self.state();
+        let is_old = |name: &str| JournalFileId::from_file_name(name).is_some_and(|id| id < end);
+        !state.is_creating
+            && !state.has_failed
+            && self.disk.read_dir(&self.dir).is_ok_and(|all| !all.iter().any(|it| is_old(&it.name)))
     }
 
     /// Creates the next file without holding the lock.
@@ -281,12 +300,15 @@ impl Preparer {
             self.changed.notify_all();
             return true;
         }
-        if state.spares.is_empty()
-            || state.spares.len() <= self.spares_kept(state.is_filling_slowly)
-        {
-            return false;
-        }
-        let spare = state.spares.pop_back();
+        let spare = match state.spares.iter().position(|id| *id < state.expired_before) {
+            Some(expired) => state.spares.remove(expired),
+            None if state.spares.is_empty()
+                || state.spares.len() <= self.spares_kept(state.is_filling_slowly) =>
+            {
+                return false;
+            }
+            None => state.spares.pop_back(),
+        };
         drop(state);
         if let Some(spare) = spare {
             self.discard(spare);
@@ -417,7 +439,8 @@ impl State {
     fn begin_next(&mut self) -> (JournalFileId, Source) {
         self.is_creating = true;
         let spare = self.spares.pop_front();
-        let spare = spare.map(|id| Source::Spare { id, is_erased: self.is_filling_slowly });
+        let is_erased = |id| self.is_filling_slowly || id < self.expired_before;
+        let spare = spare.map(|id| Source::Spare { id, is_erased: is_erased(id) });
         (self.next, spare.unwrap_or(Source::New(self.new)))
     }
 

@@ -21,7 +21,18 @@ pub(crate) struct Shared {
     pub(crate) tail_bytes: TailBytes,
     /// See [`Config::file_age_max`].
     pub(crate) file_age_max: Duration,
+    pub(crate) expiry: Mutex<Expiry>,
     groups: Mutex<BTreeMap<ShardId, Arc<RaftGroup>>>,
+}
+
+/// The progress of [`RaftGroupJournal::expire_files`](crate::RaftGroupJournal::expire_files).
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Expiry {
+    /// The writer must continue in a clean file.
+    Requested,
+    /// It has continued in this file, and earlier files still exist.
+    Before(JournalFileId),
+    Done,
 }
 
 /// The minimum size at which a file is counted when file sizes are added up. Even a small file
@@ -79,6 +90,7 @@ impl Shared {
             counters: Counters::default(),
             tail_bytes,
             file_age_max: config.file_age_max(),
+            expiry: Mutex::new(Expiry::Done),
             groups: Mutex::new(groups),
         }
     }

@@ -18,7 +18,7 @@ use crate::ledger::Ledger;
 use crate::prepare::{LastFile, Preparer};
 use crate::queue::{Batch, Op, Work};
 use crate::recovery::Newest;
-use crate::shared::Shared;
+use crate::shared::{Expiry, Shared};
 use crate::{Config, FlushFailed, FlushPolicy, JournalPosition, OnFatal};
 
 mod active;
@@ -170,11 +170,19 @@ impl Writer {
         self.placed.clear();
     }
 
-    /// Rolls over to a new file if the active file has reached its maximum age. The old file can
-    /// then be freed once its entries are purged, even if nothing more is written. Returns whether
-    /// the writer rolled over.
+    /// Rolls over to a new file if the active file has reached its maximum age or must expire. The
+    /// old file can then be freed once its entries are purged, even if nothing more is written.
+    /// Returns whether the writer rolled over.
     fn roll_if_old(&mut self) -> bool {
-        let is_due = self.time_to_renew().is_some_and(|left| left.is_zero());
+        let expiry = *self.shared.expiry.lock();
+        if let Expiry::Before(file) = expiry
+            && self.ledger.files.range(..file).next().is_none()
+            && self.preparer.has_cleared(file)
+        {
+            self.advance_expiry(expiry, Expiry::Done);
+        }
+        let is_requested = expiry == Expiry::Requested && self.failure.is_none();
+        let is_due = is_requested || self.time_to_renew().is_some_and(|left| left.is_zero());
         if !is_due || !self.preparer.has_clean() {
             return false;
         }
@@ -182,7 +190,19 @@ impl Writer {
             Ok(()) => self.flush_or_fail(),
             Err(error) => self.fail_here(&error),
         }
+        if is_requested && self.failure.is_none() {
+            self.preparer.expire_before(self.active.id);
+            self.advance_expiry(expiry, Expiry::Before(self.active.id));
+        }
         true
+    }
+
+    /// Has no effect if there was a new request since `from` was read.
+    fn advance_expiry(&self, from: Expiry, to: Expiry) {
+        let mut expiry = self.shared.expiry.lock();
+        if *expiry == from {
+            *expiry = to;
+        }
     }
 
     fn fail_here(&mut self, error: &io::Error) {

@@ -8,7 +8,7 @@ use quipu_delivery::Queues;
 use quipu_segment::LogEnd;
 use quipu_types::limits::{PARTITION_BATCHES_KEPT, PARTITION_PRODUCERS_MAX};
 use quipu_types::record::ValidatedBatch;
-use quipu_types::{Offset, ProducerEpoch, ProducerId, Progress, Sequence, TimestampMs};
+use quipu_types::{Offset, ProducerEpoch, ProducerId, Progress, QueueId, Sequence, TimestampMs};
 
 use crate::producers::{KeptBatch, Producer, Producers, SequenceCheck};
 use crate::slots::{SlotCheck, Slots};
@@ -106,6 +106,22 @@ impl PartitionCheckpoint {
             self.follow(batch);
             self.slots.record(check.slot, self.progress.high_watermark());
         }
+    }
+
+    /// See [`Queues::rename`].
+    pub fn rename_queues(&mut self, new_id: impl Fn(QueueId) -> QueueId) {
+        Arc::make_mut(&mut self.queues).rename(new_id);
+    }
+
+    /// Moves the end past `count` offsets without records. The result names no segment file.
+    pub fn skip_offsets(&mut self, count: u32) {
+        self.progress.advance_high_watermark_to(self.progress.high_watermark().plus(count.into()));
+        self.end = fileless(self.progress);
+    }
+
+    /// Clears the producer table.
+    pub fn forget_producers(&mut self) {
+        self.producers = Arc::default();
     }
 
     /// The log start and high watermark at the checkpoint.

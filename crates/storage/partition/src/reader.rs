@@ -5,8 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quipu_delivery::Queues;
 use quipu_segment::{
-    CompactionReport, CompactionRule, Extent, HandoverError, Hold, Prefix, Repair, RepairError,
-    SegmentReader,
+    CompactionReport, CompactionRule, Eraser, Extent, HandoverError, Hold, Prefix, Repair,
+    RepairError, SegmentReader,
 };
 use quipu_types::record::BatchHeader;
 use quipu_types::{Offset, PartitionId, Progress, TimestampMs};
@@ -185,6 +185,12 @@ impl PartitionHandle {
         let until = rule.until.min(progress.high_watermark());
         let done = self.log.compact(&CompactionRule { until, ..rule });
         done.map_err(|error| self.map_read_error(error, progress.log_start()))
+    }
+
+    /// Access to the partition's files, for an erasure.
+    #[must_use]
+    pub fn eraser(&self) -> Eraser {
+        Eraser::new(self.log.clone())
     }
 
     /// Reads stored batches for a replica that lost them, starting with the batch that begins at

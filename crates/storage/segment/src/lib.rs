@@ -21,6 +21,7 @@ mod batches;
 mod compaction;
 mod config;
 mod contents;
+mod erasure;
 mod error;
 mod extent;
 mod file_name;
@@ -45,6 +46,7 @@ mod window;
 
 pub use compaction::{CompactionReport, CompactionRule};
 pub use config::Config;
+pub use erasure::{Eraser, Matches};
 pub use error::{Corruption, FileFailure, OpenError, ReadError, WriteError};
 pub use extent::Extent;
 pub use handover::HandoverError;

@@ -54,7 +54,7 @@ pub enum RepairError {
 ///
 /// The source replica is not trusted blindly. Every batch was validated when its [`ValidatedBatch`]
 /// was created, and each batch must also continue the previous batch. The copy must end at the same
-/// offset as the segment and have the same size.
+/// offset as the segment and have the same size, unless records were erased.
 ///
 /// The copy of a log's first segment begins with the batch that contains the log start, and not at
 /// the segment's base offset. There are two reasons: other replicas may have removed the earlier
@@ -64,6 +64,8 @@ pub struct Repair {
     damaged: Arc<Sealed>,
     /// Whether the next batch is the first of the log, and so may begin before `next`.
     is_at_log_start: bool,
+    /// Whether records of the copy are erased. The damaged segment may still have them.
+    has_gaps: bool,
     rewrite: Rewrite,
     next: Offset,
 }
@@ -88,7 +90,7 @@ impl SegmentReader {
         let may_shorten = is_at_log_start && self.trimmed() < damaged.next && !self.is_held();
         let next = if may_shorten { damaged.base.max(self.trimmed()) } else { damaged.base };
         let (reader, damaged) = (self.clone(), Arc::clone(damaged));
-        Ok(Some(Repair { reader, damaged, is_at_log_start, rewrite, next }))
+        Ok(Some(Repair { reader, damaged, is_at_log_start, has_gaps: false, rewrite, next }))
     }
 }
 
@@ -122,6 +124,7 @@ impl Repair {
             self.rewrite = Rewrite::begin(Arc::new(moved))?;
         }
         self.rewrite.put(batch)?;
+        self.has_gaps |= batch.header().has_gaps();
         self.next = next;
         Ok(())
     }
@@ -138,7 +141,7 @@ impl Repair {
         let (old, found) = (self.rewrite.old(), self.rewrite.bytes());
         // A segment too damaged to have a known largest timestamp may also be truncated, so skip
         // the size check.
-        if old.max_timestamp.is_some() && found != old.bytes {
+        if old.max_timestamp.is_some() && !self.has_gaps && found != old.bytes {
             return Err(RepairError::Size { expected: old.bytes, found });
         }
         let is_done = if old.base == self.damaged.base {

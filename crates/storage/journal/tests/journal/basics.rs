@@ -567,6 +567,35 @@ fn old_entries_leave_the_disk_though_nothing_more_is_written() {
 }
 
 #[test]
+fn expired_files_are_cleared_even_while_files_fill_up_quickly() {
+    let disk = faulty();
+    let config = Config { recycled_files_max: 20, age_max: Duration::MAX, ..small() };
+    let (journal, _) = open_stepped(&disk, config).expect("open");
+    let group = journal.group(A);
+    let write = |indexes: std::ops::Range<u64>, text: &[u8]| {
+        group.append(
+            indexes.map(|index| entry(1, index, text.repeat(40))).collect(),
+            ignore_result(),
+        );
+        while journal.step() {}
+    };
+    write(0..150, SECRET);
+    group.purge(id(1, 49));
+    while journal.step() {}
+    group.expire_files();
+    while journal.step() {}
+    write(150..200, b"another event");
+    assert!(!group.poll_expired() && is_secret_there(&disk));
+    assert_eq!(group.last_in_old_files(u64::MAX), Some(LogIndex::new(149)));
+    group.purge(id(1, 149));
+    while journal.step() {}
+    assert!(group.poll_expired() && !is_secret_there(&disk));
+    while journal.step() {}
+    let before = observe(&journal);
+    assert_eq!(observe(&open_stepped(&disk.power_cut(), config).expect("open again").0), before);
+}
+
+#[test]
 fn nothing_is_left_of_purged_entries_in_files_that_are_used_again() {
     let disk = faulty();
     let age_max = Duration::from_millis(400);

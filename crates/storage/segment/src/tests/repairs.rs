@@ -143,3 +143,26 @@ fn a_power_cut_at_any_step_leaves_the_segment_damaged_or_repaired() {
     }
     assert!(outcomes.iter().all(|count| *count > 1), "{outcomes:?}");
 }
+
+/// Otherwise an erasure would wait forever for the damaged replica.
+#[test]
+fn a_segment_is_repaired_from_a_replica_that_has_erased_a_record() {
+    let (mut source, ..) = four_per_segment(&faulty(57), 14);
+    let end = source.flush().unwrap();
+    source.settle(end);
+    let (at, eraser) = (Offset::new(5), crate::Eraser::new(source.reader()));
+    let found = || eraser.find(Offset::new(4), end.next, |it, _| it == at).unwrap().offsets;
+    assert_eq!(found(), [at]);
+    eraser.erase(at, |it, _| it == at).unwrap();
+    assert!(found().is_empty());
+
+    let (_disk, log, ..) = damaged(58);
+    let mut repair = log.reader().repair(at).unwrap().unwrap();
+    for stored in read_all(&source, Offset::new(4), end.next, 700).unwrap() {
+        repair.put(&quipu_types::record::ValidatedBatch::parse(stored).unwrap()).unwrap();
+    }
+    assert!(repair.finish().unwrap());
+    let [own, other] =
+        [log, source].map(|it| it.reader().checksum(Offset::ZERO, end.next).unwrap());
+    assert_eq!(own, other);
+}
