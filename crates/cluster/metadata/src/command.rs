@@ -254,8 +254,17 @@ pub enum Command {
         /// The change.
         change: QueueChange,
     },
+    /// A step of a restore. Requires format level 6.
+    Restore(crate::restore::RestoreChange),
     /// Advances the head of a node's audit chain. Requires format level 5.
     RecordAuditHead(quipu_audit::Head),
+    /// Starts an erasure, or records its progress.
+    ChangeErasure(crate::erasures::ErasureChange),
+    /// Records that a backup is complete. Requires format level 6.
+    RecordBackup {
+        /// The time of its backup point, in milliseconds since 1970.
+        taken_at_ms: i64,
+    },
     /// Records which services publish and handle which event types. Requires format level 4.
     Announce {
         /// At most 100.
@@ -434,10 +443,19 @@ pub enum Outcome {
     AccessChanged,
     /// The schema registry was changed. Only a registration has a result.
     SchemasChanged(Option<Registered>),
+    /// The step of a restore was applied.
+    Restored {
+        /// The entries that the cluster has in another form, and keeps.
+        kept: Vec<String>,
+    },
     /// The announcements were recorded.
     Announced,
     /// The chain has this head or a later one.
     AuditHeadRecorded,
+    /// The id of the erasure that was started, or else of the newest.
+    ErasureChanged(u64),
+    /// The time of the last backup is stored.
+    BackupRecorded,
     /// The alias or the naming rule was changed.
     NamesChanged,
     /// The updated queue, unless it was deleted.

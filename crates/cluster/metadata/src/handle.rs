@@ -24,10 +24,13 @@ use crate::topic_config::Setting;
 mod access;
 mod announcements;
 mod audit;
+mod backup;
+mod erasures;
 mod kafka;
 mod names;
 mod queues;
 mod replies;
+mod restore;
 mod schemas;
 mod topics;
 

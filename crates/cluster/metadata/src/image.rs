@@ -13,8 +13,11 @@ use serde::{Deserialize, Serialize};
 use crate::announcements::Announcements;
 use crate::approval::Approval;
 use crate::audit::AuditHeads;
+use crate::erasures::Erasures;
+use crate::lineage::Lineage;
 use crate::names::Names;
 use crate::policy::Policies;
+use crate::restoring::Restoring;
 use crate::schemas::Registry;
 use crate::sorted_map::SortedMap;
 use crate::topic_config::{ConfigKey, TopicConfig, majority};
@@ -59,6 +62,10 @@ pub struct Image {
     pub announcements: Arc<Announcements>,
     /// The heads of the audit log's chains.
     pub audit: Arc<AuditHeads>,
+    /// The last erasures.
+    pub erasures: Arc<Erasures>,
+    /// The time of the last complete backup, in milliseconds since 1970.
+    pub last_backup_ms: Option<i64>,
     /// Planned replica moves.
     pub planned: PlannedMoves,
     /// The shard of each coordinator slice. Consumer groups are hashed by name to a fixed number of
@@ -252,6 +259,12 @@ pub struct TopicRecord {
     /// The queues, by name. Empty below format level 6.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub queues: Queues,
+    /// Set until the topic's restore has finished.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restoring: Option<Arc<Restoring>>,
+    /// Set if the topic came from a backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lineage: Option<Arc<Lineage>>,
 }
 
 impl TopicRecord {
@@ -320,6 +333,14 @@ impl Image {
             .into_iter()
             .flat_map(|hosted| hosted.keys())
             .filter_map(|partition| Some((*partition, self.topic_by_id(&partition.topic)?)))
+    }
+
+    /// Like [`Self::partitions_of`], without those that are being restored.
+    pub fn served_by(
+        &self,
+        shard: ShardId,
+    ) -> impl Iterator<Item = (PartitionId, &Arc<TopicRecord>)> {
+        self.partitions_of(shard).filter(|(_, topic)| topic.restoring.is_none())
     }
 
     /// The partitions that are moving to a shard, in order.
@@ -559,6 +580,8 @@ pub(crate) mod tests {
             own: None,
             lacks_nodes: false,
             was_compacted: false,
+            restoring: None,
+            lineage: None,
             moves: BTreeMap::new(),
             arrived: BTreeMap::new(),
             approval: None,

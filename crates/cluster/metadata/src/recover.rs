@@ -15,13 +15,12 @@ use quipu_types::{ClusterId, EntryId, FormatLevel, MetadataVersion, NodeId, Repl
 
 use crate::image::{Image, PlannedMoves, ShardRecord, TopicRecord};
 use crate::replica::MetadataStateMachine;
+use crate::schemas::SCHEMAS_SKIPPED;
 use crate::state_machine::State;
 
 /// The number of replica ids to skip, because the lost nodes may have allocated ids
 /// without any survivor knowing.
 const REPLICAS_SKIPPED: u64 = 1 << 20;
-/// Likewise for schema ids, which the surviving records may contain.
-const SCHEMAS_SKIPPED: u32 = 100_000;
 
 /// The recovery plan: which nodes continue, with which replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -185,6 +184,8 @@ mod tests {
             own,
             lacks_nodes: false,
             was_compacted: false,
+            restoring: None,
+            lineage: None,
             moves: [(first, moved)].into(),
             arrived: [(first, MoveId::new(3)), (second, MoveId::new(4))].into(),
             approval: None,

@@ -35,6 +35,12 @@ pub enum Refusal {
     /// The change violates a rule for queues.
     #[error(transparent)]
     Queue(#[from] QueueError),
+    /// The command conflicts with a restore, or a step of one is invalid.
+    #[error(transparent)]
+    Restore(#[from] crate::restoring::RestoreRefusal),
+    /// The erasure cannot start.
+    #[error(transparent)]
+    Erasure(#[from] crate::erasures::ErasureRefusal),
     /// The schema registry rejects the change.
     #[error(transparent)]
     Schema(#[from] SchemaRefusal),

@@ -6,7 +6,8 @@
 //!
 //! Invariants: every version's schema exists, and every schema belongs to a version; every
 //! reference of a schema names a version that exists, and that is not soft-deleted while the schema
-//! has a version that is not.
+//! has a version that is not. A restore of a large registry takes several commands, between which
+//! only the first of these holds.
 
 mod change;
 mod error;
@@ -24,6 +25,9 @@ use crate::sorted_map::SortedMap;
 
 pub use change::{Basis, Registered, Registration, SchemaChange};
 pub use error::SchemaRefusal;
+
+/// The number of ids that a recovery or a restore skips, because lost nodes may have assigned them.
+pub(crate) const SCHEMAS_SKIPPED: u32 = 100_000;
 
 /// All schemas and subjects. Clones share their data.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

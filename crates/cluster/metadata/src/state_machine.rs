@@ -26,6 +26,7 @@ mod nodes;
 mod partition_moves;
 mod queues;
 mod rebuild;
+mod restore;
 #[cfg(test)]
 mod tests;
 
@@ -76,6 +77,7 @@ fn execute(
     command: Command,
 ) -> Result<Outcome, Refusal> {
     levels::require_names(&state.image, &command)?;
+    restore::check_command(&state.image, &command)?;
     let outcome = match command {
         Command::FormCluster { cluster, founders, shards_per_node, level } => {
             let known = state.image.cluster;
@@ -204,11 +206,22 @@ fn execute(
             image.announcements = stored;
             Outcome::Announced
         }
+        Command::Restore(change) => restore::change(state, version, change)?,
+        Command::RecordBackup { taken_at_ms } => {
+            levels::require(&state.image, FormatLevel::V0_1)?;
+            // Not the maximum, which would keep the time of a clock that once ran ahead.
+            state.image.last_backup_ms = Some(taken_at_ms);
+            Outcome::BackupRecorded
+        }
         Command::RecordAuditHead(head) => {
             levels::require(&state.image, FormatLevel::AUDIT)?;
             nodes::check_known(&state.image, head.chain.node)?;
             crate::audit::record(&mut state.image.audit, head);
             Outcome::AuditHeadRecorded
+        }
+        Command::ChangeErasure(change) => {
+            levels::require(&state.image, FormatLevel::V0_1)?;
+            Outcome::ErasureChanged(crate::erasures::rounds::apply(&mut state.image, change)?)
         }
         Command::FinalizeLevel { level } => {
             return levels::finalize(&mut state.image, version, level);
@@ -426,6 +439,8 @@ fn create_topic(
             && replication < REPLICATION_DEFAULT
             && state.image.level >= FormatLevel::V0_1,
         was_compacted: config.cleanup.is_compacted(),
+        restoring: None,
+        lineage: None,
         config,
         own: Some(own),
         moves: BTreeMap::new(),

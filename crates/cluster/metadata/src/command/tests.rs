@@ -154,6 +154,8 @@ fn responses_round_trip() {
         own: None,
         lacks_nodes: false,
         was_compacted: false,
+        restoring: None,
+        lineage: None,
         moves: BTreeMap::from([(
             PartitionIndex::new(1),
             PartitionMove { id: MoveId::new(9), to: ShardId::new(4) },

@@ -71,7 +71,7 @@ async fn raise_replication(controller: &Controller, image: &Image, liveness: &Li
     if live < replication.into() || !scale::growing_shards(image).is_empty() {
         return;
     }
-    for topic in scale::growing_topics(image) {
+    for topic in scale::growing_topics(image).filter(|topic| topic.restoring.is_none()) {
         let command =
             Command::SetReplication { topic: topic.id, replication, rule: Rule::LeastLoaded };
         let Err(error) = controller.propose(command).await else {

@@ -28,6 +28,7 @@ replies! {
         | Outcome::TopicAltered(topic)
         | Outcome::PartitionsMoving(topic) => topic;
     (TopicRecord, u32): Outcome::PartitionsAdded { topic, before } => (topic, before);
+    Vec<String>: Outcome::Restored { kept } => kept;
     TopicId: Outcome::TopicDeleted { id } => id;
     Policy: Outcome::PolicySet(policy) | Outcome::PolicyDeleted(policy) => policy;
     FormatLevel: Outcome::LevelFinalized { before } => before;

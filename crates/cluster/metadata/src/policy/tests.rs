@@ -42,6 +42,8 @@ fn topic(name: &str, own: Option<&[(&str, &str)]>) -> TopicRecord {
         own: own.map(|_| settings.iter().map(Setting::key).collect()),
         lacks_nodes: false,
         was_compacted: false,
+        restoring: None,
+        lineage: None,
         moves: BTreeMap::new(),
         arrived: BTreeMap::new(),
         approval: None,

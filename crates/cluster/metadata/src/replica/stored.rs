@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::announcements::Announcements;
 use crate::audit::AuditHeads;
+use crate::erasures::Erasures;
 use crate::image::{Image, KafkaAddresses, NodeRecord, PlannedMoves, ShardRecord, TopicRecord};
 use crate::names::Names;
 use crate::policy::Policies;
@@ -72,6 +73,11 @@ struct Core {
     /// Empty, and omitted, below format level 5.
     #[serde(default, skip_serializing_if = "AuditHeads::is_empty")]
     audit: Arc<AuditHeads>,
+    #[serde(default, skip_serializing_if = "Erasures::is_empty")]
+    erasures: Arc<Erasures>,
+    /// Omitted below format level 6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    last_backup_ms: Option<i64>,
     next_shard: u32,
     next_replica: u64,
     next_producer: i64,
@@ -102,6 +108,8 @@ impl Core {
             announcements: Arc::clone(&image.announcements),
             registry: Head::new(&image.schemas),
             audit: Arc::clone(&image.audit),
+            erasures: Arc::clone(&image.erasures),
+            last_backup_ms: image.last_backup_ms,
             next_shard: state.next_shard,
             next_replica: state.next_replica,
             next_producer: state.next_producer,
@@ -130,6 +138,8 @@ impl Core {
         image.names = self.names;
         image.announcements = self.announcements;
         image.audit = self.audit;
+        image.erasures = self.erasures;
+        image.last_backup_ms = self.last_backup_ms;
         image.founders = self.founders;
         image.nodes = self.nodes;
         image.removed = self.removed;

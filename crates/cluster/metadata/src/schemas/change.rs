@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::error::{IMPORTED_ID_MAX, SchemaRefusal};
 use super::{Registry, SchemaRecord, SchemaReference, SubjectRecord, Version};
+use crate::restoring::RestoreRefusal;
 
 /// A change of the registry. Names of variants and fields are persisted; never reuse one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -364,9 +365,58 @@ impl Registry {
         Ok(())
     }
 
+    /// Adds a schema of a backup under its id. Its subjects follow.
+    pub(crate) fn restore_schema(
+        &mut self,
+        id: SchemaId,
+        schema: Arc<SchemaRecord>,
+    ) -> Result<(), RestoreRefusal> {
+        match self.schema(id) {
+            Some(known) if known.guid == schema.guid => {}
+            Some(_) => return Err(RestoreRefusal::NotEmpty(format!("another schema {id}"))),
+            None if id.get() > NUMBER_MAX => return Err(invalid(SchemaRefusal::InvalidId { id })),
+            None => {
+                at_most(self.bytes + schema.bytes(), REGISTRY_BYTES_MAX, "bytes of schemas")
+                    .map_err(invalid)?;
+                self.insert_schema(id, schema);
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the versions and settings that a subject has in a backup, and lacks here.
+    pub(crate) fn restore_subject(
+        &mut self,
+        name: Subject,
+        saved: &SubjectRecord,
+    ) -> Result<(), RestoreRefusal> {
+        self.check_subjects(&name).map_err(invalid)?;
+        at_most(saved.versions.len(), SUBJECT_VERSIONS_MAX, "versions in one subject")
+            .map_err(invalid)?;
+        let mut subject = self.copy_of(&name);
+        subject.settings = subject.settings.or(saved.settings);
+        for version in &saved.versions {
+            let what = || format!("version {} of subject {name}", version.number);
+            if self.schema(version.id).is_none() {
+                return Err(RestoreRefusal::Invalid(format!("{} has no schema", what())));
+            }
+            match subject.versions.binary_search_by_key(&version.number, |it| it.number) {
+                Ok(at) if subject.versions[at].id == version.id => {}
+                Ok(_) => return Err(RestoreRefusal::NotEmpty(format!("another {}", what()))),
+                Err(at) => subject.versions.insert(at, *version),
+            }
+        }
+        self.put_subject(name, Arc::new(subject));
+        Ok(())
+    }
+
     fn copy_of(&self, subject: &Subject) -> SubjectRecord {
         self.subjects.get(subject).map(|it| SubjectRecord::clone(it)).unwrap_or_default()
     }
+}
+
+fn invalid(why: SchemaRefusal) -> RestoreRefusal {
+    RestoreRefusal::Invalid(why.to_string())
 }
 
 fn at_most(count: usize, limit: usize, what: &str) -> Result<(), SchemaRefusal> {

@@ -1,0 +1,147 @@
+//! The erasures of a cluster, and the rounds by which the nodes agree that one is complete.
+//!
+//! In a round, every node searches its replicas, reports what it found, erases that, and reports
+//! that it is done. A replica may meanwhile copy records from one that is not clean yet, so an
+//! erasure is complete only after a round in which nothing was found and nothing moved. Findings are
+//! reported before they are erased, so that a crash cannot hide them.
+
+pub mod rounds;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use quipu_types::erasure::{Erasure, Finding, KeyHashes};
+use quipu_types::{NodeId, OperationError, TimestampMs};
+use serde::{Deserialize, Serialize};
+
+const KEPT_MAX: usize = 100;
+/// Fewer erasures are kept if they have more keys, partitions and findings than this, because each
+/// checkpoint of the metadata writes all of them.
+const ITEMS_MAX: usize = 120_000;
+
+/// The last erasures. Only the newest can be incomplete. Names of fields are persisted.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Erasures {
+    kept: Vec<Arc<Erasure>>,
+    /// Counts the rounds of all erasures.
+    round: u64,
+    /// The placement for which the nodes in `done` have reported.
+    placement: u32,
+    done: BTreeSet<NodeId>,
+    has_found: bool,
+}
+
+/// What a node's search was based on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Round {
+    pub number: u64,
+    /// A checksum of the places of all replicas.
+    pub placement: u32,
+}
+
+/// Each change may be repeated. Names are persisted; never reuse one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub enum ErasureChange {
+    /// Apply assigns the id.
+    Start(Box<Erasure>),
+    Found {
+        id: u64,
+        findings: Vec<Finding>,
+    },
+    Done {
+        node: NodeId,
+        round: Round,
+        now: TimestampMs,
+    },
+}
+
+/// Why an erasure was not started.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError, Serialize, Deserialize)]
+#[op(no_effect)]
+pub enum ErasureRefusal {
+    #[error(
+        "erasure {id} is not complete, and only one runs at a time: wait for it with `quipu erase \
+         show {id} --wait`"
+    )]
+    #[op(ErasureInProgress, id)]
+    InProgress { id: u64 },
+}
+
+impl Erasures {
+    /// Oldest first.
+    pub fn all(&self) -> impl Iterator<Item = &Arc<Erasure>> {
+        self.kept.iter()
+    }
+
+    #[must_use]
+    pub fn get(&self, id: u64) -> Option<&Arc<Erasure>> {
+        self.all().find(|it| it.id == id)
+    }
+
+    /// The erasure that is not complete.
+    #[must_use]
+    pub fn open(&self) -> Option<&Arc<Erasure>> {
+        self.kept.last().filter(|it| !it.is_complete())
+    }
+
+    /// Checks that an erasure may start. Returns the earlier one if the request is a repetition.
+    ///
+    /// # Errors
+    /// [`ErasureRefusal`].
+    pub fn admit(&self, keys: &KeyHashes) -> Result<Option<&Arc<Erasure>>, ErasureRefusal> {
+        match (self.all().find(|it| it.keys == *keys), self.open()) {
+            (None, Some(open)) => Err(ErasureRefusal::InProgress { id: open.id }),
+            (earlier, _) => Ok(earlier),
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.kept.is_empty()
+    }
+
+    fn start(&mut self, erasure: Erasure) {
+        let id = self.kept.last().map_or(0, |it| it.id).saturating_add(1);
+        self.kept.push(Arc::new(Erasure { id, completed: None, findings: Vec::new(), ..erasure }));
+        let items = |it: &Arc<Erasure>| {
+            let partitions: usize = it.topics.values().map(|topic| topic.ends.len()).sum();
+            it.keys.count() + partitions + it.findings.len()
+        };
+        while self.kept.len() > KEPT_MAX
+            || self.kept.len() > 1 && self.all().map(items).sum::<usize>() > ITEMS_MAX
+        {
+            self.kept.remove(0);
+        }
+    }
+
+    fn add_findings(&mut self, id: u64, findings: Vec<Finding>) {
+        let open = self.kept.last_mut().filter(|it| it.id == id && !it.is_complete());
+        let Some(Erasure { findings: all, .. }) = open.map(Arc::make_mut) else { return };
+        self.has_found |= findings.iter().any(|it| it.records > 0);
+        all.extend(findings);
+        all.sort_by_key(|it| (it.partition, it.node));
+        // A node that was interrupted finds some of the same records again.
+        all.dedup_by(|new, old| {
+            let is_same = (new.partition, new.node) == (old.partition, old.node);
+            if is_same {
+                old.records = old.records.max(new.records);
+                old.undecodable = old.undecodable.max(new.undecodable);
+                let ranges = old.range.into_iter().chain(new.range);
+                old.range = ranges.reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)));
+            }
+            is_same
+        });
+    }
+
+    fn end_round(&mut self, now: TimestampMs) {
+        self.round = self.round.wrapping_add(1);
+        self.done.clear();
+        if !std::mem::take(&mut self.has_found)
+            && let Some(open) = self.kept.last_mut()
+        {
+            Arc::make_mut(open).completed = Some(now);
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! The metadata as a backup stores it, and the changes that put it into a cluster.
+//!
+//! A backup has one record per topic, and everything else as parts that each fit into one command.
+//! It has nothing about nodes, so it fits a cluster of any size. Names of variants and fields are
+//! persisted; never reuse one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use quipu_access::{Issuer, Principal, Quota, QuotaTarget, Role, TokenId, TokenRecord, User};
+use quipu_types::announcement::Announcement;
+use quipu_types::schema::{SchemaId, SchemaSettings, Subject};
+use quipu_types::{QueueId, TopicId, TopicName};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::image::{Image, TopicRecord};
+use crate::policy::Policy;
+pub use crate::restoring::{RestoreRefusal, Restoring};
+use crate::schemas::{SchemaRecord, SubjectRecord};
+use crate::topic_config::Setting;
+
+/// A part ends after the entry with which it reaches this size.
+const PART_BYTES: usize = 1 << 20;
+
+/// A step of a restore. Each is harmless when it is applied again.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub enum RestoreChange {
+    /// Places a topic that has its new id, name and mark, and overrides settings with `set`.
+    Topic { record: Box<TopicRecord>, set: Vec<Setting> },
+    /// Adds the entries that the cluster lacks.
+    Settings { backup: String, entries: Vec<Entry> },
+    /// Removes the marks of topics whose partitions the proposer has found complete.
+    Finish(Vec<TopicId>),
+}
+
+/// An item of the metadata other than a topic. It depends only on topics and on earlier entries.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub enum Entry {
+    Registry { settings: SchemaSettings, last_id: u32 },
+    Schema(SchemaId, Arc<SchemaRecord>),
+    Subject(Subject, Arc<SubjectRecord>),
+    Alias(TopicName, Vec<TopicName>),
+    NameRule(String),
+    Policy(Policy),
+    Announcement(Arc<Announcement>, u32),
+    Role(Arc<str>, Arc<Role>),
+    Issuer(Arc<str>, Arc<Issuer>),
+    UserGroup(Arc<str>, Arc<BTreeSet<Arc<str>>>),
+    User(Principal, Arc<User>),
+    Token(TokenId, Arc<TokenRecord>),
+    Quota(QuotaTarget, Quota),
+}
+
+impl TopicRecord {
+    /// Checks that clients may use the topic.
+    ///
+    /// # Errors
+    /// [`RestoreRefusal::InProgress`].
+    pub fn check_not_restoring(&self) -> Result<(), RestoreRefusal> {
+        let refuse = |_| Err(RestoreRefusal::InProgress(self.name.clone()));
+        self.restoring.as_ref().map_or(Ok(()), refuse)
+    }
+}
+
+/// The id of a queue in a restored topic. Offsets and locks are used again after a restore, so with
+/// the old id, an old receipt could settle another record.
+#[must_use]
+pub fn queue_id(old: QueueId, topic: TopicId) -> QueueId {
+    let new = old.get() ^ topic.get().as_u64_pair().0;
+    if new == 0 { old } else { QueueId::new(new) }
+}
+
+/// The record of a topic in a backup.
+#[must_use]
+pub fn saved_topic(topic: &TopicRecord) -> String {
+    encode(&TopicRecord { moves: BTreeMap::new(), arrived: BTreeMap::new(), ..topic.clone() })
+}
+
+/// The parts of the settings in a backup. Each is a list of [`Entry`].
+#[must_use]
+pub fn saved_settings(image: &Image) -> Vec<String> {
+    let mut parts: Vec<String> = Vec::new();
+    for entry in entries(image).iter().map(encode) {
+        match parts.last_mut().filter(|part| part.len() < PART_BYTES) {
+            Some(part) => part.extend([",", &entry]),
+            None => parts.push(format!("[{entry}")),
+        }
+    }
+    parts.into_iter().map(|part| part + "]").collect()
+}
+
+/// The ids of the API tokens that are not revoked, and whose users are not disabled.
+#[must_use]
+pub fn valid_tokens(image: &Image) -> Vec<String> {
+    tokens(image).map(|(id, _)| id.to_string()).collect()
+}
+
+/// Decodes what [`saved_topic`] or [`saved_settings`] returned.
+///
+/// # Errors
+/// [`RestoreRefusal::Invalid`].
+pub fn decode<T: DeserializeOwned>(saved: &[u8]) -> Result<T, RestoreRefusal> {
+    serde_json::from_slice(saved).map_err(|error| {
+        let why = error.to_string();
+        RestoreRefusal::Invalid(format!(
+            "the metadata is damaged or of a newer release ({why:.300})"
+        ))
+    })
+}
+
+fn encode(value: &impl Serialize) -> String {
+    serde_json::to_string(value).expect("strings, numbers and lists always serialize to JSON")
+}
+
+fn tokens(image: &Image) -> impl Iterator<Item = (&TokenId, &Arc<TokenRecord>)> {
+    image.access.tokens.iter().filter(|(_, token)| {
+        let is_enabled = image.access.users.get(&token.user).is_some_and(|it| !it.is_disabled);
+        is_enabled && token.parent.is_none() && !token.is_revoked
+    })
+}
+
+fn entries(image: &Image) -> Vec<Entry> {
+    fn each<'a, K: Clone + 'a, V: Clone + 'a>(
+        pairs: impl IntoIterator<Item = (&'a K, &'a V)>,
+        entry: fn(K, V) -> Entry,
+    ) -> Vec<Entry> {
+        pairs.into_iter().map(|(key, value)| entry(key.clone(), value.clone())).collect()
+    }
+    let Image { schemas, access, names, .. } = image;
+    let mut all = vec![Entry::Registry { settings: schemas.settings, last_id: schemas.last_id }];
+    all.extend(each(schemas.schemas(), Entry::Schema));
+    all.extend(each(schemas.subjects(), Entry::Subject));
+    all.extend(each(&names.aliases, Entry::Alias));
+    all.extend(names.rule.clone().map(Entry::NameRule));
+    all.extend(image.policies.iter().map(|(pattern, settings)| {
+        Entry::Policy(Policy { pattern: pattern.clone(), settings: settings.to_vec() })
+    }));
+    all.extend(
+        image.announcements.iter().map(|(it, day)| Entry::Announcement(Arc::clone(it), day)),
+    );
+    all.extend(each(&access.roles, Entry::Role));
+    all.extend(each(&access.issuers, Entry::Issuer));
+    all.extend(each(&access.groups, Entry::UserGroup));
+    all.extend(each(&access.users, Entry::User));
+    all.extend(each(tokens(image), Entry::Token));
+    all.extend(each(access.quotas.iter(), Entry::Quota));
+    all
+}
