@@ -20,7 +20,7 @@ use crate::error::{CheckpointError, StoppedAt};
 use crate::snapshot::SnapshotData;
 use crate::state_machine::{
     AppliedState, Cause, CheckpointCleanup, CommandCheck, InvalidCommand, Reply, SnapshotReceiver,
-    StateMachine, StateMachineError,
+    SnapshotSource, StateMachine, StateMachineError,
 };
 use crate::type_config::{Entry, LogId, StoredMembership, TypeConfig, entry_id, log_id};
 use crate::{entry, membership};
@@ -320,6 +320,12 @@ impl Machine {
             self.fatal.stop_node(format!("shard {}: {what}: {error}", self.shard));
         }
         outcome
+    }
+
+    pub(crate) async fn view(&self) -> Option<(Option<EntryId>, Arc<dyn SnapshotSource>)> {
+        let Snapshot { meta, snapshot } = self.live_snapshot().await.ok()??;
+        let SnapshotData::Source(source) = snapshot else { return None };
+        Some((meta.last_log_id.as_ref().map(entry_id), source))
     }
 
     async fn live_snapshot(&self) -> Result<Option<Snapshot>, StateMachineError> {

@@ -180,7 +180,7 @@ pub trait StateMachine: Send + 'static {
 pub struct SnapshotCursor(pub u64, pub u64);
 
 /// The sending side of a snapshot. Its calls block.
-pub trait SnapshotSource: Send + Sync + 'static {
+pub trait SnapshotSource: Any + Send + Sync {
     /// A description of the snapshot's contents.
     fn manifest(&self) -> Bytes;
 

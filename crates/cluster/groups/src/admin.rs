@@ -152,9 +152,24 @@ impl Coordinator {
         fence: bool,
         deadline: Deadline,
     ) -> Result<(), GroupError> {
+        self.coordinated(group)?;
+        self.check_topics(&checked(positions)?, deadline).await?;
+        self.set_offsets(group, positions, fence, deadline).await
+    }
+
+    /// Like [`Self::reset_offsets`], for partitions that the caller has checked.
+    ///
+    /// # Errors
+    /// As [`Self::reset_offsets`].
+    pub async fn set_offsets(
+        &self,
+        group: &str,
+        positions: &[CommitPosition],
+        fence: bool,
+        deadline: Deadline,
+    ) -> Result<(), GroupError> {
         let (group, shard) = self.coordinated(group)?;
         let offsets = checked(positions)?;
-        self.check_topics(&offsets, deadline).await?;
         if !fence {
             self.wait_for_members(&shard, &group, deadline).await?;
         }

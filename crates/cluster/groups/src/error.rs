@@ -177,6 +177,7 @@ impl From<RouteError> for GroupError {
             | RouteError::UnknownTopicId { .. }
             | RouteError::UnknownPartition { .. }
             | RouteError::NotReady
+            | RouteError::Restoring(_)
             | RouteError::MetadataUnavailable
             | RouteError::Stopping => Self::Route(error),
         }

@@ -7,6 +7,7 @@ use quipu_group_state::{
     Command, CommittedOffset, Committer, GroupEpoch, GroupName, NewOffset, Outcome, Refusal,
 };
 use quipu_node::Known;
+use quipu_node::error::RouteError;
 use quipu_runtime::Deadline;
 use quipu_types::{LeaderEpoch, Offset, PartitionId, limits};
 
@@ -265,6 +266,13 @@ impl Coordinator {
         deadline: Deadline,
     ) -> Result<Vec<StoredOffset>, GroupError> {
         let (group, shard) = self.coordinated(group)?;
+        // A consumer that found no position before it is restored would skip events.
+        let image = self.node.image();
+        for topic in
+            partitions.unwrap_or_default().iter().filter_map(|it| image.topic_by_id(&it.topic))
+        {
+            topic.check_not_restoring().map_err(RouteError::from)?;
+        }
         let confirmed = shard.group().ensure_linearizable(deadline).await;
         confirmed.map_err(GroupError::Unconfirmed)?;
         Ok(shard.groups().read(|groups| {

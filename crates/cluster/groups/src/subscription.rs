@@ -88,6 +88,8 @@ pub(crate) fn resolve(topics: &[TopicName], matched: &[TopicId], image: &Image) 
     let named = topics.iter().flat_map(|name| image.names.topics_of(name));
     let named = named.filter_map(|name| image.topic(name)).map(|topic| topic.id);
     let mut found: Vec<TopicId> = matched.iter().copied().chain(named).collect();
+    // Members keep reading their other topics, and get this one with its restored positions.
+    found.retain(|id| image.topic_by_id(id).is_none_or(|topic| topic.restoring.is_none()));
     found.sort();
     found.dedup();
     found

@@ -88,7 +88,7 @@ pub(crate) async fn run(local: Arc<Node>, opening: Arc<Opening>, catching_up: Ar
 
 /// The applied index of the shard's leader. `None` if this node is the leader or there is no
 /// leader.
-async fn goal(local: &Node, shard: &Shard) -> Option<LogIndex> {
+pub(crate) async fn goal(local: &Node, shard: &Shard) -> Option<LogIndex> {
     let deadline = Deadline::after(&local.clock, LEADER_WAIT);
     while !shard.is_ready_leader() && !deadline.is_past(&local.clock) {
         if let Some(node) = local.leader_elsewhere(shard.id()) {
@@ -107,7 +107,7 @@ async fn goal(local: &Node, shard: &Shard) -> Option<LogIndex> {
 
 /// The number of entries left to apply. `None` once the replica has reached the goal, is the
 /// leader, or is closed.
-fn behind(shard: &Shard, goal: LogIndex) -> Option<u64> {
+pub(crate) fn behind(shard: &Shard, goal: LogIndex) -> Option<u64> {
     let applied = shard.group().positions().applied.map_or(0, |entry| entry.index.get());
     let is_closed = shard.group().status().borrow().role == quipu_consensus::Role::Stopped;
     let left = goal.get().saturating_sub(applied);

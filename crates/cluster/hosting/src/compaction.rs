@@ -38,7 +38,7 @@ pub(crate) async fn run(local: Arc<Node>, damages: Arc<Damages>, shard: Shard, i
 /// Reclaims the disk space of trimmed records in segments that are only partly trimmed.
 async fn reclaim_trimmed(local: &Node, damages: &Damages, shard: &Shard) {
     let image = local.image();
-    let partitions = image.partitions_of(shard.id());
+    let partitions = image.served_by(shard.id());
     let cut_through: Vec<PartitionHandle> = partitions
         .filter(|(id, topic)| !topic.moves.contains_key(&id.index))
         .filter_map(|(partition, _)| shard.partition(partition))
@@ -68,7 +68,7 @@ async fn reclaim_trimmed(local: &Node, damages: &Damages, shard: &Shard) {
 async fn pass(local: &Node, damages: &Damages, shard: &Shard, now: TimestampMs) -> bool {
     let image = local.image();
     let compacted = image
-        .partitions_of(shard.id())
+        .served_by(shard.id())
         // Skip moving partitions: a tombstone must not be removed if an older record of its key has
         // already been copied.
         .filter(|(id, topic)| {
@@ -88,6 +88,10 @@ async fn pass(local: &Node, damages: &Damages, shard: &Shard, now: TimestampMs) 
         // older record of the same key may already have been copied.
         let is_lent = damages.leases.hold(partition, local.clock.monotonic());
         let rule = if is_lent { CompactionRule { tombstone_ms: u64::MAX, ..rule } } else { rule };
+        // The end is read first, so that it also bounds a view that is taken during the round.
+        let end = handle.progress().high_watermark();
+        let until = damages.views.end_of(shard.id(), partition).map_or(end, |it| it.min(end));
+        let rule = CompactionRule { until, ..rule };
         let done = run_blocking(move || handle.compact(rule)).await;
         has_more |= matches!(&done, Ok(Ok(report)) if report.has_more);
         match done {

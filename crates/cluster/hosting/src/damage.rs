@@ -39,6 +39,7 @@ pub(crate) struct Damages {
     /// Allows only one task at a time to rewrite segments.
     pub(crate) compacting: tokio::sync::Mutex<()>,
     pub(crate) leases: CopyLeases,
+    pub(crate) views: crate::backup::Views,
 }
 
 impl Damages {
@@ -147,6 +148,7 @@ impl<'a> CompactionPause<'a> {
 
 impl Drop for CompactionPause<'_> {
     fn drop(&mut self) {
+        self.damages.views.note_replaced(self.partition);
         self.damages.replaced().remove(&self.partition);
     }
 }

@@ -15,6 +15,7 @@ use quipu_types::{Offset, PartitionId, ShardId, TimestampMs, TopicId};
 
 use crate::catching_up::{self, CatchingUp};
 use crate::damage::{self, Damages};
+use crate::erasure::Erasing;
 use crate::host::{Host, OpenShard};
 use crate::oldest::OldestRecords;
 use crate::opening::Opening;
@@ -34,11 +35,13 @@ pub struct HostingEnv {
 
 /// The state of a node's background tasks. Dropping it does not stop them.
 pub struct Hosting {
-    local: Arc<Node>,
+    pub(crate) local: Arc<Node>,
     opening: Arc<Opening>,
-    damages: Arc<Damages>,
+    pub(crate) damages: Arc<Damages>,
     catching_up: Arc<CatchingUp>,
     oldest: OldestRecords,
+    /// The steps of an erasure, which the broker runs.
+    pub erasing: Erasing,
 }
 
 /// Starts only the task that reconciles the shard's Raft membership with the image.
@@ -81,6 +84,7 @@ impl Hosting {
         let local = || Arc::clone(node);
         let (opening, damages, catching_up) = Default::default();
         arrivals::serve(node, Arc::clone(&damages));
+        crate::backup::serve(node, Arc::clone(&damages));
         node.on_call(calls::SHARD_APPLIED, |local, payload| {
             std::future::ready(catching_up::answer_applied(&local, payload))
         });
@@ -91,12 +95,25 @@ impl Hosting {
             damages: Arc::clone(&damages),
             interval,
         }));
+        let erasing = Erasing {
+            local: local(),
+            damages: Arc::clone(&damages),
+            opener: Arc::downgrade(&opener),
+            status: <_>::default(),
+        };
         let host = Host::new(local(), opener, duties, Arc::clone(&opening));
         node.tasks.spawn("host", OnExit::StopNode, host.run());
         node.tasks.spawn("clocks", OnExit::StopNode, local().compare_clocks());
         let following = catching_up::run(local(), Arc::clone(&opening), Arc::clone(&catching_up));
         node.tasks.spawn("catching-up", OnExit::Log, following);
-        Self { local: local(), opening, damages, catching_up, oldest: OldestRecords::default() }
+        Self {
+            local: local(),
+            opening,
+            damages,
+            catching_up,
+            oldest: OldestRecords::default(),
+            erasing,
+        }
     }
 
     /// Starts only the tasks that open, move and close the replicas in the image. The only
@@ -161,6 +178,7 @@ impl Hosting {
     /// Updates the gauges of every topic. Call it before each metrics scrape. `read` has the names
     /// of the topics in which this node exports the lag of a group.
     pub async fn refresh_topics(&self, image: &Image, read: &BTreeSet<String>) {
+        crate::metrics::last_backup(image.last_backup_ms);
         let led = self.led_partitions();
         let mut sizes: BTreeMap<TopicId, u64> = BTreeMap::new();
         for handle in &led {

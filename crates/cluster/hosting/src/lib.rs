@@ -2,7 +2,8 @@
 //!
 //! This crate opens the shards that the metadata image assigns to this node, reconciles their
 //! partitions and Raft membership with the image, receives partitions that move, applies retention
-//! and compaction, and repairs damaged segments from other replicas.
+//! and compaction, and repairs damaged segments from other replicas. It also takes and serves
+//! [`backup`] points.
 //!
 //! - Must not know: client operations, consumer groups, the journal and the tables ([`OpenShard`]).
 //! - Tasks: `host` (opens and closes shards), `repair`, `scrub`, `clocks` and `catching-up`; per
@@ -13,9 +14,11 @@
 //! - Start reading at [`Hosting`], then `host.rs`.
 
 mod arrivals;
+pub mod backup;
 mod catching_up;
 mod compaction;
 mod damage;
+mod erasure;
 mod host;
 mod hosting;
 mod metrics;
@@ -26,7 +29,9 @@ mod replicas;
 mod retention;
 
 pub use compaction::KEYS_MAX;
+pub use erasure::{Erasing, Searched};
 pub use host::OpenShard;
 pub use hosting::{Hosting, HostingEnv};
 pub use metrics::describe as describe_metrics;
 pub use opening::NO_SHARDS;
+pub use reconcile::config as partition_config;

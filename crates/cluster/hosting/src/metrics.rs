@@ -2,6 +2,7 @@
 
 use metrics::counter;
 
+const LAST_BACKUP: &str = "quipu_backup_last_success_timestamp_seconds";
 const MOVES: &str = "quipu_node_partition_moves_total";
 const MOVED_BYTES: &str = "quipu_node_partition_moved_bytes_total";
 const SCRUBS: &str = "quipu_node_scrubs_total";
@@ -20,11 +21,20 @@ pub fn describe() {
         Unit::Count,
         "Completed scrub passes, which read all stored data to find corruption."
     );
+    metrics::describe_gauge!(
+        LAST_BACKUP,
+        Unit::Seconds,
+        "Time of the cluster's last complete backup, since 1970; 0 if there is none."
+    );
     // Initializes counters, so that the rate of an event that never happened is 0 instead of
     // missing.
     for name in [MOVES, MOVED_BYTES, SCRUBS] {
         counter!(name).increment(0);
     }
+}
+
+pub(crate) fn last_backup(taken_at_ms: Option<i64>) {
+    metrics::gauge!(LAST_BACKUP).set(taken_at_ms.unwrap_or(0) as f64 / 1e3);
 }
 
 /// Counts a completed scrub pass.

@@ -19,7 +19,7 @@ use quipu_runtime::Deadline;
 use quipu_shard::{PartitionControl, Shard};
 
 use plan::Plan;
-pub(crate) use plan::config;
+pub use plan::config;
 
 /// Retry interval for failed commands and for topic deletions that could not be confirmed.
 const INTERVAL: Duration = Duration::from_secs(1);

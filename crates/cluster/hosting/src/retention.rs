@@ -102,7 +102,7 @@ struct Rules {
 
 /// The partitions of a shard, with their retention rules.
 fn kept(image: &Image, shard: &Shard) -> Vec<(PartitionHandle, Rules)> {
-    let partitions = image.partitions_of(shard.id());
+    let partitions = image.served_by(shard.id());
     let kept = partitions.filter_map(|(partition, topic)| {
         let mut rules = rules(&image.effective(topic));
         if topic.moves.contains_key(&partition.index) {

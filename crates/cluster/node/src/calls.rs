@@ -43,5 +43,20 @@ pub const AUDIT_FLUSH: u32 = 0x0121;
 /// Requests the state of a node's replicas, to decide whether a node may stop. The response is JSON.
 pub const STOP_REPORT: u32 = 0x0130;
 
+/// Requests that a leader pause some shards for a backup point, and take their views.
+pub const BACKUP_HOLD: u32 = 0x0140;
+
+/// Requests that a leader end that pause, and confirm that the views were current throughout.
+pub const BACKUP_RELEASE: u32 = 0x0141;
+
+/// Requests that a node drop its view of a backup point.
+pub const BACKUP_DROP: u32 = 0x0142;
+
+/// Requests what a node does or waits for in the open erasure. The response is text.
+pub const ERASURE_STATUS: u32 = 0x0160;
+
+/// Requests the last revision of a stream from its leader, or 0 if it is missing or deleted.
+pub const STREAM_HEAD: u32 = 0x0161;
+
 /// Timeout for handling a request from another node.
 pub const WAIT_MAX: Duration = Duration::from_secs(10);

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quipu_access::AccessError;
+use quipu_metadata::restore::RestoreRefusal;
 use quipu_types::{NodeId, OperationError, PartitionIndex, Retry, TopicId};
 
 /// Backoff before a retry, when the request is waiting for an election or for a partition to open.
@@ -50,6 +51,9 @@ pub enum RouteError {
     #[error("the partition is being opened")]
     #[op(PartitionNotReady, retry = RETRY_SOON)]
     NotReady,
+    /// The topic is being restored.
+    #[error(transparent)]
+    Restoring(#[from] RestoreRefusal),
     /// This node could not find out whether the topic exists.
     #[error("the topic is unknown to this node, and the metadata group is currently unavailable")]
     #[op(ControllerUnavailable, retry = RETRY_LATER)]

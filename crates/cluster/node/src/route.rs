@@ -54,8 +54,15 @@ impl Known {
         }
     }
 
-    /// The shard of a partition.
+    /// The shard of a partition that clients may use.
     pub fn route(&self, topic: TopicId, index: PartitionIndex) -> Result<Route, RouteError> {
+        let route = self.locate(topic, index)?;
+        route.topic.check_not_restoring()?;
+        Ok(route)
+    }
+
+    /// The shard of a partition, even if it is being restored.
+    pub fn locate(&self, topic: TopicId, index: PartitionIndex) -> Result<Route, RouteError> {
         let record = self.image.topic_by_id(&topic).ok_or_else(|| self.missing(topic))?;
         let partition = PartitionId::new(topic, index);
         match shard_of(record, index) {

@@ -17,6 +17,7 @@ use quipu_types::limits::{
     BATCH_BYTES_MAX, BUNDLE_BYTES_MAX, BUNDLE_COMMANDS_MAX, BUNDLES_IN_FLIGHT_MAX,
 };
 use quipu_types::{Acks, LogIndex, NodeId, TimestampMs};
+use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 
 use crate::append::{AppendError, AppendResponder, Appended};
 use crate::bundle::{Bundle, Command};
@@ -78,6 +79,8 @@ pub(crate) struct AppendWaiter {
 /// Turns the queue into bundles. One task per shard owns it.
 pub(crate) struct Bundler<R: Replication> {
     pub(crate) queue: Arc<Queue<Waiting>>,
+    /// Shared by the bundles in flight. A backup point takes it exclusively, to pause the shard.
+    pub(crate) proposing: Arc<RwLock<()>>,
     pub(crate) replication: Arc<R>,
     pub(crate) clock: Clock,
     pub(crate) metrics: ShardMetrics,
@@ -90,6 +93,7 @@ struct Proposed {
     provisional: Provisional,
     /// Measurements of the bundle's appends; `None` if it has no appends.
     appends: Option<Appends>,
+    _turn: Turn,
 }
 
 /// Measurements of the appends in one bundle.
@@ -102,6 +106,7 @@ struct Appends {
     flushed: Arc<OnceLock<Duration>>,
 }
 
+type Turn = OwnedRwLockReadGuard<()>;
 type InFlight = FuturesUnordered<BoxFuture<'static, (Proposed, Applied)>>;
 type Holding = FuturesUnordered<BoxFuture<'static, ()>>;
 
@@ -126,9 +131,9 @@ impl<R: Replication> Bundler<R> {
                 }
                 Some(()) = holding.next(), if !holding.is_empty() => {}
                 () = ready_or_never(&mut becoming_ready) => becoming_ready = None,
-                () = self.queue.filled(), if can_propose => {
+                turn = self.turn(), if can_propose => {
                     match self.replication.proposer_role() {
-                        ProposerRole::Leader(witness) => in_flight.extend(self.propose(witness)),
+                        ProposerRole::Leader(witness) => in_flight.extend(self.propose(witness, turn)),
                         ProposerRole::LeaderNotReady => becoming_ready = Some(self.replication.leader_ready()),
                         ProposerRole::Follower { leader } => self.refuse_queue(leader),
                         ProposerRole::Stopped => break,
@@ -152,8 +157,18 @@ impl<R: Replication> Bundler<R> {
         let _ = tokio::time::timeout(DRAIN_MAX, drain).await;
     }
 
+    /// Waits until a command is queued and the shard is not paused. Cancel-safe.
+    async fn turn(&self) -> Turn {
+        self.queue.filled().await;
+        Arc::clone(&self.proposing).read_owned().await
+    }
+
     /// Proposes the next bundle. Returns `None` if all of its commands were rejected.
-    fn propose(&self, witness: R::Witness) -> Option<BoxFuture<'static, (Proposed, Applied)>> {
+    fn propose(
+        &self,
+        witness: R::Witness,
+        turn: Turn,
+    ) -> Option<BoxFuture<'static, (Proposed, Applied)>> {
         let waiting = self.queue.take(BUNDLE_COMMANDS_MAX, BUNDLE_BYTES_MAX);
         self.update_queue_bytes();
         let live = self.replication.live();
@@ -197,6 +212,7 @@ impl<R: Replication> Bundler<R> {
             waiters,
             provisional: provisional.clone(),
             appends: appends.clone(),
+            _turn: turn,
         };
         let on_flushed = self.on_flushed(appends, provisional.on_flushed());
         let applied = self.replication.propose(witness, bytes, on_flushed);
@@ -288,7 +304,7 @@ impl<R: Replication> Bundler<R> {
     }
 
     fn settle(&self, bundle: Proposed, applied: Applied, holding: &mut Holding) {
-        let Proposed { bytes, waiters, provisional, appends } = bundle;
+        let Proposed { bytes, waiters, provisional, appends, _turn } = bundle;
         let waiters = provisional.give_back(waiters);
         match applied {
             Ok((index, reply)) => {

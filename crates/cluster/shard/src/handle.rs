@@ -10,7 +10,7 @@ use quipu_runtime::{Clock, Deadline, TaskGroup};
 use quipu_types::limits::{BATCH_BYTES_MAX, SHARD_QUEUE_BYTES_MAX};
 use quipu_types::record::{TimestampType, ValidatedBatch};
 use quipu_types::{Acks, LeaderEpoch, MoveId, Offset, PartitionId, ShardId};
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{RwLock, Semaphore, oneshot};
 
 use crate::append::{AppendError, AppendFuture, AppendRequest, Appended};
 use crate::bundle::{Command, PartitionControl};
@@ -46,6 +46,7 @@ struct Inner {
     groups: Arc<GroupTable>,
     queue: Arc<Queue<Waiting>>,
     capacity: Arc<Semaphore>,
+    proposing: Arc<RwLock<()>>,
     debt: Arc<CheckpointDebt>,
     metrics: ShardMetrics,
     clock: Clock,
@@ -385,6 +386,10 @@ impl Shard {
     #[must_use]
     pub fn receiving(&self) -> Option<SnapshotProgress> {
         self.inner.metrics.progress_tracker.now()
+    }
+
+    pub(crate) fn proposing(&self) -> Arc<RwLock<()>> {
+        Arc::clone(&self.inner.proposing)
     }
 
     pub(crate) fn metrics(&self) -> &ShardMetrics {

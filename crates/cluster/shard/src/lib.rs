@@ -40,6 +40,7 @@ mod table;
 mod tally;
 #[cfg(test)]
 mod test_batch;
+mod view;
 
 pub use append::{AppendError, AppendFuture, AppendRequest, Appended};
 pub use bundle::{Bundle, Command, InvalidBundle, PartitionConfig, PartitionControl};
@@ -59,3 +60,4 @@ pub use snapshot_progress::SnapshotProgress;
 pub use state_machine::ShardStateMachine;
 pub use table::HostedPartition;
 pub use tally::{Tally, checkpoints};
+pub use view::{ShardView, ViewedPartition, ViewedPosition, WriteHold};

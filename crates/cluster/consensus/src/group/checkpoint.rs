@@ -1,13 +1,15 @@
 //! Checkpoints, and purging the journal after a checkpoint.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::RaftMetrics;
-use quipu_types::LogIndex;
+use quipu_types::{EntryId, LogIndex};
 
 use super::RaftGroup;
 use crate::error::CheckpointError;
 use crate::machine;
+use crate::state_machine::SnapshotSource;
 use crate::type_config::{LogId, TypeConfig};
 
 /// Minimum number of entries retained after a checkpoint, so that a purge does not remove entries
@@ -84,6 +86,17 @@ impl RaftGroup {
         self.last_pinning_entry().is_some_and(|last| last.get() > self.purged())
     }
 
+    /// Makes all current files of the node's journal old, so that checkpoints purge them.
+    pub fn expire_journal(&self) {
+        self.inner.journal.expire_files();
+    }
+
+    /// Whether the files of [`Self::expire_journal`] are removed or overwritten. Call it repeatedly.
+    #[must_use]
+    pub fn poll_journal_expired(&self) -> bool {
+        self.inner.journal.poll_expired()
+    }
+
     /// Whether [`Self::checkpoint`] can start without waiting for another checkpoint or a snapshot
     /// installation.
     #[must_use]
@@ -127,6 +140,16 @@ impl RaftGroup {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) | Err(_) => Err(CheckpointError::Stopped),
         }
+    }
+
+    /// The last applied entry, and a snapshot of the state after it. `None` if the group has stopped.
+    pub async fn view(&self) -> Option<(Option<EntryId>, Arc<dyn SnapshotSource>)> {
+        self.inner.machine.view().await
+    }
+
+    /// The last applied entry. Unlike [`Self::positions`], it never lags.
+    pub async fn last_applied(&self) -> Option<EntryId> {
+        self.inner.machine.applied().await
     }
 
     /// The last durable checkpoint.

@@ -49,6 +49,9 @@ impl Plan {
         let mut plan = Self::default();
         for (partition, config) in &wanted {
             match hosted.get(partition) {
+                None if image
+                    .topic_by_id(&partition.topic)
+                    .is_some_and(|it| it.restoring.is_some()) => {}
                 None => plan.open.push((*partition, *config)),
                 Some((applied, _)) if applied != config => {
                     plan.configure.push((*partition, *config));
@@ -104,7 +107,8 @@ impl Plan {
 }
 
 /// The part of a topic's configuration that apply needs.
-pub(crate) fn config(topic: &TopicConfig) -> PartitionConfig {
+#[must_use]
+pub fn config(topic: &TopicConfig) -> PartitionConfig {
     let segment_bytes = topic.segment_bytes_in_effect();
     // Compaction merges small segments only in topics that do not delete old segments, so only
     // those topics may seal segments early. All other topics keep the configured segment age,

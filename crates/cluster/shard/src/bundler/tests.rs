@@ -84,6 +84,7 @@ impl Replication for FakeReplication {
 struct Bench {
     fake: Arc<FakeReplication>,
     queue: Arc<Queue<Waiting>>,
+    proposing: Arc<RwLock<()>>,
     stop: Arc<Notify>,
     task: tokio::task::JoinHandle<()>,
 }
@@ -102,15 +103,17 @@ impl Bench {
         });
         let queue = Arc::new(Queue::new());
         let stop = Arc::new(Notify::new());
+        let proposing = Arc::default();
         let bundler = Bundler {
             queue: Arc::clone(&queue),
+            proposing: Arc::clone(&proposing),
             replication: Arc::clone(&fake),
             clock: Clock::fixed(42),
             metrics: ShardMetrics::new(ShardId::new(1)),
         };
         let stopped = Arc::clone(&stop);
         let task = tokio::spawn(async move { bundler.run(stopped.notified()).await });
-        Self { fake, queue, stop, task }
+        Self { fake, queue, proposing, stop, task }
     }
 
     fn append(&self, to: u32, acks: Acks, min_insync: u8) -> Answered {
@@ -480,4 +483,20 @@ async fn a_reply_that_does_not_fit_counts_as_unknown() {
     let waiting = bench.append(1, Acks::Quorum, 1);
     bench.call().await.reply.send(applied(1, &[])).unwrap();
     assert_eq!(answer(waiting).await, Err(AppendError::LeadershipLost));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pause_waits_for_the_bundles_in_flight_and_delays_later_commands() {
+    let (bench, second) = (Bench::start(), Duration::from_secs(1));
+    let _first = bench.append(1, Acks::Quorum, 2);
+    let in_flight = bench.call().await;
+    let mut pausing = pin!(bench.proposing.write());
+    assert!(tokio::time::timeout(second, &mut pausing).await.is_err());
+    let _later = bench.append(1, Acks::Quorum, 2);
+    in_flight.reply.send(applied(7, &[appended(0)])).unwrap();
+    let paused = pausing.await;
+    tokio::time::sleep(second).await;
+    assert!(bench.next_call().is_none());
+    drop(paused);
+    assert_eq!(bench.call().await.bundle.commands.len(), 1);
 }

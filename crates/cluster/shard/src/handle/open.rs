@@ -147,6 +147,7 @@ impl Shard {
                 groups,
                 queue: Arc::new(Queue::new()),
                 capacity: Arc::new(Semaphore::new(SHARD_QUEUE_BYTES_MAX / PERMIT_UNIT)),
+                proposing: Arc::default(),
                 debt,
                 metrics,
                 clock,
@@ -161,6 +162,7 @@ impl Shard {
     fn spawn_bundler(&self) {
         let bundler = Bundler {
             queue: Arc::clone(&self.inner.queue),
+            proposing: self.proposing(),
             replication: Arc::clone(&self.inner.replication),
             clock: self.inner.clock.clone(),
             metrics: self.inner.metrics.clone(),

@@ -20,8 +20,8 @@ const CHUNK_BYTES: usize = 1 << 20;
 /// deletion. If a partition is closed during the transfer, the transfer fails and consensus takes a
 /// new view.
 pub(crate) struct Source {
-    partitions: Vec<SourcePartition>,
-    groups: Bytes,
+    pub(crate) partitions: Vec<SourcePartition>,
+    pub(crate) groups: Bytes,
 }
 
 pub(crate) struct SourcePartition {

@@ -232,6 +232,8 @@ impl BrokerSimEnv {
                 own: None,
                 lacks_nodes: false,
                 was_compacted: false,
+                restoring: None,
+                lineage: None,
                 moves: BTreeMap::new(),
                 arrived: BTreeMap::new(),
                 approval: None,

@@ -1,0 +1,111 @@
+//! Backup points: the state of all shards and of the metadata at one instant.
+//!
+//! `point.rs` takes one. Each leader then keeps a view of its shards (`views.rs`), whose contents
+//! (`items.rs`) and batches a client reads from that node, even if it no longer leads.
+
+mod items;
+mod point;
+mod views;
+
+use bytes::Bytes;
+use quipu_metadata::MetadataError;
+use quipu_node::error::RETRY_LATER;
+use quipu_runtime::{Deadline, run_blocking};
+use quipu_types::{NodeId, Offset, OperationError, PartitionId, ShardId};
+
+pub use items::{Item, Page};
+pub(crate) use point::serve;
+pub use point::{HOLD_MAX, Point};
+pub(crate) use views::Views;
+
+use crate::Hosting;
+
+/// The reason why a call for a backup failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
+pub enum BackupError {
+    #[error("no backup point was taken, because {why}; check `quipu doctor`, and try again")]
+    #[op(BackupPointFailed, effect = None)]
+    Failed { why: String },
+    #[error("node {node} cannot serve the backup point, because {why}; start the backup again")]
+    #[op(BackupPointLost, effect = None)]
+    Lost { node: NodeId, why: String },
+    #[error("this node's view has no offset {from} of partition {partition} in shard {shard}")]
+    #[op(Malformed, effect = None)]
+    NotInView { shard: ShardId, partition: PartitionId, from: Offset },
+    #[error("the node is at `limits.catch-up-rate`, or has no memory for the response")]
+    #[op(Overloaded, effect = None, retry = RETRY_LATER)]
+    Busy,
+    #[error(
+        "the cluster is being restored, so a backup would lack its topics; wait for `quipu backup \
+         restore`, or run that again if it was interrupted"
+    )]
+    #[op(RestoreConflict, effect = None)]
+    Restoring,
+    #[error(transparent)]
+    Metadata(#[from] MetadataError),
+}
+
+/// A read of stored batches from a view.
+#[derive(Clone, Copy, Debug)]
+pub struct Read {
+    pub point: u64,
+    pub shard: ShardId,
+    pub partition: PartitionId,
+    pub from: Offset,
+    /// The first batch is returned whatever its size.
+    pub bytes_max: usize,
+}
+
+const DROPPED: &str = "it restarted, its disk is low, or the backup was idle for 5 minutes or \
+                       displaced by newer ones";
+
+impl Hosting {
+    /// The contents of this node's view, from the item with this index.
+    pub async fn describe_view(&self, point: u64, from: u64) -> Result<Page, BackupError> {
+        let view = self.damages.views.renew(point, &self.local.clock);
+        let view = view.ok_or_else(|| self.lost(DROPPED))?;
+        let from = usize::try_from(from).unwrap_or(usize::MAX);
+        let page = move || items::page(view.items.get_or_init(|| items::of(&view)), from);
+        run_blocking(page).await.map_err(|_| self.lost("it is shutting down"))
+    }
+
+    /// Reads whole batches, up to the end of the view.
+    pub async fn read_view(
+        &self,
+        read: Read,
+        deadline: Deadline,
+    ) -> Result<Vec<Bytes>, BackupError> {
+        let Read { point, shard, partition, from, bytes_max } = read;
+        let (damages, clock) = (&self.damages, &self.local.clock);
+        let renew = || damages.views.renew(point, clock).ok_or_else(|| self.lost(DROPPED));
+        let viewed = renew()?.shards.get(&shard).and_then(|it| it.partition(partition));
+        let viewed = viewed
+            .filter(|it| (it.progress.log_start()..=it.progress.high_watermark()).contains(&from))
+            .ok_or(BackupError::NotInView { shard, partition, from })?;
+        let range = (from, viewed.progress.high_watermark());
+        let batches = damages.read_range(viewed.handle.clone(), range, bytes_max).await;
+
+        // These checks follow the read, because the files may have changed during it.
+        let unreadable = |why: &str| {
+            let topic = self.local.image().topic_by_id(&partition.topic).cloned();
+            self.lost(&topic.map_or_else(
+                || "a topic was deleted".to_owned(),
+                |topic| format!("partition {}/{} {why}", topic.name, partition.index),
+            ))
+        };
+        if viewed.handle.watch().has_changed().is_err() {
+            return Err(unreadable("was moved"));
+        }
+        if damages.is_replacing(partition) || renew()?.replaced.lock().contains(&partition) {
+            return Err(unreadable("was damaged, and is replaced by another replica's copy"));
+        }
+        let batches = batches.map_err(|why| unreadable(&format!("cannot be read ({why})")))?;
+        let bytes = batches.iter().map(Bytes::len).sum();
+        let is_admitted = self.local.consensus.admit_bulk(bytes, deadline.remaining(clock)).await;
+        if is_admitted { Ok(batches) } else { Err(BackupError::Busy) }
+    }
+
+    fn lost(&self, why: &str) -> BackupError {
+        BackupError::Lost { node: self.local.id, why: why.to_owned() }
+    }
+}

@@ -1,0 +1,103 @@
+//! The contents of a view, as a list that is sent in pages.
+
+use std::sync::Arc;
+
+use quipu_metadata::schemas::SchemaRecord;
+use quipu_metadata::{Image, TopicConfig, TopicRecord, restore};
+use quipu_shard::{ViewedPartition, ViewedPosition};
+use quipu_types::ShardId;
+use quipu_types::schema::SchemaId;
+
+use super::views::View;
+
+/// A page ends with the item that takes it beyond this size.
+const PAGE_BYTES: usize = 2 << 20;
+
+/// One entry of a view.
+#[derive(Clone, Debug)]
+pub enum Item {
+    /// A part of the cluster's settings.
+    Settings(String),
+    /// The id of an API token.
+    Token(String),
+    /// An erasure, as JSON.
+    Erasure(String),
+    /// A topic, its effective settings, and what a restore needs of it. That is empty for a topic
+    /// that is being restored, which a backup must omit.
+    Topic(Arc<TopicRecord>, Box<TopicConfig>, String),
+    Schema(SchemaId, Arc<SchemaRecord>),
+    Partition(ShardId, ViewedPartition),
+    Position(ViewedPosition),
+}
+
+/// Consecutive entries of a view.
+#[derive(Debug)]
+pub struct Page {
+    pub items: Vec<Item>,
+    /// The index at which the next page starts, if there is one.
+    pub next: Option<u64>,
+}
+
+impl Item {
+    /// An estimate of its size in a response.
+    fn bytes(&self) -> usize {
+        100 + match self {
+            Self::Settings(text) | Self::Token(text) | Self::Erasure(text) => text.len(),
+            Self::Topic(topic, _, saved) => 1_000 + 4 * topic.partitions.len() + saved.len(),
+            Self::Schema(_, schema) => schema.bytes(),
+            Self::Partition(_, it) => it.checkpoint.len(),
+            Self::Position(it) => it.group.as_str().len() + it.committed.metadata.len(),
+        }
+    }
+}
+
+pub(super) fn of(view: &View) -> Vec<Item> {
+    let mut items = view.image.get().map(|image| of_image(image)).unwrap_or_default();
+    for (id, shard) in &view.shards {
+        items.extend(shard.partitions().map(|it| Item::Partition(*id, it)));
+        items.extend(shard.positions().into_iter().map(Item::Position));
+    }
+    items
+}
+
+fn of_image(image: &Image) -> Vec<Item> {
+    let mut items = Vec::from_iter(restore::saved_settings(image).into_iter().map(Item::Settings));
+    items.extend(restore::valid_tokens(image).into_iter().map(Item::Token));
+    for erasure in image.erasures.all() {
+        items.push(Item::Erasure(serde_json::to_string(&**erasure).expect("it is stored as JSON")));
+    }
+    for topic in image.topics.values() {
+        let config = Box::new(image.effective(topic));
+        let saved = topic.restoring.is_none().then(|| restore::saved_topic(topic));
+        items.push(Item::Topic(Arc::clone(topic), config, saved.unwrap_or_default()));
+    }
+    for (id, schema) in image.schemas.schemas() {
+        items.push(Item::Schema(*id, Arc::clone(schema)));
+    }
+    items
+}
+
+pub(super) fn page(all: &[Item], from: usize) -> Page {
+    let mut bytes = 0;
+    let fitting = all.iter().skip(from).take_while(|item| {
+        let has_room = bytes < PAGE_BYTES;
+        bytes += item.bytes();
+        has_room
+    });
+    let items = Vec::from_iter(fitting.cloned());
+    let end = from + items.len();
+    Page { items, next: (end < all.len()).then_some(end as u64) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pages_cover_every_item_once_even_if_it_is_larger_than_a_page() {
+        let all = [2 * PAGE_BYTES, 1, PAGE_BYTES, 1].map(|bytes| Item::Settings("x".repeat(bytes)));
+        let pages = [0, 1, 3, usize::MAX].map(|from| page(&all, from));
+        let found = pages.map(|page| (page.items.len(), page.next));
+        assert_eq!(found, [(1, Some(1)), (2, Some(3)), (1, None), (0, None)]);
+    }
+}

@@ -1,0 +1,115 @@
+//! The views that this node keeps for backups.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use quipu_metadata::Image;
+use quipu_runtime::Clock;
+use quipu_shard::ShardView;
+use quipu_types::{Offset, PartitionId, ShardId};
+
+use super::Item;
+
+/// A view is dropped after this long without a call.
+const IDLE_MAX: Duration = Duration::from_secs(300);
+/// A further view displaces the one that was idle longest, whose command has probably ended.
+const VIEWS_MAX: usize = 8;
+
+/// This node's part of a backup point.
+#[derive(Default)]
+pub(super) struct View {
+    pub(super) shards: BTreeMap<ShardId, ShardView>,
+    /// Set on the node that took the point.
+    pub(super) image: OnceLock<Arc<Image>>,
+    pub(super) items: OnceLock<Vec<Item>>,
+    /// Partitions that may now have the log of a replica that compacted beyond the view.
+    pub(super) replaced: Mutex<BTreeSet<PartitionId>>,
+}
+
+/// The views by backup point, each with the time of its last use.
+#[derive(Default)]
+pub(crate) struct Views(Mutex<BTreeMap<u64, (Arc<View>, Duration)>>);
+
+impl Views {
+    pub(super) fn insert(&self, point: u64, view: View, clock: &Clock) {
+        let mut views = self.0.lock();
+        if views.len() >= VIEWS_MAX
+            && let Some((&idlest, _)) = views.iter().min_by_key(|(_, (_, used_at))| *used_at)
+        {
+            views.remove(&idlest);
+        }
+        views.insert(point, (Arc::new(view), clock.monotonic()));
+    }
+
+    pub(super) fn renew(&self, point: u64, clock: &Clock) -> Option<Arc<View>> {
+        let mut views = self.0.lock();
+        let (view, used_at) = views.get_mut(&point)?;
+        *used_at = clock.monotonic();
+        Some(Arc::clone(view))
+    }
+
+    pub(super) fn remove(&self, point: u64) {
+        self.0.lock().remove(&point);
+    }
+
+    /// Drops a view that is idle, or that may occupy space on a low disk. A view of unchanged logs
+    /// stays, so that a full cluster can be backed up. Returns whether the view remains.
+    pub(super) fn review(&self, point: u64, clock: &Clock, is_disk_low: bool) -> bool {
+        let Some((view, used_at)) = self.0.lock().get(&point).cloned() else { return false };
+        let mut partitions = view.shards.values().flat_map(ShardView::partitions);
+        let why = if clock.monotonic().saturating_sub(used_at) > IDLE_MAX {
+            "its command no longer calls"
+        } else if is_disk_low && partitions.any(|it| it.handle.progress() != it.progress) {
+            "the disk is low"
+        } else {
+            return true;
+        };
+        tracing::warn!(point, why, "dropped the view of a backup");
+        self.remove(point);
+        false
+    }
+
+    /// The lowest end of a partition in any view. Compaction must ignore later records: they could
+    /// remove the only value that their key has in the backup.
+    pub(crate) fn end_of(&self, shard: ShardId, partition: PartitionId) -> Option<Offset> {
+        let views = self.0.lock();
+        let viewed =
+            views.values().filter_map(|(it, _)| it.shards.get(&shard)?.partition(partition));
+        viewed.map(|it| it.progress.high_watermark()).min()
+    }
+
+    /// Makes the current views refuse reads of a partition.
+    pub(crate) fn note_replaced(&self, partition: PartitionId) {
+        for (view, _) in self.0.lock().values() {
+            view.replaced.lock().insert(partition);
+        }
+    }
+}
+
+impl fmt::Debug for Views {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.0.lock().keys()).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_view_that_is_not_used_is_displaced_or_expires() {
+        let (views, clock) = (Views::default(), Clock::fixed(0));
+        for point in 0..=VIEWS_MAX as u64 {
+            views.insert(point, View::default(), &clock);
+            tokio::time::advance(Duration::from_secs(1)).await;
+            assert!(views.renew(0, &clock).is_some());
+        }
+        assert!(!views.review(1, &clock, false) && views.review(2, &clock, false));
+        tokio::time::advance(IDLE_MAX).await;
+        assert!(views.review(0, &clock, false) && !views.review(2, &clock, false));
+        assert!(views.renew(2, &clock).is_none());
+    }
+}

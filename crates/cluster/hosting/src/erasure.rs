@@ -1,0 +1,266 @@
+//! The steps of an erasure that concern this node's segments and journal. Each may be repeated.
+//!
+//! `quipu_metadata::erasures` explains the rounds. An error is the sentence that `quipu erase show`
+//! prints for this node.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use quipu_metadata::Image;
+use quipu_node::Node;
+use quipu_partition::PartitionHandle;
+use quipu_runtime::{Deadline, run_blocking};
+use quipu_shard::{PartitionControl, Shard};
+use quipu_types::erasure::{Erasure, Finding};
+use quipu_types::record::Record;
+use quipu_types::{Offset, PartitionId, ShardId};
+
+use crate::catching_up;
+use crate::damage::Damages;
+use crate::host::OpenShard;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The timeout of a command, and of a replica that catches up.
+const STEP_WAIT: Duration = Duration::from_secs(10);
+
+type Result<T> = std::result::Result<T, String>;
+
+/// Erases records from the replicas of a node.
+pub struct Erasing {
+    pub(crate) local: Arc<Node>,
+    pub(crate) damages: Arc<Damages>,
+    /// Weak, because it owns the journal, which is closed as soon as the tasks have stopped.
+    pub(crate) opener: Weak<dyn OpenShard>,
+    /// What the node does or waits for.
+    pub status: Mutex<String>,
+}
+
+/// A local replica of a partition, and what a search found in it.
+pub struct Searched {
+    pub handle: PartitionHandle,
+    pub finding: Finding,
+    name: String,
+    shard: Shard,
+    /// One offset in each segment that has records to erase.
+    segments: Vec<Offset>,
+}
+
+impl Erasing {
+    /// Searches all local replicas of the erasure's partitions.
+    ///
+    /// # Errors
+    /// A replica is behind, damaged or being copied.
+    pub async fn search(&self, image: &Image, erasure: &Arc<Erasure>) -> Result<Vec<Searched>> {
+        self.check_shards(image, erasure).await?;
+        let mut replicas = self.replicas(image, erasure)?;
+        // A checkpoint deletes the directories of partitions that have left.
+        for shard in self.local.shards.all() {
+            checkpoint(&shard).await?;
+        }
+        let count = replicas.len();
+        for (replica, number) in replicas.iter_mut().zip(1..) {
+            *self.status.lock() = format!("searching partition {number} of {count}");
+            self.remove_copies(replica).await?;
+            self.find(erasure, replica).await?;
+        }
+        Ok(replicas)
+    }
+
+    /// Checks that the node has caught up, and has no replica that it should have deleted.
+    async fn check_shards(&self, image: &Image, erasure: &Erasure) -> Result<()> {
+        let residents = self.opener.upgrade().ok_or("it is stopping")?.residents();
+        for (id, replica) in residents.await.map_err(|it| it.to_string())? {
+            let assigned = image.shards.get(&id).and_then(|it| it.replica_on(self.local.id));
+            if id != ShardId::METADATA
+                && (assigned != Some(replica) || self.local.shards.get(id).is_none())
+            {
+                return Err(format!("its replica of shard {id} is not opened or deleted yet"));
+            }
+        }
+        for shard in self.local.shards.all() {
+            self.catch_up(&shard).await?;
+            let is_left = |id: &PartitionId| {
+                erasure.topics.contains_key(&id.topic) && image.shard_of(*id) != Some(shard.id())
+            };
+            if shard.hosted().keys().any(is_left) {
+                return Err(format!("shard {} still has a moved or deleted partition", shard.id()));
+            }
+        }
+        Ok(())
+    }
+
+    fn replicas(&self, image: &Image, erasure: &Erasure) -> Result<Vec<Searched>> {
+        let (node, mut replicas) = (self.local.id, Vec::new());
+        let is_local = |id| image.shards.get(&id).is_some_and(|it| it.replica_on(node).is_some());
+        for topic in erasure.topics.keys().filter_map(|id| image.topic_by_id(id)) {
+            for (partition, shard) in topic.placed().filter(|(_, shard)| is_local(*shard)) {
+                let name = format!("{}/{}", topic.name, partition.index);
+                let open = self.local.shards.get(shard);
+                let open = open.and_then(|it| Some((it.partition(partition)?, it)));
+                let (handle, shard) = open.ok_or_else(|| format!("{name} is not open yet"))?;
+                // A backup that does not know the erasure must not get a value without its tombstone.
+                if handle.eraser().is_held() {
+                    return Err(format!("a backup or another replica is copying {name}"));
+                }
+                let finding = Finding { partition, node, records: 0, range: None, undecodable: 0 };
+                replicas.push(Searched { handle, finding, name, shard, segments: Vec::new() });
+            }
+        }
+        Ok(replicas)
+    }
+
+    /// Waits until a replica has applied all that its shard had committed.
+    async fn catch_up(&self, shard: &Shard) -> Result<()> {
+        let (id, goal) = (shard.id(), catching_up::goal(&self.local, shard).await);
+        let deadline = Deadline::after(&self.local.clock, STEP_WAIT);
+        let Some(goal) = goal else {
+            let confirmed = shard.group().ensure_linearizable(deadline).await;
+            return confirmed.map_err(|_| format!("shard {id} has no leader"));
+        };
+        while catching_up::behind(shard, goal).is_some() || shard.receiving().is_some() {
+            if deadline.is_past(&self.local.clock) {
+                return Err(format!("its replica of shard {id} is catching up"));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    async fn remove_copies(&self, replica: &Searched) -> Result<()> {
+        let eraser = replica.handle.eraser();
+        if self.alone(replica, move || eraser.remove_copies()).await? {
+            return Ok(());
+        }
+        self.cut(replica).await?;
+        Err(format!("discarded segments of {} are not deleted yet", replica.name))
+    }
+
+    async fn find(&self, erasure: &Arc<Erasure>, replica: &mut Searched) -> Result<()> {
+        let Searched { handle, finding, name, segments, .. } = replica;
+        // After `quipu recover`, a log can end before the end that the erasure has stored.
+        let end = erasure.end(handle.id()).min(handle.progress().high_watermark());
+        let (mut from, mut segment_end) = (handle.first_offset(), Offset::ZERO);
+        while from < end {
+            let (eraser, is_match) = (handle.eraser(), matcher(erasure, handle));
+            let found =
+                blocking(move || eraser.find(from, end, is_match)).await.map_err(|why| {
+                    self.damages.note(handle.id(), from);
+                    format!("cannot read {name} at offset {from}: {why}")
+                })?;
+            for at in found.offsets {
+                finding.records += 1;
+                finding.range = Some((finding.range.map_or(at, |(first, _)| first), at));
+                if at >= segment_end {
+                    segments.push(at);
+                    segment_end = handle.extent_of(at).map_or(at, |it| it.next);
+                }
+            }
+            finding.undecodable += found.opaque;
+            from = found.next;
+        }
+        Ok(())
+    }
+
+    /// Replaces the records that were found with gaps.
+    ///
+    /// # Errors
+    /// A segment cannot be sealed or rewritten.
+    pub async fn erase(&self, erasure: &Arc<Erasure>, replicas: &[Searched]) -> Result<()> {
+        let mut shards = BTreeMap::new();
+        for replica in replicas {
+            let Some(&last) = replica.segments.last() else { continue };
+            if replica.handle.extent_of(last).is_some_and(|it| !it.is_sealed) {
+                self.cut(replica).await?;
+            }
+            shards.insert(replica.shard.id(), replica.shard.clone());
+        }
+        for shard in shards.values() {
+            self.catch_up(shard).await?;
+            checkpoint(shard).await?;
+        }
+        for replica in replicas {
+            // The oldest segment is first, so that no tombstone is erased before its value.
+            for &at in &replica.segments {
+                self.rewrite(erasure, replica, at).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn rewrite(&self, erasure: &Arc<Erasure>, replica: &Searched, at: Offset) -> Result<()> {
+        let Searched { handle, name, .. } = replica;
+        *self.status.lock() = format!("rewriting {name} at offset {at}");
+        let (eraser, is_match) = (handle.eraser(), matcher(erasure, handle));
+        let (needed, spare) =
+            (handle.bytes_between(at, at.plus(1)), self.local.consensus.disk().spare());
+        if needed > spare {
+            return Err(format!(
+                "rewriting {name} needs {needed} bytes, but the disk has {spare}: free some space"
+            ));
+        }
+        if !eraser.is_rewritable(at) {
+            return Err(format!("a segment of {name} is not sealed yet"));
+        }
+        self.alone(replica, move || eraser.erase(at, is_match)).await
+    }
+
+    /// Purges everything that the journal has now, and waits until its files are cleared.
+    ///
+    /// # Errors
+    /// A checkpoint has failed.
+    pub async fn clear_journal(&self) -> Result<()> {
+        "clearing its journal".clone_into(&mut self.status.lock());
+        let metadata = self.local.consensus.group(ShardId::METADATA).ok_or("it is stopping")?;
+        metadata.expire_journal();
+        while !metadata.poll_journal_expired() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let mut groups = vec![metadata.clone()];
+            groups.extend(self.local.shards.all().iter().map(|it| it.group().clone()));
+            groups.retain(|it| it.pins_journal_files());
+            for group in groups {
+                group.checkpoint().await.map_err(|it| format!("cannot purge its journal: {it}"))?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn cut(&self, replica: &Searched) -> Result<()> {
+        let cut = PartitionControl::Cut { partition: replica.handle.id() };
+        let done = replica.shard.control(cut, Deadline::after(&self.local.clock, STEP_WAIT)).await;
+        done.map(drop).map_err(|it| format!("cannot seal a segment of {}: {it}", replica.name))
+    }
+
+    /// Runs a job while neither compaction nor a repair changes the replica's files.
+    async fn alone<T: Send + 'static, E: ToString>(
+        &self,
+        Searched { handle, name, .. }: &Searched,
+        job: impl FnOnce() -> std::result::Result<T, E> + Send + 'static,
+    ) -> Result<T> {
+        let _turn = self.damages.compacting.lock().await;
+        if self.damages.is_replacing(handle.id()) || handle.watch().has_changed().is_err() {
+            return Err(format!("its replica of {name} is being replaced"));
+        }
+        blocking(job).await.map_err(|why| format!("cannot rewrite {name}: {why}"))
+    }
+}
+
+fn matcher(
+    erasure: &Arc<Erasure>,
+    handle: &PartitionHandle,
+) -> impl Fn(Offset, &Record) -> bool + use<> {
+    let (erasure, partition) = (Arc::clone(erasure), handle.id());
+    move |at, record| erasure.erases(partition, at, record.key.as_deref())
+}
+
+async fn checkpoint(shard: &Shard) -> Result<()> {
+    let done = shard.group().checkpoint().await;
+    done.map(drop).map_err(|it| format!("cannot checkpoint shard {}: {it}", shard.id()))
+}
+
+async fn blocking<T: Send + 'static, E: ToString>(
+    job: impl FnOnce() -> std::result::Result<T, E> + Send + 'static,
+) -> Result<T> {
+    run_blocking(move || job().map_err(|it| it.to_string())).await.map_err(|it| it.to_string())?
+}
