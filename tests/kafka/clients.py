@@ -12,10 +12,14 @@ consume GROUP TOPIC…    Reads from the earliest offset as a member of the grou
                         `revoked TIME` and `assigned TIME PARTITION…`. They are static members if
                         KAFKA_INSTANCE is set. If KAFKA_SYNC_COMMITS is set, they commit synchronously,
                         and report each result as `committed TIME` or `failed TIME ERROR`.
+                        If KAFKA_ASSIGN is set, the program does not join the group. It reads that many
+                        partitions of the first topic from offset 0, and `auto.offset.reset` has its
+                        default (all but KafkaJS).
 count TOPIC KEY         Sends the numbers 0, 1, 2, … to each partition with an idempotent producer, until
                         the file TOPIC.stop exists. For each acknowledgement, it prints the partition,
                         the number, the offset and the time. It exits at the first failed delivery
-                        (confluent-kafka and Java).
+                        (confluent-kafka and Java). If KAFKA_TOPIC_RETURNS is set, confluent-kafka
+                        continues while the topic is missing.
 errors                  Checks the exceptions for bad input (Python and Java).
 denied                  Checks the exceptions for a wrong token and for missing rights (Python and Java).
 console                 Checks the calls of kafka-ui and AKHQ (Java).

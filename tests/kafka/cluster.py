@@ -12,6 +12,9 @@ class Cluster(Fixture):
     login, and the `quipu` commands log in as admin.
     """
 
+    # The nodes that form the cluster.
+    members = NODES
+
     def __init__(self, *settings: str, secure: bool = False):
         # Missing topics are created and groups start without a delay, as with `quipu dev`.
         defaults = ["kafka.create-topics=true", "kafka.group-initial-delay=0s", "cluster.form-after=0s"]
@@ -25,7 +28,7 @@ class Cluster(Fixture):
         self.environment["QUIPU_SERVERS"] = f"quipus://{servers}" if self.secure else servers
         if self.secure:
             self.create_certificates()
-        for node in NODES:
+        for node in self.members:
             self.start_node(node)
         self.wait_healthy()
 
@@ -42,7 +45,7 @@ class Cluster(Fixture):
 
     def start_node(self, node: int) -> None:
         """Starts a node, or restarts it with its data. This does not wait for the node."""
-        peers = ",".join(f"{peer}@{it['peer']}" for peer, it in self.listeners.items())
+        peers = ",".join(f"{peer}@{it['peer']}" for peer, it in self.listeners.items() if peer in self.members)
         settings = [f"node.id={node}", f"node.data-dir=node-{node}", f"cluster.bootstrap={peers}"]
         settings += [f"listeners.{name}={address}" for name, address in self.listeners[node].items()]
         if self.secure:

@@ -82,12 +82,15 @@ func produce(prefix string, names []string) {
 }
 
 func consume(group string, topics []string) {
-	client := connect(
-		kgo.ConsumerGroup(group),
-		kgo.ConsumeTopics(topics...),
-		kgo.SessionTimeout(6*time.Second),
-		kgo.HeartbeatInterval(500*time.Millisecond),
-		kgo.AutoCommitInterval(100*time.Millisecond))
+	options := []kgo.Opt{kgo.ConsumeTopics(topics...)}
+	if os.Getenv("KAFKA_ASSIGN") == "" {
+		options = append(options,
+			kgo.ConsumerGroup(group),
+			kgo.SessionTimeout(6*time.Second),
+			kgo.HeartbeatInterval(500*time.Millisecond),
+			kgo.AutoCommitInterval(100*time.Millisecond))
+	}
+	client := connect(options...)
 	for {
 		fetches := client.PollFetches(context.Background())
 		check(fetches.Err())

@@ -12,6 +12,7 @@ import java.util.Map;
 import java.util.Objects;
 import java.util.StringJoiner;
 import java.util.concurrent.Future;
+import java.util.stream.IntStream;
 import org.apache.kafka.clients.admin.Admin;
 import org.apache.kafka.clients.consumer.ConsumerRebalanceListener;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
@@ -149,8 +150,17 @@ public final class Main {
         }
         boolean commitsItself = System.getenv("KAFKA_SYNC_COMMITS") != null;
         settings.put("enable.auto.commit", !commitsItself);
+        int assigned = Integer.parseInt(System.getenv().getOrDefault("KAFKA_ASSIGN", "0"));
+        if (assigned > 0) {
+            settings.remove("auto.offset.reset");
+        }
         var consumer = consumer(settings);
-        consumer.subscribe(topics, new RebalanceLog());
+        if (assigned > 0) {
+            consumer.assign(IntStream.range(0, assigned).mapToObj(it -> new TopicPartition(topics.get(0), it)).toList());
+            consumer.seekToBeginning(consumer.assignment());
+        } else {
+            consumer.subscribe(topics, new RebalanceLog());
+        }
         while (true) {
             var records = consumer.poll(POLL);
             for (var record : records) {

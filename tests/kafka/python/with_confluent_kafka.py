@@ -52,21 +52,33 @@ def produce(prefix, *codecs):
 
 
 def count(topic, key):
+    def fail(error):
+        missing = (KafkaError._UNKNOWN_TOPIC, KafkaError._UNKNOWN_PARTITION, KafkaError.UNKNOWN_TOPIC_OR_PART)
+        # The deletion of a topic can also be reported as _DESTROY.
+        if error.code() not in (*missing, KafkaError._DESTROY) or "KAFKA_TOPIC_RETURNS" not in os.environ:
+            raise KafkaException(error)
+
     def report(error, record):
         if error:
-            raise KafkaException(error)
+            return fail(error)
         sys.stdout.write(f"{record.partition()} {record.value().decode()} {record.offset()} {now()}\n")
 
     # The tests kill a node every few seconds, which would raise the backoff to its default limit of
     # 10 s. The limit here is Java's default. A fatal error is raised by `produce` and `poll`.
-    producer = Producer({**SERVERS, "enable.idempotence": True, "reconnect.backoff.max.ms": 1000})
+    settings = {**SERVERS, "enable.idempotence": True, "reconnect.backoff.max.ms": 1000}
+    if "KAFKA_TOPIC_RETURNS" in os.environ:
+        settings["topic.metadata.refresh.interval.ms"] = 1000
+    producer = Producer(settings)
     partitions = len(producer.list_topics(topic).topics[topic].partitions)
     for sent in itertools.count():
         if os.path.exists(f"{topic}.stop"):
             break
         number, partition = divmod(sent, partitions)
-        producer.produce(topic, str(number), key, partition, on_delivery=report)
-        producer.poll(0)
+        try:
+            producer.produce(topic, str(number), key, partition, on_delivery=report)
+            producer.poll(0)
+        except KafkaException as exception:
+            fail(exception.args[0])
         time.sleep(0.003)
     assert producer.flush() == 0
 
@@ -89,8 +101,12 @@ def consume(group, *topics):
         sys.stderr.write(f"assigned {now()} {' '.join(str(it.partition) for it in partitions)}\n")
 
     commits_itself = "KAFKA_SYNC_COMMITS" in os.environ
-    consumer = Consumer({**settings, "enable.auto.commit": not commits_itself})
-    consumer.subscribe(list(topics), on_assign=assigned, on_revoke=lambda *_: sys.stderr.write(f"revoked {now()}\n"))
+    if partitions := int(os.environ.get("KAFKA_ASSIGN", 0)):
+        consumer = Consumer({**settings, "auto.offset.reset": "latest"})
+        consumer.assign([TopicPartition(topics[0], it, 0) for it in range(partitions)])
+    else:
+        consumer = Consumer({**settings, "enable.auto.commit": not commits_itself})
+        consumer.subscribe([*topics], on_assign=assigned, on_revoke=lambda *_: sys.stderr.write(f"revoked {now()}\n"))
     while True:
         records = consumer.consume(1000, 0.1) if commits_itself else [consumer.poll()]
         for record in records:

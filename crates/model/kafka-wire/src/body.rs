@@ -173,6 +173,7 @@ bodies! {
     DeleteTopics(DeleteTopicsRequest, DeleteTopicsResponse),
     DeleteRecords(DeleteRecordsRequest, DeleteRecordsResponse),
     InitProducerId(InitProducerIdRequest, InitProducerIdResponse),
+    OffsetForLeaderEpoch(OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse),
     DescribeConfigs(DescribeConfigsRequest, DescribeConfigsResponse),
     AlterConfigs(AlterConfigsRequest, AlterConfigsResponse),
     DescribeLogDirs(DescribeLogDirsRequest, DescribeLogDirsResponse),

@@ -7,8 +7,9 @@
 
 use std::error::Error;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use quipu_compression::{compress, decompress};
+use quipu_types::LeaderEpoch;
 use quipu_types::limits::DECOMPRESSED_BYTES_MAX;
 use quipu_types::record::{BatchHeader, ValidatedBatch};
 
@@ -49,6 +50,17 @@ fn rewrite(bytes: Bytes, budget: &mut usize) -> Result<Bytes, Box<dyn Error + Se
     let section = decompress(batch.codec(), &batch.section(), DECOMPRESSED_BYTES_MAX)?;
     *budget = budget.saturating_sub(section.len());
     batch.without_gaps(&section, |kept| Ok(compress(batch.codec(), kept)?))
+}
+
+/// Returns a copy of stored batches with another leader epoch, which their checksums do not cover.
+#[must_use]
+pub fn with_epoch(buffer: &Bytes, epoch: LeaderEpoch) -> Bytes {
+    let (mut copy, epoch) = (BytesMut::with_capacity(buffer.len()), epoch.get().to_be_bytes());
+    for (_, batch) in batches(buffer) {
+        let (prefix, rest) = batch.split_at(BatchHeader::LENGTH_PREFIX_BYTES);
+        [prefix, &epoch, &rest[epoch.len()..]].iter().for_each(|it| copy.extend_from_slice(it));
+    }
+    copy.freeze()
 }
 
 /// Splits a buffer into its batches.

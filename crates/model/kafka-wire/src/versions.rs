@@ -151,6 +151,9 @@ apis! {
         ClusterAuthorizationFailed, InvalidRequest, InvalidProducerEpoch,
         TransactionalIdAuthorizationFailed,
     ];
+    OffsetForLeaderEpoch = 23, "kafka_offset_for_leader_epoch", versions 2..=4, flexible 4, errors [
+        UnknownTopicOrPartition, NotLeaderOrFollower, TopicAuthorizationFailed,
+    ];
     DescribeConfigs = 32, "kafka_describe_configs", versions 1..=4, flexible 4, errors [
         UnknownTopicOrPartition, RequestTimedOut, InvalidTopicException, TopicAuthorizationFailed,
         ClusterAuthorizationFailed, InvalidRequest,

@@ -5,9 +5,8 @@
 //! Each API has one handler that validates the request, calls the broker and builds the response. `error_map` converts
 //! errors to Kafka's codes, and `config_map` converts topic settings.
 //!
-//! The port reports no leader epochs (KIP-320) and creates no fetch sessions (KIP-227). Clients
-//! then skip their check for truncated logs, which is safe because Quipu never truncates below the
-//! high watermark.
+//! The port creates no fetch sessions (KIP-227). It reports leader epochs (KIP-320) only for
+//! restored topics, because replication never truncates a log below the high watermark.
 
 mod address;
 mod alter_configs;
@@ -21,6 +20,7 @@ mod delete_records;
 mod describe_configs;
 mod dispatch;
 mod env;
+mod epochs;
 mod error_map;
 mod fetch;
 mod frame;

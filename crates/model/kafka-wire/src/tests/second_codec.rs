@@ -139,6 +139,7 @@ fn every_version_of_every_api_agrees_with_the_second_codec() {
         DeleteTopics: DeleteTopicsRequest,
         DeleteRecords: DeleteRecordsRequest,
         InitProducerId: InitProducerIdRequest,
+        OffsetForLeaderEpoch: OffsetForLeaderEpochRequest,
         DescribeConfigs: DescribeConfigsRequest,
         AlterConfigs: AlterConfigsRequest,
         DescribeLogDirs: DescribeLogDirsRequest,

@@ -20,8 +20,8 @@ use super::log::ClientLog;
 use super::login::Login;
 use super::produce::{Rejections, Submitted};
 use super::{
-    alter_configs, api_versions, create_partitions, delete_records, describe_configs, fetch,
-    groups, init_producer, list_offsets, log_dirs, metadata, produce, quotas, topics,
+    alter_configs, api_versions, create_partitions, delete_records, describe_configs, epochs,
+    fetch, groups, init_producer, list_offsets, log_dirs, metadata, produce, quotas, topics,
 };
 use crate::spans::CompletedRequest;
 
@@ -33,6 +33,8 @@ pub(super) struct Session<'a> {
     pub(super) login: Login<'a>,
     /// Created by the first Fetch request.
     fetch_quota: Option<FetchQuota>,
+    /// Whether the client is Java's, whose fetches have the leader epoch of its metadata.
+    sends_epochs: bool,
     /// Why the connection closes after the latest response.
     closing: Option<Closed>,
     /// Set for a client that gets stand-ins for absent nodes. A change closes the connection.
@@ -94,7 +96,16 @@ impl<'a> Session<'a> {
         tls: Option<Arc<quipu_tls::Session>>,
     ) -> Self {
         let login = Login::new(&env.gate, peer.ip(), tls);
-        Self { env, log, peer, login, fetch_quota: None, closing: None, stand_ins_ended: None }
+        Self {
+            env,
+            log,
+            peer,
+            login,
+            fetch_quota: None,
+            sends_epochs: false,
+            closing: None,
+            stand_ins_ended: None,
+        }
     }
 
     pub(super) const fn env(&self) -> &'a KafkaEnv {
@@ -163,10 +174,11 @@ impl<'a> Session<'a> {
                 let quota =
                     self.fetch_quota.get_or_insert_with(|| call.caller.fetch_share(call.peer));
                 let response;
-                (response, *permit) = fetch::handle(call, quota, request).await;
+                (response, *permit) = fetch::handle(call, quota, request, self.sends_epochs).await;
                 response.into()
             }
             Request::ListOffsets(request) => list_offsets::handle(call, request).await.into(),
+            Request::OffsetForLeaderEpoch(request) => epochs::handle(call, request).await.into(),
             Request::Metadata(request) => {
                 let response;
                 let needs_stand_ins = self.stand_ins_ended.is_some();
@@ -176,6 +188,7 @@ impl<'a> Session<'a> {
             Request::DescribeCluster(_) => metadata::describe_cluster(call).await.into(),
             Request::ApiVersions(request) => {
                 self.log.software(call.peer, &request);
+                self.sends_epochs = request.client_software_name == metadata::JAVA;
                 self.stand_ins_ended = metadata::needs_stand_ins(call.client_id, &request)
                     .then(|| call.caller.broker().stand_ins_ended());
                 api_versions::response().into()
@@ -233,6 +246,7 @@ fn check_entries(call: &Call<'_>, request: &Request) -> Result<(), Closed> {
         Request::DeleteGroups(request) => request.groups_names.len(),
         Request::Fetch(_)
         | Request::ListOffsets(_)
+        | Request::OffsetForLeaderEpoch(_)
         | Request::Metadata(_)
         | Request::ApiVersions(_)
         | Request::SaslHandshake(_)

@@ -39,6 +39,9 @@ fn candidates(api: ApiKey, version: i16, code: ErrorCode) -> &'static [KafkaErro
         E::LeadershipLost | E::DeadlineExceeded | E::Overloaded if api == ApiKey::Produce => {
             &[K::RequestTimedOut]
         }
+        E::TopicRestoring if matches!(api, ApiKey::OffsetCommit | ApiKey::OffsetFetch) => {
+            &[K::CoordinatorLoadInProgress, K::NotCoordinator]
+        }
         E::DeadlineExceeded if api == ApiKey::DeleteRecords => &[K::RequestTimedOut],
         E::NotEnoughReplicas if api == ApiKey::Produce => &[K::NotEnoughReplicas],
         // Not `CorruptMessage`, which would stop a consumer while the segment is being repaired.
@@ -47,6 +50,7 @@ fn candidates(api: ApiKey, version: i16, code: ErrorCode) -> &'static [KafkaErro
         | E::LeaderUnknown
         | E::LeadershipLost
         | E::PartitionNotReady
+        | E::TopicRestoring
         | E::ControllerUnavailable
         | E::NodeIsolated
         | E::IssuerUnavailable
@@ -114,7 +118,9 @@ fn candidates(api: ApiKey, version: i16, code: ErrorCode) -> &'static [KafkaErro
 const fn retriable(api: ApiKey) -> &'static [KafkaError] {
     use {ApiKey as A, KafkaError as K};
     match api {
-        A::Produce | A::Fetch | A::ListOffsets | A::DeleteRecords => &[K::NotLeaderOrFollower],
+        A::Produce | A::Fetch | A::ListOffsets | A::OffsetForLeaderEpoch | A::DeleteRecords => {
+            &[K::NotLeaderOrFollower]
+        }
         A::Metadata => &[K::LeaderNotAvailable],
         A::FindCoordinator => &[K::CoordinatorNotAvailable],
         A::InitProducerId | A::ListGroups => &[K::CoordinatorLoadInProgress],
@@ -198,6 +204,7 @@ mod tests {
         let is_temporary = |error: &&E| {
             (2000..4000).contains(&error.number())
                 && ![E::WrongNode, E::WrongCluster, E::FencedEpoch, E::UnknownEpoch].contains(error)
+                && ![E::BackupPointFailed, E::BackupPointLost].contains(error)
         };
         // The handlers of these APIs return no errors.
         let apis = A::ALL.iter().filter(|api| {

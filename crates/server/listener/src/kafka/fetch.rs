@@ -1,23 +1,25 @@
-//! Fetch: returns stored batches. Only compacted batches are copied.
+//! Fetch: returns stored batches. Only compacted batches and those of restored topics are copied.
 //!
-//! The leader epochs in a request are ignored. The port reports none, and librdkafka sends 0 for an
-//! unknown epoch.
+//! The leader epochs in a request count only for restored topics. The port reports none for other
+//! topics, and librdkafka then sends 0.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
+use quipu_broker::Lineage;
 use quipu_broker::fetch::{
     FetchCommand, FetchPermit, FetchPosition, FetchQuota, Fetched, FetchedBatches,
 };
 use quipu_kafka_wire::api::{
-    FetchRequest, FetchResponse, FetchTopic, FetchableTopicResponse, PartitionData,
+    FetchPartition, FetchRequest, FetchResponse, FetchTopic, FetchableTopicResponse, PartitionData,
 };
-use quipu_kafka_wire::{KafkaError, Records, has_gaps, remove_gaps};
+use quipu_kafka_wire::{KafkaError, Records, has_gaps, remove_gaps, with_epoch};
 use quipu_runtime::{Deadline, run_blocking};
 use quipu_types::{ErrorCode, Offset, TopicId, limits};
 use tokio::sync::Semaphore;
 
 use super::call::{Call, partition_index, wire_offset};
+use super::epochs;
 
 /// The first version that identifies topics by id (KIP-516).
 const TOPIC_ID_VERSION: i16 = 13;
@@ -39,6 +41,7 @@ pub(super) async fn handle(
     call: &Call<'_>,
     quota: &FetchQuota,
     mut request: FetchRequest,
+    sends_epochs: bool,
 ) -> (FetchResponse, FetchPermit) {
     // Any other epoch continues a fetch session, and the port never creates one.
     if !matches!(request.session_epoch, -1 | 0) {
@@ -73,14 +76,36 @@ pub(super) async fn handle(
     });
     let mut results = without_gaps(call, results.collect()).await.into_iter();
     let responses = request.topics.into_iter().zip(ids).map(|(topic, id)| {
+        let lineage = id.ok().and_then(|id| call.caller.broker().lineage(&id));
         let partitions = topic.partitions.iter().map(|partition| {
-            let result = id.and_then(|_| results.next().expect("one result per position"));
+            let mut result = id.and_then(|_| results.next().expect("one result per position"));
+            if let Some(lineage) = &lineage {
+                result = of_restored(call, lineage, partition, sends_epochs, result);
+            }
             partition_data(partition.partition, result)
         });
         let partitions = partitions.collect();
         FetchableTopicResponse { topic: topic.topic, topic_id: topic.topic_id, partitions }
     });
     (FetchResponse { responses: responses.collect(), ..Default::default() }, permit)
+}
+
+/// Gives the batches their topic's epoch, or rejects a position from before the restore.
+fn of_restored(
+    call: &Call<'_>,
+    lineage: &Lineage,
+    partition: &FetchPartition,
+    sends_epochs: bool,
+    result: Batches,
+) -> Batches {
+    // After `OffsetOutOfRange`, a consumer would continue at the end.
+    let moves_consumer = matches!(result, Ok(_) | Err(KafkaError::OffsetOutOfRange));
+    if moves_consumer && epochs::is_fenced(lineage, partition, sends_epochs) {
+        return Err(call.fail_with(ErrorCode::FencedEpoch));
+    }
+    let mut fetched = result?;
+    fetched.batches.iter_mut().for_each(|it| *it = with_epoch(it, lineage.epoch()));
+    Ok(fetched)
 }
 
 /// Keeps only the first position of a partition that is listed more than once.

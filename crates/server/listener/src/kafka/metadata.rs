@@ -20,6 +20,8 @@ use quipu_types::{ErrorCode, NodeId, TopicId};
 use super::call::{Call, broker_id};
 use super::closed::Closed;
 
+/// The software name of the Java client.
+pub(super) const JAVA: &str = "apache-kafka-java";
 /// Maximum number of topics that one request creates. The client retries for the others.
 pub(super) const CREATED_TOPICS_MAX: usize = 100;
 /// How long a request waits for the topics that it creates. The client retries after that.
@@ -95,7 +97,7 @@ fn brokers(call: &Call<'_>, metadata: &ClusterMetadata) -> (Vec<MetadataResponse
 /// Kafka Streams and Kafka Connect.
 pub(super) fn needs_stand_ins(client_id: &str, software: &ApiVersionsRequest) -> bool {
     let major = software.client_software_version.split('.').next().and_then(|it| it.parse().ok());
-    software.client_software_name == "apache-kafka-java"
+    software.client_software_name == JAVA
         && major.is_some_and(|major: u32| major >= 4)
         && client_id.to_ascii_lowercase().contains("admin")
 }
@@ -200,10 +202,10 @@ fn topic(call: &Call<'_>, view: &TopicView, alive: &[NodeId]) -> MetadataRespons
             },
             partition_index,
             leader_id: leader.map_or(-1, broker_id),
+            leader_epoch: view.topic.lineage.as_ref().map_or(-1, |it| it.epoch().get()),
             replica_nodes: replicas(&|_| true),
             isr_nodes: replicas(&|node| alive.contains(node)),
             offline_replicas: replicas(&|node| !alive.contains(node)),
-            ..Default::default()
         }
     };
     MetadataResponseTopic {

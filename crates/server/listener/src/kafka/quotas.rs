@@ -37,6 +37,7 @@ fn usage(api: ApiKey, bytes: usize) -> Option<Usage> {
         | A::OffsetCommit
         | A::OffsetFetch => None,
         A::ListOffsets
+        | A::OffsetForLeaderEpoch
         | A::InitProducerId
         | A::CreateTopics
         | A::DeleteTopics
@@ -88,6 +89,7 @@ pub(super) fn with_pause(caller: &Caller, api: ApiKey, mut response: Response) -
         set! {
             Produce Fetch ListOffsets InitProducerId CreateTopics DeleteTopics CreatePartitions
             DeleteRecords DescribeConfigs AlterConfigs IncrementalAlterConfigs DescribeLogDirs
+            OffsetForLeaderEpoch
             DescribeCluster ListGroups DescribeGroups DeleteGroups OffsetDelete
         }
     }

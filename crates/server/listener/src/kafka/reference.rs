@@ -29,7 +29,7 @@ applications notice. In addition:
 
 - Produce versions 0 to 2 are advertised, because librdkafka up to 2.11.0 does not compress \
 otherwise, but they are rejected with error 35.
-- There are no fetch sessions and no leader epochs.
+- There are no fetch sessions. Only [restored topics](clients-after-restore.md) have a leader epoch.
 - Only the numbers of partitions and replicas are taken from a replica assignment.
 - DeleteRecords also deletes records of a topic whose `cleanup.policy` is `compact`.
 - A group id has 1 to 255 bytes and no control characters, and is not `.` or `..`.

@@ -17,6 +17,7 @@ use quipu_types::{ErrorCode, PartitionId, TopicId};
 
 use super::{error_code, member_ids, result_code};
 use crate::kafka::call::{Call, partition_index, wire_offset};
+use crate::kafka::epochs;
 
 /// The first version of OffsetFetch with an error code for the whole group.
 const FETCH_WITH_GROUP_ERROR: i16 = 2;
@@ -43,11 +44,14 @@ pub(in crate::kafka) async fn offset_commit(
     let (mut topics, mut positions) = (Vec::new(), Vec::new());
     for (at, topic) in request.topics.into_iter().enumerate() {
         let id = ids.as_ref().map_or_else(|code| Err(*code), |ids| ids[at]);
+        let lineage = id.ok().flatten().and_then(|id| call.caller.broker().lineage(&id));
         let partitions = topic.partitions.into_iter().map(|given| {
             let error_code = match existing_partition(call, id, given.partition_index) {
                 Ok(partition) => {
                     let metadata = given.committed_metadata.unwrap_or_default();
-                    let offset = given.committed_offset;
+                    let (index, seen) = (given.partition_index, given.committed_leader_epoch);
+                    let highest = epochs::position_max(lineage.as_deref(), index, seen);
+                    let offset = given.committed_offset.min(highest.unwrap_or(i64::MAX));
                     positions.push(ClassicPosition { partition, offset, metadata });
                     KafkaError::None
                 }
