@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use quipu_groups::Coordinator;
 use quipu_hosting::Hosting;
 use quipu_metadata::Image;
+use quipu_metadata::lineage::Lineage;
 use quipu_node::Node;
 use quipu_queues::Queues;
 use quipu_runtime::{Clock, LogLimiter};
@@ -96,6 +97,12 @@ impl Broker {
     #[must_use]
     pub fn topic_name(&self, id: &TopicId) -> Option<TopicName> {
         self.image().topic_by_id(id).map(|topic| topic.name.clone())
+    }
+
+    /// The origin of a topic, if it was restored from a backup.
+    #[must_use]
+    pub fn lineage(&self, id: &TopicId) -> Option<Arc<Lineage>> {
+        self.image().topic_by_id(id)?.lineage.clone()
     }
 
     /// The replication factor of a topic that does not specify one.

@@ -8,15 +8,18 @@ mod access;
 mod announcements;
 mod approval;
 mod audit;
+mod backup;
 mod browser;
 mod cluster;
 mod dead_letters;
+mod erasure;
 mod group_views;
 mod groups;
 mod names;
 mod queues;
 mod quotas;
 mod records;
+mod restore;
 mod schema_users;
 mod schemas;
 mod streams;
@@ -365,9 +368,9 @@ impl Rights<'_> {
     }
 
     /// `govern` is enforced even with `accept`. Otherwise anyone could create a token that is valid
-    /// after the change to `require`.
+    /// after the change to `require`. So is `backup`, which reveals users and the hashes of tokens.
     fn enforces(&self, action: Action) -> bool {
-        self.is_enforced() || action == Action::Govern
+        self.is_enforced() || matches!(action, Action::Govern | Action::Backup)
     }
 
     /// Whether a check would pass. Use it to filter lists; it records nothing.

@@ -109,6 +109,8 @@ pub struct ClusterDescription {
     pub answering: NodeId,
     /// Whether that node was removed, or is cut off from the majority.
     pub is_isolated: bool,
+    /// The time of the last complete backup, in milliseconds since 1970.
+    pub last_backup_ms: Option<i64>,
     /// The leader of the metadata group, if that group has a leader and a majority.
     pub controller: Option<NodeId>,
     /// Every node, by id.
@@ -250,6 +252,7 @@ impl Broker {
             cluster: image.cluster,
             answering: self.node.id,
             is_isolated: survey.isolation.is_some(),
+            last_backup_ms: image.last_backup_ms,
             controller: self.controller(),
             nodes: self.node_views(&image, Consensus::is_alive),
             shards: shards.map(|shard| self.shard_view(&image, shard)).collect(),

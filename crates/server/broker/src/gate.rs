@@ -27,7 +27,7 @@ pub(crate) const CONFIRM_WAIT: Duration = Duration::from_secs(1);
 /// The `auth.*` settings of a node. The default admits every client with all rights.
 #[derive(Clone, Debug)]
 pub struct AuthConfig {
-    /// With `Accept`, wrong credentials are rejected, but only `govern` is denied.
+    /// With `Accept`, wrong credentials are rejected, but only `govern` and `backup` are denied.
     pub enforcement: Enforcement,
     /// The principals that may do everything, whatever the rules say.
     pub admins: BTreeSet<Principal>,

@@ -6,7 +6,7 @@
 //! caller, which checks their permissions.
 //!
 //! - Must not know: sockets, gRPC, Kafka's wire format. It accepts and returns plain values.
-//! - Tasks: `stand-ins`, `isolation`, `rates`, and those of the audit log. At most two threads
+//! - Tasks: `stand-ins`, `isolation`, `rates`, `erasure`, and those of the audit log. At most two threads
 //!   compile and compare schemas.
 //! - Architecture invariants: the batches of one request reach their shards in the order in which
 //!   the caller submitted them; a leader serves requests only after it has applied the first entry
@@ -21,6 +21,7 @@ pub mod checksum;
 pub mod cluster;
 pub mod delete_records;
 pub mod describe_replica;
+pub mod erasure;
 #[cfg(test)]
 mod error_tests;
 pub mod fetch;
@@ -40,6 +41,7 @@ pub mod produce;
 mod producer_id;
 pub mod queues;
 pub mod quorum;
+pub mod restore;
 pub mod schemas;
 pub mod search;
 mod stand_ins;
@@ -57,6 +59,8 @@ pub use caller::Caller;
 pub use gate::{AuthConfig, CLUSTER_NAME_DEFAULT, Gate, NodeWarning, Presented};
 pub use metrics::describe as describe_metrics;
 pub use quipu_consensus::Full;
+pub use quipu_hosting::backup;
+pub use quipu_metadata::lineage::Lineage;
 pub use quipu_node::error::{self, RouteError};
 pub use quipu_security::{denials, quotas};
 pub use quipu_types::OperationError;

@@ -6,9 +6,11 @@
 
 mod access;
 mod announcements;
+mod backup;
 mod call;
 mod cluster;
 mod context;
+mod erasure;
 mod error_map;
 mod fetch;
 #[cfg(feature = "fuzz")]
@@ -29,6 +31,7 @@ mod produce;
 mod queues;
 mod quotas;
 pub(crate) mod refusal;
+mod restore;
 mod schemas;
 mod search;
 mod server;

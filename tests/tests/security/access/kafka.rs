@@ -86,6 +86,11 @@ fn attempt(api: ApiKey) -> Option<(Request, Option<KafkaError>)> {
             let topics = vec![ListOffsetsTopic { name, partitions: vec![<_>::default()] }];
             denied(ListOffsetsRequest { topics, ..<_>::default() }.into(), ON_TOPIC)
         }
+        ApiKey::OffsetForLeaderEpoch => {
+            let partitions = vec![<_>::default()];
+            let topics = vec![OffsetForLeaderTopic { topic: name, partitions }];
+            denied(OffsetForLeaderEpochRequest { topics, replica_id: -1 }.into(), ON_TOPIC)
+        }
         ApiKey::Metadata => denied(metadata_request([TOPIC]).into(), ON_TOPIC),
         ApiKey::CreateTopics => {
             let topics = vec![new_topic("new", &[])];

@@ -234,6 +234,17 @@ fn of_topics_and_cluster(id: &Bytes) -> Vec<Probe> {
             &["inspect", "describe:fees"],
             v1::DescribeReplicaRequest { topic: name(), partition: 0 },
         ),
+        guarded(&["backup"], v1::BeginBackupRequest { hold_ms: 2_000, timeout_ms: 0 }),
+        guarded(&["backup"], v1::DescribeBackupRequest::default()),
+        guarded(&["backup"], v1::ReadBackupRequest { topic_id: id.clone(), ..<_>::default() }),
+        guarded(&["backup"], v1::FinishBackupRequest::default()),
+        guarded(
+            &["govern"],
+            v1::RestoreRequest {
+                step: Some(v1::restore_request::Step::Finish(<_>::default())),
+                ..<_>::default()
+            },
+        ),
         guarded(&["operate", "describe:fees"], moved),
         guarded(&["operate"], v1::TransferLeaderRequest { shard: 1, to_node: 1 }),
         guarded(&["operate"], v1::MoveReplicasRequest { shard: 1, to_nodes, timeout_ms: 0 }),
@@ -242,6 +253,16 @@ fn of_topics_and_cluster(id: &Bytes) -> Vec<Probe> {
         guarded(&["operate"], v1::RebalanceRequest { cancel: true, ..<_>::default() }),
         guarded(&["operate"], v1::FinalizeLevelRequest::default()),
         guarded(&["operate"], v1::SetLogFilterRequest::default()),
+        guarded(
+            &["delete:fees"],
+            v1::StartErasureRequest {
+                keys: vec!["C-1".into()],
+                topics: vec![name()],
+                salt: id.clone(),
+                ..<_>::default()
+            },
+        ),
+        guarded(&["describe:fees"], v1::DescribeErasuresRequest { id: Some(1) }),
         guarded(&["delete:fees"], requests::trim(TOPIC)),
         guarded(&["delete:fees"], requests::delete(TOPIC)),
         guarded(&["operate"], v1::ChangeNodeRequest { node_id: 1, change, ..<_>::default() }),
@@ -271,6 +292,7 @@ impl Probe {
         let is_by_id = !names_topic || self.path == v1::SearchRequest::PATH;
         let permission = match self.path {
             v1::InitProducerRequest::PATH => "publish:(any topic)",
+            v1::DescribeErasuresRequest::PATH => "describe:(any topic)",
             v1::GetSchemaRequest::PATH => "describe:(a subject or topic with schema 1)",
             _ if is_by_id => &rule.replace(":fees", ":(a hidden topic)"),
             _ => rule,
@@ -336,8 +358,9 @@ async fn check_audited(site: &Site, paths: &BTreeSet<String>) -> Result<()> {
         |name: &str| READS.iter().any(|start| name.starts_with(start)) || OTHERS.contains(&name);
     let names = paths.iter().filter_map(|path| path.rsplit('/').next());
     // The short names of `Queues` are recorded with their object.
-    let is_audited =
-        |name| ["", "Queue", "Delayed"].iter().any(|it| audited.contains(&format!("{name}{it}")));
+    let is_audited = |name| {
+        ["", "Backup", "Queue", "Delayed"].iter().any(|it| audited.contains(&format!("{name}{it}")))
+    };
     let missing: Vec<_> = names.filter(|name| !is_exempt(name) && !is_audited(*name)).collect();
     ensure!(missing.is_empty(), "run these operations inside `Caller::audited`: {missing:?}");
     Ok(())

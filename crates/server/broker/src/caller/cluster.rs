@@ -33,7 +33,13 @@ impl Caller {
         &self,
     ) -> Result<(ClusterDescription, Vec<NodeWarning>), AccessError> {
         self.require(Inspect, "").await?;
-        let warnings = [(self.gate.0.findings)(), self.gate.issuer_warnings()].concat();
+        let warnings = [
+            (self.gate.0.findings)(),
+            self.gate.issuer_warnings(),
+            self.broker().restore_warnings(),
+            Vec::from_iter(self.broker().erasure_warning()),
+        ]
+        .concat();
         Ok((self.broker().describe_cluster(), warnings))
     }
 

@@ -35,6 +35,7 @@ async fn describe(
         cluster_id: cluster.cluster.to_string(),
         answering_node: cluster.answering.get(),
         is_isolated: cluster.is_isolated,
+        last_backup_ms: cluster.last_backup_ms,
         controller_node: cluster.controller.map(NodeId::get),
         nodes: cluster.nodes.into_iter().map(metadata::node).collect(),
         shards: cluster.shards.into_iter().map(shard).collect(),

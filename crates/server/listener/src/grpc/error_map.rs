@@ -77,6 +77,8 @@ fn status_code(code: ErrorCode) -> Code {
         | E::InvalidAppend
         | E::InvalidFlow
         | E::InvalidRules
+        | E::InvalidErasure
+        | E::InvalidRestore
         | E::InvalidRecord
         | E::InvalidSubject
         | E::InvalidSchema
@@ -101,6 +103,7 @@ fn status_code(code: ErrorCode) -> Code {
         | E::HistoryTruncated
         | E::UnknownFlow
         | E::UnknownInstance
+        | E::UnknownErasure
         | E::UnknownSubject
         | E::UnknownSchemaVersion
         | E::UnknownSchema
@@ -129,10 +132,12 @@ fn status_code(code: ErrorCode) -> Code {
         | E::StaleMemberEpoch
         | E::StaleCommit
         | E::QueueConflict
+        | E::RestoreConflict
         | E::LockLost
         | E::TooLate
         | E::StreamConflict
         | E::StreamsOnly
+        | E::ErasureInProgress
         | E::NotAStore
         | E::WrongFlowState
         | E::IncompatibleSchema
@@ -145,6 +150,7 @@ fn status_code(code: ErrorCode) -> Code {
         | E::LeaderUnknown
         | E::LeadershipLost
         | E::PartitionNotReady
+        | E::TopicRestoring
         | E::ControllerUnavailable
         | E::NodeIsolated
         | E::IssuerUnavailable
@@ -155,6 +161,7 @@ fn status_code(code: ErrorCode) -> Code {
             Code::ResourceExhausted
         }
         E::DeadlineExceeded => Code::DeadlineExceeded,
+        E::BackupPointFailed | E::BackupPointLost => Code::Aborted,
         E::DataCorrupt => Code::DataLoss,
         _ => Code::Internal,
     }

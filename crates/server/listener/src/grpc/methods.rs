@@ -97,7 +97,9 @@ fn grpc<Q: Message + Default + 'static, A: Message + 'static>(
     path: &str,
 ) -> Grpc<ProstCodec<A, Q>> {
     let (grpc, limit) = (Grpc::new(ProstCodec::default()), GRPC_MESSAGE_BYTES_MAX);
-    if path.starts_with("/quipu.v1.Log/") || path == v1::AppendStreamRequest::PATH {
+    if path.starts_with("/quipu.v1.Log/")
+        || [v1::AppendStreamRequest::PATH, v1::RestoreRequest::PATH].contains(&path)
+    {
         grpc.max_decoding_message_size(limit).max_encoding_message_size(limit)
     } else {
         grpc.max_decoding_message_size(ADMIN_MESSAGE_BYTES_MAX)

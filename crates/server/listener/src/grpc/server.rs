@@ -6,10 +6,13 @@ use quipu_broker::Gate;
 use quipu_connections::{ConnectionLayer, Port, WithMessages};
 use quipu_proto::v1::access_server::AccessServer;
 use quipu_proto::v1::admin_server::AdminServer;
+use quipu_proto::v1::backup_server::BackupServer;
 use quipu_proto::v1::cluster_server::ClusterServer;
+use quipu_proto::v1::erase_server::EraseServer;
 use quipu_proto::v1::groups_server::GroupsServer;
 use quipu_proto::v1::log_server::LogServer;
 use quipu_proto::v1::queues_server::QueuesServer;
+use quipu_proto::v1::restore_server::RestoreServer;
 use quipu_proto::v1::schemas_server::SchemasServer;
 use quipu_proto::v1::streams_server::StreamsServer;
 use quipu_runtime::{OnExit, TaskGroup};
@@ -88,10 +91,15 @@ pub fn routes(gate: &Gate, memory: RequestMemory, spans: Spans, tasks: &TaskGrou
     let log = WithMessages(Named::<LogServer<()>>::new(&methods, &shared));
     let queues = WithMessages(Named::<QueuesServer<()>>::new(&methods, &shared));
     let streams = WithMessages(Named::<StreamsServer<()>>::new(&methods, &shared));
+    let backup = WithMessages(Named::<BackupServer<()>>::new(&methods, &shared));
+    let restore = WithMessages(Named::<RestoreServer<()>>::new(&methods, &shared));
     Routes::default()
         .add_service(Authenticated(gate.clone(), log))
         .add_service(Authenticated(gate.clone(), queues))
         .add_service(Authenticated(gate.clone(), streams))
+        .add_service(Authenticated(gate.clone(), Named::<EraseServer<()>>::new(&methods, &shared)))
+        .add_service(Authenticated(gate.clone(), backup))
+        .add_service(Authenticated(gate.clone(), restore))
         .add_service(Authenticated(gate.clone(), Named::<AdminServer<()>>::new(&methods, &shared)))
         .add_service(Authenticated(gate.clone(), Named::<GroupsServer<()>>::new(&methods, &shared)))
         .add_service(Authenticated(

@@ -19,8 +19,9 @@ use super::methods::Methods;
 use super::pipeline::{self, Pipeline};
 use super::produce::ProducePipeline;
 use super::{
-    access, cluster, error_map, groups, init_producer, join, list_offsets, metadata, names, nodes,
-    policies, queues, quotas, schemas, search, streams, summary, topics,
+    access, backup, cluster, erasure, error_map, groups, init_producer, join, list_offsets,
+    metadata, names, nodes, policies, queues, quotas, restore, schemas, search, streams, summary,
+    topics,
 };
 use crate::config::STREAM_ANSWERS_MAX;
 use crate::metrics::StreamCount;
@@ -29,9 +30,10 @@ use crate::metrics::StreamCount;
 pub(super) fn methods() -> Methods {
     let mut methods = Methods::default();
     methods.streaming(produce).streaming(fetch).streaming(join);
-    methods.unary(init_producer::handle).unary(list_offsets::handle);
+    methods.unary(init_producer::handle).unary(list_offsets::handle).unary(restore::handle);
     methods.unary(metadata::handle).unary(search::handle).unary(summary::handle);
     access::register(&mut methods);
+    backup::register(&mut methods);
     cluster::register(&mut methods);
     groups::register(&mut methods);
     names::register(&mut methods);
@@ -40,6 +42,7 @@ pub(super) fn methods() -> Methods {
     queues::register(&mut methods);
     schemas::register(&mut methods);
     streams::register(&mut methods);
+    erasure::register(&mut methods);
     topics::register(&mut methods);
     methods
 }

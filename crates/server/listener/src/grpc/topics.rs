@@ -177,6 +177,7 @@ fn description(topic: &TopicDescription) -> v1::TopicDescription {
         replication: u32::from(topic.topic.replication),
         partitions: (0..).zip(&topic.partitions).map(partition).collect(),
         config: config.collect(),
+        restoring: topic.topic.restoring.as_ref().map(|mark| mark.backup.clone()),
         approval: topic.topic.approval.as_ref().map(|approval| v1::Approval {
             requested_by: approval.requested_by.to_string(),
             ticket: approval.ticket.as_ref().map(|ticket| v1::Ticket {

@@ -89,7 +89,8 @@ pub(super) const SETTINGS: &[Setting] = &[
         kind: ENFORCEMENT,
         default: Some("auto"),
         doc: "Logins and access rules. With off, every client may do everything. accept rejects \
-             wrong credentials but denies only govern; `quipu access denied` lists what require \
+             wrong credentials but denies only govern and backup; `quipu access denied` \
+             lists what require \
              would deny. auto follows tls.client.",
     },
     Setting {

@@ -1,0 +1,93 @@
+//! The steps of a restore. Each needs `govern`, fails with a [`RestoreError`], and may be repeated.
+//! Dropping a future does not cancel its step.
+
+use std::collections::BTreeSet;
+
+use quipu_access::Action;
+use quipu_groups::CommitPosition;
+use quipu_runtime::Deadline;
+use quipu_types::TopicId;
+use serde::Deserialize;
+
+use super::audit::Act;
+use super::{Caller, Guarded};
+use crate::restore::{RestoreError, RestorePartition, RestoreTopic, Restored, RestoringTopic};
+
+type Result<T> = std::result::Result<T, Guarded<RestoreError>>;
+
+/// The part of a topic's record that the audit log shows.
+#[derive(Default, Deserialize)]
+struct Named {
+    name: String,
+}
+
+fn act(backup: &str, what: &str) -> Act {
+    Act::new("Restore", Action::Govern, "").detail(format!("backup {backup}: {what:.1000}"))
+}
+
+impl Caller {
+    /// The topics that are being restored.
+    pub async fn restoring_topics(&self, deadline: Deadline) -> Result<Vec<RestoringTopic>> {
+        self.guard(Action::Govern, "", self.broker().restoring_topics(deadline)).await
+    }
+
+    /// Creates a topic that is marked as restoring, unless an earlier attempt has.
+    pub async fn restore_topic(
+        &self,
+        backup: &str,
+        request: RestoreTopic,
+        deadline: Deadline,
+    ) -> Result<Option<RestoringTopic>> {
+        let Named { name: old } = serde_json::from_slice(&request.record).unwrap_or_default();
+        let new = if request.name.is_empty() { &old } else { &request.name };
+        let act = act(backup, &format!("topic {old} as {new}")).dry_run(request.is_validate_only);
+        self.perform(act, self.broker().restore_topic(backup, request, deadline)).await
+    }
+
+    /// Adds a part of the settings. Returns the entries that the cluster keeps in another form.
+    pub async fn restore_settings(
+        &self,
+        backup: &str,
+        part: &[u8],
+        valid_tokens: &BTreeSet<String>,
+        deadline: Deadline,
+    ) -> Result<Vec<String>> {
+        self.deny_browser_token()?;
+        let restoring = self.broker().restore_settings(backup, part, valid_tokens, deadline);
+        self.perform(act(backup, "access, schemas, policies and names"), restoring).await
+    }
+
+    /// Stores the next piece of a partition. The audit record of its topic covers this.
+    pub async fn restore_partition(
+        &self,
+        backup: &str,
+        request: RestorePartition,
+        deadline: Deadline,
+    ) -> Result<Restored> {
+        self.guard(Action::Govern, "", self.broker().restore_partition(backup, request, deadline))
+            .await
+    }
+
+    /// Sets positions in topics that are being restored. The group's members rejoin.
+    pub async fn restore_positions(
+        &self,
+        backup: &str,
+        group: &str,
+        positions: &[CommitPosition],
+        deadline: Deadline,
+    ) -> Result<()> {
+        let act = act(backup, &format!("{} positions of group {group}", positions.len()));
+        self.perform(act, self.broker().restore_positions(backup, group, positions, deadline)).await
+    }
+
+    /// Opens these topics to clients, all at once, if all their partitions are complete.
+    pub async fn finish_restore(
+        &self,
+        backup: &str,
+        topics: BTreeSet<TopicId>,
+        deadline: Deadline,
+    ) -> Result<()> {
+        let act = act(backup, &format!("finish {} topics", topics.len()));
+        self.perform(act, self.broker().finish_restore(backup, topics, deadline)).await
+    }
+}

@@ -1,0 +1,303 @@
+//! Starts and describes erasures. `task` does each node's part.
+
+pub(crate) mod task;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use quipu_access::AccessError;
+use quipu_metadata::erasures::{ErasureRefusal, rounds};
+use quipu_metadata::{Image, MetadataError, TopicPattern, TopicRecord};
+use quipu_node::{Payload, calls};
+use quipu_runtime::Deadline;
+use quipu_streams::StreamsError;
+use quipu_types::dead_letters::TOPIC_SUFFIX;
+use quipu_types::erasure::{ErasedTopic, Erasure, PARTITIONS_MAX};
+use quipu_types::stream::{StreamError, check_name};
+use quipu_types::{
+    NodeId, Offset, OperationError, PartitionId, PartitionIndex, Progress, TopicId, TopicName,
+    named, partition_for_key,
+};
+
+use crate::error::{RETRY_LATER, RouteError};
+use crate::list_offsets::own_bounds;
+use crate::{Broker, NodeWarning};
+
+/// The places that an erasure does not reach.
+pub const NOT_COVERED: [&str; 7] = [
+    "events with other keys, in other topics, or published after the start",
+    "backups, until they are pruned",
+    "exports, sinks and the copies of consumers",
+    "batches that cannot be decoded",
+    "the names of deleted streams in the audit log",
+    "quarantine/ in a data directory, and the disks of removed nodes",
+    "free disk blocks",
+];
+/// Aggregates keep their snapshots in a second store with this suffix.
+const SNAPSHOTS_SUFFIX: &str = ".snapshots";
+/// Each pattern is compared with all topics.
+const PATTERNS_MAX: usize = 100;
+const CALLS_IN_FLIGHT_MAX: usize = 32;
+/// An erasure that takes longer is reported. A killed backup delays one by 5 minutes.
+const SLOW_MINUTES: i64 = 15;
+const STATUS_WAIT: Duration = Duration::from_secs(1);
+
+/// A request to erase keys. It has no `Debug`, so that they cannot be logged.
+pub struct StartErasure {
+    pub keys: Vec<Bytes>,
+    /// Names, aliases or patterns.
+    pub topics: Vec<String>,
+    pub ticket: Option<String>,
+    pub salt: [u8; 16],
+    pub is_dry_run: bool,
+}
+
+/// An erasure, and the status of each node that it waits for.
+pub type Described = (Arc<Erasure>, Vec<(NodeId, String)>);
+
+/// Why an erasure was not started or described. No message contains a key, because messages are
+/// written to the audit log.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
+pub enum ErasureError {
+    #[error("the request has {actual} {what}: use 1 to {limit} in one erasure")]
+    #[op(InvalidErasure, effect = None, actual, limit)]
+    Count { what: &'static str, actual: usize, limit: usize },
+    #[error("{reason}")]
+    #[op(InvalidErasure, effect = None)]
+    Invalid { reason: String },
+    #[error("no topic matches {topic:?}: `quipu topic list` shows the names")]
+    #[op(UnknownTopic, effect = None, topic)]
+    NoTopic { topic: String },
+    #[error("{topic} is reserved for the cluster itself, and nothing can be erased from it")]
+    #[op(TopicProtected, effect = None, topic)]
+    Protected { topic: String },
+    #[error(
+        "key number {number} is a stream of the store {topic} that is not deleted: first run `quipu \
+         stream delete {topic} KEY`"
+    )]
+    #[op(InvalidErasure, effect = None, topic, number)]
+    LiveStream { topic: TopicName, number: usize },
+    #[error("the erasure cannot start while {topic}/{partition} is unavailable: {reason}")]
+    #[op(PartitionNotReady, effect = None, retry = RETRY_LATER, topic, partition)]
+    Unavailable { topic: TopicName, partition: PartitionIndex, reason: String },
+    #[error("there is no erasure {id}: `quipu erase list` shows those that the cluster has kept")]
+    #[op(UnknownErasure, effect = None, id)]
+    Unknown { id: u64 },
+    #[error(transparent)]
+    Refused(#[from] ErasureRefusal),
+    #[error(transparent)]
+    Access(#[from] AccessError),
+    #[error(transparent)]
+    Route(#[from] RouteError),
+    #[error(transparent)]
+    Metadata(#[from] MetadataError),
+}
+
+impl ErasureError {
+    pub(crate) fn invalid(reason: impl ToString) -> Self {
+        Self::Invalid { reason: reason.to_string() }
+    }
+}
+
+pub(crate) fn check_count(
+    what: &'static str,
+    actual: usize,
+    limit: usize,
+) -> Result<(), ErasureError> {
+    (1..=limit).contains(&actual).then_some(()).ok_or(ErasureError::Count { what, actual, limit })
+}
+
+type Topics = BTreeMap<TopicName, Arc<TopicRecord>>;
+
+/// The topics that these names stand for, and those that have copies of their records.
+pub(crate) fn select(image: &Image, names: &[String]) -> Result<Topics, ErasureError> {
+    check_count("topics", names.len(), PARTITIONS_MAX)?;
+    check_count(
+        "patterns",
+        names.iter().filter(|it| it.contains('*')).count().max(1),
+        PATTERNS_MAX,
+    )?;
+    let mut pending = Vec::new();
+    for name in names {
+        let (before, topic) = (pending.len(), format!("{name:.300}"));
+        if TopicName::is_reserved(name) {
+            return Err(ErasureError::Protected { topic });
+        } else if name.contains('*') {
+            let pattern = TopicPattern::new(name).map_err(ErasureError::invalid)?;
+            let public = image.topics.values().filter(|it| !it.name.is_internal());
+            pending.extend(public.filter(|it| pattern.is_match(it.name.as_str())));
+        } else {
+            let name = TopicName::new(name).map_err(ErasureError::invalid)?;
+            pending.extend(image.names.topics_of(&name).iter().filter_map(|it| image.topic(it)));
+        }
+        if pending.len() == before {
+            return Err(ErasureError::NoTopic { topic });
+        }
+    }
+    let mut topics = Topics::new();
+    while let Some(topic) = pending.pop() {
+        if topics.insert(topic.name.clone(), Arc::clone(topic)).is_some() {
+            continue;
+        }
+        let name = topic.name.as_str();
+        let suffixes =
+            [TOPIC_SUFFIX].into_iter().chain(topic.config.is_store.then_some(SNAPSHOTS_SUFFIX));
+        let suffixed = suffixes.filter_map(|it| TopicName::new(&format!("{name}{it}")).ok());
+        let of_queues =
+            topic.queues.values().filter_map(|it| it.settings.dead_letter_topic(name).ok());
+        for copy in suffixed.chain(of_queues) {
+            pending.extend(image.names.topics_of(&copy).iter().filter_map(|it| image.topic(it)));
+        }
+    }
+    check_count("partitions", topics.values().map(|it| it.partitions.len()).sum(), PARTITIONS_MAX)?;
+    Ok(topics)
+}
+
+impl Broker {
+    /// Reads the ends of the topics. It then checks their streams, so that none can have been
+    /// created below those ends after the check.
+    pub(crate) async fn erasable_ends(
+        &self,
+        topics: &Topics,
+        keys: &[Bytes],
+        deadline: Deadline,
+    ) -> Result<BTreeMap<TopicId, ErasedTopic>, ErasureError> {
+        let mut erased = BTreeMap::new();
+        for (name, topic) in topics {
+            let partitions: Vec<_> = topic.placed().map(|(id, _)| id).collect();
+            let ends = stream::iter(partitions).map(|id| self.end_of(name, id, deadline));
+            let ends = ends.buffered(CALLS_IN_FLIGHT_MAX).try_collect().await?;
+            erased.insert(topic.id, ErasedTopic { name: name.clone(), ends });
+            let source = name.as_str().strip_suffix(SNAPSHOTS_SUFFIX);
+            let source = source.and_then(|it| topics.get(&TopicName::new(it).ok()?));
+            if topic.config.is_store && source.is_none_or(|it| !it.config.is_store) {
+                let checks = stream::iter(0..keys.len())
+                    .map(|at| self.check_deleted(topic, &keys[at], at + 1, deadline));
+                checks.buffered(CALLS_IN_FLIGHT_MAX).try_collect::<()>().await?;
+            }
+        }
+        Ok(erased)
+    }
+
+    async fn end_of(
+        &self,
+        topic: &TopicName,
+        id: PartitionId,
+        deadline: Deadline,
+    ) -> Result<Offset, ErasureError> {
+        let own = async { own_bounds(&self.node, id, deadline).await.map_err(|it| it.to_string()) };
+        let call = (calls::PARTITION_BOUNDS, id.encode());
+        let bounds: Progress = self.query_leader(topic, id, call, Box::pin(own), deadline).await?;
+        Ok(bounds.high_watermark())
+    }
+
+    async fn check_deleted(
+        &self,
+        store: &TopicRecord,
+        key: &Bytes,
+        number: usize,
+        deadline: Deadline,
+    ) -> Result<(), ErasureError> {
+        let index = PartitionIndex::new(partition_for_key(key, store.partitions_first));
+        let id = PartitionId::new(store.id, index);
+        let Some(name) = str::from_utf8(key).ok().filter(|it| check_name(it).is_ok()) else {
+            return Ok(());
+        };
+        let (call, own) =
+            ((calls::STREAM_HEAD, (id, key.clone()).encode()), self.live_head(id, name, deadline));
+        match self.query_leader(&store.name, id, call, own, deadline).await? {
+            0 => Ok(()),
+            _ => Err(ErasureError::LiveStream { topic: store.name.clone(), number }),
+        }
+    }
+
+    /// Serves [`calls::STREAM_HEAD`].
+    async fn live_head(
+        &self,
+        id: PartitionId,
+        name: &str,
+        deadline: Deadline,
+    ) -> Result<u64, String> {
+        let located = async {
+            let route = self.route_stream(id, name, deadline).await?;
+            self.streams().locate(&route, name, None, 1, deadline).await
+        };
+        match Box::pin(located).await {
+            Ok(located) => Ok(located.head()),
+            Err(StreamsError::Rejected(StreamError::Deleted { .. })) => Ok(0),
+            // The message of a rejection has the stream's name.
+            Err(StreamsError::Rejected(error)) => Err(error.code().name().to_owned()),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    /// Calls the leader of a partition, or runs `own` if that is no other node.
+    async fn query_leader<T: Payload>(
+        &self,
+        topic: &TopicName,
+        id: PartitionId,
+        (kind, payload): (u32, Bytes),
+        own: impl Future<Output = Result<T, String>>,
+        deadline: Deadline,
+    ) -> Result<T, ErasureError> {
+        let result = match self.image().shard_of(id).and_then(|it| self.node.leader_elsewhere(it)) {
+            Some(node) => match self.node.consensus.call(node, kind, payload, deadline).await {
+                Ok(bytes) => T::decode(bytes).ok_or_else(|| "the response is malformed".to_owned()),
+                Err(error) => Err(error.to_string()),
+            },
+            None => own.await,
+        };
+        result.map_err(|reason| ErasureError::Unavailable {
+            topic: topic.clone(),
+            partition: id.index,
+            reason,
+        })
+    }
+
+    /// The nodes that the open erasure waits for, each with its status.
+    pub(crate) async fn erasing_nodes(&self, image: &Image) -> Vec<(NodeId, String)> {
+        let deadline = Deadline::after(self.clock(), STATUS_WAIT);
+        let statuses = rounds::awaited(image).into_iter().map(|node| async move {
+            if node == self.node.id {
+                return (node, self.erasure_status());
+            }
+            match self
+                .node
+                .consensus
+                .call(node, calls::ERASURE_STATUS, Bytes::new(), deadline)
+                .await
+            {
+                Ok(status) => (node, String::from_utf8_lossy(&status).into_owned()),
+                Err(_) => {
+                    (node, "it does not respond: start it, or replace or remove it".to_owned())
+                }
+            }
+        });
+        futures::future::join_all(statuses).await
+    }
+
+    /// Reports an erasure that is slow or waits for a node that is down. Only the controller does.
+    pub(crate) fn erasure_warning(&self) -> Option<NodeWarning> {
+        let (image, node) = (self.image(), &self.node);
+        let open = image.erasures.open().filter(|_| node.metadata.controller() == Some(node.id))?;
+        let minutes = self.cluster_time().get().saturating_sub(open.started.get()) / 60_000;
+        let (id, mut nodes) = (open.id, rounds::awaited(&image));
+        nodes.retain(|it| minutes >= SLOW_MINUTES || !node.consensus.is_alive(*it));
+        (!nodes.is_empty()).then(|| NodeWarning {
+            kind: "erasure",
+            problem: format!(
+                "erasure {id} is incomplete after {minutes} min, and waits for {}",
+                named("node", &nodes)
+            ),
+            advice: format!("`quipu erase show {id}` gives the reason"),
+            is_accepted: false,
+        })
+    }
+
+    fn erasure_status(&self) -> String {
+        self.inner.hosting.erasing.status.lock().clone()
+    }
+}

@@ -1,0 +1,390 @@
+//! The steps that put a backup into the cluster. Every step may be repeated.
+//!
+//! A partition arrives as in a move, with the client in the place of the source shard. The node
+//! keeps no state of its own, so a step may continue at another leader.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use quipu_consensus::COMMAND_BYTES_MAX;
+use quipu_groups::{CommitPosition, GroupError};
+use quipu_metadata::lineage::Lineage;
+pub use quipu_metadata::restore::Restoring;
+use quipu_metadata::restore::{self, Entry, RestoreChange, RestoreRefusal};
+use quipu_metadata::{Image, MetadataError, TopicRecord, parse_settings};
+use quipu_node::{Known, Route};
+use quipu_partition::PartitionCheckpoint;
+use quipu_runtime::Deadline;
+use quipu_shard::{ControlError, Outcome, PartitionControl, Shard};
+use quipu_types::record::{BatchBuilder, BatchHeader, HEADER_BYTES, Record, ValidatedBatch};
+use quipu_types::{
+    LeaderEpoch, MoveId, Offset, OperationError, PartitionId, TimestampMs, TopicId, TopicName,
+};
+
+use crate::error::{RETRY_LATER, RouteError};
+use crate::names::check_name;
+use crate::topics::ConfigTexts;
+use crate::{AdminError, Broker, Full, NodeWarning};
+
+/// The largest batch that fits into an entry with its headers.
+const IMPORT_BYTES_MAX: usize = COMMAND_BYTES_MAX - 1_024;
+/// How many partitions are checked concurrently. Their commands share bundles.
+const CHECKS_MAX: usize = 128;
+
+/// A topic to create from its record in a backup.
+#[derive(Clone, Debug)]
+pub struct RestoreTopic {
+    pub record: Bytes,
+    /// Empty for the name in the record.
+    pub name: String,
+    pub is_whole_cluster: bool,
+    /// Settings that replace those in the record.
+    pub config: ConfigTexts,
+    /// The end offset of each partition in the backup.
+    pub ends: Vec<u64>,
+    pub is_validate_only: bool,
+}
+
+/// A topic that is being restored.
+#[derive(Clone, Debug)]
+pub struct RestoringTopic {
+    pub name: TopicName,
+    pub id: TopicId,
+    pub mark: Restoring,
+    pub replication: u8,
+    /// The effective `retention-time`, if records are deleted by age.
+    pub retention_ms: Option<u64>,
+}
+
+/// The next piece of a partition.
+#[derive(Clone, Debug)]
+pub struct RestorePartition {
+    pub partition: PartitionId,
+    pub log_start: Offset,
+    /// Whole stored batches.
+    pub batches: Bytes,
+    /// Completes the partition. Empty for a partition without any state.
+    pub checkpoint: Option<Bytes>,
+    pub leader_epoch: LeaderEpoch,
+    /// How many offsets after the checkpoint stay unused.
+    pub offset_gap: u32,
+}
+
+/// How far a partition is restored.
+#[derive(Clone, Copy, Debug)]
+pub struct Restored {
+    pub end: Offset,
+    pub is_complete: bool,
+}
+
+/// A step of a restore failed.
+#[derive(Clone, Debug, thiserror::Error, OperationError)]
+pub enum RestoreError {
+    #[error(transparent)]
+    Refused(#[from] RestoreRefusal),
+    #[error(transparent)]
+    Admin(#[from] AdminError),
+    #[error(transparent)]
+    Metadata(#[from] MetadataError),
+    #[error(transparent)]
+    Route(#[from] RouteError),
+    #[error(transparent)]
+    Control(#[from] ControlError),
+    #[error(transparent)]
+    Group(#[from] GroupError),
+    #[error("{0}: add disk space, and run the restore again to continue")]
+    #[op(StorageFull, effect = None, retry = RETRY_LATER, free = _0.free, required = _0.required)]
+    StorageFull(Full),
+}
+
+impl RestoringTopic {
+    fn of(image: &Image, topic: &TopicRecord) -> Option<Self> {
+        let (mark, config) = (Restoring::clone(topic.restoring.as_ref()?), image.effective(topic));
+        let retention_ms = config.retention_ms.filter(|_| config.cleanup.is_deleted());
+        let (name, id, replication) = (topic.name.clone(), topic.id, topic.replication);
+        Some(Self { name, id, mark, replication, retention_ms })
+    }
+}
+
+/// A partition of a topic that is being restored from the backup of the request.
+struct Target {
+    route: Route,
+    by: MoveId,
+    is_whole_cluster: bool,
+}
+
+impl Target {
+    fn find(known: &Known, backup: &str, partition: PartitionId) -> Result<Self, RouteError> {
+        let route = known.locate(partition.topic, partition.index)?;
+        let topic = route.topic.name.clone();
+        let Some(mark) = &route.topic.restoring else {
+            return Err(RestoreRefusal::Finished(topic).into());
+        };
+        let Some(by) = route.arrived_by.filter(|_| mark.backup == backup) else {
+            return Err(RestoreRefusal::OtherRestore { topic, backup: mark.backup.clone() }.into());
+        };
+        Ok(Self { is_whole_cluster: mark.is_whole_cluster, route, by })
+    }
+
+    fn invalid(&self, why: impl std::fmt::Display) -> RestoreRefusal {
+        let Route { topic, partition, .. } = &self.route;
+        RestoreRefusal::Invalid(format!("partition {}/{}: {why}", topic.name, partition.index))
+    }
+
+    fn adopt(&self, epoch_after: LeaderEpoch, state: Bytes) -> PartitionControl {
+        PartitionControl::Adopt { partition: self.route.partition, by: self.by, epoch_after, state }
+    }
+
+    fn progress(&self, shard: &Shard) -> Option<Restored> {
+        let hosted = shard.hosted_partition(self.route.partition)?;
+        let end = hosted.handle.progress().high_watermark();
+        Some(Restored { end, is_complete: hosted.ownership.is_open() })
+    }
+
+    fn batches(&self, mut bytes: Bytes) -> Result<Vec<ValidatedBatch>, RestoreRefusal> {
+        let mut batches = Vec::new();
+        while !bytes.is_empty() {
+            let batch = ValidatedBatch::split_first(&mut bytes).map_err(|it| self.invalid(it))?;
+            let (end, size) = (batch.header().end_offset(), batch.bytes().len());
+            if size > IMPORT_BYTES_MAX || i64::try_from(end.get()).is_err() {
+                return Err(self.invalid(format!("a batch of {size} bytes ends at offset {end}")));
+            }
+            batches.push(batch);
+        }
+        Ok(batches)
+    }
+
+    fn checkpoint(&self, saved: &Bytes) -> Result<PartitionCheckpoint, RestoreRefusal> {
+        if saved.is_empty() {
+            return Ok(PartitionCheckpoint::default());
+        }
+        let mut state = PartitionCheckpoint::decode(saved).map_err(|it| self.invalid(it))?;
+        state.rename_queues(|old| restore::queue_id(old, self.route.partition.topic));
+        // Running producers begin a new topic at sequence 0, which would look like a retry.
+        if !self.is_whole_cluster {
+            state.forget_producers();
+        }
+        Ok(state)
+    }
+}
+
+/// A batch without records for `from..until`. `None` if no batch can have that range.
+fn empty_batch(
+    from: Offset,
+    until: Offset,
+    leader_epoch: LeaderEpoch,
+    now: TimestampMs,
+) -> Option<ValidatedBatch> {
+    let count = i64::try_from(until.get()).ok()?.checked_sub_unsigned(from.get())?;
+    let record_count = i32::try_from(count).ok().filter(|count| *count > 0)?;
+    let mut builder = BatchBuilder::new(now);
+    builder.push(&Record { timestamp: now, ..Record::default() }).ok()?;
+    let one = builder.finish_plain();
+    let empty = *one.with_gaps(&one.section(), |_, _| false).ok()??.header();
+    let (last_offset_delta, mut bytes) = (record_count - 1, vec![0; HEADER_BYTES]);
+    let header =
+        BatchHeader { base_offset: from, leader_epoch, record_count, last_offset_delta, ..empty };
+    _ = header.seal(&mut bytes);
+    ValidatedBatch::parse(bytes.into()).ok()
+}
+
+impl Broker {
+    /// Reports an unfinished restore. Only the controller does, so that it is listed once.
+    pub(crate) fn restore_warnings(&self) -> Vec<NodeWarning> {
+        let image = self.image();
+        let mut marked = image.topics.values().filter(|topic| topic.restoring.is_some());
+        let first = marked.next().filter(|_| self.node.metadata.controller() == Some(self.node.id));
+        Vec::from_iter(first.map(|topic| NodeWarning {
+            kind: "restore",
+            problem: match marked.count() {
+                0 => format!("topic {} is not served until its restore finishes", topic.name),
+                more => format!("{} topics are not served until their restore finishes", more + 1),
+            },
+            advice:
+                "if `quipu backup restore` was interrupted, run it again to continue".to_owned(),
+            is_accepted: false,
+        }))
+    }
+
+    pub(crate) async fn restoring_topics(
+        &self,
+        deadline: Deadline,
+    ) -> Result<Vec<RestoringTopic>, RestoreError> {
+        let image = self.confirmed_for_restore(deadline).await?.image;
+        Ok(image.topics.values().filter_map(|topic| RestoringTopic::of(&image, topic)).collect())
+    }
+
+    async fn confirmed_for_restore(&self, deadline: Deadline) -> Result<Known, RestoreError> {
+        if !self.node.confirm_image_unpaced(deadline).await {
+            return Err(MetadataError::ControllerUnavailable.into());
+        }
+        Ok(Known { image: self.image(), is_confirmed: true })
+    }
+
+    pub(crate) async fn restore_topic(
+        &self,
+        backup: &str,
+        request: RestoreTopic,
+        deadline: Deadline,
+    ) -> Result<Option<RestoringTopic>, RestoreError> {
+        let RestoreTopic { name, is_whole_cluster, ends, .. } = request;
+        let mut record: Box<TopicRecord> = restore::decode(&request.record)?;
+        let (partitions, given) = (record.partitions.len(), ends.len());
+        if partitions != given {
+            let why = format!("topic {} has {partitions} partitions, not {given}", record.name);
+            return Err(RestoreRefusal::Invalid(why).into());
+        }
+        let image = self.confirmed_for_restore(deadline).await?.image;
+        if !name.is_empty() && name != record.name.as_str() {
+            record.name = TopicName::new(&name).map_err(AdminError::from)?;
+            if let Some(rule) = &image.names.rule {
+                check_name(&name, rule).await?;
+            }
+            record.queues.clear();
+        }
+        let source = std::mem::replace(&mut record.id, TopicId::new(uuid::Uuid::new_v4()));
+        let mark = Restoring { backup: backup.to_owned(), source, is_whole_cluster };
+        let lineage = Lineage::new(self.cluster_time(), record.lineage.as_deref(), ends);
+        (record.restoring, record.lineage) = (Some(Arc::new(mark)), Some(Arc::new(lineage)));
+        let set = parse_settings(&request.config).map_err(AdminError::from)?;
+        let change = RestoreChange::Topic { record, set };
+        let outcome = if request.is_validate_only {
+            self.node.metadata.preview_restore(change)?
+        } else {
+            self.node.metadata.restore(change, deadline).await?
+        };
+        Ok(RestoringTopic::of(&image, &TopicRecord::try_from(outcome)?))
+    }
+
+    pub(crate) async fn restore_settings(
+        &self,
+        backup: &str,
+        part: &[u8],
+        valid_tokens: &BTreeSet<String>,
+        deadline: Deadline,
+    ) -> Result<Vec<String>, RestoreError> {
+        let mut entries: Vec<Entry> = restore::decode(part)?;
+        entries.retain(
+            |it| !matches!(it, Entry::Token(id, _) if !valid_tokens.contains(&id.to_string())),
+        );
+        let change = RestoreChange::Settings { backup: backup.to_owned(), entries };
+        Ok(Vec::try_from(self.node.metadata.restore(change, deadline).await?)?)
+    }
+
+    pub(crate) async fn restore_partition(
+        &self,
+        backup: &str,
+        request: RestorePartition,
+        deadline: Deadline,
+    ) -> Result<Restored, RestoreError> {
+        let (partition, bytes) = (request.partition, request.batches.len());
+        let known = self.node.image_with_partitions(std::iter::once(partition), deadline).await;
+        let target = Target::find(&known, backup, partition)?;
+        let (shard, by) = (self.node.led_shard(target.route.shard)?, target.by);
+        let batches = target.batches(request.batches)?;
+        let state = request.checkpoint.map(|saved| target.checkpoint(&saved)).transpose()?;
+        let mut end = match target.progress(&shard) {
+            Some(restored) if restored.is_complete => return Ok(restored),
+            Some(restored) => restored.end,
+            None => {
+                let config =
+                    quipu_hosting::partition_config(&known.image.effective(&target.route.topic));
+                let receive = PartitionControl::Receive { partition, by, is_anew: false, config };
+                shard.control_as_leader(receive, deadline).await?;
+                Offset::ZERO
+            }
+        };
+        self.node.consensus.disk().admit(bytes).map_err(RestoreError::StorageFull)?;
+        let admitted = deadline.timeout(self.clock(), shard.admit(bytes)).await;
+        let _permit = admitted.map_err(|_| ControlError::Overloaded)?;
+        let mut imports = Vec::new();
+        for batch in batches {
+            let base = batch.header().base_offset;
+            imports.push((base, shard.import(partition, by, request.log_start, batch, deadline)));
+        }
+        for (base, import) in imports {
+            if let Outcome::Imported(progress) = import.await? {
+                end = progress.high_watermark();
+            } else if self.is_restored(&target, deadline).await? {
+                // An earlier attempt has just completed the partition, which a retry reports.
+                return Err(RouteError::NotReady.into());
+            } else {
+                return Err(target
+                    .invalid(format!("a batch begins at offset {base}, not at {end}"))
+                    .into());
+            }
+        }
+        let Some(mut state) = state else { return Ok(Restored { end, is_complete: false }) };
+        // An earlier attempt may have stored a part of the gap.
+        let from = end.max(state.progress().high_watermark());
+        state.skip_offsets(request.offset_gap);
+        let until = state.progress().high_watermark();
+        if let Some(gap) = empty_batch(from, until, request.leader_epoch, self.cluster_time()) {
+            // If batches are missing, this has no effect, and the adoption fails.
+            shard.import(partition, by, request.log_start, gap, deadline).await?;
+        }
+        let (adopt, whole) = (target.adopt(request.leader_epoch, state.encode()), state.progress());
+        let Outcome::Opened { .. } = shard.control_as_leader(adopt, deadline).await? else {
+            let (start, expected) = (whole.log_start(), whole.high_watermark());
+            return Err(target
+                .invalid(format!(
+                    "its batches end at offset {end}, but it had the offsets {start} to {expected}"
+                ))
+                .into());
+        };
+        Ok(Restored { end: whole.high_watermark(), is_complete: true })
+    }
+
+    async fn is_restored(&self, target: &Target, deadline: Deadline) -> Result<bool, RestoreError> {
+        let shard = self.node.shards.get(target.route.shard);
+        if shard.and_then(|it| target.progress(&it)).is_some_and(|it| it.is_complete) {
+            return Ok(true);
+        }
+        // Without a state, the command changes nothing, and succeeds only as a repetition.
+        let probe = target.adopt(LeaderEpoch::new(0), Bytes::new());
+        let outcome = self.node.control(target.route.shard, probe, deadline).await?;
+        Ok(matches!(outcome, Outcome::Opened { .. }))
+    }
+
+    pub(crate) async fn restore_positions(
+        &self,
+        backup: &str,
+        group: &str,
+        positions: &[CommitPosition],
+        deadline: Deadline,
+    ) -> Result<(), RestoreError> {
+        let known = self.confirmed_for_restore(deadline).await?;
+        for position in positions {
+            Target::find(&known, backup, position.partition)?;
+        }
+        Ok(self.groups().set_offsets(group, positions, true, deadline).await?)
+    }
+
+    pub(crate) async fn finish_restore(
+        &self,
+        backup: &str,
+        topics: BTreeSet<TopicId>,
+        deadline: Deadline,
+    ) -> Result<(), RestoreError> {
+        let (known, mut targets) = (self.confirmed_for_restore(deadline).await?, Vec::new());
+        for id in &topics {
+            let topic = known.image.topic_by_id(id).ok_or_else(|| known.missing(*id))?;
+            for (partition, _) in topic.placed().filter(|_| topic.restoring.is_some()) {
+                targets.push(Target::find(&known, backup, partition)?);
+            }
+        }
+        let check = |target: Target| async move {
+            let is_restored = self.is_restored(&target, deadline).await?;
+            is_restored
+                .then_some(())
+                .ok_or_else(|| RestoreError::from(target.invalid("it is incomplete")))
+        };
+        stream::iter(targets).map(Ok).try_for_each_concurrent(CHECKS_MAX, check).await?;
+        let change = RestoreChange::Finish(topics.into_iter().collect());
+        self.node.metadata.restore(change, deadline).await?;
+        tracing::info!(backup, "finished a restore");
+        Ok(())
+    }
+}
