@@ -13,7 +13,10 @@ use crate::{Error, Result};
 
 pub(crate) mod access;
 mod add_partitions;
+#[doc(hidden)]
+pub mod backup;
 mod describe;
+pub(crate) mod erasure;
 mod groups;
 mod levels;
 mod log_filter;
@@ -23,6 +26,7 @@ mod nodes;
 pub(crate) mod offsets;
 mod policies;
 mod request;
+mod restore;
 pub(crate) mod search;
 pub mod summary;
 

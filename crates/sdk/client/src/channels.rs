@@ -27,6 +27,9 @@ use crate::{Error, tasks};
 /// call would wait behind them.
 const LONG_POLLS_MAX: usize = 200;
 
+/// The start of the cause with which a node of another cluster is rejected.
+const FOREIGN: &str = "it belongs to cluster";
+
 /// Each long poll holds a clone for its connection, and locks it while it opens the connection.
 type Slot = Arc<tokio::sync::Mutex<()>>;
 
@@ -63,6 +66,8 @@ pub(crate) struct Channels {
     long_polls: Mutex<HashMap<NodeId, Vec<Slot>>>,
     /// The cluster id of the first node that responded. The client connects to no other cluster.
     pub(crate) cluster: OnceLock<String>,
+    /// Set while no node of that cluster responds, but a node of another cluster does.
+    replaced: Mutex<Option<Error>>,
 }
 
 impl Channels {
@@ -78,6 +83,7 @@ impl Channels {
             open: Mutex::default(),
             long_polls: Mutex::default(),
             cluster,
+            replaced: Mutex::default(),
         }
     }
 
@@ -150,19 +156,37 @@ impl Channels {
             }
             Ok(Err(_)) | Err(_) => return Ok(()),
         };
-        let found = response.into_inner().cluster_id;
+        self.check_id(address, &response.into_inner().cluster_id)
+    }
+
+    /// Fails if the node at `address` has reported the id of another cluster.
+    pub(crate) fn check_id(&self, address: &str, found: &str) -> Result<(), Error> {
         if found.is_empty() {
             return Ok(());
         }
-        let known = self.cluster.get_or_init(|| found.clone());
-        if *known == found {
+        let known = self.cluster.get_or_init(|| found.to_owned());
+        if known == found {
             return Ok(());
         }
         let foreign = std::io::Error::other(format!(
-            "it belongs to cluster {found}, this client is connected to {known}; after `quipu \
-             recover`, restart the client"
+            "{FOREIGN} {found}, this client is connected to {known}; after `quipu backup restore` \
+             or `quipu recover`, restart the client"
         ));
         Err(Error::unreachable(address, &foreign))
+    }
+
+    /// Records the result of a request for metadata. `failed` is empty if any address responded.
+    pub(crate) fn note_failures(&self, failed: &[(String, Error)]) {
+        *self.replaced.lock() = failed.iter().find_map(|(address, error)| {
+            let Error::Transport(error) = error else { return None };
+            let cause = error.causes.iter().find(|it| it.contains(FOREIGN))?;
+            Some(Error::invalid(format!("connect to {address}: {cause}")))
+        });
+    }
+
+    /// Fails if another cluster has replaced this client's, for which a consumer would wait forever.
+    pub(crate) fn check_not_replaced(&self) -> Result<(), Error> {
+        self.replaced.lock().clone().map_or(Ok(()), Err)
     }
 
     /// Drops a failed connection. The next call reconnects and resolves the host name again.

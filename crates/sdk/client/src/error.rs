@@ -296,6 +296,7 @@ impl Error {
                     | ErrorCode::UnknownQueue
                     | ErrorCode::UnknownFlow
                     | ErrorCode::UnknownInstance
+                    | ErrorCode::UnknownErasure
                     | ErrorCode::UnknownNode
                     | ErrorCode::UnknownShard
                     | ErrorCode::UnknownAccessEntry
@@ -319,6 +320,8 @@ impl Error {
                     | ErrorCode::StreamConflict
                     | ErrorCode::EventIdInUse
                     | ErrorCode::InstanceExists
+                    | ErrorCode::ErasureInProgress
+                    | ErrorCode::RestoreConflict
                     | ErrorCode::WrongFlowState
                     | ErrorCode::TooLate
                     | ErrorCode::InstanceInUse

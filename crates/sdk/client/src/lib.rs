@@ -81,6 +81,9 @@ pub mod transport;
 
 pub use address::{Bootstrap, InvalidBootstrap};
 pub use admin::access::{Denial, Identity, NewToken, Token};
+#[doc(hidden)]
+pub use admin::backup;
+pub use admin::erasure::{ErasedReplica, ErasingNode, ErasureReceipt, NewErasure};
 pub use admin::search::{FoundEvent, Search, SearchKey, SearchPage};
 pub use admin::{
     AccessChange, Admin, Alias, Approval, AuditDescription, AuditHead, ClusterDescription,

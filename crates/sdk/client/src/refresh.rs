@@ -87,6 +87,7 @@ pub(crate) async fn from_any_node(
         Ok(_) => ConnectionState::Connected,
         Err(_) => ConnectionState::Reconnecting,
     });
+    client.channels.note_failures(first.as_ref().err().map_or(&[], Vec::as_slice));
     first.map_err(|mut failed| {
         failed.pop().map_or_else(|| Error::invalid("no address is known"), |(_, error)| error)
     })

@@ -14,7 +14,7 @@ use crate::handler::{Arguments, Handler, Incoming, Layer, Next, Outcome, Route, 
 mod checks;
 mod dispatch;
 mod error;
-mod health;
+pub(crate) mod health;
 mod running;
 mod status;
 

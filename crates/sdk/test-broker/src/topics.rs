@@ -291,6 +291,7 @@ impl Topic {
             partitions: partitions.collect(),
             config: self.config.entries(),
             approval: None,
+            restoring: None,
             error: None,
         }
     }

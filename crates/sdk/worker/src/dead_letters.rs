@@ -6,6 +6,7 @@
 //! which dead letters are settled ([`quipu_types::dead_letters`]).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 
 use quipu_client::{
@@ -23,8 +24,8 @@ mod readers;
 mod writer;
 
 pub use failure::Failure;
-pub use letter::{DeadLetter, REDRIVE_GROUP, REDRIVE_ORIGIN};
-pub(crate) use letter::{is_for_others, is_letter, place, redrives};
+pub use letter::{DeadLetter, REDRIVE_GROUP, REDRIVE_ORIGIN, is_for_others, is_letter};
+pub(crate) use letter::{place, redrives};
 pub use readers::{Readers, Unread};
 pub use writer::{DeadLetterWriter, topic_of};
 pub(crate) use writer::{FailureDetails, RENEWALS_PER_LOCK};
@@ -324,6 +325,57 @@ impl DeadLetters {
         self.settle(&letters.iter().collect::<Vec<_>>()).await
     }
 
+    /// Settles the erased dead letters of these topics and the offsets that a restore has skipped,
+    /// which would otherwise count as open. Other topics than dead-letter topics are ignored.
+    ///
+    /// # Errors
+    /// As [`Self::open`] and [`Self::discard`].
+    pub async fn settle_erased(&self, topics: &[String]) -> Result<()> {
+        let admin = self.client.admin();
+        let known: BTreeSet<_> = stored(&admin).await?.into_keys().map(|it| it.topic).collect();
+        for topic in topics.iter().filter(|it| known.contains(it.as_str())) {
+            let before = self.settled(topic).await?;
+            for partition in admin.describe_topic(topic).await?.partitions {
+                let place = TopicPartition::new(Arc::<str>::from(topic.as_str()), partition.index);
+                let first_open = before.get(&partition.index).map_or(0, Settled::first_open);
+                let from = first_open.max(partition.log_start.unwrap_or(0));
+                let gaps = self.gaps(&place, from, partition.high_watermark.unwrap_or(0)).await?;
+                if gaps.is_empty() {
+                    continue;
+                }
+                let settled = self.settled(topic).await?.remove(&partition.index);
+                let settled = with_gaps(&settled.unwrap_or_default(), &gaps);
+                Box::pin(self.store(BTreeMap::from([(place, settled)]))).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The offsets in `next..end` that have no record, up to the first undecodable batch.
+    async fn gaps(
+        &self,
+        place: &TopicPartition,
+        mut next: u64,
+        end: u64,
+    ) -> Result<Vec<Range<u64>>> {
+        let mut gaps = Vec::new();
+        if next >= end {
+            return Ok(gaps);
+        }
+        let replay = self.client.replay(&place.topic).partitions([place.partition]);
+        let mut reader = replay.from(Start::Offset(next)).until(End::Offset(end)).open().await?;
+        while next < end {
+            let offset = match reader.next().await {
+                Some(Err(Error::Undecodable(_))) => break,
+                Some(record) => record?.offset,
+                None => end,
+            };
+            gaps.extend((next < offset).then_some(next..offset));
+            next = offset + 1;
+        }
+        Ok(gaps)
+    }
+
     /// Returns a checker that determines whether the event of a dead letter would be handled if it
     /// were redriven.
     #[must_use]
@@ -381,8 +433,12 @@ impl DeadLetters {
     }
 
     async fn settle(&self, letters: &[&DeadLetter]) -> Result<()> {
+        self.store(self.with_settled(letters).await?).await
+    }
+
+    async fn store(&self, partitions: BTreeMap<TopicPartition, Settled>) -> Result<()> {
         let mut positions = Vec::new();
-        for (place, mut settled) in self.with_settled(letters).await? {
+        for (place, mut settled) in partitions {
             if settled.text().len() > OFFSET_METADATA_BYTES_MAX {
                 settled = self.move_open(&place, settled).await?;
             }
@@ -475,6 +531,12 @@ async fn stored(admin: &Admin) -> Result<BTreeMap<TopicPartition, GroupOffset>> 
     }
 }
 
+/// Settles whole ranges, because the gap after a restore can have billions of offsets.
+fn with_gaps(settled: &Settled, gaps: &[Range<u64>]) -> Settled {
+    let gaps = gaps.iter().map(|gap| format!("{}-{}", gap.start, gap.end - 1));
+    Settled::new(settled.first_open(), &Vec::from_iter(gaps.chain([settled.text()])).join(","))
+}
+
 fn settled_by(stored: &GroupOffset) -> Settled {
     Settled::new(stored.offset, &stored.metadata)
 }
@@ -482,4 +544,15 @@ fn settled_by(stored: &GroupOffset) -> Settled {
 /// A producer with a buffer of its own.
 fn producer(client: &Client) -> Result<Producer> {
     client.producer().build()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_gap_of_any_length_is_settled_at_once() {
+        let settled = with_gaps(&Settled::new(1, "3"), &[1..2, 5..4_000_000_000]);
+        assert_eq!((settled.first_open(), settled.text().as_str()), (2, "3,5-3999999999"));
+    }
 }

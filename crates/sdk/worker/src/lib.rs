@@ -25,7 +25,9 @@ pub use dead_letters::{
     Readers, RedriveError, Unread,
 };
 #[doc(hidden)]
-pub use dead_letters::{REDRIVE_GROUP, REDRIVE_ORIGIN, topic_of as dead_letter_topic};
+pub use dead_letters::{
+    REDRIVE_GROUP, REDRIVE_ORIGIN, is_for_others, is_letter, topic_of as dead_letter_topic,
+};
 #[doc(hidden)]
 pub use metrics::describe as describe_metrics;
 pub use worker::{Attempt, Nack, Retries, Worker, retry_errors};

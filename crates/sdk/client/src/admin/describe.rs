@@ -25,6 +25,9 @@ pub struct TopicDescription {
     /// Set if the topic needed a change ticket when it was created.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub approval: Option<Approval>,
+    /// The backup from which the topic is being restored. It is not served meanwhile.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restoring: Option<String>,
 }
 
 /// A partition.
@@ -58,6 +61,8 @@ pub struct ClusterDescription {
     /// Whether that node was removed, or is cut off from the majority. Nodes and leaders that it
     /// reports as missing may then be working.
     pub is_isolated: bool,
+    /// The time of the last complete backup, in milliseconds since 1970.
+    pub last_backup_ms: Option<i64>,
     /// The leader of the metadata group.
     pub controller: Option<u64>,
     /// All nodes.
@@ -212,6 +217,7 @@ impl TopicDescription {
             partitions: topic.partitions.into_iter().map(partition).collect(),
             config: topic.config,
             approval: topic.approval,
+            restoring: topic.restoring,
         }
     }
 }
@@ -235,6 +241,7 @@ impl ClusterDescription {
             cluster_id: cluster.cluster_id,
             answering_node: cluster.answering_node,
             is_isolated: cluster.is_isolated,
+            last_backup_ms: cluster.last_backup_ms,
             controller: cluster.controller_node,
             nodes: cluster.nodes.into_iter().map(node).collect(),
             shards: cluster.shards.into_iter().map(shard).collect(),

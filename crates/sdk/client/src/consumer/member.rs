@@ -166,6 +166,7 @@ impl Member {
             self.check_processing(now);
             self.warn(now);
             self.check_joined(now)?;
+            self.client.channels.check_not_replaced()?;
         }
         self.release_revoked(now);
         self.commit_if_due(now);

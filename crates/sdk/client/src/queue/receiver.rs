@@ -207,6 +207,7 @@ impl Receiver {
         let deadline = Instant::now() + wait.min(100 * FOREVER);
         let mut changes = self.client.shared.view.changes();
         loop {
+            self.client.shared.channels.check_not_replaced()?;
             self.start_lookup();
             let now = Instant::now();
             let wait_at = self.start_waits(now, now >= deadline);

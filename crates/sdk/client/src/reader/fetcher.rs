@@ -125,6 +125,7 @@ impl Fetcher {
                 self.on_view();
                 self.warn();
                 self.give_up(now)?;
+                self.client.channels.check_not_replaced()?;
             }
             if self.plan.is_fixed() && self.partitions.values().all(Partition::is_done) {
                 return Ok(());

@@ -87,6 +87,9 @@ impl<'a> HedgedMetadataRequest<'a> {
         let request = v1::MetadataRequest { names: self.names.clone(), ..Default::default() };
         self.asked.push(Box::pin(async move {
             let answer = client.at(&asked, client.attempt_timeout(true), request).await;
+            // An open channel reconnects by itself, possibly to another cluster.
+            let answer =
+                answer.and_then(|it| client.channels.check_id(&asked, &it.cluster_id).map(|()| it));
             (asked, answer)
         }));
         Some(address)

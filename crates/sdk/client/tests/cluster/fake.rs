@@ -112,6 +112,7 @@ impl Topic {
             topic_id: self.id.to_vec().into(),
             replication: 3,
             approval: None,
+            restoring: None,
             partitions: (0..).zip(&self.leaders).map(partition).collect(),
             config: vec![v1::ConfigEntry {
                 key: "max-batch-bytes".to_owned(),

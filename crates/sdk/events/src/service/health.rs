@@ -14,7 +14,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::error::StartProblem;
-use super::status::{ServiceState, Status};
+use super::status::ServiceState;
 
 /// Maximum number of connections. A further one closes the oldest, so that idle connections cannot
 /// block a probe.
@@ -41,9 +41,9 @@ pub(super) fn bind(address: &str) -> Result<TcpListener, StartProblem> {
 }
 
 /// Responds to probes until the future is dropped, which also closes their connections.
-pub(super) async fn serve(
+pub async fn serve(
     listener: Option<TcpListener>,
-    status: &Status,
+    state: impl Fn() -> ServiceState + Clone + Send + 'static,
     metrics: Option<Render>,
 ) -> Infallible {
     let Some(listener) = listener else { return std::future::pending().await };
@@ -56,16 +56,20 @@ pub(super) async fn serve(
         if connections.len() == CONNECTIONS_MAX {
             connections.pop_front();
         }
-        connections.push_back(spawn_owned(respond(socket, status.clone(), metrics.clone())));
+        connections.push_back(spawn_owned(respond(socket, state.clone(), metrics.clone())));
     }
 }
 
-async fn respond(mut socket: TcpStream, status: Status, metrics: Option<Render>) -> io::Result<()> {
+async fn respond(
+    mut socket: TcpStream,
+    state: impl Fn() -> ServiceState,
+    metrics: Option<Render>,
+) -> io::Result<()> {
     let mut request = BufReader::new((&mut socket).take(REQUEST_BYTES_MAX)).split(b'\n');
     let first_line = request.next_segment().await?.unwrap_or_default();
     // Closing a socket with unread bytes resets the connection, so read the headers too.
     while request.next_segment().await?.is_some_and(|line| !line.trim_ascii().is_empty()) {}
-    let response = response(&String::from_utf8_lossy(&first_line), status.state(), metrics);
+    let response = response(&String::from_utf8_lossy(&first_line), state(), metrics);
     socket.write_all(response.as_bytes()).await
 }
 

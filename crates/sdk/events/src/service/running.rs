@@ -49,9 +49,10 @@ impl Running {
         let task = async move {
             let (group, metrics) = (service.reader(), service.metrics.clone());
             let result = if problems.is_empty() {
+                let probed = own_status.clone();
                 tokio::select! {
                     result = run(service, &phase, &own_status.stopping) => result,
-                    never = health::serve(listener, &own_status, metrics) => match never {},
+                    never = health::serve(listener, move || probed.state(), metrics) => match never {},
                 }
             } else {
                 drop(listener);

@@ -266,7 +266,7 @@ fn content_bytes(event: &Record) -> usize {
 }
 
 /// Whether a record is a dead letter.
-pub(crate) fn is_letter(record: &Record) -> bool {
+pub fn is_letter(record: &Record) -> bool {
     record.header(TOPIC).is_some()
 }
 
@@ -276,7 +276,7 @@ pub(crate) fn redrives(record: &Record) -> u32 {
 }
 
 /// Whether an event was redriven for a group other than `group`.
-pub(crate) fn is_for_others(record: &Record, group: &str) -> bool {
+pub fn is_for_others(record: &Record, group: &str) -> bool {
     record.header_text(REDRIVE_GROUP).is_some_and(|meant| meant != group)
 }
 

@@ -1,0 +1,204 @@
+//! The calls of `quipu backup create`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quipu_proto::{Rpc, v1};
+use quipu_types::{ErrorCode, NodeId, Retry};
+use tokio::time::Instant;
+
+use super::Admin;
+use crate::channels::Class;
+use crate::shared::Shared;
+use crate::{Error, Result, backoff};
+
+const ATTEMPTS_MAX: u32 = 5;
+/// The longest pause of writes in the first attempt. Each retry doubles it, up to the maximum.
+const HOLD_MS_FIRST: u32 = 250;
+const HOLD_MS_MAX: u32 = 2_000;
+/// A view counts as lost if its node does not respond for this long.
+const SILENCE_MAX: Duration = Duration::from_secs(3);
+/// How long a node may reject a call as too busy.
+const BUSY_MAX: Duration = Duration::from_secs(120);
+/// Views that are not dropped in this time expire on their nodes.
+const ABANDON_WAIT: Duration = Duration::from_secs(3);
+
+/// The state of a cluster at one instant. End it with [`Self::finish`] or [`Self::abandon`].
+///
+/// After `BACKUP_POINT_LOST`, abandon it and begin again.
+#[derive(Debug)]
+pub struct BackupPoint {
+    pub cluster_id: String,
+    pub format_level: u32,
+    pub taken_at_ms: i64,
+    /// The longest time for which a shard paused its writes.
+    pub pause: Duration,
+    /// Parts of the cluster's settings, which only nodes interpret.
+    pub settings: Vec<String>,
+    /// The ids of the API tokens.
+    pub valid_tokens: Vec<String>,
+    /// As JSON, oldest first.
+    pub erasures: Vec<String>,
+    /// By name.
+    pub topics: Vec<v1::BackupTopic>,
+    pub schemas: Vec<v1::BackupSchema>,
+    /// Every partition of `topics`, in order. One that was never opened has an empty checkpoint.
+    pub partitions: Vec<v1::BackupPartition>,
+    pub positions: Vec<v1::BackupPosition>,
+    id: u64,
+    nodes: Vec<u64>,
+    shared: Arc<Shared>,
+}
+
+impl Admin {
+    /// Takes a backup point, in up to five attempts. `on_retry` gets the reason for each retry.
+    #[doc(hidden)]
+    pub async fn begin_backup(&self, mut on_retry: impl FnMut(&Error)) -> Result<BackupPoint> {
+        let transient = [ErrorCode::BackupPointFailed, ErrorCode::BackupPointLost].map(Some);
+        for attempt in 0..ATTEMPTS_MAX - 1 {
+            match self.attempt_backup(HOLD_MS_MAX.min(HOLD_MS_FIRST << attempt)).await {
+                Err(error) if transient.contains(&error.code()) => on_retry(&error),
+                result => return result,
+            }
+            // The random part separates two commands that began together.
+            let random = backoff::pause(ATTEMPTS_MAX, Duration::ZERO);
+            tokio::time::sleep(Duration::from_secs(1 << attempt) + random).await;
+        }
+        self.attempt_backup(HOLD_MS_MAX).await
+    }
+
+    async fn attempt_backup(&self, hold_ms: u32) -> Result<BackupPoint> {
+        let request = v1::BeginBackupRequest { hold_ms, timeout_ms: 0 };
+        let begun = self.shared.call("begin a backup", request).await?;
+        let mut point = BackupPoint {
+            cluster_id: begun.cluster_id,
+            format_level: begun.format_level,
+            taken_at_ms: begun.taken_at_ms,
+            pause: Duration::from_micros(begun.pause_us),
+            settings: Vec::new(),
+            valid_tokens: Vec::new(),
+            erasures: Vec::new(),
+            topics: Vec::new(),
+            schemas: Vec::new(),
+            partitions: Vec::new(),
+            positions: Vec::new(),
+            id: begun.point,
+            nodes: begun.nodes,
+            shared: Arc::clone(&self.shared),
+        };
+        if let Err(error) = point.describe().await {
+            point.abandon().await;
+            return Err(error);
+        }
+        Ok(point)
+    }
+}
+
+impl BackupPoint {
+    async fn describe(&mut self) -> Result<()> {
+        let mut viewed = BTreeMap::new();
+        for &node in &self.nodes {
+            let mut next = Some(0);
+            while let Some(from) = next {
+                let page =
+                    self.ask(node, v1::DescribeBackupRequest { point: self.id, from }).await?;
+                next = page.next;
+                self.settings.extend(page.settings);
+                self.valid_tokens.extend(page.valid_tokens);
+                self.erasures.extend(page.erasures);
+                self.topics.extend(page.topics);
+                self.schemas.extend(page.schemas);
+                self.positions.extend(page.positions);
+                for it in page.partitions {
+                    viewed.insert((it.topic_id.clone(), it.partition, it.shard), it);
+                }
+            }
+        }
+        for topic in &self.topics {
+            // A moving partition is in two shards, and the topic names the one that owns it.
+            for (partition, &shard) in (0..).zip(&topic.shards) {
+                let topic_id = topic.topic_id.clone();
+                let found = viewed.remove(&(topic_id.clone(), partition, shard));
+                let empty = || v1::BackupPartition { topic_id, partition, shard, ..<_>::default() };
+                self.partitions.push(found.unwrap_or_else(empty));
+            }
+        }
+        let topics = BTreeSet::from_iter(self.topics.iter().map(|it| &it.topic_id));
+        self.positions.retain(|it| topics.contains(&it.topic_id));
+        Ok(())
+    }
+
+    /// Reads whole stored batches, of which the first contains `from`. Returns none at the end.
+    pub async fn read(
+        &self,
+        of: &v1::BackupPartition,
+        from: u64,
+        max_bytes: u32,
+    ) -> Result<Vec<Bytes>> {
+        if from == of.high_watermark {
+            return Ok(Vec::new());
+        }
+        let request = v1::ReadBackupRequest {
+            point: self.id,
+            topic_id: of.topic_id.clone(),
+            partition: of.partition,
+            shard: of.shard,
+            from,
+            max_bytes,
+            timeout_ms: 0,
+        };
+        Ok(self.ask(of.node, request).await?.batches)
+    }
+
+    /// Keeps the views for 5 more minutes. A view that is lost does not keep the others from that.
+    pub async fn renew(&self) -> Result<()> {
+        let request = v1::DescribeBackupRequest { point: self.id, from: u64::MAX };
+        let mut result = Ok(());
+        for &node in &self.nodes {
+            result = result.and(self.ask(node, request).await.map(drop));
+        }
+        result
+    }
+
+    /// Drops the views, and records that the backup is complete.
+    pub async fn finish(&self) -> Result<()> {
+        self.end(Some(self.taken_at_ms)).await
+    }
+
+    /// Drops the views, if the cluster responds.
+    pub async fn abandon(&self) {
+        let _ = tokio::time::timeout(ABANDON_WAIT, self.end(None)).await;
+    }
+
+    async fn end(&self, taken_at_ms: Option<i64>) -> Result<()> {
+        let request = v1::FinishBackupRequest { point: self.id, taken_at_ms, timeout_ms: 0 };
+        self.shared.call("finish the backup", request).await.map(drop)
+    }
+
+    /// Calls the node that has a view. No other node can respond in its place.
+    async fn ask<Q: Rpc>(&self, node: u64, request: Q) -> Result<Q::Response> {
+        let (begun, mut attempts) = (Instant::now(), 0);
+        loop {
+            attempts += 1;
+            let attempt = self.shared.once_on(Class::Fetch, NodeId::new(node), request.clone());
+            let error = match Box::pin(attempt).await {
+                Ok(response) => return Ok(response),
+                Err(error) => error,
+            };
+            let pause = match (error.code(), error.retry()) {
+                (None, _) if attempts > 1 && begun.elapsed() > SILENCE_MAX => {
+                    let text = format!(
+                        "node {node} has a part of the backup point, and does not respond: {error}"
+                    );
+                    return Err(Error::local(ErrorCode::BackupPointLost, text));
+                }
+                (None, _) => Duration::ZERO,
+                (Some(_), Retry::After(pause)) if begun.elapsed() < BUSY_MAX => pause,
+                (Some(_), _) => return Err(error),
+            };
+            tokio::time::sleep(backoff::pause(attempts, pause)).await;
+        }
+    }
+}

@@ -1,0 +1,33 @@
+//! The call of `quipu backup restore`.
+
+use quipu_proto::v1;
+use quipu_proto::v1::restore_request::Step;
+
+use super::Admin;
+use crate::Result;
+use crate::call::Target;
+
+/// Above this size, finding the leader first is cheaper than a redirect.
+const REDIRECTED_BYTES_MAX: usize = 64 << 10;
+
+impl Admin {
+    /// Performs a step of a restore on the node that is responsible for it.
+    ///
+    /// # Errors
+    /// `RESTORE_CONFLICT`, `INVALID_RESTORE`, `TOPIC_EXISTS`. Every step is safe to repeat.
+    #[doc(hidden)]
+    pub async fn restore_step(&self, request: v1::RestoreRequest) -> Result<v1::RestoreResponse> {
+        let mut target = Target::Any;
+        if let Some(Step::Partition(it)) = &request.step
+            && it.batches.len() > REDIRECTED_BYTES_MAX
+        {
+            let empty =
+                v1::RestorePartition { batches: <_>::default(), checkpoint: None, ..it.clone() };
+            let probe =
+                v1::RestoreRequest { step: Some(Step::Partition(empty)), ..request.clone() };
+            let (_, address) = Box::pin(self.shared.call_on(Target::Any, "restore", probe)).await?;
+            target = self.shared.view.load().node_at(&address).map_or(Target::Any, Target::Node);
+        }
+        Ok(Box::pin(self.shared.call_on(target, "restore", request)).await?.0)
+    }
+}
