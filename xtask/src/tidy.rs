@@ -32,7 +32,8 @@ const FOLDERS: &[(&str, &[&str])] = &[
 ];
 
 /// External packages, each with the only crate that may use it.
-const EXCLUSIVE_DEPENDENCIES: &[(&str, &str)] = &[("openraft", "consensus"), ("rocksdb", "kv")];
+const EXCLUSIVE_DEPENDENCIES: &[(&str, &str)] =
+    &[("openraft", "consensus"), ("rocksdb", "kv"), ("object_store", "objects")];
 
 /// External packages that only tests may use, each with the crate to use instead.
 const TEST_DEPENDENCIES: &[(&str, &str)] = &[("kafka-protocol", "kafka-wire")];

@@ -1,0 +1,69 @@
+//! A directory as a location.
+
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use object_store::ObjectStore;
+use object_store::local::LocalFileSystem;
+use quipu_types::TimestampMs;
+
+use crate::{Error, ErrorKind};
+
+/// The directory that a location names, or `None` for S3.
+pub(crate) fn path_of(location: &str) -> Result<Option<PathBuf>, Error> {
+    match location.split_once("://") {
+        Some(("s3", _)) => Ok(None),
+        Some(("file", path)) if path.starts_with('/') => Ok(Some(path.into())),
+        // A mistyped URL must not become a local directory.
+        None if !location.is_empty() && !location.starts_with("s3:") => Ok(Some(location.into())),
+        Some(_) | None => Err(Error::invalid(location, "give a directory or s3://BUCKET/PREFIX")),
+    }
+}
+
+pub(crate) fn open(location: &str, path: &Path) -> Result<Arc<dyn ObjectStore>, Error> {
+    if let Err(cause) = fs::read_dir(path) {
+        Error::of("open", location, &cause).unless_not_found()?;
+        let why = "the directory does not exist; check the path, and that its volume is mounted";
+        return Err(Error::new(ErrorKind::NoLocation, "open", location, why));
+    }
+    let store = LocalFileSystem::new_with_prefix(path)
+        .map_err(|cause| Error::of("open", location, &cause))?;
+    Ok(Arc::new(store.with_fsync(true)))
+}
+
+/// Creates a directory durably. Only its owner and group have access, because it will hold events.
+pub(crate) fn create(path: &Path) -> io::Result<()> {
+    let path = std::path::absolute(path)?;
+    let missing = path.ancestors().take_while(|it| !it.exists()).count();
+    if missing > 0 {
+        DirBuilder::new().recursive(true).mode(0o770).create(&path)?;
+    }
+    path.ancestors().skip(1).take(missing).try_for_each(|parent| File::open(parent)?.sync_all())
+}
+
+/// `object_store` writes an object to `NAME#NUMBER`, and then renames it.
+pub(crate) fn delete_partial(folder: &Path, before: TimestampMs) -> io::Result<()> {
+    let visit = |entry: fs::DirEntry| {
+        if entry.file_type()?.is_dir() {
+            return delete_partial(&entry.path(), before);
+        }
+        let name = entry.file_name();
+        let parts = name.to_str().and_then(|name| name.split_once('#'));
+        if parts.is_some_and(|(_, number)| number.parse::<u32>().is_ok())
+            && TimestampMs::new(entry.metadata()?.mtime().saturating_mul(1000)) < before
+        {
+            fs::remove_file(entry.path())?;
+        }
+        Ok(())
+    };
+    // Another process may rename or delete a file at any time.
+    let unless_missing = |error: io::Error| {
+        if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) }
+    };
+    fs::read_dir(folder)
+        .and_then(|mut all| all.try_for_each(|entry| visit(entry?).or_else(unless_missing)))
+        .or_else(unless_missing)
+}

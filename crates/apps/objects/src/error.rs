@@ -1,0 +1,155 @@
+//! What failed, and what to do about it.
+
+use std::io;
+
+use object_store::client::HttpError;
+
+/// A failed operation. The message has the location, the cause and advice.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{message}")]
+pub struct Error {
+    kind: ErrorKind,
+    message: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ErrorKind {
+    /// A location, a name or an `AWS_*` variable is malformed.
+    Invalid,
+    /// The directory or the bucket does not exist.
+    NoLocation,
+    /// The object does not exist.
+    NotFound,
+    /// The credentials are wrong, or a permission is missing.
+    Denied,
+    /// The disk is full, or a quota is exhausted.
+    Full,
+    /// The object is larger than the caller's limit.
+    TooLarge,
+    /// The server is unreachable or overloaded.
+    Unavailable,
+    Other,
+}
+
+type Cause = dyn std::error::Error + 'static;
+
+/// A proxy may respond with a whole web page.
+const CAUSE_CHARS_MAX: usize = 300;
+const FULL: (ErrorKind, &str) = (ErrorKind::Full, "free some space there, or use another location");
+
+impl Error {
+    pub fn kind(&self) -> ErrorKind {
+        self.kind
+    }
+
+    /// Whether the object does not exist.
+    pub fn is_not_found(&self) -> bool {
+        self.kind == ErrorKind::NotFound
+    }
+
+    pub(crate) fn new(kind: ErrorKind, action: &str, url: &str, why: &str) -> Self {
+        Self { kind, message: format!("cannot {action} {url}: {why}") }
+    }
+
+    pub(crate) fn invalid(url: &str, why: &str) -> Self {
+        Self::new(ErrorKind::Invalid, "use", &format!("{url:?}"), why)
+    }
+
+    /// Classifies an error of the library or of the operating system.
+    pub(crate) fn of(action: &str, url: &str, error: &Cause) -> Self {
+        let chain = || std::iter::successors(Some(error), |&cause| cause.source());
+        let root = chain().last().unwrap_or(error).to_string();
+        // The library exposes an S3 error code only as part of the response's body.
+        let code = element(&root, "Code");
+        let (kind, advice) = if chain().any(|cause| cause.is::<HttpError>()) {
+            (ErrorKind::Unavailable, "check the network, AWS_ENDPOINT_URL and AWS_REGION")
+        } else if let Some(cause) = chain().find_map(|cause| cause.downcast_ref::<io::Error>()) {
+            of_file(cause.kind())
+        } else {
+            of_s3(code.or_else(|| implied_code(error.downcast_ref()?)).unwrap_or_default())
+        };
+        let cause = match code.zip(element(&root, "Message")) {
+            _ if kind == ErrorKind::NotFound => "it does not exist".to_owned(),
+            Some((code, message)) => format!("{} ({code})", message.trim_end_matches('.')),
+            None => root,
+        };
+        let cause: String =
+            cause.chars().filter(|it| !it.is_control()).take(CAUSE_CHARS_MAX).collect();
+        Self::new(kind, action, url, &cause).and(advice)
+    }
+
+    pub(crate) fn and(self, advice: &str) -> Self {
+        Self { kind: self.kind, message: format!("{}; {advice}", self.message) }
+    }
+
+    pub(crate) fn unless_not_found(self) -> Result<(), Self> {
+        if self.is_not_found() { Ok(()) } else { Err(self) }
+    }
+}
+
+fn element<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
+    Some(xml.split_once(&format!("<{name}>"))?.1.split_once('<')?.0)
+}
+
+/// The code of a response without a body.
+fn implied_code(error: &object_store::Error) -> Option<&'static str> {
+    use object_store::Error::{NotFound, PermissionDenied, Unauthenticated};
+    if matches!(error, NotFound { .. }) {
+        return Some("NoSuchKey");
+    }
+    matches!(error, PermissionDenied { .. } | Unauthenticated { .. }).then_some("AccessDenied")
+}
+
+fn of_file(kind: io::ErrorKind) -> (ErrorKind, &'static str) {
+    use io::ErrorKind::{PermissionDenied, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
+    if kind == io::ErrorKind::NotFound {
+        (ErrorKind::NotFound, "check the path, and whether another program deletes files there")
+    } else if matches!(kind, StorageFull | QuotaExceeded) {
+        FULL
+    } else if matches!(kind, PermissionDenied | ReadOnlyFilesystem) {
+        (ErrorKind::Denied, "check the directory's owner and mode, and how it is mounted")
+    } else {
+        (ErrorKind::Other, "check the path and its disk")
+    }
+}
+
+fn of_s3(code: &str) -> (ErrorKind, &'static str) {
+    match code {
+        "NoSuchKey" => (ErrorKind::NotFound, "check that no rule of the bucket expires objects"),
+        "NoSuchBucket" => (ErrorKind::NoLocation, "create the bucket, or correct its name"),
+        "InvalidAccessKeyId" | "SignatureDoesNotMatch" => (
+            ErrorKind::Denied,
+            "check the credentials in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
+        ),
+        "ExpiredToken" | "InvalidToken" => (ErrorKind::Denied, "renew AWS_SESSION_TOKEN"),
+        "RequestTimeTooSkewed" => (ErrorKind::Denied, "correct the clock of this machine"),
+        "AccessDenied" => (
+            ErrorKind::Denied,
+            "check that the credentials (AWS_ACCESS_KEY_ID) allow s3:ListBucket, s3:GetObject, \
+             s3:PutObject and s3:DeleteObject there",
+        ),
+        "QuotaExceeded" | "XMinioStorageFull" | "XMinioAdminBucketQuotaExceeded" => FULL,
+        "InternalError" | "ServiceUnavailable" | "SlowDown" | "RequestTimeout" => {
+            (ErrorKind::Unavailable, "check the S3 server and its free space, and retry")
+        }
+        _ => (ErrorKind::Other, "check AWS_REGION and AWS_ENDPOINT_URL"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_bucket_is_not_a_missing_object() {
+        let of = |body: &str| {
+            let cause = object_store::Error::NotFound { path: "x".into(), source: body.into() };
+            Error::of("read", "s3://acme/x", &cause)
+        };
+        assert!(of("404").is_not_found());
+        let error =
+            of("404: <Error><Code>NoSuchBucket</Code><Message>No bucket.</Message></Error>");
+        assert_eq!(error.kind(), ErrorKind::NoLocation);
+        assert!(error.to_string().contains("s3://acme/x: No bucket (NoSuchBucket); create"));
+    }
+}

@@ -1,0 +1,217 @@
+//! The operations on a location.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
+use object_store::path::Path;
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode};
+use quipu_types::TimestampMs;
+
+use crate::{Error, ErrorKind, directory, s3};
+
+/// A directory, or a prefix in an S3 bucket. Names are relative to it, with `/` between their parts.
+///
+/// Requests to S3 are retried for a few seconds. A write whose future is dropped may still complete.
+#[derive(Clone)]
+pub struct Objects {
+    store: Arc<dyn ObjectStore>,
+    location: Arc<str>,
+    directory: Option<PathBuf>,
+}
+
+/// An object in a listing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Entry {
+    /// The whole name, including the prefix that was listed.
+    pub name: String,
+    pub bytes: u64,
+    /// When the object was last written, by the clock of the storage.
+    pub modified: TimestampMs,
+}
+
+impl From<ObjectMeta> for Entry {
+    fn from(meta: ObjectMeta) -> Self {
+        let modified = TimestampMs::new(meta.last_modified.timestamp_millis());
+        Self { name: meta.location.into(), bytes: meta.size, modified }
+    }
+}
+
+impl Objects {
+    /// Opens `s3://BUCKET/PREFIX`, `file:///PATH` or a path, and checks that it exists and accepts
+    /// the credentials. The `AWS_*` environment variables configure S3.
+    pub async fn open(location: &str) -> Result<Self, Error> {
+        let (store, directory) = match directory::path_of(location)? {
+            Some(path) => (directory::open(location, &path)?, Some(path)),
+            None => (s3::open(location).await?, None),
+        };
+        Ok(Self { store, location: location.into(), directory })
+    }
+
+    /// Like [`Self::open`], but creates a missing directory. It never creates a bucket.
+    pub async fn open_or_create(location: &str) -> Result<Self, Error> {
+        if let Some(path) = directory::path_of(location)? {
+            directory::create(&path).map_err(|cause| Error::of("create", location, &cause))?;
+        }
+        Self::open(location).await
+    }
+
+    /// The location of an object, for messages.
+    pub fn url(&self, name: &str) -> String {
+        format!("{}/{name}", self.location.trim_end_matches('/'))
+    }
+
+    /// Writes an object, and replaces one of the same name.
+    pub async fn put(&self, name: &str, content: Bytes) -> Result<(), Error> {
+        let written = self.store.put(&self.path(name)?, content.into()).await;
+        written.map(drop).map_err(|cause| self.error("write", name, &cause))
+    }
+
+    /// Writes an object if its name is free, and returns whether it was.
+    ///
+    /// If a request was repeated, the existing object can be the one from this call.
+    pub async fn create(&self, name: &str, content: Bytes) -> Result<bool, Error> {
+        match self.store.put_opts(&self.path(name)?, content.into(), PutMode::Create.into()).await {
+            Ok(_) => Ok(true),
+            Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
+            Err(cause) => Err(self.error("write", name, &cause)),
+        }
+    }
+
+    /// Reads an object, unless it is larger than `bytes_max`.
+    pub async fn get(&self, name: &str, bytes_max: u64) -> Result<Bytes, Error> {
+        let failed = |cause: object_store::Error| self.error("read", name, &cause);
+        let object = self.store.get(&self.path(name)?).await.map_err(failed)?;
+        if object.meta.size > bytes_max {
+            let why = format!(
+                "it has {} bytes, but at most {bytes_max} are expected; check whether another \
+                 program has written it",
+                object.meta.size
+            );
+            return Err(Error::new(ErrorKind::TooLarge, "read", &self.url(name), &why));
+        }
+        object.bytes().await.map_err(failed)
+    }
+
+    /// The size and time of an object, if it exists.
+    pub async fn head(&self, name: &str) -> Result<Option<Entry>, Error> {
+        match self.store.head(&self.path(name)?).await {
+            Ok(meta) => Ok(Some(meta.into())),
+            Err(cause) => self.error("read", name, &cause).unless_not_found().map(|()| None),
+        }
+    }
+
+    /// All objects below the folder `prefix`, at any depth and in any order.
+    pub fn list(&self, prefix: &str) -> BoxStream<'static, Result<Entry, Error>> {
+        let listing = match self.path(prefix) {
+            Ok(path) => self.store.list(Some(&path)),
+            Err(error) => return futures::stream::iter([Err(error)]).boxed(),
+        };
+        let url = self.url(prefix);
+        listing.map_ok(Entry::from).map_err(move |cause| Error::of("list", &url, &cause)).boxed()
+    }
+
+    /// The sorted names of the folders directly below `prefix`, without that prefix.
+    pub async fn folders(&self, prefix: &str) -> Result<Vec<String>, Error> {
+        let listing = self.store.list_with_delimiter(Some(&self.path(prefix)?)).await;
+        let paths = listing.map_err(|cause| self.error("list", prefix, &cause))?.common_prefixes;
+        let mut names: Vec<_> = paths.iter().filter_map(Path::filename).map(String::from).collect();
+        names.sort();
+        Ok(names)
+    }
+
+    /// Deletes an object, if it exists.
+    pub async fn delete(&self, name: &str) -> Result<(), Error> {
+        let deleted = self.store.delete(&self.path(name)?).await;
+        deleted.or_else(|cause| self.error("delete", name, &cause).unless_not_found())
+    }
+
+    /// Deletes the temporary files below `prefix` that were last written before `before`. A process
+    /// that is killed during a write to a directory leaves one, and listings do not show it.
+    pub async fn delete_partial(&self, prefix: &str, before: TimestampMs) -> Result<(), Error> {
+        let Some(root) = &self.directory else { return Ok(()) };
+        let folder = root.join(String::from(self.path(prefix)?));
+        tokio::task::spawn_blocking(move || directory::delete_partial(&folder, before))
+            .await
+            .unwrap_or_else(|stopped| Err(stopped.into()))
+            .map_err(|cause| Error::of("delete temporary files in", &self.url(prefix), &cause))
+    }
+
+    /// Rejects `..`, so that a name from a damaged manifest cannot leave the location.
+    fn path(&self, name: &str) -> Result<Path, Error> {
+        Path::parse(name).map_err(|cause| Error::invalid(&self.url(name), &cause.to_string()))
+    }
+
+    fn error(&self, action: &str, name: &str, cause: &object_store::Error) -> Error {
+        Error::of(action, &self.url(name), cause)
+    }
+}
+
+impl fmt::Display for Objects {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.location)
+    }
+}
+
+/// Omits the store, which holds credentials.
+impl fmt::Debug for Objects {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Objects").field(&self.location).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn empty() -> (tempfile::TempDir, Objects) {
+        let dir = tempfile::tempdir().unwrap();
+        let location = format!("file://{}/new/root", dir.path().display());
+        assert_eq!(Objects::open(&location).await.unwrap_err().kind(), ErrorKind::NoLocation);
+        (dir, Objects::open_or_create(&location).await.unwrap())
+    }
+
+    #[tokio::test]
+    async fn an_object_is_created_once_and_is_listed_until_it_is_deleted() {
+        let (_dir, objects) = empty().await;
+        let name = "fees/partition=3/0.log";
+        assert!(objects.create(name, "first".into()).await.unwrap());
+        assert!(!objects.create(name, "second".into()).await.unwrap());
+        assert_eq!(objects.get(name, 5).await.unwrap(), "first");
+        assert_eq!(objects.get(name, 4).await.unwrap_err().kind(), ErrorKind::TooLarge);
+        let listed: Vec<_> = objects.list("fees").try_collect().await.unwrap();
+        assert_eq!(listed, [objects.head(name).await.unwrap().unwrap()]);
+        assert_eq!(objects.folders("fees").await.unwrap(), ["partition=3"]);
+
+        objects.delete(name).await.unwrap();
+        objects.delete(name).await.unwrap();
+        assert_eq!(objects.head(name).await.unwrap(), None);
+        assert!(objects.get(name, 5).await.unwrap_err().is_not_found());
+    }
+
+    #[tokio::test]
+    async fn invalid_locations_and_names_are_rejected() {
+        for location in ["", "gs://acme", "s3://", "s3:/acme", "s3://a b", "s3://acme/../x"] {
+            let error = Objects::open_or_create(location).await.unwrap_err();
+            assert_eq!(error.kind(), ErrorKind::Invalid, "{error}");
+        }
+        let (_dir, objects) = empty().await;
+        assert_eq!(objects.delete("../x").await.unwrap_err().kind(), ErrorKind::Invalid);
+    }
+
+    #[tokio::test]
+    async fn only_old_temporary_files_are_deleted() {
+        let (dir, objects) = empty().await;
+        objects.put("data/a/0.log", "whole".into()).await.unwrap();
+        let partial = dir.path().join("new/root/data/a/1.log#1");
+        std::fs::write(&partial, "half").unwrap();
+        objects.delete_partial("data", TimestampMs::new(1)).await.unwrap();
+        assert!(partial.exists());
+        objects.delete_partial("data", TimestampMs::new(i64::MAX)).await.unwrap();
+        assert!(!partial.exists());
+        assert_eq!(objects.list("").count().await, 1);
+    }
+}

@@ -1,0 +1,90 @@
+//! A prefix in an S3 bucket as a location.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::TryStreamExt;
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
+use object_store::path::Path;
+use object_store::prefix::PrefixStore;
+use object_store::{BackoffConfig, ClientConfigKey, ObjectStore, RetryConfig};
+
+use crate::{Error, ErrorKind};
+
+/// The library's 30 s would fail four concurrent uploads of 64 MiB below 70 Mbit/s.
+const REQUEST_TIMEOUT: &str = "5m";
+/// The first request is small, and a user waits for it.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(crate) async fn open(location: &str) -> Result<Arc<dyn ObjectStore>, Error> {
+    let invalid = |why: String| Error::invalid(location, &why);
+    let rest = location.trim_start_matches("s3://");
+    let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+    if !is_name(bucket) {
+        let why = "a bucket's name has only letters, digits, `.`, `_` and `-`; set credentials \
+                   with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and a server with \
+                   AWS_ENDPOINT_URL";
+        // The location may contain a password.
+        return Err(Error::invalid("s3://…", why));
+    }
+    let prefix = Path::parse(prefix).map_err(|cause| invalid(cause.to_string()))?;
+    let builder = from_environment().map_err(invalid)?.with_bucket_name(bucket);
+    let has_key = builder.get_config_value(&Key::AccessKeyId).is_some();
+    let store =
+        builder.build().map_err(|cause| invalid(format!("{cause}; check the AWS_* variables")))?;
+    let store = PrefixStore::new(store, prefix);
+
+    let mut listing = store.list(None);
+    let error = match tokio::time::timeout(OPEN_TIMEOUT, listing.try_next()).await {
+        Ok(Ok(_)) => return Ok(Arc::new(store)),
+        Ok(Err(cause)) => Error::of("open", location, &cause),
+        Err(_) => {
+            let why = format!("no response in {OPEN_TIMEOUT:?}; check AWS_ENDPOINT_URL");
+            Error::new(ErrorKind::Unavailable, "open", location, &why)
+        }
+    };
+    if error.is_not_found() {
+        let why = "the server has no such bucket; check its name and AWS_ENDPOINT_URL";
+        return Err(Error::new(ErrorKind::NoLocation, "open", location, why));
+    }
+    // Without a key, the library queries the cloud's metadata service, and reports only that.
+    Err(if has_key {
+        error
+    } else {
+        error.and("set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, unless this machine has a role")
+    })
+}
+
+fn is_name(text: &str) -> bool {
+    !text.is_empty() && text.chars().all(|it| it.is_ascii_alphanumeric() || "._-".contains(it))
+}
+
+fn from_environment() -> Result<AmazonS3Builder, String> {
+    let backoff = BackoffConfig {
+        init_backoff: Duration::from_millis(500),
+        max_backoff: Duration::from_secs(2),
+        base: 2.0,
+    };
+    let retry = RetryConfig { backoff, max_retries: 8, retry_timeout: Duration::from_secs(180) };
+    let mut builder = AmazonS3Builder::from_env().with_retry(retry);
+    if std::env::var_os("AWS_TIMEOUT").is_none() {
+        builder = builder.with_config(Key::Client(ClientConfigKey::Timeout), REQUEST_TIMEOUT);
+    }
+    // A value from a file or a Kubernetes Secret often ends in a line break.
+    for key in [Key::AccessKeyId, Key::SecretAccessKey, Key::Token, Key::Region, Key::Endpoint] {
+        if builder.get_config_value(&key).is_some_and(|value| value.contains(char::is_control)) {
+            let name = key.as_ref().to_uppercase();
+            return Err(format!("{name} contains a line break or a control character; remove it"));
+        }
+    }
+    let endpoint =
+        [Key::S3Endpoint, Key::Endpoint].iter().find_map(|key| builder.get_config_value(key));
+    match endpoint {
+        // As with the AWS command line, such an address is enough to select plain HTTP.
+        Some(url) if url.starts_with("http://") => Ok(builder.with_allow_http(true)),
+        Some(url) if !url.starts_with("https://") => {
+            Err(format!("AWS_ENDPOINT_URL is {url:?}, but must start with https:// or http://"))
+        }
+        Some(_) | None => Ok(builder),
+    }
+}
