@@ -1,0 +1,261 @@
+//! Creates a backup: starts from the newest earlier run, copies what that lacks, and then writes
+//! the manifest.
+
+mod copy;
+mod plan;
+mod source;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use quipu_client::Client;
+use quipu_objects::Objects;
+use quipu_types::erasure::Erasure;
+use quipu_types::{ErrorCode, TimestampMs};
+
+use crate::error::{Error, Observer, Result};
+use crate::manifest::{Manifest, VERSION};
+use crate::repository::{Folder, Repository, backup_name, erasure_name, time_text};
+use crate::verify::Summary;
+use copy::{Copier, Uploaded};
+use source::{Point, Source, View};
+
+/// How often the views are renewed and the progress is saved.
+const INTERVAL: Duration = Duration::from_secs(60);
+/// A rolling restart loses one backup point for each node.
+const POINTS_MAX: u32 = 10;
+/// How long a failed run may take to save its progress. The storage may be what failed.
+const LAST_SAVE_WAIT: Duration = Duration::from_secs(10);
+
+/// A complete backup.
+#[derive(Debug)]
+pub struct Created {
+    pub repository: Repository,
+    pub taken_at: TimestampMs,
+    pub summary: Summary,
+    pub uploaded_objects: u64,
+    pub uploaded_bytes: u64,
+    /// The longest time for which a shard paused its writes.
+    pub pause: Duration,
+}
+
+/// Backs up a cluster. Progress is in bytes.
+///
+/// - A topic that matches `exclude`, in which `*` is any text, is saved without records or positions.
+/// - After a failure, or when `stop` completes, the next call continues with the uploaded objects.
+pub async fn create(
+    client: &Client,
+    objects: Objects,
+    exclude: &[String],
+    observer: &dyn Observer,
+    stop: impl Future<Output = ()>,
+) -> Result<Created> {
+    let cluster = source::cluster_id(&client.cluster_id().unwrap_or_default())?;
+    Box::pin(Run::new(&Repository { objects, cluster }, exclude, observer).run(client, stop)).await
+}
+
+struct Run<'a> {
+    copier: Copier<'a>,
+    exclude: &'a [String],
+}
+
+impl<'a> Run<'a> {
+    fn new(repository: &'a Repository, exclude: &'a [String], observer: &'a dyn Observer) -> Self {
+        let run = new_run_id();
+        let (manifest, uploaded) = (Mutex::default(), Mutex::default());
+        Self { copier: Copier { repository, observer, run, manifest, uploaded }, exclude }
+    }
+
+    async fn run(
+        mut self,
+        source: &impl Source,
+        stop: impl Future<Output = ()>,
+    ) -> Result<Created> {
+        let mut view = None;
+        let outcome = tokio::select! {
+            outcome = Box::pin(self.attempts(source, &mut view)) => outcome,
+            () = stop => Err(Error::Interrupted),
+        };
+        let Copier { repository, observer, run, uploaded, .. } = &self.copier;
+        if let Some(view) = view {
+            if outcome.is_err() {
+                view.abandon().await;
+            } else if let Err(error) = view.finish().await {
+                observer.warn(&format!("the cluster did not record the backup's time: {error}"));
+            }
+        }
+        // If one of these fails, the next run uploads more, or a later prune deletes the file.
+        if outcome.is_err() && uploaded.lock().objects > 0 {
+            let _ = tokio::time::timeout(LAST_SAVE_WAIT, self.save_progress()).await;
+        } else {
+            let deletion = repository.delete(Folder::Unfinished, run);
+            let _ = tokio::time::timeout(LAST_SAVE_WAIT, deletion).await;
+        }
+        outcome
+    }
+
+    /// Leaves the current view in `slot`, so that it is also released after an interruption.
+    async fn attempts<S: Source>(
+        &mut self,
+        source: &S,
+        slot: &mut Option<S::View>,
+    ) -> Result<Created> {
+        let observer = self.copier.observer;
+        // This precedes the backup point, so that no object comes from a later one.
+        let newest = loop {
+            if let ControlFlow::Continue(newest) = self.inherit().await? {
+                break newest;
+            }
+            // A prune reads a progress file only once, so another base needs another file.
+            let run = std::mem::replace(&mut self.copier.run, new_run_id());
+            self.copier.repository.delete(Folder::Unfinished, &run).await?;
+        };
+        let mut points = 0;
+        loop {
+            points += 1;
+            let (point, view) = source.begin(observer).await?;
+            let (pause, view) = (point.pause, &*slot.insert(view));
+            let copied = tokio::select! {
+                copied = Box::pin(self.copy(point, view)) => copied,
+                Err(error) = periodically(|| self.save_progress()) => Err(error),
+                Err(error) = periodically(|| async { view.renew().await; Ok(()) }) => Err(error),
+            };
+            match copied {
+                Ok(()) => return self.publish(newest, pause).await,
+                Err(Error::Cluster(error))
+                    if error.code() == Some(ErrorCode::BackupPointLost) && points < POINTS_MAX =>
+                {
+                    observer.warn(&format!("continuing from a new backup point: {error}"));
+                    view.abandon().await;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Takes over the intact objects of the newest run, and returns the time of the newest backup.
+    /// Returns `Break` if that run's file changed meanwhile, so that a prune may delete them.
+    async fn inherit(&self) -> Result<ControlFlow<(), Option<TimestampMs>>> {
+        let Copier { repository, manifest, .. } = &self.copier;
+        let backups = repository.backups().await?;
+        let (file, base) = self.base(&backups).await?.unzip();
+        let empty =
+            || Manifest { version: VERSION, cluster_id: repository.cluster, ..<_>::default() };
+        *manifest.lock() = base.unwrap_or_else(empty);
+        // From here on, the progress file protects the objects.
+        self.save_progress().await?;
+        if let Some((folder, name)) = file {
+            match repository.load(folder, &name).await {
+                Ok(again) if names(&again).is_superset(&names(&manifest.lock())) => {}
+                Err(error) if !error.is_not_found() => return Err(error),
+                Ok(_) | Err(_) => return Ok(ControlFlow::Break(())),
+            }
+        }
+        let inventory = repository.inventory().await?;
+        for topic in &mut manifest.lock().topics {
+            for (id, partition) in topic.ids().zip(&mut topic.partitions) {
+                partition.discard(|object| inventory.problem(id, object).is_some());
+            }
+        }
+        Ok(ControlFlow::Continue(backups.last().copied()))
+    }
+
+    /// The newest readable manifest, or the last progress file if its backup point is later.
+    async fn base(&self, backups: &[TimestampMs]) -> Result<Option<((Folder, String), Manifest)>> {
+        let Copier { repository, observer, .. } = &self.copier;
+        let mut runs = Vec::from_iter(repository.list(Folder::Unfinished).await?);
+        runs.sort_by_key(|(_, entry)| entry.modified);
+        let runs: Vec<_> = runs.into_iter().map(|(run, _)| run).collect();
+        let backups = backups.iter().copied().map(backup_name).collect();
+        let mut found = Vec::new();
+        for (folder, names) in [(Folder::Unfinished, runs), (Folder::Backups, backups)] {
+            for name in names.into_iter().rev() {
+                match repository.load(folder, &name).await {
+                    Ok(manifest) => {
+                        found.push(((folder, name), manifest));
+                        break;
+                    }
+                    Err(error) if error.is_not_found() => {}
+                    Err(Error::DamagedManifest { url, why }) => {
+                        observer.warn(&format!("ignoring {url}, which is damaged: {why}"));
+                    }
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+        Ok(found.into_iter().max_by_key(|(_, manifest)| manifest.taken_at))
+    }
+
+    async fn copy(&self, mut point: Point, view: &impl View) -> Result<()> {
+        let Copier { repository, observer, manifest, .. } = &self.copier;
+        if point.manifest.cluster_id != repository.cluster {
+            return Err(Error::InvalidResponse { what: "the id of another cluster".to_owned() });
+        }
+        for erasure in &point.erasures {
+            if !manifest.lock().erased.contains(&erasure.into()) {
+                let saved = Erasure { findings: Vec::new(), ..erasure.clone() };
+                repository.save(Folder::Erasures, &erasure_name(erasure.into()), &saved).await?;
+            }
+        }
+        plan::exclude(&mut point.manifest, self.exclude, *observer);
+        plan::advance(&mut manifest.lock(), point, *observer);
+        self.copier.fill(view).await?;
+        let inventory = repository.inventory().await?;
+        let damage = repository.damage_in(&manifest.lock(), &inventory).pop();
+        damage.map_or(Ok(()), |damage| Err(Error::Vanished { url: damage.url }))
+    }
+
+    async fn publish(&self, newest: Option<TimestampMs>, pause: Duration) -> Result<Created> {
+        let Copier { repository, observer, manifest, run, uploaded } = &self.copier;
+        let mut taken_at = manifest.lock().taken_at;
+        // Restore and prune rely on the order of the times.
+        if let Some(newest) = newest.filter(|newest| *newest >= taken_at) {
+            observer.warn(&format!(
+                "the cluster's time is {}, but the previous backup is of {}, so this backup is \
+                 dated after that; check the clocks",
+                time_text(taken_at),
+                time_text(newest)
+            ));
+            taken_at = TimestampMs::new(newest.get() + 1);
+            manifest.lock().taken_at = taken_at;
+        }
+        manifest.lock().check_complete().expect("every hole was filled");
+        let name = backup_name(taken_at);
+        let saving = repository.save(Folder::Backups, &name, &*manifest.lock());
+        saving.await?;
+        // A prune deletes the progress file and the objects of a run that was suspended for long.
+        if repository.objects.head(&repository.path(Folder::Unfinished, run)).await?.is_none() {
+            repository.delete(Folder::Backups, &name).await?;
+            return Err(Error::Vanished { url: repository.url(Folder::Unfinished, run) });
+        }
+        let Uploaded { objects: uploaded_objects, bytes: uploaded_bytes, .. } = *uploaded.lock();
+        let (repository, summary) = ((*repository).clone(), Summary::from(&*manifest.lock()));
+        Ok(Created { repository, taken_at, summary, uploaded_objects, uploaded_bytes, pause })
+    }
+
+    async fn save_progress(&self) -> Result<()> {
+        let Copier { repository, manifest, run, .. } = &self.copier;
+        let saving = repository.save(Folder::Unfinished, run, &*manifest.lock());
+        saving.await
+    }
+}
+
+fn new_run_id() -> String {
+    format!("{:016x}", uuid::Uuid::new_v4().as_u64_pair().1)
+}
+
+fn names(manifest: &Manifest) -> BTreeSet<String> {
+    manifest.objects().map(|(_, id, object)| object.name(id)).collect()
+}
+
+async fn periodically<F: Future<Output = Result<()>>>(step: impl Fn() -> F) -> Result<Infallible> {
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        step().await?;
+    }
+}

@@ -1,0 +1,193 @@
+//! Copies the offsets that a manifest lacks from the cluster into objects.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
+use quipu_types::record::{BatchHeader, ValidatedBatch};
+use quipu_types::{Offset, PartitionId};
+
+use super::source::View;
+use crate::error::{Error, Observer, Result};
+use crate::manifest::{Manifest, Object, Partition};
+use crate::reader::sha256;
+use crate::repository::{Folder, Repository};
+
+/// Each partition in progress has two objects in memory: one is read while the other is uploaded.
+const CONCURRENT_PARTITIONS: usize = 4;
+const OBJECT_BYTES: usize = if cfg!(test) { 400 } else { 16 << 20 };
+const READ_BYTES: u32 = 1 << 20;
+
+pub(super) struct Copier<'a> {
+    pub(super) repository: &'a Repository,
+    pub(super) observer: &'a dyn Observer,
+    pub(super) run: String,
+    /// It names only uploaded objects, so it can be saved as the progress at any time.
+    pub(super) manifest: Mutex<Manifest>,
+    pub(super) uploaded: Mutex<Uploaded>,
+}
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct Uploaded {
+    pub(super) objects: u64,
+    pub(super) bytes: u64,
+    /// An estimate of `bytes` at the end of the run.
+    expected_bytes: u64,
+}
+
+impl Copier<'_> {
+    /// Fills all holes of the manifest.
+    pub(super) async fn fill(&self, view: &impl View) -> Result<()> {
+        let (mut partitions, mut missing) = (Vec::new(), 0);
+        for (index, topic) in self.manifest.lock().topics.iter().enumerate() {
+            for (id, partition) in topic.ids().zip(&topic.partitions) {
+                missing += missing_bytes(partition, view.bytes(id));
+                partitions.push((topic.tombstone_ms.is_none(), index, id));
+            }
+        }
+        self.report(|it| it.expected_bytes = it.bytes + missing);
+        // Compacted partitions are first, because an unfinished whole copy cannot be continued.
+        partitions.sort_unstable();
+        stream::iter(partitions)
+            .map(|(_, topic, id)| self.fill_partition(view, topic, id))
+            .buffer_unordered(CONCURRENT_PARTITIONS)
+            .try_collect()
+            .await
+    }
+
+    async fn fill_partition(&self, view: &impl View, topic: usize, id: PartitionId) -> Result<()> {
+        let partition = || -> MappedMutexGuard<'_, Partition> {
+            let index = id.index.get() as usize;
+            MutexGuard::map(self.manifest.lock(), |it| &mut it.topics[topic].partitions[index])
+        };
+        let last = partition().objects.last().cloned();
+        if let Some(last) = last
+            && !has_last_batch(view, id, &last).await?
+        {
+            let again: u64 = partition().objects.iter().map(|it| it.bytes).sum();
+            self.report(|it| it.expected_bytes += again);
+            partition().discard(|_| true);
+        }
+        let is_whole = partition().objects.is_empty();
+        if is_whole {
+            partition().copied_whole_at = None;
+        }
+        let log_start = partition().log_start;
+        let holes = partition().holes();
+        for range in holes {
+            let mut hole = Hole { id, range, log_start, read: VecDeque::new() };
+            let mut next = hole.next_object(view).await?;
+            while let Some((object, content)) = next {
+                let upload = async {
+                    let object = self.upload(id, object, content).await?;
+                    let objects = &mut partition().objects;
+                    objects.insert(objects.partition_point(|it| it.end < object.end), object);
+                    Ok::<_, Error>(())
+                };
+                let (uploaded, read) = tokio::join!(upload, hole.next_object(view));
+                next = uploaded.and(read)?;
+            }
+        }
+        if is_whole {
+            let taken_at = self.manifest.lock().taken_at;
+            partition().copied_whole_at = Some(taken_at);
+        }
+        Ok(())
+    }
+
+    async fn upload(&self, id: PartitionId, object: Object, content: Bytes) -> Result<Object> {
+        let object = Object { run: self.run.clone(), sha256: sha256(&content).await, ..object };
+        let path = self.repository.path(Folder::Data, &object.name(id));
+        self.repository.objects.put(&path, content).await?;
+        self.report(|it| (it.objects, it.bytes) = (it.objects + 1, it.bytes + object.bytes));
+        Ok(object)
+    }
+
+    fn report(&self, change: impl FnOnce(&mut Uploaded)) {
+        let mut uploaded = self.uploaded.lock();
+        change(&mut uploaded);
+        self.observer.progress(uploaded.bytes, uploaded.expected_bytes.max(uploaded.bytes));
+    }
+}
+
+fn missing_bytes(partition: &Partition, bytes: u64) -> u64 {
+    let count = |range: Range<Offset>| u128::from(range.end.get() - range.start.get());
+    let missing: u128 = partition.holes().into_iter().map(count).sum();
+    let share = u128::from(bytes) * missing / count(partition.log_start..partition.end).max(1);
+    u64::try_from(share).unwrap_or(bytes)
+}
+
+/// Whether the cluster's log is still the one from which an object was copied.
+async fn has_last_batch(view: &impl View, id: PartitionId, object: &Object) -> Result<bool> {
+    let batches = view.read(id, Offset::new(object.end.get() - 1), 1).await?;
+    let batch = batches.into_iter().next().and_then(|bytes| ValidatedBatch::parse(bytes).ok());
+    Ok(batch.as_ref().map(last_header).is_some_and(|it| {
+        (it.leader_epoch, it.crc) == object.last_batch && it.end_offset() == object.end
+    }))
+}
+
+/// The header that a read of the batch's last offset returns. A read cuts an empty batch.
+fn last_header(batch: &ValidatedBatch) -> BatchHeader {
+    let end = batch.header().end_offset();
+    *batch.cut_to(Offset::new(end.get() - 1), end).as_ref().unwrap_or(batch).header()
+}
+
+/// Offsets that remain to be read.
+struct Hole {
+    id: PartitionId,
+    range: Range<Offset>,
+    log_start: Offset,
+    /// The rest of the last response.
+    read: VecDeque<Bytes>,
+}
+
+impl Hole {
+    /// The next object, without its run and hash.
+    async fn next_object(&mut self, view: &impl View) -> Result<Option<(Object, Bytes)>> {
+        let (mut object, mut content) = (None, Vec::new());
+        while !self.range.is_empty() {
+            if self.read.is_empty() {
+                self.read = view.read(self.id, self.range.start, READ_BYTES).await?.into();
+            }
+            let size = content.len() + self.read.front().map_or(0, Bytes::len);
+            if object.is_some() && size > OBJECT_BYTES {
+                break;
+            }
+            // Growing by doubling would copy the content, and could exceed the size of an object.
+            if size > READ_BYTES as usize {
+                content.reserve_exact(OBJECT_BYTES.saturating_sub(content.len()));
+            }
+            let batch = self.next_batch()?;
+            content.extend_from_slice(batch.bytes());
+            let (header, time) = (batch.header(), batch.header().max_timestamp);
+            let start = header.base_offset;
+            let first = || Object { start, oldest: time, newest: time, ..Object::default() };
+            let object = object.get_or_insert_with(first);
+            (object.end, object.bytes) = (header.end_offset(), content.len() as u64);
+            (object.oldest, object.newest) = (object.oldest.min(time), object.newest.max(time));
+            object.last_batch = (header.leader_epoch, last_header(&batch).crc);
+        }
+        Ok(object.map(|object| (object, content.into())))
+    }
+
+    fn next_batch(&mut self) -> Result<ValidatedBatch> {
+        let (id, Range { start, end }) = (self.id, self.range.clone());
+        let invalid = |why: String| Error::InvalidResponse {
+            what: format!("an invalid batch for offset {start} of partition {id}: {why}"),
+        };
+        let batch = ValidatedBatch::parse(self.read.pop_front().unwrap_or_default())
+            .map_err(|error| invalid(error.to_string()))?;
+        // Only the first batch of a log may start earlier. Compaction joins empty batches, so one
+        // of those can reach into the neighbouring objects.
+        let lowest = if start == self.log_start { Offset::ZERO } else { start };
+        let batch = batch.cut_to(lowest, end).unwrap_or(batch);
+        let (base, next) = (batch.header().base_offset, batch.header().end_offset());
+        if !(lowest..=start).contains(&base) || next <= start || next > end {
+            return Err(invalid(format!("it has the offsets {base}..{next}")));
+        }
+        self.range.start = next;
+        Ok(batch)
+    }
+}

@@ -1,0 +1,110 @@
+//! Decides which objects of an earlier run are valid at a new backup point.
+
+use std::collections::BTreeMap;
+
+use quipu_types::erasure::Erasure;
+use quipu_types::{Offset, PartitionId, TimestampMs};
+
+use super::source::Point;
+use crate::error::Observer;
+use crate::manifest::{ErasureId, Manifest, Partition};
+
+/// This many small objects at the end of a partition are copied again together, so that a quiet
+/// topic does not collect one for each backup.
+const SMALL_OBJECTS_MAX: usize = 16;
+const SMALL_BYTES: u64 = 2 << 20;
+/// Superseded records stay in the backups of a compacted partition until its next whole copy.
+const WHOLE_COPY_AGE_MS_MAX: u64 = 7 * 86_400_000;
+
+/// Removes everything but the settings from the topics that match a pattern.
+pub(super) fn exclude(manifest: &mut Manifest, patterns: &[String], observer: &dyn Observer) {
+    for pattern in patterns {
+        let mut topics =
+            manifest.topics.iter_mut().filter(|it| matches(pattern, &it.name)).peekable();
+        if topics.peek().is_none() {
+            observer.warn(&format!("--exclude {pattern} matches no topic"));
+        }
+        for topic in topics {
+            topic.is_excluded = true;
+            for partition in &mut topic.partitions {
+                *partition = Partition { leader_epoch: partition.leader_epoch, ..<_>::default() };
+            }
+        }
+    }
+}
+
+pub(super) fn matches(pattern: &str, name: &str) -> bool {
+    let Some((first, rest)) = pattern.split_once('*') else { return pattern == name };
+    let (middle, last) = rest.rsplit_once('*').unwrap_or(("", rest));
+    let between = name.strip_prefix(first).and_then(|name| name.strip_suffix(last));
+    let rest = between
+        .and_then(|name| middle.split('*').try_fold(name, |name, it| Some(name.split_once(it)?.1)));
+    rest.is_some()
+}
+
+/// Replaces a manifest with that of a later point, and keeps the objects that are still valid.
+pub(super) fn advance(manifest: &mut Manifest, point: Point, observer: &dyn Observer) {
+    let Manifest { mut topics, mut erased, .. } = std::mem::replace(manifest, point.manifest);
+    let known = erased.last().map_or(0, |it| it.id);
+    let forgotten = point.erasures.first().map_or(0, |it| it.id.saturating_sub(1));
+    if forgotten > known && !topics.is_empty() {
+        observer.warn(&format!(
+            "the cluster no longer remembers the erasures {} to {forgotten}, so everything is \
+             copied again; prune the earlier backups, because they would restore those keys",
+            known + 1
+        ));
+        topics.clear();
+    }
+    let is_new = |it: &&Erasure| it.is_complete() && erased.insert(ErasureId::from(*it));
+    let erasures: Vec<_> = point.erasures.iter().filter(is_new).collect();
+    manifest.erased = erased;
+
+    let mut earlier: BTreeMap<_, _> = topics.into_iter().map(|it| (it.id, it)).collect();
+    for topic in &mut manifest.topics {
+        let Some(earlier) = earlier.remove(&topic.id) else { continue };
+        let tombstone_ms = topic.tombstone_ms.into_iter().chain(earlier.tombstone_ms).min();
+        let partitions = topic.ids().zip(&mut topic.partitions).zip(earlier.partitions);
+        // A log ends earlier than before if its disks were put back from a copy.
+        for ((id, partition), earlier) in partitions.filter(|((_, new), old)| old.end <= new.end) {
+            partition.copied_whole_at = earlier.copied_whole_at;
+            partition.objects = earlier.objects;
+            partition.objects.retain(|object| object.end > partition.log_start);
+            let mut erasures = erasures.iter().filter(|it| it.end(id) > Offset::ZERO);
+            if let Some(tombstone_ms) = tombstone_ms {
+                let is_stale = may_miss_a_tombstone(partition, tombstone_ms, manifest.taken_at);
+                if is_stale || erasures.next().is_some() {
+                    partition.discard(|_| true);
+                }
+            } else {
+                erasures.for_each(|erasure| discard_erased(partition, id, erasure));
+                discard_small(partition);
+            }
+        }
+    }
+}
+
+/// Whether compaction may have removed a tombstone whose key is in the partition's objects. A
+/// restore would bring that key back.
+fn may_miss_a_tombstone(partition: &Partition, tombstone_ms: u64, now: TimestampMs) -> bool {
+    let age = |at: TimestampMs| u64::try_from(now.get().saturating_sub(at.get())).ok();
+    let age_max = WHOLE_COPY_AGE_MS_MAX.min(tombstone_ms / 2);
+    partition.copied_whole_at.and_then(age).is_none_or(|age| age >= age_max)
+}
+
+fn discard_erased(partition: &mut Partition, id: PartitionId, erasure: &Erasure) {
+    let (log_start, range) = (partition.log_start, erasure.range(id));
+    // The nodes cannot report records that retention had deleted.
+    partition.discard(|it| {
+        it.start < log_start
+            || range.is_some_and(|(first, last)| first < it.end && it.start <= last)
+    });
+}
+
+fn discard_small(partition: &mut Partition) {
+    let objects = &partition.objects;
+    let small = objects.iter().rev().take_while(|it| it.bytes < SMALL_BYTES).count();
+    if small >= SMALL_OBJECTS_MAX {
+        let start = objects[objects.len() - small].start;
+        partition.discard(|it| it.start >= start);
+    }
+}

@@ -1,0 +1,75 @@
+//! What an operation reports while it runs, and why it fails.
+
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// Receives the reports of a long operation.
+pub trait Observer: Sync {
+    /// The total can be an estimate, and can change.
+    fn progress(&self, done: u64, total: u64);
+    /// Another activity begins, whose progress counts items.
+    fn stage(&self, _activity: &'static str) {}
+    /// Something unexpected happened, and the operation continues.
+    fn warn(&self, message: &str);
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error(transparent)]
+    Storage(#[from] quipu_objects::Error),
+    #[error(transparent)]
+    Cluster(#[from] quipu_client::Error),
+    #[error(
+        "{location} has no complete backup; give the location that `quipu backup create` was \
+         given, or run that command again if it was interrupted"
+    )]
+    NoBackup { location: String },
+    #[error("{location} has no backup of cluster {cluster}; give --cluster with one of: {known}")]
+    UnknownCluster { location: String, cluster: String, known: String },
+    #[error(
+        "{location} has backups of several clusters; see `quipu backup list`, and give --cluster \
+         with one of: {known}"
+    )]
+    SeveralClusters { location: String, known: String },
+    #[error("there is no backup at or before {at}; the oldest is of {oldest}")]
+    TooEarly { at: String, oldest: String },
+    #[error("cannot read {url}: {why}; use the release of Quipu that wrote it, or a later one")]
+    Unsupported { url: String, why: String },
+    #[error(
+        "{url} is damaged: {why}; replace it with an intact copy or delete it, or choose another \
+         backup from `quipu backup list` with --at"
+    )]
+    DamagedManifest { url: String, why: String },
+    #[error(
+        "{url} is damaged: {why}; replace it with an intact copy, or delete it and repeat that \
+         erasure after a restore"
+    )]
+    DamagedErasure { url: String, why: String },
+    #[error(
+        "{url} is damaged: {why}; replace it with an intact copy, or choose another backup with \
+         --at and check it with `quipu backup verify --read`"
+    )]
+    DamagedObject { url: String, why: String },
+    #[error(
+        "nothing was pruned, because the newest backup is damaged ({url}: {why}); run `quipu backup \
+         create` first"
+    )]
+    NewestDamaged { url: String, why: String },
+    #[error(
+        "{url} was deleted or changed during the backup; check that no other program or rule of the \
+         bucket deletes objects there, and run the command again"
+    )]
+    Vanished { url: String },
+    #[error("cannot write {url}: {why}")]
+    Unwritable { url: String, why: String },
+    #[error("the cluster returned {what}; run `quipu doctor`, and then this command again")]
+    InvalidResponse { what: String },
+    #[error("interrupted; run the command again to continue")]
+    Interrupted,
+}
+
+impl Error {
+    /// Whether a file does not exist, as when another command has just deleted it.
+    pub(crate) fn is_not_found(&self) -> bool {
+        matches!(self, Self::Storage(error) if error.is_not_found())
+    }
+}

@@ -1,0 +1,23 @@
+//! Backups of a cluster in a directory or an S3 bucket: create, list, verify, prune and restore.
+//!
+//! - Must not know: the server. Checkpoints and metadata are stored as the nodes return them.
+//! - Invariants: a manifest is written after its objects, and is deleted before them; a data object
+//!   never changes; no batch is returned before the hash of its object was checked.
+//! - Start reading at [`manifest`]. `docs/formats/backup.md` describes the files.
+
+mod create;
+mod error;
+pub mod manifest;
+mod prune;
+mod reader;
+mod repository;
+pub mod restore;
+mod verify;
+
+pub use create::{Created, create};
+pub use error::{Error, Observer, Result};
+pub use manifest::Manifest;
+pub use prune::{Keep, Prune, Pruned};
+pub use reader::PartitionReader;
+pub use repository::Repository;
+pub use verify::{Damage, Listed, Summary};

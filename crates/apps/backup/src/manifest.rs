@@ -1,0 +1,263 @@
+//! The manifest: everything in a backup except its batches. `docs/formats/backup.md` describes it.
+//! Names of fields are persisted; never reuse one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use bytes::Bytes;
+use quipu_types::erasure::Erasure;
+use quipu_types::{
+    ClusterId, FormatLevel, LeaderEpoch, Offset, PartitionId, PartitionIndex, TimestampMs, TopicId,
+};
+use serde::{Deserialize, Serialize};
+
+pub(crate) const VERSION: u32 = 1;
+/// The largest data object that a reader accepts.
+const OBJECT_BYTES_MAX: u64 = 64 << 20;
+
+/// One backup. A progress file has the same form, but its objects may leave holes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Manifest {
+    pub version: u32,
+    pub cluster_id: ClusterId,
+    pub format_level: FormatLevel,
+    /// The backup point. It identifies the backup among those of its cluster.
+    pub taken_at: TimestampMs,
+    /// Parts of the cluster's settings, which only nodes interpret.
+    pub settings: Vec<String>,
+    /// The ids of the API tokens.
+    pub valid_tokens: Vec<String>,
+    pub schemas: Vec<Schema>,
+    /// The erasures that were complete at the backup point. No object has their records.
+    pub erased: BTreeSet<ErasureId>,
+    pub topics: Vec<Topic>,
+}
+
+/// Identifies an erasure. A cluster whose disks were put back from a copy uses numbers again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ErasureId {
+    pub id: u64,
+    pub started: TimestampMs,
+}
+
+impl From<&Erasure> for ErasureId {
+    fn from(erasure: &Erasure) -> Self {
+        Self { id: erasure.id, started: erasure.started }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Schema {
+    pub id: u32,
+    pub guid: String,
+    pub format: String,
+    pub text: String,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Topic {
+    pub id: TopicId,
+    pub name: String,
+    /// The topic's metadata, which only nodes interpret.
+    pub record: String,
+    pub replication: u32,
+    /// The effective settings.
+    pub config: BTreeMap<String, String>,
+    pub queues: Vec<String>,
+    /// `None` if no record is deleted by age.
+    pub retention_ms: Option<u64>,
+    /// The `tombstone-retention` of a topic that is or ever was compacted.
+    pub tombstone_ms: Option<u64>,
+    /// Whether only the settings were saved. All partitions are then empty, at offset 0.
+    pub is_excluded: bool,
+    /// By index.
+    pub partitions: Vec<Partition>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Partition {
+    pub log_start: Offset,
+    /// The high watermark.
+    pub end: Offset,
+    pub leader_epoch: LeaderEpoch,
+    /// The state of producers, queues and streams, which only nodes interpret. It may be empty.
+    #[serde(with = "as_base64")]
+    pub checkpoint: Bytes,
+    pub positions: Vec<Position>,
+    /// The backup point of the last whole copy, if later runs have only added to its end.
+    pub copied_whole_at: Option<TimestampMs>,
+    /// In offset order. The first may start before the log start.
+    pub objects: Vec<Object>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Position {
+    pub group: String,
+    pub offset: Offset,
+    pub leader_epoch: LeaderEpoch,
+    pub metadata: String,
+    pub committed_at: TimestampMs,
+}
+
+/// Consecutive stored batches of one partition.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Object {
+    pub start: Offset,
+    pub end: Offset,
+    pub bytes: u64,
+    /// The run that uploaded the object.
+    pub run: String,
+    pub sha256: String,
+    /// The lowest and the highest `max_timestamp` of its batches.
+    pub oldest: TimestampMs,
+    pub newest: TimestampMs,
+    /// The leader epoch and the checksum of the last batch, by which a later run recognises the log.
+    pub last_batch: (LeaderEpoch, u32),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidManifest {
+    #[error("it has version {0}, but this release reads version {VERSION}")]
+    Version(u32),
+    #[error("{0}")]
+    Malformed(String),
+}
+
+impl Manifest {
+    /// Parses a manifest or a progress file, and checks everything except [`Self::check_complete`].
+    pub fn from_json(json: &[u8]) -> Result<Self, InvalidManifest> {
+        #[derive(Deserialize)]
+        struct Versioned {
+            version: u32,
+        }
+        let manifest: Self =
+            serde_json::from_slice(json).map_err(|error| match serde_json::from_slice(json) {
+                Ok(Versioned { version }) if version != VERSION => {
+                    InvalidManifest::Version(version)
+                }
+                Ok(_) | Err(_) => InvalidManifest::Malformed(error.to_string()),
+            })?;
+        if manifest.version != VERSION {
+            return Err(InvalidManifest::Version(manifest.version));
+        }
+        let (mut ids, mut names) = (BTreeSet::new(), BTreeSet::new());
+        for Topic { id, name, partitions, .. } in &manifest.topics {
+            if !(ids.insert(id) && names.insert(name) && partitions.iter().all(Partition::is_valid))
+            {
+                let why =
+                    format!("topic {name} is listed twice, or has invalid offsets or objects");
+                return Err(InvalidManifest::Malformed(why));
+            }
+        }
+        Ok(manifest)
+    }
+
+    /// Checks that the objects cover every partition.
+    pub fn check_complete(&self) -> Result<(), InvalidManifest> {
+        for (topic, id, partition) in self.partitions() {
+            if let Some(Range { start, end }) = partition.holes().first() {
+                return Err(InvalidManifest::Malformed(format!(
+                    "no object has the offsets {start}..{end} of {}/{}",
+                    topic.name, id.index
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    pub fn topic(&self, name: &str) -> Option<&Topic> {
+        self.topics.iter().find(|topic| topic.name == name)
+    }
+
+    pub fn partitions(&self) -> impl Iterator<Item = (&Topic, PartitionId, &Partition)> {
+        self.topics.iter().flat_map(|topic| {
+            topic.ids().zip(&topic.partitions).map(move |(id, partition)| (topic, id, partition))
+        })
+    }
+
+    pub fn objects(&self) -> impl Iterator<Item = (&Topic, PartitionId, &Object)> {
+        self.partitions().flat_map(|(topic, id, partition)| {
+            partition.objects.iter().map(move |object| (topic, id, object))
+        })
+    }
+
+    /// The size of all objects, including those that other backups share.
+    pub fn bytes(&self) -> u64 {
+        self.topics.iter().map(Topic::bytes).sum()
+    }
+}
+
+impl Topic {
+    /// The ids that the partitions had in the saved cluster.
+    pub fn ids(&self) -> impl Iterator<Item = PartitionId> + use<> {
+        let topic = self.id;
+        let ids = (0..).map(move |index| PartitionId::new(topic, PartitionIndex::new(index)));
+        ids.take(self.partitions.len())
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.partitions.iter().flat_map(|it| &it.objects).map(|object| object.bytes).sum()
+    }
+}
+
+impl Partition {
+    /// The retained offsets that no object has.
+    pub(crate) fn holes(&self) -> Vec<Range<Offset>> {
+        let starts = [self.log_start].into_iter().chain(self.objects.iter().map(|it| it.end));
+        let ends = self.objects.iter().map(|it| it.start).chain([self.end]);
+        starts.zip(ends).filter(|(start, end)| start < end).map(|(start, end)| start..end).collect()
+    }
+
+    /// Removes objects, so that their offsets are copied again.
+    pub(crate) fn discard(&mut self, is_discarded: impl Fn(&Object) -> bool) {
+        let count = self.objects.len();
+        self.objects.retain(|object| !is_discarded(object));
+        if self.objects.len() < count {
+            self.copied_whole_at = None;
+        }
+    }
+
+    fn is_valid(&self) -> bool {
+        let is_hex = |text: &str, digits| {
+            text.len() == digits && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+        };
+        let is_valid = |it: &Object| {
+            it.start.max(self.log_start) < it.end
+                && it.end <= self.end
+                && it.bytes <= OBJECT_BYTES_MAX
+                && is_hex(&it.run, 16)
+                && is_hex(&it.sha256, 64)
+        };
+        self.log_start <= self.end
+            && i64::try_from(self.end.get()).is_ok()
+            && self.objects.iter().all(is_valid)
+            && self.objects.is_sorted_by(|before, after| before.end <= after.start)
+    }
+}
+
+impl Object {
+    /// The name below the folder `data`.
+    pub fn name(&self, PartitionId { topic, index }: PartitionId) -> String {
+        format!("{topic}/{index}/{}-{}-{}-{}.log", self.start, self.end, self.run, self.sha256)
+    }
+
+    /// The run in a name, or `None` if it is not the name of a data object.
+    pub(crate) fn run_in(name: &str) -> Option<&str> {
+        name.strip_suffix(".log")?.rsplit_once('/')?.1.split('-').nth(2)
+    }
+}
+
+mod as_base64 {
+    use base64::prelude::{BASE64_STANDARD, Engine};
+    use bytes::Bytes;
+    use serde::{Deserialize, Deserializer, Serializer, de};
+
+    pub(super) fn serialize<S: Serializer>(bytes: &Bytes, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_str(&BASE64_STANDARD.encode(bytes))
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Bytes, D::Error> {
+        let text = String::deserialize(from)?;
+        BASE64_STANDARD.decode(text).map(Bytes::from).map_err(de::Error::custom)
+    }
+}

@@ -1,0 +1,117 @@
+//! Reads the batches of a partition from a backup.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quipu_objects::ErrorKind;
+use quipu_types::erasure::Erasure;
+use quipu_types::record::ValidatedBatch;
+use quipu_types::{Offset, PartitionId};
+use sha2::{Digest, Sha256};
+
+use crate::error::{Error, Result};
+use crate::manifest::{Object, Partition};
+use crate::repository::{Folder, Repository};
+
+pub(crate) const MISSING: &str = "it is missing";
+
+/// Returns verified batches without erased records. It holds one object in memory.
+#[derive(Debug)]
+pub struct PartitionReader {
+    repository: Repository,
+    id: PartitionId,
+    erasures: Arc<[Erasure]>,
+    from: Offset,
+    objects: std::vec::IntoIter<Object>,
+    batches: std::vec::IntoIter<ValidatedBatch>,
+}
+
+impl PartitionReader {
+    /// Starts with the batch that contains `from`, or the log start if that is later. `id` is the
+    /// partition's id in the backup, and `erasures` come from [`Repository::later_erasures`].
+    pub fn new(
+        repository: &Repository,
+        id: PartitionId,
+        partition: &Partition,
+        erasures: &Arc<[Erasure]>,
+        from: Offset,
+    ) -> Self {
+        let from = from.max(partition.log_start);
+        let objects: Vec<_> =
+            partition.objects.iter().filter(|it| it.end > from).cloned().collect();
+        Self {
+            repository: repository.clone(),
+            id,
+            erasures: Arc::clone(erasures),
+            from,
+            objects: objects.into_iter(),
+            batches: Vec::new().into_iter(),
+        }
+    }
+
+    /// The next batch. No batch is skipped if the call fails or its future is dropped.
+    pub async fn next(&mut self) -> Result<Option<ValidatedBatch>> {
+        loop {
+            if let Some(batch) = self.batches.find(|it| it.header().end_offset() > self.from) {
+                return Ok(Some(self.erased(batch)));
+            }
+            let Some(object) = self.objects.as_slice().first() else { return Ok(None) };
+            self.batches = read_object(&self.repository, self.id, object).await?.into_iter();
+            self.objects.next();
+        }
+    }
+
+    fn erased(&self, batch: ValidatedBatch) -> ValidatedBatch {
+        if self.erasures.iter().all(|it| it.end(self.id) <= batch.header().base_offset) {
+            return batch;
+        }
+        let erased = quipu_compression::erase(&batch, |offset, record| {
+            self.erasures.iter().any(|it| it.erases(self.id, offset, record.key.as_deref()))
+        });
+        // The nodes also keep a batch that cannot be decoded, and the receipt reports it.
+        erased.unwrap_or(batch)
+    }
+}
+
+/// Reads an object, and checks its hash and its batches.
+pub(crate) async fn read_object(
+    repository: &Repository,
+    id: PartitionId,
+    object: &Object,
+) -> Result<Vec<ValidatedBatch>> {
+    let path = repository.path(Folder::Data, &object.name(id));
+    let checked = match repository.objects.get(&path, object.bytes).await {
+        Ok(content) if sha256(&content).await == object.sha256 => batches(content, object),
+        Ok(_) => Err("its content does not match its SHA-256 hash".to_owned()),
+        Err(error) if error.is_not_found() => Err(MISSING.to_owned()),
+        Err(error) if error.kind() == ErrorKind::TooLarge => {
+            Err(format!("it has more than the expected {} bytes", object.bytes))
+        }
+        Err(error) => return Err(error.into()),
+    };
+    checked.map_err(|why| Error::DamagedObject { url: repository.objects.url(&path), why })
+}
+
+fn batches(mut content: Bytes, object: &Object) -> Result<Vec<ValidatedBatch>, String> {
+    let (mut batches, mut next) = (Vec::new(), object.start);
+    while !content.is_empty() {
+        let batch = ValidatedBatch::split_first(&mut content)
+            .map_err(|error| format!("the batch at offset {next} is invalid: {error}"))?;
+        if batch.header().base_offset != next {
+            return Err(format!("it has no batch that starts at offset {next}"));
+        }
+        next = batch.header().end_offset();
+        batches.push(batch);
+    }
+    if next != object.end {
+        return Err(format!("it ends at offset {next} instead of {}", object.end));
+    }
+    Ok(batches)
+}
+
+/// Runs on another thread, so that transfers continue meanwhile.
+pub(crate) async fn sha256(content: &Bytes) -> String {
+    let content = content.clone();
+    let hash = tokio::task::spawn_blocking(move || Sha256::digest(content)).await;
+    format!("{:x}", hash.expect("hashing does not panic, and the runtime outlives its callers"))
+}

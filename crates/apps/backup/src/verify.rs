@@ -1,0 +1,164 @@
+//! Checks and lists backups, without a cluster.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use quipu_objects::Entry;
+use quipu_types::{Offset, PartitionId, PartitionIndex, TimestampMs};
+use serde::Serialize;
+
+use crate::error::{Error, Observer, Result};
+use crate::manifest::{Manifest, Object, Topic};
+use crate::reader::{MISSING, read_object};
+use crate::repository::{Folder, Repository};
+
+const CONCURRENT_READS: usize = 4;
+
+/// An object that cannot be restored.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Damage {
+    pub topic: String,
+    pub partition: PartitionIndex,
+    pub start: Offset,
+    pub end: Offset,
+    pub url: String,
+    pub problem: String,
+}
+
+impl From<Damage> for Error {
+    fn from(damage: Damage) -> Self {
+        Self::DamagedObject { url: damage.url, why: damage.problem }
+    }
+}
+
+/// The size of a backup.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+pub struct Summary {
+    pub topics: usize,
+    pub partitions: usize,
+    pub objects: usize,
+    pub bytes: u64,
+}
+
+impl From<&Manifest> for Summary {
+    fn from(manifest: &Manifest) -> Self {
+        Self {
+            topics: manifest.topics.len(),
+            partitions: manifest.partitions().count(),
+            objects: manifest.objects().count(),
+            bytes: manifest.bytes(),
+        }
+    }
+}
+
+/// A backup in a list.
+#[derive(Debug)]
+pub struct Listed {
+    pub taken_at: TimestampMs,
+    /// All zeros if the manifest cannot be read.
+    pub summary: Summary,
+    /// The first reason why the backup cannot be restored as a whole.
+    pub problem: Option<Error>,
+}
+
+/// The data objects that exist, and those that are marked as damaged.
+pub(crate) struct Inventory {
+    pub(crate) data: BTreeMap<String, Entry>,
+    pub(crate) marks: BTreeMap<String, Entry>,
+}
+
+impl Inventory {
+    pub(crate) fn problem(&self, id: PartitionId, object: &Object) -> Option<String> {
+        let name = object.name(id);
+        let Some(entry) = self.data.get(&name) else { return Some(MISSING.to_owned()) };
+        if entry.bytes != object.bytes {
+            return Some(format!("it has {} bytes instead of {}", entry.bytes, object.bytes));
+        }
+        let is_marked = self.marks.contains_key(&name);
+        is_marked.then(|| "it failed the last `quipu backup verify --read`".to_owned())
+    }
+}
+
+impl Repository {
+    /// Checks by listing that the objects of a backup exist with their sizes, and have no mark.
+    pub async fn verify(&self, manifest: &Manifest) -> Result<Vec<Damage>> {
+        Ok(self.damage_in(manifest, &self.inventory().await?))
+    }
+
+    /// Reads every object of a backup. It marks the damaged ones, so that the next backup copies
+    /// their offsets again, and removes the marks of intact ones. Progress is in bytes.
+    pub async fn verify_contents(
+        &self,
+        manifest: &Manifest,
+        observer: &dyn Observer,
+    ) -> Result<Vec<Damage>> {
+        let marks = self.list(Folder::Damaged).await?;
+        let mut reads = stream::iter(manifest.objects())
+            .map(|it| async move { (it, read_object(self, it.1, it.2).await.map(drop)) })
+            .buffered(CONCURRENT_READS);
+        let (mut found, mut done, total) = (Vec::new(), 0, manifest.bytes());
+        while let Some(((topic, id, object), outcome)) = reads.next().await {
+            let name = object.name(id);
+            let mark = self.path(Folder::Damaged, &name);
+            let marked = match outcome {
+                Ok(()) if marks.contains_key(&name) => self.objects.delete(&mark).await,
+                Ok(()) => Ok(()),
+                Err(Error::DamagedObject { why, .. }) => {
+                    found.push(self.damage(topic, id, object, why));
+                    self.objects.put(&mark, Bytes::new()).await
+                }
+                Err(error) => return Err(error),
+            };
+            if let Err(error) = marked {
+                observer.warn(&format!("the next backup will not know this result: {error}"));
+            }
+            done += object.bytes;
+            observer.progress(done, total);
+        }
+        Ok(found)
+    }
+
+    /// All backups, oldest first, each checked as by [`Self::verify`]. Progress is in backups.
+    pub async fn listed(&self, observer: &dyn Observer) -> Result<Vec<Listed>> {
+        let backups = self.backups().await?;
+        let (inventory, mut listed) = (self.inventory().await?, Vec::new());
+        for (done, &taken_at) in (0..).zip(&backups) {
+            observer.progress(done, backups.len() as u64);
+            let (summary, problem) = match self.manifest(taken_at).await {
+                Ok(manifest) => {
+                    let damage = self.damage_in(&manifest, &inventory).into_iter().next();
+                    (Summary::from(&manifest), damage.map(Error::from))
+                }
+                Err(error) if error.is_not_found() => continue,
+                Err(error @ Error::Storage(_)) => return Err(error),
+                Err(error) => (Summary::default(), Some(error)),
+            };
+            listed.push(Listed { taken_at, summary, problem });
+        }
+        Ok(listed)
+    }
+
+    pub(crate) async fn inventory(&self) -> Result<Inventory> {
+        let marks = self.list(Folder::Damaged).await?;
+        Ok(Inventory { data: self.list(Folder::Data).await?, marks })
+    }
+
+    pub(crate) fn damage_in(&self, manifest: &Manifest, inventory: &Inventory) -> Vec<Damage> {
+        let found = manifest.objects().filter_map(|(topic, id, object)| {
+            Some(self.damage(topic, id, object, inventory.problem(id, object)?))
+        });
+        found.collect()
+    }
+
+    fn damage(&self, topic: &Topic, id: PartitionId, object: &Object, problem: String) -> Damage {
+        Damage {
+            topic: topic.name.clone(),
+            partition: id.index,
+            start: object.start,
+            end: object.end,
+            url: self.url(Folder::Data, &object.name(id)),
+            problem,
+        }
+    }
+}

@@ -1,0 +1,264 @@
+//! `quipu backup`: create, list, verify and prune.
+
+mod bar;
+mod restore;
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context, Result, ensure};
+use quipu_backup::{Damage, Error, Keep, Prune, Pruned, Repository, Summary};
+use quipu_insight::text::bytes;
+use quipu_objects::Objects;
+use quipu_runtime::Clock;
+use quipu_types::{ClusterId, TimestampMs};
+use serde_json::{Value, json};
+
+use crate::args::{BackupLocation, BackupVerb, Format, Global, KeepArgs};
+use crate::connect;
+use crate::exit::Failure;
+use crate::output::{self, counted};
+use crate::start_point::{self, time};
+pub(crate) use bar::Bar;
+
+/// Runs `quipu backup`.
+pub fn run(global: &Global, verb: BackupVerb) -> Result<()> {
+    connect::block_on(Box::pin(async {
+        match verb {
+            BackupVerb::Create { location, exclude, keep } => {
+                Box::pin(create(global, &location, &exclude, rule(&keep)?)).await
+            }
+            BackupVerb::Restore(args) => Box::pin(restore::run(global, args)).await,
+            BackupVerb::List(source) => list(global, &source).await,
+            BackupVerb::Verify { source, at: time, read } => {
+                verify(global, &source, at(time.as_deref())?, read).await
+            }
+            BackupVerb::Prune { source, keep, dry_run } => {
+                let keep = rule(&keep)?.expect("the parser requires a rule");
+                let repository = open(&source.location, source.cluster).await?;
+                let pruned = prune(&repository, keep, dry_run).await?;
+                match global.output {
+                    Format::Json => output::json(&pruned_document(&pruned, dry_run)),
+                    Format::Raw => {
+                        pruned.backups.iter().try_for_each(|it| output::line(&time(*it)))
+                    }
+                    Format::Table => print_pruned(&pruned, dry_run),
+                }
+            }
+        }
+    }))
+}
+
+pub(crate) async fn open(location: &str, cluster: Option<ClusterId>) -> Result<Repository> {
+    Ok(Repository::open(Objects::open(location).await?, cluster).await?)
+}
+
+/// Parses `--at`.
+pub(crate) fn at(text: Option<&str>) -> Result<Option<TimestampMs>> {
+    text.map(|text| crate::audit::period::time("--at", text, now())).transpose()
+}
+
+fn now() -> TimestampMs {
+    TimestampMs::new(Clock::system().wall_ms())
+}
+
+fn rule(args: &KeepArgs) -> Result<Option<Keep>> {
+    if args.keep.is_none() && args.keep_daily.is_none() {
+        ensure!(args.grace.is_none(), Failure::usage("--grace needs --keep or --keep-daily"));
+        return Ok(None);
+    }
+    Ok(Some(Keep {
+        within: start_point::duration(args.keep.as_deref().unwrap_or("0s")).context("--keep")?,
+        daily: args.keep_daily.unwrap_or(0),
+        grace: start_point::duration(args.grace.as_deref().unwrap_or("24h")).context("--grace")?,
+    }))
+}
+
+async fn create(
+    global: &Global,
+    location: &str,
+    exclude: &[String],
+    keep: Option<Keep>,
+) -> Result<()> {
+    let client = connect::client(global).await?;
+    let objects = Objects::open_or_create(location).await?;
+    let (bar, mut stop) = (Bar::bytes("copying"), Box::pin(quipu_client::stop_signal()));
+    let created =
+        bar.during(quipu_backup::create(&client, objects, exclude, &bar, &mut stop)).await?;
+    drop(bar);
+    let (taken_at, pause_ms) = (time(created.taken_at), created.pause.as_secs_f64() * 1e3);
+    match global.output {
+        Format::Json => {}
+        Format::Raw => output::line(&taken_at)?,
+        Format::Table => output::lines(&format!(
+            "created backup {taken_at}: {}\nuploaded {} in {}; writes paused for {pause_ms:.0} ms",
+            described(created.summary),
+            bytes(created.uploaded_bytes),
+            counted(created.uploaded_objects, "object"),
+        ))?,
+    }
+    let mut document = document(&created.repository, created.taken_at, created.summary);
+    document["uploaded_objects"] = created.uploaded_objects.into();
+    document["uploaded_bytes"] = created.uploaded_bytes.into();
+    document["pause_ms"] = pause_ms.into();
+    document["pruned"] = Value::Null;
+    if let Some(keep) = keep {
+        let pruned = tokio::select! {
+            pruned = prune(&created.repository, keep, false) => pruned,
+            () = stop => Err(Error::Interrupted),
+        };
+        let pruned =
+            pruned.with_context(|| format!("backup {taken_at} is complete, but pruning failed"))?;
+        document["pruned"] = pruned_document(&pruned, false);
+        if global.output == Format::Table {
+            print_pruned(&pruned, false)?;
+        }
+    }
+    if global.output == Format::Json { output::json(&document) } else { Ok(()) }
+}
+
+async fn list(global: &Global, source: &BackupLocation) -> Result<()> {
+    let repositories = match source.cluster {
+        Some(_) => vec![open(&source.location, source.cluster).await?],
+        None => Repository::all(&Objects::open(&source.location).await?).await?,
+    };
+    let (bar, mut backups) = (Bar::count("reading manifests"), Vec::new());
+    for repository in &repositories {
+        let listed = bar.during(repository.listed(&bar)).await?;
+        backups.extend(listed.into_iter().map(|it| (repository, it)));
+    }
+    drop(bar);
+    backups.sort_by_key(|(_, it)| it.taken_at);
+    if global.output == Format::Json {
+        let documents = backups.iter().map(|(repository, it)| {
+            let mut document = document(repository, it.taken_at, it.summary);
+            document["problem"] = it.problem.as_ref().map(Error::to_string).into();
+            document
+        });
+        return output::json(&documents.collect::<Vec<_>>());
+    }
+    if backups.is_empty() {
+        output::note(&Error::NoBackup { location: source.location.clone() }.to_string());
+        return Ok(());
+    }
+    let rows = backups.iter().map(|(repository, it)| {
+        let state = match it.problem {
+            None => "complete",
+            Some(Error::Unsupported { .. }) => "unsupported",
+            Some(_) => "damaged",
+        };
+        vec![
+            time(it.taken_at),
+            repository.cluster().to_string(),
+            it.summary.topics.to_string(),
+            bytes(it.summary.bytes),
+            state.to_owned(),
+        ]
+    });
+    output::rows(global, &["backup", "cluster", "topics", "size", "state"], rows)?;
+    let problems = backups.iter().filter_map(|(_, it)| it.problem.as_ref().map(Error::to_string));
+    for problem in problems.collect::<BTreeSet<_>>() {
+        output::note(&format!("warning: {problem}"));
+    }
+    Ok(())
+}
+
+async fn verify(
+    global: &Global,
+    source: &BackupLocation,
+    at: Option<TimestampMs>,
+    read: bool,
+) -> Result<()> {
+    let repository = open(&source.location, source.cluster).await?;
+    let manifest = repository.manifest(repository.choose(at).await?).await?;
+    // A restore needs these too.
+    repository.later_erasures(&manifest).await?;
+    let bar = Bar::bytes("verifying");
+    let damage = match read {
+        true => bar.during(repository.verify_contents(&manifest, &bar)).await?,
+        false => bar.during(repository.verify(&manifest)).await?,
+    };
+    drop(bar);
+    let (taken_at, summary) = (time(manifest.taken_at), Summary::from(&manifest));
+    match global.output {
+        Format::Json => {
+            let mut document = document(&repository, manifest.taken_at, summary);
+            (document["read"], document["damage"]) = (read.into(), json!(damage));
+            output::json(&document)?;
+        }
+        Format::Raw => damage.iter().try_for_each(|it| output::line(&it.url))?,
+        Format::Table if damage.is_empty() => {
+            let (state, more) = if read {
+                ("intact", "")
+            } else {
+                ("complete", "; --read also checks the contents")
+            };
+            output::line(&format!("backup {taken_at} is {state}: {}{more}", described(summary)))?;
+        }
+        Format::Table => {
+            let row = |Damage { topic, partition, start, end, problem, url }| {
+                vec![format!("{topic}/{partition}"), format!("{start}..{end}"), problem, url]
+            };
+            let rows = damage.iter().cloned().map(row);
+            output::table(&["partition", "offsets", "problem", "object"], rows)?;
+        }
+    }
+    ensure!(
+        damage.is_empty(),
+        "backup {taken_at} has {}; run `quipu backup create`, which copies those offsets again if \
+         the cluster still has them, or choose another backup with --at",
+        counted(damage.len(), "damaged object")
+    );
+    Ok(())
+}
+
+async fn prune(repository: &Repository, keep: Keep, dry_run: bool) -> Result<Pruned, Error> {
+    let bar = Bar::count("pruning");
+    let plan = bar.during(Prune::plan(repository, keep, now())).await?;
+    if dry_run { Ok(plan.summary()) } else { bar.during(plan.run(&bar)).await }
+}
+
+fn print_pruned(pruned: &Pruned, dry_run: bool) -> Result<()> {
+    if dry_run {
+        let line = |it: &TimestampMs| output::line(&format!("would delete backup {}", time(*it)));
+        pruned.backups.iter().try_for_each(line)?;
+    }
+    let (deleted, kept) = if dry_run { ("would delete", "keep") } else { ("deleted", "kept") };
+    output::line(&format!(
+        "{deleted} {} and {} ({}), and {kept} {}",
+        counted(pruned.backups.len(), "backup"),
+        counted(pruned.objects, "object"),
+        bytes(pruned.bytes),
+        counted(pruned.backups_kept, "backup"),
+    ))?;
+    if pruned.objects_in_grace > 0 {
+        let objects = counted(pruned.objects_in_grace, "unused object");
+        output::note(&format!("--grace keeps {objects} until a later prune"));
+    }
+    Ok(())
+}
+
+fn pruned_document(pruned: &Pruned, dry_run: bool) -> Value {
+    json!({
+        "backups": pruned.backups.iter().copied().map(time).collect::<Vec<_>>(),
+        "backups_kept": pruned.backups_kept,
+        "objects": pruned.objects,
+        "bytes": pruned.bytes,
+        "objects_in_grace": pruned.objects_in_grace,
+        "dry_run": dry_run,
+    })
+}
+
+fn document(repository: &Repository, taken_at: TimestampMs, summary: Summary) -> Value {
+    json!({
+        "cluster_id": repository.cluster(),
+        "taken_at": time(taken_at),
+        "topics": summary.topics,
+        "partitions": summary.partitions,
+        "objects": summary.objects,
+        "bytes": summary.bytes,
+    })
+}
+
+fn described(Summary { topics, partitions, bytes: size, .. }: Summary) -> String {
+    format!("{}, {}, {}", counted(topics, "topic"), counted(partitions, "partition"), bytes(size))
+}
