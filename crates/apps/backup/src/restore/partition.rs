@@ -1,0 +1,141 @@
+//! Sends the batches and checkpoints of partitions to their leaders.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use quipu_proto::v1;
+use quipu_proto::v1::restore_request::Step;
+use quipu_types::{Offset, PartitionId};
+use tokio::sync::Semaphore;
+
+use super::error::RestoreError;
+use super::plan::Plan;
+use super::steps::{CALLS_MAX, run_stage};
+use crate::error::{Error, Observer, Result};
+use crate::manifest::Partition;
+use crate::reader::PartitionReader;
+
+/// The size of a request, unless one batch is larger.
+const PIECE_BYTES: usize = 2 << 20;
+/// A partition holds only one object in memory, so it counts with at most this size.
+const LARGE_BYTES: u32 = 8 << 20;
+/// The total size of the partitions that are in progress.
+const BUDGET_BYTES: usize = 4 * LARGE_BYTES as usize;
+
+pub(super) struct Transfer<'a> {
+    plan: &'a Plan,
+    observer: &'a dyn Observer,
+    budget: Semaphore,
+    done_bytes: AtomicU64,
+    total_bytes: u64,
+}
+
+impl<'a> Transfer<'a> {
+    pub(super) fn new(plan: &'a Plan, observer: &'a dyn Observer) -> Self {
+        let (budget, done_bytes) = (Semaphore::new(BUDGET_BYTES), AtomicU64::new(0));
+        Self { plan, observer, budget, done_bytes, total_bytes: plan.bytes() }
+    }
+
+    /// `topic_ids` are the new ids of the plan's topics. Returns the gap that all partitions have.
+    ///
+    /// The gap of a complete partition is final, so none is completed before all have their batches.
+    pub(super) async fn all(&self, topic_ids: &[Bytes]) -> Result<u32, RestoreError> {
+        let partitions = || {
+            stream::iter(self.plan.topics.iter().zip(topic_ids).flat_map(|(topic, topic_id)| {
+                let partitions = topic.saved.ids().zip(&topic.saved.partitions);
+                partitions.map(move |(id, saved)| (topic_id, id, saved))
+            }))
+        };
+        let copies = partitions().map(|(topic_id, id, saved)| self.copy(topic_id, id, saved));
+        let gaps: Vec<_> = copies.buffer_unordered(CALLS_MAX).try_collect().await?;
+        let gap = gaps.iter().copied().fold(self.plan.request.offset_gap, u32::max);
+        let ends =
+            partitions().map(|(topic_id, id, saved)| self.complete(topic_id, id, saved, gap));
+        run_stage(self.observer, "completing partitions", gaps.len(), ends).await?;
+        Ok(gap)
+    }
+
+    /// Sends the missing batches. Returns the gap that an earlier run has left.
+    async fn copy(
+        &self,
+        topic_id: &Bytes,
+        id: PartitionId,
+        saved: &Partition,
+    ) -> Result<u32, RestoreError> {
+        let Plan { steps, repository, erasures, is_resumed, request, .. } = self.plan;
+        let send = |batches| {
+            steps.send(Step::Partition(v1::RestorePartition {
+                batches,
+                ..step(topic_id, id, saved)
+            }))
+        };
+        let found = if *is_resumed { send(Bytes::new()).await? } else { <_>::default() };
+        let gap = u32::try_from(found.end.saturating_sub(saved.end.get())).unwrap_or(u32::MAX);
+        if found.is_complete && gap < request.offset_gap {
+            return Err(RestoreError::GapIsFinal(gap));
+        }
+        let from = Offset::new(found.end);
+        let objects = || saved.objects.iter();
+        self.advance(objects().filter(|it| it.end <= from).map(|it| it.bytes).sum());
+        let mut left: u64 = objects().filter(|it| it.end > from).map(|it| it.bytes).sum();
+        let share = u32::try_from(left).unwrap_or(u32::MAX).min(LARGE_BYTES);
+        let _permit = self.budget.acquire_many(share).await.ok();
+        let mut reader = PartitionReader::new(repository, id, saved, erasures, from);
+        let mut carried = None;
+        let mut piece = next_piece(&mut reader, &mut carried).await?;
+        while !piece.is_empty() {
+            let sent = left.min(piece.len() as u64);
+            (_, piece) = futures::try_join!(send(piece), next_piece(&mut reader, &mut carried))?;
+            left -= sent;
+            self.advance(sent);
+        }
+        self.advance(left);
+        Ok(gap)
+    }
+
+    async fn complete(
+        &self,
+        topic_id: &Bytes,
+        id: PartitionId,
+        saved: &Partition,
+        offset_gap: u32,
+    ) -> Result<()> {
+        let (checkpoint, end) = (Some(saved.checkpoint.clone()), saved.end.plus(offset_gap.into()));
+        let last = v1::RestorePartition { checkpoint, offset_gap, ..step(topic_id, id, saved) };
+        let last = self.plan.steps.send(Step::Partition(last)).await?;
+        if !last.is_complete || last.end != end.get() {
+            let what = format!("the end {} for a partition that ends at {end}", last.end);
+            return Err(Error::InvalidResponse { what });
+        }
+        Ok(())
+    }
+
+    fn advance(&self, bytes: u64) {
+        let before = self.done_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.observer.progress(before + bytes, self.total_bytes);
+    }
+}
+
+fn step(topic_id: &Bytes, id: PartitionId, saved: &Partition) -> v1::RestorePartition {
+    v1::RestorePartition {
+        topic_id: topic_id.clone(),
+        partition: id.index.get(),
+        log_start: saved.log_start.get(),
+        leader_epoch: saved.leader_epoch.get(),
+        ..<_>::default()
+    }
+}
+
+/// The next batches, or nothing at the end. `carried` is a batch that did not fit.
+async fn next_piece(reader: &mut PartitionReader, carried: &mut Option<Bytes>) -> Result<Bytes> {
+    let mut piece = carried.take().map_or_else(Vec::new, |batch| batch.to_vec());
+    while let Some(batch) = reader.next().await? {
+        if !piece.is_empty() && piece.len() + batch.bytes().len() > PIECE_BYTES {
+            *carried = Some(batch.bytes().clone());
+            break;
+        }
+        piece.extend_from_slice(batch.bytes());
+    }
+    Ok(piece.into())
+}

@@ -1,0 +1,387 @@
+//! Chooses the backup, and checks it against the cluster without changing anything.
+
+use std::sync::Arc;
+
+use futures::{StreamExt, TryStreamExt, stream};
+use quipu_client::Client;
+use quipu_proto::v1;
+use quipu_types::erasure::Erasure;
+use quipu_types::{ErrorCode, TimestampMs, TopicName, print_duration};
+
+use super::error::{RestoreError, abridged};
+use super::retention::{Retention, expired_percent};
+use super::steps::{CALLS_MAX, Steps};
+use crate::error::{Error, Observer, Result};
+use crate::manifest::{ErasureId, Manifest, Schema, Topic};
+use crate::repository::{Repository, time_text};
+
+/// The topics that every cluster creates for itself.
+const OWN_TOPICS: [&str; 2] = [TopicName::AUDIT, TopicName::CANARY];
+/// A restore that would lose more of a topic to retention needs an explicit choice.
+const EXPIRED_PERCENT_MAX: u8 = 50;
+
+#[derive(Clone, Debug)]
+pub struct Request {
+    pub scope: Scope,
+    /// Without it, an unfinished restore is continued, or else the newest backup is used.
+    pub at: Option<TimestampMs>,
+    pub retention: Option<Retention>,
+    /// How many offsets stay unused after each partition's backup point. [`Plan::run`] raises it to
+    /// the gap that an interrupted run has left.
+    pub offset_gap: u32,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Scope {
+    Cluster,
+    Topic { source: String, target: String, ignore_schemas: bool },
+}
+
+impl Scope {
+    /// Advice for giving up an unfinished restore.
+    pub fn how_to_abandon(&self) -> String {
+        match self {
+            Self::Cluster => "start with a new cluster".to_owned(),
+            Self::Topic { target, .. } => format!("run `quipu topic delete {target}` first"),
+        }
+    }
+}
+
+#[derive(Debug)]
+pub struct Plan {
+    /// Its topics have been moved to `topics`.
+    pub manifest: Manifest,
+    pub topics: Vec<PlannedTopic>,
+    /// The id of the cluster that is restored into.
+    pub target: String,
+    /// The time in that cluster.
+    pub now: TimestampMs,
+    pub is_resumed: bool,
+    /// The erasures that are applied to the batches.
+    pub erasures: Arc<[Erasure]>,
+    pub warnings: Vec<String>,
+    pub request: Request,
+    pub(super) repository: Repository,
+    pub(super) steps: Steps,
+}
+
+#[derive(Debug)]
+pub struct PlannedTopic {
+    /// Has no positions and queues if the topic gets another name.
+    pub saved: Topic,
+    pub name: String,
+    pub replication: u32,
+    /// `None` if no event is deleted by age.
+    pub retention_ms: Option<u64>,
+    /// Whether `retention_ms` comes from the request.
+    pub is_raised: bool,
+    /// An estimate of the share that retention deletes immediately.
+    pub expired_percent: u8,
+}
+
+impl Plan {
+    /// Checks everything except the contents of data objects.
+    pub async fn new(
+        client: &Client,
+        repository: Repository,
+        request: Request,
+        observer: &dyn Observer,
+    ) -> Result<Self, RestoreError> {
+        let steps_of = |backup| Steps::new(client.admin(), repository.cluster(), backup);
+        let newest = repository.choose(request.at).await?;
+        let backups = repository.backups().await?;
+        let marked = steps_of(newest).marked().await?;
+        let cluster = client.admin().describe_cluster().await?;
+        let mark = marked.iter().find(|it| match &request.scope {
+            Scope::Cluster => it.is_whole_cluster,
+            Scope::Topic { target, .. } => it.name == *target,
+        });
+        let unfinished = mark.and_then(|mark| {
+            backups.iter().copied().find(|it| mark.backup.starts_with(&steps_of(*it).backup))
+        });
+        let last = unfinished.filter(|_| request.at.is_none()).unwrap_or(newest);
+        let manifest = select(&repository, &backups, last, &request.scope, observer).await?;
+        if manifest.format_level.get() > cluster.format_level {
+            let (backup, cluster) = (manifest.format_level.get(), cluster.format_level);
+            return Err(RestoreError::Level { backup, cluster });
+        }
+        if let Some(damage) = repository.verify(&manifest).await?.into_iter().next() {
+            return Err(Error::from(damage).into());
+        }
+        let erasures = repository.later_erasures(&manifest).await?;
+        let applies =
+            |it: &&Erasure| manifest.topics.iter().any(|topic| it.topics.contains_key(&topic.id));
+        let steps =
+            steps_of(manifest.taken_at).with_erasures(erasures.iter().filter(applies).count());
+        let is_resumed = unfinished == Some(manifest.taken_at);
+        if is_resumed && mark.is_some_and(|it| it.backup != steps.backup) {
+            return Err(RestoreError::ErasedMeanwhile { remedy: request.scope.how_to_abandon() });
+        }
+        let mut plan = Self {
+            topics: Vec::new(),
+            target: cluster.cluster_id,
+            now: TimestampMs::new(cluster.wall_ms),
+            is_resumed,
+            erasures,
+            warnings: Vec::new(),
+            steps,
+            manifest,
+            request,
+            repository,
+        };
+        let saved = stream::iter(std::mem::take(&mut plan.manifest.topics));
+        plan.topics = saved.map(|it| plan.preview(it)).buffered(CALLS_MAX).try_collect().await?;
+        plan.check_retention()?;
+        plan.warn_about_topics();
+        match plan.request.scope {
+            Scope::Cluster => plan.use_newest_tokens(&backups).await?,
+            Scope::Topic { ignore_schemas, .. } => {
+                plan.check_schemas(client, ignore_schemas).await?;
+                plan.warn_about_erasures(client).await?;
+                if plan.request.at.is_none() {
+                    plan.warn_about_earlier_topic(&backups, observer).await;
+                }
+            }
+        }
+        Ok(plan)
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.topics.iter().map(|topic| topic.saved.bytes()).sum()
+    }
+
+    async fn preview(&self, mut saved: Topic) -> Result<PlannedTopic, RestoreError> {
+        let scope = &self.request.scope;
+        let name = match scope {
+            Scope::Cluster => saved.name.clone(),
+            Scope::Topic { target, .. } => target.clone(),
+        };
+        if name != saved.name {
+            saved.queues.clear();
+            saved.partitions.iter_mut().for_each(|partition| partition.positions.clear());
+        }
+        let Topic { replication, retention_ms, .. } = saved;
+        let mut topic = PlannedTopic {
+            saved,
+            name,
+            replication,
+            retention_ms,
+            is_raised: false,
+            expired_percent: 0,
+        };
+        let previewed = match self.steps.preview(topic.step(scope)).await {
+            Err(Error::Cluster(error)) if error.code() == Some(ErrorCode::TopicExists) => {
+                return Err(RestoreError::TopicExists(topic.name));
+            }
+            previewed => previewed?,
+        };
+        topic.replication = previewed.replication;
+        // An empty cluster does not have the backup's policies yet.
+        let current_ms =
+            if *scope == Scope::Cluster { retention_ms } else { previewed.retention_ms };
+        if topic.choose_retention(current_ms, &self.request, self.now) {
+            self.steps.preview(topic.step(scope)).await?;
+        }
+        Ok(topic)
+    }
+
+    pub(super) fn check_retention(&self) -> Result<(), RestoreError> {
+        match self.mostly_expired().filter(|_| self.request.retention.is_none()) {
+            Some(topics) => Err(RestoreError::Expired(topics)),
+            None => Ok(()),
+        }
+    }
+
+    fn mostly_expired(&self) -> Option<String> {
+        self.names(|it| it.expired_percent > EXPIRED_PERCENT_MAX)
+    }
+
+    fn names(&self, is_listed: impl Fn(&&PlannedTopic) -> bool) -> Option<String> {
+        let names = Vec::from_iter(self.topics.iter().filter(is_listed).map(|it| it.name.clone()));
+        (!names.is_empty()).then(|| abridged(&names))
+    }
+
+    fn warn_about_topics(&mut self) {
+        for (topics, what) in [
+            (self.mostly_expired(), "retention will delete most events of"),
+            (self.names(|it| it.saved.is_excluded), "the backup has only the settings of"),
+            (
+                self.names(|it| it.replication < it.saved.replication),
+                "the cluster has too few nodes for the replication of",
+            ),
+        ] {
+            self.warnings.extend(topics.map(|topics| format!("{what} {topics}")));
+        }
+        if self.request.offset_gap == 0 && self.topics.iter().any(|it| it.name == it.saved.name) {
+            let warning = "without --offset-gap, consumers that keep their own offsets (in a \
+                           database, or with Kafka's assign()) can skip new events";
+            self.warnings.push(warning.to_owned());
+        }
+    }
+
+    /// Only a backup saves the keys of an erasure, so the others cannot be applied.
+    async fn warn_about_erasures(&mut self, client: &Client) -> Result<()> {
+        let (mut undone, mut missed) = (Vec::new(), Vec::new());
+        for erasure in client.admin().list_erasures().await? {
+            let id = ErasureId { id: erasure.id, started: TimestampMs::new(erasure.started_ms) };
+            let is_applied = self.manifest.erased.contains(&id)
+                || self.erasures.iter().any(|it| ErasureId::from(it) == id);
+            let is_included = self.topics.iter().any(|it| erasure.topics.contains(&it.saved.name));
+            if is_included && !is_applied {
+                undone.push(format!("erasure {}", erasure.id));
+            } else if !is_included && id.started > self.manifest.taken_at {
+                missed.push(format!("erasure {}", erasure.id));
+            }
+        }
+        if !missed.is_empty() {
+            self.warnings.push(format!(
+                "{} did not include this topic; if it was deleted or had another name then, erase \
+                 those keys again after the restore",
+                abridged(&missed)
+            ));
+        }
+        if !undone.is_empty() {
+            let remedy = if self.manifest.cluster_id.to_string() == self.target {
+                "to prevent that, first run `quipu backup create` for this location"
+            } else {
+                "erase those keys again after the restore"
+            };
+            let undone = abridged(&undone);
+            self.warnings.push(format!("this brings back the events of {undone}; {remedy}"));
+        }
+        Ok(())
+    }
+
+    /// A service may have created a deleted topic again before the next backup.
+    async fn warn_about_earlier_topic(&mut self, backups: &[TimestampMs], observer: &dyn Observer) {
+        let Some(PlannedTopic { saved, .. }) = self.topics.first() else { return };
+        // A problem with another backup must not prevent this restore.
+        let id_in = async |backup| {
+            let manifest = self.repository.manifest(backup).await.ok()?;
+            manifest.topic(&saved.name).map(|it| it.id)
+        };
+        let older = &backups[..backups.partition_point(|it| *it < self.manifest.taken_at)];
+        if older.is_empty() || id_in(older[0]).await == Some(saved.id) {
+            return;
+        }
+        for (done, &backup) in (1..).zip(older.iter().rev()) {
+            if id_in(backup).await.is_some_and(|id| id != saved.id) {
+                self.warnings.push(format!(
+                    "an earlier topic {} was deleted; to restore that one, add --at {}",
+                    saved.name,
+                    time_text(backup)
+                ));
+                return;
+            }
+            observer.progress(done, older.len() as u64);
+        }
+    }
+
+    /// A token that was revoked after the chosen backup must not return.
+    async fn use_newest_tokens(&mut self, backups: &[TimestampMs]) -> Result<()> {
+        let chosen = self.manifest.taken_at;
+        for &later in backups.iter().rev().take_while(|it| **it > chosen) {
+            match self.repository.manifest(later).await {
+                Ok(newest) => {
+                    self.manifest.valid_tokens = newest.valid_tokens;
+                    break;
+                }
+                Err(Error::DamagedManifest { .. } | Error::Unsupported { .. }) => {
+                    self.warnings.push(format!(
+                        "backup {} is unreadable, so tokens that were revoked before it may be \
+                         valid again; check `quipu token list`",
+                        time_text(later)
+                    ));
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    async fn check_schemas(
+        &mut self,
+        client: &Client,
+        is_ignored: bool,
+    ) -> Result<(), RestoreError> {
+        let differs = async |saved: &Schema| match client.schemas().by_id(saved.id).await {
+            Ok(own) if own.guid.to_string() == saved.guid => Ok(None),
+            Ok(_) => Ok(Some(format!("{} (different)", saved.id))),
+            Err(error) if error.is_not_found() => Ok(Some(format!("{} (missing)", saved.id))),
+            Err(error) => Err(error),
+        };
+        let checks = stream::iter(&self.manifest.schemas).map(&differs).buffered(CALLS_MAX);
+        let ids = Vec::from_iter(checks.try_collect::<Vec<_>>().await?.into_iter().flatten());
+        if ids.is_empty() {
+            return Ok(());
+        }
+        if !is_ignored {
+            return Err(RestoreError::Schemas(abridged(&ids)));
+        }
+        let ids = abridged(&ids);
+        self.warnings.push(format!("events with these schema ids cannot be decoded: {ids}"));
+        Ok(())
+    }
+}
+
+impl PlannedTopic {
+    /// The value of `retention-time`.
+    pub fn retention(&self) -> String {
+        self.retention_ms.map_or_else(|| "unlimited".to_owned(), print_duration)
+    }
+
+    /// Returns whether the retention must be raised. Of a whole cluster, only the topics that would
+    /// lose events change.
+    pub(super) fn choose_retention(
+        &mut self,
+        current_ms: Option<u64>,
+        request: &Request,
+        now: TimestampMs,
+    ) -> bool {
+        let applies =
+            request.scope != Scope::Cluster || expired_percent(&self.saved, current_ms, now) > 0;
+        let choice = request.retention.filter(|_| applies).unwrap_or(Retention::Unchanged);
+        self.retention_ms = choice.raise(current_ms);
+        self.expired_percent = expired_percent(&self.saved, self.retention_ms, now);
+        self.is_raised |= self.retention_ms != current_ms;
+        self.retention_ms != current_ms
+    }
+
+    pub(super) fn step(&self, scope: &Scope) -> v1::RestoreTopic {
+        let retention = self.is_raised.then(|| ("retention-time".to_owned(), self.retention()));
+        v1::RestoreTopic {
+            record: self.saved.record.clone().into(),
+            name: self.name.clone(),
+            is_whole_cluster: *scope == Scope::Cluster,
+            config: retention.into_iter().collect(),
+            ends: self.saved.partitions.iter().map(|partition| partition.end.get()).collect(),
+        }
+    }
+}
+
+/// The newest manifest up to `last` that has the topics of a scope, with only those topics.
+async fn select(
+    repository: &Repository,
+    backups: &[TimestampMs],
+    last: TimestampMs,
+    scope: &Scope,
+    observer: &dyn Observer,
+) -> Result<Manifest, RestoreError> {
+    let Scope::Topic { source, .. } = scope else {
+        let mut manifest = repository.manifest(last).await?;
+        manifest.topics.retain(|topic| !OWN_TOPICS.contains(&topic.name.as_str()));
+        return Ok(manifest);
+    };
+    if OWN_TOPICS.contains(&source.as_str()) {
+        return Err(RestoreError::OwnTopic(source.clone()));
+    }
+    for (done, backup) in (1..).zip(backups.iter().rev()).filter(|(_, it)| **it <= last) {
+        let mut manifest = repository.manifest(*backup).await?;
+        manifest.topics.retain(|topic| topic.name == *source && !topic.is_excluded);
+        if !manifest.topics.is_empty() {
+            return Ok(manifest);
+        }
+        observer.progress(done, backups.len() as u64);
+    }
+    Err(RestoreError::UnknownTopic { topic: source.clone(), time: time_text(last) })
+}

@@ -1,0 +1,95 @@
+//! Performs a plan: topics, settings, batches, positions, and then the removal of the marks.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use quipu_proto::v1;
+use quipu_proto::v1::restore_request::Step;
+
+use super::error::{RestoreError, abridged};
+use super::partition::Transfer;
+use super::plan::{Plan, Scope};
+use super::steps::{CALLS_MAX, run_stage};
+use crate::error::{Observer, Result};
+
+/// With the largest metadata strings, this many positions fit into one request.
+const POSITIONS_MAX: usize = 500;
+
+impl Plan {
+    /// Restores. If it fails or its future is dropped, either all topics are complete or none is
+    /// served, and a new plan continues.
+    pub async fn run(&mut self, observer: &dyn Observer) -> Result<(), RestoreError> {
+        observer.progress(0, self.bytes());
+        let topics = stream::iter(&self.topics).map(|it| it.step(&self.request.scope));
+        let created = topics.map(|topic| self.steps.create(topic)).buffered(CALLS_MAX);
+        let topic_ids: Vec<_> = created.map_ok(|it| it.topic_id).try_collect().await?;
+        if self.request.scope == Scope::Cluster {
+            self.restore_settings(observer).await?;
+            self.update_retention().await?;
+        }
+        let gap = Transfer::new(self, observer).all(&topic_ids).await?;
+        self.request.offset_gap = gap;
+        self.restore_positions(&topic_ids, observer).await?;
+        observer.stage("opening topics");
+        observer.progress(0, topic_ids.len() as u64);
+        self.steps.send(Step::Finish(v1::RestoreFinish { topic_ids })).await?;
+        Ok(())
+    }
+
+    async fn restore_settings(&mut self, observer: &dyn Observer) -> Result<()> {
+        let mut kept = Vec::new();
+        for part in &self.manifest.settings {
+            let (part, valid_tokens) = (part.clone().into(), self.manifest.valid_tokens.clone());
+            let step = Step::Settings(v1::RestoreSettings { part, valid_tokens });
+            kept.extend(self.steps.send(step).await?.kept);
+        }
+        if !kept.is_empty() {
+            let warning =
+                format!("the cluster keeps its own {}; the backup differs", abridged(&kept));
+            observer.warn(&warning);
+            self.warnings.push(warning);
+        }
+        Ok(())
+    }
+
+    /// A policy that the cluster already had can give a topic another retention than was planned.
+    async fn update_retention(&mut self) -> Result<(), RestoreError> {
+        let marked = self.steps.marked().await?.into_iter();
+        let actual: BTreeMap<_, _> = marked.map(|it| (it.name, it.retention_ms)).collect();
+        for topic in &mut self.topics {
+            if let Some(current_ms) = actual.get(&topic.name)
+                && topic.choose_retention(*current_ms, &self.request, self.now)
+            {
+                self.steps.create(topic.step(&self.request.scope)).await?;
+            }
+        }
+        self.check_retention()
+    }
+
+    async fn restore_positions(&self, topic_ids: &[Bytes], observer: &dyn Observer) -> Result<()> {
+        let mut groups = BTreeMap::<&str, Vec<_>>::new();
+        for (topic, topic_id) in self.topics.iter().zip(topic_ids) {
+            for (partition, saved) in (0..).zip(&topic.saved.partitions) {
+                for position in &saved.positions {
+                    groups.entry(&position.group).or_default().push(v1::CommitOffset {
+                        topic_id: topic_id.clone(),
+                        partition,
+                        offset: position.offset.get(),
+                        leader_epoch: position.leader_epoch.get(),
+                        metadata: position.metadata.clone(),
+                    });
+                }
+            }
+        }
+        let total = groups.len();
+        let restored = stream::iter(groups).map(|(group, all)| async move {
+            for offsets in all.chunks(POSITIONS_MAX) {
+                let (group, offsets) = (group.to_owned(), offsets.to_vec());
+                self.steps.send(Step::Positions(v1::RestorePositions { group, offsets })).await?;
+            }
+            Ok(())
+        });
+        run_stage(observer, "restoring groups", total, restored).await
+    }
+}

@@ -1,0 +1,80 @@
+//! The calls of a restore. Each may be repeated.
+
+use std::pin::pin;
+
+use futures::{Stream, StreamExt, TryStreamExt};
+use quipu_client::Admin;
+use quipu_proto::v1;
+use quipu_proto::v1::restore_request::Step;
+use quipu_types::{ClusterId, TimestampMs};
+
+use crate::error::{Error, Observer, Result};
+use crate::repository::time_text;
+
+/// How many small calls are in flight. Their commands share flushes.
+pub(super) const CALLS_MAX: usize = 64;
+
+#[derive(Debug)]
+pub(super) struct Steps {
+    admin: Admin,
+    /// The name of the backup in the marks of its topics.
+    pub(super) backup: String,
+}
+
+impl Steps {
+    pub(super) fn new(admin: Admin, cluster: ClusterId, backup: TimestampMs) -> Self {
+        Self { admin, backup: format!("{} of cluster {cluster}", time_text(backup)) }
+    }
+
+    /// Adds the number of applied erasures to the name, so that all runs of a restore agree on them.
+    pub(super) fn with_erasures(mut self, count: usize) -> Self {
+        if count > 0 {
+            self.backup = format!("{} (later erasures: {count})", self.backup);
+        }
+        self
+    }
+
+    pub(super) async fn send(&self, step: Step) -> Result<v1::RestoreResponse> {
+        self.call(step, false).await
+    }
+
+    /// The topics that are being restored, from any backup.
+    pub(super) async fn marked(&self) -> Result<Vec<v1::RestoringTopic>> {
+        Ok(self.send(Step::Status(v1::RestoreStatus {})).await?.topics)
+    }
+
+    pub(super) async fn create(&self, topic: v1::RestoreTopic) -> Result<v1::RestoringTopic> {
+        topic_in(self.send(Step::Topic(topic)).await?)
+    }
+
+    pub(super) async fn preview(&self, topic: v1::RestoreTopic) -> Result<v1::RestoringTopic> {
+        topic_in(self.call(Step::Topic(topic), true).await?)
+    }
+
+    async fn call(&self, step: Step, validate_only: bool) -> Result<v1::RestoreResponse> {
+        let (backup, step) = (self.backup.clone(), Some(step));
+        let request = v1::RestoreRequest { backup, timeout_ms: 0, validate_only, step };
+        Ok(self.admin.restore_step(request).await?)
+    }
+}
+
+/// Runs calls concurrently, and reports them as a stage of the progress.
+pub(super) async fn run_stage(
+    observer: &dyn Observer,
+    activity: &'static str,
+    total: usize,
+    calls: impl Stream<Item: Future<Output = Result<()>>>,
+) -> Result<()> {
+    let (mut calls, mut done) = (pin!(calls.buffer_unordered(CALLS_MAX)), 0);
+    observer.stage(activity);
+    observer.progress(done, total as u64);
+    while calls.try_next().await?.is_some() {
+        done += 1;
+        observer.progress(done, total as u64);
+    }
+    Ok(())
+}
+
+fn topic_in(mut response: v1::RestoreResponse) -> Result<v1::RestoringTopic> {
+    response.topics.pop().ok_or_else(|| Error::InvalidResponse { what: "no topic".to_owned() })
+}

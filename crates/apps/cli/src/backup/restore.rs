@@ -1,0 +1,229 @@
+//! `quipu backup restore`.
+
+use std::collections::BTreeSet;
+
+use anyhow::Result;
+use quipu_backup::Error;
+use quipu_backup::restore::{Plan, PlannedTopic, Request, RestoreError, Scope};
+use quipu_client::Client;
+use quipu_insight::text::{bytes, duration};
+use quipu_types::dead_letters::GROUP;
+use quipu_worker::DeadLetters;
+use serde_json::{Value, json};
+
+use super::{Bar, at, open};
+use crate::args::{Format, Global, RestoreArgs};
+use crate::confirm::confirm;
+use crate::connect;
+use crate::exit::{CONFLICT, Failure, NOT_FOUND, USAGE, code_of};
+use crate::output::{self, counted};
+use crate::start_point::time;
+
+pub(super) async fn run(global: &Global, args: RestoreArgs) -> Result<()> {
+    let request = request(&args)?;
+    let repository = open(&args.source.location, args.source.cluster).await?;
+    let client = connect::client(global).await?;
+    let bar = Bar::count("checking the backup");
+    let planning = Box::pin(Plan::new(&client, repository, request, &bar));
+    let mut plan = bar.during(planning).await.map_err(failure)?;
+    drop(bar);
+    print_plan(global, &plan)?;
+    let what = format!("{} ({})", counted(plan.topics.len(), "topic"), bytes(plan.bytes()));
+    if args.dry_run {
+        output::note("dry run: nothing was changed");
+    } else {
+        confirm("restore", args.yes, &format!("restores {what} into cluster {}", plan.target))?;
+        restore(&mut plan).await?;
+        settle_gaps(&client, &plan).await;
+    }
+    match global.output {
+        Format::Json => output::json(&document(&plan, args.dry_run)),
+        Format::Raw => plan.topics.iter().try_for_each(|topic| output::line(&topic.name)),
+        Format::Table if args.dry_run => Ok(()),
+        Format::Table => print_result(&plan, &what),
+    }
+}
+
+fn request(args: &RestoreArgs) -> Result<Request> {
+    let scope = args.topic.as_ref().map_or(Scope::Cluster, |topic| Scope::Topic {
+        source: topic.clone(),
+        target: args.name.as_ref().unwrap_or(topic).clone(),
+        ignore_schemas: args.ignore_schemas,
+    });
+    let retention = args.retention.as_ref().map(|text| {
+        text.parse().map_err(|why| Failure::usage(format!("--retention {text}: {why}")))
+    });
+    Ok(Request {
+        scope,
+        at: at(args.at.as_deref())?,
+        retention: retention.transpose()?,
+        offset_gap: args.offset_gap.unwrap_or(0),
+    })
+}
+
+async fn restore(plan: &mut Plan) -> Result<()> {
+    let bar = Bar::bytes("restoring");
+    let result = tokio::select! {
+        result = bar.during(Box::pin(plan.run(&bar))) => result,
+        () = quipu_client::stop_signal() => Err(Error::Interrupted.into()),
+    };
+    drop(bar);
+    let result = result.map_err(failure);
+    // After a conflict, the topic of that name may be in use, and must not be deleted.
+    if result.as_ref().is_err_and(|error| code_of(error) != CONFLICT) {
+        let abandon = plan.request.scope.how_to_abandon();
+        output::note(&format!(
+            "the restore has stopped, and no incomplete topic is served\n\
+             to continue, run the same command again; to use another backup, {abandon}"
+        ));
+    }
+    result
+}
+
+/// In a dead-letter topic, skipped and erased offsets would count as open dead letters.
+async fn settle_gaps(client: &Client, plan: &Plan) {
+    let with_letters = plan.topics.iter().filter(|topic| {
+        topic.saved.partitions.iter().flat_map(|it| &it.positions).any(|it| it.group == GROUP)
+    });
+    let topics = Vec::from_iter(with_letters.map(|it| it.name.clone()));
+    if topics.is_empty() || (plan.request.offset_gap == 0 && plan.erasures.is_empty()) {
+        return;
+    }
+    let letters = DeadLetters::new(client);
+    if let Err(error) = Box::pin(letters.settle_erased(&topics)).await {
+        output::note(&format!("warning: unused offsets may count as open dead letters: {error}"));
+    }
+}
+
+fn failure(error: RestoreError) -> anyhow::Error {
+    let code = match error {
+        RestoreError::Failed(error) => return error.into(),
+        RestoreError::UnknownTopic { .. } => NOT_FOUND,
+        RestoreError::TopicExists(_)
+        | RestoreError::Level { .. }
+        | RestoreError::GapIsFinal(_)
+        | RestoreError::ErasedMeanwhile { .. } => CONFLICT,
+        RestoreError::OwnTopic(_) | RestoreError::Expired(_) | RestoreError::Schemas(_) => USAGE,
+    };
+    Failure::with_code(code, error.to_string())
+}
+
+fn print_plan(global: &Global, plan: &Plan) -> Result<()> {
+    let (taken_at, cluster) = (plan.manifest.taken_at, plan.manifest.cluster_id);
+    let (later, relation) = plan.request.at.map_or((plan.now, "ago"), |at| (at, "before --at"));
+    let age = duration(later.get().saturating_sub(taken_at.get()).try_into().unwrap_or(0));
+    output::note(&format!("backup {} ({age} {relation}) of cluster {cluster}", time(taken_at)));
+    if plan.is_resumed {
+        output::note("continuing an unfinished restore of this backup");
+    }
+    if global.output == Format::Table {
+        let header = [
+            "topic",
+            "partitions",
+            "replication",
+            "offsets",
+            "size",
+            "groups",
+            "queues",
+            "retention",
+        ];
+        output::table(&header, plan.topics.iter().map(row))?;
+    }
+    if plan.request.scope == Scope::Cluster {
+        let schemas = counted(plan.manifest.schemas.len(), "schema");
+        output::note(&format!(
+            "with {schemas}, and all users, roles, quotas, policies and aliases"
+        ));
+    }
+    let ids = BTreeSet::from_iter(plan.topics.iter().map(|topic| topic.saved.id));
+    let applied = plan.erasures.iter().filter(|it| it.topics.keys().any(|id| ids.contains(id)));
+    if let count @ 1.. = applied.count() {
+        let erasures = counted(count, "later erasure");
+        output::note(&format!("without the records of {erasures}"));
+    }
+    if let gap @ 1.. = plan.request.offset_gap {
+        output::note(&format!("with an offset gap of {gap} after each partition"));
+    }
+    plan.warnings.iter().for_each(|warning| output::note(&format!("warning: {warning}")));
+    Ok(())
+}
+
+fn row(topic: &PlannedTopic) -> Vec<String> {
+    let (saved, mut retention) = (&topic.saved, topic.retention());
+    if topic.is_raised {
+        retention.push_str(" (raised)");
+    }
+    if topic.expired_percent > 0 {
+        retention.push_str(&format!(", deletes about {}%", topic.expired_percent));
+    }
+    let offsets = saved.partitions.iter().map(|it| u128::from(it.end.get() - it.log_start.get()));
+    vec![
+        topic.name.clone(),
+        saved.partitions.len().to_string(),
+        topic.replication.to_string(),
+        offsets.sum::<u128>().to_string(),
+        bytes(saved.bytes()),
+        groups(topic).len().to_string(),
+        saved.queues.len().to_string(),
+        retention,
+    ]
+}
+
+fn groups(topic: &PlannedTopic) -> BTreeSet<&str> {
+    topic.saved.partitions.iter().flat_map(|it| &it.positions).map(|it| it.group.as_str()).collect()
+}
+
+fn print_result(plan: &Plan, what: &str) -> Result<()> {
+    output::line(&format!("restored {what}"))?;
+    let rows = plan.topics.iter().flat_map(|topic| {
+        topic.saved.partitions.chunks(12).scan(0, |next, partitions| {
+            let first = std::mem::replace(next, *next + partitions.len());
+            let last = if partitions.len() > 1 { format!("-{}", *next - 1) } else { String::new() };
+            let ends = Vec::from_iter(partitions.iter().map(|it| it.end.to_string()));
+            Some(vec![topic.name.clone(), format!("{first}{last}"), ends.join(" ")])
+        })
+    });
+    output::table(&["topic", "partitions", "end offsets"], rows)?;
+    if let gap @ 1.. = plan.request.offset_gap {
+        output::note(&format!("new events start at these offsets plus {gap}"));
+    } else if plan.topics.iter().any(|topic| topic.name == topic.saved.name) {
+        output::note("if you store higher offsets outside Quipu, reset them to these");
+    }
+    output::note(match plan.request.scope {
+        Scope::Cluster => {
+            "repeat the erasures since the newest backup, and the changes of access since this one"
+        }
+        Scope::Topic { .. } => "repeat the erasures since the newest backup",
+    });
+    Ok(())
+}
+
+fn document(plan: &Plan, dry_run: bool) -> Value {
+    let topics = plan.topics.iter().map(|topic| {
+        let partitions = (0_u32..).zip(&topic.saved.partitions).map(
+            |(index, it)| json!({"index": index, "log_start": it.log_start, "high_watermark": it.end}),
+        );
+        json!({
+            "name": topic.name,
+            "source": topic.saved.name,
+            "replication": topic.replication,
+            "bytes": topic.saved.bytes(),
+            "retention_ms": topic.retention_ms,
+            "expired_percent": topic.expired_percent,
+            "groups": groups(topic),
+            "queues": topic.saved.queues,
+            "partitions": Vec::from_iter(partitions),
+        })
+    });
+    json!({
+        "cluster_id": plan.manifest.cluster_id,
+        "taken_at": time(plan.manifest.taken_at),
+        "target_cluster_id": plan.target,
+        "bytes": plan.bytes(),
+        "topics": Vec::from_iter(topics),
+        "warnings": plan.warnings,
+        "offset_gap": plan.request.offset_gap,
+        "resumed": plan.is_resumed,
+        "dry_run": dry_run,
+    })
+}
