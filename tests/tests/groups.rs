@@ -16,6 +16,7 @@ mod process;
 mod restarts;
 mod revocations;
 mod scale;
+mod sinks;
 mod starts;
 mod topics;
 mod watch;

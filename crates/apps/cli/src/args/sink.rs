@@ -1,0 +1,39 @@
+//! Arguments of `quipu sink`.
+
+use std::path::PathBuf;
+
+use clap::Subcommand;
+
+const EXAMPLE: &str = "Example:
+  quipu sink run -f sinks.yaml
+
+A file with one sink of each kind:
+  sinks:
+    - name: partner
+      topics: [fees]
+      webhook: {url: \"https://partner.example/hooks\", secret: \"${PARTNER_SECRET}\"}
+    - name: lake
+      topics: [fees, court.*]
+      file: {to: \"s3://acme/lake\"}
+    - name: search
+      topics: [fees]
+      elasticsearch: {url: \"http://localhost:9200\"}
+    - name: sandbox
+      topics: [fees]
+      topic: {to: fees.sample, sample: 10%}";
+
+/// `quipu sink`.
+#[derive(Debug, Subcommand)]
+pub enum SinkVerb {
+    /// Runs the sinks of a file, until it is stopped. Each sink is the consumer group sink.NAME, so
+    /// processes with the same file share the partitions.
+    #[command(after_help = EXAMPLE)]
+    Run {
+        /// The sinks, as YAML.
+        #[arg(long, short)]
+        file: PathBuf,
+        /// Serve /metrics, /health/live and /health/ready on this address, such as 127.0.0.1:9464.
+        #[arg(long, value_name = "ADDRESS")]
+        metrics: Option<String>,
+    },
+}

@@ -1,0 +1,196 @@
+//! Collects the records of each partition, and writes them as compressed JSON Lines.
+
+mod folder;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use quipu_client::framework::Handle;
+use quipu_client::{Consumer, Message, Result, TopicPartition};
+use quipu_insight::document::Document;
+use quipu_objects::Objects;
+use quipu_types::limits::DECOMPRESSED_BYTES_MAX;
+use tokio::time::{Instant, sleep};
+
+use crate::config::FileConfig;
+use crate::error::Cause;
+use crate::source::{PAUSE_MAX, PAUSE_MIN, Source, next_batch};
+use folder::{AppendError, Folder};
+
+const ROLL_TIME: Duration = Duration::from_secs(300);
+/// Above this much memory for all partitions, the larger files are written early.
+const MEMORY_BYTES_MAX: usize = 256 << 20;
+/// The estimated memory in which the consumer tracks an unacknowledged record.
+const HANDLE_BYTES: usize = 200;
+const WRITES_MAX: usize = 8;
+
+pub(crate) struct Files {
+    objects: Objects,
+    roll_bytes: usize,
+    roll_time: Duration,
+    partitions: BTreeMap<TopicPartition, Partition>,
+}
+
+struct Partition {
+    folder: Folder,
+    /// All but the last are complete.
+    pending: VecDeque<Pending>,
+    blocked: Option<Blocked>,
+}
+
+/// The folder needs an operator. Its partition is paused, so that the others can continue.
+#[derive(Clone, Copy)]
+struct Blocked {
+    since: Instant,
+    retry_at: Instant,
+}
+
+/// The content of a file that is not written yet.
+struct Pending {
+    lines: Vec<u8>,
+    handles: Vec<Arc<Handle>>,
+    last_offset: u64,
+    due: Instant,
+}
+
+impl Files {
+    pub(crate) async fn open(config: &FileConfig) -> Result<Self, Cause> {
+        Ok(Self {
+            objects: Objects::open_or_create(&config.to.expand("to")?).await?,
+            roll_bytes: config.roll_size.map_or(DECOMPRESSED_BYTES_MAX, |it| it.0),
+            roll_time: config.roll_time.map_or(ROLL_TIME, |it| it.0),
+            partitions: BTreeMap::new(),
+        })
+    }
+
+    pub(crate) async fn run(mut self, source: &Source, consumer: &mut Consumer) -> Result<()> {
+        while !source.stop.is_cancelled() {
+            if self.pending(true).map(Pending::memory).sum::<usize>() > MEMORY_BYTES_MAX {
+                sleep(PAUSE_MIN).await;
+            } else {
+                for message in next_batch(consumer).await? {
+                    self.add(source, message).await?;
+                }
+            }
+            let pending = self.pending(false);
+            let (count, total) = (pending.clone().count(), pending.map(Pending::memory).sum());
+            let is_large = |it: &Pending| MEMORY_BYTES_MAX < total && it.memory() * count >= total;
+            let is_leaving = |it: &Pending| it.handles.first().is_some_and(|it| it.is_leaving());
+            let now = Instant::now();
+            self.write(source, consumer, |it| it.due <= now || is_large(it) || is_leaving(it))
+                .await?;
+        }
+        self.write(source, consumer, |_| true).await
+    }
+
+    fn pending(&self, is_blocked: bool) -> impl Iterator<Item = &Pending> + Clone {
+        let partitions = self.partitions.values();
+        partitions.filter(move |it| it.blocked.is_some() == is_blocked).flat_map(|it| &it.pending)
+    }
+
+    async fn add(&mut self, source: &Source, message: Message) -> Result<()> {
+        if !source.selects(&message) {
+            message.ack_later();
+            return Ok(());
+        }
+        let schemas = source.decoder.try_resolve(&message).await?;
+        let mut line = serde_json::to_vec(&Document::decoded(&message, &schemas))
+            .expect("a document can be serialized");
+        line.push(b'\n');
+        if line.len() > DECOMPRESSED_BYTES_MAX {
+            let why = format!("as JSON, the event has more than {DECOMPRESSED_BYTES_MAX} bytes");
+            return source.reject(&message, "too-large", &why).await.map(|()| message.ack_later());
+        }
+        let name = TopicPartition::new(message.topic.clone(), message.partition);
+        let partition = self.partitions.entry(name).or_insert_with_key(|name| Partition {
+            folder: Folder::new(self.objects.clone(), name),
+            pending: VecDeque::new(),
+            blocked: None,
+        });
+        // Offsets repeat after a partition was lost and assigned again.
+        let is_complete = |it: &Pending| {
+            it.lines.len() + line.len() > self.roll_bytes || message.offset <= it.last_offset
+        };
+        let open = partition.pending.pop_back_if(|it| !is_complete(it));
+        let mut pending = open.unwrap_or_else(|| Pending {
+            lines: Vec::new(),
+            handles: Vec::new(),
+            last_offset: 0,
+            due: Instant::now() + self.roll_time,
+        });
+        pending.lines.append(&mut line);
+        pending.last_offset = message.offset;
+        pending.handles.push(message.handle);
+        partition.pending.push_back(pending);
+        Ok(())
+    }
+
+    async fn write(
+        &mut self,
+        source: &Source,
+        consumer: &Consumer,
+        is_due: impl Fn(&Pending) -> bool,
+    ) -> Result<()> {
+        let due = self.partitions.iter_mut().filter(|(_, it)| it.has_due(&is_due));
+        stream::iter(due)
+            .map(async |(name, partition)| {
+                let was_blocked = partition.blocked.is_some();
+                partition.write(source, &is_due).await?;
+                // These fail only for a partition that is no longer assigned.
+                if partition.blocked.is_some() {
+                    _ = consumer.pause([name.clone()]);
+                } else if was_blocked {
+                    _ = consumer.resume([name.clone()]);
+                }
+                Ok(())
+            })
+            .buffer_unordered(WRITES_MAX)
+            .try_collect()
+            .await
+    }
+}
+
+impl Partition {
+    fn has_due(&self, is_due: &impl Fn(&Pending) -> bool) -> bool {
+        self.blocked.is_some() || self.pending.len() > 1 || self.pending.iter().any(is_due)
+    }
+
+    async fn write(&mut self, source: &Source, is_due: &impl Fn(&Pending) -> bool) -> Result<()> {
+        if let Some(Blocked { retry_at, .. }) = self.blocked {
+            // The next owner reads these records again.
+            self.pending.retain(|it| it.handles.last().is_some_and(|it| !it.is_leaving()));
+            if !self.pending.is_empty() && Instant::now() < retry_at {
+                return Ok(());
+            }
+        }
+        while self.has_due(is_due)
+            && let Some(file) = self.pending.pop_front()
+        {
+            let (lines, mut pause) = (Bytes::from(file.lines), PAUSE_MIN);
+            while let Err(error) = self.folder.append(lines.clone()).await {
+                if matches!(error, AppendError::Diverged { .. } | AppendError::Damaged(_)) {
+                    source.failed(error);
+                    let since = self.blocked.map_or_else(Instant::now, |it| it.since);
+                    let retry_at = Instant::now() + since.elapsed().clamp(PAUSE_MIN, PAUSE_MAX);
+                    self.blocked = Some(Blocked { since, retry_at });
+                    self.pending.push_front(Pending { lines: lines.into(), ..file });
+                    return Ok(());
+                }
+                source.back_off(&mut pause, error).await?;
+            }
+            source.delivered(file.handles.len());
+            file.handles.iter().for_each(|it| it.ack_later());
+        }
+        self.blocked = None;
+        Ok(())
+    }
+}
+
+impl Pending {
+    fn memory(&self) -> usize {
+        self.lines.len() + self.handles.len() * HANDLE_BYTES
+    }
+}

@@ -1,0 +1,199 @@
+//! The files of one partition, which contain each record once.
+//!
+//! A file is named after the offset that follows the previous file, and is created only if that
+//! name is free. Two writers therefore compete for the same name, even if compaction or retention
+//! gave them different first records. A record below that offset is skipped only if the files
+//! contain the same record, because a restored or recreated topic uses offsets again.
+
+use bytes::{Buf, Bytes};
+use futures::TryStreamExt;
+use quipu_client::framework::wall;
+use quipu_client::{Codec, TimestampMs, TopicPartition};
+use quipu_compression::{CompressError, compress, decompress};
+use quipu_objects::Objects;
+use quipu_runtime::{JobLost, run_blocking};
+use quipu_types::limits::DECOMPRESSED_BYTES_MAX;
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
+const SUFFIX: &str = ".jsonl.zst";
+/// A temporary file of this age belongs to a writer that has crashed.
+const PARTIAL_AGE_MS: i64 = 3_600_000;
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum AppendError {
+    #[error(
+        "the files in {folder} go beyond offset {offset}, but do not contain its event, as after a \
+         restore or for a recreated topic; move the topic's folder away, or change `to`"
+    )]
+    Diverged { folder: String, offset: u64 },
+    #[error("{0} is damaged, or was not written by a sink; move it away")]
+    Damaged(String),
+    #[error(transparent)]
+    Objects(#[from] quipu_objects::Error),
+    #[error(transparent)]
+    Compress(#[from] CompressError),
+    #[error(transparent)]
+    Lost(#[from] JobLost),
+}
+
+pub(super) struct Folder {
+    objects: Objects,
+    path: String,
+    /// The offset after the file that this process wrote last.
+    end: Option<u64>,
+}
+
+/// The fields of a line that identify its record.
+#[derive(Deserialize)]
+struct Line<'a> {
+    offset: u64,
+    timestamp: &'a str,
+    #[serde(borrow)]
+    key: &'a RawValue,
+    #[serde(borrow)]
+    value: &'a RawValue,
+}
+
+impl Folder {
+    pub(super) fn new(objects: Objects, name: &TopicPartition) -> Self {
+        Self { objects, path: format!("{}/partition={}", name.topic, name.partition), end: None }
+    }
+
+    /// Stores those of the lines, in the order of their offsets, that no file contains yet.
+    pub(super) async fn append(&mut self, mut lines: Bytes) -> Result<(), AppendError> {
+        let mut taken = None;
+        while let Some((first, last)) = offsets(&lines) {
+            let start = match self.end.take().filter(|end| *end == first) {
+                Some(end) => end,
+                None => self.skip_stored(&mut lines, first).await?,
+            };
+            if lines.is_empty() {
+                break;
+            }
+            let (name, plain) = (self.name(start), lines.clone());
+            if taken.replace(start) == Some(start) {
+                return Err(AppendError::Damaged(self.objects.url(&name)));
+            }
+            let content = run_blocking(move || compress(Codec::Zstd, &plain)).await??;
+            if self.objects.create(&name, content).await? {
+                self.end = Some(last + 1);
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the stored lines. If any remain, returns the offset in the name of the next file.
+    async fn skip_stored(&self, lines: &mut Bytes, first: u64) -> Result<u64, AppendError> {
+        let old = TimestampMs::new(wall().get() - PARTIAL_AGE_MS);
+        self.objects.delete_partial(&self.path, old).await?;
+        let mut end = first;
+        for start in self.starts_from(first).await? {
+            if lines.is_empty() {
+                break;
+            }
+            let name = self.name(start);
+            let damaged = || AppendError::Damaged(self.objects.url(&name));
+            let file = self.objects.get(&name, 2 * DECOMPRESSED_BYTES_MAX as u64).await?;
+            let file = run_blocking(move || decompress(Codec::Zstd, &file, DECOMPRESSED_BYTES_MAX));
+            let file = file.await?.map_err(|_| damaged())?;
+            end = offsets(&file).and_then(|(_, last)| last.checked_add(1)).ok_or_else(damaged)?;
+            let mut stored = parse(&file).map(|(line, _)| line);
+            let mut skipped = 0;
+            for (line, bytes) in parse(lines).take_while(|(line, _)| line.offset < end) {
+                let Line { offset, .. } = line;
+                if stored.find(|it| it.offset >= offset).is_none_or(|it| it != line) {
+                    let folder = self.objects.url(&self.path);
+                    return Err(AppendError::Diverged { folder, offset });
+                }
+                skipped += bytes;
+            }
+            lines.advance(skipped);
+        }
+        Ok(end)
+    }
+
+    /// The offsets in the names of the file that may contain `offset`, and of all later files.
+    async fn starts_from(&self, offset: u64) -> Result<Vec<u64>, AppendError> {
+        let (mut before, mut starts) = (None, Vec::new());
+        let mut entries = std::pin::pin!(self.objects.list(&self.path));
+        while let Some(entry) = entries.try_next().await? {
+            let digits = entry.name.rsplit('/').next().and_then(|it| it.strip_suffix(SUFFIX));
+            let start = digits.and_then(|it| it.parse().ok());
+            match start.filter(|start| self.name(*start) == entry.name) {
+                Some(start) if start > offset => starts.push(start),
+                start => before = before.max(start),
+            }
+        }
+        starts.extend(before);
+        starts.sort_unstable();
+        Ok(starts)
+    }
+
+    fn name(&self, start: u64) -> String {
+        format!("{}/{start:020}{SUFFIX}", self.path)
+    }
+}
+
+impl PartialEq for Line<'_> {
+    fn eq(&self, other: &Self) -> bool {
+        let fields = |it: &Self| (it.offset, it.timestamp, it.key.get(), it.value.get());
+        fields(self) == fields(other)
+    }
+}
+
+/// Each valid line, with its length.
+fn parse(lines: &[u8]) -> impl DoubleEndedIterator<Item = (Line<'_>, usize)> {
+    let lines = lines.split_inclusive(|byte| *byte == b'\n');
+    lines.filter_map(|line| Some((serde_json::from_slice(line).ok()?, line.len())))
+}
+
+/// The first and the last offset.
+fn offsets(lines: &[u8]) -> Option<(u64, u64)> {
+    Some((parse(lines).next()?.0.offset, parse(lines).next_back()?.0.offset))
+}
+
+#[cfg(test)]
+mod tests {
+    use tempfile::{TempDir, tempdir};
+
+    use super::*;
+
+    async fn open(dir: &TempDir) -> Folder {
+        let objects = Objects::open(dir.path().to_str().unwrap()).await.unwrap();
+        Folder::new(objects, &TopicPartition::new("fees", 0))
+    }
+
+    fn lines(offsets: &[u64], value: u8) -> Bytes {
+        let rest = format!(r#""timestamp":"","key":null,"value":[{value}]"#);
+        String::from_iter(offsets.iter().map(|it| format!("{{\"offset\":{it},{rest}}}\n"))).into()
+    }
+
+    #[tokio::test]
+    async fn two_writers_with_other_boundaries_and_gaps_store_each_record_once() {
+        let dir = tempdir().unwrap();
+        let (mut old, mut new) = (open(&dir).await, open(&dir).await);
+        old.append(lines(&[3, 4, 5], 0)).await.unwrap();
+        new.append(lines(&[4, 5, 6, 7], 0)).await.unwrap();
+        old.append(lines(&[6, 7, 9], 0)).await.unwrap();
+        new.append(lines(&[3, 7], 0)).await.unwrap();
+        new.append(lines(&[9, 12], 0)).await.unwrap();
+        assert_eq!(new.starts_from(0).await.unwrap(), [3, 6, 8, 10]);
+        let files = [3, 6, 8, 10].map(|it| std::fs::read(dir.path().join(new.name(it))).unwrap());
+        let all = files.map(|it| decompress(Codec::Zstd, &it.into(), 1 << 10).unwrap()).concat();
+        assert_eq!(all, lines(&[3, 4, 5, 6, 7, 9, 12], 0));
+    }
+
+    #[tokio::test]
+    async fn a_record_is_skipped_only_if_a_readable_file_contains_it() {
+        let dir = tempdir().unwrap();
+        let mut folder = open(&dir).await;
+        folder.append(lines(&[3, 5], 0)).await.unwrap();
+        for other in [lines(&[5, 6], 1), lines(&[0], 0), lines(&[4], 0)] {
+            assert!(matches!(folder.append(other).await, Err(AppendError::Diverged { .. })));
+        }
+        std::fs::write(dir.path().join(folder.name(3)), "damaged").unwrap();
+        assert!(matches!(folder.append(lines(&[5], 0)).await, Err(AppendError::Damaged(_))));
+    }
+}

@@ -1,0 +1,21 @@
+//! The sinks of `quipu sink run`, which deliver events to webhooks, files, Elasticsearch and topics.
+//!
+//! - Must not know: the internals of a cluster. Each sink is an ordinary consumer group.
+//! - Invariants: an event is acknowledged only after the target has accepted it, or its dead letter
+//!   is stored; an outage of a target creates no dead letter; files contain each record once.
+//! - Start reading at [`Sinks`].
+
+mod config;
+mod elasticsearch;
+mod error;
+mod file;
+mod http;
+mod sinks;
+mod source;
+mod topic;
+mod webhook;
+
+pub use config::{CONFIG_BYTES_MAX, Config};
+pub use error::{Cause, Error};
+pub use sinks::Sinks;
+pub use source::describe_metrics;

@@ -1,0 +1,122 @@
+//! Starts, restarts and stops the sinks of one process.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use quipu_client::{Client, Consumer};
+use quipu_events::ServiceState;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use crate::config::{Config, Kind};
+use crate::elasticsearch::Elasticsearch;
+use crate::error::{Cause, Error};
+use crate::file::Files;
+use crate::source::{PAUSE_MIN, Source, describe_metrics};
+use crate::topic::Copier;
+use crate::webhook::Webhook;
+
+/// Less than Kubernetes' grace period of 30 s.
+const STOP_WAIT: Duration = Duration::from_secs(25);
+const LEAVE_WAIT: Duration = Duration::from_secs(5);
+
+/// The sinks of a file, on one cluster.
+pub struct Sinks {
+    sinks: Vec<(Arc<Source>, Kind)>,
+    stop: CancellationToken,
+}
+
+impl Sinks {
+    pub fn new(client: &Client, config: Config) -> quipu_client::Result<Self> {
+        describe_metrics();
+        let (mut sinks, stop) = (Vec::new(), CancellationToken::new());
+        for (subscription, kind) in config.0 {
+            sinks.push((Arc::new(Source::new(client, subscription, stop.clone())?), kind));
+        }
+        Ok(Self { sinks, stop })
+    }
+
+    /// Ready while every sink is a member of its group.
+    pub fn state(&self) -> ServiceState {
+        match self.sinks.iter().map(|(source, _)| source.is_member()).min().flatten() {
+            _ if self.stop.is_cancelled() => ServiceState::Stopping,
+            None => ServiceState::Starting,
+            Some(false) => ServiceState::Reconnecting,
+            Some(true) => ServiceState::Ready,
+        }
+    }
+
+    /// Delivers events until `stop` resolves, or a sink fails permanently. In both cases all sinks
+    /// finish their current deliveries and commit.
+    pub async fn run(&self, stop: impl Future) -> Result<(), Error> {
+        let all = join_all(self.sinks.iter().map(async |(source, kind)| {
+            let _stops_others = self.stop.clone().drop_guard();
+            let overdue = async {
+                self.stop.cancelled().await;
+                sleep(STOP_WAIT).await;
+            };
+            let sink = source.name().to_owned();
+            tokio::select! {
+                result = supervise(source, kind) => result.map_err(|cause| Error { sink, cause }),
+                () = overdue => {
+                    tracing::warn!("sink {sink} did not finish; its next start repeats some events");
+                    Ok(())
+                }
+            }
+        }));
+        let stopping = async {
+            self.stop.run_until_cancelled(stop).await;
+            self.stop.cancel();
+        };
+        tokio::join!(all, stopping).0.into_iter().collect()
+    }
+}
+
+/// After a temporary error, starts the sink again at its group's position.
+async fn supervise(source: &Arc<Source>, kind: &Kind) -> Result<(), Cause> {
+    let mut pause = PAUSE_MIN;
+    while !source.stop.is_cancelled() {
+        match Box::pin(deliver(source, kind)).await {
+            Err(Cause::Cluster(quipu_client::Error::Closed)) if source.stop.is_cancelled() => {}
+            Err(cause) if cause.is_temporary() => _ = source.back_off(&mut pause, cause).await,
+            result => return result,
+        }
+    }
+    Ok(())
+}
+
+async fn deliver(source: &Arc<Source>, kind: &Kind) -> Result<(), Cause> {
+    match kind {
+        Kind::Webhook(config) => Ok(Box::pin(Webhook::new(config)?.run(source)).await?),
+        Kind::File(config) => {
+            let files = unless_stopped(source, Files::open(config)).await?;
+            in_group(source, async |consumer| files.run(source, consumer).await).await
+        }
+        Kind::Elasticsearch(config) => {
+            let index = Elasticsearch::new(config)?;
+            in_group(source, async |consumer| index.run(source, consumer).await).await
+        }
+        Kind::Topic(config) => {
+            let mut copier = unless_stopped(source, Copier::open(config, source)).await?;
+            in_group(source, async |consumer| copier.run(source, consumer).await).await
+        }
+    }
+}
+
+async fn unless_stopped<T>(
+    source: &Source,
+    opening: impl Future<Output = Result<T, Cause>>,
+) -> Result<T, Cause> {
+    source.stop.run_until_cancelled(Box::pin(opening)).await.ok_or(quipu_client::Error::Closed)?
+}
+
+async fn in_group(
+    source: &Source,
+    work: impl AsyncFnOnce(&mut Consumer) -> quipu_client::Result<()>,
+) -> Result<(), Cause> {
+    let mut consumer = Box::pin(source.consumer().join()).await?;
+    source.joined(consumer.state());
+    let result = Box::pin(work(&mut consumer)).await;
+    Ok(result.and(consumer.shutdown(LEAVE_WAIT).await)?)
+}

@@ -1,0 +1,247 @@
+//! What all kinds of sinks share: the consumer group, retries, dead letters and metrics.
+
+use std::fmt::Display;
+use std::time::Duration;
+
+use aws_lc_rs::digest;
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
+use metrics::{Counter, counter, describe_counter};
+use parking_lot::Mutex;
+use quipu_client::framework::{aliases_of, with_jitter};
+use quipu_client::{
+    Client, Consumer, ConsumerBuilder, ConsumerEvent, ConsumerState, Error, Message, Record,
+    RecordHeader, Result, Start,
+};
+use quipu_events::AnyEvent;
+use quipu_insight::decode::Decoder;
+use quipu_types::dead_letters::origin;
+use quipu_worker::{DeadLetterWriter, Failure, REDRIVE_ORIGIN, is_for_others, is_letter};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout_at};
+use tokio_util::sync::CancellationToken;
+
+use crate::config::{FirstEvent, Subscription};
+
+const EVENTS: &str = "sink_events_total";
+const FAILURES: &str = "sink_failures_total";
+
+pub(crate) const PAUSE_MIN: Duration = Duration::from_secs(1);
+pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(30);
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+/// The longest that a group allows. Events stay unacknowledged during an outage of the target.
+const PROCESSING_TIMEOUT: Duration = Duration::from_secs(86_400);
+/// A batch ends at the first of these limits.
+const BATCH_EVENTS: usize = 1_000;
+const BATCH_BYTES: usize = 4 << 20;
+const BATCH_WAIT: Duration = Duration::from_millis(100);
+
+/// Registers the description of each metric.
+pub fn describe_metrics() {
+    describe_counter!(EVENTS, "Events that the target of a sink accepted, by service and sink.");
+    describe_counter!(
+        FAILURES,
+        "Attempts of a sink that failed and will be repeated, by service and sink."
+    );
+}
+
+/// The reading side of one sink.
+pub(crate) struct Source {
+    pub(crate) subscription: Subscription,
+    pub(crate) client: Client,
+    pub(crate) decoder: Decoder,
+    pub(crate) stop: CancellationToken,
+    pub(crate) group: String,
+    letters: DeadLetterWriter,
+    membership: Mutex<Option<watch::Receiver<ConsumerState>>>,
+    warning: Mutex<Option<Warning>>,
+    events: Counter,
+    failures: Counter,
+}
+
+/// The last failure that was logged.
+struct Warning {
+    at: Instant,
+    has_recovered: bool,
+}
+
+impl Source {
+    pub(crate) fn new(
+        client: &Client,
+        subscription: Subscription,
+        stop: CancellationToken,
+    ) -> Result<Self> {
+        let labels =
+            [("service", client.service().to_owned()), ("sink", subscription.name.clone())];
+        Ok(Self {
+            group: format!("sink.{}", subscription.name),
+            subscription,
+            client: client.clone(),
+            decoder: Decoder::new(client),
+            stop,
+            letters: DeadLetterWriter::new(client)?,
+            membership: Mutex::default(),
+            warning: Mutex::default(),
+            events: counter!(EVENTS, &labels),
+            failures: counter!(FAILURES, &labels),
+        })
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        &self.subscription.name
+    }
+
+    pub(crate) fn consumer(&self) -> ConsumerBuilder {
+        let (globs, names): (Vec<_>, Vec<_>) =
+            self.subscription.topics.iter().partition(|it| it.contains('*'));
+        let start = match self.subscription.from {
+            FirstEvent::Start => Start::Earliest,
+            FirstEvent::End => Start::Latest,
+        };
+        let sink = self.name().to_owned();
+        let builder = globs.into_iter().fold(self.client.subscribe(names), ConsumerBuilder::glob);
+        builder
+            .group(self.group.as_str())
+            .start_at(start)
+            .processing_timeout(PROCESSING_TIMEOUT)
+            .on_event(move |event| report_gap(&sink, &event))
+    }
+
+    pub(crate) fn joined(&self, state: watch::Receiver<ConsumerState>) {
+        *self.membership.lock() = Some(state);
+        let topics = self.subscription.topics.join(", ");
+        tracing::info!("sink {}: reading {topics} as the group {}", self.name(), self.group);
+    }
+
+    /// Whether the sink is a member of its group, or `None` if it has not joined yet.
+    pub(crate) fn is_member(&self) -> Option<bool> {
+        use ConsumerState::{Joining, Revoking, Stable};
+        let state = self.membership.lock().as_ref()?.borrow().clone();
+        Some(matches!(state, Joining | Stable { .. } | Revoking))
+    }
+
+    /// Whether to deliver an event, by the same rules as a `Worker`.
+    pub(crate) fn selects(&self, event: &Record) -> bool {
+        let is_named = |name: &str| self.subscription.topics.iter().any(|it| it == name);
+        let has_alias = || aliases_of(&self.client, &event.topic).iter().any(|it| is_named(it));
+        !is_for_others(event, &self.group)
+            && (!is_letter(event) || is_named(&event.topic) || has_alias())
+    }
+
+    pub(crate) fn delivered(&self, events: usize) {
+        self.events.increment(events as u64);
+        if let Some(it) = self.warning.lock().as_mut().filter(|it| events > 0 && !it.has_recovered)
+        {
+            it.has_recovered = true;
+            tracing::info!("sink {}: the target accepts events", self.name());
+        }
+    }
+
+    pub(crate) fn failed(&self, why: impl Display) {
+        self.failures.increment(1);
+        let mut warning = self.warning.lock();
+        if warning.as_ref().is_none_or(|it| it.at.elapsed() >= WARNING_INTERVAL) {
+            *warning = Some(Warning { at: Instant::now(), has_recovered: false });
+            tracing::warn!("sink {} will retry: {why}", self.name());
+        }
+    }
+
+    /// Reports a failure, waits for `pause`, and doubles it. Returns [`Error::Closed`] at a stop.
+    pub(crate) async fn back_off(&self, pause: &mut Duration, why: impl Display) -> Result<()> {
+        self.failed(why);
+        let wait = sleep(with_jitter(*pause));
+        *pause = PAUSE_MAX.min(*pause * 2);
+        self.stop.run_until_cancelled(wait).await.ok_or(Error::Closed)
+    }
+
+    /// Stores the dead letter of an event that the target will never accept.
+    pub(crate) async fn reject(&self, event: &Record, kind: &str, why: &str) -> Result<()> {
+        let (failure, template) = (Failure::new(kind, why), &self.subscription.dead_letters);
+        let place = origin(&event.topic, event.partition, event.offset);
+        tracing::warn!("sink {}: storing a dead letter of {place}: {kind}", self.name());
+        self.letters.store(event, Some(&self.group), 1, &failure, template).await
+    }
+}
+
+fn report_gap(sink: &str, event: &ConsumerEvent) {
+    if let ConsumerEvent::BelowStart { partition, position, log_start } = event {
+        tracing::error!(
+            "sink {sink}: {} events of {partition} from offset {position} were deleted before \
+             they were delivered; increase the topic's retention",
+            log_start - position
+        );
+    } else if let ConsumerEvent::Undecodable { partition, offset, next, reason } = event {
+        let count = next - offset;
+        tracing::error!("sink {sink}: skipped {count} events at {partition}@{offset}: {reason}");
+    }
+}
+
+/// Like [`Consumer::next_batch`], but also limits the size. The batch may be empty.
+pub(crate) async fn next_batch(consumer: &mut Consumer) -> Result<Vec<Message>> {
+    let (deadline, mut batch, mut bytes) = (Instant::now() + BATCH_WAIT, Vec::new(), 0);
+    while batch.len() < BATCH_EVENTS
+        && bytes < BATCH_BYTES
+        && let Ok(next) = timeout_at(deadline, consumer.next()).await
+    {
+        let message = next.ok_or(Error::Closed)??;
+        let of_header = |it: &RecordHeader| it.key().len() + it.value().map_or(0, |it| it.len());
+        bytes += message.key.iter().chain(&message.value).map(|it| it.len()).sum::<usize>();
+        bytes += message.headers.iter().map(of_header).sum::<usize>();
+        batch.push(message);
+    }
+    Ok(batch)
+}
+
+/// The id by which a target recognises a repeated event.
+///
+/// An event's own id is unique only within its source or its stream, so it is hashed with those.
+/// An event without an id gets its position and its timestamp. The position alone is used again
+/// after a restore, and the target would then take a new event for a duplicate.
+pub(crate) fn event_id(record: &Record) -> String {
+    let own = origin(&record.topic, record.partition, record.offset);
+    let position = record.header_text(REDRIVE_ORIGIN).unwrap_or(&own);
+    match AnyEvent::read(record, Some("untyped")) {
+        Ok(event) if event.meta().id.as_str() != position => {
+            let (id, source) = (event.meta().id.as_str(), event.meta().source.as_deref());
+            let texts = [&*record.topic, source.unwrap_or_default(), id].map(str::as_bytes);
+            let mut hash = digest::Context::new(&digest::SHA256);
+            for part in texts.into_iter().chain(record.key.as_deref()) {
+                hash.update(&(part.len() as u64).to_le_bytes());
+                hash.update(part);
+            }
+            BASE64_URL_SAFE_NO_PAD.encode(hash.finish())
+        }
+        Ok(_) | Err(_) => format!("{position}-{}", record.happened_at().get()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_client::TimestampMs;
+
+    use super::*;
+
+    fn id_of([topic, key, source, id]: [&'static str; 4], offset: u64) -> String {
+        let headers =
+            [("ce_specversion", "1.0"), ("ce_type", "T"), ("ce_source", source), ("ce_id", id)];
+        event_id(&Record {
+            topic: topic.into(),
+            partition: 0,
+            offset,
+            timestamp: TimestampMs::new(0),
+            key: Some(key.into()),
+            value: Some("{}".into()),
+            headers: headers.map(|(name, it)| RecordHeader::new(name, Some(it.into()))).into(),
+        })
+    }
+
+    #[test]
+    fn events_are_the_same_only_if_topic_key_source_and_id_are() {
+        let first = id_of(["a"; 4], 0);
+        assert_eq!(id_of(["a"; 4], 1), first);
+        for changed in 0..4 {
+            let mut parts = ["a"; 4];
+            parts[changed] = "b";
+            assert_ne!(id_of(parts, 0), first, "{parts:?}");
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! Copies events, or a sample of them, to a topic of the same or another cluster.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use quipu_client::{
+    Client, Consumer, Error, ErrorCode, Message, NewRecord, Producer, Record, Result, Security,
+    TokenSource, framework, partition_for_key,
+};
+use quipu_types::dead_letters::{REDRIVE_COUNT, REDRIVE_GROUP, origin};
+use quipu_types::stream::{DELETED_HEADER, REVISION_HEADER};
+
+use crate::config::{ClusterConfig, Sample, TopicConfig};
+use crate::error::Cause;
+use crate::source::{PAUSE_MIN, Source, next_batch};
+
+/// The header with the position of a copy's original, such as `fees/3@17`.
+const HEADER: &str = "quipu-copy";
+/// Headers that would make the readers of the target skip or misread a copy.
+const OMITTED: [&str; 4] = [REVISION_HEADER, DELETED_HEADER, REDRIVE_GROUP, REDRIVE_COUNT];
+/// A prime, so that a sample is independent of the keys' partitions.
+const BUCKETS: u32 = 1_000_003;
+
+pub(crate) struct Copier {
+    producer: Producer,
+    target: Arc<str>,
+    partitions: u32,
+    sample: Option<Sample>,
+}
+
+impl Copier {
+    pub(crate) async fn open(config: &TopicConfig, source: &Source) -> Result<Self, Cause> {
+        let TopicConfig { to, sample, cluster } = config;
+        let client = match cluster {
+            Some(cluster) => Box::pin(connect(cluster, source.client.service())).await?,
+            None => source.client.clone(),
+        };
+        let unfit = |why| Cause::setting("to", format!("{to:?} is {why}; choose another topic"));
+        if client.cluster_id() == source.client.cluster_id()
+            && source.subscription.topics.contains(to)
+        {
+            return Err(unfit("also a source of the sink"));
+        }
+        let producer = client.producer().build()?;
+        let partitions = Box::pin(producer.prepare(to)).await?;
+        if Box::pin(framework::topic(&client, to)).await?.is_store {
+            return Err(unfit("a store, whose streams must not get copies"));
+        }
+        Ok(Self { producer, target: to.as_str().into(), partitions, sample: *sample })
+    }
+
+    pub(crate) async fn run(&mut self, source: &Source, consumer: &mut Consumer) -> Result<()> {
+        while !source.stop.is_cancelled() {
+            let (batch, mut pause) = (next_batch(consumer).await?, PAUSE_MIN);
+            let (mut rest, others): (VecDeque<_>, _) =
+                batch.into_iter().partition(|it| source.selects(it) && self.selects(it));
+            others.iter().for_each(Message::ack_later);
+            while !rest.is_empty()
+                && let Err(error) = Box::pin(self.copy(source, &mut rest)).await
+            {
+                let why = format!("cannot copy to {}: {error}", self.target);
+                source.back_off(&mut pause, why).await?;
+                // The next owner of a partition may already have copied later events.
+                rest.retain(|it| !it.handle.is_leaving());
+            }
+        }
+        Ok(())
+    }
+
+    fn selects(&self, event: &Record) -> bool {
+        let offset = event.offset.to_be_bytes();
+        let bucket = partition_for_key(event.key.as_deref().unwrap_or(&offset), BUCKETS);
+        let percentile = 100.0 * f64::from(bucket) / f64::from(BUCKETS);
+        event.header(HEADER).is_none() && self.sample.is_none_or(|it| percentile < it.0)
+    }
+
+    /// Leaves in `rest` the first event that failed and all later ones, even if they are stored.
+    /// After the retry, the last copy of a key is therefore that of its last event.
+    async fn copy(&mut self, source: &Source, rest: &mut VecDeque<Message>) -> Result<()> {
+        self.partitions = self.producer.prepare(&self.target).await?;
+        let mut deliveries = Vec::new();
+        for event in &*rest {
+            match self.producer.enqueue(self.copy_of(event)).await {
+                Err(error) if !is_rejection(&error) => return Err(error),
+                delivery => deliveries.push(delivery),
+            }
+        }
+        for delivery in deliveries {
+            match async { delivery?.await }.await {
+                Ok(_) => source.delivered(1),
+                Err(error) if is_rejection(&error) => {
+                    source.reject(&rest[0], "rejected", &error.to_string()).await?;
+                }
+                Err(error) => return Err(error),
+            }
+            rest.pop_front().expect("each delivery has its event").ack_later();
+        }
+        Ok(())
+    }
+
+    /// A copy gets the current time, so that retention keeps it until it is read.
+    fn copy_of(&self, event: &Record) -> NewRecord {
+        let Record { topic, partition, offset, key, value, mut headers, .. } = event.clone();
+        let origin = origin(&topic, partition, offset);
+        headers.retain(|header| !OMITTED.contains(&header.key()));
+        // Records without a key keep their order only if they stay together.
+        let partition = key.is_none().then(|| partition % self.partitions);
+        NewRecord { topic: self.target.clone(), partition, key, value, headers, timestamp: None }
+            .header(HEADER, origin)
+    }
+}
+
+/// Whether the event itself is the cause.
+fn is_rejection(error: &Error) -> bool {
+    use ErrorCode::{InvalidRecord, KeyRequired, RecordTooLarge};
+    matches!(error, Error::Invalid(_))
+        || matches!(error.code(), Some(InvalidRecord | KeyRequired | RecordTooLarge))
+}
+
+/// The credentials of the source cluster are never sent to another cluster.
+async fn connect(cluster: &ClusterConfig, service: &str) -> Result<Client, Cause> {
+    let security = Security {
+        ca: cluster.tls_ca.clone(),
+        certificate: cluster.tls_cert.clone(),
+        key: cluster.tls_key.clone(),
+        token: cluster.token_file.clone().map(TokenSource::File),
+        ..Security::default()
+    };
+    let builder = Client::builder(&cluster.servers.expand("servers")?);
+    Ok(builder.service(service).security(security).connect().await?)
+}

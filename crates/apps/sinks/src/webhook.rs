@@ -1,0 +1,157 @@
+//! Posts each event, signed as in Standard Webhooks 1.0.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aws_lc_rs::hmac;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use parking_lot::Mutex;
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+use quipu_client::Record;
+use quipu_client::framework::{wall, with_jitter};
+use quipu_insight::document::Document;
+use quipu_types::dead_letters::origin;
+use quipu_worker::{Attempt, Nack, Worker};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::config::WebhookConfig;
+use crate::error::Cause;
+use crate::http::Endpoint;
+use crate::source::{PAUSE_MIN, Source, event_id};
+
+const CONCURRENCY: usize = 8;
+const PAUSE_MAX: Duration = Duration::from_secs(300);
+/// The shortest secret that the standard allows.
+const SECRET_BYTES_MIN: usize = 24;
+/// The standard forbids a dot in an id, because dots separate the signed parts.
+const ESCAPED_IN_ID: &AsciiSet = &CONTROLS.add(b' ').add(b'.').add(b'%');
+
+pub(crate) struct Webhook {
+    endpoint: Endpoint,
+    keys: Vec<hmac::Key>,
+    concurrency: usize,
+    /// The last failure and pause of each deferred event. The worker limits their number.
+    deferred: Mutex<HashMap<String, (Instant, Duration)>>,
+}
+
+enum Outcome {
+    Accepted,
+    Rejected(String),
+    Failed { why: String, retry_after: Duration },
+}
+
+impl Webhook {
+    pub(crate) fn new(config: &WebhookConfig) -> Result<Self, Cause> {
+        let WebhookConfig { url, secret, headers, tls_ca, timeout, concurrency } = config;
+        Ok(Self {
+            endpoint: Endpoint::new(url, headers, tls_ca.as_deref(), *timeout)?,
+            keys: keys(&secret.expand("secret")?)?,
+            concurrency: concurrency.unwrap_or(CONCURRENCY),
+            deferred: Mutex::default(),
+        })
+    }
+
+    pub(crate) async fn run(self, source: &Arc<Source>) -> quipu_client::Result<()> {
+        let worker = Worker::new(source.consumer().concurrency(self.concurrency))
+            .dead_letters(source.subscription.dead_letters.as_str());
+        let shared = Arc::new((self, Arc::clone(source)));
+        let handler = move |event: Attempt| {
+            let shared = Arc::clone(&shared);
+            async move {
+                let (webhook, source) = &*shared;
+                Box::pin(webhook.handle(source, &event)).await
+            }
+        };
+        let (stop, stopping) = (source.stop.cancelled(), watch::Sender::new(false));
+        worker.run_observed(handler, stop, stopping, |state| source.joined(state)).await
+    }
+
+    async fn handle(&self, source: &Source, event: &Record) -> Result<(), Nack> {
+        let place = origin(&event.topic, event.partition, event.offset);
+        let last = self.deferred.lock().remove(&place);
+        let failed = |why| Outcome::Failed { why, retry_after: Duration::ZERO };
+        match self.post(source, event).await.unwrap_or_else(failed) {
+            Outcome::Accepted => {
+                source.delivered(1);
+                Ok(())
+            }
+            Outcome::Rejected(why) => Err(Nack::dead_letter(why).with_error_type("rejected")),
+            Outcome::Failed { why, retry_after } => {
+                source.failed(format!("{place}: {why}"));
+                let pause = last.map_or(PAUSE_MIN, |(_, pause)| PAUSE_MAX.min(pause * 2));
+                let mut deferred = self.deferred.lock();
+                // An event whose partition has moved to another process does not return.
+                deferred.retain(|_, (at, _)| at.elapsed() < 4 * PAUSE_MAX);
+                deferred.insert(place, (Instant::now(), pause));
+                Err(Nack::defer(with_jitter(pause).max(retry_after).min(PAUSE_MAX), why))
+            }
+        }
+    }
+
+    async fn post(&self, source: &Source, event: &Record) -> Result<Outcome, String> {
+        let schemas = source.decoder.try_resolve(event).await.map_err(|it| it.to_string())?;
+        let body = serde_json::to_vec(&Document::decoded(event, &schemas))
+            .expect("a document can be serialized");
+        let id = utf8_percent_encode(&event_id(event), ESCAPED_IN_ID).to_string();
+        let seconds = wall().get() / 1000;
+        let signatures = sign(&self.keys, &id, seconds, &body);
+        let request = self.endpoint.post("application/json", body);
+        let request = request
+            .header("webhook-id", id)
+            .header("webhook-timestamp", seconds)
+            .header("webhook-signature", signatures);
+        let response = request.send().await.map_err(|it| self.endpoint.describe_error(it))?;
+        let status = response.status().as_u16();
+        let wait = response.headers().get("retry-after").and_then(|it| it.to_str().ok());
+        let retry_after = Duration::from_secs(wait.and_then(|it| it.parse().ok()).unwrap_or(0));
+        // Also after a success, because a connection is reused only if the body was read.
+        let why = self.endpoint.describe_response(response).await;
+        Ok(match status {
+            200..300 => Outcome::Accepted,
+            400 | 413 | 415 | 422 => Outcome::Rejected(why),
+            _ => Outcome::Failed { why, retry_after },
+        })
+    }
+}
+
+/// There are several secrets, separated by spaces, while one is being replaced.
+fn keys(secrets: &str) -> Result<Vec<hmac::Key>, Cause> {
+    let key = |secret: &str| {
+        let bytes = BASE64_STANDARD.decode(secret.strip_prefix("whsec_")?).ok()?;
+        (bytes.len() >= SECRET_BYTES_MIN).then(|| hmac::Key::new(hmac::HMAC_SHA256, &bytes))
+    };
+    let keys: Option<Vec<_>> = secrets.split_whitespace().map(key).collect();
+    keys.filter(|it| !it.is_empty()).ok_or_else(|| {
+        let why = format!(
+            "it must be whsec_ and at least {SECRET_BYTES_MIN} bytes in Base64; create one with \
+             `echo whsec_$(openssl rand -base64 32)`"
+        );
+        Cause::setting("secret", why)
+    })
+}
+
+fn sign(keys: &[hmac::Key], id: &str, seconds: i64, body: &[u8]) -> String {
+    let signed = [format!("{id}.{seconds}.").as_bytes(), body].concat();
+    let signature = |key| format!("v1,{}", BASE64_STANDARD.encode(hmac::sign(key, &signed)));
+    keys.iter().map(signature).collect::<Vec<_>>().join(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_signature_equals_the_test_vector_of_standard_webhooks() {
+        let keys = keys("whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw").unwrap();
+        let (id, body) = ("msg_p5jXN8AQM9LWM0D4loKWxJek", br#"{"test": 2432232314}"#);
+        let expected = "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=";
+        assert_eq!(sign(&keys, id, 1_614_265_330, body), expected);
+    }
+
+    #[test]
+    fn a_missing_or_short_secret_is_rejected() {
+        assert!([" ", "password", "whsec_c2hvcnQ="].iter().all(|it| keys(it).is_err()));
+    }
+}
