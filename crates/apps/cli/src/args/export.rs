@@ -1,0 +1,55 @@
+//! `quipu export` and `quipu import`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use quipu_types::ClusterId;
+
+/// `quipu export`.
+#[derive(Debug, Args)]
+pub struct TopicExportArgs {
+    /// Topic to read.
+    pub topic: String,
+    /// File to write, which must not exist. Default: standard output.
+    #[arg(short, long)]
+    pub file: Option<PathBuf>,
+    /// Where to start in each partition: start, an offset (42), its last n records (-10), a time
+    /// (@2026-01-01T00:00Z) or a relative time (@-1h).
+    #[arg(long, allow_hyphen_values = true, value_name = "WHERE", default_value = "start")]
+    pub from: String,
+    /// Where to stop: end (as of now), an offset or a time.
+    #[arg(long, allow_hyphen_values = true, value_name = "WHERE", default_value = "end")]
+    pub until: String,
+    /// Read the newest backup that has the topic, in this directory or at s3://BUCKET/PREFIX. No
+    /// cluster is needed.
+    #[arg(long, value_name = "LOCATION")]
+    pub backup: Option<String>,
+    /// Ignore the backups after this time, such as 2026-01-01T14:05Z.
+    #[arg(long, requires = "backup", allow_hyphen_values = true, value_name = "TIME")]
+    pub at: Option<String>,
+    /// The cluster whose backups to read, if the location has several.
+    #[arg(long, requires = "backup", value_name = "ID")]
+    pub cluster: Option<ClusterId>,
+}
+
+/// `quipu import`.
+#[derive(Debug, Args)]
+pub struct ImportArgs {
+    /// Topic to publish to, which must exist.
+    pub topic: String,
+    /// A file that `quipu export` wrote.
+    #[arg(short, long)]
+    pub file: PathBuf,
+    /// Skip the records before this line, to continue an import that has stopped.
+    #[arg(long, value_name = "LINE", default_value_t = 1)]
+    pub from_line: u64,
+    /// Import even if the cluster lacks a schema of the file, or has another under its id.
+    #[arg(long)]
+    pub ignore_schemas: bool,
+    /// Import records even if they are older than the topic's retention-time, and will be deleted.
+    #[arg(long)]
+    pub ignore_retention: bool,
+    /// Only check the file against the topic.
+    #[arg(long)]
+    pub dry_run: bool,
+}

@@ -1,0 +1,129 @@
+//! `quipu export`: writes the records of a topic to a file, from a cluster or from a backup.
+
+#[cfg(feature = "objects")]
+mod backup;
+pub mod file;
+mod writer;
+
+use std::fs::File;
+use std::io::{self, IsTerminal, Write};
+use std::path::Path;
+
+use anyhow::{Context, anyhow, ensure};
+use quipu_client::{Client, End, Error, Start, stop_signal};
+use quipu_insight::decode::SchemaKey;
+use quipu_types::schema::SchemaGuid;
+
+use crate::args::{Format, Global, TopicExportArgs};
+use crate::exit::{CONFLICT, Failure};
+use crate::{connect, output, start_point};
+use file::Schema;
+use writer::{Counts, Writer};
+
+/// Runs `quipu export`.
+pub fn run(global: &Global, args: &TopicExportArgs) -> anyhow::Result<()> {
+    let (from, until) = (start_point::start(&args.from)?, start_point::end(&args.until)?);
+    ensure!(until != End::Never, Failure::usage("--until never: an export needs an end"));
+    let write = async |out: &mut dyn Write| match &args.backup {
+        None => Box::pin(from_cluster(global, &args.topic, from, until, out)).await,
+        #[cfg(feature = "objects")]
+        Some(location) => Box::pin(backup::export(location, args, from, until, out)).await,
+        #[cfg(not(feature = "objects"))]
+        Some(_) => Err(Failure::without_objects()),
+    };
+    let path = args.file.as_deref().filter(|path| *path != Path::new("-"));
+    let Counts { records, undecodable } = if let Some(path) = path {
+        connect::block_on(to_file(path, write))?
+    } else {
+        // An export keeps every byte, including those that control a terminal.
+        let why = "give -f FILE or redirect the output; to look at events, use `quipu replay`";
+        ensure!(!io::stdout().is_terminal(), Failure::usage(why));
+        connect::block_on(write(&mut io::stdout().lock()))?
+    };
+    let summary = format!("exported {} of {}", output::counted(records, "record"), args.topic);
+    match (path, global.output) {
+        (None, _) => output::note(&summary),
+        (Some(path), Format::Table) => output::line(&format!("{summary} to {}", path.display()))?,
+        (Some(_), Format::Raw) => output::line(&records.to_string())?,
+        (Some(_), Format::Json) => {
+            output::json(&serde_json::json!({ "topic": args.topic, "records": records }))?;
+        }
+    }
+    ensure!(undecodable == 0, "the export lacks {undecodable} batch(es) that cannot be decoded");
+    Ok(())
+}
+
+/// Deletes the file after an error. The file of a killed process lacks its last line.
+async fn to_file(
+    path: &Path,
+    write: impl AsyncFnOnce(&mut dyn Write) -> anyhow::Result<Counts>,
+) -> anyhow::Result<Counts> {
+    let name = path.display();
+    let taken = format!("{name} already exists: remove it, or choose another name");
+    ensure!(!path.exists(), Failure::with_code(CONFLICT, taken));
+    let mut file = File::create_new(path).with_context(|| format!("create {name}"))?;
+    let outcome = tokio::select! {
+        biased;
+        () = stop_signal() => Err(anyhow!("interrupted; {name} was not written")),
+        outcome = write(&mut file) => outcome,
+    };
+    outcome
+        .and_then(|counts| writer::written(file.sync_all()).map(|()| counts))
+        .inspect_err(|_| drop(std::fs::remove_file(path)))
+}
+
+async fn from_cluster(
+    global: &Global,
+    topic: &str,
+    from: Start,
+    until: End,
+    out: &mut dyn Write,
+) -> anyhow::Result<Counts> {
+    let client = connect::client(global).await?;
+    let ends = client.reader(topic).from(Start::Latest).find_starts().await?;
+    let mut writer = Writer::start(out, topic, u32::try_from(ends.len())?)?;
+    let find = async |key| match registered(&client, key).await {
+        Err(error) if error.is_denied() => {
+            output::note(&format!("note: a schema is not exported: {error}"));
+            Ok(None)
+        }
+        found => Ok(found?),
+    };
+    // A reader would wait for an end offset that a partition has not reached.
+    let (short, long): (Vec<u32>, Vec<u32>) =
+        ends.keys().partition(|index| matches!(until, End::Offset(end) if end > ends[*index]));
+    for (partitions, until) in [(long, until), (short, End::Latest)] {
+        if partitions.is_empty() {
+            continue;
+        }
+        let mut reader =
+            client.replay(topic).partitions(partitions).from(from).until(until).open().await?;
+        let starts = reader.positions();
+        let length = |(index, end): (u32, Option<u64>)| end?.checked_sub(*starts.get(&index)?);
+        writer.expect(reader.ends().into_iter().filter_map(length).sum());
+        while let Some(record) = reader.next().await {
+            match record {
+                Err(error @ Error::Undecodable(_)) => writer.skip(&error.to_string()),
+                record => writer.record(&record?, &find).await?,
+            }
+        }
+    }
+    writer.finish()
+}
+
+/// A schema of the cluster's registry.
+pub(crate) async fn registered(client: &Client, key: SchemaKey) -> Result<Option<Schema>, Error> {
+    let registry = client.schemas().include_deleted(true);
+    let found = match key {
+        SchemaKey::Id(id) => registry.by_id(id).await,
+        SchemaKey::Guid(guid) => registry.by_guid(SchemaGuid::from_bytes(guid)).await,
+    };
+    match found {
+        Ok(it) => {
+            let (format, text) = (it.source.format.to_string(), it.source.text);
+            Ok(Some(Schema { id: Some(it.id), guid: it.guid, format, text }))
+        }
+        Err(error) if error.is_not_found() => Ok(None),
+        Err(error) => Err(error),
+    }
+}

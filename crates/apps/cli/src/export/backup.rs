@@ -1,0 +1,146 @@
+//! `quipu export --backup`: reads a topic from a backup, without the keys that were erased since.
+
+use std::io::Write;
+use std::ops::Range;
+use std::sync::Arc;
+
+use quipu_backup::manifest::Partition;
+use quipu_backup::{Manifest, PartitionReader, Repository};
+use quipu_client::{End, Record, Start, TimestampMs, framework};
+use quipu_insight::decode::SchemaKey;
+use quipu_insight::document::time;
+use quipu_types::Offset;
+use quipu_types::limits::DECOMPRESSED_BYTES_MAX;
+use quipu_types::record::{self, ValidatedBatch};
+use quipu_types::schema::SchemaGuid;
+
+use super::file::Schema;
+use super::writer::{Counts, Writer};
+use crate::args::TopicExportArgs;
+use crate::backup::{self, Bar};
+use crate::exit::{Failure, NOT_FOUND};
+use crate::output;
+
+pub(super) async fn export(
+    location: &str,
+    args: &TopicExportArgs,
+    from: Start,
+    until: End,
+    out: &mut dyn Write,
+) -> anyhow::Result<Counts> {
+    let at = backup::at(args.at.as_deref())?;
+    let repository = backup::open(location, args.cluster).await?;
+    let search = newest_with(&repository, &args.topic, at);
+    let manifest = Bar::count("finding the topic").during(search).await?;
+    output::note(&format!("reading the backup of {}", time(manifest.taken_at)));
+    let erasures = repository.later_erasures(&manifest).await?;
+    let topic = manifest.topic(&args.topic).expect("the backup was chosen for it");
+    let (name, now) = (Arc::<str>::from(topic.name.as_str()), framework::wall());
+    let mut writer = Writer::start(out, &name, u32::try_from(topic.partitions.len())?)?;
+    let windows =
+        Vec::from_iter(topic.partitions.iter().map(|it| Window::new(it, from, until, now)));
+    windows.iter().for_each(|it| writer.expect(it.offsets.end.saturating_sub(it.offsets.start)));
+
+    for ((id, saved), mut window) in topic.ids().zip(&topic.partitions).zip(windows) {
+        let (partition, start) = (id.index.get(), Offset::new(window.offsets.start));
+        let mut reader = PartitionReader::new(&repository, id, saved, &erasures, start);
+        while !window.offsets.is_empty()
+            && let Some(batch) = reader.next().await?
+        {
+            let records = decoded(&batch).unwrap_or_else(|why| {
+                let base = batch.header().base_offset;
+                writer.skip(&format!("the batch at {name}/{partition}@{base}: {why}"));
+                Vec::new()
+            });
+            for (offset, record::Record { timestamp, key, value, headers }) in records {
+                let (topic, offset) = (name.clone(), offset.get());
+                if window.admits(offset, timestamp) {
+                    let record =
+                        Record { topic, partition, offset, timestamp, key, value, headers };
+                    writer.record(&record, async |key| schema(&manifest, key)).await?;
+                }
+            }
+        }
+    }
+    writer.finish()
+}
+
+async fn newest_with(
+    repository: &Repository,
+    topic: &str,
+    at: Option<TimestampMs>,
+) -> anyhow::Result<Manifest> {
+    let newest = repository.choose(at).await?;
+    for backup in repository.backups().await?.into_iter().rev().filter(|it| *it <= newest) {
+        let manifest = repository.manifest(backup).await?;
+        if manifest.topic(topic).is_some_and(|it| !it.is_excluded) {
+            return Ok(manifest);
+        }
+    }
+    let why = format!(
+        "no backup up to {} has the records of topic {topic:?}: check its name, and that it was not \
+         excluded",
+        time(newest)
+    );
+    Err(Failure::with_code(NOT_FOUND, why))
+}
+
+fn decoded(batch: &ValidatedBatch) -> anyhow::Result<Vec<(Offset, record::Record)>> {
+    if batch.header().is_control() {
+        return Ok(Vec::new());
+    }
+    Ok(quipu_compression::records(batch, DECOMPRESSED_BYTES_MAX)?.collect::<Result<_, _>>()?)
+}
+
+fn schema(manifest: &Manifest, key: SchemaKey) -> anyhow::Result<Option<Schema>> {
+    let found = manifest.schemas.iter().find(|it| match key {
+        SchemaKey::Id(id) => it.id == id,
+        SchemaKey::Guid(guid) => it.guid.parse().ok() == Some(SchemaGuid::from_bytes(guid)),
+    });
+    let Some(it) = found.cloned() else { return Ok(None) };
+    Ok(Some(Schema { id: Some(it.id), guid: it.guid.parse()?, format: it.format, text: it.text }))
+}
+
+/// What remains to be exported of a partition. As in a cluster, a time stands for the first record at
+/// or after it.
+struct Window {
+    offsets: Range<u64>,
+    from: Option<TimestampMs>,
+    until: Option<TimestampMs>,
+}
+
+impl Window {
+    fn new(partition: &Partition, from: Start, until: End, now: TimestampMs) -> Self {
+        let end = partition.end.get();
+        let start = match from {
+            Start::Earliest => 0,
+            Start::Latest => end,
+            Start::Offset(offset) => offset.min(end),
+            Start::Last(count) => end.saturating_sub(count),
+            Start::Timestamp(_) | Start::Ago(_) => {
+                let first =
+                    partition.objects.iter().find(|it| Some(it.newest) >= from.timestamp(now));
+                first.map_or(end, |it| it.start.get())
+            }
+        };
+        let end = if let End::Offset(offset) = until { offset.min(end) } else { end };
+        Self {
+            offsets: start.max(partition.log_start.get())..end,
+            from: from.timestamp(now),
+            until: until.timestamp(now),
+        }
+    }
+
+    /// Advances past a record, and returns whether it is exported.
+    fn admits(&mut self, offset: u64, timestamp: TimestampMs) -> bool {
+        if offset < self.offsets.start {
+            return false;
+        }
+        self.offsets.start = offset + 1;
+        if self.until.is_some_and(|until| timestamp >= until) {
+            self.offsets.end = self.offsets.end.min(offset);
+        }
+        self.from = self.from.filter(|from| timestamp < *from);
+        self.from.is_none() && offset < self.offsets.end
+    }
+}

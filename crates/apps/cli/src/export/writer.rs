@@ -1,0 +1,105 @@
+//! Writes the records of any source as an export.
+
+use std::collections::HashSet;
+use std::io::{self, BufWriter, Write};
+
+use anyhow::Context;
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use quipu_client::Record;
+use quipu_insight::decode::{SchemaKey, schemas_of};
+use quipu_insight::document::Document;
+use serde::Serialize;
+
+use super::file::{Control, Schema, VERSION};
+use crate::{output, subscribe};
+
+/// Arbitrary bytes can look like any number of schema ids.
+const UNKNOWN_SCHEMAS_MAX: usize = 100_000;
+
+pub(super) struct Writer<'a> {
+    out: BufWriter<&'a mut dyn Write>,
+    written: HashSet<SchemaKey>,
+    unknown: HashSet<SchemaKey>,
+    bar: ProgressBar,
+    counts: Counts,
+}
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct Counts {
+    pub(super) records: u64,
+    pub(super) undecodable: u64,
+}
+
+impl<'a> Writer<'a> {
+    pub(super) fn start(
+        out: &'a mut dyn Write,
+        topic: &str,
+        partitions: u32,
+    ) -> anyhow::Result<Self> {
+        let style =
+            ProgressStyle::with_template("{bar:30} {human_pos}/{human_len} records  {eta}")?;
+        let mut writer = Self {
+            out: BufWriter::with_capacity(1 << 16, out),
+            written: HashSet::new(),
+            unknown: HashSet::new(),
+            bar: ProgressBar::new(0).with_style(style).with_finish(ProgressFinish::AndClear),
+            counts: Counts::default(),
+        };
+        writer.line(&Control::Export { version: VERSION, topic: topic.to_owned(), partitions })?;
+        Ok(writer)
+    }
+
+    /// Adds an estimate of the coming records to the progress bar.
+    pub(super) fn expect(&self, records: u64) {
+        self.bar.inc_length(records);
+    }
+
+    /// Writes a record, after the schemas that it is the first to name.
+    pub(super) async fn record(
+        &mut self,
+        record: &Record,
+        find: impl AsyncFn(SchemaKey) -> anyhow::Result<Option<Schema>>,
+    ) -> anyhow::Result<()> {
+        for key in schemas_of(record) {
+            if self.written.contains(&key) || self.unknown.contains(&key) {
+                continue;
+            }
+            if let Some(schema) = Box::pin(find(key)).await? {
+                let id = schema.id.filter(|_| matches!(key, SchemaKey::Id(_)));
+                self.line(&Control::Schema(Schema { id, ..schema }))?;
+                self.written.insert(key);
+            } else if self.unknown.insert(key) && self.unknown.len() > UNKNOWN_SCHEMAS_MAX {
+                self.unknown.clear();
+            }
+        }
+        self.counts.records += 1;
+        self.bar.inc(1);
+        // Lets Ctrl-C interrupt a source that always has a record ready.
+        tokio::task::coop::consume_budget().await;
+        self.line(&Document::exact(record))
+    }
+
+    /// Reports a batch that cannot be decoded.
+    pub(super) fn skip(&mut self, why: &str) {
+        self.bar.suspend(|| subscribe::report_skipped(why));
+        self.counts.undecodable += 1;
+    }
+
+    pub(super) fn finish(mut self) -> anyhow::Result<Counts> {
+        self.line(&Control::End { records: self.counts.records })?;
+        written(self.out.flush())?;
+        Ok(self.counts)
+    }
+
+    fn line(&mut self, line: &impl Serialize) -> anyhow::Result<()> {
+        written(serde_json::to_writer(&mut self.out, line).map_err(io::Error::from))?;
+        written(self.out.write_all(b"\n"))
+    }
+}
+
+pub(super) fn written(outcome: io::Result<()>) -> anyhow::Result<()> {
+    match outcome {
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(output::ReaderGone.into()),
+        outcome => outcome.context("cannot write the export; check the disk and its free space"),
+    }
+}

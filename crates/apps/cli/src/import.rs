@@ -1,0 +1,163 @@
+//! `quipu import`: publishes the records of an export. A first pass checks the whole file.
+
+mod target;
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io::{BufRead, BufReader, Seek};
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, ensure};
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use quipu_client::{Client, Delivery, Effect, Producer, stop_signal};
+
+use crate::args::{Format, Global, ImportArgs};
+use crate::exit::{self, Failure};
+use crate::export::file::{Item, Reader};
+use crate::{connect, output};
+use target::Target;
+
+/// How many records may be unacknowledged, and so may be stored twice after a failure.
+const IN_FLIGHT_MAX: usize = 10_000;
+/// How long an import that stops waits for the records in flight.
+const CLOSE_WAIT: Duration = Duration::from_secs(10);
+
+/// Runs `quipu import`.
+pub fn run(global: &Global, args: &ImportArgs) -> anyhow::Result<()> {
+    let path = args.file.display();
+    let metadata = args.file.metadata().with_context(|| format!("open {path}"))?;
+    let why = format!("{path} must be a regular file, because it is checked before it is imported");
+    ensure!(metadata.is_file(), Failure::usage(why));
+    let file = File::open(&args.file).with_context(|| format!("open {path}"))?;
+    let rejected = || format!("nothing was imported from {path}");
+    let partitions = Reader::new(BufReader::new(&file)).with_context(rejected)?.partitions;
+
+    let records = connect::block_on(Box::pin(async {
+        let client = connect::client(global).await?;
+        let target = Target::find(&client, args, partitions).await?;
+        let checked = check(&client, args, &target, pass(&file, "checking")?).await;
+        let records = checked.with_context(rejected)?;
+        if !args.dry_run {
+            let (producer, pending) = (client.producer().build()?, VecDeque::new());
+            let import = Import { producer, target, pending, next_line: args.from_line };
+            import.run(pass(&file, "importing")?).await?;
+        }
+        Ok(records)
+    }))?;
+    let what = format!("{} into {}", output::counted(records, "record"), args.topic);
+    match global.output {
+        Format::Json => output::json(
+            &serde_json::json!({ "topic": args.topic, "records": records, "dry_run": args.dry_run }),
+        ),
+        Format::Raw => output::line(&records.to_string()),
+        Format::Table if args.dry_run => {
+            output::line(&format!("would import {what}; nothing was changed (--dry-run)"))
+        }
+        Format::Table => output::line(&format!("imported {what}")),
+    }
+}
+
+/// Reads the file from its start, with a progress bar.
+fn pass(mut file: &File, action: &'static str) -> anyhow::Result<Reader<impl BufRead>> {
+    file.rewind()?;
+    let style = ProgressStyle::with_template("{msg} {bar:30} {bytes}/{total_bytes}  {eta}")?;
+    let bar = ProgressBar::new(file.metadata()?.len()).with_style(style).with_message(action);
+    Reader::new(BufReader::new(bar.with_finish(ProgressFinish::AndClear).wrap_read(file)))
+}
+
+/// Returns the number of records to import.
+async fn check(
+    client: &Client,
+    args: &ImportArgs,
+    target: &Target,
+    mut reader: Reader<impl BufRead>,
+) -> anyhow::Result<u64> {
+    let mut records = 0;
+    while let Some(item) = reader.read()? {
+        let checked = match item {
+            Item::Schema(_) if args.ignore_schemas => continue,
+            Item::Schema(schema) => target::check_schema(client, &schema).await,
+            Item::Record(_) if reader.line < args.from_line => continue,
+            Item::Record(draft) => target.check(draft).map(|()| records += 1),
+        };
+        checked.with_context(|| format!("line {}", reader.line))?;
+    }
+    let why = format!("--from-line {}: the file has {} lines", args.from_line, reader.line);
+    ensure!(args.from_line <= reader.line, Failure::usage(why));
+    Ok(records)
+}
+
+struct Import {
+    producer: Producer,
+    target: Target,
+    /// The records in flight, with their lines.
+    pending: VecDeque<(u64, Delivery)>,
+    /// Every record before this line is stored.
+    next_line: u64,
+}
+
+impl Import {
+    async fn run(mut self, reader: Reader<impl BufRead>) -> anyhow::Result<()> {
+        let outcome = tokio::select! {
+            biased;
+            () = stop_signal() => Err(anyhow!("interrupted")),
+            outcome = Box::pin(self.publish(reader)) => outcome,
+        };
+        let Err(error) = outcome else { return Ok(()) };
+        let repeated = self.stored_beyond().await;
+        if (self.next_line, repeated) == (1, 0) {
+            return Err(error.context("nothing was imported"));
+        }
+        let mut why = format!("{error:#}\nto continue, add --from-line {}", self.next_line);
+        if repeated > 0 {
+            why += &format!(
+                "; up to {} will then be stored twice",
+                output::counted(repeated, "record")
+            );
+        }
+        Err(Failure::with_code(exit::code_of(&error), why))
+    }
+
+    /// Cancel-safe: a record is in `pending` as soon as the producer has it.
+    async fn publish(&mut self, mut reader: Reader<impl BufRead>) -> anyhow::Result<()> {
+        while let Some(item) = reader.read()? {
+            tokio::task::coop::consume_budget().await;
+            let (Item::Record(mut draft), true) = (item, reader.line >= self.next_line) else {
+                continue;
+            };
+            if reader.partitions != self.target.partitions {
+                // Records without a key keep their order only if they stay together.
+                let keyless = draft.partition.filter(|_| draft.key.is_none());
+                draft.partition = keyless.map(|index| index % self.target.partitions);
+            }
+            let sent = self.producer.enqueue(draft.into_record(&self.target.name)).await;
+            let line = reader.line;
+            self.pending.push_back((line, sent.with_context(|| format!("line {line}"))?));
+            self.settle(IN_FLIGHT_MAX - 1).await?;
+        }
+        self.settle(0).await
+    }
+
+    /// Waits until at most `left` records are in flight. A record that has failed stays in `pending`.
+    async fn settle(&mut self, left: usize) -> anyhow::Result<()> {
+        while self.pending.len() > left {
+            let (line, delivery) = &self.pending[0];
+            delivery.clone().await.with_context(|| format!("line {line}"))?;
+            self.next_line = line + 1;
+            self.pending.pop_front();
+        }
+        Ok(())
+    }
+
+    /// Ends the deliveries, and counts the records from `next_line` on that may be stored.
+    async fn stored_beyond(&mut self) -> usize {
+        // The deliveries report these errors again.
+        let _ = self.producer.close(CLOSE_WAIT).await;
+        let _ = self.settle(0).await;
+        let mut count = 0;
+        for (_, delivery) in self.pending.drain(..) {
+            count += usize::from(!delivery.await.is_err_and(|it| it.effect() == Effect::None));
+        }
+        count
+    }
+}

@@ -1,0 +1,134 @@
+//! What the topic of an import accepts, so that a file is rejected before any of it is published.
+
+use anyhow::{bail, ensure};
+use quipu_client::{Client, TimestampMs, framework};
+use quipu_insight::decode::SchemaKey;
+use quipu_insight::document::{Draft, time};
+use quipu_types::dead_letters::limit_for_event;
+use quipu_types::limits::BATCH_BYTES_MAX;
+use quipu_types::record::{BatchBuilder, Record};
+
+use crate::args::{ImportArgs, quoted};
+use crate::exit::{CONFLICT, Failure, NOT_FOUND};
+use crate::export::file::Schema;
+use crate::{export, output, start_point};
+
+pub(super) struct Target {
+    pub(super) name: String,
+    pub(super) partitions: u32,
+    requires_keys: bool,
+    batch_bytes_max: usize,
+    /// Retention deletes records from before this time.
+    oldest: Option<TimestampMs>,
+    /// The leader rejects records from after this time.
+    newest: Option<TimestampMs>,
+}
+
+impl Target {
+    /// `partitions` is the number that the exported topic had.
+    pub(super) async fn find(
+        client: &Client,
+        args: &ImportArgs,
+        partitions: u32,
+    ) -> anyhow::Result<Self> {
+        let topic = match framework::topic(client, &args.topic).await {
+            Err(error) if error.is_not_found() => {
+                let name = quoted(&args.topic);
+                let why = format!(
+                    "topic {name} does not exist: run `quipu topic create {name} --partitions \
+                     {partitions}`"
+                );
+                return Err(Failure::with_code(NOT_FOUND, why));
+            }
+            found => found?,
+        };
+        let name = topic.name().to_owned();
+        ensure!(
+            !topic.is_store,
+            "topic {name} is a store, which accepts only appends to streams: import into a plain \
+             topic, or use `quipu backup restore --topic`"
+        );
+        let config = client.admin().describe_topic(&name).await?.config;
+        let setting = |key| config.iter().find(|it| it.key == key).map_or("", |it| &it.value);
+        let keeps_times = setting("timestamp-type") != "log-append";
+        if !keeps_times {
+            output::note(&format!("note: {name} replaces timestamps (timestamp-type=log-append)"));
+        }
+        if topic.partitions() != partitions {
+            output::note(&format!(
+                "note: the file has {}, and {name} has {}, so records are placed by their keys",
+                output::counted(partitions, "partition"),
+                topic.partitions()
+            ));
+        }
+        let from_now = |key, sign: i64| {
+            let span = quipu_types::parse_duration(setting(key)).filter(|_| keeps_times)?;
+            let ms = sign * i64::try_from(span.as_millis()).ok()?;
+            Some(TimestampMs::new(framework::wall().get().saturating_add(ms)))
+        };
+        let expires = setting("cleanup-policy").contains("delete") && !args.ignore_retention;
+        Ok(Self {
+            name,
+            partitions: topic.partitions(),
+            requires_keys: topic.requires_keys,
+            batch_bytes_max: start_point::bytes(setting("max-batch-bytes"))
+                .unwrap_or(BATCH_BYTES_MAX),
+            oldest: from_now("retention-time", -1).filter(|_| expires),
+            newest: from_now("timestamp-ahead-max", 1),
+        })
+    }
+
+    pub(super) fn check(&self, draft: Draft) -> anyhow::Result<()> {
+        let (name, Draft { timestamp, key, value, headers, .. }) = (&self.name, draft);
+        let timestamp = timestamp.unwrap_or_else(framework::wall);
+        ensure!(
+            key.is_some() || !self.requires_keys,
+            "the record has no key, but topic {name} is compacted: choose another topic"
+        );
+        if let Some(oldest) = self.oldest.filter(|oldest| timestamp < *oldest) {
+            bail!(
+                "the record is from {}, but topic {name} deletes those before {}: raise its \
+                 retention-time, or add --ignore-retention",
+                time(timestamp),
+                time(oldest)
+            );
+        }
+        if let Some(newest) = self.newest.filter(|newest| timestamp > *newest) {
+            bail!(
+                "the record is from {}, but topic {name} rejects those after {}: raise its \
+                 timestamp-ahead-max",
+                time(timestamp),
+                time(newest)
+            );
+        }
+        let limit = limit_for_event(self.batch_bytes_max, &headers);
+        let record = Record { timestamp, key, value, headers };
+        let bytes = BatchBuilder::new(timestamp).size_bytes_with(&record);
+        ensure!(
+            bytes <= limit,
+            "the record needs {bytes} bytes, but topic {name} accepts {limit}: raise its \
+             max-batch-bytes"
+        );
+        Ok(())
+    }
+}
+
+/// Checks that consumers will decode the records with the schema that they were written with.
+pub(super) async fn check_schema(client: &Client, schema: &Schema) -> anyhow::Result<()> {
+    let (key, name) = match schema.id {
+        Some(id) => (SchemaKey::Id(id), id.to_string()),
+        None => (SchemaKey::Guid(schema.guid.to_bytes()), schema.guid.to_string()),
+    };
+    let why = match export::registered(client, key).await? {
+        Some(found) if found.guid == schema.guid => return Ok(()),
+        Some(_) => format!(
+            "the id {name} belongs to another schema in this cluster, so consumers would misread the \
+             records: import into another cluster, or add --ignore-schemas"
+        ),
+        None => format!(
+            "this cluster has no schema {name}: register the text in this line under that id, or \
+             add --ignore-schemas"
+        ),
+    };
+    Err(Failure::with_code(CONFLICT, why))
+}

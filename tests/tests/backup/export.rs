@@ -1,0 +1,153 @@
+//! `quipu export` and `quipu import`.
+
+use std::fs;
+
+use anyhow::{Context, Result, ensure};
+use futures::TryStreamExt;
+use quipu_client::schemas::{NewSchema, SchemaFormat, SchemaSource};
+use quipu_client::{Client, NewRecord, NewTopic, Record, TimestampMs, partition_for_key};
+use quipu_testkit::Cluster;
+
+use crate::cli::operator::{Ended, Operator};
+
+const VALUES: [&[u8]; 11] = [
+    b"\xff\x00\xfe",
+    b"",
+    b"null",
+    b"two\nlines\r\n",
+    b"{\n\t\"pretty\": 1.10\n}",
+    b" [1] ",
+    br#"{"hex":"00"}"#,
+    br#"{"end":{"records":0}}"#,
+    "{\"control\":\"\u{9b}\u{202e}\"}".as_bytes(),
+    // Schema 1, and an id that no schema has.
+    b"\0\0\0\0\x01\x02",
+    b"\0\xff\xff\xff\xff",
+];
+
+struct Bench {
+    _cluster: Cluster,
+    client: Client,
+    operator: Operator,
+}
+
+impl Bench {
+    /// A node with the topic `fees`, and its export in the file `fees.jsonl`.
+    async fn start() -> Result<Self> {
+        let cluster = super::cluster_of(1).await?;
+        let (client, operator) = (cluster.client().await?, Operator::of(&cluster)?);
+        client.admin().create_topic(NewTopic::new("fees").partitions(3)).await?;
+        for name in ["int", "long"] {
+            let source = SchemaSource::new(SchemaFormat::Avro, format!("{name:?}"));
+            client.schemas().register(NewSchema::new(name, source)).await?;
+        }
+        let records = VALUES.map(|it| {
+            NewRecord::new("fees", it.to_vec())
+                .key(it.to_vec())
+                .header("h", it.to_vec())
+                .null_header("h")
+        });
+        let others = [NewRecord::tombstone("fees", "gone"), NewRecord::new("fees", "no key")];
+        for (number, record) in (0_u32..).zip(records.into_iter().chain(others)) {
+            let timestamp = TimestampMs::new(1000 + i64::from(number));
+            client.enqueue(record.partition(number % 2).timestamp(timestamp)).await?.await?;
+        }
+        let bench = Self { _cluster: cluster, client, operator };
+        bench.run("export fees -f ~/fees.jsonl").await?.good()?;
+        Ok(bench)
+    }
+
+    async fn run(&self, line: &str) -> Result<Ended> {
+        let line = line.replace('~', &self.operator.home().to_string_lossy());
+        self.operator.run(&Vec::from_iter(line.split_whitespace())).await
+    }
+
+    /// The records by partition and offset, without the topic's name.
+    async fn records(&self, topic: &str) -> Result<Vec<Record>> {
+        let reader = self.client.replay(topic).open().await?;
+        let mut all: Vec<_> =
+            reader.map_ok(|it| Record { topic: "".into(), ..it }).try_collect().await?;
+        all.sort_by_key(|it| (it.partition, it.offset));
+        Ok(all)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn records_return_byte_for_byte_from_a_cluster_and_from_a_backup() -> Result<()> {
+    let bench = Bench::start().await?;
+    for (topic, partitions) in [("same", 3), ("wider", 5)] {
+        bench.client.admin().create_topic(NewTopic::new(topic).partitions(partitions)).await?;
+        bench.run(&format!("import {topic} -f ~/fees.jsonl --dry-run")).await?.good()?;
+        bench.run(&format!("import {topic} -f ~/fees.jsonl")).await?.good()?;
+    }
+    assert_eq!(bench.records("same").await?, bench.records("fees").await?);
+    let wider = bench.records("wider").await?;
+    assert_eq!(wider.len(), 13);
+    for record in wider {
+        assert_eq!(record.partition, record.key.map_or(0, |key| partition_for_key(&key, 5)));
+    }
+
+    bench.run("backup create ~/backups").await?.good()?;
+    let lines = async |flags: &str| {
+        let text = bench.run(&format!("export fees {flags}")).await?.good()?.stdout;
+        let mut lines = Vec::from_iter(text.lines().map(String::from));
+        lines.sort();
+        anyhow::Ok(lines)
+    };
+    for (range, count) in
+        [("", 13), ("--from 1 --until 3", 4), ("--from -1", 2), ("--from @1003 --until @1008", 5)]
+    {
+        let live = lines(range).await?;
+        assert_eq!(live[0], format!(r#"{{"end":{{"records":{count}}}}}"#), "{range}");
+        assert_eq!(lines(&format!("{range} --backup ~/backups")).await?, live, "{range}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nothing_is_imported_from_a_file_that_does_not_fit_the_topic() -> Result<()> {
+    let bench = Bench::start().await?;
+    assert_eq!(bench.run("export fees -f ~/fees.jsonl").await?.code, Some(6));
+    let text = fs::read_to_string(bench.operator.home().join("fees.jsonl"))?;
+    let cases = [
+        ("", text[..text.len() - 5].to_owned(), "cut short"),
+        ("", text.replace(r#""id":1"#, r#""id":2"#), "belongs to another schema"),
+        ("", text.replace(r#""id":1"#, r#""id":3"#), "has no schema 3"),
+        ("", text.replace("no key", &"x".repeat(1 << 20)), "raise its max-batch-bytes"),
+        ("", text.replace("1970-", "2970-"), "raise its timestamp-ahead-max"),
+        ("--config retention-time=7d", text.clone(), "--ignore-retention"),
+        ("--config cleanup-policy=compact", text, "has no key"),
+    ];
+    for (number, (settings, content, expected)) in cases.into_iter().enumerate() {
+        let topic = format!("target-{number}");
+        bench.run(&format!("topic create {topic} --partitions 3 {settings}")).await?.good()?;
+        fs::write(bench.operator.home().join("bad.jsonl"), content)?;
+        let ended = bench.run(&format!("import {topic} -f ~/bad.jsonl")).await?;
+        ensure!(ended.code != Some(0) && ended.stderr.contains(expected), "{expected}: {ended:?}");
+        assert_eq!(bench.records(&topic).await?, []);
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_import_that_fails_names_the_line_at_which_to_continue() -> Result<()> {
+    let bench = Bench::start().await?;
+    let topic = NewTopic::new("checked").partitions(1).set("schema-subject", "int");
+    bench.client.admin().create_topic(topic.set("schema-validation", "full")).await?;
+    let text = r#"{"export":{"version":1,"topic":"fees","partitions":1}}
+        {"value":{"hex":"000000000102"}}
+        {"value":{"hex":"ff"}}
+        {"value":{"hex":"000000000106"}}
+        {"end":{"records":3}}"#;
+    let path = bench.operator.home().join("numbers.jsonl");
+    fs::write(&path, text)?;
+    let ended = bench.run("import checked -f ~/numbers.jsonl").await?;
+    let advice = ended.stderr.lines().last().context("no error")?;
+    assert_eq!(advice, "to continue, add --from-line 3; up to 1 record will then be stored twice");
+
+    fs::write(&path, text.replace("ff", "000000000104"))?;
+    bench.run("import checked -f ~/numbers.jsonl --from-line 3").await?.good()?;
+    let stored = bench.records("checked").await?.into_iter().filter_map(|it| it.value);
+    assert_eq!(Vec::from_iter(stored.map(|value| value[5])), [2, 6, 4, 6]);
+    Ok(())
+}
