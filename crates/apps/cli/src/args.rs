@@ -1,11 +1,14 @@
 //! The command line: subcommands, flags and their help.
 
 mod audit;
+mod backup;
 mod catalog;
 mod cluster;
 mod dlq;
 mod doctor;
+mod erase;
 mod events;
+mod export;
 mod flow;
 mod group;
 mod issuer;
@@ -18,6 +21,7 @@ mod recover;
 mod rules;
 mod schema;
 mod security;
+mod sink;
 mod stream;
 mod top;
 mod topic;
@@ -33,6 +37,7 @@ use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand,
 use quipu_types::{LogIndex, ShardId};
 
 pub use audit::{AuditExportArgs, AuditPeriod, AuditTailArgs, AuditVerb, AuditVerifyArgs};
+pub use backup::{BackupLocation, BackupVerb, KeepArgs, RestoreArgs};
 pub use catalog::CatalogVerb;
 pub use cluster::{
     ApplyArgs, ClusterVerb, ExportArgs, FinalizeArgs, NameRuleVerb, RollingArgs, ScaleArgs,
@@ -40,7 +45,9 @@ pub use cluster::{
 };
 pub use dlq::{DeadLetterArgs, DlqVerb};
 pub use doctor::DoctorArgs;
+pub use erase::{EraseArgs, EraseVerb};
 pub use events::{BenchArgs, PubArgs, RangeArgs, ReplayArgs, SubArgs};
+pub use export::{ImportArgs, TopicExportArgs};
 pub use flow::{FlowVerb, InstanceId, InstancesArgs, StartArgs};
 pub use group::{GroupVerb, ResetArgs};
 pub use issuer::{IssuerArgs, IssuerVerb, UserGroupVerb};
@@ -56,6 +63,7 @@ pub use security::{
     AccessVerb, CaDir, CertVerb, Credentials, Deletion, IssueArgs, RoleVerb, Roles, TokenVerb,
     UserVerb,
 };
+pub use sink::SinkVerb;
 pub use stream::{AppendArgs, StreamName, StreamVerb};
 pub use top::TopArgs;
 pub use topic::{PartitionVerb, PolicyVerb, ShardVerb, TopicVerb};
@@ -232,16 +240,25 @@ pub enum Command {
     /// Shows dead letters (events that services failed to process) and sends them again.
     #[command(subcommand)]
     Dlq(DlqVerb),
+    /// Erases the events of a key, such as a customer, from every replica.
+    #[command(subcommand)]
+    Erase(EraseVerb),
     /// Publishes the events that services store in PostgreSQL together with their own changes.
     #[command(subcommand)]
     Outbox(OutboxVerb),
     /// Turns events into further events and flows, by the rules in a YAML file.
     #[command(subcommand)]
     Rules(RulesVerb),
+    /// Delivers events to webhooks, files, Elasticsearch or other topics.
+    #[command(subcommand)]
+    Sink(SinkVerb),
     /// Shows, upgrades and rebalances the cluster, and applies topics, policies, roles and users from
     /// a file.
     #[command(subcommand)]
     Cluster(ClusterVerb),
+    /// Backs up a running cluster to a directory or S3, and restores clusters and topics.
+    #[command(subcommand)]
+    Backup(BackupVerb),
     /// Diagnoses a cluster, or the data directory of a stopped node, and suggests fixes. Exits with
     /// code 1 if it finds a problem.
     #[command(
@@ -296,6 +313,15 @@ pub enum Command {
         after_help = "Examples:\n  quipu replay fees --from @2026-01-01T00:00Z --until @2026-02-01T00:00Z\n  quipu replay patients --tenant north --type PatientAdmitted\n  quipu replay fees --from @-1d --to-topic fees.north --filter office=north --dry-run"
     )]
     Replay(ReplayArgs),
+    /// Writes the records of a topic to a file, one JSON object per line, from a cluster or a backup.
+    #[command(after_help = "Examples:\n  quipu export fees -f fees.jsonl\n  \
+        quipu export fees --from @-1d | gzip > fees.jsonl.gz\n  \
+        quipu export fees -f fees.jsonl --backup s3://acme/quipu")]
+    Export(TopicExportArgs),
+    /// Publishes the records of an export, with their keys, headers and timestamps. Offsets are new.
+    #[command(after_help = "Examples:\n  quipu import fees -f fees.jsonl --dry-run\n  \
+        quipu import fees -f fees.jsonl")]
+    Import(ImportArgs),
     /// Shows the events with a correlation id as a tree of causes, and what each group and
     /// queue did with them.
     ///

@@ -7,7 +7,7 @@ mod acts;
 mod export;
 mod file;
 mod log;
-mod period;
+pub(crate) mod period;
 mod tail;
 mod verify;
 

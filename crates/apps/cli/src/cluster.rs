@@ -177,7 +177,13 @@ mod tests {
         // The Helm chart's values are checked by the chart's own test suite.
         for (place, block) in found.iter().filter(|(place, _)| !place.starts_with("deploy/helm/")) {
             let text = &block.text;
-            let error = if text.starts_with("- ") {
+            #[cfg(feature = "objects")]
+            if text.starts_with("sinks:") {
+                assert_eq!(quipu_sinks::Config::parse(text).err(), None, "{place}");
+            }
+            let error = if text.starts_with("sinks:") {
+                None
+            } else if text.starts_with("- ") {
                 quipu_workflow::rules::Rules::parse(text).err().map(|it| it.to_string())
             } else if text.lines().any(|line| line.starts_with("flow:")) {
                 quipu_workflow::Definition::parse(text).err().map(|it| it.to_string())

@@ -39,11 +39,11 @@ impl Target {
 /// Finds the id and the client port of the node on this machine, from the node's settings.
 pub type OwnNode = fn(&ServeArgs) -> anyhow::Result<(Option<NodeId>, Target)>;
 
-/// The client's warnings about long waits, and the logs of the outbox relay and of rules. The
+/// The client's warnings about long waits, and the logs of the outbox relay, rules and sinks. The
 /// commands report skipped records themselves.
 const SHOWN_WARNINGS: &str = "quipu_client::producer=warn,quipu_client::consumer::member=warn,\
     quipu_client::queue=warn,quipu_workflow::rules=warn,quipu_events::service=info,\
-    quipu_worker::worker=warn,\
+    quipu_worker::worker=warn,quipu_sinks=info,\
     quipu_client::cluster_view=warn,quipu_client::token=warn,quipu_outbox=info,\
     quipu_client::reader::fetcher=warn,quipu_client::reader::fetcher::answer=off";
 

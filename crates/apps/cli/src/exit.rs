@@ -36,6 +36,12 @@ impl Failure {
         Self { code: USAGE, message: message.into() }.into()
     }
 
+    /// The failure of a command that needs the feature `objects`, in a build without it.
+    pub fn without_objects() -> anyhow::Error {
+        let why = "this build has no backups and sinks; use a release, or `cargo build --release`";
+        Self::with_code(FAILED, why)
+    }
+
     /// A failure with a specific exit code.
     pub fn with_code(code: u8, message: impl Into<String>) -> anyhow::Error {
         Self { code, message: message.into() }.into()
@@ -72,6 +78,27 @@ fn known_code(cause: &(dyn std::error::Error + 'static)) -> Option<u8> {
     if let Some(failure) = cause.downcast_ref::<Failure>() {
         return Some(failure.code);
     }
+    #[cfg(feature = "objects")]
+    if let Some(error) = cause.downcast_ref() {
+        return Some(of_objects(error));
+    }
+    #[cfg(feature = "objects")]
+    if let Some(error) = cause.downcast_ref::<quipu_backup::Error>() {
+        use quipu_backup::Error;
+        #[expect(
+            clippy::wildcard_enum_match_arm,
+            reason = "the others have no code of their own"
+        )]
+        return match error {
+            Error::Storage(error) => known_code(error),
+            Error::Cluster(error) => known_code(error),
+            Error::NoBackup { .. } | Error::UnknownCluster { .. } | Error::TooEarly { .. } => {
+                Some(NOT_FOUND)
+            }
+            Error::SeveralClusters { .. } => Some(USAGE),
+            _ => None,
+        };
+    }
     let redriven = cause.downcast_ref::<quipu_worker::RedriveError>().map(|failed| &failed.error);
     let error = cause.downcast_ref::<quipu_client::Error>().or(redriven)?;
     Some(if error.is_denied() {
@@ -89,8 +116,21 @@ fn known_code(cause: &(dyn std::error::Error + 'static)) -> Option<u8> {
     })
 }
 
+/// The exit code for a failure of a directory or a bucket.
+#[cfg(feature = "objects")]
+pub(crate) fn of_objects(error: &quipu_objects::Error) -> u8 {
+    use quipu_objects::ErrorKind;
+    match error.kind() {
+        ErrorKind::Invalid => USAGE,
+        ErrorKind::NoLocation | ErrorKind::NotFound => NOT_FOUND,
+        ErrorKind::Denied => DENIED,
+        ErrorKind::Unavailable => UNAVAILABLE,
+        ErrorKind::Full | ErrorKind::TooLarge | ErrorKind::Other => FAILED,
+    }
+}
+
 /// The errors by which a node rejects a name or a setting from the command line.
-const INVALID_ARGUMENTS: [ErrorCode; 20] = [
+const INVALID_ARGUMENTS: [ErrorCode; 21] = [
     ErrorCode::InvalidAcks,
     ErrorCode::InvalidTopicName,
     ErrorCode::InvalidPartitions,
@@ -111,4 +151,5 @@ const INVALID_ARGUMENTS: [ErrorCode; 20] = [
     ErrorCode::NotAStore,
     ErrorCode::InvalidFlow,
     ErrorCode::InvalidRules,
+    ErrorCode::InvalidErasure,
 ];

@@ -11,6 +11,8 @@
 pub mod access;
 pub mod args;
 pub mod audit;
+#[cfg(feature = "objects")]
+pub mod backup;
 pub mod bench;
 pub mod catalog;
 pub mod cluster;
@@ -19,11 +21,14 @@ pub mod connect;
 pub mod context;
 pub mod dlq;
 pub mod doctor;
+pub mod erase;
 pub mod errors;
 mod escape;
 pub mod exit;
+pub mod export;
 pub mod flow;
 pub mod group;
+pub mod import;
 pub mod manual;
 pub mod node;
 pub mod outbox;
@@ -33,10 +38,13 @@ pub mod policy;
 pub mod publish;
 pub mod queue;
 pub mod quota;
+mod recorder;
 pub mod replay;
 pub mod rules;
 pub mod schema;
 pub mod shard;
+#[cfg(feature = "objects")]
+pub mod sink;
 pub mod start_point;
 pub mod stream;
 pub mod subscribe;

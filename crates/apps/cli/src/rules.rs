@@ -6,17 +6,15 @@ use std::io::Read as _;
 use std::path::Path;
 use std::time::Duration;
 
-use metrics_exporter_prometheus::PrometheusBuilder;
 use quipu_events::{Bus, BusError, ServiceError, StartProblem};
 use quipu_workflow::rules::{FILE_BYTES_MAX, Orchestrator, Rules};
 use tokio::time::sleep;
 
 use crate::args::{Global, RulesRunArgs, RulesVerb};
 use crate::exit::Failure;
-use crate::{connect, context, output, start_point};
+use crate::{connect, context, output, recorder, start_point};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-const BUCKETS_SECONDS: [f64; 10] = [0.001, 0.005, 0.01, 0.025, 0.1, 0.25, 1.0, 5.0, 10.0, 60.0];
 
 /// The text of the file, or why it cannot be read.
 type Content = Result<String, String>;
@@ -28,7 +26,7 @@ pub fn run(global: &Global, verb: RulesVerb) -> anyhow::Result<()> {
     let rules = parse(file, &content).map_err(Failure::usage)?;
     let RulesVerb::Run(args) = verb else { return output::lines(rules.to_string().trim_end()) };
     let start = start_point::start(&args.from)?;
-    let page = PrometheusBuilder::new().set_buckets(&BUCKETS_SECONDS)?.install_recorder()?;
+    let page = recorder::install()?;
     connect::block_on(Box::pin(async {
         let bus = Bus::new(context::target(global)?.builder(&args.group).connect().await?);
         let orchestrator = Orchestrator::new(&bus, &args.group, rules);
@@ -38,17 +36,10 @@ pub fn run(global: &Global, verb: RulesVerb) -> anyhow::Result<()> {
             let page = page.clone();
             service = service.health(address).metrics(move || page.render());
         }
-        // Histograms keep their samples until this call or a scrape.
-        let upkeep = async {
-            loop {
-                sleep(POLL_INTERVAL).await;
-                page.run_upkeep();
-            }
-        };
         tokio::select! {
             result = service.run() => result.map_err(failure),
             never = follow(&args.file, content, &orchestrator), if args.file.is_file() => match never {},
-            never = upkeep => never,
+            never = recorder::upkeep(&page) => match never {},
         }
     }))
 }

@@ -196,12 +196,14 @@ async fn list(global: &Global, admin: &Admin) -> anyhow::Result<()> {
         leaders::complete_topics(admin, &mut topics).await;
     }
     let has_tickets = topics.iter().any(|topic| topic.approval.is_some());
+    let has_restores = topics.iter().any(|topic| topic.restoring.is_some());
     let listed = topics.into_iter().map(|topic| {
         let size_bytes = topic.partitions.iter().map(|partition| partition.size_bytes).sum();
         Listed { topic, size_bytes }
     });
     let mut header = vec!["topic", "partitions", "replication", "size", "id"];
     header.extend(has_tickets.then_some("ticket"));
+    header.extend(has_restores.then_some("state"));
     output::list(global, &listed.collect::<Vec<_>>(), &header, |Listed { topic, size_bytes }| {
         let mut row = vec![
             topic.name.clone(),
@@ -211,6 +213,7 @@ async fn list(global: &Global, admin: &Admin) -> anyhow::Result<()> {
             topic.topic_id.clone(),
         ];
         row.extend(has_tickets.then(|| approval::cell(topic)));
+        row.extend(has_restores.then(|| optional(topic.restoring.as_ref().map(|_| "restoring"))));
         row
     })
 }
@@ -231,6 +234,9 @@ async fn describe(
         "topic {}   id {}   replication {}",
         topic.name, topic.topic_id, topic.replication
     ))?;
+    if let Some(backup) = &topic.restoring {
+        output::line(&format!("not served until its restore from backup {backup} has finished"))?;
+    }
     approval::line(&topic).map_or(Ok(()), |line| output::line(&line))?;
     if topic.is_store() {
         output::line(

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quipu_client::schemas::SchemaFormat;
 use quipu_client::{Client, Record};
-use quipu_schema::wire::SchemaKey;
+pub use quipu_schema::wire::SchemaKey;
 use tokio::time::{Instant, timeout_at};
 
 use crate::cache::Cache;
@@ -88,6 +88,30 @@ impl Decoder {
         }
         Resolved(schemas)
     }
+
+    /// As [`Self::resolve`], for a result that is stored: it fails while the cluster is unavailable,
+    /// instead of leaving the record undecoded.
+    pub async fn try_resolve(&self, record: &Record) -> quipu_client::Result<Resolved> {
+        let mut schemas = HashMap::new();
+        for key in named_by(std::slice::from_ref(record)) {
+            let found = match self.misses.get(&key) {
+                Some(why) => Err(why),
+                None => match self.compiler.get(key).await {
+                    Err(error) if error.is_unavailable() => return Err(error),
+                    found => found.map_err(|error| error.to_string()),
+                }
+                .inspect_err(|why| self.misses.insert(key, why.clone(), 0)),
+            };
+            schemas.insert(key, found);
+        }
+        Ok(Resolved(schemas))
+    }
+}
+
+/// The schemas that a record's key and value name, even if it can be read without them.
+pub fn schemas_of(record: &Record) -> impl Iterator<Item = SchemaKey> {
+    let value = record.value.as_deref().and_then(|it| Named::value(&record.headers, it));
+    Named::key_of(record).into_iter().chain(value).map(|named| named.schema)
 }
 
 fn named_by(records: &[Record]) -> Vec<SchemaKey> {

@@ -1,5 +1,6 @@
 //! Turns the reports of the nodes into findings with advice. Start reading at [`cluster`].
 
+pub mod backups;
 pub mod builds;
 pub mod cluster;
 pub mod finding;

@@ -12,7 +12,7 @@ use crate::content::{Content, embedded};
 use crate::decode::{Decoded, Form, Resolved};
 use crate::named::Named;
 pub use draft::{Draft, InvalidDocument, timestamp};
-use envelope::Envelope;
+pub use envelope::Envelope;
 
 /// Formats a timestamp as RFC 3339, in UTC and with milliseconds.
 #[must_use]
@@ -67,6 +67,17 @@ impl<'r> Document<'r> {
             envelope: Envelope::of(record),
             ..Self::default()
         }
+    }
+
+    /// Like [`Self::of`], but a JSON value is a string if embedding would change its white space.
+    pub fn exact(record: &'r Record) -> Self {
+        let mut it = Self::of(record);
+        if let (Some(Content::Json(json)), Some(stored)) = (&it.value, record.value.as_deref())
+            && json.get().as_bytes() != stored
+        {
+            it.value = Some(Content::plain(stored));
+        }
+        it
     }
 
     /// Like [`Self::of`], and also decodes a key or a value that names a schema.

@@ -137,6 +137,19 @@ impl Encoder {
     }
 }
 
+/// Encodes keys with the schema `id`, and omits those that do not match it.
+///
+/// # Errors
+/// If the schema cannot be read.
+pub async fn encode_keys(
+    decoder: &Decoder,
+    id: u32,
+    keys: &[Bytes],
+) -> Result<Vec<Bytes>, quipu_client::Error> {
+    let schema = decoder.compiler.get(SchemaKey::Id(id)).await?;
+    Ok(keys.iter().filter_map(|key| framed_or_quoted(&schema, "key", key).ok()).collect())
+}
+
 /// Whether a value whose headers name its schema is already in that schema's format. Some values, such
 /// as `2`, are also JSON. They count as encoded only with the header that serializers write.
 fn is_encoded(named: &Named<'_>, headers: &[RecordHeader], compiled: &Compiled) -> bool {

@@ -175,7 +175,7 @@ impl Extent {
             return Ok(());
         }
         let text = format!(
-            "the token is from another topic, or topic {:?} was deleted and created again: start without it",
+            "the token is from another topic, or topic {:?} was restored or created again: start without it",
             self.topic
         );
         Err(Error::local(ErrorCode::UnknownTopicId, text))

@@ -21,7 +21,7 @@ use ledger::{Ledger, Observation, UNREAD_MAX};
 use quipu_cli::connect::Target;
 
 /// The canary's topic.
-const TOPIC: &str = "quipu.canary";
+const TOPIC: &str = quipu_types::TopicName::CANARY;
 /// The number of partitions of the canary's topic: enough to cover every shard of a typical
 /// cluster.
 const PARTITIONS: u32 = 12;

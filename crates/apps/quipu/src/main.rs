@@ -67,12 +67,21 @@ fn run(invocation: Invocation) -> ExitCode {
         Command::Schema(verb) => schema::run(&global, verb),
         Command::Catalog(verb) => catalog::run(&global, verb),
         Command::Queue(verb) => queue::run(&global, verb),
+        Command::Erase(verb) => quipu_cli::erase::run(&global, verb),
         Command::Stream(verb) => quipu_cli::stream::run(&global, verb),
         Command::Flow(verb) => quipu_cli::flow::run(&global, verb),
         Command::Group(verb) => group::run(&global, verb),
+        #[cfg(feature = "objects")]
+        Command::Backup(verb) => quipu_cli::backup::run(&global, verb),
+        #[cfg(not(feature = "objects"))]
+        Command::Backup(_) => Err(quipu_cli::exit::Failure::without_objects()),
         Command::Dlq(verb) => dlq::run(&global, verb),
         Command::Outbox(verb) => quipu_cli::outbox::run(&global, verb),
         Command::Rules(verb) => quipu_cli::rules::run(&global, verb),
+        #[cfg(feature = "objects")]
+        Command::Sink(verb) => quipu_cli::sink::run(&global, verb),
+        #[cfg(not(feature = "objects"))]
+        Command::Sink(_) => Err(quipu_cli::exit::Failure::without_objects()),
         Command::Cluster(verb) => {
             cluster::run(&global, verb, |it| Box::pin(local::rolling_restart(it)))
         }
@@ -84,6 +93,8 @@ fn run(invocation: Invocation) -> ExitCode {
         Command::Pub(args) => publish::run(&global, args),
         Command::Sub(args) => subscribe::run(&global, args),
         Command::Replay(args) => quipu_cli::replay::run(&global, args),
+        Command::Export(args) => quipu_cli::export::run(&global, &args),
+        Command::Import(args) => quipu_cli::import::run(&global, &args),
         Command::Trace(args) => trace::run(&global, args),
         Command::Find(args) => trace::find(&global, args),
         Command::Bench(args) => bench::run(&global, args),

@@ -37,6 +37,8 @@ pub(crate) fn run() -> anyhow::Result<()> {
         quipu_worker::describe_metrics();
         quipu_workflow::describe_metrics();
         quipu_workflow::rules::describe_metrics();
+        #[cfg(feature = "objects")]
+        quipu_cli::sink::describe_metrics();
     })
 }
 

@@ -139,7 +139,7 @@ pub enum RoleVerb {
     ///
     /// A rule is ACTION:NAME, where NAME is exact or ends in *. Actions on topics: describe,
     /// publish, subscribe, create, alter, delete. On groups: join, reset, forget. On the cluster,
-    /// without a name: inspect, operate, govern.
+    /// without a name: inspect, operate, backup, govern.
     #[command(
         after_help = "Examples:\n  quipu role set sms --allow subscribe:fees --allow join:sms\n  \
         quipu role set clerk --allow 'publish:court.*' --deny publish:court.sealed"

@@ -20,7 +20,10 @@ const CONNECTION_FLAGS: [&str; 8] = [
 ];
 
 /// Commands that use no cluster, or that find theirs in a directory or in a node's settings.
-const WITHOUT_CONNECTION: [&str; 19] = [
+const WITHOUT_CONNECTION: [&str; 23] = [
+    "backup list",
+    "backup prune",
+    "backup verify",
     "cert",
     "cluster rolling-restart",
     "completion",
@@ -31,6 +34,7 @@ const WITHOUT_CONNECTION: [&str; 19] = [
     "dev",
     "doctor --dir",
     "errors",
+    "export --backup",
     "journal",
     "local",
     "metrics",
@@ -43,7 +47,7 @@ const WITHOUT_CONNECTION: [&str; 19] = [
 ];
 
 /// Commands that have only one output format.
-const WITHOUT_FORMATS: [&str; 9] = [
+const WITHOUT_FORMATS: [&str; 10] = [
     "cert check",
     "completion",
     "config reference",
@@ -53,6 +57,7 @@ const WITHOUT_FORMATS: [&str; 9] = [
     "outbox",
     "rules",
     "serve",
+    "sink",
 ];
 
 /// Commands whose output is a report that has no list of names or values.
@@ -71,7 +76,7 @@ pub(super) fn reject(matches: &ArgMatches, format: Format) -> Result<(), clap::E
         let exists = own.ids().any(|id| id == flag);
         exists && own.value_source(flag) == Some(ValueSource::CommandLine)
     };
-    let modes = ["dir", "local"].into_iter().filter(|flag| is_typed(flag));
+    let modes = ["backup", "dir", "local"].into_iter().filter(|flag| is_typed(flag));
     words.extend(modes.map(|flag| format!("--{flag}")));
     let among = |commands: &[&'static str]| {
         let is_prefix = |command: &&str| {

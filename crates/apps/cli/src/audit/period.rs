@@ -34,7 +34,7 @@ impl Period {
     }
 }
 
-fn time(flag: &str, text: &str, now: TimestampMs) -> anyhow::Result<TimestampMs> {
+pub(crate) fn time(flag: &str, text: &str, now: TimestampMs) -> anyhow::Result<TimestampMs> {
     // The forms of `quipu sub --from`, `@-1h` and `@2026-11-01`, are accepted too.
     let bare = text.trim_start_matches(['@', '-']);
     if let Ok(age) = start_point::duration(bare) {

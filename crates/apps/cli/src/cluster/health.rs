@@ -37,6 +37,11 @@ fn show(global: &Global, views: &Views) -> anyhow::Result<usize> {
             "node {node} responds to the other nodes but not to this command: {reason}"
         ));
     }
+    // A restore is not counted as a problem, because it must not block the restart of a node.
+    let warnings = views.responses.values().flat_map(|view| &view.cluster.warnings);
+    for it in warnings.filter(|it| it.kind == "restore") {
+        output::note(&format!("warning: {}; {}", it.problem, it.advice));
+    }
     let problems = problems(views);
     if global.output == Format::Json {
         let is_healthy = problems.is_empty();

@@ -408,6 +408,7 @@ mod tests {
             partitions: Vec::new(),
             config: own.chain([inherited]).collect(),
             approval: None,
+            restoring: None,
         }
     }
 

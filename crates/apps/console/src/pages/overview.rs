@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use maud::{Markup, html};
+use quipu_client::ClusterDescription;
 use quipu_gateway::Result;
+use quipu_insight::doctor::backups::OVERDUE_MS;
 use quipu_insight::doctor::cluster::{self, Sample};
 use quipu_insight::doctor::finding::{Finding, Severity};
 use quipu_insight::doctor::queues::KINDS as QUEUE_KINDS;
-use quipu_insight::doctor::views::Views;
+use quipu_insight::doctor::views::{Views, wall_ms};
 use quipu_insight::summary::{GroupFigures, Summary};
 use quipu_insight::text;
 use quipu_types::named;
@@ -22,11 +24,15 @@ use crate::{chart, shown};
 const SHOWN: usize = 5;
 /// The time between the two samples of a diagnosis.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+/// After this time, the page is shown without the age of the last backup.
+const BACKUP_WAIT: Duration = Duration::from_secs(1);
 
 pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let summary = Summary::all(viewer.client()).await?;
     let behind = Summary::named(viewer.client(), &[], &furthest_behind(&summary)).await?;
     let may_inspect = viewer.session.may("inspect").await;
+    let described = Box::pin(tokio::time::timeout(BACKUP_WAIT, viewer.admin.describe_cluster()));
+    let cluster = if may_inspect { described.await.ok().and_then(|it| it.ok()) } else { None };
     let without = if summary.silent.is_empty() {
         String::new()
     } else {
@@ -42,7 +48,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
                     (Tone::Note.notice(html! { strong { "Checking the cluster…" } p.muted { "Nodes, replicas, disks, clocks, groups and queues." } }))
                 }
             } @else { (parts::silent(&summary)) }
-            (totals(&summary))
+            (totals(&summary, cluster.as_ref()))
             @if summary.topics.is_empty() {
                 (parts::empty("topics", "No topics yet", "Create a topic and publish an event. It appears here within seconds.", "quipu topic create fees && quipu pub fees '{\"amount\":120}'"))
             } @else {
@@ -61,7 +67,7 @@ fn furthest_behind(summary: &Summary) -> Vec<String> {
     groups::by_lag(summary).into_iter().take(SHOWN).map(|(name, _)| name.clone()).collect()
 }
 
-fn totals(summary: &Summary) -> Markup {
+fn totals(summary: &Summary, cluster: Option<&ClusterDescription>) -> Markup {
     let topics = || summary.topics.values();
     let complete = |value: String| shown::known(topics().all(|it| it.is_complete).then_some(value));
     let behind = summary.groups.values().filter(|it| groups::state(it).0 == Tone::Warning).count();
@@ -70,7 +76,7 @@ fn totals(summary: &Summary) -> Markup {
         .filter_map(|it| it.rate)
         .reduce(|a, b| a + b)
         .or_else(|| summary.topics.is_empty().then_some(0.0));
-    html! { div.figures {
+    html! { div.figures.totals {
         (figure("Topics", html! { a href="/topics" { (shown::number(summary.topics.len())) } }, shown::counted(topics().map(|it| it.partitions).sum::<u32>(), "partition")))
         (figure("Records", complete(shown::number(topics().map(|it| it.records).sum::<u64>())), complete(text::bytes(topics().map(|it| it.bytes).sum()))))
         (figure("Written", rate.map_or_else(|| shown::known(None), |it| complete(shown::rate(it))), "records"))
@@ -78,7 +84,16 @@ fn totals(summary: &Summary) -> Markup {
             (figure("Groups", html! { a href="/groups" { (shown::number(summary.groups.len())) } }, html! { @if behind > 0 { (Tone::Warning.status(format!("{behind} behind"))) } @else { "none behind" } }))
             (figure("Dead letters", html! { a href="/dead-letters" { (complete(shown::number(open))) } }, html! { @if open > 0 { (Tone::Broken.status("open")) } @else { "open" } }))
         } @else { (figure("Groups", shown::known(None), "")) (figure("Dead letters", shown::known(None), "")) }
+        @if let Some(cluster) = cluster { (last_backup(cluster)) }
     } }
+}
+
+fn last_backup(cluster: &ClusterDescription) -> Markup {
+    let Some(last) = cluster.last_backup_ms else { return figure("Last backup", "never", "") };
+    let age = u64::try_from(wall_ms().saturating_sub(last)).unwrap_or(0);
+    let below =
+        html! { @if age > OVERDUE_MS { (Tone::Warning.status("overdue")) } @else { "ago" } };
+    figure("Last backup", shown::age(age), below)
 }
 
 fn dead_letters(summary: &Summary) -> Markup {

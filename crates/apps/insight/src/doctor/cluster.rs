@@ -12,7 +12,7 @@ use quipu_types::named;
 use super::finding::{Finding, Severity};
 use super::groups::{self, GroupSample};
 use super::views::{Views, wall_ms};
-use super::{nodes, queues, racks, shards};
+use super::{backups, nodes, queues, racks, shards};
 use crate::queues::Status;
 
 /// A sample of the cluster's state at one moment.
@@ -69,6 +69,7 @@ pub fn findings(first: &Sample, second: &Sample) -> Vec<Finding> {
     findings.extend(nodes::findings(&second.views, second.wall_ms));
     findings.extend(shards::findings(&first.views, &second.views));
     findings.extend(racks::findings(&second.views));
+    findings.extend(backups::finding(&second.views, second.wall_ms));
     findings.extend(groups::findings(&first.groups, &second.groups));
     findings.extend(second.queues.iter().flat_map(queues::findings));
     findings.extend(reported(&second.views));
@@ -82,7 +83,9 @@ fn warnings(views: &Views) -> impl Iterator<Item = Finding> {
     views.responses.iter().flat_map(|(node, view)| {
         view.cluster.warnings.iter().map(move |it| {
             let severity = if it.is_accepted { Severity::Note } else { Severity::Warning };
-            let kind = ["audit", "kafka", "disk"].into_iter().find(|kind| it.kind == *kind);
+            let kind = ["audit", "kafka", "disk", "restore", "erasure"]
+                .into_iter()
+                .find(|kind| it.kind == *kind);
             let kind = kind.unwrap_or("security");
             Finding::new(severity, kind, format!("node {node}"), &it.problem, &it.advice)
         })

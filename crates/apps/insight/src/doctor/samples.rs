@@ -39,6 +39,7 @@ pub fn cluster(nodes: u64) -> ClusterDescription {
         cluster_id: "c".to_owned(),
         answering_node: 1,
         is_isolated: false,
+        last_backup_ms: None,
         controller: Some(1),
         nodes: ids.iter().map(node).collect(),
         shards: shards.map(shard).collect(),

@@ -9,11 +9,11 @@ use super::time;
 
 /// The attributes, with null for those that are absent, or `{"error": …}` if they are invalid.
 #[derive(Serialize)]
-pub(super) struct Envelope(Value);
+pub struct Envelope(Value);
 
 impl Envelope {
     /// Returns `None` for a record without an envelope.
-    pub(super) fn of(record: &Record) -> Option<Self> {
+    pub fn of(record: &Record) -> Option<Self> {
         let event = match has_envelope(record).then(|| AnyEvent::read(record, None))? {
             Ok(event) => event,
             Err(error) => return Some(Self(json!({ "error": error.to_string() }))),

@@ -37,6 +37,7 @@ fn cluster() -> ClusterDescription {
         cluster_id: "c".to_owned(),
         answering_node: 1,
         is_isolated: false,
+        last_backup_ms: None,
         controller: Some(1),
         nodes: vec![node(1, true), node(2, false)],
         shards: vec![shard(0, Some(1)), shard(1, Some(1)), shard(2, None)],

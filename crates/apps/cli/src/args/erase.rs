@@ -1,0 +1,63 @@
+//! `quipu erase …`.
+
+use std::path::PathBuf;
+
+use clap::builder::NonEmptyStringValueParser;
+use clap::{Args, Subcommand};
+
+/// `quipu erase …`.
+#[derive(Debug, Subcommand)]
+pub enum EraseVerb {
+    /// Permanently removes all events with these keys from every replica. Offsets do not change.
+    ///
+    /// It includes the dead-letter topics, and the snapshots of a store. Exits with code 6 while
+    /// another erasure is in progress. With -o raw, only the erasure's number is printed.
+    #[command(after_help = "Examples:\n  \
+        quipu erase start --key C-1041 --topic 'customers.*' --ticket REQ-88 --wait\n  \
+        quipu erase start --keys-file keys.txt --topic orders --topic invoices --dry-run")]
+    Start(EraseArgs),
+    /// Shows the progress of an erasure, or its receipt.
+    #[command(
+        after_help = "Examples:\n  quipu erase show 17 --wait\n  quipu erase show 17 -o json"
+    )]
+    Show {
+        /// The number of the erasure.
+        id: u64,
+        /// Wait until the erasure is complete, and then settle the erased dead letters.
+        #[arg(long)]
+        wait: bool,
+    },
+    /// Lists the last erasures.
+    #[command(after_help = "Example:\n  quipu erase list")]
+    List,
+}
+
+/// `quipu erase start`.
+#[derive(Debug, Args)]
+pub struct EraseArgs {
+    /// A key to erase. Repeat it for up to 1,000 keys.
+    #[arg(long = "key", value_name = "KEY", required_unless_present = "keys_file")]
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    pub keys: Vec<String>,
+    /// A file with one key per line, which keeps the keys out of the shell's history.
+    #[arg(long, value_name = "FILE")]
+    pub keys_file: Option<PathBuf>,
+    /// The keys are given in hexadecimal, because they are not text.
+    #[arg(long)]
+    pub hex: bool,
+    /// A topic, an alias, or a pattern with `*`. Can be repeated.
+    #[arg(long = "topic", value_name = "TOPIC", required = true)]
+    pub topics: Vec<String>,
+    /// A reference for the receipt and the audit log, such as REQ-88.
+    #[arg(long)]
+    pub ticket: Option<String>,
+    /// Wait until the erasure is complete, and then settle the erased dead letters.
+    #[arg(long)]
+    pub wait: bool,
+    /// Only check the request, and list its topics.
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Do not ask for confirmation.
+    #[arg(long, short)]
+    pub yes: bool,
+}

@@ -1,0 +1,202 @@
+//! `quipu erase`: removes the events of some keys from every replica.
+
+use std::collections::BTreeSet;
+use std::io::Read;
+
+use anyhow::Context;
+use bytes::Bytes;
+use quipu_client::{Client, ErasureReceipt, ErrorCode, NewErasure, TimestampMs};
+use quipu_insight::decode::Decoder;
+use quipu_insight::encode::encode_keys;
+use quipu_worker::DeadLetters;
+
+use crate::args::{EraseArgs, EraseVerb, Format, Global};
+use crate::confirm::confirm;
+use crate::exit::Failure;
+use crate::output::{counted, optional};
+use crate::{connect, output, start_point, waiting};
+
+const FILE_BYTES_MAX: u64 = 4 << 20;
+
+/// Runs the subcommand.
+pub fn run(global: &Global, verb: EraseVerb) -> anyhow::Result<()> {
+    connect::block_on(Box::pin(async {
+        let client = connect::client(global).await?;
+        match verb {
+            EraseVerb::Start(args) => start(global, &client, args).await,
+            EraseVerb::Show { id, wait } => show(global, &client, id, wait).await,
+            EraseVerb::List => list(global, &client.admin().list_erasures().await?),
+        }
+    }))
+}
+
+async fn start(global: &Global, client: &Client, args: EraseArgs) -> anyhow::Result<()> {
+    let (admin, keys) = (client.admin(), keys(&args)?);
+    let mut request =
+        NewErasure { keys, topics: args.topics, ticket: args.ticket, validate_only: true };
+    let ErasureReceipt { keys, topics, .. } = admin.start_erasure(request.clone()).await?;
+    let mut keys = counted(keys, "key");
+    if !args.hex {
+        let encoded = Box::pin(encoded_keys(client, &topics, &request.keys)).await?;
+        if !encoded.is_empty() {
+            keys = format!("{keys} and {}", counted(encoded.len(), "encoded form"));
+            request.keys.extend(encoded);
+            admin.start_erasure(request.clone()).await.with_context(|| format!("erase {keys}"))?;
+        }
+    }
+    if args.dry_run {
+        output::note(&format!(
+            "{keys} would be erased from these topics; nothing was changed (--dry-run)"
+        ));
+        return output::list(global, &topics, &["topic"], |it| vec![it.clone()]);
+    }
+    let what = format!("permanently removes all events of {keys} from {}", topics.join(", "));
+    confirm("erase", args.yes, &what)?;
+    // A topic that starts to match a pattern meanwhile was not confirmed.
+    let id = admin.start_erasure(NewErasure { topics, validate_only: false, ..request }).await?.id;
+    output::note(&format!("erasure {id} has started"));
+    show(global, client, id, args.wait).await
+}
+
+/// The keys as publishers encode them, with every version of the subjects `TOPIC-key`.
+async fn encoded_keys(
+    client: &Client,
+    topics: &[String],
+    keys: &[Bytes],
+) -> anyhow::Result<Vec<Bytes>> {
+    let (schemas, mut ids) = (client.schemas().include_deleted(true), BTreeSet::new());
+    for subject in topics.iter().map(|topic| format!("{topic}-key")) {
+        match schemas.versions(&subject).await {
+            Err(error) if error.is_not_found() => {}
+            Err(error) if error.code() == Some(ErrorCode::Denied) => output::note(&format!(
+                "warning: without describe:schema.{subject}, keys that have a schema are not found"
+            )),
+            versions => ids.extend(versions?.iter().map(|it| it.id)),
+        }
+    }
+    let (decoder, mut encoded) = (Decoder::new(client), Vec::new());
+    for id in ids {
+        encoded.extend(encode_keys(&decoder, id, keys).await?);
+    }
+    Ok(encoded)
+}
+
+fn keys(args: &EraseArgs) -> anyhow::Result<Vec<Bytes>> {
+    let mut text = String::new();
+    if let Some(path) = &args.keys_file {
+        let file = std::fs::File::open(path);
+        let read = file.and_then(|it| it.take(FILE_BYTES_MAX + 1).read_to_string(&mut text));
+        if read.with_context(|| format!("read {}", path.display()))? as u64 > FILE_BYTES_MAX {
+            return Err(Failure::usage(format!("{} exceeds 4 MiB: split it", path.display())));
+        }
+    }
+    // Spreadsheets write a byte order mark, with which the first key would match nothing.
+    let lines = text.trim_start_matches('\u{feff}').lines().filter(|it| !it.is_empty());
+    let parse = |(key, number): (&str, usize)| {
+        let bytes = if args.hex { from_hex(key) } else { Some(key.to_owned().into()) };
+        bytes.ok_or_else(|| {
+            Failure::usage(format!(
+                "key number {number} is not hexadecimal: use two digits for each byte"
+            ))
+        })
+    };
+    args.keys.iter().map(String::as_str).chain(lines).zip(1..).map(parse).collect()
+}
+
+fn from_hex(text: &str) -> Option<Bytes> {
+    let digit = |pair: &[u8], at: usize| char::from(*pair.get(at)?).to_digit(16);
+    text.as_bytes()
+        .chunks(2)
+        .map(|it| u8::try_from(digit(it, 0)? * 16 + digit(it, 1)?).ok())
+        .collect()
+}
+
+async fn show(global: &Global, client: &Client, id: u64, wait: bool) -> anyhow::Result<()> {
+    let admin = client.admin();
+    let mut receipt = admin.erasure(id).await?;
+    if wait {
+        let left = |it: &ErasureReceipt| {
+            it.completed_ms.is_none().then(|| (it.waiting_for.len(), statuses(it).join("; ")))
+        };
+        waiting::wait_until_done(|| admin.erasure(id), left).await?;
+        receipt = admin.erasure(id).await?;
+        let changed: Vec<_> = receipt
+            .topics
+            .iter()
+            .filter(|topic| receipt.replicas.iter().any(|it| it.topic == **topic))
+            .cloned()
+            .collect();
+        if let Err(error) = Box::pin(DeadLetters::new(client).settle_erased(&changed)).await {
+            output::note(&global.hint(&format!(
+                "warning: erased dead letters may still count as open ({error}); to settle them: \
+                 quipu erase show {id} --wait"
+            )));
+        }
+    }
+    match global.output {
+        Format::Json => output::json(&receipt)?,
+        Format::Raw => output::line(&id.to_string())?,
+        Format::Table => print(global, &receipt)?,
+    }
+    if receipt.completed_ms.is_none() {
+        output::note(
+            &global.hint(&format!("to wait for the receipt: quipu erase show {id} --wait")),
+        );
+    } else if receipt.records == 0 {
+        output::note("warning: no event had such a key; keys must match byte for byte");
+    } else {
+        let mut unchanged = receipt.topics;
+        unchanged.retain(|topic| {
+            receipt.replicas.iter().all(|it| it.topic != *topic || it.records == 0)
+        });
+        if !unchanged.is_empty() {
+            output::note(&format!("no event had such a key in {}", unchanged.join(", ")));
+        }
+    }
+    Ok(())
+}
+
+fn statuses(receipt: &ErasureReceipt) -> Vec<String> {
+    receipt.waiting_for.iter().map(|it| format!("node {}: {}", it.node, it.status)).collect()
+}
+
+fn list(global: &Global, receipts: &[ErasureReceipt]) -> anyhow::Result<()> {
+    let time = |ms| start_point::time(TimestampMs::new(ms));
+    let header = ["erasure", "started", "completed", "by", "ticket", "keys", "events"];
+    output::list(global, receipts, &header, |it| {
+        vec![
+            it.id.to_string(),
+            time(it.started_ms),
+            it.completed_ms.map_or_else(|| "not yet".to_owned(), time),
+            it.requested_by.clone(),
+            optional(it.ticket.as_ref()),
+            it.keys.to_string(),
+            it.records.to_string(),
+        ]
+    })
+}
+
+fn print(global: &Global, receipt: &ErasureReceipt) -> anyhow::Result<()> {
+    list(global, std::slice::from_ref(receipt))?;
+    output::lines(&format!("\nTopics: {}\n", receipt.topics.join(", ")))?;
+    if !receipt.replicas.is_empty() {
+        let rows = receipt.replicas.iter().map(|it| {
+            vec![
+                format!("{}/{}", it.topic, it.partition),
+                it.node.to_string(),
+                it.records.to_string(),
+                optional(it.first_offset),
+                optional(it.last_offset),
+                it.undecodable_batches.to_string(),
+            ]
+        });
+        output::table(&["partition", "node", "events", "first", "last", "undecodable"], rows)?;
+        output::line("")?;
+    }
+    let (title, items) = match receipt.completed_ms {
+        Some(_) => ("Not covered:", receipt.not_covered.clone()),
+        None => ("Waiting for:", statuses(receipt)),
+    };
+    output::line(title)?;
+    items.iter().try_for_each(|it| output::line(&format!("- {it}")))
+}

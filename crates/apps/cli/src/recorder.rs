@@ -1,0 +1,21 @@
+//! The metrics of commands that run as services.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
+
+const UPKEEP_INTERVAL: Duration = Duration::from_millis(250);
+const BUCKETS_SECONDS: [f64; 10] = [0.001, 0.005, 0.01, 0.025, 0.1, 0.25, 1.0, 5.0, 10.0, 60.0];
+
+pub(crate) fn install() -> anyhow::Result<PrometheusHandle> {
+    Ok(PrometheusBuilder::new().set_buckets(&BUCKETS_SECONDS)?.install_recorder()?)
+}
+
+/// Without this, histograms keep their samples until a scrape.
+pub(crate) async fn upkeep(page: &PrometheusHandle) -> Infallible {
+    loop {
+        tokio::time::sleep(UPKEEP_INTERVAL).await;
+        page.run_upkeep();
+    }
+}

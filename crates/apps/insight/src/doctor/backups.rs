@@ -1,0 +1,38 @@
+//! Finds a schedule of backups that has stopped working.
+
+use super::finding::{Finding, Severity};
+use super::views::Views;
+use crate::text;
+
+/// A daily schedule, and two hours for the backup itself. The alert `BackupOverdue` has this limit too.
+pub const OVERDUE_MS: u64 = 26 * 3_600_000;
+
+/// A cluster that never had a backup may not need one, and gets no finding.
+pub(super) fn finding(views: &Views, wall_ms: i64) -> Option<Finding> {
+    let last = views.trusted().filter_map(|cluster| cluster.last_backup_ms).max()?;
+    let age = u64::try_from(wall_ms.saturating_sub(last)).ok().filter(|age| *age > OVERDUE_MS)?;
+    Some(Finding::new(
+        Severity::Warning,
+        "backup-overdue",
+        "cluster",
+        format!("has had no backup for {}", text::duration(age)),
+        "read the log of the scheduled job, or run it manually to see its error: quipu backup create \
+         LOCATION",
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::doctor::samples;
+
+    #[test]
+    fn a_backup_is_overdue_after_26_hours_unless_there_never_was_one() {
+        const HOUR: i64 = 3_600_000;
+        let mut views = samples::views(3);
+        assert_eq!(finding(&views, 100 * HOUR), None);
+        samples::all(&mut views, |cluster| cluster.last_backup_ms = Some(HOUR));
+        assert_eq!((finding(&views, 0), finding(&views, 27 * HOUR)), (None, None));
+        assert_eq!(finding(&views, 28 * HOUR).unwrap().what, "has had no backup for 1d03h");
+    }
+}
