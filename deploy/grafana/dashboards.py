@@ -437,6 +437,11 @@ STORAGE = Dashboard(
                   "Replicas of a node that lost its journal, that are not rebuilt yet.",
                   runbooks=["NodeRebuilding"]),
         ]),
+        Row("Backups", [
+            graph("Age of the last backup", [
+                Query(f"time() - max(quipu_backup_last_success_timestamp_seconds{{{NODE}}} > 0)", "age"),
+            ], "Empty if the cluster never had a backup.", "s", width=24, runbooks=["BackupOverdue"]),
+        ]),
     ],
 )
 

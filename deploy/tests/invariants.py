@@ -28,8 +28,8 @@ def pod_specs(documents: list[dict]):
     for document in documents:
         if document["kind"] == "Pod":
             yield document, document["metadata"].get("labels", {}), document["spec"]
-        elif document["kind"] in ("StatefulSet", "Deployment"):
-            template = document["spec"]["template"]
+        elif document["kind"] in ("StatefulSet", "Deployment", "CronJob"):
+            template = document["spec"].get("jobTemplate", document)["spec"]["template"]
             yield document, template["metadata"].get("labels", {}), template["spec"]
 
 

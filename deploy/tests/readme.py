@@ -6,7 +6,7 @@ import re
 import yaml
 
 BEGIN, END = "<!-- values: begin -->", "<!-- values: end -->"
-KEY = re.compile(r"^(?P<indent> *)(?P<key>[A-Za-z]+):")
+KEY = re.compile(r"^(?P<indent> *)(?P<key>[A-Za-z0-9]+):")
 
 
 def rows(text: str) -> list[tuple[str, str, str]]:

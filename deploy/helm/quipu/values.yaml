@@ -249,6 +249,38 @@ topology:
   # -- Timeout of the topology hook.
   timeoutSeconds: 600
 
+backup:
+  # -- Where a CronJob stores backups: `s3://BUCKET/PREFIX`, or `/backup` with `volumeClaim`. Empty creates no CronJob.
+  url: ""
+  # -- When backups start, as a cron expression in UTC.
+  schedule: "0 * * * *"
+  # -- Starts no backups, for example during a restore.
+  suspend: false
+  # -- How long every backup is kept. Empty never deletes one.
+  keep: 7d
+  # -- Number of days for which one backup per day is kept.
+  keepDaily: 30
+  # -- Patterns of topics whose events and positions are not saved.
+  exclude: []
+  # -- Secret with `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, and `AWS_REGION` or `AWS_ENDPOINT_URL`.
+  s3Secret: ""
+  # -- ConfigMap whose `ca.crt` has the CA of the S3 server, if that is not a public one.
+  caConfigMap: ""
+  # -- Existing service account of the job, for example one with an IAM role. Empty uses that of the nodes.
+  serviceAccountName: ""
+  # -- Existing volume claim that is mounted at `/backup`.
+  volumeClaim: ""
+  # -- Secret whose key `token` has a token with the action `backup`. Empty logs in as `admin`.
+  tokenSecret: ""
+  # -- Timeout of a backup. The next one continues with what was uploaded.
+  timeoutSeconds: 21600
+  # -- Time without a new backup after which the PrometheusRule fires BackupOverdue. It must exceed the schedule's interval.
+  overdue: 3h
+  # -- CPU and memory of the job.
+  resources:
+    requests: {cpu: 100m, memory: 512Mi}
+    limits: {memory: 1Gi}
+
 monitoring:
   serviceMonitor:
     # -- Creates a ServiceMonitor that scrapes every pod, ready or not.
@@ -305,9 +337,9 @@ podTemplate:
   # -- Annotations of the pods.
   annotations: {}
 hooks:
-  # -- Labels of the hooks' pods.
+  # -- Labels of the pods of hooks and backups.
   labels: {}
-  # -- Annotations of the hooks' pods, for example to keep out a sidecar that would never exit.
+  # -- Annotations of the pods of hooks and backups, for example to keep out a sidecar that would never exit.
   annotations: {}
   # -- CPU and memory of a hook's container, and of the maintenance pod's `tools`.
   resources:

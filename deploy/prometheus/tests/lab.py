@@ -102,6 +102,7 @@ class Lab:
             ("court.case.filed", 6), ("fees", 3, "--config", "retention-time=30d"), ("orders", 3), ("audit", 1),
         ]:
             self.run("topic", "create", topic, "--partitions", partitions, *settings)
+        self.run("backup", "create", self.dir / "backups")
         self.start([self.quipu, "bench", "--topic", "court.case.filed", "--rate", 300, "--record-bytes", "256B",
                     "--warmup", "0s", "--duration", "24h"], "load.log")
         self.start([self.quipu, "sub", "court.case.filed", "--group", "docket", "-o", "raw"], "docket.log")

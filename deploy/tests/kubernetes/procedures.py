@@ -11,7 +11,7 @@ from confluent_kafka.admin import AdminClient
 
 from lifecycle import ensure_spread
 from load import Load
-from machine import CHART, STATE, WAIT, run
+from machine import CHART, STATE, WAIT, apply, run
 from release import VALUES, Release, flags, is_ready, until
 from runner import ensure
 
@@ -133,6 +133,37 @@ def scenario_back_up(kube: Release) -> None:
         kube.settled(3)
         ensure_events(kube, "1")
         kube.exec(1, "pub", "fees", "2")
+
+
+def scenario_scheduled_backup(kube: Release) -> None:
+    """the CronJob backs up three pods under load with a token, and its job restores them into one"""
+    kube.three()
+    kube.is_shared = False
+    kube.exec(1, "pub", "fees", "1", "--create")
+    kube.quipu("role", "set", "saver", "--allow=backup")
+    kube.quipu("user", "set", "saver", "--role=saver")
+    token = kube.quipu("token", "create", "--for=saver")
+    kube.kubectl("create", "secret", "generic", "saver", f"--from-literal=token={token}")
+    apply({
+        "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "backups", "namespace": kube.namespace},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}},
+    })
+    location = ("backup.url=/backup", "backup.volumeClaim=backups")
+    before = kube.containers()
+    with Load(kube, running=3):
+        kube.upgrade(*location, "backup.tokenSecret=saver", "backup.schedule=* * * * *")
+        until("a scheduled backup", lambda: kube.get("cronjob/quipu-backup")["status"].get("lastSuccessfulTime"))
+    ensure(kube.containers() == before, "a pod was restarted")
+
+    kube.helm("uninstall", "quipu")
+    until("the pods to stop", lambda: not kube.pods())
+    kube.kubectl("delete", "pvc", "data-quipu-1", "data-quipu-2", "data-quipu-3")
+    kube.reinstall(*location, "backup.suspend=true", "replicas=1")
+    kube.settled(1)
+    readme = (CHART / "README.md").read_text().replace("-n events", f"-n {kube.namespace}")
+    run("sh", "-c", re.search(r"kubectl .* create job restore [^`]*", readme)[0].replace("s3://acme/quipu", "/backup"))
+    kube.kubectl("wait", "--for=condition=complete", "job/restore", f"--timeout={WAIT}s")
+    ensure_events(kube, "1")
 
 
 def scenario_recover(kube: Release) -> None:

@@ -427,6 +427,17 @@ groups:
 
   - name: quipu.storage
     rules:
+      - alert: BackupOverdue
+        expr: time() - max by (cluster) (quipu_backup_last_success_timestamp_seconds > 0) > 26 * 3600
+        for: 10m
+        labels:
+          severity: warning
+          component: quipu
+        annotations:
+          summary: 'The last backup is {{ $value | humanizeDuration }} old'
+          description: 'No backup has completed for more than 26 hours. The log of the scheduled job has the cause.'
+          runbook_url: https://quipu.example/docs/runbooks/BackupOverdue.md
+
       - alert: DiskLow
         expr: quipu_disk_free_bytes / quipu_disk_total_bytes < 0.15
         for: 5m

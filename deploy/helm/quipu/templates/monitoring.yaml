@@ -56,6 +56,20 @@ metadata:
     {{- end }}
 spec:
   {{- ternary . (replace "https://quipu.example" $base .) (empty $base) | nindent 2 }}
+    {{- if ($.Values.backup).url }}
+    {{- $last := printf "quipu_backup_last_success_timestamp_seconds{cluster=\"%s/%s\"}" $.Release.Namespace (include "quipu.fullname" $) }}
+    # Unlike the general rule, this one also reports a schedule that has never worked.
+    - name: quipu.backup-schedule
+      rules:
+        - alert: BackupOverdue
+          expr: max by (cluster) ({{ $last }}) == max by (cluster) ({{ $last }} offset 5m)
+          for: {{ $.Values.backup.overdue }}
+          labels: {severity: warning, component: quipu, schedule: {{ quote $.Values.backup.schedule }}}
+          annotations:
+            summary: No backup has completed for {{ $.Values.backup.overdue }}
+            description: The CronJob fails or does not run. The log of its last pod has the cause.
+            runbook_url: {{ default "https://quipu.example" $base }}/docs/runbooks/BackupOverdue.md
+    {{- end }}
 {{- end }}
 {{- end }}
 {{- if .dashboards.enabled }}

@@ -137,3 +137,10 @@ kafka:
     containerPort: 19094
     annotations:
       external-dns.alpha.kubernetes.io/hostname: kafka-{ordinal}.example.org
+backup:
+  url: s3://acme/quipu
+  exclude: ["logs.*"]
+  s3Secret: quipu-s3
+  caConfigMap: internal-ca
+  tokenSecret: quipu-backup
+  serviceAccountName: backup

@@ -152,6 +152,98 @@ spec:
   policyName: quipu-events.events.scale-up
   validationActions: [Deny]
 
+# backup.yaml
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: quipu-events-backup
+  namespace: "events"
+  labels:
+    app.kubernetes.io/name: events
+    app.kubernetes.io/instance: quipu
+    app.kubernetes.io/component: backup
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/part-of: shop
+    app.kubernetes.io/version: 0.1.0
+    cost-centre: "42"
+    helm.sh/chart: quipu-0.1.0
+spec:
+  schedule: "0 * * * *"
+  timeZone: Etc/UTC
+  suspend: false
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      backoffLimit: 2
+      activeDeadlineSeconds: 21600
+      template:
+        metadata:
+          labels:
+            app.kubernetes.io/component: backup
+            app.kubernetes.io/instance: quipu
+            app.kubernetes.io/managed-by: Helm
+            app.kubernetes.io/name: events
+            app.kubernetes.io/part-of: shop
+            app.kubernetes.io/version: 0.1.0
+            cost-centre: "42"
+            helm.sh/chart: quipu-0.1.0
+            team: events
+          annotations: {"linkerd.io/inject":"disabled"}
+        spec:
+          # A failed pod is kept, and with it its log.
+          restartPolicy: Never
+          serviceAccountName: "backup"
+          automountServiceAccountToken: false
+          enableServiceLinks: false
+          imagePullSecrets:
+            - name: registry
+          securityContext:
+            fsGroup: 10001
+            fsGroupChangePolicy: OnRootMismatch
+            runAsGroup: 10001
+            runAsNonRoot: true
+            runAsUser: 10001
+            seccompProfile:
+              type: RuntimeDefault
+          priorityClassName: high
+          nodeSelector:
+            pool: events
+          tolerations:
+            - effect: NoSchedule
+              key: events
+              operator: Exists
+          affinity: {"nodeAffinity":{"requiredDuringSchedulingIgnoredDuringExecution":{"nodeSelectorTerms":[{"matchExpressions":[{"key":"disk","operator":"In","values":["ssd"]}]}]}}}
+          containers:
+            - name: backup
+              image: registry.example.org/events/quipu@sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef
+              imagePullPolicy: Always
+              command: [/usr/bin/quipu]
+              terminationMessagePolicy: FallbackToLogsOnError
+              securityContext:
+                allowPrivilegeEscalation: false
+                capabilities:
+                  drop:
+                  - ALL
+                readOnlyRootFilesystem: true
+              args: ["backup","create","s3://acme/quipu","--keep","7d","--keep-daily","30","--exclude","logs.*"]
+              resources: {"limits":{"memory":"1Gi"},"requests":{"cpu":"100m","memory":"512Mi"}}
+              env:
+                - name: QUIPU_SERVERS
+                  value: quipu-events-1.quipu-events-headless.events.svc.k8s.example.org:19192,quipu-events-2.quipu-events-headless.events.svc.k8s.example.org:19192,quipu-events-3.quipu-events-headless.events.svc.k8s.example.org:19192
+                - name: QUIPU_TLS_CA
+                  value: /etc/quipu-admin/ca.crt
+                - name: QUIPU_TOKEN
+                  valueFrom:
+                    secretKeyRef:
+                      key: token
+                      name: quipu-backup
+                - name: SSL_CERT_FILE
+                  value: /etc/quipu-s3-ca/ca.crt
+              envFrom:
+                - secretRef: {name: "quipu-s3"}
+              volumeMounts: [{"mountPath":"/etc/quipu-admin","name":"admin","readOnly":true},{"mountPath":"/etc/quipu-s3-ca","name":"s3-ca","readOnly":true}]
+          volumes: [{"name":"admin","secret":{"defaultMode":288,"items":[{"key":"ca.crt","path":"ca.crt"}],"secretName":"quipu-events-admin"}},{"configMap":{"name":"internal-ca"},"name":"s3-ca"}]
+
 # certificates.yaml
 # All pods share this certificate, because a StatefulSet mounts the same Secret into each of them.
 apiVersion: cert-manager.io/v1
@@ -710,6 +802,17 @@ spec:
             runbook_url: https://docs.example.org/quipu/runbooks/NodeDown
             summary: "node {{ $labels.node }} does not answer"
   
+    # Unlike the general rule, this one also reports a schedule that has never worked.
+    - name: quipu.backup-schedule
+      rules:
+        - alert: BackupOverdue
+          expr: max by (cluster) (quipu_backup_last_success_timestamp_seconds{cluster="events/quipu-events"}) == max by (cluster) (quipu_backup_last_success_timestamp_seconds{cluster="events/quipu-events"} offset 5m)
+          for: 3h
+          labels: {severity: warning, component: quipu, schedule: "0 * * * *"}
+          annotations:
+            summary: No backup has completed for 3h
+            description: The CronJob fails or does not run. The log of its last pod has the cause.
+            runbook_url: https://docs.example.org/quipu/docs/runbooks/BackupOverdue.md
 ---
 apiVersion: v1
 kind: ConfigMap

@@ -1,0 +1,82 @@
+{{- if (.Values.backup).url }}
+{{- with .Values.backup }}
+{{- if eq (hasPrefix "s3://" .url) (not (empty .volumeClaim)) }}
+{{- fail "backup.url: use s3://BUCKET/PREFIX without backup.volumeClaim, or /backup with it" }}
+{{- end }}
+{{- if and .tokenSecret (not $.Values.tls.source) }}
+{{- fail "backup.tokenSecret: a token is sent only with TLS: set tls.source" }}
+{{- end }}
+{{- if not .schedule }}
+{{- fail "backup.schedule is missing: upgrade with --reset-then-reuse-values to get the defaults of this chart" }}
+{{- end }}
+{{- $env := list (dict "name" "QUIPU_SERVERS" "value" (include "quipu.podServers" $)) }}
+{{- $volumes := list }}
+{{- $mounts := list }}
+{{- if $.Values.tls.source }}
+{{- $login := include "quipu.adminEnv" $ | fromYamlArray }}
+{{- $volumes = include "quipu.secretVolume" (list "admin" (include "quipu.adminSecret" $)) | fromYamlArray }}
+{{- $mounts = include "quipu.secretMount" "admin" | fromYamlArray }}
+{{- with .tokenSecret }}
+{{- /* The pod gets the CA, but not the key of admin. */}}
+{{- $_ := set (first $volumes).secret "items" (list (dict "key" "ca.crt" "path" "ca.crt")) }}
+{{- $login = list (first $login) (dict "name" "QUIPU_TOKEN" "valueFrom" (dict "secretKeyRef" (dict "name" . "key" "token"))) }}
+{{- end }}
+{{- $env = concat $env $login }}
+{{- end }}
+{{- with .volumeClaim }}
+{{- $volumes = append $volumes (dict "name" "backup" "persistentVolumeClaim" (dict "claimName" .)) }}
+{{- $mounts = append $mounts (dict "name" "backup" "mountPath" "/backup") }}
+{{- end }}
+{{- with .caConfigMap }}
+{{- $volumes = append $volumes (dict "name" "s3-ca" "configMap" (dict "name" .)) }}
+{{- $mounts = concat $mounts (include "quipu.secretMount" "s3-ca" | fromYamlArray) }}
+{{- $env = append $env (dict "name" "SSL_CERT_FILE" "value" "/etc/quipu-s3-ca/ca.crt") }}
+{{- end }}
+{{- $args := list "backup" "create" .url }}
+{{- if .keep }}
+{{- $args = concat $args (list "--keep" .keep "--keep-daily" (int .keepDaily | toString)) }}
+{{- end }}
+{{- range .exclude }}{{ $args = concat $args (list "--exclude" .) }}{{ end }}
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  {{- /* The name of a CronJob has at most 52 characters. */}}
+  name: {{ include "quipu.fullname" $ | trunc 45 | trimSuffix "-" }}-backup
+  namespace: {{ $.Release.Namespace | quote }}
+  labels:
+    {{- include "quipu.labels" (list $ "backup") | nindent 4 }}
+spec:
+  schedule: {{ .schedule | quote }}
+  timeZone: Etc/UTC
+  suspend: {{ or .suspend $.Values.stopped }}
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      backoffLimit: 2
+      activeDeadlineSeconds: {{ int .timeoutSeconds }}
+      template:
+        metadata:
+          labels:
+            {{- merge (include "quipu.labels" (list $ "backup") | fromYaml) $.Values.hooks.labels | toYaml | nindent 12 }}
+          annotations: {{ toJson $.Values.hooks.annotations }}
+        spec:
+          # A failed pod is kept, and with it its log.
+          restartPolicy: Never
+          serviceAccountName: {{ default (include "quipu.serviceAccount" $) .serviceAccountName | quote }}
+          {{- include "quipu.podCommon" $ | nindent 10 }}
+          affinity: {{ pick $.Values.affinity "nodeAffinity" | toJson }}
+          containers:
+            - name: backup
+              {{- include "quipu.containerCommon" $ | nindent 14 }}
+              args: {{ toJson $args }}
+              resources: {{ toJson .resources }}
+              env:
+                {{- toYaml $env | nindent 16 }}
+              {{- with .s3Secret }}
+              envFrom:
+                - secretRef: {name: {{ quote . }}}
+              {{- end }}
+              volumeMounts: {{ toJson $mounts }}
+          volumes: {{ toJson $volumes }}
+{{- end }}
+{{- end }}
