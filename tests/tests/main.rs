@@ -2,6 +2,7 @@
 //! feature, built as one program.
 
 mod api;
+mod backup;
 mod cli;
 mod cluster;
 mod groups;

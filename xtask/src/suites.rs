@@ -228,6 +228,10 @@ fn build_and_run(
         ran.extend(is_all.then(|| timed("Kafka clients, alone", kafka::check_timed)));
         ran.extend(is_all.then(|| timed("console, alone", || console::check(&[]))));
         ran.extend(is_all.then(|| timed("Python package, alone", || python::check(&[]))));
+        let drill = || run::python_suite("tests/backup/run.py", &[], run::LONG_TIMEOUT);
+        ran.extend(is_all.then(|| timed("restore drill, alone", drill)));
+        let sinks = || run::python_suite("tests/sinks/run.py", &[], run::LONG_TIMEOUT);
+        ran.extend(is_all.then(|| timed("sinks, alone", sinks)));
         match is_all.then(kubernetes::obstacle).flatten() {
             Some(note) => figures.not_run += &note,
             None => {

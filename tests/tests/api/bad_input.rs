@@ -10,7 +10,7 @@ pub(crate) mod batch;
 mod batches;
 pub(crate) mod bench;
 mod bodies;
-mod call;
+pub(crate) mod call;
 pub(crate) mod catalogue;
 mod config;
 mod connections;

@@ -125,6 +125,8 @@ targets! {
     "jwt", t::jwt::run, t::jwt::seeds;
     // Audit records, exports and heads.
     "audit_file", t::audit_file::run, t::audit_file::seeds;
+    // The manifest of a backup.
+    "backup_manifest", t::backup_manifest::run, t::backup_manifest::seeds;
     // The headers and the value of a typed event.
     "envelope", t::envelope::run, t::envelope::seeds;
     // Avro schemas, compiled and compared.
@@ -145,6 +147,8 @@ targets! {
     "encode_protobuf", t::schema::encode_protobuf, t::schema::encode_protobuf_seeds;
     // Records in their JSON form.
     "document", t::document::run, t::document::seeds;
+    // The export of a topic.
+    "export_file", t::export_file::run, t::export_file::seeds;
     // The cursors and filters in URLs.
     "selection", t::selection::run, t::selection::seeds;
     // Sizes, durations, positions and addresses as people write them.

@@ -2,6 +2,7 @@
 
 pub(crate) mod access_texts;
 pub(crate) mod audit_file;
+pub(crate) mod backup_manifest;
 pub(crate) mod batch_run;
 pub(crate) mod bundle;
 pub(crate) mod classic_group;
@@ -12,6 +13,7 @@ pub(crate) mod config_toml;
 pub(crate) mod decompress;
 pub(crate) mod document;
 pub(crate) mod envelope;
+pub(crate) mod export_file;
 pub(crate) mod group_commands;
 pub(crate) mod group_state;
 pub(crate) mod grpc_requests;

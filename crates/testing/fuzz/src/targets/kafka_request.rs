@@ -88,6 +88,10 @@ pub(crate) fn seeds() -> Vec<Seed> {
         "alter-configs": alter_configs(),
         "incremental-alter-configs": incremental_alter_configs(),
         "init-producer-id": InitProducerIdRequest::default(),
+        "offset-for-leader-epoch": OffsetForLeaderEpochRequest {
+            replica_id: -1,
+            topics: vec![OffsetForLeaderTopic { topic: topic(), partitions: vec![<_>::default()] }],
+        },
         "describe-cluster": DescribeClusterRequest::default(),
         "describe-configs": describe_configs(),
         "describe-log-dirs": DescribeLogDirsRequest {

@@ -157,6 +157,7 @@ fn is_within_limits(command: &Command) -> bool {
         | Command::AlterTopic { .. }
         | Command::ApproveTopic { .. }
         | Command::ChangeQueue { .. }
+        | Command::Restore(_)
         | Command::AllocateProducerIds { .. }
         | Command::SetPolicy(_)
         | Command::DeletePolicy { .. }
@@ -174,7 +175,9 @@ fn is_within_limits(command: &Command) -> bool {
         | Command::JoinNode { .. }
         | Command::AdvertiseKafka { .. }
         | Command::Announce { .. }
+        | Command::ChangeErasure(_)
         | Command::RecordAuditHead(_)
+        | Command::RecordBackup { .. }
         | Command::MoveReplicas(_)
         | Command::SettleShard { .. }
         | Command::PlanMoves(_)

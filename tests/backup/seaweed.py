@@ -1,0 +1,79 @@
+"""SeaweedFS as an S3 server on loopback. As a program, it prints its variables and runs until Ctrl-C."""
+
+import json
+import signal
+import subprocess
+import sys
+import tempfile
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+sys.dont_write_bytecode = True
+sys.path.append(str(Path(__file__).resolve().parents[1] / "kafka"))
+
+import install
+from node import Fixture, Process, until
+
+VERSION = "4.18"
+KEY, SECRET = "quipu-test", "quipu-test-secret"
+
+
+def executable() -> Path:
+    def create(directory: Path) -> None:
+        options = ["--quiet", "--yes", "--prefix", directory / "env", "--channel", "conda-forge"]
+        install.require("micromamba", "create", *options, f"seaweedfs={VERSION}")
+
+    return install.cached(f"seaweedfs-{VERSION}", [], create) / "env/bin/weed"
+
+
+class Seaweed:
+    """A server at `address` with the empty bucket `url`. `environment` has the AWS_* variables."""
+
+    url = "s3://quipu"
+    reserve_address = Fixture.reserve_address
+
+    def __enter__(self):
+        with ExitStack() as self.resources:
+            self.start(Path(self.resources.enter_context(tempfile.TemporaryDirectory(prefix="quipu-s3-"))))
+            self.resources = self.resources.pop_all()
+        return self
+
+    def __exit__(self, *_) -> None:
+        self.resources.close()
+
+    def start(self, home: Path) -> None:
+        identity = {"name": KEY, "credentials": [{"accessKey": KEY, "secretKey": SECRET}], "actions": ["Admin"]}
+        (home / "s3.json").write_text(json.dumps({"identities": [identity]}))
+        names = [f"{part}.{port}" for part in ("master", "volume", "filer", "s3") for port in ("port", "port.grpc")]
+        ports = {name: self.reserve_address().split(":")[1] for name in names}
+        options = ["-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-dir=.", "-s3", "-s3.config=s3.json", "-s3.port.iceberg=0"]
+        options += ["-master.raftHashicorp", "-master.electionTimeout=1s", "-master.telemetry=false"]
+        options += ["-master.volumeSizeLimitMB=256", "-volume.max=100", *(f"-{it}={ports[it]}" for it in ports)]
+        self.process = Process([executable(), "server", *options], home, {"HOME": str(home)})
+        self.resources.callback(self.process.kill)
+        self.address = f"127.0.0.1:{ports['s3.port']}"
+        self.environment = {
+            "AWS_ENDPOINT_URL": f"http://{self.address}",
+            "AWS_ALLOW_HTTP": "true",
+            "AWS_REGION": "us-east-1",
+            "AWS_ACCESS_KEY_ID": KEY,
+            "AWS_SECRET_ACCESS_KEY": SECRET,
+        }
+        until("a bucket in SeaweedFS", self.create_bucket)
+
+    def create_bucket(self) -> bool:
+        assert self.process.child.poll() is None, self.process.output()
+        return self.request("PUT").returncode == 0
+
+    def request(self, method: str, path: str = "") -> subprocess.CompletedProcess:
+        """Sends a request for the bucket, or for a path in it."""
+        login = ["--aws-sigv4", "aws:amz:us-east-1:s3", "--user", f"{KEY}:{SECRET}"]
+        command = ["curl", "--fail", "--noproxy", "*", "--max-time", "60", *login, f"-X{method}"]
+        return subprocess.run([*command, f"{self.address}/quipu{path}"], capture_output=True)
+
+
+if __name__ == "__main__":
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    with suppress(KeyboardInterrupt), Seaweed() as s3:
+        print("export", *(f"{name}={value}" for name, value in s3.environment.items()), flush=True)
+        s3.process.child.wait()

@@ -1,0 +1,104 @@
+//! `--offset-gap`.
+
+use std::fs;
+
+use anyhow::{Context, Result, ensure};
+use quipu_client::queue::NewQueue;
+use quipu_client::stream::Expected;
+use quipu_client::{NewRecord, NewTopic};
+use quipu_proto::v1;
+use quipu_proto::v1::restore_request::Step;
+use quipu_testkit::{read_all, until};
+
+use super::{WAIT, checksums, expect, positions};
+use crate::backup::{cluster_of, create, data_files, newest, publish};
+use crate::cli::operator::Operator;
+
+const GAP: u64 = i32::MAX as u64;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn queues_stores_and_backups_continue_after_each_of_three_gaps() -> Result<()> {
+    let mut cluster = cluster_of(1).await?;
+    let mut client = cluster.client().await?;
+    client.admin().create_topic(NewTopic::new("fees")).await?;
+    client.admin().create_topic(NewTopic::store("cases").partitions(2)).await?;
+    client.queues().declare(NewQueue::new("fees", "q")).await?;
+    publish(&client, "fees", 0..5).await?;
+    client.admin().commit_offsets("g", [("fees", 0, 5)]).await?;
+    client.admin().delete_records("fees", 0, None).await?;
+    let event = |id: u64| vec![NewRecord::new("cases", "x").header("ce_id", id.to_string())];
+    client.streams().append("cases", "a", Expected::NoStream, event(0)).await?;
+    let mut offsets = Vec::new();
+    for round in 1..=3 {
+        let target = cluster_of(1).await?;
+        let operator = Operator::of(&target)?;
+        create(&Operator::of(&cluster)?, operator.home().join("b")).await?;
+        std::mem::replace(&mut cluster, target).end();
+        expect(&operator, &format!("backup restore b -y --offset-gap {GAP}"), 0, "plus").await?;
+        cluster.kill_all()?;
+        cluster.start_all()?;
+        cluster.wait_healthy().await?;
+        client = cluster.client().await?;
+        assert_eq!(positions(&client, "g").await?[0].1, 5);
+        let again = "backup create c --exclude __audit -o json";
+        expect(&operator, again, 0, "").await?;
+        assert_eq!(expect(&operator, again, 0, "").await?.json()?["uploaded_objects"], 0);
+        let queues = client.queues();
+        until("an empty queue", WAIT, async || {
+            ensure!(queues.describe(Some("fees"), Some("q")).await?[0].unsettled() == 0);
+            Ok(())
+        })
+        .await?;
+        publish(&client, "fees", 0..1).await?;
+        offsets.push(4 + round * (GAP + 1));
+        let new = queues.receiver([("fees", "q")]).receive(1, WAIT).await?.pop().context("none")?;
+        assert_eq!(Some(&new.record.offset), offsets.last());
+        queues.settle_one(new.receipt.ack()).await?;
+        client.streams().append("cases", "a", Expected::Revision(round), event(round)).await?;
+    }
+    assert_eq!(
+        Vec::from_iter(read_all(&client, "fees").await?.iter().map(|it| it.offset)),
+        offsets
+    );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_second_run_may_change_the_gap_until_a_partition_is_complete() -> Result<()> {
+    let cluster = cluster_of(1).await?;
+    let (client, operator) = (cluster.client().await?, Operator::of(&cluster)?);
+    let (admin, location) = (client.admin(), operator.home().join("b"));
+    admin.create_topic(NewTopic::new("fees").partitions(2)).await?;
+    client.publish(NewRecord::new("fees", "paid").partition(1)).await?;
+    expect(&operator, "backup create b --exclude __audit", 0, "").await?;
+    expect(&operator, "topic delete fees --yes", 0, "").await?;
+    expect(&operator, "backup restore b --topic fees --dry-run", 0, "without --offset-gap").await?;
+    let restore = async |name: &str, gap: u64, code: i32, text: &str| {
+        let line = format!("backup restore b -y --topic fees --as {name} --offset-gap {gap}");
+        expect(&operator, &line, code, text).await
+    };
+    restore("a", GAP + 1, 2, "2147483647").await?;
+    let data = data_files(&location).await?.remove(0);
+    let intact = fs::read(&data)?;
+    fs::write(&data, vec![0; intact.len()])?;
+    restore("a", 10, 1, "SHA-256").await?;
+    restore("b", 10, 1, "SHA-256").await?;
+    fs::write(&data, intact)?;
+    restore("a", 20, 0, "continuing").await?;
+
+    let step = |backup, step| v1::RestoreRequest { backup, step: Some(step), ..<_>::default() };
+    let status = step(String::new(), Step::Status(<_>::default()));
+    let v1::RestoringTopic { topic_id, backup, .. } =
+        admin.restore_step(status).await?.topics.remove(0);
+    let manifest = newest(&location).await?.1;
+    let checkpoint =
+        manifest.partitions().find(|it| it.0.name == "fees").map(|it| it.2.checkpoint.clone());
+    let first = v1::RestorePartition { topic_id, checkpoint, offset_gap: 10, ..<_>::default() };
+    admin.restore_step(step(backup, Step::Partition(first))).await?;
+    restore("b", 20, 6, "--offset-gap 10").await?;
+    restore("b", 5, 0, "plus 10").await?;
+    for (topic, ends) in [("a", [20, 21]), ("b", [10, 11])] {
+        assert_eq!(Vec::from_iter(checksums(&client, topic).await?.iter().map(|it| it.1)), ends);
+    }
+    Ok(())
+}
