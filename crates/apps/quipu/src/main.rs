@@ -74,14 +74,14 @@ fn run(invocation: Invocation) -> ExitCode {
         #[cfg(feature = "objects")]
         Command::Backup(verb) => quipu_cli::backup::run(&global, verb),
         #[cfg(not(feature = "objects"))]
-        Command::Backup(_) => Err(quipu_cli::exit::Failure::without_objects()),
+        Command::Backup(_) => Err(exit::Failure::without_objects()),
         Command::Dlq(verb) => dlq::run(&global, verb),
         Command::Outbox(verb) => quipu_cli::outbox::run(&global, verb),
         Command::Rules(verb) => quipu_cli::rules::run(&global, verb),
         #[cfg(feature = "objects")]
         Command::Sink(verb) => quipu_cli::sink::run(&global, verb),
         #[cfg(not(feature = "objects"))]
-        Command::Sink(_) => Err(quipu_cli::exit::Failure::without_objects()),
+        Command::Sink(_) => Err(exit::Failure::without_objects()),
         Command::Cluster(verb) => {
             cluster::run(&global, verb, |it| Box::pin(local::rolling_restart(it)))
         }
