@@ -191,7 +191,13 @@ class Drill(Cluster):
         """librdkafka may exit because events were lost, and Java because the empty cluster rejected its login."""
         fatal = {"confluent": "Fatal error: Broker", "java-4": "SaslAuthenticationException"}
         send(signal.SIGCONT, self.idle.process)
-        self.idle.wait_for_progress()
+        try:
+            self.idle.wait_for_progress()
+        except AssertionError:
+            # If it was suspended in the middle of a request, it was not idle, and ends like the busy one.
+            if self.idle.process.child.poll() is None or "ProduceRequest in flight" not in self.idle.process.read("err"):
+                raise
+            fatal[self.idle.key] = fatal["confluent"]
         self.producers.append(self.idle)
         for it in self.producers:
             until(f"the producer {it.key}", lambda: it.read() or it.process.child.poll() is not None)
