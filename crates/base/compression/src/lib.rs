@@ -124,6 +124,10 @@ pub fn erase(
     batch: &ValidatedBatch,
     mut is_erased: impl FnMut(Offset, &Record) -> bool,
 ) -> Option<ValidatedBatch> {
+    // The key of a marker is not a user's key, although it may have the same bytes.
+    if batch.header().is_control() {
+        return Some(batch.clone());
+    }
     let codec = batch.codec();
     let section = decompress(codec, &batch.section(), BATCH_PLAIN_BYTES_MAX).ok()?;
     batch.check_records_of(&section).ok()?;

@@ -53,6 +53,7 @@ const MEMBERS: Finder = Finder::Test("seeds", "l1::nothing_that_was_promised_is_
 const CLIENTS: Finder = Finder::Test("seeds", "l2::clients_are_given_what_they_are_promised");
 const QUEUES: Finder = Finder::Test("seeds", "l2::queues_settle_every_record_once");
 const STREAMS: Finder = Finder::Test("seeds", "l2::streams_are_linearizable");
+const TRANSACTIONS: Finder = Finder::Test("runs", "families::transactions_are_atomic");
 
 /// Every defect, in order of name.
 pub const PLANTS: &[Plant] = &[
@@ -306,6 +307,30 @@ pub const PLANTS: &[Plant] = &[
         name: "plant.streams.slots-not-installed",
         does: "a snapshot or a move does not carry the slots of streams",
         finder: STREAMS,
+        nodes: Nodes::Every,
+    },
+    Plant {
+        name: "plant.transaction.connection-unchecked",
+        does: "a request on an abandoned connection acts on the next transaction",
+        finder: TRANSACTIONS,
+        nodes: Nodes::Every,
+    },
+    Plant {
+        name: "plant.transaction.entry-unchecked",
+        does: "a transactional batch is stored although its transaction is not open there",
+        finder: TRANSACTIONS,
+        nodes: Nodes::Every,
+    },
+    Plant {
+        name: "plant.transaction.ranges-not-installed",
+        does: "a snapshot or a move does not carry the aborted ranges",
+        finder: TRANSACTIONS,
+        nodes: Nodes::Every,
+    },
+    Plant {
+        name: "plant.transaction.read-too-far",
+        does: "a committed read includes the batch at the last stable offset",
+        finder: TRANSACTIONS,
         nodes: Nodes::Every,
     },
     Plant {

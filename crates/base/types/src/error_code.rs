@@ -78,9 +78,16 @@ error_codes! {
          such record, and nothing of the batch was stored.";
     OutOfOrderSequence = 1401, "OUT_OF_ORDER_SEQUENCE", "There is a gap in the producer's sequence numbers.";
     ProducerFenced = 1402, "PRODUCER_FENCED", "A newer epoch of this producer id is active.";
-    UnknownProducer = 1403, "UNKNOWN_PRODUCER", "The partition does not know the producer id, and the sequence number is not zero.";
+    UnknownProducer = 1403, "UNKNOWN_PRODUCER", "The partition does not know the producer id, and the sequence number is not zero; or the \
+         transactional id has another producer id.";
     DuplicateSequence = 1404, "DUPLICATE_SEQUENCE", "A batch with these sequence numbers is already stored, but too long ago for its offset to \
          be known.";
+    InvalidTransaction = 1405, "INVALID_TRANSACTION", "The transactional id violates the naming rules, or the transaction has too many partitions \
+         and groups.";
+    InvalidTransactionTimeout = 1406, "INVALID_TRANSACTION_TIMEOUT", "The timeout of transactions is below 1 ms or above 1 h.";
+    WrongTransactionState = 1407, "WRONG_TRANSACTION_STATE", "No transaction is open, or it has already ended with the opposite result.";
+    NotInTransaction = 1408, "NOT_IN_TRANSACTION", "The partition or group is not part of an open transaction of this producer: the \
+         transaction has timed out or was aborted, or it was never added.";
     OffsetOutOfRange = 1501, "OFFSET_OUT_OF_RANGE", "The offset is below the log start or above the end.";
     LogReplaced = 1502, "LOG_REPLACED", "The partition no longer holds the records that the reader has read: the cluster was restored \
          or recovered to an earlier state.";
@@ -159,6 +166,7 @@ error_codes! {
     NodeIsolated = 2010, "NODE_ISOLATED", "The node is removed or cut off from the majority, so it cannot answer for the cluster; use \
          another node.";
     TopicRestoring = 2011, "TOPIC_RESTORING", "The topic is not served until `quipu backup restore` has finished.";
+    TransactionBusy = 2012, "TRANSACTION_BUSY", "A transaction has to end first, or the coordinator is not ready for the request; retry.";
     NotEnoughReplicas = 3001, "NOT_ENOUGH_REPLICAS", "Fewer replicas are alive than min-insync requires; nothing was written.";
     StorageFull = 3002, "STORAGE_FULL", "The node is low on disk space and rejects writes.";
     Overloaded = 3003, "OVERLOADED", "A bounded queue is full.";

@@ -33,6 +33,7 @@ pub mod schema;
 mod security;
 mod start_history;
 pub mod stream;
+pub mod transaction;
 mod units;
 
 pub use duration::{parse_duration, parse_duration_ms, print_duration};

@@ -87,6 +87,16 @@ pub const PEER_APPENDS_IN_FLIGHT_MAX: usize = 64;
 pub const GROUP_MEMBERS_MAX: usize = 5_000;
 /// Maximum number of consumer groups per shard. All of them are kept in memory.
 pub const GROUPS_PER_SHARD_MAX: usize = 20_000;
+/// Maximum number of transactional ids per shard. All of them are kept in memory.
+pub const TRANSACTIONAL_IDS_PER_SHARD_MAX: usize = 50_000;
+/// Maximum number of partitions and groups in one transaction, which are stored in one row.
+pub const TRANSACTION_PARTICIPANTS_MAX: usize = 10_000;
+/// Maximum number of open transactions in one partition or group. Those of a partition are
+/// transferred as one log entry when it moves.
+pub const PARTICIPANT_TRANSACTIONS_MAX: usize = 2_000;
+/// The longest timeout of a transaction, which is the default of Flink. Committed readers of its
+/// partitions can be delayed for this long. Unit: milliseconds.
+pub const TRANSACTION_TIMEOUT_MS_MAX: u32 = 3_600_000;
 /// Maximum number of topics, and of groups, that a `Summary` request names. Each gets a series.
 pub const SUMMARY_NAMES_MAX: usize = 100;
 /// Number of values in a series of `Summary`. Nodes keep them in memory.

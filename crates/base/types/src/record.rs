@@ -14,6 +14,7 @@ mod error;
 mod fields;
 mod gaps;
 mod header;
+mod marker;
 mod validate;
 mod varint;
 mod walk;

@@ -45,7 +45,7 @@ impl ValidatedBatch {
             records += 1;
         }
         match kept.iter().filter(|is_kept| **is_kept).count() {
-            0 => return Ok(Some(self.emptied())),
+            0 => return Ok(Some(Self::emptied(self.header()))),
             count if count == records => return Ok(None),
             _ => {}
         }
@@ -93,15 +93,16 @@ impl ValidatedBatch {
         Ok(seal(BatchHeader { attributes, record_count, ..*self.header() }, bytes).0)
     }
 
-    /// This batch without its records.
-    fn emptied(&self) -> Self {
+    /// The batch that has this header, without its records. The header must be a valid batch's.
+    #[must_use]
+    pub fn emptied(of: &BatchHeader) -> Self {
         let header = BatchHeader {
             attributes: BATCH_HAS_GAPS,
-            base_timestamp: self.header().max_timestamp,
+            base_timestamp: of.max_timestamp,
             producer_id: ProducerId::new(-1),
             producer_epoch: ProducerEpoch::new(-1),
             base_sequence: Sequence::new(-1),
-            ..*self.header()
+            ..*of
         };
         Self::sealed(header, BytesMut::zeroed(HEADER_BYTES))
     }

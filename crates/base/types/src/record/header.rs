@@ -27,6 +27,10 @@ pub(super) mod at {
     pub(in super::super) const RECORD_COUNT: usize = 57;
 }
 
+/// Attribute bit of a batch that belongs to a transaction.
+pub(super) const BATCH_IS_TRANSACTIONAL: i16 = 0x10;
+/// Attribute bit of a marker.
+pub(super) const BATCH_IS_CONTROL: i16 = 0x20;
 /// Attribute bit of a batch that may have gaps. Persisted; never reuse.
 pub(super) const BATCH_HAS_GAPS: i16 = 0x80;
 
@@ -224,13 +228,13 @@ impl BatchHeader {
     /// Whether the batch belongs to a transaction.
     #[must_use]
     pub const fn is_transactional(&self) -> bool {
-        self.attributes & 0x10 != 0
+        self.attributes & BATCH_IS_TRANSACTIONAL != 0
     }
 
     /// Whether this is a control batch, which holds a system marker instead of user records.
     #[must_use]
     pub const fn is_control(&self) -> bool {
-        self.attributes & 0x20 != 0
+        self.attributes & BATCH_IS_CONTROL != 0
     }
 
     /// Whether the batch may contain gaps left by compaction.
@@ -245,6 +249,12 @@ impl BatchHeader {
         self.has_gaps()
             && matches!(self.codec(), Some(Codec::None))
             && self.batch_length == EMPTY_BATCH_LENGTH
+    }
+
+    /// Whether the batch has records of a producer: it is neither empty nor a marker.
+    #[must_use]
+    pub const fn has_records(&self) -> bool {
+        !self.is_empty() && !self.is_control()
     }
 
     /// Whether the producer is idempotent.

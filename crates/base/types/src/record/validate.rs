@@ -2,7 +2,10 @@
 
 use bytes::{Bytes, BytesMut};
 
-use super::header::{BATCH_HAS_GAPS, BatchHeader, Codec, HEADER_BYTES, MAGIC, TimestampType, at};
+use super::header::{
+    BATCH_HAS_GAPS, BATCH_IS_TRANSACTIONAL, BatchHeader, Codec, HEADER_BYTES, MAGIC, TimestampType,
+    at,
+};
 use crate::{
     LeaderEpoch, Offset, OperationError, ProducerEpoch, ProducerId, Sequence, TimestampMs, limits,
 };
@@ -13,8 +16,8 @@ const RECORD_BYTES_MIN: usize = 7;
 /// The defined attribute bits: codec, timestamp type, transactional, control, delete horizon and
 /// gaps.
 const KNOWN_ATTRIBUTES: i16 = 0x7F | BATCH_HAS_GAPS;
-/// The attribute bits that producers must not set: all except the codec.
-const SYSTEM_ATTRIBUTES: i16 = KNOWN_ATTRIBUTES & !0x07;
+/// The attribute bits that producers must not set: all except the codec and transactional.
+const SYSTEM_ATTRIBUTES: i16 = KNOWN_ATTRIBUTES & !(0x07 | BATCH_IS_TRANSACTIONAL);
 
 /// A batch whose layout, counts and checksum were checked. The records inside are not decoded.
 #[derive(Clone, Debug)]
@@ -125,11 +128,11 @@ pub enum InvalidBatch {
         /// The leader's clock plus the tolerance.
         latest: TimestampMs,
     },
-    /// Attributes that only the system sets: transactional, control, log-append time, delete
-    /// horizon, gaps.
+    /// Attributes that only the system sets (control, log-append time, delete horizon, gaps), or a
+    /// transactional batch without a producer id.
     #[error(
-        "transactional, control, log-append-time, delete-horizon and compacted batches are not \
-         accepted from producers"
+        "control, log-append-time, delete-horizon and compacted batches are not accepted from \
+         producers, and a transactional batch needs a producer id"
     )]
     #[op(CorruptBatch)]
     NotAllowed,
@@ -175,7 +178,8 @@ impl ValidatedBatch {
     /// # Errors
     /// [`InvalidBatch::NotAllowed`], [`InvalidBatch::FutureTimestamp`].
     pub fn check_from_producer(&self, now: TimestampMs, ahead_ms: u64) -> Result<(), InvalidBatch> {
-        if self.header.attributes & SYSTEM_ATTRIBUTES != 0 {
+        let lacks_producer = self.header.is_transactional() && !self.header.is_idempotent();
+        if self.header.attributes & SYSTEM_ATTRIBUTES != 0 || lacks_producer {
             return Err(InvalidBatch::NotAllowed);
         }
         let latest = now.get().saturating_add_unsigned(ahead_ms);
@@ -260,7 +264,7 @@ impl ValidatedBatch {
     }
 
     /// Replaces the header, with a fresh checksum.
-    fn rewrite(&mut self, header: BatchHeader) {
+    pub(super) fn rewrite(&mut self, header: BatchHeader) {
         let mut bytes = std::mem::take(&mut self.bytes)
             .try_into_mut()
             .unwrap_or_else(|shared| BytesMut::from(&shared[..]));
