@@ -8,10 +8,14 @@ use quipu_delivery::Queues;
 use quipu_segment::LogEnd;
 use quipu_types::limits::{PARTITION_BATCHES_KEPT, PARTITION_PRODUCERS_MAX};
 use quipu_types::record::ValidatedBatch;
-use quipu_types::{Offset, ProducerEpoch, ProducerId, Progress, QueueId, Sequence, TimestampMs};
+use quipu_types::transaction::{ParticipantCommand, TransactionKey, TransactionResult};
+use quipu_types::{
+    LeaderEpoch, Offset, ProducerEpoch, ProducerId, Progress, QueueId, Sequence, TimestampMs,
+};
 
 use crate::producers::{KeptBatch, Producer, Producers, SequenceCheck};
 use crate::slots::{SlotCheck, Slots};
+use crate::transactions::{OpenTransaction, Transactions};
 
 /// The format version of a checkpoint without sections. Persisted; never reuse.
 const VERSION: u8 = 1;
@@ -21,6 +25,8 @@ const VERSION_WITH_SECTIONS: u8 = 2;
 const QUEUES_SECTION: u8 = 1;
 /// The kind of the section that holds the slots of streams. Persisted; never reuse.
 const SLOTS_SECTION: u8 = 2;
+/// The kind of the section that holds the transactions. Persisted; never reuse.
+const TRANSACTIONS_SECTION: u8 = 3;
 const SECTION_HEADER_BYTES: usize = 5;
 const HEADER_BYTES: usize = 48;
 const PRODUCER_BYTES: usize = 12;
@@ -37,6 +43,7 @@ pub struct PartitionCheckpoint {
     pub(crate) producers: Arc<Producers>,
     pub(crate) queues: Arc<Queues>,
     pub(crate) slots: Slots,
+    pub(crate) transactions: Arc<Transactions>,
 }
 
 /// The bytes are not a valid checkpoint, or were written by a newer release.
@@ -77,7 +84,8 @@ impl PartitionCheckpoint {
     pub const BYTES_MAX: usize = HEADER_BYTES
         + PARTITION_PRODUCERS_MAX * PRODUCER_BYTES
         + 3 * PARTITION_BATCHES_KEPT * BATCH_BYTES
-        + 2 * SECTION_HEADER_BYTES
+        + 3 * SECTION_HEADER_BYTES
+        + Transactions::BYTES_MAX
         + Slots::BYTES_MAX
         + quipu_delivery::STATE_BYTES_MAX
         + CRC_BYTES;
@@ -92,10 +100,13 @@ impl PartitionCheckpoint {
     /// Updates the state for a batch as [`crate::Partition::apply_append`] does, but without
     /// writing to the log. Used to compute how far the partition would advance.
     pub fn follow(&mut self, batch: &ValidatedBatch) {
-        if self.producers.check(batch.header()) != Ok(SequenceCheck::Append) {
+        if self.transactions.check(batch.header()).is_err()
+            || self.producers.check(batch.header()) != Ok(SequenceCheck::Append)
+        {
             return;
         }
         let base = self.progress.high_watermark();
+        self.transactions.record(batch.header(), base);
         Arc::make_mut(&mut self.producers).record(batch.header(), base);
         self.progress.advance_high_watermark_to(base.plus(batch.record_count().into()));
     }
@@ -106,6 +117,53 @@ impl PartitionCheckpoint {
             self.follow(batch);
             self.slots.record(check.slot, self.progress.high_watermark());
         }
+    }
+
+    /// Like [`Self::follow`], for [`crate::Partition::apply_to_transactions`].
+    pub fn follow_participant(&mut self, command: ParticipantCommand) {
+        let (end, now) = (self.progress.high_watermark(), TimestampMs::default());
+        if let (_, Some(_marker)) = Arc::make_mut(&mut self.transactions).apply(command, end, now) {
+            self.progress.advance_high_watermark_to(end.plus(1));
+        }
+    }
+
+    /// Ends every open transaction. Returns their markers as stored batches, which must be appended
+    /// to the log. The result names no segment file.
+    pub fn end_transactions(
+        &mut self,
+        result: impl Fn(TransactionKey) -> TransactionResult,
+        epoch: LeaderEpoch,
+        now: TimestampMs,
+    ) -> Vec<Bytes> {
+        let mut markers = Vec::new();
+        for (open, _) in self.open_transactions() {
+            let command = ParticipantCommand::End(open.key, result(open.key));
+            let end = self.progress.high_watermark();
+            if let (_, Some(it)) = Arc::make_mut(&mut self.transactions).apply(command, end, now) {
+                let prefix = it.stamped_prefix(end, epoch);
+                markers.push([&prefix[..], &it.bytes()[prefix.len()..]].concat().into());
+                self.skip_offsets(1);
+            }
+        }
+        markers
+    }
+
+    /// The transactions that have not ended in the partition.
+    #[must_use]
+    pub fn open_transactions(&self) -> Vec<OpenTransaction> {
+        self.transactions.open()
+    }
+
+    /// The offset below which every transaction has ended.
+    #[must_use]
+    pub fn last_stable(&self) -> Offset {
+        self.transactions.last_stable(self.progress)
+    }
+
+    /// The state from which [`crate::AbortedBatches`] finds the aborted batches of the log.
+    #[must_use]
+    pub fn aborted(&self) -> Arc<Transactions> {
+        Arc::clone(&self.transactions)
     }
 
     /// See [`Queues::rename`].
@@ -151,8 +209,9 @@ impl PartitionCheckpoint {
         let count = u32::try_from(self.producer_count()).expect("PARTITION_PRODUCERS_MAX fits");
         let mut bytes = BytesMut::with_capacity(HEADER_BYTES + CRC_BYTES);
         let has_queues = *self.queues != Queues::default();
-        let slots = self.slots.encode();
-        bytes.put_u8(if has_queues || slots.is_some() { VERSION_WITH_SECTIONS } else { VERSION });
+        let (slots, transactions) = (self.slots.encode(), self.transactions.encode());
+        let has_sections = has_queues || slots.is_some() || transactions.is_some();
+        bytes.put_u8(if has_sections { VERSION_WITH_SECTIONS } else { VERSION });
         bytes.put_bytes(0, 3);
         bytes.put_u32(count);
         bytes.put_u64(self.progress.log_start().get());
@@ -168,6 +227,9 @@ impl PartitionCheckpoint {
         }
         if let Some(slots) = slots {
             put_section(&mut bytes, SLOTS_SECTION, &slots);
+        }
+        if let Some(transactions) = transactions {
+            put_section(&mut bytes, TRANSACTIONS_SECTION, &transactions);
         }
         bytes.put_u32(crc32c::crc32c(&bytes));
         bytes.freeze()
@@ -213,10 +275,16 @@ impl PartitionCheckpoint {
         if has_sections && let Some(section) = get_section(&mut fields, SLOTS_SECTION) {
             slots = Slots::decode(section, end.next).ok_or_else(|| inconsistent("slots"))?;
         }
+        let mut transactions = Arc::default();
+        if has_sections && let Some(section) = get_section(&mut fields, TRANSACTIONS_SECTION) {
+            let stored = Transactions::decode(section, end.next);
+            transactions = Arc::new(stored.ok_or_else(|| inconsistent("transactions"))?);
+        }
         if fields.has_remaining() {
             return Err(inconsistent("length"));
         }
-        Ok(Self { progress, end, producers: Arc::new(producers), queues: Arc::new(queues), slots })
+        let (producers, queues) = (Arc::new(producers), Arc::new(queues));
+        Ok(Self { progress, end, producers, queues, slots, transactions })
     }
 }
 

@@ -38,6 +38,13 @@ pub enum AppendRefused {
     #[error("another append was stored after the stream had been checked")]
     #[op(PartitionNotReady, effect = None, retry = Duration::from_millis(20))]
     SlotChanged,
+    /// The batch is transactional, and its producer and epoch have no open transaction here.
+    #[error(
+        "the partition is not part of an open transaction of this producer and epoch: the \
+         transaction has timed out or was aborted, or the partition was not added to it"
+    )]
+    #[op(NotInTransaction, effect = None)]
+    NotInTransaction,
 }
 
 /// The partition's files cannot be written. This is fatal for the process, which replays from its

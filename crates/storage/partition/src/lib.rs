@@ -1,4 +1,5 @@
-//! One topic partition: dense offsets, idempotent producers, queues, log start and high watermark.
+//! One topic partition: dense offsets, idempotent producers, transactions, queues, log start and
+//! high watermark.
 //!
 //! [`Partition`] is the state machine, owned by its shard. Readers hold a [`PartitionHandle`].
 //! Offsets are assigned here, when a committed batch is applied, so Raft's internal entries never
@@ -12,6 +13,7 @@
 //!   [`Partition::checkpoint_is_durable`] deletes the trimmed segments.
 //! - Start reading at [`Partition`], then `producers.rs`.
 
+mod aborted;
 mod checkpoint;
 mod error;
 mod metrics;
@@ -20,7 +22,9 @@ mod producers;
 mod reader;
 pub mod retention;
 mod slots;
+mod transactions;
 
+pub use aborted::{AbortedBatches, InvalidPage};
 pub use checkpoint::{InvalidCheckpoint, PartitionCheckpoint};
 pub use error::{AppendRefused, ReadError, StorageError};
 pub use metrics::describe;
@@ -31,6 +35,7 @@ pub use quipu_segment::{
 };
 pub use reader::PartitionHandle;
 pub use slots::{Slot, SlotCheck};
+pub use transactions::{OpenTransaction, Transactions};
 
 #[cfg(test)]
 mod test_batch;

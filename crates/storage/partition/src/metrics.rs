@@ -14,6 +14,7 @@ const FENCED: &str = "fenced";
 const UNKNOWN_PRODUCER: &str = "unknown_producer";
 const OLD_DUPLICATE: &str = "old_duplicate";
 const SLOT_CHANGED: &str = "slot_changed";
+const NO_TRANSACTION: &str = "no_transaction";
 
 /// Registers descriptions; call once after the recorder is installed.
 pub fn describe() {
@@ -27,7 +28,9 @@ pub fn describe() {
     );
     counter!(DUPLICATES).increment(0);
     counter!(FORGOTTEN).increment(0);
-    for reason in [OUT_OF_ORDER, FENCED, UNKNOWN_PRODUCER, OLD_DUPLICATE, SLOT_CHANGED] {
+    for reason in
+        [OUT_OF_ORDER, FENCED, UNKNOWN_PRODUCER, OLD_DUPLICATE, SLOT_CHANGED, NO_TRANSACTION]
+    {
         counter!(REFUSED, "reason" => reason).increment(0);
     }
 }
@@ -43,6 +46,7 @@ pub(crate) fn count_refused(refused: &AppendRefused) {
         AppendRefused::UnknownProducer => UNKNOWN_PRODUCER,
         AppendRefused::DuplicateSequence => OLD_DUPLICATE,
         AppendRefused::SlotChanged => SLOT_CHANGED,
+        AppendRefused::NotInTransaction => NO_TRANSACTION,
     };
     counter!(REFUSED, "reason" => reason).increment(1);
 }

@@ -8,6 +8,7 @@ use quipu_delivery::{Command, Queues, Reply};
 use quipu_disk::Disk;
 use quipu_segment::{Config, Flush, LogEnd, OpenError, SegmentLog};
 use quipu_types::record::ValidatedBatch;
+use quipu_types::transaction::ParticipantCommand;
 use quipu_types::{LeaderEpoch, Offset, PartitionId, Progress, TimestampMs};
 use tokio::sync::watch;
 
@@ -15,8 +16,9 @@ use crate::checkpoint::PartitionCheckpoint;
 use crate::error::{AppendRefused, StorageError};
 use crate::metrics;
 use crate::producers::{Producers, SequenceCheck};
-use crate::reader::PartitionHandle;
+use crate::reader::{PartitionHandle, SharedTransactions};
 use crate::slots::{SlotCheck, Slots};
+use crate::transactions::Transactions;
 
 /// The environment that a partition needs.
 #[derive(Clone, Debug)]
@@ -58,6 +60,7 @@ pub struct Partition {
     producers: Arc<Producers>,
     queues: watch::Sender<Arc<Queues>>,
     slots: Slots,
+    transactions: Arc<Transactions>,
     published: watch::Sender<Progress>,
     handle: PartitionHandle,
     is_dirty: bool,
@@ -66,6 +69,8 @@ pub struct Partition {
     checkpointed: Offset,
     /// The log end of the last checkpoint.
     checkpointed_end: LogEnd,
+    /// The last stable offset of the last checkpoint.
+    checkpointed_stable: Offset,
 }
 
 impl Partition {
@@ -106,7 +111,8 @@ impl Partition {
     }
 
     fn around(id: PartitionId, log: SegmentLog, checkpoint: PartitionCheckpoint) -> Self {
-        let PartitionCheckpoint { progress, end, producers, queues, slots } = checkpoint;
+        let PartitionCheckpoint { progress, end, producers, queues, slots, transactions } =
+            checkpoint;
         debug_assert_eq!(
             log.end().next,
             progress.high_watermark(),
@@ -114,8 +120,15 @@ impl Partition {
         );
         let published = watch::Sender::new(progress);
         let queues = watch::Sender::new(queues);
-        let handle =
-            PartitionHandle::new(id, published.subscribe(), queues.subscribe(), log.reader());
+        let checkpointed_stable = transactions.last_stable(progress);
+        let shared = SharedTransactions::new(Arc::clone(&transactions), checkpointed_stable);
+        let handle = PartitionHandle::new(
+            id,
+            published.subscribe(),
+            queues.subscribe(),
+            shared,
+            log.reader(),
+        );
         Self {
             id,
             log,
@@ -123,11 +136,13 @@ impl Partition {
             producers,
             queues,
             slots,
+            transactions,
             published,
             handle,
             is_dirty: false,
             checkpointed: progress.log_start(),
             checkpointed_end: end,
+            checkpointed_stable,
         }
     }
 
@@ -145,7 +160,13 @@ impl Partition {
         batch: &ValidatedBatch,
     ) -> Result<Result<Appended, AppendRefused>, StorageError> {
         let header = batch.header();
-        match self.producers.check(header) {
+        let checked = match self.producers.check(header) {
+            // The topic may have been created again during a transaction. After this error the client
+            // aborts and continues, while librdkafka takes the other one as being fenced.
+            Err(AppendRefused::UnknownProducer) => Err(AppendRefused::UnknownProducer),
+            checked => self.transactions.check(header).and(checked),
+        };
+        match checked {
             Err(refused) => {
                 metrics::count_refused(&refused);
                 return Ok(Err(refused));
@@ -214,8 +235,32 @@ impl Partition {
         if batch.header().is_idempotent() {
             Arc::make_mut(&mut self.producers).record(batch.header(), base);
         }
+        self.transactions.record(batch.header(), base);
         self.progress.advance_high_watermark_to(base.plus(batch.record_count().into()));
         self.is_dirty = true;
+    }
+
+    /// Applies a committed command of a transaction's coordinator, which may append a marker with
+    /// the time `now`. Returns whether the command was accepted.
+    ///
+    /// Readers see the result after the next [`Self::publish`].
+    ///
+    /// # Errors
+    /// [`StorageError`], fatal.
+    pub fn apply_to_transactions(
+        &mut self,
+        epoch: LeaderEpoch,
+        now: TimestampMs,
+        command: ParticipantCommand,
+    ) -> Result<bool, StorageError> {
+        let end = self.progress.high_watermark();
+        let (is_accepted, marker) = Arc::make_mut(&mut self.transactions).apply(command, end, now);
+        if let Some(marker) = marker {
+            self.log.append(end, epoch, &marker, marker.header().max_timestamp)?;
+            self.progress.advance_high_watermark_to(end.plus(1));
+        }
+        self.is_dirty = true;
+        Ok(is_accepted)
     }
 
     /// Advances the log start to `to`, but not beyond the high watermark and never backwards. Files
@@ -269,6 +314,8 @@ impl Partition {
                 published.log_start() <= progress.log_start(),
                 "readers never see the log start fall"
             );
+            // Under the lock of the progress, so that readers get both from the same moment.
+            self.handle.transactions.publish(&self.transactions);
             let is_changed = *published != progress;
             *published = progress;
             is_changed
@@ -306,6 +353,7 @@ impl Partition {
         self.is_dirty = false;
         self.checkpointed = self.progress.log_start();
         self.checkpointed_end = end;
+        self.checkpointed_stable = self.transactions.last_stable(self.progress);
         let mut producers = Arc::clone(&self.producers);
         if quipu_failpoint::is_planted("plant.dedupe.lost-in-checkpoint") {
             producers = Arc::default();
@@ -319,8 +367,9 @@ impl Partition {
     pub fn handover(&self) -> PartitionCheckpoint {
         let producers = Arc::clone(&self.producers);
         let queues = Arc::clone(&self.queues.borrow());
-        let slots = self.slots.clone();
-        PartitionCheckpoint { producers, queues, slots, ..PartitionCheckpoint::bare(self.progress) }
+        let (slots, transactions) = (self.slots.clone(), Arc::clone(&self.transactions));
+        let bare = PartitionCheckpoint::bare(self.progress);
+        PartitionCheckpoint { producers, queues, slots, transactions, ..bare }
     }
 
     /// Deletes the segments below the log start of the last [`Self::checkpoint`], and makes the
@@ -332,6 +381,7 @@ impl Partition {
             "only trimmed records are deleted"
         );
         self.log.settle(self.checkpointed_end);
+        self.handle.transactions.settle(self.checkpointed, self.checkpointed_stable);
         // While a reader holds the log's files, trimmed segments are not deleted. Mark the
         // partition dirty so that the next checkpoint tries again.
         self.is_dirty |= self.log.is_held();
@@ -432,6 +482,10 @@ impl Partition {
             "the log ends with the snapshot"
         );
         self.producers = state.producers;
+        self.transactions = state.transactions;
+        if quipu_failpoint::is_planted("plant.transaction.ranges-not-installed") {
+            Arc::make_mut(&mut self.transactions).forget_aborted();
+        }
         if !quipu_failpoint::is_planted("plant.streams.slots-not-installed") {
             self.slots = state.slots;
         }

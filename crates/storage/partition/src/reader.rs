@@ -1,5 +1,7 @@
 //! The read side of a partition.
 
+mod committed;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -14,6 +16,7 @@ use tokio::sync::watch;
 
 use crate::error::ReadError;
 use crate::retention::{self, Cut, Limits, SealRule};
+pub(crate) use committed::SharedTransactions;
 
 /// Reads a partition. Clones are cheap and never wait for apply; calls block on the disk.
 #[derive(Clone, Debug)]
@@ -21,6 +24,7 @@ pub struct PartitionHandle {
     id: PartitionId,
     published: watch::Receiver<Progress>,
     queues: watch::Receiver<Arc<Queues>>,
+    pub(crate) transactions: Arc<SharedTransactions>,
     log: SegmentReader,
 }
 
@@ -29,9 +33,10 @@ impl PartitionHandle {
         id: PartitionId,
         published: watch::Receiver<Progress>,
         queues: watch::Receiver<Arc<Queues>>,
+        transactions: SharedTransactions,
         log: SegmentReader,
     ) -> Self {
-        Self { id, published, queues, log }
+        Self { id, published, queues, transactions: Arc::new(transactions), log }
     }
 
     /// Which partition this is.
@@ -64,7 +69,8 @@ impl PartitionHandle {
     }
 
     /// Reads whole stored batches, starting with the one that contains `from` and ending below the
-    /// published high watermark.
+    /// published high watermark. They include open and aborted transactions; see
+    /// [`Self::read_committed`].
     ///
     /// Returns at least one batch, even if it exceeds `bytes_max`, and none if `from` is the high
     /// watermark. The first batch may begin before `from`, or even before the log start; readers
@@ -74,9 +80,7 @@ impl PartitionHandle {
     /// [`ReadError::OffsetOutOfRange`] below the log start and above the high watermark.
     pub fn read(&self, from: Offset, bytes_max: usize) -> Result<Vec<Bytes>, ReadError> {
         let progress = self.progress();
-        if from < progress.log_start() || from > progress.high_watermark() {
-            return Err(out_of_range(from, progress));
-        }
+        check_range(from, progress)?;
         let read = self.log.read(from, progress.high_watermark(), bytes_max);
         debug_assert!(read.iter().all(|batches| is_published(batches, progress)));
         read.map_err(|error| self.map_read_error(error, from))
@@ -89,16 +93,14 @@ impl PartitionHandle {
     /// As [`Self::read`].
     pub fn read_within(&self, from: Offset, bytes_max: usize) -> Result<Vec<Bytes>, ReadError> {
         let progress = self.progress();
-        if from < progress.log_start() || from > progress.high_watermark() {
-            return Err(out_of_range(from, progress));
-        }
+        check_range(from, progress)?;
         let read = self.log.read_within(from, progress.high_watermark(), bytes_max);
         debug_assert!(read.iter().all(|batches| is_published(batches, progress)));
         read.map_err(|error| self.map_read_error(error, from))
     }
 
-    /// Like [`Self::read`], but only from memory. Returns `None` if a disk read would be needed.
-    /// Never blocks, so a tail read does not need a blocking thread.
+    /// Like [`Self::read_committed`], but only from memory. Returns `None` if a disk read may be
+    /// needed. Never blocks, so a tail read does not need a blocking thread.
     ///
     /// # Errors
     /// [`ReadError::OffsetOutOfRange`], as for `read`.
@@ -107,16 +109,16 @@ impl PartitionHandle {
         from: Offset,
         bytes_max: usize,
     ) -> Result<Option<Vec<Bytes>>, ReadError> {
-        let progress = self.progress();
-        if from < progress.log_start() || from > progress.high_watermark() {
-            return Err(out_of_range(from, progress));
-        }
-        if from == progress.high_watermark() {
+        let (progress, stable, _) = self.stable();
+        check_range(from, progress)?;
+        if from >= stable {
             return Ok(Some(Vec::new()));
         }
-        let read = self.log.read_in_memory(from, progress.high_watermark(), bytes_max);
+        let read = self.log.read_in_memory(from, stable, bytes_max);
         debug_assert!(read.iter().all(|batches| is_published(batches, progress)));
-        Ok(read)
+        let is_plain =
+            |it: &Bytes| BatchHeader::decode(it).is_some_and(|it| !it.is_transactional());
+        Ok(read.filter(|batches| batches.iter().all(is_plain)))
     }
 
     /// The checksum of the batch that contains the offset before `from`, by which a reader
@@ -163,27 +165,29 @@ impl PartitionHandle {
         Ok((progress, crc))
     }
 
-    /// Like [`Self::checksum`], for a compacted partition. Covers only the newest record of each
-    /// key, because replicas compact independently.
+    /// Like [`Self::checksum`], for a compacted partition. Covers only the newest committed record of
+    /// each key, because replicas compact independently.
     ///
     /// # Errors
     /// As [`Self::read`].
     pub fn key_checksum(&self, keys_max: usize) -> Result<(Progress, u32), ReadError> {
-        let progress = self.progress();
-        let (from, until) = (progress.log_start(), progress.high_watermark());
-        let crc = self.log.key_checksum(from, until, keys_max);
+        let (progress, stable, transactions) = self.stable();
+        let from = progress.log_start();
+        let crc = self.log.key_checksum(from, stable, keys_max, &self.is_aborted(transactions));
         Ok((progress, crc.map_err(|error| self.map_read_error(error, from))?))
     }
 
-    /// Runs a round of compaction if one is due; see `quipu_segment::SegmentReader::compact`. Never
-    /// compacts at or above the published high watermark.
+    /// Runs a round of compaction if one is due; see `quipu_segment::SegmentReader::compact`. It
+    /// stops at the last stable offset of the durable checkpoint, because a transaction that has
+    /// ended since then may be aborted by a recovery from that checkpoint.
     ///
     /// # Errors
     /// As [`Self::read`].
     pub fn compact(&self, rule: CompactionRule) -> Result<CompactionReport, ReadError> {
-        let progress = self.progress();
-        let until = rule.until.min(progress.high_watermark());
-        let done = self.log.compact(&CompactionRule { until, ..rule });
+        let (progress, stable, transactions) = self.stable();
+        let until = rule.until.min(stable).min(self.transactions.settled());
+        let rule = CompactionRule { until, ..rule };
+        let done = self.log.compact(&rule, &self.is_aborted(transactions));
         done.map_err(|error| self.map_read_error(error, progress.log_start()))
     }
 
@@ -406,6 +410,11 @@ impl PartitionHandle {
 fn is_published(batches: &[Bytes], progress: Progress) -> bool {
     let last = batches.last().and_then(|batch| BatchHeader::decode(batch));
     last.is_none_or(|header| header.base_offset < progress.high_watermark())
+}
+
+fn check_range(from: Offset, progress: Progress) -> Result<(), ReadError> {
+    let is_within = (progress.log_start()..=progress.high_watermark()).contains(&from);
+    if is_within { Ok(()) } else { Err(out_of_range(from, progress)) }
 }
 
 fn out_of_range(from: Offset, progress: Progress) -> ReadError {

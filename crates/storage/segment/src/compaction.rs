@@ -15,6 +15,8 @@
 //!   that was written before compaction was enabled for its topic may be impossible to decode. Such
 //!   a batch is called *opaque* and is kept whole. Its records do not supersede other records.
 //!   Tombstones after an opaque batch are never removed, because the batch may contain their keys.
+//! - The records of aborted transactions supersede nothing, and are removed. So are the markers of
+//!   transactions, except those that hold a page of aborted ranges.
 //!
 //! A round of compaction reads the oldest uncompacted segments and records the last offset of each
 //! key. It reads as many segments as it can while their keys fit in memory. It then rewrites every
@@ -28,7 +30,7 @@ mod rewrite;
 
 use std::sync::Arc;
 
-use quipu_types::record::{Record, ValidatedBatch};
+use quipu_types::record::{BatchHeader, Record, ValidatedBatch};
 use quipu_types::{Offset, TimestampMs};
 
 use crate::contents;
@@ -46,10 +48,13 @@ use keys::{KeyHasher, LastOffsets};
 /// wait meanwhile. Unit: bytes.
 const ROUND_BYTES_MAX: u64 = 4 << 30;
 
+/// Whether a batch belongs to an aborted transaction.
+pub type IsAborted<'a> = &'a dyn Fn(&BatchHeader) -> Result<bool, ReadError>;
+
 /// Which records compaction may remove, and when.
 #[derive(Clone, Copy, Debug)]
 pub struct CompactionRule {
-    /// Only records below this offset, the high watermark, are compacted.
+    /// Only records below this offset are compacted. No transaction may be open below it.
     pub until: Offset,
     /// The current time.
     pub now: TimestampMs,
@@ -122,7 +127,11 @@ impl SegmentReader {
     /// # Errors
     /// [`ReadError`]: corruption is left in place for readers to report. A failed write leaves the
     /// segment unchanged.
-    pub fn compact(&self, rule: &CompactionRule) -> Result<CompactionReport, ReadError> {
+    pub fn compact(
+        &self,
+        rule: &CompactionRule,
+        is_aborted: IsAborted<'_>,
+    ) -> Result<CompactionReport, ReadError> {
         // Keep all tombstones while another replica is copying this log. That replica may already
         // have copied the record that a tombstone deletes, so it needs the tombstone too.
         let tombstone_ms = if self.is_held() { u64::MAX } else { rule.tombstone_ms };
@@ -132,8 +141,8 @@ impl SegmentReader {
         let mut report = CompactionReport::default();
         let dirty = candidates.iter().position(|it| it.cleaned.is_none());
         match dirty.filter(|dirty| is_worth_it(&candidates, *dirty, rule)) {
-            Some(dirty) => self.round(&mut candidates, dirty, rule, &mut report)?,
-            None => self.drop_tombstones(&mut candidates, rule, &mut report)?,
+            Some(dirty) => self.round(&mut candidates, dirty, rule, is_aborted, &mut report)?,
+            None => self.drop_tombstones(&mut candidates, rule, is_aborted, &mut report)?,
         }
         if rule.joins {
             self.join_small(&mut candidates)?;
@@ -182,6 +191,7 @@ impl SegmentReader {
         candidates: &mut [Candidate],
         dirty: usize,
         rule: &CompactionRule,
+        is_aborted: IsAborted<'_>,
         report: &mut CompactionReport,
     ) -> Result<(), ReadError> {
         let hasher = KeyHasher::default();
@@ -190,7 +200,7 @@ impl SegmentReader {
         while let Some(next) = candidates.get(end).filter(|_| bytes < ROUND_BYTES_MAX) {
             // If a segment's keys do not all fit, the round ends before that segment. The keys
             // already recorded from it are still valid for compacting the earlier segments.
-            if !note_keys(&mut last, &next.sealed)? {
+            if !note_keys(&mut last, &next.sealed, is_aborted)? {
                 break;
             }
             bytes += next.sealed.bytes;
@@ -206,17 +216,18 @@ impl SegmentReader {
         for pass in 0..passes {
             if passes > 1 {
                 last = LastOffsets::new(&hasher, pass, passes, usize::MAX);
-                note_keys(&mut last, &candidates[dirty].sealed)?;
+                note_keys(&mut last, &candidates[dirty].sealed, is_aborted)?;
             }
             for (at, candidate) in candidates[..end].iter_mut().enumerate() {
                 let is_behind = at >= dirty.min(opaque);
                 let drops = !is_behind && candidate.may_drop_tombstones(rule);
+                let is_kept = |offset, record: &Record| {
+                    let Some(key) = &record.key else { return true };
+                    let is_newest = last.of(key).is_none_or(|newest| newest <= offset);
+                    is_newest && !(drops && record.value.is_none())
+                };
                 let left =
-                    self.compact_segment(&mut candidate.sealed, report, |offset, record| {
-                        let Some(key) = &record.key else { return true };
-                        let is_newest = last.of(key).is_none_or(|newest| newest <= offset);
-                        is_newest && !(drops && record.value.is_none())
-                    })?;
+                    self.compact_segment(&mut candidate.sealed, report, is_aborted, is_kept)?;
                 match at.checked_sub(dirty) {
                     Some(place) => kept[place] = left,
                     None => {
@@ -242,6 +253,7 @@ impl SegmentReader {
         &self,
         candidates: &mut [Candidate],
         rule: &CompactionRule,
+        is_aborted: IsAborted<'_>,
         report: &mut CompactionReport,
     ) -> Result<(), ReadError> {
         let end = opaque_from(candidates);
@@ -249,7 +261,8 @@ impl SegmentReader {
             let Some(cleaned) = candidate.cleaned else { break };
             if cleaned.left.tombstones > 0 && candidate.may_drop_tombstones(rule) {
                 let is_kept = |_, record: &Record| record.key.is_none() || record.value.is_some();
-                let left = self.compact_segment(&mut candidate.sealed, report, is_kept)?;
+                let left =
+                    self.compact_segment(&mut candidate.sealed, report, is_aborted, is_kept)?;
                 candidate.note(Cleaned { left, ..cleaned })?;
             }
         }
@@ -267,8 +280,9 @@ impl SegmentReader {
         from: Offset,
         until: Offset,
         keys_max: usize,
+        is_aborted: IsAborted<'_>,
     ) -> Result<u32, ReadError> {
-        keys::checksum(self, from, until, keys_max)
+        keys::checksum(self, from, until, keys_max, is_aborted)
     }
 }
 
@@ -302,8 +316,15 @@ pub(crate) fn each_batch(
 
 /// Records the last offset of each key in a segment. Returns false if the keys do not all fit in
 /// memory.
-fn note_keys(last: &mut LastOffsets<'_>, sealed: &Sealed) -> Result<bool, ReadError> {
+fn note_keys(
+    last: &mut LastOffsets<'_>,
+    sealed: &Sealed,
+    is_aborted: IsAborted<'_>,
+) -> Result<bool, ReadError> {
     each_batch(sealed, |batch| {
+        if !has_keys(batch, is_aborted)? {
+            return Ok(());
+        }
         let note = |offset, record: &Record| {
             if let Some(key) = &record.key {
                 last.note(key, offset);
@@ -312,6 +333,11 @@ fn note_keys(last: &mut LastOffsets<'_>, sealed: &Sealed) -> Result<bool, ReadEr
         each_record(batch, sealed, note).map(drop)
     })?;
     Ok(last.has_all())
+}
+
+/// Whether the records of a batch count: it is neither a marker nor aborted.
+fn has_keys(batch: &ValidatedBatch, is_aborted: IsAborted<'_>) -> Result<bool, ReadError> {
+    Ok(!batch.header().is_control() && !is_aborted(batch.header())?)
 }
 
 /// The index of the first segment with an opaque batch, or the number of candidates if there is

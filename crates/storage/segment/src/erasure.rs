@@ -71,6 +71,9 @@ impl Eraser {
             let damage = |_| Corruption::new(&self.0.shared().dir, 0, "batch layout", (1, 0));
             let batch = ValidatedBatch::parse(stored).map_err(damage)?;
             found.next = batch.header().end_offset();
+            if batch.header().is_control() {
+                continue;
+            }
             let Some(section) =
                 contents::plain(&batch).filter(|it| batch.check_records_of(it).is_ok())
             else {

@@ -44,7 +44,7 @@ mod time_lookup;
 mod view;
 mod window;
 
-pub use compaction::{CompactionReport, CompactionRule};
+pub use compaction::{CompactionReport, CompactionRule, IsAborted};
 pub use config::Config;
 pub use erasure::{Eraser, Matches};
 pub use error::{Corruption, FileFailure, OpenError, ReadError, WriteError};

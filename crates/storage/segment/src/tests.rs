@@ -108,3 +108,6 @@ fn files(disk: &FaultyDisk) -> Vec<String> {
 fn log_path(base: u64) -> PathBuf {
     dir().join(format!("{base:020}.log"))
 }
+
+/// For logs without transactions.
+const NONE_ABORTED: crate::IsAborted<'static> = &|_| Ok(false);

@@ -114,6 +114,8 @@ fn in_batch(batch: ValidatedBatch, wanted: Wanted) -> Hit {
         return None;
     }
     match plain(&batch) {
+        // The time of a marker is the leader's, and says nothing about the records around it.
+        _ if header.is_control() => None,
         None => Some((header.base_offset.max(wanted.from), header.max_timestamp)),
         Some(section) => {
             batch.records_of(section).filter_map(Result::ok).find_map(|(offset, record)| {

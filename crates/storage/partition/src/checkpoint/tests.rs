@@ -24,6 +24,7 @@ fn sample() -> PartitionCheckpoint {
         producers: Arc::new(producers),
         queues: Arc::default(),
         slots: Slots::default(),
+        transactions: Arc::default(),
     }
 }
 

@@ -7,6 +7,7 @@ use std::hash::BuildHasher;
 use quipu_types::Offset;
 use quipu_types::record::{Record, ValidatedBatch};
 
+use super::{IsAborted, has_keys};
 use crate::contents;
 use crate::error::ReadError;
 use crate::reader::SegmentReader;
@@ -84,6 +85,7 @@ pub(super) fn checksum(
     from: Offset,
     until: Offset,
     keys_max: usize,
+    is_aborted: IsAborted<'_>,
 ) -> Result<u32, ReadError> {
     let hasher = KeyHasher::default();
     let records = until.get().saturating_sub(from.get());
@@ -93,12 +95,12 @@ pub(super) fn checksum(
     let (mut sum, mut count) = (0_u64, 0_u64);
     for part in 0..parts {
         let mut last = LastOffsets::new(&hasher, part, parts, usize::MAX);
-        each_record(reader, from, until, |offset, record| {
+        each_record(reader, from, until, is_aborted, |offset, record| {
             if let Some(key) = &record.key {
                 last.note(key, offset);
             }
         })?;
-        each_record(reader, from, until, |offset, record| {
+        each_record(reader, from, until, is_aborted, |offset, record| {
             let is_newest = match &record.key {
                 Some(key) => last.of(key) == Some(offset) && record.value.is_some(),
                 None => part == 0,
@@ -137,6 +139,7 @@ fn each_record(
     reader: &SegmentReader,
     from: Offset,
     until: Offset,
+    is_aborted: IsAborted<'_>,
     mut take: impl FnMut(Offset, &Record),
 ) -> Result<(), ReadError> {
     let mut at = from;
@@ -147,6 +150,9 @@ fn each_record(
                 ValidatedBatch::parse(bytes).expect("the batch was verified when it was read");
             let base = batch.header().base_offset;
             at = base.plus(batch.record_count().into());
+            if !has_keys(&batch, is_aborted)? {
+                continue;
+            }
             match contents::plain(&batch) {
                 Some(section) => {
                     for (offset, record) in batch.records_of(section).flatten() {

@@ -7,7 +7,7 @@ use quipu_types::Offset;
 use quipu_types::record::{Record, RecordError, ValidatedBatch};
 
 use super::cleaned::RemainingContents;
-use super::{CompactionReport, each_batch, each_record};
+use super::{CompactionReport, IsAborted, each_batch, each_record, has_keys};
 use crate::contents;
 use crate::error::{Corruption, FileFailure, ReadError};
 use crate::metrics;
@@ -24,6 +24,7 @@ impl SegmentReader {
         &self,
         known: &mut Arc<Sealed>,
         report: &mut CompactionReport,
+        is_aborted: IsAborted<'_>,
         mut is_kept: impl FnMut(Offset, &Record) -> bool,
     ) -> Result<RemainingContents, ReadError> {
         // The segment may have been replaced by an earlier pass of this round, or trimmed.
@@ -31,6 +32,10 @@ impl SegmentReader {
         let (mut removed, mut left, mut has_legacy_empty_batches) =
             (0_u64, RemainingContents::default(), false);
         each_batch(&sealed, |batch| {
+            if !has_keys(batch, is_aborted)? {
+                removed += if batch.page().is_none() { batch.record_count().into() } else { 0 };
+                return Ok(());
+            }
             let mut records = 0_u64;
             let is_open = each_record(batch, &sealed, |offset, record| {
                 records += 1;
@@ -47,7 +52,7 @@ impl SegmentReader {
             Ok(())
         })?;
         if removed > 0 || has_legacy_empty_batches {
-            let (bytes, opaque) = self.replace(&sealed, is_kept)?;
+            let (bytes, opaque) = self.replace(&sealed, is_aborted, is_kept)?;
             left.opaque = left.opaque.max(opaque);
             report.segments += 1;
             report.records += removed;
@@ -71,6 +76,7 @@ impl SegmentReader {
     fn replace(
         &self,
         old: &Arc<Sealed>,
+        is_aborted: IsAborted<'_>,
         mut is_kept: impl FnMut(Offset, &Record) -> bool,
     ) -> Result<(u64, u64), ReadError> {
         let log = old.file.path();
@@ -78,6 +84,9 @@ impl SegmentReader {
         let (mut position, mut opaque) = (0, 0);
         each_batch(old, |batch| {
             let rewritten = match contents::plain(batch) {
+                _ if !has_keys(batch, is_aborted)? => {
+                    batch.page().is_none().then(|| ValidatedBatch::emptied(batch.header()))
+                }
                 Some(section) => without(batch, &section, &mut is_kept)
                     .map_err(|_| Corruption::new(log, position, "records", (1, 0)))?,
                 None => {

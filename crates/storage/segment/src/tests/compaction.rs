@@ -6,6 +6,7 @@ use bytes::Bytes;
 use quipu_runtime::Rng;
 use quipu_types::record::{BatchBuilder, Codec, Record, ValidatedBatch};
 
+use super::NONE_ABORTED;
 use super::*;
 use crate::file_name::Kind;
 use crate::rewrite::Rewrite;
@@ -108,7 +109,7 @@ impl World {
     pub(super) fn compact(&mut self) -> Result<(), ReadError> {
         let tombstone_ms = [0, 500, FOREVER][usize::try_from(self.rng.below(3)).unwrap()];
         let rule = self.rule(tombstone_ms);
-        let done = self.log.reader().compact(&rule)?;
+        let done = self.log.reader().compact(&rule, NONE_ABORTED)?;
         self.report.records += done.records;
         self.report.segments += done.segments;
         Ok(())
@@ -163,7 +164,7 @@ impl World {
         let start = Offset::new(self.rng.below(end.get() + 1));
         for from in [Offset::ZERO, start] {
             let sum = |log: &SegmentLog, keys_max| {
-                log.reader().key_checksum(from, end, keys_max).unwrap()
+                log.reader().key_checksum(from, end, keys_max, NONE_ABORTED).unwrap()
             };
             assert_eq!(sum(&self.log, 3), sum(&twin, 1000), "from {from} to {end}");
         }
@@ -196,7 +197,7 @@ fn run(seed: u64) {
     loop {
         let done = world.report;
         let rule = CompactionRule { lag_max_ms: 0, ..world.rule(FOREVER) };
-        let round = world.log.reader().compact(&rule).unwrap();
+        let round = world.log.reader().compact(&rule, NONE_ABORTED).unwrap();
         world.report.records += round.records;
         let view = world.log.reader().view();
         let is_clean = view.sealed.iter().all(|sealed| {
@@ -269,12 +270,12 @@ fn a_tombstone_is_removed_only_after_its_retention() {
     let (_disk, log) =
         settled(&[("a", Some("1")), ("b", Some("1")), ("a", None), ("c", Some("1"))]);
     let reader = log.reader();
-    reader.compact(&rule(10_000)).unwrap();
+    reader.compact(&rule(10_000), NONE_ABORTED).unwrap();
     assert_eq!(kept(&log), [1, 2, 3]);
-    assert_eq!(reader.compact(&rule(10_999)).unwrap(), CompactionReport::default());
-    assert_eq!(reader.compact(&rule(11_000)).unwrap().records, 1);
+    assert_eq!(reader.compact(&rule(10_999), NONE_ABORTED).unwrap(), CompactionReport::default());
+    assert_eq!(reader.compact(&rule(11_000), NONE_ABORTED).unwrap().records, 1);
     assert_eq!(kept(&log), [1, 3]);
-    assert_eq!(reader.compact(&rule(99_000)).unwrap(), CompactionReport::default());
+    assert_eq!(reader.compact(&rule(99_000), NONE_ABORTED).unwrap(), CompactionReport::default());
 }
 
 #[test]
@@ -282,19 +283,19 @@ fn young_active_and_uncommitted_segments_are_not_compacted() {
     let keys = [("a", Some("1")), ("a", Some("2")), ("a", Some("3")), ("a", Some("4"))];
     let (_disk, log) = settled(&keys);
     let young = CompactionRule { lag_min_ms: 1_000, ..rule(1_150) };
-    log.reader().compact(&young).unwrap();
+    log.reader().compact(&young, NONE_ABORTED).unwrap();
     assert_eq!(kept(&log), [1, 2, 3], "the third record was written at time 200");
     let uncommitted = CompactionRule { until: Offset::new(2), ..rule(9_000) };
-    log.reader().compact(&uncommitted).unwrap();
+    log.reader().compact(&uncommitted, NONE_ABORTED).unwrap();
     assert_eq!(kept(&log), [1, 2, 3]);
-    log.reader().compact(&rule(9_000)).unwrap();
+    log.reader().compact(&rule(9_000), NONE_ABORTED).unwrap();
     assert_eq!(kept(&log), [2, 3], "the last segment is active");
 }
 
 #[test]
 fn a_future_timestamp_does_not_block_compaction_of_later_segments() {
     let (_disk, log) = settled(&[("a", Some("1")); 6]);
-    log.reader().compact(&rule(250)).unwrap();
+    log.reader().compact(&rule(250), NONE_ABORTED).unwrap();
     assert_eq!(kept(&log), [4, 5], "from the fourth record on, timestamps are in the future");
 }
 
@@ -302,13 +303,13 @@ fn a_future_timestamp_does_not_block_compaction_of_later_segments() {
 fn a_round_is_limited_by_distinct_keys_and_not_by_records() {
     let rule = CompactionRule { keys_max: 2, ..rule(99_000) };
     let (_disk, log) = settled(&[("a", Some("1")), ("b", Some("1"))].repeat(50));
-    assert!(!log.reader().compact(&rule).unwrap().has_more);
+    assert!(!log.reader().compact(&rule, NONE_ABORTED).unwrap().has_more);
     assert_eq!(kept(&log), [97, 98, 99], "the last segment is active");
 
     let keys = ["a", "b", "c", "d", "e"].map(|key| (key, Some("1")));
     let (_disk, log) = settled(&keys.repeat(4));
     let mut rounds = 1;
-    while log.reader().compact(&rule).unwrap().has_more {
+    while log.reader().compact(&rule, NONE_ABORTED).unwrap().has_more {
         rounds += 1;
     }
     assert_eq!(kept(&log), [14, 15, 16, 17, 18, 19]);
@@ -319,7 +320,7 @@ fn a_round_is_limited_by_distinct_keys_and_not_by_records() {
 fn a_reader_keeps_reading_a_segment_that_was_replaced() {
     let (_disk, log) = settled(&[("a", Some("1")), ("a", Some("2")), ("b", Some("3"))]);
     let old = log.reader().view().sealed[0].clone();
-    let report = log.reader().compact(&rule(9_000)).unwrap();
+    let report = log.reader().compact(&rule(9_000), NONE_ABORTED).unwrap();
     assert_eq!((report.segments, report.records), (1, 1));
     let (open, _) = old.open().unwrap();
     assert_eq!(open.file.len().unwrap(), old.bytes);
@@ -336,14 +337,14 @@ fn what_no_checkpoint_covers_is_not_touched() {
         append(&mut log, model.push(batch(&[n * 100], 30), 1)).unwrap();
     }
     log.flush().unwrap();
-    log.reader().compact(&rule(9_000)).unwrap();
+    log.reader().compact(&rule(9_000), NONE_ABORTED).unwrap();
     assert!(
         files(&disk).iter().all(|name| !name.ends_with(".cleaned")),
         "no durable checkpoint covers the segments yet"
     );
     let end = log.end();
     log.settle(end);
-    log.reader().compact(&rule(9_000)).unwrap();
+    log.reader().compact(&rule(9_000), NONE_ABORTED).unwrap();
     assert_eq!(files(&disk).iter().filter(|name| name.ends_with(".cleaned")).count(), 3);
 }
 
@@ -372,7 +373,7 @@ fn the_size_of_a_log_depends_on_its_keys_and_not_on_their_updates() {
         let end = log.flush().unwrap();
         log.settle(end);
         assert_eq!(
-            log.reader().compact(&rule).unwrap().records,
+            log.reader().compact(&rule, NONE_ABORTED).unwrap().records,
             5_000 - u64::from(sizes.is_empty()) * 5
         );
         let next = model.next().get();
@@ -394,7 +395,7 @@ fn an_empty_batch_is_trimmed_to_the_requested_range() {
     log.cut().unwrap();
     let end = log.flush().unwrap();
     log.settle(end);
-    log.reader().compact(&rule(9_000)).unwrap();
+    log.reader().compact(&rule(9_000), NONE_ABORTED).unwrap();
     let covers = |from, until| {
         let read = log.reader().read(Offset::new(from), Offset::new(until), 1_000).unwrap();
         let header = |bytes: &Bytes| *ValidatedBatch::parse(bytes.clone()).unwrap().header();
@@ -410,7 +411,7 @@ fn an_empty_batch_is_trimmed_to_the_requested_range() {
 fn nearly_empty() -> (FaultyDisk, SegmentLog, LogEnd) {
     let (disk, log) = settled(&[("a", Some("1")); 20]);
     let apart = CompactionRule { joins: false, ..rule(9_000) };
-    log.reader().compact(&apart).unwrap();
+    log.reader().compact(&apart, NONE_ABORTED).unwrap();
     assert_eq!(log.reader().view().sealed.len(), 19);
     let end = log.end();
     (disk, log, end)
@@ -429,7 +430,7 @@ fn a_crash_during_a_merge_leaves_the_originals_or_the_merged_segment() {
         let (disk, log, end) = nearly_empty();
         let old = log.reader().view().sealed[18].clone();
         disk.set_faults(Faults { power_cut_at: Some(step), ..Faults::default() });
-        let done = log.reader().compact(&rule(9_000));
+        let done = log.reader().compact(&rule(9_000), NONE_ABORTED);
         let is_over = !disk.is_dead();
         if is_over {
             let (open, _) = old.open().unwrap();
@@ -452,7 +453,7 @@ fn a_crash_during_a_merge_leaves_the_originals_or_the_merged_segment() {
             count => panic!("step {step}: {count} segments"),
         }
         log.settle(end);
-        log.reader().compact(&rule(9_000)).unwrap();
+        log.reader().compact(&rule(9_000), NONE_ABORTED).unwrap();
         assert_eq!((log.reader().view().sealed.len(), kept(&log)), (1, vec![18, 19]));
         if is_over {
             done.unwrap();
@@ -484,9 +485,9 @@ fn tombstones_wait_for_their_time_in_a_segment_of_their_own() {
     let mut records = [("a", Some("1")); 41];
     records[20] = ("b", None);
     let (_disk, log) = settled(&records);
-    log.reader().compact(&rule(9_000)).unwrap();
+    log.reader().compact(&rule(9_000), NONE_ABORTED).unwrap();
     let segments = || log.reader().view().sealed.len();
     assert_eq!((segments(), kept(&log)), (3, vec![20, 39, 40]));
-    log.reader().compact(&rule(10_000)).unwrap();
+    log.reader().compact(&rule(10_000), NONE_ABORTED).unwrap();
     assert_eq!(kept(&log), [39, 40]);
 }

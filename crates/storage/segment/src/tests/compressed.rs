@@ -4,6 +4,7 @@ use bytes::Bytes;
 use quipu_types::limits::BATCH_PLAIN_BYTES_MAX;
 use quipu_types::record::{BatchBuilder, Codec, Record, ValidatedBatch};
 
+use super::NONE_ABORTED;
 use super::compaction::{kept, rule};
 use super::*;
 use crate::CompactionReport;
@@ -56,7 +57,7 @@ fn what_is_left_of_a_compressed_batch_keeps_its_codec_and_its_bounds() {
             packed(&[("e", Some(900))], codec),
         ];
         let log = settled(&batches);
-        let report = log.reader().compact(&rule(10_000)).unwrap();
+        let report = log.reader().compact(&rule(10_000), NONE_ABORTED).unwrap();
         // The last batch is in the active segment, so it does not supersede the earlier record of
         // its key.
         assert_eq!((report.segments, report.records), (1, 2), "{codec}");
@@ -73,9 +74,13 @@ fn what_is_left_of_a_compressed_batch_keeps_its_codec_and_its_bounds() {
         assert_eq!((records.len(), offset), (2, Offset::new(3)));
         assert_eq!(record.value.unwrap().len(), 901);
         // A second round over the compacted batches changes nothing.
-        assert_eq!(log.reader().compact(&rule(10_001)).unwrap(), CompactionReport::default());
-        let sum =
-            |log: &SegmentLog| log.reader().key_checksum(Offset::ZERO, log.end().next, 2).unwrap();
+        assert_eq!(
+            log.reader().compact(&rule(10_001), NONE_ABORTED).unwrap(),
+            CompactionReport::default()
+        );
+        let sum = |log: &SegmentLog| {
+            log.reader().key_checksum(Offset::ZERO, log.end().next, 2, NONE_ABORTED).unwrap()
+        };
         assert_eq!(
             sum(&log),
             sum(&settled(&batches)),
@@ -93,7 +98,7 @@ fn a_compacted_batch_is_stored_uncompressed_if_that_is_smaller() {
             packed(&[("end", Some(900))], codec),
         ];
         let log = settled(&batches);
-        assert_eq!(log.reader().compact(&rule(10_000)).unwrap().records, 1);
+        assert_eq!(log.reader().compact(&rule(10_000), NONE_ABORTED).unwrap().records, 1);
         let after = stored(&log);
         assert_eq!((after[0].codec(), after[1].codec()), (Codec::None, codec));
         assert!(after[0].bytes().len() < batches[0].bytes().len());
@@ -120,14 +125,17 @@ fn an_opaque_batch_is_kept_whole_and_so_are_later_tombstones() {
         ];
         let log = settled(&batches);
         let reader = log.reader();
-        assert_eq!(reader.compact(&rule(10_000)).unwrap().records, 3);
+        assert_eq!(reader.compact(&rule(10_000), NONE_ABORTED).unwrap().records, 3);
         let behind = 4 + count;
         let expected = [2, behind, behind + 1, behind + 2];
         assert_eq!(kept(&log), expected);
         assert_eq!(stored(&log)[2].bytes()[16..], opaque.bytes()[16..], "byte by byte");
         // The tombstone before the opaque batch expires, and the one after it stays.
-        assert_eq!(reader.compact(&rule(99_000)).unwrap().records, 1);
+        assert_eq!(reader.compact(&rule(99_000), NONE_ABORTED).unwrap().records, 1);
         assert_eq!(kept(&log), expected[1..]);
-        assert_eq!(reader.compact(&rule(999_000)).unwrap(), CompactionReport::default());
+        assert_eq!(
+            reader.compact(&rule(999_000), NONE_ABORTED).unwrap(),
+            CompactionReport::default()
+        );
     }
 }

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use quipu_runtime::Rng;
 use quipu_types::record::{BatchBuilder, BatchHeader, Record, ValidatedBatch};
 
+use super::NONE_ABORTED;
 use super::compaction::{World, kept, rule};
 use super::*;
 use crate::test_batch::for_seeds;
@@ -229,9 +230,9 @@ fn exactly_the_segments_that_compaction_may_have_changed_are_replaced() {
     let (disk, log, _) = log_of(&records);
     let (_, theirs, _) = log_of(&records);
     let early = crate::CompactionRule { until: Offset::new(4), ..rule(10_000) };
-    log.reader().compact(&early).unwrap();
+    log.reader().compact(&early, NONE_ABORTED).unwrap();
     log.reader()
-        .compact(&crate::CompactionRule { now: TimestampMs::new(99_000), ..early })
+        .compact(&crate::CompactionRule { now: TimestampMs::new(99_000), ..early }, NONE_ABORTED)
         .unwrap();
     assert_eq!(kept(&log), [1, 3, 4, 5], "the tombstone was removed");
     disk.flip_bit(&log_path(0), TIMESTAMP_AT, 1);
@@ -239,7 +240,7 @@ fn exactly_the_segments_that_compaction_may_have_changed_are_replaced() {
     assert_eq!(end, Offset::new(4), "the later segments were never compacted");
     assert_eq!(kept(&log), [0, 1, 2, 3, 4, 5], "with the tombstone");
     // The old segments' compaction markers no longer apply, so the tombstone is needed again.
-    log.reader().compact(&rule(199_000)).unwrap();
+    log.reader().compact(&rule(199_000), NONE_ABORTED).unwrap();
     assert_eq!(kept(&log), [1, 2, 3, 4, 5]);
 }
 
@@ -306,7 +307,7 @@ fn segments_trimmed_during_the_copy_are_not_restored() {
     let records = [("a", Some("1")), ("b", Some("2")), ("c", Some("3")), ("d", Some("4"))];
     let (disk, mut log, end) = log_of(&records);
     let (_, theirs, _) = log_of(&records);
-    log.reader().compact(&rule(10_000)).unwrap();
+    log.reader().compact(&rule(10_000), NONE_ABORTED).unwrap();
     disk.flip_bit(&log_path(2), 66, 1);
     let mut copy = begin(&log, Offset::new(2)).unwrap();
     fill(&mut copy, &theirs).unwrap();
