@@ -3,11 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quipu_types::{LeaderEpoch, MetadataVersion, Offset, PartitionId, Term, TopicId, TopicName};
+use quipu_types::transaction::{ParticipantCommand, TransactionKey};
+use quipu_types::{
+    LeaderEpoch, MetadataVersion, Offset, PartitionId, ProducerEpoch, Term, TopicId, TopicName,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::classic::SavedGroup;
 use crate::refusal::Refusal;
+use crate::transactions::{Producer, TransactionCommand};
 use crate::{GroupEpoch, GroupName, MemberId, by_topic};
 
 /// The format version, the only one so far. It is stored in Raft entries, so never reuse a number.
@@ -108,6 +112,34 @@ pub enum Command {
         term: Term,
         /// The command.
         command: Box<Command>,
+    },
+    /// Changes a transactional id. It needs format level 6, like the two commands that follow.
+    Transaction {
+        /// The id, which follows the rules for the name of a group.
+        id: GroupName,
+        /// The change.
+        command: TransactionCommand,
+    },
+    /// Begins or ends a transaction in a group.
+    Participate {
+        /// The group. It is created if a transaction begins.
+        group: GroupName,
+        /// The command of the transaction's coordinator.
+        command: ParticipantCommand,
+    },
+    /// Stages positions, which are stored if their transaction commits.
+    Stage {
+        /// The group.
+        group: GroupName,
+        /// The transaction.
+        key: TransactionKey,
+        /// The epoch of its producer.
+        epoch: ProducerEpoch,
+        /// The member that has read the records, or `None` unless it is a native one.
+        member: Option<Committer>,
+        /// The positions.
+        #[serde(with = "by_topic::rows")]
+        offsets: Vec<(PartitionId, NewOffset)>,
     },
 }
 
@@ -282,6 +314,10 @@ pub enum Outcome {
     Deleted,
     /// The classic group was saved.
     Saved,
+    /// The transactional id has this producer now.
+    Producer(Producer),
+    /// The command was applied to this transaction.
+    Transaction(TransactionKey),
     /// The numbers of groups and positions that were deleted.
     Swept {
         /// Groups.
@@ -318,7 +354,10 @@ impl Command {
             | Self::Advance { .. }
             | Self::DeleteOffsets { .. }
             | Self::Sweep { .. }
-            | Self::SaveClassic { .. } => None,
+            | Self::SaveClassic { .. }
+            | Self::Transaction { .. }
+            | Self::Participate { .. }
+            | Self::Stage { .. } => None,
         }
     }
 

@@ -5,12 +5,13 @@ mod check;
 mod invariants;
 mod ownership;
 mod positions;
+mod staging;
 mod subscription;
 mod update;
 
 use std::collections::BTreeMap;
 
-use quipu_types::{MetadataVersion, PartitionId, PartitionIndex, TimestampMs, TopicId};
+use quipu_types::{MetadataVersion, PartitionId, PartitionIndex, ProducerId, TimestampMs, TopicId};
 use serde::{Deserialize, Serialize};
 
 use crate::assignor::{self, Target};
@@ -22,6 +23,7 @@ pub use assignment::Assignment;
 use assignment::AssignmentCache;
 pub use ownership::Owner;
 pub use positions::CommittedOffset;
+use staging::Staged;
 use subscription::Subscription;
 pub(crate) use update::Update;
 
@@ -49,6 +51,9 @@ pub struct Group {
     /// What the group subscribed to when it last had members. `None` below format level 6.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     subscription: Option<Subscription>,
+    /// The open transactions that include the group, by their producers.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    staged: BTreeMap<ProducerId, Staged>,
     /// Cache derived from the members, the target and the owners.
     #[serde(skip)]
     shares: AssignmentCache,

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use quipu_types::transaction::ParticipantCommand;
 use quipu_types::{Term, TimestampMs, TopicId, limits};
 
 use crate::classic::{SavedGroup, SavedGroups};
@@ -10,6 +11,7 @@ use crate::command::{Answer, Command, Outcome};
 use crate::group::{Group, Update};
 use crate::refusal::Refusal;
 use crate::row::{self, Document, FloorRow, GroupRow};
+use crate::transactions::Transactions;
 use crate::{GroupEpoch, GroupName, InvalidRow, RowKey};
 
 /// Every group of a shard.
@@ -17,6 +19,7 @@ use crate::{GroupEpoch, GroupName, InvalidRow, RowKey};
 pub struct Groups {
     groups: BTreeMap<GroupName, Group>,
     classic: SavedGroups,
+    transactions: Transactions,
     /// The highest epoch of any deleted group. A new group starts at this epoch, so that it
     /// recognizes messages for an earlier group with the same name as stale.
     floor: GroupEpoch,
@@ -30,7 +33,8 @@ impl Groups {
     /// # Errors
     /// If a row cannot be decoded.
     pub fn open(rows: impl IntoIterator<Item = (RowKey, Bytes)>) -> Result<Self, InvalidRow> {
-        let (mut opened, mut classic) = (Self::default(), BTreeMap::new());
+        let (mut opened, mut classic, mut ids) =
+            (Self::default(), BTreeMap::new(), BTreeMap::new());
         for (key, row) in rows {
             match key {
                 RowKey::Floor => opened.floor = row::decode::<FloorRow>(&row)?.floor,
@@ -41,9 +45,16 @@ impl Groups {
                 RowKey::Classic(name) => {
                     classic.insert(name, row::decode::<GroupRow<SavedGroup>>(&row)?.group);
                 }
+                RowKey::Transaction(id) => {
+                    ids.insert(id, row::decode::<GroupRow<_>>(&row)?.group);
+                }
             }
         }
-        Ok(Self { classic: SavedGroups::new(classic), ..opened })
+        Ok(Self {
+            classic: SavedGroups::new(classic),
+            transactions: Transactions::new(ids),
+            ..opened
+        })
     }
 
     /// Applies the command of a log entry that has the term `current`.
@@ -111,9 +122,12 @@ impl Groups {
                 Ok(Outcome::Deleted)
             }
             Command::Delete { group } => {
-                self.group(&group)
-                    .ok_or_else(|| Refusal::UnknownGroup { group: group.clone() })?
-                    .check_empty(&group)?;
+                let found = self.group(&group);
+                let found = found.ok_or_else(|| Refusal::UnknownGroup { group: group.clone() })?;
+                found.check_empty(&group)?;
+                if found.staged().next().is_some() {
+                    return Err(Refusal::InTransaction { group });
+                }
                 self.remove(group.clone());
                 self.save_classic(group, None);
                 Ok(Outcome::Deleted)
@@ -126,6 +140,31 @@ impl Groups {
                 Ok(Outcome::Saved)
             }
             Command::InTerm { .. } => Err(Refusal::OtherTerm),
+            Command::Transaction { id, command } => {
+                let (outcome, evicted) = self.transactions.apply(now, &id, command)?;
+                self.stale.extend(evicted.into_iter().chain([id]).map(RowKey::Transaction));
+                Ok(outcome)
+            }
+            Command::Participate { group, command: ParticipantCommand::Enlist(new) } => {
+                self.change(now, group, true, |found, name| found.enlist(name, new))?;
+                Ok(Outcome::Transaction(new.key))
+            }
+            Command::Participate { group, command: ParticipantCommand::End(key, result) } => {
+                if let Some(found) = self.groups.get_mut(&group) {
+                    found.end(now, key, result);
+                    self.stale.insert(RowKey::Group(group));
+                }
+                Ok(Outcome::Transaction(key))
+            }
+            Command::Stage { group, key, epoch, member, offsets } => {
+                if self.group(&group).is_none() {
+                    return Err(Refusal::NotInTransaction { group });
+                }
+                self.change(now, group, false, |found, name| {
+                    found.stage(name, (key, epoch), member.as_ref(), offsets)
+                })?;
+                Ok(Outcome::Transaction(key))
+            }
         }
     }
 
@@ -217,6 +256,12 @@ impl Groups {
         self.classic.all()
     }
 
+    /// The transactional ids.
+    #[must_use]
+    pub const fn transactions(&self) -> &Transactions {
+        &self.transactions
+    }
+
     /// The rows that differ from the last checkpoint. `None` means that the row is deleted.
     #[must_use]
     pub fn stale_rows(&self) -> Vec<(RowKey, Option<Bytes>)> {
@@ -224,6 +269,7 @@ impl Groups {
             RowKey::Floor => Some(row::floor(self.floor)),
             RowKey::Group(name) => self.groups.get(name).map(row::group),
             RowKey::Classic(name) => self.classic().get(name).map(row::group),
+            RowKey::Transaction(id) => self.transactions.get(id).map(row::group),
         };
         self.stale.iter().map(|key| (key.clone(), row(key))).collect()
     }
@@ -239,7 +285,8 @@ impl Groups {
     /// Never: every group has a JSON form.
     #[must_use]
     pub fn export(&self) -> Bytes {
-        row::document(self.floor, &self.groups, self.classic().clone())
+        let (classic, transactions) = (self.classic().clone(), self.transactions.all().clone());
+        row::document(self.floor, &self.groups, classic, transactions)
     }
 
     /// Loads the groups from a snapshot document. An empty document has no groups.
@@ -250,8 +297,9 @@ impl Groups {
         if document.is_empty() {
             return Ok(Self::default());
         }
-        let Document { floor, group: groups, classic, .. } = row::decode(document)?;
-        Ok(Self { groups, classic: SavedGroups::new(classic), floor, stale: BTreeSet::new() })
+        let Document { floor, group: groups, classic, transactions, .. } = row::decode(document)?;
+        let (classic, transactions) = (SavedGroups::new(classic), Transactions::new(transactions));
+        Ok(Self { groups, classic, transactions, floor, stale: BTreeSet::new() })
     }
 
     /// Replaces the state with that of a snapshot. All rows become stale, including those of
@@ -261,7 +309,8 @@ impl Groups {
         self.stale.extend(names.map(RowKey::Group).chain([RowKey::Floor]));
         let saved = self.classic.all().keys().chain(imported.classic().keys()).cloned();
         self.stale.extend(saved.map(RowKey::Classic));
-        (self.groups, self.classic, self.floor) =
-            (imported.groups, imported.classic, imported.floor);
+        let ids = self.transactions.all().keys().chain(imported.transactions.all().keys()).cloned();
+        self.stale.extend(ids.map(RowKey::Transaction));
+        *self = Self { stale: std::mem::take(&mut self.stale), ..imported };
     }
 }

@@ -6,7 +6,8 @@
 //! with its owner until the owner confirms its release. Two members therefore never own the same
 //! partition, and members whose partitions do not move are not interrupted.
 //!
-//! Groups of Kafka clients use another protocol, which is in [`classic`].
+//! Groups of Kafka clients use another protocol, which is in [`classic`]. Transactional ids are
+//! stored with the groups, in [`transactions`].
 //!
 //! - Must not know: time, randomness, tasks, sockets, patterns. The time and the resolved topics
 //!   arrive with the command, and the broker manages sessions.
@@ -14,7 +15,7 @@
 //!   partition has at most one owner; the epochs of a group name never decrease, even if the group
 //!   is deleted and re-created.
 //! - A position changes only when the partition's owner commits, or through a commit or reset while
-//!   the group has no members. It is deleted with its group or topic, or on request while no member
+//!   the group has no members. A transaction passes the same check when it stages a position. It is deleted with its group or topic, or on request while no member
 //!   subscribes to its topic.
 //! - Start reading at [`Groups::apply`], then [`Group`].
 
@@ -28,6 +29,7 @@ mod member;
 mod name;
 mod refusal;
 mod row;
+pub mod transactions;
 
 pub use command::{
     Answer, Assignor, Command, Committer, Confirmation, Join, Leave, LeaveReason, NewOffset,

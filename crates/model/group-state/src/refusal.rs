@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quipu_types::transaction::TransactionResult;
 use quipu_types::{OperationError, PartitionId};
 use serde::{Deserialize, Serialize};
 
@@ -120,4 +121,96 @@ pub enum Refusal {
     #[error("the group's coordinator has changed, so nothing was changed: retry")]
     #[op(LeaderUnknown, retry = RETRY_SOON)]
     OtherTerm,
+    /// The transactional id does not exist, or has another producer id.
+    #[error(
+        "transactional id {:?} is unknown, or has another producer id: initialise it again",
+        id.as_str()
+    )]
+    #[op(UnknownProducer)]
+    UnknownProducer {
+        /// The transactional id.
+        id: GroupName,
+    },
+    /// The transactional id has another epoch.
+    #[error(
+        "this producer of transactional id {:?} is fenced: another one has started with the same \
+         id, or its transaction has timed out or was aborted by an operator",
+        id.as_str()
+    )]
+    #[op(ProducerFenced)]
+    Fenced {
+        /// The transactional id.
+        id: GroupName,
+    },
+    /// There is no transaction to end.
+    #[error("transactional id {:?} has no open transaction", id.as_str())]
+    #[op(WrongTransactionState)]
+    NoTransaction {
+        /// The transactional id.
+        id: GroupName,
+    },
+    /// The transaction has the opposite result.
+    #[error("the transaction of {:?} already has the result {}", id.as_str(), stored.name())]
+    #[op(WrongTransactionState)]
+    OtherResult {
+        /// The transactional id.
+        id: GroupName,
+        /// The final result.
+        stored: TransactionResult,
+    },
+    /// The previous transaction has not reached all its participants.
+    #[error(
+        "the previous transaction of {:?} is still ending, because a partition or group of it has \
+         no reachable leader: retry",
+        id.as_str()
+    )]
+    #[op(TransactionBusy, retry = RETRY_SOON)]
+    TransactionEnding {
+        /// The transactional id.
+        id: GroupName,
+    },
+    /// The transaction would have too many partitions and groups.
+    #[error(
+        "a transaction of {:?} may have at most {limit} partitions and groups: commit earlier",
+        id.as_str()
+    )]
+    #[op(InvalidTransaction, limit)]
+    TooManyParticipants {
+        /// The transactional id.
+        id: GroupName,
+        /// The maximum.
+        limit: usize,
+    },
+    /// The shard has too many transactional ids, and none may be evicted.
+    #[error(
+        "the shard has {limit} transactional ids that were used in the last hour: reuse ids, or \
+         retry later"
+    )]
+    #[op(TransactionBusy, retry = Duration::from_secs(1), limit)]
+    TooManyTransactionalIds {
+        /// The maximum number of ids per shard.
+        limit: usize,
+    },
+    /// The transaction is not open in the group.
+    #[error(
+        "group {:?} is not part of an open transaction of this producer and epoch: the transaction \
+         has timed out or was aborted, or the group was not added to it",
+        group.as_str()
+    )]
+    #[op(NotInTransaction)]
+    NotInTransaction {
+        /// The group.
+        group: GroupName,
+    },
+    /// The operation needs a group that is in no transaction.
+    #[error(
+        "consumer group {:?} is part of an open transaction, so nothing was changed: see `quipu \
+         transaction list`",
+        group.as_str()
+    )]
+    #[op(GroupNotEmpty)]
+    InTransaction {
+        /// The group.
+        group: GroupName,
+    },
 }

@@ -1,5 +1,6 @@
-//! The stored form of groups: one row per group, one per saved classic group, one for the epoch
-//! floor (the epoch at which new groups start), and a snapshot document that contains all of these.
+//! The stored form of groups: one row per group, one per saved classic group, one per transactional
+//! id, one for the epoch floor (the epoch at which new groups start), and a snapshot document that
+//! contains all of these.
 
 use std::collections::BTreeMap;
 
@@ -7,12 +8,15 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::classic::SavedGroup;
+use crate::transactions::TransactionalId;
 use crate::{Group, GroupEpoch, GroupName, InvalidGroupName};
 
 /// The format version, the only one so far. It is stored on disk, so never reuse a number.
 const VERSION: u32 = 1;
 /// Precedes the name in the key of a saved classic group. A name has no control characters.
 const CLASSIC_PREFIX: char = '\u{1}';
+/// Precedes the name in the key of a transactional id.
+const TRANSACTION_PREFIX: char = '\u{2}';
 
 /// Identifies a row.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -23,6 +27,8 @@ pub enum RowKey {
     Group(GroupName),
     /// The members of a classic group. They have their own row, so that commits do not rewrite it.
     Classic(GroupName),
+    /// A transactional id.
+    Transaction(GroupName),
 }
 
 impl RowKey {
@@ -31,6 +37,9 @@ impl RowKey {
     /// # Errors
     /// If the text is not empty and has no valid group name.
     pub fn new(text: &str) -> Result<Self, InvalidGroupName> {
+        if let Some(id) = text.strip_prefix(TRANSACTION_PREFIX) {
+            return GroupName::new(id).map(Self::Transaction);
+        }
         match text.strip_prefix(CLASSIC_PREFIX) {
             Some(name) => GroupName::new(name).map(Self::Classic),
             None if text.is_empty() => Ok(Self::Floor),
@@ -46,6 +55,7 @@ impl RowKey {
             Self::Floor => String::new(),
             Self::Group(name) => name.as_str().to_owned(),
             Self::Classic(name) => format!("{CLASSIC_PREFIX}{}", name.as_str()),
+            Self::Transaction(id) => format!("{TRANSACTION_PREFIX}{}", id.as_str()),
         }
     }
 }
@@ -55,7 +65,7 @@ impl RowKey {
 #[error("a consumer group row is damaged or was written by a newer release: {0}")]
 pub struct InvalidRow(String);
 
-/// The row of a group, or of a saved classic group.
+/// The row of a group, of a saved classic group or of a transactional id.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct GroupRow<T> {
@@ -81,6 +91,8 @@ pub(crate) struct Document<T> {
     pub(crate) group: T,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) classic: BTreeMap<GroupName, SavedGroup>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) transactions: BTreeMap<GroupName, TransactionalId>,
 }
 
 pub(crate) fn group(group: &impl Serialize) -> Bytes {
@@ -95,8 +107,9 @@ pub(crate) fn document(
     floor: GroupEpoch,
     groups: &BTreeMap<GroupName, Group>,
     classic: BTreeMap<GroupName, SavedGroup>,
+    transactions: BTreeMap<GroupName, TransactionalId>,
 ) -> Bytes {
-    encode(&Document { v: VERSION, floor, group: groups, classic })
+    encode(&Document { v: VERSION, floor, group: groups, classic, transactions })
 }
 
 fn encode(row: &impl Serialize) -> Bytes {
@@ -123,7 +136,9 @@ mod tests {
     #[test]
     fn only_the_key_of_a_group_is_a_name_of_a_group() {
         let name = GroupName::new("sms").unwrap();
-        for key in [RowKey::Floor, RowKey::Group(name.clone()), RowKey::Classic(name)] {
+        let named =
+            [RowKey::Group, RowKey::Classic, RowKey::Transaction].map(|it| it(name.clone()));
+        for key in named.into_iter().chain([RowKey::Floor]) {
             assert_eq!(GroupName::new(&key.text()).is_ok(), matches!(key, RowKey::Group(_)));
             assert_eq!(RowKey::new(&key.text()), Ok(key));
         }

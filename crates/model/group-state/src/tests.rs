@@ -8,4 +8,5 @@ mod model;
 mod page;
 pub(crate) mod random;
 mod sequences;
+mod transactions;
 mod transcript;

@@ -45,41 +45,56 @@ impl Group {
         member: Option<&Committer>,
         offsets: Vec<(PartitionId, NewOffset)>,
     ) -> Result<BTreeMap<PartitionId, Refusal>, Refusal> {
-        let mut refused = BTreeMap::new();
-        match member {
-            None => {
-                self.check_empty(name)?;
-                self.empty_since = Some(self.last_used(now));
-            }
-            Some(Committer { member, epoch }) => {
-                let is_unfenced = quipu_failpoint::is_planted("plant.commit.unfenced");
-                if !self.members.contains_key(member) && !is_unfenced {
-                    let (group, member) = (name.clone(), member.to_string());
-                    return Err(Refusal::UnknownMember { group, member });
-                }
-                if *epoch > self.epoch {
-                    let (member, given, current) = (member.clone(), *epoch, self.epoch);
-                    return Err(Refusal::FutureEpoch { member, given, current });
-                }
-            }
+        self.check_committer(name, member)?;
+        if member.is_none() {
+            self.empty_since = Some(self.last_used(now));
         }
+        let mut refused = BTreeMap::new();
         for (partition, new) in offsets {
-            if let Some(Committer { member, epoch }) = member {
-                let owner = self.owners.get(&partition);
-                let owns = |owner: &&Owner| owner.member == *member && owner.since <= *epoch;
-                let is_fenced = !quipu_failpoint::is_planted("plant.commit.unfenced");
-                if owner.filter(owns).is_none() && is_fenced {
-                    let (member, epoch) = (member.clone(), *epoch);
-                    refused.insert(partition, Refusal::NotOwner { partition, member, epoch });
-                    continue;
-                }
+            match self.check_owner(partition, member) {
+                Ok(()) => self.overwrite(partition, new, now),
+                Err(refusal) => drop(refused.insert(partition, refusal)),
             }
-            self.store(partition, new, now);
         }
         Ok(refused)
     }
 
-    fn store(&mut self, partition: PartitionId, new: NewOffset, now: TimestampMs) {
+    /// Checks that the committer is a member, or else that the group has none.
+    pub(super) fn check_committer(
+        &self,
+        name: &GroupName,
+        member: Option<&Committer>,
+    ) -> Result<(), Refusal> {
+        let Some(Committer { member, epoch }) = member else { return self.check_empty(name) };
+        let is_unfenced = quipu_failpoint::is_planted("plant.commit.unfenced");
+        if !self.members.contains_key(member) && !is_unfenced {
+            let (group, member) = (name.clone(), member.to_string());
+            return Err(Refusal::UnknownMember { group, member });
+        }
+        if *epoch > self.epoch {
+            let (member, given, current) = (member.clone(), *epoch, self.epoch);
+            return Err(Refusal::FutureEpoch { member, given, current });
+        }
+        Ok(())
+    }
+
+    /// Checks that a member that commits has owned the partition since its epoch.
+    pub(super) fn check_owner(
+        &self,
+        partition: PartitionId,
+        member: Option<&Committer>,
+    ) -> Result<(), Refusal> {
+        let Some(Committer { member, epoch }) = member else { return Ok(()) };
+        let owns = |owner: &Owner| owner.member == *member && owner.since <= *epoch;
+        if self.owners.get(&partition).is_some_and(owns)
+            || quipu_failpoint::is_planted("plant.commit.unfenced")
+        {
+            return Ok(());
+        }
+        Err(Refusal::NotOwner { partition, member: member.clone(), epoch: *epoch })
+    }
+
+    pub(super) fn store(&mut self, partition: PartitionId, new: NewOffset, now: TimestampMs) {
         let NewOffset { offset, leader_epoch, metadata } = new;
         let before = self.offsets.get(&partition).map(|before| before.committed_at);
         let committed_at = before.map_or(now, |before| before.max(now));
@@ -106,7 +121,7 @@ impl Group {
         }
         self.empty_since = Some(self.last_used(now));
         for (partition, new) in offsets {
-            self.store(partition, new, now);
+            self.overwrite(partition, new, now);
         }
         Ok(())
     }
@@ -120,9 +135,11 @@ impl Group {
         if partitions.keys().any(|topic| self.topics.contains_key(topic)) {
             self.check_empty(name)?;
         }
-        self.offsets.retain(|id, _| {
-            partitions.get(&id.topic).is_none_or(|indexes| !indexes.contains(&id.index.get()))
-        });
+        let is_named = |id: &PartitionId| {
+            partitions.get(&id.topic).is_some_and(|indexes| indexes.contains(&id.index.get()))
+        };
+        self.offsets.retain(|id, _| !is_named(id));
+        self.unstage(is_named);
         Ok(())
     }
 
@@ -147,11 +164,10 @@ impl Group {
         before - self.offsets.len()
     }
 
-    /// Whether the group has been empty for longer than `retention_ms`.
+    /// Whether the group has been empty for longer than `retention_ms`, and is in no transaction.
     pub(crate) fn is_expired(&self, now: TimestampMs, retention_ms: u64) -> bool {
-        let Some(since) = self.empty_since.filter(|_| self.members.is_empty()) else {
-            return false;
-        };
+        let is_unused = self.members.is_empty() && self.staged.is_empty();
+        let Some(since) = self.empty_since.filter(|_| is_unused) else { return false };
         let empty = now.get().saturating_sub(since.get());
         u64::try_from(empty).is_ok_and(|empty| empty > retention_ms)
     }

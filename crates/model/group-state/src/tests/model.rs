@@ -111,7 +111,11 @@ impl Model {
                 Ok(Outcome::Deleted)
             }
             Command::Sweep { retention_ms, gone } => Ok(self.sweep(now, *retention_ms, gone)),
-            Command::SaveClassic { .. } | Command::InTerm { .. } => {
+            Command::SaveClassic { .. }
+            | Command::InTerm { .. }
+            | Command::Transaction { .. }
+            | Command::Participate { .. }
+            | Command::Stage { .. } => {
                 unreachable!("the model has only native groups")
             }
         }

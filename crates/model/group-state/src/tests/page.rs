@@ -43,6 +43,9 @@ fn each_command_of_the_page_is_what_is_written() {
             Command::Sweep { .. } => "sweep",
             Command::SaveClassic { .. } => "save_classic",
             Command::InTerm { .. } => "in_term",
+            Command::Transaction { .. } => "transaction",
+            Command::Participate { .. } => "participate",
+            Command::Stage { .. } => "stage",
         });
     }
     kinds.dedup();
@@ -117,6 +120,25 @@ fn a_saved_classic_group_survives_a_restart_and_a_snapshot_until_it_is_fenced() 
 
     groups.apply(TimestampMs::new(0), Command::decode(of_kind("reset").as_bytes()).unwrap());
     assert!(groups.stale_rows().contains(&(key.clone(), None)));
+}
+
+#[test]
+fn a_transaction_survives_a_restart_and_a_snapshot_in_the_rows_of_the_page() {
+    let examples = examples("Transactions");
+    let (commands, rows) = examples.split_at(examples.len() - 2);
+    for example in commands {
+        assert_eq!(Command::decode(example.as_bytes()).unwrap().encode(), example.as_bytes());
+    }
+    let (mut groups, answers) = apply(commands);
+    assert!(answers.iter().all(|answer| answer.0.is_ok()), "{answers:?}");
+    let stored: Vec<_> =
+        groups.stale_rows().into_iter().map(|(key, it)| (key, it.unwrap())).collect();
+    assert_eq!(stored.iter().map(|(_, it)| str::from_utf8(it).unwrap()).collect::<Vec<_>>(), rows);
+    groups.note_durable();
+    assert_eq!(Groups::open(stored.clone()).as_ref(), Ok(&groups));
+    let mut replica = Groups::default();
+    replica.replace(Groups::import(&groups.export()).unwrap());
+    assert!(stored.into_iter().all(|(key, row)| replica.stale_rows().contains(&(key, Some(row)))));
 }
 
 #[test]

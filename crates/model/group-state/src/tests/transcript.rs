@@ -232,6 +232,7 @@ impl Stage {
             Ok(Outcome::Reset) => writeln!(answers, "reset"),
             Ok(Outcome::Deleted) => writeln!(answers, "deleted"),
             Ok(Outcome::Saved) => writeln!(answers, "saved"),
+            Ok(Outcome::Producer(_) | Outcome::Transaction(_)) => unreachable!("not a group's"),
             Ok(Outcome::Swept { groups, offsets }) => {
                 writeln!(answers, "swept {groups} groups, {offsets} offsets")
             }

@@ -1,0 +1,333 @@
+//! The transactional ids that a shard coordinates (KIP-98, docs/adr/2026-12-30-transactions.md).
+//!
+//! An id has one producer id and epoch, and at most one unfinished transaction. The result of a
+//! transaction is final once it is stored here. The leader then sends it to the participants.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quipu_types::transaction::{TransactionKey, TransactionResult};
+use quipu_types::{PartitionId, ProducerEpoch, ProducerId, TimestampMs, limits};
+use serde::{Deserialize, Serialize};
+
+use crate::{GroupName, Outcome, Refusal};
+
+/// An id must have been idle for this long before a new one may evict it. Unit: milliseconds.
+const IDLE_MS_MIN: i64 = 3_600_000;
+/// The highest epoch that a producer gets. The next one is left for fencing it.
+const EPOCH_MAX: i16 = i16::MAX - 1;
+
+/// A producer id and its epoch.
+pub type Producer = (ProducerId, ProducerEpoch);
+
+/// A change to one transactional id.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum TransactionCommand {
+    /// Raises the epoch, which fences earlier producers, and aborts the open transaction.
+    Init {
+        /// How long a transaction may stay open. Unit: milliseconds.
+        timeout_ms: u32,
+        /// What the producer has had so far, unless it has just started.
+        current: Option<Producer>,
+        /// The producer id to use if a new one is needed.
+        fresh: ProducerId,
+        /// A producer id that the caller may not use, because it is another principal's.
+        foreign: Option<ProducerId>,
+    },
+    /// Adds participants, and opens a transaction if none is open.
+    Add {
+        /// The producer.
+        by: Producer,
+        /// The partitions that it writes to.
+        partitions: BTreeSet<PartitionId>,
+        /// The group whose positions it changes.
+        group: Option<GroupName>,
+    },
+    /// Stores the result of the latest transaction.
+    End {
+        /// The producer.
+        by: Producer,
+        /// The number of the transaction, if the producer knows it.
+        number: Option<u64>,
+        /// The result.
+        result: TransactionResult,
+    },
+    /// Aborts the open transaction without its producer, and raises the epoch.
+    Abort {
+        /// The transaction, or `None` for whichever is open.
+        key: Option<TransactionKey>,
+    },
+    /// Records that every participant has applied the result.
+    Ended {
+        /// The transaction.
+        key: TransactionKey,
+    },
+}
+
+/// The state of one transactional id.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TransactionalId {
+    pub producer: ProducerId,
+    pub epoch: ProducerEpoch,
+    /// How long a transaction may stay open. Unit: milliseconds.
+    pub timeout_ms: u32,
+    /// Its latest transaction, which may be of an earlier epoch.
+    pub latest: Option<Transaction>,
+    /// The producer before the last rise of the epoch, if no other producer has replaced it. It may
+    /// still obtain the current epoch (KIP-360, KIP-588).
+    previous: Option<Producer>,
+    used_at: TimestampMs,
+}
+
+/// One transaction.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Transaction {
+    pub key: TransactionKey,
+    /// The epoch of its producer.
+    pub epoch: ProducerEpoch,
+    pub began_at: TimestampMs,
+    pub state: TransactionState,
+    /// The partitions that have to apply its result. Empty once it has ended.
+    pub partitions: BTreeSet<PartitionId>,
+    /// The groups that have to apply its result. Empty once it has ended.
+    pub groups: BTreeSet<GroupName>,
+}
+
+/// How far a transaction has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum TransactionState {
+    /// Its producer may write, and may add participants.
+    Open,
+    /// Its result is final, but some participants may not have it yet.
+    Ending(TransactionResult),
+    /// Every participant has its result.
+    Ended(TransactionResult),
+}
+
+/// Every transactional id of a shard.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Transactions {
+    ids: BTreeMap<GroupName, TransactionalId>,
+    /// The ids with an unfinished transaction.
+    busy: BTreeSet<GroupName>,
+    /// All other ids, the longest idle first.
+    idle: BTreeSet<(TimestampMs, GroupName)>,
+}
+
+impl Transactions {
+    pub(crate) fn new(ids: BTreeMap<GroupName, TransactionalId>) -> Self {
+        let mut all = Self::default();
+        ids.into_iter().for_each(|(id, row)| all.put(id, row));
+        all
+    }
+
+    /// One id.
+    #[must_use]
+    pub fn get(&self, id: &GroupName) -> Option<&TransactionalId> {
+        self.ids.get(id)
+    }
+
+    /// All ids.
+    #[must_use]
+    pub const fn all(&self) -> &BTreeMap<GroupName, TransactionalId> {
+        &self.ids
+    }
+
+    /// The transactions that are open or ending.
+    pub fn unfinished(&self) -> impl Iterator<Item = (&GroupName, &TransactionalId, &Transaction)> {
+        let rows = self.busy.iter().filter_map(|id| self.ids.get_key_value(id));
+        rows.filter_map(|(id, row)| Some((id, row, row.unfinished()?)))
+    }
+
+    /// Applies a command. Returns its outcome, and the id that was evicted for a new one.
+    pub(crate) fn apply(
+        &mut self,
+        now: TimestampMs,
+        id: &GroupName,
+        command: TransactionCommand,
+    ) -> Result<(Outcome, Option<GroupName>), Refusal> {
+        let Some(mut row) = self.take(id) else {
+            let TransactionCommand::Init { timeout_ms, fresh: producer, .. } = command else {
+                return Err(Refusal::UnknownProducer { id: id.clone() });
+            };
+            let (evicted, epoch) = (self.evict(now)?, ProducerEpoch::new(0));
+            let (latest, previous) = (None, None);
+            let row =
+                TransactionalId { producer, epoch, timeout_ms, latest, previous, used_at: now };
+            self.put(id.clone(), row);
+            return Ok((Outcome::Producer((producer, epoch)), evicted));
+        };
+        let outcome = row.apply(now, id, command);
+        if outcome.is_ok() {
+            row.used_at = row.used_at.max(now);
+        }
+        self.put(id.clone(), row);
+        Ok((outcome?, None))
+    }
+
+    fn evict(&mut self, now: TimestampMs) -> Result<Option<GroupName>, Refusal> {
+        let limit = limits::TRANSACTIONAL_IDS_PER_SHARD_MAX;
+        if self.ids.len() < limit {
+            return Ok(None);
+        }
+        let oldest = self.idle.first().cloned();
+        let oldest = oldest.filter(|(used, _)| now.get().saturating_sub(used.get()) >= IDLE_MS_MIN);
+        let (_, id) = oldest.ok_or(Refusal::TooManyTransactionalIds { limit })?;
+        self.take(&id);
+        Ok(Some(id))
+    }
+
+    fn take(&mut self, id: &GroupName) -> Option<TransactionalId> {
+        let row = self.ids.remove(id)?;
+        self.busy.remove(id);
+        self.idle.remove(&(row.used_at, id.clone()));
+        Some(row)
+    }
+
+    fn put(&mut self, id: GroupName, row: TransactionalId) {
+        match row.unfinished() {
+            Some(_) => self.busy.insert(id.clone()),
+            None => self.idle.insert((row.used_at, id.clone())),
+        };
+        self.ids.insert(id, row);
+        debug_assert_eq!(self.busy.len() + self.idle.len(), self.ids.len(), "each id is indexed");
+    }
+}
+
+impl TransactionalId {
+    /// Its transaction, if that is open or ending.
+    #[must_use]
+    pub fn unfinished(&self) -> Option<&Transaction> {
+        self.latest.as_ref().filter(|it| !matches!(it.state, TransactionState::Ended(_)))
+    }
+
+    /// Its current producer.
+    #[must_use]
+    pub const fn current(&self) -> Producer {
+        (self.producer, self.epoch)
+    }
+
+    fn apply(
+        &mut self,
+        now: TimestampMs,
+        id: &GroupName,
+        command: TransactionCommand,
+    ) -> Result<Outcome, Refusal> {
+        match command {
+            TransactionCommand::Init { timeout_ms, current, fresh, foreign } => {
+                let is_behind = current.is_some_and(|current| current != self.current());
+                if is_behind && current != self.previous {
+                    return Err(Refusal::Fenced { id: id.clone() });
+                }
+                if !is_behind || self.epoch.get() > EPOCH_MAX {
+                    self.raise(current);
+                }
+                if self.epoch.get() > EPOCH_MAX {
+                    (self.producer, self.epoch) = (fresh, ProducerEpoch::new(0));
+                } else if foreign == Some(self.producer) && !is_behind {
+                    // The epoch stays above 0, from which Flink concludes that the id was used.
+                    self.producer = fresh;
+                }
+                self.timeout_ms = timeout_ms;
+                Ok(Outcome::Producer(self.current()))
+            }
+            TransactionCommand::Add { by, partitions, group } => {
+                self.check(id, by)?;
+                self.add(now, id, partitions, group).map(Outcome::Transaction)
+            }
+            TransactionCommand::End { by, number, result } => {
+                self.check(id, by)?;
+                let latest = self.latest.as_mut().filter(|it| {
+                    (it.key.producer, it.epoch) == by && number.is_none_or(|n| n == it.key.number)
+                });
+                let latest = latest.ok_or_else(|| Refusal::NoTransaction { id: id.clone() })?;
+                match latest.state {
+                    TransactionState::Open => latest.state = TransactionState::Ending(result),
+                    TransactionState::Ending(stored) | TransactionState::Ended(stored) => {
+                        if stored != result {
+                            return Err(Refusal::OtherResult { id: id.clone(), stored });
+                        }
+                    }
+                }
+                Ok(Outcome::Transaction(latest.key))
+            }
+            TransactionCommand::Abort { key } => {
+                let open = self.unfinished().filter(|it| it.state == TransactionState::Open);
+                let open = open.map(|it| it.key).filter(|open| key.is_none_or(|key| key == *open));
+                let open = open.ok_or_else(|| Refusal::NoTransaction { id: id.clone() })?;
+                self.raise(Some(self.current()));
+                Ok(Outcome::Transaction(open))
+            }
+            TransactionCommand::Ended { key } => {
+                if let Some(latest) = self.latest.as_mut().filter(|it| it.key == key)
+                    && let TransactionState::Ending(result) = latest.state
+                {
+                    latest.state = TransactionState::Ended(result);
+                    latest.partitions.clear();
+                    latest.groups.clear();
+                }
+                Ok(Outcome::Transaction(key))
+            }
+        }
+    }
+
+    fn check(&self, id: &GroupName, (producer, epoch): Producer) -> Result<(), Refusal> {
+        if producer != self.producer {
+            return Err(Refusal::UnknownProducer { id: id.clone() });
+        }
+        if epoch != self.epoch || epoch.get() > EPOCH_MAX {
+            return Err(Refusal::Fenced { id: id.clone() });
+        }
+        Ok(())
+    }
+
+    /// Raises the epoch, and aborts the transaction that the earlier one has left open.
+    fn raise(&mut self, previous: Option<Producer>) {
+        self.epoch = ProducerEpoch::new(self.epoch.get().saturating_add(1));
+        self.previous = previous;
+        if let Some(open) = self.latest.as_mut().filter(|it| it.state == TransactionState::Open) {
+            open.state = TransactionState::Ending(TransactionResult::Abort);
+        }
+    }
+
+    fn add(
+        &mut self,
+        now: TimestampMs,
+        id: &GroupName,
+        mut partitions: BTreeSet<PartitionId>,
+        mut group: Option<GroupName>,
+    ) -> Result<TransactionKey, Refusal> {
+        let mut count = 0;
+        if let Some(open) = self.unfinished() {
+            if open.state != TransactionState::Open {
+                return Err(Refusal::TransactionEnding { id: id.clone() });
+            }
+            partitions.retain(|it| !open.partitions.contains(it));
+            group.take_if(|it| open.groups.contains(it));
+            count = open.partitions.len() + open.groups.len();
+        }
+        let limit = limits::TRANSACTION_PARTICIPANTS_MAX;
+        if count + partitions.len() + usize::from(group.is_some()) > limit {
+            return Err(Refusal::TooManyParticipants { id: id.clone(), limit });
+        }
+        let ended = self.latest.take_if(|it| it.state != TransactionState::Open);
+        // A coordinator that has lost entries in a recovery must not issue a number again, or the new
+        // transaction would take over the records of the forgotten one.
+        let next = ended.map_or(1, |it| it.key.number.saturating_add(1));
+        let number = next.max(u64::try_from(now.get()).unwrap_or(0));
+        let open = self.latest.get_or_insert_with(|| Transaction {
+            key: TransactionKey { producer: self.producer, number },
+            epoch: self.epoch,
+            began_at: now,
+            state: TransactionState::Open,
+            partitions: BTreeSet::new(),
+            groups: BTreeSet::new(),
+        });
+        open.partitions.extend(partitions);
+        open.groups.extend(group);
+        Ok(open.key)
+    }
+}
