@@ -8,6 +8,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quipu_consensus::COMMAND_BYTES_MAX;
 use quipu_partition::{PartitionCheckpoint, Slot, SlotCheck};
 use quipu_types::record::{InvalidBatch, ValidatedBatch};
+use quipu_types::transaction::ParticipantCommand;
 use quipu_types::{
     LeaderEpoch, MoveId, Offset, PartitionId, PartitionIndex, Progress, TimestampMs, TopicId,
 };
@@ -38,6 +39,7 @@ mod tag {
     pub(super) const GROUP: u8 = 16;
     pub(super) const QUEUE: u8 = 17;
     pub(super) const APPEND_IF: u8 = 18;
+    pub(super) const TRANSACTION: u8 = 19;
 }
 
 /// Bytes of an `AppendIf` command's body before its batch.
@@ -104,6 +106,13 @@ pub enum Command {
         partition: PartitionId,
         /// The change.
         command: quipu_delivery::Command,
+    },
+    /// Begin or end a transaction in a partition.
+    Transaction {
+        /// The partition.
+        partition: PartitionId,
+        /// The command of the transaction's coordinator.
+        command: ParticipantCommand,
     },
 }
 
@@ -278,7 +287,8 @@ impl Command {
             Self::Append { partition, .. }
             | Self::AppendIf { partition, .. }
             | Self::Import { partition, .. }
-            | Self::Queue { partition, .. } => *partition,
+            | Self::Queue { partition, .. }
+            | Self::Transaction { partition, .. } => *partition,
             Self::Control(control) => control.partition(),
             Self::Group(_) => NO_PARTITION,
         }
@@ -295,6 +305,7 @@ impl Command {
                 Self::Control(control) => control.layout().1,
                 Self::Group(command) => command.len(),
                 Self::Queue { command, .. } => command.encoded_bytes(),
+                Self::Transaction { command, .. } => command.encoded_bytes(),
             }
     }
 
@@ -306,6 +317,7 @@ impl Command {
             Self::Control(control) => control.layout().0,
             Self::Group(_) => tag::GROUP,
             Self::Queue { .. } => tag::QUEUE,
+            Self::Transaction { .. } => tag::TRANSACTION,
         };
         let body = self.encoded_bytes() - COMMAND_HEADER_BYTES;
         into.put_slice(&[tag, 0, 0, 0]);
@@ -326,6 +338,7 @@ impl Command {
             Self::Control(control) => control.encode(into),
             Self::Group(command) => into.extend_from_slice(command),
             Self::Queue { command, .. } => into.extend_from_slice(&command.encode()),
+            Self::Transaction { command, .. } => command.put(into),
         }
     }
 
@@ -369,6 +382,10 @@ impl Command {
             tag::QUEUE => quipu_delivery::Command::decode(&body)
                 .map(|command| Self::Queue { partition, command })
                 .map_err(|source| InvalidBundle::Queue { partition, source }),
+            tag::TRANSACTION => ParticipantCommand::take(&mut body)
+                .filter(|_| body.is_empty())
+                .map(|command| Self::Transaction { partition, command })
+                .ok_or(InvalidBundle::Body { tag, found: length }),
             found => Err(InvalidBundle::Tag { found }),
         }
     }

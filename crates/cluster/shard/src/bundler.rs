@@ -429,6 +429,7 @@ fn to_append(
         | Outcome::Trimmed(_)
         | Outcome::Group(_)
         | Outcome::Queue(_)
+        | Outcome::Transaction { .. }
         | Outcome::Imported(_)
         | Outcome::Cut(_)
         | Outcome::Sealed { .. }

@@ -249,7 +249,10 @@ impl Shard {
 
     /// Queues a command if this replica is the leader. The command is in the queue when this
     /// function returns, and the future only waits for the outcome.
-    fn submit(
+    ///
+    /// # Errors
+    /// [`ControlError`]: its `effect` reports whether the command may have been applied.
+    pub fn submit(
         &self,
         command: Command,
         deadline: Deadline,

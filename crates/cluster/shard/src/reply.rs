@@ -28,6 +28,7 @@ mod kind {
     pub(super) const MISPLACED: u8 = 10;
     pub(super) const CUT: u8 = 11;
     pub(super) const QUEUE: u8 = 12;
+    pub(super) const TRANSACTION: u8 = 13;
 }
 
 /// Why an append was refused. On the wire; never reuse.
@@ -37,6 +38,7 @@ mod reason {
     pub(super) const UNKNOWN_PRODUCER: u8 = 3;
     pub(super) const DUPLICATE: u8 = 4;
     pub(super) const SLOT_CHANGED: u8 = 5;
+    pub(super) const NOT_IN_TRANSACTION: u8 = 6;
 }
 
 /// The outcome of one command. It is the same on every replica.
@@ -62,6 +64,11 @@ pub enum Outcome {
     Group(Bytes),
     /// An encoded [`quipu_delivery::Reply`].
     Queue(Bytes),
+    /// The partition has applied a command of a transaction's coordinator.
+    Transaction {
+        /// False if it did not enlist the transaction.
+        is_accepted: bool,
+    },
     /// The imported data is stored, by this command or an earlier one.
     Imported(Progress),
     /// There is a segment boundary at the high watermark.
@@ -200,6 +207,10 @@ fn decode_one(mut bytes: &[u8], answers: &mut &[u8]) -> Result<Outcome, InvalidR
         }
         (kind::REFUSED, reason::DUPLICATE) => Outcome::Refused(AppendRefused::DuplicateSequence),
         (kind::REFUSED, reason::SLOT_CHANGED) => Outcome::Refused(AppendRefused::SlotChanged),
+        (kind::REFUSED, reason::NOT_IN_TRANSACTION) => {
+            Outcome::Refused(AppendRefused::NotInTransaction)
+        }
+        (kind::TRANSACTION, _) => Outcome::Transaction { is_accepted: flag },
         (kind::UNKNOWN_PARTITION, _) => Outcome::UnknownPartition,
         (kind::OPENED, _) => Outcome::Opened { is_new: flag },
         (kind::CLOSED, _) => Outcome::Closed,
@@ -240,6 +251,10 @@ fn to_fields(outcome: &Outcome) -> Fields {
         Outcome::Refused(AppendRefused::UnknownProducer) => refused(reason::UNKNOWN_PRODUCER, 0, 0),
         Outcome::Refused(AppendRefused::DuplicateSequence) => refused(reason::DUPLICATE, 0, 0),
         Outcome::Refused(AppendRefused::SlotChanged) => refused(reason::SLOT_CHANGED, 0, 0),
+        Outcome::Refused(AppendRefused::NotInTransaction) => {
+            refused(reason::NOT_IN_TRANSACTION, 0, 0)
+        }
+        Outcome::Transaction { is_accepted } => (kind::TRANSACTION, 0, *is_accepted, [0; 4]),
         Outcome::UnknownPartition => pair(kind::UNKNOWN_PARTITION, 0, 0),
         Outcome::Opened { is_new } => (kind::OPENED, 0, *is_new, [0; 4]),
         Outcome::Closed => pair(kind::CLOSED, 0, 0),
@@ -282,6 +297,8 @@ mod tests {
             Outcome::Refused(AppendRefused::UnknownProducer),
             Outcome::Refused(AppendRefused::DuplicateSequence),
             Outcome::Refused(AppendRefused::SlotChanged),
+            Outcome::Refused(AppendRefused::NotInTransaction),
+            Outcome::Transaction { is_accepted: true },
             Outcome::UnknownPartition,
             Outcome::Opened { is_new: true },
             Outcome::Opened { is_new: false },

@@ -299,6 +299,17 @@ impl ShardStateMachine {
                 }
                 None => Outcome::UnknownPartition,
             }),
+            Command::Transaction { partition, command } => {
+                let Some(hosted) = self.open_mut(*partition) else {
+                    return Ok(Outcome::UnknownPartition);
+                };
+                let epoch = leader_epoch(hosted.epoch_base, id.term);
+                let applied = hosted.partition.apply_to_transactions(epoch, proposed_at, *command);
+                let is_accepted =
+                    applied.map_err(|error| failed("append a marker to", partition, error))?;
+                self.touched.insert(*partition);
+                Ok(Outcome::Transaction { is_accepted })
+            }
             Command::Group(_) => {
                 let command =
                     groups.next().expect("every group command of the bundle was decoded above");
@@ -421,7 +432,8 @@ fn decode_groups(
         | Command::AppendIf { .. }
         | Command::Import { .. }
         | Command::Control(_)
-        | Command::Queue { .. } => None,
+        | Command::Queue { .. }
+        | Command::Transaction { .. } => None,
     });
     commands.collect()
 }

@@ -62,6 +62,11 @@ impl Tally {
                         state.follow_if(check, &batch);
                     }
                 }
+                Command::Transaction { partition, command } => {
+                    if let Some(state) = self.0.get_mut(&partition) {
+                        state.follow_participant(command);
+                    }
+                }
                 Command::Control(PartitionControl::Open { partition, .. }) => {
                     self.0.entry(partition).or_default();
                 }

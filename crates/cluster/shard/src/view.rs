@@ -5,10 +5,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quipu_consensus::Leadership;
-use quipu_group_state::{CommittedOffset, GroupName, Groups};
-use quipu_partition::PartitionHandle;
+use quipu_group_state::transactions::TransactionState;
+use quipu_group_state::{CommittedOffset, GroupName, Groups, NewOffset};
+use quipu_partition::{PartitionCheckpoint, PartitionHandle};
 use quipu_runtime::Deadline;
-use quipu_types::{EntryId, LeaderEpoch, PartitionId, Progress, Term};
+use quipu_types::transaction::{TransactionKey, TransactionResult};
+use quipu_types::{EntryId, LeaderEpoch, Offset, PartitionId, Progress, Term, TimestampMs};
 use tokio::sync::OwnedRwLockWriteGuard;
 
 use crate::snapshot::{Source, SourcePartition};
@@ -46,6 +48,8 @@ pub struct ViewedPosition {
     pub group: GroupName,
     pub partition: PartitionId,
     pub committed: CommittedOffset,
+    /// The transaction that has staged the position, which then has no time yet.
+    pub staged_by: Option<TransactionKey>,
 }
 
 impl Shard {
@@ -101,20 +105,43 @@ impl ShardView {
         })
     }
 
-    /// The positions of all groups that the shard coordinates.
+    /// The positions of all groups that the shard coordinates, each group's stored ones before its
+    /// staged ones. Also the shard's transactions whose commit has not reached all participants.
     #[must_use]
-    pub fn positions(&self) -> Vec<ViewedPosition> {
+    pub fn coordinated(&self) -> (Vec<ViewedPosition>, Vec<TransactionKey>) {
         let groups = Groups::import(&self.source.groups).expect("this process encoded them");
         let mut positions = Vec::new();
-        for name in groups.names() {
-            for (partition, it) in groups.group(name).into_iter().flat_map(|it| it.offsets()) {
+        for (name, group) in groups.names().filter_map(|it| Some((it, groups.group(it)?))) {
+            let mut add = |partition, committed, staged_by| {
                 positions.push(ViewedPosition {
                     group: name.clone(),
                     partition,
-                    committed: it.clone(),
+                    committed,
+                    staged_by,
                 });
+            };
+            group.offsets().for_each(|(partition, it)| add(partition, it.clone(), None));
+            for (enlisted, staged) in group.staged() {
+                for (partition, NewOffset { offset, leader_epoch, metadata }) in staged.clone() {
+                    let committed_at = TimestampMs::default();
+                    let position = CommittedOffset { offset, leader_epoch, metadata, committed_at };
+                    add(partition, position, Some(enlisted.key));
+                }
             }
         }
-        positions
+        let unfinished = groups.transactions().unfinished().map(|(_, _, it)| it);
+        let committed =
+            unfinished.filter(|it| it.state == TransactionState::Ending(TransactionResult::Commit));
+        (positions, committed.map(|it| it.key).collect())
+    }
+}
+
+impl ViewedPartition {
+    /// The offset below which every transaction had ended.
+    #[must_use]
+    pub fn last_stable(&self) -> Offset {
+        PartitionCheckpoint::decode(&self.checkpoint)
+            .expect("this process encoded it")
+            .last_stable()
     }
 }

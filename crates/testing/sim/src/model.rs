@@ -76,6 +76,7 @@ impl Model {
                 Some(found) => found.change_queues(command),
                 None => Outcome::UnknownPartition,
             },
+            Command::Transaction { .. } => unreachable!("no simulated client has transactions"),
             Command::Control(control) => self.apply_control(id, control),
             Command::Group(bytes) => {
                 let command = quipu_group_state::Command::decode(bytes)

@@ -17,8 +17,10 @@ use crate::state_machine::Reply;
 use crate::status::Leadership;
 use crate::type_config::{Command, FlushHook, LeaderOfTerm, QuietResponder, TypeConfig, entry_id};
 
-/// Maximum size of a command: one maximum-size batch or one bundle, with space for their framing.
-pub const COMMAND_BYTES_MAX: usize = limits::BATCH_BYTES_MAX + limits::BUNDLE_BYTES_MAX;
+/// Maximum size of a command: one maximum-size batch or one bundle, with space for their framing,
+/// or the largest state of a partition that moves.
+pub const COMMAND_BYTES_MAX: usize =
+    limits::BATCH_BYTES_MAX + limits::BUNDLE_BYTES_MAX + (64 << 10);
 
 /// A command that was committed and applied.
 #[derive(Clone, Debug, PartialEq, Eq)]

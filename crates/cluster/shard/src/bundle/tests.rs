@@ -64,6 +64,9 @@ fn shape(command: &Command) -> (PartitionId, Option<Bytes>, Option<PartitionCont
         Command::Control(control) => (control.partition(), None, Some(control.clone())),
         Command::Group(command) => (command_partition(), Some(command.clone()), None),
         Command::Queue { partition, command } => (*partition, Some(command.encode().into()), None),
+        Command::Transaction { partition, command } => {
+            (*partition, Some(format!("{command:?}").into()), None)
+        }
     }
 }
 

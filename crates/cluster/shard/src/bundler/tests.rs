@@ -449,7 +449,8 @@ async fn imported_batches_are_not_measured_as_appends() {
             Command::Import { .. }
             | Command::Control(_)
             | Command::Group(_)
-            | Command::Queue { .. } => Outcome::Imported(Progress::default()),
+            | Command::Queue { .. }
+            | Command::Transaction { .. } => Outcome::Imported(Progress::default()),
         })
         .collect();
     call.reply.send(applied(1, &outcomes)).unwrap();

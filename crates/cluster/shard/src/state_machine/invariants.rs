@@ -84,6 +84,11 @@ fn check_same_partition(before: Summary, after: Summary, outcome: &Outcome) {
                 "the base offset is the high watermark"
             );
         }
+    } else if let Outcome::Transaction { .. } = outcome {
+        debug_assert!(
+            new.high_watermark() <= old.high_watermark().plus(1),
+            "a marker is one record"
+        );
     } else if before.ownership.is_open() {
         debug_assert_eq!(
             new.high_watermark(),

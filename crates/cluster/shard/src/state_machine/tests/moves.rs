@@ -106,6 +106,15 @@ fn sealed(replica: &mut Replica, term: u64) -> (LeaderEpoch, Bytes) {
     (epoch, state)
 }
 
+/// Moves partition 0, which was never trimmed.
+pub(super) fn move_whole(from: &mut Replica, to: &mut Replica) {
+    to.apply(vec![receive(0, BY, false)]);
+    let batches = stored(from, 0, Offset::ZERO).into_iter();
+    to.apply(batches.map(|it| import(0, BY, Offset::ZERO, it)).collect());
+    let (epoch, state) = sealed(from, 1);
+    to.apply(vec![adopt(0, BY, epoch.get(), state)]);
+}
+
 /// A shard with a partition that has a producer, and was trimmed.
 fn source() -> Replica {
     let mut source = Replica::new();
@@ -181,11 +190,7 @@ fn a_stale_check_is_refused_after_a_restart_a_snapshot_and_a_move() {
     from.checkpoint();
     from.restart();
     send(&mut from, &mut follower);
-    to.apply(vec![receive(0, BY, false)]);
-    let batches = stored(&mut from, 0, Offset::ZERO).into_iter();
-    to.apply(batches.map(|it| import(0, BY, Offset::ZERO, it)).collect());
-    let (epoch, state) = sealed(&mut from, 1);
-    to.apply(vec![adopt(0, BY, epoch.get(), state)]);
+    move_whole(&mut from, &mut to);
     for replica in [&mut follower, &mut to] {
         assert_eq!([1, 5, 2, 4].map(|at| stores(replica, "a", at)), [false, false, true, false]);
     }
