@@ -15,6 +15,7 @@ use crate::classic::{Table, Takeovers};
 use crate::measured::Measurements;
 use crate::patterns::Patterns;
 use crate::session::Sessions;
+use crate::transactions::{Connections, Endings, orphans, participants};
 use crate::worker::Inbox;
 use crate::{GroupError, LiveGroups, lag};
 
@@ -31,6 +32,8 @@ pub struct Coordinator {
     pub(crate) classic: Table,
     pub(crate) takeovers: Takeovers,
     pub(crate) patterns: Patterns,
+    pub(crate) connections: Arc<Connections>,
+    pub(crate) endings: Endings,
     pub(crate) measurements: Mutex<Measurements>,
     live: Arc<LiveGroups>,
     inboxes: Mutex<BTreeMap<ShardId, Inbox>>,
@@ -42,6 +45,9 @@ impl Coordinator {
     #[must_use]
     pub fn new(node: &Arc<Node>, retention: Option<Duration>) -> Arc<Self> {
         node.on_call(calls::STANDINGS, lag::serve_lags);
+        let connections = Arc::default();
+        participants::serve_peers(node, Arc::clone(&connections));
+        node.on_call(calls::UNFINISHED_TRANSACTIONS, orphans::serve);
         Arc::new(Self {
             node: Arc::clone(node),
             retention,
@@ -49,6 +55,8 @@ impl Coordinator {
             classic: Table::default(),
             takeovers: Takeovers::default(),
             patterns: Patterns::default(),
+            connections,
+            endings: Endings::new(node),
             measurements: Mutex::default(),
             live: Arc::default(),
             inboxes: Mutex::default(),

@@ -9,7 +9,7 @@ use quipu_types::ShardId;
 use tokio::sync::mpsc;
 
 use crate::classic::ShardStorage;
-use crate::{Coordinator, keeper, meter, worker};
+use crate::{Coordinator, keeper, meter, transactions, worker};
 
 impl ShardDuty for Coordinator {
     /// Starts the coordinator tasks of a shard. They stop with the shard's other tasks.
@@ -22,6 +22,7 @@ impl ShardDuty for Coordinator {
         tasks.spawn("group-changes", OnExit::StopNode, work);
         let keep = keeper::run(Arc::clone(&self), shard.clone());
         tasks.spawn("group-keeper", OnExit::StopNode, keep);
+        transactions::start(&self, shard, tasks);
         tasks.spawn("group-meter", OnExit::StopNode, meter::run(self, shard.clone()));
     }
 
@@ -30,6 +31,7 @@ impl ShardDuty for Coordinator {
         self.inboxes().remove(&shard);
         self.classic.close(shard);
         self.takeovers.remove(shard);
+        self.endings.close(shard);
         self.measurements.lock().shards.remove(&shard);
     }
 }

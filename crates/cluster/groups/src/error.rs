@@ -5,9 +5,10 @@ use quipu_group_state::classic::Rejection;
 use quipu_group_state::{GroupName, InvalidGroupName, InvalidMemberId, Refusal};
 use quipu_node::error::{RETRY_LATER, RETRY_SOON, RouteError, not_leader};
 use quipu_shard::ControlError;
+use quipu_types::limits::PARTICIPANT_TRANSACTIONS_MAX;
 use quipu_types::{FormatLevel, NodeId, OperationError, PartitionId, TopicName};
 
-/// A failure of a group's operation.
+/// A failure of an operation on a group or a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
 pub enum GroupError {
     /// The group name is invalid.
@@ -159,6 +160,47 @@ pub enum GroupError {
     Superseded {
         /// The member.
         member: String,
+    },
+    /// The transactional id is invalid.
+    #[error("a transactional id follows the rules for the name of a group: {0}")]
+    #[op(InvalidTransaction, effect = None)]
+    InvalidTransactionalId(InvalidGroupName),
+    /// The timeout of transactions is out of bounds.
+    #[error("the transaction timeout is {actual} ms; it must be 1 to {limit} ms")]
+    #[op(InvalidTransactionTimeout, effect = None, actual, limit)]
+    TransactionTimeout {
+        /// The given timeout.
+        actual: i64,
+        /// The longest timeout.
+        limit: u32,
+    },
+    /// A partition of a store was added to a transaction.
+    #[error("topic {0} is a store, which cannot be part of a transaction: append to its streams")]
+    #[op(StreamsOnly, effect = None, topic = _0)]
+    Store(TopicName),
+    /// The request may have been delayed on a connection that its client has abandoned.
+    #[error("the producer's last request came on another connection: repeat this one")]
+    #[op(TransactionBusy, effect = None, retry = RETRY_SOON)]
+    OtherConnection,
+    /// A participant is stored in the transaction, but does not accept its writes yet.
+    #[error(
+        "{participant} has no reachable leader, or already has {PARTICIPANT_TRANSACTIONS_MAX} open \
+         transactions: retry"
+    )]
+    #[op(TransactionBusy, effect = Unknown, retry = RETRY_SOON)]
+    NotEnlisted {
+        /// The partition or group.
+        participant: String,
+    },
+    /// A position depends on the result of a transaction.
+    #[error(
+        "an open transaction has staged the position in {partition}: retry, or see `quipu \
+         transaction list`"
+    )]
+    #[op(TransactionBusy, effect = None, retry = RETRY_SOON)]
+    Staged {
+        /// The partition.
+        partition: String,
     },
 }
 

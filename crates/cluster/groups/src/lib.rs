@@ -7,6 +7,7 @@
 //! lag (`meter`).
 //!
 //! Groups that use Kafka's classic protocol are replicated in another way; see [`classic`].
+//! The same leaders coordinate [`transactions`].
 //!
 //! - Must not know: sockets, protocols, how shards are opened.
 //! - Architecture invariant: a heartbeat is acknowledged only while a majority of the shard's
@@ -30,6 +31,7 @@ mod offsets;
 mod patterns;
 mod session;
 mod subscription;
+pub mod transactions;
 mod worker;
 
 pub use coordinator::Coordinator;
@@ -39,6 +41,6 @@ pub use live::{LiveGroup, LiveGroups};
 pub use measured::{MeasuredGroup, MeasuredGroups, MeasuredLag};
 pub use membership::{Heartbeat, Held, JoinCommand, Leaving, Membership, Subscription};
 pub use meter::describe as describe_metrics;
-pub use offsets::{CommitCommand, CommitPosition, StoredOffset};
+pub use offsets::{CommitCommand, CommitPosition, Positions, StoredOffset};
 pub use quipu_group_state::{Assignment, Assignor, Refusal};
 pub use subscription::TopicSelection;

@@ -69,6 +69,7 @@ pub fn describe() {
         "Members that the coordinator removed, by reason: silent, disconnected, not-released."
     );
     describe_gauge!(DEAD_LETTERS, Unit::Count, "Dead letters that are not settled, by topic.");
+    crate::transactions::describe();
     for why in Overdue::ALL {
         counter!(REMOVED, "reason" => why.name()).increment(0);
     }

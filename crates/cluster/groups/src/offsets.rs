@@ -1,13 +1,13 @@
 //! Stores and reads the positions (committed offsets) of consumer groups.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quipu_group_state::{
     Command, CommittedOffset, Committer, GroupEpoch, GroupName, NewOffset, Outcome, Refusal,
 };
 use quipu_node::Known;
-use quipu_node::error::RouteError;
+use quipu_node::error::{RETRY_SOON, RouteError};
 use quipu_runtime::Deadline;
 use quipu_types::{LeaderEpoch, Offset, PartitionId, limits};
 
@@ -16,6 +16,7 @@ use crate::command::{decode_outcome, encode_command, encode_in_term};
 use crate::lag::{confirmed_end, reader_lags};
 use crate::membership::member_id;
 use crate::session::CommitOrder;
+use crate::transactions::{self, Participant};
 use crate::{Coordinator, GroupError};
 
 /// How long the leaders may take to report the ends of partitions.
@@ -55,6 +56,21 @@ pub struct StoredOffset {
     pub partition: PartitionId,
     /// What was stored.
     pub committed: CommittedOffset,
+}
+
+/// The positions of a group.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Positions {
+    pub stored: Vec<StoredOffset>,
+    /// The partitions in which an open transaction has staged another position.
+    pub staged: BTreeSet<PartitionId>,
+}
+
+impl CommitCommand {
+    pub(crate) fn committer(&self) -> Result<Option<Committer>, GroupError> {
+        let Some((id, epoch)) = &self.member else { return Ok(None) };
+        Ok(Some(Committer { member: member_id("member_id", id)?, epoch: GroupEpoch::new(*epoch) }))
+    }
 }
 
 impl CommitPosition {
@@ -108,13 +124,7 @@ impl Coordinator {
         deadline: Deadline,
     ) -> Result<Vec<Result<(), Refusal>>, GroupError> {
         let (group, shard) = self.coordinated(&command.group)?;
-        let member = match &command.member {
-            Some((id, epoch)) => Some(Committer {
-                member: member_id("member_id", id)?,
-                epoch: GroupEpoch::new(*epoch),
-            }),
-            None => None,
-        };
+        let member = command.committer()?;
         let offsets = checked(&command.positions)?;
         // Members commit only partitions that they own, and those always belong to existing topics.
         if member.is_none() {
@@ -178,6 +188,8 @@ impl Coordinator {
             | Outcome::Reset
             | Outcome::Deleted
             | Outcome::Saved
+            | Outcome::Producer(_)
+            | Outcome::Transaction(_)
             | Outcome::Swept { .. } => Err(GroupError::Control(quipu_shard::ControlError::Reply)),
         }
     }
@@ -253,18 +265,44 @@ impl Coordinator {
         })
     }
 
-    /// Reads the stored positions of the given partitions, or of all partitions.
-    ///
-    /// Linearizable: the result includes every offset commit that was acknowledged before the call.
+    /// Like [`Self::fetch_positions`], but waits while a transaction has staged a position in one of
+    /// the given partitions, because a consumer that starts there could repeat that transaction.
     ///
     /// # Errors
-    /// [`GroupError`]. A group that does not exist has no positions, which is not an error.
+    /// As that function, and [`GroupError::Staged`] if the transaction does not end soon.
     pub async fn fetch_offsets(
         &self,
         group: &str,
         partitions: Option<&[PartitionId]>,
         deadline: Deadline,
     ) -> Result<Vec<StoredOffset>, GroupError> {
+        let wait = deadline.earlier(Deadline::after(&self.node.clock, transactions::WAIT_MAX));
+        loop {
+            let Positions { stored, staged } =
+                self.fetch_positions(group, partitions, deadline).await?;
+            match partitions.unwrap_or_default().iter().find(|it| staged.contains(it)) {
+                None => return Ok(stored),
+                Some(&partition) if wait.is_past(&self.node.clock) => {
+                    let partition = Participant::Partition(partition).describe(&self.node);
+                    return Err(GroupError::Staged { partition });
+                }
+                Some(_) => tokio::time::sleep(RETRY_SOON).await,
+            }
+        }
+    }
+
+    /// Reads the stored positions of the given partitions, or of all partitions.
+    ///
+    /// Linearizable: the result includes every offset commit that was acknowledged before the call.
+    ///
+    /// # Errors
+    /// [`GroupError`]. A group that does not exist has no positions, which is not an error.
+    pub async fn fetch_positions(
+        &self,
+        group: &str,
+        partitions: Option<&[PartitionId]>,
+        deadline: Deadline,
+    ) -> Result<Positions, GroupError> {
         let (group, shard) = self.coordinated(group)?;
         // A consumer that found no position before it is restored would skip events.
         let image = self.node.image();
@@ -276,15 +314,17 @@ impl Coordinator {
         let confirmed = shard.group().ensure_linearizable(deadline).await;
         confirmed.map_err(GroupError::Unconfirmed)?;
         Ok(shard.groups().read(|groups| {
-            let Some(group) = groups.group(&group) else { return Vec::new() };
+            let Some(group) = groups.group(&group) else { return Positions::default() };
             let stored = |partition: PartitionId| {
                 let committed = group.offset(partition)?.clone();
                 Some(StoredOffset { partition, committed })
             };
-            match partitions {
+            let stored = match partitions {
                 Some(partitions) => partitions.iter().filter_map(|id| stored(*id)).collect(),
                 None => group.offsets().filter_map(|(partition, _)| stored(partition)).collect(),
-            }
+            };
+            let staged = group.staged().flat_map(|(_, offsets)| offsets.keys().copied()).collect();
+            Positions { stored, staged }
         }))
     }
 }

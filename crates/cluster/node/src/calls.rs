@@ -58,5 +58,11 @@ pub const ERASURE_STATUS: u32 = 0x0160;
 /// Requests the last revision of a stream from its leader, or 0 if it is missing or deleted.
 pub const STREAM_HEAD: u32 = 0x0161;
 
+/// Requests that a shard's leader apply a command to participants of a transaction.
+pub const PARTICIPATE: u32 = 0x0170;
+
+/// Requests the unfinished transactions that a shard coordinates, confirmed by a quorum.
+pub const UNFINISHED_TRANSACTIONS: u32 = 0x0171;
+
 /// Timeout for handling a request from another node.
 pub const WAIT_MAX: Duration = Duration::from_secs(10);

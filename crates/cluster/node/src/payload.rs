@@ -1,6 +1,7 @@
 //! The encoding of [`calls`](crate::calls): big-endian numbers in a fixed order, without framing.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use quipu_types::transaction::{ParticipantCommand, TransactionKey};
 use quipu_types::{
     LogIndex, MetadataVersion, MoveId, NodeId, Offset, PartitionId, PartitionIndex, Progress,
     ShardId, TimestampMs, TopicId,
@@ -73,6 +74,23 @@ encoded_as!(Option<Offset>: |offset| offset.map_or(0, |offset| offset.get().satu
 // -1 stands for none.
 encoded_as!(Option<TimestampMs>: |time| time.map_or(-1, TimestampMs::get),
     |raw| Some((raw >= 0).then(|| TimestampMs::new(raw))));
+
+/// Implements [`Payload`] for types that have their own encoding.
+macro_rules! self_encoded {
+    ($($name:ty),+) => {$(
+        impl Payload for $name {
+            fn put(&self, bytes: &mut BytesMut) {
+                <$name>::put(*self, bytes);
+            }
+
+            fn take(bytes: &mut Bytes) -> Option<Self> {
+                <$name>::take(bytes)
+            }
+        }
+    )+};
+}
+
+self_encoded!(ParticipantCommand, TransactionKey);
 
 impl<const N: usize> Payload for [u8; N] {
     fn put(&self, bytes: &mut BytesMut) {

@@ -14,6 +14,7 @@ use super::{Leadership, MemberIds, member_id};
 use crate::command::{decode_outcome, encode_in_term};
 use crate::lag::reader_lags;
 use crate::offsets::CommitPosition;
+use crate::transactions::Sender;
 use crate::{Coordinator, GroupError};
 
 /// Kafka's numbers for the end and the start of a partition.
@@ -53,6 +54,9 @@ impl Coordinator {
     /// The member is checked and the command is queued in one step. A commit of an earlier
     /// generation therefore never overwrites a commit of a later one.
     ///
+    /// With a `transaction`, the positions are only staged. As in Kafka, that is also allowed while
+    /// the group waits for its assignment, and for a client that names no member (KIP-447).
+    ///
     /// Dropping the future does not cancel the operation.
     ///
     /// # Errors
@@ -61,8 +65,10 @@ impl Coordinator {
     pub async fn commit_classic(
         &self,
         commit: ClassicCommit,
+        transaction: Option<&Sender>,
         deadline: Deadline,
     ) -> Result<Vec<Result<(), GroupError>>, GroupError> {
+        transaction.map(|sender| self.transactional_id(&sender.id)).transpose()?;
         // Other nodes name a new coordinator before it is ready, and librdkafka retries only once.
         self.wait_for_election(&commit.group).await;
         let (name, shard) = self.coordinated_with_quorum(&commit.group)?;
@@ -87,19 +93,27 @@ impl Coordinator {
         let offsets: Vec<_> = offsets.into_iter().collect();
         let is_needed = !offsets.is_empty();
         let leadership = Leadership::of(&shard);
-        let command = Command::Commit { group: name.clone(), member: None, offsets };
+        let (command, connection) = match transaction {
+            Some(sender) => Self::classic_stage(sender, (&name, &shard), offsets),
+            None => (Command::Commit { group: name.clone(), member: None, offsets }, None),
+        };
         let command = encode_in_term(&self.node, leadership.term, command)?;
         let now = self.node.clock.monotonic();
         let proposed = self.classic.update((leadership, &name), |group| {
             match &member {
                 Some((.., generation)) if generation.get() < 0 && group.member_count() == 0 => {}
                 Some((member, instance, generation)) => {
-                    group.check_commit(now, (member, *instance), *generation)?;
+                    match group.check_commit(now, (member, *instance), *generation) {
+                        Err(Rejection::RebalanceInProgress) if transaction.is_some() => {}
+                        checked => checked?,
+                    }
                 }
+                None if transaction.is_some() => {}
                 None if group.member_count() > 0 => return Err(Rejection::UnknownMember.into()),
                 None => {}
             }
-            Ok(is_needed.then(|| shard.change_groups(command, deadline)))
+            let propose = |command| is_needed.then(|| shard.change_groups(command, deadline));
+            self.connections.if_same(connection, leadership.term, now, command, propose)
         })?;
         let Some(proposed) = proposed else { return Ok(results) };
         match decode_outcome(&proposed.await?) {

@@ -1,0 +1,291 @@
+//! The transaction coordinator (KIP-98, docs/adr/2026-12-30-transactions.md).
+//!
+//! A transactional id is coordinated like a group of the same name, and its state is replicated
+//! ([`quipu_group_state::transactions`]). The leader sends commands to the partitions and groups of a
+//! transaction (`participants`), rejects requests that may be late (`connections`), sends results
+//! (`ending`), and aborts the transactions that are too old (`timeouts`) or forgotten (`orphans`).
+//!
+//! Invariants: a participant is stored before it is enlisted; it gets a result only after that is
+//! stored; the next transaction of an id opens only after every participant has the last result.
+
+mod connections;
+mod ending;
+mod metrics;
+pub(crate) mod orphans;
+pub(crate) mod participants;
+mod timeouts;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quipu_group_state::transactions::{Producer, TransactionCommand};
+use quipu_group_state::{Command, NewOffset, Outcome, Refusal};
+use quipu_runtime::{Deadline, OnExit, TaskGroup};
+use quipu_shard::{ControlError, Shard};
+use quipu_types::transaction::{Enlistment, ParticipantCommand, TransactionKey, TransactionResult};
+use quipu_types::{FormatLevel, NodeId, PartitionId, ProducerEpoch, ProducerId, ShardId, limits};
+
+use crate::classic::Leadership;
+use crate::command::{decode_outcome, encode_in_term};
+use crate::offsets::checked;
+use crate::{CommitCommand, Coordinator, GroupError};
+
+pub use connections::ConnectionId;
+pub(crate) use connections::Connections;
+pub(crate) use ending::Endings;
+pub(crate) use metrics::describe;
+pub(crate) use participants::Participant;
+pub use quipu_group_state::GroupName;
+pub use quipu_group_state::transactions::{Transaction, TransactionState, TransactionalId};
+
+/// How long a request waits for participants, or for the end of a transaction.
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// A request for the producer id and epoch of a transactional id.
+#[derive(Clone, Debug)]
+pub struct Init {
+    /// The transactional id.
+    pub id: String,
+    /// How long a transaction may stay open. Unit: milliseconds.
+    pub timeout_ms: i64,
+    /// What the producer has had so far. `None` for one that has just started, which fences any other.
+    pub current: Option<(ProducerId, ProducerEpoch)>,
+    /// As [`Sender::connection`].
+    pub connection: Option<ConnectionId>,
+}
+
+/// The producer that sends a request in a transaction.
+#[derive(Clone, Debug)]
+pub struct Sender {
+    /// The transactional id.
+    pub id: String,
+    pub producer: ProducerId,
+    pub epoch: ProducerEpoch,
+    /// The connection of a Kafka client, whose requests do not name their transaction.
+    pub connection: Option<ConnectionId>,
+}
+
+/// Starts the tasks of a shard.
+pub(crate) fn start(coordinator: &Arc<Coordinator>, shard: &Shard, tasks: &TaskGroup) {
+    coordinator.endings.open(shard.id(), tasks);
+    let timeouts = timeouts::run(Arc::clone(coordinator), shard.clone());
+    tasks.spawn("transaction-timeouts", OnExit::StopNode, timeouts);
+    let orphans = orphans::run(Arc::clone(&coordinator.node), shard.clone());
+    tasks.spawn("transaction-orphans", OnExit::StopNode, orphans);
+}
+
+/// For all operations: dropping the future does not cancel a command that it has queued, and an
+/// error whose effect is unknown may be followed by the same request.
+impl Coordinator {
+    /// The node that coordinates a transactional id. See [`Self::find_coordinator`].
+    ///
+    /// # Errors
+    /// As that function, and if the cluster's format level has no transactions.
+    pub async fn find_transaction_coordinator(&self, id: &str) -> Result<NodeId, GroupError> {
+        self.find_coordinator(self.transactional_id(id)?.as_str()).await
+    }
+
+    /// Fences the earlier producers of an id, and waits until their transaction has ended. The id
+    /// gets `fresh` if it is new, has used up its epochs, or has a producer id that `is_foreign`.
+    ///
+    /// # Errors
+    /// An invalid id or timeout, `Fenced` if `current` was replaced, or `TransactionEnding`.
+    pub async fn init_transactions(
+        &self,
+        init: Init,
+        (fresh, is_foreign): (ProducerId, impl Fn(ProducerId) -> bool),
+        deadline: Deadline,
+    ) -> Result<Producer, GroupError> {
+        let (id, shard) = self.coordinated_id(&init.id)?;
+        let limit = limits::TRANSACTION_TIMEOUT_MS_MAX;
+        let timeout_ms = u32::try_from(init.timeout_ms).ok().filter(|it| (1..=limit).contains(it));
+        let timeout_ms =
+            timeout_ms.ok_or(GroupError::TransactionTimeout { actual: init.timeout_ms, limit })?;
+        let stored = shard.groups().read(|it| it.transactions().get(&id).map(|it| it.producer));
+        let foreign = stored.filter(|stored| is_foreign(*stored));
+        let command =
+            TransactionCommand::Init { timeout_ms, current: init.current, fresh, foreign };
+        let term = Leadership::of(&shard).term;
+        let command = Command::Transaction { id: id.clone(), command };
+        let Outcome::Producer(producer) = self.propose_group(&shard, &command, deadline).await?
+        else {
+            return Err(ControlError::Reply.into());
+        };
+        self.endings.wait_until_ended(&shard, &id, deadline).await?;
+        if let Some(connection) = init.connection {
+            self.connections.set((id, None), (term, connection), self.node.clock.monotonic());
+        }
+        Ok(producer)
+    }
+
+    /// Adds partitions and a group to the open transaction, or to a new one, and enlists them.
+    /// Returns the number of the transaction. The caller has checked that the partitions exist.
+    ///
+    /// # Errors
+    /// `Fenced`, `UnknownProducer`, `TooManyParticipants`, or one with the code `TRANSACTION_BUSY`.
+    pub async fn add_to_transaction(
+        &self,
+        sender: &Sender,
+        partitions: &[PartitionId],
+        group: Option<&str>,
+        deadline: Deadline,
+    ) -> Result<u64, GroupError> {
+        let (id, shard) = self.coordinated_id(&sender.id)?;
+        let group = group.map(GroupName::new).transpose()?;
+        let add = || {
+            let (partitions, group) = (partitions.iter().copied().collect(), group.clone());
+            let by = (sender.producer, sender.epoch);
+            let command = TransactionCommand::Add { by, partitions, group };
+            self.propose_for(sender, (&id, &shard), command, deadline)
+        };
+        let key = match add().await {
+            Err(GroupError::Refused(Refusal::TransactionEnding { .. })) => {
+                self.endings.wait_until_ended(&shard, &id, deadline).await?;
+                add().await?
+            }
+            added => added?,
+        };
+        let enlist = Enlistment { key, epoch: sender.epoch, coordinator: shard.id() };
+        let added = Participant::all(partitions.iter().copied(), group);
+        let deadline = deadline.earlier(Deadline::after(&self.node.clock, WAIT_MAX));
+        let left =
+            participants::send(&self.node, ParticipantCommand::Enlist(enlist), added, deadline);
+        match left.await.first() {
+            None => Ok(key.number),
+            Some(first) => Err(GroupError::NotEnlisted { participant: first.describe(&self.node) }),
+        }
+    }
+
+    /// Stores the result of the sender's transaction, which is then final, and waits briefly until
+    /// the participants have it. Repeating the result succeeds.
+    ///
+    /// # Errors
+    /// `Fenced`, `UnknownProducer`, `NoTransaction`, `OtherResult`, or `OtherConnection`.
+    pub async fn end_transaction(
+        &self,
+        sender: &Sender,
+        number: Option<u64>,
+        result: TransactionResult,
+        deadline: Deadline,
+    ) -> Result<(), GroupError> {
+        let (id, shard) = self.coordinated_id(&sender.id)?;
+        let end = TransactionCommand::End { by: (sender.producer, sender.epoch), number, result };
+        self.propose_for(sender, (&id, &shard), end, deadline).await?;
+        let _has_result_anyway = self.endings.wait_until_ended(&shard, &id, deadline).await;
+        Ok(())
+    }
+
+    /// Aborts the open transaction of an id, as its timeout would.
+    ///
+    /// # Errors
+    /// `UnknownProducer` for an unknown id, or `NoTransaction`.
+    pub async fn abort_transaction(&self, id: &str, deadline: Deadline) -> Result<(), GroupError> {
+        let (id, shard) = self.coordinated_id(id)?;
+        let command = TransactionCommand::Abort { key: None };
+        self.propose_group(&shard, &Command::Transaction { id: id.clone(), command }, deadline)
+            .await?;
+        let _has_result_anyway = self.endings.wait_until_ended(&shard, &id, deadline).await;
+        Ok(())
+    }
+
+    /// Stages all positions or none in transaction `number`, on the coordinator of their group.
+    ///
+    /// # Errors
+    /// `NotInTransaction`, or the reason why a commit would reject one of the positions.
+    pub async fn stage_offsets(
+        &self,
+        sender: &Sender,
+        number: u64,
+        command: CommitCommand,
+        deadline: Deadline,
+    ) -> Result<(), GroupError> {
+        self.transactional_id(&sender.id)?;
+        let (group, shard) = self.coordinated(&command.group)?;
+        let member = command.committer()?;
+        let (key, epoch) = (TransactionKey { producer: sender.producer, number }, sender.epoch);
+        let offsets = checked(&command.positions)?;
+        if member.is_none() {
+            self.check_topics(&offsets, deadline).await?;
+        }
+        let stage = Command::Stage { group, key, epoch, member, offsets };
+        self.propose_group(&shard, &stage, deadline).await.map(drop)
+    }
+
+    /// The transactional ids that this node coordinates, and the shards that it leads.
+    #[must_use]
+    pub fn list_transactions(
+        &self,
+        unfinished_only: bool,
+    ) -> (Vec<(GroupName, TransactionalId)>, Vec<ShardId>) {
+        let (mut led, mut ids) = (self.node.shards.all(), Vec::new());
+        led.retain(Shard::is_ready_leader);
+        for shard in &led {
+            shard.groups().read(|groups| {
+                let all = groups.transactions().all().iter();
+                let listed = all.filter(|(_, row)| !unfinished_only || row.unfinished().is_some());
+                ids.extend(listed.map(|(id, row)| (id.clone(), row.clone())));
+            });
+        }
+        (ids, led.iter().map(Shard::id).collect())
+    }
+
+    /// The command that stages the positions of a Kafka client, and the key of its connection if its
+    /// transaction is open in the group. The command can affect only that transaction.
+    pub(crate) fn classic_stage(
+        sender: &Sender,
+        (group, shard): (&GroupName, &Shard),
+        offsets: Vec<(PartitionId, NewOffset)>,
+    ) -> (Command, Option<(connections::Key, ConnectionId)>) {
+        let Sender { producer, epoch, .. } = *sender;
+        let open = shard.groups().read(|groups| {
+            let mut enlisted = groups.group(group)?.staged().map(|(enlisted, _)| enlisted);
+            enlisted.find(|it| (it.key.producer, it.epoch) == (producer, epoch))
+        });
+        // No transaction has the number 0. Apply rejects it, because this leader may be deposed.
+        let key = open.map_or(TransactionKey { producer, number: 0 }, |it| it.key);
+        let connection =
+            open.and(sender.connection).map(|it| ((group.clone(), Some(producer)), it));
+        (Command::Stage { group: group.clone(), key, epoch, member: None, offsets }, connection)
+    }
+
+    /// Checks an id, and that every node can apply the commands of transactions.
+    pub(crate) fn transactional_id(&self, id: &str) -> Result<GroupName, GroupError> {
+        let (image, required) = (self.node.image(), FormatLevel::V0_1);
+        if image.slices.is_empty() {
+            return Err(GroupError::NotFormed);
+        }
+        if image.level < required {
+            return Err(GroupError::LevelRequired { required });
+        }
+        GroupName::new(id).map_err(GroupError::InvalidTransactionalId)
+    }
+
+    fn coordinated_id(&self, id: &str) -> Result<(GroupName, Shard), GroupError> {
+        self.coordinated(self.transactional_id(id)?.as_str())
+    }
+
+    /// Applies the command of a producer, unless it may be late. Returns its transaction.
+    async fn propose_for(
+        &self,
+        sender: &Sender,
+        (id, shard): (&GroupName, &Shard),
+        command: TransactionCommand,
+        deadline: Deadline,
+    ) -> Result<TransactionKey, GroupError> {
+        let term = Leadership::of(shard).term;
+        let command = Command::Transaction { id: id.clone(), command };
+        let command = encode_in_term(&self.node, term, command)?;
+        // A fenced producer must not disturb the current one. Apply rejects its command.
+        let current = shard.groups().read(|it| it.transactions().get(id).map(|it| it.current()));
+        let is_current = current == Some((sender.producer, sender.epoch));
+        let connection =
+            sender.connection.filter(|_| is_current).map(|it| ((id.clone(), None), it));
+        let propose = |command| shard.change_groups(command, deadline);
+        let now = self.node.clock.monotonic();
+        let proposed = self.connections.if_same(connection, term, now, command, propose)?;
+        let Outcome::Transaction(key) = decode_outcome(&proposed.await?)? else {
+            return Err(ControlError::Reply.into());
+        };
+        Ok(key)
+    }
+}

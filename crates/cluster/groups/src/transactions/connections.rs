@@ -1,0 +1,118 @@
+//! The connection rule, which keeps a late request of a Kafka client out of its next transaction
+//! (KAFKA-17754).
+//!
+//! The coordinator accepts a producer's request only on the connection of its previous request. On
+//! any other, it rejects each request until one of them comes again. A live client retries on the
+//! same connection, and a request that was delayed on an abandoned one is never repeated.
+
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use quipu_group_state::GroupName;
+use quipu_types::{ProducerId, Term};
+
+use crate::GroupError;
+
+/// The connection of a producer that is idle for this long is forgotten, which costs it one retry.
+const IDLE_MAX: Duration = Duration::from_secs(600);
+
+/// How many rejected requests of a producer are remembered.
+const REJECTED_MAX: usize = 64;
+
+/// Distinguishes the connections of a process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ConnectionId(u64);
+
+/// A transactional id, or a group and the producer that stages positions in it.
+pub(crate) type Key = (GroupName, Option<ProducerId>);
+
+/// The last connection of each producer.
+#[derive(Debug, Default)]
+pub(crate) struct Connections(Mutex<BTreeMap<Key, Last>>);
+
+#[derive(Debug)]
+struct Last {
+    /// The connection counts only in the term in which it was noted.
+    connection: (Term, ConnectionId),
+    /// The hashes of the commands that were rejected on it, or none if it is accepted. The Java client
+    /// repeats several requests in turns.
+    rejected: Vec<u64>,
+    used: Duration,
+}
+
+impl ConnectionId {
+    /// An id that no other connection of this process has.
+    #[must_use]
+    pub fn unique() -> Self {
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        Self(NEXT.fetch_add(1, Ordering::Relaxed))
+    }
+}
+
+impl Connections {
+    /// Queues a command, unless its request has not passed the rule. The check
+    /// and `queue` are one step, so that an accepted request precedes all that are accepted later.
+    pub(crate) fn if_same<T>(
+        &self,
+        request: Option<(Key, ConnectionId)>,
+        term: Term,
+        now: Duration,
+        command: Bytes,
+        queue: impl FnOnce(Bytes) -> T,
+    ) -> Result<T, GroupError> {
+        let Some((key, connection)) = request else { return Ok(queue(command)) };
+        let connection = (term, connection);
+        let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(&command);
+        let mut known = self.0.lock();
+        let last = known.remove(&key).filter(|last| last.connection == connection);
+        let passes =
+            last.as_ref().is_some_and(|it| it.rejected.is_empty() || it.rejected.contains(&hash))
+                || quipu_failpoint::is_planted("plant.transaction.connection-unchecked");
+        let mut rejected = last.filter(|_| !passes).map(|it| it.rejected).unwrap_or_default();
+        if !passes {
+            // Java repeats its oldest request, and librdkafka its newest.
+            rejected.truncate(REJECTED_MAX - 1);
+            rejected.push(hash);
+        }
+        known.insert(key, Last { connection, rejected, used: now });
+        if passes { Ok(queue(command)) } else { Err(GroupError::OtherConnection) }
+    }
+
+    pub(super) fn set(&self, key: Key, connection: (Term, ConnectionId), now: Duration) {
+        self.0.lock().insert(key, Last { connection, rejected: Vec::new(), used: now });
+    }
+
+    pub(super) fn forget(&self, key: &Key) {
+        self.0.lock().remove(key);
+    }
+
+    pub(super) fn forget_idle(&self, now: Duration) {
+        self.0.lock().retain(|_, last| now.saturating_sub(last.used) < IDLE_MAX);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_connection_is_accepted_when_it_repeats_its_request_in_the_same_term() {
+        let (known, key) = (Connections::default(), (GroupName::new("t").unwrap(), None));
+        let (old, new) = (ConnectionId::unique(), ConnectionId::unique());
+        let passes = |(connection, term, command): (_, _, &'static str)| {
+            let request = Some((key.clone(), connection));
+            known.if_same(request, Term::new(term), Duration::ZERO, command.into(), drop).is_ok()
+        };
+        let live = [(new, 1, "end"), (new, 1, "end"), (new, 1, "add")];
+        assert_eq!(live.map(passes), [false, true, true]);
+        let pipelined = [(old, 1, "add"), (old, 1, "end")];
+        assert_eq!(pipelined.map(passes), [false, false]);
+        assert_eq!(live.map(passes), [false, true, true]);
+        let in_turns = [(new, 2, "add a"), (new, 2, "add b"), (new, 2, "add a"), (new, 2, "add b")];
+        assert_eq!(in_turns.map(passes), [false, false, true, true]);
+    }
+}

@@ -1,0 +1,134 @@
+//! Sends stored results to the participants.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use quipu_group_state::transactions::TransactionCommand;
+use quipu_group_state::{Command, GroupName, Groups, Refusal};
+use quipu_node::Node;
+use quipu_runtime::{Deadline, LogLimiter, OnExit, TaskGroup};
+use quipu_shard::Shard;
+use quipu_types::ShardId;
+use quipu_types::transaction::{ParticipantCommand, TransactionKey, TransactionResult};
+use tokio::sync::watch;
+
+use super::participants::{self, Participant};
+use super::{Transaction, TransactionState, WAIT_MAX, metrics};
+use crate::GroupError;
+
+/// How long a step may take before it is logged, and the leadership is checked again.
+pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The tasks that send results, one per transaction.
+pub(crate) struct Endings {
+    node: Arc<Node>,
+    shards: Mutex<BTreeMap<ShardId, ShardEndings>>,
+    log: Arc<LogLimiter>,
+}
+
+struct ShardEndings {
+    tasks: TaskGroup,
+    /// Each channel closes when its task exits.
+    running: BTreeMap<TransactionKey, watch::Receiver<()>>,
+}
+
+impl Endings {
+    pub(crate) fn new(node: &Arc<Node>) -> Self {
+        Self { node: Arc::clone(node), shards: Mutex::default(), log: Arc::default() }
+    }
+
+    pub(super) fn open(&self, shard: ShardId, tasks: &TaskGroup) {
+        let opened = ShardEndings { tasks: tasks.clone(), running: BTreeMap::new() };
+        self.shards.lock().insert(shard, opened);
+    }
+
+    pub(crate) fn close(&self, shard: ShardId) {
+        self.shards.lock().remove(&shard);
+        metrics::set_oldest(shard, 0);
+    }
+
+    pub(super) fn forget_exited(&self, shard: ShardId) {
+        if let Some(shard) = self.shards.lock().get_mut(&shard) {
+            shard.running.retain(|_, task| task.has_changed().is_ok());
+        }
+    }
+
+    /// Waits briefly until the id has no transaction that is ending.
+    pub(super) async fn wait_until_ended(
+        &self,
+        shard: &Shard,
+        id: &GroupName,
+        deadline: Deadline,
+    ) -> Result<(), GroupError> {
+        let Some(mut task) = self.finish(shard, id, None) else { return Ok(()) };
+        let deadline = deadline.earlier(Deadline::after(&self.node.clock, WAIT_MAX));
+        let _exited = deadline.timeout(&self.node.clock, task.changed()).await;
+        // The task also exits if this node stops leading.
+        if shard.groups().read(|groups| ending(groups, id).is_some()) {
+            return Err(Refusal::TransactionEnding { id: id.clone() }.into());
+        }
+        Ok(())
+    }
+
+    /// The task that sends the result of the id's transaction, if that is ending. A new task counts
+    /// the transaction under `label`, or else under its result.
+    pub(super) fn finish(
+        &self,
+        shard: &Shard,
+        id: &GroupName,
+        label: Option<&'static str>,
+    ) -> Option<watch::Receiver<()>> {
+        let mut shards = self.shards.lock();
+        let ShardEndings { tasks, running } = shards.get_mut(&shard.id())?;
+        shard.groups().read(|groups| {
+            let (ending, result) = ending(groups, id)?;
+            if let Some(task) = running.get(&ending.key).filter(|it| it.has_changed().is_ok()) {
+                return Some(task.clone());
+            }
+            let (alive, task) = watch::channel(());
+            running.insert(ending.key, task.clone());
+            let (node, log) = (Arc::clone(&self.node), Arc::clone(&self.log));
+            let (shard, id, ending) = (shard.clone(), id.clone(), ending.clone());
+            tasks.spawn("transaction-end", OnExit::Log, async move {
+                if send_result(&node, &log, (id, &shard), ending, result).await.is_some() {
+                    metrics::count_ended(label.unwrap_or_else(|| result.name()));
+                }
+                drop(alive);
+            });
+            Some(task)
+        })
+    }
+}
+
+/// The transaction of an id and its result, if it is ending.
+fn ending<'a>(groups: &'a Groups, id: &GroupName) -> Option<(&'a Transaction, TransactionResult)> {
+    let latest = groups.transactions().get(id)?.latest.as_ref()?;
+    let TransactionState::Ending(result) = latest.state else { return None };
+    Some((latest, result))
+}
+
+/// Sends a result to all participants, and stores that they have it. After `None`, the next leader or
+/// the next tick begins again.
+async fn send_result(
+    node: &Node,
+    log: &LogLimiter,
+    (id, shard): (GroupName, &Shard),
+    Transaction { key, partitions, groups, .. }: Transaction,
+    result: TransactionResult,
+) -> Option<()> {
+    let step = || shard.is_ready_leader().then(|| Deadline::after(&node.clock, STEP_TIMEOUT));
+    let mut left = Participant::all(partitions, groups);
+    while !left.is_empty() {
+        left = participants::send(node, ParticipantCommand::End(key, result), left, step()?).await;
+        if let Some(first) = left.first()
+            && let Some(suppressed) = log.admit(&node.clock)
+        {
+            let (id, participant) = (id.as_str(), first.describe(node));
+            tracing::warn!(id, participant, suppressed, "a transaction cannot end yet; retrying");
+        }
+    }
+    let ended = Command::Transaction { id, command: TransactionCommand::Ended { key } };
+    shard.change_groups(ended.encode(), step()?).await.ok().map(drop)
+}

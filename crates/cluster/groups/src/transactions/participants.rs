@@ -1,0 +1,172 @@
+//! Sends a command to the partitions and groups of a transaction, with one call per shard.
+//!
+//! The leader puts the commands into its shard's queue, where they share bundles with other writes
+//! and wait during a backup point.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use futures::future::join_all;
+use quipu_group_state::{Command as GroupCommand, GroupName};
+use quipu_node::error::{RETRY_SOON, RouteError};
+use quipu_node::{Node, Payload, calls};
+use quipu_runtime::Deadline;
+use quipu_shard::{Command, Outcome};
+use quipu_types::transaction::{ParticipantCommand, TransactionResult};
+use quipu_types::{PartitionId, ShardId};
+
+use super::Connections;
+use crate::command::decode_outcome;
+
+/// How long one call may take before the shard's leader is looked up again.
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Debug)]
+pub(crate) enum Participant {
+    Partition(PartitionId),
+    Group(GroupName),
+}
+
+/// The response has one byte per participant, which is 1 if it has accepted the command.
+type Request = ((ShardId, ParticipantCommand), Vec<Participant>);
+
+impl Participant {
+    pub(super) fn all(
+        partitions: impl IntoIterator<Item = PartitionId>,
+        groups: impl IntoIterator<Item = GroupName>,
+    ) -> Vec<Self> {
+        let groups = groups.into_iter().map(Self::Group);
+        partitions.into_iter().map(Self::Partition).chain(groups).collect()
+    }
+
+    pub(crate) fn describe(&self, node: &Node) -> String {
+        match self {
+            Self::Group(group) => format!("group {:?}", group.as_str()),
+            Self::Partition(id) => match node.image().topic_by_id(&id.topic) {
+                Some(topic) => format!("partition {}/{}", topic.name, id.index),
+                None => format!("partition {id}"),
+            },
+        }
+    }
+}
+
+/// The length of a group's name and that name, or 0 and a partition.
+impl Payload for Participant {
+    fn put(&self, bytes: &mut BytesMut) {
+        match self {
+            Self::Partition(id) => ([0], *id).put(bytes),
+            Self::Group(group) => {
+                bytes
+                    .put_u8(u8::try_from(group.as_str().len()).expect("a name has 1 to 255 bytes"));
+                bytes.put_slice(group.as_str().as_bytes());
+            }
+        }
+    }
+
+    fn take(bytes: &mut Bytes) -> Option<Self> {
+        let [length] = <[u8; 1]>::take(bytes)?;
+        if length == 0 {
+            return PartitionId::take(bytes).map(Self::Partition);
+        }
+        let name = (bytes.len() >= length.into()).then(|| bytes.split_to(length.into()))?;
+        GroupName::new(str::from_utf8(&name).ok()?).ok().map(Self::Group)
+    }
+}
+
+/// Repeats the command until every participant has accepted it, or the deadline passes. Returns those
+/// that have not. A partition needs no command once the metadata group confirms that it is deleted.
+pub(super) async fn send(
+    node: &Node,
+    command: ParticipantCommand,
+    mut left: Vec<Participant>,
+    deadline: Deadline,
+) -> Vec<Participant> {
+    loop {
+        let attempt = deadline.earlier(Deadline::after(&node.clock, CALL_TIMEOUT));
+        let mut partitions = Vec::new();
+        for participant in &left {
+            if let Participant::Partition(id) = participant {
+                partitions.push(*id);
+            }
+        }
+        let known = node.image_with_partitions(partitions.into_iter(), attempt).await;
+        let mut by_shard: BTreeMap<Option<ShardId>, Vec<Participant>> = BTreeMap::new();
+        for participant in left {
+            let shard = match &participant {
+                Participant::Group(group) => known.image.coordinator_shard(group.as_str()),
+                Participant::Partition(id) => match known.locate(id.topic, id.index) {
+                    Err(
+                        RouteError::UnknownTopicId { .. } | RouteError::UnknownPartition { .. },
+                    ) => {
+                        continue;
+                    }
+                    route => route.ok().map(|route| route.shard),
+                },
+            };
+            by_shard.entry(shard).or_default().push(participant);
+        }
+        let calls =
+            by_shard.into_iter().map(|(shard, all)| call(node, shard, command, all, attempt));
+        left = join_all(calls).await.concat();
+        if left.is_empty() || deadline.remaining(&node.clock) <= RETRY_SOON {
+            return left;
+        }
+        tokio::time::sleep(RETRY_SOON).await;
+    }
+}
+
+/// Sends the command to one shard's leader. Returns the participants that have not accepted it.
+async fn call(
+    node: &Node,
+    shard: Option<ShardId>,
+    command: ParticipantCommand,
+    all: Vec<Participant>,
+    deadline: Deadline,
+) -> Vec<Participant> {
+    let Some((shard, leader)) = shard.zip(shard.and_then(|it| node.known_leader_of(it))) else {
+        return all;
+    };
+    let request: Request = ((shard, command), all);
+    let response =
+        node.consensus.call(leader, calls::PARTICIPATE, request.encode(), deadline).await;
+    let mut accepted = response.unwrap_or_default().into_iter();
+    request.1.into_iter().filter(|_| accepted.next() != Some(1)).collect()
+}
+
+/// Serves the commands of all coordinators.
+pub(crate) fn serve_peers(node: &Arc<Node>, connections: Arc<Connections>) {
+    node.on_call(calls::PARTICIPATE, move |node, it| serve(node, Arc::clone(&connections), it));
+}
+
+/// Applies the command of a coordinator in a shard that this node leads.
+async fn serve(
+    node: Arc<Node>,
+    connections: Arc<Connections>,
+    request: Bytes,
+) -> Result<Bytes, String> {
+    let ((shard, command), all) =
+        Request::decode(request).ok_or("payload is not a command of a transaction")?;
+    let shard = node.led_shard(shard).map_err(|error| error.to_string())?;
+    let deadline = Deadline::after(&node.clock, CALL_TIMEOUT);
+    let submit = |participant| match participant {
+        Participant::Partition(partition) => {
+            shard.submit(Command::Transaction { partition, command }, deadline)
+        }
+        Participant::Group(group) => {
+            // A client that aborts may not have repeated a request that is still in flight.
+            if let ParticipantCommand::End(key, TransactionResult::Abort) = command {
+                connections.forget(&(group.clone(), Some(key.producer)));
+            }
+            let command = GroupCommand::Participate { group, command };
+            shard.submit(Command::Group(command.encode()), deadline)
+        }
+    };
+    let is_accepted = |outcome: Outcome| {
+        outcome == Outcome::Transaction { is_accepted: true }
+            || matches!(outcome, Outcome::Group(answer) if decode_outcome(&answer).is_ok())
+    };
+    let outcomes = join_all(all.into_iter().map(submit)).await;
+    Ok(outcomes.into_iter().map(|outcome| u8::from(outcome.is_ok_and(is_accepted))).collect())
+}
