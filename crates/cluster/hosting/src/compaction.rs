@@ -89,8 +89,8 @@ async fn pass(local: &Node, damages: &Damages, shard: &Shard, now: TimestampMs) 
         let is_lent = damages.leases.hold(partition, local.clock.monotonic());
         let rule = if is_lent { CompactionRule { tombstone_ms: u64::MAX, ..rule } } else { rule };
         // The end is read first, so that it also bounds a view that is taken during the round.
-        let end = handle.progress().high_watermark();
-        let until = damages.views.end_of(shard.id(), partition).map_or(end, |it| it.min(end));
+        let end = handle.last_stable();
+        let until = damages.views.last_stable(shard.id(), partition).map_or(end, |it| it.min(end));
         let rule = CompactionRule { until, ..rule };
         let done = run_blocking(move || handle.compact(rule)).await;
         has_more |= matches!(&done, Ok(Ok(report)) if report.has_more);

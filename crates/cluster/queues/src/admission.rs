@@ -36,7 +36,8 @@ pub(crate) async fn run(reader: &Reader, led: &LedPartition, mut share: EntrySha
     loop {
         let entries = state.borrow_and_update().entry_count();
         drop((std::mem::replace(&mut share, led.share(entries)), reserved.take()));
-        let end = progress.borrow_and_update().high_watermark();
+        progress.mark_unchanged();
+        let end = led.end();
         let mut is_short = led.shard_capacity() == 0;
         for (name, queue) in &Arc::clone(&topic.borrow_and_update()).queues {
             if !busy.contains(&queue.id) && led.admission(queue.id, end).is_some() {
@@ -88,7 +89,8 @@ impl Step<'_> {
         let (idle, mut progress) = (Deadline::after(clock, IDLE_INTERVAL), led.handle.watch());
         let mut skipped_until = Offset::ZERO;
         loop {
-            let end = progress.borrow_and_update().high_watermark();
+            progress.mark_unchanged();
+            let end = led.end();
             let had_capacity = led.shard_capacity() > 0;
             let Some(mut admission) = led.admission(self.queue.id, end) else { return Ok(None) };
             if let Some(last) = skipped_until.get().checked_sub(1) {

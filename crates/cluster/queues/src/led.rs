@@ -68,8 +68,9 @@ impl LedPartition {
         self.clock_wait.is_past(&self.node.clock) || self.node.trusted_time().is_some()
     }
 
+    /// The end of the records that queues may admit.
     pub(crate) fn end(&self) -> Offset {
-        self.handle.progress().high_watermark()
+        self.handle.last_stable()
     }
 
     pub(crate) fn has_ready(&self, queue: QueueId) -> bool {

@@ -11,7 +11,7 @@ use quipu_node::error::RouteError;
 use quipu_partition::{PartitionHandle, ReadError};
 use quipu_runtime::{Clock, Deadline, LogLimiter, run_blocking};
 use quipu_types::limits::{BATCH_CHECKS_MAX, DECOMPRESSED_BYTES_MAX};
-use quipu_types::record::{BatchHeader, HEADER_BYTES, IndexedRecords};
+use quipu_types::record::{BatchHeader, HEADER_BYTES, IndexedRecords, ValidatedBatch};
 use quipu_types::{Offset, PartitionId};
 use tokio::sync::Semaphore;
 
@@ -85,14 +85,20 @@ impl Reader {
             return Ok(batch);
         }
         let log = handle.clone();
-        let job =
-            move || (log.read(offset, ahead_bytes).map(|it| decode_run(&it, ahead_bytes)), permit);
+        let job = move || {
+            (log.read_committed(offset, ahead_bytes).map(|it| decode_run(&it, ahead_bytes)), permit)
+        };
         let (read, _permit) = run_blocking(job).await.map_err(|_| RouteError::Stopping)?;
         let batches = read.map_err(|error| self.report(partition, offset, &error))?;
         let mut cache = self.cache.lock();
         let batches: Vec<_> = batches.into_iter().map(|it| cache.insert(partition, it)).collect();
         batches.into_iter().next().ok_or_else(|| {
-            let log_start = handle.progress().log_start();
+            let progress = handle.progress();
+            if offset < progress.high_watermark() {
+                // The record is behind an open transaction.
+                return RouteError::NotReady.into();
+            }
+            let log_start = progress.log_start();
             QueueError::OffsetOutOfRange { offset, log_start, high_watermark: offset }
         })
     }
@@ -129,6 +135,9 @@ impl Reader {
 /// The result is a copy, because `stored` may be a slice of a much larger buffer.
 fn decode(stored: &Bytes, bytes_max: usize) -> Option<IndexedRecords> {
     let header = BatchHeader::decode(stored)?;
+    if header.is_control() {
+        return Some(IndexedRecords::new(*ValidatedBatch::emptied(&header).header(), Bytes::new()));
+    }
     let stream = stored.slice(HEADER_BYTES..);
     let section = with_decompressed(header.codec()?, &stream, bytes_max, Bytes::copy_from_slice);
     Some(IndexedRecords::new(header, section.ok()?))

@@ -24,6 +24,7 @@ mod schema_users;
 mod schemas;
 mod streams;
 mod topics;
+mod transactions;
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};

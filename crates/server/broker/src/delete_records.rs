@@ -113,6 +113,7 @@ impl Broker {
             | Outcome::Refused(_)
             | Outcome::Group(_)
             | Outcome::Queue(_)
+            | Outcome::Transaction { .. }
             | Outcome::Opened { .. }
             | Outcome::Closed
             | Outcome::Imported(_)

@@ -12,7 +12,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use quipu_consensus::RaftGroupStatus;
 use quipu_node::{Known, long_poll};
-use quipu_partition::PartitionHandle;
 use quipu_runtime::{Deadline, run_blocking};
 use quipu_types::{Offset, PartitionId, PartitionIndex, Progress, ShardId, TopicId, limits};
 use tokio::sync::watch;
@@ -24,7 +23,8 @@ use crate::list_offsets::own_bounds;
 pub use error::FetchError;
 pub(crate) use memory::{Admitted, FetchMemory};
 pub use memory::{FetchPermit, FetchQuota};
-use round::{Readable, Reader};
+pub use round::Isolation;
+use round::{Readable, Reader, Source};
 
 /// Default size limit of a fetch response.
 pub const BYTES_MAX_DEFAULT: usize = 1 << 20;
@@ -59,6 +59,7 @@ pub struct FetchCommand {
     /// Whether to keep waiting if compaction has removed all records from the offsets that were
     /// read. KafkaJS does not advance past them, and would repeat its request without a pause.
     pub waits_for_records: bool,
+    pub isolation: Isolation,
 }
 
 /// The position from which to read a partition.
@@ -101,9 +102,11 @@ pub struct FetchedPartition {
 pub struct FetchedBatches {
     /// The partition's bounds at the last read.
     pub progress: Progress,
+    /// The offset below which every transaction had ended then.
+    pub last_stable: Offset,
     /// The batches in order. The first one contains the requested offset.
     pub batches: Vec<Bytes>,
-    /// See [`PartitionHandle::checksum_before`]. `None` unless it was requested.
+    /// See [`quipu_partition::PartitionHandle::checksum_before`]. `None` unless it was requested.
     pub previous_checksum: Option<u32>,
 }
 
@@ -119,8 +122,8 @@ impl Broker {
         let confirm_by = command.deadline.max(Deadline::after(self.clock(), CONFIRM_WAIT));
         // Boxed, so that a waiting fetch does not keep the memory of this large future.
         let known = Box::pin(self.node.image_with_partitions(partitions, confirm_by)).await;
-        let positions: Vec<_> =
-            command.positions.iter().map(|position| self.open(&known, position)).collect();
+        let open = |position| self.open(&known, position, command.isolation);
+        let positions: Vec<_> = command.positions.iter().map(open).collect();
         let mut fetch = Fetch::new(&command, look_back(&command, positions).await);
         let mut status_watches = self.leadership_watches(&fetch);
         let mut permit = FetchPermit::default();
@@ -188,26 +191,23 @@ impl Broker {
         }
     }
 
-    fn open(&self, known: &Known, at: &FetchPosition) -> Position<PartitionHandle> {
+    fn open(&self, known: &Known, at: &FetchPosition, isolation: Isolation) -> Position<Source> {
         let opened = known.route(at.topic, at.partition).and_then(|route| {
             let shard = self.node.led_shard(route.shard)?;
-            Ok((route.shard, route.find(&shard)?))
+            Ok((route.shard, Source { handle: route.find(&shard)?, isolation }))
         });
         Position {
             topic: at.topic,
             partition: at.partition,
             state: match opened {
-                Ok((shard, handle)) => Ok(Reader::new(shard, handle, at.offset, at.bytes_max)),
+                Ok((shard, source)) => Ok(Reader::new(shard, source, at.offset, at.bytes_max)),
                 Err(error) => Err(error.into()),
             },
         }
     }
 
     /// Returns one watch per affected shard, to detect leadership changes.
-    fn leadership_watches(
-        &self,
-        fetch: &Fetch<PartitionHandle>,
-    ) -> Vec<watch::Receiver<RaftGroupStatus>> {
+    fn leadership_watches(&self, fetch: &Fetch<Source>) -> Vec<watch::Receiver<RaftGroupStatus>> {
         let mut shards: Vec<ShardId> = fetch.readers().map(|reader| reader.shard).collect();
         shards.sort_unstable();
         shards.dedup();
@@ -222,7 +222,7 @@ impl Broker {
     }
 
     /// Ends the wait for the partitions that can get no records here, but may on another node.
-    fn end_without_majority(&self, fetch: &mut Fetch<PartitionHandle>) {
+    fn end_without_majority(&self, fetch: &mut Fetch<Source>) {
         for position in &mut fetch.positions {
             let waiting = position.state.as_ref().ok().filter(|reader| reader.is_empty());
             let shard = waiting.and_then(|reader| self.node.shards.get(reader.shard));
@@ -235,7 +235,7 @@ impl Broker {
     /// Stops reading the partitions that this node may no longer serve.
     fn recheck(
         &self,
-        fetch: &mut Fetch<PartitionHandle>,
+        fetch: &mut Fetch<Source>,
         status_watches: &mut [watch::Receiver<RaftGroupStatus>],
     ) {
         for status_watch in status_watches {
@@ -283,8 +283,8 @@ impl Broker {
 /// Reads the previous checksums that the command requests, on a blocking thread.
 async fn look_back(
     command: &FetchCommand,
-    mut positions: Vec<Position<PartitionHandle>>,
-) -> Vec<Position<PartitionHandle>> {
+    mut positions: Vec<Position<Source>>,
+) -> Vec<Position<Source>> {
     let wanted = command.positions.iter().enumerate().filter(|(_, it)| it.wants_previous_checksum);
     let wanted: Vec<usize> = wanted.map(|(at, _)| at).collect();
     if wanted.is_empty() {
@@ -303,7 +303,7 @@ async fn look_back(
 }
 
 /// Reads the available data on a blocking thread, because an uncached page must wait for the disk.
-async fn read(mut fetch: Fetch<PartitionHandle>) -> Fetch<PartitionHandle> {
+async fn read(mut fetch: Fetch<Source>) -> Fetch<Source> {
     let read = run_blocking(move || {
         fetch.read();
         fetch

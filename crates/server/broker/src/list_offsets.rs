@@ -12,13 +12,15 @@ use quipu_types::{
 
 use crate::Broker;
 use crate::error::{RETRY_LATER, RETRY_SOON, RouteError, not_leader};
+use crate::fetch::Isolation;
 
 /// The kind of offset to look up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OffsetSpec {
     /// First kept offset.
     Earliest,
-    /// Next offset to be written, confirmed by a quorum.
+    /// Next offset to be written or, for a committed reader, the last stable offset. Confirmed by a
+    /// quorum.
     Latest,
     /// First offset whose timestamp is at or after this.
     At(TimestampMs),
@@ -33,6 +35,7 @@ pub struct OffsetQuery {
     pub partition: PartitionIndex,
     /// The offset to look up.
     pub at: OffsetSpec,
+    pub isolation: Isolation,
 }
 
 /// The result of a lookup. It has no offset if no record is at or after the requested time.
@@ -88,7 +91,8 @@ type Confirmed = BTreeMap<ShardId, Result<(), ReadIndexError>>;
 impl Broker {
     /// Looks up offsets. Returns one result per query, in order.
     ///
-    /// "Latest" is linearizable: it covers every append that was acknowledged before the call.
+    /// "Latest" is linearizable: it covers every append that was acknowledged before the call,
+    /// unless a transaction is open before it.
     pub(crate) async fn list_offsets(
         &self,
         queries: &[OffsetQuery],
@@ -133,18 +137,22 @@ impl Broker {
         let shard = self.node.led_shard(route.shard)?;
         let handle = route.find(&shard)?;
         let at = |offset| FoundOffset { offset: Some(offset), timestamp: None };
+        let end = match query.isolation {
+            Isolation::Committed => handle.last_stable(),
+            Isolation::Uncommitted => handle.progress().high_watermark(),
+        };
         match query.at {
             OffsetSpec::Earliest => Ok(at(handle.progress().log_start())),
             OffsetSpec::Latest => match confirmed.get(&route.shard) {
                 Some(Ok(())) => {
                     let beyond = quipu_failpoint::is_planted("plant.end.beyond-high-watermark");
-                    Ok(at(handle.progress().high_watermark().plus(u64::from(beyond))))
+                    Ok(at(end.plus(u64::from(beyond))))
                 }
                 Some(Err(error)) => Err(ListOffsetsError::Unconfirmed(error.clone())),
                 // This node became the leader after the confirmation was requested.
                 None => Err(RouteError::NotReady.into()),
             },
-            OffsetSpec::At(time) => find_by_time(handle, time).await,
+            OffsetSpec::At(time) => find_by_time(handle, time, end).await,
         }
     }
 }
@@ -152,9 +160,11 @@ impl Broker {
 async fn find_by_time(
     handle: PartitionHandle,
     time: TimestampMs,
+    end: Offset,
 ) -> Result<FoundOffset, ListOffsetsError> {
     let find = run_blocking(move || handle.offset_for_timestamp(time));
-    match find.await.expect("the blocking lookup does not panic") {
+    let found = find.await.expect("the blocking lookup does not panic");
+    match found.map(|found| found.filter(|(offset, _)| *offset < end)) {
         Ok(found) => Ok(FoundOffset {
             offset: found.map(|(offset, _)| offset),
             timestamp: found.map(|(_, timestamp)| timestamp),

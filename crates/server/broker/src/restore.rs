@@ -161,6 +161,10 @@ impl Target {
             return Ok(PartitionCheckpoint::default());
         }
         let mut state = PartitionCheckpoint::decode(saved).map_err(|it| self.invalid(it))?;
+        // Their coordinators are not restored, so only the backup knows their results.
+        if !state.open_transactions().is_empty() {
+            return Err(self.invalid("its checkpoint has open transactions"));
+        }
         state.rename_queues(|old| restore::queue_id(old, self.route.partition.topic));
         // Running producers begin a new topic at sequence 0, which would look like a retry.
         if !self.is_whole_cluster {

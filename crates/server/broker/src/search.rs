@@ -134,10 +134,10 @@ impl Broker {
         let partition = command.partition;
         // A former leader could otherwise report a complete search that lacks the newest events.
         let confirmed = own_bounds(&self.node, partition, deadline).await?.high_watermark();
-        let end = command.end.map_or(confirmed, |end| end.min(confirmed));
         let known = self.node.image_with_partitions(std::iter::once(partition), deadline).await;
         let route = known.route(partition.topic, partition.index)?;
         let handle = route.find(&self.node.led_shard(route.shard)?)?;
+        let end = command.end.unwrap_or(confirmed).min(confirmed).min(handle.last_stable());
         let queued = Arc::clone(&self.inner.search_index).lock_owned();
         let index = deadline.timeout(&self.node.clock, queued).await;
         // The job owns the lock, so a client that cancels its calls cannot run several jobs.
@@ -151,7 +151,7 @@ impl Broker {
                 start..end,
                 bytes_max,
             );
-            scan.run(&mut index, |from, bytes| handle.read(from, bytes))
+            scan.run(&mut index, |from, bytes| handle.read_committed(from, bytes))
         });
         let mut page = search.await.expect("the blocking search does not panic");
         if let Err(FetchError::Corrupt { asked, is_mending, .. }) = &mut page {

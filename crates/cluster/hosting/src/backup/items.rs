@@ -7,6 +7,7 @@ use quipu_metadata::{Image, TopicConfig, TopicRecord, restore};
 use quipu_shard::{ViewedPartition, ViewedPosition};
 use quipu_types::ShardId;
 use quipu_types::schema::SchemaId;
+use quipu_types::transaction::TransactionKey;
 
 use super::views::View;
 
@@ -28,6 +29,8 @@ pub enum Item {
     Schema(SchemaId, Arc<SchemaRecord>),
     Partition(ShardId, ViewedPartition),
     Position(ViewedPosition),
+    /// A transaction whose commit is decided, but may not have reached all participants.
+    Committed(TransactionKey),
 }
 
 /// Consecutive entries of a view.
@@ -47,6 +50,7 @@ impl Item {
             Self::Schema(_, schema) => schema.bytes(),
             Self::Partition(_, it) => it.checkpoint.len(),
             Self::Position(it) => it.group.as_str().len() + it.committed.metadata.len(),
+            Self::Committed(_) => 0,
         }
     }
 }
@@ -55,7 +59,9 @@ pub(super) fn of(view: &View) -> Vec<Item> {
     let mut items = view.image.get().map(|image| of_image(image)).unwrap_or_default();
     for (id, shard) in &view.shards {
         items.extend(shard.partitions().map(|it| Item::Partition(*id, it)));
-        items.extend(shard.positions().into_iter().map(Item::Position));
+        let (positions, committed) = shard.coordinated();
+        items.extend(positions.into_iter().map(Item::Position));
+        items.extend(committed.into_iter().map(Item::Committed));
     }
     items
 }

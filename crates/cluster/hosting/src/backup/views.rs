@@ -72,13 +72,14 @@ impl Views {
         false
     }
 
-    /// The lowest end of a partition in any view. Compaction must ignore later records: they could
-    /// remove the only value that their key has in the backup.
-    pub(crate) fn end_of(&self, shard: ShardId, partition: PartitionId) -> Option<Offset> {
+    /// The lowest last stable offset of a partition in any view. Compaction must ignore later
+    /// records. The backup lacks them, or a restore may abort them, so they could remove the only
+    /// value that their key has in the backup.
+    pub(crate) fn last_stable(&self, shard: ShardId, partition: PartitionId) -> Option<Offset> {
         let views = self.0.lock();
         let viewed =
             views.values().filter_map(|(it, _)| it.shards.get(&shard)?.partition(partition));
-        viewed.map(|it| it.progress.high_watermark()).min()
+        viewed.map(|it| it.last_stable()).min()
     }
 
     /// Makes the current views refuse reads of a partition.

@@ -82,6 +82,9 @@ async fn repair_location(
         damages.forget(partition, everything);
         return Ok(());
     };
+    if let Some(page) = handle.take_damaged_page() {
+        damages.note(partition, page);
+    }
     let reader = handle.clone();
     let read = run_blocking(move || reader.read(at, 1)).await;
     let is_damaged = matches!(read, Ok(Err(ReadError::Corrupt(_))));

@@ -6,9 +6,11 @@ use quipu_access::{AccessError, Action, Permission, Verdict};
 use quipu_groups::classic::{
     ClassicCommit, Description, Generation, Identity, Join, Joined, MemberIds, SyncRequest, Synced,
 };
+use quipu_groups::transactions::Sender;
 use quipu_groups::{
     Assignment, CommitCommand, CommitPosition, Coordinator, DescribedGroup, GroupError,
-    GroupSummary, Heartbeat, JoinCommand, Membership, Refusal, StoredOffset, TopicSelection,
+    GroupSummary, Heartbeat, JoinCommand, Membership, Positions, Refusal, StoredOffset,
+    TopicSelection,
 };
 use quipu_runtime::Deadline;
 use quipu_types::{
@@ -20,9 +22,9 @@ use super::dead_letters::is_named_for_dead_letters;
 use super::{Caller, Credential, Rights, merged, passed};
 use crate::error::RouteError;
 
-type Result<T, E = GroupError> = std::result::Result<T, E>;
+pub(super) type Result<T, E = GroupError> = std::result::Result<T, E>;
 
-fn refused(error: AccessError) -> GroupError {
+pub(super) fn refused(error: AccessError) -> GroupError {
     RouteError::from(error).into()
 }
 
@@ -79,7 +81,7 @@ impl Rights<'_> {
 }
 
 impl Caller {
-    fn groups(&self) -> &std::sync::Arc<Coordinator> {
+    pub(super) fn groups(&self) -> &std::sync::Arc<Coordinator> {
         self.broker().groups()
     }
 
@@ -114,21 +116,27 @@ impl Caller {
         {
             return self.register_dead_letters(command, topics, deadline).await;
         }
+        self.check_commit(&command).await?;
+        let positions = command.positions.iter().map(|it| (it.partition, it.offset));
+        let committing = self.committing(&command.group, positions);
+        let results = self.groups().commit_offsets(command, deadline).await?;
+        committing.finish(&results);
+        Ok(results)
+    }
+
+    pub(super) async fn check_commit(&self, command: &CommitCommand) -> Result<()> {
         self.require(Action::Join, &command.group).await.map_err(refused)?;
         if let Some((member, _)) = &command.member {
             self.check_owner(&command.group, member, None)?;
         }
+        let topics: Vec<_> = command.positions.iter().map(|it| it.partition.topic).collect();
         for check in self.check_topics(Action::Subscribe, topics.into_iter()).await {
             // A member commits only what it owns, and may do so for a topic that was just deleted.
             if command.member.is_none() || matches!(check, Err(RouteError::Access(_))) {
                 check?;
             }
         }
-        let positions = command.positions.iter().map(|it| (it.partition, it.offset));
-        let committing = self.committing(&command.group, positions);
-        let results = self.groups().commit_offsets(command, deadline).await?;
-        committing.finish(&results);
-        Ok(results)
+        Ok(())
     }
 
     /// Marks partitions as holding dead letters, which is done by storing the position 0. A worker
@@ -154,14 +162,29 @@ impl Caller {
         Ok(results)
     }
 
-    /// Reads stored positions. Needs `join` or `inspect`, except for the group that tracks dead
-    /// letters. Each named partition needs `describe`, and a list of all positions omits the others.
+    /// Like [`Self::fetch_positions`], but waits while one of the named partitions is staged.
     pub async fn fetch_offsets(
         &self,
         group: &str,
         partitions: Option<&[PartitionId]>,
         deadline: Deadline,
     ) -> Result<Vec<StoredOffset>> {
+        let Positions { stored, staged } =
+            self.fetch_positions(group, partitions, deadline).await?;
+        if partitions.is_some_and(|named| named.iter().any(|it| staged.contains(it))) {
+            return self.groups().fetch_offsets(group, partitions, deadline).await;
+        }
+        Ok(stored)
+    }
+
+    /// Reads stored positions. Needs `join` or `inspect`, except for the group that tracks dead
+    /// letters. Each named partition needs `describe`, and a list of all positions omits the others.
+    pub async fn fetch_positions(
+        &self,
+        group: &str,
+        partitions: Option<&[PartitionId]>,
+        deadline: Deadline,
+    ) -> Result<Positions> {
         if group != dead_letters::GROUP {
             self.require_to_see(group).await?;
         }
@@ -173,17 +196,19 @@ impl Caller {
                     check?;
                 }
             }
-            return self.groups().fetch_offsets(group, Some(partitions), deadline).await;
+            return self.groups().fetch_positions(group, Some(partitions), deadline).await;
         }
-        let mut stored = self.groups().fetch_offsets(group, None, deadline).await?;
+        let Positions { mut stored, mut staged } =
+            self.groups().fetch_positions(group, None, deadline).await?;
         let is_known = |rights: &Rights<'_>| {
             stored.iter().all(|it| rights.name_of(it.partition.topic).is_some())
         };
         let rights = self.rights_for(is_known).await.map_err(refused)?;
-        stored.retain(|it| {
-            rights.allow_topics(Action::Describe, std::iter::once(it.partition.topic))
-        });
-        Ok(stored)
+        let is_visible =
+            |it: &PartitionId| rights.allow_topics(Action::Describe, std::iter::once(it.topic));
+        stored.retain(|it| is_visible(&it.partition));
+        staged.retain(is_visible);
+        Ok(Positions { stored, staged })
     }
 
     /// The groups that this node coordinates and the caller may see, and the shards that it leads.
@@ -260,12 +285,17 @@ impl Caller {
 
     /// The node that coordinates a group. Needs `inspect` or any permission on the group.
     pub async fn find_coordinator(&self, group: &str) -> Result<NodeId> {
+        self.require_to_find(group).await?;
+        self.groups().find_coordinator(group).await
+    }
+
+    pub(super) async fn require_to_find(&self, group: &str) -> Result<()> {
         let suffice = |rights: &Rights<'_>| rights.may_see(group) || rights.administers(group);
         let rights = self.rights_for(suffice).await.map_err(refused)?;
         if !rights.administers(group) {
             rights.check_sees(group).map_err(refused)?;
         }
-        self.groups().find_coordinator(group).await
+        Ok(())
     }
 
     /// Whether [`Self::list_groups`] omits groups that this node is about to coordinate.
@@ -330,7 +360,16 @@ impl Caller {
     /// topic.
     pub async fn commit_classic(
         &self,
+        commit: ClassicCommit,
+        deadline: Deadline,
+    ) -> Result<Vec<Result<()>>> {
+        self.commit_or_stage(commit, None, deadline).await
+    }
+
+    pub(super) async fn commit_or_stage(
+        &self,
         mut commit: ClassicCommit,
+        transaction: Option<&Sender>,
         deadline: Deadline,
     ) -> Result<Vec<Result<()>>> {
         self.require(Action::Join, &commit.group).await.map_err(refused)?;
@@ -343,7 +382,7 @@ impl Caller {
         let positions = commit.positions.iter();
         let positions = positions.map(|it| (it.partition, it.offset.try_into().unwrap_or(0)));
         let committing = self.committing(&commit.group, positions);
-        let results = self.groups().commit_classic(commit, deadline).await?;
+        let results = self.groups().commit_classic(commit, transaction, deadline).await?;
         committing.finish(&results);
         Ok(merged(checks, results, |_, error| Err(error.into())))
     }
@@ -353,7 +392,7 @@ impl Caller {
         rights.and_then(|rights| rights.check_sees(group)).map_err(refused)
     }
 
-    async fn require_topics(&self, action: Action, topics: Vec<TopicId>) -> Result<()> {
+    pub(super) async fn require_topics(&self, action: Action, topics: Vec<TopicId>) -> Result<()> {
         Ok(self
             .check_topics(action, topics.into_iter())
             .await

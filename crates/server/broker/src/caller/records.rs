@@ -72,8 +72,11 @@ impl Caller {
     pub async fn init_producer(&self) -> Result<(ProducerId, ProducerEpoch), AccessError> {
         let suffice = |rights: &Rights<'_>| rights.holds(|grants| grants.has_any(Action::Publish));
         self.rights_for(suffice).await?.check_any(Action::Publish)?;
-        let owner = (self.credential() != Credential::None).then(|| self.principal());
-        Ok((producer_id::issue(owner), ProducerEpoch::new(0)))
+        Ok((self.new_producer_id(), ProducerEpoch::new(0)))
+    }
+
+    pub(super) fn new_producer_id(&self) -> ProducerId {
+        producer_id::issue((self.credential() != Credential::None).then(|| self.principal()))
     }
 
     /// Reads batches, and waits for them until the command's deadline. Each position needs

@@ -12,6 +12,10 @@ use super::{FetchError, FetchedBatches};
 /// isolation.
 pub(crate) trait Readable: Send + 'static {
     fn watch(&self) -> watch::Receiver<Progress>;
+    /// The last stable offset, and the offset at which this reader must stop, both within `seen`.
+    fn ends(&self, seen: Progress) -> (Offset, Offset) {
+        (seen.high_watermark(), seen.high_watermark())
+    }
     /// Reads whole batches starting at `from`, up to `bytes_max`. If `must_return_batch`, the first batch is
     /// returned even if it exceeds the limit; otherwise only the header of such a batch is read.
     /// Blocks.
@@ -23,9 +27,32 @@ pub(crate) trait Readable: Send + 'static {
     ) -> Result<Vec<Bytes>, FetchError>;
 }
 
-impl Readable for PartitionHandle {
+/// What a reader sees of transactions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Isolation {
+    /// Nothing at or above the last stable offset, and aborted batches without their records.
+    Committed,
+    /// The stored batches.
+    Uncommitted,
+}
+
+/// A partition, as one reader sees it.
+pub(crate) struct Source {
+    pub(super) handle: PartitionHandle,
+    pub(super) isolation: Isolation,
+}
+
+impl Readable for Source {
     fn watch(&self) -> watch::Receiver<Progress> {
-        Self::watch(self)
+        self.handle.watch()
+    }
+
+    fn ends(&self, seen: Progress) -> (Offset, Offset) {
+        let stable = self.handle.last_stable().min(seen.high_watermark());
+        match self.isolation {
+            Isolation::Committed => (stable, stable),
+            Isolation::Uncommitted => (stable, seen.high_watermark()),
+        }
     }
 
     fn read(
@@ -34,8 +61,13 @@ impl Readable for PartitionHandle {
         bytes_max: usize,
         must_return_batch: bool,
     ) -> Result<Vec<Bytes>, FetchError> {
-        let read = if must_return_batch { Self::read } else { Self::read_within };
-        read(self, from, bytes_max).map_err(|error| FetchError::from_read(&error, from))
+        let read = match (self.isolation, must_return_batch) {
+            (Isolation::Committed, true) => PartitionHandle::read_committed,
+            (Isolation::Committed, false) => PartitionHandle::read_committed_within,
+            (Isolation::Uncommitted, true) => PartitionHandle::read,
+            (Isolation::Uncommitted, false) => PartitionHandle::read_within,
+        };
+        read(&self.handle, from, bytes_max).map_err(|error| FetchError::from_read(&error, from))
     }
 }
 
@@ -53,9 +85,12 @@ pub(crate) struct Reader<R> {
     /// The partition's bounds at the first check and at the latest check.
     first_seen: Progress,
     seen: Progress,
+    /// The result of [`Readable::ends`] for `seen`.
+    last_stable: Offset,
+    end: Offset,
     batches: Vec<Bytes>,
     bytes: usize,
-    /// False while it has read only batches that compaction has emptied.
+    /// False while it has read only empty batches.
     pub(super) has_records: bool,
     /// False while all records that it has read may precede the requested offset.
     pub(super) has_new_records: bool,
@@ -64,12 +99,12 @@ pub(crate) struct Reader<R> {
     previous_checksum: Option<u32>,
 }
 
-impl Reader<PartitionHandle> {
+impl Reader<Source> {
     /// Reads the checksum of the batch before the first one to read. Blocks.
     pub(super) fn look_back(&mut self) -> Result<(), FetchError> {
         // An offset above the end must fail now, or the log could grow past it unchecked.
         self.survey()?;
-        self.previous_checksum = self.source.checksum_before(self.next);
+        self.previous_checksum = self.source.handle.checksum_before(self.next);
         Ok(())
     }
 }
@@ -78,6 +113,7 @@ impl<R: Readable> Reader<R> {
     pub(super) fn new(shard: ShardId, source: R, from: Offset, bytes_max: usize) -> Self {
         let watch = source.watch();
         let seen = *watch.borrow();
+        let (last_stable, end) = source.ends(seen);
         Self {
             shard,
             watch,
@@ -86,6 +122,8 @@ impl<R: Readable> Reader<R> {
             bytes_max,
             first_seen: seen,
             seen,
+            last_stable,
+            end,
             batches: Vec::new(),
             bytes: 0,
             has_records: false,
@@ -114,6 +152,7 @@ impl<R: Readable> Reader<R> {
     /// Records the current bounds. Any later change wakes the long poll.
     pub(super) fn survey(&mut self) -> Result<(), FetchError> {
         self.seen = *self.watch.borrow_and_update();
+        (self.last_stable, self.end) = self.source.ends(self.seen);
         let (log_start, high_watermark) = (self.seen.log_start(), self.seen.high_watermark());
         let is_within = log_start <= self.next && self.next <= high_watermark;
         // Batches that were read before the log start advanced are still served.
@@ -125,8 +164,7 @@ impl<R: Readable> Reader<R> {
     }
 
     pub(super) fn has_work(&self) -> bool {
-        let is_readable =
-            self.seen.log_start() <= self.next && self.next < self.seen.high_watermark();
+        let is_readable = self.seen.log_start() <= self.next && self.next < self.end;
         is_readable && (self.bytes < self.bytes_max || self.is_empty())
     }
 
@@ -161,17 +199,18 @@ impl<R: Readable> Reader<R> {
                 read += buffer.len();
                 self.batches.push(buffer);
             }
-            if !is_first || self.has_records || self.next >= self.seen.high_watermark() {
+            if !is_first || self.has_records || self.next >= self.end {
                 break;
             }
         }
         self.bytes += read;
-        self.is_full = self.next < self.seen.high_watermark();
-        if self.next > self.seen.high_watermark() {
+        self.is_full = self.next < self.end;
+        if self.next > self.end {
             // More batches were published between the check of the bounds and the read. Take the
             // new bounds without marking the watch as seen, so that the long poll still notices the
             // change.
             self.seen = *self.watch.borrow();
+            (self.last_stable, self.end) = self.source.ends(self.seen);
         }
         Ok(read)
     }
@@ -185,6 +224,7 @@ impl<R: Readable> Reader<R> {
     pub(super) fn finish(self) -> FetchedBatches {
         FetchedBatches {
             progress: self.seen,
+            last_stable: self.last_stable,
             batches: self.batches,
             previous_checksum: self.previous_checksum,
         }

@@ -80,6 +80,7 @@ fn fetch(bytes: (usize, usize), first: usize, positions: Vec<(Fake, u64)>) -> Fe
         share: FetchQuota::default(),
         lists_all: false,
         waits_for_records: false,
+        isolation: Isolation::Committed,
     };
     let positions = (0..).zip(positions).map(|(index, (fake, from))| Position {
         topic: TopicId::from_bytes([1; 16]),

@@ -66,7 +66,7 @@ impl<'a> Scan<'a> {
     }
 
     /// Searches until the page is full or the end is reached. `read` is
-    /// [`PartitionHandle::read`](quipu_partition::PartitionHandle::read).
+    /// [`quipu_partition::PartitionHandle::read_committed`].
     pub(super) fn run(
         mut self,
         index: &mut Index,
@@ -132,6 +132,9 @@ impl<'a> Scan<'a> {
     /// becomes full. Returns their ids, or `None` if the batch cannot be decoded.
     fn search_records(&mut self, batch: Bytes, start: Offset) -> Option<Vec<(u64, IdHash)>> {
         let batch = ValidatedBatch::parse(batch).ok()?;
+        if batch.header().is_control() {
+            return Some(Vec::new());
+        }
         let stored = batch.section();
         let section = quipu_compression::decompress(batch.codec(), &stored, DECOMPRESSED_BYTES_MAX);
         let section = section.ok()?;

@@ -108,7 +108,8 @@ pub struct LostEvents {
     pub partition: String,
     /// The offset of the first event that may be missing, which is the end of the surviving data.
     pub first_offset: u64,
-    /// How many of the lost events the damaged journal still contains. There may have been more.
+    /// How many of the lost events the damaged journal still contains, without those of
+    /// transactions. There may have been more.
     pub readable: u64,
 }
 
@@ -200,7 +201,9 @@ fn lost_tail(
     let mut partitions = Vec::new();
     if shard != ShardId::METADATA {
         disk::each_batch(lost, |partition, batch| {
-            *readable.entry(partition).or_insert(0) += u64::from(batch.record_count());
+            if !batch.header().is_transactional() {
+                *readable.entry(partition).or_insert(0) += u64::from(batch.record_count());
+            }
             Ok(())
         })?;
         let ends: BTreeMap<_, _> = holder.tally(shard)?.ends().collect();

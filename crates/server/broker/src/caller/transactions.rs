@@ -1,0 +1,169 @@
+//! The permissions for transactions. A transactional id is governed like a group of the same name,
+//! and is checked first. [`quipu_groups::Coordinator`] documents the operations and their errors.
+
+use quipu_access::Action;
+use quipu_groups::classic::ClassicCommit;
+use quipu_groups::transactions::{GroupName, Init, Sender, TransactionalId};
+use quipu_groups::{CommitCommand, GroupError, Refusal};
+use quipu_partition::OpenTransaction;
+use quipu_runtime::Deadline;
+use quipu_types::transaction::TransactionResult;
+use quipu_types::{
+    Enforcement, NodeId, PartitionId, ProducerEpoch, ProducerId, ShardId, dead_letters,
+};
+
+use super::Caller;
+use super::audit::Act;
+use super::groups::{Result, refused};
+use crate::error::RouteError;
+use crate::producer_id;
+
+impl Caller {
+    /// The node that coordinates a transactional id. Needs `inspect` or any permission on the id.
+    pub async fn find_transaction_coordinator(&self, id: &str) -> Result<NodeId> {
+        self.require_to_find(id).await?;
+        self.groups().find_transaction_coordinator(id).await
+    }
+
+    /// Fences the earlier producers of an id, and returns a producer id that only this caller's
+    /// principal may use. Needs `join`.
+    pub async fn init_transactions(
+        &self,
+        init: Init,
+        deadline: Deadline,
+    ) -> Result<(ProducerId, ProducerEpoch)> {
+        self.require(Action::Join, &init.id).await.map_err(refused)?;
+        let ids = (self.new_producer_id(), |id| producer_id::is_foreign(id, self.principal()));
+        self.groups().init_transactions(init, ids, deadline).await
+    }
+
+    /// Whether each partition may be added to a transaction. It needs `publish`.
+    pub async fn check_participants(
+        &self,
+        partitions: &[PartitionId],
+        deadline: Deadline,
+    ) -> Vec<Result<()>> {
+        let topics: Vec<_> = partitions.iter().map(|it| it.topic).collect();
+        let checks = self.check_topics(Action::Publish, topics.into_iter()).await;
+        let node = &self.broker().node;
+        let known = node.image_with_partitions(partitions.iter().copied(), deadline).await;
+        let check = |(allowed, id): (Result<(), RouteError>, &PartitionId)| {
+            let topic = allowed.and_then(|()| known.route(id.topic, id.index))?.topic;
+            if topic.config.is_store { Err(GroupError::Store(topic.name.clone())) } else { Ok(()) }
+        };
+        checks.into_iter().zip(partitions).map(check).collect()
+    }
+
+    /// Adds all partitions and the group to a transaction, or none. Returns its number. Needs `join`
+    /// on the id and the group, and `publish` on each topic.
+    pub async fn add_to_transaction(
+        &self,
+        sender: &Sender,
+        partitions: &[PartitionId],
+        group: Option<&str>,
+        deadline: Deadline,
+    ) -> Result<u64> {
+        self.require(Action::Join, &sender.id).await.map_err(refused)?;
+        if let Some(group) = group {
+            self.require(Action::Join, group).await.map_err(refused)?;
+            if group == dead_letters::GROUP {
+                return Err(GroupError::Reserved { group: dead_letters::GROUP });
+            }
+        }
+        self.check_participants(partitions, deadline).await.into_iter().collect::<Result<()>>()?;
+        self.groups().add_to_transaction(sender, partitions, group, deadline).await
+    }
+
+    /// Commits or aborts a transaction. Needs `join`.
+    pub async fn end_transaction(
+        &self,
+        sender: &Sender,
+        number: Option<u64>,
+        result: TransactionResult,
+        deadline: Deadline,
+    ) -> Result<()> {
+        self.require(Action::Join, &sender.id).await.map_err(refused)?;
+        self.groups().end_transaction(sender, number, result, deadline).await
+    }
+
+    /// Kafka's `TxnOffsetCommit`. Needs `join` on the id, and what [`Self::commit_classic`] needs.
+    pub async fn stage_classic(
+        &self,
+        sender: &Sender,
+        commit: ClassicCommit,
+        deadline: Deadline,
+    ) -> Result<Vec<Result<()>>> {
+        self.check_stager(sender, &commit.group).await?;
+        self.commit_or_stage(commit, Some(sender), deadline).await
+    }
+
+    /// Stages the positions of a member. Needs `join` on the id, and what a commit needs.
+    pub async fn stage_offsets(
+        &self,
+        sender: &Sender,
+        number: u64,
+        command: CommitCommand,
+        deadline: Deadline,
+    ) -> Result<()> {
+        self.check_stager(sender, &command.group).await?;
+        self.check_commit(&command).await?;
+        let results = vec![Ok::<(), Refusal>(()); command.positions.len()];
+        let positions = command.positions.iter().map(|it| (it.partition, it.offset));
+        let committing = self.committing(&command.group, positions);
+        self.groups().stage_offsets(sender, number, command, deadline).await?;
+        committing.finish(&results);
+        Ok(())
+    }
+
+    /// The transactional ids that this node coordinates and the caller may see, without the topics
+    /// and groups that it may not see, and the shards that this node leads.
+    #[must_use]
+    pub fn list_transactions(
+        &self,
+        unfinished_only: bool,
+    ) -> (Vec<(GroupName, TransactionalId)>, Vec<ShardId>) {
+        let (mut ids, shards) = self.groups().list_transactions(unfinished_only);
+        let Ok(rights) = self.rights() else { return (Vec::new(), shards) };
+        ids.retain(|(id, _)| rights.may_see(id.as_str()));
+        for latest in ids.iter_mut().filter_map(|(_, row)| row.latest.as_mut()) {
+            let topic = |it: &PartitionId| std::iter::once(it.topic);
+            latest.partitions.retain(|it| rights.allow_topics(Action::Describe, topic(it)));
+            latest.groups.retain(|group| rights.may_see(group.as_str()));
+        }
+        (ids, shards)
+    }
+
+    /// Aborts the open transaction of an id. Needs `reset`.
+    pub async fn abort_transaction(&self, id: &str, deadline: Deadline) -> Result<()> {
+        self.audited(Act::new("AbortTransaction", Action::Reset, id), async {
+            self.require(Action::Reset, id).await.map_err(refused)?;
+            self.groups().abort_transaction(id, deadline).await
+        })
+        .await
+    }
+
+    /// The open transactions of a partition that this node leads. Needs `subscribe`, as in Kafka.
+    pub async fn open_transactions(
+        &self,
+        partition: PartitionId,
+        deadline: Deadline,
+    ) -> Result<Vec<OpenTransaction>, RouteError> {
+        let topic = std::iter::once(partition.topic);
+        self.check_topics(Action::Subscribe, topic).await.into_iter().try_for_each(|it| it)?;
+        let node = &self.broker().node;
+        let known = node.image_with_partitions(std::iter::once(partition), deadline).await;
+        let route = known.route(partition.topic, partition.index)?;
+        Ok(route.find(&node.led_shard(route.shard)?)?.open_transactions())
+    }
+
+    /// The group's coordinator does not know the transactional id, so it checks the producer id.
+    async fn check_stager(&self, sender: &Sender, group: &str) -> Result<()> {
+        self.require(Action::Join, &sender.id).await.map_err(refused)?;
+        if self.enforcement() == Enforcement::Require
+            && producer_id::is_foreign(sender.producer, self.principal())
+        {
+            return Err(Refusal::NotInTransaction { group: GroupName::new(group)? }.into());
+        }
+        Ok(())
+    }
+}
