@@ -182,6 +182,12 @@ bodies! {
     DeleteGroups(DeleteGroupsRequest, DeleteGroupsResponse),
     OffsetDelete(OffsetDeleteRequest, OffsetDeleteResponse),
     DescribeCluster(DescribeClusterRequest, DescribeClusterResponse),
+    AddPartitionsToTxn(AddPartitionsToTxnRequest, AddPartitionsToTxnResponse),
+    AddOffsetsToTxn(AddOffsetsToTxnRequest, AddOffsetsToTxnResponse),
+    EndTxn(EndTxnRequest, EndTxnResponse),
+    TxnOffsetCommit(TxnOffsetCommitRequest, TxnOffsetCommitResponse),
+    DescribeProducers(DescribeProducersRequest, DescribeProducersResponse),
+    ListTransactions(ListTransactionsRequest, ListTransactionsResponse),
 }
 
 impl DecodeError {

@@ -3,15 +3,16 @@
 //! Quipu's compaction leaves a placeholder for each removed record. Kafka clients would return it
 //! as a record without key and value, so such a batch is rewritten as Kafka's log cleaner leaves
 //! it. A batch without any record is sent with a count of 0, and clients advance past its last
-//! offset (KAFKA-5443).
+//! offset (KAFKA-5443). A committed reader gets an aborted batch in the same form.
 
 use std::error::Error;
 
 use bytes::{Bytes, BytesMut};
 use quipu_compression::{compress, decompress};
-use quipu_types::LeaderEpoch;
 use quipu_types::limits::DECOMPRESSED_BYTES_MAX;
 use quipu_types::record::{BatchHeader, ValidatedBatch};
+use quipu_types::transaction::{Enlistment, TransactionKey, TransactionResult};
+use quipu_types::{LeaderEpoch, ProducerEpoch, ProducerId, ShardId};
 
 /// A stored batch cannot be decoded.
 #[derive(Debug, thiserror::Error)]
@@ -32,7 +33,7 @@ pub fn has_gaps(buffers: &[Bytes]) -> bool {
 /// # Errors
 /// [`GapsError`] if a batch with gaps is damaged.
 pub fn remove_gaps(buffers: &[Bytes], budget: &mut usize) -> Result<Vec<Bytes>, GapsError> {
-    let mut parts = Vec::new();
+    let (mut parts, mut last) = (Vec::new(), None);
     for (header, bytes) in buffers.iter().flat_map(batches) {
         if !header.has_gaps() {
             parts.push(bytes);
@@ -41,8 +42,26 @@ pub fn remove_gaps(buffers: &[Bytes], budget: &mut usize) -> Result<Vec<Bytes>, 
         } else {
             parts.push(rewrite(bytes, budget).map_err(GapsError)?);
         }
+        last = Some(header);
+    }
+    if let Some(empty) = last.filter(BatchHeader::is_empty) {
+        parts.pop();
+        parts.push(marker_for(&empty));
     }
     Ok(parts)
+}
+
+/// An abort marker at the last offset of an empty batch, which replaces that batch at the end of a
+/// response. If a response has only empty batches, KafkaJS fetches them again forever, and librdkafka
+/// doubles its fetch size until it reports an error. The marker affects no other batch, because a
+/// response lists no aborted transactions.
+fn marker_for(empty: &BatchHeader) -> Bytes {
+    let key = TransactionKey { producer: ProducerId::new(0), number: 0 };
+    let of = Enlistment { key, epoch: ProducerEpoch::new(0), coordinator: ShardId::new(0) };
+    let marker = ValidatedBatch::marker(of, TransactionResult::Abort, empty.max_timestamp, &[]);
+    let offset = empty.base_offset.plus(empty.last_offset_delta.unsigned_abs().into());
+    let prefix = marker.stamped_prefix(offset, empty.leader_epoch);
+    [&prefix[..], &marker.bytes()[prefix.len()..]].concat().into()
 }
 
 fn rewrite(bytes: Bytes, budget: &mut usize) -> Result<Bytes, Box<dyn Error + Send + Sync>> {
@@ -102,7 +121,9 @@ mod tests {
     #[test]
     fn an_independent_decoder_finds_only_the_kept_records_at_their_offsets() {
         for kept in [&[1, 4][..], &[5], &[0], &[]] {
-            let mut batch = sent(&[compacted(kept, Codec::None)], 1).remove(0);
+            let mut batch =
+                sent(&[compacted(kept, Codec::None), compacted(&[0], Codec::None)], 1 << 20)
+                    .remove(0);
             let header = BatchHeader::decode(&batch).unwrap();
             assert_eq!((header.last_offset_delta, header.attributes), (5, 0));
             let records = RecordBatchDecoder::decode(&mut batch).unwrap().records;
@@ -114,6 +135,16 @@ mod tests {
                     .all(|it| it.value.as_ref().unwrap()[0] == it.offset.to_le_bytes()[0])
             );
         }
+    }
+
+    #[test]
+    fn an_empty_batch_at_the_end_becomes_an_abort_marker_at_its_last_offset() {
+        let mut parts = sent(&[compacted(&[], Codec::None), compacted(&[], Codec::None)], 1);
+        let counts = parts.iter().map(|it| BatchHeader::decode(it).unwrap().record_count);
+        assert_eq!(counts.collect::<Vec<_>>(), [0, 1]);
+        let marker = RecordBatchDecoder::decode(&mut parts[1]).unwrap().records.remove(0);
+        assert_eq!((marker.control, marker.offset), (true, 5));
+        assert_eq!(marker.key.unwrap(), [0; 4][..]);
     }
 
     #[test]

@@ -94,7 +94,7 @@ apis! {
     ];
     OffsetFetch = 9, "kafka_offset_fetch", versions 1..=9, flexible 6, errors [
         UnknownTopicOrPartition, CoordinatorLoadInProgress, NotCoordinator, InvalidGroupId,
-        UnknownMemberId, TopicAuthorizationFailed, GroupAuthorizationFailed,
+        UnknownMemberId, TopicAuthorizationFailed, GroupAuthorizationFailed, UnstableOffsetCommit,
     ];
     FindCoordinator = 10, "kafka_find_coordinator", versions 0..=6, flexible 3, errors [
         CoordinatorNotAvailable, InvalidGroupId, GroupAuthorizationFailed, InvalidRequest,
@@ -148,11 +148,35 @@ apis! {
     ];
     InitProducerId = 22, "kafka_init_producer_id", versions 0..=5, flexible 2, errors [
         CoordinatorLoadInProgress, CoordinatorNotAvailable, NotCoordinator,
-        ClusterAuthorizationFailed, InvalidRequest, InvalidProducerEpoch,
-        TransactionalIdAuthorizationFailed,
+        ClusterAuthorizationFailed, InvalidRequest, InvalidProducerEpoch, InvalidTransactionTimeout,
+        ConcurrentTransactions, TransactionalIdAuthorizationFailed, ProducerFenced,
     ];
     OffsetForLeaderEpoch = 23, "kafka_offset_for_leader_epoch", versions 2..=4, flexible 4, errors [
         UnknownTopicOrPartition, NotLeaderOrFollower, TopicAuthorizationFailed,
+    ];
+    // Only brokers send later versions.
+    AddPartitionsToTxn = 24, "kafka_add_partitions_to_txn", versions 0..=3, flexible 3, errors [
+        UnknownTopicOrPartition, NotCoordinator, TopicAuthorizationFailed, InvalidRequest,
+        PolicyViolation, InvalidProducerEpoch, InvalidTxnState, InvalidProducerIdMapping,
+        ConcurrentTransactions, TransactionalIdAuthorizationFailed, OperationNotAttempted,
+        ProducerFenced,
+    ];
+    AddOffsetsToTxn = 25, "kafka_add_offsets_to_txn", versions 0..=4, flexible 3, errors [
+        NotCoordinator, InvalidGroupId, GroupAuthorizationFailed, InvalidRequest,
+        InvalidProducerEpoch, InvalidTxnState, InvalidProducerIdMapping, ConcurrentTransactions,
+        TransactionalIdAuthorizationFailed, ProducerFenced,
+    ];
+    // Version 5 of this API and the next promises `transaction.version` 2 (KIP-890).
+    EndTxn = 26, "kafka_end_txn", versions 0..=4, flexible 3, errors [
+        NotCoordinator, InvalidRequest, InvalidProducerEpoch, InvalidTxnState,
+        InvalidProducerIdMapping, ConcurrentTransactions, TransactionalIdAuthorizationFailed,
+        ProducerFenced,
+    ];
+    TxnOffsetCommit = 28, "kafka_txn_offset_commit", versions 0..=4, flexible 3, errors [
+        UnknownTopicOrPartition, OffsetMetadataTooLarge, CoordinatorLoadInProgress, NotCoordinator,
+        IllegalGeneration, InvalidGroupId, UnknownMemberId, InvalidCommitOffsetSize,
+        TopicAuthorizationFailed, GroupAuthorizationFailed, InvalidRequest, InvalidProducerEpoch,
+        TransactionalIdAuthorizationFailed, FencedInstanceId,
     ];
     DescribeConfigs = 32, "kafka_describe_configs", versions 1..=4, flexible 4, errors [
         UnknownTopicOrPartition, RequestTimedOut, InvalidTopicException, TopicAuthorizationFailed,
@@ -189,6 +213,13 @@ apis! {
     // Without it, the Java client cannot ask for the permitted operations, and kafka-ui fails.
     // Version 1 promises the addresses of controllers (KIP-919).
     DescribeCluster = 60, "kafka_describe_cluster", versions 0..=0, flexible 0, errors [];
+    DescribeProducers = 61, "kafka_describe_producers", versions 0..=0, flexible 0, errors [
+        UnknownTopicOrPartition, NotLeaderOrFollower, InvalidTopicException,
+        TopicAuthorizationFailed,
+    ];
+    ListTransactions = 66, "kafka_list_transactions", versions 0..=1, flexible 0, errors [
+        CoordinatorLoadInProgress,
+    ];
 }
 
 impl ApiKey {

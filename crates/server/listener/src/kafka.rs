@@ -39,6 +39,7 @@ mod reference;
 mod sasl;
 mod server;
 mod topics;
+mod transactions;
 
 pub use address::{Address, InvalidAddress};
 pub(crate) use closed::Closed;

@@ -1,5 +1,7 @@
 //! A connection to the Kafka port, on which a test sends requests or arbitrary bytes.
 
+mod transactions;
+
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -9,6 +11,8 @@ use quipu_kafka_wire::api::ApiVersionsRequest;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
+
+pub use transactions::{TransactionRequest, TransactionalProducer};
 
 /// Timeout for a response, or for the node to close the connection.
 const WAIT: Duration = Duration::from_secs(60);

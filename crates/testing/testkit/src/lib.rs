@@ -28,7 +28,7 @@ pub use cluster::{Cluster, ClusterOptions};
 pub use dev::DevNode;
 pub use fake_clock::FakeClock;
 pub use image::Image;
-pub use kafka::KafkaConnection;
+pub use kafka::{KafkaConnection, TransactionRequest, TransactionalProducer};
 pub use ledger::{Ledger, Verdict, read_all};
 pub use network::Network;
 pub use node::{NodeProcess, failpoints_of, quipu_binary};

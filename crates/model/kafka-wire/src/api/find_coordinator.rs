@@ -1,4 +1,4 @@
-//! FindCoordinator: finds the node that coordinates a group.
+//! FindCoordinator: finds the node that coordinates a group or a transactional id.
 
 use crate::KafkaError;
 use crate::message::message;

@@ -23,7 +23,7 @@ const CORRELATION_ID: i32 = 0x0A0B_0C0D;
 /// They are parsed from the `Debug` output, which both codecs derive. Wrapper types are ignored.
 /// Null and empty values are omitted, because the comparison of bytes distinguishes them.
 fn fields(message: &impl Debug) -> BTreeMap<String, Vec<String>> {
-    let text = format!("{message:#?}");
+    let text = format!("{message:#?}").replace("v3_and_below_", "").replace("_v3_and_below", "");
     let mut fields = BTreeMap::<_, Vec<_>>::new();
     let mut path = Vec::new();
     for line in text.lines().map(|line| line.trim().trim_end_matches(',')) {
@@ -37,7 +37,7 @@ fn fields(message: &impl Debug) -> BTreeMap<String, Vec<String>> {
             let names: Vec<_> = path.iter().flatten().copied().chain(name).collect();
             let values = fields.entry(names.join(".")).or_default();
             let error = KafkaError::ALL.iter().find(|error| format!("{error:?}") == value);
-            match error.filter(|_| name == Some("error_code")) {
+            match error.filter(|_| name.is_some_and(|name| name.ends_with("error_code"))) {
                 Some(error) => values.push(error.code().to_string()),
                 None if matches!(value, "None" | "[]" | "\"\"" | "b\"\"") => {}
                 None => values.push(value.to_owned()),
@@ -148,6 +148,12 @@ fn every_version_of_every_api_agrees_with_the_second_codec() {
         DeleteGroups: DeleteGroupsRequest,
         OffsetDelete: OffsetDeleteRequest,
         DescribeCluster: DescribeClusterRequest,
+        AddPartitionsToTxn: AddPartitionsToTxnRequest,
+        AddOffsetsToTxn: AddOffsetsToTxnRequest,
+        EndTxn: EndTxnRequest,
+        TxnOffsetCommit: TxnOffsetCommitRequest,
+        DescribeProducers: DescribeProducersRequest,
+        ListTransactions: ListTransactionsRequest,
     }
 }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use quipu_access::{Action, Permission};
+use quipu_broker::fetch::Isolation;
 use quipu_broker::{Caller, OperationError};
 use quipu_kafka_wire::{ApiKey, KafkaError, RequestHeader};
 use quipu_runtime::Deadline;
@@ -131,6 +132,11 @@ pub(super) fn broker_id(node: NodeId) -> i32 {
 /// A partition index from the wire. A negative index becomes one that no topic has.
 pub(super) const fn partition_index(index: i32) -> PartitionIndex {
     PartitionIndex::new(index.cast_unsigned())
+}
+
+/// An isolation level from the wire. An unknown level shows no more than `read_committed` does.
+pub(super) const fn isolation(level: i8) -> Isolation {
+    if level == 0 { Isolation::Uncommitted } else { Isolation::Committed }
 }
 
 /// An offset on the wire.

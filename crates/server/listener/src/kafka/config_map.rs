@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use quipu_broker::topics::{Cleanup, ConfigKey, ConfigTexts, Origin, Setting, TopicConfig};
-use quipu_types::NodeId;
 use quipu_types::record::TimestampType;
+use quipu_types::{NodeId, limits};
 
 use super::env::Config;
 
@@ -384,6 +384,7 @@ pub(super) fn describe_node(
         ("min.insync.replicas", Kind::Int, default(ConfigKey::MinInsync)),
         ("node.id", Kind::Int, node.to_string()),
         ("num.partitions", Kind::Int, config.default_partitions.to_string()),
+        ("transaction.max.timeout.ms", Kind::Int, limits::TRANSACTION_TIMEOUT_MS_MAX.to_string()),
     ];
     let entry =
         |(name, kind, value)| Entry { name, value, kind, source: Source::Node, is_read_only: true };

@@ -1,6 +1,7 @@
 //! DeleteRecords: advances the log start of partitions that this node leads.
 
 use quipu_broker::delete_records::DeleteRecordsTarget;
+use quipu_broker::fetch::Isolation;
 use quipu_broker::list_offsets::{OffsetQuery, OffsetSpec};
 use quipu_kafka_wire::KafkaError;
 use quipu_kafka_wire::api::{
@@ -68,7 +69,12 @@ async fn delete(
     check_deadline(call, deadline).map_err(|failure| failure.code)?;
     // The broker would forward the deletion to the leader, but Kafka clients expect an error, after
     // which they refresh their metadata. Only the leader lists offsets.
-    let query = [OffsetQuery { topic, partition: target.partition, at: OffsetSpec::Earliest }];
+    let query = [OffsetQuery {
+        topic,
+        partition: target.partition,
+        at: OffsetSpec::Earliest,
+        isolation: Isolation::Uncommitted,
+    }];
     let listed = call.caller.list_offsets(&query, deadline).await.swap_remove(0);
     listed.map_err(|error| call.fail(&error))?;
     call.caller.delete_records(target, deadline).await.map_err(|error| call.fail(&error))

@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use quipu_broker::fetch::{FetchPermit, FetchQuota};
 use quipu_broker::{Caller, metrics};
+use quipu_groups::transactions::ConnectionId;
 use quipu_kafka_wire::{ApiKey, Frame, Request, RequestHeader, Response};
 use quipu_types::{ErrorCode, limits};
 use tokio::sync::watch;
@@ -22,6 +23,7 @@ use super::produce::{Rejections, Submitted};
 use super::{
     alter_configs, api_versions, create_partitions, delete_records, describe_configs, epochs,
     fetch, groups, init_producer, list_offsets, log_dirs, metadata, produce, quotas, topics,
+    transactions,
 };
 use crate::spans::CompletedRequest;
 
@@ -30,11 +32,13 @@ pub(super) struct Session<'a> {
     env: &'a KafkaEnv,
     log: &'a ClientLog,
     peer: SocketAddr,
+    id: ConnectionId,
     pub(super) login: Login<'a>,
     /// Created by the first Fetch request.
     fetch_quota: Option<FetchQuota>,
     /// Whether the client is Java's, whose fetches have the leader epoch of its metadata.
     sends_epochs: bool,
+    is_librdkafka: bool,
     /// Why the connection closes after the latest response.
     closing: Option<Closed>,
     /// Set for a client that gets stand-ins for absent nodes. A change closes the connection.
@@ -100,9 +104,11 @@ impl<'a> Session<'a> {
             env,
             log,
             peer,
+            id: ConnectionId::unique(),
             login,
             fetch_quota: None,
             sends_epochs: false,
+            is_librdkafka: false,
             closing: None,
             stand_ins_ended: None,
         }
@@ -182,13 +188,15 @@ impl<'a> Session<'a> {
             Request::Metadata(request) => {
                 let response;
                 let needs_stand_ins = self.stand_ins_ended.is_some();
-                (response, self.closing) = metadata::handle(call, request, needs_stand_ins).await;
+                (response, self.closing) =
+                    metadata::handle(call, request, needs_stand_ins, self.is_librdkafka).await;
                 response.into()
             }
             Request::DescribeCluster(_) => metadata::describe_cluster(call).await.into(),
             Request::ApiVersions(request) => {
                 self.log.software(call.peer, &request);
                 self.sends_epochs = request.client_software_name == metadata::JAVA;
+                self.is_librdkafka = metadata::is_librdkafka(&request);
                 self.stand_ins_ended = metadata::needs_stand_ins(call.client_id, &request)
                     .then(|| call.caller.broker().stand_ins_ended());
                 api_versions::response().into()
@@ -203,7 +211,25 @@ impl<'a> Session<'a> {
             Request::IncrementalAlterConfigs(request) => {
                 alter_configs::change(call, request).await.into()
             }
-            Request::InitProducerId(request) => init_producer::handle(call, request).await.into(),
+            Request::InitProducerId(request) => {
+                init_producer::handle(call, request, self.id).await.into()
+            }
+            Request::AddPartitionsToTxn(request) => {
+                transactions::add_partitions(call, request, self.id).await.into()
+            }
+            Request::AddOffsetsToTxn(request) => {
+                transactions::add_offsets(call, request, self.id).await.into()
+            }
+            Request::TxnOffsetCommit(request) => {
+                transactions::stage_offsets(call, request, self.id).await.into()
+            }
+            Request::EndTxn(request) => transactions::end(call, request, self.id).await.into(),
+            Request::ListTransactions(request) => {
+                transactions::list_transactions(call, request).into()
+            }
+            Request::DescribeProducers(request) => {
+                transactions::describe_producers(call, request).await.into()
+            }
             Request::DescribeConfigs(request) => {
                 describe_configs::handle(call, request).await.into()
             }
@@ -244,6 +270,9 @@ fn check_entries(call: &Call<'_>, request: &Request) -> Result<(), Closed> {
         Request::OffsetFetch(request) => request.groups.len(),
         Request::DescribeGroups(request) => request.groups.len(),
         Request::DeleteGroups(request) => request.groups_names.len(),
+        Request::DescribeProducers(request) => {
+            request.topics.iter().map(|topic| topic.partition_indexes.len()).sum()
+        }
         Request::Fetch(_)
         | Request::ListOffsets(_)
         | Request::OffsetForLeaderEpoch(_)
@@ -252,6 +281,11 @@ fn check_entries(call: &Call<'_>, request: &Request) -> Result<(), Closed> {
         | Request::SaslHandshake(_)
         | Request::SaslAuthenticate(_)
         | Request::InitProducerId(_)
+        | Request::AddPartitionsToTxn(_)
+        | Request::AddOffsetsToTxn(_)
+        | Request::TxnOffsetCommit(_)
+        | Request::EndTxn(_)
+        | Request::ListTransactions(_)
         | Request::DescribeLogDirs(_)
         | Request::DescribeCluster(_)
         | Request::JoinGroup(_)

@@ -4,6 +4,7 @@
 //! OffsetForLeaderEpoch. Until then, its fetches are rejected and its offset commits are lowered.
 
 use quipu_broker::Lineage;
+use quipu_broker::fetch::Isolation;
 use quipu_broker::list_offsets::{OffsetQuery, OffsetSpec};
 use quipu_kafka_wire::api::{
     EpochEndOffset, FetchPartition, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse,
@@ -45,7 +46,8 @@ pub(super) async fn handle(
             // Below the log start, `auto.offset.reset` could move the consumer to the end.
             let at = position_max(record.lineage.as_deref(), it.partition, it.leader_epoch)
                 .map_or(OffsetSpec::Latest, |_| OffsetSpec::Earliest);
-            OffsetQuery { topic: record.id, partition: partition_index(it.partition), at }
+            let (topic, partition) = (record.id, partition_index(it.partition));
+            OffsetQuery { topic, partition, at, isolation: Isolation::Uncommitted }
         }));
     }
     let mut found = call.caller.list_offsets(&queries, deadline).await.into_iter();

@@ -17,6 +17,18 @@ pub(super) fn kafka_error(
     if api == ApiKey::Produce && effect == Effect::Unknown && code != ErrorCode::DuplicateSequence {
         return KafkaError::RequestTimedOut;
     }
+    // After any other code, a client could report a commit as failed although it has happened.
+    let is_of_transaction = matches!(
+        api,
+        ApiKey::InitProducerId
+            | ApiKey::AddPartitionsToTxn
+            | ApiKey::AddOffsetsToTxn
+            | ApiKey::TxnOffsetCommit
+            | ApiKey::EndTxn
+    );
+    if is_of_transaction && effect == Effect::Unknown && code != ErrorCode::TransactionBusy {
+        return KafkaError::NotCoordinator;
+    }
     let mut candidates = candidates(api, version, code).iter().copied();
     candidates.find(|error| api.errors().contains(error)).unwrap_or(KafkaError::UnknownServerError)
 }
@@ -30,6 +42,8 @@ fn candidates(api: ApiKey, version: i16, code: ErrorCode) -> &'static [KafkaErro
         (api, version),
         (ApiKey::Produce, 4..) | (ApiKey::Fetch, 6..) | (ApiKey::ListOffsets, _)
     );
+    // Likewise (KIP-588).
+    let has_producer_fenced = version >= if api == ApiKey::InitProducerId { 4 } else { 2 };
     #[expect(clippy::wildcard_enum_match_arm, reason = "the enum is non-exhaustive")]
     match code {
         E::PartitionNotReady if api == ApiKey::ListOffsets => match version {
@@ -46,7 +60,16 @@ fn candidates(api: ApiKey, version: i16, code: ErrorCode) -> &'static [KafkaErro
         E::NotEnoughReplicas if api == ApiKey::Produce => &[K::NotEnoughReplicas],
         // Not `CorruptMessage`, which would stop a consumer while the segment is being repaired.
         E::StorageFull | E::DataCorrupt if has_storage_error => &[K::KafkaStorageError],
+        E::TransactionBusy if api == ApiKey::TxnOffsetCommit => match version {
+            // The only code after which KafkaJS retries. Other clients use later versions.
+            ..3 => &[K::UnknownTopicOrPartition],
+            3.. => &[K::CoordinatorLoadInProgress],
+        },
+        E::TransactionBusy if api.errors().contains(&K::ConcurrentTransactions) => {
+            &[K::ConcurrentTransactions]
+        }
         E::NotLeader
+        | E::TransactionBusy
         | E::LeaderUnknown
         | E::LeadershipLost
         | E::PartitionNotReady
@@ -68,6 +91,7 @@ fn candidates(api: ApiKey, version: i16, code: ErrorCode) -> &'static [KafkaErro
             K::GroupAuthorizationFailed,
             K::TopicAuthorizationFailed,
             K::ClusterAuthorizationFailed,
+            K::TransactionalIdAuthorizationFailed,
         ],
         E::UnknownTopicId if has_topic_ids => &[K::UnknownTopicId, K::UnknownTopicOrPartition],
         E::UnknownTopic | E::UnknownTopicId | E::UnknownPartition => &[K::UnknownTopicOrPartition],
@@ -93,8 +117,12 @@ fn candidates(api: ApiKey, version: i16, code: ErrorCode) -> &'static [KafkaErro
         // Clients take `DuplicateSequenceNumber` as an acknowledgement, but the records could not be
         // compared. A Kafka client has at most five batches in flight, which are always remembered.
         E::OutOfOrderSequence | E::DuplicateSequence => &[K::OutOfOrderSequenceNumber],
-        E::UnknownProducer => &[K::UnknownProducerId],
-        E::ProducerFenced => &[K::InvalidProducerEpoch],
+        E::UnknownProducer => &[K::UnknownProducerId, K::InvalidProducerIdMapping],
+        E::ProducerFenced if has_producer_fenced => &[K::ProducerFenced, K::InvalidProducerEpoch],
+        // Not `InvalidTxnState`, from which Kafka Streams does not recover.
+        E::ProducerFenced | E::NotInTransaction => &[K::InvalidProducerEpoch],
+        E::WrongTransactionState => &[K::InvalidTxnState],
+        E::InvalidTransactionTimeout => &[K::InvalidTransactionTimeout],
         E::TopicExists => &[K::TopicAlreadyExists],
         E::InvalidPartitions => &[K::InvalidPartitions],
         E::InvalidReplication => &[K::InvalidReplicationFactor],
@@ -118,12 +146,15 @@ fn candidates(api: ApiKey, version: i16, code: ErrorCode) -> &'static [KafkaErro
 const fn retriable(api: ApiKey) -> &'static [KafkaError] {
     use {ApiKey as A, KafkaError as K};
     match api {
-        A::Produce | A::Fetch | A::ListOffsets | A::OffsetForLeaderEpoch | A::DeleteRecords => {
-            &[K::NotLeaderOrFollower]
-        }
+        A::Produce
+        | A::Fetch
+        | A::ListOffsets
+        | A::OffsetForLeaderEpoch
+        | A::DeleteRecords
+        | A::DescribeProducers => &[K::NotLeaderOrFollower],
         A::Metadata => &[K::LeaderNotAvailable],
         A::FindCoordinator => &[K::CoordinatorNotAvailable],
-        A::InitProducerId | A::ListGroups => &[K::CoordinatorLoadInProgress],
+        A::InitProducerId | A::ListGroups | A::ListTransactions => &[K::CoordinatorLoadInProgress],
         A::JoinGroup
         | A::SyncGroup
         | A::Heartbeat
@@ -132,6 +163,10 @@ const fn retriable(api: ApiKey) -> &'static [KafkaError] {
         | A::OffsetFetch
         | A::OffsetDelete
         | A::DeleteGroups
+        | A::AddPartitionsToTxn
+        | A::AddOffsetsToTxn
+        | A::TxnOffsetCommit
+        | A::EndTxn
         | A::DescribeGroups => &[K::NotCoordinator],
         A::CreateTopics
         | A::DeleteTopics
@@ -183,6 +218,16 @@ mod tests {
             (A::Fetch, 17, E::CredentialExpired, 6),
             (A::JoinGroup, 4, E::Denied, 30),
             (A::InitProducerId, 5, E::Denied, 31),
+            (A::InitProducerId, 4, E::ProducerFenced, 90),
+            (A::InitProducerId, 3, E::ProducerFenced, 47),
+            (A::EndTxn, 2, E::ProducerFenced, 90),
+            (A::EndTxn, 1, E::ProducerFenced, 47),
+            (A::TxnOffsetCommit, 4, E::ProducerFenced, 47),
+            (A::Produce, 11, E::ProducerFenced, 47),
+            (A::AddPartitionsToTxn, 3, E::TransactionBusy, 51),
+            (A::TxnOffsetCommit, 3, E::TransactionBusy, 14),
+            (A::TxnOffsetCommit, 2, E::TransactionBusy, 3),
+            (A::FindCoordinator, 6, E::LevelUnsupported, 42),
             (A::CreateTopics, 7, E::Malformed, 42),
             (A::CreateTopics, 7, E::Internal, -1),
         ] {
@@ -192,10 +237,12 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_that_may_be_stored_is_reported_as_a_timeout() {
+    fn a_batch_or_a_commit_that_may_be_stored_gets_a_code_that_clients_retry() {
         for error in [E::LeadershipLost, E::Stopping, E::NotEnoughReplicas, E::Internal] {
             let code = kafka_error(A::Produce, 11, error, Effect::Unknown);
             assert_eq!(code, KafkaError::RequestTimedOut, "{error:?}");
+            let code = kafka_error(A::EndTxn, 4, error, Effect::Unknown);
+            assert_eq!(code, KafkaError::NotCoordinator, "{error:?}");
         }
     }
 

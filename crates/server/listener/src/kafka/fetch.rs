@@ -18,7 +18,7 @@ use quipu_runtime::{Deadline, run_blocking};
 use quipu_types::{ErrorCode, Offset, TopicId, limits};
 use tokio::sync::Semaphore;
 
-use super::call::{Call, partition_index, wire_offset};
+use super::call::{Call, isolation, partition_index, wire_offset};
 use super::epochs;
 
 /// The first version that identifies topics by id (KIP-516).
@@ -64,6 +64,7 @@ pub(super) async fn handle(
         share: quota.clone(),
         lists_all: true,
         waits_for_records: true,
+        isolation: isolation(request.isolation_level),
     };
     let Fetched { partitions, permit } = call.caller.fetch(command).await;
     // Without an error, a consumer would keep waiting here while a new leader has records.
@@ -149,11 +150,11 @@ fn bytes(count: i32) -> usize {
 
 fn partition_data(partition_index: i32, result: Batches) -> PartitionData {
     match result {
-        Ok(FetchedBatches { progress, batches, .. }) => PartitionData {
+        Ok(FetchedBatches { progress, last_stable, batches, .. }) => PartitionData {
             partition_index,
             high_watermark: wire_offset(progress.high_watermark()),
-            // Without transactions, every committed record is stable.
-            last_stable_offset: wire_offset(progress.high_watermark()),
+            // The list of aborted transactions stays empty, because their records were removed.
+            last_stable_offset: wire_offset(last_stable),
             log_start_offset: wire_offset(progress.log_start()),
             records: Records(batches),
             ..Default::default()

@@ -16,11 +16,11 @@ pub(super) use delete::{delete_groups, offset_delete};
 pub(super) use describe::{describe_groups, list_groups};
 pub(super) use find_coordinator::find_coordinator;
 pub(super) use membership::{heartbeat, join_group, leave_group, sync_group};
-pub(super) use offsets::{offset_commit, offset_fetch};
+pub(super) use offsets::{commit_with, existing_partition, offset_commit, offset_fetch, topic_ids};
 
 /// The wire code of an error. Kafka distinguishes some errors more finely than Quipu's codes do.
 #[expect(clippy::wildcard_enum_match_arm, reason = "`error_map` covers all other errors")]
-fn error_code(call: &Call<'_>, error: &GroupError) -> KafkaError {
+pub(super) fn error_code(call: &Call<'_>, error: &GroupError) -> KafkaError {
     let specific = match error {
         // These two are ordinary steps of a rebalance, and do not count as failed requests.
         GroupError::Classic(Rejection::MemberIdRequired { .. }) => {

@@ -1,19 +1,38 @@
-//! InitProducerId: ids for idempotent producers (KIP-98).
+//! InitProducerId: ids for idempotent and transactional producers (KIP-98).
 
+use quipu_groups::transactions::{ConnectionId, Init};
+use quipu_kafka_wire::KafkaError;
 use quipu_kafka_wire::api::{InitProducerIdRequest, InitProducerIdResponse};
-use quipu_types::ErrorCode;
+use quipu_types::{ProducerEpoch, ProducerId};
 
 use super::call::Call;
+use super::transactions;
 
-/// Issues a new id. A producer that names its previous id also gets a new one, as in Kafka.
-/// Transactions are not supported.
+/// Without a transactional id, a producer that names its previous id also gets a new one, as in
+/// Kafka.
 pub(super) async fn handle(
     call: &Call<'_>,
     request: InitProducerIdRequest,
+    connection: ConnectionId,
 ) -> InitProducerIdResponse {
-    let issued = match request.transactional_id {
-        Some(_) => Err(call.fail_with(ErrorCode::Malformed)),
+    let issued = match &request.transactional_id {
         None => call.caller.init_producer().await.map_err(|error| call.fail(&error)),
+        Some(id) => {
+            let (producer, epoch) = (request.producer_id, request.producer_epoch);
+            let init = Init {
+                id: id.clone(),
+                timeout_ms: request.transaction_timeout_ms.into(),
+                current: (producer != -1)
+                    .then(|| (ProducerId::new(producer), ProducerEpoch::new(epoch))),
+                connection: Some(connection),
+            };
+            let issued = call.caller.init_transactions(init, call.deadline(0)).await;
+            issued.map_err(|error| match transactions::error_code(call, id, &error) {
+                // After the code for idempotent producers, a client would retry at the same node.
+                KafkaError::CoordinatorLoadInProgress => KafkaError::NotCoordinator,
+                code => code,
+            })
+        }
     };
     match issued {
         Ok((id, epoch)) => InitProducerIdResponse {

@@ -1,5 +1,6 @@
 //! ListOffsets: the start or the end of a partition, or the offset for a time.
 
+use quipu_broker::fetch::Isolation;
 use quipu_broker::list_offsets::{FoundOffset, OffsetQuery, OffsetSpec};
 use quipu_kafka_wire::KafkaError;
 use quipu_kafka_wire::api::{
@@ -8,17 +9,17 @@ use quipu_kafka_wire::api::{
 };
 use quipu_types::{ErrorCode, TimestampMs, TopicId};
 
-use super::call::{Call, partition_index, repeated, wire_offset};
+use super::call::{Call, isolation, partition_index, repeated, wire_offset};
 
 /// Handles a request. A partition that is listed more than once is rejected, as in Kafka.
 pub(super) async fn handle(call: &Call<'_>, request: ListOffsetsRequest) -> ListOffsetsResponse {
     let deadline = call.deadline(0);
     let names: Vec<&str> = request.topics.iter().map(|topic| topic.name.as_str()).collect();
     let topics = call.caller.topics_named(names, deadline).await;
-    let mut queries = Vec::new();
+    let (mut queries, isolation) = (Vec::new(), isolation(request.isolation_level));
     for (topic, found) in request.topics.iter().zip(topics) {
         let id = found.map(|topic| topic.id).map_err(|error| call.fail(&error));
-        queries.extend(topic.partitions.iter().map(|partition| query(id?, partition)));
+        queries.extend(topic.partitions.iter().map(|partition| query(id?, partition, isolation)));
     }
     let twice = repeated(queries.iter().flatten().map(|query| (query.topic, query.partition)));
     for query in &mut queries {
@@ -40,7 +41,11 @@ pub(super) async fn handle(call: &Call<'_>, request: ListOffsetsRequest) -> List
     ListOffsetsResponse { topics: topics.collect(), ..Default::default() }
 }
 
-fn query(topic: TopicId, partition: &ListOffsetsPartition) -> Result<OffsetQuery, KafkaError> {
+fn query(
+    topic: TopicId,
+    partition: &ListOffsetsPartition,
+    isolation: Isolation,
+) -> Result<OffsetQuery, KafkaError> {
     let at = match partition.timestamp {
         -1 => OffsetSpec::Latest,
         -2 => OffsetSpec::Earliest,
@@ -48,7 +53,7 @@ fn query(topic: TopicId, partition: &ListOffsetsPartition) -> Result<OffsetQuery
         // Later versions define more negative values.
         _ => return Err(KafkaError::UnsupportedVersion),
     };
-    Ok(OffsetQuery { topic, partition: partition_index(partition.partition_index), at })
+    Ok(OffsetQuery { topic, partition: partition_index(partition.partition_index), at, isolation })
 }
 
 fn response(

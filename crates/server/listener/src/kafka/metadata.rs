@@ -33,10 +33,14 @@ pub(super) async fn handle(
     call: &Call<'_>,
     request: MetadataRequest,
     needs_stand_ins: bool,
+    is_librdkafka: bool,
 ) -> (MetadataResponse, Option<Closed>) {
     let may_create = request.allow_auto_topic_creation;
     // The admin client takes the addresses of nodes only from responses without topics.
     let needs_stand_ins = needs_stand_ins && request.topics.as_ref().is_some_and(Vec::is_empty);
+    // From 2.10 on, librdkafka waits forever for a group's coordinator that is omitted while it sends
+    // the offsets of a transaction. Its requests to every node follow metadata without named topics.
+    let lists_absent = is_librdkafka && request.topics.as_ref().is_some_and(|it| !it.is_empty());
     let filter = filter(request.topics, call.version);
     let mut metadata = call.caller.cluster_metadata(&filter, call.deadline(0)).await;
     let created = if may_create { create(call, &metadata.topics).await } else { HashMap::new() };
@@ -46,7 +50,7 @@ pub(super) async fn handle(
     call.caller.broker().wait_for_leaders(&mut metadata).await;
     let alive: Vec<NodeId> =
         metadata.nodes.iter().filter(|node| node.is_alive).map(|node| node.node).collect();
-    let (mut brokers, controller_id) = brokers(call, &metadata);
+    let (mut brokers, controller_id) = brokers(call, &metadata, lists_absent);
     if needs_stand_ins {
         add_stand_ins(call, &mut brokers);
     }
@@ -82,9 +86,13 @@ pub(super) async fn handle(
 ///
 /// A node that is down is omitted, as in Kafka, because tools send some requests to every listed
 /// node. Clients forget an omitted node, so an isolated node lists all of them.
-fn brokers(call: &Call<'_>, metadata: &ClusterMetadata) -> (Vec<MetadataResponseBroker>, i32) {
-    let is_isolated = call.caller.broker().is_isolated();
-    let listed = metadata.nodes.iter().filter(|it| it.is_alive || is_isolated);
+fn brokers(
+    call: &Call<'_>,
+    metadata: &ClusterMetadata,
+    lists_absent: bool,
+) -> (Vec<MetadataResponseBroker>, i32) {
+    let lists_all = lists_absent || call.caller.broker().is_isolated();
+    let listed = metadata.nodes.iter().filter(|it| it.is_alive || lists_all);
     let brokers: Vec<_> = listed.filter_map(|node| broker(call, node)).collect();
     // Clients send administrative requests to the controller, and every node accepts them.
     let controller = metadata.controller.map(broker_id);
@@ -102,6 +110,12 @@ pub(super) fn needs_stand_ins(client_id: &str, software: &ApiVersionsRequest) ->
         && client_id.to_ascii_lowercase().contains("admin")
 }
 
+/// Whether a client is librdkafka, or one of the libraries around it.
+pub(super) fn is_librdkafka(software: &ApiVersionsRequest) -> bool {
+    let name = &software.client_software_name;
+    name.contains("rdkafka") || name.starts_with("confluent-kafka")
+}
+
 /// Lists the absent nodes at this node's address.
 fn add_stand_ins(call: &Call<'_>, brokers: &mut Vec<MetadataResponseBroker>) {
     let own = &call.config.advertised;
@@ -116,7 +130,7 @@ fn add_stand_ins(call: &Call<'_>, brokers: &mut Vec<MetadataResponseBroker>) {
 /// Handles DescribeCluster, whose response is that of Metadata without topics.
 pub(super) async fn describe_cluster(call: &Call<'_>) -> DescribeClusterResponse {
     let metadata = call.caller.cluster_metadata(&TopicFilter::default(), call.deadline(0)).await;
-    let (brokers, controller_id) = brokers(call, &metadata);
+    let (brokers, controller_id) = brokers(call, &metadata, false);
     let brokers =
         brokers.into_iter().map(|MetadataResponseBroker { node_id, host, port, rack }| {
             DescribeClusterBroker { broker_id: node_id, host, port, rack }

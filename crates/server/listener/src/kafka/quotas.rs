@@ -19,7 +19,7 @@ const FETCH_WAIT: Duration = Duration::from_secs(1);
 const MUTE_MAX: Duration = Duration::from_secs(20);
 
 /// What a request with a frame of `bytes` is charged to. `None` for logins, and for the requests that
-/// a consumer needs to keep its place in its group.
+/// a consumer needs to keep its place in its group or a producer to finish its transaction.
 fn usage(api: ApiKey, bytes: usize) -> Option<Usage> {
     use ApiKey as A;
     match api {
@@ -35,10 +35,16 @@ fn usage(api: ApiKey, bytes: usize) -> Option<Usage> {
         | A::Heartbeat
         | A::LeaveGroup
         | A::OffsetCommit
-        | A::OffsetFetch => None,
+        | A::OffsetFetch
+        | A::TxnOffsetCommit
+        | A::EndTxn => None,
         A::ListOffsets
         | A::OffsetForLeaderEpoch
         | A::InitProducerId
+        | A::AddPartitionsToTxn
+        | A::AddOffsetsToTxn
+        | A::ListTransactions
+        | A::DescribeProducers
         | A::CreateTopics
         | A::DeleteTopics
         | A::CreatePartitions
@@ -89,7 +95,8 @@ pub(super) fn with_pause(caller: &Caller, api: ApiKey, mut response: Response) -
         set! {
             Produce Fetch ListOffsets InitProducerId CreateTopics DeleteTopics CreatePartitions
             DeleteRecords DescribeConfigs AlterConfigs IncrementalAlterConfigs DescribeLogDirs
-            OffsetForLeaderEpoch
+            OffsetForLeaderEpoch AddPartitionsToTxn AddOffsetsToTxn ListTransactions
+            DescribeProducers
             DescribeCluster ListGroups DescribeGroups DeleteGroups OffsetDelete
         }
     }

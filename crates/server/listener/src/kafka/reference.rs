@@ -32,7 +32,14 @@ otherwise, but they are rejected with error 35.
 - There are no fetch sessions. Only [restored topics](clients-after-restore.md) have a leader epoch.
 - Only the numbers of partitions and replicas are taken from a replica assignment.
 - DeleteRecords also deletes records of a topic whose `cleanup.policy` is `compact`.
-- A group id has 1 to 255 bytes and no control characters, and is not `.` or `..`.
+- Transactions follow `transaction.version` 0 and need format level 6. A fetch with \
+`read_committed` returns aborted batches without their records, and lists no aborted transactions.
+- If the last batch that a fetch returns for a partition has no records, it is sent as an abort \
+marker, because KafkaJS and librdkafka do not advance otherwise.
+- On a new connection, the first request in a transaction gets error 51, and the client repeats \
+it. In TxnOffsetCommit that error is 14, or 3 up to version 2, and also follows an abort.
+- DescribeProducers lists only producers with an open transaction, without sequence and timestamp.
+- A group id or a transactional id has 1 to 255 bytes and no control characters, and is not `.` or `..`.
 ";
 
 /// The reference page of the Kafka port, as Markdown.
@@ -125,7 +132,7 @@ fn limits() -> String {
          if:\n\n\
          - a request is malformed or too large, or has an unsupported API or version;\n\
          - a request lists more than {} batches, groups, members, resources, or topics or \
-         partitions to change;\n\
+         partitions to change or describe;\n\
          - a login fails or is missing, or its token or certificate expires or is revoked;\n\
          - it has responded to Metadata while it cannot reach a majority of the nodes, which \
          is also the case after its removal;\n\

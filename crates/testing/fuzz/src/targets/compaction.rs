@@ -50,7 +50,9 @@ fn check(input: &[u8]) -> Verdict {
     let before = stored(&log);
     // At most one round for each of the three segments, plus rounds for the tombstones.
     for round in 1..=ROUNDS {
-        log.reader().compact(&rule(i64::MAX - 10 + round)).expect("the disk has no faults");
+        log.reader()
+            .compact(&rule(i64::MAX - 10 + round), &|_| Ok(false))
+            .expect("the disk has no faults");
         let sealed = if round == ROUNDS { end.segment } else { Offset::ZERO };
         compare(&before, &stored(&log), sealed);
     }

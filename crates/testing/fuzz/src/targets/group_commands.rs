@@ -34,6 +34,9 @@ pub(crate) fn is_within_limits(command: &Command) -> bool {
         Command::InTerm { command, .. } => is_within_limits(command),
         Command::Confirm { .. }
         | Command::SaveClassic { .. }
+        | Command::Transaction { .. }
+        | Command::Participate { .. }
+        | Command::Stage { .. }
         | Command::Commit { .. }
         | Command::Advance { .. }
         | Command::Reset { .. }

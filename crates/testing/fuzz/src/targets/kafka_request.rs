@@ -88,6 +88,29 @@ pub(crate) fn seeds() -> Vec<Seed> {
         "alter-configs": alter_configs(),
         "incremental-alter-configs": incremental_alter_configs(),
         "init-producer-id": InitProducerIdRequest::default(),
+        "add-partitions-to-txn": AddPartitionsToTxnRequest {
+            transactional_id: member(),
+            topics: vec![AddPartitionsToTxnTopic { name: topic(), partitions: vec![0, 1] }],
+            ..Default::default()
+        },
+        "add-offsets-to-txn": AddOffsetsToTxnRequest { group_id: group(), ..Default::default() },
+        "txn-offset-commit": TxnOffsetCommitRequest {
+            group_id: group(),
+            topics: vec![TxnOffsetCommitRequestTopic {
+                name: topic(),
+                partitions: vec![<_>::default()],
+            }],
+            ..Default::default()
+        },
+        "end-txn": EndTxnRequest { transactional_id: member(), ..Default::default() },
+        "list-transactions": ListTransactionsRequest {
+            state_filters: vec!["Ongoing".into()],
+            producer_id_filters: vec![7],
+            duration_filter: 1_000,
+        },
+        "describe-producers": DescribeProducersRequest {
+            topics: vec![DescribeProducersTopic { name: topic(), partition_indexes: vec![0] }],
+        },
         "offset-for-leader-epoch": OffsetForLeaderEpochRequest {
             replica_id: -1,
             topics: vec![OffsetForLeaderTopic { topic: topic(), partitions: vec![<_>::default()] }],

@@ -3,7 +3,11 @@
 use bytes::Bytes;
 use quipu_partition::PartitionCheckpoint;
 use quipu_shard::{Bundle, Command, Outcome, PartitionConfig, PartitionControl, Slot, SlotCheck};
-use quipu_types::{LeaderEpoch, MoveId, Offset, Progress, TimestampMs};
+use quipu_types::transaction::{Enlistment, ParticipantCommand, TransactionKey, TransactionResult};
+use quipu_types::{
+    LeaderEpoch, MoveId, Offset, ProducerEpoch, ProducerId, Progress, Sequence, ShardId,
+    TimestampMs,
+};
 
 use super::shard_rig::{apply, assert_survives, bundle, filled, open_partition};
 use super::{group_commands, shard_rig};
@@ -61,7 +65,8 @@ fn is_within_bounds(bytes: &Bytes) -> bool {
         | Command::AppendIf { .. }
         | Command::Import { .. }
         | Command::Control(_)
-        | Command::Queue { .. } => true,
+        | Command::Queue { .. }
+        | Command::Transaction { .. } => true,
     })
 }
 
@@ -102,6 +107,17 @@ pub(crate) fn seeds() -> Vec<Seed> {
         Command::Group(group_commands::commit("bert", 5).encode()),
     ]);
     let queues = super::queues::commands().map(|command| Command::Queue { partition, command });
+    let key = TransactionKey { producer: ProducerId::new(7), number: 1 };
+    let (epoch, coordinator) = (ProducerEpoch::new(0), ShardId::new(1));
+    let mut batch = samples::batch(3, b"x");
+    batch.set_producer(key.producer, epoch, Sequence::new(0)).expect("no field is negative");
+    batch.set_transactional();
+    let participate = |command| Command::Transaction { partition, command };
+    let transaction = bundle(vec![
+        participate(ParticipantCommand::Enlist(Enlistment { key, epoch, coordinator })),
+        Command::Append { partition, batch },
+        participate(ParticipantCommand::End(key, TransactionResult::Abort)),
+    ]);
     let streams = [0, 0, 3].map(|at| {
         let check = SlotCheck { slot: Slot::of("a"), checked_at: Offset::new(at) };
         Command::AppendIf { partition, check, batch: samples::batch(3, b"x") }
@@ -109,6 +125,7 @@ pub(crate) fn seeds() -> Vec<Seed> {
     vec![
         ("ok-appends", all_joined(&[&appends])),
         ("ok-controls", all_joined(&[&controls, &appends])),
+        ("ok-transaction", all_joined(&[&transaction, &appends])),
         ("ok-moves", all_joined(&[&moves, &appends])),
         ("ok-group", all_joined(&[&group, &appends])),
         ("ok-queues", all_joined(&[&appends, &bundle(queues.to_vec())])),

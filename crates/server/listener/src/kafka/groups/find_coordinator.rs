@@ -1,9 +1,11 @@
-//! FindCoordinator: the node to which a client sends the requests of a group.
+//! FindCoordinator: the node to which a client sends the requests of a group or of a
+//! transactional id.
 
+use quipu_broker::OperationError;
 use quipu_groups::GroupError;
 use quipu_kafka_wire::KafkaError;
 use quipu_kafka_wire::api::{Coordinator, FindCoordinatorRequest, FindCoordinatorResponse};
-use quipu_types::ErrorCode;
+use quipu_types::{ErrorCode, NodeId};
 
 use crate::kafka::call::{Call, broker_id, in_order};
 
@@ -29,15 +31,10 @@ pub(in crate::kafka) async fn find_coordinator(
 
 async fn find(call: &Call<'_>, key_type: i8, key: String) -> Coordinator {
     let found = match key_type {
-        GROUP => of_group(call, &key).await.map_err(|error| (call.fail(&error), error.to_string())),
-        TRANSACTION => {
-            let message = "Quipu does not support transactions: remove transactional.id";
-            let code = call.fail_with(ErrorCode::Malformed);
-            // librdkafka, which uses the older versions, retries every error except a denial. The
-            // Java client shows the message of every error except a denial.
-            let denied = KafkaError::TransactionalIdAuthorizationFailed;
-            Err((if call.version < BATCHED { denied } else { code }, message.to_owned()))
-        }
+        GROUP => at_node(call, call.caller.find_coordinator(&key).await)
+            .map_err(|error| (call.fail(&error), error.to_string())),
+        TRANSACTION => at_node(call, call.caller.find_transaction_coordinator(&key).await)
+            .map_err(|error| (transaction_error(call, &error), error.to_string())),
         _ => Err((call.fail_with(ErrorCode::Malformed), format!("unknown key type {key_type}"))),
     };
     match found {
@@ -49,8 +46,19 @@ async fn find(call: &Call<'_>, key_type: i8, key: String) -> Coordinator {
     }
 }
 
-async fn of_group(call: &Call<'_>, group: &str) -> Result<Coordinator, GroupError> {
-    let node = call.caller.find_coordinator(group).await?;
+/// librdkafka, which uses the older versions, retries every error except a denial. The Java client
+/// shows the message of every error except a denial.
+fn transaction_error(call: &Call<'_>, error: &GroupError) -> KafkaError {
+    let code = call.fail(error);
+    let is_final = code == KafkaError::InvalidRequest && call.version < BATCHED;
+    if is_final || error.code() == ErrorCode::Denied {
+        return KafkaError::TransactionalIdAuthorizationFailed;
+    }
+    code
+}
+
+fn at_node(call: &Call<'_>, node: Result<NodeId, GroupError>) -> Result<Coordinator, GroupError> {
+    let node = node?;
     let address = call.address_of(node).ok_or(GroupError::NotCoordinator { leader: Some(node) })?;
     Ok(Coordinator {
         node_id: broker_id(node),

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quipu_broker::OperationError;
 use quipu_broker::topics::LookupError;
 use quipu_groups::classic::{ClassicCommit, ClassicPosition, Generation};
-use quipu_groups::{GroupError, StoredOffset};
+use quipu_groups::{GroupError, Positions, StoredOffset};
 use quipu_kafka_wire::KafkaError;
 use quipu_kafka_wire::api::{
     OffsetCommitRequest, OffsetCommitResponse, OffsetCommitResponsePartition,
@@ -37,6 +37,18 @@ pub(in crate::kafka) async fn offset_commit(
     call: &Call<'_>,
     request: OffsetCommitRequest,
 ) -> OffsetCommitResponse {
+    let topics = commit_with(call, request, async |commit, deadline| {
+        call.caller.commit_classic(commit, deadline).await.map_err(|it| error_code(call, &it))
+    });
+    OffsetCommitResponse { topics: topics.await, ..Default::default() }
+}
+
+/// Passes the positions in existing topics to `store`, which commits or stages them.
+pub(in crate::kafka) async fn commit_with(
+    call: &Call<'_>,
+    request: OffsetCommitRequest,
+    store: impl AsyncFnOnce(ClassicCommit, Deadline) -> Result<Vec<Result<(), GroupError>>, KafkaError>,
+) -> Vec<OffsetCommitResponseTopic> {
     let deadline = call.deadline(0);
     let names = request.topics.iter().map(|topic| topic.name.as_str()).collect();
     let ids = topic_ids(call, names, deadline).await;
@@ -67,45 +79,44 @@ pub(in crate::kafka) async fn offset_commit(
     let sender = member_ids(request.member_id, request.group_instance_id);
     let member = is_member.then_some((sender, Generation::new(generation)));
     let commit = ClassicCommit { group: request.group_id, member, positions };
-    let committed = call.caller.commit_classic(commit, deadline).await;
+    let committed = store(commit, deadline).await;
     let partitions = topics.iter_mut().flat_map(|topic| &mut topic.partitions);
     match committed {
         Ok(results) => {
             let passed = partitions.filter(|partition| partition.error_code == KafkaError::None);
             passed.zip(results).for_each(|(it, result)| it.error_code = result_code(call, result));
         }
-        Err(error) => {
-            let code = error_code(call, &error);
-            partitions.for_each(|partition| partition.error_code = code);
-        }
+        Err(code) => partitions.for_each(|partition| partition.error_code = code),
     }
-    OffsetCommitResponse { topics, ..Default::default() }
+    topics
 }
 
 pub(in crate::kafka) async fn offset_fetch(
     call: &Call<'_>,
     request: OffsetFetchRequest,
 ) -> OffsetFetchResponse {
-    let deadline = call.deadline(0);
+    let (stable, deadline) = (request.require_stable, call.deadline(0));
     if call.version < FETCH_BATCHED {
         let OffsetFetchResponseGroup { topics, error_code, .. } =
-            fetch_group(call, request.group_id, request.topics, deadline).await;
+            fetch_group(call, request.group_id, request.topics, stable, deadline).await;
         return OffsetFetchResponse { topics, error_code, ..Default::default() };
     }
     let (mut groups, mut seen) = (Vec::new(), BTreeSet::new());
     for group in request.groups {
         if seen.insert(group.group_id.clone()) {
-            groups.push(fetch_group(call, group.group_id, group.topics, deadline).await);
+            groups.push(fetch_group(call, group.group_id, group.topics, stable, deadline).await);
         }
     }
     OffsetFetchResponse { groups, ..Default::default() }
 }
 
-/// The positions of a group in the given partitions, or all its positions.
+/// The positions of a group in the given partitions, or all its positions. If they must be
+/// `stable`, a partition in which a transaction has staged a position gets an error (KIP-447).
 async fn fetch_group(
     call: &Call<'_>,
     group_id: String,
     topics: Option<Vec<OffsetFetchRequestTopic>>,
+    stable: bool,
     deadline: Deadline,
 ) -> OffsetFetchResponseGroup {
     let requested = topics.map(|topics| {
@@ -116,18 +127,17 @@ async fn fetch_group(
         requested
     });
     let fetched = match &requested {
-        Some(requested) => fetch_requested(call, &group_id, requested, deadline).await,
-        None => fetch_all(call, &group_id, deadline).await.map_err(|it| error_code(call, &it)),
+        Some(requested) => fetch_requested(call, &group_id, requested, stable, deadline).await,
+        None => {
+            fetch_all(call, &group_id, stable, deadline).await.map_err(|it| error_code(call, &it))
+        }
     };
     match fetched {
         Ok(topics) => OffsetFetchResponseGroup { group_id, topics, error_code: KafkaError::None },
         Err(error_code) => {
             let failed = requested.filter(|_| call.version < FETCH_WITH_GROUP_ERROR);
             let topics = failed.into_iter().flatten().map(|(name, indexes)| {
-                let failed = |index| OffsetFetchResponsePartition {
-                    error_code,
-                    ..fetched_partition(index, None)
-                };
+                let failed = |index| fetched_partition(index, Err(error_code));
                 OffsetFetchResponseTopic {
                     name,
                     partitions: indexes.into_iter().map(failed).collect(),
@@ -142,6 +152,7 @@ async fn fetch_requested(
     call: &Call<'_>,
     group: &str,
     requested: &Requested,
+    stable: bool,
     deadline: Deadline,
 ) -> Result<Vec<OffsetFetchResponseTopic>, KafkaError> {
     let ids = topic_ids(call, requested.keys().map(String::as_str).collect(), deadline).await?;
@@ -149,14 +160,12 @@ async fn fetch_requested(
     for (indexes, id) in requested.values().zip(&ids) {
         partitions.extend(indexes.iter().filter_map(|index| partition_id(*id, *index)));
     }
-    let stored = call.caller.fetch_offsets(group, Some(&partitions), deadline).await;
-    let stored = stored.map_err(|error| error_code(call, &error))?;
-    let mut stored: BTreeMap<_, _> = stored.into_iter().map(|it| (it.partition, it)).collect();
+    let positions = call.caller.fetch_positions(group, Some(&partitions), deadline).await;
+    let mut found = by_partition(positions.map_err(|error| error_code(call, &error))?, stable);
     let topics = requested.iter().zip(ids).map(|((name, indexes), id)| {
         let partitions = indexes.iter().map(|index| {
-            let stored = partition_id(id, *index).and_then(|it| stored.remove(&it));
-            let error_code = id.err().unwrap_or_default();
-            OffsetFetchResponsePartition { error_code, ..fetched_partition(*index, stored) }
+            let found = partition_id(id, *index).and_then(|it| found.remove(&it));
+            fetched_partition(*index, id.and(found.transpose()))
         });
         OffsetFetchResponseTopic { name: name.clone(), partitions: partitions.collect() }
     });
@@ -167,22 +176,40 @@ async fn fetch_requested(
 async fn fetch_all(
     call: &Call<'_>,
     group: &str,
+    stable: bool,
     deadline: Deadline,
 ) -> Result<Vec<OffsetFetchResponseTopic>, GroupError> {
-    let stored = call.caller.fetch_offsets(group, None, deadline).await?;
+    let positions = call.caller.fetch_positions(group, None, deadline).await?;
     let mut topics: BTreeMap<_, Vec<OffsetFetchResponsePartition>> = BTreeMap::new();
-    for stored in stored {
-        let Some(topic) = call.caller.broker().topic_name(&stored.partition.topic) else {
-            continue;
-        };
-        let Ok(index) = i32::try_from(stored.partition.index.get()) else { continue };
-        topics.entry(topic.to_string()).or_default().push(fetched_partition(index, Some(stored)));
+    for (partition, found) in by_partition(positions, stable) {
+        let Some(topic) = call.caller.broker().topic_name(&partition.topic) else { continue };
+        let Ok(index) = i32::try_from(partition.index.get()) else { continue };
+        topics
+            .entry(topic.to_string())
+            .or_default()
+            .push(fetched_partition(index, found.map(Some)));
     }
     let topics = topics.into_iter();
     Ok(topics.map(|(name, partitions)| OffsetFetchResponseTopic { name, partitions }).collect())
 }
 
-fn fetched_partition(index: i32, stored: Option<StoredOffset>) -> OffsetFetchResponsePartition {
+fn by_partition(
+    Positions { stored, staged }: Positions,
+    stable: bool,
+) -> BTreeMap<PartitionId, Result<StoredOffset, KafkaError>> {
+    let mut found: BTreeMap<_, _> = stored.into_iter().map(|it| (it.partition, Ok(it))).collect();
+    if stable {
+        found.extend(staged.into_iter().map(|it| (it, Err(KafkaError::UnstableOffsetCommit))));
+    }
+    found
+}
+
+fn fetched_partition(
+    index: i32,
+    found: Result<Option<StoredOffset>, KafkaError>,
+) -> OffsetFetchResponsePartition {
+    let error_code = found.as_ref().err().copied().unwrap_or_default();
+    let stored = found.ok().flatten();
     let (committed_offset, metadata) = stored.map_or((NO_OFFSET, String::new()), |stored| {
         (wire_offset(stored.committed.offset), stored.committed.metadata)
     });
@@ -190,6 +217,7 @@ fn fetched_partition(index: i32, stored: Option<StoredOffset>) -> OffsetFetchRes
         partition_index: index,
         committed_offset,
         metadata: Some(metadata),
+        error_code,
         ..Default::default()
     }
 }
@@ -199,7 +227,7 @@ fn fetched_partition(index: i32, stored: Option<StoredOffset>) -> OffsetFetchRes
 /// # Errors
 /// If this node cannot confirm that a topic does not exist, or cannot check the caller's rights.
 /// Reporting no position instead would make a consumer reset its offset.
-pub(super) async fn topic_ids(
+pub(in crate::kafka) async fn topic_ids(
     call: &Call<'_>,
     names: Vec<&str>,
     deadline: Deadline,
@@ -221,7 +249,7 @@ fn partition_id(topic: Lookup, index: i32) -> Option<PartitionId> {
 }
 
 /// A partition for a request in which a missing topic is an error.
-pub(super) fn existing_partition(
+pub(in crate::kafka) fn existing_partition(
     call: &Call<'_>,
     topic: Lookup,
     index: i32,
