@@ -39,6 +39,7 @@ mod services;
 mod streams;
 mod summary;
 mod topics;
+mod transactions;
 mod validate;
 
 pub use server::{ServeError, routes, serve};

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quipu_broker::backup::{HOLD_MAX, Item, Read};
 use quipu_proto::v1;
+use quipu_types::transaction::TransactionKey;
 use quipu_types::{NodeId, Offset, PartitionId, ShardId, TimestampMs, TopicId};
 
 use super::call::{Call, Handled};
@@ -49,6 +50,10 @@ async fn describe(
 
 fn add(page: &mut v1::DescribeBackupResponse, node: NodeId, item: Item) {
     let id = |topic: TopicId| Bytes::copy_from_slice(&topic.to_bytes());
+    let transaction = |key: TransactionKey| v1::BackupTransaction {
+        producer_id: key.producer.get(),
+        number: key.number,
+    };
     match item {
         Item::Settings(part) => page.settings.push(part),
         Item::Token(token) => page.valid_tokens.push(token),
@@ -92,7 +97,9 @@ fn add(page: &mut v1::DescribeBackupResponse, node: NodeId, item: Item) {
             leader_epoch: it.committed.leader_epoch.get(),
             metadata: it.committed.metadata,
             committed_at_ms: it.committed.committed_at.get(),
+            staged_by: it.staged_by.map(transaction),
         }),
+        Item::Committed(key) => page.committed.push(transaction(key)),
     }
 }
 

@@ -65,6 +65,8 @@ fn status_code(code: ErrorCode) -> Code {
         | E::InvalidGroup
         | E::InvalidSubscription
         | E::InvalidCommit
+        | E::InvalidTransaction
+        | E::InvalidTransactionTimeout
         | E::InvalidPlacement
         | E::InvalidPolicy
         | E::InvalidAccess
@@ -117,6 +119,8 @@ fn status_code(code: ErrorCode) -> Code {
         | E::ProducerFenced
         | E::UnknownProducer
         | E::DuplicateSequence
+        | E::WrongTransactionState
+        | E::NotInTransaction
         | E::LogReplaced
         | E::FencedEpoch
         | E::UnknownEpoch
@@ -151,6 +155,7 @@ fn status_code(code: ErrorCode) -> Code {
         | E::LeadershipLost
         | E::PartitionNotReady
         | E::TopicRestoring
+        | E::TransactionBusy
         | E::ControllerUnavailable
         | E::NodeIsolated
         | E::IssuerUnavailable

@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use prost::Message;
 use quipu_broker::fetch::{
     BYTES_MAX_DEFAULT, FetchCommand, FetchPermit, FetchPosition, FetchQuota, Fetched,
-    FetchedPartition,
+    FetchedPartition, Isolation,
 };
 use quipu_broker::metrics::{Phase, PhaseMetric};
 use quipu_proto::v1;
@@ -133,6 +133,7 @@ fn command(
         share,
         lists_all: false,
         waits_for_records: false,
+        isolation: Isolation::Committed,
     })
 }
 

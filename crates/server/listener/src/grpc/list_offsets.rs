@@ -1,6 +1,7 @@
 //! Finding offsets.
 
 use bytes::Bytes;
+use quipu_broker::fetch::Isolation;
 use quipu_broker::list_offsets::{FoundOffset, ListOffsetsError, OffsetQuery, OffsetSpec};
 use quipu_proto::v1;
 use quipu_types::{Offset, TimestampMs};
@@ -33,7 +34,8 @@ pub(super) fn queries(queries: &[v1::OffsetQuery]) -> Result<Vec<OffsetQuery>, R
                 return Err(Refusal::malformed(format!("queries[{at}].at"), reason));
             }
         };
-        Ok(OffsetQuery { topic, partition: validate::partition(query.partition), at: spec })
+        let partition = validate::partition(query.partition);
+        Ok(OffsetQuery { topic, partition, at: spec, isolation: Isolation::Committed })
     });
     checked.collect()
 }

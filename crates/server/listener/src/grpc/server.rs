@@ -15,6 +15,7 @@ use quipu_proto::v1::queues_server::QueuesServer;
 use quipu_proto::v1::restore_server::RestoreServer;
 use quipu_proto::v1::schemas_server::SchemasServer;
 use quipu_proto::v1::streams_server::StreamsServer;
+use quipu_proto::v1::transactions_server::TransactionsServer;
 use quipu_runtime::{OnExit, TaskGroup};
 use quipu_tls::Encryption;
 use tonic::service::Routes;
@@ -93,6 +94,7 @@ pub fn routes(gate: &Gate, memory: RequestMemory, spans: Spans, tasks: &TaskGrou
     let streams = WithMessages(Named::<StreamsServer<()>>::new(&methods, &shared));
     let backup = WithMessages(Named::<BackupServer<()>>::new(&methods, &shared));
     let restore = WithMessages(Named::<RestoreServer<()>>::new(&methods, &shared));
+    let transactions = Named::<TransactionsServer<()>>::new(&methods, &shared);
     Routes::default()
         .add_service(Authenticated(gate.clone(), log))
         .add_service(Authenticated(gate.clone(), queues))
@@ -100,6 +102,7 @@ pub fn routes(gate: &Gate, memory: RequestMemory, spans: Spans, tasks: &TaskGrou
         .add_service(Authenticated(gate.clone(), Named::<EraseServer<()>>::new(&methods, &shared)))
         .add_service(Authenticated(gate.clone(), backup))
         .add_service(Authenticated(gate.clone(), restore))
+        .add_service(Authenticated(gate.clone(), transactions))
         .add_service(Authenticated(gate.clone(), Named::<AdminServer<()>>::new(&methods, &shared)))
         .add_service(Authenticated(gate.clone(), Named::<GroupsServer<()>>::new(&methods, &shared)))
         .add_service(Authenticated(

@@ -21,7 +21,7 @@ use super::produce::ProducePipeline;
 use super::{
     access, backup, cluster, erasure, error_map, groups, init_producer, join, list_offsets,
     metadata, names, nodes, policies, queues, quotas, restore, schemas, search, streams, summary,
-    topics,
+    topics, transactions,
 };
 use crate::config::STREAM_ANSWERS_MAX;
 use crate::metrics::StreamCount;
@@ -44,6 +44,7 @@ pub(super) fn methods() -> Methods {
     streams::register(&mut methods);
     erasure::register(&mut methods);
     topics::register(&mut methods);
+    transactions::register(&mut methods);
     methods
 }
 

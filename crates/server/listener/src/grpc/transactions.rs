@@ -1,0 +1,142 @@
+//! `quipu.v1.Transactions`.
+
+use quipu_groups::CommitCommand;
+use quipu_groups::transactions::{Init, Sender, TransactionState};
+use quipu_proto::v1;
+use quipu_types::transaction::TransactionResult;
+use quipu_types::{ProducerEpoch, ProducerId, ShardId, TopicId, limits};
+
+use super::call::{Call, Handled};
+use super::groups::{by_topic, partitions, positions};
+use super::methods::Methods;
+use super::refusal::Refusal;
+
+/// Adds the handlers of this file.
+pub(super) fn register(methods: &mut Methods) {
+    methods.unary(init).unary(add).unary(stage).unary(end).unary(list).unary(abort);
+}
+
+async fn init(
+    call: Call,
+    request: v1::InitTransactionsRequest,
+) -> Handled<v1::InitTransactionsResponse> {
+    let init = Init {
+        id: request.transactional_id,
+        timeout_ms: request.transaction_timeout_ms.into(),
+        current: request.current.map(|it| producer(Some(it), "current")).transpose()?,
+        connection: None,
+    };
+    let (id, epoch) = call.caller.init_transactions(init, call.deadline).await?;
+    let producer = Some(v1::TransactionalProducer { id: id.get(), epoch: epoch.get().into() });
+    Ok(v1::InitTransactionsResponse { producer, error: None })
+}
+
+async fn add(
+    call: Call,
+    request: v1::AddToTransactionRequest,
+) -> Handled<v1::AddToTransactionResponse> {
+    let sender = sender(request.transactional_id, request.producer)?;
+    let added =
+        partitions(&request.partitions, "partitions", limits::TRANSACTION_PARTICIPANTS_MAX)?;
+    let group = Some(request.group.as_str()).filter(|group| !group.is_empty());
+    let number = call.caller.add_to_transaction(&sender, &added, group, call.deadline).await?;
+    Ok(v1::AddToTransactionResponse { number, error: None })
+}
+
+async fn stage(call: Call, request: v1::StageOffsetsRequest) -> Handled<v1::StageOffsetsResponse> {
+    let sender = sender(request.transactional_id, request.producer)?;
+    let command = CommitCommand {
+        group: request.group,
+        member: Some((request.member_id, request.member_epoch)).filter(|(id, _)| !id.is_empty()),
+        sequence: 0,
+        positions: positions(&request.offsets)?,
+        only_forward: false,
+    };
+    call.caller.stage_offsets(&sender, request.number, command, call.deadline).await?;
+    Ok(v1::StageOffsetsResponse::default())
+}
+
+async fn end(
+    call: Call,
+    request: v1::EndTransactionRequest,
+) -> Handled<v1::EndTransactionResponse> {
+    let sender = sender(request.transactional_id, request.producer)?;
+    let result = if request.commit { TransactionResult::Commit } else { TransactionResult::Abort };
+    call.caller.end_transaction(&sender, Some(request.number), result, call.deadline).await?;
+    Ok(v1::EndTransactionResponse::default())
+}
+
+async fn list(call: Call, _: v1::ListTransactionsRequest) -> Handled<v1::ListTransactionsResponse> {
+    let (ids, shards) = call.caller.list_transactions(true);
+    let now = call.caller.clock().wall_ms();
+    let name = |id: &TopicId| {
+        call.caller.broker().topic_name(id).map_or_else(|| id.to_string(), |it| it.to_string())
+    };
+    let transactions = ids.into_iter().filter_map(|(id, row)| {
+        let latest = row.latest?;
+        let state = match latest.state {
+            TransactionState::Open => "open",
+            TransactionState::Ending(TransactionResult::Commit) => "committing",
+            TransactionState::Ending(TransactionResult::Abort) => "aborting",
+            TransactionState::Ended(_) => return None,
+        };
+        let topics = by_topic(&Vec::from_iter(latest.partitions), name).into_iter();
+        let topics =
+            topics.map(|it| v1::TransactionTopic { topic: it.topic, partitions: it.partitions });
+        Some(v1::TransactionSummary {
+            id: id.as_str().to_owned(),
+            state: state.to_owned(),
+            began_at_ms: latest.began_at.get(),
+            age_ms: u64::try_from(now.saturating_sub(latest.began_at.get())).unwrap_or(0),
+            timeout_ms: row.timeout_ms,
+            topics: topics.collect(),
+            groups: latest.groups.iter().map(|group| group.as_str().to_owned()).collect(),
+            producer_id: latest.key.producer.get(),
+            producer_epoch: latest.epoch.get().into(),
+            number: latest.key.number,
+        })
+    });
+    Ok(v1::ListTransactionsResponse {
+        transactions: transactions.collect(),
+        shards: shards.into_iter().map(ShardId::get).collect(),
+        error: None,
+    })
+}
+
+async fn abort(
+    call: Call,
+    request: v1::AbortTransactionRequest,
+) -> Handled<v1::AbortTransactionResponse> {
+    call.caller.abort_transaction(&request.transactional_id, call.deadline).await?;
+    Ok(v1::AbortTransactionResponse::default())
+}
+
+/// Requests name their transaction, so they are not tied to a connection.
+fn sender(id: String, given: Option<v1::TransactionalProducer>) -> Result<Sender, Refusal> {
+    let (producer, epoch) = producer(given, "producer")?;
+    Ok(Sender { id, producer, epoch, connection: None })
+}
+
+fn producer(
+    given: Option<v1::TransactionalProducer>,
+    field: &str,
+) -> Result<(ProducerId, ProducerEpoch), Refusal> {
+    let valid = given.filter(|it| it.id >= 0 && it.epoch >= 0).and_then(|it| {
+        Some((ProducerId::new(it.id), ProducerEpoch::new(it.epoch.try_into().ok()?)))
+    });
+    valid.ok_or_else(|| Refusal::malformed(field, "send the id and the epoch that Init returned"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_producer_that_init_cannot_have_returned_is_refused() {
+        let given = |id, epoch| producer(Some(v1::TransactionalProducer { id, epoch }), "producer");
+        assert_eq!(given(7, 3), Ok((ProducerId::new(7), ProducerEpoch::new(3))));
+        for refused in [producer(None, "producer"), given(-1, 0), given(7, -1), given(7, 65_539)] {
+            assert!(refused.expect_err("invalid").to_string().starts_with("producer: "));
+        }
+    }
+}
