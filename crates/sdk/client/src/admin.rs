@@ -29,6 +29,7 @@ mod request;
 mod restore;
 pub(crate) mod search;
 pub mod summary;
+mod transactions;
 
 pub use add_partitions::GrownTopic;
 pub use describe::{
@@ -45,7 +46,8 @@ pub use quipu_proto::v1::{
     Alias, Approval, AuditHead, ConfigEntry, DescribeAuditResponse as AuditDescription,
     DescribeNamesResponse as Names, GroupSummary as Group, Issuer, NodeWarning,
     PartitionChecksumResponse as PartitionChecksum, Policy, Quota, Role, SnapshotReceipt,
-    StorageFull, TestAccessResponse as Verdict, Ticket, Traffic, User, UserGroup,
+    StorageFull, TestAccessResponse as Verdict, Ticket, Traffic, TransactionSummary as Transaction,
+    TransactionTopic, User, UserGroup,
 };
 pub use request::{NewTopic, TopicChange};
 

@@ -101,7 +101,9 @@ impl Shared {
             is_unknown |= error.effect() == Effect::Unknown;
             // The rejection of a retry says nothing about the effect of the earlier attempts.
             let error = if is_unknown { error.with_unknown_effect() } else { error };
-            let stops = is_unknown && !call.is_repeatable;
+            // A retry would carry the same member epoch.
+            let is_stale = error.code() == Some(ErrorCode::StaleMemberEpoch);
+            let stops = is_stale || (is_unknown && !call.is_repeatable);
             // A call for a group's coordinator or a shard's leader is retried as usual. No metadata
             // request precedes it, so the response may be that of a proxy that has no route yet.
             let is_unimplemented = matches!(&error, Error::Transport(it) if it.is_unimplemented)

@@ -32,6 +32,7 @@ mod events;
 mod member;
 mod message;
 mod pattern;
+mod pipe;
 mod run;
 mod table;
 mod tracker;
@@ -42,6 +43,7 @@ pub use config::{Assignor, QueueSubscription, StartAt};
 pub use events::{ConsumerEvent, ConsumerState, Rebalance};
 use member::Command;
 pub use message::{Batch, Handle, Message};
+pub use pipe::Pipe;
 use table::Table;
 
 /// A member of a group. It is a [`Stream`] of messages, in order within each partition.
@@ -290,6 +292,10 @@ impl Consumer {
     /// [`Error::Timeout`] if messages were not settled, or positions not committed, within
     /// `deadline`. The acknowledged messages are still committed if a coordinator responds.
     pub async fn shutdown(mut self, deadline: Duration) -> Result<()> {
+        self.close(deadline).await
+    }
+
+    async fn close(&mut self, deadline: Duration) -> Result<()> {
         self.nacked.clear();
         let (done, closed) = oneshot::channel();
         let command = Command::Shutdown { deadline, done };

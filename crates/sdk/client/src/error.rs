@@ -13,7 +13,7 @@ mod consuming;
 mod server;
 mod transport;
 
-pub use consuming::{AckError, NoPosition, ProcessingTimeout, RunError};
+pub use consuming::{AckError, NoPosition, ProcessingTimeout, RunError, StepError};
 pub use server::ServerError;
 pub(crate) use server::rejected;
 pub use transport::{ConnectError, TransportError};
@@ -323,6 +323,7 @@ impl Error {
                     | ErrorCode::ErasureInProgress
                     | ErrorCode::RestoreConflict
                     | ErrorCode::WrongFlowState
+                    | ErrorCode::WrongTransactionState
                     | ErrorCode::TooLate
                     | ErrorCode::InstanceInUse
                     | ErrorCode::IncompatibleSchema

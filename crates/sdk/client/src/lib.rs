@@ -36,7 +36,8 @@
 //!   operation may have taken effect and what to do next.
 //! - There are three ways to read, each built on the previous one: a [`Reader`] without a group, a
 //!   [`Consumer`] that acknowledges, and a `Worker` (crate `quipu-worker`) that retries and stores
-//!   dead letters. In a [`queue`], any number of receivers share a partition.
+//!   dead letters. In a [`queue`], any number of receivers share a partition. A [`Pipe`] reads
+//!   and writes in transactions.
 //! - Start reading at [`Client`], then `producer/queue.rs`, which decides what is sent when.
 
 #![warn(missing_docs)]
@@ -76,6 +77,7 @@ pub mod stream;
 mod tasks;
 mod token;
 mod trace;
+mod transactor;
 #[doc(hidden)]
 pub mod transport;
 
@@ -91,23 +93,24 @@ pub use admin::{
     GrownTopic, Issuer, Names, NewTopic, NodeChange, NodeDescription, NodeWarning, OffsetAt,
     OffsetFound, PartitionChecksum, PartitionDescription, Policy, Quota, ReplicaDescription,
     ReplicaMove, Role, ScalePlan, ScaleRequest, ShardDescription, SnapshotReceipt, StorageFull,
-    Ticket, TopicChange, TopicDescription, Traffic, User, UserGroup, Verdict, summary,
+    Ticket, TopicChange, TopicDescription, Traffic, Transaction, TransactionTopic, User, UserGroup,
+    Verdict, summary,
 };
 pub use client::{Client, ClientBuilder};
 pub use cluster_view::ConnectionState;
 pub use consumer::{
-    Assignor, Batch, Consumer, ConsumerBuilder, ConsumerEvent, ConsumerState, Message, Rebalance,
-    StartAt,
+    Assignor, Batch, Consumer, ConsumerBuilder, ConsumerEvent, ConsumerState, Message, Pipe,
+    Rebalance, StartAt,
 };
 pub use convert::{IntoName, IntoPayload};
 pub use error::{
     AckError, ConnectError, Corrupt, Error, NoPosition, OffsetOutOfRange, ProcessingTimeout,
-    RunError, ServerError, TimeoutError, TooLarge, TransportError,
+    RunError, ServerError, StepError, TimeoutError, TooLarge, TransportError,
 };
 #[doc(hidden)]
 pub use metrics::describe as describe_metrics;
 pub use position::{End, InvalidPosition, Start};
-pub use producer::{Delivery, Producer, ProducerBuilder, TryEnqueueError};
+pub use producer::{Delivery, PipeOutput, Producer, ProducerBuilder, TryEnqueueError};
 pub use quipu_types::partition_for_key;
 pub use quipu_types::record::{Codec, RecordHeader};
 pub use quipu_types::{
@@ -137,4 +140,6 @@ mod shown {
     mod secure {}
     #[doc = include_str!("../../../../docs/monitoring.md")]
     mod monitoring {}
+    #[doc = include_str!("../../../../docs/how-to/transactions.md")]
+    mod transactions {}
 }

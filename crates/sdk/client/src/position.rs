@@ -22,11 +22,12 @@ pub enum Start {
     /// `start`: the first kept record.
     #[default]
     Earliest,
-    /// `end`: the next record to be written.
+    /// `end`: the next record to be written, or the first record of the oldest open transaction.
     Latest,
     /// `42`: this offset.
     Offset(u64),
     /// `-10`: this many records before the end, or the first retained record if there are fewer.
+    /// It counts offsets, so compaction and transactions leave fewer records.
     Last(u64),
     /// `@2026-01-01T00:00Z`, `@2026-01-01` (UTC), `@1767225600000`: the first record at or after
     /// this time; the end when there is none.
@@ -41,7 +42,8 @@ pub enum End {
     /// `never`: waits for further records.
     #[default]
     Never,
-    /// `end`: the end of the partition at the moment reading starts.
+    /// `end`: the end of the partition at the moment reading starts. While a transaction is open,
+    /// that is its first record.
     Latest,
     /// `42`: before this offset; waits until it is reached.
     Offset(u64),

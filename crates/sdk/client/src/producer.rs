@@ -24,12 +24,14 @@ mod buffer;
 mod builder;
 mod delivery;
 mod inbox;
+mod output;
 mod queue;
 mod sender;
 mod topic;
 
 pub use builder::ProducerBuilder;
 pub use delivery::Delivery;
+pub use output::PipeOutput;
 
 use buffer::RecordToAppend;
 use builder::Config;
@@ -245,6 +247,12 @@ impl Producer {
         }
         inbox.give_up(deadline);
         inbox.flush().await
+    }
+
+    /// Stops sending immediately, and fails the buffered events.
+    pub(crate) fn abandon(&self) {
+        self.handle.inbox.close();
+        self.handle.inbox.give_up(Duration::ZERO);
     }
 
     /// Whether the producer accepts no more events, because it was closed or its runtime has shut

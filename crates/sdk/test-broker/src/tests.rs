@@ -23,6 +23,13 @@ async fn an_unsupported_call_fails_immediately_and_names_itself() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_pipe_is_refused_with_the_reason() {
+    let subscription = MemoryBroker::new().client("test").subscribe(["fees"]).group("billing");
+    let error = subscription.transactional("billing-0").await.unwrap_err();
+    assert!(error.to_string().contains("does not support Transactions/Init"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_clients_of_one_broker_share_its_topics_and_other_brokers_do_not() {
     let broker = MemoryBroker::new();
     broker.client("first").admin().create_topic(NewTopic::new("fees")).await.unwrap();

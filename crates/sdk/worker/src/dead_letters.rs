@@ -339,7 +339,9 @@ impl DeadLetters {
                 let place = TopicPartition::new(Arc::<str>::from(topic.as_str()), partition.index);
                 let first_open = before.get(&partition.index).map_or(0, Settled::first_open);
                 let from = first_open.max(partition.log_start.unwrap_or(0));
-                let gaps = self.gaps(&place, from, partition.high_watermark.unwrap_or(0)).await?;
+                let end = partition.high_watermark.unwrap_or(0);
+                let gaps =
+                    if from < end { self.gaps(&place, from, end).await? } else { Vec::new() };
                 if gaps.is_empty() {
                     continue;
                 }
@@ -351,20 +353,23 @@ impl DeadLetters {
         Ok(())
     }
 
-    /// The offsets in `next..end` that have no record, up to the first undecodable batch.
+    /// The offsets from `next` on that have no record, up to the first record at or after `last`, the
+    /// first undecodable batch, or the end.
     async fn gaps(
         &self,
         place: &TopicPartition,
         mut next: u64,
-        end: u64,
+        last: u64,
     ) -> Result<Vec<Range<u64>>> {
         let mut gaps = Vec::new();
-        if next >= end {
+        if next > last {
             return Ok(gaps);
         }
         let replay = self.client.replay(&place.topic).partitions([place.partition]);
-        let mut reader = replay.from(Start::Offset(next)).until(End::Offset(end)).open().await?;
-        while next < end {
+        let replay = replay.from(Start::Offset(next)).fetch_bytes(64 << 10).buffer_bytes(1);
+        let mut reader = Box::pin(replay.open()).await?;
+        let end = reader.ends().into_values().flatten().next().unwrap_or(0);
+        while next < end && next <= last {
             let offset = match reader.next().await {
                 Some(Err(Error::Undecodable(_))) => break,
                 Some(record) => record?.offset,
@@ -433,7 +438,23 @@ impl DeadLetters {
     }
 
     async fn settle(&self, letters: &[&DeadLetter]) -> Result<()> {
-        self.store(self.with_settled(letters).await?).await
+        let mut partitions = self.with_settled(letters).await?;
+        // The markers and aborted records around the dead letters would otherwise count as open.
+        for (place, settled) in &mut partitions {
+            let records = letters.iter().map(|it| &it.record);
+            let own =
+                records.filter(|it| it.topic == place.topic && it.partition == place.partition);
+            let offsets = own.map(|it| it.offset);
+            let first = offsets.clone().min().unwrap_or(0);
+            let after = offsets.max().unwrap_or(0).saturating_add(1);
+            let open = Some(settled.first_open()).filter(|open| *open < first);
+            for (from, last) in open.map(|it| (it, it)).into_iter().chain([(first, after)]) {
+                // A failure must not leave redriven dead letters open.
+                let gaps = Box::pin(self.gaps(place, from, last)).await.unwrap_or_default();
+                *settled = with_gaps(settled, &gaps);
+            }
+        }
+        self.store(partitions).await
     }
 
     async fn store(&self, partitions: BTreeMap<TopicPartition, Settled>) -> Result<()> {

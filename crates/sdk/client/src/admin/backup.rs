@@ -46,7 +46,10 @@ pub struct BackupPoint {
     pub schemas: Vec<v1::BackupSchema>,
     /// Every partition of `topics`, in order. One that was never opened has an empty checkpoint.
     pub partitions: Vec<v1::BackupPartition>,
+    /// A position that a transaction in `committed` has staged counts as stored.
     pub positions: Vec<v1::BackupPosition>,
+    /// The transactions whose commit is decided, but may not have reached all partitions.
+    pub committed: Vec<v1::BackupTransaction>,
     id: u64,
     nodes: Vec<u64>,
     shared: Arc<Shared>,
@@ -84,6 +87,7 @@ impl Admin {
             schemas: Vec::new(),
             partitions: Vec::new(),
             positions: Vec::new(),
+            committed: Vec::new(),
             id: begun.point,
             nodes: begun.nodes,
             shared: Arc::clone(&self.shared),
@@ -111,6 +115,7 @@ impl BackupPoint {
                 self.topics.extend(page.topics);
                 self.schemas.extend(page.schemas);
                 self.positions.extend(page.positions);
+                self.committed.extend(page.committed);
                 for it in page.partitions {
                     viewed.insert((it.topic_id.clone(), it.partition, it.shard), it);
                 }
@@ -127,6 +132,8 @@ impl BackupPoint {
         }
         let topics = BTreeSet::from_iter(self.topics.iter().map(|it| &it.topic_id));
         self.positions.retain(|it| topics.contains(&it.topic_id));
+        self.positions =
+            decided(std::mem::take(&mut self.positions), &self.committed, self.taken_at_ms);
         Ok(())
     }
 
@@ -201,4 +208,23 @@ impl BackupPoint {
             tokio::time::sleep(backoff::pause(attempts, pause)).await;
         }
     }
+}
+
+/// Replaces stored positions with those that a committed transaction has staged, and drops the other
+/// staged ones. A group's node lists its stored positions first.
+fn decided(
+    positions: Vec<v1::BackupPosition>,
+    committed: &[v1::BackupTransaction],
+    now_ms: i64,
+) -> Vec<v1::BackupPosition> {
+    let mut decided = BTreeMap::new();
+    for mut it in positions {
+        match it.staged_by.take() {
+            Some(transaction) if !committed.contains(&transaction) => continue,
+            Some(_) => it.committed_at_ms = now_ms,
+            None => {}
+        }
+        decided.insert((it.group.clone(), it.topic_id.clone(), it.partition), it);
+    }
+    decided.into_values().collect()
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use quipu_proto::v1;
+use quipu_proto::{Rpc, v1};
 use quipu_types::{NodeId, TopicId};
 use serde::Serialize;
 
@@ -44,35 +44,31 @@ impl Admin {
     /// # Errors
     /// If no node responds, or one rejects the request.
     pub async fn list_groups(&self) -> Result<Vec<Group>> {
+        let responses = self.query_live_nodes(v1::ListGroupsRequest {}).await?;
+        let mut groups: BTreeMap<String, Group> = BTreeMap::new();
+        for group in responses.into_iter().flat_map(|it| it.groups) {
+            if groups.get(&group.group).is_none_or(|it| it.epoch <= group.epoch) {
+                groups.insert(group.group.clone(), group);
+            }
+        }
+        Ok(groups.into_values().collect())
+    }
+
+    /// The responses of all reachable nodes. Fails if there is none, or one rejects the request.
+    pub(super) async fn query_live_nodes<Q: Rpc>(&self, request: Q) -> Result<Vec<Q::Response>> {
         // The set of live nodes may have changed since the last periodic refresh.
         refresh::refresh(&self.shared).await?;
         let nodes: Vec<NodeId> = self.shared.view.load().live_nodes().collect();
-        let asked = nodes.into_iter().map(|node| async move {
-            let request = v1::ListGroupsRequest::default();
-            self.shared.once(Target::Only(node), request).await
-        });
-        let mut groups: BTreeMap<String, Group> = BTreeMap::new();
-        let (mut unreachable, mut has_answer) = (None, false);
+        let asked = nodes.into_iter().map(|it| self.shared.once(Target::Only(it), request.clone()));
+        let (mut responses, mut unreachable) = (Vec::new(), None);
         for response in futures::future::join_all(asked).await {
             match response {
-                Ok((response, _)) => {
-                    has_answer = true;
-                    for group in response.groups {
-                        let newer =
-                            groups.get(&group.group).is_none_or(|it| it.epoch <= group.epoch);
-                        if newer {
-                            groups.insert(group.group.clone(), group);
-                        }
-                    }
-                }
+                Ok((response, _)) => responses.push(response),
                 Err(error) if error.is_unavailable() => unreachable = Some(error),
                 Err(error) => return Err(error),
             }
         }
-        match unreachable {
-            Some(error) if !has_answer => Err(error),
-            Some(_) | None => Ok(groups.into_values().collect()),
-        }
+        unreachable.filter(|_| responses.is_empty()).map_or(Ok(responses), Err)
     }
 
     /// Members, positions and lag of a group.

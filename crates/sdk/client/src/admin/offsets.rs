@@ -20,7 +20,8 @@ use crate::{Error, Result, backoff};
 pub enum OffsetAt {
     /// The first retained offset.
     Earliest,
-    /// The next offset to be written, confirmed by a quorum.
+    /// The next offset to be written, or the first offset of the oldest open transaction. It is
+    /// confirmed by a quorum.
     Latest,
     /// The offset of the first record at or after this time.
     Timestamp(TimestampMs),

@@ -7,11 +7,12 @@ use super::config::{Assignor, Config, QueueSubscription, StartAt};
 use super::member::{self, Member, Origin};
 use super::pattern::Pattern;
 use super::table::Table;
-use super::{Consumer, ConsumerEvent, Rebalance, Watcher};
+use super::{Consumer, ConsumerEvent, Pipe, Rebalance, Watcher};
 use crate::reader::fetcher::Fetcher;
 use crate::reader::{self, OutOfRange};
 use crate::shared::Shared;
 use crate::tasks::{spawn_detached, spawn_owned};
+use crate::transactor::Transactor;
 use crate::{Client, IntoName, Result, backoff};
 
 /// Settings of a [`Consumer`].
@@ -67,6 +68,8 @@ impl ConsumerBuilder {
             commit_interval: Duration::from_secs(1),
             concurrency: 1,
             is_worker: false,
+            is_transactional: false,
+            transaction_timeout: Duration::from_secs(60),
             on_rebalance: None,
             on_event: None,
             reading,
@@ -223,6 +226,40 @@ impl ConsumerBuilder {
         self.for_group("on_event()", |it| it.on_event = Some(Arc::new(listener)))
     }
 
+    /// How long a transaction of a [`Pipe`] may be open before its coordinator aborts it: 1 ms to 1 h.
+    /// It begins after the handler has returned. If the process dies and is not restarted, readers of
+    /// its output are delayed for this long. Default: 1 min.
+    pub fn transaction_timeout(self, timeout: Duration) -> Self {
+        self.for_group("transaction_timeout()", |it| it.transaction_timeout = timeout)
+    }
+
+    /// Joins the group as a [`Pipe`]. Each running instance needs its own transactional `id`, and
+    /// should use the same one after a restart: starting a pipe aborts the open transaction of its
+    /// id, and fences the earlier pipes with that id. An id follows the rules of a group's name, and
+    /// needs the permission `join`.
+    ///
+    /// # Errors
+    /// As [`Self::join`], and `INVALID_TRANSACTION`, `INVALID_TRANSACTION_TIMEOUT`, or
+    /// `LEVEL_UNSUPPORTED` below format level 6 and on the in-memory broker.
+    pub async fn transactional(mut self, id: impl Into<String>) -> Result<Pipe> {
+        self.config.is_transactional = true;
+        // Invalid settings must not fence a pipe that is running.
+        self.check_joinable()?;
+        let (client, timeout) = (self.client.clone(), self.config.transaction_timeout);
+        let transactor = Box::pin(Transactor::start(client, id.into(), timeout)).await?;
+        Ok(Pipe::new(Box::pin(self.join()).await?, transactor))
+    }
+
+    fn check_joinable(&self) -> Result<()> {
+        if let Some(queue) = &self.config.queue {
+            return Err(crate::Error::invalid(format!(
+                "queue {queue:?} has no members to join: pass the subscription to a Worker, or use \
+                 Queues::receiver"
+            )));
+        }
+        self.config.validate()
+    }
+
     /// Joins the group and starts reading the assigned partitions. Resolves once the coordinator
     /// has accepted the member; partitions may be assigned later.
     ///
@@ -232,14 +269,8 @@ impl ConsumerBuilder {
     /// coordinator responded within the client's request timeout; [`crate::Error::Invalid`] for
     /// settings outside their bounds.
     pub async fn join(self) -> Result<Consumer> {
+        self.check_joinable()?;
         let Self { client, config } = self;
-        if let Some(queue) = &config.queue {
-            return Err(crate::Error::invalid(format!(
-                "queue {queue:?} has no members to join: pass the subscription to a Worker, or use \
-                 Queues::receiver"
-            )));
-        }
-        config.validate()?;
         let origin = Origin::find(&client, &config).await?;
         let config = Arc::new(config);
         let table = Arc::new(Table::new(config.concurrency, config.is_worker));

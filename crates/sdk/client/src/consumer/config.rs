@@ -91,6 +91,9 @@ pub(super) struct Config {
     /// itself. It also stores crash notes with the group's positions; the notes identify the events
     /// that crash its process.
     pub(super) is_worker: bool,
+    /// Whether the consumer belongs to a [`super::Pipe`], whose transactions store the positions.
+    pub(super) is_transactional: bool,
+    pub(super) transaction_timeout: Duration,
     pub(super) on_rebalance: Option<Listener<Rebalance>>,
     pub(super) on_event: Option<Listener<ConsumerEvent>>,
     pub(super) reading: reader::Config,

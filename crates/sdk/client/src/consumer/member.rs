@@ -9,13 +9,14 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
+use quipu_proto::v1;
 use quipu_types::NodeId;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use super::ConsumerState;
 use super::config::Config;
-use super::table::{NewlyAssigned, Table};
+use super::table::{Commit, NewlyAssigned, Table};
 use crate::clock::FOREVER;
 use crate::error::{AckError, ProcessingTimeout, TimeoutError};
 use crate::record::TopicPartition;
@@ -31,6 +32,7 @@ mod origin;
 mod session;
 mod stand_in;
 
+pub(super) use assignment::held;
 use closing::Closing;
 use committing::Committing;
 use origin::Found;
@@ -47,6 +49,10 @@ const TICK: Duration = Duration::from_millis(200);
 pub(super) enum Command {
     /// Rejoins the group after a processing timeout.
     Rejoin,
+    /// Returns the positions that a transaction must store, with the member epoch of the same moment.
+    Positions(oneshot::Sender<(v1::CommitOffsetsRequest, Vec<Commit>)>),
+    /// Continues all partitions at the positions that the group has stored.
+    Rewind(oneshot::Sender<()>),
     Shutdown {
         deadline: Duration,
         done: oneshot::Sender<Result<()>>,
@@ -200,6 +206,19 @@ impl Member {
                 self.is_stuck = false;
                 self.session.retry_at(now);
             }
+            Some(Command::Positions(result)) => {
+                let commits = self.table.commits(now);
+                // The step may have been dropped.
+                let _ = result.send((self.request(&commits), commits));
+            }
+            Some(Command::Rewind(done)) => {
+                let lost = self.table.lose_all(&AckError::AssignmentLost);
+                self.starting.clear();
+                self.config.notify_rebalance(super::Rebalance::Lost(lost));
+                self.follow(None);
+                // The step may have been dropped.
+                let _ = done.send(());
+            }
             Some(Command::Shutdown { deadline, done }) => {
                 self.begin_close(now, now + deadline.min(FOREVER), Some(done));
             }
@@ -290,7 +309,7 @@ impl Member {
         }
         let error = self.overdue(name, offset);
         tracing::warn!(group = %self.config.group, %error, "leaving the group");
-        self.leave(quipu_proto::v1::Leaving::Stuck);
+        self.leave(v1::Leaving::Stuck);
         self.session.retire();
         self.drop_everything(&AckError::Expired);
         self.is_stuck = true;

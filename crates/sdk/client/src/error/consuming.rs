@@ -108,3 +108,19 @@ pub enum RunError<E> {
     #[error(transparent)]
     Consumer(Error),
 }
+
+/// Why a step of a [`Pipe`](crate::Pipe) failed.
+#[derive(Debug, thiserror::Error)]
+pub enum StepError {
+    /// The handler failed, and nothing was written. The next step gets the same events.
+    #[error(transparent)]
+    Handler(Box<dyn std::error::Error + Send + Sync>),
+    /// Reading or the transaction failed, for example because a partition was reassigned or no node
+    /// responded. The pipe may continue.
+    #[error(transparent)]
+    Failed(Error),
+    /// The pipe has left its group, and every further step returns this error. Its code is
+    /// `PRODUCER_FENCED` if another producer has started with the same transactional id.
+    #[error(transparent)]
+    Closed(Error),
+}

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_types::Acks;
 use quipu_types::limits::{BATCH_BYTES_MAX, PRODUCER_BATCHES_KEPT};
 use quipu_types::record::Codec;
+use quipu_types::{Acks, ProducerEpoch, ProducerId};
 
 use super::{Handle, Inbox, Producer, sender};
 use crate::clock::FOREVER;
@@ -27,6 +27,8 @@ pub(crate) struct Config {
     /// `None` means the topic's limit.
     pub(super) event_bytes_max: Option<usize>,
     pub(super) stops_at_failure: bool,
+    /// The only id and epoch of a producer whose batches belong to transactions.
+    pub(super) transactional: Option<(ProducerId, ProducerEpoch)>,
 }
 
 /// Settings of a [`Producer`].
@@ -53,6 +55,7 @@ impl ProducerBuilder {
             is_idempotent: true,
             event_bytes_max: None,
             stops_at_failure: false,
+            transactional: None,
         };
         Self { client, config, idempotent: None }
     }
@@ -121,6 +124,12 @@ impl ProducerBuilder {
     /// [`crate::Delivery`] reports whether its event is stored.
     pub fn stop_at_failure(self, stops: bool) -> Self {
         Self { config: Config { stops_at_failure: stops, ..self.config }, ..self }
+    }
+
+    /// Makes this the producer of one epoch of a transactional id. A failure ends that epoch.
+    pub(crate) fn transactional(mut self, id: ProducerId, epoch: ProducerEpoch) -> Self {
+        self.config.transactional = Some((id, epoch));
+        self.stop_at_failure(true)
     }
 
     /// Starts the producer. Call it within a tokio runtime.

@@ -339,8 +339,11 @@ impl Sender {
     }
 
     fn send(&mut self, key: Key, route: LinkId) -> Step {
+        let is_transactional = self.config.transactional.is_some();
         let Some(partition) = self.partitions.get_mut(&key) else { return Step::Wait };
-        let Some((number, records, span)) = partition.take_next(route) else { return Step::Wait };
+        let Some((number, records, span)) = partition.take_next(route, is_transactional) else {
+            return Step::Wait;
+        };
         let node =
             self.nodes.get_mut(&route.node).expect("the node was added when its route was opened");
         let batch = v1::ProduceBatch {

@@ -118,7 +118,7 @@ impl Member {
 }
 
 /// The held partitions in the wire format.
-pub(super) fn held(ids: &[PartitionId]) -> v1::HeldPartitions {
+pub(in crate::consumer) fn held(ids: &[PartitionId]) -> v1::HeldPartitions {
     let mut by_topic: BTreeMap<TopicId, Vec<u32>> = BTreeMap::new();
     for id in ids {
         by_topic.entry(id.topic).or_default().push(id.index.get());

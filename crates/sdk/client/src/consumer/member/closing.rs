@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::Member;
 use crate::consumer::table::Dirty;
-use crate::error::TimeoutError;
+use crate::error::{AckError, TimeoutError};
 use crate::{Effect, Error, Result};
 
 /// How long the final commit and the leave request may each take after the deadline.
@@ -44,6 +44,10 @@ impl Member {
         done: Option<oneshot::Sender<Result<()>>>,
     ) {
         self.table.stop();
+        if self.config.is_transactional {
+            // No further transaction will store a position, so there is nothing to wait for.
+            self.table.lose_all(&AckError::AssignmentLost);
+        }
         self.starting.clear();
         let outcome = Ok(());
         self.closing = Some(Closing { begun: now, deadline, done, left: None, outcome });

@@ -84,8 +84,7 @@ impl Committing {
 impl Member {
     /// Sends a commit request if one is due.
     pub(super) fn commit_if_due(&mut self, now: Instant) {
-        let is_free = self.committing.is_idle() && now >= self.committing.not_before;
-        if !is_free || self.session.epoch() == 0 {
+        if !self.may_commit() || now < self.committing.not_before {
             return;
         }
         let is_regular = now >= self.committing.next_regular;
@@ -121,9 +120,13 @@ impl Member {
         }
     }
 
+    fn may_commit(&self) -> bool {
+        self.committing.is_idle() && self.session.epoch() != 0 && !self.config.is_transactional
+    }
+
     /// The next time at which a commit may be due.
     pub(super) fn next_commit(&self, now: Instant) -> Option<Instant> {
-        if !self.committing.is_idle() || self.session.epoch() == 0 {
+        if !self.may_commit() {
             return None;
         }
         let not_before = self.committing.not_before;
@@ -134,7 +137,7 @@ impl Member {
         }
     }
 
-    fn request(&self, commits: &[Commit]) -> v1::CommitOffsetsRequest {
+    pub(super) fn request(&self, commits: &[Commit]) -> v1::CommitOffsetsRequest {
         let offset = |commit: &Commit| v1::CommitOffset {
             topic_id: commit.id.topic.to_bytes().to_vec().into(),
             partition: commit.id.index.get(),

@@ -1,5 +1,7 @@
 //! Tracks which positions must be committed, and the results of their commits.
 
+use std::sync::Arc;
+
 use quipu_types::PartitionId;
 use quipu_types::limits::REQUEST_PARTITIONS_MAX;
 use tokio::time::Instant;
@@ -17,6 +19,13 @@ pub(in crate::consumer) struct Commit {
     /// The crash notes stored with it.
     pub(in crate::consumer) crashes: Crashes,
     loss_reason: LossReason,
+}
+
+impl Commit {
+    /// Whether the position is above a message, and the partition was not lost in between.
+    pub(in crate::consumer) fn covers(&self, loss_reason: &LossReason, offset: u64) -> bool {
+        Arc::ptr_eq(&self.loss_reason, loss_reason) && offset < self.position
+    }
 }
 
 /// Whether there is something to commit.

@@ -72,6 +72,10 @@ impl Sender {
         result: &v1::ProduceResult,
         address: &str,
     ) -> bool {
+        // The transaction is aborted in any case.
+        if self.config.transactional.is_some() {
+            return false;
+        }
         let stops = self.config.stops_at_failure;
         let Some(invalid) = InvalidRecords::of(result, address, stops) else { return false };
         let Some(partition) = self.partitions.get_mut(&key) else { return false };
@@ -143,6 +147,7 @@ impl Sender {
         }
         // The client now logs in as another principal than the one that received the producer id.
         let foreign = error.number("producer").filter(|_| error.is_denied());
+        let foreign = foreign.filter(|_| self.config.transactional.is_none());
         if let Some(id) = foreign.map(|id| ProducerId::new(id.cast_signed())) {
             partition.last_identity.take_if(|(last, _)| *last == id);
             self.identities.forget(id);

@@ -54,7 +54,15 @@ impl Sender {
     /// for a new id.
     pub(super) fn identify(&mut self, key: Key, _now: Duration) -> bool {
         let Some(partition) = self.partitions.get_mut(&key) else { return false };
-        if let Some((id, epoch)) = next(partition.last_identity, self.identities.current) {
+        let is_transactional = self.config.transactional.is_some();
+        // Only the coordinator raises the epoch of a transactional id, so a gap is a failure.
+        if is_transactional && partition.last_identity.is_some() {
+            let error = partition.last_error.clone().unwrap_or(Error::Closed);
+            self.refuse_all(key, |effect| with_effect(error.clone(), effect));
+            return false;
+        }
+        let newest = self.config.transactional.or(self.identities.current);
+        if let Some((id, epoch)) = next(partition.last_identity, newest) {
             partition.last_identity = Some((id, epoch));
             partition.queue.set_identity(id, epoch);
             return true;

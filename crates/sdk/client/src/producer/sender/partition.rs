@@ -150,7 +150,11 @@ impl Partition {
     }
 
     /// The next batch to send: its number, its bytes with the producer fields set, and its span.
-    pub(super) fn take_next(&mut self, route: LinkId) -> Option<(u64, Bytes, Option<SpanContext>)> {
+    pub(super) fn take_next(
+        &mut self,
+        route: LinkId,
+        is_transactional: bool,
+    ) -> Option<(u64, Bytes, Option<SpanContext>)> {
         let sending = self.queue.take_next(route)?;
         let bytes = sending.batch.bytes.as_mut().expect("batches in the queue are finished");
         if let Some(producer_fields) = sending.producer_fields {
@@ -167,6 +171,9 @@ impl Partition {
                     )
                     .expect("the server issues non-negative ids");
             }
+        }
+        if is_transactional && !bytes.header().is_transactional() {
+            bytes.set_transactional();
         }
         Some((sending.number, bytes.bytes().clone(), sending.batch.span))
     }
