@@ -1,6 +1,7 @@
 //! Backups of a cluster in a directory or an S3 bucket: create, list, verify, prune and restore.
 //!
 //! - Must not know: the server. Checkpoints and metadata are stored as the nodes return them.
+//!   Only `transactions.rs` decodes a checkpoint.
 //! - Invariants: a manifest is written after its objects, and is deleted before them; a data object
 //!   never changes; no batch is returned before the hash of its object was checked.
 //! - Start reading at [`manifest`]. `docs/formats/backup.md` describes the files.
@@ -12,6 +13,7 @@ mod prune;
 mod reader;
 mod repository;
 pub mod restore;
+mod transactions;
 mod verify;
 
 pub use create::{Created, create};
@@ -20,4 +22,5 @@ pub use manifest::Manifest;
 pub use prune::{Keep, Prune, Pruned};
 pub use reader::PartitionReader;
 pub use repository::Repository;
+pub use transactions::CommittedReader;
 pub use verify::{Damage, Listed, Summary};

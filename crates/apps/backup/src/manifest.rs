@@ -3,9 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use quipu_partition::Transactions;
 use quipu_types::erasure::Erasure;
+use quipu_types::transaction::TransactionKey;
 use quipu_types::{
     ClusterId, FormatLevel, LeaderEpoch, Offset, PartitionId, PartitionIndex, TimestampMs, TopicId,
 };
@@ -30,6 +33,9 @@ pub struct Manifest {
     pub schemas: Vec<Schema>,
     /// The erasures that were complete at the backup point. No object has their records.
     pub erased: BTreeSet<ErasureId>,
+    /// The transactions whose commit was decided, but had not reached all their partitions.
+    #[serde(default)]
+    pub committed_transactions: BTreeSet<TransactionKey>,
     pub topics: Vec<Topic>,
 }
 
@@ -80,7 +86,7 @@ pub struct Partition {
     /// The high watermark.
     pub end: Offset,
     pub leader_epoch: LeaderEpoch,
-    /// The state of producers, queues and streams, which only nodes interpret. It may be empty.
+    /// The state of producers, transactions, queues and streams. It may be empty.
     #[serde(with = "as_base64")]
     pub checkpoint: Bytes,
     pub positions: Vec<Position>,
@@ -88,6 +94,12 @@ pub struct Partition {
     pub copied_whole_at: Option<TimestampMs>,
     /// In offset order. The first may start before the log start.
     pub objects: Vec<Object>,
+    /// The batches after the objects, which [`crate::Repository::end_transactions`] has added.
+    #[serde(skip)]
+    pub(crate) markers: Vec<Bytes>,
+    /// Decoded from the checkpoint by the same function.
+    #[serde(skip)]
+    pub(crate) transactions: Arc<Transactions>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -24,6 +24,7 @@ pub struct PartitionReader {
     from: Offset,
     objects: std::vec::IntoIter<Object>,
     batches: std::vec::IntoIter<ValidatedBatch>,
+    markers: Vec<Bytes>,
 }
 
 impl PartitionReader {
@@ -46,6 +47,7 @@ impl PartitionReader {
             from,
             objects: objects.into_iter(),
             batches: Vec::new().into_iter(),
+            markers: partition.markers.clone(),
         }
     }
 
@@ -55,8 +57,12 @@ impl PartitionReader {
             if let Some(batch) = self.batches.find(|it| it.header().end_offset() > self.from) {
                 return Ok(Some(self.erased(batch)));
             }
-            let Some(object) = self.objects.as_slice().first() else { return Ok(None) };
-            self.batches = read_object(&self.repository, self.id, object).await?.into_iter();
+            let batches = match self.objects.as_slice().first() {
+                Some(object) => read_object(&self.repository, self.id, object).await?,
+                None if self.markers.is_empty() => return Ok(None),
+                None => self.markers.drain(..).flat_map(ValidatedBatch::parse).collect(),
+            };
+            self.batches = batches.into_iter();
             self.objects.next();
         }
     }

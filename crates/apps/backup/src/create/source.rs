@@ -9,8 +9,10 @@ use quipu_client::Client;
 use quipu_client::backup::BackupPoint;
 use quipu_proto::v1;
 use quipu_types::erasure::Erasure;
+use quipu_types::transaction::TransactionKey;
 use quipu_types::{
-    ClusterId, FormatLevel, LeaderEpoch, Offset, PartitionId, PartitionIndex, TimestampMs, TopicId,
+    ClusterId, FormatLevel, LeaderEpoch, Offset, PartitionId, PartitionIndex, ProducerId,
+    TimestampMs, TopicId,
 };
 
 use crate::error::{Error, Observer, Result};
@@ -71,6 +73,10 @@ impl ClusterView {
         let point = &mut self.point;
         let schema =
             |v1::BackupSchema { id, guid, format, text, .. }| Schema { id, guid, format, text };
+        let key = |it: &v1::BackupTransaction| TransactionKey {
+            producer: ProducerId::new(it.producer_id),
+            number: it.number,
+        };
         let manifest = Manifest {
             version: VERSION,
             cluster_id: cluster_id(&point.cluster_id)?,
@@ -79,6 +85,7 @@ impl ClusterView {
             settings: take(&mut point.settings),
             valid_tokens: take(&mut point.valid_tokens),
             schemas: take(&mut point.schemas).into_iter().map(schema).collect(),
+            committed_transactions: point.committed.iter().map(key).collect(),
             topics,
             ..Manifest::default()
         };

@@ -12,7 +12,7 @@ use super::error::{RestoreError, abridged};
 use super::retention::{Retention, expired_percent};
 use super::steps::{CALLS_MAX, Steps};
 use crate::error::{Error, Observer, Result};
-use crate::manifest::{ErasureId, Manifest, Schema, Topic};
+use crate::manifest::{ErasureId, Manifest, Partition, Schema, Topic};
 use crate::repository::{Repository, time_text};
 
 /// The topics that every cluster creates for itself.
@@ -67,7 +67,7 @@ pub struct Plan {
 
 #[derive(Debug)]
 pub struct PlannedTopic {
-    /// Has no positions and queues if the topic gets another name.
+    /// Its transactions have ended. It has no positions and queues if the topic gets another name.
     pub saved: Topic,
     pub name: String,
     pub replication: u32,
@@ -100,7 +100,7 @@ impl Plan {
             backups.iter().copied().find(|it| mark.backup.starts_with(&steps_of(*it).backup))
         });
         let last = unfinished.filter(|_| request.at.is_none()).unwrap_or(newest);
-        let manifest = select(&repository, &backups, last, &request.scope, observer).await?;
+        let mut manifest = select(&repository, &backups, last, &request.scope, observer).await?;
         if manifest.format_level.get() > cluster.format_level {
             let (backup, cluster) = (manifest.format_level.get(), cluster.format_level);
             return Err(RestoreError::Level { backup, cluster });
@@ -108,6 +108,7 @@ impl Plan {
         if let Some(damage) = repository.verify(&manifest).await?.into_iter().next() {
             return Err(Error::from(damage).into());
         }
+        repository.end_transactions(&mut manifest)?;
         let erasures = repository.later_erasures(&manifest).await?;
         let applies =
             |it: &&Erasure| manifest.topics.iter().any(|topic| it.topics.contains_key(&topic.id));
@@ -349,12 +350,14 @@ impl PlannedTopic {
 
     pub(super) fn step(&self, scope: &Scope) -> v1::RestoreTopic {
         let retention = self.is_raised.then(|| ("retention-time".to_owned(), self.retention()));
+        // The saved cluster had other batches at the offsets of the new markers.
+        let backup_point = |it: &Partition| it.end.get() - it.markers.len() as u64;
         v1::RestoreTopic {
             record: self.saved.record.clone().into(),
             name: self.name.clone(),
             is_whole_cluster: *scope == Scope::Cluster,
             config: retention.into_iter().collect(),
-            ends: self.saved.partitions.iter().map(|partition| partition.end.get()).collect(),
+            ends: self.saved.partitions.iter().map(backup_point).collect(),
         }
     }
 }

@@ -1,11 +1,12 @@
-//! `quipu export --backup`: reads a topic from a backup, without the keys that were erased since.
+//! `quipu export --backup`: reads the committed records of a topic from a backup, without the keys
+//! that were erased since.
 
 use std::io::Write;
 use std::ops::Range;
 use std::sync::Arc;
 
 use quipu_backup::manifest::Partition;
-use quipu_backup::{Manifest, PartitionReader, Repository};
+use quipu_backup::{CommittedReader, Manifest, Repository};
 use quipu_client::{End, Record, Start, TimestampMs, framework};
 use quipu_insight::decode::SchemaKey;
 use quipu_insight::document::time;
@@ -31,7 +32,9 @@ pub(super) async fn export(
     let at = backup::at(args.at.as_deref())?;
     let repository = backup::open(location, args.cluster).await?;
     let search = newest_with(&repository, &args.topic, at);
-    let manifest = Bar::count("finding the topic").during(search).await?;
+    let mut manifest = Bar::count("finding the topic").during(search).await?;
+    manifest.topics.retain(|it| it.name == args.topic);
+    repository.end_transactions(&mut manifest)?;
     output::note(&format!("reading the backup of {}", time(manifest.taken_at)));
     let erasures = repository.later_erasures(&manifest).await?;
     let topic = manifest.topic(&args.topic).expect("the backup was chosen for it");
@@ -43,7 +46,7 @@ pub(super) async fn export(
 
     for ((id, saved), mut window) in topic.ids().zip(&topic.partitions).zip(windows) {
         let (partition, start) = (id.index.get(), Offset::new(window.offsets.start));
-        let mut reader = PartitionReader::new(&repository, id, saved, &erasures, start);
+        let mut reader = CommittedReader::new(&repository, id, saved, &erasures, start);
         while !window.offsets.is_empty()
             && let Some(batch) = reader.next().await?
         {
@@ -86,9 +89,6 @@ async fn newest_with(
 }
 
 fn decoded(batch: &ValidatedBatch) -> anyhow::Result<Vec<(Offset, record::Record)>> {
-    if batch.header().is_control() {
-        return Ok(Vec::new());
-    }
     Ok(quipu_compression::records(batch, DECOMPRESSED_BYTES_MAX)?.collect::<Result<_, _>>()?)
 }
 

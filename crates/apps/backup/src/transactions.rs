@@ -1,0 +1,176 @@
+//! The transactions in a backup. At the backup point, some are open, and a commit may have reached
+//! only some of its partitions. A restore and an export first end them all.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quipu_partition::{AbortedBatches, InvalidPage, PartitionCheckpoint};
+use quipu_types::erasure::Erasure;
+use quipu_types::record::{BatchHeader, ValidatedBatch};
+use quipu_types::transaction::TransactionResult;
+use quipu_types::{Offset, PartitionId};
+
+use crate::error::{Error, Result};
+use crate::manifest::{Manifest, Partition};
+use crate::reader::PartitionReader;
+use crate::repository::{Folder, Repository, backup_name};
+
+impl Repository {
+    /// Commits the transactions that were decided so at the backup point, and aborts the others.
+    /// Their markers extend the partitions, in memory only. The result depends only on the manifest,
+    /// so every run of a restore sends the same bytes.
+    pub fn end_transactions(&self, manifest: &mut Manifest) -> Result<()> {
+        let Manifest { taken_at, committed_transactions: committed, topics, .. } = manifest;
+        let result = |key| {
+            if committed.contains(&key) {
+                TransactionResult::Commit
+            } else {
+                TransactionResult::Abort
+            }
+        };
+        let partitions = topics.iter_mut().flat_map(|topic| &mut topic.partitions);
+        for partition in partitions.filter(|it| !it.checkpoint.is_empty()) {
+            let mut state =
+                PartitionCheckpoint::decode(&partition.checkpoint).map_err(|error| {
+                    let url = self.url(Folder::Backups, &backup_name(*taken_at));
+                    Error::Unsupported { url, why: error.to_string() }
+                })?;
+            if !state.open_transactions().is_empty() {
+                partition.markers =
+                    state.end_transactions(result, partition.leader_epoch, *taken_at);
+                partition.end = partition.end.plus(partition.markers.len() as u64);
+                partition.checkpoint = state.encode();
+            }
+            partition.transactions = state.aborted();
+        }
+        Ok(())
+    }
+}
+
+/// A [`PartitionReader`] that omits markers and the batches of aborted transactions.
+#[derive(Debug)]
+pub struct CommittedReader<'a> {
+    repository: &'a Repository,
+    id: PartitionId,
+    partition: &'a Partition,
+    reader: PartitionReader,
+    aborted: AbortedBatches,
+    /// The pages of aborted transactions that were read, by the offsets of their markers.
+    pages: BTreeMap<Offset, Bytes>,
+}
+
+impl<'a> CommittedReader<'a> {
+    /// As [`PartitionReader::new`]. [`Repository::end_transactions`] must have run on the manifest.
+    pub fn new(
+        repository: &'a Repository,
+        id: PartitionId,
+        partition: &'a Partition,
+        erasures: &Arc<[Erasure]>,
+        from: Offset,
+    ) -> Self {
+        let reader = PartitionReader::new(repository, id, partition, erasures, from);
+        let aborted = AbortedBatches::new(Arc::clone(&partition.transactions));
+        Self { repository, id, partition, reader, aborted, pages: BTreeMap::new() }
+    }
+
+    /// The next batch. The reader must not be used after a call has failed or was dropped.
+    pub async fn next(&mut self) -> Result<Option<ValidatedBatch>> {
+        while let Some(batch) = self.reader.next().await? {
+            if !batch.header().is_control() && !self.is_aborted(batch.header()).await? {
+                return Ok(Some(batch));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The lookup cannot wait for a page, so it is repeated after each page that it lacks.
+    async fn is_aborted(&mut self, batch: &BatchHeader) -> Result<bool> {
+        loop {
+            let page = |at| self.pages.get(&at).cloned().ok_or(InvalidPage(at));
+            let at = match self.aborted.contains(batch, page) {
+                Ok(is_aborted) => return Ok(is_aborted),
+                Err(InvalidPage(at)) if !self.pages.contains_key(&at) => at,
+                Err(error) => {
+                    let object = self.partition.objects.iter().find(|it| it.end > error.0);
+                    let name = object.map(|it| it.name(self.id)).unwrap_or_default();
+                    let url = self.repository.url(Folder::Data, &name);
+                    return Err(Error::DamagedObject { url, why: error.to_string() });
+                }
+            };
+            let mut reader =
+                PartitionReader::new(self.repository, self.id, self.partition, &Arc::default(), at);
+            let page = reader.next().await?.and_then(|marker| marker.page()).unwrap_or_default();
+            // A slice would keep its whole object in memory.
+            self.pages.insert(at, Bytes::copy_from_slice(&page));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_objects::Objects;
+    use quipu_types::record::{BatchBuilder, Record};
+    use quipu_types::transaction::{Enlistment, ParticipantCommand, TransactionKey};
+    use quipu_types::{
+        ClusterId, LeaderEpoch, ProducerEpoch, ProducerId, Sequence, ShardId, TimestampMs,
+    };
+
+    use super::*;
+    use crate::manifest::{Object, Topic};
+    use crate::reader::sha256;
+
+    /// So many aborts fill a page, which the reader must find among the new markers.
+    #[tokio::test]
+    async fn only_transactions_that_were_decided_as_commits_are_read() {
+        const OPEN: u64 = 1_100;
+        let key =
+            |at: u64| TransactionKey { producer: ProducerId::new(at.cast_signed()), number: 7 };
+        let (mut state, mut content) = (PartitionCheckpoint::default(), Vec::new());
+        let (epoch, coordinator) = (ProducerEpoch::new(0), ShardId::new(1));
+        for at in 0..OPEN {
+            let key = key(at);
+            state.follow_participant(ParticipantCommand::Enlist(Enlistment {
+                key,
+                epoch,
+                coordinator,
+            }));
+            let mut builder = BatchBuilder::new(TimestampMs::default());
+            builder.push(&Record::default()).unwrap();
+            let mut batch = builder.finish_plain();
+            batch.set_producer(key.producer, epoch, Sequence::new(0)).unwrap();
+            batch.set_transactional();
+            state.follow(&batch);
+            content.extend(batch.stamped_prefix(Offset::new(at), LeaderEpoch::new(0)));
+            content.extend(&batch.bytes()[16..]);
+        }
+        state.skip_offsets(0);
+        let (content, end) = (Bytes::from(content), Offset::new(OPEN));
+        let (bytes, sha256) = (content.len() as u64, sha256(&content).await);
+        let objects = vec![Object { end, bytes, sha256, ..Object::default() }];
+        let partition = Partition { end, checkpoint: state.encode(), objects, ..<_>::default() };
+        let mut manifest = Manifest {
+            committed_transactions: [key(3), key(1_050), TransactionKey { number: 6, ..key(4) }]
+                .into(),
+            topics: vec![Topic { partitions: vec![partition], ..Topic::default() }],
+            ..Manifest::default()
+        };
+        let dir = tempfile::tempdir().unwrap();
+        let objects = Objects::open(dir.path().to_str().unwrap()).await.unwrap();
+        let repository = Repository { objects, cluster: ClusterId::default() };
+
+        repository.end_transactions(&mut manifest).unwrap();
+        let (_, id, saved) = manifest.partitions().next().unwrap();
+        let path = repository.path(Folder::Data, &saved.objects[0].name(id));
+        repository.objects.put(&path, content).await.unwrap();
+        let ended = PartitionCheckpoint::decode(&saved.checkpoint).unwrap();
+        assert_eq!([ended.last_stable(), saved.end], [Offset::new(2 * OPEN); 2]);
+        let mut reader =
+            CommittedReader::new(&repository, id, saved, &Arc::default(), Offset::ZERO);
+        let mut read = Vec::new();
+        while let Some(batch) = reader.next().await.unwrap() {
+            read.push(batch.header().base_offset.get());
+        }
+        assert_eq!((read, reader.pages.len()), (vec![3, 1_050], 1));
+    }
+}
