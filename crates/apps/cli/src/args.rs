@@ -26,6 +26,7 @@ mod stream;
 mod top;
 mod topic;
 mod trace;
+mod transaction;
 mod unused;
 
 use std::ffi::OsString;
@@ -68,6 +69,7 @@ pub use stream::{AppendArgs, StreamName, StreamVerb};
 pub use top::TopArgs;
 pub use topic::{PartitionVerb, PolicyVerb, ShardVerb, TopicVerb};
 pub use trace::{FindArgs, SearchArgs, TraceArgs};
+pub use transaction::TransactionVerb;
 
 /// The default directory for local clusters.
 pub const LOCAL_DIR: &str = ".quipu";
@@ -140,8 +142,18 @@ pub struct Global {
 }
 
 /// Subcommands that appear in hints and connect to a cluster.
-const HINTED: [&str; 9] =
-    ["cluster", "dlq", "doctor", "flow", "group", "node", "queue", "schema", "topic"];
+const HINTED: [&str; 10] = [
+    "cluster",
+    "dlq",
+    "doctor",
+    "flow",
+    "group",
+    "node",
+    "queue",
+    "schema",
+    "topic",
+    "transaction",
+];
 
 impl Global {
     /// Resolves `--servers` and `--context`, which both select a cluster. A flag on the command
@@ -228,6 +240,9 @@ pub enum Command {
     /// Shows consumer groups and their lag, and resets their positions.
     #[command(subcommand)]
     Group(GroupVerb),
+    /// Lists unfinished transactions, and aborts one that delays readers.
+    #[command(subcommand)]
+    Transaction(TransactionVerb),
     /// Manages queues, in which each record is locked, retried and acknowledged by itself.
     #[command(subcommand)]
     Queue(QueueVerb),

@@ -130,7 +130,7 @@ pub(crate) fn of_objects(error: &quipu_objects::Error) -> u8 {
 }
 
 /// The errors by which a node rejects a name or a setting from the command line.
-const INVALID_ARGUMENTS: [ErrorCode; 21] = [
+const INVALID_ARGUMENTS: [ErrorCode; 22] = [
     ErrorCode::InvalidAcks,
     ErrorCode::InvalidTopicName,
     ErrorCode::InvalidPartitions,
@@ -139,6 +139,7 @@ const INVALID_ARGUMENTS: [ErrorCode; 21] = [
     ErrorCode::InvalidPolicy,
     ErrorCode::TopicNameNotAllowed,
     ErrorCode::InvalidGroup,
+    ErrorCode::InvalidTransaction,
     ErrorCode::InvalidSubscription,
     ErrorCode::InvalidSubject,
     ErrorCode::InvalidSchemaVersion,

@@ -81,6 +81,7 @@ async fn from_cluster(
 ) -> anyhow::Result<Counts> {
     let client = connect::client(global).await?;
     let ends = client.reader(topic).from(Start::Latest).find_starts().await?;
+    crate::transaction::note_hidden(&client, topic).await;
     let mut writer = Writer::start(out, topic, u32::try_from(ends.len())?)?;
     let find = async |key| match registered(&client, key).await {
         Err(error) if error.is_denied() => {

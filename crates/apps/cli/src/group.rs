@@ -14,7 +14,7 @@ use crate::confirm::confirm;
 use crate::escape::escaped;
 use crate::exit::{CONFLICT, Failure, NOT_FOUND};
 use crate::output::optional;
-use crate::{connect, output, start_point, top};
+use crate::{connect, output, start_point, top, transaction};
 
 /// Runs the subcommand.
 pub fn run(global: &Global, verb: GroupVerb) -> anyhow::Result<()> {
@@ -29,7 +29,12 @@ pub fn run(global: &Global, verb: GroupVerb) -> anyhow::Result<()> {
             GroupVerb::Describe { group } => describe(global, &admin.describe_group(&group).await?),
             GroupVerb::Forget { group, topic, yes } => forget(&admin, &group, &topic, yes).await,
             GroupVerb::Members { group } => members(global, &admin.describe_group(&group).await?),
-            GroupVerb::Lag { group, watch: None } => lag(global, &in_full(&admin, &group).await?),
+            GroupVerb::Lag { group, watch: None } => {
+                let group = in_full(&admin, &group).await?;
+                lag(global, &group)?;
+                transaction::note_delays_of(&admin, &[group]).await;
+                Ok(())
+            }
             GroupVerb::Lag { group, watch: Some(every) } => {
                 let look = async || lag(global, &in_full(&admin, &group).await?);
                 top::repeat_every(&every, look).await
@@ -168,11 +173,13 @@ async fn stuck(global: &Global, admin: &Admin, group: Option<String>) -> anyhow:
             names.filter(|name| name != dead_letters::GROUP).collect()
         }
     };
-    let mut found = Vec::new();
+    let (mut found, mut groups) = (Vec::new(), Vec::new());
     for name in names {
         let group = admin.describe_group(&name).await?;
         found.extend(group.partitions.iter().filter_map(|partition| why(&group, partition)));
+        groups.push(group);
     }
+    transaction::note_delays_of(admin, &groups).await;
     found.sort_by_key(|stuck| std::cmp::Reverse(stuck.lag_ms));
     if global.output == Format::Json {
         return output::json(&found);

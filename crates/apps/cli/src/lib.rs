@@ -51,4 +51,5 @@ pub mod subscribe;
 pub mod top;
 pub mod topic;
 pub mod trace;
+pub mod transaction;
 mod waiting;

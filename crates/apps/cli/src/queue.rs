@@ -13,7 +13,7 @@ use crate::args::{Format, Global, QueueName, QueueVerb};
 use crate::confirm::{confirm, confirm_or_warn};
 use crate::exit::{CONFLICT, Failure, NOT_FOUND, UNAVAILABLE};
 use crate::output::optional;
-use crate::{connect, output, start_point};
+use crate::{connect, output, start_point, transaction};
 
 const DRY_RUN: &str = "nothing was changed (--dry-run)";
 
@@ -37,9 +37,18 @@ pub fn run(global: &Global, verb: QueueVerb) -> anyhow::Result<()> {
             }
             QueueVerb::List { topic } => {
                 let all = queues::list(&queues, topic.as_deref()).await?;
-                output::list(global, &all, &header(), row)
+                output::list(global, &all, &header(), row)?;
+                let behind = all.iter().filter(|it| it.total.backlog > 0);
+                let topics = Vec::from_iter(behind.map(|it| it.topic.as_str()));
+                transaction::note_delays(&client.admin(), &topics, &[]).await;
+                Ok(())
             }
-            QueueVerb::Describe(queue) => describe(global, &find(&queues, &queue).await?),
+            QueueVerb::Describe(queue) => {
+                let status = find(&queues, &queue).await?;
+                describe(global, &status)?;
+                transaction::note_delays(&client.admin(), &[&status.topic], &[]).await;
+                Ok(())
+            }
             QueueVerb::Reset { queue, to, dry_run, yes } => {
                 let to = start_point::position("--to", &to)?;
                 reset(global, &client, &find(&queues, &queue).await?, to, dry_run, yes).await

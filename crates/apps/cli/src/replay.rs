@@ -44,6 +44,7 @@ async fn copy(
     anyhow::ensure!(until != End::Never, Failure::usage("--until never: a copy needs an end"));
     let client = connect::client(global).await?;
     let mut extent = Extent::of(&client, &args.range.topic, &args.range.partitions).await?;
+    crate::transaction::note_hidden(&client, &args.range.topic).await;
     // A relative start has moved since the first run, and may now be beyond the token.
     extent.narrow(if args.after.is_some() { Start::Earliest } else { from }, until).await?;
     if let Some(after) = &args.after {

@@ -16,6 +16,7 @@ use quipu_insight::filter::{Content, Filter};
 use crate::args::{Format, Global, RangeArgs, SubArgs};
 use crate::escape::{escaped, escaped_bytes};
 use crate::exit::{FAILED, Failure};
+use crate::transaction::note_hidden;
 use crate::{connect, output, start_point};
 
 mod group_end;
@@ -54,6 +55,9 @@ fn consume_as_group(global: &Global, args: RangeArgs, group: &str) -> anyhow::Re
         let client = connect::client(global).await?;
         if args.from.is_some() {
             warn_about_positions(global, &client, group, &args.topic).await;
+        }
+        if end != End::Never {
+            note_hidden(&client, &args.topic).await;
         }
         let end = Box::pin(GroupEnd::find(&client, &args.topic, end)).await?;
         let consumer = if args.topic.contains('*') {
@@ -163,6 +167,9 @@ fn print(
             replay = replay.partitions(args.partitions.clone());
         }
         let mut records = replay.open_all().await?;
+        if end != End::Never {
+            note_hidden(&client, &args.topic).await;
+        }
         let printer = Printer::new(global.output, (!args.no_decode).then(|| Decoder::new(&client)));
         let mut left = args.count.unwrap_or(u64::MAX);
         let (mut damages, mut is_empty) = (0, true);
@@ -198,7 +205,8 @@ fn print(
         }
         if let (true, Start::Offset(offset), End::Latest) = (is_empty, start, end) {
             let topic = quipu_client::framework::topic(&client, &args.topic).await?;
-            let ends = client.reader(topic.name()).from(Start::Latest).find_starts().await?;
+            let ends =
+                quipu_insight::leaders::high_watermarks(&client.admin(), topic.name()).await?;
             let is_read =
                 |index: &u32| args.partitions.is_empty() || args.partitions.contains(index);
             let ends = ends.into_iter().filter(|(index, _)| is_read(index));

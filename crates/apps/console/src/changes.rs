@@ -9,6 +9,7 @@ pub(crate) mod queues;
 pub(crate) mod replay;
 pub(crate) mod schemas;
 pub(crate) mod topics;
+pub(crate) mod transactions;
 
 use axum::http::StatusCode;
 use maud::{Markup, html};

@@ -17,4 +17,5 @@ pub(crate) mod stores;
 pub(crate) mod topic;
 pub(crate) mod topics;
 pub(crate) mod trace;
+pub(crate) mod transactions;
 pub(crate) mod volume;

@@ -49,7 +49,7 @@ pub(crate) async fn record(viewer: &Viewer) -> Result<Record> {
     };
     found.ok_or_else(|| {
         let why = if offset < kept.end {
-            "retention or compaction has removed it".to_owned()
+            "retention or compaction has removed it, or a transaction has left a gap".to_owned()
         } else {
             format!("the next offset is {}", kept.end)
         };

@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 use quipu_client::TimestampMs;
-pub(crate) use quipu_insight::text::cut;
+pub(crate) use quipu_insight::text::{cut, quoted};
 use quipu_insight::{document, text};
 
 use crate::url::Url;
@@ -58,16 +58,6 @@ pub(crate) fn time(at: TimestampMs) -> Markup {
 /// A figure that is not known is never shown as 0.
 pub(crate) fn known(value: Option<String>) -> Markup {
     html! { @if let Some(value) = value { (value) } @else { span.muted data-tip="No node has reported this figure" { "unknown" } } }
-}
-
-/// A word of a command, quoted so that a name cannot run a command in the viewer's shell.
-pub(crate) fn quoted(word: &str) -> String {
-    if !word.is_empty()
-        && word.chars().all(|it| it.is_ascii_alphanumeric() || "._-@/:=".contains(it))
-    {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace(char::is_control, " ").replace('\'', r"'\''"))
 }
 
 pub(crate) fn link(url: &Url, name: &str) -> Markup {

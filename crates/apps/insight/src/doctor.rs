@@ -12,4 +12,5 @@ mod racks;
 #[cfg(any(test, feature = "samples"))]
 pub mod samples;
 mod shards;
+pub mod transactions;
 pub mod views;

@@ -12,6 +12,8 @@ use quipu_client::{
     Client, End, Error, ErrorCode, OffsetAt, Record, Result, Start, TopicId, framework,
 };
 
+use crate::leaders::high_watermarks;
+
 /// Maximum number of partitions of an extent, so that a token fits into a URL or a header.
 pub const PARTITIONS_MAX: usize = 256;
 /// How much one read may hold, beyond its last record.
@@ -156,6 +158,22 @@ impl Extent {
             range.start = offset.clamp(range.start, range.end);
         }
         Ok(missed)
+    }
+
+    /// Moves a range to the cursor, as an empty one, if the cursor is behind an open transaction.
+    pub async fn pass_open_transactions(&mut self, cursor: &Cursor) -> Result<()> {
+        let above = |index: &u32, end| cursor.offsets.get(index).copied().filter(|it| *it > end);
+        if self.ranges.iter().any(|(index, range)| above(index, range.end).is_some()) {
+            let ends = Box::pin(high_watermarks(&self.client.admin(), &self.topic)).await?;
+            for (index, range) in &mut self.ranges {
+                if let Some(offset) =
+                    above(index, range.end).filter(|it| Some(it) <= ends.get(index))
+                {
+                    *range = offset..offset;
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Removes what is at or after the cursor, and the partitions that were added later.

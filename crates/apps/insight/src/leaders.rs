@@ -33,6 +33,19 @@ pub async fn complete_topics(admin: &Admin, topics: &mut [TopicDescription]) {
     }
 }
 
+/// The high watermark of each partition of a topic. While a transaction is open, it is above the end
+/// that readers see, and the offsets in between are valid positions.
+pub async fn high_watermarks(
+    admin: &Admin,
+    topic: &str,
+) -> quipu_client::Result<BTreeMap<u32, u64>> {
+    let mut topics = [admin.describe_topic(topic).await?];
+    // A follower's figure may be too low, so all of them are requested from the leaders.
+    topics[0].partitions.iter_mut().for_each(|it| it.size_bytes = None);
+    complete_topics(admin, &mut topics).await;
+    Ok(topics[0].partitions.iter().filter_map(|it| Some((it.index, it.high_watermark?))).collect())
+}
+
 /// Adds the log indexes of the shards that the responding node has no replica of.
 pub async fn complete_shards(admin: &Admin, cluster: &mut ClusterDescription) {
     let unknown = cluster.shards.iter().filter(|shard| shard.committed_index.is_none());

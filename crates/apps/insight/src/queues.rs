@@ -245,6 +245,8 @@ impl Status {
         let total = &self.total;
         let backlog = if total.is_full {
             "in the log, even if they are due, because the queue is full"
+        } else if total.ready == 0 {
+            "in the log: just written, or behind an open transaction"
         } else {
             "in the log, behind the ready records"
         };
@@ -291,7 +293,7 @@ impl Status {
     ) -> Result<Vec<Move>> {
         // The client may have cached fewer partitions, and a missing one would start at its first record.
         Box::pin(quipu_client::framework::current_topic(client, &self.topic)).await?;
-        let ends = Box::pin(positions(client, &self.topic, Start::Latest, |_| {})).await?;
+        let ends = Box::pin(crate::leaders::high_watermarks(&client.admin(), &self.topic)).await?;
         let starts = Box::pin(positions(client, &self.topic, to, note)).await?;
         let before = |index| self.partitions.iter().find(|it| it.partition == index);
         let moves = starts.into_iter().map(|(partition, start)| Move {

@@ -14,6 +14,16 @@ pub fn cut(text: &str, chars: usize) -> String {
         .map_or_else(|| text.to_owned(), |(at, _)| format!("{}…", &text[..at]))
 }
 
+/// A word of a command, quoted so that a name cannot run a command in the reader's shell.
+pub fn quoted(word: &str) -> String {
+    if !word.is_empty()
+        && word.chars().all(|it| it.is_ascii_alphanumeric() || "._-@/:=".contains(it))
+    {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace(char::is_control, " ").replace('\'', r"'\''"))
+}
+
 /// A size with a binary unit, such as `1.50 GiB`.
 pub fn bytes(count: u64) -> String {
     let power = count.max(1).ilog(1024);

@@ -27,7 +27,7 @@ use quipu_cli::args::{self, Command, Invocation};
 use quipu_cli::{
     access, audit, bench, catalog, cluster, context, dlq, doctor, errors, exit, group, manual,
     node, output, partition, policy, publish, queue, quota, schema, shard, subscribe, top, topic,
-    trace,
+    trace, transaction,
 };
 
 /// jemalloc handles large batches and RocksDB better than the system allocator. It saves about 5%
@@ -71,6 +71,7 @@ fn run(invocation: Invocation) -> ExitCode {
         Command::Stream(verb) => quipu_cli::stream::run(&global, verb),
         Command::Flow(verb) => quipu_cli::flow::run(&global, verb),
         Command::Group(verb) => group::run(&global, verb),
+        Command::Transaction(verb) => transaction::run(&global, verb),
         #[cfg(feature = "objects")]
         Command::Backup(verb) => quipu_cli::backup::run(&global, verb),
         #[cfg(not(feature = "objects"))]

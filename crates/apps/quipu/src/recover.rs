@@ -27,8 +27,13 @@ pub(crate) fn run(global: &Global, args: &RecoverArgs) -> anyhow::Result<()> {
         show(report)?;
     }
     if let Some(path) = &args.save_events {
-        let count = save_events(&survivors, path)?;
+        let (count, omitted) = save_events(&survivors, path)?;
         output::note(&format!("{count} events are in {}", path.display()));
+        if omitted > 0 {
+            output::note(&format!(
+                "{omitted} events of transactions are omitted, because they may have been aborted"
+            ));
+        }
     }
     if args.dry_run {
         output::note("nothing was changed");
@@ -59,13 +64,17 @@ pub(crate) fn run(global: &Global, args: &RecoverArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Writes the events that remain in a damaged journal but cannot be served. Returns how many there
-/// were.
-fn save_events(survivors: &Survivors, path: &Path) -> anyhow::Result<u64> {
+/// Writes the events that remain in a damaged journal but cannot be served. Returns how many it
+/// wrote, and how many it omitted because they belong to transactions.
+fn save_events(survivors: &Survivors, path: &Path) -> anyhow::Result<(u64, u64)> {
     let file = File::create_new(path).with_context(|| format!("create {}", path.display()))?;
     let mut out = BufWriter::new(file);
-    let mut count = 0;
+    let (mut count, mut omitted) = (0, 0);
     survivors.readable_events(|topic, partition, batch| {
+        if batch.header().is_transactional() {
+            omitted += u64::from(batch.record_count());
+            return Ok(());
+        }
         for record in quipu_compression::records(&batch, DECOMPRESSED_BYTES_MAX)? {
             let (offset, record) = record?;
             let record = Record {
@@ -84,7 +93,7 @@ fn save_events(survivors: &Survivors, path: &Path) -> anyhow::Result<u64> {
         Ok(())
     })?;
     out.into_inner()?.sync_all()?;
-    Ok(count)
+    Ok((count, omitted))
 }
 
 fn show(report: &Report) -> anyhow::Result<()> {
@@ -122,6 +131,11 @@ fn show(report: &Report) -> anyhow::Result<()> {
         output::note(
             "nothing is missing: the damaged data is covered by a checkpoint, or is intact on \
              another node",
+        );
+    } else {
+        output::note(
+            "a transaction can be torn: shards lose different entries, so a recent one may be \
+             committed in some partitions and groups, and aborted or incomplete in others",
         );
     }
     output::note("every topic has one replica until the cluster has three nodes again");

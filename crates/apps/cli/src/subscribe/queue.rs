@@ -8,7 +8,7 @@ use anyhow::ensure;
 use futures::FutureExt;
 use futures::future::{LocalBoxFuture, Shared};
 use quipu_client::queue::{Locked, NewQueue, Queues, Receiver};
-use quipu_client::{End, Start};
+use quipu_client::{Client, End, Start};
 use quipu_insight::decode::Decoder;
 use quipu_types::queue::SettleOutcome;
 use quipu_worker::DeadLetterWriter;
@@ -28,6 +28,7 @@ const BATCH_TIME: Duration = Duration::from_millis(200);
 const DRAINED_INTERVAL: Duration = Duration::from_millis(200);
 
 struct Subscription {
+    client: Client,
     queues: Queues,
     printer: Printer,
     dead_letters: DeadLetterWriter,
@@ -52,8 +53,12 @@ pub(super) fn run(global: &Global, args: &RangeArgs, name: &str) -> anyhow::Resu
             let why = "note: --from has no effect on an existing queue; use `quipu queue reset`";
             output::note(&global.hint(why));
         }
+        if end == End::Latest {
+            crate::transaction::note_hidden(&client, topic).await;
+        }
         let stop = stop_requested().boxed_local().shared();
         let mut subscription = Subscription {
+            client: client.clone(),
             queues: client.queues(),
             printer: Printer::new(global.output, (!args.no_decode).then(|| Decoder::new(&client))),
             dead_letters: DeadLetterWriter::new(&client)?,
@@ -121,10 +126,24 @@ impl Subscription {
 
     /// Whether no record is ready, and none in the log is about to become ready.
     async fn is_drained(&self, topic: &str, name: &str) -> quipu_client::Result<bool> {
-        let queues = self.queues.describe(Some(topic), Some(name)).await?;
-        let mut partitions = queues.iter().flat_map(|it| &it.partitions);
-        Ok(queues.iter().all(|it| it.unavailable.is_empty())
-            && partitions.all(|it| it.ready == 0 && (it.backlog == 0 || it.is_full)))
+        for queue in self.queues.describe(Some(topic), Some(name)).await? {
+            if !queue.unavailable.is_empty() || queue.sum(|it| it.ready) > 0 {
+                return Ok(false);
+            }
+            let behind = queue.partitions.iter().filter(|it| it.backlog > 0 && !it.is_full);
+            let cursors = Vec::from_iter(behind.map(|it| (it.partition, it.cursor)));
+            if cursors.is_empty() {
+                continue;
+            }
+            // The backlog includes the records behind an open transaction, which is the end here.
+            let reader = self.client.reader(&queue.queue.topic).from(Start::Latest);
+            let ends = Box::pin(reader.find_starts()).await?;
+            if cursors.iter().any(|(index, cursor)| ends.get(index).is_none_or(|end| cursor < end))
+            {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Returns whether the dead letter is stored.

@@ -9,7 +9,7 @@ use quipu_insight::doctor::groups::STUCK_AFTER_MS;
 use quipu_insight::groups::{in_full, name, why};
 use quipu_insight::summary::{GroupFigures, Summary};
 
-use super::groups;
+use super::{groups, transactions};
 use crate::parts::{self, Tone, figure, row};
 use crate::url::Url;
 use crate::viewer::{Reply, Viewer};
@@ -61,7 +61,10 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         html! {
             (parts::header(Some(("Groups", "/groups")), name, &format!("quipu group describe {}", shown::quoted(name)), buttons))
             (parts::silent(&summary))
-            @if let Some(worst) = worst { (Tone::Warning.notice(cause(&group, worst, groups::pace(&figures)))) }
+            @if let Some(worst) = worst {
+                @if let Some(delay) = Box::pin(transactions::as_cause(viewer, worst)).await { (Tone::Warning.notice(delay)) }
+                (Tone::Warning.notice(cause(&group, worst, groups::pace(&figures))))
+            }
             div.figures {
                 (figure("State", tone.status(state), shown::counted(figures.members, "member")))
                 (figure("Lag", shown::known(figures.is_complete.then(|| shown::number(figures.lag))), "unread records"))

@@ -16,7 +16,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     Reply::live(
         "Groups",
         html! {
-            (parts::header(None, "Groups", "quipu group list", "")) (parts::silent(&summary))
+            (parts::header(None, "Groups", "quipu group list", html! { a.button href="/transactions" { "Transactions" } })) (parts::silent(&summary))
             (listed(viewer, &summary, "TOPIC").await?)
         },
     )

@@ -168,6 +168,7 @@ pub(super) fn finding(finding: &Finding) -> Markup {
     let url = match finding.place.split_once(' ') {
         Some(("group", name)) => Url::group(name),
         Some(("flow", name)) => Url::flow(name),
+        Some(("transaction", _)) => Url::new("/transactions"),
         Some(("queue", _)) => Url::new("/queues"),
         _ => Url::new("/nodes"),
     };

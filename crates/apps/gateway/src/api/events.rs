@@ -79,7 +79,7 @@ impl Stream {
         self.call.require(&format!("subscribe:{}", self.call.name)).await?;
         if self.cursor.is_none() {
             let start = extent.find(self.from).await?;
-            page::resume(&mut extent.clone(), &start)?;
+            page::resume(&mut extent.clone(), &start).await?;
             self.cursor = Some(start);
         }
         Ok(extent)
@@ -112,8 +112,10 @@ impl Stream {
     /// next round finds added partitions.
     async fn follow(&mut self, is_first: &mut bool) -> Result<()> {
         let mut extent = self.check().await?;
-        let resumed = page::resume(&mut extent, self.cursor.as_ref().expect("the check sets it"));
-        if let Err(problem) = resumed {
+        let cursor = self.cursor.as_ref().expect("the check sets it");
+        // A failure of this lookup is no reason for a reset.
+        extent.pass_open_transactions(cursor).await?;
+        if let Err(problem) = page::resume(&mut extent, cursor).await {
             self.write(format!("event: reset\ndata: {}\n", problem.document()), extent.starts())
                 .await?;
         }

@@ -83,7 +83,7 @@ async fn unread(call: &Call, topic: &str) -> Result<(Extent, u64)> {
     if offsets.is_empty() {
         // This fixes `from`, also for the callers that read other partitions, and makes the group and
         // its lag visible before the first ack.
-        page::resume(&mut extent.clone(), &extent.find(from).await?)?;
+        page::resume(&mut extent.clone(), &extent.find(from).await?).await?;
         offsets = Box::pin(positions(client, topic, from, |_| {})).await?;
         advance(call, &Cursor { topic: extent.id, offsets: offsets.clone() }).await?;
         extent = Extent::of(client, topic, &partitions).await?;
@@ -94,7 +94,7 @@ async fn unread(call: &Call, topic: &str) -> Result<(Extent, u64)> {
         skipped += first.saturating_sub(stored);
         *first = stored.max(*first);
     }
-    page::resume(&mut extent, &start)?;
+    page::resume(&mut extent, &start).await?;
     Ok((extent, skipped))
 }
 

@@ -22,7 +22,8 @@ pub(super) struct Line {
 }
 
 /// Starts an extent at a cursor, or fails if that would skip records.
-pub(super) fn resume(extent: &mut Extent, cursor: &Cursor) -> Result<()> {
+pub(super) async fn resume(extent: &mut Extent, cursor: &Cursor) -> Result<()> {
+    extent.pass_open_transactions(cursor).await?;
     let kept = extent.ranges.clone();
     extent.start_at(cursor)?;
     for (partition, range) in kept {

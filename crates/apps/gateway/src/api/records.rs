@@ -18,7 +18,7 @@ pub(super) async fn read(call: Call) -> Result<Response> {
         Some(after) => after,
         None => extent.find(from).await?,
     };
-    page::resume(&mut extent, &start)?;
+    page::resume(&mut extent, &start).await?;
     extent.narrow(Start::Earliest, until).await?;
     let lines = page::take(&call.session, &mut extent, limit, Vec::new()).await?;
     let records = Vec::from_iter(lines.into_iter().map(|line| line.json)).join(",");

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quipu_client::{Admin, Error};
+use quipu_client::{Admin, Error, Transaction};
 use quipu_types::marker::problem;
 use quipu_types::marker::rejection::{
     DUPLICATE_NODE, NOT_ALLOWED, SAME_PROCESS, WRONG_CLUSTER, WRONG_NODE,
@@ -12,7 +12,7 @@ use quipu_types::named;
 use super::finding::{Finding, Severity};
 use super::groups::{self, GroupSample};
 use super::views::{Views, wall_ms};
-use super::{backups, nodes, queues, racks, shards};
+use super::{backups, nodes, queues, racks, shards, transactions};
 use crate::queues::Status;
 
 /// A sample of the cluster's state at one moment.
@@ -22,6 +22,8 @@ pub struct Sample {
     /// The consumer groups, by name.
     pub groups: BTreeMap<String, GroupSample>,
     pub queues: Vec<Status>,
+    /// Those that are unfinished.
+    pub transactions: Vec<Transaction>,
     /// This machine's clock.
     pub wall_ms: i64,
 }
@@ -37,15 +39,19 @@ impl Sample {
         Self::with_groups(admin, views, listed.into_iter().map(|it| it.group).collect()).await
     }
 
-    /// Completes the views of the nodes with a sample of the named groups, and of all queues.
+    /// Completes the views of the nodes with a sample of the named groups, and of all queues and
+    /// transactions.
     pub async fn with_groups(
         admin: &Admin,
         views: Views,
         names: Vec<String>,
     ) -> quipu_client::Result<Self> {
-        let (groups, queues) =
-            tokio::try_join!(groups::sample(admin, names), queues::sample(admin))?;
-        Ok(Self { views, groups, queues, wall_ms: wall_ms() })
+        let (groups, queues, transactions) = tokio::join!(
+            groups::sample(admin, names),
+            queues::sample(admin),
+            Box::pin(transactions::sample(admin))
+        );
+        Ok(Self { views, groups: groups?, queues: queues?, transactions, wall_ms: wall_ms() })
     }
 }
 
@@ -72,6 +78,7 @@ pub fn findings(first: &Sample, second: &Sample) -> Vec<Finding> {
     findings.extend(backups::finding(&second.views, second.wall_ms));
     findings.extend(groups::findings(&first.groups, &second.groups));
     findings.extend(second.queues.iter().flat_map(queues::findings));
+    findings.extend(second.transactions.iter().filter_map(transactions::finding));
     findings.extend(reported(&second.views));
     findings.extend(warnings(&second.views));
     findings.sort_by_key(|finding| finding.severity);

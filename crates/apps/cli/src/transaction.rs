@@ -1,0 +1,108 @@
+//! `quipu transaction`: lists unfinished transactions, and aborts one.
+
+use quipu_client::{
+    Admin, Client, ErrorCode, GroupDescription, Start, Transaction, TransactionTopic,
+};
+use quipu_insight::doctor::groups::STUCK_AFTER_MS;
+use quipu_insight::doctor::transactions::sample;
+use quipu_insight::leaders::high_watermarks;
+use quipu_insight::text::duration;
+
+use crate::args::{Global, TransactionVerb};
+use crate::confirm::confirm;
+use crate::escape::escaped;
+use crate::exit::{Failure, NOT_FOUND};
+use crate::{connect, output};
+
+const HEADER: [&str; 6] = ["id", "state", "age", "timeout", "partitions", "groups"];
+
+/// Runs the subcommand.
+pub fn run(global: &Global, verb: TransactionVerb) -> anyhow::Result<()> {
+    connect::block_on(async {
+        let admin = connect::client(global).await?.admin();
+        match verb {
+            TransactionVerb::List => {
+                output::list(global, &admin.list_transactions().await?, &HEADER, row)
+            }
+            TransactionVerb::Abort { id, yes } => {
+                let effect = "discards the records and positions of the open transaction, which a Flink job does not write again";
+                confirm(&id, yes, effect)?;
+                match admin.abort_transaction(&id).await {
+                    // Elsewhere, this code does not mean that a named object is missing.
+                    Err(error) if error.code() == Some(ErrorCode::UnknownProducer) => {
+                        let text = format!(
+                            "there is no transactional id {id:?}: see `quipu transaction list`"
+                        );
+                        return Err(Failure::with_code(NOT_FOUND, text));
+                    }
+                    aborted => aborted?,
+                }
+                output::note(&format!("the transaction of {id} is aborted"));
+                Ok(())
+            }
+        }
+    })
+}
+
+/// Names on stderr the old transactions that include one of these topics or groups, because their
+/// readers wait for them.
+pub(crate) async fn note_delays(admin: &Admin, topics: &[&str], groups: &[&str]) {
+    for it in Box::pin(sample(admin)).await.iter().filter(|it| it.age_ms >= STUCK_AFTER_MS) {
+        let topics = it.topics.iter().filter(|it| topics.contains(&it.topic.as_str()));
+        let groups = it.groups.iter().filter(|it| groups.contains(&it.as_str()));
+        let groups = groups.map(|group| format!("group {}", escaped(group)));
+        let delayed = Vec::from_iter(topics.map(partitions).chain(groups));
+        if !delayed.is_empty() {
+            output::note(&format!(
+                "transaction {} is still {} after {}, and delays the readers of {}: see `quipu \
+                 transaction list`",
+                escaped(&it.id),
+                it.state,
+                duration(it.age_ms),
+                delayed.join(", ")
+            ));
+        }
+    }
+}
+
+/// Like [`note_delays`], for some groups and the topics in which they lag.
+pub(crate) async fn note_delays_of(admin: &Admin, groups: &[GroupDescription]) {
+    let lagging = groups.iter().flat_map(|it| &it.partitions).filter(|it| it.lag != Some(0));
+    let topics = Vec::from_iter(lagging.map(|it| it.topic.as_str()));
+    note_delays(admin, &topics, &Vec::from_iter(groups.iter().map(|it| it.summary.group.as_str())))
+        .await;
+}
+
+/// Says on stderr if an open transaction hides the newest records of a topic. Unlike
+/// [`note_delays`], it needs no permission on the transaction.
+pub(crate) async fn note_hidden(client: &Client, topic: &str) {
+    // These are read first, so that a later append is not mistaken for a hidden record.
+    let Ok(highs) = Box::pin(high_watermarks(&client.admin(), topic)).await else { return };
+    let reader = client.reader(topic).from(Start::Latest);
+    let Ok(ends) = Box::pin(reader.find_starts()).await else { return };
+    let hidden = ends.iter().filter_map(|(index, end)| highs.get(index)?.checked_sub(*end));
+    if let hidden @ 1.. = hidden.sum::<u64>() {
+        output::note(&format!(
+            "note: an open transaction hides the last {} of {topic}, which may include acknowledged \
+             events: see `quipu transaction list`",
+            output::counted(hidden, "offset")
+        ));
+    }
+}
+
+fn partitions(it: &TransactionTopic) -> String {
+    format!("{}/{}", it.topic, Vec::from_iter(it.partitions.iter().map(u32::to_string)).join(","))
+}
+
+fn row(transaction: &Transaction) -> Vec<String> {
+    let Transaction { id, state, age_ms, timeout_ms, topics, groups, .. } = transaction;
+    let joined = |names: &[String]| output::optional((!names.is_empty()).then(|| names.join(" ")));
+    vec![
+        id.clone(),
+        state.clone(),
+        duration(*age_ms),
+        duration((*timeout_ms).into()),
+        joined(&Vec::from_iter(topics.iter().map(partitions))),
+        joined(groups),
+    ]
+}

@@ -1,0 +1,41 @@
+//! Aborts a transaction.
+
+use axum::http::StatusCode;
+use maud::html;
+use quipu_gateway::{Problem, Result};
+
+use super::{Change, Outcome, hidden};
+use crate::pages::transactions::participants;
+use crate::parts::Tone;
+use crate::shown;
+use crate::viewer::{Reply, Viewer};
+
+pub(crate) async fn abort(viewer: &Viewer) -> Result<Reply> {
+    let id = &viewer.name;
+    let act = async |is_confirmed: bool| {
+        let all = viewer.admin.list_transactions().await?;
+        let open = all.iter().find(|it| it.id == *id && it.state == "open");
+        let seen = open.map(|it| format!("{} {}", it.producer_id, it.number));
+        if is_confirmed {
+            if seen != Some(viewer.text("seen")) {
+                let why = "the transaction of the preview has ended, so nothing was aborted";
+                return Err(Problem::invalid("seen", why).status(StatusCode::CONFLICT));
+            }
+            viewer.admin.abort_transaction(id).await?;
+            return Ok(Outcome::done(format!("Aborted the transaction of {id}."), None));
+        }
+        let Some((open, seen)) = open.zip(seen) else {
+            return Ok(Outcome::Preview(
+                html! { p { code { (id) } " has no open transaction." } },
+                None,
+            ));
+        };
+        let preview = html! {
+            dl { dt { "Id" } dd.mono { (id) } dt { "Age" } dd { (shown::age(open.age_ms)) } dt { "Includes" } dd { (participants(open)) } }
+            (Tone::Warning.notice("This discards its records and positions, and its producer gets an error. A Flink job loses the records if it has completed their checkpoint."))
+            (hidden("seen", seen))
+        };
+        Ok(Outcome::Preview(preview, Some("Abort the transaction".to_owned())))
+    };
+    Change::new(viewer, "Abort a transaction", None).destructive().run(act).await
+}
