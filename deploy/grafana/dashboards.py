@@ -347,6 +347,15 @@ CONSUMERS = Dashboard(
                 Query(f"sum by (queue, topic) (quipu_queue_unstored_dead_letters{{{QUEUE}}})", "{{queue}} {{topic}}"),
             ], "Their records stay in the queue.", width=24, runbooks=["QueueStuck"]),
         ]),
+        Row("Transactions", [
+            graph("Oldest unfinished transaction", [
+                Query(f"max by (shard) (quipu_transaction_oldest_seconds{{{CLUSTER}}})", "shard {{shard}}"),
+            ], "Its age, by the coordinator's shard. Readers wait at its first record in each partition.", "s",
+                  width=12, runbooks=["TransactionStuck"]),
+            graph("Ended transactions", [
+                Query(rate("quipu_transactions_total", CLUSTER, "result"), "{{result}}"),
+            ], "By result. A timeout means that a producer has crashed or hangs.", "ops", width=12),
+        ]),
     ],
 )
 

@@ -101,6 +101,18 @@ groups:
           description: 'In the last fifteen minutes, retention, compaction or a manual trim deleted about {{ $value | humanize }} records that group {{ $labels.group }} had not read. The group will never receive them.'
           runbook_url: https://quipu.example/docs/runbooks/ConsumerLostData.md
 
+      # The maximum of all nodes, so that the alert continues after a change of coordinator.
+      - alert: TransactionStuck
+        expr: max by (cluster) (quipu_transaction_oldest_seconds) > 600
+        for: 5m
+        labels:
+          severity: warning
+          component: quipu
+        annotations:
+          summary: 'A transaction has been unfinished for {{ $value | humanizeDuration }}'
+          description: 'Until it ends, readers receive nothing after its first record in each of its partitions. quipu transaction list shows it.'
+          runbook_url: https://quipu.example/docs/runbooks/TransactionStuck.md
+
   - name: quipu.queues
     rules:
       - alert: QueueStalled

@@ -262,3 +262,31 @@ tests:
       - alertname: ConsumerLostData
         eval_time: 20m
         exp_alerts: []
+
+  - name: 'TransactionStuck: fires after fifteen minutes, continues at another coordinator, and clears'
+    interval: 1m
+    input_series:
+      - series: 'quipu_transaction_oldest_seconds{cluster="a",shard="1",job="quipu",instance="quipu-1"}'
+        values: '0+60x13 0x10'
+      - series: 'quipu_transaction_oldest_seconds{cluster="a",shard="1",job="quipu",instance="quipu-2"}'
+        values: '0x13 840+60x4 0x5'
+      - series: 'quipu_transaction_oldest_seconds{cluster="b",shard="1",job="quipu",instance="quipu-1"}'
+        values: '600x24'
+    alert_rule_test:
+      - alertname: TransactionStuck
+        eval_time: 15m
+        exp_alerts: []
+      - alertname: TransactionStuck
+        eval_time: 17m
+        exp_alerts:
+          - exp_labels:
+              component: quipu
+              severity: warning
+              cluster: a
+            exp_annotations:
+              summary: 'A transaction has been unfinished for 17m 0s'
+              description: 'Until it ends, readers receive nothing after its first record in each of its partitions. quipu transaction list shows it.'
+              runbook_url: https://quipu.example/docs/runbooks/TransactionStuck.md
+      - alertname: TransactionStuck
+        eval_time: 20m
+        exp_alerts: []
