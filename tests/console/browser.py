@@ -14,7 +14,7 @@ from scene import CORRELATION_ID
 # The path of each page, and the link that opens its dialog or panel. `SECTIONS` need no data.
 SECTIONS = {"overview": "/", "login": "/login", "missing": "/topics/missing", "search": "/search?q=court"}
 SECTIONS |= {name: f"/{name}" for name in ("topics", "groups", "queues", "dead-letters", "map", "schemas", "nodes")}
-SECTIONS |= {"stores": "/stores", "flows": "/flows"}
+SECTIONS |= {"stores": "/stores", "flows": "/flows", "transactions": "/transactions"}
 PAGES = SECTIONS | {
     "records": "/topics/permits",
     "panel": "/topics/permits tr:nth-child(3) a[data-panel]",
@@ -41,6 +41,7 @@ DIALOGS = {
     "replay": "/topics/permits a[href*=replay]",
     "delete": "/topics/permits/settings a[href*='/delete']",
     "reset": "/groups/nightly-report a[href*=reset]",
+    "abort": "/transactions a[href*=abort]",
     "delete-queue": "/queues/inspections a[href*=delete]",
     "redrive": "/dead-letters a[href*='redrive?cause']",
     "skip": "/flows/patient-admission/instance?key=4712 a[href*=skip]",

@@ -28,7 +28,8 @@ def empty_pages_are_accessible(_: Scene, tab: Tab) -> None:
     tab.tour(PICTURES / "empty", SECTIONS, audited=VIEWS[2:3])
 
 
-def busy_pages_are_accessible(_: Scene, tab: Tab) -> None:
+def busy_pages_are_accessible(scene: Scene, tab: Tab) -> None:
+    scene.open_transaction("billing-0", "nightly-report")
     tab.tour(PICTURES / "busy", PAGES | DIALOGS)
 
 

@@ -5,7 +5,9 @@ import json
 import math
 import random
 import re
+import socket
 import ssl
+import struct
 import sys
 import threading
 import time
@@ -159,6 +161,33 @@ class Scene(WebCluster):
         self.resources.callback(stopped.set)
         threading.Thread(target=self.feed, args=[stopped], daemon=True).start()
         self.admit_patients(stopped)
+
+    def open_transaction(self, name: str, group: str) -> None:
+        """Opens a transaction for an hour, with Kafka's requests in version 0. It has no records."""
+        context = ssl.create_default_context(cafile=self.environment["QUIPU_TLS_CA"])
+        context.load_cert_chain(self.environment["QUIPU_TLS_CERT"], self.environment["QUIPU_TLS_KEY"])
+
+        def text(value: str) -> bytes:
+            return struct.pack(">h", len(value)) + value.encode()
+
+        def call(kafka, key: int, body: bytes) -> bytes:
+            """Returns the response without its correlation id and throttle time."""
+            frame = struct.pack(">hhi", key, 0, 1) + text("scene") + text(name) + body
+            kafka.write(struct.pack(">i", len(frame)) + frame)
+            kafka.flush()
+            return kafka.read(*struct.unpack(">i", kafka.read(4)))[8:]
+
+        def opens(address: str) -> bool:
+            host, port = address.split(":")
+            connection = context.wrap_socket(socket.create_connection((host, int(port)), 30), server_hostname=host)
+            with connection, connection.makefile("rwb") as kafka:
+                initialised = call(kafka, 22, struct.pack(">i", 3_600_000))
+                if any(initialised[:2]):
+                    return False
+                producer, partitions = initialised[2:], struct.pack(">i", 1) + text("payments") + struct.pack(">ii", 1, 0)
+                return not any(call(kafka, 24, producer + partitions)[-2:] + call(kafka, 25, producer + text(group)))
+
+        until("a transaction", lambda: any(map(opens, self.brokers.values())))
 
     def fill_store(self) -> None:
         def append(stream: str, kind: str, *values: dict, store: str = "patients") -> None:

@@ -7,6 +7,7 @@ mod export;
 mod point;
 mod restore;
 mod state;
+pub(crate) mod transactions;
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};

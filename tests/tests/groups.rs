@@ -4,6 +4,7 @@
 mod absences;
 mod bad_input;
 mod churn;
+mod committed_reads;
 pub(crate) mod crew;
 mod dead_letters;
 mod fairness;
@@ -11,6 +12,7 @@ mod faults;
 mod growth;
 mod load;
 mod members;
+mod pipes;
 mod positions;
 mod process;
 mod restarts;

@@ -94,6 +94,7 @@ async fn the_console_shows_and_changes_the_same_as_the_command() -> Result<()> {
         every_route_checks_host_and_origin_and_follows_the_settings
         a_topic_is_changed_as_previewed
         a_group_is_changed_as_previewed
+        only_the_previewed_transaction_is_aborted
         only_the_previewed_dead_letters_are_settled
         a_replay_copies_the_previewed_records
         a_stream_is_the_same_in_the_command_and_in_the_timeline

@@ -4,3 +4,4 @@ mod bad_input;
 mod groups;
 mod port;
 pub(crate) mod requests;
+mod transactions;

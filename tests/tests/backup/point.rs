@@ -7,10 +7,13 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use quipu_client::backup::BackupPoint;
-use quipu_client::{Client, Codec, ErrorCode, NewRecord, NewTopic, NodeId, ShardId};
+use quipu_client::{Client, Codec, ErrorCode, NewRecord, NewTopic, NodeId, ShardId, framework};
 use quipu_proto::v1::BackupPartition;
 use quipu_testkit::{Cluster, ClusterOptions, metrics, until};
-use quipu_types::record::BatchHeader;
+use quipu_types::record::{BatchBuilder, BatchHeader, Record};
+use quipu_types::{ProducerEpoch, ProducerId, Sequence};
+
+use super::transactions::{producer, send, with_kafka};
 
 const WAIT: Duration = Duration::from_secs(60);
 const STEPS: u32 = 6;
@@ -152,6 +155,52 @@ async fn retention_and_compaction_wait_until_the_backup_is_finished() -> Result<
     ensure!(refusal(&point, "fees", 0).await == Some(ErrorCode::BackupPointLost));
     shrinks(&client, "states").await?;
     shrinks(&client, "fees").await
+}
+
+/// A restore aborts the transaction, so its record must not have replaced the earlier value.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn compaction_ignores_a_transaction_that_commits_after_the_backup_point() -> Result<()> {
+    let settings = ["storage.retention-interval=100ms", "storage.checkpoint-interval=1s"];
+    let settings = settings.map(str::to_owned).into();
+    let (cluster, ports) =
+        with_kafka(ClusterOptions { nodes: 1, settings, ..<_>::default() }).await?;
+    let client = cluster.client().await?;
+    let create = async |name: &str| {
+        let topic = NewTopic::new(name).set("segment-bytes", "1MiB");
+        let topic = topic.set("cleanup-policy", "compact").set("compaction-lag-max", "1s");
+        client.admin().create_topic(topic).await?;
+        write(&client, name).await
+    };
+    create("states").await?;
+    let (mut producer, mut kafka) = producer(ports[0], "late").await?;
+    send(&mut kafka, producer.add_partitions(&[("states", 0)])).await?;
+    let timestamp = framework::wall();
+    let mut builder = BatchBuilder::new(timestamp);
+    builder.push(&Record {
+        timestamp,
+        key: Some("0".into()),
+        value: Some("new".into()),
+        headers: Vec::new(),
+    })?;
+    let (mut batch, mut request) = (builder.finish_plain(), producer.produce("states", 0, &[""]));
+    let (id, epoch) = (ProducerId::new(producer.producer_id), ProducerEpoch::new(producer.epoch));
+    batch.set_producer(id, epoch, Sequence::new(0))?;
+    batch.set_transactional();
+    request.topic_data[0].partition_data[0].records = Some(batch.bytes().clone());
+    send(&mut kafka, request).await?;
+    write(&client, "states").await?;
+    let point = begin(&client).await?;
+    let before = read(&point, "states").await?;
+    send(&mut kafka, producer.end(true)).await?;
+
+    // A topic outside the view shows when a checkpoint and compaction have run.
+    create("later").await?;
+    for _ in 0..2 {
+        write(&client, "later").await?;
+    }
+    shrinks(&client, "later").await?;
+    ensure!(before == read(&point, "states").await?, "the batches of the view have changed");
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

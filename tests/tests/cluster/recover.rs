@@ -2,6 +2,7 @@
 //! cluster from the remaining nodes, reports what may be missing, and never runs by accident.
 
 mod damaged;
+mod transactions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

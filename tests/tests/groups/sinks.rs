@@ -106,7 +106,7 @@ async fn a_receiver_that_fails_for_a_while_gets_all_events_in_the_order_of_each_
 }
 
 /// The sorted values in all files of a topic.
-fn stored(topic: &Path) -> Result<Vec<u64>> {
+pub(super) fn stored(topic: &Path) -> Result<Vec<u64>> {
     let mut numbers = Vec::new();
     for partition in topic.read_dir()? {
         let files = partition?.path().read_dir()?.flatten().map(|it| it.path());

@@ -1,6 +1,8 @@
 //! A change acts on what its preview has shown, whatever has happened since.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
+use quipu_proto::v1;
+use quipu_proto::v1::transactions_client::TransactionsClient;
 use quipu_testkit::{read_all, until};
 
 use super::curl::{Response, encoded, parameter};
@@ -87,6 +89,50 @@ pub(super) async fn a_group_is_changed_as_previewed(plain: &Plain) -> Result<()>
     let delete = preview(plain, "/groups/a%2Fb/delete", "", "2 positions").await?;
     delete.confirm("a/b", 200, "Deleted").await?;
     ensure!(plain.positions("a/b").await?.is_empty());
+    Ok(())
+}
+
+/// Opens a transaction with the group `payers`, and aborts the earlier one of that id.
+async fn open_transaction(plain: &Plain, id: &str) -> Result<()> {
+    until("a transaction", WAIT, async || {
+        let mut opened = None;
+        for node in plain.cluster.nodes() {
+            let mut node =
+                TransactionsClient::connect(format!("http://{}", node.client_address())).await?;
+            let init = v1::InitTransactionsRequest {
+                transactional_id: id.to_owned(),
+                transaction_timeout_ms: 3_600_000,
+                ..<_>::default()
+            };
+            let Ok(Some(producer)) = node.init(init).await.map(|it| it.into_inner().producer)
+            else {
+                continue;
+            };
+            let add = v1::AddToTransactionRequest {
+                transactional_id: id.to_owned(),
+                producer: Some(producer),
+                group: "payers".to_owned(),
+                ..<_>::default()
+            };
+            opened = node.add(add).await?.into_inner().error.is_none().then_some(());
+        }
+        opened.context("no node has opened it")
+    })
+    .await
+}
+
+pub(super) async fn only_the_previewed_transaction_is_aborted(plain: &Plain) -> Result<()> {
+    let (id, admin) = ("a/<b>", plain.client.admin());
+    let path = format!("/transactions/{}/abort", encoded(id));
+    open_transaction(plain, id).await?;
+    let list = plain.at(1).get("/transactions").await?.is(200, "payers")?;
+    ensure!(list.attributes("href").contains(&path), "{list}");
+    let outdated = preview(plain, &path, "", "Abort the transaction").await?;
+    open_transaction(plain, id).await?;
+    outdated.confirm("", 409, "nothing was aborted").await?;
+    ensure!(admin.list_transactions().await?.iter().any(|it| it.state == "open"));
+    preview(plain, &path, "", "Abort the transaction").await?.confirm("", 200, "Aborted").await?;
+    ensure!(admin.list_transactions().await?.iter().all(|it| it.state != "open"));
     Ok(())
 }
 

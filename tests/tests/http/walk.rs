@@ -55,8 +55,8 @@ pub(super) async fn walk(curl: &Curl, method: &str, tenant: &str) -> Result<Vec<
     let request = async |(_, route): (&str, &str)| {
         let path =
             route.replace("letters/{topic}", "letters/{topic}.dlq").replace("{topic}", &topic);
-        let path =
-            path.replace("{queue}", "{group}").replace("{group}", &format!("{tenant}.{hostile}"));
+        let path = path.replace("{queue}", "{group}").replace("{id}", "{group}");
+        let path = path.replace("{group}", &format!("{tenant}.{hostile}"));
         let path = path.replace("{subject}", &format!("{topic}-value"));
         let path = path.replace("{store}", &format!("{tenant}.stays")).replace("{flow}", tenant);
         let own = match route.rsplit('/').next() {

@@ -3,7 +3,7 @@
 
 mod consumer;
 mod delete;
-mod failover;
+pub(super) mod failover;
 mod membership;
 mod native;
 mod offsets;

@@ -153,7 +153,7 @@ async fn three_nodes_whose_journals_are_all_damaged_go_on_with_the_best_of_each_
 }
 
 /// Flips a byte of an entry at about `part`/`of` of the way through the newest journal file.
-fn damage(data: &Path, part: usize, of: usize) -> Result<()> {
+pub(super) fn damage(data: &Path, part: usize, of: usize) -> Result<()> {
     let journal = newest(data)?;
     let bytes = std::fs::read(&journal)?;
     let about = usize::try_from(used_bytes(&journal)?)? / of * part;
@@ -163,7 +163,7 @@ fn damage(data: &Path, part: usize, of: usize) -> Result<()> {
 }
 
 /// Returns the command's dry-run report.
-fn look(dirs: &[&std::path::PathBuf]) -> Result<Value> {
+pub(super) fn look(dirs: &[&std::path::PathBuf]) -> Result<Value> {
     let looked = recover(dirs, &["--dry-run", "-o", "json"], None)?;
     ensure!(looked.status.success(), "{}", said(&looked));
     Ok(serde_json::from_slice(&looked.stdout)?)
@@ -171,7 +171,7 @@ fn look(dirs: &[&std::path::PathBuf]) -> Result<Value> {
 
 /// Lists the partitions that lost events: the index, the first lost offset, and the number of
 /// further events that are still readable.
-fn lost(report: &Value) -> Result<Vec<(u32, u64, u64)>> {
+pub(super) fn lost(report: &Value) -> Result<Vec<(u32, u64, u64)>> {
     let shards = report["shards"].as_array().context("shards")?;
     let lost = shards.iter().filter_map(|shard| shard["lost"]["partitions"].as_array());
     let events = lost.flatten().map(|it| {

@@ -28,7 +28,7 @@ fn invalid_batches() -> Result<Vec<Case>> {
         ("length one too low", valid().number(at::LENGTH, length - 1), 87),
         ("count 0", Batch::with_section(0, &[]), 87),
         ("count is not delta + 1", valid().number(at::LAST_OFFSET_DELTA, 5).sealed(), 87),
-        ("transactional", with_attributes(valid(), 0x10), 87),
+        ("transactional without an id", with_attributes(valid(), 0x10), 87),
         ("control", with_attributes(valid(), 0x20), 87),
         ("gaps", with_attributes(valid(), 0x80), 87),
         ("id without sequence", valid().producer((5, 0), -1), 87),
@@ -140,9 +140,6 @@ async fn careless_headers_are_repaired_and_a_retry_is_stored_once() -> Result<()
     for refused in [first, second] {
         ensure!(refused.error_code == KafkaError::OutOfOrderSequenceNumber, "{refused:?}");
     }
-    let transactional =
-        InitProducerIdRequest { transactional_id: Some("t".into()), ..Default::default() };
-    ensure!(kafka.call(5, transactional).await?.error_code == KafkaError::InvalidRequest);
     bench.finish().await
 }
 

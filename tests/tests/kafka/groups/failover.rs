@@ -14,13 +14,13 @@ use super::consumer::{ASSIGNMENT, Consumer, GROUP, TOPIC, WAIT, join_request};
 use crate::kafka::requests::metadata_request;
 
 /// Three nodes with Kafka ports, and a topic with a partition in each shard.
-struct Nodes {
-    cluster: Cluster,
-    ports: Vec<SocketAddr>,
+pub(in crate::kafka) struct Nodes {
+    pub(in crate::kafka) cluster: Cluster,
+    pub(in crate::kafka) ports: Vec<SocketAddr>,
 }
 
 impl Nodes {
-    async fn start() -> Result<Self> {
+    pub(in crate::kafka) async fn start() -> Result<Self> {
         let mut cluster = Cluster::prepare(ClusterOptions::default())?;
         let ports = free_ports(3)?;
         for (id, port) in (1..).zip(&ports) {

@@ -73,8 +73,8 @@ async fn invalid_requests_get_kafkas_codes_and_do_not_disturb_the_group() -> Res
     }
     let port = i32::from(node.kafka_address().port());
     let invalid = (KafkaError::InvalidRequest, -1);
-    let denied = (KafkaError::TransactionalIdAuthorizationFailed, -1);
-    for (key_type, expected) in [(0, (KafkaError::None, port)), (1, denied), (9, invalid)] {
+    let found = (KafkaError::None, port);
+    for (key_type, expected) in [(0, found), (1, found), (9, invalid)] {
         let request = FindCoordinatorRequest { key: GROUP.into(), key_type, ..Default::default() };
         let found = other.connection.call(3, request).await?;
         ensure!((found.error_code, found.port) == expected, "{found:?}");

@@ -8,7 +8,7 @@ use quipu_kafka_wire::api::*;
 use quipu_kafka_wire::{ApiKey, KafkaError, Request, RequestHeader, Response};
 use quipu_proto::v1;
 use quipu_runtime::free_ports;
-use quipu_testkit::{KafkaConnection, read_all};
+use quipu_testkit::{KafkaConnection, TransactionRequest, TransactionalProducer, read_all};
 
 use super::connection::{denied, denied_unnamed};
 use super::{EVENT, Site, requests};
@@ -31,6 +31,7 @@ async fn the_kafka_port_requires_a_login_and_applies_the_rules() -> Result<()> {
         a_login_without_headers_works
         a_user_without_rules_gets_nothing_from_any_api
         a_producer_id_works_only_for_the_principal_that_received_it
+        a_transaction_needs_rights_on_its_id_topics_and_groups
         only_its_principal_acts_as_a_member_on_both_ports
         rules_apply_immediately_and_a_revoked_token_closes_its_connections
         a_group_shows_only_the_topics_that_the_caller_may_see_on_both_ports
@@ -69,11 +70,12 @@ pub(crate) async fn log_in(site: &Site, user: &str, token: &str) -> Result<Kafka
 fn attempt(api: ApiKey) -> Option<(Request, Option<KafkaError>)> {
     use KafkaError::{
         ClusterAuthorizationFailed as CLUSTER, GroupAuthorizationFailed as ON_GROUP,
-        TopicAuthorizationFailed as ON_TOPIC,
+        TopicAuthorizationFailed as ON_TOPIC, TransactionalIdAuthorizationFailed as ON_ID,
     };
     let (name, group_id) = (TOPIC.to_owned(), GROUP.to_owned());
     let timeout_ms = 60_000;
     let denied = |request: Request, code| Some((request, Some(code)));
+    let producer = TransactionalProducer::new("audit-0", 1, 0);
     match api {
         ApiKey::ApiVersions | ApiKey::SaslHandshake | ApiKey::SaslAuthenticate => None,
         ApiKey::DescribeCluster => Some((DescribeClusterRequest::default().into(), None)),
@@ -139,6 +141,15 @@ fn attempt(api: ApiKey) -> Option<(Request, Option<KafkaError>)> {
         }
         ApiKey::DescribeLogDirs => denied(DescribeLogDirsRequest { topics: None }.into(), CLUSTER),
         ApiKey::InitProducerId => denied(InitProducerIdRequest::default().into(), CLUSTER),
+        ApiKey::AddPartitionsToTxn => denied(producer.add_partitions(&[(TOPIC, 0)]).into(), ON_ID),
+        ApiKey::AddOffsetsToTxn => denied(producer.add_group(GROUP).into(), ON_ID),
+        ApiKey::TxnOffsetCommit => denied(producer.stage(GROUP, &[(TOPIC, 0, 1)]).into(), ON_ID),
+        ApiKey::EndTxn => denied(producer.end(true).into(), ON_ID),
+        ApiKey::ListTransactions => Some((ListTransactionsRequest::default().into(), None)),
+        ApiKey::DescribeProducers => {
+            let topics = vec![DescribeProducersTopic { name, partition_indexes: vec![0] }];
+            denied(DescribeProducersRequest { topics }.into(), ON_TOPIC)
+        }
         ApiKey::FindCoordinator => {
             let coordinator_keys = vec![group_id];
             denied(FindCoordinatorRequest { coordinator_keys, ..<_>::default() }.into(), ON_GROUP)
@@ -250,6 +261,7 @@ async fn a_user_without_rules_gets_nothing_from_any_api(site: &Site) -> Result<(
     reader.read_frame().await?;
     let groups = reader.call(5, ListGroupsRequest::default()).await?.groups;
     ensure!(groups.len() == 1, "{groups:?}");
+    TransactionalProducer::init(&mut reader, GROUP, 60_000).await?;
 
     site.set_rules("visitor", &[], &[]).await?;
     let mut kafka = log_in(site, "visitor", &site.token("visitor").await?).await?;
@@ -292,6 +304,37 @@ async fn a_producer_id_works_only_for_the_principal_that_received_it(site: &Site
     ensure!(append(&mut lab, "results", batch("lab-2", 0, 1)).await? == 2);
     let stored = read_all(&site.client, "results").await?.pop().and_then(|it| it.value);
     ensure!(stored.as_deref() == Some(b"lab-2".as_slice()), "{stored:?}");
+    Ok(())
+}
+
+async fn a_transaction_needs_rights_on_its_id_topics_and_groups(site: &Site) -> Result<()> {
+    use KafkaError as K;
+    site.topic("invoices").await?;
+    site.set_rules("billing", &["join:billing*", "publish:invoices"], &[]).await?;
+    let mut kafka = log_in(site, "billing", &site.token("billing").await?).await?;
+    let foreign = TransactionalProducer::new("payroll", -1, -1).reinit(60_000);
+    ensure!(kafka.transact(&foreign).await? == K::TransactionalIdAuthorizationFailed);
+    let coordinator_keys = vec!["payroll".into(), "billing-0".into()];
+    let request = FindCoordinatorRequest { key_type: 1, coordinator_keys, ..<_>::default() };
+    let found = kafka.call(6, request).await?.coordinators;
+    let codes = found.iter().map(|it| it.error_code);
+    ensure!(codes.eq([K::TransactionalIdAuthorizationFailed, K::None]), "{found:?}");
+
+    let mut producer = TransactionalProducer::init(&mut kafka, "billing-0", 60_000).await?;
+    let added = kafka.call(3, producer.add_partitions(&[("invoices", 0), (TOPIC, 0)])).await?;
+    let codes = AddPartitionsToTxnRequest::codes(&added);
+    ensure!(codes == [K::OperationNotAttempted, K::TopicAuthorizationFailed], "{codes:?}");
+    let positions = [("invoices", 0, 1)];
+    let codes = [
+        kafka.transact(&producer.add_group(GROUP)).await?,
+        kafka.transact(&producer.stage(GROUP, &positions)).await?,
+        kafka.transact(&producer.add_group("billing")).await?,
+        kafka.transact(&producer.stage("billing", &positions)).await?,
+        kafka.transact(&producer.add_partitions(&[("invoices", 0)])).await?,
+        kafka.transact(&producer.produce("invoices", 0, &["paid"])).await?,
+        kafka.transact(&producer.end(true)).await?,
+    ];
+    ensure!(codes.map(K::code) == [30, 30, 0, 29, 0, 0, 0], "{codes:?}");
     Ok(())
 }
 

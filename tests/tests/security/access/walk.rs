@@ -76,6 +76,30 @@ fn of_records_and_groups(id: &Bytes) -> Vec<Probe> {
     ]
 }
 
+/// The transactional id is the group's name. `Init` comes last, because it replaces the producer.
+fn of_transactions(id: &Bytes, producer: Option<v1::TransactionalProducer>) -> Vec<Probe> {
+    macro_rules! named {
+        ($request:ident { $($field:ident),* }) => {
+            v1::$request { transactional_id: GROUP.into(), $($field,)* ..<_>::default() }
+        };
+    }
+    let partitions =
+        vec![v1::TopicPartitions { topic_id: id.clone(), partitions: vec![0], ..<_>::default() }];
+    let (group, offsets) = (GROUP.to_owned(), requests::commit(GROUP, id, 0).offsets);
+    let transaction_timeout_ms = 60_000;
+    let init = named!(InitTransactionsRequest { transaction_timeout_ms });
+    let add = named!(AddToTransactionRequest { producer, partitions });
+    let stage = named!(StageOffsetsRequest { producer, group, offsets });
+    vec![
+        guarded(&["join:billing", "publish:fees"], add),
+        guarded(&["join:billing", "subscribe:fees"], stage),
+        guarded(&["join:billing"], named!(EndTransactionRequest { producer })),
+        open(v1::ListTransactionsRequest {}, |it| it.transactions.is_empty()),
+        guarded(&["reset:billing"], named!(AbortTransactionRequest {})),
+        guarded(&["join:billing"], init),
+    ]
+}
+
 /// The queue is reset and deleted last.
 fn of_queues(queue: &v1::QueueRef) -> Vec<Probe> {
     const RECEIVE: &[&str] = &["join:billing", "subscribe:fees"];
@@ -334,11 +358,14 @@ impl Probe {
 /// Checks that every method has left an audit record, unless it is known to administer nothing.
 async fn check_audited(site: &Site, paths: &BTreeSet<String>) -> Result<()> {
     const READS: [&str; 7] = ["Wait", "List", "Describe", "Get", "Fetch", "LookUp", "WhoAmI"];
-    const OTHERS: [&str; 15] = [
+    const OTHERS: [&str; 19] = [
+        "Add",
         "Announce",
         "Append",
         "CheckSchema",
         "CommitOffsets",
+        "End",
+        "Init",
         "InitProducer",
         "Join",
         "Metadata",
@@ -348,6 +375,7 @@ async fn check_audited(site: &Site, paths: &BTreeSet<String>) -> Result<()> {
         "Receive",
         "Search",
         "Settle",
+        "Stage",
         "Summary",
         "TestAccess",
     ];
@@ -357,13 +385,31 @@ async fn check_audited(site: &Site, paths: &BTreeSet<String>) -> Result<()> {
     let is_exempt =
         |name: &str| READS.iter().any(|start| name.starts_with(start)) || OTHERS.contains(&name);
     let names = paths.iter().filter_map(|path| path.rsplit('/').next());
-    // The short names of `Queues` are recorded with their object.
+    // The short names of `Queues` and `Transactions` are recorded with their object.
     let is_audited = |name| {
-        ["", "Backup", "Queue", "Delayed"].iter().any(|it| audited.contains(&format!("{name}{it}")))
+        ["", "Backup", "Queue", "Delayed", "Transaction"]
+            .iter()
+            .any(|it| audited.contains(&format!("{name}{it}")))
     };
     let missing: Vec<_> = names.filter(|name| !is_exempt(name) && !is_audited(*name)).collect();
     ensure!(missing.is_empty(), "run these operations inside `Caller::audited`: {missing:?}");
     Ok(())
+}
+
+/// Opens a transaction as the caller, which then loses its rule again.
+async fn open_transaction(site: &Site) -> Result<Option<v1::TransactionalProducer>> {
+    site.set_rules(CALLER, &["join:*"], &[]).await?;
+    let caller = site.with_token(1, &site.token(CALLER).await?).await?;
+    let (transactional_id, transaction_timeout_ms) = (GROUP.to_owned(), 3_600_000);
+    let init =
+        v1::InitTransactionsRequest { transactional_id, transaction_timeout_ms, ..<_>::default() };
+    let producer = caller.call(init).await?.producer;
+    let (transactional_id, group) = (GROUP.to_owned(), "payers".to_owned());
+    caller
+        .call(v1::AddToTransactionRequest { transactional_id, producer, group, ..<_>::default() })
+        .await?;
+    site.as_admin(1).await?.call(requests::change(vec![user(CALLER, &[])])).await?;
+    Ok(producer)
 }
 
 /// Everything that a probe could change.
@@ -376,7 +422,10 @@ async fn state(admin: &Connection) -> Result<String> {
     // Every user may create browser tokens for itself.
     let mut tokens = admin.call(v1::ListTokensRequest {}).await?.tokens;
     tokens.retain(|token| token.parent.is_empty());
+    let mut transactions = admin.call(v1::ListTransactionsRequest {}).await?.transactions;
+    transactions.iter_mut().for_each(|it| it.age_ms = 0);
     let parts = (
+        transactions,
         (topics, nodes, cluster.planned_moves, cluster.format_level),
         admin.call(v1::ListPoliciesRequest {}).await?,
         admin.call(requests::offsets(GROUP)).await?,
@@ -407,6 +456,7 @@ async fn every_method_needs_a_login_and_a_rule() -> Result<()> {
     admin.call(announce(false)).await?;
     admin.call(requests::change(vec![user(CALLER, &[]), user(OTHER, &[])])).await?;
     let mut probes = of_records_and_groups(&id);
+    probes.extend(of_transactions(&id, open_transaction(&site).await?));
     probes.extend(of_access(token_id(&site.token(OTHER).await?)?));
     let queue = admin.call(requests::declare(TOPIC, GROUP)).await?.queue;
     probes.extend(of_queues(&requests::queue_ref(queue)));
