@@ -14,12 +14,22 @@ consume GROUP TOPIC…    Reads from the earliest offset as a member of the grou
                         and report each result as `committed TIME` or `failed TIME ERROR`.
                         If KAFKA_ASSIGN is set, the program does not join the group. It reads that many
                         partitions of the first topic from offset 0, and `auto.offset.reset` has its
-                        default (all but KafkaJS).
+                        default (all but KafkaJS). If KAFKA_READ_COMMITTED is set, it reads only committed
+                        records, as librdkafka and KafkaJS always do.
 count TOPIC KEY         Sends the numbers 0, 1, 2, … to each partition with an idempotent producer, until
                         the file TOPIC.stop exists. For each acknowledgement, it prints the partition,
                         the number, the offset and the time. It exits at the first failed delivery
                         (confluent-kafka and Java). If KAFKA_TOPIC_RETURNS is set, confluent-kafka
-                        continues while the topic is missing.
+                        continues while the topic is missing. It also accepts a text to put before each
+                        number, and the seconds between two records.
+copy NAME ID            Copies NAME-in to NAME-out in the group NAME, in transactions with this id that also
+                        commit the offsets. The new key is the partition, and the new value `copy of VALUE`.
+                        It prints `committed` or `aborted` for each transaction, and exits if it is fenced.
+                        If the file `hold` exists after it has written the records, it prints `holding` and
+                        waits until the file is deleted (confluent-kafka, franz-go and Spring).
+abort TOPIC             Writes more than 1,000 aborted transactions and a large one among committed ones,
+                        and prints `offset value` for each committed record (confluent-kafka).
+transactions TOPIC      Checks a commit, an abort and a fenced producer (confluent-kafka).
 errors                  Checks the exceptions for bad input (Python and Java).
 denied                  Checks the exceptions for a wrong token and for missing rights (Python and Java).
 console                 Checks the calls of kafka-ui and AKHQ (Java).

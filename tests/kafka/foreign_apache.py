@@ -4,8 +4,10 @@ A test that also fails there does not show a defect of Quipu. The results are on
 suites fail only if no test ran or a node exited.
 """
 
+import json
 from pathlib import Path
 
+import clients
 import foreign_build
 import foreign_suites
 from cluster import NODES
@@ -19,6 +21,8 @@ NODE_LOGIN = (
 
 class ApacheKafka(Fixture):
     """Three nodes on free ports. Each is a broker and a controller."""
+
+    secure = False
 
     def __init__(self, create_topics: bool = True):
         self.java = foreign_build.apache_kafka()
@@ -41,6 +45,8 @@ class ApacheKafka(Fixture):
             # With the default of 50, the first group and the first transaction wait long.
             "offsets.topic.num.partitions": 3,
             "transaction.state.log.num.partitions": 3,
+            # Flink's default timeout, which is also Quipu's limit.
+            "transaction.max.timeout.ms": 3_600_000,
         }
 
     def start_nodes(self) -> None:
@@ -55,12 +61,33 @@ class ApacheKafka(Fixture):
             }
             (self.home / f"{node}.properties").write_text("".join(f"{key}={it}\n" for key, it in settings.items()))
             self.run([*self.java, "kafka.tools.StorageTool", "format", "-t", CLUSTER_ID, "-c", f"{node}.properties"])
-        server = [*self.java, "-Dorg.slf4j.simpleLogger.log.kafka.server.KafkaRaftServer=info", "kafka.Kafka"]
         for node in NODES:
-            self.nodes[node] = Process([*server, f"{node}.properties"], self.home, self.environment)
+            self.start_node(node)
+        self.wait_healthy()
+        self.add_script("kafka-acls.sh", [*self.java, "org.apache.kafka.tools.AclCommand"])
+
+    def start_node(self, node: int) -> None:
+        server = [*self.java, "-Dorg.slf4j.simpleLogger.log.kafka.server.KafkaRaftServer=info", "kafka.Kafka"]
+        self.nodes[node] = Process([*server, f"{node}.properties"], self.home, self.environment)
+
+    def kill(self, node: int) -> None:
+        self.nodes[node].assert_running()
+        self.nodes[node].kill()
+
+    def wait_healthy(self) -> None:
+        """Waits until all nodes have started and all replicas are in sync."""
+
+        def in_sync() -> bool:
+            topics = json.loads("".join(self.run(["kcat", "-b", self.servers, "-L", "-J", "-m", "60"])))["topics"]
+            return all(len(it["isrs"]) == len(it["replicas"]) for topic in topics for it in topic["partitions"])
+
         for it in self.nodes.values():
             until("Apache Kafka", lambda: it.assert_running() or "Kafka Server started" in it.read("err"))
-        self.add_script("kafka-acls.sh", [*self.java, "org.apache.kafka.tools.AclCommand"])
+        until("replicas in sync", in_sync)
+
+    def create_topic(self, topic: str, partitions: int) -> None:
+        options = [f"--bootstrap-server={self.servers}", f"--topic={topic}", f"--partitions={partitions}"]
+        self.run([*clients.confluent().runtime, clients.HERE / "foreign_topics.py", "--create", *options, "--replication-factor=3"])
 
 
 def without_topic_creation() -> ApacheKafka:

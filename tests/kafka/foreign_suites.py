@@ -33,6 +33,11 @@ ADMIN_PARTS = """
     DeleteRecords ListConsumerGroups DescribeConsumerGroups DescribeTopics DescribeCluster DeleteGroups
     DeleteConsumerGroupOffsets ListOffsets AlterConsumerGroupOffsets ListConsumerGroupOffsets
 """.split()
+# The same applies to 0103_transactions.
+TRANSACTION_PARTS = """
+    misuse_txn basic_producer_txn consumer_producer_txn fenced_txn fatal_idempo_error_without_kip360 empty_txn
+    wmark_isolation_level txn_abort_control_message_leader_epoch
+""".split()
 
 # Whether the test with this name is to run.
 Selection = Callable[[str], bool]
@@ -148,6 +153,7 @@ def run_librdkafka(
     """
     tests = librdkafka_tests(directory)
     tests |= {f"0081-default/{it}": [f"0081_admin/{it}"] for it in ADMIN_PARTS}
+    tests |= {f"0103-default/{it}": [f"0103_transactions/{it}"] for it in TRANSACTION_PARTS}
 
     def run(key: str) -> list[Result]:
         number, scenario, *part = re.split("[-/]", key)

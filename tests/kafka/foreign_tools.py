@@ -23,7 +23,7 @@ def http(program: Process, url: str, body: dict | None = None) -> str:
     return ""
 
 
-def configure_worker(cluster: Cluster) -> str:
+def configure_worker(cluster: Cluster, extra: dict | None = None) -> str:
     """Writes worker.properties for Kafka Connect, and returns the address of its REST API."""
     address = cluster.reserve_address()
     settings = {
@@ -39,6 +39,7 @@ def configure_worker(cluster: Cluster) -> str:
         # The default also scans every class on the class path, which takes long.
         "plugin.discovery": "service_load",
         **{f"{it}.storage.topic": f"connect-{it}" for it in ("config", "offset", "status")},
+        **(extra or {}),
     }
     (cluster.home / "worker.properties").write_text("".join(f"{key}={value}\n" for key, value in settings.items()))
     return address

@@ -178,6 +178,9 @@ class Fixture:
         """The parsed JSON output of a `quipu` command."""
         return json.loads("".join(self.quipu(*arguments, "-o", "json")))
 
+    def create_topic(self, topic: str, partitions: int) -> None:
+        self.quipu("topic", "create", topic, f"--partitions={partitions}")
+
     def leaders(self, topic: str) -> list[int | None]:
         """The id of the node that leads each partition."""
         return [it["leader"] for it in self.query("topic", "describe", topic)["partitions"]]

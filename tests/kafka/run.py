@@ -15,7 +15,8 @@ Other suites also run only when they are named, and not in `cargo xtask test --a
 run, and need CMake, zlib and OpenSSL; TESTS=0030,0081 selects some by the start of their names.
 `kafka-exporter` needs the program kafka_exporter on the PATH. `apache` runs the tests in
 known-failures/ against three nodes of Apache Kafka, and prints which of them pass there; for other
-tests, set TESTS and name `apache-librdkafka` or `apache-rskafka`.
+tests, set TESTS and name `apache-librdkafka` or `apache-rskafka`. `apache-transactions` runs the
+suites of `transactions` there.
 """
 
 import argparse
@@ -39,6 +40,7 @@ import oauth
 import secure
 import serializers
 import streams
+import transactions
 from cluster import Cluster
 from install import NotInstalled
 from node import Fixture, Node
@@ -63,6 +65,7 @@ VALIDATED = [
     serializers.quipu_and_the_serializers_read_each_others_records,
 ]
 WITH_ASSOCIATIONS = [*VALIDATED, serializers.the_serializer_uses_the_subject_that_the_topic_names]
+TRANSACTION = [transactions.a_transaction_commits_aborts_and_is_fenced]
 
 
 class Suite(NamedTuple):
@@ -73,9 +76,32 @@ class Suite(NamedTuple):
     fixture: Callable[[], Fixture] = Cluster
 
 
+TRANSACTIONS = {
+    "transactions-confluent-kafka": Suite(clients.confluent, [*TRANSACTION, *transactions.COPY]),
+    "transactions-franz-go": Suite(clients.franz_go, transactions.COPY, secure.secure_cluster),
+    "transactions-spring": Suite(transactions.spring, transactions.COPY),
+    "transactions-readers": Suite(
+        transactions.readers, [transactions.every_reader_skips_many_aborted_transactions_and_a_large_one]
+    ),
+    "transactions-streams": Suite(
+        streams.java, [transactions.a_word_count_is_exact_while_the_application_and_each_node_are_killed]
+    ),
+    "transactions-connect": Suite(
+        foreign_build.connect, [transactions.connect_reads_each_line_once_while_the_worker_and_each_node_are_killed]
+    ),
+    "transactions-flink": Suite(transactions.flink, transactions.FLINK),
+}
+CONTROLS = {f"apache-{name}": it._replace(fixture=foreign_apache.ApacheKafka) for name, it in TRANSACTIONS.items()}
+# Apache Kafka removes a dead node from its metadata. If that was the group's coordinator, librdkafka 2.16 can wait
+# forever in send_offsets_to_transaction, so this control uses Debian's older version.
+CONTROLS["apache-transactions-confluent-kafka"] = Suite(
+    clients.debian_confluent, [*TRANSACTION, *transactions.COPY], foreign_apache.ApacheKafka
+)
 SUITES = {
     "quick-kcat": Suite(clients.Kcat, [*EXCHANGE, documents.the_readme_commands_print_what_is_shown], Node),
-    "quick-python": Suite(clients.debian_confluent, [*EXCHANGE, documents.the_readme_program_reads_its_event], Node),
+    "quick-python": Suite(
+        clients.debian_confluent, [*EXCHANGE, documents.the_readme_program_reads_its_event, *TRANSACTION], Node
+    ),
     "quick-cluster": Suite(
         lambda: (clients.debian_confluent(), clients.Kcat()),
         [secure.a_token_writes_and_a_certificate_reads_while_a_leader_is_killed],
@@ -117,6 +143,8 @@ SUITES = {
         ],
     ),
     "streams": Suite(streams.java, streams.TESTS),
+    **TRANSACTIONS,
+    **CONTROLS,
     "readme": Suite(clients.confluent, [documents.the_readme_program_reads_its_event], Node),
     "healthcare": Suite(documents.healthcare, [documents.the_healthcare_platform_works_while_a_node_is_killed]),
     "policy-updates": Suite(documents.policy_updates, [documents.every_service_gets_every_policy_update], Node),
@@ -135,7 +163,7 @@ SUITES = {
     ),
 }
 # These suites run only when they are named.
-ON_REQUEST = ["failover", "librdkafka", "rskafka", "kafka-exporter", "apache-librdkafka", "apache-rskafka"]
+ON_REQUEST = ["failover", "librdkafka", "rskafka", "kafka-exporter", "apache-librdkafka", "apache-rskafka", *CONTROLS]
 ALIASES = {
     "foreign": ["librdkafka", "rskafka"],
     "apache": [f"apache-{it}" for it in ("librdkafka", "rskafka") if foreign_suites.known_failures(it)],
@@ -143,6 +171,8 @@ ALIASES = {
     "java": ["java-3", "java-4"],
     "secure": [name for name in SUITES if name.startswith("secure-")],
     "serializers": [name for name in SUITES if name.startswith("serializers-")],
+    "transactions": list(TRANSACTIONS),
+    "apache-transactions": list(CONTROLS),
     "examples": ["policy-updates", "healthcare"],
 }
 

@@ -30,6 +30,8 @@ func main() {
 		produce(os.Args[2], os.Args[3:])
 	case "consume":
 		consume(os.Args[2], os.Args[3:])
+	case "copy":
+		copyTopic(os.Args[2], os.Args[3])
 	default:
 		log.Fatalf("unknown command %s", command)
 	}
@@ -41,7 +43,7 @@ func check(err error) {
 	}
 }
 
-func connect(options ...kgo.Opt) *kgo.Client {
+func withServers(options ...kgo.Opt) []kgo.Opt {
 	options = append(options,
 		kgo.SeedBrokers(strings.Split(os.Getenv("KAFKA_SERVERS"), ",")...),
 		kgo.WithLogger(kgo.BasicLogger(os.Stderr, kgo.LogLevelWarn, nil)))
@@ -53,7 +55,11 @@ func connect(options ...kgo.Opt) *kgo.Client {
 		login := plain.Auth{User: user, Pass: os.Getenv("KAFKA_PASSWORD")}
 		options = append(options, kgo.DialTLSConfig(&tls.Config{RootCAs: roots}), kgo.SASL(login.AsMechanism()))
 	}
-	client, err := kgo.NewClient(options...)
+	return options
+}
+
+func connect(options ...kgo.Opt) *kgo.Client {
+	client, err := kgo.NewClient(withServers(options...)...)
 	check(err)
 	return client
 }
@@ -90,6 +96,9 @@ func consume(group string, topics []string) {
 			kgo.HeartbeatInterval(500*time.Millisecond),
 			kgo.AutoCommitInterval(100*time.Millisecond))
 	}
+	if os.Getenv("KAFKA_READ_COMMITTED") != "" {
+		options = append(options, kgo.FetchIsolationLevel(kgo.ReadCommitted()))
+	}
 	client := connect(options...)
 	for {
 		fetches := client.PollFetches(context.Background())
@@ -106,5 +115,48 @@ func consume(group string, topics []string) {
 			fmt.Printf("%s\t%d\t%d\t%d\t%s\t%s\t%s\n", record.Topic, record.Partition, record.Offset,
 				record.Timestamp.UnixMilli(), record.Key, value, strings.Join(headers, ","))
 		}
+	}
+}
+
+func hold() {
+	exists := func() bool {
+		_, err := os.Stat("hold")
+		return err == nil
+	}
+	if exists() {
+		fmt.Println("holding")
+		for exists() {
+			time.Sleep(20 * time.Millisecond)
+		}
+	}
+}
+
+func copyTopic(name, id string) {
+	session, err := kgo.NewGroupTransactSession(withServers(
+		kgo.TransactionalID(id),
+		kgo.ConsumerGroup(name),
+		kgo.ConsumeTopics(name+"-in"),
+		kgo.FetchIsolationLevel(kgo.ReadCommitted()),
+		kgo.RecordPartitioner(kgo.ManualPartitioner()),
+		kgo.SessionTimeout(6*time.Second),
+		kgo.HeartbeatInterval(500*time.Millisecond))...)
+	check(err)
+	ctx := context.Background()
+	for {
+		// The client recovers from the errors that a poll reports, and logs them.
+		var copies []*kgo.Record
+		for _, it := range session.PollFetches(ctx).Records() {
+			key, value := fmt.Append(nil, it.Partition), append([]byte("copy of "), it.Value...)
+			copies = append(copies, &kgo.Record{Topic: name + "-out", Partition: it.Partition, Key: key, Value: value})
+		}
+		if len(copies) == 0 {
+			continue
+		}
+		check(session.Begin())
+		written := session.ProduceSync(ctx, copies...).FirstErr() == nil
+		hold()
+		committed, err := session.End(ctx, kgo.TransactionEndTry(written))
+		check(err)
+		fmt.Println(map[bool]string{true: "committed", false: "aborted"}[committed])
 	}
 }

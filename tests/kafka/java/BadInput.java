@@ -88,7 +88,8 @@ final class BadInput {
         } catch (InterruptedException | ExecutionException error) {
             throw new AssertionError(error);
         }
-        try (var producer = Main.producer(Map.of("transactional.id", "payments"))) {
+        try (var producer = Main.producer(Map.of("transactional.id", "payments", "transaction.timeout.ms", 3_600_001))) {
+            // The client has no exception class for INVALID_TRANSACTION_TIMEOUT.
             expect(KafkaException.class, producer::initTransactions);
         }
     }

@@ -148,6 +148,9 @@ public final class Main {
         if (System.getenv("KAFKA_INSTANCE") != null) {
             settings.putAll(Map.of("group.instance.id", System.getenv("KAFKA_INSTANCE"), "session.timeout.ms", 120_000));
         }
+        if (System.getenv("KAFKA_READ_COMMITTED") != null) {
+            settings.put("isolation.level", "read_committed");
+        }
         boolean commitsItself = System.getenv("KAFKA_SYNC_COMMITS") != null;
         settings.put("enable.auto.commit", !commitsItself);
         int assigned = Integer.parseInt(System.getenv().getOrDefault("KAFKA_ASSIGN", "0"));

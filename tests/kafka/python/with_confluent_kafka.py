@@ -4,6 +4,7 @@ import itertools
 import os
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
@@ -51,7 +52,7 @@ def produce(prefix, *codecs):
         send({"enable.idempotence": True, "compression.type": codec}, records)
 
 
-def count(topic, key):
+def count(topic, key, prefix="", pause="0.003"):
     def fail(error):
         missing = (KafkaError._UNKNOWN_TOPIC, KafkaError._UNKNOWN_PARTITION, KafkaError.UNKNOWN_TOPIC_OR_PART)
         # The deletion of a topic can also be reported as _DESTROY.
@@ -61,7 +62,7 @@ def count(topic, key):
     def report(error, record):
         if error:
             return fail(error)
-        sys.stdout.write(f"{record.partition()} {record.value().decode()} {record.offset()} {now()}\n")
+        sys.stdout.write(f"{record.partition()} {record.value().decode().removeprefix(prefix)} {record.offset()} {now()}\n")
 
     # The tests kill a node every few seconds, which would raise the backoff to its default limit of
     # 10 s. The limit here is Java's default. A fatal error is raised by `produce` and `poll`.
@@ -75,11 +76,11 @@ def count(topic, key):
             break
         number, partition = divmod(sent, partitions)
         try:
-            producer.produce(topic, str(number), key, partition, on_delivery=report)
+            producer.produce(topic, f"{prefix}{number}", key, partition, on_delivery=report)
             producer.poll(0)
         except KafkaException as exception:
             fail(exception.args[0])
-        time.sleep(0.003)
+        time.sleep(float(pause))
     assert producer.flush() == 0
 
 
@@ -126,6 +127,127 @@ def commit(consumer):
         sys.stderr.write(f"committed {now()}\n")
     except KafkaException as error:
         sys.stderr.write(f"failed {now()} {error}\n")
+
+
+def transactional(id, settings=None):
+    producer = Producer({**SERVERS, "transactional.id": id, "reconnect.backoff.max.ms": 1000, **(settings or {})})
+    producer.init_transactions()
+    return producer
+
+
+def begin(producer, topic, values):
+    """Opens a transaction and writes the values. Returns `offset value` for each."""
+    reports = []
+    producer.begin_transaction()
+    for value in values:
+        producer.produce(topic, value, "key", on_delivery=lambda *report: reports.append(report))
+    producer.flush()
+    assert [error for error, _ in reports] == [None] * len(values), reports
+    return [f"{record.offset()} {record.value().decode()}" for _, record in reports]
+
+
+def copy(name, id):
+    producer = transactional(id)
+    timers = {"session.timeout.ms": 6000, "heartbeat.interval.ms": 500, "reconnect.backoff.max.ms": 1000}
+    consumer = Consumer({**SERVERS, **timers, "group.id": name, "auto.offset.reset": "earliest", "enable.auto.commit": False})
+    # A revocation discards the records that were polled before it.
+    records = []
+    consumer.subscribe([f"{name}-in"], on_revoke=lambda *_: records.clear())
+    while True:
+        records.clear()
+        while len(records) < 500 and (record := consumer.poll(0 if records else 0.1)) is not None:
+            if record.error():
+                raise KafkaException(record.error())
+            records.append(record)
+        if not records:
+            continue
+        member = consumer.consumer_group_metadata()
+        offsets = {it.partition(): TopicPartition(it.topic(), it.partition(), it.offset() + 1) for it in records}
+        try:
+            producer.begin_transaction()
+            for it in records:
+                producer.produce(f"{name}-out", b"copy of " + it.value(), str(it.partition()), it.partition())
+            producer.flush()
+            if os.path.exists("hold"):
+                print("holding")
+                while os.path.exists("hold"):
+                    time.sleep(0.02)
+            producer.send_offsets_to_transaction(list(offsets.values()), member)
+            producer.commit_transaction()
+            print("committed")
+        except KafkaException as exception:
+            if not exception.args[0].txn_requires_abort():
+                raise
+            print(exception, file=sys.stderr)
+            producer.abort_transaction()
+            print("aborted")
+            for it in consumer.committed(consumer.assignment()):
+                consumer.seek(TopicPartition(it.topic, it.partition, max(it.offset, 0)))
+
+
+def abort(topic):
+    def write(id, transactions):
+        producer, committed = transactional(f"{topic}-{id}"), []
+        for commits, values in transactions:
+            lines = begin(producer, topic, values)
+            producer.commit_transaction() if commits else producer.abort_transaction()
+            committed += lines if commits else []
+        return committed
+
+    # Concurrent producers interleave their transactions. Each aborts 54 of its 60.
+    with ThreadPoolExecutor(20) as pool:
+        parts = list(pool.map(lambda id: write(id, [(n % 10 == 9, [f"value-{id}-{n}"]) for n in range(60)]), range(20)))
+    # The large transaction exceeds the 16 MiB that Quipu returns in one fetch.
+    parts.append(write("large", [(False, ["x" * 100_000] * 200), (True, ["last"]), (False, ["trailing"])]))
+    print(*itertools.chain(*parts), sep="\n")
+
+
+def transactions(topic):
+    def visible(isolation="read_committed"):
+        # Each fetch returns one large record, so many fetches in a row have only aborted records.
+        sizes = {"message.max.bytes": 1000, "fetch.max.bytes": 1000, "receive.message.max.bytes": 1 << 20}
+        settings = {"isolation.level": isolation, "enable.partition.eof": True, "fetch.wait.max.ms": 10}
+        reader, lines = Consumer({**SERVERS, **sizes, **settings, "group.id": "none"}), []
+        reader.assign([TopicPartition(topic, 0, 0)])
+        while not (record := reader.poll()).error():
+            lines.append(f"{record.offset()} {record.value().decode()}")
+        assert record.error().code() == KafkaError._PARTITION_EOF, record.error()
+        reader.close()
+        return lines
+
+    def stage(producer, offset):
+        producer.send_offsets_to_transaction([TopicPartition(topic, 0, offset)], member.consumer_group_metadata())
+
+    def position():
+        return member.committed([TopicPartition(topic, 0)])[0].offset
+
+    def wait_until_visible(expected):
+        """A commit may return before its marker is written."""
+        while (lines := visible()) != expected:
+            assert lines == expected[: len(lines)], f"expected {expected}, but got {lines!r:.500}"
+
+    member = Consumer({**SERVERS, "group.id": topic})
+    first = transactional(topic, {"batch.num.messages": 1})
+    committed = begin(first, topic, ["a", "b"])
+    stage(first, 1)
+    assert visible() == [] and visible("read_uncommitted") == committed
+    first.commit_transaction()
+    wait_until_visible(committed)
+    assert position() == 1
+
+    begin(first, topic, ["x" * 2000] * 20)
+    stage(first, 2)
+    first.abort_transaction()
+    assert position() == 1
+
+    begin(first, topic, ["fenced"])
+    stage(first, 3)
+    second = transactional(topic)
+    expect(KafkaError._FENCED, first.commit_transaction)
+    committed += begin(second, topic, ["c"])
+    second.commit_transaction()
+    wait_until_visible(committed)
+    assert position() == 1
 
 
 def expect(code, call, text=""):
@@ -175,9 +297,7 @@ def errors():
     expect(KafkaError.INVALID_TIMESTAMP, publish("small", timestamp=int(time.time() + 7200) * 1000))
     expect(KafkaError.TOPIC_EXCEPTION, publish("a/b"))
     expect(KafkaError._UNKNOWN_PARTITION, publish("small", partition=7))
-    transactional = Producer({**SERVERS, "transactional.id": "payments"})
-    denied = KafkaError.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
-    expect(denied, lambda: transactional.init_transactions(30), "does not support transactions")
+    expect(KafkaError.INVALID_TRANSACTION_TIMEOUT, lambda: transactional("payments", {"transaction.timeout.ms": 3_600_001}))
 
     expect(KafkaError.UNKNOWN_TOPIC_OR_PART, lambda: read({}, lambda it: it.subscribe(["missing"])))
     short = {"session.timeout.ms": 100, "heartbeat.interval.ms": 30}
@@ -208,8 +328,9 @@ def denied():
         expect(topic, lambda: read({"auto.offset.reset": "earliest"}, lambda it: it.subscribe([name])))
     group = KafkaError.GROUP_AUTHORIZATION_FAILED
     expect(group, lambda: read({"group.id": "other"}, lambda it: it.subscribe(["readable"])))
+    expect(KafkaError.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, lambda: transactional("other"))
 
 
 if __name__ == "__main__":
-    commands = {"produce": produce, "consume": consume, "count": count, "errors": errors, "denied": denied}
-    commands[sys.argv[1]](*sys.argv[2:])
+    commands = (produce, consume, count, copy, abort, transactions, errors, denied)
+    {it.__name__: it for it in commands}[sys.argv[1]](*sys.argv[2:])

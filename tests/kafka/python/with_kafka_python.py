@@ -33,13 +33,16 @@ def produce(prefix, *codecs):
 
 def consume(group, *topics):
     timers = {"session_timeout_ms": 6000, "heartbeat_interval_ms": 500, "auto_commit_interval_ms": 100}
+    isolation = "read_committed" if "KAFKA_READ_COMMITTED" in os.environ else "read_uncommitted"
     if partitions := int(os.environ.get("KAFKA_ASSIGN", 0)):
         consumer = KafkaConsumer(**SERVERS, auto_offset_reset="latest")
         consumer.assign([TopicPartition(topics[0], it) for it in range(partitions)])
         for partition in consumer.assignment():
             consumer.seek(partition, 0)
     else:
-        consumer = KafkaConsumer(*topics, **SERVERS, **timers, group_id=group, auto_offset_reset="earliest")
+        consumer = KafkaConsumer(
+            *topics, **SERVERS, **timers, group_id=group, auto_offset_reset="earliest", isolation_level=isolation
+        )
     for record in consumer:
         value = "NULL" if record.value is None else record.value.decode()
         headers = ",".join(f"{name}={text.decode()}" for name, text in record.headers)
