@@ -15,6 +15,7 @@ use crate::nemesis::{Kind, Needs, Nemesis, Plan, Remarks};
 use crate::page;
 use crate::say::say;
 use crate::services::{HABITS, QUEUE_HABITS, STREAM_HABIT, Services};
+use crate::transactions::Transactions;
 use crate::workload::{self, Workload};
 
 /// Interval for polling the number of acknowledged records.
@@ -93,15 +94,20 @@ pub async fn run(options: &Options) -> Result<Outcome> {
     if dir.exists() {
         bail!("{} already exists: delete it, or use another seed", dir.display());
     }
-    std::fs::create_dir_all(&dir)?;
     let state = initial_state(options);
+    if options.tls && state.has_transactions() {
+        bail!("the clients of --begin transactions use plain text: omit --tls");
+    }
+    std::fs::create_dir_all(&dir)?;
     let kinds = possible(options, &state);
     let mut plan = Plan::draw(options.seed, options.time, &kinds);
     if state.has_wrong_clocks() {
         plan = plan.with_wrong_clocks(options.seed, options.time);
     }
     let history = dir.join("history.jsonl");
-    let start = Start { limits: limits(options, &plan), ..Start::named(&name(options)) };
+    let transactions_min = if state.has_transactions() { options.time.as_secs() } else { 0 };
+    let limits = Limits { transactions_min, ..limits(options, &plan) };
+    let start = Start { limits, ..Start::named(&name(options)) };
     let (recorder, recording) = Recorder::create(&history, start)?;
     let lab = options.lab.clone();
     let gear = gear(&kinds, &state);
@@ -121,7 +127,8 @@ pub async fn run(options: &Options) -> Result<Outcome> {
     if options.tls {
         workload::grant(&cluster).await?;
     }
-    let remarks = load(&mut cluster, &plan, &recorder, services, options).await?;
+    let transactions = state.has_transactions().then(|| Transactions::start(&recorder, &cluster));
+    let remarks = load(&mut cluster, &plan, &recorder, services, transactions, options).await?;
     drop(recorder);
     let written = tokio::task::spawn_blocking(move || recording.finish());
     let written = tokio::time::timeout(WRITE_WAIT, written).await;
@@ -185,7 +192,9 @@ fn possible(options: &Options, state: &InitialState) -> Vec<Kind> {
         };
         // Corruption is detected within 20 s only if checkpoints are frequent.
         let is_seen = !state.has_default_settings() || kind.family() != "rot";
-        has && kind.fits(options.nodes) && is_seen && (!options.tls || kind.fits_tls())
+        // The Kafka port stays reachable before a restore, which would discard commits.
+        let discards = state.has_transactions() && *kind == Kind::RestoredAll;
+        has && kind.fits(options.nodes) && is_seen && !discards && (!options.tls || kind.fits_tls())
     };
     let (possible, left_out): (Vec<Kind>, Vec<Kind>) = options.kinds.iter().partition(|it| can(it));
     if !left_out.is_empty() {
@@ -223,6 +232,7 @@ async fn load(
     plan: &Plan,
     recorder: &Recorder,
     services: Option<Services>,
+    transactions: Option<Transactions>,
     options: &Options,
 ) -> Result<Remarks> {
     let phase = |phase| recorder.observe(None, Event::Phase(phase));
@@ -244,6 +254,9 @@ async fn load(
     let acked = load.acked();
     phase(Phase::LoadStopped);
     load.stop().await?;
+    if let Some(transactions) = transactions {
+        transactions.finish().await?;
+    }
     // Wait for the services only after the load has stopped. The load can saturate a slow machine,
     // and a service that waits for the commit of each event would then never catch up.
     if let Some(services) = services {

@@ -31,6 +31,7 @@ mod services;
 mod streams;
 mod timeline;
 mod topics;
+mod transactions;
 
 use std::collections::HashMap;
 use std::fmt;
@@ -95,6 +96,7 @@ impl Checker {
             Box::new(services::Services::default()),
             Box::new(queues::Queue::default()),
             Box::new(streams::Streams::default()),
+            Box::new(transactions::Transactions::default()),
         ];
         Self {
             start: None,

@@ -35,9 +35,9 @@ pub(crate) use servers::Servers;
 pub(crate) const NOT_TAKEN: &str = "did not read its responses";
 /// Timeout for every shard of a cluster to have a leader.
 const READY_WAIT: Duration = Duration::from_secs(120);
-/// The client, peer and metrics ports, and the alternative peer port that is used after an address
-/// change.
-const PORTS: [u16; 4] = [9192, 9292, 9644, 9293];
+/// The client, peer, metrics and Kafka ports, and the alternative peer port that is used after an
+/// address change.
+const PORTS: [u16; 5] = [9192, 9292, 9644, 9092, 9293];
 /// Node settings with small files and frequent checkpoints and deletions, so that even a short run
 /// fills files, purges the journal and triggers snapshots.
 const SETTINGS: [&str; 6] = [
@@ -127,6 +127,7 @@ impl Cluster {
                 program: program.clone(),
                 settings: if state.has_default_settings() { Vec::new() } else { SETTINGS.to_vec() },
                 security: vec!["listeners.insecure=true".to_owned()],
+                has_kafka: state.has_transactions(),
                 clock,
                 files_max: None,
                 child: None,
@@ -181,6 +182,7 @@ impl Cluster {
             program: node.program.clone(),
             settings: node.settings.clone(),
             security: node.security.clone(),
+            has_kafka: node.has_kafka,
             clock: None,
             files_max: None,
             child: None,
@@ -225,6 +227,11 @@ impl Cluster {
     #[must_use]
     pub fn addresses(&self) -> BTreeMap<u64, SocketAddr> {
         self.nodes.iter().map(|node| (node.id(), node.ports.client)).collect()
+    }
+
+    /// The Kafka address of each node.
+    pub(crate) fn kafka_addresses(&self) -> Vec<SocketAddr> {
+        self.nodes.iter().map(|node| node.ports.kafka).collect()
     }
 
     /// How to connect with all rights.

@@ -42,10 +42,12 @@ pub enum Condition {
     Queues,
     /// Writers compete for the streams of a store. It is never drawn.
     Streams,
+    /// Clients of the Kafka port copy records in transactions. It is never drawn.
+    Transactions,
 }
 
 /// The conditions, each with its name and its probability in thirds.
-const ALL: [(Condition, &str, u64); 8] = [
+const ALL: [(Condition, &str, u64); 9] = [
     (Condition::Grown, "grown", 1),
     (Condition::WrongClocks, "wrong-clocks", 1),
     (Condition::SmallDisks, "small-disks", 1),
@@ -54,6 +56,7 @@ const ALL: [(Condition, &str, u64); 8] = [
     (Condition::Services, "services", 1),
     (Condition::Queues, "queues", 0),
     (Condition::Streams, "streams", 0),
+    (Condition::Transactions, "transactions", 0),
 ];
 
 /// Which conditions a run begins with.
@@ -134,6 +137,10 @@ impl InitialState {
 
     pub(crate) fn has_streams(&self) -> bool {
         self.conditions.contains(&Condition::Streams)
+    }
+
+    pub(crate) fn has_transactions(&self) -> bool {
+        self.conditions.contains(&Condition::Transactions)
     }
 
     pub(crate) fn has_default_settings(&self) -> bool {

@@ -7,6 +7,7 @@
 //! - [`chaos`]: one run, with a [`cluster`] of real processes, a workload, a [`nemesis`] that
 //!   follows a plan derived from a seed, the verdict, and an HTML report ([`page`]).
 //! - [`services`], [`queues`], [`streams`] and [`neglect`]: typical clients in separate processes.
+//! - `transactions`: transactional producers and committed readers on the Kafka port.
 //! - [`campaign`]: the results of many runs, with the impact of each fault ([`figures`]).
 //! - The checker must not depend on how a cluster is started, loaded or faulted.
 //! - Invariants: the checker never guesses. An operation without a response may or may not have
@@ -34,4 +35,5 @@ pub mod search;
 pub mod services;
 pub mod streams;
 pub mod table;
+mod transactions;
 mod workload;

@@ -41,7 +41,7 @@ macro_rules! anomalies {
 anomalies! {
     InconsistentOffsets = "A1", "inconsistent-offsets", "Two different values were observed at one offset.";
     Duplicate = "A2", "duplicate", "One value is stored at two offsets.";
-    AbortedRead = "A3", "aborted-read", "A value was read although its append was rejected.";
+    AbortedRead = "A3", "aborted-read", "A value was read although its append was rejected or its transaction was aborted.";
     LostWrite = "A4", "lost-write", "An acknowledged value is missing although later values were read.";
     Unseen = "A5", "unseen", "An acknowledged value at the end of the log was never read.";
     IntPollSkip = "A6", "int-poll-skip", "A poll skipped offsets between two of its records.";
@@ -50,13 +50,16 @@ anomalies! {
     NonmonotonicPoll = "A9", "nonmonotonic-poll", "Between two polls of one process, an offset decreased or was repeated.";
     IntNonmonotonicSend = "A11", "int-nonmonotonic-send", "The records of one append are stored in a different order than they were sent.";
     NonmonotonicSend = "A12", "nonmonotonic-send", "Two appends of one process are stored in a different order than they were sent.";
+    OpenRead = "A13", "precommitted-read", "A committed reader read a record of an open transaction.";
     CycleWrites = "A14-G0", "G0", "The order of appends contains a cycle.";
     CycleWritesProcess = "A14-G0-process", "G0-process", "As G0, but also using the order of calls within each process.";
+    CycleReads = "A14-G1c", "G1c", "The reads of records between transactions contain a cycle.";
     CycleReadsProcess = "A14-G1c-process", "G1c-process", "The order of appends, the reads of their values and the calls within each process \
          contains a cycle.";
     CycleWritesRealtime = "A14-G0-realtime", "G0-realtime", "As G0, but also using the real-time order of calls that did not overlap.";
     CycleReadsRealtime = "A14-G1c-realtime", "G1c-realtime", "The order of appends, the reads of their values and the calls that did not overlap in \
          real time contains a cycle.";
+    CopiedTwice = "A15", "copied-twice", "Two committed transactions copied the same input.";
     ReadLag = "A16", "worst-realtime-lag", "Long after the faults ended, a read was staler than the limit allows.";
     Hole = "B1", "dense-offsets", "An offset below the end of the log holds no record.";
     Phantom = "B2", "phantom", "A value was read that no client ever sent.";
@@ -114,6 +117,10 @@ anomalies! {
     FalseConflict = "S4", "false-conflict", "An append failed with a conflict although its condition held, or although it was stored.";
     StaleRead = "S5", "stale-read", "A read of a stream lacks an event that was acknowledged or read before.";
     ConflictMissed = "S6", "conflict-missed", "An append was stored although its stream was not at the expected revision.";
+    Torn = "T1", "torn", "Only some of the records and the position of a transaction took effect.";
+    CommitLost = "T2", "commit-lost", "A transaction that was acknowledged or read is not in the final logs.";
+    FencedCommit = "T3", "fenced-commit", "A producer committed after another instance had taken its transactional id.";
+    Hanging = "T4", "hanging", "Long after healing, a transaction still blocked committed readers or a position.";
     SlowedDown = "U1", "slowed-down", "While some clients misbehaved, another client had less than half its normal throughput.";
     HeldUp = "U2", "held-up", "While some clients misbehaved, a short call of another client took too long.";
     Unhandled = "W1", "unhandled", "An acknowledged event was neither handled by a service nor kept as a dead letter.";

@@ -55,6 +55,10 @@ pub(crate) fn gaps(run: &Run, counts: &Counts) -> Vec<String> {
         let (acked, asked) = (counts.acked_records, limits.acked_min);
         gaps.push(format!("{acked} records were acknowledged, but at least {asked} are required"));
     }
+    if run.transactions < limits.transactions_min {
+        let (acked, asked) = (run.transactions, limits.transactions_min);
+        gaps.push(format!("{acked} transactions committed, but at least {asked} are required"));
+    }
     if counts.faults < limits.faults_min {
         let (faults, asked) = (counts.faults, limits.faults_min);
         gaps.push(format!("{faults} faults took effect, but at least {asked} are required"));

@@ -16,6 +16,8 @@ pub(crate) struct Run {
     pub limits: Limits,
     pub course: RunTimeline,
     pub logs: Logs,
+    /// The number of transactions whose commit was acknowledged.
+    pub transactions: u64,
 }
 
 /// The timeline of the run: phases, faults and leader changes.

@@ -80,6 +80,7 @@ impl Family for Services {
                 return;
             }
             Note::Queue { .. } | Note::Stream { .. } => return,
+            Note::Transaction { .. } | Note::Read { .. } | Note::FinalLog { .. } => return,
             Note::Said { .. } => {}
         }
         service.acted(seen.process, now, matches!(note, Note::Said { .. }));

@@ -38,6 +38,8 @@ pub(crate) struct Node {
     pub(super) settings: Vec<&'static str>,
     /// The settings for TLS, or the setting that allows the node to run without it.
     pub(super) security: Vec<String>,
+    /// Whether the Kafka port is open, which halves the connections of the client port.
+    pub(super) has_kafka: bool,
     /// Present if the node's wall clock can be skewed.
     pub(super) clock: Option<FakeClock>,
     /// The limit of open files for the next process. `None` inherits the suite's limit.
@@ -53,13 +55,14 @@ pub(crate) struct Ports {
     pub(crate) client: SocketAddr,
     pub(crate) peer: SocketAddr,
     pub(crate) metrics: SocketAddr,
+    pub(super) kafka: SocketAddr,
     /// The peer address to use after the next address change.
     pub(super) other_peer: SocketAddr,
 }
 
 impl Ports {
-    pub(super) const fn of([client, peer, metrics, other_peer]: [SocketAddr; 4]) -> Self {
-        Self { client, peer, metrics, other_peer }
+    pub(super) const fn of([client, peer, metrics, kafka, other_peer]: [SocketAddr; 5]) -> Self {
+        Self { client, peer, metrics, kafka, other_peer }
     }
 }
 
@@ -111,6 +114,9 @@ impl Node {
         }
         for setting in &self.settings {
             command.args(["--set", setting]);
+        }
+        if self.has_kafka {
+            command.args(["--set", &format!("listeners.kafka={}", self.ports.kafka)]);
         }
         // The user's own `QUIPU_` variables must not reach the nodes.
         for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("QUIPU_")) {

@@ -227,6 +227,43 @@ pub enum Note {
     },
     /// Something happened to the stream with this number.
     Stream { stream: u64, step: StreamStep },
+    /// Something happened to the transaction with this number.
+    Transaction { number: u64, step: TransactionStep },
+    /// A committed reader got a response, within the transaction `by` if there is one.
+    Read { by: Option<u64>, read: CommittedRead },
+    /// A partition was read from its start at the end of the run, when its high watermark was `end`.
+    /// The group's `position` is `None` if a transaction still had one staged.
+    FinalLog { read: CommittedRead, end: u64, position: Option<u64> },
+}
+
+/// What the client of a transaction did or learned.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum TransactionStep {
+    /// It is about to write `records` records, and to move the group's position in `source` from
+    /// `from` to `next`.
+    Began { records: u64, source: Partition, from: u64, next: u64 },
+    /// A held request of an earlier transaction was delivered, and got this error code.
+    LateRequest { response: String },
+    /// A new instance has got an epoch for its transactional id.
+    Fenced,
+    /// It is about to request the commit.
+    Committing,
+    /// The commit was acknowledged.
+    Committed,
+    /// It will not request the commit, or was told that the transaction is aborted.
+    Aborted,
+}
+
+/// The records that a committed reader got for the offsets from `from` up to `next`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct CommittedRead {
+    pub partition: Partition,
+    pub from: u64,
+    pub next: u64,
+    /// For each record, its offset, its transaction, and its index in that transaction.
+    pub records: Vec<(u64, u64, u64)>,
 }
 
 /// What was seen of a stream. Times are on the wall clock that all clients share.

@@ -46,6 +46,8 @@ pub struct Expectation {
 pub struct Limits {
     /// Minimum number of acknowledged records.
     pub acked_min: u64,
+    /// Minimum number of transactions whose commit was acknowledged.
+    pub transactions_min: u64,
     /// Minimum number of faults that took effect.
     pub faults_min: u64,
     /// Minimum number of faults that took effect on a leader.
@@ -73,6 +75,7 @@ impl Default for Limits {
     fn default() -> Self {
         Self {
             acked_min: 100_000,
+            transactions_min: 0,
             faults_min: 10,
             leader_faults_min: 1,
             indeterminate_percent_max: 50,

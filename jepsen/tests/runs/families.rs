@@ -85,3 +85,15 @@ fn streams_stay_linearizable_while_nodes_are_killed_and_paused() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+#[ignore = "long: two minutes"]
+fn transactions_are_atomic_despite_late_requests_kills_and_moves() -> Result<()> {
+    let faults = ["--begin", "transactions", "--faults", "kill,isolate-leader,move-partition"];
+    let (result, _) = run(2, &[&faults[..], &["--rate", "250", "--seed", "11"]].concat())?;
+    let notes = &result["report"]["notes"];
+    for (name, least) in [("aborted", 30), ("fenced", 3), ("with_late_requests", 30)] {
+        assert!(notes[format!("transactions_{name}")].as_u64() >= Some(least), "{name}: {notes}");
+    }
+    Ok(())
+}

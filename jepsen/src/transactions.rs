@@ -1,0 +1,116 @@
+//! Clients of the Kafka port that copy records between topics in transactions, and committed
+//! readers. They run as tasks of the suite, so the order of their lines is the order in time.
+
+mod copier;
+mod kafka;
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use quipu_client::{Client, NewTopic};
+use quipu_runtime::Rng;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use crate::cluster::Cluster;
+use crate::history::{CommittedRead, Event, Note, Recorder, ServiceSeen, Session};
+use copier::Copier;
+use kafka::{Kafka, Place};
+
+/// The name of the service, and of the group that all copiers stage their positions in.
+const GROUP: &str = "transacts";
+const COPIERS: u32 = 4;
+/// The topics and their numbers of partitions. Every copier writes to all partitions, and copies
+/// two of [`ORIGINALS`].
+const ORIGINALS: (&str, u32) = ("originals", 2 * COPIERS);
+const COPIES: (&str, u32) = ("copies", 2);
+/// The pause after a transaction, a read or an error.
+const PACE: Duration = Duration::from_millis(50);
+/// How long transactions may stay open after their clients have stopped. It exceeds their timeout
+/// plus the time that the check for orphans needs.
+const END_WAIT: Duration = Duration::from_secs(60);
+
+pub(crate) async fn create(client: &Client) -> Result<()> {
+    for (name, partitions) in [ORIGINALS, COPIES] {
+        client.admin().create_topic(NewTopic::new(name).partitions(partitions)).await?;
+    }
+    Ok(())
+}
+
+/// The running copiers and a reader. Dropping this value stops them.
+#[derive(Debug)]
+pub(crate) struct Transactions {
+    tasks: JoinSet<Infallible>,
+    nodes: Vec<SocketAddr>,
+    session: Session,
+}
+
+impl Transactions {
+    pub(crate) fn start(recorder: &Recorder, cluster: &Cluster) -> Self {
+        let (mut tasks, nodes) = (JoinSet::new(), cluster.kafka_addresses());
+        for index in 0..COPIERS {
+            tasks.spawn(Copier::new(index, Kafka::new(&nodes), recorder.session(None)).run());
+        }
+        tasks.spawn(read(Kafka::new(&nodes), recorder.session(None)));
+        Self { tasks, nodes, session: recorder.session(None) }
+    }
+
+    /// Stops the copiers in the middle of their transactions, which the cluster must then end. Reads
+    /// each partition and the group's position in it.
+    pub(crate) async fn finish(mut self) -> Result<()> {
+        self.tasks.abort_all();
+        while let Some(Err(ended)) = self.tasks.join_next().await {
+            ensure!(ended.is_cancelled(), "a client of the Kafka port failed: {ended}");
+        }
+        let (mut kafka, deadline) = (Kafka::new(&self.nodes), Instant::now() + END_WAIT);
+        for place in places() {
+            let end = kafka.end(place).await?;
+            let mut read = kafka.read(place, 0).await?;
+            while read.next < end {
+                let CommittedRead { next, records, .. } = kafka.read(place, read.next).await?;
+                if next == read.next {
+                    if Instant::now() > deadline {
+                        break;
+                    }
+                    sleep(PACE).await;
+                }
+                read.next = next;
+                read.records.extend(records);
+            }
+            let position = loop {
+                let position = kafka.position(place).await?;
+                if position.is_some() || Instant::now() > deadline {
+                    break position;
+                }
+                sleep(PACE).await;
+            };
+            note(&self.session, Note::FinalLog { read, end, position });
+        }
+        Ok(())
+    }
+}
+
+fn places() -> impl Iterator<Item = Place> {
+    let of_topic = |(topic, count)| (0..count).map(move |index| Place::new(topic, index));
+    [ORIGINALS, COPIES].into_iter().flat_map(of_topic)
+}
+
+/// Follows all partitions. It sometimes rereads one, whose records may have reached the leader in a
+/// snapshot or a move since.
+async fn read(mut kafka: Kafka, session: Session) -> Infallible {
+    let mut rng = Rng::from_entropy();
+    loop {
+        for place in places() {
+            if let Ok(read) = kafka.follow(place, rng.below(20) == 0).await {
+                note(&session, Note::Read { by: None, read });
+            }
+            sleep(PACE).await;
+        }
+    }
+}
+
+fn note(session: &Session, note: Note) {
+    session.observe(Event::Service(ServiceSeen { name: GROUP.to_owned(), note }));
+}

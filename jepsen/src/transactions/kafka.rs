@@ -1,0 +1,259 @@
+//! A Kafka client that finds leaders and coordinators, and retries as real clients do: it closes a
+//! connection on which a request has timed out.
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use bytes::Bytes;
+use quipu_kafka_wire::api::*;
+use quipu_kafka_wire::{ApiRequest, KafkaError};
+use quipu_runtime::Rng;
+use quipu_testkit::{KafkaConnection, TransactionRequest};
+use quipu_types::record::{BatchHeader, ValidatedBatch};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{GROUP, PACE};
+use crate::history::{CommittedRead, Partition};
+
+/// Timeout of one attempt. It is shorter than most faults, so that they leave requests behind on
+/// abandoned connections.
+pub(super) const ATTEMPT_WAIT: Duration = Duration::from_secs(2);
+/// How long a request is retried.
+const RETRY_WAIT: Duration = Duration::from_secs(15);
+const FETCH_BYTES: i32 = 16 << 10;
+/// Errors after which a request is repeated on the same connection.
+const BUSY: [KafkaError; 2] =
+    [KafkaError::ConcurrentTransactions, KafkaError::CoordinatorLoadInProgress];
+/// Errors after which its node is looked up again.
+const ELSEWHERE: [KafkaError; 10] = [
+    KafkaError::UnknownTopicOrPartition,
+    KafkaError::LeaderNotAvailable,
+    KafkaError::NotLeaderOrFollower,
+    KafkaError::RequestTimedOut,
+    KafkaError::ReplicaNotAvailable,
+    KafkaError::CoordinatorNotAvailable,
+    KafkaError::NotCoordinator,
+    KafkaError::NotEnoughReplicas,
+    KafkaError::KafkaStorageError,
+    KafkaError::OffsetNotAvailable,
+];
+
+/// A partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Place {
+    pub(super) topic: &'static str,
+    pub(super) index: i32,
+}
+
+impl Place {
+    pub(super) const fn new(topic: &'static str, index: u32) -> Self {
+        Self { topic, index: index.cast_signed() }
+    }
+
+    pub(super) fn name(self) -> Partition {
+        format!("{}/{}", self.topic, self.index).parse().expect("the name has the form TOPIC/INDEX")
+    }
+}
+
+/// The node that a request is for.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Route {
+    Leader(Place),
+    /// The coordinator of a transactional id or of a group.
+    Coordinator(String),
+}
+
+#[derive(Debug)]
+pub(super) struct Kafka {
+    nodes: Vec<SocketAddr>,
+    connections: HashMap<Route, KafkaConnection>,
+    /// Where [`Self::follow`] continues.
+    cursors: HashMap<Place, u64>,
+    rng: Rng,
+}
+
+impl Kafka {
+    pub(super) fn new(nodes: &[SocketAddr]) -> Self {
+        let (connections, cursors) = Default::default();
+        Self { nodes: nodes.to_vec(), connections, cursors, rng: Rng::from_entropy() }
+    }
+
+    /// Stops using a connection, but leaves it open.
+    pub(super) fn abandon(&mut self, route: &Route) -> Option<KafkaConnection> {
+        self.connections.remove(route)
+    }
+
+    /// Sends a request of a transactional producer, and returns its final error code.
+    pub(super) async fn transact<R: TransactionRequest>(
+        &mut self,
+        route: &Route,
+        request: &R,
+    ) -> Result<KafkaError> {
+        let code = |response: R::Response| Some((*R::codes(&response).first()?, ()));
+        Ok(self.call(route, *R::API.versions().end(), request, code).await?.0)
+    }
+
+    /// Starts a new epoch, and returns it with the producer id.
+    pub(super) async fn init(
+        &mut self,
+        route: &Route,
+        request: &InitProducerIdRequest,
+    ) -> Result<(i64, i16)> {
+        let pair =
+            |it: InitProducerIdResponse| Some((it.error_code, (it.producer_id, it.producer_epoch)));
+        accepted(self.call(route, 4, request, pair).await?).context("InitProducerId")
+    }
+
+    /// The position of the group, or `None` while a transaction has staged another.
+    pub(super) async fn position(&mut self, place: Place) -> Result<Option<u64>> {
+        let (name, partition_indexes) = (place.topic.to_owned(), vec![place.index]);
+        let request = OffsetFetchRequest {
+            group_id: GROUP.to_owned(),
+            topics: Some(vec![OffsetFetchRequestTopic { name, partition_indexes }]),
+            require_stable: true,
+            ..Default::default()
+        };
+        let offset = |mut response: OffsetFetchResponse| {
+            if response.error_code != KafkaError::None {
+                return Some((response.error_code, -1));
+            }
+            let found = response.topics.pop()?.partitions.pop()?;
+            Some((found.error_code, found.committed_offset))
+        };
+        match self.call(&Route::Coordinator(GROUP.to_owned()), 7, &request, offset).await? {
+            (KafkaError::UnstableOffsetCommit, _) => Ok(None),
+            found => Ok(Some(accepted(found).context("OffsetFetch")?.max(0).cast_unsigned())),
+        }
+    }
+
+    /// The high watermark, which open transactions do not limit.
+    pub(super) async fn end(&mut self, place: Place) -> Result<u64> {
+        let (partition_index, timestamp) = (place.index, -1);
+        let latest = ListOffsetsPartition { partition_index, timestamp, ..Default::default() };
+        let topics = vec![ListOffsetsTopic { name: place.topic.into(), partitions: vec![latest] }];
+        let request = ListOffsetsRequest { replica_id: -1, isolation_level: 0, topics };
+        let offset = |mut response: ListOffsetsResponse| {
+            let found = response.topics.pop()?.partitions.pop()?;
+            Some((found.error_code, found.offset))
+        };
+        let found = self.call(&Route::Leader(place), 6, &request, offset).await?;
+        Ok(accepted(found).context("ListOffsets")?.try_into()?)
+    }
+
+    /// Continues to read a partition where the last call stopped, or at a random earlier offset.
+    pub(super) async fn follow(&mut self, place: Place, rewinds: bool) -> Result<CommittedRead> {
+        let next = self.cursors.get(&place).copied().unwrap_or_default();
+        let from = if rewinds { self.rng.below(next + 1) } else { next };
+        let read = self.read(place, from).await?;
+        self.cursors.insert(place, next.max(read.next));
+        Ok(read)
+    }
+
+    /// One fetch with `read_committed` that does not wait.
+    pub(super) async fn read(&mut self, place: Place, from: u64) -> Result<CommittedRead> {
+        let partitions = vec![FetchPartition {
+            partition: place.index,
+            fetch_offset: from.try_into()?,
+            partition_max_bytes: FETCH_BYTES,
+            ..Default::default()
+        }];
+        let topic = FetchTopic { topic: place.topic.to_owned(), partitions, ..Default::default() };
+        let request =
+            FetchRequest { isolation_level: 1, topics: vec![topic], ..Default::default() };
+        let records = |mut response: FetchResponse| {
+            let found = response.responses.pop()?.partitions.pop()?;
+            Some((found.error_code, found.records.0.concat()))
+        };
+        let found = self.call(&Route::Leader(place), 12, &request, records).await?;
+        decode(place, from, accepted(found).context("Fetch")?.into())
+    }
+
+    /// Repeats a request until its error code is final. `result` extracts the code from a response.
+    async fn call<R: ApiRequest, T>(
+        &mut self,
+        route: &Route,
+        version: i16,
+        request: &R,
+        result: impl Fn(R::Response) -> Option<(KafkaError, T)>,
+    ) -> Result<(KafkaError, T)> {
+        let deadline = Instant::now() + RETRY_WAIT;
+        loop {
+            let attempt = async {
+                let mut connection = self.connection(route).await?;
+                let id = connection.send(version, request).await?;
+                let response = connection.receive::<R>(version, id).await?;
+                anyhow::Ok((connection, result(response).context("the response is empty")?))
+            };
+            let why = match timeout(ATTEMPT_WAIT, attempt).await {
+                Ok(Ok((_, (code, _)))) if ELSEWHERE.contains(&code) => format!("{code:?}"),
+                Ok(Ok((connection, (code, value)))) => {
+                    self.connections.insert(route.clone(), connection);
+                    if !BUSY.contains(&code) {
+                        return Ok((code, value));
+                    }
+                    format!("{code:?}")
+                }
+                Ok(Err(error)) => format!("{error:#}"),
+                Err(late) => late.to_string(),
+            };
+            if Instant::now() > deadline {
+                bail!("{} for {route:?} still fails after {RETRY_WAIT:?}: {why}", R::API.name());
+            }
+            sleep(PACE).await;
+        }
+    }
+
+    /// Takes the connection of a route, or opens one to the node that a random node names.
+    async fn connection(&mut self, route: &Route) -> Result<KafkaConnection> {
+        if let Some(connection) = self.connections.remove(route) {
+            return Ok(connection);
+        }
+        let any = usize::try_from(self.rng.below(self.nodes.len() as u64))?;
+        let mut any = KafkaConnection::connect(self.nodes[any]).await?;
+        let address = match route {
+            Route::Coordinator(key) => any.coordinator(key).await?.1,
+            Route::Leader(place) => leader(&mut any, *place).await?,
+        };
+        KafkaConnection::connect(address).await
+    }
+}
+
+/// The value of a response without an error.
+pub(super) fn accepted<T>((code, value): (KafkaError, T)) -> Result<T> {
+    if code == KafkaError::None { Ok(value) } else { bail!("{code:?}") }
+}
+
+async fn leader(any: &mut KafkaConnection, place: Place) -> Result<SocketAddr> {
+    let topic = MetadataRequestTopic { name: Some(place.topic.to_owned()), ..Default::default() };
+    let request = MetadataRequest { topics: Some(vec![topic]), ..Default::default() };
+    let found = any.call(12, request).await?;
+    let mut partitions = found.topics.iter().flat_map(|topic| &topic.partitions);
+    let id = partitions.find(|it| it.partition_index == place.index).map(|it| it.leader_id);
+    let node = found.brokers.iter().find(|it| Some(it.node_id) == id).context("no leader")?;
+    Ok(SocketAddr::new(node.host.parse()?, node.port.try_into()?))
+}
+
+/// Decodes fetched batches. Each value is the number of a transaction and an index within it.
+fn decode(place: Place, from: u64, mut bytes: Bytes) -> Result<CommittedRead> {
+    let mut read = CommittedRead { partition: place.name(), from, next: from, records: Vec::new() };
+    while let Some(header) = BatchHeader::decode(&bytes) {
+        let length = BatchHeader::LENGTH_PREFIX_BYTES + usize::try_from(header.batch_length)?;
+        let batch = bytes.split_to(length.min(bytes.len()));
+        read.next = header.end_offset().get();
+        // The node sends an aborted batch without its records.
+        if header.is_control() || header.record_count == 0 {
+            continue;
+        }
+        for record in ValidatedBatch::parse(batch)?.records()? {
+            let (offset, record) = record?;
+            let value = record.value.unwrap_or_default();
+            let (number, index) = str::from_utf8(&value)?.split_once(' ').context("no index")?;
+            if offset.get() >= from {
+                read.records.push((offset.get(), number.parse()?, index.parse()?));
+            }
+        }
+    }
+    Ok(read)
+}
