@@ -167,7 +167,7 @@ fn unknown_versions_and_tags_are_refused_by_name() {
     };
     assert_eq!(with(0, 2), InvalidBundle::Version { found: 2 });
     assert_eq!(with(1, 1), InvalidBundle::Reserved);
-    assert_eq!(with(BUNDLE_HEADER_BYTES, 19), InvalidBundle::Tag { found: 19 });
+    assert_eq!(with(BUNDLE_HEADER_BYTES, 20), InvalidBundle::Tag { found: 20 });
     assert_eq!(with(BUNDLE_HEADER_BYTES + 1, 1), InvalidBundle::Reserved);
     assert_eq!(with(BUNDLE_HEADER_BYTES, tag::TRIM), InvalidBundle::Body { tag: 4, found: 20 });
     let batch_at = BUNDLE_HEADER_BYTES + COMMAND_HEADER_BYTES + 20 + COMMAND_HEADER_BYTES;

@@ -27,10 +27,11 @@ pub(super) async fn handle(
                 connection: Some(connection),
             };
             let issued = call.caller.init_transactions(init, call.deadline(0)).await;
-            issued.map_err(|error| match transactions::error_code(call, id, &error) {
+            issued.map_err(|error| {
+                let code = transactions::error_code(call, id, &error);
                 // After the code for idempotent producers, a client would retry at the same node.
-                KafkaError::CoordinatorLoadInProgress => KafkaError::NotCoordinator,
-                code => code,
+                let is_loading = code == KafkaError::CoordinatorLoadInProgress;
+                if is_loading { KafkaError::NotCoordinator } else { code }
             })
         }
     };

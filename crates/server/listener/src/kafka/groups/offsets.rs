@@ -165,7 +165,7 @@ async fn fetch_requested(
     let topics = requested.iter().zip(ids).map(|((name, indexes), id)| {
         let partitions = indexes.iter().map(|index| {
             let found = partition_id(id, *index).and_then(|it| found.remove(&it));
-            fetched_partition(*index, id.and(found.transpose()))
+            fetched_partition(*index, id.and_then(|_| found.transpose()))
         });
         OffsetFetchResponseTopic { name: name.clone(), partitions: partitions.collect() }
     });
