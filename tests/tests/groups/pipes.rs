@@ -273,7 +273,6 @@ async fn copier() -> Result<()> {
     let subscription = client.subscribe(["fees"]).group("billing");
     let mut pipe = subscription.session_timeout(Duration::from_secs(6)).transactional(id).await?;
     // A service runs a pipe in a task, so its steps must be `Send`.
-    #[expect(clippy::disallowed_methods, reason = "as an application does")]
     let copying = tokio::spawn(async move {
         loop {
             let step = pipe.step(50, async |records, out| copy(records, out).await);
