@@ -265,11 +265,13 @@ struct Shown {
     not_before: String,
     not_after: String,
     issuer: String,
+    serial: String,
 }
 
 fn show(global: &Global, file: &Path) -> anyhow::Result<()> {
     let shown = read_certificates(file)?.into_iter().map(|it| Shown {
         hosts: it.hosts(),
+        serial: it.serial_text(),
         usages: [(it.is_for_servers, "server"), (it.is_for_clients, "client")]
             .into_iter()
             .filter_map(|(has, usage)| has.then_some(usage))
@@ -280,13 +282,14 @@ fn show(global: &Global, file: &Path) -> anyhow::Result<()> {
         uris: it.uris,
         issuer: it.issuer,
     });
-    let header = ["subject", "uris", "hosts", "usages", "valid from", "valid until", "issuer"];
+    let header =
+        ["subject", "uris", "hosts", "usages", "valid from", "valid until", "issuer", "serial"];
     output::list(global, &shown.collect::<Vec<_>>(), &header, |it| {
         let lists = [it.uris.join(" "), it.hosts.join(" "), it.usages.join(" ")];
         [&it.subject]
             .into_iter()
             .chain(&lists)
-            .chain([&it.not_before, &it.not_after, &it.issuer])
+            .chain([&it.not_before, &it.not_after, &it.issuer, &it.serial])
             .cloned()
             .collect()
     })

@@ -50,6 +50,9 @@ impl Connection {
         if let Some(error) = accepted.as_ref().err().filter(|error| !is_abandoned(error)) {
             handle.handshake_failed(from, error);
         }
+        if let Err(HandshakeError::Rejected { certificate, .. }) = &accepted {
+            tls.report_rejection(from.ip().to_canonical(), certificate);
+        }
         accepted.ok()
     }
 

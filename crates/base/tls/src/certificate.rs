@@ -77,6 +77,20 @@ impl Certificate {
         self.dns_names.iter().cloned().chain(self.addresses.iter().map(IpAddr::to_string)).collect()
     }
 
+    /// The serial number as OpenSSL prints it, cut to the 20 bytes that RFC 5280 §4.1.2.2 allows.
+    #[must_use]
+    pub fn serial_text(&self) -> String {
+        let bytes = self.serial.strip_prefix(&[0]).unwrap_or(&self.serial);
+        Vec::from_iter(bytes.iter().take(20).map(|byte| format!("{byte:02X}"))).concat()
+    }
+
+    /// The subject, serial number and issuer, shortened and escaped for a log.
+    #[must_use]
+    pub fn identity(&self) -> String {
+        let [subject, issuer] = [&self.subject, &self.issuer].map(|it| format!("{it:.150}"));
+        format!("subject {subject:?}, serial {}, issuer {issuer:?}", self.serial_text())
+    }
+
     /// This certificate, followed by those of `others` on which it depends, by their names. One that
     /// is not valid at `now` is omitted if a valid one has the same subject.
     pub(crate) fn chain(self, mut others: Vec<Self>, now: Timestamp) -> Vec<Self> {

@@ -5,12 +5,22 @@ use std::io;
 use quipu_types::marker::tls::HANDSHAKE;
 use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 
+use crate::RejectedCertificate;
+
 /// Why a TLS connection could not be established.
 #[derive(Debug, thiserror::Error)]
 pub enum HandshakeError {
     /// The other side responded in plain text.
     #[error("the other side does not use TLS")]
     NotTls,
+    /// This side accepted the connection, but not the other side's certificate.
+    #[error("{HANDSHAKE}: {error}; {}", certificate.identity)]
+    Rejected {
+        /// The certificate.
+        certificate: RejectedCertificate,
+        /// The reason, with a remedy if one is known.
+        error: io::Error,
+    },
     /// Any other failure, with a remedy if one is known.
     #[error("{HANDSHAKE}: {0}")]
     Failed(io::Error),

@@ -17,6 +17,7 @@ pub mod issue;
 mod names;
 mod port;
 mod provider;
+mod rejected;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -30,6 +31,7 @@ pub use grpc::{Connector, tcp};
 pub use names::{PeerNames, WrongName};
 pub use port::{Encryption, PortTls, Usage};
 pub use quipu_types::marker::tls::REQUIRED as TLS_REQUIRED;
+pub use rejected::RejectedCertificate;
 pub use stream::{Rejection, Session, Stream, close_after_reply};
 
 /// The first byte of every TLS connection: the content type of a handshake record (RFC 8446 §5.1).

@@ -1,7 +1,7 @@
 //! TLS for one port of a node.
 
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -23,10 +23,11 @@ use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
 use crate::certificate::{Certificate, listed};
 use crate::client::server_name;
-use crate::explain::{HandshakeError, unusable};
+use crate::explain::{HandshakeError, explained, unusable};
 use crate::files::{FileError, Files, Pem};
 use crate::names::{PeerNames, WrongName};
 use crate::provider::provider;
+use crate::rejected::{self, RejectedCertificate, Reporting};
 use crate::stream::{Session, Stream, Verifier, buffered, close_after_reply};
 use crate::verify::Trust;
 use crate::{EXCHANGE, HTTP2};
@@ -87,7 +88,10 @@ pub struct PortTls {
     current: ArcSwap<Loaded>,
     /// The verifier of `current`. Open connections watch it for revocations.
     verifier: Arc<ArcSwap<Verifier>>,
+    on_rejection: OnceLock<OnRejection>,
 }
+
+type OnRejection = Box<dyn Fn(IpAddr, &RejectedCertificate) + Send + Sync>;
 
 #[derive(PartialEq, Eq)]
 struct Contents {
@@ -114,7 +118,23 @@ impl PortTls {
     pub fn load(files: Files, usage: Usage, now: Timestamp) -> Result<Self, FileError> {
         let loaded = Contents::read(&files)?.load(&usage, now)?;
         let verifier = Arc::new(ArcSwap::from_pointee(loaded.verifier.clone()));
-        Ok(Self { files, usage, current: ArcSwap::from_pointee(loaded), verifier })
+        let current = ArcSwap::from_pointee(loaded);
+        Ok(Self { files, usage, current, verifier, on_rejection: OnceLock::new() })
+    }
+
+    /// Sets the function that [`Self::report_rejection`] calls. Only the first call has an effect.
+    pub fn on_rejection(
+        &self,
+        report: impl Fn(IpAddr, &RejectedCertificate) + Send + Sync + 'static,
+    ) {
+        let _ = self.on_rejection.set(Box::new(report));
+    }
+
+    /// Reports to the port's owner that a connection from an address had this certificate.
+    pub fn report_rejection(&self, from: IpAddr, certificate: &RejectedCertificate) {
+        if let Some(report) = self.on_rejection.get() {
+            report(from, certificate);
+        }
     }
 
     /// Reads the files of a node's ports again, and uses those that changed from now on. Returns for
@@ -221,11 +241,19 @@ impl PortTls {
         config: Arc<ServerConfig>,
         socket: S,
     ) -> Result<Stream<S>, HandshakeError> {
-        match TlsAcceptor::from(config).accept(buffered(socket)).into_fallible().await {
+        let handshake =
+            Box::pin(TlsAcceptor::from(config).accept(buffered(socket)).into_fallible());
+        let (accepted, rejected) = rejected::during(handshake).await;
+        match accepted {
             Ok(stream) => Ok(Stream::encrypted(stream.into(), Some(&self.verifier))),
             Err((error, socket)) => {
                 close_after_reply(socket, &[]).await;
-                Err(error.into())
+                Err(match rejected {
+                    Some(certificate) => {
+                        HandshakeError::Rejected { certificate, error: explained(error) }
+                    }
+                    None => error.into(),
+                })
             }
         }
     }
@@ -310,10 +338,11 @@ impl Contents {
                     .error("the other side's certificates need a CA: set tls.ca"));
             }
         };
+        let reporting = Reporting(verifier.clone().unwrap_or_else(|| Arc::new(NoClientAuth)));
         let mut accepting = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(versions)
             .expect("the provider supports TLS 1.2 and 1.3")
-            .with_client_cert_verifier(verifier.clone().unwrap_or_else(|| Arc::new(NoClientAuth)))
+            .with_client_cert_verifier(Arc::new(reporting))
             .with_cert_resolver(Arc::new(SingleCertAndKey::from(own)));
         accepting.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
         accepting.ignore_client_order = true;

@@ -82,7 +82,7 @@ pub(crate) async fn connect(
             tracing::warn!(%node, address, "the peer does not use TLS: connecting in plain text (tls.peer = accept)");
             tcp(address, config).await.map(Stream::plain)
         }
-        Err(failed @ HandshakeError::Failed(_)) => Err(io::Error::other(failed.to_string())),
+        Err(failed) => Err(io::Error::other(failed.to_string())),
     }
 }
 

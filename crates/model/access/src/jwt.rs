@@ -61,6 +61,8 @@ pub struct VerifiedJwt {
     pub claims: Arc<Claims>,
     /// Whether it is an ID token for the console, which may only be exchanged for a browser token.
     pub is_for_console: bool,
+    /// The claims `sub`, `jti` and `sid` and the tenant, by which the provider's log knows it.
+    pub identity: Arc<str>,
 }
 
 /// Why a JWT was rejected. The text is for the node's log, and never contains the signature.
@@ -189,6 +191,7 @@ impl Jwt {
             granted: Arc::new(Role { allow: granted.cloned().collect(), deny: Vec::new() }),
         };
         Ok(VerifiedJwt {
+            identity: self.identity(claims.tenant.as_deref()).into(),
             principal: self.principal(name, or(&issuer.name_claim, "sub"))?,
             expires_ms: self.time_ms("exp")?.ok_or_else(|| rejected("the claim exp is missing"))?,
             not_before_ms: self.time_ms("nbf")?,
@@ -196,6 +199,15 @@ impl Jwt {
             claims: Arc::new(claims),
             is_for_console,
         })
+    }
+
+    fn identity(&self, tenant: Option<&str>) -> String {
+        let claims = ["sub", "jti", "sid"].map(|name| (name, self.claims[name].as_str()));
+        let shown = claims
+            .into_iter()
+            .chain([("tenant", tenant)])
+            .filter_map(|(name, value)| Some(format!("{name} {:?}", format!("{:.100}", value?))));
+        Vec::from_iter(shown).join(", ")
     }
 
     /// Whether this is an ID token that was issued to the console (OpenID Connect Core §3.1.3.7). The

@@ -88,6 +88,8 @@ pub(crate) struct Login {
     /// Of a JWT, or of the JWT that created a browser token.
     pub(crate) claims: Option<Arc<Claims>>,
     pub(crate) jwt: Option<Arc<Accepted>>,
+    /// Which certificate or JWT it is, for the audit log.
+    pub(crate) identity: Option<Arc<str>>,
 }
 
 impl Login {
@@ -96,7 +98,7 @@ impl Login {
         credential: Credential,
         expires_ms: Option<i64>,
     ) -> Self {
-        Self { principal, credential, expires_ms, claims: None, jwt: None }
+        Self { principal, credential, expires_ms, claims: None, jwt: None, identity: None }
     }
 
     /// Whether the credential is an ID token for the console.
@@ -110,6 +112,7 @@ impl Login {
             credential: Credential::Jwt,
             expires_ms: Some(accepted.jwt.expires_ms),
             claims: Some(Arc::clone(&accepted.jwt.claims)),
+            identity: Some(Arc::clone(&accepted.jwt.identity)),
             jwt: Some(accepted),
         }
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use quipu_access::{AccessError, CertificateNames, Digest, Jwt, Names, Parent, Principal, Token};
 use quipu_runtime::{Deadline, LogLimiter};
 use quipu_security::jwts::Jwts;
-use quipu_tls::{Certificate, PeerNames};
+use quipu_tls::{Certificate, PeerNames, PortTls, RejectedCertificate};
 use quipu_types::Enforcement;
 
 use crate::caller::{Caller, Credential, Login};
@@ -204,6 +204,21 @@ impl Gate {
         caller.record_login(claimed_address)
     }
 
+    /// Records the certificates that a port rejects as failed logins. Their connections end in the
+    /// handshake, and so never reach [`Self::authenticate`].
+    pub fn audit_handshakes(&self, port: &PortTls) {
+        // The node owns its peer port, so a strong reference would be a cycle.
+        let state = Arc::downgrade(&self.0);
+        port.on_rejection(move |from, RejectedCertificate { reason, identity }| {
+            if let Some(state) = state.upgrade()
+                && let Some(recorder) = state.broker.audit()
+            {
+                let why = format!("{reason}: {identity}");
+                recorder.add_failed_login(None, "certificate", Some(from), None, why);
+            }
+        });
+    }
+
     /// Whether a login with this certificate alone would succeed now. Nothing is counted or logged.
     #[must_use]
     pub fn accepts(&self, certificate: &Certificate) -> bool {
@@ -273,10 +288,13 @@ impl Gate {
             );
             invalid("unknown", why)
         })?;
-        Ok(Login::new(principal, Credential::Certificate, Some(not_after.as_millisecond())))
+        let login =
+            Login::new(principal, Credential::Certificate, Some(not_after.as_millisecond()));
+        Ok(Login { identity: Some(certificate.identity().into()), ..login })
     }
 
     fn if_current(&self, login: Login, address: Option<IpAddr>) -> Result<Caller, Failure> {
+        let identity = login.identity.clone();
         let caller = Caller::new(self.clone(), login, address);
         let Some(reason) = caller.why_ended(&self.broker().image()) else { return Ok(caller) };
         let (principal, credential) = (caller.principal(), caller.credential());
@@ -288,7 +306,8 @@ impl Gate {
             "revoked" if credential == Credential::Jwt => AccessError::Ended,
             _ => AccessError::Revoked,
         };
-        Err(Failure(reason, format!("{credential} of {principal}: {reason}"), error))
+        let identity = identity.map(|it| format!("; {it}")).unwrap_or_default();
+        Err(Failure(reason, format!("{credential} of {principal}: {reason}{identity}"), error))
     }
 }
 

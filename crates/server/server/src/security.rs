@@ -145,7 +145,7 @@ impl Security {
         journal: Weak<Journal>,
     ) -> Gate {
         let (of_settings, ports, broker) = (findings(config), self.ports.clone(), broker.clone());
-        Gate::new(broker.clone(), self.auth.clone(), move || {
+        let gate = Gate::new(broker.clone(), self.auth.clone(), move || {
             let of_files = ports.iter().flat_map(|port| port.findings(now(broker.clock())));
             of_settings
                 .iter()
@@ -155,7 +155,9 @@ impl Security {
                 .chain(broker.audit_warnings())
                 .chain(journal.upgrade().and_then(|it| slow_disk::warning(it.stats().slow_flushes)))
                 .collect()
-        })
+        });
+        self.ports.iter().for_each(|port| gate.audit_handshakes(&port.tls));
+        gate
     }
 }
 

@@ -14,6 +14,7 @@ use super::openssl::{Alert, EXPIRED, NOT_YET_VALID, OpenSsl, VALID, using};
 use super::{
     CLIENT, HALF_HELLO, HANDSHAKE_FAILURES, cert, logs, mentions, response_to, until_closed,
 };
+use crate::security::recorded;
 use crate::security::secured::{Secured, WAIT};
 
 const ADMIN: &str = "URI:spiffe://test/user/admin";
@@ -119,6 +120,34 @@ async fn logs_in_known_names_only(secured: &Secured) -> Result<()> {
     Ok(())
 }
 
+async fn audits_each_certificate(secured: &Secured, openssl: &OpenSsl) -> Result<()> {
+    let node = &secured.cluster.nodes()[0];
+    openssl.issue("stolen", "URI:spiffe://test/node/2", "clientAuth", EXPIRED).await?;
+    openssl.is_rejected(node.peer_address(), &using("stolen"), Alert::CertificateExpired).await?;
+    let client = secured.client(secured.certificate("good")).await?;
+    for (bundle, start) in [
+        ("good", "subject"),
+        ("revoked", "revoked: "),
+        ("expired", "expired: "),
+        ("stolen", "expired: "),
+        ("other/user-admin", "unknown: "),
+    ] {
+        let certificate = &quipu_tls::read_certificates(&secured.path(bundle).join("tls.crt"))?[0];
+        let named = format!("{:?}, serial {}", certificate.subject, certificate.serial_text());
+        until(bundle, WAIT, async || {
+            let records = recorded(&client).await?.into_iter().map(|it| it.record);
+            let details = Vec::from_iter(records.filter_map(|it| it.address.and(it.detail)));
+            ensure!(
+                details.iter().any(|it| it.starts_with(start) && it.contains(&named)),
+                "{details:?}"
+            );
+            Ok(())
+        })
+        .await?;
+    }
+    Ok(())
+}
+
 async fn closes_half_a_handshake(address: SocketAddr) -> Result<()> {
     let began = Instant::now();
     response_to(address, HALF_HELLO).await?;
@@ -144,6 +173,7 @@ async fn the_client_port_rejects_bad_handshakes_and_certificates() -> Result<()>
     let handshakes = async {
         rejects_bad_handshakes(&openssl, address).await?;
         resumes_no_session(&secured, &openssl).await?;
+        audits_each_certificate(&secured, &openssl).await?;
         logs_in_known_names_only(&secured).await
     };
     tokio::try_join!(

@@ -143,7 +143,7 @@ impl Caller {
         if let Some((recorder, actor)) = self.audit()
             && self.credential() != Credential::None
         {
-            self.actor = Some(recorder.log_in(actor, claimed)?);
+            self.actor = Some(recorder.log_in(actor, claimed, self.login.identity.as_deref())?);
         }
         Ok(Self { claimed_address: claimed, ..self })
     }

@@ -1,6 +1,7 @@
 //! Collects the records of all requests, and writes them to the local file.
 
 use std::collections::HashMap;
+use std::hash::BuildHasher;
 use std::net::IpAddr;
 use std::ops::Range;
 use std::path::PathBuf;
@@ -27,9 +28,9 @@ const QUEUE_MAX: usize = 10_000;
 const LOGIN_PERIOD: Duration = Duration::from_secs(3_600);
 /// If more callers log in within one period, some are recorded more than once.
 const LOGINS_MAX: usize = 50_000;
-/// The number of claimed addresses of one login that get their own records in a period. A caller can
-/// invent any number of them.
-const CLAIMED_ADDRESSES_MAX: usize = 32;
+/// The number of claimed addresses, and of certificates or JWTs, that get their own records for one
+/// login in a period. A caller can have any number of them.
+const LOGIN_VARIANTS_MAX: usize = 32;
 /// A shorter stall, such as an election, is not reported.
 pub const STALL_WARNING: Duration = Duration::from_secs(30);
 
@@ -83,6 +84,15 @@ struct Seen {
     used: Duration,
     /// The claimed addresses of the records since `recorded`.
     claims: Vec<Option<IpAddr>>,
+    /// The hashes of the certificates or JWTs that those records name.
+    identities: Vec<u64>,
+}
+
+/// Adds a value unless the list has it or is full. Returns whether it was added.
+fn insert<T: PartialEq>(list: &mut Vec<T>, value: T) -> bool {
+    let is_added = list.len() < LOGIN_VARIANTS_MAX && !list.contains(&value);
+    list.extend(is_added.then_some(value));
+    is_added
 }
 
 #[derive(Default)]
@@ -217,6 +227,7 @@ impl Recorder {
         &self,
         actor: &Arc<Actor>,
         claimed_address: Option<IpAddr>,
+        identity: Option<&str>,
     ) -> Result<Arc<Actor>, AccessError> {
         let claiming = match claimed_address {
             Some(_) => Arc::new(Actor { claimed_address, ..Actor::clone(actor) }),
@@ -224,16 +235,25 @@ impl Recorder {
         };
         let now = self.node.clock.monotonic();
         let mut logins = self.logins.lock();
+        let hash = logins.hasher().hash_one(identity);
+        let first = || Seen {
+            recorded: now,
+            used: now,
+            claims: vec![claimed_address],
+            identities: vec![hash],
+        };
+        let (mut is_new, mut is_claim_kept) = (true, true);
         if let Some(seen) = logins.get_mut(actor) {
             seen.used = now;
-            if now.saturating_sub(seen.recorded) >= LOGIN_PERIOD && self.admit().is_ok() {
-                (seen.recorded, seen.claims) = (now, Vec::new());
-            } else if seen.claims.contains(&claimed_address) {
-                return Ok(claiming);
-            } else if seen.claims.len() >= CLAIMED_ADDRESSES_MAX || self.admit().is_err() {
-                return Ok(Arc::clone(actor));
+            let may_record = self.admit().is_ok();
+            if may_record && now.saturating_sub(seen.recorded) >= LOGIN_PERIOD {
+                *seen = first();
+            } else {
+                is_new = may_record
+                    && (insert(&mut seen.claims, claimed_address)
+                        | insert(&mut seen.identities, hash));
+                is_claim_kept = seen.claims.contains(&claimed_address);
             }
-            seen.claims.push(claimed_address);
         } else if self.is_active() {
             if !actor.principal.is_node() {
                 self.admit()?;
@@ -241,13 +261,15 @@ impl Recorder {
             if logins.len() >= LOGINS_MAX {
                 logins.clear();
             }
-            let seen = Seen { recorded: now, used: now, claims: vec![claimed_address] };
-            logins.insert(Arc::clone(actor), seen);
+            logins.insert(Arc::clone(actor), first());
         } else {
             return Ok(Arc::clone(actor));
         }
-        self.add(self.describe(Some(&claiming), Kind::Login, Outcome::Ok));
-        Ok(claiming)
+        if is_new {
+            let record = self.describe(Some(&claiming), Kind::Login, Outcome::Ok);
+            self.add(Record { detail: identity.map(str::to_owned), ..record });
+        }
+        Ok(if is_claim_kept { claiming } else { Arc::clone(actor) })
     }
 
     /// Notes offsets that a caller read, or with a group, that it committed.
