@@ -1,11 +1,12 @@
 //! The connections to the node. All callers share them, and each call carries its caller's token.
 
 use std::io;
+use std::net::IpAddr;
 
 use axum::http::HeaderValue;
 use axum::http::header::AUTHORIZATION;
 use futures::future::BoxFuture;
-use quipu_client::transport::{Channel, Transport};
+use quipu_client::transport::{CLAIMED_ADDRESS, Channel, Transport};
 use quipu_client::{Client, ClientBuilder};
 use tokio::sync::OnceCell;
 use tonic::codegen::Service;
@@ -37,14 +38,17 @@ impl Node {
     pub(crate) async fn log_in(
         &self,
         token: Option<HeaderValue>,
+        from: IpAddr,
         path: &str,
     ) -> Result<Client, ApiError> {
         let channel = if path.starts_with("/schemas/") { &self.by_id } else { &self.channel };
         let shared = channel.get_or_try_init(|| Box::pin(self.connect())).await?.clone();
+        let from = HeaderValue::try_from(from.to_string()).expect("an address is ASCII");
         let channel = Channel::new(move |mut request| {
             if let Some(token) = &token {
                 request.headers_mut().insert(AUTHORIZATION, token.clone());
             }
+            request.headers_mut().insert(CLAIMED_ADDRESS, from.clone());
             shared.clone().call(request)
         });
         Ok(Box::pin(self.builder.clone().transport(OneNode(channel)).connect()).await?)

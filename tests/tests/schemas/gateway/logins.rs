@@ -8,6 +8,7 @@ use serde_json::json;
 
 use super::http::Http;
 use crate::security::issuer::Key;
+use crate::security::recorded;
 use crate::security::secured::Secured;
 
 const SCHEMA: &str = r#"{"schema":"\"string\""}"#;
@@ -55,12 +56,21 @@ async fn the_http_port_requires_tls_and_has_only_the_rights_of_the_callers_token
     std::fs::write(secured.operator.home().join("keys.json"), keys)?;
     let words = "issuer set corp --iss builds --audience quipu --keys keys.json --may-grant";
     secured.as_admin(&words.split(' ').collect::<Vec<_>>()).await?.good()?;
-    let jwt = key.sign(&json!({
-        "iss": "builds", "aud": "quipu", "sub": "ci", "exp": 1_u64 << 33,
-        "scope": "describe:schema.fees", "picture": "x".repeat(8 << 10),
-    }));
-    let by_jwt = anonymous.with(&format!("authorization: Bearer {jwt}"));
-    by_jwt.returns("GET /subjects", "", json!(["fees"])).await?;
+    for id in ["j1", "j2", "j1"] {
+        let jwt = key.sign(&json!({
+            "iss": "builds", "aud": "quipu", "sub": "ci", "exp": 1_u64 << 33, "jti": id,
+            "scope": "describe:schema.fees", "picture": "x".repeat(8 << 10),
+        }));
+        let by_jwt = anonymous.with(&format!("authorization: Bearer {jwt}"));
+        by_jwt.returns("GET /subjects", "", json!(["fees"])).await?;
+    }
+    let lines = recorded(&secured.client(secured.certificate("user-admin")).await?).await?;
+    let records = lines.into_iter().map(|it| it.record);
+    let logins = records.filter(|it| it.principal.as_deref() == Some("corp/ci"));
+    let logins =
+        Vec::from_iter(logins.filter_map(|it| Some(it.claimed_address? + " " + &it.detail?)));
+    let expected = ["j1", "j2"].map(|id| format!(r#"127.0.0.1 sub "ci", jti "{id}""#));
+    ensure!(logins == expected, "{logins:?}");
 
     secured.as_admin(&["user", "delete", "ci", "--yes"]).await?.good()?;
     ci.fails("GET /subjects", "", 40_101).await?;
