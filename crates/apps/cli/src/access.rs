@@ -88,8 +88,35 @@ pub fn user(global: &Global, verb: UserVerb) -> anyhow::Result<()> {
                 (format!("user {name} is deleted"), AccessChange::DeleteUser(name))
             }
         };
-        change(admin, requested, &done).await
+        // The list comes first, because the caller may be the user that is locked out.
+        let left =
+            if let AccessChange::DisableUser(name) | AccessChange::DeleteUser(name) = &requested {
+                tokens_left_by(admin, name).await?
+            } else {
+                Vec::new()
+            };
+        change(admin, requested, &done).await?;
+        for Token { id, user, .. } in left {
+            output::note(&format!(
+                "warning: it created a token for {user}, which stays valid: quipu token revoke {id}"
+            ));
+        }
+        Ok(())
     })
+}
+
+/// The valid tokens that a user has created for others. Services may depend on them, so they are
+/// not revoked automatically.
+async fn tokens_left_by(admin: &Admin, user: &str) -> anyhow::Result<Vec<Token>> {
+    let mut tokens = admin.list_tokens().await?;
+    tokens.retain(|it| {
+        it.creator.as_deref() == Some(user) && it.user != user && !it.is_revoked && !is_expired(it)
+    });
+    Ok(tokens)
+}
+
+fn is_expired(token: &Token) -> bool {
+    token.expires_ms.is_some_and(|end| end <= wall_ms())
 }
 
 /// Runs `quipu token`.
@@ -105,10 +132,9 @@ pub fn token(global: &Global, verb: TokenVerb) -> anyhow::Result<()> {
         TokenVerb::List => {
             let header = ["id", "user", "state", "created", "expires", "scopes", "created by"];
             list(global, &admin.list_tokens().await?, &header, |token| {
-                let is_expired = token.expires_ms.is_some_and(|end| end <= wall_ms());
                 let state = if token.is_revoked {
                     "revoked"
-                } else if is_expired {
+                } else if is_expired(token) {
                     "expired"
                 } else {
                     "valid"
@@ -121,7 +147,7 @@ pub fn token(global: &Global, verb: TokenVerb) -> anyhow::Result<()> {
                     created,
                     expires,
                     token.scopes.join(" "),
-                    token.parent.clone().unwrap_or_default(),
+                    token.creator.as_ref().or(token.parent.as_ref()).cloned().unwrap_or_default(),
                 ]
             })
         }

@@ -105,7 +105,9 @@ impl Change {
         let backs_up = |rules: &[Rule]| rules.iter().any(|it| it.action == crate::Action::Backup);
         match self {
             Self::SetRole(_, it) if backs_up(&it.allow) || backs_up(&it.deny) => FormatLevel::V0_1,
-            Self::AddToken(_, token) if backs_up(&token.scopes) => FormatLevel::V0_1,
+            Self::AddToken(_, token) if backs_up(&token.scopes) || token.creator.is_some() => {
+                FormatLevel::V0_1
+            }
             Self::SetSuspended(..) | Self::RefreshIssuer(_) => FormatLevel::V0_1,
             Self::SetIssuer(_, it)
                 if it.is_suspended

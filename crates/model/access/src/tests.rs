@@ -39,6 +39,7 @@ fn token(number: u8, name: &str) -> (TokenId, Change) {
         expires_ms: None,
         is_revoked: false,
         parent: None,
+        creator: None,
     };
     (id, Change::AddToken(id, record))
 }
@@ -347,6 +348,7 @@ fn a_rule_that_an_older_release_cannot_decode_needs_the_new_level() {
             expires_ms: None,
             is_revoked: false,
             parent: None,
+            creator: None,
         };
         for change in [
             Change::SetRole("r".into(), Role { allow: rules.clone(), deny: Vec::new() }),

@@ -55,6 +55,9 @@ pub struct TokenRecord {
     /// For a browser token, the credential that created it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent: Option<Parent>,
+    /// For an API token, the principal that created it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub creator: Option<Arc<str>>,
 }
 
 /// The credential that created a browser token. Names are persisted; never reuse one.

@@ -56,6 +56,7 @@ async fn an_operator_manages_access_with_files_and_commands() -> Result<()> {
         a_file_declares_roles_and_users
         commands_exit_with_4_and_name_the_missing_permission
         a_file_prunes_only_what_it_manages
+        the_tokens_that_a_departing_administrator_created_are_named
         a_forged_dead_letter_is_not_redriven_to_another_topic
     }
     site.end();
@@ -121,6 +122,21 @@ async fn commands_exit_with_4_and_name_the_missing_permission(site: &Site) -> Re
     exits_denied(&with_token(site, token, "topic list").await?, "revoked")?;
     exits_denied(&with_token(site, "wrong", "topic list").await?, "not authenticated")?;
     exits_denied(&site.secured.run(&["topic", "list"], &[]).await?, "not authenticated")
+}
+
+async fn the_tokens_that_a_departing_administrator_created_are_named(site: &Site) -> Result<()> {
+    quipu(site, "user set leaver --role admin").await?;
+    let own = site.token("leaver").await?;
+    let left = with_token(site, &own, "token create --for admin -o raw").await?.good()?.stdout;
+    let id = token_id(left.trim())?.to_string();
+    let listed = quipu(site, "token list -o table").await?;
+    ensure!(listed.lines().any(|it| it.contains(&id) && it.contains("leaver")), "{listed}");
+    let notes = try_quipu(site, "user delete leaver --yes").await?.good()?.stderr;
+    ensure!(
+        notes.contains(&format!("admin, which stays valid: quipu token revoke {id}")),
+        "{notes}"
+    );
+    Ok(())
 }
 
 async fn a_file_prunes_only_what_it_manages(site: &Site) -> Result<()> {

@@ -300,6 +300,7 @@ fn token(number: u8, parent: Option<Parent>) -> (TokenId, Change) {
         expires_ms: None,
         is_revoked: false,
         parent,
+        creator: None,
     };
     (id, Change::AddToken(id, record))
 }

@@ -48,6 +48,8 @@ pub struct Token {
     pub is_revoked: bool,
     /// For a browser token, the credential that created it, as in [`Identity::credential`].
     pub parent: Option<String>,
+    /// For an API token, the principal that created it, unless that was below format level 6.
+    pub creator: Option<String>,
 }
 
 /// A token to create.
@@ -80,9 +82,10 @@ pub struct Denial {
 
 impl From<v1::Token> for Token {
     fn from(token: v1::Token) -> Self {
-        let v1::Token { id, user, scopes, created_ms, expires_ms, is_revoked, parent } = token;
-        let parent = Some(parent).filter(|it| !it.is_empty());
-        Self { id, user, scopes, created_ms, expires_ms, is_revoked, parent }
+        let v1::Token { id, user, scopes, created_ms, expires_ms, is_revoked, parent, creator } =
+            token;
+        let [parent, creator] = [parent, creator].map(|it| Some(it).filter(|it| !it.is_empty()));
+        Self { id, user, scopes, created_ms, expires_ms, is_revoked, parent, creator }
     }
 }
 

@@ -11,7 +11,7 @@ use quipu_access::{
 use quipu_metadata::{MetadataError, Refusal};
 use quipu_runtime::Deadline;
 use quipu_tls::Https;
-use quipu_types::{Enforcement, Secret};
+use quipu_types::{Enforcement, FormatLevel, Secret};
 
 use super::audit::Act;
 use super::{Caller, Credential, Guarded};
@@ -204,6 +204,8 @@ impl Caller {
             expires_ms,
             is_revoked: false,
             parent: None,
+            creator: (self.broker().image().level >= FormatLevel::V0_1)
+                .then(|| self.principal().as_str().into()),
         };
         changes.push(Change::AddToken(id, record.clone()));
         self.change_tokens("CreateToken", changes, deadline).await?;

@@ -64,6 +64,7 @@ impl Caller {
             expires_ms: Some(end),
             is_revoked: false,
             parent,
+            creator: None,
         };
         self.change_tokens("Login", vec![Change::AddToken(id, record.clone())], deadline).await?;
         Ok((id, Arc::new(record), text))

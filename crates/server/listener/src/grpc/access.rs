@@ -250,6 +250,7 @@ fn token((id, record): (TokenId, Arc<TokenRecord>)) -> v1::Token {
         created_ms: record.created_ms,
         expires_ms: record.expires_ms,
         is_revoked: record.is_revoked,
+        creator: record.creator.as_deref().unwrap_or_default().to_owned(),
         parent: record.parent.as_ref().map(ToString::to_string).unwrap_or_default(),
     }
 }
