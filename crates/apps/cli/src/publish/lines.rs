@@ -68,8 +68,8 @@ fn next<R: Read>(input: &mut BufReader<R>) -> anyhow::Result<Option<Chunk>> {
             return Ok((!lines.is_empty()).then_some((lines, bytes)));
         }
         bytes += u64::try_from(line.len())?;
-        while line.last().is_some_and(|byte| matches!(byte, b'\n' | b'\r')) {
-            line.pop();
+        if line.pop_if(|byte| *byte == b'\n').is_some() {
+            line.pop_if(|byte| *byte == b'\r');
         }
         if line.len() > BATCH_BYTES_MAX {
             bail!(
@@ -110,6 +110,7 @@ mod tests {
             (lines, error),
             (vec![b"a".into(), vec![], b" b ".into(), b"last".into()], None)
         );
+        assert_eq!(all("a\r\r\nb\r").0, [b"a\r", b"b\r"]);
         assert_eq!(all("").0.len(), 0);
         assert_eq!(all("x\n".repeat(100_000)).0.len(), 100_000);
     }
