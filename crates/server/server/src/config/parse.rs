@@ -321,8 +321,8 @@ impl Reader<'_> {
     fn flush(&self, key: &'static str) -> Result<Option<Duration>, ConfigError> {
         self.parse(key, |text| match text {
             "always" => Ok(None),
-            text => match parse_duration_ms(text)? {
-                ms @ 1..=60_000 => Ok(Some(Duration::from_millis(ms))),
+            text => match parse_duration_ms(text) {
+                Ok(ms @ 1..=60_000) => Ok(Some(Duration::from_millis(ms))),
                 _ => Err("expected \"always\" or a duration of 1ms to 60s".to_owned()),
             },
         })
@@ -415,7 +415,7 @@ mod tests {
             ("node.worker-threads=0", "out of bounds; expected a number 1 to 256"),
             ("journal.file-bytes=1KiB", "out of bounds; expected a size 4MiB to 4GiB"),
             ("journal.file-bytes=huge", "\"huge\" is not a size"),
-            ("journal.flush=never", "not a duration"),
+            ("journal.flush=never", "expected \"always\" or a duration"),
             ("journal.flush=0s", "expected \"always\" or a duration of 1ms to 60s"),
             ("raft.heartbeat=1ms", "out of bounds; expected a duration 20ms to 10s"),
             ("raft.heartbeat=1d", "out of bounds; expected a duration 20ms to 10s"),
