@@ -223,6 +223,10 @@ async fn a_decommissioned_node_is_not_started_again() -> Result<()> {
         Ok(())
     })
     .await?;
+    let rows = local.rows().await?;
+    ensure!(rows[3]["state"] == "removed", "{rows:?}");
+    let started = local.operator.run(&["local", "start", "4", "--dir", "c"]).await?;
+    ensure!(started.stderr.contains("was removed") && started.good().is_err());
     local.operator.run(&["local", "down", "--dir", "c"]).await?.good()?;
     let up = local.operator.run(&["local", "up", "--nodes", "4", "--dir", "c"]).await?;
     local.note_pids().await?;

@@ -237,6 +237,9 @@ fn wait_stopped(node: &Node, begun: Instant) -> anyhow::Result<()> {
 
 fn status(global: &Global, dir: &Path) -> anyhow::Result<()> {
     let layout = existing(dir)?;
+    if layout.members().any(|node| process::find(node).is_none()) {
+        connect::block_on(removed::record(&layout))?;
+    }
     let states: Vec<(&Node, Option<u32>, &'static str)> = layout
         .nodes
         .iter()
@@ -287,8 +290,9 @@ fn one(args: &LocalNode, act: fn(&Node) -> anyhow::Result<()>) -> anyhow::Result
 /// Starts a node. If all other nodes are running, also waits until the cluster is healthy. The
 /// cluster cannot become healthy while another node is stopped or paused.
 fn start(args: &LocalNode) -> anyhow::Result<()> {
-    one(args, process::start)?;
     let layout = existing(&args.dir)?;
+    connect::block_on(removed::record(&layout))?;
+    one(args, process::start)?;
     let away = layout.members().find(|node| !process::is_running(node));
     match away {
         None => wait_ready(&layout),
