@@ -89,7 +89,9 @@ impl Node {
                 encoding::fixed64::encode(tag, &1, &mut out);
             } else {
                 let is_one = kind == Type::Enum || field.name() == "replica_nodes";
-                encoding::uint32::encode(tag, if is_one { &1 } else { &tag }, &mut out);
+                // A list is complete only if this equals `shards`, which is field 2.
+                let number = if field.name() == "coordinator_shards" { 2 } else { tag };
+                encoding::uint32::encode(tag, if is_one { &1 } else { &number }, &mut out);
             }
         }
         out

@@ -157,7 +157,12 @@ fn deletable_group(name: &str) -> Result<GroupName> {
 pub(crate) fn list_groups(state: &State) -> v1::ListGroupsResponse {
     let groups = &state.members.groups;
     let groups = groups.names().filter_map(|name| Some(summary(name, groups.group(name)?)));
-    v1::ListGroupsResponse { groups: groups.collect(), shards: vec![1], error: None }
+    v1::ListGroupsResponse {
+        groups: groups.collect(),
+        shards: vec![1],
+        coordinator_shards: vec![1],
+        error: None,
+    }
 }
 
 pub(crate) fn describe(

@@ -1,11 +1,13 @@
 //! Administration of consumer groups: their assignments, their progress, and manual changes to
 //! their positions. Field names are those of the CLI's JSON.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use quipu_proto::{Rpc, v1};
-use quipu_types::{NodeId, TopicId};
+use quipu_types::{ErrorCode, NodeId, TopicId, named};
 use serde::Serialize;
+use tokio::time::Instant;
 
 use super::{Admin, Group};
 use crate::call::Target;
@@ -15,6 +17,9 @@ use crate::{Error, Result, refresh};
 mod describe;
 
 pub use describe::{GroupDescription, GroupMember, GroupPartition};
+
+/// How long a list waits for a missing coordinator. An election takes about a second.
+const ELECTION_WAIT: Duration = Duration::from_secs(3);
 
 /// A position a group has stored.
 ///
@@ -42,9 +47,12 @@ impl Admin {
     /// then coordinate its groups.
     ///
     /// # Errors
-    /// If no node responds, or one rejects the request.
+    /// If no node responds, or one rejects the request. `LEADER_UNKNOWN` if the list would be incomplete,
+    /// because a shard has had no reachable leader for three seconds.
     pub async fn list_groups(&self) -> Result<Vec<Group>> {
-        let responses = self.query_live_nodes(v1::ListGroupsRequest {}).await?;
+        let responses = self
+            .query_coordinators(v1::ListGroupsRequest {}, |it| [&it.shards, &it.coordinator_shards])
+            .await?;
         let mut groups: BTreeMap<String, Group> = BTreeMap::new();
         for group in responses.into_iter().flat_map(|it| it.groups) {
             if groups.get(&group.group).is_none_or(|it| it.epoch <= group.epoch) {
@@ -54,8 +62,35 @@ impl Admin {
         Ok(groups.into_values().collect())
     }
 
+    /// Responses that together cover every coordinator. `shards` returns the shards that a response
+    /// covers, and all that must be covered.
+    pub(super) async fn query_coordinators<Q: Rpc>(
+        &self,
+        request: Q,
+        shards: fn(&Q::Response) -> [&Vec<u32>; 2],
+    ) -> Result<Vec<Q::Response>> {
+        let deadline = Instant::now() + ELECTION_WAIT;
+        loop {
+            let responses = self.query_live_nodes(request.clone()).await?;
+            let [covered, all] = [0, 1].map(|at| {
+                BTreeSet::from_iter(responses.iter().flat_map(|it| shards(it)[at]).copied())
+            });
+            if covered.is_superset(&all) {
+                return Ok(responses);
+            }
+            if Instant::now() >= deadline {
+                let message = format!(
+                    "the list would be incomplete, because no leader responds for {}: run `quipu doctor`",
+                    named("shard", &all - &covered)
+                );
+                return Err(Error::local(ErrorCode::LeaderUnknown, message));
+            }
+            tokio::time::sleep(ELECTION_WAIT / 12).await;
+        }
+    }
+
     /// The responses of all reachable nodes. Fails if there is none, or one rejects the request.
-    pub(super) async fn query_live_nodes<Q: Rpc>(&self, request: Q) -> Result<Vec<Q::Response>> {
+    async fn query_live_nodes<Q: Rpc>(&self, request: Q) -> Result<Vec<Q::Response>> {
         // The set of live nodes may have changed since the last periodic refresh.
         refresh::refresh(&self.shared).await?;
         let nodes: Vec<NodeId> = self.shared.view.load().live_nodes().collect();

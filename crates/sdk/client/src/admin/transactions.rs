@@ -10,9 +10,13 @@ impl Admin {
     /// queried as in [`Self::list_groups`].
     ///
     /// # Errors
-    /// If no node responds, or one rejects the request.
+    /// As for [`Self::list_groups`].
     pub async fn list_transactions(&self) -> Result<Vec<Transaction>> {
-        let responses = self.query_live_nodes(v1::ListTransactionsRequest {}).await?;
+        let responses = self
+            .query_coordinators(v1::ListTransactionsRequest {}, |it| {
+                [&it.shards, &it.coordinator_shards]
+            })
+            .await?;
         let mut all: Vec<_> = responses.into_iter().flat_map(|it| it.transactions).collect();
         // A deposed coordinator may still list an earlier transaction of the same id.
         all.sort_by(|a, b| a.id.cmp(&b.id).then(b.number.cmp(&a.number)));

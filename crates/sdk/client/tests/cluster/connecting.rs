@@ -57,6 +57,15 @@ async fn a_rejected_retry_keeps_the_unknown_effect_of_an_earlier_attempt() {
     }
 }
 
+#[tokio::test]
+async fn a_list_of_groups_fails_while_a_shard_has_no_leader() {
+    let cluster = Cluster::start(2, 1).await;
+    let admin = Client::connect(&cluster.address(1)).await.unwrap().admin();
+    cluster.lock().groups.coordinator = 3;
+    let error = admin.list_groups().await.unwrap_err();
+    assert!(error.is_unavailable() && error.to_string().contains("shard 1"), "{error}");
+}
+
 /// A suspended process accepts connections but never responds.
 #[tokio::test]
 async fn a_new_client_works_at_once_while_the_first_node_hangs() {

@@ -264,7 +264,14 @@ impl v1::groups_server::Groups for Node {
             ..Default::default()
         };
         let groups = vec![summary];
-        Ok(Response::new(v1::ListGroupsResponse { groups, shards: vec![], error: None }))
+        let is_coordinator = self.id == self.cluster.lock().groups.coordinator;
+        let (shards, coordinator_shards) = (Vec::from_iter(is_coordinator.then_some(1)), vec![1]);
+        Ok(Response::new(v1::ListGroupsResponse {
+            groups,
+            shards,
+            coordinator_shards,
+            error: None,
+        }))
     }
 
     async fn describe_group(

@@ -298,6 +298,12 @@ impl Caller {
         Ok(())
     }
 
+    /// The shards that host groups and transactions, on any node.
+    pub fn coordinator_shards(&self) -> impl Iterator<Item = ShardId> {
+        std::collections::BTreeSet::from_iter(self.broker().image().slices.iter().copied())
+            .into_iter()
+    }
+
     /// Whether [`Self::list_groups`] omits groups that this node is about to coordinate.
     #[must_use]
     pub fn is_loading_groups(&self) -> bool {

@@ -90,6 +90,11 @@ async fn list_groups(call: Call, _: v1::ListGroupsRequest) -> Handled<v1::ListGr
     let (groups, shards) = call.caller.list_groups();
     Ok(v1::ListGroupsResponse {
         groups: groups.iter().map(summary).collect(),
+        coordinator_shards: call
+            .caller
+            .coordinator_shards()
+            .map(quipu_types::ShardId::get)
+            .collect(),
         shards: shards.into_iter().map(quipu_types::ShardId::get).collect(),
         error: None,
     })

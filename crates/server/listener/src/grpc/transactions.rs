@@ -98,6 +98,7 @@ async fn list(call: Call, _: v1::ListTransactionsRequest) -> Handled<v1::ListTra
     });
     Ok(v1::ListTransactionsResponse {
         transactions: transactions.collect(),
+        coordinator_shards: call.caller.coordinator_shards().map(ShardId::get).collect(),
         shards: shards.into_iter().map(ShardId::get).collect(),
         error: None,
     })
