@@ -118,6 +118,8 @@ async fn check_readers(cluster: &Cluster, client: &Client, expected: &[u64]) -> 
         let values = lines.iter().filter(|it| it.get("offset").is_some()).map(|it| &it["value"]);
         ensure!(values.eq(&expected), "quipu {command} printed {printed}");
     }
+    let queue = operator.run(&["queue", "describe", &name, "-o", "json"]).await?.good()?.json()?;
+    ensure!((queue["state"] == "awaits-transaction") != expected.contains(&json!([8])), "{queue}");
     for (method, path) in [
         ("GET", "topics/fees/records".to_owned()),
         ("POST", format!("groups/http-{name}/receive?topic=fees")),

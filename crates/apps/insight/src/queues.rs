@@ -62,6 +62,7 @@ pub struct Figures {
     pub unstored: u64,
     pub lost: u64,
     pub is_full: bool,
+    pub awaits_transaction: bool,
     pub oldest_ready_ms: u64,
     pub idle_ms: Option<u64>,
 }
@@ -97,6 +98,8 @@ pub enum State {
     Stuck,
     Behind,
     Unknown,
+    /// This is normal for as long as a transaction takes.
+    AwaitsTransaction,
     KeepingUp,
     #[default]
     Empty,
@@ -193,6 +196,7 @@ impl Figures {
             unstored: sum(|it| it.unstored),
             lost: sum(|it| it.lost),
             is_full: partitions.iter().any(|it| it.is_full),
+            awaits_transaction: partitions.iter().any(|it| it.awaits_transaction),
             oldest_ready_ms: partitions.iter().map(|it| it.oldest_ready_ms).max().unwrap_or(0),
             idle_ms: partitions.iter().filter_map(|it| it.idle_ms).min(),
         };
@@ -214,6 +218,7 @@ impl Figures {
             1.. if !self.has_receiver() => State::NoReceiver,
             _ if self.unstored > 0 => State::Stuck,
             1.. if self.oldest_ready_ms >= STUCK_AFTER_MS => State::Behind,
+            _ if self.awaits_transaction => State::AwaitsTransaction,
             _ if self.unsettled > 0 => State::KeepingUp,
             _ => State::Empty,
         }
@@ -223,7 +228,7 @@ impl Figures {
 impl State {
     /// A key for sorting, by which healthy queues do not change places with every refresh.
     pub fn urgency(self) -> Self {
-        self.min(Self::KeepingUp)
+        self.min(Self::AwaitsTransaction)
     }
 
     pub const fn word(self) -> &'static str {
@@ -233,6 +238,7 @@ impl State {
             Self::Stuck => "stuck",
             Self::Behind => "behind",
             Self::Unknown => "unknown",
+            Self::AwaitsTransaction => "awaits a transaction",
             Self::KeepingUp => "keeping up",
             Self::Empty => "empty",
         }
@@ -245,8 +251,10 @@ impl Status {
         let total = &self.total;
         let backlog = if total.is_full {
             "in the log, even if they are due, because the queue is full"
+        } else if total.awaits_transaction {
+            "in the log, behind an open transaction: see `quipu transaction list`"
         } else if total.ready == 0 {
-            "in the log: just written, or behind an open transaction"
+            "in the log, just written"
         } else {
             "in the log, behind the ready records"
         };

@@ -19,6 +19,8 @@ pub struct DescribedPartition {
     pub queue: QueueId,
     pub partition: PartitionIndex,
     pub summary: Summary,
+    /// The backlog starts with a record of an open transaction.
+    pub awaits_transaction: bool,
     /// The time since a receiver last waited or received at this node, if one has.
     pub idle: Option<Duration>,
     /// The entries with the lowest offsets, each with its holder if this leader granted the lock.
@@ -46,6 +48,7 @@ impl Queues {
             let led = self.led.read().get(&partition).cloned();
             let capacity = led.as_ref().map_or(usize::MAX, |led| led.shard_capacity());
             let (holders, log) = (led.as_ref().map(|led| led.holders.lock()), handle.progress());
+            let stable = handle.last_stable();
             let (state, now) = (handle.queues().borrow(), self.node.cluster_time());
             let end = log.high_watermark();
             // A new queue is described as it will start.
@@ -64,6 +67,7 @@ impl Queues {
                 queue: id,
                 partition: partition.index,
                 summary,
+                awaits_transaction: summary.backlog > 0 && summary.cursor >= stable,
                 idle,
                 oldest,
             })

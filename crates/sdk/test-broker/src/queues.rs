@@ -155,6 +155,7 @@ fn describe_partition(
         unstored: summary.unstored,
         lost: summary.lost,
         is_full: summary.is_full,
+        awaits_transaction: false,
         oldest_ready_ms: summary.oldest_ready_ms,
         idle_ms: None,
         oldest: oldest.collect(),

@@ -153,7 +153,7 @@ fn wait(figures: &Figures) -> String {
 pub(super) fn state(state: State) -> Markup {
     let tone = match state {
         State::Full | State::NoReceiver | State::Stuck | State::Behind => Tone::Warning,
-        State::Unknown => Tone::Note,
+        State::Unknown | State::AwaitsTransaction => Tone::Note,
         State::KeepingUp | State::Empty => Tone::Good,
     };
     tone.status(parts::sentence(state.word()))

@@ -64,7 +64,11 @@ pub fn findings(queue: &Status) -> Vec<Finding> {
             format!("is behind: {waiting}"),
             "add receivers, raise their concurrency, or speed up the handler",
         ),
-        State::Stuck | State::Unknown | State::KeepingUp | State::Empty => {}
+        State::Stuck
+        | State::Unknown
+        | State::AwaitsTransaction
+        | State::KeepingUp
+        | State::Empty => {}
     }
     if total.unstored > 0 {
         add(

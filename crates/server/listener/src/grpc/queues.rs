@@ -177,7 +177,8 @@ fn locked((delivery, record): (Delivery, Record)) -> v1::LockedRecord {
 }
 
 fn state(described: DescribedPartition) -> v1::QueuePartition {
-    let DescribedPartition { queue, partition, summary, idle, oldest } = described;
+    let DescribedPartition { queue, partition, summary, awaits_transaction, idle, oldest } =
+        described;
     let oldest = oldest.into_iter().map(|(entry, holder)| v1::QueueEntry {
         offset: entry.offset.get(),
         state: entry.state.name().to_owned(),
@@ -199,6 +200,7 @@ fn state(described: DescribedPartition) -> v1::QueuePartition {
         unstored: summary.unstored,
         lost: summary.lost,
         is_full: summary.is_full,
+        awaits_transaction,
         oldest_ready_ms: summary.oldest_ready_ms,
         idle_ms: idle.map(millis),
         oldest: oldest.collect(),
