@@ -135,7 +135,7 @@ impl Step<'_> {
             let batch = self.reader.batch(&self.led.handle, offset, STEP_BYTES).await?;
             bytes += batch.size_bytes();
             // A batch that is only a header can cover billions of offsets.
-            if batch.is_gap(offset) && batch.size_bytes() == size_of_val(&*batch) {
+            if batch.is_gap(offset) && batch.is_empty() {
                 admission.skip(Offset::new(batch.offsets().end.get() - 1));
                 continue;
             }

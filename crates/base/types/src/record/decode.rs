@@ -115,6 +115,12 @@ impl IndexedRecords {
         size_of::<Self>() + self.section.len() + size_of_val(&*self.ends)
     }
 
+    /// Whether all of its records were removed.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.header.is_empty()
+    }
+
     /// Whether the record at `offset` was removed.
     #[must_use]
     pub fn is_gap(&self, offset: Offset) -> bool {
