@@ -10,6 +10,8 @@ pub(crate) const BODY_BYTES_MAX: usize = 4 << 20;
 pub(crate) const SMALL_BODY_BYTES_MAX: usize = 64 << 10;
 /// Memory for the larger bodies of all requests and responses of the registry.
 pub(crate) const MEMORY_BYTES: usize = 32 << 20;
+/// Maximum size of a list of schemas, which leaves memory for two large requests.
+pub(crate) const LIST_BYTES_MAX: usize = MEMORY_BYTES - 2 * BODY_BYTES_MAX;
 /// Maximum size of a token or a JWT. All headers of a call to the node must fit into 16 KiB.
 pub(crate) const TOKEN_BYTES_MAX: usize = 15 << 10;
 /// Timeout for the head of a request, which also closes idle connections.

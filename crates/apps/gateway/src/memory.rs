@@ -13,13 +13,13 @@ use crate::limits::{BODY_BYTES_MAX, BODY_WAIT, SMALL_BODY_BYTES_MAX};
 use crate::problem::{Problem, Result};
 
 /// A budget and those that contain it, with one permit per byte.
-#[derive(Clone, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Memory(Vec<Arc<Semaphore>>);
 
 /// A body and its reservation, which are released together.
 #[derive(Default)]
-struct Reserved {
-    bytes: Vec<u8>,
+pub(crate) struct Reserved {
+    pub(crate) bytes: Vec<u8>,
     /// One for each budget.
     permits: Vec<OwnedSemaphorePermit>,
 }
@@ -65,7 +65,12 @@ impl Memory {
         collected.map(Bytes::from_owner)
     }
 
-    fn append(&self, mut body: Reserved, chunk: &[u8], remedy: Option<&str>) -> Result<Reserved> {
+    pub(crate) fn append(
+        &self,
+        mut body: Reserved,
+        chunk: &[u8],
+        remedy: Option<&str>,
+    ) -> Result<Reserved> {
         let size = body.bytes.len() + chunk.len();
         if let Some(remedy) = remedy.filter(|_| size > BODY_BYTES_MAX) {
             let message = format!("the body has more than {BODY_BYTES_MAX} bytes: {remedy}");

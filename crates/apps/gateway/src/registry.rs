@@ -17,6 +17,7 @@ pub(crate) fn routes() -> Router {
     let mode = get(settings::mode).put(settings::set_mode).delete(settings::reset_mode);
     Router::new()
         .route("/", get(async || Json(json!({}))))
+        .route("/schemas", get(schemas::list))
         .route("/schemas/types", get(async || Json(json!(["AVRO", "JSON", "PROTOBUF"]))))
         .route("/schemas/ids/{id}", get(schemas::by_id))
         .route("/schemas/ids/{id}/schema", get(schemas::text))

@@ -86,7 +86,7 @@ impl Service {
             .await?;
         check_body_type(&head)?;
         let query = Query::parse(head.uri.query().unwrap_or_default());
-        head.extensions.insert(Call { client, query, body });
+        head.extensions.insert(Call { client, query, body, memory: self.memory.clone() });
         head.uri = without_final_slash(&head.uri);
         let request = Request::from_parts(head, Body::empty());
         let Ok(response) = self.routes.clone().call(request).await;

@@ -195,6 +195,15 @@ impl Schemas {
         self.list(Of::Subject(subject.to_owned())).await
     }
 
+    /// The versions of the subjects that start with `prefix` and that the caller may see, sorted by
+    /// subject and number.
+    ///
+    /// # Errors
+    /// As [`Self::subjects`].
+    pub async fn all_versions(&self, prefix: &str) -> Result<Vec<SchemaVersion>> {
+        self.list(Of::SubjectPrefix(prefix.to_owned())).await
+    }
+
     /// The versions that have the schema with this id, in the subjects that the caller may see.
     ///
     /// # Errors

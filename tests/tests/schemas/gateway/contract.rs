@@ -31,6 +31,7 @@ async fn the_http_port_follows_the_contract_of_confluents_registry() -> Result<(
     stalled.write_all(head.as_bytes()).await?;
 
     Box::pin(versions_are_registered_and_read(&http)).await?;
+    Box::pin(all_schemas_are_listed(&http)).await?;
     Box::pin(an_incompatible_version_is_rejected_with_every_reason(&http)).await?;
     Box::pin(levels_are_set_and_inherited(&http)).await?;
     Box::pin(modes_forbid_and_import_versions(&http)).await?;
@@ -86,6 +87,16 @@ async fn versions_are_registered_and_read(http: &Http) -> Result<()> {
     http.returns(&format!("GET /schemas/ids/{id}/subjects"), "", json!(["a/b", "fees"])).await?;
     let used = json!([{ "subject": "a/b", "version": 1 }, { "subject": "fees", "version": 1 }]);
     http.returns(&format!("GET /schemas/ids/{id}/versions"), "", used).await
+}
+
+async fn all_schemas_are_listed(http: &Http) -> Result<()> {
+    let other = http.ok("GET /subjects/a%2Fb/versions/1", "").await?;
+    let first = http.ok("GET /subjects/fees/versions/1", "").await?;
+    let second = http.ok("GET /subjects/fees/versions/2", "").await?;
+    http.returns("GET /schemas", "", json!([other, first, second])).await?;
+    http.returns("GET /schemas?latestOnly=true", "", json!([other, second])).await?;
+    http.returns("GET /schemas?subjectPrefix=f&offset=1&limit=1", "", json!([second])).await?;
+    http.returns("GET /schemas?subjectPrefix=x", "", json!([])).await
 }
 
 async fn an_incompatible_version_is_rejected_with_every_reason(http: &Http) -> Result<()> {
@@ -214,6 +225,10 @@ async fn versions_are_deleted_in_two_steps(http: &Http) -> Result<()> {
     http.fails("DELETE /subjects/fees/versions/2", "", 40_406).await?;
     http.returns("GET /subjects/fees/versions?deleted=true", "", json!([1, 2])).await?;
     http.returns("GET /subjects/fees/versions?deletedOnly=true", "", json!([2])).await?;
+    ensure!(http.ok("GET /schemas?subjectPrefix=fees", "").await?[1].is_null());
+    ensure!(
+        http.ok("GET /schemas?subjectPrefix=fees&deleted=true", "").await?[1]["deleted"] == true
+    );
     http.returns("DELETE /subjects/fees/versions/2?permanent=true", "", json!(2)).await?;
     http.fails("DELETE /subjects/fees?permanent=true", "", 40_405).await?;
     http.returns("DELETE /subjects/fees", "", json!([1])).await?;

@@ -217,6 +217,7 @@ fn of_schemas() -> Vec<Probe> {
         guarded(DESCRIBE, v1::GetSchemaVersionRequest { subject: subject(), ..<_>::default() }),
         guarded(DESCRIBE, versions(Of::Subject(subject()))),
         guarded(DESCRIBE, versions(Of::ReferringTo(target))),
+        open(versions(Of::SubjectPrefix(String::new())), |it| it.versions.is_empty()),
         open(versions(Of::Id(1)), |it| it.versions.is_empty()),
         open(v1::ListSubjectsRequest::default(), |it| it.subjects.is_empty()),
         guarded(DESCRIBE, v1::GetSchemaSettingsRequest { subject: Some(subject()) }),

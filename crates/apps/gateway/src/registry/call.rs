@@ -14,7 +14,11 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
 
 use crate::error_map::ApiError;
+use crate::memory::Memory;
 use crate::query::Query;
+
+/// The prefix that selects the subjects of all contexts. Java clients send it by default.
+const ALL_CONTEXTS: &str = ":*:";
 
 /// The result of a handler.
 pub(super) type Reply = Result<Json<Value>, ApiError>;
@@ -26,6 +30,7 @@ pub(crate) struct Call {
     pub(crate) client: Client,
     pub(crate) query: Query,
     pub(crate) body: Bytes,
+    pub(crate) memory: Memory,
 }
 
 /// A schema in the body of a request.
@@ -63,6 +68,12 @@ impl Call {
         let deleted = self.query.flag("deleted") || self.query.flag("deletedOnly");
         let serialized = self.query.has("format", "serialized");
         self.client.schemas().include_deleted(deleted).serialized(serialized)
+    }
+
+    /// The parameter `subjectPrefix`.
+    pub(super) fn prefix(&self) -> String {
+        let prefix = self.query.values("subjectPrefix").next().unwrap_or_default();
+        prefix.trim_start_matches(ALL_CONTEXTS).to_owned()
     }
 
     /// Parses the body. `code` is the error for valid JSON that has the wrong fields.

@@ -1,16 +1,46 @@
-//! `/schemas/…`: schemas by id and by GUID.
+//! `/schemas/…`: all schemas, and schemas by id and by GUID.
 
 use std::collections::BTreeSet;
 
 use axum::extract::Path;
 use axum::{Extension, Json};
+use quipu_client::schemas::VersionedSchema;
 use serde_json::json;
 
-use super::call::{Call, Reply, parsed, schema_json};
+use super::call::{Call, Reply, parsed, schema_json, version_json};
 use crate::error_map::ApiError;
+use crate::limits::LIST_BYTES_MAX;
+use crate::memory::Reserved;
 
 fn number(id: &str) -> Result<u32, ApiError> {
     id.parse().map_err(|_| ApiError::new(40_403, format!("\"{id:.64}\" is not a schema id")))
+}
+
+pub(super) async fn list(Extension(call): Extension<Call>) -> Result<Vec<u8>, ApiError> {
+    let schemas = call.schemas();
+    let mut versions = schemas.all_versions(&call.prefix()).await?;
+    if call.query.flag("latestOnly") {
+        let subjects = versions.chunk_by(|a, b| a.subject == b.subject);
+        versions = subjects.filter_map(|it| it.last().cloned()).collect();
+    }
+    let (mut body, mut comma) = (call.memory.append(Reserved::default(), b"[", None)?, "");
+    for (count, version) in call.query.page(versions)?.into_iter().enumerate() {
+        let schema = match schemas.by_id(version.id).await {
+            // The schema was permanently deleted after it was listed.
+            Err(error) if error.is_not_found() => continue,
+            found => found?,
+        };
+        let item = format!("{comma}{}", version_json(VersionedSchema { version, schema }));
+        if body.bytes.len() + item.len() >= LIST_BYTES_MAX {
+            let message = format!(
+                "the list has more than {LIST_BYTES_MAX} bytes: request it in pages, with offset \
+                 and limit={count}"
+            );
+            return Err(ApiError::new(400, message));
+        }
+        (body, comma) = (call.memory.append(body, item.as_bytes(), None)?, ",");
+    }
+    Ok(call.memory.append(body, b"]", None)?.bytes)
 }
 
 pub(super) async fn by_id(Extension(call): Extension<Call>, Path(id): Path<String>) -> Reply {

@@ -10,9 +10,6 @@ use serde_json::json;
 use super::call::{Call, Reply, Submitted, parsed, version_json};
 use crate::error_map::ApiError;
 
-/// The prefix that selects the subjects of all contexts. Java clients send it by default.
-const ALL_CONTEXTS: &str = ":*:";
-
 /// A subject and a version.
 type VersionPath = Path<(String, String)>;
 
@@ -21,8 +18,7 @@ fn at(version: &str) -> Result<VersionAt, ApiError> {
 }
 
 pub(super) async fn list(Extension(call): Extension<Call>) -> Reply {
-    let prefix = call.query.values("subjectPrefix").next().unwrap_or_default();
-    let mut found = call.schemas().subjects(prefix.trim_start_matches(ALL_CONTEXTS)).await?;
+    let mut found = call.schemas().subjects(&call.prefix()).await?;
     if call.query.flag("deletedOnly") {
         found.retain(|subject| subject.versions == 0);
     }

@@ -29,6 +29,8 @@ pub(super) const PREFIX: &str = "schema.";
 pub enum VersionsOf {
     /// The versions of a subject.
     Subject(Subject),
+    /// The versions of the subjects that start with this text.
+    Prefix(String),
     /// The versions that have this schema.
     Id(SchemaId),
     /// The versions whose schemas refer to this version.
@@ -195,6 +197,9 @@ impl Caller {
             VersionsOf::Subject(subject) => {
                 registry.version(subject, VersionAt::Latest, include_deleted)?;
                 registry.versions(subject.as_str(), true).map(|it| (subject, it)).collect()
+            }
+            VersionsOf::Prefix(prefix) => {
+                registry.all_versions().filter(|it| it.0.as_str().starts_with(prefix)).collect()
             }
             VersionsOf::Id(id) => {
                 registry.schema(*id).ok_or(SchemaError::UnknownId(*id))?;

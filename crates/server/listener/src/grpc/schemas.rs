@@ -111,6 +111,7 @@ async fn list_schema_versions(
 ) -> Handled<v1::ListSchemaVersionsResponse> {
     let of = match request.of.ok_or_else(|| missing("of"))? {
         Of::Subject(name) => VersionsOf::Subject(subject(&name)?),
+        Of::SubjectPrefix(prefix) => VersionsOf::Prefix(prefix),
         Of::Id(id) => VersionsOf::Id(SchemaId::new(id)),
         Of::ReferringTo(target) => {
             VersionsOf::ReferringTo(subject(&target.subject)?, version_at(target.version)?)
