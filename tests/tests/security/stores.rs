@@ -82,7 +82,7 @@ async fn an_invalid_call_stores_nothing(site: &Site) -> Result<()> {
         (append(&stream, &["1", ""]), "INVALID_APPEND"),
         (append(&stream, &["1", "1"]), "INVALID_APPEND"),
         (with_headers("quipu-deleted", 1), "INVALID_APPEND"),
-        (with_headers("many", 999), "RECORD_TOO_LARGE"),
+        (with_headers("many", 65_535), "RECORD_TOO_LARGE"),
         (sized(&stream, "1", 1 << 20), "RECORD_TOO_LARGE"),
         (sized(&stream, "1", 9 << 20), "RECORD_TOO_LARGE"),
     ] {

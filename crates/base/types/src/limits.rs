@@ -25,8 +25,9 @@ pub const REQUEST_PARTITIONS_MAX: usize = 10_000;
 pub const FETCH_WAIT_MS_MAX: u32 = 30_000;
 /// Maximum timeout of a produce request.
 pub const PRODUCE_TIMEOUT_MS_MAX: u32 = 300_000;
-/// Maximum number of headers per record.
-pub const RECORD_HEADERS_MAX: usize = 1_000;
+/// Maximum number of headers per record. A header of 2 bytes needs 64 when it is decoded, so this
+/// limits the headers of a record to 4 MiB of memory, instead of 256 MiB.
+pub const RECORD_HEADERS_MAX: usize = 65_536;
 /// Maximum number of records per batch. It bounds the work of a consumer that decodes the batch.
 pub const BATCH_RECORDS_MAX: u32 = 1_000_000;
 /// Maximum number of partitions per topic.

@@ -81,12 +81,12 @@ fn record(change: impl FnOnce(&mut Raw)) -> Vec<u8> {
 }
 
 fn good() -> Vec<(&'static str, i32, Vec<u8>)> {
-    let thousand = vec![[text(b"k"), zigzag(-1)].concat(); 1000];
+    let most = vec![[text(b"k"), zigzag(-1)].concat(); 65_536];
     vec![
         ("a hand-built record", 1, record(|_| ())),
         ("two hand-built records", 2, [Raw::at(0).bytes(), Raw::at(1).bytes()].concat()),
         ("null key and null value", 1, record(|raw| raw.value = zigzag(-1))),
-        ("a thousand headers", 1, record(|raw| raw.headers = headers(1000, &thousand))),
+        ("the most headers", 1, record(|raw| raw.headers = headers(65_536, &most))),
         ("a timestamp before the base", 1, record(|raw| raw.time = zigzag(-5000))),
     ]
 }
@@ -94,8 +94,8 @@ fn good() -> Vec<(&'static str, i32, Vec<u8>)> {
 fn bad() -> Vec<(&'static str, ErrorCode, i32, Vec<u8>)> {
     let bad = |name, change: fn(&mut Raw)| (name, CorruptBatch, 1, record(change));
     let two = |first: i64, second: i64| [Raw::at(first).bytes(), Raw::at(second).bytes()].concat();
-    let thousand_and_one = vec![[text(b"k"), zigzag(-1)].concat(); 1001];
-    let many = record(|raw| raw.headers = headers(1001, &thousand_and_one));
+    let too_many = vec![[text(b"k"), zigzag(-1)].concat(); 65_537];
+    let many = record(|raw| raw.headers = headers(65_537, &too_many));
     let mut cases = vec![
         bad("length one long", |raw| raw.length_error = 1),
         bad("length one short", |raw| raw.length_error = -1),
@@ -129,7 +129,7 @@ fn bad() -> Vec<(&'static str, ErrorCode, i32, Vec<u8>)> {
         bad("length varint that never ends", |raw| {
             raw.headers = vec![0xFF; 4];
         }),
-        ("a thousand and one headers", CorruptBatch, 1, many),
+        ("one header too many", CorruptBatch, 1, many),
         ("offset delta from 1", CorruptBatch, 1, Raw::at(1).bytes()),
         ("offset delta below 0", CorruptBatch, 1, Raw::at(-1).bytes()),
         ("offset deltas repeated", CorruptBatch, 2, two(0, 0)),

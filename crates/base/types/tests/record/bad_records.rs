@@ -349,5 +349,6 @@ fn as_many_headers_as_allowed_are_read() {
     let batch = parse(batch_header(1), &parts(|parts| parts.headers = headers).bytes());
     let (_, record) = batch.records().unwrap().next().unwrap().unwrap();
     assert_eq!(record.headers.len(), limit);
+    assert!(size_of_val(&record.headers[..]) <= 4 << 20);
     assert_eq!(record.header("k"), Some(None));
 }

@@ -224,12 +224,12 @@ fn an_invalid_header_is_rejected_by_name() {
 }
 
 #[test]
-fn a_record_may_have_1000_headers_but_not_1001() {
+fn a_record_may_have_65536_headers_but_no_more() {
     let mut record = record(&[TYPE], FEE);
-    record.headers.resize(1_000, RecordHeader::new("other", None));
+    record.headers.resize(65_536, RecordHeader::new("other", None));
     assert_eq!(read(&record).decode(), Ok(Fee { amount: 120 }));
     record.headers.push(RecordHeader::new("other", None));
-    assert_rejected(&record, "1001 headers; at most 1000");
+    assert_rejected(&record, "65537 headers; at most 65536");
 }
 
 #[test]
