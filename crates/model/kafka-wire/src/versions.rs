@@ -1,8 +1,9 @@
 //! The table of APIs: keys, versions, and the error codes that each API may return.
 //!
-//! The lowest versions are those of Kafka 4.0, and the highest are at most those of Kafka 3.9. Some
-//! clients infer the broker's release from them. A version is a promise of behaviour as well as a
-//! layout, so raise a maximum only together with a test of that behaviour.
+//! The lowest versions are those of Kafka 4.0, or the older ones that sarama 1.38 sends by default
+//! without checking ApiVersions. The highest are at most those of Kafka 3.9. Some clients infer the
+//! broker's release from them. A version is a promise of behaviour as well as a layout, so raise a
+//! maximum only together with a test of that behaviour.
 
 use std::ops::RangeInclusive;
 
@@ -86,7 +87,7 @@ apis! {
         TopicAuthorizationFailed, InvalidPartitions, InvalidReplicationFactor, InvalidRequest,
         UnknownTopicId,
     ];
-    OffsetCommit = 8, "kafka_offset_commit", versions 2..=9, flexible 8, errors [
+    OffsetCommit = 8, "kafka_offset_commit", versions 1..=9, flexible 8, errors [
         UnknownTopicOrPartition, RequestTimedOut, OffsetMetadataTooLarge, CoordinatorLoadInProgress,
         CoordinatorNotAvailable, NotCoordinator, IllegalGeneration, InvalidGroupId, UnknownMemberId,
         RebalanceInProgress, InvalidCommitOffsetSize, TopicAuthorizationFailed,
@@ -178,7 +179,7 @@ apis! {
         TopicAuthorizationFailed, GroupAuthorizationFailed, InvalidRequest, InvalidProducerEpoch,
         TransactionalIdAuthorizationFailed, FencedInstanceId,
     ];
-    DescribeConfigs = 32, "kafka_describe_configs", versions 1..=4, flexible 4, errors [
+    DescribeConfigs = 32, "kafka_describe_configs", versions 0..=4, flexible 4, errors [
         UnknownTopicOrPartition, RequestTimedOut, InvalidTopicException, TopicAuthorizationFailed,
         ClusterAuthorizationFailed, InvalidRequest,
     ];
@@ -186,7 +187,7 @@ apis! {
         UnknownTopicOrPartition, RequestTimedOut, InvalidTopicException, TopicAuthorizationFailed,
         InvalidConfig, InvalidRequest,
     ];
-    DescribeLogDirs = 35, "kafka_describe_log_dirs", versions 1..=4, flexible 2, errors [
+    DescribeLogDirs = 35, "kafka_describe_log_dirs", versions 0..=4, flexible 2, errors [
         ClusterAuthorizationFailed, KafkaStorageError,
     ];
     SaslAuthenticate = 36, "kafka_sasl_authenticate", versions 0..=2, flexible 2, errors [

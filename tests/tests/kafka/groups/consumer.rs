@@ -148,6 +148,7 @@ impl Consumer {
                 partition_index,
                 committed_offset,
                 committed_leader_epoch: 7,
+                commit_timestamp: -1,
                 committed_metadata: Some(text.to_owned()),
             };
             OffsetCommitRequestTopic { name: name.to_owned(), partitions: vec![partition] }

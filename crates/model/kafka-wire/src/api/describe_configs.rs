@@ -7,7 +7,7 @@ message! {
     /// Requests the settings of the listed resources.
     DescribeConfigsRequest {
         resources: Vec<DescribeConfigsResource>,
-        include_synonyms: bool,
+        include_synonyms: bool [first 1],
         include_documentation: bool [first 3],
     }
 
@@ -40,10 +40,11 @@ message! {
         name: String,
         value: Option<String>,
         read_only: bool,
+        is_default: bool [last 0],
         /// 1: the topic; 3: the cluster; 4: the node's file; 5: the default.
-        config_source: i8 = -1,
+        config_source: i8 [first 1] = -1,
         is_sensitive: bool,
-        synonyms: Vec<DescribeConfigsSynonym>,
+        synonyms: Vec<DescribeConfigsSynonym> [first 1],
         /// 1: boolean; 2: string; 3: int; 4: short; 5: long; 6: double; 7: list.
         config_type: i8 [first 3],
         documentation: Option<String> [first 3],

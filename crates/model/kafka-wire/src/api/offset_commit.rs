@@ -11,7 +11,7 @@ message! {
         generation_id_or_member_epoch: i32 = -1,
         member_id: String,
         group_instance_id: Option<String> [first 7],
-        retention_time_ms: i64 [last 4] = -1,
+        retention_time_ms: i64 [first 2, last 4] = -1,
         topics: Vec<OffsetCommitRequestTopic>,
     }
 
@@ -27,6 +27,7 @@ message! {
         /// The next offset that the group reads.
         committed_offset: i64,
         committed_leader_epoch: i32 [first 6] = -1,
+        commit_timestamp: i64 [last 1] = -1,
         committed_metadata: Option<String>,
     }
 

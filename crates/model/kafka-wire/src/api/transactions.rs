@@ -115,6 +115,7 @@ impl From<TxnOffsetCommitRequest> for OffsetCommitRequest {
                 partition_index: it.partition_index,
                 committed_offset: it.committed_offset,
                 committed_leader_epoch: it.committed_leader_epoch,
+                commit_timestamp: -1,
                 committed_metadata: it.committed_metadata,
             });
             OffsetCommitRequestTopic { name: topic.name, partitions: partitions.collect() }

@@ -18,6 +18,24 @@ use crate::{ApiKey, ApiRequest, KafkaError, Request, RequestHeader, Response, Uu
 
 const CORRELATION_ID: i32 = 0x0A0B_0C0D;
 
+/// The bodies of a request and a response in each version that only old clients send. The suite
+/// `sarama` of `tests/kafka` sends these versions with an independent codec.
+const REMOVED: &[(ApiKey, i16, &[u8], &[u8])] = &[
+    (
+        ApiKey::OffsetCommit,
+        1,
+        b"\0\x01gGENE\0\x01m\0\0\0\x01\0\x01t\0\0\0\x01PART_OFFSET___TIME__\0\x01n",
+        b"\0\0\0\x01\0\x01t\0\0\0\x01PART\0\x03",
+    ),
+    (
+        ApiKey::DescribeConfigs,
+        0,
+        b"\0\0\0\x01\x02\0\x01t\xFF\xFF\xFF\xFF",
+        b"WAIT\0\0\0\x01\0\0\xFF\xFF\x02\0\x01t\0\0\0\x01\0\x01k\0\x01v\0\x01\0",
+    ),
+    (ApiKey::DescribeLogDirs, 0, b"\xFF\xFF\xFF\xFF", b"WAIT\0\0\0\x01\0\0\0\x01d\0\0\0\0"),
+];
+
 /// The values of a message by the path of their field, such as `topics.partitions.index`.
 ///
 /// They are parsed from the `Debug` output, which both codecs derive. Wrapper types are ignored.
@@ -67,7 +85,9 @@ where
 fn assert_same_fields(ours: &impl Debug, theirs: &impl Debug, case: &str) {
     let (ours, theirs) = (fields(ours), fields(theirs));
     assert!(!ours.is_empty(), "{case}");
-    for (path, values) in &ours {
+    // Only versions that the second codec lacks have these fields.
+    let removed = ["topics.partitions.commit_timestamp", "results.configs.is_default"];
+    for (path, values) in ours.iter().filter(|(path, _)| !removed.contains(&path.as_str())) {
         assert_eq!(Some(values), theirs.get(path), "{case}: {path}");
     }
 }
@@ -79,8 +99,12 @@ where
 {
     let api = Ours::API;
     assert_eq!(api.key(), Theirs::KEY);
-    // Kafka 4.0 removed the first versions of Produce. They have a test of their own.
-    for version in api.versions().filter(|version| api != ApiKey::Produce || *version >= 3) {
+    let removed = api.versions().filter(|version| *version < Theirs::VERSIONS.min);
+    for version in removed.filter(|_| api != ApiKey::Produce) {
+        assert!(REMOVED.iter().any(|it| (it.0, it.1) == (api, version)), "{api:?} {version}");
+    }
+    // The versions that Kafka 4.0 removed have tests of their own.
+    for version in api.versions().filter(|version| *version >= Theirs::VERSIONS.min) {
         for mut sampler in Sampler::variants() {
             let case = format!("{} request, version {version}, {sampler:?}", api.name());
             let client_id = (!sampler.has_nulls).then_some("client");
@@ -239,5 +263,18 @@ fn the_versions_of_produce_that_kafka_removed_keep_their_layouts() {
         let throttle_time: &[u8] = if version >= 1 { &[0, 0, 0, 3] } else { &[] };
         let expected = [&[0, 0, 0, 9][..], &topic, &[0, 35], &[1; 8], append_time, throttle_time];
         assert_eq!(contents(response.encode(&header)), expected.concat());
+    }
+}
+
+#[test]
+fn the_other_versions_that_kafka_removed_keep_their_layouts() {
+    for &(api, version, request, response) in REMOVED {
+        let start = [api.key().to_be_bytes(), version.to_be_bytes(), [0, 0], [0, 9], [0xFF; 2]];
+        let frame = Bytes::from([start.as_flattened(), request].concat());
+        let (header, body) = Request::decode(frame.clone()).unwrap();
+        assert_eq!(contents(body.encode(&header)), frame, "{api:?}");
+        let frame = Bytes::from([&[0, 0, 0, 9][..], response].concat());
+        let (_, body) = Response::decode(api, version, frame.clone()).unwrap();
+        assert_eq!(contents(body.encode(&header)), frame, "{api:?}");
     }
 }

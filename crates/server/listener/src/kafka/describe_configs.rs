@@ -10,7 +10,7 @@ use quipu_kafka_wire::api::{
 use quipu_types::ErrorCode;
 
 use super::call::{Call, Failure};
-use super::config_map::{self, Entry, NodeFacts};
+use super::config_map::{self, Entry, NodeFacts, Source};
 
 /// Kafka's resource types.
 pub(super) const TOPIC: i8 = 2;
@@ -104,6 +104,7 @@ fn config(entry: Entry, has_synonyms: bool) -> DescribeConfigsResourceResult {
         name,
         value,
         read_only: entry.is_read_only,
+        is_default: entry.source == Source::Default,
         config_source: source,
         synonyms: synonym.into_iter().collect(),
         config_type: entry.kind as i8,
