@@ -76,9 +76,13 @@ async fn records_from_quipus_client_are_read_over_the_kafka_port() -> Result<()>
         ensure!(read == expected, "version {version}: {read:?}");
         ensure!(CODECS.iter().all(|codec| batches.iter().any(|batch| batch.codec() == *codec)));
     }
-    for (timestamp, expected) in
-        [(-2, (0, -1)), (-1, (15, -1)), (TIME + 7, (7, TIME + 7)), (TIME + 15, (-1, -1))]
-    {
+    for (timestamp, expected) in [
+        (-3, (14, TIME + 14)),
+        (-2, (0, -1)),
+        (-1, (15, -1)),
+        (TIME + 7, (7, TIME + 7)),
+        (TIME + 15, (-1, -1)),
+    ] {
         let found = list_offset(&mut kafka, "fees", timestamp).await?;
         ensure!(found.error_code == KafkaError::None, "{found:?}");
         ensure!((found.offset, found.timestamp) == expected, "at {timestamp}: {found:?}");

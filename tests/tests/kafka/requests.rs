@@ -63,7 +63,7 @@ pub(crate) fn batches(partition: &PartitionData) -> Result<Vec<ValidatedBatch>> 
     Ok(batches)
 }
 
-/// Looks up an offset. `timestamp` is -1 for the end and -2 for the start.
+/// Looks up an offset. `timestamp` is -1 for the end, -2 for the start and -3 for the largest.
 pub(crate) async fn list_offset(
     kafka: &mut KafkaConnection,
     topic: &str,
@@ -71,7 +71,7 @@ pub(crate) async fn list_offset(
 ) -> Result<ListOffsetsPartitionResponse> {
     let partitions = vec![ListOffsetsPartition { timestamp, ..Default::default() }];
     let topics = vec![ListOffsetsTopic { name: topic.to_owned(), partitions }];
-    let response = kafka.call(6, ListOffsetsRequest { topics, ..Default::default() }).await;
+    let response = kafka.call(7, ListOffsetsRequest { topics, ..Default::default() }).await;
     response?.topics.pop().and_then(|mut topic| topic.partitions.pop()).context("no partition")
 }
 

@@ -76,8 +76,8 @@ apis! {
         InvalidFetchSessionEpoch, FencedLeaderEpoch, UnknownLeaderEpoch, OffsetNotAvailable,
         UnknownTopicId,
     ];
-    // Version 7 promises the offset of the largest timestamp (KIP-734).
-    ListOffsets = 2, "kafka_list_offsets", versions 1..=6, flexible 6, errors [
+    // Version 8 promises tiered storage (KIP-405).
+    ListOffsets = 2, "kafka_list_offsets", versions 1..=7, flexible 6, errors [
         UnknownTopicOrPartition, LeaderNotAvailable, NotLeaderOrFollower, ReplicaNotAvailable,
         TopicAuthorizationFailed, UnsupportedVersion, InvalidRequest, KafkaStorageError,
         FencedLeaderEpoch, UnknownLeaderEpoch, OffsetNotAvailable,

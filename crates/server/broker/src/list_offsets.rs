@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quipu_consensus::ReadIndexError;
 use quipu_node::{Known, Node};
-use quipu_partition::{PartitionHandle, ReadError};
+use quipu_partition::ReadError;
 use quipu_runtime::{Deadline, run_blocking};
 use quipu_types::{
     Offset, OperationError, PartitionId, PartitionIndex, Progress, ShardId, TimestampMs, TopicId,
@@ -24,6 +24,8 @@ pub enum OffsetSpec {
     Latest,
     /// First offset whose timestamp is at or after this.
     At(TimestampMs),
+    /// First offset with the largest timestamp.
+    MaxTimestamp,
 }
 
 /// An offset lookup for one partition.
@@ -152,18 +154,21 @@ impl Broker {
                 // This node became the leader after the confirmation was requested.
                 None => Err(RouteError::NotReady.into()),
             },
-            OffsetSpec::At(time) => find_by_time(handle, time, end).await,
+            OffsetSpec::At(time) => {
+                find_by_time(move || handle.offset_for_timestamp(time), end).await
+            }
+            OffsetSpec::MaxTimestamp => {
+                find_by_time(move || handle.offset_of_max_timestamp(end), end).await
+            }
         }
     }
 }
 
 async fn find_by_time(
-    handle: PartitionHandle,
-    time: TimestampMs,
+    find: impl FnOnce() -> Result<Option<(Offset, TimestampMs)>, ReadError> + Send + 'static,
     end: Offset,
 ) -> Result<FoundOffset, ListOffsetsError> {
-    let find = run_blocking(move || handle.offset_for_timestamp(time));
-    let found = find.await.expect("the blocking lookup does not panic");
+    let found = run_blocking(find).await.expect("the blocking lookup does not panic");
     match found.map(|found| found.filter(|(offset, _)| *offset < end)) {
         Ok(found) => Ok(FoundOffset {
             offset: found.map(|(offset, _)| offset),

@@ -152,6 +152,20 @@ impl PartitionHandle {
         found.map_err(|error| self.map_read_error(error, from))
     }
 
+    /// Like [`Self::offset_for_timestamp`], for the largest timestamp of the records before `until`.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub fn offset_of_max_timestamp(
+        &self,
+        until: Offset,
+    ) -> Result<Option<(Offset, TimestampMs)>, ReadError> {
+        let progress = self.progress();
+        let from = progress.log_start();
+        let found = self.log.offset_of_max_timestamp(from, until.min(progress.high_watermark()));
+        found.map_err(|error| self.map_read_error(error, from))
+    }
+
     /// CRC32C of everything that a reader can see. Replicas with equal progress have equal
     /// checksums.
     ///

@@ -183,6 +183,37 @@ impl SegmentReader {
         Ok(None)
     }
 
+    /// Like [`Self::offset_for_timestamp`], for the largest timestamp in `[from, until)`.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub fn offset_of_max_timestamp(
+        &self,
+        from: Offset,
+        until: Offset,
+    ) -> Result<Option<(Offset, TimestampMs)>, ReadError> {
+        let mut best: Option<(Offset, TimestampMs)> = None;
+        for extent in self.extents().into_iter().rev() {
+            let (mut from, until) = (from.max(extent.base), until.min(extent.next));
+            // The segment's maximum may be that of a marker, or of a record that is removed or out
+            // of range. A binary search handles that, after the two bounds, which usually suffice.
+            let mut low = best.map_or(0, |(_, time)| time.get());
+            let mut high = extent.max_timestamp.map_or(i64::MAX, TimestampMs::get);
+            let mut bounds = [high, low].into_iter();
+            while low <= high {
+                let at = bounds.next().unwrap_or_else(|| low.midpoint(high));
+                let found = self.offset_for_timestamp(TimestampMs::new(at), from, until)?;
+                best = found.or(best);
+                match found {
+                    Some((_, time)) if time.get() >= high => break,
+                    Some((offset, time)) => (from, low) = (offset, time.get() + 1),
+                    None => high = at - 1,
+                }
+            }
+        }
+        Ok(best)
+    }
+
     /// CRC32C over the stored bytes of the batches in `[from, until)`. Every replica computes the
     /// same value.
     ///

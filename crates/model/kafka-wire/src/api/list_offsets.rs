@@ -23,7 +23,8 @@ message! {
     ListOffsetsPartition {
         partition_index: i32,
         current_leader_epoch: i32 [first 4] = -1,
-        /// Milliseconds since the Unix epoch; -1 for the end, -2 for the start.
+        /// Milliseconds since the Unix epoch; -1 for the end, -2 for the start, -3 for the largest
+        /// timestamp.
         timestamp: i64,
     }
 

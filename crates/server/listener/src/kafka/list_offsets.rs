@@ -11,6 +11,9 @@ use quipu_types::{ErrorCode, TimestampMs, TopicId};
 
 use super::call::{Call, isolation, partition_index, repeated, wire_offset};
 
+/// The first version that can request the largest timestamp (KIP-734).
+const WITH_MAX_TIMESTAMP: i16 = 7;
+
 /// Handles a request. A partition that is listed more than once is rejected, as in Kafka.
 pub(super) async fn handle(call: &Call<'_>, request: ListOffsetsRequest) -> ListOffsetsResponse {
     let deadline = call.deadline(0);
@@ -19,7 +22,7 @@ pub(super) async fn handle(call: &Call<'_>, request: ListOffsetsRequest) -> List
     let (mut queries, isolation) = (Vec::new(), isolation(request.isolation_level));
     for (topic, found) in request.topics.iter().zip(topics) {
         let id = found.map(|topic| topic.id).map_err(|error| call.fail(&error));
-        queries.extend(topic.partitions.iter().map(|partition| query(id?, partition, isolation)));
+        queries.extend(topic.partitions.iter().map(|it| query(call, id?, it, isolation)));
     }
     let twice = repeated(queries.iter().flatten().map(|query| (query.topic, query.partition)));
     for query in &mut queries {
@@ -42,6 +45,7 @@ pub(super) async fn handle(call: &Call<'_>, request: ListOffsetsRequest) -> List
 }
 
 fn query(
+    call: &Call<'_>,
     topic: TopicId,
     partition: &ListOffsetsPartition,
     isolation: Isolation,
@@ -49,6 +53,7 @@ fn query(
     let at = match partition.timestamp {
         -1 => OffsetSpec::Latest,
         -2 => OffsetSpec::Earliest,
+        -3 if call.version >= WITH_MAX_TIMESTAMP => OffsetSpec::MaxTimestamp,
         time @ 0.. => OffsetSpec::At(TimestampMs::new(time)),
         // Later versions define more negative values.
         _ => return Err(KafkaError::UnsupportedVersion),

@@ -26,7 +26,7 @@ fn the_first_record_that_is_not_older_is_found_whatever_the_order_of_times() {
                 }
             }
         }
-        for _ in 0..60 {
+        for round in 0..60 {
             let at = i64::try_from(rng.below(3200)).unwrap() - 5;
             let until = Offset::new(rng.below(model.next().get() + 1));
             // The end that readers see is always a batch boundary.
@@ -35,6 +35,12 @@ fn the_first_record_that_is_not_older_is_found_whatever_the_order_of_times() {
             let from = Offset::new(rng.below(until.get() + 1));
             let found = log.reader().offset_for_timestamp(TimestampMs::new(at), from, until);
             assert_eq!(found.unwrap(), model.offset_for_timestamp(at, from, until), "{at} {from}");
+            if round % 10 == 0 {
+                let first = |at| model.offset_for_timestamp(at, from, until);
+                let newest =
+                    std::iter::successors(first(0), |(_, time)| first(time.get() + 1)).last();
+                assert_eq!(log.reader().offset_of_max_timestamp(from, until).unwrap(), newest);
+            }
         }
     });
 }
