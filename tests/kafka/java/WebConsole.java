@@ -27,7 +27,7 @@ import org.apache.kafka.common.Node;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.acl.AclBindingFilter;
 import org.apache.kafka.common.config.ConfigResource;
-import org.apache.kafka.common.errors.UnsupportedVersionException;
+import org.apache.kafka.common.errors.SecurityDisabledException;
 
 /**
  * Makes the calls behind the pages and actions of kafka-ui (ReactiveAdminClient) and AKHQ (AbstractKafkaWrapper),
@@ -102,7 +102,7 @@ final class WebConsole {
         Main.assertEqual(config.get("delete.topic.enable").value(), "true");
         admin.describeFeatures().featureMetadata().get();
         // kafka-ui concludes from this exception that there are no ACLs.
-        BadInput.expect(UnsupportedVersionException.class, () -> admin.describeAcls(AclBindingFilter.ANY).values().get());
+        BadInput.expect(SecurityDisabledException.class, () -> admin.describeAcls(AclBindingFilter.ANY).values().get());
         return brokers;
     }
 
@@ -134,6 +134,7 @@ final class WebConsole {
 
         Main.assertEqual(offsets(admin, BOTH, OffsetSpec.earliest()), Map.of(FULL, 0L, EMPTY, 0L));
         Main.assertEqual(offsets(admin, BOTH, OffsetSpec.latest()), Map.of(FULL, 10L, EMPTY, 0L));
+        Main.assertEqual(offsets(admin, BOTH, OffsetSpec.maxTimestamp()), Map.of(FULL, 9L, EMPTY, -1L));
         Main.assertEqual(offsets(admin, BOTH, OffsetSpec.forTimestamp(START + 2500)), Map.of(FULL, 3L, EMPTY, -1L));
     }
 

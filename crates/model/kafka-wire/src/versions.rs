@@ -179,6 +179,9 @@ apis! {
         TopicAuthorizationFailed, GroupAuthorizationFailed, InvalidRequest, InvalidProducerEpoch,
         TransactionalIdAuthorizationFailed, FencedInstanceId,
     ];
+    DescribeAcls = 29, "kafka_describe_acls", versions 0..=3, flexible 2, errors [
+        RequestTimedOut, ClusterAuthorizationFailed, SecurityDisabled,
+    ];
     DescribeConfigs = 32, "kafka_describe_configs", versions 0..=4, flexible 4, errors [
         UnknownTopicOrPartition, RequestTimedOut, InvalidTopicException, TopicAuthorizationFailed,
         ClusterAuthorizationFailed, InvalidRequest,
@@ -200,11 +203,18 @@ apis! {
     DeleteGroups = 42, "kafka_delete_groups", versions 0..=2, flexible 2, errors [
         NotCoordinator, InvalidGroupId, GroupAuthorizationFailed, NonEmptyGroup, GroupIdNotFound,
     ];
+    ElectLeaders = 43, "kafka_elect_leaders", versions 0..=2, flexible 2, errors [
+        UnknownTopicOrPartition, RequestTimedOut, TopicAuthorizationFailed,
+        ClusterAuthorizationFailed, InvalidRequest, PreferredLeaderNotAvailable,
+        EligibleLeadersNotAvailable, ElectionNotNeeded,
+    ];
     IncrementalAlterConfigs = 44, "kafka_incremental_alter_configs",
     versions 0..=1, flexible 1, errors [
         UnknownTopicOrPartition, RequestTimedOut, InvalidTopicException, TopicAuthorizationFailed,
         InvalidConfig, InvalidRequest,
     ];
+    ListPartitionReassignments = 46, "kafka_list_partition_reassignments",
+    versions 0..=0, flexible 0, errors [RequestTimedOut, ClusterAuthorizationFailed];
     // It has no flexible version.
     OffsetDelete = 47, "kafka_offset_delete", versions 0..=0, flexible 1, errors [
         UnknownTopicOrPartition, NotCoordinator, InvalidGroupId, TopicAuthorizationFailed,

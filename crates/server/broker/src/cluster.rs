@@ -287,6 +287,20 @@ impl Broker {
         TopicView { topic: Arc::clone(topic), partitions: partitions.collect() }
     }
 
+    /// For each partition of a topic, its move to another shard or the move of its shard's replicas,
+    /// if one is in progress.
+    #[must_use]
+    pub fn moves_of(&self, topic: &TopicRecord) -> Vec<Option<MoveView>> {
+        let image = self.image();
+        let moves = topic.placed().map(|(partition, shard)| {
+            let record = image.shards.get(&shard)?;
+            let target = topic.moves.get(&partition.index).map(|moving| moving.to);
+            let to = image.replica_nodes(target.or_else(|| record.is_moving().then_some(shard))?);
+            Some(MoveView { shard, from: record.voter_nodes().collect(), to })
+        });
+        moves.collect()
+    }
+
     /// The bounds and the size of a partition as this node's replica knows them.
     pub(crate) fn own_view(
         &self,

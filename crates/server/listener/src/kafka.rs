@@ -8,6 +8,7 @@
 //! The port creates no fetch sessions (KIP-227). It reports leader epochs (KIP-320) only for
 //! restored topics, because replication never truncates a log below the high watermark.
 
+mod acls;
 mod address;
 mod alter_configs;
 mod api_versions;
@@ -33,6 +34,7 @@ mod log;
 mod log_dirs;
 mod login;
 mod metadata;
+mod placement;
 mod produce;
 mod quotas;
 mod reference;

@@ -24,6 +24,7 @@ async fn partitions_settings_and_records_are_changed_over_the_kafka_port() -> Re
     partitions_are_added(&mut kafka).await.context("CreatePartitions")?;
     settings_are_replaced(&node, &mut kafka).await.context("AlterConfigs")?;
     single_settings_are_changed(&mut kafka).await.context("IncrementalAlterConfigs")?;
+    a_single_node_has_nothing_to_elect_or_move(&mut kafka).await.context("ElectLeaders")?;
     records_are_deleted(&mut kafka).await.context("DeleteRecords")
 }
 
@@ -140,6 +141,25 @@ async fn single_settings_are_changed(kafka: &mut KafkaConnection) -> Result<()> 
             ensure!(found == expected, "operation {operation} on {name}: {found:?}");
         }
     }
+    Ok(())
+}
+
+async fn a_single_node_has_nothing_to_elect_or_move(kafka: &mut KafkaConnection) -> Result<()> {
+    let topic = |name: &str| ElectLeadersTopic { topic: name.into(), partitions: vec![-1, 0, 0] };
+    let listed = Some(vec![topic("changed"), topic("missing")]);
+    for (election_type, topic_partitions, expected) in [
+        (0, listed.clone(), vec![3, 84, 3, 3]),
+        (1, listed.clone(), vec![3, 84, 3, 3]),
+        (2, listed, vec![42; 4]),
+        (0, None, vec![]),
+    ] {
+        let request = ElectLeadersRequest { election_type, topic_partitions, timeout_ms: 60_000 };
+        let topics = kafka.call(2, request).await?.replica_election_results;
+        let results = topics.iter().flat_map(|topic| &topic.partition_result);
+        ensure!(results.map(|it| it.error_code.code()).eq(expected), "{topics:?}");
+    }
+    let moves = kafka.call(0, ListPartitionReassignmentsRequest::default()).await?;
+    ensure!(moves == ListPartitionReassignmentsResponse::default(), "{moves:?}");
     Ok(())
 }
 

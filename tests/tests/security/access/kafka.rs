@@ -140,6 +140,11 @@ fn attempt(api: ApiKey) -> Option<(Request, Option<KafkaError>)> {
             )
         }
         ApiKey::DescribeLogDirs => denied(DescribeLogDirsRequest { topics: None }.into(), CLUSTER),
+        ApiKey::DescribeAcls => denied(DescribeAclsRequest::default().into(), CLUSTER),
+        ApiKey::ElectLeaders => denied(ElectLeadersRequest::default().into(), CLUSTER),
+        ApiKey::ListPartitionReassignments => {
+            denied(ListPartitionReassignmentsRequest::default().into(), CLUSTER)
+        }
         ApiKey::InitProducerId => denied(InitProducerIdRequest::default().into(), CLUSTER),
         ApiKey::AddPartitionsToTxn => denied(producer.add_partitions(&[(TOPIC, 0)]).into(), ON_ID),
         ApiKey::AddOffsetsToTxn => denied(producer.add_group(GROUP).into(), ON_ID),

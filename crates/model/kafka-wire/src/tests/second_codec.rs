@@ -33,6 +33,7 @@ const REMOVED: &[(ApiKey, i16, &[u8], &[u8])] = &[
         b"\0\0\0\x01\x02\0\x01t\xFF\xFF\xFF\xFF",
         b"WAIT\0\0\0\x01\0\0\xFF\xFF\x02\0\x01t\0\0\0\x01\0\x01k\0\x01v\0\x01\0",
     ),
+    (ApiKey::DescribeAcls, 0, b"\x02\0\x01t\0\x01p\0\x01h\x01\x01", b"WAIT\0\x36\0\x01e\0\0\0\0"),
     (ApiKey::DescribeLogDirs, 0, b"\xFF\xFF\xFF\xFF", b"WAIT\0\0\0\x01\0\0\0\x01d\0\0\0\0"),
 ];
 
@@ -171,6 +172,9 @@ fn every_version_of_every_api_agrees_with_the_second_codec() {
         IncrementalAlterConfigs: IncrementalAlterConfigsRequest,
         DeleteGroups: DeleteGroupsRequest,
         OffsetDelete: OffsetDeleteRequest,
+        DescribeAcls: DescribeAclsRequest,
+        ElectLeaders: ElectLeadersRequest,
+        ListPartitionReassignments: ListPartitionReassignmentsRequest,
         DescribeCluster: DescribeClusterRequest,
         AddPartitionsToTxn: AddPartitionsToTxnRequest,
         AddOffsetsToTxn: AddOffsetsToTxnRequest,

@@ -106,6 +106,14 @@ impl Caller {
         self.perform(act, async { self.broker().set_log_filter(filter, duration) }).await
     }
 
+    /// Checks `operate`, before a front end selects the shards for [`Self::transfer_leader`].
+    ///
+    /// # Errors
+    /// If the permission is denied.
+    pub async fn require_operate(&self) -> Result<(), AccessError> {
+        self.require(Operate, "").await
+    }
+
     /// Transfers the leadership of a shard to a node.
     ///
     /// # Errors

@@ -1,6 +1,6 @@
 //! The context of one request, and conversions that several handlers need.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::hash::Hash;
 use std::net::SocketAddr;
 use std::sync::OnceLock;
@@ -148,6 +148,18 @@ pub(super) fn wire_offset(offset: Offset) -> i64 {
 pub(super) async fn in_order<F: Future>(entries: impl IntoIterator<Item = F>) -> Vec<F::Output> {
     const CONCURRENT_MAX: usize = 16;
     futures::stream::iter(entries).buffered(CONCURRENT_MAX).collect().await
+}
+
+/// The partitions that a request lists, by the name of their topic.
+pub(super) type Listed = BTreeMap<String, BTreeSet<i32>>;
+
+/// Merges the entries of a request, so that each partition is listed once.
+pub(super) fn listed(topics: impl Iterator<Item = (String, Vec<i32>)>) -> Listed {
+    let mut listed = Listed::new();
+    for (topic, partitions) in topics {
+        listed.entry(topic).or_default().extend(partitions);
+    }
+    listed
 }
 
 /// The keys that occur more than once.

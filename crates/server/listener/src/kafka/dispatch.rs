@@ -21,9 +21,9 @@ use super::log::ClientLog;
 use super::login::Login;
 use super::produce::{Rejections, Submitted};
 use super::{
-    alter_configs, api_versions, create_partitions, delete_records, describe_configs, epochs,
-    fetch, groups, init_producer, list_offsets, log_dirs, metadata, produce, quotas, topics,
-    transactions,
+    acls, alter_configs, api_versions, create_partitions, delete_records, describe_configs, epochs,
+    fetch, groups, init_producer, list_offsets, log_dirs, metadata, placement, produce, quotas,
+    topics, transactions,
 };
 use crate::spans::CompletedRequest;
 
@@ -234,6 +234,11 @@ impl<'a> Session<'a> {
                 describe_configs::handle(call, request).await.into()
             }
             Request::DescribeLogDirs(request) => log_dirs::handle(call, request).await.into(),
+            Request::DescribeAcls(_) => acls::describe(call).await.into(),
+            Request::ElectLeaders(request) => placement::elect(call, request).await.into(),
+            Request::ListPartitionReassignments(request) => {
+                placement::list_moves(call, request).await.into()
+            }
             Request::FindCoordinator(request) => {
                 groups::find_coordinator(call, request).await.into()
             }
@@ -273,7 +278,12 @@ fn check_entries(call: &Call<'_>, request: &Request) -> Result<(), Closed> {
         Request::DescribeProducers(request) => {
             request.topics.iter().map(|topic| topic.partition_indexes.len()).sum()
         }
+        Request::ElectLeaders(request) => {
+            request.topic_partitions.iter().flatten().map(|it| it.partitions.len().max(1)).sum()
+        }
         Request::Fetch(_)
+        | Request::DescribeAcls(_)
+        | Request::ListPartitionReassignments(_)
         | Request::ListOffsets(_)
         | Request::OffsetForLeaderEpoch(_)
         | Request::Metadata(_)

@@ -172,6 +172,9 @@ const fn retriable(api: ApiKey) -> &'static [KafkaError] {
         | A::DeleteTopics
         | A::CreatePartitions
         | A::DescribeConfigs
+        | A::DescribeAcls
+        | A::ElectLeaders
+        | A::ListPartitionReassignments
         | A::AlterConfigs
         | A::IncrementalAlterConfigs => &[K::RequestTimedOut],
         A::SaslHandshake

@@ -1,13 +1,11 @@
 //! DescribeLogDirs: the sizes of the partitions on this node.
 
-use std::collections::{HashMap, HashSet};
-
 use quipu_kafka_wire::api::{
-    DescribableLogDirTopic, DescribeLogDirsPartition, DescribeLogDirsRequest,
-    DescribeLogDirsResponse, DescribeLogDirsResult, DescribeLogDirsTopic,
+    DescribeLogDirsPartition, DescribeLogDirsRequest, DescribeLogDirsResponse,
+    DescribeLogDirsResult, DescribeLogDirsTopic,
 };
 
-use super::call::Call;
+use super::call::{Call, listed};
 
 /// Handles a request. Partitions that this node does not host are omitted, as in Kafka.
 pub(super) async fn handle(
@@ -17,7 +15,8 @@ pub(super) async fn handle(
     if let Err(error) = call.caller.require_inspect().await {
         return DescribeLogDirsResponse { error_code: call.fail(&error), ..Default::default() };
     }
-    let requested = request.topics.map(by_name);
+    let requested =
+        request.topics.map(|all| listed(all.into_iter().map(|it| (it.topic, it.partitions))));
     let mut topics = Vec::new();
     for (name, topic) in call.caller.describe_topics(&[], call.deadline(0)).await {
         let Ok(topic) = topic else { continue };
@@ -37,12 +36,4 @@ pub(super) async fn handle(
     let log_dir = call.config.data_dir.clone();
     let result = DescribeLogDirsResult { log_dir, topics, ..Default::default() };
     DescribeLogDirsResponse { results: vec![result], ..Default::default() }
-}
-
-fn by_name(topics: Vec<DescribableLogDirTopic>) -> HashMap<String, HashSet<i32>> {
-    let mut requested: HashMap<_, HashSet<_>> = HashMap::new();
-    for DescribableLogDirTopic { topic, partitions } in topics {
-        requested.entry(topic).or_default().extend(partitions);
-    }
-    requested
 }

@@ -54,6 +54,9 @@ fn usage(api: ApiKey, bytes: usize) -> Option<Usage> {
         | A::IncrementalAlterConfigs
         | A::DescribeLogDirs
         | A::DescribeCluster
+        | A::DescribeAcls
+        | A::ElectLeaders
+        | A::ListPartitionReassignments
         | A::ListGroups
         | A::DescribeGroups
         | A::DeleteGroups
@@ -96,7 +99,7 @@ pub(super) fn with_pause(caller: &Caller, api: ApiKey, mut response: Response) -
             Produce Fetch ListOffsets InitProducerId CreateTopics DeleteTopics CreatePartitions
             DeleteRecords DescribeConfigs AlterConfigs IncrementalAlterConfigs DescribeLogDirs
             OffsetForLeaderEpoch AddPartitionsToTxn AddOffsetsToTxn ListTransactions
-            DescribeProducers
+            DescribeProducers DescribeAcls ElectLeaders ListPartitionReassignments
             DescribeCluster ListGroups DescribeGroups DeleteGroups OffsetDelete
         }
     }

@@ -31,6 +31,9 @@ applications notice. In addition:
 otherwise, but they are rejected with error 35.
 - There are no fetch sessions. Only [restored topics](clients-after-restore.md) have a leader epoch.
 - Only the numbers of partitions and replicas are taken from a replica assignment.
+- ElectLeaders moves the leadership of a whole shard, and so of all its partitions. An unclean \
+election never chooses a leader.
+- ListPartitionReassignments omits moves that are planned but have not started.
 - DeleteRecords also deletes records of a topic whose `cleanup.policy` is `compact`.
 - Transactions follow `transaction.version` 0 and need format level 6. A fetch with \
 `read_committed` returns aborted batches without their records, and lists no aborted transactions.

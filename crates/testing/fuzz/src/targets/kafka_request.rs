@@ -115,6 +115,18 @@ pub(crate) fn seeds() -> Vec<Seed> {
             replica_id: -1,
             topics: vec![OffsetForLeaderTopic { topic: topic(), partitions: vec![<_>::default()] }],
         },
+        "describe-acls": DescribeAclsRequest {
+            resource_name_filter: Some(topic()),
+            ..Default::default()
+        },
+        "elect-leaders": ElectLeadersRequest {
+            topic_partitions: Some(vec![ElectLeadersTopic { topic: topic(), partitions: vec![0] }]),
+            ..Default::default()
+        },
+        "list-partition-reassignments": ListPartitionReassignmentsRequest {
+            timeout_ms: 1_000,
+            topics: Some(vec![<_>::default()]),
+        },
         "describe-cluster": DescribeClusterRequest::default(),
         "describe-configs": describe_configs(),
         "describe-log-dirs": DescribeLogDirsRequest {

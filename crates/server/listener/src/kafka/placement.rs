@@ -1,0 +1,176 @@
+//! ElectLeaders and ListPartitionReassignments. Leaders and replicas belong to shards, so an
+//! election also moves the other partitions of a shard.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use quipu_broker::cluster::{PartitionView, TopicFilter, TopicMissing};
+use quipu_broker::nodes::MoveView;
+use quipu_broker::topics::YieldBudget;
+use quipu_kafka_wire::KafkaError;
+use quipu_kafka_wire::api::{
+    ElectLeadersRequest, ElectLeadersResponse, ListPartitionReassignmentsRequest,
+    ListPartitionReassignmentsResponse, OngoingPartitionReassignment, OngoingTopicReassignment,
+    PartitionElectionResult, ReplicaElectionResult,
+};
+use quipu_runtime::Deadline;
+use quipu_types::{ErrorCode, NodeId, OperationError};
+
+use super::call::{Call, Failure, Listed, broker_id, listed};
+use super::topics::check_deadline;
+
+/// Kafka's election types.
+const PREFERRED: i8 = 0;
+const UNCLEAN: i8 = 1;
+
+/// Handles ElectLeaders. A request for all topics omits the partitions that need no election.
+pub(super) async fn elect(call: &Call<'_>, request: ElectLeadersRequest) -> ElectLeadersResponse {
+    let ElectLeadersRequest { election_type, topic_partitions, timeout_ms } = request;
+    let requested =
+        topic_partitions.map(|all| listed(all.into_iter().map(|it| (it.topic, it.partitions))));
+    if let Err(error) = call.caller.require_operate().await {
+        return rejected(requested, &call.failure(&error));
+    }
+    if ![PREFERRED, UNCLEAN].contains(&election_type) {
+        let message = format!("election type {election_type} is unknown: use 0 or 1");
+        return rejected(requested, &call.reject(ErrorCode::Malformed, message));
+    }
+    let deadline = call.deadline(timeout_ms);
+    call.caller.refresh_metadata(deadline).await;
+    let metadata = call.caller.cluster_metadata(&filter(requested.as_ref()), deadline).await;
+    // One transfer at a time, because each briefly blocks the writes of its shard.
+    let mut outcomes = BTreeMap::new();
+    let mut replica_election_results = Vec::new();
+    for found in metadata.topics {
+        let (topic, partitions, missing) = match found {
+            Ok(view) => (view.topic.name.to_string(), view.partitions, None),
+            Err(TopicMissing::Name { name, error }) => (name, Vec::new(), Some(call.fail(&error))),
+            Err(TopicMissing::Id { .. }) => continue,
+        };
+        let indexes: Vec<i32> = match &requested {
+            Some(requested) => requested.get(&topic).into_iter().flatten().copied().collect(),
+            None => (0..).take(partitions.len()).collect(),
+        };
+        let mut partition_result = Vec::new();
+        for index in indexes {
+            let Some(partition) = usize::try_from(index).ok().and_then(|at| partitions.get(at))
+            else {
+                let error_code =
+                    missing.unwrap_or_else(|| call.fail_with(ErrorCode::UnknownPartition));
+                partition_result
+                    .push(PartitionElectionResult { error_code, ..result(index, None) });
+                continue;
+            };
+            if let Entry::Vacant(entry) = outcomes.entry(partition.shard) {
+                entry.insert(transfer(call, election_type, partition, deadline).await.err());
+            }
+            partition_result.push(result(index, outcomes[&partition.shard].as_ref()));
+        }
+        partition_result
+            .retain(|it| requested.is_some() || it.error_code != KafkaError::ElectionNotNeeded);
+        replica_election_results.push(ReplicaElectionResult { topic, partition_result });
+    }
+    ElectLeadersResponse { replica_election_results, ..Default::default() }
+}
+
+/// Transfers the leadership of a partition's shard to its preferred leader.
+async fn transfer(
+    call: &Call<'_>,
+    election_type: i8,
+    partition: &PartitionView,
+    deadline: Deadline,
+) -> Result<(), Failure> {
+    let (is_unclean, preferred) = (election_type == UNCLEAN, partition.replicas.first().copied());
+    if let Some(leader) = partition.leader.filter(|it| is_unclean || Some(*it) == preferred) {
+        let message = format!("node {leader} is already the leader");
+        return Err(Failure { code: KafkaError::ElectionNotNeeded, message });
+    }
+    if is_unclean {
+        let message =
+            "only a majority of the replicas can elect a leader: run `quipu doctor`".to_owned();
+        return Err(Failure { code: KafkaError::EligibleLeadersNotAvailable, message });
+    }
+    let target = preferred
+        .ok_or_else(|| call.reject(ErrorCode::LeaderUnknown, "the partition is moving: retry"))?;
+    check_deadline(call, deadline)?;
+    let transferred = call.caller.transfer_leader(partition.shard, target, deadline).await;
+    transferred.map_err(|error| {
+        let failure = call.failure(&error);
+        if matches!(error.code(), ErrorCode::DeadlineExceeded | ErrorCode::Denied) {
+            return failure;
+        }
+        Failure { code: KafkaError::PreferredLeaderNotAvailable, ..failure }
+    })
+}
+
+/// Version 0 has no code for the whole request, so each partition repeats it.
+fn rejected(requested: Option<Listed>, failure: &Failure) -> ElectLeadersResponse {
+    let topics = requested.into_iter().flatten().map(|(topic, indexes)| {
+        let results = indexes.into_iter().map(|index| result(index, Some(failure)));
+        ReplicaElectionResult { topic, partition_result: results.collect() }
+    });
+    let (error_code, replica_election_results) = (failure.code, topics.collect());
+    ElectLeadersResponse { error_code, replica_election_results, ..Default::default() }
+}
+
+fn result(partition_id: i32, failure: Option<&Failure>) -> PartitionElectionResult {
+    PartitionElectionResult {
+        partition_id,
+        error_code: failure.map_or(KafkaError::None, |it| it.code),
+        error_message: failure.map(|it| it.message.clone()),
+    }
+}
+
+fn filter(requested: Option<&Listed>) -> TopicFilter {
+    let names = requested.into_iter().flat_map(Listed::keys).cloned().collect();
+    TopicFilter { names, ids: Vec::new(), is_all: requested.is_none() }
+}
+
+/// Handles ListPartitionReassignments. Unknown topics and partitions are omitted, as in Kafka.
+pub(super) async fn list_moves(
+    call: &Call<'_>,
+    request: ListPartitionReassignmentsRequest,
+) -> ListPartitionReassignmentsResponse {
+    let mut response = ListPartitionReassignmentsResponse::default();
+    if let Err(error) = call.caller.require_inspect().await {
+        let Failure { code, message } = call.failure(&error);
+        (response.error_code, response.error_message) = (code, Some(message));
+        return response;
+    }
+    let requested =
+        request.topics.map(|all| listed(all.into_iter().map(|it| (it.name, it.partition_indexes))));
+    let deadline = call.deadline(request.timeout_ms);
+    call.caller.refresh_metadata(deadline).await;
+    let metadata = call.caller.cluster_metadata(&filter(requested.as_ref()), deadline).await;
+    let mut budget = YieldBudget::default();
+    for view in metadata.topics {
+        let Ok(view) = view else { continue };
+        budget.after(view.partitions.len()).await;
+        let name = view.topic.name.to_string();
+        let indexes = requested.as_ref().and_then(|it| it.get(&name));
+        let partitions: Vec<_> = (0..)
+            .zip(call.caller.broker().moves_of(&view.topic))
+            .filter(|(index, _)| indexes.is_none_or(|it| it.contains(index)))
+            .filter_map(|(index, moving)| Some(reassignment(index, &moving?)))
+            .collect();
+        if !partitions.is_empty() {
+            response.topics.push(OngoingTopicReassignment { name, partitions });
+        }
+    }
+    response
+}
+
+fn reassignment(
+    partition_index: i32,
+    MoveView { from, to, .. }: &MoveView,
+) -> OngoingPartitionReassignment {
+    let without = |nodes: &[NodeId], others: &[NodeId]| -> Vec<i32> {
+        nodes.iter().filter(|it| !others.contains(it)).copied().map(broker_id).collect()
+    };
+    OngoingPartitionReassignment {
+        partition_index,
+        replicas: to.iter().copied().map(broker_id).chain(without(from, to)).collect(),
+        adding_replicas: without(to, from),
+        removing_replicas: without(from, to),
+    }
+}
