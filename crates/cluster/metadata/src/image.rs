@@ -282,8 +282,7 @@ impl TopicRecord {
         if !(majority(replication)..=replication).contains(&self.config.min_insync) {
             own.remove(&ConfigKey::MinInsync);
         }
-        let mut config = TopicConfig::for_replication(replication);
-        own.iter().for_each(|key| config.set(&self.config.get(*key)));
+        let config = self.config.with_replication(replication, &own);
         let lacks_nodes = level >= FormatLevel::V0_1
             && replication < REPLICATION_DEFAULT
             && (self.lacks_nodes || self.replication >= REPLICATION_DEFAULT);

@@ -131,6 +131,13 @@ impl TopicConfig {
         }
     }
 
+    /// The settings for another replication factor. `own` has the keys that the topic sets.
+    pub(crate) fn with_replication(&self, replication: u8, own: &BTreeSet<ConfigKey>) -> Self {
+        let is_own = own.contains(&ConfigKey::MinInsync);
+        let min_insync = if is_own { self.min_insync } else { majority(replication) };
+        Self { min_insync, ..self.clone() }
+    }
+
     /// Changes one setting.
     pub fn set(&mut self, setting: &Setting) {
         match setting {

@@ -14,7 +14,6 @@ use crate::command::Outcome;
 use crate::image::{Image, PartitionMove, TopicRecord};
 use crate::placement::Rule;
 use crate::refusal::Refusal;
-use crate::topic_config::TopicConfig;
 
 /// Starts moving partitions. Either all of the moves start or none does.
 pub(super) fn begin(
@@ -74,9 +73,7 @@ pub(super) fn replicate(
     check_replication(&state.image, replication)?;
     let mut topic = TopicRecord::clone(&known);
     topic.replication = replication;
-    topic.config = TopicConfig::for_replication(replication);
-    let own = known.own_keys();
-    own.iter().for_each(|key| topic.config.set(&known.config.get(*key)));
+    topic.config = known.config.with_replication(replication, &known.own_keys());
     if known.lacks_nodes && replication > known.replication {
         // A `min-insync` that suited the small cluster must not keep the topic unreplicated.
         topic = known.with_replication(replication, state.image.level);

@@ -39,3 +39,13 @@ fn below_level_6_apply_rejects_what_older_releases_reject() {
         run(&mut state, alter("fees", &[setting], &[])).expect_err("alter");
     }
 }
+
+#[test]
+fn a_derived_maximum_lag_survives_a_change_of_the_replication_factor() {
+    let mut state = formed(3);
+    state.image.level = FormatLevel::V0_1;
+    run(&mut state, topic("fees", 1, 1, None)).expect("create");
+    run(&mut state, alter("fees", &[("compaction-lag-min", "30d")], &[])).expect("alter");
+    let fees = state.image.topic(&name("fees")).expect("it exists");
+    assert_eq!(fees.with_replication(1, FormatLevel::V0_1).config.check(1), Ok(()));
+}
