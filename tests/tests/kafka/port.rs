@@ -138,7 +138,8 @@ async fn topics_are_created_described_and_deleted_with_kafkas_names() -> Result<
 
     for (resource_type, name, key, expected) in [
         (2, "native", "retention.ms", ("7200000", 1)),
-        (2, "kafka", "retention.ms", ("60000", 1)),
+        (2, "kafka", "retention.ms", ("1000", 1)),
+        (2, "kafka", "compression.type", ("lz4", 1)),
         (2, "kafka", "cleanup.policy", ("delete", 5)),
         (4, "1", "auto.create.topics.enable", ("false", 4)),
     ] {

@@ -3,6 +3,7 @@
 //! One table ([`KEYS`]) lists every key with its values, default and rationale. Parsing, error
 //! messages and the reference page all use it.
 
+mod kafka;
 mod key;
 mod setting;
 #[cfg(test)]
@@ -16,6 +17,7 @@ use quipu_types::record::TimestampType;
 use quipu_types::{Acks, FormatLevel, TopicName, dead_letters, limits};
 use serde::{Deserialize, Serialize};
 
+pub use kafka::{KAFKA_TEXTS_BYTES_MAX, KafkaChange};
 pub(crate) use key::POLICY_KEYS;
 pub use key::{ConfigKey, KEYS, KeyDoc};
 pub use setting::{InvalidConfig, Setting};
@@ -69,6 +71,8 @@ pub struct TopicConfig {
     pub event_types: Option<Arc<str>>,
     /// `streams`: whether the topic is a store. Requires format level 6.
     pub is_store: bool,
+    /// `kafka-texts`: see [`Self::kafka_text`]. Requires format level 6.
+    pub kafka_texts: Option<Arc<KafkaChange>>,
 }
 
 /// How old records are cleaned up.
@@ -128,6 +132,7 @@ impl TopicConfig {
             schema_subject: None,
             event_types: None,
             is_store: false,
+            kafka_texts: None,
         }
     }
 
@@ -162,6 +167,7 @@ impl TopicConfig {
             | Setting::AutoCreate(_) => {}
             Setting::EventTypes(types) => self.event_types.clone_from(types),
             Setting::Streams(is_on) => self.is_store = *is_on,
+            Setting::KafkaTexts(change) => self.change_kafka_texts(change),
         }
     }
 
@@ -215,6 +221,9 @@ impl TopicConfig {
             ConfigKey::AutoCreate => Setting::AutoCreate(false),
             ConfigKey::EventTypes => Setting::EventTypes(self.event_types.clone()),
             ConfigKey::Streams => Setting::Streams(self.is_store),
+            ConfigKey::KafkaTexts => {
+                Setting::KafkaTexts(self.kafka_texts.as_deref().cloned().unwrap_or_default())
+            }
         }
     }
 
@@ -247,6 +256,7 @@ impl TopicConfig {
             let rule = format!("expected at most compaction-lag-max, which is {most}");
             return Err(self.refuse(ConfigKey::CompactionLagMin, rule));
         }
+        self.check_kafka_texts()?;
         if self.is_store { self.check_store() } else { Ok(()) }
     }
 
@@ -300,10 +310,13 @@ impl From<TopicConfig> for BTreeMap<String, String> {
         let is_stored = |key: &ConfigKey| {
             let is_optional = key.is_of_compaction()
                 || key.is_of_validation()
-                || matches!(key, ConfigKey::TimestampAheadMax | ConfigKey::Streams);
+                || matches!(
+                    key,
+                    ConfigKey::TimestampAheadMax | ConfigKey::Streams | ConfigKey::KafkaTexts
+                );
             !is_optional || config.get(*key) != defaults.get(*key)
         };
-        let keys = ConfigKey::all().filter(is_stored);
+        let keys = ConfigKey::all().chain([ConfigKey::KafkaTexts]).filter(is_stored);
         keys.map(|key| (key.name().to_owned(), config.get(key).value())).collect()
     }
 }

@@ -13,7 +13,7 @@ mod yield_budget;
 
 use std::collections::BTreeMap;
 
-pub use quipu_metadata::topic_config::Cleanup;
+pub use quipu_metadata::topic_config::{Cleanup, KAFKA_TEXTS_BYTES_MAX, KafkaChange};
 pub use quipu_metadata::{ConfigKey, Origin, Setting, TopicConfig, TopicRecord, Validation};
 
 pub use add_partitions::{AddPartitions, GrownTopic};

@@ -60,6 +60,7 @@ async fn invalid_settings(kafka: &mut KafkaConnection) -> Result<()> {
         (with(("retention.ms", 0, Some("7d"))), 40, "whole number"),
         (with(("retention.ms", 2, Some("1"))), 40, "is not a list"),
         (with(("cleanup.policy", 2, Some("never"))), 40, "write delete, compact"),
+        (with(("compression.type", 0, Some("nonsense"))), 40, "write one of producer, "),
         (with(("min.insync.replicas", 0, Some("0"))), 40, "write 1 or more"),
         (vec![change(TOPIC, &crossed_lags)], 40, "at most max.compaction.lag.ms"),
         (with(("retention.ms", 4, Some("1"))), 42, "operation 4"),

@@ -43,7 +43,7 @@ async fn frameworks_create_their_topics_with_the_names_and_settings_that_kafka_a
     ];
     create(&mut kafka, new_topic("versions-changelog", &configs)).await?;
     let found = settings(&mut kafka, "versions-changelog").await?;
-    ensure!(configs[..3].iter().all(|(name, value)| found[*name] == *value), "{found:?}");
+    ensure!(configs.iter().all(|(name, value)| found[*name] == *value), "{found:?}");
 
     let heartbeats = "__debezium-heartbeat.shop";
     create(&mut kafka, new_topic(heartbeats, &[])).await?;
@@ -119,14 +119,14 @@ async fn single_settings_are_changed(kafka: &mut KafkaConnection) -> Result<()> 
     let changes = [
         ("retention.ms", SET, Some("120000"), "120000"),
         ("retention.ms", DELETE, None, "-1"),
-        ("cleanup.policy", APPEND, Some("compact"), "compact,delete"),
-        ("cleanup.policy", APPEND, Some("delete, compact"), "compact,delete"),
+        ("cleanup.policy", APPEND, Some("compact"), "delete,compact"),
+        ("cleanup.policy", APPEND, Some("delete, compact"), "delete,compact"),
         ("cleanup.policy", SUBTRACT, Some("delete"), "compact"),
         ("cleanup.policy", SUBTRACT, Some("compact"), ""),
         ("cleanup.policy", APPEND, Some("compact"), "compact"),
-        ("compression.type", SET, Some("zstd"), "producer"),
+        ("compression.type", SET, Some("zstd"), "zstd"),
         ("compression.type", DELETE, None, "producer"),
-        ("leader.replication.throttled.replicas", APPEND, Some("0:1"), ""),
+        ("leader.replication.throttled.replicas", APPEND, Some("0:1"), "0:1"),
     ];
     for ((name, operation, value, after), version) in changes.into_iter().zip((0..=1).cycle()) {
         for validate_only in [true, false] {

@@ -60,7 +60,9 @@ pub(crate) fn require_settings(
 ) -> Result<(), Refusal> {
     let mut keys = set.iter().map(Setting::key).chain(reset.iter().copied());
     if set.contains(&Setting::CleanupPolicy(Cleanup::None))
-        || keys.clone().any(|key| matches!(key, ConfigKey::TimestampAheadMax | ConfigKey::Streams))
+        || keys.clone().any(|key| {
+            matches!(key, ConfigKey::TimestampAheadMax | ConfigKey::Streams | ConfigKey::KafkaTexts)
+        })
         || keys.clone().any(|key| key.is_of_creation() && key != ConfigKey::MinInsync)
     {
         return require(image, FormatLevel::V0_1);

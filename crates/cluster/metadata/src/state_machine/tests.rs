@@ -14,6 +14,7 @@ mod creation;
 mod elastic;
 mod erasures;
 mod joining;
+mod kafka_texts;
 mod levels;
 mod moving;
 mod names;

@@ -70,6 +70,8 @@ pub enum ConfigKey {
     AutoCreate,
     /// `streams`
     Streams,
+    /// `kafka-texts`, which the Kafka port writes. It has no effect and is not listed.
+    KafkaTexts,
 }
 
 /// The documentation of one key: its allowed values and its purpose.
@@ -94,7 +96,10 @@ const POLICY_ONLY: [(ConfigKey, &str); 4] = [
 
 /// The keys of topics and policies, each with its name.
 fn names() -> impl Iterator<Item = (ConfigKey, &'static str)> {
-    KEYS.iter().map(|doc| (doc.key, doc.name)).chain(POLICY_ONLY)
+    KEYS.iter()
+        .map(|doc| (doc.key, doc.name))
+        .chain(POLICY_ONLY)
+        .chain([(ConfigKey::KafkaTexts, "kafka-texts")])
 }
 
 /// Every key of a topic, in the order of the reference page.

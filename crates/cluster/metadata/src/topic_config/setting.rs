@@ -8,6 +8,7 @@ use quipu_types::{Acks, ByteCount, OperationError, limits, parse_duration_ms, pr
 use serde::{Deserialize, Serialize};
 
 use super::Cleanup;
+use super::kafka::{self, KafkaChange};
 use super::key::{ConfigKey, KEYS, policy_key_names};
 use super::validation::{Validation, parse_event_types, parse_subject};
 
@@ -57,6 +58,8 @@ pub enum Setting {
     AutoCreate(bool),
     /// `streams`
     Streams(bool),
+    /// `kafka-texts`
+    KafkaTexts(KafkaChange),
 }
 
 /// An invalid setting and the rule that it violates.
@@ -150,6 +153,7 @@ impl ConfigKey {
             | Self::Replication
             | Self::AutoCreate
             | Self::Streams
+            | Self::KafkaTexts
             | Self::EventTypes => None,
         }
     }
@@ -199,6 +203,7 @@ impl Setting {
             ConfigKey::Replication => parse_replicas(value).map(Self::Replication),
             ConfigKey::AutoCreate => parse_bool(value).map(Self::AutoCreate),
             ConfigKey::Streams => parse_switch(value).map(Self::Streams),
+            ConfigKey::KafkaTexts => kafka::parse(value).map(Self::KafkaTexts),
             ConfigKey::EventTypes => parse_event_types(value).map(Self::EventTypes),
         };
         parsed.map_err(|rule| InvalidConfig::Value { key, value: value.to_owned(), rule })
@@ -233,6 +238,7 @@ impl Setting {
             Self::Replication(_) => ConfigKey::Replication,
             Self::AutoCreate(_) => ConfigKey::AutoCreate,
             Self::Streams(_) => ConfigKey::Streams,
+            Self::KafkaTexts(_) => ConfigKey::KafkaTexts,
             Self::EventTypes(_) => ConfigKey::EventTypes,
         }
     }
@@ -263,6 +269,7 @@ impl Setting {
             Self::RequireTicket(is_on) | Self::AutoCreate(is_on) => is_on.to_string(),
             Self::Streams(is_on) => if *is_on { "on" } else { "off" }.to_owned(),
             Self::SchemaValidation(validation) => validation.name().to_owned(),
+            Self::KafkaTexts(change) => serde_json::to_string(change).expect("the keys are texts"),
             Self::SchemaSubject(text) | Self::EventTypes(text) => {
                 text.as_deref().unwrap_or_default().to_owned()
             }

@@ -13,7 +13,7 @@ use quipu_runtime::Deadline;
 use quipu_types::ErrorCode;
 
 use super::call::{Call, Failure, in_order, repeated};
-use super::config_map::{self, Operation};
+use super::config_map::{self, Operation, TOPIC_SETTINGS, TopicFacts};
 use super::describe_configs::{NODE, TOPIC};
 use super::topics::{LISTED_TWICE, check_deadline};
 
@@ -139,11 +139,13 @@ fn convert(
         })?;
         changes.push((name.as_str(), operation, value.as_deref()));
     }
-    let current = call.caller.settings_of(topic);
-    let (set, mut reset) = config_map::changes(&changes, &current, topic.replication)
-        .map_err(|message| call.reject(ErrorCode::InvalidConfig, message))?;
     if resets_unlisted {
-        reset = config_map::unlisted(&set);
+        let names = TOPIC_SETTINGS.iter().map(|(name, ..)| *name);
+        let unlisted = names.filter(|name| configs.iter().all(|it| it.name != *name));
+        changes.extend(unlisted.map(|name| (name, Operation::Delete, None)));
     }
+    let (current, level) = (call.caller.settings_of(topic), call.caller.broker().finalized_level());
+    let (set, reset) = config_map::changes(&changes, TopicFacts::of(topic, &current), level)
+        .map_err(|message| call.reject(ErrorCode::InvalidConfig, message))?;
     Ok(AlterTopic { name: topic.name.to_string(), set, reset, is_validate_only })
 }

@@ -2,25 +2,19 @@
 
 use std::collections::BTreeSet;
 
-use quipu_broker::topics::{Cleanup, ConfigKey, ConfigTexts, Origin, Setting, TopicConfig};
+use quipu_broker::topics::{
+    Cleanup, ConfigKey, ConfigTexts, KAFKA_TEXTS_BYTES_MAX, KafkaChange, Origin, Setting,
+    TopicConfig, TopicRecord,
+};
 use quipu_types::record::TimestampType;
-use quipu_types::{NodeId, limits};
+use quipu_types::{FormatLevel, NodeId, limits};
 
+use self::values::{Kind, Values, items};
 use super::env::Config;
 
 #[cfg(test)]
 mod tests;
-
-/// The type of a value, with Kafka's numbers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
-    Boolean = 1,
-    String = 2,
-    Int = 3,
-    Long = 5,
-    Double = 6,
-    List = 7,
-}
+mod values;
 
 /// Where a value was set, with Kafka's numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,52 +33,58 @@ pub(super) enum Meaning {
     Setting(ConfigKey),
     /// It enables a feature that Quipu lacks, so only `false` is accepted.
     Disabled,
-    /// Any value is accepted without effect, and this value is reported. It is reported as
-    /// read-only, so that consoles do not offer to edit it.
+    /// It has no effect, and this default. Unless the topic sets it, it is reported as read-only,
+    /// so that consoles do not offer to edit it.
     Ignored(&'static str),
 }
 
 /// Kafka's value for "no limit" in settings that do not use -1.
 const LONG_MAX: &str = "9223372036854775807";
 
-/// The topic settings of Kafka 3.9 and 4.3.
-pub(super) const TOPIC_SETTINGS: &[(&str, Kind, Meaning)] = &[
-    ("cleanup.policy", Kind::List, Meaning::Setting(ConfigKey::CleanupPolicy)),
-    ("compression.gzip.level", Kind::Int, Meaning::Ignored("-1")),
-    ("compression.lz4.level", Kind::Int, Meaning::Ignored("9")),
-    ("compression.type", Kind::String, Meaning::Ignored("producer")),
-    ("compression.zstd.level", Kind::Int, Meaning::Ignored("3")),
-    ("delete.retention.ms", Kind::Long, Meaning::Setting(ConfigKey::TombstoneRetention)),
-    ("file.delete.delay.ms", Kind::Long, Meaning::Ignored("60000")),
-    ("flush.messages", Kind::Long, Meaning::Ignored(LONG_MAX)),
-    ("flush.ms", Kind::Long, Meaning::Ignored(LONG_MAX)),
-    ("follower.replication.throttled.replicas", Kind::List, Meaning::Ignored("")),
-    ("index.interval.bytes", Kind::Int, Meaning::Ignored("4096")),
-    ("leader.replication.throttled.replicas", Kind::List, Meaning::Ignored("")),
-    ("local.retention.bytes", Kind::Long, Meaning::Ignored("-2")),
-    ("local.retention.ms", Kind::Long, Meaning::Ignored("-2")),
-    ("max.compaction.lag.ms", Kind::Long, Meaning::Setting(ConfigKey::CompactionLagMax)),
-    ("max.message.bytes", Kind::Int, Meaning::Setting(ConfigKey::MaxBatchBytes)),
-    ("message.downconversion.enable", Kind::Boolean, Meaning::Ignored("false")),
-    ("message.format.version", Kind::String, Meaning::Ignored("3.0-IV1")),
-    ("message.timestamp.after.max.ms", Kind::Long, Meaning::Setting(ConfigKey::TimestampAheadMax)),
-    ("message.timestamp.before.max.ms", Kind::Long, Meaning::Ignored(LONG_MAX)),
-    ("message.timestamp.difference.max.ms", Kind::Long, Meaning::Ignored(LONG_MAX)),
-    ("message.timestamp.type", Kind::String, Meaning::Setting(ConfigKey::TimestampType)),
-    ("min.cleanable.dirty.ratio", Kind::Double, Meaning::Ignored("0.5")),
-    ("min.compaction.lag.ms", Kind::Long, Meaning::Setting(ConfigKey::CompactionLagMin)),
-    ("min.insync.replicas", Kind::Int, Meaning::Setting(ConfigKey::MinInsync)),
-    ("preallocate", Kind::Boolean, Meaning::Ignored("false")),
-    ("remote.log.copy.disable", Kind::Boolean, Meaning::Ignored("false")),
-    ("remote.log.delete.on.disable", Kind::Boolean, Meaning::Ignored("false")),
-    ("remote.storage.enable", Kind::Boolean, Meaning::Disabled),
-    ("retention.bytes", Kind::Long, Meaning::Setting(ConfigKey::RetentionBytes)),
-    ("retention.ms", Kind::Long, Meaning::Setting(ConfigKey::RetentionTime)),
-    ("segment.bytes", Kind::Int, Meaning::Setting(ConfigKey::SegmentBytes)),
-    ("segment.index.bytes", Kind::Int, Meaning::Ignored("10485760")),
-    ("segment.jitter.ms", Kind::Long, Meaning::Ignored("0")),
-    ("segment.ms", Kind::Long, Meaning::Setting(ConfigKey::SegmentTime)),
-    ("unclean.leader.election.enable", Kind::Boolean, Meaning::Ignored("false")),
+const CODECS: &[&str] = &["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"];
+
+/// The topic settings of Kafka 3.9 and 4.3, with the values that either accepts.
+pub(super) const TOPIC_SETTINGS: &[(&str, Values, Meaning)] = &[
+    ("cleanup.policy", Values::List, Meaning::Setting(ConfigKey::CleanupPolicy)),
+    ("compression.gzip.level", Values::GzipLevel, Meaning::Ignored("-1")),
+    ("compression.lz4.level", Values::Level(1, 17), Meaning::Ignored("9")),
+    ("compression.type", Values::OneOf(CODECS), Meaning::Ignored("producer")),
+    ("compression.zstd.level", Values::Level(-131_072, 22), Meaning::Ignored("3")),
+    ("delete.retention.ms", Values::Long(0), Meaning::Setting(ConfigKey::TombstoneRetention)),
+    ("file.delete.delay.ms", Values::Long(0), Meaning::Ignored("60000")),
+    ("flush.messages", Values::Long(1), Meaning::Ignored(LONG_MAX)),
+    ("flush.ms", Values::Long(0), Meaning::Ignored(LONG_MAX)),
+    ("follower.replication.throttled.replicas", Values::Replicas, Meaning::Ignored("")),
+    ("index.interval.bytes", Values::Int(0), Meaning::Ignored("4096")),
+    ("leader.replication.throttled.replicas", Values::Replicas, Meaning::Ignored("")),
+    ("local.retention.bytes", Values::Long(-2), Meaning::Ignored("-2")),
+    ("local.retention.ms", Values::Long(-2), Meaning::Ignored("-2")),
+    ("max.compaction.lag.ms", Values::Long(1), Meaning::Setting(ConfigKey::CompactionLagMax)),
+    ("max.message.bytes", Values::Int(0), Meaning::Setting(ConfigKey::MaxBatchBytes)),
+    ("message.downconversion.enable", Values::Boolean, Meaning::Ignored("false")),
+    ("message.format.version", Values::Text, Meaning::Ignored("3.0-IV1")),
+    (
+        "message.timestamp.after.max.ms",
+        Values::Long(0),
+        Meaning::Setting(ConfigKey::TimestampAheadMax),
+    ),
+    ("message.timestamp.before.max.ms", Values::Long(0), Meaning::Ignored(LONG_MAX)),
+    ("message.timestamp.difference.max.ms", Values::Long(0), Meaning::Ignored(LONG_MAX)),
+    ("message.timestamp.type", Values::Text, Meaning::Setting(ConfigKey::TimestampType)),
+    ("min.cleanable.dirty.ratio", Values::Ratio, Meaning::Ignored("0.5")),
+    ("min.compaction.lag.ms", Values::Long(0), Meaning::Setting(ConfigKey::CompactionLagMin)),
+    ("min.insync.replicas", Values::Int(1), Meaning::Setting(ConfigKey::MinInsync)),
+    ("preallocate", Values::Boolean, Meaning::Ignored("false")),
+    ("remote.log.copy.disable", Values::Boolean, Meaning::Ignored("false")),
+    ("remote.log.delete.on.disable", Values::Boolean, Meaning::Ignored("false")),
+    ("remote.storage.enable", Values::Boolean, Meaning::Disabled),
+    ("retention.bytes", Values::Long(i64::MIN), Meaning::Setting(ConfigKey::RetentionBytes)),
+    ("retention.ms", Values::Long(-1), Meaning::Setting(ConfigKey::RetentionTime)),
+    ("segment.bytes", Values::Int(14), Meaning::Setting(ConfigKey::SegmentBytes)),
+    ("segment.index.bytes", Values::Int(4), Meaning::Ignored("10485760")),
+    ("segment.jitter.ms", Values::Long(0), Meaning::Ignored("0")),
+    ("segment.ms", Values::Long(1), Meaning::Setting(ConfigKey::SegmentTime)),
+    ("unclean.leader.election.enable", Values::Boolean, Meaning::Ignored("false")),
 ];
 
 /// A setting as Kafka clients see it.
@@ -95,36 +95,36 @@ pub(super) struct Entry {
     pub(super) kind: Kind,
     pub(super) source: Source,
     pub(super) is_read_only: bool,
+    /// Explains a value that is not in effect.
+    pub(super) note: Option<String>,
 }
 
-/// Converts the settings of a topic with `replication` replicas to Quipu's names and values.
-///
-/// A value that Kafka accepts is moved into Quipu's bounds, because frameworks write such values
-/// and their users cannot change them.
+/// The values from which a topic's settings are derived.
+#[derive(Clone, Copy)]
+pub(super) struct TopicFacts<'a> {
+    pub(super) replication: u8,
+    pub(super) stored: &'a TopicConfig,
+    pub(super) effective: &'a [(Setting, Origin)],
+}
+
+impl<'a> TopicFacts<'a> {
+    pub(super) const fn of(topic: &'a TopicRecord, effective: &'a [(Setting, Origin)]) -> Self {
+        Self { replication: topic.replication, stored: &topic.config, effective }
+    }
+}
+
+/// Converts the settings of a new topic with `replication` replicas.
 ///
 /// # Errors
-/// The message for the first setting that is unknown or invalid.
+/// As [`changes`].
 pub(super) fn settings<'a>(
     configs: impl Iterator<Item = (&'a str, Option<&'a str>)>,
     replication: u8,
+    level: FormatLevel,
 ) -> Result<ConfigTexts, String> {
-    let mut settings = ConfigTexts::new();
-    for (name, value) in configs {
-        let (_, meaning) = find(name)?;
-        let value = value.ok_or_else(|| format!("{name} has no value"))?.trim();
-        let invalid = |rule: String| format!("{name} = {value:?}: {rule}");
-        match meaning {
-            Meaning::Setting(key) => {
-                let text = from_kafka(key, value, replication).map_err(invalid)?;
-                settings.insert(key.name().to_owned(), text);
-            }
-            Meaning::Disabled if !value.eq_ignore_ascii_case("false") => {
-                return Err(invalid("only false is supported".to_owned()));
-            }
-            Meaning::Disabled | Meaning::Ignored(_) => {}
-        }
-    }
-    Ok(settings)
+    let all: Vec<_> = configs.map(|(name, value)| (name, Operation::Set, value)).collect();
+    let topic = TopicFacts { replication, stored: &TopicConfig::default(), effective: &[] };
+    changes(&all, topic, level).map(|(set, _)| set)
 }
 
 /// How IncrementalAlterConfigs changes a setting, with Kafka's numbers.
@@ -143,57 +143,82 @@ impl Operation {
     }
 }
 
-/// Converts changes of a topic with the effective settings `current`. Returns the settings to set
-/// and the keys to reset.
+/// Converts changes to Quipu's names and values. Returns the settings to set and the keys to reset.
+///
+/// A value that Kafka accepts is moved into Quipu's bounds, because frameworks write such values
+/// and their users cannot change them. Its text is stored too, because tools compare it with what
+/// they read.
 ///
 /// # Errors
-/// As [`settings`].
+/// The message for the first setting that is unknown or invalid.
 pub(super) fn changes(
     changes: &[(&str, Operation, Option<&str>)],
-    current: &[(Setting, Origin)],
-    replication: u8,
+    topic: TopicFacts<'_>,
+    level: FormatLevel,
 ) -> Result<(ConfigTexts, Vec<String>), String> {
-    let (mut values, mut reset) = (Vec::new(), Vec::new());
+    let (mut set, mut reset, mut texts) = (ConfigTexts::new(), Vec::new(), KafkaChange::new());
     for &(name, operation, value) in changes {
-        match (operation, find(name)?) {
-            (Operation::Set, _) => values.push((name, value.map(str::to_owned))),
-            (Operation::Delete, (_, Meaning::Setting(key))) => reset.push(key.name().to_owned()),
-            (Operation::Delete, _) => {}
-            (Operation::Append | Operation::Subtract, (Kind::List, _)) => {
-                let entry = describe_topic(current).find(|entry| entry.name == name);
-                let list = entry.map(|entry| entry.value).unwrap_or_default();
-                values.push((name, value.map(|items| edited(&list, operation, items))));
+        let (values, meaning) = find(name)?;
+        texts.insert(name.to_owned(), None);
+        let value = match (operation, value) {
+            (Operation::Delete, _) => {
+                if let Meaning::Setting(key) = meaning {
+                    reset.push(key.name().to_owned());
+                }
+                continue;
             }
-            (Operation::Append | Operation::Subtract, _) => {
-                return Err(format!("{name} is not a list: set or delete it"));
+            (_, None) => return Err(format!("{name} has no value")),
+            (_, Some(value)) if value.len() > KAFKA_TEXTS_BYTES_MAX => {
+                return Err(format!(
+                    "{name} is too long: write at most {KAFKA_TEXTS_BYTES_MAX} bytes"
+                ));
             }
+            (Operation::Set, Some(value)) => value.to_owned(),
+            (_, Some(value)) if values.kind() == Kind::List => {
+                let entry = describe_topic(topic).find(|entry| entry.name == name);
+                edited(&entry.map(|entry| entry.value).unwrap_or_default(), operation, value)
+            }
+            (_, Some(_)) => return Err(format!("{name} is not a list: set or delete it")),
+        };
+        let (text, setting) = convert(values, meaning, &value, topic.replication)
+            .map_err(|rule| format!("{name} = {value:?}: {rule}"))?;
+        if setting.as_ref().is_none_or(|setting| to_kafka(setting) != text) {
+            texts.insert(name.to_owned(), Some(text));
         }
+        set.extend(setting.map(|it| (it.key().name().to_owned(), it.value())));
     }
-    let values = values.iter().map(|(name, value)| (*name, value.as_deref()));
-    Ok((settings(values, replication)?, reset))
+    texts.retain(|name, text| text.is_some() || topic.stored.kafka_text(name).is_some());
+    if !texts.is_empty() && level >= FormatLevel::V0_1 {
+        set.insert(ConfigKey::KafkaTexts.name().to_owned(), Setting::KafkaTexts(texts).value());
+    }
+    Ok((set, reset))
 }
 
-/// A comma-separated list after `items` were appended or subtracted. No item is listed twice.
-fn edited(list: &str, operation: Operation, items: &str) -> String {
-    let mut list: BTreeSet<&str> = list.split(',').collect();
-    for item in items.split(',').map(str::trim) {
-        if operation == Operation::Append {
-            list.insert(item);
-        } else {
-            list.remove(item);
+/// A value as Kafka reports it and its setting in Quipu, or the rule that the value violates.
+fn convert(
+    values: Values,
+    meaning: Meaning,
+    value: &str,
+    replication: u8,
+) -> Result<(String, Option<Setting>), String> {
+    let text = values.parse(value)?;
+    match meaning {
+        Meaning::Setting(key) => {
+            let setting = Setting::parse(key.name(), &from_kafka(key, &text, replication)?);
+            Ok((text, Some(setting.map_err(|error| error.to_string())?)))
         }
+        Meaning::Disabled if text != "false" => Err("only false is supported".to_owned()),
+        Meaning::Disabled | Meaning::Ignored(_) => Ok((text, None)),
     }
-    list.remove("");
-    Vec::from_iter(list).join(",")
 }
 
-/// The keys that have a Kafka name and are not in `set`.
-pub(super) fn unlisted(set: &ConfigTexts) -> Vec<String> {
-    let keys = TOPIC_SETTINGS.iter().filter_map(|(_, _, meaning)| match meaning {
-        Meaning::Setting(key) => Some(key.name()),
-        Meaning::Disabled | Meaning::Ignored(_) => None,
-    });
-    keys.filter(|key| !set.contains_key(*key)).map(str::to_owned).collect()
+/// A comma-separated list after the items of `change` were appended or subtracted.
+fn edited(list: &str, operation: Operation, change: &str) -> String {
+    let mut removed = BTreeSet::from([""]);
+    if operation == Operation::Subtract {
+        removed.extend(items(change));
+    }
+    Vec::from_iter(items(list).chain(items(change)).filter(|it| !removed.contains(it))).join(",")
 }
 
 /// Replaces Quipu's names of settings in a message with Kafka's.
@@ -204,13 +229,13 @@ pub(super) fn with_kafka_names(message: String) -> String {
     })
 }
 
-fn find(name: &str) -> Result<(Kind, Meaning), String> {
+fn find(name: &str) -> Result<(Values, Meaning), String> {
     // Kafka accepts this setting for its own tests, and does not list it.
     if name == "internal.segment.bytes" {
-        return Ok((Kind::Int, Meaning::Ignored("")));
+        return Ok((Values::Int(i32::MIN.into()), Meaning::Ignored("")));
     }
     let found = TOPIC_SETTINGS.iter().find(|(known, ..)| *known == name);
-    found.map(|&(_, kind, meaning)| (kind, meaning)).ok_or_else(|| unknown(name))
+    found.map(|&(_, values, meaning)| (values, meaning)).ok_or_else(|| unknown(name))
 }
 
 /// The message for an unknown name. It suggests the name with the most in common at both ends.
@@ -240,20 +265,18 @@ fn from_kafka(key: ConfigKey, value: &str, replication: u8) -> Result<String, St
         | ConfigKey::Replication
         | ConfigKey::AutoCreate
         | ConfigKey::Streams
+        | ConfigKey::KafkaTexts
         | ConfigKey::EventTypes => Ok(value.to_owned()),
         ConfigKey::TimestampType => match value {
             "CreateTime" => Ok(Setting::TimestampType(TimestampType::Create).value()),
             "LogAppendTime" => Ok(Setting::TimestampType(TimestampType::LogAppend).value()),
             _ => Err("write CreateTime or LogAppendTime".to_owned()),
         },
-        ConfigKey::MinInsync => match number()? {
-            ..1 => Err("write 1 or more".to_owned()),
-            count => {
-                let majority = TopicConfig::for_replication(replication).min_insync;
-                // Kafka also never requires more replicas than the partition has.
-                Ok(count.min(replication.into()).max(majority.into()).to_string())
-            }
-        },
+        ConfigKey::MinInsync => {
+            let majority = TopicConfig::for_replication(replication).min_insync;
+            // Kafka also never requires more replicas than the partition has.
+            Ok(number()?.min(replication.into()).max(majority.into()).to_string())
+        }
         ConfigKey::RetentionTime | ConfigKey::RetentionBytes if is_unlimited(key, number()?) => {
             Ok(Setting::RetentionTime(None).value())
         }
@@ -271,8 +294,7 @@ fn from_kafka(key: ConfigKey, value: &str, replication: u8) -> Result<String, St
 
 /// Parses `cleanup.policy`, a list that may be empty and may repeat an item.
 fn cleanup(list: &str) -> Result<Cleanup, String> {
-    let items: BTreeSet<&str> = list.split(',').map(str::trim).collect();
-    match Vec::from_iter(items)[..] {
+    match Vec::from_iter(BTreeSet::from_iter(items(list)))[..] {
         [""] => Ok(Cleanup::None),
         ["delete"] => Ok(Cleanup::Delete),
         ["compact"] => Ok(Cleanup::Compact),
@@ -312,6 +334,7 @@ pub(super) fn to_kafka(setting: &Setting) -> String {
         | Setting::Replication(_)
         | Setting::AutoCreate(_)
         | Setting::Streams(_)
+        | Setting::KafkaTexts(_)
         | Setting::EventTypes(_) => setting.value(),
         Setting::MaxBatchBytes(bytes) => bytes.to_string(),
         Setting::RetentionTime(None) | Setting::RetentionBytes(None) => "-1".to_owned(),
@@ -328,23 +351,41 @@ pub(super) fn to_kafka(setting: &Setting) -> String {
     }
 }
 
-/// All of Kafka's topic settings, for a topic with the effective settings `config`.
-pub(super) fn describe_topic(config: &[(Setting, Origin)]) -> impl Iterator<Item = Entry> {
-    TOPIC_SETTINGS.iter().filter_map(|&(name, kind, meaning)| {
-        let (value, origin) = match meaning {
+/// All of Kafka's topic settings.
+pub(super) fn describe_topic(topic: TopicFacts<'_>) -> impl Iterator<Item = Entry> {
+    TOPIC_SETTINGS.iter().filter_map(move |&(name, values, meaning)| {
+        let (mut value, setting, mut origin, mut note) = match meaning {
             Meaning::Setting(key) => {
-                let (setting, origin) = config.iter().find(|(setting, _)| setting.key() == key)?;
-                (to_kafka(setting), Some(origin))
+                let (setting, origin) = topic.effective.iter().find(|it| it.0.key() == key)?;
+                (to_kafka(setting), Some(setting), Some(origin), None)
             }
-            Meaning::Disabled => ("false".to_owned(), None),
-            Meaning::Ignored(value) => (value.to_owned(), None),
+            Meaning::Disabled => ("false".to_owned(), None, None, None),
+            Meaning::Ignored(value) => {
+                (value.to_owned(), None, None, Some("It has no effect in Quipu.".to_owned()))
+            }
         };
+        // A text is outdated if the setting was changed or reset through another API.
+        if let Some(text) = topic.stored.kafka_text(name)
+            && let Ok((text, meant)) = convert(values, meaning, text, topic.replication)
+            && meant.as_ref() == setting
+            && matches!(origin, None | Some(Origin::Topic))
+        {
+            note = note.or_else(|| Some(format!("The value in effect is {value}.")));
+            (value, origin) = (text, Some(&Origin::Topic));
+        }
         let source = match origin {
             Some(Origin::Topic) => Source::Topic,
             Some(Origin::Policy(_)) => Source::Cluster,
             Some(Origin::Default) | None => Source::Default,
         };
-        Some(Entry { name, value, kind, source, is_read_only: origin.is_none() })
+        Some(Entry {
+            name,
+            value,
+            kind: values.kind(),
+            source,
+            is_read_only: origin.is_none(),
+            note,
+        })
     })
 }
 
@@ -386,7 +427,13 @@ pub(super) fn describe_node(
         ("num.partitions", Kind::Int, config.default_partitions.to_string()),
         ("transaction.max.timeout.ms", Kind::Int, limits::TRANSACTION_TIMEOUT_MS_MAX.to_string()),
     ];
-    let entry =
-        |(name, kind, value)| Entry { name, value, kind, source: Source::Node, is_read_only: true };
+    let entry = |(name, kind, value)| Entry {
+        name,
+        value,
+        kind,
+        source: Source::Node,
+        is_read_only: true,
+        note: None,
+    };
     settings.into_iter().map(entry).collect()
 }

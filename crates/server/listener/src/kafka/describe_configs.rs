@@ -10,7 +10,7 @@ use quipu_kafka_wire::api::{
 use quipu_types::ErrorCode;
 
 use super::call::{Call, Failure};
-use super::config_map::{self, Entry, NodeFacts, Source};
+use super::config_map::{self, Entry, NodeFacts, Source, TopicFacts};
 
 /// Kafka's resource types.
 pub(super) const TOPIC: i8 = 2;
@@ -38,7 +38,8 @@ pub(super) async fn handle(
         let entries = match resource.resource_type {
             TOPIC => match topics.next().expect("one result per name") {
                 Ok(topic) => {
-                    Ok(config_map::describe_topic(&call.caller.settings_of(&topic)).collect())
+                    let effective = call.caller.settings_of(&topic);
+                    Ok(config_map::describe_topic(TopicFacts::of(&topic, &effective)).collect())
                 }
                 Err(error) => Err(call.failure(&error)),
             },
@@ -108,6 +109,7 @@ fn config(entry: Entry, has_synonyms: bool) -> DescribeConfigsResourceResult {
         config_source: source,
         synonyms: synonym.into_iter().collect(),
         config_type: entry.kind as i8,
-        ..Default::default()
+        is_sensitive: false,
+        documentation: entry.note,
     }
 }

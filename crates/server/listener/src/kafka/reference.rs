@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quipu_broker::topics::{ConfigKey, TopicConfig};
+use quipu_broker::topics::{ConfigKey, KAFKA_TEXTS_BYTES_MAX, TopicConfig};
 use quipu_kafka_wire::{ApiKey, KafkaError};
 use quipu_types::{ByteCount, NodeId, limits};
 
@@ -91,16 +91,21 @@ fn topic_settings() -> String {
     }
     format!(
         "## Topic settings\n\nCreateTopics, DescribeConfigs, AlterConfigs and \
-         IncrementalAlterConfigs use Kafka's names and units. A value that is outside the bounds \
-         is replaced by the nearest bound. For the two retention settings, -1 and a value above \
+         IncrementalAlterConfigs use Kafka's names and units. If Kafka accepts a value outside the \
+         bounds, the nearest bound applies. For the two retention settings, -1 and a value above \
          the maximum mean unlimited. `max.compaction.lag.ms` is raised to `min.compaction.lag.ms` \
          unless it is set. An invalid value or an unknown name is rejected with error 40.\n\n\
          | Kafka | Quipu | Default | Bounds |\n|---|---|---|---|\n{rows}\n\
-         AlterConfigs resets the settings of this table that the request omits. Settings without a \
+         AlterConfigs resets the settings that the request omits. Settings without a \
          Kafka name, such as `min-acks` and `schema-validation`, keep their values. A value that is written becomes the \
          topic's own, even if it equals the default or a policy's value.\n\n\
-         These settings have no effect: {}. Any value is accepted for them and is not stored. \
-         DescribeConfigs reports them as read-only, with a fixed value.\n",
+         These settings are validated and stored, but have no effect: {}. In particular, batches \
+         keep their producer's compression, and no record is rejected because it is old. They are \
+         reported as read-only until the topic sets them.\n\n\
+         DescribeConfigs returns each value as it was written, even if it has no effect or a bound \
+         applies. The entry's documentation then says so, and `quipu topic describe` shows the \
+         values in effect. Such values of a topic may have {KAFKA_TEXTS_BYTES_MAX} bytes in all. \
+         Below format level 6, they are not stored, and the values in effect are returned.\n",
         ignored.join(", ")
     )
 }

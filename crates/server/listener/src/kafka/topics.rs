@@ -11,7 +11,7 @@ use quipu_runtime::Deadline;
 use quipu_types::{ErrorCode, TopicId};
 
 use super::call::{Call, Failure, in_order, repeated};
-use super::config_map;
+use super::config_map::{self, TopicFacts};
 
 pub(super) const LISTED_TWICE: &str = "the request lists this topic more than once";
 
@@ -71,7 +71,8 @@ fn new_topic(
         call.reject(ErrorCode::InvalidReplication, message)
     })?;
     let configs = topic.configs.iter().map(|it| (it.name.as_str(), it.value.as_deref()));
-    let config = config_map::settings(configs, u8::try_from(replication).unwrap_or(u8::MAX))
+    let level = call.caller.broker().finalized_level();
+    let config = config_map::settings(configs, u8::try_from(replication).unwrap_or(u8::MAX), level)
         .map_err(|message| call.reject(ErrorCode::InvalidConfig, message))?;
     // A topic without a factor of its own gets more replicas when a small cluster grows.
     let replication = if given < 0 { 0 } else { replication };
@@ -104,7 +105,8 @@ fn positive(count: i32, default: u32) -> Option<u32> {
 }
 
 fn created(TopicDescription { topic, config, .. }: &TopicDescription) -> CreatableTopicResult {
-    let configs = config_map::describe_topic(config).map(|entry| CreatableTopicConfigs {
+    let facts = TopicFacts::of(topic, config);
+    let configs = config_map::describe_topic(facts).map(|entry| CreatableTopicConfigs {
         name: entry.name.to_owned(),
         value: Some(entry.value),
         read_only: entry.is_read_only,

@@ -1,14 +1,43 @@
 use super::*;
 
-/// Sets one Kafka setting on a topic with three replicas, and returns the value that is reported.
-fn effective(name: &str, value: &str) -> Result<String, String> {
+const LEVEL: FormatLevel = FormatLevel::V0_1;
+
+/// A topic with three replicas and one Kafka setting.
+fn created(name: &str, value: &str, level: FormatLevel) -> Result<TopicConfig, String> {
     let mut config = TopicConfig::default();
-    for (key, text) in settings([(name, Some(value))].into_iter(), 3)? {
-        config.set(&Setting::parse(&key, &text).map_err(|error| error.to_string())?);
+    for (key, text) in settings([(name, Some(value))].into_iter(), 3, level)? {
+        config.set(&Setting::parse(&key, &text).unwrap());
     }
-    let explained: Vec<_> = ConfigKey::all().map(|key| (config.get(key), Origin::Topic)).collect();
-    let entry = describe_topic(&explained).find(|entry| entry.name == name);
-    Ok(entry.expect("every setting is reported").value)
+    Ok(config)
+}
+
+fn reported(stored: &TopicConfig, name: &str) -> Entry {
+    let effective: Vec<_> = ConfigKey::all().map(|key| (stored.get(key), Origin::Topic)).collect();
+    let mut entries = describe_topic(TopicFacts { replication: 3, stored, effective: &effective });
+    entries.find(|entry| entry.name == name).expect("every setting is reported")
+}
+
+/// The value in effect, which is reported at a format level that stores no texts.
+fn effective(name: &str, value: &str) -> Result<String, String> {
+    Ok(reported(&created(name, value, FormatLevel::AUDIT)?, name).value)
+}
+
+#[test]
+fn a_value_is_read_as_it_was_written_until_another_api_changes_it() {
+    for (name, value) in [
+        ("cleanup.policy", "delete,compact"),
+        ("compression.type", "zstd"),
+        ("min.cleanable.dirty.ratio", "0.01"),
+        ("min.insync.replicas", "1"),
+        ("retention.ms", LONG_MAX),
+    ] {
+        let entry = reported(&created(name, value, LEVEL).unwrap(), name);
+        assert_eq!((&*entry.value, entry.source), (value, Source::Topic), "{name}");
+    }
+    let mut config = created("retention.ms", "1", LEVEL).unwrap();
+    assert_eq!(reported(&config, "retention.ms").note.unwrap(), "The value in effect is 60000.");
+    config.retention_ms = Some(120_000);
+    assert_eq!(reported(&config, "retention.ms").value, "120000");
 }
 
 #[test]
@@ -53,7 +82,7 @@ fn the_whole_range_that_kafka_accepts_is_accepted() {
             effective(name, &value.to_string()).unwrap();
         }
     }
-    settings([("internal.segment.bytes", Some("1024"))].into_iter(), 3).unwrap();
+    settings([("internal.segment.bytes", Some("1024"))].into_iter(), 3, LEVEL).unwrap();
     for (name, value, expected) in [
         ("cleanup.policy", "", ""),
         ("cleanup.policy", "compact,compact", "compact"),
@@ -71,12 +100,8 @@ fn the_whole_range_that_kafka_accepts_is_accepted() {
 
 #[test]
 fn a_tool_can_write_back_every_value_that_it_has_read() {
-    let config = TopicConfig::default();
-    let explained: Vec<_> =
-        ConfigKey::all().map(|key| (config.get(key), Origin::Default)).collect();
-    let entries: Vec<Entry> = describe_topic(&explained).collect();
-    assert_eq!(entries.len(), TOPIC_SETTINGS.len());
-    for Entry { name, value, .. } in entries {
+    for (name, ..) in TOPIC_SETTINGS {
+        let value = reported(&TopicConfig::default(), name).value;
         assert_eq!(effective(name, &value), Ok(value), "{name}");
     }
 }
@@ -85,8 +110,10 @@ fn a_tool_can_write_back_every_value_that_it_has_read() {
 fn an_invalid_setting_is_rejected_with_its_kafka_name_and_the_rule() {
     for (name, value, expected) in [
         ("retention.ms", "7d", r#"retention.ms = "7d": write a whole number"#),
-        ("retention.ms", "-2", r#"retention.ms = "-2": write 0 or more"#),
-        ("segment.ms", "-1", r#"segment.ms = "-1": write 0 or more"#),
+        ("retention.ms", "-2", r#"retention.ms = "-2": write -1 or more"#),
+        ("segment.ms", "-1", r#"segment.ms = "-1": write 1 or more"#),
+        ("preallocate", "yes", r#"preallocate = "yes": write one of true, false"#),
+        ("compression.lz4.level", "18", r#"compression.lz4.level = "18": write at most 17"#),
         ("min.insync.replicas", "0", r#"min.insync.replicas = "0": write 1 or more"#),
         (
             "cleanup.policy",
@@ -107,6 +134,6 @@ fn an_invalid_setting_is_rejected_with_its_kafka_name_and_the_rule() {
     ] {
         assert_eq!(effective(name, value), Err(expected.to_owned()));
     }
-    let null = settings([("retention.ms", None)].into_iter(), 1);
+    let null = settings([("retention.ms", None)].into_iter(), 1, LEVEL);
     assert_eq!(null, Err("retention.ms has no value".to_owned()));
 }
