@@ -4,8 +4,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
-use quipu_client::{Client, NewRecord, NewTopic, NodeId};
+use anyhow::{Context, Result, ensure};
+use quipu_client::{Client, NewRecord, NewTopic, NodeChange, NodeId, ShardId};
 use quipu_testkit::{Cluster, ClusterOptions, FakeClock, NodeProcess, metrics, read_all, until};
 
 const TOPIC: &str = "bridges.lifted";
@@ -56,6 +56,7 @@ async fn events_get_correct_timestamps_from_a_leader_whose_clock_is_a_month_behi
     let cluster = started(dir.path(), -MONTH_SECONDS).await?;
     let client = cluster.client().await?;
     create_log_append_topic(&client).await?;
+    positions_have_the_correct_time(&client).await?;
     timestamps_are_correct(&client).await
 }
 
@@ -128,5 +129,39 @@ async fn a_leader_whose_clock_is_a_month_ahead_deletes_nothing_by_age() -> Resul
     let by_age = [r#"topic="bridges.lifted""#, r#"reason="age""#];
     let deleted = metrics::sum(&cluster, "quipu_topic_records_deleted_total", &by_age).await?;
     ensure!(deleted.abs() < 0.5, "{deleted} are counted as deleted");
+    a_drain_lasts_as_long_as_requested(&cluster, &client).await
+}
+
+/// Node 3 accepts a drain, and then as the controller decides when it ends.
+async fn a_drain_lasts_as_long_as_requested(cluster: &Cluster, client: &Client) -> Result<()> {
+    let (admin, third) = (client.admin(), cluster.nodes()[2].client_address().to_string());
+    admin.transfer_leader(ShardId::METADATA, NodeId::new(3)).await?;
+    let all = cluster.nodes().iter().map(|it| (it.client_address().to_string(), third.clone()));
+    let through = Client::builder(&third).node_addresses(all.collect()).connect().await?.admin();
+    through.change_node(NodeId::new(2), NodeChange::drain(Duration::from_secs(3_600))).await?;
+    let seen = until("node 2 to lead no shard", WAIT, async || {
+        let seen = through.describe_cluster().await?;
+        ensure!(seen.shards.iter().all(|it| it.leader != Some(2)), "{:?}", seen.shards);
+        Ok(seen)
+    })
+    .await?;
+    let end_ms = seen.nodes[1].drained_until_ms.context("the drain has ended")?;
+    is_now(end_ms.cast_signed() - 3_600_000).context("the start of the drain")?;
+    is_now(seen.time_ms)
+}
+
+/// With the leader's own time, the next leader would expire the positions early.
+async fn positions_have_the_correct_time(client: &Client) -> Result<()> {
+    for group in (0..12).map(|number| format!("group-{number}")) {
+        client.admin().commit_offsets(&group, [(TOPIC, 0, 0)]).await?;
+        let described = client.admin().describe_group(&group).await?;
+        is_now(described.partitions[0].committed_at_ms.unwrap_or(0)).context(group)?;
+    }
+    Ok(())
+}
+
+fn is_now(time_ms: i64) -> Result<()> {
+    let ahead_ms = time_ms - quipu_runtime::Clock::system().wall_ms();
+    ensure!(ahead_ms.abs() < 600_000, "the time is {ahead_ms} ms ahead");
     Ok(())
 }

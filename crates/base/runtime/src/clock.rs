@@ -1,9 +1,12 @@
-//! The monotonic clock and the wall clock.
+//! The monotonic clock and the wall clock, and the time on which the nodes agree.
 
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+/// The value of `cluster_origin_ms` until it is set.
+const UNSET: i64 = i64::MIN;
 
 /// A clock to be passed as a parameter.
 ///
@@ -12,6 +15,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 pub struct Clock {
     origin: tokio::time::Instant,
     wall: Wall,
+    /// The cluster's time at `origin`, which all clones share.
+    cluster_origin_ms: Arc<AtomicI64>,
 }
 
 #[derive(Clone)]
@@ -24,14 +29,18 @@ impl Clock {
     /// The machine's clocks.
     #[must_use]
     pub fn system() -> Self {
-        Self { origin: tokio::time::Instant::now(), wall: Wall::System }
+        Self::new(Wall::System)
     }
 
     /// A clock for tests, whose wall time changes only through [`Self::set_wall_ms`].
     #[must_use]
     pub fn fixed(wall_ms: i64) -> Self {
-        let wall = Wall::Fixed(Arc::new(AtomicI64::new(wall_ms)));
-        Self { origin: tokio::time::Instant::now(), wall }
+        Self::new(Wall::Fixed(Arc::new(AtomicI64::new(wall_ms))))
+    }
+
+    fn new(wall: Wall) -> Self {
+        let cluster_origin_ms = Arc::new(AtomicI64::new(UNSET));
+        Self { origin: tokio::time::Instant::now(), wall, cluster_origin_ms }
     }
 
     /// Monotonic time since this clock was created.
@@ -40,7 +49,23 @@ impl Clock {
         self.origin.elapsed()
     }
 
-    /// Milliseconds since the Unix epoch. May jump, so no safety property depends on it.
+    /// Milliseconds since the Unix epoch by the clocks of most nodes, or by this machine's clock until
+    /// they have been compared. Use it for every time that is stored or compared with a stored one.
+    #[must_use]
+    pub fn cluster_ms(&self) -> i64 {
+        let elapsed_ms = i64::try_from(self.monotonic().as_millis()).unwrap_or(i64::MAX);
+        match self.cluster_origin_ms.load(Ordering::Relaxed) {
+            UNSET => self.wall_ms(),
+            origin_ms => origin_ms.saturating_add(elapsed_ms),
+        }
+    }
+
+    /// Sets what [`Self::cluster_ms`] was when the monotonic time was zero.
+    pub fn set_cluster_origin_ms(&self, origin_ms: i64) {
+        self.cluster_origin_ms.store(origin_ms, Ordering::Relaxed);
+    }
+
+    /// Milliseconds since the Unix epoch by this machine's clock, which may be wrong and may jump.
     #[must_use]
     pub fn wall_ms(&self) -> i64 {
         match &self.wall {

@@ -90,7 +90,7 @@ impl Coordinator {
         let known = self.node.image_with_topics(topics.into_iter(), deadline).await;
         let asked = positions.iter().map(|(partition, position)| (*partition, *position)).collect();
         let partition_lags = reader_lags(&self.node, &known, asked, deadline).await;
-        let now = TimestampMs::new(self.node.clock.wall_ms());
+        let now = self.node.cluster_time();
         let partitions = positions.keys().map(|partition| {
             let topic = known.image.topic_by_id(&partition.topic).map(|topic| topic.name.clone());
             let owner = owners.get(partition).cloned();

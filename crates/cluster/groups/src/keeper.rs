@@ -200,7 +200,7 @@ impl Keeper {
     /// so it would otherwise expire, and all settled dead letters would count as open again. An
     /// empty offset commit resets the group's age.
     async fn keep_dead_letters(&self) {
-        let now = self.coordinator.node.clock.wall_ms();
+        let now = self.coordinator.node.clock.cluster_ms();
         let old = self.shard.groups().read(|groups| {
             let group = groups.names().find(|name| name.as_str() == dead_letters::GROUP)?;
             let since = groups.group(group)?.empty_since()?;

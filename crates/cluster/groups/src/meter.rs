@@ -205,7 +205,7 @@ impl Meter {
             let topics: Vec<_> = ids.iter().filter_map(|id| known.image.topic_by_id(id)).collect();
             let asked = sample.positions_in(&topics);
             let mut partition_lags = reader_lags(node, &known, asked, deadline).await;
-            let now = TimestampMs::new(node.clock.wall_ms());
+            let now = node.cluster_time();
             let before = before.as_ref().and_then(|(_, groups)| groups.get(&name));
             let group = sample.measured(&topics, &partition_lags, before, now, step);
             measured.insert(name.clone(), group);

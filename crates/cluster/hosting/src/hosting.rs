@@ -190,7 +190,7 @@ impl Hosting {
             let of_topic = oldest.entry(partition.topic).or_insert(written);
             *of_topic = written.min(*of_topic);
         }
-        let now = TimestampMs::new(self.local.clock.wall_ms());
+        let now = self.local.cluster_time();
         for (_, topic) in &image.topics {
             let config = image.effective(topic);
             let retention_ms = config.retention_ms.filter(|_| config.cleanup.is_deleted());

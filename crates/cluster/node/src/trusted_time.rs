@@ -55,10 +55,9 @@ pub(crate) struct TrustedTime {
     /// milliseconds.
     ahead_ms: AtomicI64,
     /// The majority's wall time at the origin of the monotonic clock, according to the last
-    /// comparison. Unit: milliseconds.
+    /// comparison. [`Clock::cluster_ms`] follows it, except during [`BACKDATING_WAIT`]. Unit:
+    /// milliseconds.
     origin_ms: AtomicI64,
-    /// The same for timestamps. It differs from `origin_ms` during [`BACKDATING_WAIT`].
-    timestamp_origin_ms: AtomicI64,
 }
 
 #[derive(Debug)]
@@ -113,11 +112,11 @@ impl TrustedTime {
             behind_since: None,
         };
         let origin_ms = now.saturating_sub(millis(began));
+        clock.set_cluster_origin_ms(origin_ms);
         Self {
             state: Mutex::new(state),
             ahead_ms: AtomicI64::new(0),
             origin_ms: AtomicI64::new(origin_ms),
-            timestamp_origin_ms: AtomicI64::new(origin_ms),
         }
     }
 
@@ -141,12 +140,6 @@ impl TrustedTime {
             return None;
         }
         Some(state.steady.trusted_now(monotonic, self.majority_time(clock).get()))
-    }
-
-    /// The time for timestamps: that of the majority of clocks, except during a brief backward jump.
-    fn timestamp(&self, clock: &Clock) -> TimestampMs {
-        let origin_ms = self.timestamp_origin_ms.load(Ordering::Relaxed);
-        TimestampMs::new(origin_ms.saturating_add(millis(clock.monotonic())))
     }
 
     /// The current time according to the majority of clocks. Falls back to this node's clock if too
@@ -196,7 +189,7 @@ impl TrustedTime {
         let clocks: Vec<i64> = clocks.chain([wall_ms]).collect();
         let previous_ms = self.majority_time(clock).get();
         let majority_ms = if state.compared_with == 0 {
-            let first = self.compare_first(&mut state, &found, clocks, seen, wall_ms);
+            let first = self.compare_first(clock, &mut state, &found, clocks, seen, wall_ms);
             let Some(majority_ms) = first else { return };
             majority_ms
         } else if state.others.is_empty() {
@@ -207,13 +200,13 @@ impl TrustedTime {
             median(clocks, Some(previous_ms)).unwrap_or(wall_ms)
         };
         let origin_ms = majority_ms.saturating_sub(millis(seen));
-        let behind_ms = self.timestamp_origin_ms.load(Ordering::Relaxed).saturating_sub(origin_ms);
+        let behind_ms = clock.cluster_ms().saturating_sub(majority_ms);
         // Before the first comparison, timestamps follow this node's clock, which may be wrong.
         let is_behind = state.compared_with > 0 && behind_ms > millis(DRIFT_MAX);
         state.behind_since = is_behind.then(|| state.behind_since.unwrap_or(seen));
         if state.behind_since.is_none_or(|since| seen.saturating_sub(since) >= BACKDATING_WAIT) {
             state.behind_since = None;
-            self.timestamp_origin_ms.store(origin_ms, Ordering::Relaxed);
+            clock.set_cluster_origin_ms(origin_ms);
         }
         state.compared_with = state.compared_with.max(found.len());
         self.follow(seen, wall_ms, majority_ms);
@@ -223,6 +216,7 @@ impl TrustedTime {
     /// of the clocks is wrong. The next comparison is then the first again.
     fn compare_first(
         &self,
+        clock: &Clock,
         state: &mut State,
         found: &[(NodeId, ClockReading)],
         clocks: Vec<i64>,
@@ -245,7 +239,7 @@ impl TrustedTime {
             self.follow(seen, wall_ms, majority_ms);
             let timestamp_ms = if state.was_alone { wall_ms } else { later_ms };
             let origin_ms = timestamp_ms.saturating_sub(millis(seen));
-            self.timestamp_origin_ms.store(origin_ms, Ordering::Relaxed);
+            clock.set_cluster_origin_ms(origin_ms);
             return None;
         }
         if !found.is_empty() {
@@ -331,7 +325,7 @@ impl Node {
     /// The time according to the clocks of most nodes. Used for timestamps.
     #[must_use]
     pub fn cluster_time(&self) -> TimestampMs {
-        self.trusted_time.timestamp(&self.clock)
+        TimestampMs::new(self.clock.cluster_ms())
     }
 
     /// Describes the problem with this node's clock in one sentence, if there is one.
@@ -353,11 +347,11 @@ impl Node {
         self.trusted_time.now(&self.clock, self.is_alone())
     }
 
-    /// Whether this node's clock agrees with the trusted time.
+    /// Whether [`Self::cluster_time`] agrees with the trusted time.
     pub fn is_clock_trusted(&self) -> bool {
-        let wall_ms = self.clock.wall_ms();
+        let now_ms = self.clock.cluster_ms();
         self.trusted_time().is_some_and(|trusted_value| {
-            u128::from(wall_ms.abs_diff(trusted_value.get())) <= DRIFT_MAX.as_millis()
+            u128::from(now_ms.abs_diff(trusted_value.get())) <= DRIFT_MAX.as_millis()
         })
     }
 
@@ -449,11 +443,11 @@ mod tests {
     async fn events_are_stamped_with_the_time_that_most_clocks_show() {
         let clock = Clock::fixed(NOW_MS - 30 * DAY_MS);
         let time = TrustedTime::new(&clock, None);
-        assert_eq!(time.timestamp(&clock).get() / DAY_MS, 970, "no other node was seen");
+        assert_eq!(clock.cluster_ms() / DAY_MS, 970, "no other node was seen");
         assert_eq!(time.problem(), None);
         time.note(&clock, vec![reading(&clock, 2, 30 * DAY_MS)]);
         time.note(&clock, vec![reading(&clock, 2, 30 * DAY_MS), reading(&clock, 3, 30 * DAY_MS)]);
-        assert_eq!(time.timestamp(&clock).get() / DAY_MS, 1_000);
+        assert_eq!(clock.cluster_ms() / DAY_MS, 1_000);
         let problem = time.problem().expect("the local clock is wrong");
         assert!(problem.contains(&format!("{} s behind", 30 * DAY_MS / 1_000)), "{problem}");
     }
@@ -464,8 +458,7 @@ mod tests {
             let clock = Clock::fixed(own * DAY_MS);
             let time = TrustedTime::new(&clock, None);
             let of = |node, day| reading(&clock, node, (day - own) * DAY_MS);
-            let days_used =
-                || (days(time.now(&clock, false)), time.timestamp(&clock).get() / DAY_MS);
+            let days_used = || (days(time.now(&clock, false)), clock.cluster_ms() / DAY_MS);
             time.note(&clock, vec![of(2, other)]);
             assert_eq!(days_used(), (None, own.max(other)));
             time.note(&clock, vec![of(2, other), of(3, 1_000)]);
@@ -484,7 +477,7 @@ mod tests {
                 clock.set_wall_ms(1_020 * DAY_MS);
                 time.note(&clock, vec![reading(&clock, 2, wrong * DAY_MS)]);
                 assert_eq!(days(time.now(&clock, false)), trusted);
-                assert_eq!(time.timestamp(&clock).get() / DAY_MS, 1_020);
+                assert_eq!(clock.cluster_ms() / DAY_MS, 1_020);
             }
         }
     }
@@ -500,7 +493,7 @@ mod tests {
         assert_eq!(time.steady(&clock, false), None);
         time.note(&clock, vec![correct(2), correct(3)]);
         assert_eq!(days(time.steady(&clock, false)), Some(1_000));
-        assert_eq!(time.timestamp(&clock).get() / DAY_MS, 1_000);
+        assert_eq!(clock.cluster_ms() / DAY_MS, 1_000);
     }
 
     #[tokio::test(start_paused = true)]
@@ -585,7 +578,7 @@ mod tests {
         time.note(&clock, vec![reading(&clock, 2, 0), reading(&clock, 3, 0)]);
         clock.set_wall_ms(NOW_MS - DAY_MS);
         tokio::time::advance(Duration::from_secs(5)).await;
-        assert_eq!(time.timestamp(&clock), TimestampMs::new(NOW_MS + 5_000));
+        assert_eq!(clock.cluster_ms(), NOW_MS + 5_000);
     }
 
     /// Regression test for a case that a chaos run found.
@@ -596,7 +589,7 @@ mod tests {
         let readings = vec![reading(&clock, 2, 0), reading(&clock, 3, 0)];
         clock.set_wall_ms(NOW_MS - DAY_MS);
         time.note(&clock, readings);
-        assert_eq!(time.timestamp(&clock), TimestampMs::new(NOW_MS));
+        assert_eq!(clock.cluster_ms(), NOW_MS);
     }
 
     /// Regression test for a case that a chaos run found.
@@ -607,7 +600,7 @@ mod tests {
         let day_of_timestamps = |day_of_clocks| {
             clock.set_wall_ms(day_of_clocks * DAY_MS);
             time.note(&clock, vec![reading(&clock, 2, 0), reading(&clock, 3, 0)]);
-            time.timestamp(&clock).get() / DAY_MS
+            clock.cluster_ms() / DAY_MS
         };
         assert_eq!(day_of_timestamps(1_000), 1_000);
         assert_eq!(day_of_timestamps(900), 1_000);

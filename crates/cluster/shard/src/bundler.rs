@@ -201,7 +201,7 @@ impl<R: Replication> Bundler<R> {
             waiters.len(),
             "outcomes are matched to callers by position"
         );
-        let proposed_at = TimestampMs::new(self.clock.wall_ms());
+        let proposed_at = TimestampMs::new(self.clock.cluster_ms());
         let appends = self.appends(&commands, &waiters);
         let bytes = Bundle { proposed_at, commands }.encode();
         self.metrics.bundles.increment(1);

@@ -65,7 +65,7 @@ pub async fn control_at(
     clock: &Clock,
     deadline: Deadline,
 ) -> Result<Outcome, ControlError> {
-    let now = TimestampMs::new(clock.wall_ms());
+    let now = TimestampMs::new(clock.cluster_ms());
     let bytes = Bundle::single(now, Command::Control(command)).encode();
     let reply = consensus.forward(node, shard, bytes, deadline).await.map_err(from_propose)?;
     let outcomes = reply::decode(&reply.0).map_err(|_| ControlError::Reply)?;

@@ -131,6 +131,8 @@ pub struct ClusterDescription {
     pub level: FormatLevel,
     /// The responding node's clock, in milliseconds since 1970.
     pub wall_ms: i64,
+    /// The time by the clocks of most nodes, in milliseconds since 1970.
+    pub time_ms: i64,
     /// The reason why the responding node rejects writes, if it does.
     pub full: Option<Full>,
     /// Bytes that clients produced to and fetched from the responding node.
@@ -263,6 +265,7 @@ impl Broker {
             removed: image.removed.keys().copied().collect(),
             level: image.level,
             wall_ms: self.node.clock.wall_ms(),
+            time_ms: self.node.clock.cluster_ms(),
             full: self.node.consensus.disk().full(),
             traffic: Traffic { bytes_in, bytes_out, since_ms: self.inner.counting_since_ms },
         }

@@ -266,7 +266,7 @@ impl Broker {
             return Err(ClusterChangeError::InvalidDrain { given });
         }
         let span = i64::try_from(given.as_millis()).unwrap_or(i64::MAX);
-        let until = self.node.clock.wall_ms().saturating_add(span);
+        let until = self.node.clock.cluster_ms().saturating_add(span);
         Ok(u64::try_from(until).unwrap_or(0))
     }
 

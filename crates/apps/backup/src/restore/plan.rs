@@ -121,7 +121,7 @@ impl Plan {
         let mut plan = Self {
             topics: Vec::new(),
             target: cluster.cluster_id,
-            now: TimestampMs::new(cluster.wall_ms),
+            now: TimestampMs::new(cluster.time_ms),
             is_resumed,
             erasures,
             warnings: Vec::new(),

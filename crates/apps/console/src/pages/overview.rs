@@ -9,7 +9,7 @@ use quipu_insight::doctor::backups::OVERDUE_MS;
 use quipu_insight::doctor::cluster::{self, Sample};
 use quipu_insight::doctor::finding::{Finding, Severity};
 use quipu_insight::doctor::queues::KINDS as QUEUE_KINDS;
-use quipu_insight::doctor::views::{Views, wall_ms};
+use quipu_insight::doctor::views::Views;
 use quipu_insight::summary::{GroupFigures, Summary};
 use quipu_insight::text;
 use quipu_types::named;
@@ -90,7 +90,7 @@ fn totals(summary: &Summary, cluster: Option<&ClusterDescription>) -> Markup {
 
 fn last_backup(cluster: &ClusterDescription) -> Markup {
     let Some(last) = cluster.last_backup_ms else { return figure("Last backup", "never", "") };
-    let age = u64::try_from(wall_ms().saturating_sub(last)).unwrap_or(0);
+    let age = u64::try_from(cluster.time_ms.saturating_sub(last)).unwrap_or(0);
     let below =
         html! { @if age > OVERDUE_MS { (Tone::Warning.status("overdue")) } @else { "ago" } };
     figure("Last backup", shown::age(age), below)

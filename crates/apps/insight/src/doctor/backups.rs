@@ -8,9 +8,9 @@ use crate::text;
 pub const OVERDUE_MS: u64 = 26 * 3_600_000;
 
 /// A cluster that never had a backup may not need one, and gets no finding.
-pub(super) fn finding(views: &Views, wall_ms: i64) -> Option<Finding> {
+pub(super) fn finding(views: &Views, now_ms: i64) -> Option<Finding> {
     let last = views.trusted().filter_map(|cluster| cluster.last_backup_ms).max()?;
-    let age = u64::try_from(wall_ms.saturating_sub(last)).ok().filter(|age| *age > OVERDUE_MS)?;
+    let age = u64::try_from(now_ms.saturating_sub(last)).ok().filter(|age| *age > OVERDUE_MS)?;
     Some(Finding::new(
         Severity::Warning,
         "backup-overdue",

@@ -11,7 +11,7 @@ use quipu_types::named;
 
 use super::finding::{Finding, Severity};
 use super::groups::{self, GroupSample};
-use super::views::{Views, wall_ms};
+use super::views::Views;
 use super::{backups, nodes, queues, racks, shards, transactions};
 use crate::queues::Status;
 
@@ -24,8 +24,6 @@ pub struct Sample {
     pub queues: Vec<Status>,
     /// Those that are unfinished.
     pub transactions: Vec<Transaction>,
-    /// This machine's clock.
-    pub wall_ms: i64,
 }
 
 impl Sample {
@@ -51,7 +49,7 @@ impl Sample {
             queues::sample(admin),
             Box::pin(transactions::sample(admin))
         );
-        Ok(Self { views, groups: groups?, queues: queues?, transactions, wall_ms: wall_ms() })
+        Ok(Self { views, groups: groups?, queues: queues?, transactions })
     }
 }
 
@@ -71,11 +69,12 @@ pub fn unreachable(servers: &str, error: &Error) -> Finding {
 
 /// All findings, the most severe first.
 pub fn findings(first: &Sample, second: &Sample) -> Vec<Finding> {
+    let now_ms = second.views.best().map_or(0, |cluster| cluster.time_ms);
     let mut findings = Vec::new();
-    findings.extend(nodes::findings(&second.views, second.wall_ms));
+    findings.extend(nodes::findings(&second.views, now_ms));
     findings.extend(shards::findings(&first.views, &second.views));
     findings.extend(racks::findings(&second.views));
-    findings.extend(backups::finding(&second.views, second.wall_ms));
+    findings.extend(backups::finding(&second.views, now_ms));
     findings.extend(groups::findings(&first.groups, &second.groups));
     findings.extend(second.queues.iter().flat_map(queues::findings));
     findings.extend(second.transactions.iter().filter_map(transactions::finding));

@@ -14,12 +14,12 @@ use crate::document;
 /// Clock differences below this are ignored.
 const CLOCK_DIFFERENCE_MAX_MS: i64 = 1_000;
 
-/// What is wrong with nodes. `wall_ms` is this machine's clock.
-pub(super) fn findings(views: &Views, wall_ms: i64) -> Vec<Finding> {
+/// What is wrong with nodes. `now_ms` is the cluster's time.
+pub(super) fn findings(views: &Views, now_ms: i64) -> Vec<Finding> {
     let mut found = Vec::new();
     for node in views.nodes() {
         found.extend(silent(views, node));
-        found.extend(state_finding(views, node, wall_ms));
+        found.extend(state_finding(views, node, now_ms));
     }
     found.extend(isolated(views));
     found.extend(short_of_disk(views));
@@ -94,12 +94,12 @@ fn isolated(views: &Views) -> Vec<Finding> {
     found.collect()
 }
 
-fn state_finding(views: &Views, node: &NodeDescription, wall_ms: i64) -> Option<Finding> {
+fn state_finding(views: &Views, node: &NodeDescription, now_ms: i64) -> Option<Finding> {
     let id = node.node_id;
     match node.state {
         "drained" => {
             let until = node.drained_until_ms.and_then(|until| i64::try_from(until).ok());
-            let is_over = until.is_some_and(|until| until < wall_ms);
+            let is_over = until.is_some_and(|until| until < now_ms);
             let until = until.map_or_else(
                 || "an unknown time".to_owned(),
                 |until| document::time(TimestampMs::new(until)),
@@ -173,8 +173,8 @@ fn clocks(views: &Views) -> Option<Finding> {
         "clock-differs",
         format!("node {node}"),
         format!(
-            "its clock is {seconds}.{tenths} s {side} node {other}'s: event timestamps and drain \
-             deadlines are off by the same amount"
+            "its clock is {seconds}.{tenths} s {side} node {other}'s: the times in its log are off \
+             by the same amount, and the cluster's time is correct only while most clocks are"
         ),
         "synchronize the clocks of all nodes (chrony, systemd-timesyncd)",
     ))

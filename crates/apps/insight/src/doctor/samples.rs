@@ -52,6 +52,7 @@ pub fn cluster(nodes: u64) -> ClusterDescription {
         format_level: 1,
         warnings: Vec::new(),
         wall_ms: 0,
+        time_ms: 0,
         storage_full: None,
         traffic: None,
     }

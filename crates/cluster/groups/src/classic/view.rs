@@ -94,7 +94,7 @@ impl Coordinator {
         let image = self.node.image();
         let members = group.members().map(|member| self.as_classic(&name, &group, member, &image));
         let members: Vec<MemberDescription> = members.collect();
-        let unchanged_ms = self.node.clock.wall_ms().saturating_sub(group.changed_at().get());
+        let unchanged_ms = self.node.clock.cluster_ms().saturating_sub(group.changed_at().get());
         Ok(Some(Description {
             phase: group.state().into(),
             generation: Generation::new(i32::try_from(group.epoch().get()).unwrap_or(i32::MAX)),

@@ -37,7 +37,7 @@ pub(super) async fn run(coordinator: Arc<Coordinator>, shard: Shard) {
         let is_leader = shard.is_ready_leader();
         shard.groups().read(|groups| {
             for (id, row, it) in groups.transactions().unfinished().filter(|_| is_leader) {
-                oldest_ms = oldest_ms.max(clock.wall_ms().saturating_sub(it.began_at.get()));
+                oldest_ms = oldest_ms.max(clock.cluster_ms().saturating_sub(it.began_at.get()));
                 let since = before.get(&(term, it.key)).copied().unwrap_or(now);
                 seen.insert((term, it.key), since);
                 if it.state != TransactionState::Open {

@@ -39,7 +39,7 @@ impl Drain {
         image: &Image,
         liveness: &Liveness,
     ) {
-        let now_ms = u64::try_from(controller.clock.wall_ms()).unwrap_or(0);
+        let now_ms = u64::try_from(controller.clock.cluster_ms()).unwrap_or(0);
         for node in expired_drains(image, now_ms) {
             let command = Command::SetNodeState { node, state: NodeState::Active };
             match controller.propose(command).await {

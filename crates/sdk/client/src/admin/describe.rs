@@ -85,6 +85,8 @@ pub struct ClusterDescription {
     pub format_level: u32,
     /// The responding node's clock, in milliseconds since 1970.
     pub wall_ms: i64,
+    /// The time by the clocks of most nodes, in milliseconds since 1970.
+    pub time_ms: i64,
     /// The reason why the responding node rejects writes. `None` while it accepts them.
     pub storage_full: Option<StorageFull>,
     /// Bytes that clients produced to and fetched from the responding node. `None` if the node does
@@ -254,6 +256,7 @@ impl ClusterDescription {
             format_level: cluster.format_level,
             warnings: cluster.warnings,
             wall_ms: cluster.wall_ms,
+            time_ms: cluster.time_ms.unwrap_or(cluster.wall_ms),
             storage_full: cluster.storage_full,
             traffic: cluster.traffic,
         }

@@ -300,7 +300,7 @@ impl Caller {
     pub(super) fn list_denial(&self, permission: &Permission) {
         let (principal, permission) = (self.principal().clone(), permission.clone());
         let denial = Denial { principal, address: self.address, permission };
-        self.gate.0.denials.record(denial, self.clock().wall_ms());
+        self.gate.0.denials.record(denial, self.clock().cluster_ms());
     }
 
     /// The directory with every change made before the call, unless the metadata group is

@@ -48,6 +48,7 @@ async fn describe(
         warnings: warnings.into_iter().map(warning).collect(),
         format_level: cluster.level.get(),
         wall_ms: cluster.wall_ms,
+        time_ms: Some(cluster.time_ms),
         storage_full: cluster.full.map(|Full { free, required }| v1::StorageFull {
             free_bytes: free,
             required_bytes: required,

@@ -68,7 +68,7 @@ async fn end(
 
 async fn list(call: Call, _: v1::ListTransactionsRequest) -> Handled<v1::ListTransactionsResponse> {
     let (ids, shards) = call.caller.list_transactions(true);
-    let now = call.caller.clock().wall_ms();
+    let now = call.caller.clock().cluster_ms();
     let name = |id: &TopicId| {
         call.caller.broker().topic_name(id).map_or_else(|| id.to_string(), |it| it.to_string())
     };

@@ -143,7 +143,7 @@ impl Recorder {
 
     /// The time for a new record.
     pub fn now(&self) -> TimestampMs {
-        TimestampMs::new(self.node.clock.wall_ms())
+        self.node.cluster_time()
     }
 
     /// A record of the current time, which names the actor if there is one.

@@ -50,6 +50,7 @@ fn cluster() -> ClusterDescription {
         format_level: 1,
         warnings: Vec::new(),
         wall_ms: 0,
+        time_ms: 0,
         storage_full: None,
         traffic: None,
     }
