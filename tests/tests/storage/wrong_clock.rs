@@ -36,6 +36,7 @@ async fn started(dir: &Path, ahead_seconds: i64) -> Result<Cluster> {
     options.settings.push("storage.retention-interval=200ms".to_owned());
     let mut cluster = Cluster::prepare(options)?;
     set_clock(cluster.node(3), dir, ahead_seconds)?;
+    cluster.open_http()?;
     cluster.start_all()?;
     until("a cluster whose only problem is the wrong clock", WAIT, async || {
         let client = cluster.client().await?;
@@ -57,6 +58,7 @@ async fn events_get_correct_timestamps_from_a_leader_whose_clock_is_a_month_behi
     let client = cluster.client().await?;
     create_log_append_topic(&client).await?;
     positions_have_the_correct_time(&client).await?;
+    the_http_api_uses_the_correct_time(&cluster, &client).await?;
     timestamps_are_correct(&client).await
 }
 
@@ -158,6 +160,15 @@ async fn positions_have_the_correct_time(client: &Client) -> Result<()> {
         is_now(described.partitions[0].committed_at_ms.unwrap_or(0)).context(group)?;
     }
     Ok(())
+}
+
+async fn the_http_api_uses_the_correct_time(cluster: &Cluster, client: &Client) -> Result<()> {
+    client.admin().create_topic(NewTopic::new("posted").partitions(1)).await?;
+    let url = format!("{}/v1/topics/posted/records", cluster.http_url(3));
+    let mut curl = tokio::process::Command::new("curl");
+    let posted = curl.args(["-s", "--noproxy", "*", "-d", r#"{"value":1}"#, &url]).output().await?;
+    let records = read_all(client, "posted").await?;
+    is_now(records.first().with_context(|| format!("{posted:?}"))?.timestamp.get())
 }
 
 fn is_now(time_ms: i64) -> Result<()> {

@@ -9,7 +9,7 @@ use quipu_gateway::{Gateway, Logins, PublicUrl, Site};
 use quipu_runtime::{OnExit, TaskGroup};
 use quipu_server::config::{Config, OidcConfig};
 use quipu_server::startup::HttpPort;
-use quipu_types::{ClusterId, Enforcement};
+use quipu_types::{ClusterId, Enforcement, TimestampMs};
 
 /// Serves the schema registry until `tasks` is cancelled, and returns its URL.
 pub(crate) fn start(config: &Config, port: HttpPort, tasks: &TaskGroup) -> String {
@@ -27,6 +27,9 @@ pub(crate) fn start_http(
     port: HttpPort,
     tasks: &TaskGroup,
 ) -> String {
+    // The timestamps and delays of published events must not depend on this machine's clock.
+    let clock = port.clock.clone();
+    quipu_client::framework::set_wall(move || TimestampMs::new(clock.cluster_ms()));
     let (http, bound) = (&config.http, port.url());
     let url = http.url.as_deref().map(PublicUrl::new).unwrap_or_default();
     let provider = http.oidc.clone().map(provider);

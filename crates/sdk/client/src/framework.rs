@@ -7,7 +7,7 @@ use std::time::Duration;
 use quipu_proto::v1;
 
 pub use crate::backoff::with_jitter;
-pub use crate::clock::wall;
+pub use crate::clock::{set_wall, wall};
 pub use crate::cluster_view::Topic;
 pub use crate::consumer::{Handle, QueueSubscription};
 pub use crate::first_use::auto_create;

@@ -19,6 +19,8 @@ pub struct HttpPort {
     pub address: SocketAddr,
     /// The TLS of the client port.
     pub encryption: Encryption,
+    /// The node's clock.
+    pub clock: Clock,
 }
 
 impl HttpPort {
@@ -38,7 +40,7 @@ impl HttpPort {
                 .with_context(|| format!("cannot listen on listeners.{name} {address}"))?;
             let address = socket.local_addr()?;
             let port = Port::new(socket, name, shares.take_http(), clock);
-            Ok(Some(Self { port, address, encryption: encryption.clone() }))
+            Ok(Some(Self { port, address, encryption: encryption.clone(), clock: clock.clone() }))
         };
         Ok([bind(config.listeners.schema_registry)?, bind(config.listeners.http)?])
     }
