@@ -48,6 +48,10 @@ pub mod problem {
     pub const NO_WRITES: &str = "rejects writes";
     /// A node is missing from the metadata.
     pub const NOT_REGISTERED: &str = "not registered in the cluster yet";
+    /// A move of partitions or replicas needs a node that is down.
+    pub const MOVE_WAITS: &str = "cannot move without";
+    /// Separates a problem from what to do about it.
+    pub const ADVICE: &str = ". To fix this, ";
     /// Separates the reason why a shard stopped from the remedy.
     pub const REMEDY: &str = ". Remedy: ";
 }

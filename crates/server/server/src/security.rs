@@ -15,6 +15,7 @@ use quipu_journal::Journal;
 use quipu_metadata::KafkaAddresses;
 use quipu_runtime::{Clock, OnExit, TaskGroup, run_blocking};
 use quipu_tls::{Certificate, Encryption, FileError, PortTls, Usage};
+use quipu_types::marker::problem::ADVICE;
 use quipu_types::{Enforcement, NodeId};
 
 use crate::config::{Config, OidcConfig, PortConfig};
@@ -27,6 +28,8 @@ const RELOADS: &str = "quipu_tls_reloads_total";
 const EXPIRY_WARNING: SignedDuration = SignedDuration::from_hours(30 * 24);
 /// An empty file in the data directory. See [`note_checked`].
 const CHECKED: &str = "EXPOSURE-CHECKED";
+const RENEW: &str =
+    "issue a new one and replace the files; the node reloads them without a restart";
 const GUIDE: &str = "docs/how-to/secure.md";
 
 pub(crate) fn describe() {
@@ -136,6 +139,19 @@ impl Security {
         });
     }
 
+    /// The ports that accept no connection because a certificate has expired, one sentence each.
+    /// Readiness ignores them: open connections still work, and a restart would fail.
+    pub(crate) fn problems(&self, clock: &Clock) -> Vec<String> {
+        let ends = self.ports.iter().map(|port| (port.name, port.tls.not_after()));
+        let expired = ends.filter(|(_, end)| end.as_millisecond() < clock.cluster_ms());
+        Vec::from_iter(expired.map(|(name, end)| {
+            format!(
+                "the certificate of the {name} port expired at {end}, so new TLS connections \
+                 fail{ADVICE}{RENEW}"
+            )
+        }))
+    }
+
     /// The gate through which clients reach the broker.
     pub(crate) fn gate(
         &self,
@@ -211,13 +227,13 @@ impl Watched {
         // A short-lived certificate is renewed automatically, after two thirds of its lifetime.
         let lead =
             EXPIRY_WARNING.min(certificate.not_after.duration_since(certificate.not_before) / 4);
-        if certificate.not_after.duration_since(now) < lead {
+        if (SignedDuration::ZERO..lead).contains(&certificate.not_after.duration_since(now)) {
             findings.push(warning(
                 format!(
                     "the certificate of the {name} port is valid only until {}",
                     certificate.not_after
                 ),
-                "issue a new one and replace the files; the node reloads them without a restart",
+                RENEW,
             ));
         }
         let renew = "replace it in the certificate's file; the node reloads it without a restart";

@@ -143,6 +143,11 @@ async fn the_links_of_a_node_stay_open_after_its_certificate_has_expired() -> Re
         Ok(())
     })
     .await?;
+    let port = secured.cluster.nodes()[2].metrics_address();
+    let page = metrics::get(port, "/health/cluster").await?;
+    ensure!(page.starts_with("HTTP/1.1 503") && page.contains("client port expired at"), "{page}");
+    let page = metrics::get(port, "/health/ready").await?;
+    ensure!(page.starts_with("HTTP/1.1 200"), "{page}");
     // The certificate has expired, so no new link is possible.
     let node = secured.cluster.node(1);
     node.kill()?;

@@ -119,8 +119,9 @@ fn reported(views: &Views) -> Vec<Finding> {
         if let Some((what, remedy)) = problem.split_once(problem::REMEDY) {
             return Finding::new(Severity::Error, "shard-stopped", place, what, remedy);
         }
-        let remedy = remedy(problem);
-        Finding::new(Severity::Error, "node-reports", place, problem, remedy)
+        let (what, advice) =
+            problem.split_once(problem::ADVICE).unwrap_or_else(|| (problem, remedy(problem)));
+        Finding::new(Severity::Error, "node-reports", place, what, advice)
     });
     reported.collect()
 }
