@@ -1,9 +1,14 @@
-//! `quipu node health` queries a node directly and reports the result as its exit code.
+//! `quipu node health` queries a node directly and reports the result as its exit code. The other
+//! health checks use the advertised addresses.
 
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use quipu_testkit::{Cluster, until};
+use quipu_proto::v1::DescribeClusterRequest;
+use quipu_proto::v1::cluster_client::ClusterClient;
+use quipu_runtime::free_ports;
+use quipu_testkit::{Cluster, ClusterOptions, metrics, until};
+use tonic::transport::Endpoint;
 
 use crate::cli::operator::Operator;
 
@@ -51,4 +56,46 @@ async fn each_node_says_whether_it_serves_clients() -> Result<()> {
 
 fn serves(row: &serde_json::Value) -> bool {
     row["is_serving"] == true && row["problem"].is_null()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_whose_advertised_addresses_are_closed_is_ready_but_not_healthy() -> Result<()> {
+    let mut cluster = Cluster::prepare(ClusterOptions { nodes: 1, ..<_>::default() })?;
+    let (ports, operator) = (free_ports(3)?, Operator::of(&cluster)?);
+    let node = cluster.node(1);
+    for (key, port) in ["client-advertise", "kafka-advertise", "kafka"].iter().zip(&ports) {
+        node.set_flag(&format!("listeners.{key}={port}"));
+    }
+    node.start()?;
+    let (port, direct) = (node.metrics_address(), node.client_address());
+    let shows = async |path, part: &str| {
+        until(path, WAIT, async || {
+            let page = metrics::get(port, path).await?;
+            ensure!(page.contains(part), "{page}");
+            Ok(())
+        })
+        .await
+    };
+    shows("/health/ready", "200 OK").await?;
+    shows("/health/cluster", "listeners.client-advertise").await?;
+    shows("/health/cluster", "listeners.kafka-advertise").await?;
+
+    // A client arrives through a port mapping that the node cannot use, and the Kafka address opens.
+    let mapped = Endpoint::from_shared(format!("http://{direct}"))?;
+    let mapped = mapped.origin(format!("http://{}", ports[0]).parse()?).connect().await?;
+    ClusterClient::new(mapped).describe(DescribeClusterRequest::default()).await?;
+    let opened = tokio::net::TcpListener::bind(ports[1]).await?;
+    shows("/health/cluster", "200 OK").await?;
+    drop(opened);
+
+    // The commands still cannot use the addresses.
+    let (health, doctor) = tokio::try_join!(
+        operator.run(&["cluster", "health"]),
+        operator.run(&["doctor", "--interval", "10ms"])
+    )?;
+    for ended in [&health, &doctor] {
+        ensure!(ended.code == Some(1) && ended.stdout.contains(&ports[0].to_string()), "{ended:?}");
+    }
+    ensure!(doctor.stdout.contains(&ports[1].to_string()), "{doctor:?}");
+    Ok(())
 }

@@ -8,7 +8,7 @@ use anyhow::Context;
 use quipu_client::Client;
 use quipu_insight::doctor::cluster::{self, Sample};
 use quipu_insight::doctor::finding::{Finding, Severity};
-use quipu_insight::doctor::{nodes, views};
+use quipu_insight::doctor::{kafka, nodes, views};
 
 use crate::args::{DoctorArgs, Global};
 use crate::exit::{FAILED, Failure};
@@ -56,10 +56,10 @@ async fn examine(global: &Global, args: &DoctorArgs) -> anyhow::Result<Vec<Findi
         (Ok(first), Ok(second)) => {
             let mut findings = cluster::findings(&first, &second);
             let responding = second.views.nodes().into_iter();
-            let responding =
-                responding.filter(|it| second.views.responses.contains_key(&it.node_id));
+            let responding = responding.filter(|it| !second.views.silent.contains_key(&it.node_id));
             let builds = Builds::collect(&admin, responding).await;
             findings.extend(nodes::mixed_builds(&second.views, &builds));
+            findings.extend(kafka::findings(&second.views).await);
             findings.extend(
                 quipu_insight::doctor::flows::findings(&client, &second.queues, FLOWS_WAIT).await,
             );

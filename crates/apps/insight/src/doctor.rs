@@ -6,6 +6,7 @@ pub mod cluster;
 pub mod finding;
 pub mod flows;
 pub mod groups;
+pub mod kafka;
 pub mod nodes;
 pub mod queues;
 mod racks;

@@ -251,6 +251,16 @@ impl Admin {
         Ok(ClusterDescription::from_proto(response))
     }
 
+    /// Opens a new connection to the advertised address of `node`, as a starting client does, and
+    /// closes it. Open connections outlast a certificate, so they are no evidence.
+    ///
+    /// # Errors
+    /// Why the one attempt failed.
+    pub async fn check_connection(&self, node: NodeId) -> Result<()> {
+        let address = self.shared.address_of(&Target::Only(node)).await?;
+        self.shared.channels.dial(&address).await.map(drop)
+    }
+
     /// The SHA-256 of the executable that `node` runs, as 64 hexadecimal digits. `None` if the node
     /// cannot read that file, or runs a release that does not report it.
     ///

@@ -254,7 +254,7 @@ impl Shared {
             .find(|node| view.nodes.get(node).is_some_and(|it| !addresses.contains(it)))
     }
 
-    async fn address_of(&self, target: &Target) -> Result<String, Error> {
+    pub(crate) async fn address_of(&self, target: &Target) -> Result<String, Error> {
         match target {
             // A request that changes something is not retried if its outcome is unknown, so pick a
             // node that is known to respond.

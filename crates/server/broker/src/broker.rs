@@ -16,6 +16,7 @@ use quipu_streams::Streams;
 use quipu_types::{NodeId, TimestampMs, TopicId, TopicName};
 use tokio::sync::{Notify, Semaphore};
 
+use crate::advertised::Advertised;
 use crate::fetch::FetchMemory;
 use crate::meters::Meters;
 use crate::quotas::Accounts;
@@ -41,6 +42,7 @@ pub(crate) struct Inner {
     pub(crate) validating: Arc<Semaphore>,
     /// Limits the log lines about invalid records.
     pub(crate) invalid_log: LogLimiter,
+    pub(crate) advertised: Advertised,
     pub(crate) reporter: OnceLock<Reporter>,
     pub(crate) log_control: OnceLock<LogControl>,
     /// Set if this node records an audit log.
@@ -67,6 +69,12 @@ impl Broker {
     /// the first call has an effect.
     pub fn add_health_check(&self, look: impl Fn() -> Vec<String> + Send + Sync + 'static) {
         let _ = self.inner.reporter.set(Box::new(look));
+    }
+
+    /// What is known about the addresses that this node advertises.
+    #[must_use]
+    pub fn advertised(&self) -> &Advertised {
+        &self.inner.advertised
     }
 
     /// This node.

@@ -133,6 +133,8 @@ pub struct ClusterDescription {
     pub wall_ms: i64,
     /// The time by the clocks of most nodes, in milliseconds since 1970.
     pub time_ms: i64,
+    /// The addresses that the responding node advertises to Kafka clients, by listener.
+    pub kafka_addresses: BTreeMap<String, String>,
     /// The reason why the responding node rejects writes, if it does.
     pub full: Option<Full>,
     /// Bytes that clients produced to and fetched from the responding node.
@@ -266,6 +268,7 @@ impl Broker {
             level: image.level,
             wall_ms: self.node.clock.wall_ms(),
             time_ms: self.node.clock.cluster_ms(),
+            kafka_addresses: image.kafka.get(&self.node.id).cloned().unwrap_or_default(),
             full: self.node.consensus.disk().full(),
             traffic: Traffic { bytes_in, bytes_out, since_ms: self.inner.counting_since_ms },
         }

@@ -7,8 +7,8 @@ use quipu_hosting::NO_SHARDS;
 use quipu_metadata::{Image, MissingVoters};
 use quipu_shard::Shard;
 use quipu_types::marker::problem::{
-    FEWER_REPLICAS, NO_LEADER, NO_MAJORITY, NO_METADATA_MAJORITY, NO_WRITES, NOT_REGISTERED,
-    UNREACHABLE,
+    ADVICE, FEWER_REPLICAS, NO_LEADER, NO_MAJORITY, NO_METADATA_MAJORITY, NO_WRITES,
+    NOT_REGISTERED, UNREACHABLE,
 };
 use quipu_types::{NodeId, ShardId};
 
@@ -246,12 +246,28 @@ impl Broker {
                 let reported = self.inner.reporter.get().map(|look| look()).unwrap_or_default();
                 reported
                     .into_iter()
+                    .chain(self.advertised().problems())
+                    .chain(self.shared_address(image))
                     .chain(self.node.clock_problem())
                     .chain(self.queues().problem())
                     .chain(self.streams().problem())
                     .collect()
             },
         }
+    }
+
+    /// Finds a live node with this node's client address. A dead one may be its predecessor.
+    fn shared_address(&self, image: &Image) -> Option<String> {
+        let address = &image.nodes.get(&self.node.id)?.address_client;
+        let (other, _) = image.nodes.iter().find(|(node, it)| {
+            **node != self.node.id
+                && it.address_client == *address
+                && self.node.consensus.is_alive(**node)
+        })?;
+        Some(format!(
+            "this node and node {other} both advertise {address} to clients{ADVICE}set \
+             listeners.client-advertise to an address that reaches only this node"
+        ))
     }
 
     fn survey_shard(&self, image: &Image, shard: ShardId) -> ShardHealth {
@@ -272,7 +288,7 @@ impl Broker {
         };
         ShardHealth {
             // A leader counts even if this node cannot reach it, as long as other nodes can.
-            has_leader: self.node.known_leader_of(shard).is_some(),
+            has_leader: self.node.leader_for_clients(shard).is_some(),
             partitions: image.partition_count(shard),
             voters,
             below_min_insync,

@@ -14,6 +14,7 @@
 //! - Start reading at [`Caller`], then [`produce`], then [`fetch`].
 
 mod admin_error;
+mod advertised;
 mod audit;
 mod broker;
 pub mod caller;
@@ -53,6 +54,7 @@ pub mod topics;
 pub mod transfer;
 
 pub use admin_error::AdminError;
+pub use advertised::Advertised;
 pub use audit::{AuditConfig, AuditDescription, WhenFull};
 pub use broker::Broker;
 pub use caller::Caller;

@@ -50,6 +50,7 @@ impl Broker {
             inspecting: Semaphore::new(limits::BATCH_CHECKS_MAX),
             validating: Arc::new(Semaphore::new(limits::BATCH_CHECKS_MAX)),
             invalid_log: LogLimiter::default(),
+            advertised: <_>::default(),
             reporter: OnceLock::new(),
             log_control: OnceLock::new(),
             audit: OnceLock::new(),

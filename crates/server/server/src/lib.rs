@@ -6,6 +6,7 @@
 //!   terminates it immediately; nothing is served before the journal is replayed.
 //! - Start reading at [`startup`].
 
+mod advertised;
 pub mod config;
 mod descriptors;
 mod disk_gauge;

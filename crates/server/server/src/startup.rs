@@ -180,6 +180,7 @@ pub(crate) async fn start(
     broker.add_health_check(move || {
         ports.iter().filter_map(PortState::problem).chain(tls.problems(&time)).collect()
     });
+    crate::advertised::check(config, &broker, &listeners);
     let (requests, spans) = spans::start(&config.tracing, id)?;
     let kafka = kafka_ports.iter().map(|(_, config)| config.advertised.clone()).collect();
     let gate = security.gate(config, &broker, addresses, Arc::downgrade(&local.journal));

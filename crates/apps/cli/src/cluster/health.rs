@@ -32,15 +32,13 @@ pub(super) async fn run(
 
 /// Prints the problems and returns their number.
 fn show(global: &Global, views: &Views) -> anyhow::Result<usize> {
-    for (node, reason) in views.silent.iter().filter(|(node, _)| views.is_seen_alive(**node)) {
-        output::note(&format!(
-            "node {node} responds to the other nodes but not to this command: {reason}"
-        ));
-    }
-    // A restore is not counted as a problem, because it must not block the restart of a node.
-    let warnings = views.responses.values().flat_map(|view| &view.cluster.warnings);
-    for it in warnings.filter(|it| it.kind == "restore") {
-        output::note(&format!("warning: {}; {}", it.problem, it.advice));
+    // These are not counted as problems, because they must not block the restart of a node. A Kafka
+    // port is opened on one node after another.
+    for (node, view) in &views.responses {
+        let warnings = view.cluster.warnings.iter();
+        for it in warnings.filter(|it| it.kind == "restore" || it.kind == "kafka") {
+            output::note(&format!("warning: node {node}: {}; {}", it.problem, it.advice));
+        }
     }
     let problems = problems(views);
     if global.output == Format::Json {
@@ -58,7 +56,7 @@ fn show(global: &Global, views: &Views) -> anyhow::Result<usize> {
 
 /// Lists the problems that the nodes report. A problem that all nodes report is shown unchanged. A
 /// problem that only some nodes report, often about themselves, is prefixed with the ids of those
-/// nodes.
+/// nodes. The nodes that only this command cannot reach follow.
 fn problems(views: &Views) -> Vec<String> {
     let all = views.responses.len();
     let told = views.reported_problems().into_iter();
@@ -66,7 +64,10 @@ fn problems(views: &Views) -> Vec<String> {
         count if count == all => problem.to_owned(),
         _ => format!("{}: {problem}", named("node", &by)),
     });
-    told.collect()
+    let nodes = views.nodes().into_iter();
+    let out_of_reach =
+        nodes.filter_map(|it| Some(format!("node {} {}", it.node_id, views.out_of_reach(it)?)));
+    told.chain(out_of_reach).collect()
 }
 
 #[cfg(test)]

@@ -26,7 +26,7 @@ pub(super) struct Sample {
     pub(super) topics: BTreeMap<String, TopicSample>,
     pub(super) groups: Vec<GroupDescription>,
     pub(super) queues: Vec<Status>,
-    /// The requests that failed, one sentence each.
+    /// The requests that failed and the problems of single nodes, one sentence each.
     pub(super) silent: Vec<String>,
 }
 
@@ -68,11 +68,18 @@ impl Sample {
         };
         for (node, told) in nodes.into_iter().zip(told) {
             match told {
-                Ok((traffic, topics)) => {
-                    sample.traffic.extend(traffic.map(|traffic| (node.get(), traffic)));
+                Ok((seen, topics)) => {
+                    let is_news = |it: &&String| !sample.cluster.problems.contains(it);
+                    let news = seen.problems.iter().filter(is_news);
+                    sample.silent.extend(news.map(|it| format!("node {node}: {it}")));
+                    sample.cluster.is_healthy &= seen.is_healthy;
+                    sample.traffic.extend(seen.traffic.map(|traffic| (node.get(), traffic)));
                     topics.iter().for_each(|topic| sample.learn(topic));
                 }
-                Err(why) => sample.silent.push(format!("node {node}: {why}")),
+                Err(why) => {
+                    sample.cluster.is_healthy = false;
+                    sample.silent.push(format!("node {node}: {why}"));
+                }
             }
         }
         for group in groups {
@@ -104,13 +111,12 @@ impl Sample {
     }
 }
 
-type NodeReport = (Option<Traffic>, Vec<TopicDescription>);
+type NodeReport = (ClusterDescription, Vec<TopicDescription>);
 
 async fn ask(admin: &Admin, node: NodeId) -> Result<NodeReport, String> {
     let both =
         async { tokio::try_join!(admin.describe_cluster_at(node), admin.list_topics_at(node)) };
-    let (cluster, topics) = Box::pin(within(both)).await?;
-    Ok((cluster.traffic, topics))
+    Box::pin(within(both)).await
 }
 
 async fn groups(admin: &Admin) -> Vec<Result<GroupDescription, String>> {

@@ -35,16 +35,14 @@ fn place(node: &NodeDescription) -> String {
 fn silent(views: &Views, node: &NodeDescription) -> Option<Finding> {
     let (id, address) = (node.node_id, &node.address);
     let reason = views.silent.get(&id)?;
-    Some(if views.is_seen_alive(id) {
+    Some(if let Some(what) = views.out_of_reach(node) {
         Finding::new(
-            Severity::Warning,
+            Severity::Error,
             "node-unreachable",
             place(node),
-            format!(
-                "other nodes can reach it, but it does not respond to this command at {address}: \
-                 {reason}"
-            ),
-            "check listeners.client-advertise of the node, and the network from here to it",
+            what,
+            "check listeners.client-advertise and the certificate of the node, and the network from \
+             here to it",
         )
     } else {
         Finding::new(
@@ -246,7 +244,8 @@ mod tests {
         views.responses.remove(&2);
         views.silent.insert(2, "connection refused".to_owned());
         let found = only(&views);
-        assert_eq!((found.kind, found.severity), ("node-unreachable", Severity::Warning));
+        assert_eq!((found.kind, found.severity), ("node-unreachable", Severity::Error));
+        assert!(found.what.contains("cannot use the 4 partition(s)"), "{}", found.what);
         samples::mark_unreachable(&mut views, 1, 2);
         samples::mark_unreachable(&mut views, 3, 2);
         let found = only(&views);

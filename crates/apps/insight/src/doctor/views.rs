@@ -34,7 +34,7 @@ pub struct View {
 pub struct Views {
     /// The views of the nodes that responded, by node id.
     pub responses: BTreeMap<u64, View>,
-    /// Nodes that did not respond, with the reason.
+    /// Nodes that did not respond at their advertised addresses, with the reason.
     pub silent: BTreeMap<u64, String>,
 }
 
@@ -54,10 +54,9 @@ impl Views {
             }
         }
         if views.responses.is_empty() {
-            // No node responded to its own request, but one node responded to the first request
-            // above. Use that view.
+            // No advertised address works, but a bootstrap address does. Its node stays silent,
+            // because clients can neither publish nor read through that address.
             let view = View { cluster: known, clock_ahead_ms: 0, round_trip: Duration::ZERO };
-            views.silent.remove(&view.cluster.answering_node);
             views.responses.insert(view.cluster.answering_node, view);
         }
         Ok(views)
@@ -93,6 +92,18 @@ impl Views {
         });
         let (yes, no): (Vec<bool>, Vec<bool>) = reports.partition(|is_alive| *is_alive);
         yes.len() > no.len()
+    }
+
+    /// What it means for clients if a node runs, but is silent at its advertised address.
+    pub fn out_of_reach(&self, node: &NodeDescription) -> Option<String> {
+        let NodeDescription { node_id, address, .. } = node;
+        let reason = self.silent.get(node_id).filter(|_| self.is_seen_alive(*node_id))?;
+        let led = self.best()?.shards.iter().filter(|shard| shard.leader == Some(*node_id));
+        let partitions: u32 = led.map(|shard| shard.partitions).sum();
+        Some(format!(
+            "is running, but this command cannot reach it at its advertised address {address}, so \
+             clients on this machine cannot use the {partitions} partition(s) that it leads: {reason}"
+        ))
     }
 
     /// Each reported problem, with the nodes that report it.
@@ -143,8 +154,14 @@ impl Views {
 async fn ask(admin: &Admin, node: u64) -> (u64, Result<View, String>) {
     let begun = now();
     let wall_before = wall_ms();
-    let asked = admin.describe_cluster_at(NodeId::new(node));
+    let asked = Box::pin(async {
+        admin.check_connection(NodeId::new(node)).await?;
+        admin.describe_cluster_at(NodeId::new(node)).await
+    });
     let answer = match tokio::time::timeout(NODE_WAIT, asked).await {
+        Ok(Ok(cluster)) if cluster.answering_node != node => {
+            Err(format!("node {} responds at that address", cluster.answering_node))
+        }
         Ok(Ok(cluster)) => {
             let round_trip = begun.elapsed();
             let half = i64::try_from(round_trip.as_millis() / 2).unwrap_or(i64::MAX);

@@ -1,6 +1,8 @@
 //! Descriptions of topics and of the cluster, as servers report them. Field names are those of the
 //! CLI's JSON.
 
+use std::collections::BTreeMap;
+
 use quipu_proto::v1;
 use quipu_types::TopicId;
 use serde::Serialize;
@@ -87,6 +89,8 @@ pub struct ClusterDescription {
     pub wall_ms: i64,
     /// The time by the clocks of most nodes, in milliseconds since 1970.
     pub time_ms: i64,
+    /// The addresses that the responding node advertises to Kafka clients, by listener.
+    pub kafka_addresses: BTreeMap<String, String>,
     /// The reason why the responding node rejects writes. `None` while it accepts them.
     pub storage_full: Option<StorageFull>,
     /// Bytes that clients produced to and fetched from the responding node. `None` if the node does
@@ -257,6 +261,7 @@ impl ClusterDescription {
             warnings: cluster.warnings,
             wall_ms: cluster.wall_ms,
             time_ms: cluster.time_ms.unwrap_or(cluster.wall_ms),
+            kafka_addresses: cluster.kafka_addresses,
             storage_full: cluster.storage_full,
             traffic: cluster.traffic,
         }

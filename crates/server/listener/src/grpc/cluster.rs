@@ -49,6 +49,7 @@ async fn describe(
         format_level: cluster.level.get(),
         wall_ms: cluster.wall_ms,
         time_ms: Some(cluster.time_ms),
+        kafka_addresses: cluster.kafka_addresses,
         storage_full: cluster.full.map(|Full { free, required }| v1::StorageFull {
             free_bytes: free,
             required_bytes: required,

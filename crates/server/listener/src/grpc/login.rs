@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures::future::BoxFuture;
-use quipu_broker::{Gate, Presented};
+use quipu_broker::{Advertised, Gate, Presented};
 use quipu_connections::ConnectionHandle;
 use quipu_proto::{Rpc, v1};
 use quipu_runtime::Deadline;
@@ -50,6 +50,8 @@ where
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let Self(gate, mut service) = self.clone();
         let (mut head, body) = request.into_parts();
+        let is_used = |address: &str| head.uri.authority().is_some_and(|it| it == address);
+        gate.broker().advertised().confirm(Advertised::CLIENT, is_used);
         Box::pin(async move {
             // The header is removed, so that nothing can log it later.
             let values: Vec<HeaderValue> = match head.headers.entry(AUTHORIZATION) {

@@ -131,6 +131,10 @@ impl<'a> Session<'a> {
     ) -> Result<Reply, Closed> {
         let (env, peer, caller) = (self.env, self.peer, self.login.caller().clone());
         let begun = caller.clock().monotonic();
+        // Other requests may arrive through a bootstrap address.
+        if matches!(header.api, ApiKey::Produce | ApiKey::Fetch) {
+            env.gate.broker().advertised().confirm(env.config.listener, |_| true);
+        }
         let call = Call::new(&caller, &env.config, &header, peer);
         let mut permit = FetchPermit::default();
         let handled = AssertUnwindSafe(self.route(&call, request, &mut permit)).catch_unwind();

@@ -1,0 +1,61 @@
+//! Whether the addresses that this node advertises to clients work.
+
+use std::collections::BTreeMap;
+
+use parking_lot::RwLock;
+use quipu_types::marker::problem::ADVICE;
+
+/// The advertised addresses to which the node itself cannot connect, and which no client has used.
+/// An address that only outside clients can reach stops being a problem with their first request.
+#[derive(Debug, Default)]
+pub struct Advertised {
+    /// By the name of the listener.
+    unconfirmed: RwLock<BTreeMap<String, Unconfirmed>>,
+}
+
+#[derive(Debug)]
+struct Unconfirmed {
+    address: String,
+    failure: Option<String>,
+}
+
+impl Advertised {
+    /// The name of the listener for Quipu's own clients.
+    pub const CLIENT: &str = "client";
+
+    /// Starts waiting for evidence that the address of a listener works.
+    pub fn watch(&self, listener: &str, address: &str) {
+        let unconfirmed = Unconfirmed { address: address.to_owned(), failure: None };
+        self.unconfirmed.write().insert(listener.to_owned(), unconfirmed);
+    }
+
+    /// Records that a listener was reached, if `is_used` holds for its advertised address.
+    pub fn confirm(&self, listener: &str, is_used: impl FnOnce(&str) -> bool) {
+        let is_news = self.unconfirmed.read().get(listener).is_some_and(|it| is_used(&it.address));
+        if is_news {
+            self.unconfirmed.write().remove(listener);
+        }
+    }
+
+    /// Records why the node cannot connect. Returns whether the address is still unconfirmed.
+    pub fn note_failure(&self, listener: &str, why: String) -> bool {
+        self.unconfirmed.write().get_mut(listener).map(|it| it.failure = Some(why)).is_some()
+    }
+
+    pub(crate) fn problems(&self) -> Vec<String> {
+        let problem = |(listener, Unconfirmed { address, failure }): (&String, &Unconfirmed)| {
+            let otherwise = if listener == Self::CLIENT {
+                "list it in http.node-addresses"
+            } else {
+                "use listeners.kafka-external instead"
+            };
+            Some(format!(
+                "this node cannot connect to its advertised {listener} address {address}, and no \
+                 client has used it: {}{ADVICE}correct listeners.{listener}-advertise; if only \
+                 outside clients can reach the address, {otherwise}",
+                failure.as_ref()?
+            ))
+        };
+        self.unconfirmed.read().iter().filter_map(problem).collect()
+    }
+}
