@@ -1,16 +1,17 @@
 //! How a cluster behaves while some of its nodes are unavailable.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use futures::future::select_all;
-use quipu_client::{Client, NewRecord, NewTopic, NodeChange, NodeId};
+use quipu_client::{Client, NewRecord, NewTopic, NodeChange, NodeId, ShardId};
 use quipu_proto::v1;
 use quipu_proto::v1::admin_client::AdminClient;
 use quipu_proto::v1::cluster_client::ClusterClient;
-use quipu_testkit::{Cluster, ClusterOptions, metrics, read_all, until};
+use quipu_testkit::{Cluster, ClusterOptions, failpoints, metrics, read_all, until};
 use quipu_types::{Effect, ErrorCode};
 
 const TOPIC: &str = "policy.updated";
@@ -230,11 +231,57 @@ async fn a_node_without_a_majority_reports_its_own_isolation_and_advises_no_reco
     let ready = metrics::get(cluster.nodes()[0].metrics_address(), "/health/ready").await?;
     ensure!(ready.starts_with("HTTP/1.1 503") && ready.contains(expected), "{ready}");
     let removal = admin.change_node(NodeId::new(3), NodeChange::Decommission).await.err();
-    for error in [removal, admin.preview_rebalance().await.err()] {
+    let replication = admin.set_replication(TOPIC, 2);
+    let (replication, rebalance) = tokio::join!(replication, admin.preview_rebalance());
+    for error in [removal, replication.err(), rebalance.err()] {
         let error = error.context("the node relied on its own view")?;
         let text = error.to_string();
         ensure!(error.code() == Some(ErrorCode::NodeIsolated), "{error}");
         ensure!(text.contains("nodes 2, 3") && !text.contains("recover"), "{error}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_move_that_needs_a_dead_node_is_rejected_or_names_the_node() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    let admin = cluster.client().await?.admin();
+    let mut shards = [ShardId::METADATA; 3];
+    let mut topics = [""; 3];
+    // Topics go to the shard with the fewest partitions, so each node gets one of these.
+    for name in ["a", "b", "c", "d", "e", "f"] {
+        admin.create_topic(NewTopic::new(name).partitions(1).replication(1)).await?;
+        let partition = admin.describe_topic(name).await?.partitions.remove(0);
+        let at = usize::try_from(partition.replicas[0])? - 1;
+        (topics[at], shards[at]) = (name, ShardId::new(partition.shard));
+    }
+    let [to_first, to_second, to_third] = shards.map(|shard| BTreeMap::from([(0, shard)]));
+    let port = cluster.node(3).metrics_address();
+    failpoints::arm(port, "broker.move.receive.before=crash").await?;
+    admin.move_partitions(topics[1], &to_third).await?;
+    cluster.node(3).wait_exit(Duration::from_secs(60)).await?;
+    let expected = format!("partitions of {} cannot move without node 3", topics[1]);
+    until("the stalled move to be reported", Duration::from_secs(60), async || {
+        for node in [1, 2] {
+            let problems = admin.describe_cluster_at(NodeId::new(node)).await?.problems;
+            ensure!(problems.iter().any(|it| it.starts_with(&expected)), "{problems:?}");
+        }
+        Ok(())
+    })
+    .await?;
+    let cancelled = admin.move_partitions(topics[1], &to_second).await?;
+    ensure!(cancelled.partitions[0].moving_to.is_none(), "{cancelled:?}");
+    let errors = [
+        admin.preview_set_replication(topics[2], 3).await.err(),
+        admin.set_replication(topics[2], 3).await.err(),
+        admin.move_partitions(topics[2], &to_first).await.err(),
+        admin.move_partitions(topics[0], &to_third).await.err(),
+        admin.move_replicas(shards[0], &[NodeId::new(3)]).await.err(),
+    ];
+    for (case, error) in errors.into_iter().enumerate() {
+        let error = error.with_context(|| format!("move {case} was accepted"))?;
+        ensure!(error.code() == Some(ErrorCode::InvalidPlacement), "{error}");
+        ensure!(error.to_string().contains("node 3"), "{error}");
     }
     Ok(())
 }

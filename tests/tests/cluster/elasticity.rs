@@ -195,9 +195,9 @@ async fn a_move_to_a_node_that_dies_is_called_off() -> Result<()> {
     let new = field.add_node().await?;
     let shard = field.shard().await?;
     let home = field.nodes_of(shard).await?;
-    field.cluster.retire(new)?;
     let away = vec![NodeId::new(new), home[1], home[2]];
     field.admin().move_replicas(shard, &away).await?;
+    field.cluster.retire(new)?;
     field.admin().move_replicas(shard, &home).await?;
     field.moves_end().await?;
     ensure!(field.nodes_of(shard).await? == home, "the shard must be back on its original nodes");

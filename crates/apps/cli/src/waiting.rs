@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use quipu_client::{Admin, ClusterDescription, NodeId, TopicDescription, stop_signal};
+use quipu_types::marker::problem::MOVE_WAITS;
 
 use crate::exit::{FAILED, Failure};
 use crate::output;
@@ -21,8 +22,12 @@ pub(crate) async fn for_moves(admin: &Admin) -> anyhow::Result<()> {
     let left = |cluster: &ClusterDescription| {
         let moving = cluster.shards.iter().filter(|shard| !shard.leaving.is_empty()).count();
         let to_come = cluster.planned_moves.len();
-        (moving + to_come > 0)
-            .then(|| (moving + to_come, format!("{moving} shards moving, {to_come} queued")))
+        (moving + to_come > 0).then(|| {
+            (
+                moving + to_come,
+                format!("{moving} shards moving, {to_come} queued{}", stalled(cluster)),
+            )
+        })
     };
     wait_until_done(|| admin.describe_cluster(), left).await?;
     output::note("all moves are done");
@@ -65,14 +70,23 @@ pub(crate) async fn for_removal(admin: &Admin, node: u64, others: &[NodeId]) -> 
 
 /// Waits until no partition of a topic is moving.
 pub(crate) async fn for_partitions(admin: &Admin, topic: &str) -> anyhow::Result<()> {
-    let ask = || admin.describe_topic(topic);
-    let left = |topic: &TopicDescription| {
+    let ask = || async {
+        let stalled = admin.describe_cluster().await.map(|it| stalled(&it)).unwrap_or_default();
+        Ok((admin.describe_topic(topic).await?, stalled))
+    };
+    let left = |(topic, stalled): &(TopicDescription, String)| {
         let moving = topic.partitions.iter().filter(|it| it.moving_to.is_some()).count();
-        (moving > 0).then(|| (moving, format!("{moving} partitions moving")))
+        (moving > 0).then(|| (moving, format!("{moving} partitions moving{stalled}")))
     };
     wait_until_done(ask, left).await?;
     output::note(&format!("all partition moves of topic {topic} are complete"));
     Ok(())
+}
+
+/// The moves that wait for a node, as the end of a progress message.
+fn stalled(cluster: &ClusterDescription) -> String {
+    let stalled = cluster.problems.iter().filter(|it| it.contains(MOVE_WAITS));
+    stalled.flat_map(|it| ["; ", it]).collect()
 }
 
 /// Polls until no work remains, and shows the progress.

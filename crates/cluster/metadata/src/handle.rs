@@ -339,6 +339,10 @@ impl Metadata {
         let image = Image::clone(&self.image());
         let version = image.version;
         let mut state = State { image, ..State::default() };
+        // The counters are not in the image, and a new shard must not replace an existing one.
+        if let Some(last) = state.image.shards.keys().max() {
+            state.next_shard = last.get() + 1;
+        }
         let outcome = state_machine::apply(&mut state, version, command)?;
         Ok((state, outcome))
     }

@@ -7,6 +7,7 @@ use quipu_types::queue::QueueError;
 use quipu_types::{InvalidTopicName, OperationError, TopicName, limits};
 
 use crate::error::RETRY_LATER;
+use crate::quorum::{Isolation, LostMajority, TargetDown};
 use crate::topics::LookupError;
 
 /// The reason why a change of the metadata failed or has an unknown outcome.
@@ -61,6 +62,18 @@ pub enum AdminError {
     /// The metadata group rejected the change or did not respond.
     #[error(transparent)]
     Metadata(#[from] MetadataError),
+    /// Partitions cannot leave shards that have no majority.
+    #[error(transparent)]
+    #[op(InvalidPlacement, effect = None)]
+    NoMajority(#[from] LostMajority),
+    /// Partitions cannot arrive in shards that have no majority.
+    #[error(transparent)]
+    #[op(InvalidPlacement, effect = None)]
+    TargetDown(#[from] TargetDown),
+    /// This node cannot know which nodes are alive.
+    #[error(transparent)]
+    #[op(NodeIsolated, effect = None, retry = RETRY_LATER)]
+    Isolated(#[from] Isolation),
     /// The topic exists, but not all of it is served yet.
     #[error(
         "topic {name} was created, but {waiting} of its {partitions} partitions are not served yet"

@@ -248,6 +248,7 @@ impl Broker {
                     .into_iter()
                     .chain(self.advertised().problems())
                     .chain(self.shared_address(image))
+                    .chain(self.stalled_moves(image))
                     .chain(self.node.clock_problem())
                     .chain(self.queues().problem())
                     .chain(self.streams().problem())

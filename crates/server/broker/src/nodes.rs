@@ -12,7 +12,7 @@ use quipu_types::{FormatLevel, NodeId, OperationError, ShardId};
 
 use crate::Broker;
 use crate::error::RETRY_LATER;
-use crate::quorum::{Isolation, LostMajority};
+use crate::quorum::{Isolation, LostMajority, TargetDown};
 
 /// The maximum drain duration: longer than any maintenance, but short enough that a forgotten drain
 /// ends.
@@ -103,6 +103,10 @@ pub enum ClusterChangeError {
     #[error(transparent)]
     #[op(InvalidPlacement, effect = None)]
     NoMajority(#[from] LostMajority),
+    /// A move would wait for nodes of its target.
+    #[error(transparent)]
+    #[op(InvalidPlacement, effect = None)]
+    TargetDown(#[from] TargetDown),
     /// This node cannot know which nodes are alive.
     #[error(transparent)]
     #[op(NodeIsolated, effect = None, retry = RETRY_LATER)]
@@ -283,6 +287,10 @@ impl Broker {
         let image = self.image();
         self.check_isolation(&image)?;
         self.check_majorities(&image, image.shards.contains_key(&shard).then_some(shard))?;
+        let nodes = self.down_targets(&image, shard, &to);
+        if !nodes.is_empty() {
+            return Err(TargetDown(nodes).into());
+        }
         let to = ReplicaMove { shard, to };
         self.node.metadata.propose(Command::MoveReplicas(to), deadline).await?;
         Ok(())

@@ -1,12 +1,12 @@
 //! The voters of a shard, the shards whose members cannot change because they have no majority, and
 //! whether this node is in a position to judge that.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use quipu_consensus::PeerStatus;
 use quipu_metadata::Image;
-use quipu_types::marker::problem::UNREACHABLE;
+use quipu_types::marker::problem::{ADVICE, MOVE_WAITS, UNREACHABLE};
 use quipu_types::marker::rejection::REMOVED;
 use quipu_types::{NodeId, ShardId, TopicName, named};
 
@@ -40,7 +40,7 @@ pub enum Isolation {
 pub struct LostMajority {
     shards: BTreeSet<ShardId>,
     /// The voters of those shards that do not respond.
-    down: BTreeSet<NodeId>,
+    pub(crate) down: BTreeSet<NodeId>,
     /// The topics whose deletion would empty the shards. The set is empty if one of the shards
     /// holds consumer groups.
     topics: BTreeSet<TopicName>,
@@ -64,6 +64,15 @@ impl fmt::Display for LostMajority {
 }
 
 impl std::error::Error for LostMajority {}
+
+/// The nodes that the target of a move needs, and that do not respond.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the target of the move needs nodes that do not respond: start or replace {}, or choose \
+     another target",
+    named("node", .0)
+)]
+pub struct TargetDown(pub(crate) BTreeSet<NodeId>);
 
 impl Broker {
     /// The nodes whose replicas count towards a shard's quorum, including outgoing replicas that
@@ -103,6 +112,48 @@ impl Broker {
             return Err(Isolation::Removed { node });
         }
         Err(Isolation::CutOff { node, missing })
+    }
+
+    /// The members of `to` that would have to copy a shard, but are down.
+    pub(crate) fn down_targets(
+        &self,
+        image: &Image,
+        shard: ShardId,
+        to: &[NodeId],
+    ) -> BTreeSet<NodeId> {
+        let Some(record) = image.shards.get(&shard) else { return BTreeSet::new() };
+        let new = to.iter().copied().filter(|node| record.voter_nodes().all(|it| it != *node));
+        new.filter(|node| image.nodes.contains_key(node) && !self.node.consensus.is_alive(*node))
+            .collect()
+    }
+
+    /// The moves that wait for nodes that are down, one sentence for each shard or topic.
+    pub(crate) fn stalled_moves(&self, image: &Image) -> Vec<String> {
+        let mut awaited: BTreeMap<String, BTreeSet<NodeId>> = BTreeMap::new();
+        let mut note = |what: String, shards: &[ShardId], mut down: BTreeSet<NodeId>| {
+            if let Err(lost) = self.check_majorities(image, shards.iter().copied()) {
+                down.extend(lost.down);
+            }
+            if !down.is_empty() && self.check_isolation(image).is_ok() {
+                awaited.entry(what).or_default().extend(down);
+            }
+        };
+        let moving = image.shards.iter().filter(|(_, record)| record.is_moving());
+        let planned = image.planned.moves.iter().map(|it| (it.shard, it.to.clone()));
+        for (shard, to) in moving.map(|(shard, record)| (*shard, record.nodes())).chain(planned) {
+            note(format!("shard {shard}"), &[shard], self.down_targets(image, shard, &to));
+        }
+        let arriving = image.shards.keys().flat_map(|shard| image.arriving_at(*shard));
+        let routes = arriving.filter_map(|(it, moving)| {
+            Some((&image.topic_by_id(&it.topic)?.name, [image.shard_of(it)?, moving.to]))
+        });
+        for (topic, shards) in BTreeSet::from_iter(routes) {
+            note(format!("partitions of {topic}"), &shards, BTreeSet::new());
+        }
+        Vec::from_iter(awaited.iter().map(|(what, down)| {
+            let nodes = named("node", down);
+            format!("{what} {MOVE_WAITS} {nodes}{ADVICE}start {nodes}, and the move continues")
+        }))
     }
 
     /// Checks that this node can reach a majority of the voters of each of these shards. The

@@ -68,7 +68,7 @@ fn troubles(views: &Views) -> Vec<Finding> {
             "replicas-move",
             if moving.shards.is_empty() { "cluster".to_owned() } else { moving.place() },
             format!("replicas are moving; {waiting} more moves are queued"),
-            "nothing to do; quipu cluster info shows where they are",
+            "quipu cluster info shows where they are",
         ));
     }
     found

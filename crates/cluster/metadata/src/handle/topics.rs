@@ -9,7 +9,7 @@ use super::Metadata;
 use crate::approval::Ticket;
 use crate::command::{Command, NewTopic};
 use crate::error::MetadataError;
-use crate::image::TopicRecord;
+use crate::image::{Image, TopicRecord};
 use crate::placement::Rule;
 use crate::refusal::Refusal;
 use crate::state_machine::levels;
@@ -99,7 +99,7 @@ impl Metadata {
         self.propose(Command::MovePartitions { topic, to }, deadline).await?.try_into()
     }
 
-    /// Dry run of [`Self::move_partitions`] against the local image.
+    /// Dry run of [`Self::move_partitions`] against the local image. Also returns the resulting image.
     ///
     /// # Errors
     /// The refusal that the metadata group would return.
@@ -107,8 +107,9 @@ impl Metadata {
         &self,
         topic: TopicId,
         to: BTreeMap<PartitionIndex, ShardId>,
-    ) -> Result<TopicRecord, MetadataError> {
-        self.check(Command::MovePartitions { topic, to })?.try_into()
+    ) -> Result<(Image, TopicRecord), MetadataError> {
+        let (state, outcome) = self.apply_to_copy(Command::MovePartitions { topic, to })?;
+        Ok((state.image, outcome.try_into()?))
     }
 
     /// Records that a partition has arrived at its target shard.
@@ -141,7 +142,7 @@ impl Metadata {
         self.propose(command, deadline).await?.try_into()
     }
 
-    /// Dry run of [`Self::set_replication`] against the local image.
+    /// Dry run of [`Self::set_replication`] against the local image. Also returns the resulting image.
     ///
     /// # Errors
     /// The refusal that the metadata group would return.
@@ -149,9 +150,10 @@ impl Metadata {
         &self,
         topic: TopicId,
         replication: u8,
-    ) -> Result<TopicRecord, MetadataError> {
+    ) -> Result<(Image, TopicRecord), MetadataError> {
         let command = Command::SetReplication { topic, replication, rule: Rule::LeastLoaded };
-        self.check(command)?.try_into()
+        let (state, outcome) = self.apply_to_copy(command)?;
+        Ok((state.image, outcome.try_into()?))
     }
 
     /// Deletes the topic that currently has this name, never a later topic with the same name.

@@ -1,13 +1,15 @@
 //! Moves partitions of a topic to other shards, including shards with a different number of
 //! replicas.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use quipu_metadata::{Image, TopicRecord};
 use quipu_runtime::Deadline;
 use quipu_types::{PartitionIndex, ShardId};
 
 use super::TopicDescription;
+use crate::quorum::TargetDown;
 use crate::{AdminError, Broker};
 
 /// A request to move partitions of a topic.
@@ -49,18 +51,40 @@ impl Broker {
         }
         // Use the id, so that a topic that is recreated under the same name in the meantime is not
         // affected.
-        let id = self.topic_named(&request.name, deadline).await?.id;
-        let metadata = &self.node.metadata;
-        let record = match (request.to.clone(), request.is_validate_only) {
-            (Destination::Shards(to), true) => metadata.preview_move_partitions(id, to)?,
-            (Destination::Shards(to), false) => metadata.move_partitions(id, to, deadline).await?,
-            (Destination::Replication(count), true) => {
-                metadata.preview_set_replication(id, count)?
-            }
-            (Destination::Replication(count), false) => {
+        let before = self.topic_named(&request.name, deadline).await?;
+        self.check_isolation(&self.image())?;
+        let (id, metadata) = (before.id, &self.node.metadata);
+        let preview = match request.to.clone() {
+            Destination::Shards(to) => metadata.preview_move_partitions(id, to),
+            Destination::Replication(count) => metadata.preview_set_replication(id, count),
+        };
+        // The local image may be outdated, so a refusal is left to the metadata group.
+        if let Ok((image, after)) = &preview {
+            self.check_can_move(image, &before, after)?;
+        }
+        let record = match request.to.clone() {
+            _ if request.is_validate_only => preview?.1,
+            Destination::Shards(to) => metadata.move_partitions(id, to, deadline).await?,
+            Destination::Replication(count) => {
                 metadata.set_replication(id, count, deadline).await?
             }
         };
         Ok(self.describe_record(&Arc::new(record)))
+    }
+
+    /// Checks that both shards of each new move have a majority. A move can always be cancelled.
+    fn check_can_move(
+        &self,
+        image: &Image,
+        before: &TopicRecord,
+        after: &TopicRecord,
+    ) -> Result<(), AdminError> {
+        let new = after.placed().filter_map(|(partition, source)| {
+            let target = |topic: &TopicRecord| topic.moves.get(&partition.index).map(|it| it.to);
+            Some((source, target(after).filter(|it| Some(*it) != target(before))?))
+        });
+        let (sources, targets): (BTreeSet<ShardId>, BTreeSet<ShardId>) = new.unzip();
+        self.check_majorities(image, sources)?;
+        self.check_majorities(image, targets).map_err(|lost| TargetDown(lost.down).into())
     }
 }
