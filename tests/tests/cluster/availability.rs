@@ -285,3 +285,23 @@ async fn a_move_that_needs_a_dead_node_is_rejected_or_names_the_node() -> Result
     }
     Ok(())
 }
+
+/// The controller returns a leadership to the first replica, and takes it from a drained node.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_transfer_of_leadership_lasts_or_is_rejected() -> Result<()> {
+    let (_cluster, client) = cluster().await?;
+    let admin = client.admin();
+    let before = admin.describe_topic(TOPIC).await?.partitions.remove(0);
+    let (shard, old, new) = (ShardId::new(before.shard), before.replicas[0], before.replicas[2]);
+    admin.transfer_leader(shard, NodeId::new(new)).await?;
+    until("the new leader to be preferred", Duration::from_secs(60), async || {
+        let after = admin.describe_topic(TOPIC).await?.partitions.remove(0);
+        ensure!(after.leader == Some(new) && after.replicas[0] == new, "{after:?}");
+        Ok(())
+    })
+    .await?;
+    admin.change_node(NodeId::new(old), NodeChange::drain(Duration::from_secs(3_600))).await?;
+    let error = admin.transfer_leader(shard, NodeId::new(old)).await.err().context("accepted")?;
+    ensure!(error.to_string().contains("it is drained"), "{error}");
+    Ok(())
+}

@@ -313,10 +313,11 @@ impl Admin {
         Ok(ReplicaDescription::from_proto(response))
     }
 
-    /// Transfers the leadership of a shard to another node.
+    /// Transfers the leadership of a shard to a node, which becomes its preferred leader.
     ///
     /// # Errors
-    /// When the shard has no leader, or the node cannot take over.
+    /// When the shard has no leader, or the node cannot take over. `INVALID_PLACEMENT` if the node
+    /// would lose the leadership again, for example because it is drained.
     pub async fn transfer_leader(&self, shard: ShardId, to: NodeId) -> Result<()> {
         let action = format!("transfer shard {shard} to node {to}");
         let request = v1::TransferLeaderRequest { shard: shard.get(), to_node: to.get() };

@@ -1,7 +1,7 @@
 //! Transfers the leadership of a shard to another node.
 
 use quipu_consensus::{CallError, TransferError};
-use quipu_metadata::Image;
+use quipu_metadata::{Command, Image, MetadataError, NodeState, ReplicaMove};
 use quipu_node::{Node, Payload, calls};
 use quipu_runtime::Deadline;
 use quipu_types::{ErrorCode, NodeId, OperationError, ShardId};
@@ -28,6 +28,24 @@ pub enum TransferLeaderError {
         /// The requested node.
         node: NodeId,
     },
+    /// The controller would take the leadership away again.
+    #[error("node {node} would not remain the leader of shard {shard}, because {why}")]
+    #[op(InvalidPlacement, effect = None, shard, node)]
+    WouldBeUndone {
+        /// The shard.
+        shard: ShardId,
+        /// The requested node.
+        node: NodeId,
+        /// The reason, and what to do.
+        why: &'static str,
+    },
+    /// The metadata group is unavailable.
+    #[error(transparent)]
+    Metadata(#[from] MetadataError),
+    /// The leadership was transferred, but the node may not be the preferred leader.
+    #[error("the leadership was transferred, but may move back: {0}")]
+    #[op(ControllerUnavailable, effect = Unknown, retry = RETRY_LATER)]
+    NotPreferred(MetadataError),
     /// The Raft group did not perform the transfer.
     #[error("{}", group_message(.0))]
     #[op(TransferError::NotLeader { leader } => as not_leader(*leader))]
@@ -70,17 +88,20 @@ fn group_message(error: &TransferError) -> String {
 }
 
 impl Broker {
-    /// Transfers the leadership of a shard to a node, forwarding the request to the current leader
-    /// if necessary. Succeeds if that node is already the leader.
+    /// Transfers the leadership of a shard to a node, and makes that node the preferred leader, so
+    /// that the controller does not undo the transfer. Succeeds if that node is already the leader.
     ///
     /// # Errors
-    /// [`TransferLeaderError`]. The leader then stays the same, or an election chooses a new one.
+    /// [`TransferLeaderError`].
     pub(crate) async fn transfer_leader(
         &self,
         shard: ShardId,
         node: NodeId,
         deadline: Deadline,
     ) -> Result<(), TransferLeaderError> {
+        if !self.node.confirm_image(deadline).await {
+            return Err(MetadataError::ControllerUnavailable.into());
+        }
         let image = self.image();
         if shard != ShardId::METADATA && !image.shards.contains_key(&shard) {
             return Err(TransferLeaderError::UnknownShard { shard });
@@ -88,6 +109,43 @@ impl Broker {
         if !self.may_lead(&image, shard, node) {
             return Err(TransferLeaderError::NoReplica { shard, node });
         }
+        if let Some(why) = self.objection(&image, shard, node) {
+            return Err(TransferLeaderError::WouldBeUndone { shard, node, why });
+        }
+        self.transfer_now(shard, node, deadline).await?;
+        let mut to = self.image().replica_nodes(shard);
+        if let Some(place @ 1..) = to.iter().position(|it| *it == node) {
+            to[..=place].rotate_right(1);
+            let command = Command::MoveReplicas(ReplicaMove { shard, to });
+            let proposed = self.node.metadata.propose(command, deadline).await;
+            proposed.map_err(TransferLeaderError::NotPreferred)?;
+        }
+        Ok(())
+    }
+
+    /// Why a node would lose the leadership again, and what to do.
+    fn objection(&self, image: &Image, shard: ShardId, node: NodeId) -> Option<&'static str> {
+        let state = |node: &NodeId| image.nodes.get(node).map_or(NodeState::Active, |it| it.state);
+        if !state(&node).may_lead() {
+            return Some("it is drained or being decommissioned: run `quipu node undrain` first");
+        }
+        if self.node.consensus.is_short_of_disk(node) {
+            return Some("it is low on disk space: free some first");
+        }
+        let record = image.shards.get(&shard).filter(|it| it.nodes().first() != Some(&node))?;
+        let moves = record.is_moving()
+            || image.planned.moves.iter().any(|it| it.shard == shard)
+            || record.nodes().iter().any(|it| !state(it).may_host());
+        moves.then_some("the shard's replicas are being moved: wait until they have arrived")
+    }
+
+    /// Transfers the leadership, forwarding the request to the current leader if necessary.
+    async fn transfer_now(
+        &self,
+        shard: ShardId,
+        node: NodeId,
+        deadline: Deadline,
+    ) -> Result<(), TransferLeaderError> {
         match transfer_own(&self.node, shard, node).await {
             Err(TransferLeaderError::Group(TransferError::NotLeader { leader: Some(leader) }))
                 if leader != self.node.id =>

@@ -252,7 +252,7 @@ pub enum ShardVerb {
         #[arg(long)]
         no_wait: bool,
     },
-    /// Transfers the leadership of a shard to a node.
+    /// Makes a node the leader of a shard, and its preferred leader until the next rebalance.
     Lead {
         /// Shard id.
         shard: u32,
