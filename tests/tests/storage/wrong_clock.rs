@@ -8,6 +8,8 @@ use anyhow::{Context, Result, ensure};
 use quipu_client::{Client, NewRecord, NewTopic, NodeChange, NodeId, ShardId};
 use quipu_testkit::{Cluster, ClusterOptions, FakeClock, NodeProcess, metrics, read_all, until};
 
+use crate::cli::operator::Operator;
+
 const TOPIC: &str = "bridges.lifted";
 const PARTITIONS: u32 = 6;
 const RECORDS: usize = 60;
@@ -169,6 +171,22 @@ async fn the_http_api_uses_the_correct_time(cluster: &Cluster, client: &Client) 
     let posted = curl.args(["-s", "--noproxy", "*", "-d", r#"{"value":1}"#, &url]).output().await?;
     let records = read_all(client, "posted").await?;
     is_now(records.first().with_context(|| format!("{posted:?}"))?.timestamp.get())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_job_whose_clock_is_a_month_ahead_prunes_nothing_early() -> Result<()> {
+    let cluster = Cluster::start_with(ClusterOptions { nodes: 1, ..<_>::default() }).await?;
+    let operator = Operator::of(&cluster)?;
+    let clock = FakeClock::create(operator.home().join("clock"))?;
+    clock.set(MONTH_SECONDS)?;
+    for _ in 0..2 {
+        let mut job = operator.command(&["backup", "create", "./backups", "--keep", "7d"])?;
+        let ended = job.envs(clock.variables()).output().await?;
+        ensure!(ended.status.success(), "{ended:?}");
+    }
+    let listed = operator.run(&["backup", "list", "./backups", "-o", "raw"]).await?.good()?;
+    ensure!(listed.stdout.lines().count() == 2, "{listed:?}");
+    Ok(())
 }
 
 fn is_now(time_ms: i64) -> Result<()> {

@@ -35,7 +35,7 @@ pub fn run(global: &Global, verb: BackupVerb) -> Result<()> {
             BackupVerb::Prune { source, keep, dry_run } => {
                 let keep = rule(&keep)?.expect("the parser requires a rule");
                 let repository = open(&source.location, source.cluster).await?;
-                let pruned = prune(&repository, keep, dry_run).await?;
+                let pruned = prune(&repository, keep, now(), dry_run).await?;
                 match global.output {
                     Format::Json => output::json(&pruned_document(&pruned, dry_run)),
                     Format::Raw => {
@@ -82,6 +82,7 @@ async fn create(
     let client = connect::client(global).await?;
     let objects = Objects::open_or_create(location).await?;
     let (bar, mut stop) = (Bar::bytes("copying"), Box::pin(quipu_client::stop_signal()));
+    let clock = Clock::system();
     let created =
         bar.during(quipu_backup::create(&client, objects, exclude, &bar, &mut stop)).await?;
     drop(bar);
@@ -102,8 +103,11 @@ async fn create(
     document["pause_ms"] = pause_ms.into();
     document["pruned"] = Value::Null;
     if let Some(keep) = keep {
+        // If this machine's clock is ahead of the cluster's, all earlier backups seem expired.
+        let elapsed_ms = i64::try_from(clock.monotonic().as_millis())?;
+        let latest = TimestampMs::new(created.taken_at.get().saturating_add(elapsed_ms));
         let pruned = tokio::select! {
-            pruned = prune(&created.repository, keep, false) => pruned,
+            pruned = prune(&created.repository, keep, now().min(latest), false) => pruned,
             () = stop => Err(Error::Interrupted),
         };
         let pruned =
@@ -211,9 +215,14 @@ async fn verify(
     Ok(())
 }
 
-async fn prune(repository: &Repository, keep: Keep, dry_run: bool) -> Result<Pruned, Error> {
+async fn prune(
+    repository: &Repository,
+    keep: Keep,
+    now: TimestampMs,
+    dry_run: bool,
+) -> Result<Pruned, Error> {
     let bar = Bar::count("pruning");
-    let plan = bar.during(Prune::plan(repository, keep, now())).await?;
+    let plan = bar.during(Prune::plan(repository, keep, now)).await?;
     if dry_run { Ok(plan.summary()) } else { bar.during(plan.run(&bar)).await }
 }
 
