@@ -1,8 +1,8 @@
 //! The buffer between the fetch task and the reader, bounded in bytes.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 
 use futures::task::AtomicWaker;
@@ -35,15 +35,17 @@ pub(crate) struct Chunk {
 /// A reservation of buffer space, released on drop.
 #[derive(Debug)]
 pub(crate) struct BufferReservation {
-    output: Arc<Output>,
+    /// Weak, because the output owns the chunks that are not read yet.
+    output: Weak<Output>,
     id: PartitionId,
     bytes: usize,
 }
 
 impl Drop for BufferReservation {
     fn drop(&mut self) {
-        self.output.buffered.fetch_sub(self.bytes, Ordering::AcqRel);
-        let mut shares = self.output.shares();
+        let Some(output) = self.output.upgrade() else { return };
+        output.buffered.fetch_sub(self.bytes, Ordering::AcqRel);
+        let mut shares = output.shares();
         let left = shares.get(&self.id).map_or(0, |share| share.saturating_sub(self.bytes));
         if left == 0 {
             shares.remove(&self.id);
@@ -51,7 +53,7 @@ impl Drop for BufferReservation {
             shares.insert(self.id, left);
         }
         drop(shares);
-        self.output.freed.notify_one();
+        output.freed.notify_one();
     }
 }
 
@@ -111,7 +113,7 @@ impl Output {
         self.buffered.fetch_add(bytes, Ordering::AcqRel);
         let id = chunk.id;
         *self.shares().entry(id).or_default() += bytes;
-        chunk.room = Some(BufferReservation { output: self.clone(), id, bytes });
+        chunk.room = Some(BufferReservation { output: Arc::downgrade(self), id, bytes });
         self.lock().items.push_back(Ok(chunk));
         self.reader.wake();
     }
@@ -207,6 +209,14 @@ mod tests {
         assert!(matches!(output.poll_take(&mut context), Poll::Ready(Some(Err(_)))));
         assert!(matches!(output.poll_take(&mut context), Poll::Ready(None)));
     }
+
+    #[test]
+    fn unread_chunks_are_freed_with_their_output() {
+        let output = Arc::new(Output::new());
+        output.put(chunk(3));
+        assert!(Arc::into_inner(output).is_some());
+    }
+
     #[test]
     fn discarding_a_partition_keeps_the_chunks_of_other_partitions() {
         let output = Arc::new(Output::new());
