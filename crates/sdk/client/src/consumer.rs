@@ -20,7 +20,7 @@ use crate::error::OffsetOutOfRange;
 use crate::metrics::{self, LastPoll};
 use crate::position::{End, Start};
 use crate::reader::bounds::{self, RequestedRange};
-use crate::reader::cursor::{Cursor, Undecodable};
+use crate::reader::cursor::{Cursor, Turns, Undecodable};
 use crate::reader::fetcher::Observer;
 use crate::record::TopicPartition;
 use crate::shared::Shared;
@@ -50,6 +50,7 @@ use table::Table;
 ///
 /// - Delivery is at least once. After a crash, a lost partition or an unacknowledged message,
 ///   reading resumes at the group's position, which is the lowest unacknowledged offset.
+/// - Partitions take turns, so the backlog of one does not block the others.
 /// - An error in one partition (damaged records, a position out of range) is an item of the stream.
 ///   The other partitions continue. The failed partition continues after [`Self::seek`] or when it
 ///   is assigned again.
@@ -87,6 +88,7 @@ pub struct Consumer {
     state: watch::Receiver<ConsumerState>,
     last_poll: LastPoll,
     current: Option<Cursor>,
+    turns: Turns,
     /// Messages that are delivered again before any other: see [`Self::nack`].
     nacked: VecDeque<Message>,
     /// An error that arrived while a batch was being collected.
@@ -114,6 +116,7 @@ impl Consumer {
             commands,
             state,
             current: None,
+            turns: Turns::default(),
             nacked: VecDeque::new(),
             stashed: None,
             must_rejoin: false,
@@ -374,6 +377,8 @@ impl Stream for Consumer {
         // Buffered messages may keep this stream ready for a long time. Yield, so that heartbeats
         // and commits on this thread can run.
         let turn = ready!(tokio::task::coop::poll_proceed(context));
+        let this = &mut *self;
+        this.turns.rotate(&mut this.current, &this.table.output);
         while !self.is_over {
             if let Some(item) = self.read() {
                 turn.made_progress();

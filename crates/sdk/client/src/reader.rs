@@ -30,12 +30,12 @@ pub(crate) mod output;
 pub(crate) mod plan;
 
 use bounds::{Bounds, RequestedRange, Search};
-use cursor::{Cursor, Undecodable};
+use cursor::{Cursor, Turns, Undecodable};
 use fetcher::Fetcher;
 use output::Output;
 use plan::{Plan, PlannedPartition};
 
-/// Records of a topic, in order within each partition.
+/// Records of a topic, in order within each partition. Partitions with a backlog take turns.
 ///
 /// The reader is a [`Stream`] that yields `None` once every partition has reached its end. An error
 /// is the last item, and [`Self::positions`] returns the offsets at which to resume. Dropping the
@@ -62,6 +62,7 @@ use plan::{Plan, PlannedPartition};
 pub struct Reader {
     output: Arc<Output>,
     current: Option<Cursor>,
+    turns: Turns,
     plan: Arc<Plan>,
     /// Next offsets of the partitions from which records have been returned.
     positions: BTreeMap<u32, u64>,
@@ -300,6 +301,7 @@ impl Reader {
             }),
             output,
             current: None,
+            turns: Turns::default(),
             is_over: false,
         }
     }
@@ -353,6 +355,8 @@ impl Stream for Reader {
         // Buffered records may keep this stream ready for a long time, so yield to the other tasks
         // on this thread.
         let turn = ready!(tokio::task::coop::poll_proceed(context));
+        let this = &mut *self;
+        this.turns.rotate(&mut this.current, &this.output);
         while !self.is_over {
             if let Some(cursor) = &mut self.current {
                 match cursor.next() {

@@ -1,22 +1,49 @@
-//! Iterates over the records of a chunk.
+//! Iterates over the records of a chunk, and makes partitions take turns.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use quipu_compression as compression;
 use quipu_types::Offset;
 use quipu_types::limits::DECOMPRESSED_BYTES_MAX;
 use quipu_types::record::{self, RecordsIter, ValidatedBatch};
+use tokio::time::Instant;
 
-use super::output::Chunk;
+use super::output::{Chunk, Output};
 use crate::error::Corrupt;
 use crate::metrics::{self, SkipReason};
 use crate::record::Record;
+
+/// How long one partition is read while others wait. The next turn decompresses the interrupted
+/// batch again, because an open batch for each partition would exceed the bound of the buffer.
+const TURN: Duration = Duration::from_millis(50);
+
+/// Keeps the backlog of one partition from delaying the others.
+#[derive(Debug, Default)]
+pub(crate) struct Turns {
+    ends_at: Option<Instant>,
+}
+
+impl Turns {
+    /// Returns the current chunk to the output if its turn is over. Call it before each record.
+    pub(crate) fn rotate(&mut self, current: &mut Option<Cursor>, output: &Output) {
+        let now = Instant::now();
+        if current.is_some() && now < *self.ends_at.get_or_insert(now + TURN) {
+            return;
+        }
+        self.ends_at = None;
+        if let Some(cursor) = current.take_if(|it| output.has_other_than(it.chunk.id)) {
+            output.postpone(cursor.into_rest());
+        }
+    }
+}
 
 /// A chunk that is being read.
 #[derive(Debug)]
 pub(crate) struct Cursor {
     pub(crate) chunk: Chunk,
-    records: Option<RecordsIter>,
+    /// The batch that is being read, and its remaining records.
+    records: Option<(ValidatedBatch, RecordsIter)>,
     /// The next offset that is expected.
     next: u64,
     /// The offset after the batch that is being read.
@@ -48,13 +75,20 @@ impl Cursor {
         Self { next: chunk.from, batch_end: chunk.from, chunk, records: None }
     }
 
+    fn into_rest(mut self) -> Chunk {
+        if let Some((batch, _)) = self.records {
+            self.chunk.batches.push_front(batch);
+        }
+        Chunk { from: self.next, ..self.chunk }
+    }
+
     fn read(&mut self) -> Result<Option<Record>, Undecodable> {
         loop {
-            let Some(records) = &mut self.records else {
+            let Some((_, records)) = &mut self.records else {
                 let Some(batch) = self.chunk.batches.pop_front() else { return Ok(None) };
                 let end = batch.header().base_offset.plus(u64::from(batch.record_count()));
                 self.batch_end = end.get();
-                self.records = self.open(&batch)?;
+                self.records = self.open(&batch)?.map(|records| (batch, records));
                 continue;
             };
             match records.next() {

@@ -194,13 +194,17 @@ impl Fetcher {
         if output.buffered() >= self.config.buffer_bytes {
             return Ok(look_again);
         }
-        let share = self.config.buffer_bytes / self.partitions.len().max(1);
+        // Half of the buffer is divided among the partitions, so that backlogs cannot fill it.
+        let half = self.config.buffer_bytes.div_ceil(2);
+        let share =
+            (output.buffered() >= half).then(|| half.div_ceil(self.partitions.len().max(1)));
+        let allowance = |id| share.map(|share| share.saturating_sub(output.buffered_of(id)));
         let mut by_node: BTreeMap<NodeId, Vec<PartitionId>> = BTreeMap::new();
         let idle: Vec<PartitionId> = self
             .partitions
             .iter()
             .filter(|(_, it)| it.has_bounds && !it.is_in_flight && !it.is_done())
-            .filter(|(id, _)| self.plan.is_fixed() || output.buffered_of(**id) <= share)
+            .filter(|(id, _)| allowance(**id) != Some(0))
             .map(|(id, _)| *id)
             .collect();
         for id in idle {
@@ -210,7 +214,7 @@ impl Fetcher {
             }
         }
         for (node, ids) in by_node {
-            if let Err(at) = self.ask(node, ids, now) {
+            if let Err(at) = self.ask(node, ids, allowance, now) {
                 look_again = look_again.min(at);
             }
         }
@@ -247,10 +251,12 @@ impl Fetcher {
         }))
     }
 
+    /// `allowance` returns how many bytes a partition may fetch, if it has a limit of its own.
     fn ask(
         &mut self,
         to: NodeId,
         mut ids: Vec<PartitionId>,
+        allowance: impl Fn(PartitionId) -> Option<usize>,
         now: Duration,
     ) -> Result<(), Duration> {
         let node = self.nodes.entry(to).or_default();
@@ -270,11 +276,12 @@ impl Fetcher {
             let partition = self.partitions.get_mut(&id).expect("the id is one of the keys");
             partition.is_in_flight = true;
             asked.push((id, partition.generation));
+            let bytes = allowance(id).map_or(0, |bytes| bytes.min(self.config.fetch_bytes));
             positions.push(v1::FetchPosition {
                 topic_id: id.topic.to_bytes().to_vec().into(),
                 partition: id.index.get(),
                 offset: partition.position,
-                max_bytes: 0,
+                max_bytes: u32::try_from(bytes).expect("validated"),
                 wants_previous_checksum: partition.checked_on != node.link.id(),
             });
         }

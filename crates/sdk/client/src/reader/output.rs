@@ -75,6 +75,10 @@ struct Failure {
     error: Error,
 }
 
+fn partition_of(item: &Result<Chunk, Failure>) -> PartitionId {
+    item.as_ref().map_or_else(|failure| failure.id, |chunk| chunk.id)
+}
+
 #[derive(Debug, Default)]
 struct State {
     items: VecDeque<Result<Chunk, Failure>>,
@@ -132,14 +136,23 @@ impl Output {
         self.reader.wake();
     }
 
+    /// Whether any item belongs to another partition than `id`.
+    pub(super) fn has_other_than(&self, id: PartitionId) -> bool {
+        self.lock().items.iter().any(|item| partition_of(item) != id)
+    }
+
+    /// Takes back the unread rest of a chunk, and moves its partition behind all others.
+    pub(super) fn postpone(&self, rest: Chunk) {
+        let (id, mut state) = (rest.id, self.lock());
+        state.items.push_front(Ok(rest));
+        // The sort is stable, so each partition keeps its order.
+        state.items.make_contiguous().sort_by_key(|item| partition_of(item) == id);
+    }
+
     /// Discards the buffered data of one partition.
     pub(crate) fn discard(&self, id: PartitionId) {
         let mut state = self.lock();
-        let of = |item: &Result<Chunk, Failure>| match item {
-            Ok(chunk) => chunk.id,
-            Err(failure) => failure.id,
-        };
-        let (discarded, kept) = state.items.drain(..).partition(|item| of(item) == id);
+        let (discarded, kept) = state.items.drain(..).partition(|item| partition_of(item) == id);
         state.items = kept;
         drop(state);
         // Drop the discarded chunks outside the lock. This releases their buffer space.

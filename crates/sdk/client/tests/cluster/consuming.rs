@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures::{StreamExt, TryStreamExt};
 use quipu_client::{
     AckError, Client, Consumer, ConsumerBuilder, ConsumerEvent, Error, ErrorCode, Message,
     NewRecord, Rebalance, Start, StartAt, TopicPartition,
@@ -26,7 +27,7 @@ pub(crate) async fn next(consumer: &mut Consumer) -> Message {
 pub(crate) fn assert_nothing(consumer: &mut Consumer) {
     let waker = futures::task::noop_waker();
     let mut context = std::task::Context::from_waker(&waker);
-    let polled = futures::StreamExt::poll_next_unpin(consumer, &mut context);
+    let polled = consumer.poll_next_unpin(&mut context);
     assert!(polled.is_pending(), "{polled:?}");
 }
 
@@ -359,4 +360,40 @@ async fn groups_are_administered_from_outside() {
     cluster.lock().groups.stale.insert(0);
     let error = admin.commit_offsets("sms", [("fees", 0, 4)]).await.unwrap_err();
     assert_eq!(error.code(), Some(ErrorCode::StaleMemberEpoch));
+}
+
+/// The backlog is larger than the buffer, and each of its batches takes several turns.
+#[tokio::test]
+async fn a_slow_application_gets_a_new_record_before_the_backlog_of_another_partition() {
+    const BATCH: u64 = 1_000;
+    for is_member in [false, true] {
+        let cluster = Cluster::start(1, 2).await;
+        let client = cluster.client().await;
+        cluster.lock().groups.assigned = vec![0, 1];
+        fill(&client, 0, 18_000, 1_000).await;
+        let buffer = 12 * cluster.lock().topics["fees"].logs[0].batches[1].1.len();
+        let mut records = if is_member {
+            let consumer = member(&client).buffer_bytes(buffer).join().await.unwrap();
+            consumer.inspect_ok(Message::ack_later).map_ok(Message::into_record).boxed_local()
+        } else {
+            client.reader("fees").buffer_bytes(buffer).open().await.unwrap().boxed_local()
+        };
+        let (mut backlog, mut is_served) = (0, false);
+        while backlog < 4 * BATCH {
+            let record = records.next().await.unwrap().unwrap();
+            if record.partition == 1 {
+                is_served = true;
+                continue;
+            }
+            assert_eq!(record.offset, backlog, "an interrupted batch continues where it stopped");
+            backlog += 1;
+            if backlog == 20 {
+                fill(&client, 1, 1, 1).await;
+            }
+            if !is_served {
+                assert!(backlog < BATCH, "the new record waits for the backlog");
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        }
+    }
 }
