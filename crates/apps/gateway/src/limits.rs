@@ -60,7 +60,7 @@ pub(crate) const PORT: Resources =
     Resources { sessions: 200, jobs: 64, cores: 2, bytes: 256 << 20 };
 pub(crate) const PRINCIPAL: Resources =
     Resources { sessions: 10, jobs: 16, cores: 1, bytes: 64 << 20 };
-/// The requests of a session that wait for events. A connection to a node carries 256 streams.
+/// The requests of a session that wait for events. They fit into one connection to each node.
 pub(crate) const STREAMS_MAX: usize = 200;
 /// The addresses of one token that the audit log can distinguish.
 pub(crate) const ADDRESSES_MAX: usize = 4;

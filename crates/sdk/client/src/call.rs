@@ -165,7 +165,7 @@ impl Shared {
         timeout: Duration,
         request: Q,
     ) -> Result<Q::Response, Error> {
-        let channel = self.channel(address, Class::Control).await?;
+        let channel = self.channel(address, Class::Control, 0).await?;
         self.send(channel, (address, Class::Control), timeout, request).await
     }
 
@@ -176,7 +176,7 @@ impl Shared {
         node: NodeId,
         request: Q,
     ) -> Result<Q::Response, Error> {
-        let (channel, address) = self.connect(node, class).await?;
+        let (channel, address) = self.connect(node, class, 0).await?;
         let timeout = self.attempt_timeout(true);
         self.send(channel, (&address, class), timeout, with_timeout(request, timeout)).await
     }
@@ -188,13 +188,9 @@ impl Shared {
         wait_ms: u32,
         request: Q,
     ) -> Result<Q::Response, Error> {
-        let (class, slot) = self.channels.long_poll_slot(node);
-        // Without the lock, each call of a burst would open a connection and keep it while it waits.
-        let opening = tokio::time::timeout(self.settings.connect_timeout, slot.lock()).await;
-        let (channel, address) = self.connect(node, class).await?;
-        drop(opening);
+        let (channel, address, _slot) = self.reserve(node, Class::LongPoll).await?;
         let timeout = Duration::from_millis(wait_ms.into()) + self.attempt_timeout(true);
-        self.send(channel, (&address, class), timeout, request).await
+        self.send(channel, (&address, Class::LongPoll), timeout, request).await
     }
 
     async fn send<Q: Rpc>(

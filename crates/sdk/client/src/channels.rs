@@ -23,15 +23,15 @@ use tonic::{Code, Request, Response, Status};
 use crate::transport::{Channel, Transport};
 use crate::{Error, tasks};
 
-/// The number of long polls on one connection. A node allows 256 concurrent calls, and any further
-/// call would wait behind them.
-const LONG_POLLS_MAX: usize = 200;
+/// The number of streams or long polls on one connection. A node allows 256 concurrent calls, and
+/// any further call would wait behind them. The rest is for short calls.
+const LONG_CALLS_MAX: usize = 200;
 
 /// The start of the cause with which a node of another cluster is rejected.
 const FOREIGN: &str = "it belongs to cluster";
 
-/// Each long poll holds a clone for its connection, and locks it while it opens the connection.
-type Slot = Arc<tokio::sync::Mutex<()>>;
+/// Each long call holds a clone for its connection, and locks it while it opens the connection.
+pub(crate) type Slot = Arc<tokio::sync::Mutex<()>>;
 
 /// The class of traffic that a connection carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -39,8 +39,8 @@ pub(crate) enum Class {
     Control,
     Produce,
     Fetch,
-    /// Unary calls that wait, on the connection with this index.
-    LongPoll(usize),
+    /// Unary calls that wait.
+    LongPoll,
 }
 
 /// A connection is driven by the runtime that opened it, so the background runtime has its own.
@@ -62,8 +62,9 @@ impl Key {
 pub(crate) struct Channels {
     connect_timeout: Duration,
     transport: Arc<dyn Transport>,
-    open: Mutex<HashMap<Key, Channel>>,
-    long_polls: Mutex<HashMap<NodeId, Vec<Slot>>>,
+    /// The connections of each key by index. Short calls use index 0.
+    open: Mutex<HashMap<Key, HashMap<usize, Channel>>>,
+    slots: Mutex<HashMap<(NodeId, Class), Vec<Slot>>>,
     /// The cluster id of the first node that responded. The client connects to no other cluster.
     pub(crate) cluster: OnceLock<String>,
     /// Set while no node of that cluster responds, but a node of another cluster does.
@@ -81,7 +82,7 @@ impl Channels {
             connect_timeout,
             transport,
             open: Mutex::default(),
-            long_polls: Mutex::default(),
+            slots: Mutex::default(),
             cluster,
             replaced: Mutex::default(),
         }
@@ -100,15 +101,15 @@ impl Channels {
         if self.topic_changes().is_some() { u32::MAX } else { QUEUE_WAIT_MS_MAX }
     }
 
-    /// Chooses a connection to `node` that has capacity for a long poll.
-    pub(crate) fn long_poll_slot(&self, node: NodeId) -> (Class, Slot) {
-        let mut nodes = self.long_polls.lock();
-        let slots = nodes.entry(node).or_default();
-        let index = slots.iter().take_while(|it| Arc::strong_count(it) > LONG_POLLS_MAX).count();
+    /// Chooses the index of a connection to `node` that has capacity for a long call.
+    pub(crate) fn slot(&self, node: NodeId, class: Class) -> (usize, Slot) {
+        let mut nodes = self.slots.lock();
+        let slots = nodes.entry((node, class)).or_default();
+        let index = slots.iter().take_while(|it| Arc::strong_count(it) > LONG_CALLS_MAX).count();
         if index == slots.len() {
             slots.push(Slot::default());
         }
-        (Class::LongPoll(index), Arc::clone(&slots[index]))
+        (index, Arc::clone(&slots[index]))
     }
 
     /// The runtime for calls that must not wait for the application's threads, if the transport
@@ -119,14 +120,19 @@ impl Channels {
 
     /// Returns the connection to `address`, and opens it if necessary. The node must belong to this
     /// client's cluster, because the address may have been reassigned.
-    pub(crate) async fn get(&self, address: &str, class: Class) -> Result<Channel, Error> {
+    pub(crate) async fn get(
+        &self,
+        address: &str,
+        class: Class,
+        index: usize,
+    ) -> Result<Channel, Error> {
         let key = Key::new(address, class);
-        if let Some(channel) = self.lock().get(&key) {
+        if let Some(channel) = self.open.lock().get(&key).and_then(|it| it.get(&index)) {
             return Ok(channel.clone());
         }
         let channel = self.dial(address).await?;
         self.check_cluster(address, channel.clone()).await?;
-        self.lock().insert(key, channel.clone());
+        self.open.lock().entry(key).or_default().insert(index, channel.clone());
         Ok(channel)
     }
 
@@ -189,13 +195,10 @@ impl Channels {
         self.replaced.lock().clone().map_or(Ok(()), Err)
     }
 
-    /// Drops a failed connection. The next call reconnects and resolves the host name again.
+    /// Drops the connections of a class after a failure. The next call reconnects and resolves the
+    /// host name again.
     pub(crate) fn forget(&self, address: &str, class: Class) {
-        self.lock().remove(&Key::new(address, class));
-    }
-
-    fn lock(&self) -> parking_lot::MutexGuard<'_, HashMap<Key, Channel>> {
-        self.open.lock()
+        self.open.lock().remove(&Key::new(address, class));
     }
 }
 

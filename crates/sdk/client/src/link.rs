@@ -275,7 +275,7 @@ async fn run<P: Protocol>(
     requests: mpsc::Receiver<P::Request>,
     events: &mpsc::Sender<LinkEvent<P::Response>>,
 ) -> LinkEvent<P::Response> {
-    let (channel, address) = match client.connect(link.node, P::CLASS).await {
+    let (channel, address, _slot) = match client.reserve(link.node, P::CLASS).await {
         Ok(connected) => connected,
         Err(error) => return LinkEvent::Down { link, error, has_sent: false, is_orderly: false },
     };

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::address::Bootstrap;
 use crate::cache::Cache;
-use crate::channels::{Channels, Class};
+use crate::channels::{Channels, Class, Slot};
 use crate::cluster_view::{ClusterView, Topic};
 use crate::error::{ConnectError, TimeoutError};
 use crate::stall::StallWarning;
@@ -185,20 +185,45 @@ impl Shared {
         self.topic(topics.last().map_or(name, |last| &**last)).await
     }
 
+    /// A connection with capacity for a stream or a long poll, which must keep the slot until it
+    /// ends.
+    pub(crate) async fn reserve(
+        &self,
+        node: NodeId,
+        class: Class,
+    ) -> Result<(Channel, String, Slot)> {
+        let (index, slot) = self.channels.slot(node, class);
+        // Without the lock, each call of a burst would open a connection and keep it while it waits.
+        let opening = tokio::time::timeout(self.settings.connect_timeout, slot.lock()).await;
+        let (channel, address) = self.connect(node, class, index).await?;
+        drop(opening);
+        Ok((channel, address, slot))
+    }
+
     /// The connection to a node, by the address it advertises.
-    pub(crate) async fn connect(&self, node: NodeId, class: Class) -> Result<(Channel, String)> {
+    pub(crate) async fn connect(
+        &self,
+        node: NodeId,
+        class: Class,
+        index: usize,
+    ) -> Result<(Channel, String)> {
         let known = self.view.load().nodes.get(&node).cloned();
         let Some(address) = known else {
             self.want_refresh();
             return Err(Error::invalid(format!("the address of node {node} is not known yet")));
         };
-        Ok((self.channel(&address, class).await?, address))
+        Ok((self.channel(&address, class, index).await?, address))
     }
 
     /// Returns the connection to an address. If connecting to a node's advertised address fails,
     /// the error includes a hint, because that address may be reachable only from other nodes.
-    pub(crate) async fn channel(&self, address: &str, class: Class) -> Result<Channel> {
-        let connected = self.channels.get(address, class).await;
+    pub(crate) async fn channel(
+        &self,
+        address: &str,
+        class: Class,
+        index: usize,
+    ) -> Result<Channel> {
+        let connected = self.channels.get(address, class, index).await;
         let Err(error) = connected else { return connected };
         self.view.failed(address);
         let is_advertised = |(_, known): &(&NodeId, &String)| *known == address;

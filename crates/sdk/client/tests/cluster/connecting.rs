@@ -243,3 +243,19 @@ async fn offsets_are_asked_of_each_leader_even_after_it_moved() {
     let offsets: Vec<u64> = latest.values().map(|found| found.unwrap().offset).collect();
     assert_eq!(offsets, [0, 3]);
 }
+
+/// A stream beyond the node's limit would wait until it is abandoned, after 30 s.
+#[tokio::test]
+async fn a_client_has_more_streams_than_one_connection_allows() {
+    let cluster = Cluster::start(1, 1).await;
+    let client = cluster.client().await;
+    let open = async || {
+        let producer = client.producer().linger(Duration::ZERO).build().unwrap();
+        producer.publish(NewRecord::new("fees", "0")).await.unwrap();
+        producer
+    };
+    // The other streams must find the connection of this one in the pool.
+    let _first = open().await;
+    let others = futures::future::join_all((0..300).map(|_| open()));
+    tokio::time::timeout(Duration::from_secs(25), others).await.expect("every stream is served");
+}

@@ -207,6 +207,7 @@ impl Cluster {
         self.lock().nodes.insert(id, address);
         let node = Node { id, cluster: self.clone() };
         let server = tonic::transport::Server::builder()
+            .max_concurrent_streams(256)
             .add_service(v1::log_server::LogServer::new(node.clone()))
             .add_service(v1::groups_server::GroupsServer::new(node.clone()))
             .add_service(v1::cluster_server::ClusterServer::new(node.clone()))
