@@ -27,7 +27,9 @@ pub(crate) struct Session {
     pub(crate) timeout: Duration,
     /// The member's stream, while it is open.
     pub(crate) stream: Option<u64>,
-    /// When the client closed its connection, if it did.
+    /// Whether the member has opened a stream since this node became the coordinator.
+    has_connected: bool,
+    /// Since when the member is expected to reconnect, if it is.
     left: Option<Duration>,
     /// If the member still holds revoked partitions: the group epoch in which they were revoked,
     /// and when this node started waiting for their release.
@@ -50,6 +52,7 @@ pub(crate) struct CommitOrder {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SessionLimits {
     timeout: Duration,
+    is_static: bool,
     /// How long the member may keep revoked partitions.
     release: Duration,
     /// If the member still holds revoked partitions: the group epoch of the earliest revocation.
@@ -61,7 +64,7 @@ pub(crate) struct SessionLimits {
 pub(crate) enum Overdue {
     /// The member sent no heartbeat within its session timeout.
     Silent,
-    /// The member's client closed the connection and did not reconnect.
+    /// The member did not reconnect after it closed its connection, or to a new coordinator.
     Gone,
     /// The member sends heartbeats but has not released revoked partitions that other members are
     /// waiting for.
@@ -85,7 +88,7 @@ impl Overdue {
     pub(crate) const fn reason(self) -> &'static str {
         match self {
             Self::Silent => "it sent no heartbeat within its session timeout",
-            Self::Gone => "its client closed the connection and did not reconnect",
+            Self::Gone => "its connection ended and it did not reconnect",
             Self::Holding => "it did not release partitions that were assigned to other members",
         }
     }
@@ -100,13 +103,14 @@ impl SessionLimits {
         let ms = |ms: u32| Duration::from_millis(u64::from(ms));
         let timeout = ms(member.session_timeout_ms());
         let release = timeout.max(ms(member.processing_timeout_ms()));
-        Self { timeout, release, revoked: group.revoked(member.id()) }
+        let is_static = member.instance().is_some();
+        Self { timeout, is_static, release, revoked: group.revoked(member.id()) }
     }
 }
 
 impl Session {
     pub(crate) fn new(heard: Duration, timeout: Duration, stream: u64) -> Self {
-        Self { heard, timeout, stream: Some(stream), ..Self::default() }
+        Self { heard, timeout, stream: Some(stream), has_connected: true, ..Self::default() }
     }
 
     /// The reason why the session has ended, if it has.
@@ -188,6 +192,10 @@ impl Sessions {
             return Err(GroupError::StaleCommit { member: member.to_string(), epoch, sequence });
         }
         session.last_commit = Some(order);
+        if !session.has_connected {
+            // The member is alive, and may still be waiting for the previous coordinator.
+            session.left = None;
+        }
         Ok(propose())
     }
 
@@ -266,6 +274,9 @@ impl Sessions {
     /// If all members of the group are disconnected, closing the connection is not a reason to
     /// remove any of them. No member could take over the partitions, and the cause may be a proxy
     /// restart, after which every member reconnects.
+    ///
+    /// A new coordinator does not know which members had closed their connections. It therefore
+    /// waits [`RECONNECT_WAIT`] for each, from the time at which another member has found it.
     pub(crate) fn review(
         &self,
         group: &GroupName,
@@ -282,6 +293,9 @@ impl Sessions {
             let fresh = Session { heard: now, ..Session::default() };
             let mut session = known.remove(&member).unwrap_or(fresh);
             session.follow(terms, now, grant);
+            if !session.has_connected && !terms.is_static {
+                session.left = (!is_deserted).then(|| session.left.unwrap_or(now));
+            }
             let end = session.end(now).filter(|end| !is_deserted || *end != Overdue::Gone);
             if let Some(why) = end.or_else(|| session.release_overdue(now, terms.release)) {
                 over.push((member.clone(), why));
@@ -320,7 +334,8 @@ mod tests {
 
     /// A session of 45 s; handlers may take 60 s.
     fn terms(revoked: Option<u64>) -> SessionLimits {
-        SessionLimits { timeout: at(45), release: at(60), revoked: revoked.map(GroupEpoch::new) }
+        let revoked = revoked.map(GroupEpoch::new);
+        SessionLimits { timeout: at(45), is_static: false, release: at(60), revoked }
     }
 
     #[test]
@@ -364,6 +379,24 @@ mod tests {
         assert_eq!(review(33, false), [(member.clone(), Overdue::Gone)]);
         sessions.remove_silent(&group, &member, at(33));
         assert_eq!(sessions.get(&group, &member), None);
+    }
+
+    #[test]
+    fn a_new_coordinator_soon_removes_a_member_that_does_not_follow_the_others() {
+        let (group, member) = names();
+        let [other, fixed] = ["m-2", "m-3"].map(|id| MemberId::new(id).expect("valid"));
+        let sessions = Sessions::default();
+        let review = |now| {
+            let members = [&member, &other, &fixed]
+                .map(|id| (id.clone(), SessionLimits { is_static: *id == fixed, ..terms(None) }));
+            sessions.review(&group, members.into_iter(), at(now), now == 0)
+        };
+        assert!(review(0).is_empty() && review(15).is_empty(), "no member has found this node");
+        sessions.open(&group, &other, session(16, 1));
+        assert!(review(16).is_empty() && review(21).is_empty());
+        assert!(commits(&sessions, 1, 1));
+        assert!(review(22).is_empty() && review(27).is_empty(), "a commit restarts the wait");
+        assert_eq!(review(28), [(member.clone(), Overdue::Gone)]);
     }
 
     #[test]

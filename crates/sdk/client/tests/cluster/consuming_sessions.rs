@@ -138,6 +138,18 @@ async fn a_shutdown_waits_for_messages_commits_and_leaves() {
 }
 
 #[tokio::test]
+async fn a_leave_request_is_repeated_at_the_new_coordinator() {
+    let cluster = Cluster::start(2, 1).await;
+    cluster.lock().groups.heartbeat_ms = 60_000;
+    let consumer = member(&cluster.client().await).join().await.unwrap();
+    cluster.until_stored(0, 0).await;
+    cluster.lock().groups.coordinator = 2;
+    consumer.shutdown(Duration::from_secs(10)).await.unwrap();
+    let (node, last) = cluster.lock().groups.requests.pop().unwrap();
+    assert_eq!((node, last.leaving()), (2, v1::Leaving::Now));
+}
+
+#[tokio::test]
 async fn a_shutdown_that_times_out_reports_the_unsettled_messages() {
     let cluster = Cluster::start(1, 1).await;
     let client = cluster.client().await;

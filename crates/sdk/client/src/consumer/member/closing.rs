@@ -10,10 +10,12 @@ use tokio::time::Instant;
 use super::Member;
 use crate::consumer::table::Dirty;
 use crate::error::{AckError, TimeoutError};
-use crate::{Effect, Error, Result};
+use crate::{ConnectionState, Effect, Error, Result};
 
 /// How long the final commit and the leave request may each take after the deadline.
 const GRACE: Duration = Duration::from_secs(2);
+/// How long the leave request is retried, which covers the election of a coordinator.
+const LEAVE_WAIT: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(super) struct Closing {
@@ -21,7 +23,7 @@ pub(super) struct Closing {
     deadline: Instant,
     /// `None` if the consumer was dropped, because then no caller is waiting.
     done: Option<oneshot::Sender<Result<()>>>,
-    /// When the leave request was sent.
+    /// When the first attempt to leave began.
     left: Option<Instant>,
     outcome: Result<()>,
 }
@@ -61,14 +63,7 @@ impl Member {
         })
     }
 
-    /// Handles the orderly end of the stream, with which the coordinator confirms a leave request.
-    pub(super) fn on_stream_finished(&mut self) {
-        if self.has_left() {
-            self.session.start_over();
-        }
-    }
-
-    /// Whether the leave request has been sent.
+    /// Whether the member has begun to leave.
     pub(super) fn has_left(&self) -> bool {
         self.closing.as_ref().is_some_and(|closing| closing.left.is_some())
     }
@@ -83,8 +78,8 @@ impl Member {
             self.session.broken().map_or_else(|| "no response received".into(), |(_, why)| why);
         tracing::warn!(
             group = %self.config.group,
-            "could not leave the group; other members get this member's partitions only after \
-             its session timeout of {} s: {cause}",
+            "could not leave the group; other members get this member's partitions at the latest \
+             after its session timeout of {} s: {cause}",
             self.config.session_timeout.as_secs()
         );
     }
@@ -94,7 +89,8 @@ impl Member {
         let Some(closing) = &self.closing else { return false };
         let (begun, deadline, left) = (closing.begun, closing.deadline, closing.left);
         if let Some(left) = left {
-            return !self.session.is_linked() || now >= left + GRACE;
+            let until = (left + LEAVE_WAIT).min(deadline.max(left) + GRACE);
+            return now >= until || !self.keep_leaving(now);
         }
         let held = self.table.held();
         if held > 0 && now < deadline {
@@ -108,13 +104,7 @@ impl Member {
             return false;
         }
         let is_complete = held == 0 && self.table.dirty(now) == Dirty::Clean;
-        let leaving = if self.config.instance.is_empty() {
-            v1::Leaving::Now
-        } else {
-            v1::Leaving::Temporarily
-        };
-        let has_left = self.leave(leaving);
-        self.session.finish();
+        self.send_leave();
         let last = self.session.last_error();
         if let Some(closing) = &mut self.closing {
             closing.left = Some(now);
@@ -131,6 +121,31 @@ impl Member {
                 }));
             }
         }
-        !has_left
+        !self.keep_leaving(now)
+    }
+
+    /// Repeats the leave request on a new stream if the last one failed. Returns false once the
+    /// member has left, or if no node responds.
+    fn keep_leaving(&mut self, now: Instant) -> bool {
+        self.check_stream(now);
+        if !self.session.is_linked() {
+            let is_down = *self.client.view.connection.borrow() != ConnectionState::Connected;
+            if self.session.epoch() == 0 || is_down {
+                return false;
+            }
+            self.connect(now);
+            self.send_leave();
+        }
+        true
+    }
+
+    fn send_leave(&mut self) {
+        let leaving = if self.config.instance.is_empty() {
+            v1::Leaving::Now
+        } else {
+            v1::Leaving::Temporarily
+        };
+        self.leave(leaving);
+        self.session.finish();
     }
 }

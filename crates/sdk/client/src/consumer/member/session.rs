@@ -22,6 +22,10 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(3);
 /// How long a stream that is being closed may take to send its last request.
 const LEAVE_GRACE: Duration = Duration::from_secs(2);
 
+/// How long a stream that has worked may leave a heartbeat without a response. If the coordinator's
+/// machine has failed, the next coordinator waits only 5 s for the member.
+const SILENCE_MAX: Duration = Duration::from_secs(3);
+
 /// The membership task normally runs several times per second. A gap of this length means that the
 /// task was paused.
 const PAUSE_THRESHOLD: Duration = Duration::from_secs(1);
@@ -146,8 +150,9 @@ impl Session {
     /// Whether a heartbeat has timed out.
     fn is_unanswered(&self, now: Instant, timeout: Duration) -> bool {
         let since = self.unanswered.front().map(|sent| self.resumed_at.max(*sent));
-        since
-            .is_some_and(|since| now.saturating_duration_since(since) >= heartbeat_timeout(timeout))
+        let limit = heartbeat_timeout(timeout);
+        let limit = if self.is_accepted { limit.min(SILENCE_MAX) } else { limit };
+        since.is_some_and(|since| now.saturating_duration_since(since) >= limit)
     }
 
     /// Closes the stream and backs off before opening the next one.
@@ -233,8 +238,8 @@ impl Session {
 }
 
 impl Member {
-    /// Opens a stream if there is none, and sends the heartbeats that are due.
-    pub(super) fn keep_session(&mut self, now: Instant) {
+    /// Closes a stream on which a request has timed out.
+    pub(super) fn check_stream(&mut self, now: Instant) {
         if self.session.is_unanswered(now, self.config.session_timeout) {
             if let Some(link) = &self.session.link {
                 self.client.view.node_failed(link.id.node);
@@ -242,6 +247,11 @@ impl Member {
             self.session.disconnect(now, "the coordinator does not respond");
             self.coordinator = None;
         }
+    }
+
+    /// Opens a stream if there is none, and sends the heartbeats that are due.
+    pub(super) fn keep_session(&mut self, now: Instant) {
+        self.check_stream(now);
         if !self.session.is_linked() {
             self.connect(now);
             return;
@@ -260,7 +270,7 @@ impl Member {
         }
     }
 
-    fn connect(&mut self, now: Instant) {
+    pub(super) fn connect(&mut self, now: Instant) {
         if now < self.session.not_before {
             return;
         }
@@ -307,8 +317,9 @@ impl Member {
                 }
             }
             LinkEvent::Down { link, error, is_orderly, .. } if self.session.is_of(link) => {
-                if is_orderly {
-                    self.on_stream_finished();
+                // A node that stops also ends its streams, but does not respond first.
+                if is_orderly && self.has_left() && self.session.unanswered.is_empty() {
+                    self.session.start_over();
                 }
                 self.on_down(now, error)
             }
@@ -353,12 +364,7 @@ impl Member {
 
     /// Handles the end of a stream. A server may report a rejection in the stream's final status.
     fn on_down(&mut self, now: Instant, error: Error) -> Result<()> {
-        if self.closing.is_some() {
-            let why = error.to_string().into();
-            self.session.fail(now, Some(error), why);
-            return Ok(());
-        }
-        if error.code().is_some() {
+        if error.code().is_some() && self.closing.is_none() {
             return self.on_refusal(now, error);
         }
         tracing::debug!(group = %self.config.group, %error, "the stream to the coordinator ended");
@@ -378,7 +384,11 @@ impl Member {
         let is_fenced =
             matches!(code, Some(ErrorCode::UnknownMember | ErrorCode::StaleMemberEpoch));
         if is_fenced && self.session.epoch != 0 {
-            self.lose_membership(&AckError::AssignmentLost, &why);
+            if self.has_left() {
+                self.session.start_over();
+            } else {
+                self.lose_membership(&AckError::AssignmentLost, &why);
+            }
             self.session.fail(now, Some(error), why);
             self.session.not_before = now;
             return Ok(());
@@ -415,19 +425,29 @@ impl Member {
     }
 
     /// Sends a leave request on the stream.
-    pub(super) fn leave(&mut self, leaving: v1::Leaving) -> bool {
+    pub(super) fn leave(&mut self, leaving: v1::Leaving) {
         let request = v1::JoinRequest {
             epoch: self.session.epoch,
             leaving: leaving.into(),
             ..Default::default()
         };
-        self.session.send(request, Instant::now())
+        self.session.send(request, Instant::now());
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_silent_coordinator_is_abandoned_before_the_next_one_stops_waiting() {
+        let (begun, timeout) = (Instant::now(), Duration::from_secs(45));
+        let mut session = Session::new(begun);
+        session.unanswered.extend([begun, begun]);
+        assert!(!session.is_unanswered(begun + SILENCE_MAX, timeout), "a join may take longer");
+        session.answered(true);
+        assert!(session.is_unanswered(begun + SILENCE_MAX, timeout));
+    }
 
     /// Otherwise the member would detect a lost session too late.
     #[tokio::test]
