@@ -1,10 +1,14 @@
 //! The commands with which scripts read as a group and look after its positions.
 
+use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use quipu_client::{Client, NewRecord, NewTopic};
+use quipu_insight::extent::Extent;
 use quipu_testkit::{SharedCluster, until};
+use tokio::io::AsyncReadExt;
+use tokio::time::timeout;
 
 use crate::cli::operator::{Ended, Operator};
 
@@ -106,6 +110,36 @@ async fn a_group_stops_if_its_unread_events_are_deleted_during_the_run() -> Resu
     };
     let read = Box::pin(bench.run("sub $T --group $G --until end"));
     tokio::try_join!(read, Box::pin(delete))?.0.good().map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reading_up_to_an_end_fails_if_the_topic_is_created_again() -> Result<()> {
+    let Bench { cluster, operator, client } = Bench::start().await?;
+    let (admin, topic, group) = (client.admin(), cluster.topic(), cluster.group());
+    // More than a pipe holds, so the command is blocked while the topic is missing.
+    client.publish(NewRecord::new(topic, "x".repeat(200_000)).partition(0)).await?;
+    let extent = Box::pin(Extent::of(&client, topic, &[])).await?;
+    admin.reset_offsets(group, [0, 1, 2].map(|partition| (topic, partition, 2)), false).await?;
+    let mut command = operator.command(&["sub", topic, "--group", group, "--until", "9"])?;
+    let mut sub = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+    timeout(WAIT, sub.stdout.as_mut().expect("it is piped").read_u8()).await??;
+    admin.delete_topic(topic).await?;
+    admin.create_topic(NewTopic::new(topic).partitions(3)).await?;
+    client.publish(NewRecord::new(topic, "new").partition(0)).await?;
+    until("the command reads the new topic", WAIT, async || {
+        let stored = admin.fetch_offsets(group).await?;
+        ensure!(stored.values().map(|it| it.offset).eq([0; 3]), "{stored:?}");
+        Ok(())
+    })
+    .await?;
+
+    let ended = timeout(WAIT, sub.wait_with_output()).await??;
+    let stderr = String::from_utf8(ended.stderr)?;
+    ensure!(ended.status.code() == Some(3) && stderr.contains("QP1204"), "{stderr}");
+    ensure!(!ended.stdout.ends_with(b"new\n"), "an event of the new topic was printed");
+    let read = timeout(WAIT, Box::pin(extent.read(0, 0..3, 3))).await?;
+    ensure!(read.as_ref().is_err_and(|it| it.is_not_found()), "{read:?}");
+    Ok(())
 }
 
 /// Unlike the metrics, the command includes partitions without a position. The metrics omit them

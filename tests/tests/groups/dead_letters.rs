@@ -364,6 +364,10 @@ async fn the_largest_event_there_can_be_leaves_a_letter_too() -> Result<()> {
     ensure!(events.len() == 2 && events[0].value == events[1].value, "{} events", events.len());
     client.admin().delete_records(LARGE, 0, Some(1)).await?;
     ensure!(!dead.finds_event(&letter).await?);
+    // The event's offset is the end of the new topic, where a reader could wait for it.
+    client.admin().delete_topic(LARGE).await?;
+    client.admin().create_topic(NewTopic::new(LARGE)).await?;
+    ensure!(!tokio::time::timeout(WAIT, dead.finds_event(&letter)).await??);
     Ok(())
 }
 

@@ -130,6 +130,9 @@ async fn take(
             }
         };
         let Some(message) = message.transpose()? else { break };
+        if let Some(end) = &end {
+            end.check_topics().await?;
+        }
         if end.as_ref().is_some_and(|end| end.excludes(&message)) {
             // The message is not acknowledged, so the group's position stays at it. Pausing fails
             // only if the partition was revoked, which ends its messages too.

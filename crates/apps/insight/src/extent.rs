@@ -227,6 +227,7 @@ impl Extent {
         let wanted = usize::try_from(range.end - range.start).unwrap_or(count).min(count);
         let reader = reader.buffer_bytes(1).fetch_bytes(wanted.clamp(1, 1 << 10) << 10);
         let mut reader = Box::pin(reader.open()).await?;
+        framework::check_topic(&self.client, &self.topic, self.id).await?;
         let (mut records, mut bytes) = (Vec::new(), 0);
         while let Some(record) = reader.next().await {
             let record = match record {

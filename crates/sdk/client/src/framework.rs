@@ -15,12 +15,22 @@ pub use crate::metrics::{Consuming, SkipReason, skipped};
 pub use crate::reader::cursor::Undecodable;
 pub use crate::record::REDRIVE_TIMESTAMP;
 pub use crate::tasks::{Task, spawn_detached, spawn_owned};
-use crate::{Client, NewTopic, Result, TopicPartition};
+use crate::{Client, Error, ErrorCode, NewTopic, Result, TopicId, TopicPartition};
 
 /// The cached metadata of a topic, or of the last topic of an alias. It is looked up if it is not
 /// known yet.
 pub async fn topic(client: &Client, name: &str) -> Result<Arc<Topic>> {
     client.shared.written_topic(name).await
+}
+
+/// Fails if the cached topic of this name has another id, so that earlier offsets do not apply.
+pub async fn check_topic(client: &Client, name: &str, id: TopicId) -> Result<()> {
+    if Box::pin(client.shared.topic(name)).await?.id == id {
+        return Ok(());
+    }
+    let text =
+        format!("topic {name:?} was deleted and created again while it was read: start again");
+    Err(Error::local(ErrorCode::UnknownTopicId, text))
 }
 
 /// The longest wait of a call to a queue.
@@ -73,7 +83,7 @@ pub async fn store_offsets(
 pub async fn advance_offsets(
     client: &Client,
     group: &str,
-    positions: Vec<(crate::TopicId, u32, u64)>,
+    positions: Vec<(TopicId, u32, u64)>,
 ) -> Result<()> {
     let offsets = positions.into_iter().map(|(topic, partition, offset)| {
         let topic_id = topic.to_bytes().to_vec().into();

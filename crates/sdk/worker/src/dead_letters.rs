@@ -305,9 +305,10 @@ impl DeadLetters {
                 return Ok(None);
             }
             let replay = self.client.replay(topic).partitions([partition]).fetch_bytes(1);
-            let replay =
-                replay.from(Start::Offset(offset)).until(End::Offset(offset.saturating_add(1)));
-            replay.open().await?.next().await.transpose()
+            // With an offset as its end, the reader would wait in a topic that was created again.
+            let mut reader = replay.from(Start::Offset(offset)).buffer_bytes(1).open().await?;
+            let first = reader.next().await.transpose();
+            first.map(|record| record.filter(|it| it.offset == offset))
         };
         match event.await {
             Err(Error::OffsetOutOfRange(_) | Error::Undecodable(_)) => Ok(None),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_client::{Client, Consumer, End, Record, Start, TopicPartition, framework};
+use quipu_client::{Client, Consumer, End, Record, Start, TopicId, TopicPartition, framework};
 use tokio::time::{Instant, timeout};
 
 /// How often the first offsets, and the positions of the group's other members, are requested.
@@ -15,7 +15,7 @@ const STARTS_WAIT: Duration = Duration::from_secs(2);
 /// The offsets that a group is to reach.
 pub(super) struct GroupEnd {
     client: Client,
-    topics: Arc<[Arc<str>]>,
+    topics: Vec<(Arc<str>, TopicId)>,
     ends: BTreeMap<TopicPartition, u64>,
     /// The first offsets. A position stays below them if its events were deleted unread.
     starts: BTreeMap<TopicPartition, u64>,
@@ -41,7 +41,10 @@ impl GroupEnd {
         if name.contains('*') {
             return Err(crate::exit::Failure::usage("--until needs a topic, not a pattern"));
         }
-        let topics = framework::topics_of(client, name).await?;
+        let mut topics = Vec::new();
+        for name in framework::topics_of(client, name).await?.iter() {
+            topics.push((name.clone(), framework::topic(client, name).await?.id));
+        }
         let mut ends = offsets(client, &topics, at).await?;
         ends.values_mut().for_each(|end| *end = fixed.unwrap_or(*end));
         let (starts, stored) = (offsets(client, &topics, Start::Earliest).await?, BTreeMap::new());
@@ -53,6 +56,14 @@ impl GroupEnd {
             stored,
             next_request: Instant::now(),
         }))
+    }
+
+    /// Fails if a topic was created again. The group reads the new one, which has no such end.
+    pub(super) async fn check_topics(&self) -> quipu_client::Result<()> {
+        for (name, id) in &self.topics {
+            framework::check_topic(&self.client, name, *id).await?;
+        }
+        Ok(())
     }
 
     /// Whether a record is at or after the end. So are all records of a partition that was added.
@@ -72,6 +83,7 @@ impl GroupEnd {
                 _ => self.next_request = Instant::now() + REQUEST_INTERVAL,
             }
         }
+        self.check_topics().await?;
         Ok(self.is_reached_with(&own))
     }
 
@@ -98,11 +110,11 @@ impl GroupEnd {
 /// Resolves `at` in each partition of the topics.
 async fn offsets(
     client: &Client,
-    topics: &[Arc<str>],
+    topics: &[(Arc<str>, TopicId)],
     at: Start,
 ) -> quipu_client::Result<BTreeMap<TopicPartition, u64>> {
     let mut offsets = BTreeMap::new();
-    for topic in topics {
+    for (topic, _) in topics {
         for (index, found) in Box::pin(client.reader(topic).from(at).find_starts()).await? {
             offsets.insert(TopicPartition::new(topic.clone(), index), found);
         }
