@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use quipu_client::NewTopic;
+use quipu_client::{Client, NewTopic};
+use quipu_events::Bus;
 use quipu_kafka_wire::KafkaError;
 use quipu_kafka_wire::api::*;
 use quipu_runtime::free_ports;
 use quipu_testkit::{Cluster, ClusterOptions, KafkaConnection};
+use quipu_workflow::Flow;
 
 use super::{cluster_of, create, publish};
 use crate::cli::operator::Operator;
@@ -90,9 +92,14 @@ async fn a_kafka_position_from_before_a_restore_moves_back_to_the_backup_point()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_consumer_ends_with_an_error_when_another_cluster_replaces_its_own() -> Result<()> {
+async fn a_consumer_and_a_saga_end_with_an_error_when_another_cluster_replaces_theirs() -> Result<()>
+{
     let mut cluster = cluster_of(1).await?;
     let client = cluster.client().await?;
+    // A saga retries only after a call has timed out.
+    let impatient = Client::builder(&cluster.url()).request_timeout(Duration::from_secs(2));
+    let impatient = impatient.metadata_refresh(Duration::from_millis(100));
+    let bus = Bus::new(impatient.wait_for_cluster(Duration::from_secs(60)).connect().await?);
     client.admin().create_topic(NewTopic::new(TOPIC)).await?;
     let mut consumer = client.subscribe_glob("*").group("g").join().await?;
     cluster.kill_all()?;
@@ -101,6 +108,11 @@ async fn a_consumer_ends_with_an_error_when_another_cluster_replaces_its_own() -
     cluster.start_all()?;
     let next = tokio::time::timeout(Duration::from_secs(60), consumer.next()).await?;
     let error = next.and_then(Result::err).context("no error")?;
+    ensure!(error.to_string().contains("restart the client"), "{error}");
+    let flow = Flow::new(&bus, "trip");
+    let ended =
+        tokio::time::timeout(Duration::from_secs(60), Box::pin(flow.finished("T-1"))).await?;
+    let error = ended.err().context("no error")?;
     ensure!(error.to_string().contains("restart the client"), "{error}");
     cluster.end();
     Ok(())

@@ -12,7 +12,8 @@ use anyhow::{Context, Result, ensure};
 use quipu_client::{Client, NewTopic, Record};
 use quipu_events::{AnyEvent, Bus};
 use quipu_testkit::{
-    Cluster, ClusterOptions, document, package_dir, quipu_binary, read_all, signal, until,
+    Cluster, ClusterOptions, SharedCluster, document, package_dir, quipu_binary, read_all, signal,
+    until,
 };
 use tempfile::NamedTempFile;
 use tokio::process::{Child, Command};
@@ -201,6 +202,31 @@ async fn invalid_blocked_and_locked_rows_and_a_missing_topic_stop_no_other_row()
     postgres.execute(&hide).await?;
     let line = "quipu outbox run --postgres $DATABASE_URL?user=tenant";
     assert!(shop.spawn(line)?.exits(4).await?.contains("row-level security"));
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "long: waits for a refresh of the metadata; a quick test replaces a consumer's cluster"]
+async fn a_relay_and_a_sink_exit_when_another_cluster_replaces_their_target() -> Result<()> {
+    let (mut shop, source) = (Shop::start().await?, SharedCluster::join().await?);
+    source.client().await?.admin().create_topic(NewTopic::new(source.topic())).await?;
+    let (name, topic, target) = (source.group(), source.topic(), shop.cluster.url());
+    let copy = format!("topic: {{to: orders, cluster: {{servers: '{target}'}}}}");
+    let sinks = format!("sinks:\n- name: {name}\n  topics: [{topic}]\n  {copy}");
+    fs::write(shop.postgres.dir().join("sinks.yaml"), sinks)?;
+    let sink =
+        shop.spawn(&format!("QUIPU_SERVERS={} quipu sink run -f sinks.yaml", source.url()))?;
+    let relay = shop.relay("")?;
+    sink.logs("as the group").await?;
+    shop.relays("first").await?;
+
+    shop.cluster.kill_all()?;
+    let empty = shop.cluster.node(1).dir().with_extension("new");
+    shop.cluster.node(1).set_dir(empty);
+    shop.cluster.start_all()?;
+    for mut program in [relay, sink] {
+        assert!(program.exits(1).await?.contains("restart the client"));
+    }
     Ok(())
 }
 

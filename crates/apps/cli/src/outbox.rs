@@ -1,5 +1,6 @@
 //! `quipu outbox`.
 
+use quipu_client::framework::cluster_replaced;
 use quipu_outbox::{Database, DatabaseError, SCHEMA, SERVICE};
 
 use crate::args::{Global, OutboxVerb};
@@ -18,7 +19,11 @@ pub fn run(global: &Global, verb: OutboxVerb) -> anyhow::Result<()> {
     let database = Database::new(&postgres, wait).map_err(failure)?;
     connect::block_on(Box::pin(async {
         let client = context::target(global)?.builder(SERVICE).connect().await?;
-        quipu_outbox::run(&client, &database, quipu_client::stop_signal()).await.map_err(failure)
+        let relaying = Box::pin(quipu_outbox::run(&client, &database, quipu_client::stop_signal()));
+        tokio::select! {
+            ended = relaying => ended.map_err(failure),
+            error = cluster_replaced(&client) => Err(error.into()),
+        }
     }))
 }
 

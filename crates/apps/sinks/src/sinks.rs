@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use quipu_client::framework::cluster_replaced;
 use quipu_client::{Client, Consumer};
 use quipu_events::ServiceState;
 use tokio::time::sleep;
@@ -59,6 +60,7 @@ impl Sinks {
             let sink = source.name().to_owned();
             tokio::select! {
                 result = supervise(source, kind) => result.map_err(|cause| Error { sink, cause }),
+                error = cluster_replaced(&source.client) => Err(Error { sink, cause: error.into() }),
                 () = overdue => {
                     tracing::warn!("sink {sink} did not finish; its next start repeats some events");
                     Ok(())

@@ -22,6 +22,7 @@ const OMITTED: [&str; 4] = [REVISION_HEADER, DELETED_HEADER, REDRIVE_GROUP, REDR
 const BUCKETS: u32 = 1_000_003;
 
 pub(crate) struct Copier {
+    client: Client,
     producer: Producer,
     target: Arc<str>,
     partitions: u32,
@@ -46,10 +47,18 @@ impl Copier {
         if Box::pin(framework::topic(&client, to)).await?.is_store {
             return Err(unfit("a store, whose streams must not get copies"));
         }
-        Ok(Self { producer, target: to.as_str().into(), partitions, sample: *sample })
+        Ok(Self { client, producer, target: to.as_str().into(), partitions, sample: *sample })
     }
 
     pub(crate) async fn run(&mut self, source: &Source, consumer: &mut Consumer) -> Result<()> {
+        let target = self.client.clone();
+        tokio::select! {
+            ended = Box::pin(self.copy_all(source, consumer)) => ended,
+            error = framework::cluster_replaced(&target) => Err(error),
+        }
+    }
+
+    async fn copy_all(&mut self, source: &Source, consumer: &mut Consumer) -> Result<()> {
         while !source.stop.is_cancelled() {
             let (batch, mut pause) = (next_batch(consumer).await?, PAUSE_MIN);
             let (mut rest, others): (VecDeque<_>, _) =

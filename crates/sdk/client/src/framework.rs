@@ -33,6 +33,18 @@ pub async fn check_topic(client: &Client, name: &str, id: TopicId) -> Result<()>
     Err(Error::local(ErrorCode::UnknownTopicId, text))
 }
 
+/// Resolves once another cluster has replaced the client's. A loop that retries through outages
+/// must end then, because the client never changes its cluster. Cancel-safe.
+pub async fn cluster_replaced(client: &Client) -> Error {
+    let mut refreshes = client.shared.view.changes();
+    loop {
+        if let Err(error) = client.shared.channels.check_not_replaced() {
+            return error;
+        }
+        refreshes.changed().await.expect("the client has the sender");
+    }
+}
+
 /// The longest wait of a call to a queue.
 pub fn long_poll(client: &Client) -> Duration {
     Duration::from_millis(client.shared.channels.long_poll_ms().into())

@@ -242,9 +242,13 @@ impl Flow {
         }
     }
 
-    pub(crate) async fn pause(&self, verb: &str, error: &Error) {
+    /// Waits before a retry. Fails if no retry can succeed.
+    pub(crate) async fn pause(&self, verb: &str, error: &Error) -> Result<()> {
         tracing::warn!(flow = self.name(), %error, "cannot {verb}; retrying");
-        tokio::time::sleep(framework::with_jitter(OUTAGE_PAUSE)).await;
+        let replaced = framework::cluster_replaced(self.client());
+        tokio::time::timeout(framework::with_jitter(OUTAGE_PAUSE), replaced)
+            .await
+            .map_or(Ok(()), Err)
     }
 
     /// The event of the latest version, and the cluster's time.

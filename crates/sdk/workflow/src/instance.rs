@@ -108,7 +108,7 @@ impl Flow {
         loop {
             let history = match self.load(self.key(id)).await {
                 Err(error) if error.is_unavailable() => {
-                    self.pause("read an instance", &error).await;
+                    self.pause("read an instance", &error).await?;
                     continue;
                 }
                 loaded => loaded?,

@@ -191,7 +191,9 @@ impl FlowWorker {
                 () = stopped() => return Ok(()),
             };
             match read {
-                Err(error) if error.is_unavailable() => flow.pause("start a worker", &error).await,
+                Err(error) if error.is_unavailable() => {
+                    flow.pause("start a worker", &error).await?
+                }
                 read => break read?,
             }
         };
@@ -214,7 +216,7 @@ impl FlowWorker {
                     match Box::pin(worker.clone().run_until(move |it| handler(it), stopped())).await
                     {
                         Err(error) if error.is_unavailable() && !*stopping.borrow() => {
-                            flow.pause("start a worker", &error).await;
+                            flow.pause("start a worker", &error).await?;
                         }
                         ended => return ended.inspect_err(|_| _ = stopping.send_replace(true)),
                     }
@@ -283,7 +285,7 @@ impl Flow {
         loop {
             match self.conclude(history, task, outcome, pause).await {
                 Err(error) if error.retry() != Retry::Never => {
-                    self.pause("store a result", &error).await
+                    self.pause("store a result", &error).await?;
                 }
                 concluded => return concluded,
             }

@@ -241,7 +241,8 @@ impl Queues {
                 }
                 Ok(Ok(handling)) => return handling,
                 Ok(Err(error)) => {
-                    let is_final = is_permanent(&error);
+                    let is_final =
+                        is_permanent(&error) || self.shared.channels.check_not_replaced().is_err();
                     if is_final || stall.is_due(responded_at.elapsed()) {
                         let queue = &queue.name;
                         tracing::warn!(%topic, partition, offset, queue, %error, "cannot check whether the event is handled");
