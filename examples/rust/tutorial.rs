@@ -36,6 +36,7 @@ fn pricing(bus: &Bus) -> Service {
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
+    tracing_subscriber::fmt().init();
     let bus = Bus::from_env("pricing").await?;
     pricing(&bus).run().await?;
     Ok(())
