@@ -196,21 +196,25 @@ impl Inbox {
         *self.given_up.lock()
     }
 
-    /// Called when the sender ends. Fails every caller that waits for a batch.
-    pub(crate) fn abandon(&self, known: impl Iterator<Item = Arc<Buffer>>) {
+    /// Called when the sender ends. Fails every caller that waits for a batch, and returns the
+    /// number of records that were still buffered.
+    pub(crate) fn abandon(&self, known: impl Iterator<Item = Arc<Buffer>>) -> u64 {
         self.close();
         self.is_abandoned.store(true, Ordering::Release);
-        self.forget(known);
-        self.forget(self.take_announced());
+        self.forget(known.chain(self.take_announced()))
     }
 
     /// Drops the buffered batches, and with them the channels that report to their records.
-    fn forget(&self, buffers: impl IntoIterator<Item = Arc<Buffer>>) {
+    /// Returns the number of these records.
+    fn forget(&self, buffers: impl IntoIterator<Item = Arc<Buffer>>) -> u64 {
+        let mut records = 0;
         for buffer in buffers {
             while let Some(batch) = buffer.take() {
                 self.outstanding.lock().remove(&batch.id);
+                records += u64::from(batch.builder.record_count());
             }
         }
+        records
     }
 
     /// Whether no batch is outstanding.

@@ -142,6 +142,10 @@ impl<B, R: Copy + Eq> Queue<B, R> {
         self.next_number < first + self.window && !self.has_waiting()
     }
 
+    pub(crate) fn records(&self) -> u64 {
+        self.slots.iter().map(|slot| u64::from(slot.records)).sum()
+    }
+
     pub(crate) fn has_waiting(&self) -> bool {
         self.slots.iter().any(|slot| slot.in_flight.is_none())
     }

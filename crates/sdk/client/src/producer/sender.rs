@@ -90,13 +90,15 @@ enum Step {
 impl Drop for Sender {
     /// Releases all waiting callers if the task panics or its runtime shuts down.
     fn drop(&mut self) {
-        if !self.inbox.is_settled() {
+        let known = self.partitions.values().map(|partition| partition.buffer.clone());
+        let dropped = self.inbox.abandon(known);
+        let unconfirmed: u64 = self.partitions.values().map(|it| it.queue.records()).sum();
+        if dropped + unconfirmed > 0 {
             tracing::warn!(
-                "a producer stopped with records that may not be stored: await their deliveries, or flush it, before the program ends"
+                "a producer stopped: {dropped} record(s) were dropped, and {unconfirmed} more may \
+                 not be stored; await their deliveries, or flush it, before the program ends"
             );
         }
-        let known = self.partitions.values().map(|partition| partition.buffer.clone());
-        self.inbox.abandon(known);
     }
 }
 

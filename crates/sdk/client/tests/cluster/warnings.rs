@@ -7,7 +7,7 @@ use std::time::Duration;
 use quipu_client::{Client, Error, ErrorCode, Message, NewRecord, RunError};
 use tracing_subscriber::filter::LevelFilter;
 
-use crate::fake::Cluster;
+use crate::fake::{Act, Cluster};
 
 /// The warnings of all tests in this process. Client tasks run on threads of their own, so the
 /// subscriber must be global.
@@ -131,4 +131,24 @@ async fn a_producer_names_an_advertised_address_that_it_cannot_reach() {
     let error = delivery.await.unwrap_err();
     assert_eq!(error.to_string().matches(HINT).count(), 1, "{error}");
     assert!(std::error::Error::source(&error).is_none(), "the cause is printed only once");
+}
+
+#[test]
+fn a_producer_counts_the_records_that_it_has_when_the_program_ends() {
+    capture();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let _client = runtime.block_on(async {
+        let cluster = Cluster::start(1, 1).await;
+        cluster.script(|_| Act::Hold);
+        let client = cluster.client().await;
+        drop(client.enqueue(NewRecord::new("fees", "sent")).await.unwrap());
+        cluster.until("the first batch", |it| !it.attempts.is_empty()).await;
+        let producer = client.default_producer().unwrap();
+        for _ in 0..999 {
+            drop(producer.try_enqueue(NewRecord::new("fees", "buffered")).unwrap());
+        }
+        client
+    });
+    drop(runtime);
+    assert!(is_logged(&["999 record(s) were dropped, and 1 more may not be stored"]));
 }

@@ -215,7 +215,7 @@ async fn a_publisher_that_is_dropped_sends_its_events_and_logs_a_warning() -> Re
 fn a_waiting_batch_is_not_logged_as_an_outage_but_an_abandoned_event_is_logged() {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_all().start_paused(true).build().unwrap();
-    let abandoned = || logged("a producer stopped with records").len();
+    let abandoned = || logged("a producer stopped: ").len();
     let (batch, before) = runtime.block_on(async {
         let batch = bus().await.batch(100, Duration::from_hours(1));
         batch.add(Admitted { number: 1 }).await.unwrap();
