@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::error::InvalidSchema;
-use crate::limits::{DEPTH_MAX, NODES_MAX};
+use crate::limits::{DEPTH_MAX, TEXT_NODES_MAX};
 
 /// Parses the text of an Avro or JSON schema, if it is within the limits on depth and nodes.
 pub(crate) fn parse_json(text: &str) -> Result<Value, InvalidSchema> {
@@ -11,8 +11,8 @@ pub(crate) fn parse_json(text: &str) -> Result<Value, InvalidSchema> {
     if depth > DEPTH_MAX {
         return Err(InvalidSchema::TooComplex { what: "levels of nesting", limit: DEPTH_MAX });
     }
-    if nodes > NODES_MAX {
-        return Err(InvalidSchema::TooComplex { what: "JSON values", limit: NODES_MAX });
+    if nodes > TEXT_NODES_MAX {
+        return Err(InvalidSchema::TooComplex { what: "JSON values", limit: TEXT_NODES_MAX });
     }
     serde_json::from_str(text)
         .map_err(|error| InvalidSchema::malformed(format_args!("the schema is not JSON: {error}")))
@@ -74,9 +74,12 @@ mod tests {
         let nested = |depth| format!("{}{}", "[".repeat(depth), "]".repeat(depth));
         let wide = |nodes: usize| format!("[{}]", vec!["0"; nodes - 1].join(","));
         assert!(parse_json(&nested(DEPTH_MAX)).is_ok());
-        assert!(parse_json(&wide(NODES_MAX)).is_ok());
+        assert!(parse_json(&wide(TEXT_NODES_MAX)).is_ok());
         let error = |text: String| parse_json(&text).unwrap_err().to_string();
         assert_eq!(error(nested(65)), "the schema has more than 64 levels of nesting; simplify it");
-        assert_eq!(error(wide(10_001)), "the schema has more than 10000 JSON values; simplify it");
+        assert_eq!(
+            error(wide(150_001)),
+            "the schema has more than 150000 JSON values; simplify it"
+        );
     }
 }

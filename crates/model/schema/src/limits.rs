@@ -15,7 +15,11 @@ pub const DEPTH_MAX: usize = 64;
 /// The nesting of messages in a Protobuf schema, which is the bound of its compiler.
 pub const PROTOBUF_DEPTH_MAX: usize = 31;
 
-/// The number of JSON values, or of Protobuf declarations, in one schema.
+/// The number of JSON values in one text. Real schemas take more than 7 bytes for each, so they reach
+/// [`TEXT_BYTES_MAX`] first.
+pub const TEXT_NODES_MAX: usize = 150_000;
+
+/// The number of JSON subschemas, named Avro types or Protobuf declarations in one schema.
 pub const NODES_MAX: usize = 10_000;
 
 /// The number of distinct regular expressions in a JSON schema and its references.

@@ -14,6 +14,9 @@ use crate::limits::{NAME_BYTES_MAX, NODES_MAX};
 
 type Object = Map<String, Value>;
 
+/// The canonical form repeats the namespace at each use of a type.
+const USED_BYTES_MAX: usize = NODES_MAX * NAME_BYTES_MAX;
+
 const INT_TYPES: [Logical; 2] = [Logical::Point("date"), Logical::Restricted("time-millis")];
 const LONG_TYPES: [Logical; 7] = [
     Logical::Restricted("time-micros"),
@@ -35,6 +38,8 @@ pub(super) struct Parser {
     first_own: Id,
     /// The number of type names and aliases in all texts.
     names: usize,
+    /// The size of the full names by which the current text refers to types.
+    used_bytes: usize,
     /// The position in the current text, for errors.
     path: Vec<String>,
     defaults: Defaults,
@@ -45,6 +50,7 @@ impl Parser {
     pub(super) fn text(&mut self, text: &str) -> Result<(Id, Value), InvalidSchema> {
         let mut json = parse_json(text)?;
         self.first_own = self.types.len();
+        self.used_bytes = 0;
         let root = self.schema(&mut json, "")?;
         self.defaults.check(&self.types)?;
         json.sort_all_objects();
@@ -80,6 +86,11 @@ impl Parser {
         // Avro has no syntax for a name without a namespace inside a namespace, so parsers try both.
         let found = self.named.get_key_value(&qualified).or_else(|| self.named.get_key_value(name));
         let (full, id) = found.ok_or_else(|| InvalidSchema::unknown_reference(name))?;
+        self.used_bytes += full.len();
+        if self.used_bytes > USED_BYTES_MAX {
+            let what = "bytes in the full names of the types that it uses";
+            return Err(InvalidSchema::TooComplex { what, limit: USED_BYTES_MAX });
+        }
         name.clone_from(full);
         Ok(*id)
     }

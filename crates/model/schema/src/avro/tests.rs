@@ -134,6 +134,20 @@ fn a_malformed_schema_is_refused_with_its_position() {
 }
 
 #[test]
+fn a_table_may_have_as_many_columns_as_fit_into_the_text() {
+    let column = |n| json!({"name": format!("c{n}"), "type": ["null", "string"], "default": null, "doc": "d"});
+    let table = |columns| record("R", (0..columns).map(column).collect());
+    assert!(backward(&table(15_001), &table(15_000)).is_empty());
+}
+
+#[test]
+fn a_long_namespace_cannot_multiply_the_size_of_the_canonical_form() {
+    let fields = (0..11_000).map(|n| json!({"name": format!("f{n}"), "type": "R"}));
+    let schema = record(&format!("{}.R", "n".repeat(500)), fields.collect());
+    assert!(refusal(&schema).contains("bytes in the full names"));
+}
+
+#[test]
 fn a_schema_may_be_64_levels_deep_but_not_65() {
     let nested = |depth| (0..depth).fold(json!("int"), |items, _| array(items));
     parse(&nested(64));

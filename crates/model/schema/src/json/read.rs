@@ -7,15 +7,17 @@ use std::{fmt, ptr};
 use jsonschema::{Uri, uri};
 use serde_json::{Map, Value};
 
-use super::graph::{ANY, Argument, Graph, Id, NOTHING, Node};
+use super::graph::{ANY, Argument, Graph, Id, NOTHING, Node, size};
 use super::keyword::{Draft, Kind, normalize};
 use crate::error::{InvalidSchema, quote, shorten};
-use crate::limits::{NODES_MAX, PATTERNS_MAX};
+use crate::limits::{NODES_MAX, PATTERNS_MAX, TOTAL_BYTES_MAX};
 
 /// The base URI of a document without `$id`.
 const BASE: &str = "schema:///";
 /// The length of a URI. Every `$id` and `$ref` is resolved against the enclosing `$id`.
 const URI_BYTES_MAX: usize = 2_048;
+/// The values that the graph copies. No text has more, unless a `$ref` leads into such a value.
+const COPIED_MAX: usize = TOTAL_BYTES_MAX / 2;
 
 /// A value in one of the documents, by identity.
 type Address = *const Value;
@@ -42,6 +44,7 @@ struct Reader<'a> {
     resources: HashMap<(Option<Address>, String), &'a Value>,
     anchors: HashMap<(Address, &'a str), Id>,
     unresolved: Vec<(Id, &'a str, Scope<'a>)>,
+    copied: usize,
     /// The position that is being read, for errors.
     path: Vec<String>,
 }
@@ -56,6 +59,7 @@ pub(super) fn graph(root: &Value, references: &[(&str, Value)]) -> Result<Graph,
         resources: HashMap::new(),
         anchors: HashMap::new(),
         unresolved: Vec::new(),
+        copied: 0,
         path: Vec::new(),
     };
     for (name, document) in references {
@@ -111,6 +115,12 @@ impl<'a> Reader<'a> {
             return Ok(*id);
         }
         let members = value.as_object().ok_or_else(|| self.mismatch(Kind::Schema, value))?;
+        let copied = ["default", "const", "enum"].into_iter().filter_map(|it| members.get(it));
+        self.copied += copied.map(size).sum::<usize>();
+        if self.copied > COPIED_MAX {
+            let what = "JSON values in default, const and enum";
+            return Err(InvalidSchema::TooComplex { what, limit: COPIED_MAX });
+        }
         let id =
             self.add_node(Node { default: members.get("default").cloned(), ..Node::default() })?;
         self.ids.insert(value, id);

@@ -193,3 +193,12 @@ fn a_refusal_quotes_at_most_64_bytes_of_a_string_or_a_name() {
         assert!((30..=32).contains(&quoted), "{schema}: {quoted}");
     }
 }
+
+#[test]
+fn references_into_nested_defaults_cannot_multiply_their_size() {
+    let mut schema =
+        (0..20).fold(json!(vec![0; 140_000]), |it, _| Value::from_iter([("default", it)]));
+    schema["allOf"] =
+        (1..20).map(|n| json!({"$ref": format!("#{}", "/default".repeat(n))})).collect();
+    assert!(refusal(&schema).contains("JSON values in default, const and enum"));
+}
