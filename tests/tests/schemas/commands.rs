@@ -48,6 +48,9 @@ async fn schemas_are_registered_checked_compared_and_deleted_with_the_documented
     ensure!(author.run("show @ 1", 0).await?.json()? == first);
     ensure!(author.run(&format!("show --id {}", id.trim()), 0).await?.json()? == first);
 
+    author.write(&["amount", "payer", "note"], "int")?;
+    ensure!(author.run("register @.avsc", 0).await?.stderr.contains("2 is still the latest"));
+
     let diff = author.run("diff @", 0).await?.stdout;
     ensure!(diff.lines().any(|it| it.starts_with('-') && it.contains("\"note\"")), "{diff}");
     ensure!(

@@ -134,8 +134,19 @@ fn numbers(versions: impl IntoIterator<Item = u32>) -> String {
 }
 
 async fn register(global: &Global, new: NewSchema) -> anyhow::Result<()> {
-    let registered = registry(global).await?.register(new).await?;
+    let schemas = registry(global).await?;
+    let registered = schemas.register(new).await?;
     let SchemaVersion { subject, version, id, .. } = &registered.version;
+    // The registration has succeeded even if the caller may not list the versions.
+    if !registered.is_new
+        && let Ok(versions) = schemas.versions(subject).await
+        && let Some(latest) = versions.last().map(|it| it.version).filter(|it| it > version)
+    {
+        output::note(&format!(
+            "version {latest} is still the latest; to return to version {version}, delete the later \
+             versions with `quipu schema delete`"
+        ));
+    }
     let state = if registered.is_new { "registered" } else { "already registered" };
     match global.output {
         Format::Json => output::json(&registered),

@@ -85,7 +85,7 @@ impl Parser {
         let qualified = qualify(name, namespace);
         // Avro has no syntax for a name without a namespace inside a namespace, so parsers try both.
         let found = self.named.get_key_value(&qualified).or_else(|| self.named.get_key_value(name));
-        let (full, id) = found.ok_or_else(|| InvalidSchema::unknown_reference(name))?;
+        let (full, id) = found.ok_or_else(|| self.undefined(name))?;
         self.used_bytes += full.len();
         if self.used_bytes > USED_BYTES_MAX {
             let what = "bytes in the full names of the types that it uses";
@@ -93,6 +93,26 @@ impl Parser {
         }
         name.clone_from(full);
         Ok(*id)
+    }
+
+    fn undefined(&self, name: &str) -> InvalidSchema {
+        let members = match name {
+            "array" => r#""items": …"#,
+            "map" => r#""values": …"#,
+            "record" => r#""name": …, "fields": […]"#,
+            "enum" => r#""name": …, "symbols": […]"#,
+            "fixed" => r#""name": …, "size": …"#,
+            _ => {
+                return self.error(format_args!(
+                    "the type \"{}\" is not defined; correct the name, define the type before its \
+                     first use, or list the schema that defines it as a reference",
+                    shorten(name, 150)
+                ));
+            }
+        };
+        self.error(format_args!(
+            r#""{name}" alone is not a type; write {{"type": "{name}", {members}}} in its place"#
+        ))
     }
 
     fn union(&mut self, json: &mut [Value], namespace: &str) -> Result<Id, InvalidSchema> {

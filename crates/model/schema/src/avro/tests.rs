@@ -1,7 +1,7 @@
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use crate::{Direction, Finding, Format, InvalidSchema, Policy, Reference, Schema, compare};
+use crate::{Direction, Finding, Format, Policy, Reference, Schema, compare};
 
 fn parse(schema: &Value) -> Schema {
     Schema::parse(Format::Avro, &schema.to_string(), &[]).unwrap()
@@ -125,6 +125,7 @@ fn a_malformed_schema_is_refused_with_its_position() {
             "one of its symbols",
         ),
         (json!({"type": "fixed", "name": "F", "size": -1}), "\"size\" must be"),
+        (holding(json!("array")), r#"write {"type": "array", "items": …} in its place"#),
         (json!({}), "\"type\" must be a string"),
     ];
     for (schema, expected) in cases {
@@ -199,7 +200,9 @@ fn types_of_references_are_used_but_are_not_part_of_the_canonical_form() {
     assert_eq!(found[0].kind, "FIXED_SIZE_MISMATCH");
 
     let missing = Schema::parse(Format::Avro, &text, &[]).unwrap_err();
-    assert_eq!(missing, InvalidSchema::UnknownReference { name: "bank.Money".into() });
+    assert!(
+        missing.to_string().starts_with(r#"#/fields/f/type: the type "bank.Money" is not defined"#)
+    );
     let broken = Schema::parse(Format::Avro, &text, &[reference(json!(1))]).unwrap_err();
     assert!(broken.to_string().starts_with("in the reference \"money\": "));
 }

@@ -69,10 +69,7 @@ impl Comparison<'_> {
             true => "REQUIRED_PROPERTY_ADDED_TO_UNOPEN_CONTENT_MODEL",
             false => "REQUIRED_ATTRIBUTE_ADDED",
         };
-        let cures = (
-            "make the property optional, or give it a default that is valid for it",
-            "keep the property and keep it required",
-        );
+        let cures = ("make the property optional", "keep the property and keep it required");
         self.report(kind, ("required", if written.is_declared { "optional" } else { "" }), cures)
     }
 

@@ -55,6 +55,13 @@ fn properties_may_be_added_and_removed_as_the_model_and_the_policy_allow() {
 }
 
 #[test]
+fn the_cure_for_a_new_required_property_is_not_a_default_which_validators_ignore() {
+    let [old, new] = [false, true].map(|it| parse(&record(false, json!({}), it)).unwrap());
+    let cure = &compare(&new, &old, Backward, Strict)[0].cure;
+    assert!(cure.contains("optional") && !cure.contains("default"), "{cure}");
+}
+
+#[test]
 fn an_open_object_can_be_closed_only_under_the_lenient_policy() {
     let (open, closed) = (record(true, Value::Null, false), record(false, Value::Null, false));
     let expected = ["ADDITIONAL_PROPERTIES_REMOVED #/additionalProperties"];
