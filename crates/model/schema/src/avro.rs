@@ -6,6 +6,7 @@
 mod compare;
 mod defaults;
 mod from_json;
+mod java;
 mod logical;
 mod parse;
 #[cfg(test)]
@@ -27,6 +28,11 @@ pub(crate) struct Avro {
     types: Vec<Type>,
     root: Id,
     canonical: String,
+    /// The canonical form of the text that Java prints for this schema.
+    pub(crate) java_form: String,
+    /// The text without its comments, if it has any.
+    pub(crate) text: Option<String>,
+    pub(crate) illegal_name: Option<InvalidSchema>,
 }
 
 impl Avro {
@@ -34,10 +40,21 @@ impl Avro {
     pub(crate) fn parse(text: &str, references: &[Reference]) -> Result<Self, InvalidSchema> {
         let mut parser = Parser::default();
         for reference in references {
-            parser.text(&reference.text).map_err(|error| error.in_reference(&reference.name))?;
+            let plain = java::without_comments(&reference.text);
+            parser.text(&plain).map_err(|error| error.in_reference(&reference.name))?;
         }
-        let (root, canonical) = parser.text(text)?;
-        Ok(Self { types: parser.into_types(), root, canonical: canonical.to_string() })
+        let plain = java::without_comments(text);
+        let (root, mut json) = parser.text(&plain)?;
+        let canonical = json.to_string();
+        java::reduce(&mut json);
+        Ok(Self {
+            illegal_name: parser.illegal_name.take(),
+            types: parser.into_types(),
+            root,
+            canonical,
+            java_form: json.to_string(),
+            text: (plain != text).then(|| plain.trim().to_owned()),
+        })
     }
 
     pub(crate) fn canonical(&self) -> &str {

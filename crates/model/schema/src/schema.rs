@@ -116,12 +116,28 @@ impl Schema {
         }
     }
 
-    /// A Protobuf schema as a `.proto` file, even if it was parsed from a descriptor. `None` for the other
-    /// formats.
-    pub fn protobuf_text(&self) -> Option<&str> {
+    /// Whether both are Avro schemas that differ only in attributes that Avro's Java library drops.
+    /// References are not compared.
+    pub fn is_same_for_java(&self, other: &Self) -> bool {
+        matches!((&self.0, &other.0), (Compiled::Avro(a), Compiled::Avro(b)) if a.java_form == b.java_form)
+    }
+
+    /// The error for an Avro name that Java refuses, such as `shop-db`. Such a schema compiles, because
+    /// other registries have accepted these names, and their records must stay readable.
+    pub fn illegal_name(&self) -> Option<&InvalidSchema> {
+        match &self.0 {
+            Compiled::Avro(schema) => schema.illegal_name.as_ref(),
+            Compiled::Json(_) | Compiled::Protobuf(_) => None,
+        }
+    }
+
+    /// The text in a form that every client can parse: Protobuf as a `.proto` file, and Avro without
+    /// comments. With `None`, use the text that was compiled.
+    pub fn portable_text(&self) -> Option<&str> {
         match &self.0 {
             Compiled::Protobuf(schema) => Some(schema.text()),
-            Compiled::Avro(_) | Compiled::Json(_) => None,
+            Compiled::Avro(schema) => schema.text.as_deref(),
+            Compiled::Json(_) => None,
         }
     }
 

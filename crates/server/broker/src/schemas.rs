@@ -14,8 +14,8 @@ use quipu_runtime::Deadline;
 use quipu_schema::limits::FINDINGS_MAX;
 use quipu_schema::{Direction, Policy, Schema};
 use quipu_types::schema::{
-    Compatibility, CompatibilityPolicy, SchemaFormat, SchemaGuid, SchemaId, SchemaSettings,
-    Subject, VersionAt,
+    Compatibility, CompatibilityPolicy, SchemaFormat, SchemaGuid, SchemaId, SchemaMode,
+    SchemaSettings, Subject, VersionAt,
 };
 
 use crate::Broker;
@@ -138,7 +138,11 @@ impl Broker {
         let subject = &request.subject;
         let registry = self.current_registry(deadline).await?;
         let candidate = self.compile(&registry, &request.source, deadline).await?;
-        let record = Arc::clone(&candidate.record);
+        let record = if request.id.is_none() && request.version.is_none() {
+            self.within(deadline, self.known_form(&registry, subject, &candidate, false)).await?
+        } else {
+            Arc::clone(&candidate.record)
+        };
         if request.is_automatic && !registry.effective_settings(Some(subject)).auto_register {
             let version = registry.find(subject.as_str(), record.guid, false);
             let version = version.ok_or_else(|| SchemaError::NotAutomatic(subject.clone()))?;
@@ -158,6 +162,7 @@ impl Broker {
         if !preview.is_new {
             return Ok(((preview.version, stored(&registry, preview.version.id)?), false));
         }
+        self.within(deadline, self.check_names(&registry, subject, &candidate.schema)).await?;
         let (compatibility, policy) = (basis.compatibility, basis.policy);
         let comparing =
             self.compare(&registry, &candidate.schema, &basis.versions, compatibility, policy);
@@ -182,7 +187,9 @@ impl Broker {
     ) -> Result<VersionedSchema, SchemaError> {
         let registry = self.current_registry(deadline).await?;
         registry.version(subject, VersionAt::Latest, options.include_deleted)?;
-        let guid = self.compile(&registry, source, deadline).await?.record.guid;
+        let candidate = self.compile(&registry, source, deadline).await?;
+        let known = self.known_form(&registry, subject, &candidate, options.include_deleted);
+        let guid = self.within(deadline, known).await?.guid;
         let version = registry.find(subject.as_str(), guid, options.include_deleted);
         let version = version.ok_or_else(|| SchemaError::NotRegistered(subject.clone()))?;
         Ok((version, self.shown(&registry, version.id, options, deadline).await?))
@@ -211,6 +218,7 @@ impl Broker {
             }
         };
         let candidate = self.compile(&registry, &request.source, deadline).await?;
+        self.within(deadline, self.check_names(&registry, subject, &candidate.schema)).await?;
         let comparing =
             self.compare(&registry, &candidate.schema, &versions, compatibility, policy);
         Ok(Checked { findings: self.within(deadline, comparing).await?, compatibility, policy })
@@ -276,6 +284,55 @@ impl Broker {
         let (registry, source) = (Arc::clone(registry), source.clone());
         let job = move || source.compile(&registry);
         self.within(deadline, self.inner.compiler.run(Purpose::Registry, job)).await?
+    }
+
+    /// The schema of the subject that Java cannot distinguish from the candidate, or else the candidate.
+    /// A Java serializer does not send the file that was registered, but what it has parsed.
+    async fn known_form(
+        &self,
+        registry: &Arc<Registry>,
+        subject: &Subject,
+        candidate: &Candidate,
+        include_deleted: bool,
+    ) -> Result<Arc<SchemaRecord>, SchemaError> {
+        let (new, subject) = (&candidate.record, subject.as_str());
+        if new.format != SchemaFormat::Avro
+            || registry.find(subject, new.guid, include_deleted).is_some()
+        {
+            return Ok(Arc::clone(new));
+        }
+        for Version { id, .. } in Vec::from_iter(registry.versions(subject, include_deleted).rev())
+        {
+            let old = stored(registry, id)?;
+            if old.name == new.name && old.references == new.references {
+                let compiled =
+                    self.inner.compiler.compiled(Purpose::Registry, registry, id).await?;
+                if compiled.is_same_for_java(&candidate.schema) {
+                    return Ok(old);
+                }
+            }
+        }
+        Ok(Arc::clone(new))
+    }
+
+    /// Only an import introduces illegal names. Later versions need them to stay compatible.
+    async fn check_names(
+        &self,
+        registry: &Arc<Registry>,
+        subject: &Subject,
+        new: &Schema,
+    ) -> Result<(), SchemaError> {
+        let is_import = registry.effective_settings(Some(subject)).mode == SchemaMode::Import;
+        let Some(error) = new.illegal_name().filter(|_| !is_import) else { return Ok(()) };
+        if let Ok(latest) = registry.version(subject, VersionAt::Latest, false) {
+            let old = self.inner.compiler.compiled(Purpose::Registry, registry, latest.id).await?;
+            if old.illegal_name().is_some() {
+                return Ok(());
+            }
+        }
+        Err(SchemaError::malformed(format!(
+            "{error}; to migrate a schema with this name, use the mode IMPORT"
+        )))
     }
 
     /// Each comparison is a separate job, so that other requests are served in between.

@@ -35,6 +35,8 @@ async fn the_http_port_follows_the_contract_of_confluents_registry() -> Result<(
     Box::pin(an_incompatible_version_is_rejected_with_every_reason(&http)).await?;
     Box::pin(levels_are_set_and_inherited(&http)).await?;
     Box::pin(modes_forbid_and_import_versions(&http)).await?;
+    Box::pin(javas_text_finds_the_registered_file(&http)).await?;
+    Box::pin(only_an_import_introduces_an_illegal_name(&http)).await?;
     Box::pin(protobuf_has_references_and_a_serialized_form(&http)).await?;
     Box::pin(bad_requests_get_typed_errors(&http)).await?;
     Box::pin(a_web_page_changes_nothing(&http)).await?;
@@ -148,6 +150,27 @@ async fn modes_forbid_and_import_versions(http: &Http) -> Result<()> {
     http.fails("DELETE /subjects/old", "", 42_205).await?;
     http.returns("DELETE /mode/old", "", json!({ "mode": "READONLY" })).await?;
     http.returns("DELETE /subjects/old", "", json!([7])).await
+}
+
+async fn javas_text_finds_the_registered_file(http: &Http) -> Result<()> {
+    let plain = r#"{"type":"array","items":"int","doc":"d"}"#;
+    let file = json!({ "schema": format!("/* licence */ {plain}") }).to_string();
+    let printed = json!({ "schema": r#"{"type":"array","items":"int"}"# }).to_string();
+    let registered = http.ok("POST /subjects/java/versions", &file).await?;
+    ensure!(http.ok("POST /subjects/java", &printed).await?["schema"] == plain);
+    http.returns("POST /subjects/java/versions", &printed, registered).await
+}
+
+async fn only_an_import_introduces_an_illegal_name(http: &Http) -> Result<()> {
+    let (register, first) = ("POST /subjects/shop/versions", avro("shop-db.Row", &["a"], "int"));
+    ensure!(http.fails(register, &first, 42_201).await?.contains("not a legal name"));
+    http.fails("POST /compatibility/subjects/shop/versions", &first, 42_201).await?;
+    http.ok("PUT /mode/shop", r#"{"mode":"IMPORT"}"#).await?;
+    http.ok(register, &first.replacen('{', r#"{"id":800,"#, 1)).await?;
+    http.ok("DELETE /mode/shop", "").await?;
+    ensure!(http.ok(register, &first).await?["id"] == 800);
+    ensure!(http.ok(register, &avro("shop-db.Row", &["a"], "long")).await?["version"] == 2);
+    Ok(())
 }
 
 async fn protobuf_has_references_and_a_serialized_form(http: &Http) -> Result<()> {

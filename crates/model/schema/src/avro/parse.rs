@@ -6,8 +6,8 @@ use std::fmt;
 use serde_json::{Map, Value};
 
 use super::defaults::Defaults;
+use super::java;
 use super::types::{Enum, Field, Fixed, Id, Logical, Name, Record, Type};
-use crate::binary::{IDENTIFIER_RULE, is_identifier};
 use crate::bounds::parse_json;
 use crate::error::{InvalidSchema, quote, shorten};
 use crate::limits::{NAME_BYTES_MAX, NODES_MAX};
@@ -43,6 +43,8 @@ pub(super) struct Parser {
     /// The position in the current text, for errors.
     path: Vec<String>,
     defaults: Defaults,
+    /// The first name in the current text that Java refuses.
+    pub(super) illegal_name: Option<InvalidSchema>,
 }
 
 impl Parser {
@@ -50,7 +52,7 @@ impl Parser {
     pub(super) fn text(&mut self, text: &str) -> Result<(Id, Value), InvalidSchema> {
         let mut json = parse_json(text)?;
         self.first_own = self.types.len();
-        self.used_bytes = 0;
+        (self.used_bytes, self.illegal_name) = (0, None);
         let root = self.schema(&mut json, "")?;
         self.defaults.check(&self.types)?;
         json.sort_all_objects();
@@ -184,7 +186,7 @@ impl Parser {
     fn field(&mut self, json: &mut Value, namespace: &str) -> Result<Field, InvalidSchema> {
         let object = json.as_object_mut().ok_or_else(|| self.error("a field must be an object"))?;
         let name = self.string(object, "name")?.to_owned();
-        self.check_name(&name, is_identifier(&name))?;
+        self.check_name(&name, [name.as_str()])?;
         self.at(format!("fields/{name}"), |parser| {
             let id = parser.member(object, "type", namespace)?;
             let aliases = parser.aliases(object, "")?;
@@ -207,7 +209,7 @@ impl Parser {
         let name = self.name(object, namespace)?;
         let (mut symbols, mut ordered) = (BTreeSet::new(), Vec::new());
         for symbol in self.strings(object, "symbols")? {
-            self.check_name(symbol, is_identifier(symbol))?;
+            self.check_name(symbol, [symbol])?;
             ordered.push(symbol.to_owned());
             if !symbols.insert(symbol.to_owned()) {
                 return Err(
@@ -229,7 +231,7 @@ impl Parser {
             Some(_) => self.string(object, "namespace")?,
         };
         let full = qualify(self.string(object, "name")?, namespace);
-        self.check_name(&full, full.split('.').all(is_identifier))?;
+        self.check_name(&full, full.split('.'))?;
         self.count_name()?;
         if Type::primitive(&full).is_some() {
             return Err(self.error(format_args!("{full} is a primitive type; choose another name")));
@@ -261,7 +263,7 @@ impl Parser {
         let mut aliases = BTreeSet::new();
         if object.contains_key("aliases") {
             for alias in self.strings(object, "aliases")? {
-                self.check_name(alias, true)?;
+                self.check_name(alias, [])?;
                 self.count_name()?;
                 aliases.insert(qualify(alias, namespace));
             }
@@ -295,18 +297,27 @@ impl Parser {
         strings.ok_or_else(|| self.error(format_args!("\"{key}\" must be an array of strings")))
     }
 
-    fn check_name(&self, name: &str, is_legal: bool) -> Result<(), InvalidSchema> {
+    fn check_name<'a>(
+        &mut self,
+        name: &str,
+        parts: impl IntoIterator<Item = &'a str>,
+    ) -> Result<(), InvalidSchema> {
         if name.len() > NAME_BYTES_MAX {
             return Err(InvalidSchema::TooComplex {
                 what: "bytes in one name",
                 limit: NAME_BYTES_MAX,
             });
         }
-        if !is_legal {
-            let name = quote(name);
-            return Err(
-                self.error(format_args!("\"{name}\" is not a legal name; {IDENTIFIER_RULE}"))
-            );
+        for part in parts.into_iter().filter(|part| !java::is_name(part)) {
+            let rule = "use letters, digits and underscores, and do not start with a digit";
+            let error =
+                || self.error(format_args!("{:?} is not a legal name; {rule}", quote(name)));
+            if part.is_empty() || part.contains(char::is_control) {
+                return Err(error());
+            }
+            if self.illegal_name.is_none() {
+                self.illegal_name = Some(error());
+            }
         }
         Ok(())
     }

@@ -8,7 +8,8 @@ fn parse(schema: &Value) -> Schema {
 }
 
 fn refusal(schema: &Value) -> String {
-    Schema::parse(Format::Avro, &schema.to_string(), &[]).unwrap_err().to_string()
+    let parsed = Schema::parse(Format::Avro, &schema.to_string(), &[]);
+    parsed.map_or_else(|error| error.to_string(), |it| it.illegal_name().unwrap().to_string())
 }
 
 fn record(name: &str, fields: Value) -> Value {
@@ -146,6 +147,29 @@ fn a_long_namespace_cannot_multiply_the_size_of_the_canonical_form() {
     let fields = (0..11_000).map(|n| json!({"name": format!("f{n}"), "type": "R"}));
     let schema = record(&format!("{}.R", "n".repeat(500)), fields.collect());
     assert!(refusal(&schema).contains("bytes in the full names"));
+}
+
+#[test]
+fn comments_and_the_letters_of_all_scripts_are_accepted_as_in_java() {
+    let plain =
+        with_default(json!(["string", fixed("größe.長", 1)]), json!("\"// /* \\")).to_string();
+    let schema =
+        Schema::parse(Format::Avro, &format!("/*/ © \"[ */\n{plain} // end"), &[]).unwrap();
+    assert_eq!((schema.portable_text(), schema.illegal_name()), (Some(plain.as_str()), None));
+    let open = Schema::parse(Format::Avro, "/*\n*/ \"int\" /*", &[]).unwrap_err();
+    assert!(open.to_string().ends_with("line 2 column 10"), "{open}");
+}
+
+#[test]
+fn java_drops_only_the_reserved_attributes_that_a_type_does_not_use() {
+    let is_same = |a, b| parse(&holding(a)).is_same_for_java(&parse(&holding(b)));
+    let items = json!([{"type": "int", "name": "n"}, {"type": "R", "x": 1}]);
+    assert!(is_same(
+        json!({"type": "array", "items": items, "doc": "d"}),
+        array(json!(["int", "R"]))
+    ));
+    assert!(!is_same(json!({"type": "int", "logicalType": "date"}), json!("int")));
+    assert!(!is_same(json!({"type": "fixed", "name": "F", "size": 1, "doc": "d"}), fixed("F", 1)));
 }
 
 #[test]

@@ -73,8 +73,8 @@ impl Source {
         let references = references.collect::<Result<Vec<_>, _>>()?;
         let texts = texts(registry, format, &references)?;
         let schema = Schema::parse(library_format(format), &self.text, &texts)?;
-        // A descriptor is stored as text, so that a read needs no compilation.
-        let text = schema.protobuf_text().unwrap_or(&self.text).to_owned();
+        // This form is stored, so that a read needs no compilation.
+        let text = schema.portable_text().unwrap_or(&self.text).to_owned();
         let record = SchemaRecord {
             guid: guid(registry, format, schema.canonical(), &references),
             format,

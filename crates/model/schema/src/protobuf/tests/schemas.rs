@@ -87,8 +87,8 @@ fn a_descriptor_and_its_text_have_the_same_canonical_form() {
         "syntax = \"proto3\";\npackage court;\nmessage Case {\n  string case_id = 1;\n}\n";
     assert_eq!((from_text.canonical(), from_descriptor.canonical()), (expected, expected));
     assert_eq!(from_descriptor.name(), Some("court.Case"));
-    assert_eq!(from_descriptor.protobuf_text(), Some(expected));
-    assert_eq!(from_text.protobuf_text(), Some(text.as_str()));
+    assert_eq!(from_descriptor.portable_text(), Some(expected));
+    assert_eq!(from_text.portable_text(), Some(text.as_str()));
     assert_eq!(decode(&from_descriptor).name(), "case.proto");
     assert_eq!(decode(&from_text).message_type, decode(&from_descriptor).message_type);
 }
@@ -99,7 +99,7 @@ fn every_construct_survives_the_conversion_to_a_descriptor_and_back() {
         let schema = parse(text);
         let from_descriptor = parse(&schema.protobuf_serialized().unwrap());
         assert_eq!(from_descriptor.canonical(), schema.canonical());
-        assert_eq!(parse(from_descriptor.protobuf_text().unwrap()).canonical(), schema.canonical());
+        assert_eq!(parse(from_descriptor.portable_text().unwrap()).canonical(), schema.canonical());
     }
     let both = [parse(PROTO3).canonical(), parse(PROTO2).canonical()].concat();
     for part in [
@@ -277,7 +277,7 @@ proptest! {
         let mut encoded = decode(&parse(&text)).encode_to_vec();
         *at.get_mut(&mut encoded) = byte;
         match Schema::parse(Format::Protobuf, &BASE64_STANDARD.encode(encoded), &[]) {
-            Ok(schema) => prop_assert!(schema.protobuf_text().unwrap().starts_with("syntax")),
+            Ok(schema) => prop_assert!(schema.portable_text().unwrap().starts_with("syntax")),
             Err(error) => prop_assert!(!error.to_string().contains("cannot be compiled")),
         }
     }
