@@ -91,6 +91,7 @@ SAFE = [
     retyped("bytes", "string"),
     retyped("float", "double"),
     retyped("string", "bytes"),
+    retyped(CENTS, {**CENTS, "precision": 12}),
     retyped("long", MILLIS),
     retyped(MILLIS, "long"),
     retyped("int", ["null", "long", "int"]),

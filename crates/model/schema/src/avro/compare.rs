@@ -122,8 +122,13 @@ impl<'a> Resolver<'a> {
         match (reader.logical(), writer.logical()) {
             (None, _) | (Some(Logical::Point(_)), None) => {}
             (read, written) if read == written => {}
-            (Some(Logical::Decimal { .. }), Some(Logical::Decimal { .. })) => {
-                self.mismatch("TYPE_MISMATCH", pair, path, "keep the precision and the scale");
+            (
+                Some(Logical::Decimal { precision, scale }),
+                Some(Logical::Decimal { precision: digits, scale: places }),
+            ) => {
+                if precision < digits || scale != places {
+                    self.mismatch("TYPE_MISMATCH", pair, path, "keep the precision and the scale");
+                }
             }
             _ => {
                 let cure = "keep the logical type, and add a new field";

@@ -480,11 +480,15 @@ fn each_branch_of_the_writer_needs_a_branch_of_the_reader() {
 }
 
 #[test]
-fn decimals_must_keep_their_precision_and_scale() {
+fn a_decimal_must_keep_its_scale_and_may_gain_digits() {
     let decimal =
         |scale| json!({"type": "bytes", "logicalType": "decimal", "precision": 9, "scale": scale});
     assert!(backward(&decimal(2), &decimal(2)).is_empty());
     assert!(backward(&json!("bytes"), &decimal(2)).is_empty());
+    let mut wider = decimal(2);
+    wider["precision"] = 12.into();
+    assert!(backward(&wider, &decimal(2)).is_empty());
+    assert_eq!(backward(&decimal(2), &wider), ["TYPE_MISMATCH #"]);
     assert_eq!(backward(&decimal(3), &decimal(2)), ["TYPE_MISMATCH #"]);
 }
 

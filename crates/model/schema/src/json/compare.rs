@@ -250,6 +250,7 @@ impl Comparison<'_> {
                         a required property with its own const";
             return keyword == "anyOf"
                 || others.all(|other| self.excludes(other.1, case, Evidence::Required))
+                || case.parts.iter().any(|part| self.has_same_alternatives(id, *part))
                 || self.report("COMBINED_TYPE_OVERLAPS", fragments, (cure, cure));
         }
         if candidates.len() > 1 {

@@ -7,7 +7,7 @@ use std::{fmt, slice};
 use serde_json::{Value, json};
 
 use crate::error::InvalidSchema;
-use crate::limits::{DEPTH_MAX, NODES_MAX};
+use crate::limits::{DEPTH_MAX, NAME_BYTES_MAX, NODES_MAX};
 
 /// The position of a subschema in its graph.
 pub(super) type Id = usize;
@@ -262,7 +262,35 @@ impl Graph {
             let what = "subschemas next to unevaluatedProperties and unevaluatedItems";
             return Err(InvalidSchema::TooComplex { what, limit: EXPANDED_MAX });
         }
+        (0..self.nodes.len()).for_each(|id| self.replace_unevaluated(id));
         Ok(())
+    }
+
+    /// Replaces `unevaluatedProperties` with `additionalProperties`, whose changes can be compared, if
+    /// the same properties are evaluated for every value.
+    fn replace_unevaluated(&mut self, id: Id) {
+        let Some(rest) = self[id].one("unevaluatedProperties") else { return };
+        let (mut inherited, mut next) = (BTreeMap::new(), vec![(id, true)]);
+        while let Some((part, is_certain)) = next.pop() {
+            let node = &self[part];
+            let names = node.map("properties").keys();
+            if node.has("additionalProperties")
+                || (part != id
+                    && (node.has("patternProperties") || node.has("unevaluatedProperties")))
+                || names.clone().any(|name| !is_certain || name.len() > NAME_BYTES_MAX)
+            {
+                return;
+            }
+            inherited.extend(names.map(|name| (name.clone(), ANY)));
+            // The conjuncts are listed first.
+            let certain = if is_certain { node.conjuncts().count() } else { 0 };
+            next.extend(node.in_place().into_iter().enumerate().map(|(at, it)| (it, at < certain)));
+        }
+        inherited.extend(self[id].map("properties").clone());
+        let keywords = &mut self.nodes[id].keywords;
+        keywords.remove("unevaluatedProperties");
+        keywords.insert("properties", Argument::Map(inherited));
+        keywords.insert("additionalProperties", Argument::One(rest));
     }
 
     fn expand(

@@ -46,6 +46,19 @@ impl Comparison<'_> {
         })
     }
 
+    /// Whether the reader's `id` and the writer's `source` have the same `oneOf`, in any order.
+    pub(super) fn has_same_alternatives(&mut self, id: Id, source: Id) -> bool {
+        let (read, written) = (self.reader[id].list("oneOf"), self.writer[source].list("oneOf"));
+        if read.len() != written.len() || !self.spend(read.len()) {
+            return false;
+        }
+        let mut unmatched = written.to_vec();
+        read.iter().all(|id| {
+            let found = unmatched.iter().position(|it| self.spend(1) && self.is_equal(*id, *it));
+            found.map(|at| unmatched.remove(at)).is_some()
+        })
+    }
+
     /// The corresponding subschemas of a pair. `None` if the pair differs in anything else.
     fn children(&mut self, pair: (Id, Id)) -> Option<Vec<(Id, Id)>> {
         let (read, written) = (&self.reader[pair.0].keywords, &self.writer[pair.1].keywords);

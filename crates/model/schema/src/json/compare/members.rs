@@ -99,6 +99,10 @@ impl Comparison<'_> {
         }
         let cures = if self.is_lenient() {
             ("allow any value for this property", "keep the schema of this property")
+        } else if case.parts.iter().any(|part| writer[*part].has("unevaluatedProperties")) {
+            let cure = "the properties that unevaluatedProperties allows here depend on the value, so \
+                        this change cannot be checked; set the subject's policy to LENIENT";
+            (cure, cure)
         } else {
             (
                 "the old schema is open, so old values may have this property with any content; set \

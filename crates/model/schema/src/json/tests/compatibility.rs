@@ -228,3 +228,30 @@ fn a_change_in_a_reference_or_of_the_format_is_a_finding() {
     let avro = Schema::parse(Format::Avro, r#""string""#, &[]).unwrap();
     assert_eq!(compare(&avro, &with("string"), Backward, Strict)[0].kind, "SCHEMA_TYPE_CHANGED");
 }
+
+#[test]
+fn overlapping_alternatives_may_be_reordered_but_not_added_or_repeated() {
+    let one_of = |names: &str| json!({"oneOf": Value::from_iter(names.chars().map(|it| json!({"required": [it]})))});
+    assert_eq!(findings(&one_of("xyz"), &one_of("zxy"), Backward, Strict), [""; 0]);
+    for (old, new) in [("xy", "yxz"), ("xyy", "yxx")] {
+        assert_eq!(
+            findings(&one_of(old), &one_of(new), Backward, Strict)[0],
+            "COMBINED_TYPE_OVERLAPS #/oneOf"
+        );
+    }
+}
+
+#[test]
+fn an_object_that_unevaluated_properties_closes_may_gain_optional_properties() {
+    let (a, both) = (json!({"a": {}}), json!({"a": {}, "b": {"type": "integer"}}));
+    let own = |it: &Value| json!({"properties": it, "unevaluatedProperties": false});
+    let under = |keyword: &str, it: &Value| json!({keyword: [{"properties": it}, {}], "unevaluatedProperties": false});
+    for (old, new) in [(own(&a), own(&both)), (under("allOf", &a), under("allOf", &both))] {
+        assert_eq!(findings(&old, &new, Backward, Strict), [""; 0]);
+        assert_eq!(
+            findings(&new, &old, Backward, Strict),
+            ["PROPERTY_REMOVED_FROM_CLOSED_CONTENT_MODEL #/properties/b"]
+        );
+    }
+    assert!(parse(&under("anyOf", &both)).unwrap().validate(br#"{"b": ""}"#).is_err());
+}
