@@ -13,6 +13,7 @@ mod link;
 mod model;
 mod options;
 mod print;
+mod relative;
 mod scan;
 mod source;
 #[cfg(test)]

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use prost_reflect::{DescriptorPool, FileDescriptor};
 
-use super::builtin;
 use super::check::Checker;
 use super::scan::Scanner;
 use super::source::{Source, parse_text};
+use super::{builtin, relative};
 use crate::Reference;
 use crate::error::{InvalidSchema, quote};
 use crate::limits::NAME_BYTES_MAX;
@@ -53,7 +53,12 @@ impl Linker<'_> {
             }
             visible.extend(imported);
         }
-        let encoded = source.encode_as(path, &visible);
+        let mut encoded = source.encode_as(path, &visible);
+        if encoded.windows(3).any(relative::ends_name)
+            && let Some(completed) = relative::complete(&source.proto, &self.pool)
+        {
+            encoded = Source::from_proto(completed)?.encode_as(path, &visible);
+        }
         self.pool.decode_file_descriptor_proto(encoded.as_slice()).map_err(|error| {
             let element = error.path().filter(|_| error.file() == Some(path));
             let error = match element.and_then(|element| source.position(element)) {

@@ -134,7 +134,7 @@ fn is_word(byte: u8) -> bool {
 }
 
 /// The length of the word, comment, string or single byte at the start of `text`, which is not empty.
-fn token_length(text: &[u8]) -> usize {
+pub(super) fn token_length(text: &[u8]) -> usize {
     let end = match text {
         [b'/', b'/', ..] | [b'#', ..] => text.iter().position(|byte| *byte == b'\n'),
         [b'/', b'*', rest @ ..] => rest.windows(2).position(|it| it == b"*/").map(|at| at + 4),

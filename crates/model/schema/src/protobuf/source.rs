@@ -96,6 +96,11 @@ pub(super) fn parse_text(text: &str) -> Result<FileDescriptorProto, InvalidSchem
         let message = format!("{error:?}");
         match message.strip_prefix(DEFAULT_NAME).and_then(|rest| rest.strip_prefix(':')) {
             Some(rest) if rest.ends_with("recursion limit for nested messages") => TOO_DEEP,
+            Some(rest) if rest.ends_with("but found 'edition'") && rest.contains("'import'") => {
+                InvalidSchema::malformed(
+                    "editions are not supported; use the syntax proto2 or proto3",
+                )
+            }
             Some(rest) => InvalidSchema::malformed(format_args!("line {rest}")),
             None => InvalidSchema::malformed(message),
         }

@@ -134,6 +134,21 @@ fn the_order_of_messages_changes_the_canonical_form_but_that_of_fields_does_not(
 }
 
 #[test]
+fn an_extension_in_the_value_of_an_option_may_have_a_relative_name() {
+    let canonical = |name: &str| {
+        let text = format!(
+            r#"package p.q; import "google/protobuf/descriptor.proto";
+            message O {{ optional string s = 1; extensions 9; }}
+            extend O {{ optional int32 e = 9; }}
+            extend google.protobuf.MessageOptions {{ optional O o = 50000; }}
+            message M {{ option (o) = {{ s: "é[ e ] :" [{name}]: 1 }}; }}"#
+        );
+        parse(&text).canonical().to_owned()
+    };
+    assert_eq!(["e", "q.e"].map(canonical), ["p.q.e"; 2].map(canonical));
+}
+
+#[test]
 fn map_entries_as_java_writes_them_are_maps() {
     let explicit = "message A { repeated .A.TagsEntry tags = 1;
         message TagsEntry { option map_entry = true; string key = 1; int32 value = 2; } }";
@@ -199,7 +214,7 @@ fn a_malformed_text_is_refused_with_its_position() {
         (proto3(r#"import "a"; import "a";"#), "\"a\" is imported twice"),
         (proto3(r#"import "/etc/passwd";"#), "line 2:"),
         ("message A { optional group G = 1 {} }".to_owned(), "A.g: groups are not supported"),
-        ("edition = \"2023\";".to_owned(), "line 1:1: "),
+        ("edition = \"2023\";".to_owned(), "editions are not supported"),
         (" \n".to_owned(), "the schema is empty"),
         ("message".to_owned(), "neither a .proto file nor a FileDescriptorProto"),
         ("////".to_owned(), "neither a .proto file nor a FileDescriptorProto"),
