@@ -7,7 +7,9 @@ mod graph;
 mod keyword;
 mod read;
 
+mod interpreted;
 mod meter;
+mod pattern;
 mod validator;
 
 mod compare;
@@ -46,11 +48,11 @@ impl Json {
         for Reference { name, text } in references {
             referenced.push((name.as_str(), parse_json(text)?));
         }
-        let graph = read::graph(&root, &referenced)?;
+        let (graph, interpreted) = read::graph(&root, &referenced)?;
         Ok(Self {
             canonical: root.to_string(),
             title: root.get("title").and_then(Value::as_str).map(str::to_owned),
-            validator: Validator::new(&graph)?,
+            validator: Validator::new(&graph, interpreted)?,
             graph,
         })
     }

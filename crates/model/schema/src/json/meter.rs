@@ -31,6 +31,13 @@ pub(super) fn run<T>(steps: &mut usize, validation: impl FnOnce() -> T) -> Optio
     (*steps > 0).then_some(result)
 }
 
+/// Subtracts steps from the current validation. Returns whether any steps and stack are left.
+pub(super) fn spend(steps: usize) -> bool {
+    let has_stack = STACK_START.get().abs_diff(stack_position()) < STACK_BYTES_MAX;
+    STEPS_LEFT.set(if has_stack { STEPS_LEFT.get().saturating_sub(steps) } else { 0 });
+    STEPS_LEFT.get() > 0
+}
+
 fn stack_position() -> usize {
     let local = 0_u8;
     ptr::from_ref(std::hint::black_box(&local)).addr()
@@ -48,7 +55,8 @@ pub(super) struct Meter {
 }
 
 impl Meter {
-    pub(super) fn new(node: &Node) -> Self {
+    pub(super) fn new(node: &Node, is_cheap: impl Fn(&str) -> bool) -> Self {
+        let states = |pattern: &str| if is_cheap(pattern) { 4 } else { states(pattern) };
         let scanned = node.keywords.iter().filter(|(keyword, _)| **keyword != "properties");
         let arguments: usize = scanned.map(|(_, argument)| Argument::size(argument)).sum();
         // The library divides by a fraction with integers of arbitrary size.
@@ -84,11 +92,7 @@ impl<'i> Keyword<'i> for Meter {
     }
 
     fn is_valid(&self, value: &'i Value) -> bool {
-        let left = STEPS_LEFT.get();
-        let has_stack = STACK_START.get().abs_diff(stack_position()) < STACK_BYTES_MAX;
-        let left = if left > 0 && has_stack { left.saturating_sub(self.steps(value)) } else { 0 };
-        STEPS_LEFT.set(left);
-        left > 0
+        spend(0) && spend(self.steps(value))
     }
 }
 

@@ -9,6 +9,8 @@ use serde_json::{Map, Value};
 
 use super::graph::{ANY, Argument, Graph, Id, NOTHING, Node, size};
 use super::keyword::{Draft, Kind, normalize};
+use super::pattern::Pattern;
+use super::validator::{Interpreted, library_compiles};
 use crate::error::{InvalidSchema, quote, shorten};
 use crate::limits::{NODES_MAX, PATTERNS_MAX, TOTAL_BYTES_MAX};
 
@@ -35,6 +37,7 @@ struct Scope<'a> {
 
 struct Reader<'a> {
     graph: Graph,
+    interpreted: Interpreted,
     ids: HashMap<Address, Id>,
     /// The scope inside each resource.
     scopes: HashMap<Address, Scope<'a>>,
@@ -50,9 +53,13 @@ struct Reader<'a> {
 }
 
 /// The graph of `root`. `references` holds the names and the contents of the other documents.
-pub(super) fn graph(root: &Value, references: &[(&str, Value)]) -> Result<Graph, InvalidSchema> {
+pub(super) fn graph(
+    root: &Value,
+    references: &[(&str, Value)],
+) -> Result<(Graph, Interpreted), InvalidSchema> {
     let mut reader = Reader {
         graph: Graph::new(),
+        interpreted: Interpreted::new(),
         ids: HashMap::new(),
         scopes: HashMap::new(),
         named: HashMap::new(),
@@ -78,7 +85,7 @@ pub(super) fn graph(root: &Value, references: &[(&str, Value)]) -> Result<Graph,
         reader.graph.nodes[id].keywords.insert("$ref", Argument::One(target));
     }
     reader.graph.analyze()?;
-    Ok(reader.graph)
+    Ok((reader.graph, reader.interpreted))
 }
 
 impl<'a> Reader<'a> {
@@ -255,6 +262,15 @@ impl<'a> Reader<'a> {
             if self.graph.patterns.len() == PATTERNS_MAX {
                 let what = "distinct regular expressions";
                 return Err(InvalidSchema::TooComplex { what, limit: PATTERNS_MAX });
+            }
+            if !library_compiles(&pattern) {
+                let parsed = Pattern::parse(&pattern).map_err(|why| {
+                    self.error(format_args!(
+                        "the regular expression \"{}\" {why}",
+                        shorten(&pattern, 128)
+                    ))
+                })?;
+                self.interpreted.insert(pattern.clone(), parsed.into());
             }
             let keywords = Keywords::from([("pattern", Argument::Value(pattern.as_str().into()))]);
             let id = self.add_node(Node { keywords, ..Node::default() })?;

@@ -172,3 +172,37 @@ fn a_malformed_schema_is_reported_with_its_path() {
         assert_eq!(parse(&schema).unwrap_err().to_string(), expected);
     }
 }
+
+#[test]
+fn a_pattern_may_have_look_around_large_counts_and_literal_braces() {
+    let long = "ä".repeat(5_000);
+    for (pattern, valid, invalid) in [
+        (r"^(?!\s*$).+", long.as_str(), " \t"),
+        (r"^(?=.*\d)(?=.*[a-z]).{3,4}$", "a1!", "a٣!"),
+        (r"^((?!ab).)*$", &long, "aäab"),
+        (r"(?<=^ä+(b|cd))e\b", "ääcde f", "äcdef"),
+        (r"(?<!a(?=b))[b(?=]", "a=", "ab"),
+        (r"^\p{L}{2,5000}$", &long, &format!("{long}a")),
+        (r"^a\p{L}{2,500}b$", "aääb", "aäb"),
+        (r"^\${{[\w-.]+}}\<$", "${{a-b.c}}<", "${a}<"),
+    ] {
+        let text = parse(&json!({"pattern": pattern})).unwrap();
+        assert_eq!([json!(valid), json!(1)].map(|it| verdict(&text, &it)), ["ok"; 2], "{pattern}");
+        assert!(verdict(&text, &json!(invalid)).contains("does not match \""), "{pattern}");
+        let names = json!({pattern: {"type": "integer"}, "^ab!": true});
+        let object =
+            parse(&json!({"patternProperties": names, "additionalProperties": {"type": "null"}}))
+                .unwrap();
+        assert_eq!(
+            verdict(&object, &json!({valid: 1, invalid: null, "ab!": 1})),
+            "ok",
+            "{pattern}"
+        );
+        for wrong in [json!({valid: null}), json!({invalid: 1})] {
+            assert!(verdict(&object, &wrong).contains("is not of type"), "{pattern}");
+        }
+    }
+    let inherited =
+        json!({"allOf": [{"patternProperties": {"(?!a)": {}}}], "unevaluatedProperties": false});
+    assert!(parse(&inherited).unwrap_err().to_string().contains("use additionalProperties"));
+}

@@ -3,21 +3,30 @@
 //! That document has one definition for each subschema and refers to nothing else. Its root has one
 //! property for each subschema, so `{"7": VALUE}` validates the value against subschema 7.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::thread;
 
 use jsonschema::error::ValidationErrorKind;
-use jsonschema::{Draft, PatternOptions, ValidationError};
+use jsonschema::{Draft, PatternOptions, ValidationError, ValidationOptions};
+use jsonschema_regex::{Search, search_form, to_rust_regex};
 use serde_json::{Map, Value, json};
 
 use super::graph::{ANY, Argument, Graph, Id, NOTHING, Node, Types};
-use super::meter::{self, Meter, UniqueItems};
+use super::interpreted::{Condition, run};
+use super::meter::{Meter, UniqueItems};
+use super::pattern::Pattern;
 use crate::error::{InvalidSchema, InvalidValue, quote};
 use crate::limits::{PATTERN_BYTES_MAX, STACK_BYTES};
 
 const METER: &str = "x-meter";
+const CONDITION: &str = "x-condition";
 const UNIQUE_ITEMS: &str = "x-unique-items";
 /// The number of subschemas that an ordinary stack can drop, if each owns the next.
 const DROP_IN_PLACE_MAX: usize = 250;
+
+/// The regular expressions that the library does not compile, by their text.
+pub(super) type Interpreted = BTreeMap<String, Arc<Pattern>>;
 
 pub(super) struct Validator {
     /// `None` only while it is dropped.
@@ -26,29 +35,43 @@ pub(super) struct Validator {
 }
 
 impl Validator {
-    pub(super) fn new(graph: &Graph) -> Result<Self, InvalidSchema> {
+    pub(super) fn new(graph: &Graph, interpreted: Interpreted) -> Result<Self, InvalidSchema> {
         let (mut definitions, mut properties) = (Map::new(), Map::new());
         for (id, node) in graph.nodes.iter().enumerate() {
             properties.insert(id.to_string(), link(id));
             if id != ANY && id != NOTHING {
-                let definition = json!({"if": {METER: id}, "then": definition(graph, node)});
+                if node.has("unevaluatedProperties") {
+                    check_evaluated(graph, id, &interpreted)?;
+                }
+                let keywords = with_conditions(definition(graph, node), node, &interpreted);
+                let definition = object([("if", json!({METER: id})), ("then", keywords)]);
                 definitions.insert(id.to_string(), definition);
             }
         }
         let document = object([("$defs", definitions.into()), ("properties", properties.into())]);
-        let meters: Vec<Meter> = graph.nodes.iter().map(Meter::new).collect();
-        let patterns = PatternOptions::regex().size_limit(PATTERN_BYTES_MAX);
-        let compiled = jsonschema::options()
-            .offline()
-            .with_draft(Draft::Draft202012)
-            .with_pattern_options(patterns.dfa_size_limit(PATTERN_BYTES_MAX))
+        // An interpreted pattern counts its own steps.
+        let patterns = graph.patterns.keys().map(String::as_str);
+        let cheap = BTreeSet::from_iter(
+            patterns.filter(|it| interpreted.contains_key(*it) || is_repeated_class(it)),
+        );
+        let meters: Vec<Meter> =
+            graph.nodes.iter().map(|node| Meter::new(node, |it| cheap.contains(it))).collect();
+        let compiled = options()
+            .with_keyword(CONDITION, move |_, argument, _| {
+                let pattern = |key: &str| interpreted.get(argument[key].as_str()?).cloned();
+                let (text, name) =
+                    (pattern("text").map(Condition::Text), pattern("name").map(Condition::Name));
+                Ok(Box::new(text.or(name).unwrap_or(Condition::NoteNames)))
+            })
             .with_keyword(UNIQUE_ITEMS, |_, _, _| Ok(Box::new(UniqueItems)))
             .with_keyword(METER, move |_, id, _| {
                 let id = id.as_u64().and_then(|id| usize::try_from(id).ok());
                 Ok(Box::new(meters[id.expect("the document holds the id of the node")]))
             })
             .build(&document)
-            .map_err(|error| invalid_schema(&error))?;
+            .map_err(|error| {
+                InvalidSchema::malformed(error.masked_with(quote(error.instance())))
+            })?;
         Ok(Self { compiled: Some(compiled), nodes: graph.nodes.len() })
     }
 
@@ -59,16 +82,15 @@ impl Validator {
     /// Whether subschema `id` accepts the value. `None` if the steps ran out.
     pub(super) fn is_valid(&self, id: Id, value: Value, steps: &mut usize) -> Option<bool> {
         let instance = object([(&id.to_string(), value)]);
-        meter::run(steps, || self.compiled().is_valid(&instance))
+        run(steps, || self.compiled().is_valid(&instance))
     }
 
     pub(super) fn validate(&self, id: Id, value: Value, steps: usize) -> Result<(), InvalidValue> {
         let instance = object([(&id.to_string(), value)]);
         // Finding the error takes more time and stack, so it is a second pass.
-        match meter::run(&mut { steps }, || self.compiled().is_valid(&instance)) {
+        match run(&mut { steps }, || self.compiled().is_valid(&instance)) {
             Some(true) => Ok(()),
-            Some(false) => match meter::run(&mut { steps }, || self.compiled().validate(&instance))
-            {
+            Some(false) => match run(&mut { steps }, || self.compiled().validate(&instance)) {
                 Some(Err(error)) => Err(invalid_value(&error)),
                 Some(Ok(())) | None => Err(InvalidValue::new("", "the value does not match")),
             },
@@ -94,6 +116,26 @@ impl Drop for Validator {
     }
 }
 
+fn options() -> ValidationOptions<'static> {
+    let patterns = PatternOptions::regex().size_limit(PATTERN_BYTES_MAX);
+    jsonschema::options()
+        .offline()
+        .with_draft(Draft::Draft202012)
+        .with_pattern_options(patterns.dfa_size_limit(PATTERN_BYTES_MAX))
+}
+
+pub(super) fn library_compiles(pattern: &str) -> bool {
+    // Each of these uses has its own shortcuts.
+    let names = json!({"patternProperties": {pattern: false}, "additionalProperties": false});
+    options().build(&json!({"pattern": pattern, "items": names})).is_ok()
+}
+
+/// For a pattern such as `^.{1,5000}$`, the library only counts characters.
+fn is_repeated_class(pattern: &str) -> bool {
+    to_rust_regex(pattern)
+        .is_ok_and(|it| matches!(search_form(pattern, &it), Some(Search::RepeatedClass(_))))
+}
+
 /// Builds an object without the copy that `json!` makes of each value.
 fn object<const N: usize>(members: [(&str, Value); N]) -> Value {
     members.into_iter().collect()
@@ -107,7 +149,7 @@ fn link(id: Id) -> Value {
     }
 }
 
-fn definition(graph: &Graph, node: &Node) -> Value {
+fn definition(graph: &Graph, node: &Node) -> Map<String, Value> {
     let (mut keywords, mut all_of) = (Map::new(), Vec::new());
     for (&keyword, argument) in &node.keywords {
         let argument = match argument {
@@ -132,7 +174,57 @@ fn definition(graph: &Graph, node: &Node) -> Value {
     if !all_of.is_empty() {
         keywords.insert("allOf".to_owned(), all_of.into());
     }
-    keywords.into()
+    keywords
+}
+
+/// Replaces the interpreted patterns in the keywords of `node` with conditions.
+fn with_conditions(
+    mut keywords: Map<String, Value>,
+    node: &Node,
+    interpreted: &Interpreted,
+) -> Value {
+    let (mut by_name, mut names) = (Vec::new(), Vec::new());
+    for (pattern, id) in node.map("patternProperties") {
+        if interpreted.contains_key(pattern)
+            && let Some(all) = keywords["patternProperties"].as_object_mut()
+        {
+            all.remove(pattern);
+            names.push(json!({CONDITION: {"name": pattern}}));
+            by_name.push(json!({"if": names.last(), "then": link(*id)}));
+        }
+    }
+    if !names.is_empty()
+        && let Some(rest) = keywords.get_mut("additionalProperties")
+    {
+        *rest = json!({"if": {"anyOf": names}, "else": rest});
+    }
+    let text =
+        node.value("pattern").and_then(Value::as_str).filter(|it| interpreted.contains_key(*it));
+    keywords.retain(|keyword, _| keyword != "pattern" || text.is_none());
+    let mut schema = keywords.into();
+    if !names.is_empty() {
+        let both = json!([schema, {"additionalProperties": {"allOf": by_name}}]);
+        schema = json!({"if": {CONDITION: {}}, "then": {"allOf": both}});
+    }
+    if let Some(pattern) = text {
+        let refusal = fail(&format!("does not match \"{pattern}\""));
+        schema = json!({"if": {CONDITION: {"text": pattern}}, "then": schema, "else": refusal});
+    }
+    schema
+}
+
+/// The library would count every property as evaluated by the conditions on names.
+fn check_evaluated(graph: &Graph, id: Id, interpreted: &Interpreted) -> Result<(), InvalidSchema> {
+    if let Some(pattern) =
+        graph[id].map("patternProperties").keys().find(|it| interpreted.contains_key(*it))
+    {
+        return Err(InvalidSchema::malformed(format_args!(
+            "the regular expression \"{}\" in patternProperties is too complex for \
+             unevaluatedProperties; use additionalProperties, or remove look-around and large counts",
+            quote(pattern)
+        )));
+    }
+    graph[id].in_place().into_iter().try_for_each(|it| check_evaluated(graph, it, interpreted))
 }
 
 /// The schemas that replace `anyOf` or `oneOf`. If one of these fails, the library collects every
@@ -158,17 +250,6 @@ fn union(graph: &Graph, keyword: &str, alternatives: &[Id]) -> Vec<Value> {
 /// A schema that refuses every value for this reason.
 fn fail(reason: &str) -> Value {
     json!({"not": {"description": reason}})
-}
-
-fn invalid_schema(error: &ValidationError<'_>) -> InvalidSchema {
-    let argument = quote(error.instance());
-    if let ValidationErrorKind::Format { .. } = error.kind() {
-        return InvalidSchema::malformed(format_args!(
-            "the regular expression {argument} is malformed, uses look-around or backreferences, or \
-             compiles to more than {PATTERN_BYTES_MAX} bytes; simplify it"
-        ));
-    }
-    InvalidSchema::malformed(error.masked_with(argument))
 }
 
 fn invalid_value(error: &ValidationError<'_>) -> InvalidValue {

@@ -90,13 +90,19 @@ fn thirty_definitions_that_each_name_the_next_twice_are_refused_or_take_linear_t
 }
 
 #[test]
-fn a_regular_expression_must_run_in_linear_time_and_be_small() {
-    for pattern in ["(?=a)b", "(?<!a)b", r"(a+)\1", "(a{1000}){1000}", "("] {
+fn a_regular_expression_must_run_in_bounded_time_and_be_small() {
+    let (long, large) = ("(?=a)".repeat(2_000), r"(?=\p{L})".repeat(100));
+    for (pattern, cause) in [
+        (r"(a+)\1", "backreference"),
+        ("(", "unclosed group"),
+        (&long, "8192 bytes"),
+        (&large, "262144 bytes"),
+    ] {
         for schema in [json!({"pattern": pattern}), json!({"patternProperties": {pattern: {}}})] {
+            let refusal = refusal(&json!({"items": schema}));
             assert!(
-                refusal(&schema).starts_with("the regular expression "),
-                "{}",
-                refusal(&schema)
+                refusal.starts_with("#/items: the regular expression ") && refusal.contains(cause),
+                "{refusal}"
             );
         }
     }
@@ -107,6 +113,12 @@ fn a_regular_expression_must_run_in_linear_time_and_be_small() {
     let text = json!(format!("{}!", "a".repeat(10_000)));
     let backtracking = parse(&json!({"pattern": "^(a+)+$"})).unwrap();
     assert!(verdict(&backtracking, &text).ends_with(r#"does not match "^(a+)+$""#));
+    let deep = format!("{}.*b{}", "(?=".repeat(240), ")".repeat(240));
+    for pattern in ["(?=(?=.*b).*)", "(a{1000}){1000}", "(?=(a?){4000000000})", &deep] {
+        // A match that was abandoned must not count as a mismatch.
+        let schema = parse(&json!({"not": {"pattern": pattern}})).unwrap();
+        assert!(verdict(&schema, &text).starts_with("validation needs more than"), "{pattern}");
+    }
     let many_states = parse(&json!({"pattern": "a[ab]{3000}c"})).unwrap();
     assert!(verdict(&many_states, &text).starts_with("validation needs more than"));
 }
