@@ -37,6 +37,7 @@ import foreign_suites
 import foreign_tools
 import scenarios
 import oauth
+import real_schemas
 import secure
 import serializers
 import streams
@@ -132,6 +133,7 @@ SUITES = {
         serializers.python, [serializers.a_serializer_logs_in_with_its_token_over_tls], secure.secure_cluster
     ),
     "compatibility": Suite(compatibility.readers, compatibility.TESTS, Node),
+    "real-schemas": Suite(real_schemas.command, real_schemas.TESTS, Node),
     "failover": Suite(
         failover.both_clients, [failover.idempotent_producers_lose_and_repeat_nothing_in_100_leader_kills]
     ),

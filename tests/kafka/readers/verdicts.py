@@ -22,12 +22,14 @@ class Registry:
         self.format, self.subjects = format, {}
         self.connection = http.client.HTTPConnection(urlsplit(os.environ["SCHEMA_REGISTRY"]).netloc)
 
-    def post(self, path: str, schema: str) -> dict:
-        body = json.dumps({"schemaType": self.format, "schema": schema})
+    def send(self, path: str, schema: str, references: list) -> dict:
+        body = json.dumps({"schemaType": self.format, "schema": schema, "references": references})
         self.connection.request("POST", path, body, {"Content-Type": "application/json"})
-        response = self.connection.getresponse()
-        content = json.load(response)
-        assert response.status == 200, f"{content} for {schema}"
+        return json.load(self.connection.getresponse())
+
+    def post(self, path: str, schema: str) -> dict:
+        content = self.send(path, schema, [])
+        assert "error_code" not in content, f"{content} for {schema}"
         return content
 
     def findings(self, old: str, new: str) -> list[str]:
