@@ -1,6 +1,6 @@
 """One interface to all clients.
 
-The programs in python/, node/, java/ and go/ connect to KAFKA_SERVERS and accept these commands:
+The programs in python/, node/, java/, go/ and sarama/ connect to KAFKA_SERVERS and accept these commands:
 
 produce PREFIX CODEC…   For each codec, sends the lines `key<TAB>value` of standard input to the topic
                         PREFIX-CODEC, with an idempotent producer and the header origin=kafka. An
@@ -33,6 +33,8 @@ transactions TOPIC      Checks a commit, an abort and a fenced producer (conflue
 errors                  Checks the exceptions for bad input (Python and Java).
 denied                  Checks the exceptions for a wrong token and for missing rights (Python and Java).
 console                 Checks the calls of kafka-ui and AKHQ (Java).
+admin                   Creates, describes and deletes a topic, and prints what it read (sarama).
+probe                   Prints the outcomes of many topic settings and limits (Java).
 
 Times are milliseconds since 1970. If KAFKA_USER is set, a program logs in with KAFKA_PASSWORD by
 SASL PLAIN over TLS, and trusts the CA in the file KAFKA_CA. If KAFKA_JWT_FILE is set, confluent-kafka
@@ -129,3 +131,8 @@ def java(version: str) -> Program:
 
 def franz_go() -> Program:
     return Program([], install.go(HERE / "go"))
+
+
+def sarama() -> Program:
+    # Its default `Config.Version` does not allow zstd.
+    return Program([], install.go(HERE / "sarama"), CODECS[:-1])

@@ -23,6 +23,7 @@ class ApacheKafka(Fixture):
     """Three nodes on free ports. Each is a broker and a controller."""
 
     secure = False
+    members = NODES
 
     def __init__(self, create_topics: bool = True):
         self.java = foreign_build.apache_kafka()
@@ -50,9 +51,9 @@ class ApacheKafka(Fixture):
         }
 
     def start_nodes(self) -> None:
-        self.brokers = {node: self.reserve_address() for node in NODES}
-        controllers = {node: self.reserve_address() for node in NODES}
-        for node in NODES:
+        self.brokers = {node: self.reserve_address() for node in self.members}
+        controllers = {node: self.reserve_address() for node in self.members}
+        for node in self.members:
             settings = self.settings | {
                 "node.id": node,
                 "log.dirs": self.home / f"node-{node}",
@@ -61,7 +62,7 @@ class ApacheKafka(Fixture):
             }
             (self.home / f"{node}.properties").write_text("".join(f"{key}={it}\n" for key, it in settings.items()))
             self.run([*self.java, "kafka.tools.StorageTool", "format", "-t", CLUSTER_ID, "-c", f"{node}.properties"])
-        for node in NODES:
+        for node in self.members:
             self.start_node(node)
         self.wait_healthy()
         self.add_script("kafka-acls.sh", [*self.java, "org.apache.kafka.tools.AclCommand"])
@@ -88,6 +89,15 @@ class ApacheKafka(Fixture):
     def create_topic(self, topic: str, partitions: int) -> None:
         options = [f"--bootstrap-server={self.servers}", f"--topic={topic}", f"--partitions={partitions}"]
         self.run([*clients.confluent().runtime, clients.HERE / "foreign_topics.py", "--create", *options, "--replication-factor=3"])
+
+
+class SingleBroker(ApacheKafka):
+    members = (1,)
+
+    def __init__(self):
+        super().__init__(create_topics=False)
+        self.settings |= {f"{it}.replication.factor": 1 for it in ("default", "offsets.topic", "transaction.state.log")}
+        self.settings |= {"transaction.state.log.min.isr": 1, "controller.quorum.append.linger.ms": 0}
 
 
 def without_topic_creation() -> ApacheKafka:

@@ -26,7 +26,9 @@ import time
 import traceback
 from typing import Callable, NamedTuple
 
+import admin_tools
 import clients
+import comparison
 import compatibility
 import debezium
 import documents
@@ -115,6 +117,9 @@ SUITES = {
     "java-3": Suite(lambda: clients.java("3.9.1"), JAVA),
     "java-4": Suite(lambda: clients.java("4.3.0"), JAVA),
     "franz-go": Suite(clients.franz_go, COMMON),
+    "sarama": Suite(clients.sarama, [*COMMON, scenarios.sarama_administers_topics_with_its_old_versions]),
+    "admin-tools": Suite(foreign_build.apache_kafka, admin_tools.TESTS, secure.secure_cluster),
+    "comparison": Suite(comparison.tools, [comparison.settings_and_limits_differ_from_apache_kafka_only_as_listed], Node),
     "secure-kcat": Suite(clients.Kcat, LOGIN, secure.secure_cluster),
     "secure-confluent-kafka": Suite(clients.confluent, WITH_DENIALS, secure.secure_cluster),
     "secure-kafka-python": Suite(clients.kafka_python, WITH_DENIALS, secure.secure_cluster),

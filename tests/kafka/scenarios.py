@@ -155,3 +155,7 @@ def kcat_lists_the_brokers_and_the_partitions(node: Fixture, _: Kcat) -> None:
     for partition in topic["partitions"]:
         for field in ("replicas", "isrs"):
             assert_equal(sorted(it["id"] for it in partition[field]), list(node.brokers))
+
+
+def sarama_administers_topics_with_its_old_versions(node: Fixture, client: Program) -> None:
+    assert_equal(node.run(client.command("admin")), ["compression.type zstd", "directories 1", "ACLs 0"])

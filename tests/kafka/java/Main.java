@@ -38,6 +38,7 @@ public final class Main {
                 case "errors" -> BadInput.check();
                 case "denied" -> Denied.check();
                 case "console" -> WebConsole.check();
+                case "probe" -> Probe.run();
                 default -> throw new IllegalArgumentException("unknown command " + arguments[0]);
             }
         } catch (Exception | AssertionError error) {
