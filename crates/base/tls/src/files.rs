@@ -1,7 +1,7 @@
 //! Reads and parses the PEM files of certificates, keys and revocation lists.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -167,6 +167,17 @@ impl Pem {
             Some(Reverse((list.crl_number().cloned(), list.last_update())))
         });
         Ok(lists)
+    }
+
+    /// The number of different certificates in the lists.
+    pub(crate) fn revoked_count(&self) -> Result<usize, FileError> {
+        let mut serials = BTreeSet::new();
+        for der in self.revocation_lists()? {
+            if let Ok((_, list)) = CertificateRevocationList::from_der(&der) {
+                serials.extend(list.iter_revoked_certificates().map(|it| it.raw_serial().to_vec()));
+            }
+        }
+        Ok(serials.len())
     }
 
     /// Rejects a revocation list whose number is below that of the same CA's list in `other`, because

@@ -106,6 +106,7 @@ struct Loaded {
     /// The node's certificate, and those in its file on which it depends.
     chain: Vec<Certificate>,
     verifier: Verifier,
+    revoked_count: usize,
     accepting: Arc<ServerConfig>,
     dialing: Option<Arc<ClientConfig>>,
 }
@@ -209,6 +210,12 @@ impl PortTls {
             .iter()
             .filter_map(|der| CertificateRevocationList::from_der(der).ok()?.1.next_update());
         Timestamp::from_second(due.map(|time| time.timestamp()).min()?).ok()
+    }
+
+    /// The number of different certificates in the revocation lists.
+    #[must_use]
+    pub fn revoked_count(&self) -> usize {
+        self.current.load().revoked_count
     }
 
     /// Runs the handshake on an accepted connection. The caller bounds the time that it may take.
@@ -348,7 +355,15 @@ impl Contents {
         accepting.ignore_client_order = true;
         accepting.session_storage = Arc::new(NoServerSessionStorage {});
         accepting.send_tls13_tickets = 0;
-        Ok(Loaded { contents: self, chain, verifier, accepting: Arc::new(accepting), dialing })
+        let revoked_count = self.crl.as_ref().map_or(Ok(0), Pem::revoked_count)?;
+        Ok(Loaded {
+            contents: self,
+            chain,
+            verifier,
+            revoked_count,
+            accepting: Arc::new(accepting),
+            dialing,
+        })
     }
 
     fn verifier(&self, is_optional: bool) -> Result<Verifier, FileError> {

@@ -133,6 +133,8 @@ pub struct ClusterDescription {
     pub wall_ms: i64,
     /// The time by the clocks of most nodes, in milliseconds since 1970.
     pub time_ms: i64,
+    /// The number of certificates in the responding node's revocation lists, if it uses TLS.
+    pub revoked_certificates: Option<u64>,
     /// The addresses that the responding node advertises to Kafka clients, by listener.
     pub kafka_addresses: BTreeMap<String, String>,
     /// The reason why the responding node rejects writes, if it does.
@@ -267,6 +269,7 @@ impl Broker {
             removed: image.removed.keys().copied().collect(),
             level: image.level,
             wall_ms: self.node.clock.wall_ms(),
+            revoked_certificates: self.revoked_certificates(),
             time_ms: self.node.clock.cluster_ms(),
             kafka_addresses: image.kafka.get(&self.node.id).cloned().unwrap_or_default(),
             full: self.node.consensus.disk().full(),

@@ -10,7 +10,7 @@ use std::time::Duration;
 use quipu_access::{AccessError, CertificateNames, Digest, Jwt, Names, Parent, Principal, Token};
 use quipu_runtime::{Deadline, LogLimiter};
 use quipu_security::jwts::Jwts;
-use quipu_tls::{Certificate, PeerNames, PortTls, RejectedCertificate};
+use quipu_tls::{Certificate, PeerNames};
 use quipu_types::Enforcement;
 
 use crate::caller::{Caller, Credential, Login};
@@ -202,21 +202,6 @@ impl Gate {
             error
         })?;
         caller.record_login(claimed_address)
-    }
-
-    /// Records the certificates that a port rejects as failed logins. Their connections end in the
-    /// handshake, and so never reach [`Self::authenticate`].
-    pub fn audit_handshakes(&self, port: &PortTls) {
-        // The node owns its peer port, so a strong reference would be a cycle.
-        let state = Arc::downgrade(&self.0);
-        port.on_rejection(move |from, RejectedCertificate { reason, identity }| {
-            if let Some(state) = state.upgrade()
-                && let Some(recorder) = state.broker.audit()
-            {
-                let why = format!("{reason}: {identity}");
-                recorder.add_failed_login(None, "certificate", Some(from), None, why);
-            }
-        });
     }
 
     /// Whether a login with this certificate alone would succeed now. Nothing is counted or logged.

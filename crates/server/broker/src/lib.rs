@@ -18,6 +18,7 @@ mod advertised;
 mod audit;
 mod broker;
 pub mod caller;
+mod certificates;
 pub mod checksum;
 pub mod cluster;
 pub mod delete_records;

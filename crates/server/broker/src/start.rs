@@ -51,6 +51,7 @@ impl Broker {
             validating: Arc::new(Semaphore::new(limits::BATCH_CHECKS_MAX)),
             invalid_log: LogLimiter::default(),
             advertised: <_>::default(),
+            tls_ports: OnceLock::new(),
             reporter: OnceLock::new(),
             log_control: OnceLock::new(),
             audit: OnceLock::new(),

@@ -31,6 +31,8 @@ struct Report {
     running: BTreeSet<ShardId>,
     /// The voters of the shards that it leads. A joint membership has two sets.
     led: Vec<(ShardId, Voters)>,
+    #[serde(default)]
+    has_expired_certificate: bool,
 }
 
 /// Why the replica on a node cannot be counted on.
@@ -54,6 +56,8 @@ pub(crate) struct Verdict {
     without_spare: BTreeSet<ShardId>,
     /// Shards that reject writes even with the node.
     lost: BTreeSet<ShardId>,
+    /// Nodes with an expired certificate. They do not prevent a stop, which may install a new one.
+    expired: BTreeSet<NodeId>,
 }
 
 impl Verdict {
@@ -91,7 +95,13 @@ impl Verdict {
         let kinds = kinds.into_iter().filter(|(shards, _)| !shards.is_empty());
         let told =
             kinds.map(|(shards, what)| format!("writes to {} {what}", named("shard", shards)));
-        told.chain(self.objection()).collect()
+        let expired = self.expired.iter().map(|node| {
+            format!(
+                "the certificate of node {node} has expired, so it cannot start, and a restarted \
+                 node may be unable to connect to it: renew the certificate first"
+            )
+        });
+        told.chain(expired).chain(self.objection()).collect()
     }
 }
 
@@ -164,6 +174,7 @@ impl Broker {
     fn stop_report(&self) -> Report {
         let (image, consensus) = (self.image(), &self.node.consensus);
         let mut report = Report {
+            has_expired_certificate: self.has_expired_certificate(),
             is_ready: self.ready_problems().is_empty(),
             connected: image.nodes.keys().copied().filter(|it| consensus.is_mutual(*it)).collect(),
             ..Report::default()
@@ -196,7 +207,7 @@ impl Broker {
                         is_ready: true,
                         connected: image.nodes.keys().copied().collect(),
                         running: image.shards.keys().copied().chain([ShardId::METADATA]).collect(),
-                        led: Vec::new(),
+                        ..Report::default()
                     })
                 }
                 Err(_) => None,
@@ -214,7 +225,9 @@ impl Broker {
     /// What would happen to the metadata group and to each shard with data if `node` stopped now.
     pub(crate) async fn judge_stop(&self, image: &Image, node: NodeId) -> Verdict {
         let reports = self.stop_reports(image).await;
-        let mut verdict = Verdict::default();
+        let expired = reports.of.iter().filter(|(_, it)| it.has_expired_certificate);
+        let mut verdict =
+            Verdict { expired: expired.map(|(node, _)| *node).collect(), ..Verdict::default() };
         let unmeasured = |nodes: Vec<NodeId>| nodes.into_iter().map(|it| (it, true)).collect();
         let shards = image.shards.keys().copied().filter(|shard| !image.is_idle(*shard));
         for shard in shards.chain([ShardId::METADATA]) {
@@ -254,7 +267,7 @@ mod tests {
                 is_ready: letter != 'n',
                 connected: reached.map(|it| it.0).collect(),
                 running: [shard].into(),
-                led: Vec::new(),
+                ..Report::default()
             };
             reports.of.extend((!"ds".contains(letter)).then_some((node, report)));
             reports.silent.extend((letter == 's').then_some(node));

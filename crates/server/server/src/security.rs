@@ -161,7 +161,8 @@ impl Security {
         journal: Weak<Journal>,
     ) -> Gate {
         let (of_settings, ports, broker) = (findings(config), self.ports.clone(), broker.clone());
-        let gate = Gate::new(broker.clone(), self.auth.clone(), move || {
+        broker.set_tls_ports(ports.iter().map(|port| Arc::clone(&port.tls)).collect());
+        Gate::new(broker.clone(), self.auth.clone(), move || {
             let of_files = ports.iter().flat_map(|port| port.findings(now(broker.clock())));
             of_settings
                 .iter()
@@ -171,9 +172,7 @@ impl Security {
                 .chain(broker.audit_warnings())
                 .chain(journal.upgrade().and_then(|it| slow_disk::warning(it.stats().slow_flushes)))
                 .collect()
-        });
-        self.ports.iter().for_each(|port| gate.audit_handshakes(&port.tls));
-        gate
+        })
     }
 }
 

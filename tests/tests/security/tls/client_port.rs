@@ -112,6 +112,7 @@ async fn logs_in_known_names_only(secured: &Secured) -> Result<()> {
     let client = secured.client(secured.certificate("good")).await?;
     let identity = client.admin().who_am_i().await?;
     ensure!(identity.principal == "admin", "{identity:?}");
+    ensure!(client.admin().describe_cluster().await?.revoked_certificates == Some(1));
     for security in [secured.certificate("admin"), secured.anonymous()] {
         let error = secured.client(security).await.err().context("the client logged in")?;
         let code = error.downcast_ref().and_then(quipu_client::Error::code);

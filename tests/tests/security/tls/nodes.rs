@@ -148,6 +148,8 @@ async fn the_links_of_a_node_stay_open_after_its_certificate_has_expired() -> Re
     ensure!(page.starts_with("HTTP/1.1 503") && page.contains("client port expired at"), "{page}");
     let page = metrics::get(port, "/health/ready").await?;
     ensure!(page.starts_with("HTTP/1.1 200"), "{page}");
+    let drain = secured.as_admin(&["node", "drain", "1", "--dry-run"]).await?;
+    ensure!(drain.stderr.contains("the certificate of node 3 has expired"), "{drain:?}");
     // The certificate has expired, so no new link is possible.
     let node = secured.cluster.node(1);
     node.kill()?;

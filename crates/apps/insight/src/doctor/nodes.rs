@@ -25,7 +25,27 @@ pub(super) fn findings(views: &Views, now_ms: i64) -> Vec<Finding> {
     found.extend(short_of_disk(views));
     found.extend(clocks(views));
     found.extend(releases(views));
+    found.extend(revocations(views));
     found
+}
+
+/// A revoked certificate can create tokens at a node that lacks the list, and all nodes accept those.
+fn revocations(views: &Views) -> Option<Finding> {
+    let counts = views
+        .responses
+        .iter()
+        .filter_map(|(node, it)| Some((node, it.cluster.revoked_certificates?)));
+    let (best, most) = counts.clone().max_by_key(|(_, count)| *count)?;
+    let behind = Vec::from_iter(counts.filter(|(_, count)| *count < most).map(|(node, _)| node));
+    (!behind.is_empty()).then(|| {
+        Finding::new(
+            Severity::Warning,
+            "revocations-differ",
+            named("node", behind),
+            format!("may accept certificates that node {best} has in its revocation list"),
+            "copy the latest list to the file in tls.crl on every node",
+        )
+    })
 }
 
 fn place(node: &NodeDescription) -> String {
@@ -236,6 +256,16 @@ mod tests {
         let found = findings(views, 1_000);
         assert_eq!(found.len(), 1, "{found:?}");
         found.into_iter().next().expect("one")
+    }
+
+    #[test]
+    fn a_node_with_a_shorter_revocation_list_is_named() {
+        let mut views = samples::views(3);
+        for (node, view) in &mut views.responses {
+            view.cluster.revoked_certificates = Some(u64::from(*node != 2));
+        }
+        let found = only(&views);
+        assert_eq!((found.kind, found.place.as_str()), ("revocations-differ", "node 2"));
     }
 
     #[test]

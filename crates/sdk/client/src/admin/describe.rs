@@ -89,6 +89,8 @@ pub struct ClusterDescription {
     pub wall_ms: i64,
     /// The time by the clocks of most nodes, in milliseconds since 1970.
     pub time_ms: i64,
+    /// The number of certificates in the responding node's revocation lists, if it uses TLS.
+    pub revoked_certificates: Option<u64>,
     /// The addresses that the responding node advertises to Kafka clients, by listener.
     pub kafka_addresses: BTreeMap<String, String>,
     /// The reason why the responding node rejects writes. `None` while it accepts them.
@@ -262,6 +264,7 @@ impl ClusterDescription {
             wall_ms: cluster.wall_ms,
             time_ms: cluster.time_ms.unwrap_or(cluster.wall_ms),
             kafka_addresses: cluster.kafka_addresses,
+            revoked_certificates: cluster.revoked_certificates,
             storage_full: cluster.storage_full,
             traffic: cluster.traffic,
         }

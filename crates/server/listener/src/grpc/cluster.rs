@@ -50,6 +50,7 @@ async fn describe(
         wall_ms: cluster.wall_ms,
         time_ms: Some(cluster.time_ms),
         kafka_addresses: cluster.kafka_addresses,
+        revoked_certificates: cluster.revoked_certificates,
         storage_full: cluster.full.map(|Full { free, required }| v1::StorageFull {
             free_bytes: free,
             required_bytes: required,

@@ -51,6 +51,7 @@ fn cluster() -> ClusterDescription {
         warnings: Vec::new(),
         wall_ms: 0,
         time_ms: 0,
+        revoked_certificates: None,
         kafka_addresses: BTreeMap::new(),
         storage_full: None,
         traffic: None,
