@@ -90,6 +90,8 @@ pub(crate) struct Login {
     pub(crate) jwt: Option<Arc<Accepted>>,
     /// Which certificate or JWT it is, for the audit log.
     pub(crate) identity: Option<Arc<str>>,
+    /// The serial number of a certificate.
+    pub(crate) serial: Option<Arc<str>>,
 }
 
 impl Login {
@@ -98,7 +100,15 @@ impl Login {
         credential: Credential,
         expires_ms: Option<i64>,
     ) -> Self {
-        Self { principal, credential, expires_ms, claims: None, jwt: None, identity: None }
+        Self {
+            principal,
+            credential,
+            expires_ms,
+            claims: None,
+            jwt: None,
+            identity: None,
+            serial: None,
+        }
     }
 
     /// Whether the credential is an ID token for the console.
@@ -113,6 +123,7 @@ impl Login {
             expires_ms: Some(accepted.jwt.expires_ms),
             claims: Some(Arc::clone(&accepted.jwt.claims)),
             identity: Some(Arc::clone(&accepted.jwt.identity)),
+            serial: None,
             jwt: Some(accepted),
         }
     }
@@ -163,7 +174,9 @@ impl Caller {
             Deadline::after(&node.clock, Duration::from_millis(left.try_into().unwrap_or(0)))
         });
         let actor = gate.broker().audit().map(|_| {
-            let (principal, credential) = (login.principal.clone(), login.credential.to_string());
+            let (principal, mut credential) =
+                (login.principal.clone(), login.credential.to_string());
+            credential.extend(login.serial.iter().flat_map(|serial| [" ", &**serial]));
             Arc::new(Actor { principal, credential, address, claimed_address: None })
         });
         Self { gate, login, address, ends, actor, trace: None, claimed_address: None }

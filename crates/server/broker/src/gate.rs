@@ -275,7 +275,11 @@ impl Gate {
         })?;
         let login =
             Login::new(principal, Credential::Certificate, Some(not_after.as_millisecond()));
-        Ok(Login { identity: Some(certificate.identity().into()), ..login })
+        Ok(Login {
+            identity: Some(certificate.identity().into()),
+            serial: Some(certificate.serial_text().into()),
+            ..login
+        })
     }
 
     fn if_current(&self, login: Login, address: Option<IpAddr>) -> Result<Caller, Failure> {

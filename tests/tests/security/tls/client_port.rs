@@ -126,6 +126,13 @@ async fn audits_each_certificate(secured: &Secured, openssl: &OpenSsl) -> Result
     openssl.issue("stolen", "URI:spiffe://test/node/2", "clientAuth", EXPIRED).await?;
     openssl.is_rejected(node.peer_address(), &using("stolen"), Alert::CertificateExpired).await?;
     let client = secured.client(secured.certificate("good")).await?;
+    client.admin().create_topic(quipu_client::NewTopic::new("fees")).await?;
+    let serial = super::certificate_in(secured, "good")?.serial_text();
+    let change = recorded(&client)
+        .await?
+        .into_iter()
+        .find(|it| it.record.operation.as_deref() == Some("CreateTopic"));
+    ensure!(change.and_then(|it| it.record.credential) == Some(format!("certificate {serial}")));
     for (bundle, start) in [
         ("good", "subject"),
         ("revoked", "revoked: "),
@@ -133,7 +140,7 @@ async fn audits_each_certificate(secured: &Secured, openssl: &OpenSsl) -> Result
         ("stolen", "expired: "),
         ("other/user-admin", "unknown: "),
     ] {
-        let certificate = &quipu_tls::read_certificates(&secured.path(bundle).join("tls.crt"))?[0];
+        let certificate = super::certificate_in(secured, bundle)?;
         let named = format!("{:?}, serial {}", certificate.subject, certificate.serial_text());
         until(bundle, WAIT, async || {
             let records = recorded(&client).await?.into_iter().map(|it| it.record);

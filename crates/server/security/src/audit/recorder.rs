@@ -28,7 +28,7 @@ const QUEUE_MAX: usize = 10_000;
 const LOGIN_PERIOD: Duration = Duration::from_secs(3_600);
 /// If more callers log in within one period, some are recorded more than once.
 const LOGINS_MAX: usize = 50_000;
-/// The number of claimed addresses, and of certificates or JWTs, that get their own records for one
+/// The number of claimed addresses, and of JWTs, that get their own records for one
 /// login in a period. A caller can have any number of them.
 const LOGIN_VARIANTS_MAX: usize = 32;
 /// A shorter stall, such as an election, is not reported.
