@@ -88,31 +88,46 @@ pub fn user(global: &Global, verb: UserVerb) -> anyhow::Result<()> {
                 (format!("user {name} is deleted"), AccessChange::DeleteUser(name))
             }
         };
+        let (AccessChange::DisableUser(name) | AccessChange::DeleteUser(name)) = requested.clone()
+        else {
+            return change(admin, requested, &done).await;
+        };
         // The list comes first, because the caller may be the user that is locked out.
-        let left =
-            if let AccessChange::DisableUser(name) | AccessChange::DeleteUser(name) = &requested {
-                tokens_left_by(admin, name).await?
-            } else {
-                Vec::new()
-            };
+        let mut left = descendants(admin, |it| it.creator.as_ref() == Some(&name)).await?;
+        left.retain(|it| it.user != name);
         change(admin, requested, &done).await?;
-        for Token { id, user, .. } in left {
-            output::note(&format!(
-                "warning: it created a token for {user}, which stays valid: quipu token revoke {id}"
-            ));
-        }
+        warn_if_valid(&left);
         Ok(())
     })
 }
 
-/// The valid tokens that a user has created for others. Services may depend on them, so they are
-/// not revoked automatically.
-async fn tokens_left_by(admin: &Admin, user: &str) -> anyhow::Result<Vec<Token>> {
-    let mut tokens = admin.list_tokens().await?;
-    tokens.retain(|it| {
-        it.creator.as_deref() == Some(user) && it.user != user && !it.is_revoked && !is_expired(it)
-    });
-    Ok(tokens)
+/// The selected tokens, and all that were created through them.
+async fn descendants(
+    admin: &Admin,
+    is_selected: impl Fn(&Token) -> bool,
+) -> anyhow::Result<Vec<Token>> {
+    let (mut found, mut rest): (Vec<_>, Vec<_>) =
+        admin.list_tokens().await?.into_iter().partition(is_selected);
+    let mut next = 0;
+    while let Some(id) = found.get(next).map(|it| it.id.clone()) {
+        found.extend(rest.extract_if(.., |it| it.creator_token.as_ref() == Some(&id)));
+        next += 1;
+    }
+    Ok(found)
+}
+
+/// Services may depend on the tokens that outlast their creator, so they are not revoked with it.
+fn warn_if_valid(left: &[Token]) {
+    for Token { id, user, .. } in left.iter().filter(|it| !it.is_revoked && !is_expired(it)) {
+        output::note(&format!(
+            "warning: it leaves a token for {user}, which stays valid: quipu token revoke {id}"
+        ));
+    }
+}
+
+fn created_by(token: &Token) -> String {
+    let by = token.creator.as_ref().or(token.parent.as_ref()).cloned().unwrap_or_default();
+    token.creator_token.as_ref().map(|id| format!("{by} with token {id}")).unwrap_or(by)
 }
 
 fn is_expired(token: &Token) -> bool {
@@ -147,15 +162,17 @@ pub fn token(global: &Global, verb: TokenVerb) -> anyhow::Result<()> {
                     created,
                     expires,
                     token.scopes.join(" "),
-                    token.creator.as_ref().or(token.parent.as_ref()).cloned().unwrap_or_default(),
+                    created_by(token),
                 ]
             })
         }
         TokenVerb::Revoke { id } => {
             // Accept a whole token too, such as one that was found in a repository.
             let id = id.strip_prefix("qt_").and_then(|rest| rest.split('_').next()).unwrap_or(&id);
+            let left = descendants(admin, |it| it.creator_token.as_deref() == Some(id)).await?;
             admin.revoke_token(id).await?;
             output::note(&format!("token {id} is revoked"));
+            warn_if_valid(&left);
             Ok(())
         }
     })

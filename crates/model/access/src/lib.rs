@@ -37,4 +37,4 @@ pub use principal::Principal;
 pub use quota::{Bucket, Limit, Quota, QuotaTarget, Quotas};
 pub use role::{BUILT_IN_ROLES, Role};
 pub use rule::Rule;
-pub use token::{Digest, Parent, Token, TokenId, TokenRecord};
+pub use token::{Creator, Digest, Parent, Token, TokenId, TokenRecord};

@@ -55,9 +55,19 @@ pub struct TokenRecord {
     /// For a browser token, the credential that created it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent: Option<Parent>,
-    /// For an API token, the principal that created it.
+    /// For an API token, the caller that created it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub creator: Option<Arc<str>>,
+    pub creator: Option<Creator>,
+}
+
+/// The caller that created an API token. Names of fields are persisted; never reuse one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Creator {
+    /// Its name.
+    pub principal: String,
+    /// Its credential, if that was a token.
+    pub token: Option<TokenId>,
 }
 
 /// The credential that created a browser token. Names are persisted; never reuse one.

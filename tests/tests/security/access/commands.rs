@@ -128,9 +128,13 @@ async fn the_tokens_that_a_departing_administrator_created_are_named(site: &Site
     quipu(site, "user set leaver --role admin").await?;
     let own = site.token("leaver").await?;
     let left = with_token(site, &own, "token create --for admin -o raw").await?.good()?.stdout;
-    let id = token_id(left.trim())?.to_string();
+    let id = token_id(left.trim())?;
     let listed = quipu(site, "token list -o table").await?;
-    ensure!(listed.lines().any(|it| it.contains(&id) && it.contains("leaver")), "{listed}");
+    ensure!(listed.lines().any(|it| it.contains(id) && it.contains("leaver")), "{listed}");
+    let next = with_token(site, left.trim(), "token create -o raw").await?.good()?.stdout;
+    let notes = try_quipu(site, &format!("token revoke {id}")).await?.good()?.stderr;
+    let id = token_id(next.trim())?;
+    ensure!(notes.contains(id), "{notes}");
     let notes = try_quipu(site, "user delete leaver --yes").await?.good()?.stderr;
     ensure!(
         notes.contains(&format!("admin, which stays valid: quipu token revoke {id}")),

@@ -50,6 +50,8 @@ pub struct Token {
     pub parent: Option<String>,
     /// For an API token, the principal that created it, unless that was below format level 6.
     pub creator: Option<String>,
+    /// For an API token that another token created, the id of that token.
+    pub creator_token: Option<String>,
 }
 
 /// A token to create.
@@ -82,10 +84,20 @@ pub struct Denial {
 
 impl From<v1::Token> for Token {
     fn from(token: v1::Token) -> Self {
-        let v1::Token { id, user, scopes, created_ms, expires_ms, is_revoked, parent, creator } =
-            token;
-        let [parent, creator] = [parent, creator].map(|it| Some(it).filter(|it| !it.is_empty()));
-        Self { id, user, scopes, created_ms, expires_ms, is_revoked, parent, creator }
+        let v1::Token { id, user, scopes, created_ms, expires_ms, is_revoked, .. } = token;
+        let [parent, creator, creator_token] = [token.parent, token.creator, token.creator_token]
+            .map(|it| Some(it).filter(|it| !it.is_empty()));
+        Self {
+            id,
+            user,
+            scopes,
+            created_ms,
+            expires_ms,
+            is_revoked,
+            parent,
+            creator,
+            creator_token,
+        }
     }
 }
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use quipu_access::Action::Govern;
 use quipu_access::{
-    AccessError, Change, Claims, Directory, InvalidAccess, Permission, Principal, Rule, Token,
-    TokenId, TokenRecord,
+    AccessError, Change, Claims, Creator, Directory, InvalidAccess, Permission, Principal, Rule,
+    Token, TokenId, TokenRecord,
 };
 use quipu_metadata::{MetadataError, Refusal};
 use quipu_runtime::Deadline;
@@ -196,6 +196,7 @@ impl Caller {
         let mut random = [0; Token::RANDOM_BYTES];
         getrandom::fill(&mut random).expect("the operating system provides random bytes");
         let (Token { id, digest }, text) = Token::generate(&random);
+        let token = if let Credential::Token(id) = self.credential() { Some(id) } else { None };
         let record = TokenRecord {
             user,
             digest,
@@ -205,7 +206,7 @@ impl Caller {
             is_revoked: false,
             parent: None,
             creator: (self.broker().image().level >= FormatLevel::V0_1)
-                .then(|| self.principal().as_str().into()),
+                .then(|| Creator { principal: self.principal().to_string(), token }),
         };
         changes.push(Change::AddToken(id, record.clone()));
         self.change_tokens("CreateToken", changes, deadline).await?;

@@ -243,6 +243,7 @@ fn optional_user(name: &str) -> Result<Option<Principal>, InvalidAccess> {
 }
 
 fn token((id, record): (TokenId, Arc<TokenRecord>)) -> v1::Token {
+    let creator = record.creator.as_ref();
     v1::Token {
         id: id.into(),
         user: record.user.to_string(),
@@ -250,7 +251,8 @@ fn token((id, record): (TokenId, Arc<TokenRecord>)) -> v1::Token {
         created_ms: record.created_ms,
         expires_ms: record.expires_ms,
         is_revoked: record.is_revoked,
-        creator: record.creator.as_deref().unwrap_or_default().to_owned(),
+        creator: creator.map(|it| it.principal.clone()).unwrap_or_default(),
+        creator_token: creator.and_then(|it| it.token).map(|id| id.to_string()).unwrap_or_default(),
         parent: record.parent.as_ref().map(ToString::to_string).unwrap_or_default(),
     }
 }
