@@ -4,6 +4,10 @@
 //! writes such a message and the code that acts on it use the same constant from this module. No
 //! other code may depend on the text of a message.
 
+/// The target of the log lines that no filter removes: fatal errors, changes of the filter, and the
+/// heads of the audit log.
+pub const LOG_ALWAYS: &str = "node";
+
 /// Parts of the message with which a node rejects a peer. Nodes of other releases match them, so
 /// their values must never change.
 pub mod rejection {

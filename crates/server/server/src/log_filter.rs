@@ -5,12 +5,10 @@ use std::time::Duration;
 
 use quipu_broker::Broker;
 use quipu_runtime::{OnExit, TaskGroup};
+use quipu_types::marker::LOG_ALWAYS;
 use tokio::sync::watch;
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::{EnvFilter, Registry, reload};
-
-/// The target of the lines that no filter removes: fatal errors, and changes of the filter.
-pub(crate) const ALWAYS: &str = "node";
 
 static HANDLE: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
 
@@ -24,7 +22,7 @@ pub(crate) fn parse(text: &str) -> Result<EnvFilter, String> {
             "{word:?} is not a level: write off, error, warn, info, debug, trace or MODULE=LEVEL"
         ));
     }
-    EnvFilter::try_new(format!("{text},{ALWAYS}=info")).map_err(|error| error.to_string())
+    EnvFilter::try_new(format!("{text},{LOG_ALWAYS}=info")).map_err(|error| error.to_string())
 }
 
 /// The filter of the process's subscriber.
@@ -50,14 +48,14 @@ pub(crate) fn serve(broker: &Broker, configured: String, tasks: &TaskGroup) {
             while let Some((filter, duration)) = current {
                 apply(&filter);
                 let seconds = duration.as_secs();
-                tracing::info!(target: ALWAYS, filter, seconds, "the log filter is changed");
+                tracing::info!(target: LOG_ALWAYS, filter, seconds, "the log filter is changed");
                 current = match tokio::time::timeout(duration, wanted.changed()).await {
                     Ok(Ok(())) => wanted.borrow_and_update().clone(),
                     Ok(Err(_)) | Err(_) => None,
                 };
             }
             apply(&configured);
-            tracing::info!(target: ALWAYS, filter = configured, "the log filter is restored");
+            tracing::info!(target: LOG_ALWAYS, filter = configured, "the log filter is restored");
         }
     });
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
+use quipu_types::marker::LOG_ALWAYS;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
@@ -40,7 +41,7 @@ pub(crate) fn start_logging(config: &LogConfig) -> anyhow::Result<()> {
     } else if subscriber.with(lines.json().flatten_event(true)).try_init().is_ok() {
         std::panic::set_hook(Box::new(|panic| {
             let backtrace = std::backtrace::Backtrace::capture();
-            tracing::error!(target: log_filter::ALWAYS, %backtrace, "{panic}");
+            tracing::error!(target: LOG_ALWAYS, %backtrace, "{panic}");
         }));
     }
     Ok(())
@@ -60,7 +61,7 @@ fn is_json(config: &LogConfig) -> bool {
 pub fn log_fatal(config: &LogConfig, error: &anyhow::Error) -> bool {
     let is_logged = is_json(config);
     if is_logged {
-        tracing::error!(target: log_filter::ALWAYS, "{error:#}");
+        tracing::error!(target: LOG_ALWAYS, "{error:#}");
     }
     is_logged
 }

@@ -126,6 +126,9 @@ async fn audits_each_certificate(secured: &Secured, openssl: &OpenSsl) -> Result
     openssl.issue("stolen", "URI:spiffe://test/node/2", "clientAuth", EXPIRED).await?;
     openssl.is_rejected(node.peer_address(), &using("stolen"), Alert::CertificateExpired).await?;
     let client = secured.client(secured.certificate("good")).await?;
+    // An intruder must not be able to suppress the heads in the node's log.
+    secured.as_admin(&["node", "log-level", "off"]).await?.good()?;
+    logs(node, &["the log filter is changed"]).await?;
     client.admin().create_topic(quipu_client::NewTopic::new("fees")).await?;
     let serial = super::certificate_in(secured, "good")?.serial_text();
     let change = recorded(&client)
@@ -133,6 +136,8 @@ async fn audits_each_certificate(secured: &Secured, openssl: &OpenSsl) -> Result
         .into_iter()
         .find(|it| it.record.operation.as_deref() == Some("CreateTopic"));
     ensure!(change.and_then(|it| it.record.credential) == Some(format!("certificate {serial}")));
+    ensure!(node.log().rfind("has a new head") > node.log().find("the log filter is changed"));
+    secured.as_admin(&["node", "log-level", "--reset"]).await?.good()?;
     for (bundle, start) in [
         ("good", "subject"),
         ("revoked", "revoked: "),

@@ -11,6 +11,7 @@ use quipu_node::calls;
 use quipu_runtime::{Deadline, OnExit, Rng, run_blocking};
 use quipu_security::audit::{AuditConfig, Limit, Recorder, STALL_WARNING, Spool, WhenFull};
 use quipu_security::metrics;
+use quipu_types::marker::LOG_ALWAYS;
 use quipu_types::{FormatLevel, NodeId, TimestampMs};
 
 use super::topic::{self, Appender};
@@ -152,7 +153,7 @@ impl Broker {
             if self.image().audit.get(&head.chain).is_some_and(|known| known.seq >= head.seq) {
                 continue;
             }
-            tracing::info!(head = %head.anchor(), "the audit chain has a new head");
+            tracing::info!(target: LOG_ALWAYS, head = %head.anchor(), "the audit chain has a new head");
             if let Err(error) = self.node.metadata.record_audit_head(head, deadline).await {
                 tracing::debug!(%error, "the metadata group has not stored the audit head yet");
                 is_reported = false;
