@@ -277,6 +277,7 @@ async fn a_move_that_needs_a_dead_node_is_rejected_or_names_the_node() -> Result
         admin.move_partitions(topics[2], &to_first).await.err(),
         admin.move_partitions(topics[0], &to_third).await.err(),
         admin.move_replicas(shards[0], &[NodeId::new(3)]).await.err(),
+        admin.transfer_leader(ShardId::METADATA, NodeId::new(3)).await.err(),
     ];
     for (case, error) in errors.into_iter().enumerate() {
         let error = error.with_context(|| format!("move {case} was accepted"))?;

@@ -206,3 +206,27 @@ async fn a_move_to_a_node_that_dies_is_called_off() -> Result<()> {
     ensure!(unknown == Some(ErrorCode::UnknownShard), "{unknown:?}");
     field.end().await
 }
+
+/// A live replica is not removed while another is down, so the move would not end.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: four nodes; a quick test has the other moves that need a dead node"]
+async fn a_move_that_keeps_a_dead_replica_instead_of_a_live_one_is_rejected() -> Result<()> {
+    let mut field = Field::start(3).await?;
+    let new = NodeId::new(field.add_node().await?);
+    let (admin, shard) = (field.admin(), field.shard().await?);
+    let home = field.nodes_of(shard).await?;
+    field.cluster.retire(home[2].get())?;
+    until("the loss to be noticed", MOVE_WAIT, async || {
+        for node in [new, home[0], home[1]] {
+            ensure!(admin.describe_cluster_at(node).await?.nodes.iter().any(|it| !it.is_alive));
+        }
+        Ok(())
+    })
+    .await?;
+    let kept = admin.move_replicas(shard, &[new, home[1], home[2]]).await;
+    ensure!(
+        kept.as_ref().is_err_and(|it| it.code() == Some(ErrorCode::InvalidPlacement)),
+        "{kept:?}"
+    );
+    Ok(admin.move_replicas(shard, &[new, home[1], home[0]]).await.map(drop)?)
+}

@@ -73,7 +73,7 @@ async fn rebalance(
     if yes {
         show_moves(global, &moves)?;
     }
-    if no_wait { Ok(()) } else { waiting::for_moves(admin).await }
+    if no_wait { Ok(()) } else { waiting::for_moves(admin, None).await }
 }
 
 fn show_moves(global: &Global, moves: &[ReplicaMove]) -> anyhow::Result<()> {

@@ -13,7 +13,7 @@ pub fn run(global: &Global, verb: ShardVerb) -> anyhow::Result<()> {
             ShardVerb::Move { shard, to, no_wait } => {
                 let to: Vec<NodeId> = to.into_iter().map(NodeId::new).collect();
                 admin.move_replicas(ShardId::new(shard), &to).await?;
-                if no_wait { Ok(()) } else { waiting::for_moves(&admin).await }
+                if no_wait { Ok(()) } else { waiting::for_moves(&admin, Some(shard)).await }
             }
             ShardVerb::Lead { shard, by } => {
                 admin.transfer_leader(ShardId::new(shard), NodeId::new(by)).await?;

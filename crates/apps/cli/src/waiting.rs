@@ -17,11 +17,16 @@ const CONSECUTIVE_OK_MIN: u32 = 3;
 /// removed.
 const FAILURES_MAX: u32 = 100;
 
-/// Waits until no move is in progress or planned.
-pub(crate) async fn for_moves(admin: &Admin) -> anyhow::Result<()> {
+/// Waits until no move is in progress or planned, or no move of the shard `only`.
+pub(crate) async fn for_moves(admin: &Admin, only: Option<u32>) -> anyhow::Result<()> {
+    let is_awaited = |shard| only.is_none_or(|it| it == shard);
     let left = |cluster: &ClusterDescription| {
-        let moving = cluster.shards.iter().filter(|shard| !shard.leaving.is_empty()).count();
-        let to_come = cluster.planned_moves.len();
+        let moving = cluster
+            .shards
+            .iter()
+            .filter(|it| is_awaited(it.shard) && !it.leaving.is_empty())
+            .count();
+        let to_come = cluster.planned_moves.iter().filter(|it| is_awaited(it.shard)).count();
         (moving + to_come > 0).then(|| {
             (
                 moving + to_come,
@@ -30,7 +35,7 @@ pub(crate) async fn for_moves(admin: &Admin) -> anyhow::Result<()> {
         })
     };
     wait_until_done(|| admin.describe_cluster(), left).await?;
-    output::note("all moves are done");
+    output::note(if only.is_some() { "the move is done" } else { "all moves are done" });
     Ok(())
 }
 

@@ -114,7 +114,8 @@ impl Broker {
         Err(Isolation::CutOff { node, missing })
     }
 
-    /// The members of `to` that would have to copy a shard, but are down.
+    /// The members of `to` that are down, and that a move would wait for: the new ones, and all of
+    /// them if a live replica leaves.
     pub(crate) fn down_targets(
         &self,
         image: &Image,
@@ -122,8 +123,14 @@ impl Broker {
         to: &[NodeId],
     ) -> BTreeSet<NodeId> {
         let Some(record) = image.shards.get(&shard) else { return BTreeSet::new() };
-        let new = to.iter().copied().filter(|node| record.voter_nodes().all(|it| it != *node));
-        new.filter(|node| image.nodes.contains_key(node) && !self.node.consensus.is_alive(*node))
+        let loses_copy =
+            record.voter_nodes().any(|it| !to.contains(&it) && self.node.consensus.is_alive(it));
+        let needed = to
+            .iter()
+            .copied()
+            .filter(|node| loses_copy || record.voter_nodes().all(|it| it != *node));
+        needed
+            .filter(|node| image.nodes.contains_key(node) && !self.node.consensus.is_alive(*node))
             .collect()
     }
 

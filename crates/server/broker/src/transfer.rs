@@ -28,8 +28,8 @@ pub enum TransferLeaderError {
         /// The requested node.
         node: NodeId,
     },
-    /// The controller would take the leadership away again.
-    #[error("node {node} would not remain the leader of shard {shard}, because {why}")]
+    /// The node is down, or the controller would take the leadership away again.
+    #[error("node {node} cannot be the leader of shard {shard}, because {why}")]
     #[op(InvalidPlacement, effect = None, shard, node)]
     WouldBeUndone {
         /// The shard.
@@ -123,11 +123,14 @@ impl Broker {
         Ok(())
     }
 
-    /// Why a node would lose the leadership again, and what to do.
+    /// Why a node would not get or keep the leadership, and what to do.
     fn objection(&self, image: &Image, shard: ShardId, node: NodeId) -> Option<&'static str> {
         let state = |node: &NodeId| image.nodes.get(node).map_or(NodeState::Active, |it| it.state);
         if !state(&node).may_lead() {
             return Some("it is drained or being decommissioned: run `quipu node undrain` first");
+        }
+        if !self.node.consensus.is_alive(node) {
+            return Some("it does not respond: start it first");
         }
         if self.node.consensus.is_short_of_disk(node) {
             return Some("it is low on disk space: free some first");
