@@ -59,6 +59,21 @@ fn serves(row: &serde_json::Value) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn doctor_finds_a_kafka_address_that_leads_to_the_native_port() -> Result<()> {
+    let mut cluster = Cluster::prepare(ClusterOptions { nodes: 1, ..<_>::default() })?;
+    let (operator, node) = (Operator::of(&cluster)?, cluster.node(1));
+    node.set_flag(&format!("listeners.kafka={}", free_ports(1)?[0]));
+    node.set_flag(&format!("listeners.kafka-advertise={}", node.client_address()));
+    node.start()?;
+    until("the finding", WAIT, async || {
+        let doctor = operator.run(&["doctor", "--interval", "10ms"]).await?;
+        ensure!(doctor.stdout.contains("another port of node 1"), "{doctor:?}");
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_whose_advertised_addresses_are_closed_is_ready_but_not_healthy() -> Result<()> {
     let mut cluster = Cluster::prepare(ClusterOptions { nodes: 1, ..<_>::default() })?;
     let (ports, operator) = (free_ports(3)?, Operator::of(&cluster)?);

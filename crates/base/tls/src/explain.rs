@@ -41,8 +41,20 @@ fn cause(error: &io::Error) -> Option<&Error> {
 
 /// The error with its remedy, if it has one.
 pub(crate) fn explained(error: io::Error) -> io::Error {
+    // rustls prints seconds since 1970.
+    let expiry = if let Some(Error::InvalidCertificate(CertificateError::ExpiredContext {
+        not_after,
+        ..
+    })) = cause(&error)
+    {
+        jiff::Timestamp::from_second(not_after.as_secs().cast_signed()).ok()
+    } else {
+        None
+    };
+    let text =
+        expiry.map_or_else(|| error.to_string(), |end| format!("the certificate expired at {end}"));
     match cause(&error).and_then(remedy) {
-        Some(remedy) => io::Error::new(error.kind(), format!("{error} ({remedy})")),
+        Some(remedy) => io::Error::new(error.kind(), format!("{text} ({remedy})")),
         None => error,
     }
 }

@@ -71,6 +71,18 @@ fn warnings(image: &Image, node: NodeId, own: &KafkaAddresses) -> Vec<NodeWarnin
             ),
         )
     }));
+    for (listener, address) in own {
+        let mut nodes = image.nodes.iter();
+        let taken = nodes.find(|(_, it)| [&it.address_client, &it.address_peer].contains(&address));
+        warnings.extend(taken.map(|(other, _)| {
+            warning(
+                format!(
+                    "Kafka clients are sent to {address}, which is another port of node {other}"
+                ),
+                &format!("set listeners.{listener}-advertise to the address of the Kafka port"),
+            )
+        }));
+    }
     warnings
 }
 

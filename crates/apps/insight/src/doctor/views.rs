@@ -102,7 +102,8 @@ impl Views {
         let partitions: u32 = led.map(|shard| shard.partitions).sum();
         Some(format!(
             "is running, but this command cannot reach it at its advertised address {address}, so \
-             clients on this machine cannot use the {partitions} partition(s) that it leads: {reason}"
+             clients on this machine cannot use the {partitions} partition(s) that it leads, \
+             internal ones included: {reason}"
         ))
     }
 
