@@ -46,7 +46,7 @@ pub(super) async fn run(
 async fn asked(transport: &dyn Transport, address: String, limit: Duration) -> Row {
     let problem = match tokio::time::timeout(limit, status(transport, &address)).await {
         Ok(Ok(ServingStatus::Serving)) => None,
-        Ok(Ok(_)) => Some("starting, or catching up".to_owned()),
+        Ok(Ok(_)) => Some("not ready; its /health/ready has the reason".to_owned()),
         Ok(Err(error)) => Some(format!("{error:#}")),
         Err(_) => Some(format!("no response within {} s", limit.as_secs_f64())),
     };
