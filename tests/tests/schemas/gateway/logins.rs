@@ -49,7 +49,7 @@ async fn the_http_port_requires_tls_and_has_only_the_rights_of_the_callers_token
     ci.returns("GET /associations/resources/-/fees", "", json!([])).await?;
     let basic = STANDARD.encode(format!("ci:{}", tokens[0]));
     let basic = anonymous.with(&format!("authorization: Basic {basic}"));
-    basic.returns("GET /subjects", "", json!(["fees"])).await?;
+    basic.returns("GET /subjects?subjectPrefix=:.:f", "", json!(["fees"])).await?;
 
     let key = Key::generate("only", "ES256");
     let keys = json!({"keys": [key.public()]}).to_string();

@@ -19,6 +19,8 @@ use crate::query::Query;
 
 /// The prefix that selects the subjects of all contexts. Java clients send it by default.
 const ALL_CONTEXTS: &str = ":*:";
+/// The prefix of the only context that Quipu has.
+const DEFAULT_CONTEXT: &str = ":.:";
 
 /// The result of a handler.
 pub(super) type Reply = Result<Json<Value>, ApiError>;
@@ -73,7 +75,7 @@ impl Call {
     /// The parameter `subjectPrefix`.
     pub(super) fn prefix(&self) -> String {
         let prefix = self.query.values("subjectPrefix").next().unwrap_or_default();
-        prefix.trim_start_matches(ALL_CONTEXTS).to_owned()
+        prefix.trim_start_matches(ALL_CONTEXTS).trim_start_matches(DEFAULT_CONTEXT).to_owned()
     }
 
     /// Parses the body. `code` is the error for valid JSON that has the wrong fields.
