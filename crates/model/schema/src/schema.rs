@@ -48,7 +48,11 @@ impl fmt::Display for Format {
 /// A schema that is valid and within the [`limits`](crate::limits), compiled with its references.
 ///
 /// It is `Send` and `Sync`. Share it in an `Arc`.
-pub struct Schema(Compiled);
+pub struct Schema {
+    compiled: Compiled,
+    /// The text without its byte order mark, if it has one.
+    unmarked: Option<String>,
+}
 
 enum Compiled {
     Avro(Box<Avro>),
@@ -72,16 +76,19 @@ impl Schema {
         references: &[Reference],
     ) -> Result<Self, InvalidSchema> {
         check_sizes(text, references)?;
-        Ok(Self(match format {
+        let unmarked = text.strip_prefix('\u{feff}');
+        let text = unmarked.unwrap_or(text);
+        let compiled = match format {
             Format::Avro => Compiled::Avro(Box::new(Avro::parse(text, references)?)),
             Format::Json => Compiled::Json(Box::new(Json::parse(text, references)?)),
             Format::Protobuf => Compiled::Protobuf(Box::new(Protobuf::parse(text, references)?)),
-        }))
+        };
+        Ok(Self { compiled, unmarked: unmarked.map(str::to_owned) })
     }
 
     /// The language of the schema.
     pub fn format(&self) -> Format {
-        match &self.0 {
+        match &self.compiled {
             Compiled::Avro(_) => Format::Avro,
             Compiled::Json(_) => Format::Json,
             Compiled::Protobuf(_) => Format::Protobuf,
@@ -91,7 +98,7 @@ impl Schema {
     /// The text in a form that does not depend on white space or on any order that has no meaning.
     /// Documentation and defaults are kept, and references are not included.
     pub fn canonical(&self) -> &str {
-        match &self.0 {
+        match &self.compiled {
             Compiled::Avro(schema) => schema.canonical(),
             Compiled::Json(schema) => schema.canonical(),
             Compiled::Protobuf(schema) => schema.canonical(),
@@ -101,7 +108,7 @@ impl Schema {
     /// The most bytes of memory that the schema's regular expressions can take. Unlike the rest of a
     /// compiled schema, they are not proportional to the size of its text.
     pub fn pattern_bytes(&self) -> usize {
-        match &self.0 {
+        match &self.compiled {
             Compiled::Json(schema) => schema.pattern_bytes(),
             Compiled::Avro(_) | Compiled::Protobuf(_) => 0,
         }
@@ -109,7 +116,7 @@ impl Schema {
 
     /// The full name of the Avro record or of the first Protobuf message, or the JSON schema's `title`.
     pub fn name(&self) -> Option<&str> {
-        match &self.0 {
+        match &self.compiled {
             Compiled::Avro(schema) => schema.name(),
             Compiled::Json(schema) => schema.name(),
             Compiled::Protobuf(schema) => schema.name(),
@@ -119,32 +126,32 @@ impl Schema {
     /// Whether both are Avro schemas that differ only in attributes that Avro's Java library drops.
     /// References are not compared.
     pub fn is_same_for_java(&self, other: &Self) -> bool {
-        matches!((&self.0, &other.0), (Compiled::Avro(a), Compiled::Avro(b)) if a.java_form == b.java_form)
+        matches!((&self.compiled, &other.compiled), (Compiled::Avro(a), Compiled::Avro(b)) if a.java_form == b.java_form)
     }
 
     /// The error for an Avro name that Java refuses, such as `shop-db`. Such a schema compiles, because
     /// other registries have accepted these names, and their records must stay readable.
     pub fn illegal_name(&self) -> Option<&InvalidSchema> {
-        match &self.0 {
+        match &self.compiled {
             Compiled::Avro(schema) => schema.illegal_name.as_ref(),
             Compiled::Json(_) | Compiled::Protobuf(_) => None,
         }
     }
 
-    /// The text in a form that every client can parse: Protobuf as a `.proto` file, and Avro without
-    /// comments. With `None`, use the text that was compiled.
+    /// The text in a form that every client can parse: Protobuf as a `.proto` file, Avro without
+    /// comments, and no byte order mark. With `None`, use the text that was compiled.
     pub fn portable_text(&self) -> Option<&str> {
-        match &self.0 {
+        match &self.compiled {
             Compiled::Protobuf(schema) => Some(schema.text()),
-            Compiled::Avro(schema) => schema.text.as_deref(),
-            Compiled::Json(_) => None,
+            Compiled::Avro(schema) => schema.text.as_deref().or(self.unmarked.as_deref()),
+            Compiled::Json(_) => self.unmarked.as_deref(),
         }
     }
 
     /// A Protobuf schema as a `FileDescriptorProto` in base64, for `?format=serialized`. `None` for the
     /// other formats.
     pub fn protobuf_serialized(&self) -> Option<String> {
-        match &self.0 {
+        match &self.compiled {
             Compiled::Protobuf(schema) => Some(schema.serialized()),
             Compiled::Avro(_) | Compiled::Json(_) => None,
         }
@@ -157,7 +164,7 @@ impl Schema {
     ///
     /// The first position at which the value does not match.
     pub fn validate(&self, value: &[u8]) -> Result<(), InvalidValue> {
-        match &self.0 {
+        match &self.compiled {
             Compiled::Avro(schema) => schema.validate(value),
             Compiled::Json(schema) => schema.validate(value),
             Compiled::Protobuf(schema) => schema.validate(value),
@@ -172,7 +179,7 @@ impl Schema {
     /// The value is invalid, or exceeds a limit such as [`JSON_BYTES_MAX`](crate::limits::JSON_BYTES_MAX).
     pub fn to_json(&self, value: &[u8]) -> Result<String, InvalidValue> {
         text::check_size(value.len())?;
-        match &self.0 {
+        match &self.compiled {
             Compiled::Avro(schema) => schema.to_json(value),
             Compiled::Json(schema) => {
                 schema.validate(value)?;
@@ -190,7 +197,7 @@ impl Schema {
     /// The first position at which the JSON does not fit. Only floats are rounded, and no member is dropped.
     pub fn encode_json(&self, json: &[u8]) -> Result<Vec<u8>, InvalidValue> {
         let json = text::parse(json)?;
-        let value = match &self.0 {
+        let value = match &self.compiled {
             Compiled::Avro(schema) => schema.encode_json(json)?,
             Compiled::Json(_) => json.into(),
             Compiled::Protobuf(schema) => schema.encode_json(json)?,
@@ -236,7 +243,7 @@ pub fn compare(new: &Schema, old: &Schema, direction: Direction, policy: Policy)
         Direction::Forward => (old, new),
     };
     let mut findings = Findings::new(direction, policy);
-    match (&reader.0, &writer.0) {
+    match (&reader.compiled, &writer.compiled) {
         (Compiled::Avro(reader), Compiled::Avro(writer)) => {
             Avro::compare(reader, writer, &mut findings)
         }

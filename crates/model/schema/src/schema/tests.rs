@@ -185,3 +185,14 @@ fn every_time_and_float_that_is_printed_encodes_back() {
         }
     });
 }
+
+#[test]
+fn a_byte_order_mark_is_dropped_from_avro_json_and_protobuf_schemas() {
+    for (format, text) in
+        [(Format::Avro, ENUM), (Format::Json, "{}"), (Format::Protobuf, "message M {}")]
+    {
+        let marked = Schema::parse(format, &format!("\u{feff}{text}"), &[]).unwrap();
+        assert_eq!(marked.canonical(), Schema::parse(format, text, &[]).unwrap().canonical());
+        assert_eq!(marked.portable_text(), Some(text));
+    }
+}
