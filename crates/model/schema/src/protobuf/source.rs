@@ -9,7 +9,7 @@ use prost_reflect::{FileDescriptor, ReflectMessage};
 use prost_types::FileDescriptorProto;
 
 use super::encoding::tag;
-use super::scan::{Scanner, TOO_DEEP, neither_form, not_a_descriptor};
+use super::scan::{Scanner, TOO_DEEP, neither_form, not_a_descriptor, token_length};
 use crate::binary::Input;
 use crate::error::{InvalidSchema, quote};
 
@@ -41,7 +41,7 @@ impl Source {
         // Every declaration in a text has punctuation that base64 lacks.
         if !trimmed.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+/=".contains(&byte)) {
             scanner.text(text)?;
-            return Self::from_proto(parse_text(text)?);
+            return Self::from_proto(parse_text(&with_full_ranges(text))?);
         }
         let encoded = BASE64_STANDARD.decode(trimmed).map_err(neither_form)?;
         let (header, body) = split(&encoded)?;
@@ -87,6 +87,28 @@ impl Source {
             ..Default::default()
         }
     }
+}
+
+/// Writes `extensions 5 [` as `extensions 5 to 5 [`, because the parser takes options only after a range.
+fn with_full_ranges(text: &str) -> String {
+    let (mut full, mut copied, mut at) = (String::new(), 0, 0);
+    let mut previous = ["", ""];
+    while at < text.len() {
+        let end = at + token_length(&text.as_bytes()[at..]);
+        if !matches!(text.as_bytes()[at], b'/' | b'#' | 0..=b' ') {
+            // A token may be a part of a character, which the parser refuses.
+            let token = text.get(at..end).unwrap_or_default();
+            if let (["extensions", number], "[") = (previous, token)
+                && number.starts_with(|first: char| first.is_ascii_digit())
+            {
+                full.extend([&text[copied..at], " to ", number]);
+                copied = at;
+            }
+            previous = [previous[1], token];
+        }
+        at = end;
+    }
+    full + &text[copied..]
 }
 
 /// Checks the syntax only.

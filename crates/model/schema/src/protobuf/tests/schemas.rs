@@ -149,6 +149,22 @@ fn an_extension_in_the_value_of_an_option_may_have_a_relative_name() {
 }
 
 #[test]
+fn a_single_extension_number_may_have_options() {
+    let schema = parse(
+        r#"option go_package = "é extensions 1 [";
+        message M {
+          extensions 100 [verification = UNVERIFIED];
+          extensions /* é */ 0x65 // [
+            [declaration = {number: 101, full_name: ".x", type: "int32"}];
+        }"#,
+    );
+    for part in ["extensions 100;", "extensions 101;", "é extensions 1 ["] {
+        assert!(schema.canonical().contains(part), "{part}");
+    }
+    assert!(refusal("message M { extensions é [").starts_with("line 1:"));
+}
+
+#[test]
 fn map_entries_as_java_writes_them_are_maps() {
     let explicit = "message A { repeated .A.TagsEntry tags = 1;
         message TagsEntry { option map_entry = true; string key = 1; int32 value = 2; } }";
