@@ -1,6 +1,7 @@
 //! Refuses declarations that the descriptor pool does not check, or on which it would panic or need
 //! unbounded memory.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use prost_types::field_descriptor_proto::{Label, Type};
@@ -8,6 +9,7 @@ use prost_types::{
     DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorProto,
 };
 
+use super::print::camel_case;
 use super::scan::{NAME_TOO_LONG, TOO_DEEP};
 use crate::binary::{IDENTIFIER_RULE, is_identifier};
 use crate::error::{InvalidSchema, quote};
@@ -69,6 +71,7 @@ impl Checker {
             reserved.chain(extended).map(|(start, end)| (start.into(), i64::from(end) - 1)),
         )?;
         message.field.iter().try_for_each(|it| field(&name, it))?;
+        json_names(&name, &message.field)?;
         message.oneof_decl.iter().try_for_each(|it| full_name(&name, it.name()).map(drop))?;
         message.enum_type.iter().try_for_each(|it| enumeration(&name, it))?;
         self.extensions(&name, &message.extension)?;
@@ -100,6 +103,24 @@ fn field(scope: &str, field: &FieldDescriptorProto) -> Result<(), InvalidSchema>
     // The pool copies the name once for each enclosing scope that it searches.
     if field.type_name().len().max(field.extendee().len()) > NAME_BYTES_MAX + 1 {
         return Err(NAME_TOO_LONG);
+    }
+    Ok(())
+}
+
+/// In proto2, protoc only warns of equal JSON names. The pool refuses them without naming the fields.
+fn json_names(message: &str, fields: &[FieldDescriptorProto]) -> Result<(), InvalidSchema> {
+    let mut owners = BTreeMap::new();
+    for field in fields {
+        let name = field.name();
+        let json = field.json_name.clone().unwrap_or_else(|| camel_case(name));
+        if let Some(first) = owners.insert(json.clone(), name).filter(|first| *first != name) {
+            let json = quote(&json);
+            let reason = format!(
+                "the fields {first} and {name} have the same JSON name \"{json}\"; rename one, \
+                 or in proto2 give it another json_name"
+            );
+            return Err(error(message, reason));
+        }
     }
     Ok(())
 }

@@ -250,7 +250,7 @@ fn can_use_map_syntax(message: &MessageDescriptor) -> bool {
         && from_first_entry.all(|it| maps.contains_key(it.full_name()))
 }
 
-fn camel_case(name: &str) -> String {
+pub(super) fn camel_case(name: &str) -> String {
     let mut words = name.split('_');
     let mut joined = words.next().unwrap_or_default().to_owned();
     for mut letters in words.map(str::chars) {

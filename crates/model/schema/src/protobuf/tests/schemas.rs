@@ -165,6 +165,15 @@ fn a_single_extension_number_may_have_options() {
 }
 
 #[test]
+fn fields_with_the_same_json_name_are_refused_with_a_remedy_that_works() {
+    let text =
+        |option| format!("message M {{ optional int32 a_b = 1; optional int32 aB = 2 {option}; }}");
+    let reason = refusal(&text(""));
+    assert!(reason.contains("M: the fields a_b and aB have the same JSON name \"aB\""), "{reason}");
+    parse(&text("[json_name = 'other']"));
+}
+
+#[test]
 fn map_entries_as_java_writes_them_are_maps() {
     let explicit = "message A { repeated .A.TagsEntry tags = 1;
         message TagsEntry { option map_entry = true; string key = 1; int32 value = 2; } }";
