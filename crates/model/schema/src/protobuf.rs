@@ -28,6 +28,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 
 use self::model::Model;
+use self::options::Stripper;
 use crate::Reference;
 use crate::error::{InvalidSchema, InvalidValue};
 use crate::finding::Findings;
@@ -37,6 +38,8 @@ use crate::limits::TEXT_BYTES_MAX;
 pub(crate) struct Protobuf {
     model: Model,
     canonical: String,
+    /// The canonical form of the descriptor that protoc writes, if that lacks some options.
+    pub(crate) stripped: Option<String>,
     /// The text as it was given, with its comments. It is `None` if a descriptor was given.
     text: Option<String>,
     /// An encoded `FileDescriptorProto`.
@@ -54,7 +57,8 @@ impl Protobuf {
 
     fn compile(text: &str, references: &[Reference]) -> Result<Self, InvalidSchema> {
         let (source, file) = link::compile(text, references)?;
-        let canonical = print::file(&file, &source.imports)?;
+        let canonical = print::file(&file, &source.imports, None)?;
+        let stripped = print::file(&file, &source.imports, Some(Stripper::default()))?;
         if source.is_descriptor {
             // The registry stores the text, so the text must compile too. A descriptor can express
             // what the language forbids, such as a required field in proto3.
@@ -69,6 +73,7 @@ impl Protobuf {
         }
         Ok(Self {
             model: Model::new(&file),
+            stripped: (stripped != canonical).then_some(stripped),
             canonical,
             text: (!source.is_descriptor).then(|| text.to_owned()),
             descriptor: source.descriptor(&file)?,

@@ -123,10 +123,16 @@ impl Schema {
         }
     }
 
-    /// Whether both are Avro schemas that differ only in attributes that Avro's Java library drops.
-    /// References are not compared.
-    pub fn is_same_for_java(&self, other: &Self) -> bool {
-        matches!((&self.compiled, &other.compiled), (Compiled::Avro(a), Compiled::Avro(b)) if a.java_form == b.java_form)
+    /// Whether a serializer may send `sent` in place of this schema. Avro's Java library drops some
+    /// attributes, and protoc drops the options with source retention. References are not compared.
+    pub fn may_be_sent_as(&self, sent: &Self) -> bool {
+        match (&self.compiled, &sent.compiled) {
+            (Compiled::Avro(own), Compiled::Avro(sent)) => own.java_form == sent.java_form,
+            (Compiled::Protobuf(own), Compiled::Protobuf(sent)) => {
+                own.stripped.as_deref() == Some(sent.canonical())
+            }
+            _ => false,
+        }
     }
 
     /// The error for an Avro name that Java refuses, such as `shop-db`. Such a schema compiles, because

@@ -286,8 +286,8 @@ impl Broker {
         self.within(deadline, self.inner.compiler.run(Purpose::Registry, job)).await?
     }
 
-    /// The schema of the subject that Java cannot distinguish from the candidate, or else the candidate.
-    /// A Java serializer does not send the file that was registered, but what it has parsed.
+    /// The schema of the subject that a serializer may send as the candidate, or else the candidate.
+    /// A serializer does not send the file that was registered, but what its library has kept of it.
     async fn known_form(
         &self,
         registry: &Arc<Registry>,
@@ -296,7 +296,7 @@ impl Broker {
         include_deleted: bool,
     ) -> Result<Arc<SchemaRecord>, SchemaError> {
         let (new, subject) = (&candidate.record, subject.as_str());
-        if new.format != SchemaFormat::Avro
+        if new.format == SchemaFormat::Json
             || registry.find(subject, new.guid, include_deleted).is_some()
         {
             return Ok(Arc::clone(new));
@@ -307,7 +307,7 @@ impl Broker {
             if old.name == new.name && old.references == new.references {
                 let compiled =
                     self.inner.compiler.compiled(Purpose::Registry, registry, id).await?;
-                if compiled.is_same_for_java(&candidate.schema) {
+                if compiled.may_be_sent_as(&candidate.schema) {
                     return Ok(old);
                 }
             }

@@ -162,7 +162,7 @@ fn comments_and_the_letters_of_all_scripts_are_accepted_as_in_java() {
 
 #[test]
 fn java_drops_only_the_reserved_attributes_that_a_type_does_not_use() {
-    let is_same = |a, b| parse(&holding(a)).is_same_for_java(&parse(&holding(b)));
+    let is_same = |a, b| parse(&holding(a)).may_be_sent_as(&parse(&holding(b)));
     let items = json!([{"type": "int", "name": "n"}, {"type": "R", "x": 1}]);
     assert!(is_same(
         json!({"type": "array", "items": items, "doc": "d"}),

@@ -31,6 +31,48 @@ pub(super) fn assignments(options: &DynamicMessage, package: &str) -> Vec<Assign
     standard.chain(custom).map(assignment).collect()
 }
 
+/// Removes the options declared with `retention = RETENTION_SOURCE`, as protoc does in descriptors.
+#[derive(Default)]
+pub(super) struct Stripper {
+    /// By the full name of a field. Reading a declaration at each use would take quadratic time.
+    is_source_only: BTreeMap<String, bool>,
+}
+
+impl Stripper {
+    pub(super) fn message(&mut self, message: &mut DynamicMessage) {
+        for (field, mut value) in Vec::from_iter(message.take_fields()) {
+            if self.keeps(field.full_name(), || field.options()) {
+                self.value(&mut value);
+                message.set_field(&field, value);
+            }
+        }
+        for (field, mut value) in Vec::from_iter(message.take_extensions()) {
+            if self.keeps(field.full_name(), || field.options()) {
+                self.value(&mut value);
+                message.set_extension(&field, value);
+            }
+        }
+    }
+
+    fn value(&mut self, value: &mut Value) {
+        if let Value::Message(message) = value {
+            self.message(message);
+        } else if let Value::List(list) = value {
+            list.iter_mut().for_each(|it| self.value(it));
+        } else if let Value::Map(map) = value {
+            map.values_mut().for_each(|it| self.value(it));
+        }
+    }
+
+    fn keeps(&mut self, name: &str, options: impl FnOnce() -> DynamicMessage) -> bool {
+        const RETENTION_SOURCE: i32 = 2;
+        !*self.is_source_only.entry(name.to_owned()).or_insert_with(|| {
+            options().get_field_by_name("retention").and_then(|it| it.as_enum_number())
+                == Some(RETENTION_SOURCE)
+        })
+    }
+}
+
 /// Writes `name = value` for each option, and for each element of a repeated option.
 pub(super) fn write(out: &mut impl Write, options: &[Assignment], separator: &str) -> fmt::Result {
     let mut before = "";

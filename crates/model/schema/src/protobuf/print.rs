@@ -13,13 +13,17 @@ use prost_reflect::{
 
 use super::encoding::FIELD_NUMBER_MAX;
 use super::model::{Label, map_type, type_name};
-use super::options::{self, Assignment, Literal};
+use super::options::{self, Assignment, Literal, Stripper};
 use super::source::Imports;
 use crate::error::InvalidSchema;
 use crate::limits::TOTAL_BYTES_MAX;
 
-pub(super) fn file(file: &FileDescriptor, imports: &Imports) -> Result<String, InvalidSchema> {
-    let mut printer = Printer { file, text: String::new(), indent: String::new() };
+pub(super) fn file(
+    file: &FileDescriptor,
+    imports: &Imports,
+    stripper: Option<Stripper>,
+) -> Result<String, InvalidSchema> {
+    let mut printer = Printer { file, stripper, text: String::new(), indent: String::new() };
     match printer.whole(imports) {
         Ok(()) => Ok(printer.text),
         Err(fmt::Error) => Err(InvalidSchema::TooComplex {
@@ -31,6 +35,7 @@ pub(super) fn file(file: &FileDescriptor, imports: &Imports) -> Result<String, I
 
 struct Printer<'a> {
     file: &'a FileDescriptor,
+    stripper: Option<Stripper>,
     text: String,
     indent: String,
 }
@@ -189,8 +194,16 @@ impl Printer<'_> {
             .try_for_each(|name| self.line(format_args!("reserved {};", Literal(name.as_bytes()))))
     }
 
+    fn assignments(&mut self, options: &DynamicMessage) -> Vec<Assignment> {
+        let mut options = options.clone();
+        if let Some(stripper) = &mut self.stripper {
+            stripper.message(&mut options);
+        }
+        options::assignments(&options, self.file.package_name())
+    }
+
     fn option_statements(&mut self, options: &DynamicMessage) -> fmt::Result {
-        let all = options::assignments(options, self.file.package_name());
+        let all = self.assignments(options);
         if all.is_empty() {
             return Ok(());
         }
@@ -207,7 +220,7 @@ impl Printer<'_> {
         mut all: Vec<Assignment>,
         options: &DynamicMessage,
     ) -> fmt::Result {
-        all.extend(options::assignments(options, self.file.package_name()));
+        all.extend(self.assignments(options));
         if all.is_empty() {
             return self.line(format_args!("{head};"));
         }

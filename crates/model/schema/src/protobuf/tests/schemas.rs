@@ -174,6 +174,29 @@ fn fields_with_the_same_json_name_are_refused_with_a_remedy_that_works() {
 }
 
 #[test]
+fn a_text_is_recognized_without_its_options_of_source_retention() {
+    let schema = |options: &str| {
+        parse(&proto3(&format!(
+            "import 'google/protobuf/descriptor.proto';
+            message O {{
+              int32 s = 1 [retention = RETENTION_SOURCE]; repeated O l = 2; map<int32, O> m = 3;
+            }}
+            extend google.protobuf.FieldOptions {{
+              int32 x = 50000 [retention = RETENTION_SOURCE]; O o = 50001;
+            }}
+            message M {{ string a = 1 {options}; }}"
+        )))
+    };
+    let full = schema("[(x) = 1, (o) = {s: 1 l {s: 1} m {key: 1 value {s: 1}}}]");
+    let stripped = schema("[(o) = {l {} m {key: 1 value {}}}]");
+    assert!(full.canonical().contains("(x) = 1"));
+    assert!(full.may_be_sent_as(&parse(&stripped.protobuf_serialized().unwrap())));
+    assert!(!full.may_be_sent_as(&schema("")));
+    assert!(!stripped.may_be_sent_as(&full));
+    assert!(!schema("[(x) = 1]").may_be_sent_as(&schema("[(x) = 2]")));
+}
+
+#[test]
 fn map_entries_as_java_writes_them_are_maps() {
     let explicit = "message A { repeated .A.TagsEntry tags = 1;
         message TagsEntry { option map_entry = true; string key = 1; int32 value = 2; } }";
