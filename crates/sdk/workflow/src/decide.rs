@@ -112,7 +112,10 @@ impl Decision {
         let is_wanted = self.progress.wanted().contains(&task);
         let step = scheduled.step.unwrap_or_default();
         match scheduled.purpose {
-            Purpose::Run | Purpose::Undo if deliveries <= 1 => return is_wanted,
+            Purpose::Run | Purpose::Undo if deliveries <= 1 => {
+                self.advance();
+                return self.progress.wanted().contains(&task);
+            }
             Purpose::Run | Purpose::Undo => {
                 let error = "a worker received the task, but reported no result".to_owned();
                 let event = FlowEvent::AttemptUnknown { step, task, error, is_presumed: true };
@@ -122,13 +125,7 @@ impl Decision {
             Purpose::Sleep => {
                 self.emit(FlowEvent::StepSucceeded { step, task, output: Value::Null })
             }
-            Purpose::Signal => {
-                let Some(index) = self.progress.index(Some(&step)) else { return false };
-                let timeout = print_duration(self.progress.defined(index).timeout_ms());
-                let error = format!("the signal did not arrive within {timeout}");
-                self.emit(FlowEvent::StepFailed { step, error });
-            }
-            Purpose::Deadline => self.fail("the deadline has passed".to_owned()),
+            Purpose::Signal | Purpose::Deadline => self.expire(self.progress.index(Some(&step))),
             Purpose::Reminder => {
                 let Some(index) = self.progress.find(StepState::CompensationFailed) else {
                     return false;
@@ -180,6 +177,13 @@ impl Decision {
         if let Verb::Signal { name, data } = verb {
             self.check_signal(name, data)
                 .map_err(|why| invalid(format!("cannot signal {id}: {why}")))?;
+            let is_awaited = |index| self.progress.defined(index).signal.as_ref() == Some(name);
+            if let Some(step) = self.overdue().into_iter().find(|it| it.is_none_or(is_awaited)) {
+                let limit = if step.is_some() { "the signal's timeout" } else { "its deadline" };
+                let text =
+                    format!("cannot signal {id}: {limit} has passed; run a worker to end it");
+                return Err(Error::local(ErrorCode::WrongFlowState, text));
+            }
         }
         self.emit(event.clone());
         if let FlowEvent::FlowCancelled { reason } = event {
@@ -243,8 +247,35 @@ impl Decision {
         }
     }
 
+    /// The time limits that have passed, the earliest first: the index of a step that waits for a
+    /// signal, or `None` for the deadline. Their timers may be delivered much later.
+    fn overdue(&self) -> Vec<Option<usize>> {
+        let mut timers = Vec::from_iter(
+            self.progress.wanted().into_iter().map(|it| &self.progress.tasks[&it].0),
+        );
+        timers.retain(|it| {
+            matches!(it.purpose, Purpose::Signal | Purpose::Deadline) && it.due <= Some(self.now)
+        });
+        timers.sort_by_key(|it| it.due);
+        timers.into_iter().map(|it| self.progress.index(it.step.as_deref())).collect()
+    }
+
+    /// Fails the step that waits for a signal, or without one the instance.
+    fn expire(&mut self, step: Option<usize>) {
+        let Some(index) = step else { return self.fail("the deadline has passed".to_owned()) };
+        let defined = self.progress.defined(index);
+        let (step, timeout) = (defined.id.clone(), print_duration(defined.timeout_ms()));
+        let error = format!("the signal did not arrive within {timeout}");
+        self.emit(FlowEvent::StepFailed { step, error });
+    }
+
     /// Continues until the instance waits for a task or is finished.
     fn advance(&mut self) {
+        for step in self.overdue() {
+            if self.progress.state == FlowState::Running {
+                self.expire(step);
+            }
+        }
         if self.progress.state == FlowState::Running {
             self.run_steps();
         }

@@ -227,6 +227,33 @@ async fn a_signal_is_kept_if_early_and_fails_its_step_if_late() -> Result<()> {
     Ok(())
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_time_limit_holds_before_its_timer_is_delivered() -> Result<()> {
+    let action = "deadline: 2s\nsteps: [{id: a, action: a, compensation: un-a}]";
+    let late = Duration::from_secs(5);
+    let test = Test::start(action, json!({})).await?;
+    sleep(late).await;
+    assert_eq!(test.prepare(&test.receive("a").await?).await?, None);
+    test.ends(Compensated, "un-a").await?;
+
+    let test = Test::start(action, json!({})).await?;
+    let (task, receipt) = test.take("a").await?;
+    sleep(late).await;
+    test.flow.report("1", &task.id, &receipt, Outcome::Succeeded(json!(7))).await?;
+    test.ends(Compensated, "un-a").await?;
+
+    for steps in [
+        "steps: [{id: a, signal: go, timeout: 2s}]",
+        "deadline: 2s\nsteps: [{id: a, signal: go, timeout: 1d}]",
+    ] {
+        let test = Test::start(steps, json!({})).await?;
+        sleep(late).await;
+        assert_eq!(code(test.flow.signal("1", "go", ()).await), Some(ErrorCode::WrongFlowState));
+        test.ends(Compensated, "").await?;
+    }
+    Ok(())
+}
+
 /// Paused time passes in one jump per timer, so periodic timers make the tests of users slow.
 #[tokio::test(start_paused = true)]
 async fn an_idle_worker_has_no_periodic_timer() -> Result<()> {
