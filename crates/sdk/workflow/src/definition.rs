@@ -126,6 +126,19 @@ impl Definition {
         Ok(definition)
     }
 
+    /// Stands in for a definition that was deleted.
+    pub(crate) fn without_steps(flow: &str) -> Self {
+        Self {
+            flow: flow.to_owned(),
+            name: None,
+            description: None,
+            compensation: None,
+            compensate_failed_step: None,
+            deadline: None,
+            steps: Vec::new(),
+        }
+    }
+
     /// The steps in their order, with a parallel step replaced by its branches.
     pub(crate) fn leaves(&self) -> impl Iterator<Item = &Step> {
         self.steps.iter().flat_map(Step::branches)

@@ -1,5 +1,7 @@
 //! Reads the stream of an instance, and appends to it.
 
+use std::sync::Arc;
+
 use quipu_client::queue::{DUE_HEADER, Ticket};
 use quipu_client::{
     Error, ErrorCode, NewRecord, Record, Result, TimestampMs, TraceContext, framework,
@@ -8,7 +10,8 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use crate::decide::Decision;
-use crate::event::{FlowEvent, ID_HEADER, Scheduled, Stored, TENANT_HEADER, decode};
+use crate::definition::Definition;
+use crate::event::{FlowEvent, FlowState, ID_HEADER, Scheduled, Stored, TENANT_HEADER, decode};
 use crate::flow::{Flow, expected};
 use crate::metrics;
 use crate::progress::Progress;
@@ -43,6 +46,11 @@ impl History {
 
 impl Flow {
     pub(crate) async fn load(&self, key: &str) -> Result<History> {
+        self.load_for(key, false).await
+    }
+
+    /// An instance that is terminated, or is about to be, needs no definition.
+    pub(crate) async fn load_for(&self, key: &str, is_terminating: bool) -> Result<History> {
         let page = self.call(self.client().streams().read_all(self.store(), key, 1)).await?;
         let (records, read_at) = (page.events, (page.now, Instant::now()));
         let Some(Stored { event: FlowEvent::FlowStarted { definition, .. }, version, .. }) =
@@ -51,7 +59,27 @@ impl Flow {
             let text = format!("flow {} has no instance with the key {key:?}", self.name());
             return Err(Error::local(ErrorCode::UnknownInstance, text));
         };
-        let mut progress = Progress::new(version, self.version(version, &definition).await?);
+        let found = self.version(version, &definition).await;
+        let code = found.as_ref().err().and_then(Error::code);
+        let definition = if let Some(
+            code @ (ErrorCode::HistoryTruncated | ErrorCode::UnknownFlow),
+        ) = code
+        {
+            let Stored { state, .. } = decode(&records[records.len() - 1])?;
+            if !is_terminating && state != FlowState::Terminated {
+                let (id, store) = (self.id(key), self.store());
+                let text = format!(
+                    "{id} is {state}, and version {version} of its definition was deleted: see its \
+                     events with `quipu stream read {store} KEY`; if it is unfinished, end it with \
+                     `quipu flow terminate`, and undo its steps by hand"
+                );
+                return Err(Error::local(code, text));
+            }
+            Arc::new(Definition::without_steps(self.name()))
+        } else {
+            found?
+        };
+        let mut progress = Progress::new(version, definition);
         for record in &records {
             progress.apply(&decode(record)?, record.timestamp);
         }

@@ -100,7 +100,8 @@ impl Flow {
     /// `UNKNOWN_INSTANCE`; `WRONG_FLOW_STATE`; `INVALID_FLOW` for a signal that the instance's
     /// version does not have, or that exceeds a limit.
     pub async fn send(&self, id: &str, verb: Verb, request_id: Option<&str>) -> Result<FlowState> {
-        let mut history = self.load(self.key(id)).await?;
+        let mut history =
+            self.load_for(self.key(id), matches!(verb, Verb::Terminate { .. })).await?;
         let id = self.id(&history.key);
         let sending = self.change(&mut history, request_id, |history, decision| {
             if let Some(revision) = request_id.and_then(|it| history.find(it)) {

@@ -72,3 +72,22 @@ async fn the_stored_events_are_those_of_the_format_page() -> Result<()> {
     assert_eq!(stored, shown);
     Ok(())
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_instance_can_be_terminated_after_its_definition_was_deleted() -> Result<()> {
+    for is_replaced in [false, true] {
+        let bus = Bus::memory("test");
+        let (earlier, flow) = (Flow::new(&bus, "f"), Flow::new(&bus, "f"));
+        earlier.apply(&format!("flow: f\n{OLD}")).await?;
+        earlier.start(&()).key("1").await?;
+        bus.client().admin().delete_topic("flow.f.definition").await?;
+        if is_replaced {
+            flow.apply(NEW).await?;
+        }
+        let error = flow.get("1").await.unwrap_err().to_string();
+        assert!(error.contains("quipu flow terminate"), "{error}");
+        assert_eq!(flow.terminate("1").await?, Terminated);
+        assert_eq!(flow.get("1").await?.state, Terminated);
+    }
+    Ok(())
+}
