@@ -13,6 +13,13 @@ pub(crate) fn confirm_or_warn(name: &str, is_dry_run: bool, what: &str) -> anyho
     confirm(name, is_dry_run, what)
 }
 
+/// Prints a consequence that is shown even with `--yes`.
+pub(crate) fn warn_of(consequence: Option<String>) {
+    if let Some(text) = consequence {
+        output::note(&format!("warning: {text}"));
+    }
+}
+
 /// Asks the user to type the name before a destructive operation.
 pub fn confirm(name: &str, yes: bool, what: &str) -> anyhow::Result<()> {
     if yes {

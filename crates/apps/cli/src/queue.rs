@@ -4,13 +4,14 @@ use anyhow::ensure;
 use quipu_client::queue::{NewQueue, Queue, Queues, Ticket};
 use quipu_client::{Client, Start, framework};
 use quipu_insight::doctor::queues::findings;
+use quipu_insight::flows::queue_warning;
 use quipu_insight::queues::{self, Figures, Status};
 use quipu_insight::text::duration;
 use quipu_types::named;
 use quipu_types::queue::QueueSettings;
 
 use crate::args::{Format, Global, QueueName, QueueVerb};
-use crate::confirm::{confirm, confirm_or_warn};
+use crate::confirm::{confirm, confirm_or_warn, warn_of};
 use crate::exit::{CONFLICT, Failure, NOT_FOUND, UNAVAILABLE};
 use crate::output::optional;
 use crate::{connect, output, start_point, transaction};
@@ -55,6 +56,7 @@ pub fn run(global: &Global, verb: QueueVerb) -> anyhow::Result<()> {
             }
             QueueVerb::Delete { queue, yes } => {
                 let (topic, name) = (topic_of(&queues, &queue).await?, &queue.name);
+                warn_of(queue_warning(&topic, name, None));
                 if !yes {
                     let unsettled = queues::get(&queues, &topic, name).await?.unsettled();
                     confirm(name, yes, &format!("deletes a queue of {topic} with {unsettled}"))?;
@@ -244,6 +246,7 @@ async fn reset(
             it.unsettled_after.to_string(),
         ]
     })?;
+    warn_of(queue_warning(&queue.topic, &queue.queue, Some(to)));
     if !yes {
         confirm_or_warn(&queue.queue, is_dry_run, queues::RESET_EFFECT)?;
     }

@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 
 use indicatif::HumanBytes;
 use quipu_client::{Admin, Alias, GrownTopic, NewTopic, TopicChange, TopicDescription};
-use quipu_insight::{leaders, queues};
+use quipu_insight::{flows, leaders, queues};
 use quipu_types::{ErrorCode, named, stream};
 use serde::Serialize;
 
 use crate::args::{Format, Global, TopicVerb};
 use crate::cluster::join;
-use crate::confirm::{confirm, confirm_or_warn};
+use crate::confirm::{confirm, confirm_or_warn, warn_of};
 use crate::exit::Failure;
 use crate::output::optional;
 use crate::{connect, output, queue, waiting};
@@ -41,6 +41,7 @@ pub fn run(global: &Global, verb: TopicVerb) -> anyhow::Result<()> {
                 output::table(&queue::header(), queues.iter().map(queue::row))
             }
             TopicVerb::Delete { name, yes } => {
+                warn_of(flows::topic_warning(&name));
                 let queues = queues_if(!yes, &admin, &name).await;
                 let also = listed(", and its ", queues.iter());
                 confirm(&name, yes, &format!("deletes the topic and all its events{also}"))?;
@@ -91,6 +92,7 @@ pub fn run(global: &Global, verb: TopicVerb) -> anyhow::Result<()> {
                 Ok(())
             }
             TopicVerb::Trim { name, partition, before, all, yes } => {
+                warn_of(flows::topic_warning(&name));
                 let which = if all { "all" } else { "the oldest" };
                 let queues = queues_if(!yes, &admin, &name).await;
                 let losing = queues.iter().filter(|queue| {
@@ -174,9 +176,13 @@ async fn alter(
     change: TopicChange,
     yes: bool,
 ) -> anyhow::Result<()> {
-    if !yes && admin.deletes_sooner(change.clone()).await? {
+    let warning = flows::topic_warning(&change.name);
+    if (!yes || warning.is_some()) && admin.deletes_sooner(change.clone()).await? {
+        warn_of(warning);
         let what = "makes the topic delete events sooner, permanently and including existing ones";
-        confirm_or_warn(&change.name, change.validate_only, what)?;
+        if !yes {
+            confirm_or_warn(&change.name, change.validate_only, what)?;
+        }
     }
     describe(global, admin, admin.alter_topic(change).await?).await
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quipu_client::{Client, Result};
+use quipu_client::{Client, Result, Start};
 use quipu_events::Bus;
 use quipu_workflow::{Flow, Instance, Verb, Wait, WaitReason};
 use serde::Serialize;
@@ -37,6 +37,26 @@ pub fn of_topic(topic: &str) -> Option<&str> {
 /// The flow whose tasks a queue delivers.
 pub fn of_queue<'t>(topic: &'t str, queue: &str) -> Option<&'t str> {
     of_topic(topic).filter(|flow| queue.starts_with(&format!("flow.{flow}.")))
+}
+
+/// What deleting records of a topic does to its flow, if it has one.
+pub fn topic_warning(topic: &str) -> Option<String> {
+    let flow = of_topic(topic)?;
+    Some(format!(
+        "the sagas of flow {flow} need this topic: an instance whose definition or events are \
+         deleted can neither continue nor be undone"
+    ))
+}
+
+/// What resetting a queue, or without `reset_to` deleting it, does to its flow, if it has one.
+pub fn queue_warning(topic: &str, queue: &str, reset_to: Option<Start>) -> Option<String> {
+    let flow = of_queue(topic, queue).filter(|_| reset_to != Some(Start::Earliest))?;
+    let until = if reset_to.is_some() {
+        "the queue is reset to `start`"
+    } else {
+        "a worker with this action starts and creates the queue again"
+    };
+    Some(format!("the sagas of flow {flow} that lose a task of this queue stall until {until}"))
 }
 
 /// All flows that the caller may see, by name.

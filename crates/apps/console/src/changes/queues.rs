@@ -3,6 +3,7 @@
 use axum::http::StatusCode;
 use maud::html;
 use quipu_gateway::{Problem, Result};
+use quipu_insight::flows::queue_warning;
 use quipu_insight::queues::{RESET_EFFECT, Status};
 
 use super::{Change, Outcome, check_typed_name, hidden, input, typed_name};
@@ -59,6 +60,7 @@ pub(crate) async fn reset(viewer: &Viewer) -> Result<Reply> {
             div.scroll tabindex="0" { (parts::table("Starts", &["Partition|mono", "Start|num s", "Unsettled|num s", "Afterwards|num m"], rows)) }
             @for it in &moves { (hidden("move", format!("{topic}/{}@{}", it.partition, it.start))) }
             (hidden("id", &queue.queue_id)) (Tone::Warning.notice(format!("This {RESET_EFFECT}.")))
+            @if let Some(text) = queue_warning(topic, name, Some(to)) { (Tone::Warning.notice(format!("Note that {text}."))) }
         };
         Ok(Outcome::Preview(preview, Some(button)))
     };
@@ -79,6 +81,7 @@ pub(crate) async fn delete(viewer: &Viewer) -> Result<Reply> {
         }
         let preview = html! {
             (Tone::Warning.notice(html! { "This deletes a queue with " (queue.unsettled()) ", and stops its receivers. The records stay in " (shown::topic(&queue.topic)) "." }))
+            @if let Some(text) = queue_warning(&queue.topic, name, None) { (Tone::Warning.notice(format!("Note that {text}."))) }
             (hidden("topic", &queue.topic)) (hidden("id", &queue.queue_id)) (typed_name(viewer))
         };
         Ok(Outcome::Preview(preview, Some(format!("Delete {name}"))))

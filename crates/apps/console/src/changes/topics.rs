@@ -3,6 +3,7 @@
 use maud::html;
 use quipu_client::{NewTopic, TopicChange, TopicDescription};
 use quipu_gateway::Result;
+use quipu_insight::flows::topic_warning;
 use quipu_insight::summary::Summary;
 
 use super::{
@@ -75,7 +76,10 @@ pub(crate) async fn alter(viewer: &Viewer) -> Result<Reply> {
         }
         let preview = html! {
             dl { dt { "Now" } dd.mono { (setting(viewer.admin.describe_topic(name).await?)) } dt { "Afterwards" } dd.mono { (after) } }
-            @if viewer.admin.deletes_sooner(change).await? { (Tone::Warning.notice("Records will be deleted sooner. Those beyond the new limit cannot be brought back.")) }
+            @if viewer.admin.deletes_sooner(change).await? {
+                (Tone::Warning.notice("Records will be deleted sooner. Those beyond the new limit cannot be brought back."))
+                @if let Some(text) = topic_warning(name) { (Tone::Warning.notice(format!("Note that {text}."))) }
+            }
         };
         Ok(Outcome::Preview(preview, Some(format!("Change {key}"))))
     };
@@ -109,6 +113,7 @@ pub(crate) async fn delete(viewer: &Viewer) -> Result<Reply> {
                 @if !summary.groups.is_empty() { p { "The topic is read by " (shown::list(summary.groups.keys().map(|it| shown::group(it)))) "." } }
                 @if !queues.is_empty() { p { "Its queues are deleted too: " (shown::list(queues.iter().map(|it| shown::queue(name, &it.name)))) "." } }
             }))
+            @if let Some(text) = topic_warning(name) { (Tone::Warning.notice(format!("Note that {text}."))) }
             (hidden("id", id)) (typed_name(viewer))
         };
         Ok(Outcome::Preview(preview, Some(format!("Delete {name}"))))
