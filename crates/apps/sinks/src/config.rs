@@ -117,8 +117,12 @@ impl Config {
         if text.len() > CONFIG_BYTES_MAX {
             return Err(format!("the file has more than {CONFIG_BYTES_MAX} bytes: split it"));
         }
-        let Entries { sinks } = serde_saphyr::from_str(text)
-            .map_err(|error| format!("{:.500}", error.without_snippet().to_string()))?;
+        let Entries { sinks } = serde_saphyr::from_str(text).map_err(|error| {
+            format!(
+                "{:.500}",
+                error.without_snippet().render_with_formatter(&serde_saphyr::UserMessageFormatter)
+            )
+        })?;
         if sinks.is_empty() {
             return Err("`sinks` is empty: add a sink".to_owned());
         }

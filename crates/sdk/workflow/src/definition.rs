@@ -224,7 +224,8 @@ pub(crate) fn from_yaml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
         }
     }
     serde_saphyr::from_str(text).map_err(|error| {
-        let reason = error.without_snippet().to_string();
+        let reason =
+            error.without_snippet().render_with_formatter(&serde_saphyr::UserMessageFormatter);
         let reason = reason.lines().next().unwrap_or_default();
         let Some(at) = error.location() else { return format!("{reason:.500}") };
         let at = format!("line {}, column {}", at.line(), at.column());
@@ -282,6 +283,14 @@ mod tests {
             let error = Definition::parse(&text).unwrap_err().to_string();
             assert!(error.contains("line 4") && error.contains(expected), "{step}: {error}");
         }
+    }
+
+    #[test]
+    fn a_second_document_is_reported_without_advice_for_programmers() {
+        let error = Definition::parse("flow: f\nsteps: [{id: a, action: x}]\n---\n")
+            .unwrap_err()
+            .to_string();
+        assert!(error.contains("single YAML document") && !error.contains("from_str"), "{error}");
     }
 
     #[test]

@@ -172,7 +172,8 @@ impl From<serde_saphyr::Error> for InvalidTopology {
         let at = at.unwrap_or_default();
         // Drop the source excerpt, so that the message is one line like every other error. Show the
         // location first, and only once.
-        let reason = error.without_snippet().to_string();
+        let reason =
+            error.without_snippet().render_with_formatter(&serde_saphyr::UserMessageFormatter);
         let reason = reason.lines().next().unwrap_or_default();
         let reason = reason.strip_suffix(&format!(" at {at}")).unwrap_or(reason).to_owned();
         let at = if at.is_empty() { at } else { format!("{at}: ") };
