@@ -109,7 +109,8 @@ pub(crate) async fn lookup(client: &Shared, name: &str) -> Result<Arc<Topic>, Er
         match answer {
             Ok(answer) => {
                 client.view.merge(&answer, &from)?;
-                if let Some(topic) = client.view.topic(name) {
+                // The view keeps a topic through the first responses that report it as unknown.
+                if let Some(topic) = client.view.topic(name).filter(|it| it.missed == 0) {
                     return Ok(topic);
                 }
                 if let Some(topics) = client.view.alias(name) {

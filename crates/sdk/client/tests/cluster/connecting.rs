@@ -259,3 +259,14 @@ async fn a_client_has_more_streams_than_one_connection_allows() {
     let others = futures::future::join_all((0..300).map(|_| open()));
     tokio::time::timeout(Duration::from_secs(25), others).await.expect("every stream is served");
 }
+
+#[tokio::test]
+async fn the_first_lookup_notices_that_another_client_deleted_a_cached_topic() {
+    use quipu_client::framework::current_topic;
+    let cluster = Cluster::start(1, 1).await;
+    let client = cluster.client().await;
+    current_topic(&client, "fees").await.unwrap();
+    cluster.client().await.admin().delete_topic("fees").await.unwrap();
+    let error = current_topic(&client, "fees").await.unwrap_err();
+    assert_eq!(error.code(), Some(ErrorCode::UnknownTopic));
+}
