@@ -104,6 +104,38 @@ async fn the_console_shows_and_changes_the_same_as_the_command() -> Result<()> {
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: waits for several failed connections, and for paused nodes"]
+async fn a_gateway_reports_the_nodes_that_it_cannot_reach() -> Result<()> {
+    let mut cluster = Cluster::prepare(ClusterOptions::default())?;
+    let (first, closed) = (cluster.node(1).client_address(), free_ports(2)?);
+    let wrong = format!("{first}={},absent:9192={}", closed[0], closed[1]);
+    cluster.open_http()?;
+    cluster.start_all()?;
+    cluster.wait_healthy().await?;
+    let mut plain = Plain { client: cluster.client().await?, cluster };
+    plain.topic("fees", 12, []).await?;
+    plain.at(1).send("PUT", "/v1/topics/fees/queues/sms", "{}").await?.json(201)?;
+    let third = plain.cluster.node(3);
+    third.kill()?;
+    third.set_flag(&format!("http.node-addresses={wrong}"));
+    third.start()?;
+    until("node 3 to name the setting", WAIT, async || {
+        let seen = plain.client.admin().describe_cluster_at(NodeId::new(3)).await?;
+        let named = seen.problems.iter().filter(|it| it.contains("http.node-addresses"));
+        ensure!(named.count() == 1, "{:?}", seen.problems);
+        let response = plain.at(3).post("/v1/topics/fees/queues/sms/receive", "{}").await?;
+        response.is(200, "http.node-addresses").map(drop)
+    })
+    .await?;
+
+    for node in [2, 3] {
+        plain.cluster.node(node).pause()?;
+    }
+    plain.at(1).get("/findings").await?.is(200, "node 2")?;
+    Ok(())
+}
+
 impl Plain {
     async fn start(mut cluster: Cluster, addresses: Vec<(String, String)>) -> Result<Self> {
         cluster.open_http()?;

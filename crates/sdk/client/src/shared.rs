@@ -228,7 +228,15 @@ impl Shared {
         self.view.failed(address);
         let is_advertised = |(_, known): &(&NodeId, &String)| *known == address;
         let view = self.view.load();
+        let mapped = self.view.node_addresses.get();
+        let is_mapped = mapped.is_some_and(|all| all.values().any(|it| it == address));
         let error = match view.nodes.iter().find(is_advertised) {
+            Some((node, _)) if is_mapped => error.with_hint(|| {
+                format!(
+                    "this address replaces the one that node {node} advertises; check that the \
+                     node is running, and the mapping (for the HTTP API, http.node-addresses)"
+                )
+            }),
             Some((node, _)) => error.with_hint(|| {
                 format!(
                     "node {node} advertises this address; check that the node is running, and \

@@ -11,6 +11,8 @@ use quipu_types::marker::problem::ADVICE;
 pub struct Advertised {
     /// By the name of the listener.
     unconfirmed: RwLock<BTreeMap<String, Unconfirmed>>,
+    /// The targets of `http.node-addresses` to which the node cannot connect, with the reason.
+    mapped: RwLock<BTreeMap<String, String>>,
 }
 
 #[derive(Debug)]
@@ -42,6 +44,13 @@ impl Advertised {
         self.unconfirmed.write().get_mut(listener).map(|it| it.failure = Some(why)).is_some()
     }
 
+    /// Records why the node cannot connect to a target of `http.node-addresses`, or clears that.
+    pub fn note_mapped(&self, address: &str, failure: Option<String>) {
+        let mut mapped = self.mapped.write();
+        mapped.remove(address);
+        mapped.extend(failure.map(|why| (address.to_owned(), why)));
+    }
+
     pub(crate) fn problems(&self) -> Vec<String> {
         let problem = |(listener, Unconfirmed { address, failure }): (&String, &Unconfirmed)| {
             let otherwise = if listener == Self::CLIENT {
@@ -56,6 +65,13 @@ impl Advertised {
                 failure.as_ref()?
             ))
         };
-        self.unconfirmed.read().iter().filter_map(problem).collect()
+        let mut problems = Vec::from_iter(self.unconfirmed.read().iter().filter_map(problem));
+        problems.extend(self.mapped.read().iter().map(|(address, why)| {
+            format!(
+                "the console and the HTTP API of this node cannot connect to a running node at \
+                 {address}: {why}{ADVICE}correct http.node-addresses"
+            )
+        }));
+        problems
     }
 }

@@ -257,14 +257,22 @@ impl Broker {
         }
     }
 
+    /// Another node that is alive and advertises this address to clients.
+    #[must_use]
+    pub fn peer_at(&self, address: &str) -> Option<NodeId> {
+        let image = self.image();
+        let (other, _) = image.nodes.iter().find(|(node, it)| {
+            **node != self.node.id
+                && it.address_client == address
+                && self.node.consensus.is_alive(**node)
+        })?;
+        Some(*other)
+    }
+
     /// Finds a live node with this node's client address. A dead one may be its predecessor.
     fn shared_address(&self, image: &Image) -> Option<String> {
         let address = &image.nodes.get(&self.node.id)?.address_client;
-        let (other, _) = image.nodes.iter().find(|(node, it)| {
-            **node != self.node.id
-                && it.address_client == *address
-                && self.node.consensus.is_alive(**node)
-        })?;
+        let other = self.peer_at(address)?;
         Some(format!(
             "this node and node {other} both advertise {address} to clients{ADVICE}set \
              listeners.client-advertise to an address that reaches only this node"

@@ -94,8 +94,18 @@ pub(super) async fn wait_for(
     queues: &[(String, String)],
     wait: Option<String>,
 ) -> Result<Response> {
-    let is_ready = ready(call, &mut receiver(call, queues), wait_time(wait.as_deref())?).await?;
-    Ok(document(&json!({ "is_ready": is_ready })))
+    let mut receiver = receiver(call, queues);
+    let is_ready = ready(call, &mut receiver, wait_time(wait.as_deref())?).await?;
+    let body = json!({ "is_ready": is_ready });
+    Ok(if is_ready { document(&body) } else { with_unreached(body, &receiver) })
+}
+
+/// A response that nothing is ready, with an `error` if some partitions could not be checked.
+fn with_unreached(mut body: serde_json::Value, receiver: &Receiver) -> Response {
+    if let Some(error) = receiver.unreached() {
+        body["error"] = Problem::from(error).document();
+    }
+    document(&body)
 }
 
 pub(super) async fn receive(call: Call) -> Result<Response> {
@@ -125,7 +135,7 @@ pub(super) async fn poll(
     loop {
         let (mut receiver, own) = (receiver(&call, queues), Arc::clone(&call));
         if !ready(&call, &mut receiver, deadline - Instant::now()).await? {
-            break;
+            return Ok(with_unreached(json!({ field: [] }), &receiver));
         }
         // Waiting uses no job of the principal, and nothing is locked before a job is free.
         let taking = call.session.run(move || {

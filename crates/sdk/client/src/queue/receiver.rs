@@ -67,6 +67,7 @@ pub struct Receiver {
     locking: watch::Sender<()>,
     state: watch::Sender<ConnectionState>,
     stall: StallWarning,
+    unreached: Option<Error>,
 }
 
 /// A partition of a queue, and the node that reported it as ready.
@@ -141,6 +142,7 @@ impl Queues {
             locking: watch::Sender::default(),
             state: watch::Sender::new(ConnectionState::Connected),
             stall: StallWarning::default(),
+            unreached: None,
         };
         receiver.named(&self.shared.service)
     }
@@ -192,6 +194,13 @@ impl Receiver {
     /// As [`Self::receive`].
     pub async fn ready(&mut self, wait: Duration) -> Result<bool> {
         self.run(None, wait).await.map(|_| !self.ready.is_empty())
+    }
+
+    /// Why the last call could not check some partitions, which may have ready records.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unreached(&self) -> Option<Error> {
+        self.unreached.clone()
     }
 
     /// Without `max`, it returns when it would start a `Receive`.
@@ -466,6 +475,8 @@ impl Receiver {
             leaders.into_iter().map(|leader: Option<NodeId>| leader.map_or(any, of_node));
         let failures = Vec::from_iter(failures.chain(self.lookup_failure.as_ref().map(Some)));
         let oldest = failures.iter().flatten().min_by_key(|failure| failure.since);
+        let is_outage = |error: &&Error| error.is_unavailable() && error.throttle_pause().is_none();
+        self.unreached = oldest.map(|failure| &failure.error).filter(is_outage).cloned();
         let stalled = oldest.map_or(Duration::ZERO, |failure| failure.since.elapsed());
         if let (true, Some(Failure { error, .. })) = (self.stall.is_due(stalled), oldest) {
             let (queue, seconds) = (&self.wanted[0].1, stalled.as_secs());
