@@ -120,8 +120,11 @@ pub(crate) async fn findings(viewer: &Viewer) -> Result<Reply> {
     let mut findings = cluster::findings(&first, &second);
     // Between two close samples, a lag grows only at random. The last minute gives a steady result.
     findings.retain(|it| !["group-stuck", "group-without-members"].contains(&it.kind));
-    let summary = Summary::named(viewer.client(), &[], &names).await?;
-    findings.extend(groups::by_lag(&summary).into_iter().filter_map(|(name, it)| behind(name, it)));
+    if second.views.has_majority() {
+        let summary = Summary::named(viewer.client(), &[], &names).await?;
+        findings
+            .extend(groups::by_lag(&summary).into_iter().filter_map(|(name, it)| behind(name, it)));
+    }
     findings.extend(
         quipu_insight::doctor::flows::findings(
             viewer.client(),

@@ -30,6 +30,9 @@ impl Sample {
     /// Takes a sample of the nodes and of all groups.
     pub async fn take(admin: &Admin) -> quipu_client::Result<Self> {
         let views = Views::collect(admin).await?;
+        if !views.has_majority() {
+            return Ok(Self { views, ..Self::default() });
+        }
         let listed = match admin.list_groups().await {
             Err(error) if error.is_unavailable() => Vec::new(),
             listed => listed?,
@@ -38,12 +41,15 @@ impl Sample {
     }
 
     /// Completes the views of the nodes with a sample of the named groups, and of all queues and
-    /// transactions.
+    /// transactions. Without a majority, the sample has only the views.
     pub async fn with_groups(
         admin: &Admin,
         views: Views,
         names: Vec<String>,
     ) -> quipu_client::Result<Self> {
+        if !views.has_majority() {
+            return Ok(Self { views, ..Self::default() });
+        }
         let (groups, queues, transactions) = tokio::join!(
             groups::sample(admin, names),
             queues::sample(admin),
@@ -150,6 +156,15 @@ mod tests {
 
     fn kinds(findings: &[Finding]) -> Vec<(&'static str, &str)> {
         findings.iter().map(|finding| (finding.kind, finding.place.as_str())).collect()
+    }
+
+    #[test]
+    fn silent_and_isolated_nodes_are_no_part_of_a_majority() {
+        let mut views = samples::views(3);
+        samples::kill(&mut views, 3);
+        assert!(views.has_majority());
+        samples::isolate(&mut views, 2);
+        assert!(!views.has_majority());
     }
 
     #[test]

@@ -68,6 +68,13 @@ impl Views {
         !view.cluster.is_isolated || self.responses.values().all(|it| it.cluster.is_isolated)
     }
 
+    /// Whether most nodes respond, and are connected to each other. Otherwise, the checks of groups,
+    /// queues, flows and transactions would only wait for their timeouts.
+    pub fn has_majority(&self) -> bool {
+        let connected = self.responses.values().filter(|it| !it.cluster.is_isolated);
+        2 * connected.count() > self.nodes().len()
+    }
+
     /// The views that count as evidence about other nodes.
     pub fn trusted(&self) -> impl Iterator<Item = &ClusterDescription> {
         self.responses.values().filter(|view| self.is_trusted(view)).map(|view| &view.cluster)
