@@ -134,8 +134,10 @@ pub(crate) async fn findings(viewer: &Viewer) -> Result<Reply> {
         .await,
     );
     findings.sort_by_key(|it| it.severity);
-    let mut queues = 0..SHOWN;
-    findings.retain(|it| !QUEUE_KINDS.contains(&it.kind) || queues.next().is_some());
+    for kind in QUEUE_KINDS {
+        let mut places = 0..SHOWN;
+        findings.retain(|it| it.kind != kind || places.next().is_some());
+    }
     let worst = findings.first().filter(|it| it.severity != Severity::Note);
     let others = &findings[usize::from(worst.is_some())..];
     Ok(Reply::Part(html! {
