@@ -83,7 +83,19 @@ async fn a_node_records_what_its_callers_do() -> Result<()> {
         only_a_rule_that_names_the_audit_topic_allows_reading_it
     }
     Box::pin(records_survive_a_crash_a_torn_write_and_a_shutdown(&mut site)).await?;
+    Box::pin(the_reads_of_a_backup_are_recorded(&site)).await?;
     site.end();
+    Ok(())
+}
+
+async fn the_reads_of_a_backup_are_recorded(site: &Site) -> Result<()> {
+    site.set_rules("archive", &["backup"], &[]).await?;
+    let token = site.token("archive").await?;
+    let login = [("QUIPU_TOKEN", token.as_str())];
+    site.secured.run(&["backup", "create", "./backups"], &login).await?.good()?;
+    let mut read = records_of(site, "archive", Kind::Read).await?;
+    read.retain(|it| has(&it.action, "subscribe:lasting"));
+    ensure!(ranges(&read) == [(0, 1)], "{read:?}");
     Ok(())
 }
 

@@ -211,7 +211,7 @@ impl Export {
         if published.len() < events {
             output::note(&format!(
                 "note: no record shows who published {} of the {events} event(s): that was outside \
-                 the period, or was not recorded",
+                 the period, was before the topic was restored from a backup, or was not recorded",
                 events - published.len()
             ));
         }

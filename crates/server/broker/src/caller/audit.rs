@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::ops::Range;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use quipu_access::{AccessError, Action, Permission, Verdict};
 use quipu_audit::{Kind, Outcome, Record};
 use quipu_groups::GroupError;
@@ -303,16 +304,19 @@ impl Caller {
 
     /// Records the offsets of all batches in a response.
     pub(super) fn record_read(&self, fetched: &Fetched) {
-        let Some((recorder, actor)) = self.audit() else { return };
         for read in &fetched.partitions {
             let Ok(FetchedBatches { batches, .. }) = &read.result else { continue };
-            let [first, last] =
-                [batches.first(), batches.last()].map(|it| BatchHeader::decode(it?));
-            if let Some((first, last)) = first.zip(last) {
-                let offsets = first.base_offset.get()..last.end_offset().get();
-                let partition = PartitionId::new(read.topic, read.partition);
-                recorder.add_consumed(actor, None, partition, offsets);
-            }
+            self.record_batches(PartitionId::new(read.topic, read.partition), batches);
+        }
+    }
+
+    /// Records consecutive batches as read.
+    pub(super) fn record_batches(&self, partition: PartitionId, batches: &[Bytes]) {
+        let Some((recorder, actor)) = self.audit() else { return };
+        let [first, last] = [batches.first(), batches.last()].map(|it| BatchHeader::decode(it?));
+        if let Some((first, last)) = first.zip(last) {
+            let offsets = first.base_offset.get()..last.end_offset().get();
+            recorder.add_consumed(actor, None, partition, offsets);
         }
     }
 

@@ -48,6 +48,7 @@ impl Caller {
             let bytes: usize = batches.iter().map(Bytes::len).sum();
             room.into_iter().for_each(|room| permit.grow(room, bytes));
             self.charge_read([bytes as u64]);
+            self.record_batches(read.partition, &batches);
             Ok((batches, permit))
         };
         self.guard(Backup, "", reading).await
