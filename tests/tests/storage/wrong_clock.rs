@@ -189,6 +189,22 @@ async fn a_backup_job_whose_clock_is_a_month_ahead_prunes_nothing_early() -> Res
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reset_from_a_machine_whose_clock_is_a_month_ahead_skips_nothing() -> Result<()> {
+    let cluster = Cluster::start_with(ClusterOptions { nodes: 1, ..<_>::default() }).await?;
+    let (operator, client) = (Operator::of(&cluster)?, cluster.client().await?);
+    client.admin().create_topic(NewTopic::new(TOPIC).partitions(1)).await?;
+    client.publish(NewRecord::new(TOPIC, "x")).await?;
+    client.admin().commit_offsets("sms", [(TOPIC, 0, 1)]).await?;
+    let clock = FakeClock::create(operator.home().join("clock"))?;
+    clock.set(MONTH_SECONDS)?;
+    let mut reset = operator.command(&["group", "reset", "sms", "--to", "@-1h", "--yes"])?;
+    let ended = reset.envs(clock.variables()).output().await?;
+    let group = client.admin().describe_group("sms").await?;
+    ensure!(group.partitions[0].committed == Some(0), "{ended:?}");
+    Ok(())
+}
+
 fn is_now(time_ms: i64) -> Result<()> {
     let ahead_ms = time_ms - quipu_runtime::Clock::system().wall_ms();
     ensure!(ahead_ms.abs() < 600_000, "the time is {ahead_ms} ms ahead");

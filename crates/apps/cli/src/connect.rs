@@ -5,7 +5,8 @@ use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use quipu_client::{Client, ClientBuilder, NodeId, Security};
+use quipu_client::{Client, ClientBuilder, NodeId, Security, TimestampMs, framework};
+use quipu_insight::doctor::views::wall_ms;
 use tracing_subscriber::EnvFilter;
 
 use crate::args::{Global, ServeArgs};
@@ -13,6 +14,9 @@ use crate::context;
 
 /// The service name of the command line, in the logs of nodes and as the source of typed events.
 pub(crate) const SERVICE: &str = "quipu-cli";
+
+/// A smaller difference from the cluster's time may be only the delay of a response.
+const CLOCK_TOLERANCE_MS: u64 = 5_000;
 
 /// A cluster, and how to connect to it.
 #[derive(Clone, Debug)]
@@ -80,6 +84,20 @@ pub fn block_on<T>(part: impl Future<Output = anyhow::Result<T>>) -> anyhow::Res
 /// If no address responds. The error lists each address with the reason.
 pub(crate) async fn client(global: &Global) -> anyhow::Result<Client> {
     to(&context::target(global)?).await
+}
+
+/// Like [`client`], for commands that change something by a relative time. If this machine's clock
+/// is wrong, the process then uses the cluster's time.
+pub(crate) async fn on_cluster_time(global: &Global) -> anyhow::Result<Client> {
+    client(global).await.inspect(use_cluster_time)
+}
+
+/// The difference is measured only once, so this does not suit a service.
+pub(crate) fn use_cluster_time(client: &Client) {
+    let ahead_ms = framework::cluster_ahead_ms(client);
+    if ahead_ms.unsigned_abs() > CLOCK_TOLERANCE_MS {
+        framework::set_wall(move || TimestampMs::new(wall_ms().saturating_add(ahead_ms)));
+    }
 }
 
 /// Connects to a cluster.

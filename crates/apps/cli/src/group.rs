@@ -19,7 +19,7 @@ use crate::{connect, output, start_point, top, transaction};
 /// Runs the subcommand.
 pub fn run(global: &Global, verb: GroupVerb) -> anyhow::Result<()> {
     connect::block_on(async {
-        let client = connect::client(global).await?;
+        let client = connect::on_cluster_time(global).await?;
         let admin = client.admin();
         match verb {
             GroupVerb::List => list(global, &admin.list_groups().await?),

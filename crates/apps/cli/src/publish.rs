@@ -48,6 +48,9 @@ pub fn run(global: &Global, args: PubArgs) -> anyhow::Result<()> {
     ensure!(args.handled_by.is_none() || value.is_some(), Failure::usage(why));
     connect::block_on(async {
         let mut client = connect::client(global).await?;
+        if args.after.is_some() {
+            connect::use_cluster_time(&client);
+        }
         if args.create {
             create(&client, &args.topic).await?;
         }

@@ -21,7 +21,7 @@ const DRY_RUN: &str = "nothing was changed (--dry-run)";
 /// Runs the subcommand.
 pub fn run(global: &Global, verb: QueueVerb) -> anyhow::Result<()> {
     connect::block_on(Box::pin(async {
-        let client = connect::client(global).await?;
+        let client = connect::on_cluster_time(global).await?;
         let queues = client.queues();
         match verb {
             QueueVerb::Create { name, topic, from, order, types, settings, dry_run } => {

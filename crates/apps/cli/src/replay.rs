@@ -42,7 +42,7 @@ async fn copy(
     let from = args.range.from.as_deref().map_or(Ok(Start::Earliest), start_point::start)?;
     let until = args.range.until.as_deref().map_or(Ok(End::Latest), start_point::end)?;
     anyhow::ensure!(until != End::Never, Failure::usage("--until never: a copy needs an end"));
-    let client = connect::client(global).await?;
+    let client = connect::on_cluster_time(global).await?;
     let mut extent = Extent::of(&client, &args.range.topic, &args.range.partitions).await?;
     crate::transaction::note_hidden(&client, &args.range.topic).await;
     // A relative start has moved since the first run, and may now be beyond the token.

@@ -125,6 +125,8 @@ pub(crate) struct ClusterView {
     bootstrap: Vec<String>,
     /// Addresses to use instead of those that the nodes advertise.
     pub(crate) node_addresses: std::sync::OnceLock<BTreeMap<String, String>>,
+    /// How far the cluster's time was ahead of this process's at the first response.
+    pub(crate) ahead_ms: std::sync::OnceLock<i64>,
     /// The round-robin index of the node to query next.
     rotation: AtomicUsize,
     contacts: Mutex<Contacts>,
@@ -152,6 +154,7 @@ impl ClusterView {
             view: ArcSwap::default(),
             bootstrap,
             node_addresses: <_>::default(),
+            ahead_ms: <_>::default(),
             rotation: AtomicUsize::new(0),
             contacts: Mutex::default(),
             wanted: Arc::default(),
@@ -289,6 +292,9 @@ impl ClusterView {
             return Err(Error::invalid(format!(
                 "{from} belongs to cluster {found}, this client is connected to {known}"
             )));
+        }
+        if let Some(time_ms) = response.time_ms {
+            self.ahead_ms.get_or_init(|| time_ms.saturating_sub(crate::clock::wall().get()));
         }
         let alive: Vec<u64> =
             response.nodes.iter().filter(|node| node.is_alive).map(|node| node.node_id).collect();

@@ -45,6 +45,12 @@ pub async fn cluster_replaced(client: &Client) -> Error {
     }
 }
 
+/// How far the cluster's time was ahead of [`wall`] when the client connected, or 0 if the node did
+/// not report its time.
+pub fn cluster_ahead_ms(client: &Client) -> i64 {
+    client.shared.view.ahead_ms.get().copied().unwrap_or(0)
+}
+
 /// The longest wait of a call to a queue.
 pub fn long_poll(client: &Client) -> Duration {
     Duration::from_millis(client.shared.channels.long_poll_ms().into())

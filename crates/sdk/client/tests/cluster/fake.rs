@@ -724,6 +724,7 @@ impl v1::cluster_server::Cluster for Node {
             version: 1,
             is_isolated: state.isolated.contains(&self.id),
             aliases: Vec::new(),
+            time_ms: None,
         }))
     }
 

@@ -34,6 +34,7 @@ pub(super) async fn handle(
         topics,
         version: metadata.version.get(),
         is_isolated: metadata.is_isolated,
+        time_ms: Some(call.caller.broker().cluster_time().get()),
         aliases: aliases.iter().map(names::alias).collect(),
     })
 }
