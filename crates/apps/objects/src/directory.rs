@@ -17,10 +17,22 @@ pub(crate) fn path_of(location: &str) -> Result<Option<PathBuf>, Error> {
     match location.split_once("://") {
         Some(("s3", _)) => Ok(None),
         Some(("file", path)) if path.starts_with('/') => Ok(Some(path.into())),
+        None if is_remote(location) => Err(Error::invalid(
+            location,
+            "give a directory or s3://BUCKET/PREFIX; mount a directory of another machine first, \
+             and start a local name like this one with ./",
+        )),
         // A mistyped URL must not become a local directory.
         None if !location.is_empty() && !location.starts_with("s3:") => Ok(Some(location.into())),
         Some(_) | None => Err(Error::invalid(location, "give a directory or s3://BUCKET/PREFIX")),
     }
+}
+
+/// Whether a location has the form of scp or NFS: `user@host:path` or `host:/path`.
+fn is_remote(location: &str) -> bool {
+    location.split_once(':').is_some_and(|(host, path)| {
+        !host.contains('/') && (host.contains('@') || path.starts_with('/'))
+    })
 }
 
 pub(crate) fn open(location: &str, path: &Path) -> Result<Arc<dyn ObjectStore>, Error> {

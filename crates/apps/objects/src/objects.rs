@@ -194,7 +194,9 @@ mod tests {
 
     #[tokio::test]
     async fn invalid_locations_and_names_are_rejected() {
-        for location in ["", "gs://acme", "s3://", "s3:/acme", "s3://a b", "s3://acme/../x"] {
+        for location in
+            ["", "gs://acme", "s3://", "s3:/acme", "s3://a b", "s3://acme/../x", "u@h:b", "h:/b"]
+        {
             let error = Objects::open_or_create(location).await.unwrap_err();
             assert_eq!(error.kind(), ErrorKind::Invalid, "{error}");
         }

@@ -51,7 +51,10 @@ pub(crate) async fn open(location: &str) -> Result<Arc<dyn ObjectStore>, Error> 
     Err(if has_key {
         error
     } else {
-        error.and("set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, unless this machine has a role")
+        error.and(
+            "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, unless this machine has a role; \
+             AWS profiles (AWS_PROFILE, ~/.aws) are not read",
+        )
     })
 }
 
