@@ -84,7 +84,10 @@ pub fn findings(first: &Sample, second: &Sample) -> Vec<Finding> {
     findings.extend(groups::findings(&first.groups, &second.groups));
     findings.extend(second.queues.iter().flat_map(queues::findings));
     findings.extend(second.transactions.iter().filter_map(transactions::finding));
-    findings.extend(reported(&second.views));
+    let has = |kind: &str| findings.iter().any(|it: &Finding| it.kind == kind);
+    // An isolated node responds to this command, so only the nodes know which quorums lack it.
+    let with_quorums = has("node-isolated") && !has("no-quorum");
+    findings.extend(reported(&second.views, with_quorums));
     findings.extend(warnings(&second.views));
     findings.sort_by_key(|finding| finding.severity);
     findings
@@ -117,8 +120,11 @@ const FOUND_ALREADY: [&str; 7] = [
 ];
 
 /// Findings for all other problems that nodes report.
-fn reported(views: &Views) -> Vec<Finding> {
-    let is_news = |problem: &str| !FOUND_ALREADY.iter().any(|part| problem.contains(part));
+fn reported(views: &Views, with_quorums: bool) -> Vec<Finding> {
+    let is_news = |problem: &str| {
+        (with_quorums && problem.contains(problem::NO_MAJORITY))
+            || !FOUND_ALREADY.iter().any(|part| problem.contains(part))
+    };
     let news = views.reported_problems().into_iter().filter(|(problem, _)| is_news(problem));
     let reported = news.map(|(problem, by)| {
         let place = named("node", &by);
@@ -237,6 +243,17 @@ mod tests {
             cluster.shards[1..].iter_mut().for_each(|shard| shard.is_empty = true);
         });
         check(&views, "quipu node replace 2", "quipu recover");
+    }
+
+    #[test]
+    fn the_partitions_that_need_an_isolated_node_are_reported() {
+        let mut views = samples::views(3);
+        samples::isolate(&mut views, 3);
+        let outage = format!("shard 1 {}: 4 partitions accept no records", problem::NO_MAJORITY);
+        samples::all(&mut views, |cluster| cluster.problems = vec![outage.clone()]);
+        let found = findings(&sample(views.clone()), &sample(views));
+        assert_eq!(kinds(&found), [("node-isolated", "node 3"), ("node-reports", "nodes 1, 2")]);
+        assert_eq!(found[1].what, outage);
     }
 
     #[test]
