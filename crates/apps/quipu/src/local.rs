@@ -132,10 +132,16 @@ fn show_ports(layout: &Layout) {
 
 fn add(dir: &Path, set: &[String]) -> anyhow::Result<()> {
     let mut layout = existing(dir)?;
+    connect::block_on(removed::record(&layout))?;
+    let away = layout.members().find(|node| !process::is_running(node)).map(|node| node.id);
     let node = layout.add(set)?;
     process::start(node)?;
     show(node);
     context::remember(&layout.context_name(), layout.context())?;
+    if let Some(away) = away {
+        note_not_waiting(away);
+        return Ok(());
+    }
     wait_ready(&layout)?;
     show_ports(&layout);
     output::note("ready; new topics use it, and existing replicas move at the next rebalance");
@@ -297,13 +303,14 @@ fn start(args: &LocalNode) -> anyhow::Result<()> {
     match away {
         None => wait_ready(&layout),
         Some(away) => {
-            output::note(&format!(
-                "started; not waiting for a healthy cluster without node {}",
-                away.id
-            ));
+            note_not_waiting(away.id);
             Ok(())
         }
     }
+}
+
+fn note_not_waiting(away: u64) {
+    output::note(&format!("started; not waiting for a healthy cluster without node {away}"));
 }
 
 fn existing(dir: &Path) -> anyhow::Result<Layout> {
