@@ -128,7 +128,13 @@ async fn read_bounded(input: impl AsyncRead + Unpin) -> std::io::Result<Secret> 
 
 async fn read_file(path: &Path) -> Result<Secret, String> {
     let reading = async { read_bounded(tokio::fs::File::open(path).await?).await };
-    reading.await.map_err(|error| {
+    let read = reading.await;
+    // A runtime that shuts down cancels file operations, and drops this task next. A warning would
+    // blame the file.
+    if read.is_err() && tokio::task::spawn_blocking(|| ()).await.is_err() {
+        return std::future::pending().await;
+    }
+    read.map_err(|error| {
         // The path is not shown if it looks like a token, because errors end up in logs.
         if ["qt_", "eyJ"].iter().any(|start| path.to_string_lossy().starts_with(start)) {
             return "the path of the token file is itself a token: set QUIPU_TOKEN instead"
