@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use quipu_usage::Usage;
 use serde::{Deserialize, Serialize};
 
 /// One run of the generator.
@@ -52,36 +53,6 @@ pub(crate) struct Read {
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub(crate) struct Usage {
-    pub(crate) seconds: f64,
-    pub(crate) server_cpu_s: f64,
-    pub(crate) server_resident_bytes: u64,
-    pub(crate) generator_cpu_s: f64,
-    pub(crate) kernel_thread_cpu_s: f64,
-    pub(crate) foreign_cpu_s: f64,
-    pub(crate) foreign: Vec<Foreign>,
-    pub(crate) steal_s: f64,
-    pub(crate) idle_s: f64,
-    pub(crate) disk: Option<Disk>,
-    pub(crate) metrics: BTreeMap<String, f64>,
-}
-
-#[derive(Clone, Debug, Deserialize, Serialize)]
-pub(crate) struct Foreign {
-    pub(crate) pid: u32,
-    pub(crate) name: String,
-    pub(crate) cpu_s: f64,
-}
-
-#[derive(Clone, Debug, Deserialize, Serialize)]
-pub(crate) struct Disk {
-    pub(crate) name: String,
-    pub(crate) flushes: u64,
-    pub(crate) writes: u64,
-    pub(crate) written_bytes: u64,
-}
-
-#[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct Gap {
     pub(crate) partition: u32,
     pub(crate) from_ms: f64,
@@ -109,6 +80,14 @@ impl Outcome {
     pub(crate) fn cpu_s_per_gb(&self) -> Option<f64> {
         let megabytes = self.acked_mb_per_second * self.usage.seconds;
         (megabytes > 0.0).then(|| self.usage.server_cpu_s / megabytes * 1e3)
+    }
+
+    /// Bytes that all servers together wrote, or left dirty, per byte of payload.
+    #[expect(clippy::cast_precision_loss, reason = "counts of a run fit a float")]
+    pub(crate) fn written_per_byte(&self) -> Option<f64> {
+        let written = self.usage.server_written_bytes.filter(|bytes| *bytes > 0)?;
+        let payload = self.acked_mb_per_second * 1e6 * self.usage.seconds;
+        (payload > 0.0).then(|| written as f64 / payload)
     }
 
     /// Server CPU microseconds per record.

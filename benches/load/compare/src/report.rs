@@ -269,6 +269,7 @@ fn section(results: &Results, session: &Session, scenario: &Scenario) -> Vec<Par
         "end-to-end p99",
         "CPU-s/GB",
         "CPU µs/record",
+        "bytes written/payload byte",
         "RSS, MiB",
         "acks/flush",
     ];
@@ -304,6 +305,7 @@ fn section(results: &Results, session: &Session, scenario: &Scenario) -> Vec<Par
                 of(&|run| end_to_end(run).filter(|ms| *ms > 0.0)),
                 of(&|run| run.outcome.cpu_s_per_gb()),
                 of(&|run| run.outcome.cpu_us_per_record()),
+                of(&|run| run.outcome.written_per_byte()),
                 of(&|run| Some(mebibytes(run.outcome.usage.server_resident_bytes))),
                 of(&|run| run.outcome.acks_per_flush()),
             ]);

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use quipu_usage::Usage;
 use serde::Serialize;
 
 use crate::gaps::Gap;
 use crate::latency::{Latency, Summary, milliseconds};
-use crate::machine::Usage;
 use crate::plan::{Mode, Plan};
 use crate::run_stats::{Closed, Group, RunStats};
 use crate::series::Second;

@@ -4,10 +4,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use quipu_usage::Usage;
 use tokio::task::JoinHandle;
 
 use crate::driver::Driver;
-use crate::machine::{Snapshot, Usage};
+use crate::machine::{snapshot, usage_since};
 use crate::outcome::Outcome;
 use crate::payload::Payloads;
 use crate::plan::{Mode, Plan};
@@ -95,9 +96,9 @@ async fn start_late<D: Driver>(
 /// Measures resource usage from snapshots at the start and the end of the window.
 async fn watch(plan: &Plan, stats: &RunStats) -> Result<Usage> {
     sleep_until(stats, stats.window().start).await;
-    let before = Snapshot::take(plan).await?;
+    let before = snapshot(plan).await?;
     sleep_until(stats, stats.window().end).await;
-    Ok(Snapshot::take(plan).await?.since(&before, plan))
+    usage_since(&before, plan).await
 }
 
 async fn sleep_until(stats: &RunStats, when: u64) {
@@ -126,7 +127,7 @@ async fn wait(at_most: Duration, is_done: impl Fn() -> bool) -> bool {
 /// Reads the existing records as fast as possible.
 async fn read_all<D: Driver>(driver: &D, plan: &Plan) -> Result<Outcome> {
     let stats = Rc::new(RunStats::new(plan, Origin::now()));
-    let before = Snapshot::take(plan).await?;
+    let before = snapshot(plan).await?;
     stats.begin();
     let mut readers = Readers::start(driver, plan, &stats, true).await?;
     let all = plan.existing.expect("validated");
@@ -138,7 +139,7 @@ async fn read_all<D: Driver>(driver: &D, plan: &Plan) -> Result<Outcome> {
         readers.check().await?;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    let usage = Snapshot::take(plan).await?.since(&before, plan);
+    let usage = usage_since(&before, plan).await?;
     let mut outcome = Outcome::of(plan, &stats, usage);
     outcome.is_read = true;
     outcome.is_drained = true;
