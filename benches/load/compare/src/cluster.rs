@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use rustix::process::Signal;
 use serde::Serialize;
 
 use crate::options::{Options, Peer};
@@ -21,6 +22,9 @@ pub(crate) mod server;
 use server::Server;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The time that resumed servers get to replace connections that timed out.
+const RESUME_WAIT: Duration = Duration::from_secs(2);
+const DELETE_WAIT: Duration = Duration::from_secs(60);
 pub(crate) const NODES: usize = 3;
 
 /// A system with the settings that matter for durability.
@@ -108,6 +112,10 @@ impl System {
         matches!(self, Self::Quipu | Self::QuipuInterval | Self::QuipuKafka)
     }
 
+    pub(crate) const fn is_kafka(self) -> bool {
+        matches!(self, Self::KafkaFlush | Self::KafkaDefault)
+    }
+
     /// The third-party system that must be downloaded to run this one.
     pub(crate) const fn peer(self) -> Option<Peer> {
         match self {
@@ -150,14 +158,32 @@ pub(crate) struct Cluster {
     /// Every configuration file and command line.
     pub(crate) configuration: BTreeMap<String, String>,
     pub(crate) version: String,
+    /// Reasons to distrust every run on these servers.
+    pub(crate) marks: Vec<String>,
+    /// The topic to delete before the next run.
+    pub(crate) topic: Option<String>,
     dir: PathBuf,
+    /// The directory on the second volume.
+    second_dir: Option<PathBuf>,
+    /// Where Kafka keeps its partitions.
+    log_dirs: Vec<PathBuf>,
     keep: bool,
 }
 
 impl Cluster {
-    /// Starts the cluster and waits until it serves clients.
-    pub(crate) fn start(system: System, options: &Options, dir: &Path) -> Result<Self> {
+    /// Starts the cluster and waits until it serves clients. A Kafka that `may_be_suspended` does
+    /// not detect failures.
+    pub(crate) fn start(
+        system: System,
+        options: &Options,
+        dir: &Path,
+        may_be_suspended: bool,
+    ) -> Result<Self> {
         std::fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
+        let name =
+            format!("{}-{}", std::process::id(), dir.file_name().unwrap_or_default().display());
+        let volume =
+            options.second_volume.as_ref().filter(|_| system.is_ours() || system.is_kafka());
         let mut cluster = Self {
             system,
             addresses: Vec::new(),
@@ -166,7 +192,11 @@ impl Cluster {
             helpers: Vec::new(),
             configuration: BTreeMap::new(),
             version: String::new(),
+            marks: Vec::new(),
+            topic: None,
             dir: dir.to_owned(),
+            second_dir: volume.map(|it| std::path::absolute(it.join(name))).transpose()?,
+            log_dirs: Vec::new(),
             keep: options.keep,
         };
         let started = match system {
@@ -174,7 +204,9 @@ impl Cluster {
                 quipu::start(&mut cluster, options)
             }
             System::NatsAlways | System::NatsDefault => nats::start(&mut cluster),
-            System::KafkaFlush | System::KafkaDefault => kafka::start(&mut cluster),
+            System::KafkaFlush | System::KafkaDefault => {
+                kafka::start(&mut cluster, may_be_suspended)
+            }
             System::RabbitmqQuorum | System::RabbitmqStreams => rabbitmq::start(&mut cluster),
             System::Redis => redis::start(&mut cluster),
         };
@@ -187,11 +219,48 @@ impl Cluster {
         self.servers.iter().flat_map(Server::pids).collect()
     }
 
+    pub(crate) fn suspend(&self) -> Result<()> {
+        self.servers.iter().try_for_each(|server| server.signal(Signal::STOP))
+    }
+
+    pub(crate) fn resume(&self) -> Result<()> {
+        self.servers.iter().try_for_each(|server| server.signal(Signal::CONT))?;
+        std::thread::sleep(RESUME_WAIT);
+        Ok(())
+    }
+
+    /// A directory on the disk that is flushed before records are acknowledged.
+    pub(crate) fn flushed_dir(&self) -> &Path {
+        self.second_dir.as_ref().filter(|_| self.system.is_ours()).unwrap_or(&self.dir)
+    }
+
+    /// The directories of the cluster, one for each volume.
+    pub(crate) fn dirs(&self) -> Vec<PathBuf> {
+        std::iter::once(&self.dir).chain(&self.second_dir).cloned().collect()
+    }
+
+    /// Waits until Kafka has removed the files of a deleted topic.
+    pub(crate) fn wait_for_removal(&mut self, topic: &str) -> Result<()> {
+        let prefix = format!("{topic}-");
+        self.wait(DELETE_WAIT, |cluster| {
+            for dir in &cluster.log_dirs {
+                let mut entries = std::fs::read_dir(dir)?.flatten();
+                if entries.any(|it| it.file_name().to_string_lossy().starts_with(&prefix)) {
+                    bail!("the deleted topic {topic} is still in {}", dir.display());
+                }
+            }
+            Ok(())
+        })
+    }
+
     /// Creates a server's directory and returns its path.
     fn dir_of(&self, node: usize) -> Result<PathBuf> {
-        let dir = self.dir.join(format!("node-{node}"));
-        std::fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
-        Ok(dir)
+        node_dir(&self.dir, node)
+    }
+
+    /// Creates a server's directory on the second volume, if there is one.
+    fn second_dir_of(&self, node: usize) -> Result<Option<PathBuf>> {
+        self.second_dir.as_ref().map(|dir| node_dir(dir, node)).transpose()
     }
 
     /// Writes a configuration file and keeps its text for the results.
@@ -253,6 +322,12 @@ impl Cluster {
     }
 }
 
+fn node_dir(parent: &Path, node: usize) -> Result<PathBuf> {
+    let dir = parent.join(format!("node-{node}"));
+    std::fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
+    Ok(dir)
+}
+
 impl Drop for Cluster {
     fn drop(&mut self) {
         if !self.keep {
@@ -263,7 +338,7 @@ impl Drop for Cluster {
         self.servers.iter_mut().chain(&mut self.helpers).for_each(Server::terminate);
         if !self.keep {
             // Ignore a failure. Leftover files are noticed by the next check of free disk space.
-            drop(std::fs::remove_dir_all(&self.dir));
+            self.dirs().iter().for_each(|dir| drop(std::fs::remove_dir_all(dir)));
         }
     }
 }

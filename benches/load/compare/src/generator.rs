@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 
 use crate::cluster::Cluster;
 use crate::options::Options;
@@ -34,7 +34,6 @@ pub(crate) struct Job<'a> {
     pub(crate) step: &'a Step,
     pub(crate) done: &'a Done,
     pub(crate) out: &'a Path,
-    pub(crate) data: &'a Path,
 }
 
 /// A running generator.
@@ -42,7 +41,7 @@ pub(crate) struct Running {
     child: Child,
     log: PathBuf,
     out: PathBuf,
-    data: PathBuf,
+    dirs: Vec<PathBuf>,
 }
 
 impl Job<'_> {
@@ -64,7 +63,7 @@ impl Job<'_> {
         // backtrace.
         command.env("RUST_BACKTRACE", "0");
         let child = command.spawn().context("start the load generator")?;
-        Ok(Running { child, log, out: self.out.to_owned(), data: self.data.to_owned() })
+        Ok(Running { child, log, out: self.out.to_owned(), dirs: self.cluster.dirs() })
     }
 
     fn words(&self) -> Result<Vec<String>> {
@@ -78,8 +77,7 @@ impl Job<'_> {
         say("system", cluster.system.driver().to_owned());
         say("servers", cluster.addresses.join(","));
         say("mode", step.mode.to_owned());
-        // Systems that share servers need separate topics, because their settings differ.
-        say("topic", format!("{}-{}", cluster.system.slug(), step.topic()));
+        say("topic", step.topic(cluster.system));
         say("partitions", step.partitions.to_string());
         say("record-bytes", step.record_bytes.to_string());
         say("random-ratio", options.random_ratio.to_string());
@@ -91,17 +89,17 @@ impl Job<'_> {
         say("batch-bytes", step.batch_bytes.to_string());
         say("arrivals", step.arrivals.to_owned());
         say("spread", step.spread.to_owned());
-        say("warm-up", options.warm_up().to_string());
+        say("warm-up", step.warm_up.unwrap_or_else(|| options.warm_up()).to_string());
         say("seconds", self.seconds().to_string());
         say("drain", if step.mode == "read" { READ_SECONDS } else { DRAIN }.to_string());
         say("server-pids", pids.join(","));
         say("own-pids", std::process::id().to_string());
-        say("disk", self.data.display().to_string());
+        say("disk", cluster.flushed_dir().display().to_string());
         say("out", self.out.display().to_string());
         if !cluster.metrics.is_empty() {
             say("metrics", cluster.metrics.join(","));
         }
-        for setting in cluster.system.topic_config() {
+        for setting in cluster.system.topic_config().iter().chain(&step.topic_setting) {
             say("topic-config", (*setting).to_owned());
         }
         if let Some(bytes) = step.retention_bytes {
@@ -146,15 +144,7 @@ impl Running {
             }
             shell::check_not_stopped()?;
             beside()?;
-            let free = free_bytes(&self.data)?;
-            if free < FREE_BYTES_MIN {
-                bail!(
-                    "run aborted: only {} MiB are free in {}; free disk space, choose another \
-                     disk with --data, or lower --seconds",
-                    free >> 20,
-                    self.data.display()
-                );
-            }
+            check_free_space(&self.dirs)?;
             std::thread::sleep(POLL_INTERVAL);
         };
         ensure!(
@@ -187,8 +177,18 @@ fn program(options: &Options) -> Result<PathBuf> {
     Ok(ours.with_file_name("quipu-load"))
 }
 
-fn free_bytes(dir: &Path) -> Result<u64> {
-    let stat = rustix::fs::statvfs(dir)
-        .with_context(|| format!("read the free space of {}", dir.display()))?;
-    Ok(stat.f_bavail * stat.f_frsize)
+pub(crate) fn check_free_space(dirs: &[PathBuf]) -> Result<()> {
+    for dir in dirs {
+        let stat = rustix::fs::statvfs(dir)
+            .with_context(|| format!("read the free space of {}", dir.display()))?;
+        let free = stat.f_bavail * stat.f_frsize;
+        ensure!(
+            free >= FREE_BYTES_MIN,
+            "run aborted: only {} MiB are free in {}; free disk space, choose another disk, or \
+             lower --seconds",
+            free >> 20,
+            dir.display()
+        );
+    }
+    Ok(())
 }

@@ -40,10 +40,10 @@ pub(crate) struct Sample {
 pub(crate) fn marks(
     system: System,
     outcome: &Outcome,
-    busy_before: Option<&str>,
+    of_servers: &[String],
     has_kills: bool,
 ) -> Vec<String> {
-    let mut marks: Vec<String> = busy_before.map(str::to_owned).into_iter().collect();
+    let mut marks = of_servers.to_vec();
     let usage = &outcome.usage;
     let foreign = usage.foreign_cpu_s / usage.seconds;
     if foreign > FOREIGN_CPU_MAX && !has_kills {
@@ -111,6 +111,7 @@ pub(crate) fn figure(metric: Metric, sample: &Sample, probe: Option<&Probe>) -> 
         Metric::ReadPerSecond => outcome.groups.first().map(|group| group.read_per_second),
         Metric::CaughtUpSeconds => outcome.groups.first()?.caught_up_s,
         Metric::PercentOfLimit => steering::percent_of_limit(sample, probe?),
+        Metric::CpuPerGigabyte => outcome.cpu_s_per_gb(),
         Metric::FailoverP99 => {
             let pauses = nemesis::pauses(outcome, &sample.kills);
             quantile(&pauses, 0.99)

@@ -1,8 +1,8 @@
 //! Benchmarks Quipu and other systems side by side on this machine: `cargo xtask bench --help`.
 //!
-//! - Every measurement uses fresh servers with fresh directories on one disk. The systems take
-//!   turns within each round, so that background noise affects all of them alike.
-//! - One `quipu-load` process generates the load, the same for every system. This program starts
+//! - The systems take turns within each round, so that background noise affects all of them alike.
+//!   Each round uses fresh servers, except that [`kafka_tools`] keep one warm Kafka.
+//! - One process generates the load, the same for every system of a scenario. This program starts
 //!   the servers, configures the load, checks whether the run is valid, and writes the results.
 //! - A figure is either measured or omitted. A run that was disturbed by other load is marked.
 //! - Start reading at [`session`], then `scenario.rs`, the table of comparisons.
@@ -12,6 +12,7 @@ mod fetch;
 mod generator;
 mod http;
 mod judge;
+mod kafka_tools;
 mod machine;
 mod nemesis;
 mod options;
@@ -25,6 +26,7 @@ mod scenario;
 mod session;
 mod shell;
 mod steering;
+mod warm_up;
 
 use std::process::ExitCode;
 

@@ -25,9 +25,10 @@ pub(crate) struct Options {
     /// Seconds of load before the measurement starts. Defaults to a quarter of --seconds.
     #[arg(long)]
     pub(crate) warm_up: Option<u64>,
-    /// Seconds of load after each start of Kafka in the kafka-port scenario, for JIT compilation.
-    #[arg(long, default_value_t = 120, value_parser = clap::value_parser!(u64).range(1..))]
-    pub(crate) jvm_warm_up: u64,
+    /// Time limit for warming up Kafka, in seconds. If its throughput has not settled by then, its
+    /// results are marked.
+    #[arg(long, default_value_t = 600)]
+    pub(crate) jvm_warm_up_max: u64,
     /// Maximum number of unacknowledged records in saturating loads, the same for every system.
     #[arg(long, default_value_t = 2_000)]
     pub(crate) in_flight: usize,
@@ -52,6 +53,10 @@ pub(crate) struct Options {
     /// Directory for the servers' data. A subdirectory is created in it and removed afterwards.
     #[arg(long)]
     pub(crate) data: Option<PathBuf>,
+    /// Directory on a second volume, for Quipu's journals and for a second log directory of each
+    /// Kafka broker. The other systems do not use it.
+    #[arg(long)]
+    pub(crate) second_volume: Option<PathBuf>,
     /// Keeps the servers' directories.
     #[arg(long)]
     pub(crate) keep: bool,

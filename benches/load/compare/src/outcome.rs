@@ -8,7 +8,7 @@ use quipu_usage::Usage;
 use serde::{Deserialize, Serialize};
 
 /// One run of the generator.
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct Outcome {
     pub(crate) is_open_loop: bool,
     pub(crate) started_unix_ms: u64,
@@ -30,7 +30,9 @@ pub(crate) struct Outcome {
     pub(crate) series: Vec<Second>,
 }
 
-#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+/// Latencies. A figure that was not measured is zero.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
 pub(crate) struct Summary {
     pub(crate) count: u64,
     pub(crate) mean_ms: f64,
@@ -42,7 +44,7 @@ pub(crate) struct Summary {
     pub(crate) max_ms: f64,
 }
 
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct Read {
     pub(crate) read: u64,
     pub(crate) read_per_second: f64,
@@ -76,9 +78,17 @@ impl Outcome {
         serde_json::from_str(&text).with_context(|| format!("parse {}", path.display()))
     }
 
+    /// Records and megabytes per second: those acknowledged, or those read if none were sent.
+    pub(crate) fn throughput(&self) -> (f64, f64) {
+        match self.groups.first().filter(|_| self.sent == 0) {
+            Some(group) => (group.read_per_second, group.read_mb_per_second),
+            None => (self.acked_per_second, self.acked_mb_per_second),
+        }
+    }
+
     /// Server CPU seconds per gigabyte of payload written and read.
     pub(crate) fn cpu_s_per_gb(&self) -> Option<f64> {
-        let megabytes = self.acked_mb_per_second * self.usage.seconds;
+        let megabytes = self.throughput().1 * self.usage.seconds;
         (megabytes > 0.0).then(|| self.usage.server_cpu_s / megabytes * 1e3)
     }
 

@@ -11,14 +11,14 @@ const SAMPLE_DURATION: Duration = Duration::from_secs(2);
 pub(crate) const FOREIGN_CPU_MAX: f64 = 0.02;
 const KERNEL_THREAD: u64 = 0x0020_0000;
 
-/// Samples the CPU use of other processes for two seconds, while no benchmark process is running.
-pub(crate) fn check(even_if_busy: bool) -> Result<Option<String>> {
+/// Samples the CPU use of other processes for two seconds, except that of an idle `client`.
+pub(crate) fn check(even_if_busy: bool, client: Option<u32>) -> Result<Option<String>> {
     let before = ticks()?;
     std::thread::sleep(SAMPLE_DURATION);
     let after = ticks()?;
     let mut busy: Vec<(f64, String)> = after
         .iter()
-        .filter(|(pid, _)| **pid != std::process::id())
+        .filter(|(pid, _)| **pid != std::process::id() && Some(**pid) != client)
         .map(|(pid, (name, now))| {
             let earlier = before.get(pid).map_or(0, |(_, ticks)| *ticks);
             (share(now.saturating_sub(earlier)), format!("{name} ({pid})"))

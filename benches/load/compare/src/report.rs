@@ -6,6 +6,7 @@ use crate::judge::{Sample, Spread, figure, verdict};
 use crate::results::{Results, Session};
 use crate::scenario::{Claim, Goal, Scenario};
 use crate::steering;
+use crate::warm_up::UNSETTLED;
 
 mod html;
 mod plots;
@@ -100,13 +101,18 @@ fn claims(session: &Session, scenarios: &[Scenario]) -> Part {
             Spread::of(runs.filter_map(|run| figure(claim.metric, run, probe)).collect())
         };
         let ours = of(&claim.ours);
-        let theirs = claim.theirs.as_deref().map(of);
+        let is_ratio = !claim.theirs.is_empty();
+        // The best of them is known only if all were measured.
+        let all: Option<Vec<Spread>> = claim.theirs.iter().map(|name| of(name)).collect();
+        let best =
+            all.into_iter().flatten().max_by(|one, other| one.median.total_cmp(&other.median));
+        let theirs = is_ratio.then_some(best);
         let judged = match (&ours, &theirs) {
             (Some(ours), None) => Some(ours.median),
             (Some(ours), Some(Some(theirs))) => Some(ours.median / theirs.median),
             _missing => None,
         };
-        let unit = if claim.theirs.is_some() { "x" } else { "" };
+        let unit = if is_ratio { "x" } else { "" };
         let number = |value: f64| format!("{}{unit}", digits(value));
         let (must, aim) = match claim.goal {
             Goal::AtLeast(must, aim) => {
@@ -117,8 +123,12 @@ fn claims(session: &Session, scenarios: &[Scenario]) -> Part {
             }
             Goal::Reported => (String::new(), String::new()),
         };
-        let ratio = judged.filter(|_| claim.theirs.is_some()).map_or_else(String::new, number);
+        let ratio = judged.filter(|_| is_ratio).map_or_else(String::new, number);
         let verdict = judged.map_or("not measured", |judged| verdict(claim.goal, judged));
+        let is_unsettled = std::iter::once(&claim.ours)
+            .chain(&claim.theirs)
+            .flat_map(|name| runs(session, &scenario.name, name, claim.step))
+            .any(|run| run.marks.iter().any(|mark| mark == UNSETTLED));
         vec![
             format!("{}: {}", scenario.name, claim.text),
             format!("{} ({})", claim.metric.label(), claim.step),
@@ -127,7 +137,7 @@ fn claims(session: &Session, scenarios: &[Scenario]) -> Part {
             ratio,
             must,
             aim,
-            verdict.to_owned(),
+            if is_unsettled { format!("not shown: {UNSETTLED}") } else { verdict.to_owned() },
         ]
     };
     let rows = scenarios
@@ -285,20 +295,16 @@ fn section(results: &Results, session: &Session, scenario: &Scenario) -> Vec<Par
                 let values = runs.iter().filter_map(|run| value(run)).collect();
                 Spread::of(values).map_or_else(String::new, |it| digits(it.median))
             };
-            let throughput = |run: &Sample| match step.mode {
-                "read" => run.outcome.groups.first().map(|group| group.read_per_second),
-                _ => Some(run.outcome.acked_per_second),
-            };
+            let setting = step.topic_setting.map_or_else(String::new, |it| format!(", {it}"));
             let kind = if runs[0].outcome.is_open_loop { "open loop" } else { step.mode };
             let end_to_end =
                 |run: &Sample| run.outcome.groups.first().map(|group| group.end_to_end.p99_ms);
-            let bytes = f64::from(step.record_bytes);
             rows.push(vec![
                 format!("{} ({})", contender.system.label(), runs[0].version),
-                format!("{}, {kind}, {} partitions", step.name, step.partitions),
-                Spread::of(runs.iter().filter_map(|run| throughput(run)).collect())
+                format!("{}, {kind}, {} partitions{setting}", step.name, step.partitions),
+                Spread::of(runs.iter().map(|run| run.outcome.throughput().0).collect())
                     .map_or_else(String::new, spread),
-                of(&|run| throughput(run).map(|rate| rate * bytes / 1e6)),
+                of(&|run| Some(run.outcome.throughput().1)),
                 of(&|run| Some(run.outcome.publish.p50_ms).filter(|ms| *ms > 0.0)),
                 of(&|run| Some(run.outcome.publish.p99_ms).filter(|ms| *ms > 0.0)),
                 of(&|run| Some(run.outcome.publish.p999_ms).filter(|ms| *ms > 0.0)),

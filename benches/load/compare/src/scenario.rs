@@ -5,7 +5,7 @@ use crate::options::{Options, Peer};
 
 mod table;
 
-pub(crate) use table::all;
+pub(crate) use table::{all, warm_up_pass};
 
 /// One comparison.
 #[derive(Clone, Debug)]
@@ -24,9 +24,6 @@ pub(crate) struct Contender {
     pub(crate) system: System,
     /// The steps run in sequence on the same servers.
     pub(crate) steps: Vec<Step>,
-    /// Whether to continue on the servers of the previous contender instead of starting new ones.
-    /// The two systems may differ only in the settings of their topics.
-    pub(crate) reuses_servers: bool,
 }
 
 /// One load.
@@ -50,12 +47,28 @@ pub(crate) struct Step {
     pub(crate) linger_us: Option<u64>,
     /// Overrides the command-line value.
     pub(crate) seconds: Option<u64>,
+    /// Overrides the command-line value.
+    pub(crate) warm_up: Option<u64>,
     /// The name of an earlier step whose topic this step reuses.
     pub(crate) topic_of: Option<&'static str>,
     /// Bytes retained per partition.
     pub(crate) retention_bytes: Option<u64>,
     /// Number of server kills during the step.
     pub(crate) kills: u32,
+    /// A setting of the topic, in addition to those of the system.
+    pub(crate) topic_setting: Option<&'static str>,
+    pub(crate) client: Client,
+}
+
+/// The program that generates a load.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Client {
+    /// `quipu-load`.
+    Generator,
+    /// Kafka's `ProducerPerformance`, with a kind of payload and the producer's properties.
+    Producer { payload: &'static str, properties: &'static str },
+    /// Kafka's `ConsumerPerformance`.
+    Consumer,
 }
 
 /// The send rate of an open-loop load.
@@ -76,8 +89,9 @@ pub(crate) struct Claim {
     pub(crate) metric: Metric,
     pub(crate) step: &'static str,
     pub(crate) ours: String,
-    /// The contender to compare with. If `None`, the figure itself is compared with the goal.
-    pub(crate) theirs: Option<String>,
+    /// The contenders to compare with, of which the one with the highest figure counts. If there
+    /// are none, the figure itself is compared with the goal.
+    pub(crate) theirs: Vec<String>,
     pub(crate) goal: Goal,
 }
 
@@ -103,6 +117,7 @@ pub(crate) enum Metric {
     PercentOfLimit,
     FailoverP99,
     LongestPause,
+    CpuPerGigabyte,
 }
 
 impl Metric {
@@ -116,7 +131,14 @@ impl Metric {
             Self::PercentOfLimit => "% of min(X_cpu, X_disk)",
             Self::FailoverP99 => "last to first ack p99, ms",
             Self::LongestPause => "longest pause, ms",
+            Self::CpuPerGigabyte => "server CPU-s/GB",
         }
+    }
+}
+
+impl Scenario {
+    pub(crate) fn uses_kafka_tools(&self) -> bool {
+        self.contenders.iter().flat_map(|it| &it.steps).any(|it| it.client != Client::Generator)
     }
 }
 
@@ -139,9 +161,12 @@ impl Step {
             in_flight: None,
             linger_us: None,
             seconds: None,
+            warm_up: None,
             topic_of: None,
             retention_bytes: None,
             kills: 0,
+            topic_setting: None,
+            client: Client::Generator,
         }
     }
 
@@ -150,9 +175,10 @@ impl Step {
         Self { mode: "open", rate, ..Self::saturate(name, partitions) }
     }
 
-    /// The topic that the step writes to or reads.
-    pub(crate) fn topic(&self) -> &'static str {
-        self.topic_of.unwrap_or(self.name)
+    /// The topic that the step writes to or reads. Systems that share servers need separate topics,
+    /// because their settings differ.
+    pub(crate) fn topic(&self, system: System) -> String {
+        format!("{}-{}", system.slug(), self.topic_of.unwrap_or(self.name))
     }
 }
 

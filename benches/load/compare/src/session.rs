@@ -1,20 +1,23 @@
 //! One benchmark session: rounds over the scenarios, with the systems taking turns.
 
+use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use indicatif::ProgressBar;
 
 use crate::cluster::{Cluster, System};
-use crate::generator::{Done, Job};
+use crate::generator::{self, Done, Job};
 use crate::judge::{self, Sample};
+use crate::kafka_tools::KafkaTools;
 use crate::nemesis::{self, Nemesis};
 use crate::options::Options;
+use crate::outcome::Outcome;
 use crate::results::{Results, Session};
-use crate::scenario::{self, Contender, Scenario, Step};
+use crate::scenario::{self, Client, Contender, Scenario, Step};
 use crate::shell::{bar, run, say};
-use crate::{machine, probe, progress, quiet, report, shell};
+use crate::{machine, probe, progress, quiet, report, shell, warm_up};
 
 /// Runs the session that the command line describes.
 pub(crate) fn session(options: Options) -> Result<()> {
@@ -38,7 +41,7 @@ pub(crate) fn session(options: Options) -> Result<()> {
         scenarios.push(steering(&options));
     }
     // Fail on a busy machine before anything is started.
-    quiet::check(options.even_if_busy)?;
+    quiet::check(options.even_if_busy, None)?;
     shell::stop_on_signals()?;
     let mut bench = Bench::new(options)?;
     let outcome = bench.rounds(&scenarios);
@@ -73,6 +76,11 @@ struct Bench {
     session: Session,
     data: PathBuf,
     bar: ProgressBar,
+    tools: Option<KafkaTools>,
+    /// Whether the JVM of the tools was replaced after a failure, and has lost its warm-up.
+    are_tools_cold: bool,
+    /// The warm Kafka that Kafka's tools use in every round, while other systems run.
+    suspended: Option<Cluster>,
 }
 
 impl Bench {
@@ -97,7 +105,16 @@ impl Bench {
             peers: options.peers.iter().map(|peer| format!("{peer:?}").to_lowercase()).collect(),
         };
         let bar = ProgressBar::hidden();
-        Ok(Self { options, results, session, data, bar })
+        Ok(Self {
+            options,
+            results,
+            session,
+            data,
+            bar,
+            tools: None,
+            are_tools_cold: false,
+            suspended: None,
+        })
     }
 
     /// Rounds are the outermost loop, so that a period in which the machine is slow affects all
@@ -115,51 +132,132 @@ impl Bench {
     }
 
     fn round(&mut self, number: u32, scenario: &Scenario) -> Result<()> {
-        let mut servers = None;
-        for contender in &scenario.contenders {
+        // These contenders differ only in the settings of their topics.
+        let share_servers = |one: &Contender, next: &Contender| {
+            (one.system.is_kafka() && next.system.is_kafka())
+                || (one.system == next.system && scenario.uses_kafka_tools())
+        };
+        for contenders in scenario.contenders.chunk_by(share_servers) {
             shell::check_not_stopped()?;
-            let (scenario, name) = (&scenario.name, &contender.name);
-            self.bar.set_message(format!("{scenario}: {name}, run {number}"));
-            let measured = self.measure(number, scenario, contender, &mut servers);
-            if let Err(error) = measured {
-                let text = format!("{scenario}, {name}, run {number}: {error:#}");
-                self.bar.suspend(|| say(&text));
-                self.session.failures.push(text);
+            let turn = format!("{}, {}, run {number}", scenario.name, contenders[0].name);
+            self.bar.set_message(turn.clone());
+            if let Err(error) = self.turn(number, scenario, contenders) {
+                self.fail(format!("{turn}: {error:#}"));
             }
-            self.bar.inc(1);
-            // Save now, so that an interrupted session keeps its results.
-            self.results.save(&self.session)?;
+            self.bar.inc(u64::try_from(contenders.len())?);
         }
         Ok(())
     }
 
-    /// Runs the steps of a contender, on a fresh cluster or on the `servers` of the previous
-    /// contender. If it succeeds, it leaves its cluster in `servers`.
+    fn fail(&mut self, text: String) {
+        self.bar.suspend(|| say(&text));
+        self.session.failures.push(text);
+    }
+
+    /// Measures contenders that share their servers.
+    fn turn(&mut self, number: u32, scenario: &Scenario, contenders: &[Contender]) -> Result<()> {
+        let is_kept = contenders[0].system.is_kafka() && scenario.uses_kafka_tools();
+        settle_disk();
+        let mut cluster = match self.suspended.take_if(|_| is_kept) {
+            Some(cluster) => cluster.resume().map(|()| cluster)?,
+            None => self.start(number, scenario, &contenders[0])?,
+        };
+        for contender in contenders {
+            shell::check_not_stopped()?;
+            if let Err(error) = self.measure(number, &scenario.name, contender, &mut cluster) {
+                let (name, tails) = (&contender.name, cluster.tails());
+                self.fail(format!("{}, {name}, run {number}: {error:#}{tails}", scenario.name));
+            }
+        }
+        if is_kept {
+            self.tools()?.delete_topic(&mut cluster)?;
+            cluster.suspend()?;
+            self.suspended = Some(cluster);
+        }
+        Ok(())
+    }
+
+    /// Starts fresh servers and warms them.
+    fn start(&mut self, number: u32, scenario: &Scenario, first: &Contender) -> Result<Cluster> {
+        let busy =
+            quiet::check(self.options.even_if_busy, self.tools.as_ref().map(KafkaTools::pid))?;
+        let dir = self.data.join(format!("{}-{}-{number}", scenario.name, first.name));
+        let mut cluster =
+            Cluster::start(first.system, &self.options, &dir, scenario.uses_kafka_tools())?;
+        cluster.marks.extend(busy);
+        let out = self.results.dir().join(format!("runs/{}/warm-up/{number}", scenario.name));
+        if first.system.is_kafka() {
+            self.warm_jvm(scenario, &mut cluster, &out).context("warm up")?;
+        } else if scenario.uses_kafka_tools() {
+            let step = Step { seconds: Some(self.options.warm_up()), ..first.steps[0].clone() };
+            self.step(number, &mut cluster, &step, &Done::new(), &out).context("warm up")?;
+        }
+        Ok(cluster)
+    }
+
+    /// Repeats a pass of short loads until the throughput stops rising, or marks the servers.
+    fn warm_jvm(&mut self, scenario: &Scenario, cluster: &mut Cluster, out: &Path) -> Result<()> {
+        std::fs::create_dir_all(out)?;
+        let mut log = std::fs::File::create(out.join("passes.txt"))?;
+        let (started, limit) = (Instant::now(), self.options.jvm_warm_up_max);
+        let mut means = Vec::new();
+        while !warm_up::has_settled(&means) {
+            if started.elapsed().as_secs() >= limit {
+                cluster.marks.push(warm_up::UNSETTLED.to_owned());
+                break;
+            }
+            let mut done = Done::new();
+            for (system, step) in scenario::warm_up_pass(scenario) {
+                cluster.system = system;
+                let (_, outcome) = self.step(1, cluster, &step, &done, out)?;
+                if step.client == Client::Generator {
+                    cluster.topic = Some(step.topic(system));
+                    self.tools()?.delete_topic(cluster)?;
+                }
+                done.push((step, outcome));
+            }
+            let rates: Vec<f64> = done.iter().map(|(_, it)| it.throughput().0).collect();
+            let (mean, seconds) = (warm_up::geometric_mean(&rates), started.elapsed().as_secs());
+            means.push(mean);
+            let line =
+                format!("warm-up, {seconds} s: {mean:.0} records/s, the mean of {rates:.0?}");
+            self.bar.suspend(|| say(&line));
+            writeln!(log, "{line}")?;
+        }
+        Ok(())
+    }
+
+    fn tools(&mut self) -> Result<&mut KafkaTools> {
+        self.are_tools_cold |= self.tools.take_if(KafkaTools::has_exited).is_some();
+        let (dir, log) = (self.data.join("tools"), self.results.dir().join("kafka-tools.log"));
+        let tools = self.tools.take().map_or_else(|| KafkaTools::start(&dir, &log), Ok)?;
+        Ok(self.tools.insert(tools))
+    }
+
+    /// Runs the steps of a contender.
     fn measure(
         &mut self,
         number: u32,
         scenario: &str,
         contender: &Contender,
-        servers: &mut Option<Cluster>,
+        cluster: &mut Cluster,
     ) -> Result<()> {
-        let previous = servers.take().filter(|_| contender.reuses_servers);
+        if let Some(tools) = &mut self.tools {
+            tools.delete_topic(cluster)?;
+        }
         settle_disk();
-        let (mut cluster, busy) = if contender.reuses_servers {
-            (previous.context("it needs the servers of the previous run, which failed")?, None)
-        } else {
-            let busy = quiet::check(self.options.even_if_busy)?;
-            let dir = self.data.join(format!("{scenario}-{}-{number}", contender.name));
-            (Cluster::start(contender.system, &self.options, &dir)?, busy)
-        };
         cluster.system = contender.system;
-        self.results.configuration(&cluster)?;
+        self.results.configuration(cluster)?;
         let mut done = Done::new();
         for step in &contender.steps {
             let place = format!("runs/{scenario}/{}/{number}/{}", contender.name, step.name);
             let out = self.results.dir().join(&place);
-            let (step, kills, outcome) = self.step(number, &mut cluster, step, &done, &out)?;
-            let marks =
-                judge::marks(contender.system, &outcome, busy.as_deref(), !kills.is_empty());
+            let (kills, outcome) = self.step(number, cluster, step, &done, &out)?;
+            let mut marks =
+                judge::marks(contender.system, &outcome, &cluster.marks, !kills.is_empty());
+            if self.are_tools_cold && step.client != Client::Generator {
+                marks.push("the client's JVM was restarted after a failure".to_owned());
+            }
             let sample = Sample {
                 scenario: scenario.to_owned(),
                 contender: contender.name.clone(),
@@ -176,47 +274,62 @@ impl Bench {
             };
             self.print_sample(contender.system, &sample);
             self.session.samples.push(sample);
-            done.push((step, outcome));
+            // Save now, so that an interrupted session keeps its results.
+            self.results.save(&self.session)?;
+            done.push((step.clone(), outcome));
         }
-        *servers = Some(cluster);
         Ok(())
     }
 
+    /// Runs one load. Returns the times of its kills, and its outcome.
     fn step(
-        &self,
+        &mut self,
         round: u32,
         cluster: &mut Cluster,
         step: &Step,
         done: &Done,
         out: &Path,
-    ) -> Result<(Step, Vec<u64>, crate::outcome::Outcome)> {
+    ) -> Result<(Vec<u64>, Outcome)> {
         let mut step = step.clone();
         if step.kills > 0 {
             step.seconds = Some(nemesis::seconds(step.kills));
         }
-        let options = &self.options;
-        let job = Job { options, cluster, step: &step, done, out, data: &self.data };
-        let running = job.start()?;
+        let seconds = generator::seconds(&step, &self.options);
         // Allow a moment for connecting and creating topics before the load starts.
-        let first_kill = Duration::from_secs(options.warm_up() + 3);
+        let first_kill = Duration::from_secs(self.options.warm_up() + 3);
         let mut nemesis = Nemesis::new(step.kills, first_kill, round);
-        let outcome = running.wait(|| nemesis.act(cluster));
-        let outcome = outcome.with_context(|| format!("step {}{}", step.name, cluster.tails()))?;
-        Ok((step, nemesis.kills, outcome))
+        let outcome = match step.client {
+            Client::Generator => {
+                let job = Job { options: &self.options, cluster, step: &step, done, out };
+                job.start()?.wait(|| nemesis.act(cluster))
+            }
+            Client::Producer { payload, properties } => {
+                self.tools()?.produce(cluster, &step, payload, properties, seconds)
+            }
+            Client::Consumer => {
+                let (_, written) = done.last().expect("a consumer follows a producer");
+                self.tools()?.consume(cluster, &step, written.acked, seconds)
+            }
+        };
+        Ok((nemesis.kills, outcome.with_context(|| format!("step {}", step.name))?))
     }
 
     fn print_sample(&self, system: System, sample: &Sample) {
         let it = &sample.outcome;
+        let (records, megabytes) = it.throughput();
+        let shown = |value: Option<f64>| value.map_or_else(|| "-".to_owned(), report::digits);
         let text = format!(
-            "{} {} {} #{}: {:.0} records/s ({:.1} MB/s), publish p50 {:.2} p99 {:.2} ms, {}{}",
+            "{} {} {} #{}: {records:.0} records/s ({megabytes:.1} MB/s) for {:.1} s, publish p50 \
+             {:.2} p99 {:.2} ms, {} CPU-s/GB, {} bytes written per byte, {}{}",
             sample.scenario,
             sample.contender,
             sample.step,
             sample.run,
-            it.acked_per_second,
-            it.acked_mb_per_second,
+            it.usage.seconds,
             it.publish.p50_ms,
             it.publish.p99_ms,
+            shown(it.cpu_s_per_gb()),
+            shown(it.written_per_byte()),
             flushes(sample),
             marked(sample),
         );
@@ -229,7 +342,8 @@ impl Bench {
         });
     }
 
-    fn finish(&self, scenarios: &[Scenario]) -> Result<()> {
+    fn finish(self, scenarios: &[Scenario]) -> Result<()> {
+        drop((self.tools, self.suspended));
         self.results.save(&self.session)?;
         report::write(&self.results, &self.session, scenarios)?;
         if let Some(probe) = &self.session.probe {

@@ -29,6 +29,10 @@ pub(super) fn start(cluster: &mut Cluster, options: &Options) -> Result<()> {
         .collect();
     for (id, ports) in (1..=NODES).zip(ports.chunks(PORTS)) {
         let dir = cluster.dir_of(id)?;
+        if let Some(journal) = cluster.second_dir_of(id)? {
+            std::fs::create_dir(dir.join("data"))?;
+            std::os::unix::fs::symlink(journal, dir.join("data/journal"))?;
+        }
         let mut settings = vec![
             format!("node.id={id}"),
             format!("node.data-dir={}", dir.join("data").display()),
@@ -44,6 +48,8 @@ pub(super) fn start(cluster: &mut Cluster, options: &Options) -> Result<()> {
         if cluster.system == System::QuipuKafka {
             address = ports[3];
             settings.push(format!("listeners.kafka={address}"));
+            // Kafka gets the same setting.
+            settings.push("kafka.group-initial-delay=0s".to_owned());
         }
         settings.extend(options.quipu_set.iter().cloned());
         let words = settings.into_iter().flat_map(|setting| ["--set".to_owned(), setting]);

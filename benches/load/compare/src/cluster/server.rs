@@ -97,6 +97,11 @@ impl Server {
         Ok(())
     }
 
+    pub(crate) fn signal(&self, sent: Signal) -> Result<()> {
+        let sent = self.pids().into_iter().try_for_each(|pid| signal(pid, sent));
+        sent.with_context(|| format!("send a signal to {}", self.name))
+    }
+
     /// Sends SIGTERM, and kills the server if it does not exit in time.
     pub(crate) fn terminate(&mut self) {
         for pid in self.pids() {

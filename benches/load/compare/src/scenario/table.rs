@@ -1,6 +1,6 @@
 //! The table of scenarios.
 
-use super::{Claim, Contender, Goal, Metric, Rate, Scenario, Step, is_wanted};
+use super::{Claim, Client, Contender, Goal, Metric, Rate, Scenario, Step, is_wanted};
 use crate::cluster::System;
 use crate::options::Options;
 
@@ -10,7 +10,7 @@ pub(crate) fn all(options: &Options) -> Vec<Scenario> {
     scenarios.extend(latency());
     scenarios.extend(ourselves());
     scenarios.push(failover(options));
-    scenarios.push(kafka_port(options));
+    scenarios.extend([kafka_port(), kafka_tools()]);
     scenarios.extend(reported(options));
     let is_possible = |scenario: &Scenario| {
         scenario.contenders.iter().all(|it| is_wanted(it.system, &options.peers))
@@ -20,7 +20,11 @@ pub(crate) fn all(options: &Options) -> Vec<Scenario> {
 }
 
 fn contender(system: System, steps: Vec<Step>) -> Contender {
-    Contender { name: system.slug().to_owned(), system, steps, reuses_servers: false }
+    named(system.slug(), system, steps)
+}
+
+fn named(name: &str, system: System, steps: Vec<Step>) -> Contender {
+    Contender { name: name.to_owned(), system, steps }
 }
 
 /// A scenario that runs the same steps on Quipu and on one other system.
@@ -39,8 +43,19 @@ impl Scenario {
     fn claim(mut self, step: &'static str, metric: Metric, goal: Goal) -> Self {
         let [ours, theirs] = [0, 1].map(|at| self.contenders[at].name.clone());
         let text = self.title.clone();
-        self.claims.push(Claim { text, metric, step, ours, theirs: Some(theirs), goal });
+        self.claims.push(Claim { text, metric, step, ours, theirs: vec![theirs], goal });
         self
+    }
+}
+
+fn cpu_claim(ours: System, step: &'static str, aim: f64) -> Claim {
+    Claim {
+        text: ours.label().to_owned(),
+        metric: Metric::CpuPerGigabyte,
+        step,
+        ours: ours.slug().to_owned(),
+        theirs: Vec::new(),
+        goal: Goal::AtMost(aim, aim),
     }
 }
 
@@ -57,11 +72,12 @@ fn throughput() -> Vec<Scenario> {
     let row = |(name, theirs, partitions, must, aim): (&str, System, u32, f64, f64)| {
         let title =
             format!("1 KiB, {partitions} partition(s), equal in-flight: {}", theirs.label());
-        duel(name, &title, theirs, &[Step::saturate("saturate", partitions)]).claim(
-            "saturate",
-            Metric::AckedPerSecond,
-            Goal::AtLeast(must, aim),
-        )
+        let mut scenario = duel(name, &title, theirs, &[Step::saturate("saturate", partitions)])
+            .claim("saturate", Metric::AckedPerSecond, Goal::AtLeast(must, aim));
+        if name == "nats-always-12" {
+            scenario.claims.push(cpu_claim(System::Quipu, "saturate", 9.0));
+        }
+        scenario
     };
     let mut scenarios: Vec<Scenario> = rows.into_iter().map(row).collect();
     for (name, theirs) in
@@ -138,7 +154,7 @@ fn limit() -> Scenario {
         metric: Metric::PercentOfLimit,
         step: "batch-64k",
         ours: System::Quipu.slug().to_owned(),
-        theirs: None,
+        theirs: Vec::new(),
         goal: Goal::AtLeast(50.0, 75.0),
     };
     Scenario {
@@ -177,7 +193,7 @@ fn failover(options: &Options) -> Scenario {
         metric: Metric::FailoverP99,
         step: "kills",
         ours: contender.name.clone(),
-        theirs: None,
+        theirs: Vec::new(),
         goal: if contender.system.is_ours() {
             Goal::AtMost(1_500.0, 500.0)
         } else {
@@ -189,35 +205,19 @@ fn failover(options: &Options) -> Scenario {
     Scenario { name: "failover".to_owned(), title, contenders, claims }
 }
 
-/// Quipu's Kafka port against Apache Kafka and against Quipu's own client. Kafka starts once per
-/// round, because its JVM needs minutes of load to reach full speed.
-fn kafka_port(options: &Options) -> Scenario {
+/// Quipu's Kafka port against Apache Kafka and against Quipu's own client.
+fn kafka_port() -> Scenario {
     let saturate = || Step::saturate("saturate", 12);
     let read = || Step { mode: "read", topic_of: Some("saturate"), ..Step::saturate("read", 12) };
     let open = || poisson("open-1k", 1_000.0);
     // A second kill could come before Kafka has recovered the logs of the earlier steps.
     let kill = || with_kills(1);
-    let warm_up = Step {
-        seconds: Some(options.jvm_warm_up),
-        retention_bytes: Some(64 << 20),
-        ..Step::saturate("warm-up", 12)
-    };
-    let kafka = |name: &str, system, steps| Contender {
-        name: name.to_owned(),
-        system,
-        steps,
-        reuses_servers: true,
-    };
     let contenders = vec![
         contender(System::Quipu, vec![saturate()]),
         contender(System::QuipuKafka, vec![saturate(), read(), open(), kill()]),
-        Contender {
-            reuses_servers: false,
-            ..kafka("kafka-warm-up", System::KafkaDefault, vec![warm_up])
-        },
-        kafka("kafka-default", System::KafkaDefault, vec![saturate(), read()]),
-        kafka("kafka-flush", System::KafkaFlush, vec![saturate(), open()]),
-        kafka("kafka-failover", System::KafkaDefault, vec![kill()]),
+        contender(System::KafkaDefault, vec![saturate(), read()]),
+        contender(System::KafkaFlush, vec![saturate(), open()]),
+        named("kafka-failover", System::KafkaDefault, vec![kill()]),
     ];
     let rows = [
         ("kafka-default", "saturate", Metric::AckedPerSecond, Goal::AtLeast(1.5, 2.0)),
@@ -232,7 +232,7 @@ fn kafka_port(options: &Options) -> Scenario {
         metric,
         step,
         ours: System::QuipuKafka.slug().to_owned(),
-        theirs: Some(theirs.to_owned()),
+        theirs: vec![theirs.to_owned()],
         goal,
     };
     Scenario {
@@ -241,6 +241,77 @@ fn kafka_port(options: &Options) -> Scenario {
         contenders,
         claims: rows.map(claim).into(),
     }
+}
+
+const LARGE_BATCHES: &str = "batch.size=131072 linger.ms=5";
+const RANDOM_LARGE: Step = produce("random-128k", "random", LARGE_BATCHES);
+const RANDOM_DEFAULTS: Step = produce("random-defaults", "random", "");
+const JSON_LARGE: Step = produce("json-128k", "json", LARGE_BATCHES);
+const JSON_DEFAULTS: Step = produce("json-defaults", "json", "");
+const CONSUME: Step = Step {
+    mode: "read",
+    topic_of: Some(RANDOM_LARGE.name),
+    client: Client::Consumer,
+    ..Step::saturate("read", 12)
+};
+
+const fn produce(name: &'static str, payload: &'static str, properties: &'static str) -> Step {
+    Step { client: Client::Producer { payload, properties }, ..Step::saturate(name, 12) }
+}
+
+fn lz4(step: Step) -> Step {
+    Step { topic_setting: Some("compression.type=lz4"), ..step }
+}
+
+/// Kafka's own load tools. Kafka comes first, because its warm-up also warms the client's JVM.
+fn kafka_tools() -> Scenario {
+    let writing = vec![RANDOM_LARGE, RANDOM_DEFAULTS, JSON_LARGE, JSON_DEFAULTS];
+    let all = vec![RANDOM_LARGE, CONSUME, RANDOM_DEFAULTS, JSON_LARGE, JSON_DEFAULTS];
+    let compressed = vec![lz4(JSON_LARGE), lz4(JSON_DEFAULTS)];
+    let claim = |ours: &str, theirs: &[&str], step: &Step, aim: Option<f64>| Claim {
+        text: format!("{ours} compared with {}", theirs.join(" or, if faster, ")),
+        metric: if step.mode == "read" { Metric::ReadPerSecond } else { Metric::AckedPerSecond },
+        step: step.name,
+        ours: ours.to_owned(),
+        theirs: theirs.iter().map(|name| (*name).to_owned()).collect(),
+        goal: aim.map_or(Goal::Reported, |aim| Goal::AtLeast(aim, aim)),
+    };
+    let (plain, better) = (["kafka-default"], ["kafka-default", "kafka-lz4"]);
+    let mut random = claim("quipu-kafka", &plain, &RANDOM_LARGE, Some(1.0));
+    random.text.push_str(" (the goal is for --second-volume)");
+    let mut claims = vec![
+        random,
+        claim("quipu-kafka", &plain, &RANDOM_DEFAULTS, Some(1.5)),
+        claim("quipu-kafka", &better, &JSON_LARGE, None),
+        claim("quipu-lz4", &better, &JSON_LARGE, Some(1.3)),
+        claim("quipu-kafka", &better, &JSON_DEFAULTS, Some(1.5)),
+        claim("quipu-lz4", &better, &JSON_DEFAULTS, Some(1.5)),
+        claim("quipu-kafka", &plain, &CONSUME, None),
+        cpu_claim(System::QuipuKafka, RANDOM_LARGE.name, 5.0),
+    ];
+    claims.extend(writing.iter().map(|step| claim("quipu-kafka", &["kafka-flush"], step, None)));
+    let contenders = vec![
+        contender(System::KafkaFlush, writing),
+        named("kafka-lz4", System::KafkaDefault, compressed.clone()),
+        contender(System::KafkaDefault, all.clone()),
+        contender(System::QuipuKafka, all),
+        named("quipu-lz4", System::QuipuKafka, compressed),
+    ];
+    let title = "Kafka's ProducerPerformance and ConsumerPerformance, 1 KiB".to_owned();
+    Scenario { name: "kafka-tools".to_owned(), title, contenders, claims }
+}
+
+/// The loads that are repeated to warm Kafka for a scenario.
+pub(crate) fn warm_up_pass(scenario: &Scenario) -> Vec<(System, Step)> {
+    let (seconds, unflushed, flushed) = if scenario.uses_kafka_tools() {
+        (2, vec![RANDOM_LARGE, CONSUME, JSON_DEFAULTS, lz4(JSON_LARGE)], RANDOM_DEFAULTS)
+    } else {
+        (3, vec![Step::saturate("warm-up", 12)], Step::saturate("warm-up", 12))
+    };
+    let loads = unflushed.into_iter().map(|step| (System::KafkaDefault, step));
+    let loads = loads.chain([(System::KafkaFlush, flushed)]);
+    let short = |step| Step { seconds: Some(seconds), warm_up: Some(1), ..step };
+    loads.map(|(system, step)| (system, short(step))).collect()
 }
 
 /// Scenarios whose figures are only reported and have no goal.
@@ -296,7 +367,7 @@ fn reported(options: &Options) -> Vec<Scenario> {
                 metric,
                 step,
                 ours: ours.clone(),
-                theirs: None,
+                theirs: Vec::new(),
                 goal: Goal::Reported,
             };
             metrics(name).into_iter().map(claim).collect::<Vec<_>>()
