@@ -35,12 +35,29 @@ impl Undecodable {
     }
 }
 
-/// Encodes a command, prefixed with its kind.
-pub(crate) fn encode_command(command: &[u8]) -> Stored {
-    let mut encoded = BytesMut::with_capacity(1 + command.len());
-    encoded.put_u8(COMMAND);
-    encoded.put_slice(command);
-    encoded.into()
+/// A command in its stored form, ready to be proposed.
+#[derive(Debug)]
+pub struct Proposal(pub(crate) Stored);
+
+impl Proposal {
+    /// Lets `encode` append a command of `bytes` bytes directly to the entry, which saves a copy.
+    pub fn new(bytes: usize, encode: impl FnOnce(&mut BytesMut)) -> Self {
+        let mut encoded = BytesMut::with_capacity(1 + bytes);
+        encoded.put_u8(COMMAND);
+        encode(&mut encoded);
+        Self(encoded.into())
+    }
+
+    /// The size of the command without its kind.
+    pub(crate) fn bytes(&self) -> usize {
+        self.0.len() - 1
+    }
+}
+
+impl From<Bytes> for Proposal {
+    fn from(command: Bytes) -> Self {
+        Self::new(command.len(), |into| into.put_slice(&command))
+    }
 }
 
 /// The stored form of an entry's payload; a command is shared, not copied.
@@ -93,7 +110,7 @@ mod tests {
 
     #[test]
     fn the_bytes_are_those_of_the_table() {
-        assert_eq!(encode_command(b"abc").as_ref(), b"\x01abc");
+        assert_eq!(Proposal::from(Bytes::from("abc")).0.as_ref(), b"\x01abc");
         assert_eq!(encode(&EntryPayload::Blank).as_ref(), b"\x00");
         let members = Membership::new(
             vec![BTreeSet::from([1])],
@@ -129,7 +146,8 @@ mod tests {
         }
         assert!(decode(id(), Bytes::from_static(b"\x07abc").into()).is_err());
         assert!(decode(id(), Bytes::new().into()).is_err());
-        let command = decode(id(), encode_command(b"xyz")).expect("the command decodes");
+        let command =
+            decode(id(), Proposal::from(Bytes::from("xyz")).0).expect("the command decodes");
         assert_eq!(payload(&command.payload), Payload::Command(Bytes::from_static(b"xyz")));
     }
 }

@@ -56,6 +56,7 @@ pub use config::Config;
 pub use consensus::{Consensus, fits};
 pub use dial::ProbeResult;
 pub use disk_space::{DiskSpace, DiskState, Full};
+pub use entry::Proposal;
 pub use error::{
     CallError, ChangeMembersError, CheckpointError, InitializeError, OpenRaftGroupError,
     ProposeError, ReadIndexError, StoppedAt, TransferError,

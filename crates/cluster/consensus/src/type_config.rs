@@ -8,7 +8,7 @@ use quipu_journal::Payload;
 use quipu_types::{EntryId, LogIndex, NodeId, Term};
 use tokio::sync::oneshot;
 
-use crate::entry;
+use crate::entry::Proposal;
 use crate::state_machine::Reply;
 
 /// Called once, when the leader's own journal has flushed an entry. It is used to acknowledge
@@ -70,10 +70,9 @@ pub(crate) struct Command {
 }
 
 impl Command {
-    /// Creates a command to propose. The bytes are copied once, to prefix them with the kind.
-    pub(crate) fn propose(command: &[u8], on_flushed: Option<FlushHook>) -> Self {
-        let encoded = entry::encode_command(command);
-        Self { encoded, on_flushed: parking_lot::Mutex::new(on_flushed) }
+    /// Creates a command to propose.
+    pub(crate) fn propose(command: Proposal, on_flushed: Option<FlushHook>) -> Self {
+        Self { encoded: command.0, on_flushed: parking_lot::Mutex::new(on_flushed) }
     }
 
     /// Wraps a command read from the journal or received from a peer.

@@ -521,8 +521,17 @@ impl Bundle {
     /// `limits.rs` prevent both.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let body: usize = self.commands.iter().map(Command::encoded_bytes).sum();
-        let mut bytes = BytesMut::with_capacity(BUNDLE_HEADER_BYTES + body);
+        let mut bytes = BytesMut::with_capacity(self.encoded_bytes());
+        self.put(&mut bytes);
+        bytes.freeze()
+    }
+
+    pub(crate) fn encoded_bytes(&self) -> usize {
+        BUNDLE_HEADER_BYTES + self.commands.iter().map(Command::encoded_bytes).sum::<usize>()
+    }
+
+    /// Appends what [`Self::encode`] returns.
+    pub(crate) fn put(&self, bytes: &mut BytesMut) {
         bytes.put_u8(VERSION);
         bytes.put_u8(0);
         bytes.put_u16(
@@ -530,9 +539,8 @@ impl Bundle {
         );
         bytes.put_i64(self.proposed_at.get());
         for command in &self.commands {
-            command.encode(&mut bytes);
+            command.encode(bytes);
         }
-        bytes.freeze()
     }
 
     /// Decodes a Raft entry. The batches are slices of the entry and are validated, including their

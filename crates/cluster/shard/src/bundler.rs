@@ -203,19 +203,20 @@ impl<R: Replication> Bundler<R> {
         );
         let proposed_at = TimestampMs::new(self.clock.cluster_ms());
         let appends = self.appends(&commands, &waiters);
-        let bytes = Bundle { proposed_at, commands }.encode();
+        let entry = Bundle { proposed_at, commands };
+        let bytes = entry.encoded_bytes();
         self.metrics.bundles.increment(1);
         self.metrics.bundle_commands.record(waiters.len() as f64);
-        self.metrics.bundle_bytes.record(bytes.len() as f64);
+        self.metrics.bundle_bytes.record(bytes as f64);
         let bundle = Proposed {
-            bytes: bytes.len(),
+            bytes,
             waiters,
             provisional: provisional.clone(),
             appends: appends.clone(),
             _turn: turn,
         };
         let on_flushed = self.on_flushed(appends, provisional.on_flushed());
-        let applied = self.replication.propose(witness, bytes, on_flushed);
+        let applied = self.replication.propose(witness, entry, on_flushed);
         Some(Box::pin(async move { (bundle, applied.await) }))
     }
 

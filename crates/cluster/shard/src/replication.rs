@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use quipu_consensus::{Consensus, Leadership, ProposeError, RaftGroup, Role};
+use quipu_consensus::{Consensus, Leadership, Proposal, ProposeError, RaftGroup, Role};
 use quipu_types::{LogIndex, NodeId, PartitionId, Progress, ShardId};
 
+use crate::bundle::Bundle;
 use crate::table::PartitionTable;
 
 /// This replica's role in its Raft group, as far as it affects proposing.
@@ -77,12 +78,12 @@ pub(crate) trait Replication: Send + Sync + 'static {
     fn flushed_by(&self, index: LogIndex) -> Option<usize>;
     /// Records that a bundle with `bytes` of appends took `took` to be applied.
     fn record_latency(&self, bytes: usize, took: Duration);
-    /// Proposes a command. Commands are proposed in call order, even if the returned future has not
+    /// Proposes a bundle. Bundles are proposed in call order, even if the returned future has not
     /// been polled yet.
     fn propose(
         &self,
         witness: Self::Witness,
-        command: Bytes,
+        bundle: Bundle,
         on_flushed: Option<OnFlushed>,
     ) -> BoxFuture<'static, Applied>;
 }
@@ -158,9 +159,10 @@ impl Replication for RaftReplication {
     fn propose(
         &self,
         witness: Leadership,
-        command: Bytes,
+        bundle: Bundle,
         on_flushed: Option<OnFlushed>,
     ) -> BoxFuture<'static, Applied> {
+        let command = Proposal::new(bundle.encoded_bytes(), |into| bundle.put(into));
         let proposed = self.group.propose(witness, command, on_flushed);
         Box::pin(async move {
             match proposed.await {

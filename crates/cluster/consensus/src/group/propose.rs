@@ -12,6 +12,7 @@ use quipu_types::{EntryId, NodeId, limits};
 use tokio::sync::oneshot;
 
 use super::RaftGroup;
+use crate::entry::Proposal;
 use crate::error::{ProposeError, ReadIndexError};
 use crate::state_machine::Reply;
 use crate::status::Leadership;
@@ -47,11 +48,11 @@ impl RaftGroup {
     pub fn propose(
         &self,
         leadership: Leadership,
-        command: Bytes,
+        command: impl Into<Proposal>,
         on_flushed: Option<FlushHook>,
     ) -> impl Future<Output = Result<Proposed, ProposeError>> + Send + 'static {
         let started = self.inner.peers.clock().monotonic();
-        let handed_over = self.submit(leadership, &command, on_flushed);
+        let handed_over = self.submit(leadership, command.into(), on_flushed);
         let group = self.clone();
         async move {
             let answer = handed_over?;
@@ -68,12 +69,13 @@ impl RaftGroup {
     fn submit(
         &self,
         leadership: Leadership,
-        command: &Bytes,
+        command: Proposal,
         on_flushed: Option<FlushHook>,
     ) -> Result<oneshot::Receiver<ClientWriteResult<TypeConfig>>, ProposeError> {
         assert_eq!(leadership.shard(), self.inner.shard, "the leadership belongs to another shard");
-        if command.len() > COMMAND_BYTES_MAX {
-            return Err(ProposeError::TooLarge { bytes: command.len(), max: COMMAND_BYTES_MAX });
+        let bytes = command.bytes();
+        if bytes > COMMAND_BYTES_MAX {
+            return Err(ProposeError::TooLarge { bytes, max: COMMAND_BYTES_MAX });
         }
         let (responder, answer) = QuietResponder::pair();
         let write = self

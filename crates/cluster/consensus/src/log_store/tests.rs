@@ -55,7 +55,10 @@ fn command(term: u64, index: u64, bytes: &'static [u8]) -> Entry {
     let id = EntryId::new(Term::new(term), LogIndex::new(index));
     Entry {
         log_id: log_id(id),
-        payload: openraft::EntryPayload::Normal(Command::propose(bytes, None)),
+        payload: openraft::EntryPayload::Normal(Command::propose(
+            Bytes::copy_from_slice(bytes).into(),
+            None,
+        )),
     }
 }
 
@@ -118,7 +121,8 @@ async fn a_proposals_hook_follows_its_flush() {
     let own = group.clone();
     let hook_fn = Box::new(move || flushed.send(own.durable_index()).expect("awaited"));
     let mut entry = command(1, 0, b"a");
-    entry.payload = openraft::EntryPayload::Normal(Command::propose(b"a", Some(hook_fn)));
+    entry.payload =
+        openraft::EntryPayload::Normal(Command::propose(Bytes::from("a").into(), Some(hook_fn)));
     log.blocking_append([entry]).await.expect("flushed");
     assert_eq!(hook.await.expect("fired"), Some(LogIndex::new(0)));
 }

@@ -69,11 +69,10 @@ impl Replication for FakeReplication {
     fn propose(
         &self,
         (): (),
-        command: Bytes,
+        bundle: Bundle,
         on_flushed: Option<OnFlushed>,
     ) -> BoxFuture<'static, Applied> {
         let (reply, replied) = oneshot::channel();
-        let bundle = Bundle::decode(command).unwrap();
         self.calls.lock().push(Call { bundle, on_flushed, reply });
         self.called.notify_one();
         Box::pin(async move { replied.await.unwrap_or(Err(Unproposed::Lost)) })
