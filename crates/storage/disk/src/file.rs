@@ -4,8 +4,6 @@ use std::fmt;
 use std::io::{self, IoSlice};
 use std::ops::Range;
 
-use crate::PageBuffer;
-
 /// Whether a read failed because the disk cannot return the stored data (`EIO`). Other parts of the
 /// file may be intact, and a copy elsewhere is not affected.
 #[must_use]
@@ -64,12 +62,13 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
     fn write_all_vectored_at(&self, bufs: &[IoSlice<'_>], at: u64) -> io::Result<()>;
 
     /// Writes whole pages at a page boundary, bypassing the page cache if the file system supports
-    /// that. Intended for data that is rarely read again.
+    /// that. Each buffer must start and end on a page boundary. Intended for data that is rarely
+    /// read again.
     ///
     /// # Errors
     /// As [`Self::write_all_at`].
-    fn write_pages(&self, pages: &PageBuffer, at: u64) -> io::Result<()> {
-        self.write_all_at(pages.as_slice(), at)
+    fn write_pages(&self, pages: &[IoSlice<'_>], at: u64) -> io::Result<()> {
+        self.write_all_at(&Vec::from_iter(pages.iter().map(|slice| &**slice)).concat(), at)
     }
 
     /// Extends an empty file to `bytes` and allocates its space. The file reads as zeros without

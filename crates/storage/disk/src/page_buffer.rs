@@ -1,5 +1,7 @@
 //! Page-aligned memory for direct I/O.
 
+use std::io::IoSlice;
+
 /// The alignment of direct writes. No device in use has a larger block size, and the page cache
 /// uses the same unit.
 pub const PAGE_BYTES: usize = 4096;
@@ -41,6 +43,40 @@ impl PageBuffer {
         let at = self.start + self.length;
         self.memory[at..at + bytes.len()].copy_from_slice(bytes);
         self.length += bytes.len();
+    }
+
+    /// Returns the same bytes as `pieces`, in slices that start and end on page boundaries. Whole
+    /// pages that are already aligned stay in place, and the rest is copied into this buffer.
+    ///
+    /// # Panics
+    /// Unless the buffer is empty and the pieces add up to whole pages.
+    pub fn gather<'a>(&'a mut self, pieces: &'a [IoSlice<'_>]) -> Vec<IoSlice<'a>> {
+        assert_eq!(self.length, 0, "the buffer is empty");
+        let mut copied = 0_usize;
+        let parts = Vec::from_iter(pieces.iter().map(|piece| {
+            let (head, rest) =
+                piece.split_at((copied.wrapping_neg() % PAGE_BYTES).min(piece.len()));
+            let is_aligned = rest.as_ptr().addr().is_multiple_of(PAGE_BYTES);
+            let whole = if is_aligned { rest.len() - rest.len() % PAGE_BYTES } else { 0 };
+            copied += piece.len() - whole;
+            (head, rest.split_at(whole))
+        }));
+        assert!(copied.is_multiple_of(PAGE_BYTES), "the pieces add up to whole pages");
+        self.reserve(copied);
+        let mut in_place = Vec::new();
+        for (head, (pages, tail)) in parts {
+            self.extend_from_slice(head);
+            if !pages.is_empty() {
+                in_place.push((self.length, pages));
+            }
+            self.extend_from_slice(tail);
+        }
+        in_place.push((self.length, &[]));
+        let (buffer, mut from) = (self.as_slice(), 0);
+        let slices = in_place
+            .into_iter()
+            .flat_map(|(to, pages)| [&buffer[std::mem::replace(&mut from, to)..to], pages]);
+        slices.filter(|slice| !slice.is_empty()).map(IoSlice::new).collect()
     }
 
     /// Adds zeros up to the next page boundary.

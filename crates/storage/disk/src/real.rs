@@ -13,7 +13,7 @@ use quipu_runtime::run_in_place;
 use rustix::fs::{FallocateFlags, OFlags};
 
 use crate::file::zeros;
-use crate::{DirEntry, Disk, DiskFile, LockGuard, OpenMode, PAGE_BYTES, PageBuffer, Space};
+use crate::{DirEntry, Disk, DiskFile, LockGuard, OpenMode, PAGE_BYTES, Space};
 
 /// Maximum number of buffers in one `pwritev` (`IOV_MAX` on Linux).
 const BUFFERS_PER_WRITE: usize = 1024;
@@ -154,6 +154,26 @@ impl RealFile {
     }
 }
 
+fn write_vectored(file: &File, bufs: &[IoSlice<'_>], mut at: u64) -> io::Result<()> {
+    let mut owned = bufs.to_vec();
+    let mut rest = &mut owned[..];
+    // Leading empty buffers would look like a write that made no progress.
+    IoSlice::advance_slices(&mut rest, 0);
+    while !rest.is_empty() {
+        let count = rest.len().min(BUFFERS_PER_WRITE);
+        match rustix::io::pwritev(file, &rest[..count], at) {
+            Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+            Ok(written) => {
+                at += to_u64(written);
+                IoSlice::advance_slices(&mut rest, written);
+            }
+            Err(rustix::io::Errno::INTR) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(())
+}
+
 fn write_zeros(file: &File, range: Range<u64>) -> io::Result<()> {
     let mut at = range.start;
     while at < range.end {
@@ -186,38 +206,22 @@ impl DiskFile for RealFile {
         self.0.write_all_at(buf, at)
     }
 
-    fn write_all_vectored_at(&self, bufs: &[IoSlice<'_>], mut at: u64) -> io::Result<()> {
-        let mut owned = bufs.to_vec();
-        let mut rest = &mut owned[..];
-        // Leading empty buffers would look like a write that made no progress.
-        IoSlice::advance_slices(&mut rest, 0);
-        while !rest.is_empty() {
-            let count = rest.len().min(BUFFERS_PER_WRITE);
-            match rustix::io::pwritev(&self.0, &rest[..count], at) {
-                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-                Ok(written) => {
-                    at += to_u64(written);
-                    IoSlice::advance_slices(&mut rest, written);
-                }
-                Err(rustix::io::Errno::INTR) => {}
-                Err(error) => return Err(error.into()),
-            }
-        }
-        Ok(())
+    fn write_all_vectored_at(&self, bufs: &[IoSlice<'_>], at: u64) -> io::Result<()> {
+        write_vectored(&self.0, bufs, at)
     }
 
-    fn write_pages(&self, pages: &PageBuffer, at: u64) -> io::Result<()> {
+    fn write_pages(&self, pages: &[IoSlice<'_>], at: u64) -> io::Result<()> {
         match self.direct() {
             // A direct write blocks until the disk is done. That takes about a hundred times as
             // long as a copy into the page cache, and longer during concurrent flushes.
-            Some(direct) => match run_in_place(|| direct.write_all_at(pages.as_slice(), at)) {
+            Some(direct) => match run_in_place(|| write_vectored(direct, pages, at)) {
                 // The file system requires a larger alignment.
                 Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
-                    self.write_all_at(pages.as_slice(), at)
+                    self.write_all_vectored_at(pages, at)
                 }
                 written => written,
             },
-            None => self.write_all_at(pages.as_slice(), at),
+            None => self.write_all_vectored_at(pages, at),
         }
     }
 

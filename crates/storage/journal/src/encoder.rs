@@ -1,6 +1,6 @@
 //! Assembles frames into a single write.
 
-use std::io;
+use std::io::{self, IoSlice};
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -105,7 +105,7 @@ impl Encoder {
         self.last_page.clear();
         self.last_page.extend_from_slice(&self.pages.as_slice()[end - end % PAGE_BYTES..]);
         self.pages.fill_page();
-        let written = file.write_pages(&self.pages, at - at % page);
+        let written = file.write_pages(&[IoSlice::new(self.pages.as_slice())], at - at % page);
         self.clear();
         written
     }

@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
 use quipu_disk::Disk;
 use quipu_runtime::BackgroundJob;
 use quipu_types::record::ValidatedBatch;
@@ -25,7 +24,7 @@ use crate::handover::{self, HandoverDirState};
 use crate::index::StoredPlace;
 use crate::index_file;
 use crate::metrics;
-use crate::open_files::WriteFile;
+use crate::open_files::{WriteFile, buffer_for};
 use crate::reader::SegmentReader;
 use crate::recovery::{self, Recovered};
 use crate::view::{Shared, View};
@@ -204,11 +203,7 @@ impl SegmentLog {
         batch: &ValidatedBatch,
         now: TimestampMs,
     ) -> Result<(), WriteError> {
-        let mut bytes = BytesMut::with_capacity(batch.bytes().len());
-        bytes.extend_from_slice(&batch.stamped_prefix(base, epoch));
-        bytes.extend_from_slice(&batch.bytes()[PREFIX_BYTES..]);
-        let age_ms = self.config.segment_age_ms();
-        self.put(base, epoch, batch, bytes.freeze(), now, age_ms)
+        self.put(base, epoch, batch, now, self.config.segment_age_ms())
     }
 
     /// Appends a batch that already has its offset and leader epoch, such as a batch from a
@@ -221,19 +216,10 @@ impl SegmentLog {
     /// When the batch's base offset is not the log's end.
     pub fn append_stored(&mut self, stored: &ValidatedBatch) -> Result<(), WriteError> {
         let header = stored.header();
-        // Copy the bytes, because the batch may be a slice of a much larger buffer.
-        let bytes = Bytes::copy_from_slice(stored.bytes());
         // Years of data may arrive at once, so start a new segment by age at most once per day of
         // data.
         let age_ms = self.config.segment_age_ms().max(STORED_AGE_MIN_MS);
-        self.put(
-            header.base_offset,
-            header.leader_epoch,
-            stored,
-            bytes,
-            header.max_timestamp,
-            age_ms,
-        )
+        self.put(header.base_offset, header.leader_epoch, stored, header.max_timestamp, age_ms)
     }
 
     fn put(
@@ -241,23 +227,26 @@ impl SegmentLog {
         base: Offset,
         epoch: LeaderEpoch,
         batch: &ValidatedBatch,
-        bytes: Bytes,
         now: TimestampMs,
         age_ms: i64,
     ) -> Result<(), WriteError> {
         self.check_running()?;
-        if self.is_roll_due(bytes.len(), now, age_ms)? {
+        let length = batch.bytes().len();
+        if self.is_roll_due(length, now, age_ms)? {
             self.roll()?;
         }
         self.first_timestamp.get_or_insert(now);
-        let length = bytes.len();
         let position = self.active.read().bytes;
+        // Copy the bytes, because the batch may be a slice of a much larger buffer.
+        let mut bytes = buffer_for(position, length);
+        bytes.extend_from_slice(&batch.stamped_prefix(base, epoch));
+        bytes.extend_from_slice(&batch.bytes()[PREFIX_BYTES..]);
         let max_timestamp = batch.header().max_timestamp;
         let place = StoredPlace { offset: base, position, epoch, max_timestamp };
         // Account for the memory before the push, because a write that is in flight may write the
         // batch and release its memory as soon as it is pushed.
         self.config.open_files.take_tail(length);
-        self.active.push(place, base.plus(batch.record_count().into()), bytes);
+        self.active.push(place, base.plus(batch.record_count().into()), bytes.freeze());
         self.shared.grow(widen(length));
         self.finish_if_written()?;
         let bound = if self.writing.is_some() { BACKLOG_BYTES_MAX } else { TAIL_BYTES_MAX };

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use bytes::Bytes;
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use parking_lot::{Mutex, MutexGuard};
 use quipu_disk::{Disk, DiskFile, OpenMode, PAGE_BYTES, PageBuffer, Writeback};
 
@@ -34,6 +34,9 @@ const PAGE_BUFFER_BYTES: usize = 1 << 20;
 /// The minimum size of a direct I/O write. Smaller writes go through the page cache, because
 /// copying them into the cache is faster than waiting for the disk.
 const DIRECT_BYTES_MIN: usize = 64 << 10;
+/// The minimum size of a batch that is written without another copy. The padding for that takes up
+/// to a page of memory, and the pages at both ends of the batch are still copied.
+const IN_PLACE_BYTES_MIN: usize = 32 << 10;
 const PAGE: u64 = PAGE_BYTES as u64;
 
 /// The budget of open files and memory that the logs of a process share. Clones share the same
@@ -302,6 +305,19 @@ pub(crate) enum Extent {
     Pages,
 }
 
+/// Allocates memory for `length` bytes that will be written at `position`. A large buffer has the
+/// same offset within a page as the position, so that direct I/O can use its pages in place.
+pub(crate) fn buffer_for(position: u64, length: usize) -> BytesMut {
+    if length < IN_PLACE_BYTES_MIN {
+        return BytesMut::with_capacity(length);
+    }
+    let mut buffer = BytesMut::with_capacity(length + PAGE_BYTES);
+    let padding = to_usize(position).wrapping_sub(buffer.as_ptr().addr()) % PAGE_BYTES;
+    buffer.put_bytes(0, padding);
+    buffer.advance(padding);
+    buffer
+}
+
 /// Returns the byte range `part` of the concatenation of `pieces`.
 fn slices(pieces: &[Bytes], part: Range<usize>) -> Vec<IoSlice<'_>> {
     let mut at = 0;
@@ -342,9 +358,7 @@ impl WriteFile {
         self.file.write_all_vectored_at(&slices(bytes, 0..head), at)?;
         let (from, end) = (at + widen(head), at + widen(head + pages));
         self.files.with_buffer(|buffer| {
-            buffer.reserve(pages);
-            slices(bytes, head..head + pages).iter().for_each(|it| buffer.extend_from_slice(it));
-            self.file.write_pages(buffer, from)
+            self.file.write_pages(&buffer.gather(&slices(bytes, head..head + pages)), from)
         })?;
         self.writeback = Writeback::starting_at(end);
         if extent == Extent::Pages {
@@ -371,6 +385,28 @@ mod tests {
     use quipu_disk::{Faults, FaultyDisk};
 
     use super::*;
+
+    /// A slice that is not aligned would silently fall back to the page cache.
+    #[test]
+    fn large_batches_are_written_in_place_and_every_slice_is_aligned() {
+        let (mut batches, mut expected) = (Vec::new(), Vec::new());
+        for length in [100, 40_000, 70_001, 5, 9_000, 32_768, 44_734] {
+            let mut batch = buffer_for(widen(expected.len()), length);
+            batch.extend((0..251).cycle().skip(expected.len()).take(length));
+            expected.extend_from_slice(&batch);
+            batches.push(batch.freeze());
+        }
+        for part in [0..expected.len(), PAGE_BYTES..20 * PAGE_BYTES] {
+            let (pieces, mut buffer) = (slices(&batches, part.clone()), PageBuffer::default());
+            let mut written = Vec::new();
+            for slice in buffer.gather(&pieces) {
+                assert_eq!((slice.as_ptr().addr() % PAGE_BYTES, slice.len() % PAGE_BYTES), (0, 0));
+                written.extend_from_slice(&slice);
+            }
+            assert_eq!(written, expected[part]);
+            assert!(buffer.as_slice().len() < written.len() / 5, "only the ends are copied");
+        }
+    }
 
     #[test]
     fn files_stay_open_up_to_the_bound_and_close_when_dropped() {
