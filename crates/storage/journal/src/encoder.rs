@@ -7,12 +7,12 @@ use bytes::Bytes;
 use quipu_disk::{DiskFile, PAGE_BYTES, PageBuffer};
 
 use crate::frame::{ALIGNMENT, FrameMeta, Header};
-use crate::limits::SHARED_PAYLOAD_BYTES_MIN;
+use crate::limits::{BATCH_BYTES_MAX, SHARED_PAYLOAD_BYTES_MIN};
 use crate::width::to_u64;
 use crate::{JournalPosition, Payload};
 
-/// Maximum size of the page buffer that is kept between writes.
-const PAGES_KEPT: usize = 4 << 20;
+/// Maximum size of the page buffer that is kept between writes. It fits a full write.
+const PAGES_KEPT: usize = BATCH_BYTES_MAX + (2 << 20);
 
 /// Collects frames. Headers and small payloads are copied into one buffer, and large payloads are
 /// referenced in place.

@@ -27,9 +27,8 @@ const TAIL_BYTES_MAX: usize = 64 << 20;
 const KEPT_BYTES_MAX: usize = 64 << 20;
 /// Maximum concurrent background writes across all logs. More would not make the disk faster.
 const WRITES_MAX: usize = 16;
-/// How many direct I/O buffers are pooled, and how much memory each may retain.
-const PAGE_BUFFERS_KEPT: usize = 2;
-const PAGE_BUFFER_BYTES: usize = 1 << 20;
+/// How much memory a pooled direct I/O buffer may retain.
+const PAGE_BUFFER_BYTES: usize = 2 << 20;
 
 /// The minimum size of a direct I/O write. Smaller writes go through the page cache, because
 /// copying them into the cache is faster than waiting for the disk.
@@ -54,7 +53,7 @@ struct Shared {
     kept_bytes: AtomicUsize,
     /// The number of background writes in flight.
     writes: AtomicUsize,
-    /// The pool of direct I/O buffers.
+    /// The pool of direct I/O buffers. It is emptied when no file is open for writing.
     buffers: Mutex<Vec<PageBuffer>>,
     last_id: AtomicU64,
 }
@@ -145,7 +144,7 @@ impl OpenFiles {
         let done = act(&mut buffer);
         buffer.clear(PAGE_BUFFER_BYTES);
         let mut kept = buffers();
-        if kept.len() < PAGE_BUFFERS_KEPT {
+        if kept.len() < WRITES_MAX {
             kept.push(buffer);
         }
         done
@@ -376,7 +375,9 @@ impl WriteFile {
 
 impl Drop for WriteFile {
     fn drop(&mut self) {
-        self.files.shared.writers.fetch_sub(1, Ordering::Relaxed);
+        if self.files.shared.writers.fetch_sub(1, Ordering::Relaxed) == 1 {
+            self.files.shared.buffers.lock().clear();
+        }
     }
 }
 
