@@ -30,11 +30,9 @@ use crate::recovery::{self, Recovered};
 use crate::view::{Shared, View};
 use crate::window::{to_usize, widen};
 
-/// Number of bytes that one log buffers before it writes them. It is large enough to keep the
-/// number of writes low, and small enough that thousands of logs fit in memory.
-const TAIL_BYTES_MAX: u64 = 256 << 10;
-/// The buffer limit while a write is in flight. Beyond it, appends wait for the disk.
-const BACKLOG_BYTES_MAX: u64 = 1 << 20;
+/// While a write is in flight, a log buffers this many times its usual bytes. Beyond that, appends
+/// wait for the disk.
+const BACKLOG_WRITES: u64 = 4;
 /// Number of bytes at the start of a stored batch that are set on append.
 const PREFIX_BYTES: usize = 16;
 /// Lower bound of the segment age limit when appending batches that were already stored elsewhere,
@@ -249,8 +247,8 @@ impl SegmentLog {
         self.active.push(place, base.plus(batch.record_count().into()), bytes.freeze());
         self.shared.grow(widen(length));
         self.finish_if_written()?;
-        let bound = if self.writing.is_some() { BACKLOG_BYTES_MAX } else { TAIL_BYTES_MAX };
-        if self.waiting_bytes() >= bound || self.config.open_files.is_memory_full() {
+        let writes = if self.writing.is_some() { BACKLOG_WRITES } else { 1 };
+        if self.waiting_bytes() >= writes * self.config.open_files.write_bytes() {
             self.begin_write()?;
         }
         Ok(())

@@ -95,8 +95,20 @@ impl OpenFiles {
         }
     }
 
+    /// How many bytes a log buffers before it writes them. Large writes cost less per byte, and
+    /// small ones let many logs share the memory.
+    pub(crate) fn write_bytes(&self) -> u64 {
+        if self.is_memory_full() {
+            0
+        } else if self.tail_bytes() > TAIL_BYTES_MAX / 2 {
+            256 << 10
+        } else {
+            1 << 20
+        }
+    }
+
     /// Whether appends must be written immediately.
-    pub(crate) fn is_memory_full(&self) -> bool {
+    fn is_memory_full(&self) -> bool {
         self.tail_bytes() > TAIL_BYTES_MAX
     }
 

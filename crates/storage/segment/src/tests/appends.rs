@@ -45,7 +45,7 @@ fn appends_wait_in_memory_and_are_written_with_one_call() {
     let first_flush = 3 + 2 + 3;
     assert_eq!(disk.mutations(), first_flush);
     for n in 0..10 {
-        append(&mut log, model.push(batch(&[n], 40_000), 1)).unwrap();
+        append(&mut log, model.push(batch(&[n], 160_000), 1)).unwrap();
     }
     assert!(disk.mutations() > first_flush, "large appends do not pile up");
     assert_holds(&log, &model, Offset::ZERO);
@@ -74,7 +74,7 @@ fn what_is_in_memory_is_read_without_the_disk() {
 fn no_file_stays_open_for_writing_after_a_flush() {
     let disk = faulty(4);
     let config = Config::default();
-    let mut logs: Vec<SegmentLog> = (0..600)
+    let mut logs: Vec<SegmentLog> = (0..700)
         .map(|n| {
             let disk: Arc<dyn Disk> = Arc::new(disk.clone());
             let dir = PathBuf::from(format!("/p/{n}"));
@@ -85,6 +85,7 @@ fn no_file_stays_open_for_writing_after_a_flush() {
     for log in &mut logs {
         log.append(Offset::ZERO, LeaderEpoch::new(1), &large, TimestampMs::new(1)).unwrap();
     }
+    assert!(config.open_files.tail_bytes() < 40 << 20, "many logs buffer less each");
     assert_eq!(config.open_files.writers(), 512, "bounded while appending");
     for log in &mut logs {
         log.flush().unwrap();

@@ -6,7 +6,7 @@ use super::*;
 use crate::test_batch::for_seeds;
 
 /// Roughly the number of bytes that a log buffers before it writes.
-const MANY: u64 = 300_000;
+const MANY: u64 = 900_000;
 
 #[test]
 fn whole_and_partial_pages_are_written_to_a_real_disk() {
@@ -77,7 +77,7 @@ fn what_was_just_written_is_read_without_the_disk_until_a_flush() {
     let mut log = open(&disk, &config, 0, LogEnd::default());
     let mut model = Model::default();
     for n in 0..20 {
-        append(&mut log, model.push(batch(&[n], 100_000), 1)).unwrap();
+        append(&mut log, model.push(batch(&[n], 300_000), 1)).unwrap();
     }
     let written = disk.mutations();
     assert!(written > 3, "the data was written before the flush");
@@ -87,7 +87,7 @@ fn what_was_just_written_is_read_without_the_disk_until_a_flush() {
     };
     disk.set_faults(Faults { read_fails_at: Some(1), ..Faults::default() });
     assert_eq!(in_memory(&log), Some(20));
-    assert!(files.kept_bytes() > 1_500_000);
+    assert!(files.kept_bytes() > 4_500_000);
     log.flush().unwrap();
     assert_eq!((in_memory(&log), files.kept_bytes()), (None, 0));
     append(&mut log, model.push(batch(&[20], 400_000), 1)).unwrap();
