@@ -1,7 +1,8 @@
 //! The four codecs of a record batch.
 //!
 //! Clients compress and decompress. Servers inspect each incoming batch but store and return its
-//! bytes unchanged. The exceptions are compaction and erasure, which remove records from a batch.
+//! bytes unchanged. The exceptions are compaction and erasure, which remove records from a batch,
+//! and topics with the setting `compression`.
 //!
 //! - Must not know: topics, files, sockets.
 //! - Invariant: decompression never produces more bytes than its limit, regardless of the size that

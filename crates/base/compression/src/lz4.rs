@@ -5,11 +5,12 @@
 //! mark, or with an empty block, as complete. Frame checksums are skipped, because the batch
 //! checksum covers every byte.
 
-use std::io::Write;
+use std::cell::Cell;
 
 use bytes::Bytes;
-use lz4_flex::block::DecompressError as BlockError;
-use lz4_flex::frame::{BlockMode, BlockSize, FrameEncoder, FrameInfo};
+use lz4_flex::block::{
+    CompressTable, DecompressError as BlockError, compress_into_with_table, get_maximum_output_size,
+};
 use quipu_types::record::Codec;
 
 use super::output::Output;
@@ -17,17 +18,38 @@ use super::{CompressError, DecompressError};
 
 const CODEC: Codec = Codec::Lz4;
 const MAGIC: [u8; 4] = 0x184D_2204_u32.to_le_bytes();
+/// The flags and the block size of the frames that are written, and the checksum of both.
+const DESCRIPTOR: [u8; 3] = [0x60, 0x40, 0x82];
+const BLOCK_BYTES: usize = 64 << 10;
 /// How far back a linked block may refer.
 const WINDOW_BYTES: usize = 64 << 10;
 /// Top bit of a block's size, set if the block is uncompressed.
 const STORED: u32 = 1 << 31;
 
+/// Each thread reuses its table and its buffer. The library's frame writer would allocate and zero
+/// them for every frame, and copy its input.
 pub(super) fn compress(plain: &[u8]) -> Result<Bytes, CompressError> {
+    thread_local!(static STATE: Cell<Option<(CompressTable, Vec<u8>)>> = const { Cell::new(None) });
     let failed = |reason: String| CompressError { codec: CODEC, bytes: plain.len(), reason };
-    let info = FrameInfo::new().block_size(BlockSize::Max64KB).block_mode(BlockMode::Independent);
-    let mut encoder = FrameEncoder::with_frame_info(info, Vec::with_capacity(plain.len() / 2));
-    encoder.write_all(plain).map_err(|error| failed(error.to_string()))?;
-    encoder.finish().map(Bytes::from).map_err(|error| failed(error.to_string()))
+    let (mut table, mut buffer) = STATE
+        .take()
+        .unwrap_or_else(|| (CompressTable::large(), vec![0; get_maximum_output_size(BLOCK_BYTES)]));
+    let mut frame = Vec::with_capacity(plain.len() / 2);
+    frame.extend_from_slice(&MAGIC);
+    frame.extend_from_slice(&DESCRIPTOR);
+    for block in plain.chunks(BLOCK_BYTES) {
+        let length = compress_into_with_table(block, &mut buffer, &mut table)
+            .map_err(|error| failed(error.to_string()))?;
+        let (bytes, flag) =
+            if length < block.len() { (&buffer[..length], 0) } else { (block, STORED) };
+        let size = u32::try_from(bytes.len()).expect("a block has at most 64 KiB") | flag;
+        frame.reserve(bytes.len() + 8); // With its size and the end mark.
+        frame.extend_from_slice(&size.to_le_bytes());
+        frame.extend_from_slice(bytes);
+    }
+    frame.extend_from_slice(&[0; 4]);
+    STATE.set(Some((table, buffer)));
+    Ok(Bytes::from(frame))
 }
 
 pub(super) fn decompress(stream: &[u8], limit: usize) -> Result<Bytes, DecompressError> {

@@ -3,8 +3,11 @@
 //! A stream is decompressed in one call, directly into the result buffer, which also serves as the
 //! window. A frame's declared window size (up to 2 GiB) therefore never causes an allocation.
 
+use std::cell::Cell;
+
 use bytes::Bytes;
 use quipu_types::record::Codec;
+use zstd::bulk::Compressor;
 use zstd::zstd_safe::{self, DCtx, get_error_name, get_frame_content_size};
 
 use super::output::shrunk;
@@ -15,13 +18,26 @@ const MAGIC: [u8; 4] = 0xFD2F_B528_u32.to_le_bytes();
 const LEVEL: i32 = 3;
 /// Size of the first allocation for a frame that does not declare its size.
 const CAPACITY_MIN: usize = 64 << 10;
+/// An encoder grows with its input, so it is freed after a larger one.
+const REUSE_BYTES_MAX: usize = 128 << 10;
+
+thread_local! {
+    static ENCODER: Cell<Option<Compressor<'static>>> = const { Cell::new(None) };
+    static DECODER: Cell<Option<DCtx<'static>>> = const { Cell::new(None) };
+}
 
 pub(super) fn compress(plain: &[u8]) -> Result<Bytes, CompressError> {
-    zstd::bulk::compress(plain, LEVEL).map(Bytes::from).map_err(|error| CompressError {
+    let failed = |error: std::io::Error| CompressError {
         codec: CODEC,
         bytes: plain.len(),
         reason: error.to_string(),
-    })
+    };
+    let mut encoder = ENCODER.take().map_or_else(|| Compressor::new(LEVEL), Ok).map_err(failed)?;
+    let stream = encoder.compress(plain).map_err(failed)?;
+    if plain.len() <= REUSE_BYTES_MAX {
+        ENCODER.set(Some(encoder));
+    }
+    Ok(Bytes::from(stream))
 }
 
 /// Compresses a whole file as the `zstd` command does, with a checksum.
@@ -29,7 +45,7 @@ pub(super) fn compress(plain: &[u8]) -> Result<Bytes, CompressError> {
 /// # Errors
 /// If the codec runs out of memory.
 pub fn compress_file(plain: &[u8]) -> std::io::Result<Bytes> {
-    let mut compressor = zstd::bulk::Compressor::new(LEVEL)?;
+    let mut compressor = Compressor::new(LEVEL)?;
     compressor.set_parameter(zstd_safe::CParameter::ChecksumFlag(true))?;
     compressor.compress(plain).map(shrunk)
 }
@@ -40,14 +56,16 @@ pub fn compress_file(plain: &[u8]) -> std::io::Result<Bytes> {
 /// As [`crate::decompress`].
 pub fn decompress(stream: &[u8], limit: usize) -> Result<Bytes, DecompressError> {
     let mut capacity = first_capacity(stream, limit)?;
-    let mut context = DCtx::try_create().ok_or_else(|| DecompressError::Corrupt {
-        codec: CODEC,
-        reason: "no memory for a decoder".to_owned(),
+    let mut context = DECODER.take().or_else(DCtx::try_create).ok_or_else(|| {
+        DecompressError::Corrupt { codec: CODEC, reason: "no memory for a decoder".to_owned() }
     })?;
     loop {
         let mut output = Vec::with_capacity(capacity);
         match context.decompress(&mut output, stream) {
-            Ok(_) => return Ok(shrunk(output)),
+            Ok(_) => {
+                DECODER.set(Some(context));
+                return Ok(shrunk(output));
+            }
             Err(code) if Failure::of(code) == Failure::OutputTooSmall && capacity < limit => {
                 capacity = capacity.saturating_mul(4).max(CAPACITY_MIN).min(limit);
             }
