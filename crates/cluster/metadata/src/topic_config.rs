@@ -13,7 +13,7 @@ mod validation;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quipu_types::record::TimestampType;
+use quipu_types::record::{Codec, TimestampType};
 use quipu_types::{Acks, FormatLevel, TopicName, dead_letters, limits};
 use serde::{Deserialize, Serialize};
 
@@ -71,6 +71,9 @@ pub struct TopicConfig {
     pub event_types: Option<Arc<str>>,
     /// `streams`: whether the topic is a store. Requires format level 6.
     pub is_store: bool,
+    /// `compression`: the codec with which the leader compresses uncompressed batches, LZ4 or
+    /// Zstandard. Requires format level 6.
+    pub compression: Option<Codec>,
     /// `kafka-texts`: see [`Self::kafka_text`]. Requires format level 6.
     pub kafka_texts: Option<Arc<KafkaChange>>,
 }
@@ -132,6 +135,7 @@ impl TopicConfig {
             schema_subject: None,
             event_types: None,
             is_store: false,
+            compression: None,
             kafka_texts: None,
         }
     }
@@ -167,6 +171,7 @@ impl TopicConfig {
             | Setting::AutoCreate(_) => {}
             Setting::EventTypes(types) => self.event_types.clone_from(types),
             Setting::Streams(is_on) => self.is_store = *is_on,
+            Setting::Compression(codec) => self.compression = *codec,
             Setting::KafkaTexts(change) => self.change_kafka_texts(change),
         }
     }
@@ -221,6 +226,7 @@ impl TopicConfig {
             ConfigKey::AutoCreate => Setting::AutoCreate(false),
             ConfigKey::EventTypes => Setting::EventTypes(self.event_types.clone()),
             ConfigKey::Streams => Setting::Streams(self.is_store),
+            ConfigKey::Compression => Setting::Compression(self.compression),
             ConfigKey::KafkaTexts => {
                 Setting::KafkaTexts(self.kafka_texts.as_deref().cloned().unwrap_or_default())
             }
@@ -264,6 +270,10 @@ impl TopicConfig {
         if self.cleanup.is_compacted() {
             let rule = "expected delete or none, because a store needs every event of a stream";
             return Err(self.refuse(ConfigKey::CleanupPolicy, rule.to_owned()));
+        }
+        if self.compression.is_some() {
+            let rule = "expected producer, because a store reads single events from its batches";
+            return Err(self.refuse(ConfigKey::Compression, rule.to_owned()));
         }
         match STORE_FIXED.into_iter().find(|fixed| self.get(fixed.key()) != *fixed) {
             Some(fixed) => {
@@ -312,7 +322,10 @@ impl From<TopicConfig> for BTreeMap<String, String> {
                 || key.is_of_validation()
                 || matches!(
                     key,
-                    ConfigKey::TimestampAheadMax | ConfigKey::Streams | ConfigKey::KafkaTexts
+                    ConfigKey::TimestampAheadMax
+                        | ConfigKey::Streams
+                        | ConfigKey::Compression
+                        | ConfigKey::KafkaTexts
                 );
             !is_optional || config.get(*key) != defaults.get(*key)
         };

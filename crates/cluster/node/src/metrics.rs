@@ -14,6 +14,7 @@ use quipu_types::record::ValidatedBatch;
 const RECORDS_IN: &str = "quipu_topic_records_in_total";
 const BYTES_IN: &str = "quipu_topic_in_bytes_total";
 const BYTES_OUT: &str = "quipu_topic_out_bytes_total";
+const BYTES_SAVED: &str = "quipu_topic_compression_saved_bytes_total";
 const DUPLICATES: &str = "quipu_topic_duplicate_batches_total";
 const RECORDS_EXPIRED: &str = "quipu_topic_records_expired_total";
 const RECORDS_DELETED: &str = "quipu_topic_records_deleted_total";
@@ -44,6 +45,12 @@ pub fn describe() {
         BYTES_IN,
         Unit::Bytes,
         "Bytes of batches acknowledged, excluding duplicates, by topic."
+    );
+    describe_counter!(
+        BYTES_SAVED,
+        Unit::Bytes,
+        "Bytes that compression at the leader saved in one copy of the acknowledged batches, by \
+         topic."
     );
     describe_counter!(BYTES_OUT, Unit::Bytes, "Bytes of batches read, by topic.");
     describe_counter!(DUPLICATES, Unit::Count, "Batches recognised as duplicates, by topic.");
@@ -108,6 +115,7 @@ struct Instruments {
     records_in: Counter,
     bytes_in: Counter,
     bytes_out: Counter,
+    bytes_saved: Counter,
     duplicates: Counter,
     expired: Counter,
     /// When this topic last logged the warning that records were already expired on arrival. The
@@ -213,6 +221,7 @@ impl TopicMetrics {
                 records_in: counter!(RECORDS_IN, "topic" => topic.clone()),
                 bytes_in: counter!(BYTES_IN, "topic" => topic.clone()),
                 bytes_out: counter!(BYTES_OUT, "topic" => topic.clone()),
+                bytes_saved: counter!(BYTES_SAVED, "topic" => topic.clone()),
                 duplicates: counter!(DUPLICATES, "topic" => topic.clone()),
                 expired: counter!(RECORDS_EXPIRED, "topic" => topic.clone()),
                 expired_warning_hour: AtomicU64::new(0),
@@ -230,12 +239,13 @@ impl TopicMetrics {
         self.inner.expired_warning_hour.swap(hour, Ordering::Relaxed) != hour
     }
 
-    /// Starts tracking a batch that is being appended.
-    pub fn appending(self, batch: &ValidatedBatch) -> Appending {
+    /// Starts tracking a batch that is being appended, and that arrived with `sent_bytes`.
+    pub fn appending(self, batch: &ValidatedBatch, sent_bytes: usize) -> Appending {
         Appending {
             topic: self,
             records: u64::from(batch.record_count()),
-            bytes: batch.bytes().len() as u64,
+            bytes: sent_bytes as u64,
+            saved_bytes: sent_bytes.saturating_sub(batch.bytes().len()) as u64,
         }
     }
 
@@ -292,6 +302,7 @@ pub struct Appending {
     topic: TopicMetrics,
     records: u64,
     bytes: u64,
+    saved_bytes: u64,
 }
 
 impl Appending {
@@ -303,6 +314,7 @@ impl Appending {
         } else {
             instruments.records_in.increment(self.records);
             instruments.bytes_in.increment(self.bytes);
+            instruments.bytes_saved.increment(self.saved_bytes);
             instruments.all.bytes_in.fetch_add(self.bytes, Ordering::Relaxed);
         }
     }

@@ -98,7 +98,7 @@ impl Index {
             batches.take_while(|it| it.0.base_offset < self.log.high_watermark())
         {
             (coverage.end, coverage.checksum) = (header.end_offset(), header.crc);
-            // A leader compresses nothing, so such a batch has only redriven copies.
+            // A store's leader compresses nothing, so such a batch has only redriven copies.
             if header.codec() != Some(Codec::None) {
                 continue;
             }

@@ -73,8 +73,8 @@ apis! {
     Fetch = 1, "kafka_fetch", versions 4..=17, flexible 12, errors [
         OffsetOutOfRange, CorruptMessage, UnknownTopicOrPartition, NotLeaderOrFollower,
         ReplicaNotAvailable, TopicAuthorizationFailed, KafkaStorageError, FetchSessionIdNotFound,
-        InvalidFetchSessionEpoch, FencedLeaderEpoch, UnknownLeaderEpoch, OffsetNotAvailable,
-        UnknownTopicId,
+        InvalidFetchSessionEpoch, FencedLeaderEpoch, UnknownLeaderEpoch, UnsupportedCompressionType,
+        OffsetNotAvailable, UnknownTopicId,
     ];
     // Version 8 promises tiered storage (KIP-405).
     ListOffsets = 2, "kafka_list_offsets", versions 1..=7, flexible 6, errors [

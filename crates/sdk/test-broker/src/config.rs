@@ -10,7 +10,7 @@ use quipu_types::{ByteCount, ErrorCode, limits};
 use crate::refusal::{Refusal, Result};
 
 /// Every setting with its default on a cluster of three nodes.
-const DEFAULTS: [(&str, &str); 17] = [
+const DEFAULTS: [(&str, &str); 18] = [
     ("min-insync", "2"),
     ("min-acks", "none"),
     ("max-batch-bytes", "1MiB"),
@@ -28,6 +28,7 @@ const DEFAULTS: [(&str, &str); 17] = [
     ("event-types", ""),
     ("timestamp-ahead-max", "1h"),
     ("streams", "off"),
+    ("compression", "producer"),
 ];
 /// The settings that a store gets unless the request has them.
 const OF_STORES: [(&str, &str); 4] = [
@@ -72,6 +73,9 @@ impl Config {
         if config.is_store && config.requires_keys {
             return Err(Refusal::new(ErrorCode::InvalidConfig, "a store cannot be compacted"));
         }
+        if config.is_store && config.given.get("compression").is_some_and(|it| it != "producer") {
+            return Err(Refusal::new(ErrorCode::InvalidConfig, "a store cannot be compressed"));
+        }
         Ok(config)
     }
 
@@ -94,6 +98,8 @@ impl Config {
             }
             ("streams", "on" | "off") => self.is_store = value == "on",
             ("streams", _) => return Err("expected on or off".into()),
+            ("compression", "producer" | "lz4" | "zstd") => {}
+            ("compression", _) => return Err("expected producer, lz4 or zstd".into()),
             ("max-batch-bytes", _) => {
                 let size: ByteCount = value.parse().map_err(|error| format!("{error}"))?;
                 self.batch_bytes_max = usize::try_from(size.get())

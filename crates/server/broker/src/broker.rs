@@ -19,6 +19,7 @@ use tokio::sync::{Notify, Semaphore};
 use crate::advertised::Advertised;
 use crate::fetch::FetchMemory;
 use crate::meters::Meters;
+use crate::produce::Sampler;
 use crate::quotas::Accounts;
 use crate::schemas::Compiler;
 use crate::search::SharedIndex;
@@ -38,6 +39,7 @@ pub(crate) struct Inner {
     pub(crate) streams: Arc<Streams>,
     /// Limits concurrent inspections of large batches.
     pub(crate) inspecting: Semaphore,
+    pub(crate) compression: Sampler,
     /// Limits concurrent schema validations, which must not delay the inspections of other topics.
     pub(crate) validating: Arc<Semaphore>,
     /// Limits the log lines about invalid records.

@@ -1,6 +1,7 @@
 //! Produce: turns the batches of one request into appends to shards.
 
 mod check;
+mod compress;
 mod duplicate;
 mod error;
 mod future;
@@ -27,6 +28,7 @@ use quipu_types::{
 use crate::Broker;
 use crate::error::RouteError;
 
+pub(crate) use compress::Sampler;
 use duplicate::SentBatch;
 pub use error::{InvalidRecord, ProduceError};
 pub use future::{ProduceFuture, Produced};
@@ -124,6 +126,8 @@ struct Checked {
     shard: ShardId,
     arrived_by: Option<MoveId>,
     batch: ValidatedBatch,
+    /// The size of the batch before the leader compressed it.
+    sent_bytes: usize,
     is_expired: bool,
 }
 
@@ -286,10 +290,11 @@ impl Broker {
         // Use the time that a majority of the nodes agrees on. If the local clock is slow, a record
         // with its timestamp would be deleted too early.
         let now = self.node.cluster_time();
+        let sent_bytes = entry.batch.bytes().len();
         let batch = check::batch(entry.batch, inspected, &route.topic.config, acks, now)?;
         let is_expired = self.is_expired(&known.image, &route, &batch, now);
         let Route { topic, partition, shard, arrived_by } = route;
-        Ok(Checked { topic, partition, shard, arrived_by, batch, is_expired })
+        Ok(Checked { topic, partition, shard, arrived_by, batch, sent_bytes, is_expired })
     }
 
     /// Whether a batch is already past its topic's retention time. This happens when old events are
@@ -338,7 +343,8 @@ impl Broker {
         ProduceParams { acks, deadline, begun, check }: ProduceParams,
         permit: Option<Permit>,
     ) -> ProduceFuture {
-        let Checked { topic, partition, shard, arrived_by, batch, is_expired } = checked;
+        let Checked { topic, partition, shard, arrived_by, batch, sent_bytes, is_expired } =
+            checked;
         let Some(shard) = self.node.shards.get(shard) else {
             let leader = self.node.leader_elsewhere(shard);
             return ProduceFuture::refused(RouteError::NotLeader { leader }.into());
@@ -346,7 +352,7 @@ impl Broker {
         if shard.ownership(partition).is_some_and(|ownership| ownership.arrived_by != arrived_by) {
             return ProduceFuture::refused(RouteError::NotReady.into());
         }
-        let counted = self.node.metrics.topic(&topic).appending(&batch);
+        let counted = self.node.metrics.topic(&topic).appending(&batch, sent_bytes);
         let min_insync = self.min_insync(&topic, shard.id());
         // A moving partition is about to be sealed, and a batch that only the leader has might then
         // be lost. Wait for a quorum instead.

@@ -15,6 +15,7 @@ use tokio::sync::{Notify, Semaphore};
 use crate::broker::{Broker, Inner};
 use crate::fetch::FetchMemory;
 use crate::list_offsets::own_bounds;
+use crate::produce::Sampler;
 use crate::quotas::Accounts;
 use crate::schemas::Compiler;
 use crate::stand_ins::{self, StandIns};
@@ -49,6 +50,7 @@ impl Broker {
             streams: Streams::start(&node, index),
             inspecting: Semaphore::new(limits::BATCH_CHECKS_MAX),
             validating: Arc::new(Semaphore::new(limits::BATCH_CHECKS_MAX)),
+            compression: Sampler::default(),
             invalid_log: LogLimiter::default(),
             advertised: <_>::default(),
             tls_ports: OnceLock::new(),

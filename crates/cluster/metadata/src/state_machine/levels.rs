@@ -61,7 +61,13 @@ pub(crate) fn require_settings(
     let mut keys = set.iter().map(Setting::key).chain(reset.iter().copied());
     if set.contains(&Setting::CleanupPolicy(Cleanup::None))
         || keys.clone().any(|key| {
-            matches!(key, ConfigKey::TimestampAheadMax | ConfigKey::Streams | ConfigKey::KafkaTexts)
+            matches!(
+                key,
+                ConfigKey::TimestampAheadMax
+                    | ConfigKey::Streams
+                    | ConfigKey::Compression
+                    | ConfigKey::KafkaTexts
+            )
         })
         || keys.clone().any(|key| key.is_of_creation() && key != ConfigKey::MinInsync)
     {

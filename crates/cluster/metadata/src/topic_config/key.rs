@@ -72,6 +72,8 @@ pub enum ConfigKey {
     Streams,
     /// `kafka-texts`, which the Kafka port writes. It has no effect and is not listed.
     KafkaTexts,
+    /// `compression`
+    Compression,
 }
 
 /// The documentation of one key: its allowed values and its purpose.
@@ -232,6 +234,14 @@ pub const KEYS: &[KeyDoc] = &[
              compacted, takes no retention from a policy, and always has `min-acks` `quorum` and \
              `timestamp-type` `log-append`.",
     },
+    KeyDoc {
+        key: ConfigKey::Compression,
+        name: "compression",
+        values: "`producer`, `lz4` or `zstd`",
+        doc: "With `lz4` or `zstd`, the leader compresses uncompressed batches of at least 4 KiB, \
+             if that saves an eighth. Every consumer must support the codec. With `producer`, \
+             batches are stored as they are sent. A store always has `producer`.",
+    },
 ];
 
 impl ConfigKey {
@@ -329,6 +339,7 @@ const ALIASES: &[(&str, &str)] = &[
     ("delete-retention-ms", "tombstone-retention"),
     ("min-compaction-lag-ms", "compaction-lag-min"),
     ("max-compaction-lag-ms", "compaction-lag-max"),
+    ("compression-type", "compression"),
     ("validation", "schema-validation"),
     ("confluent-value-schema-validation", "schema-validation"),
 ];

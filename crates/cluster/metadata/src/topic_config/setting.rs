@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use quipu_types::record::TimestampType;
+use quipu_types::record::{Codec, TimestampType};
 use quipu_types::{Acks, ByteCount, OperationError, limits, parse_duration_ms, print_duration};
 use serde::{Deserialize, Serialize};
 
@@ -60,6 +60,8 @@ pub enum Setting {
     Streams(bool),
     /// `kafka-texts`
     KafkaTexts(KafkaChange),
+    /// `compression`, where `None` is `producer`
+    Compression(Option<Codec>),
 }
 
 /// An invalid setting and the rule that it violates.
@@ -153,6 +155,7 @@ impl ConfigKey {
             | Self::Replication
             | Self::AutoCreate
             | Self::Streams
+            | Self::Compression
             | Self::KafkaTexts
             | Self::EventTypes => None,
         }
@@ -203,6 +206,7 @@ impl Setting {
             ConfigKey::Replication => parse_replicas(value).map(Self::Replication),
             ConfigKey::AutoCreate => parse_bool(value).map(Self::AutoCreate),
             ConfigKey::Streams => parse_switch(value).map(Self::Streams),
+            ConfigKey::Compression => parse_compression(value).map(Self::Compression),
             ConfigKey::KafkaTexts => kafka::parse(value).map(Self::KafkaTexts),
             ConfigKey::EventTypes => parse_event_types(value).map(Self::EventTypes),
         };
@@ -238,6 +242,7 @@ impl Setting {
             Self::Replication(_) => ConfigKey::Replication,
             Self::AutoCreate(_) => ConfigKey::AutoCreate,
             Self::Streams(_) => ConfigKey::Streams,
+            Self::Compression(_) => ConfigKey::Compression,
             Self::KafkaTexts(_) => ConfigKey::KafkaTexts,
             Self::EventTypes(_) => ConfigKey::EventTypes,
         }
@@ -268,6 +273,8 @@ impl Setting {
             | Self::TimestampAheadMax(ms) => print_duration(*ms),
             Self::RequireTicket(is_on) | Self::AutoCreate(is_on) => is_on.to_string(),
             Self::Streams(is_on) => if *is_on { "on" } else { "off" }.to_owned(),
+            Self::Compression(None) => "producer".to_owned(),
+            Self::Compression(Some(codec)) => codec.to_string(),
             Self::SchemaValidation(validation) => validation.name().to_owned(),
             Self::KafkaTexts(change) => serde_json::to_string(change).expect("the keys are texts"),
             Self::SchemaSubject(text) | Self::EventTypes(text) => {
@@ -321,6 +328,15 @@ fn parse_timestamp_type(value: &str) -> Result<TimestampType, String> {
         "create" => Ok(TimestampType::Create),
         "log-append" => Ok(TimestampType::LogAppend),
         _ => Err("expected create or log-append".to_owned()),
+    }
+}
+
+fn parse_compression(value: &str) -> Result<Option<Codec>, String> {
+    match value.trim() {
+        "producer" => Ok(None),
+        "lz4" => Ok(Some(Codec::Lz4)),
+        "zstd" => Ok(Some(Codec::Zstd)),
+        _ => Err("expected producer, lz4 or zstd".to_owned()),
     }
 }
 

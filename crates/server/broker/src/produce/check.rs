@@ -5,7 +5,7 @@ use quipu_types::record::{InvalidBatch, TimestampType, ValidatedBatch};
 use quipu_types::{Acks, TimestampMs, dead_letters};
 
 use super::ProduceError;
-use super::inspect::Inspected;
+use super::inspect::{Findings, Inspected};
 
 /// Checks a batch and its inspection result against the topic's settings. Sets the batch's
 /// timestamp to the leader's time if the settings require that.
@@ -28,7 +28,7 @@ pub(super) fn batch(
     if dead_letters::is_above_limit(&batch, limit) {
         return Err(ProduceError::RecordTooLarge { actual, limit });
     }
-    let batch = inspected.as_mut().ok().and_then(|found| found.corrected.take()).unwrap_or(batch);
+    let batch = inspected.as_mut().ok().and_then(Findings::take_replacement).unwrap_or(batch);
     let checked = batch.check_from_producer(now, config.timestamp_ahead_max_ms);
     let batch = match (checked, config.timestamp_type) {
         // The leader's time replaces the producer's timestamps.

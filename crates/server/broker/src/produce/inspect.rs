@@ -4,6 +4,7 @@
 //! Small batches are inspected inline, because a handover to another thread costs more than their
 //! inspection. Large batches, and requests that expand to many times their size, run on the
 //! blocking pool with limited concurrency, so that one client does not delay other clients.
+//! Compression at the leader is part of the inspection, and counts against the same budgets.
 
 use bytes::{Bytes, BytesMut};
 use quipu_compression::{DecompressError, with_decompressed};
@@ -14,9 +15,10 @@ use quipu_types::TimestampMs;
 use quipu_types::dead_letters::REDRIVE_COUNT;
 use quipu_types::limits::BATCH_PLAIN_BYTES_MAX;
 use quipu_types::record::{
-    BatchHeader, Inspection, RecordError, RecordsIter, TimestampType, ValidatedBatch,
+    BatchHeader, Codec, Inspection, RecordError, RecordsIter, TimestampType, ValidatedBatch,
 };
 
+use super::compress::{self, Attempt};
 use super::{ProduceEntry, ProduceError};
 use crate::Broker;
 
@@ -29,6 +31,9 @@ const YIELD_BYTES: usize = 1 << 20;
 const INLINE_EXPANSION: usize = 4;
 /// The fixed cost of a batch, in bytes, for setting up its decoder.
 const BATCH_COST: usize = 1 << 10;
+/// The cost of each byte of a batch that the leader checks, compresses and decompresses again. It is
+/// below `INLINE_EXPANSION`, so compression alone sends no batch to the blocking pool.
+const COMPRESSION_COST: usize = 3;
 /// Decompressed bytes after which a request lets other requests use the blocking pool.
 const POOL_JOB_BYTES: usize = 16 << 20;
 
@@ -44,6 +49,18 @@ pub(super) struct Findings {
     pub(super) corrected: Option<ValidatedBatch>,
     /// Whether the batch is for a store, and has only redriven records.
     pub(super) is_redrive: bool,
+    /// The result of compressing the batch, after any correction.
+    compression: Option<Attempt>,
+}
+
+impl Findings {
+    /// The batch to store instead of the one that was sent, if any.
+    pub(super) fn take_replacement(&mut self) -> Option<ValidatedBatch> {
+        match self.compression.take() {
+            Some(Attempt::Smaller(batch)) => Some(batch),
+            Some(Attempt::Incompressible | Attempt::Failed(_)) | None => self.corrected.take(),
+        }
+    }
 }
 
 /// A batch that is still to be inspected, and the type of timestamp with which it will be stored.
@@ -53,6 +70,8 @@ struct UninspectedBatch {
     timestamps: TimestampType,
     corrects_max_timestamp: bool,
     is_for_store: bool,
+    /// The codec with which to compress the batch.
+    compression: Option<Codec>,
 }
 
 impl Broker {
@@ -69,12 +88,16 @@ impl Broker {
         let uninspected = |entry: &ProduceEntry| {
             let route = known.route(entry.topic, entry.partition);
             let is_for_store = route.as_ref().is_ok_and(|route| route.topic.config.is_store);
+            let compression = route.as_ref().ok().and_then(|route| {
+                self.inner.compression.choose(entry.topic, &route.topic.config, &entry.batch)
+            });
             let timestamps = route.map(|route| route.topic.config.timestamp_type);
             UninspectedBatch {
                 batch: entry.batch.clone(),
                 timestamps: timestamps.unwrap_or(TimestampType::Create),
                 corrects_max_timestamp: entry.corrects_max_timestamp,
                 is_for_store,
+                compression,
             }
         };
         let mut found = Vec::with_capacity(entries.len());
@@ -93,6 +116,11 @@ impl Broker {
                 looked.await.map_err(|_| ProduceError::Append(AppendError::Stopping))?;
             found.extend(more);
             uninspected = rest;
+        }
+        for (entry, inspected) in entries.iter().zip(&found) {
+            if let Ok(Findings { compression: Some(attempt), .. }) = inspected {
+                self.inner.compression.record(entry.topic, attempt, &self.node.clock);
+            }
         }
         Ok(found)
     }
@@ -135,18 +163,22 @@ fn inspect_on_pool(uninspected: &[UninspectedBatch]) -> Vec<Inspected> {
     found
 }
 
-/// Decompresses a batch to at most `limit` bytes and checks each record once. Also returns the cost
-/// of the work, in bytes.
+/// Decompresses a batch to at most `limit` bytes, checks each record once, and compresses the batch
+/// if it was chosen for that. Also returns the cost of the work, in bytes.
 fn inspect(uninspected: &UninspectedBatch, limit: usize) -> (Inspected, usize) {
     // Behave like earlier releases, which accepted compressed batches without inspection.
     if quipu_failpoint::is_emulated("emulate.batches.unseen") {
         return (Ok(Findings::default()), 0);
     }
     let check = |section: &[u8]| {
-        (
-            check_records(uninspected, section).map_err(ProduceError::Record),
-            section.len() + BATCH_COST,
-        )
+        let mut inspected = check_records(uninspected, section).map_err(ProduceError::Record);
+        let mut cost = section.len();
+        if let (Ok(found), Some(codec)) = (&mut inspected, uninspected.compression) {
+            let batch = found.corrected.as_ref().unwrap_or(&uninspected.batch);
+            found.compression = Some(compress::attempt(batch, codec, quipu_compression::compress));
+            cost *= COMPRESSION_COST;
+        }
+        (inspected, cost + BATCH_COST)
     };
     match with_decompressed(uninspected.batch.codec(), &uninspected.batch.section(), limit, check) {
         Ok(checked) => checked,
@@ -160,7 +192,7 @@ fn check_records(uninspected: &UninspectedBatch, section: &[u8]) -> Result<Findi
     match uninspected.batch.inspect(section, uninspected.timestamps) {
         Ok(Inspection { first_without_key }) => {
             let is_redrive = uninspected.is_for_store && is_redrive(&uninspected.batch, section);
-            Ok(Findings { first_without_key, corrected: None, is_redrive })
+            Ok(Findings { first_without_key, is_redrive, ..Findings::default() })
         }
         Err(RecordError::Timestamp { .. }) if uninspected.corrects_max_timestamp => {
             correct_max_timestamp(&uninspected.batch, section)
@@ -192,7 +224,7 @@ fn correct_max_timestamp(batch: &ValidatedBatch, section: &[u8]) -> Result<Findi
     header.seal(&mut bytes);
     let corrected = ValidatedBatch::parse(bytes.freeze());
     let corrected = corrected.expect("a higher max_timestamp keeps a header valid");
-    Ok(Findings { first_without_key, corrected: Some(corrected), is_redrive: false })
+    Ok(Findings { first_without_key, corrected: Some(corrected), ..Findings::default() })
 }
 
 /// Inspects a batch in the same way as a request with a single batch.
@@ -203,6 +235,7 @@ pub(super) fn alone(batch: &ValidatedBatch, timestamps: TimestampType) -> Inspec
         timestamps,
         corrects_max_timestamp: false,
         is_for_store: false,
+        compression: None,
     }];
     let mut found = Vec::new();
     futures::FutureExt::now_or_never(inspect_inline(&uninspected, &mut found));

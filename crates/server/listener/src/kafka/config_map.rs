@@ -48,7 +48,7 @@ pub(super) const TOPIC_SETTINGS: &[(&str, Values, Meaning)] = &[
     ("cleanup.policy", Values::List, Meaning::Setting(ConfigKey::CleanupPolicy)),
     ("compression.gzip.level", Values::GzipLevel, Meaning::Ignored("-1")),
     ("compression.lz4.level", Values::Level(1, 17), Meaning::Ignored("9")),
-    ("compression.type", Values::OneOf(CODECS), Meaning::Ignored("producer")),
+    ("compression.type", Values::OneOf(CODECS), Meaning::Setting(ConfigKey::Compression)),
     ("compression.zstd.level", Values::Level(-131_072, 22), Meaning::Ignored("3")),
     ("delete.retention.ms", Values::Long(0), Meaning::Setting(ConfigKey::TombstoneRetention)),
     ("file.delete.delay.ms", Values::Long(0), Meaning::Ignored("60000")),
@@ -158,7 +158,11 @@ pub(super) fn changes(
 ) -> Result<(ConfigTexts, Vec<String>), String> {
     let (mut set, mut reset, mut texts) = (ConfigTexts::new(), Vec::new(), KafkaChange::new());
     for &(name, operation, value) in changes {
-        let (values, meaning) = find(name)?;
+        let (values, mut meaning) = find(name)?;
+        // Clients may write this setting during an upgrade, before the cluster can store it.
+        if meaning == Meaning::Setting(ConfigKey::Compression) && level < FormatLevel::V0_1 {
+            meaning = Meaning::Ignored("producer");
+        }
         texts.insert(name.to_owned(), None);
         let value = match (operation, value) {
             (Operation::Delete, _) => {
@@ -224,6 +228,10 @@ fn edited(list: &str, operation: Operation, change: &str) -> String {
 /// Replaces Quipu's names of settings in a message with Kafka's.
 pub(super) fn with_kafka_names(message: String) -> String {
     TOPIC_SETTINGS.iter().fold(message, |message, (name, _, meaning)| match meaning {
+        // This name is an ordinary word, and a part of other names.
+        Meaning::Setting(ConfigKey::Compression) => {
+            message.replace("compression = ", "compression.type = ")
+        }
         Meaning::Setting(key) => message.replace(key.name(), name),
         Meaning::Disabled | Meaning::Ignored(_) => message,
     })
@@ -267,6 +275,11 @@ fn from_kafka(key: ConfigKey, value: &str, replication: u8) -> Result<String, St
         | ConfigKey::Streams
         | ConfigKey::KafkaTexts
         | ConfigKey::EventTypes => Ok(value.to_owned()),
+        ConfigKey::Compression => match value {
+            "lz4" | "zstd" => Ok(value.to_owned()),
+            // Another codec in place of gzip or Snappy might be one that the consumers lack.
+            _ => Ok(Setting::Compression(None).value()),
+        },
         ConfigKey::TimestampType => match value {
             "CreateTime" => Ok(Setting::TimestampType(TimestampType::Create).value()),
             "LogAppendTime" => Ok(Setting::TimestampType(TimestampType::LogAppend).value()),
@@ -334,6 +347,7 @@ pub(super) fn to_kafka(setting: &Setting) -> String {
         | Setting::Replication(_)
         | Setting::AutoCreate(_)
         | Setting::Streams(_)
+        | Setting::Compression(_)
         | Setting::KafkaTexts(_)
         | Setting::EventTypes(_) => setting.value(),
         Setting::MaxBatchBytes(bytes) => bytes.to_string(),

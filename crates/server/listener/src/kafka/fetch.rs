@@ -15,12 +15,15 @@ use quipu_kafka_wire::api::{
 };
 use quipu_kafka_wire::{KafkaError, Records, has_gaps, remove_gaps, with_epoch};
 use quipu_runtime::{Deadline, run_blocking};
+use quipu_types::record::Codec;
 use quipu_types::{ErrorCode, Offset, TopicId, limits};
 use tokio::sync::Semaphore;
 
 use super::call::{Call, isolation, partition_index, wire_offset};
 use super::epochs;
 
+/// The first version whose clients can decompress Zstandard (KIP-110).
+const ZSTD_VERSION: i16 = 10;
 /// The first version that identifies topics by id (KIP-516).
 const TOPIC_ID_VERSION: i16 = 13;
 /// The decompressed size of compacted batches after which a response rewrites no more of them.
@@ -125,7 +128,16 @@ async fn topic_ids(call: &Call<'_>, topics: &[FetchTopic]) -> Vec<Result<TopicId
     }
     let names: Vec<&str> = topics.iter().map(|topic| topic.topic.as_str()).collect();
     let found = call.caller.topics_named(names, call.deadline(0)).await.into_iter();
-    found.map(|topic| topic.map(|topic| topic.id).map_err(|error| call.fail(&error))).collect()
+    let ids = found.map(|topic| match topic {
+        Ok(topic)
+            if call.version < ZSTD_VERSION && topic.config.compression == Some(Codec::Zstd) =>
+        {
+            Err(call.fail_with(ErrorCode::UnsupportedCodec))
+        }
+        Ok(topic) => Ok(topic.id),
+        Err(error) => Err(call.fail(&error)),
+    });
+    ids.collect()
 }
 
 fn positions(topics: &[FetchTopic], ids: &[Result<TopicId, KafkaError>]) -> Vec<FetchPosition> {

@@ -99,8 +99,12 @@ fn topic_settings() -> String {
          AlterConfigs resets the settings that the request omits. Settings without a \
          Kafka name, such as `min-acks` and `schema-validation`, keep their values. A value that is written becomes the \
          topic's own, even if it equals the default or a policy's value.\n\n\
-         These settings are validated and stored, but have no effect: {}. In particular, batches \
-         keep their producer's compression, and no record is rejected because it is old. They are \
+         With `compression.type` `lz4` or `zstd`, the leader compresses uncompressed batches. It \
+         never changes the codec of a compressed batch. `gzip`, `snappy` and `uncompressed` have \
+         the effect of `producer`. For a topic with `zstd`, a Fetch below version 10 is rejected \
+         with error 76.\n\n\
+         These settings are validated and stored, but have no effect: {}. In particular, \
+         no record is rejected because it is old. They are \
          reported as read-only until the topic sets them.\n\n\
          DescribeConfigs returns each value as it was written, even if it has no effect or a bound \
          applies. The entry's documentation then says so, and `quipu topic describe` shows the \

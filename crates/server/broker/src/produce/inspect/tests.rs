@@ -124,8 +124,13 @@ fn correct_and_understated(timestamps: &[i64], codec: Codec) -> (ValidatedBatch,
 
 fn with_correction(batch: &ValidatedBatch) -> Inspected {
     let (batch, timestamps) = (batch.clone(), TimestampType::Create);
-    let uninspected =
-        UninspectedBatch { batch, timestamps, corrects_max_timestamp: true, is_for_store: false };
+    let uninspected = UninspectedBatch {
+        batch,
+        timestamps,
+        corrects_max_timestamp: true,
+        is_for_store: false,
+        compression: None,
+    };
     inspect(&uninspected, BATCH_PLAIN_BYTES_MAX).0
 }
 
@@ -186,5 +191,11 @@ fn inline(uninspected: &[UninspectedBatch]) -> (usize, usize) {
 
 fn uninspected(batch: &ValidatedBatch) -> UninspectedBatch {
     let (batch, timestamps) = (batch.clone(), TimestampType::Create);
-    UninspectedBatch { batch, timestamps, corrects_max_timestamp: false, is_for_store: false }
+    UninspectedBatch {
+        batch,
+        timestamps,
+        corrects_max_timestamp: false,
+        is_for_store: false,
+        compression: None,
+    }
 }
