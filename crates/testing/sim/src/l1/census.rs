@@ -140,6 +140,8 @@ pub enum Event {
     StreamRead,
     /// Apply refused an append because its check was outdated.
     SlotChanged,
+    /// A batch that its leader had compressed was appended.
+    Compressed,
 }
 
 /// Counts of events.

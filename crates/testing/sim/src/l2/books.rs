@@ -10,7 +10,7 @@ use std::ops::RangeInclusive;
 
 use quipu_client::Record;
 use quipu_types::PartitionId;
-use quipu_types::record::ValidatedBatch;
+use quipu_types::record::{Codec, ValidatedBatch};
 
 use self::groups::GroupState;
 pub(super) use self::groups::{CommitResponse, Stored};
@@ -161,7 +161,14 @@ impl Checker {
                 ),
             );
         }
-        for (offset, record) in (base..).zip(batch.records().map_err(|error| error.to_string())?) {
+        if batch.codec() != Codec::None {
+            self.note(
+                Event::Compressed,
+                format_args!("offset {base} of {partition} is compressed"),
+            );
+        }
+        let records = quipu_compression::records(batch, usize::MAX);
+        for (offset, record) in (base..).zip(records.map_err(|error| error.to_string())?) {
             let (_, record) = record.map_err(|error| error.to_string())?;
             self.stored(partition, offset, number(record.value.as_deref())?)?;
         }

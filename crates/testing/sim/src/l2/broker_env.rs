@@ -12,6 +12,7 @@ use quipu_metadata::{
     Image, Images, Metadata, NodeRecord, NodeState, ShardRecord, TopicRecord, sim,
 };
 use quipu_runtime::{Clock, Rng};
+use quipu_types::record::Codec;
 use quipu_types::{
     ClusterId, DirectoryId, Incarnation, LevelRange, MetadataVersion, NodeId, PartitionId,
     PartitionIndex, ShardId, StartId, TopicId, TopicName,
@@ -218,6 +219,7 @@ impl BrokerSimEnv {
                 segment_bytes: topic.segment_bytes,
                 segment_ms: 2_000,
                 is_store: id == STORE,
+                compression: self.plan.has_compression().then_some(Codec::Lz4),
                 ..TopicConfig::for_replication(class)
             };
             let partitions = shards.iter().cycle().copied();

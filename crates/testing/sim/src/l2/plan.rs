@@ -71,6 +71,11 @@ impl Plan {
         self.seed % 8 == 6
     }
 
+    /// Whether records are large, and leaders compress them with a codec that keeps changing.
+    pub(super) const fn has_compression(&self) -> bool {
+        self.seed % 8 == 5
+    }
+
     pub(super) fn draw(seed: u64, rng: &mut Rng) -> Self {
         let cluster = cluster(rng);
         let is_limited = one_in(rng, 2);

@@ -73,8 +73,9 @@ impl Publisher {
     ) -> BoxFuture<'static, (u64, Result<Receipt>)> {
         let broker_env = &self.env.broker_env;
         let number = broker_env.checker().send(partition, self.number);
+        let scale = if broker_env.plan.has_compression() { 15 } else { 1 };
         let record = NewRecord::new(broker_env.topic_of(partition), number.to_be_bytes().to_vec())
-            .key(vec![b'.'; pick(&mut self.rng, &PADDINGS)])
+            .key(vec![b'.'; scale * pick(&mut self.rng, &PADDINGS)])
             .partition(partition.index.get())
             .timestamp(TimestampMs::new(broker_env.now_ms()));
         let enqueued = producer.enqueue(record).await;

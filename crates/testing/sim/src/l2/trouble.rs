@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use quipu_client::Admin;
+use quipu_client::{Admin, Codec};
 use quipu_partition::retention::Limits;
 use quipu_runtime::{Deadline, Rng};
 use quipu_shard::PartitionControl;
 use quipu_types::{NodeId, PartitionId, ShardId, TimestampMs};
 use tokio_util::sync::CancellationToken;
 
+use super::changes::change;
 use super::network::Network;
 use super::offset_observer;
 use super::plant::Plant;
@@ -47,6 +48,11 @@ impl Trouble {
             let pause = tokio::time::sleep(Duration::from_millis(self.rng.below(most)));
             if self.stop.run_until_cancelled(pause).await.is_none() {
                 return;
+            }
+            if self.env.broker_env.plan.has_compression() {
+                let topic = self.any_partition().topic;
+                let codec = pick(&mut self.rng, &[None, Some(Codec::Lz4), Some(Codec::Zstd)]);
+                change(&self.env.broker_env.latest, topic, |it, _| it.config.compression = codec);
             }
             match self.rng.below(11) {
                 0..4 => self.delete(&admin).await,

@@ -53,6 +53,11 @@ fn run_with_store(seeds: u64, nth: fn(u64) -> u64) {
 }
 
 #[test]
+fn records_that_leaders_compress_are_stored_once_and_in_order() {
+    run_series(2, |at| 8 * at + 5, &[(Event::Compressed, 5)]);
+}
+
+#[test]
 fn streams_are_linearizable() {
     // These two seeds detect all planted defects of streams.
     run_with_store(2, |at| 24 * at + 6);
