@@ -10,10 +10,13 @@ use quipu_client::{Client, Codec, NewRecord};
 use quipu_testkit::{Cluster, ClusterOptions, replicas, until};
 use quipu_types::record::ValidatedBatch;
 
+use crate::api::bad_input::batch::at::MAGIC as MAGIC_AT;
 use crate::cli::operator::{Ended, Operator};
 use crate::security::secured::Secured;
 
 const MARKER: &str = "Zaphod";
+/// The format byte of a batch.
+const MAGIC: u8 = 2;
 const WAIT: Duration = Duration::from_secs(90);
 
 struct Bench {
@@ -79,16 +82,33 @@ fn marked(path: &Path) -> Result<Vec<PathBuf>> {
     }
     let has_marker = |bytes: &[u8]| String::from_utf8_lossy(bytes).contains(MARKER);
     // A running node may have just deleted the file.
-    let mut bytes = Bytes::from(std::fs::read(path).unwrap_or_default());
+    let bytes = Bytes::from(std::fs::read(path).unwrap_or_default());
     let mut is_marked = has_marker(&bytes);
-    while let Ok(batch) = ValidatedBatch::split_first(&mut bytes) {
-        is_marked |= has_marker(&quipu_compression::decompress(
-            batch.codec(),
-            &batch.section(),
-            usize::MAX,
-        )?);
+    // In a journal, a batch may start anywhere. Most of its pages have only zeros.
+    let pages = bytes.chunks(4_096).enumerate().filter(|(_, page)| page.contains(&MAGIC));
+    let positions = pages.flat_map(|(number, page)| page.iter().zip(number * 4_096..));
+    for (_, at) in positions.filter(|&(byte, at)| *byte == MAGIC && at >= MAGIC_AT) {
+        if let Ok(batch) = ValidatedBatch::split_first(&mut bytes.slice(at - MAGIC_AT..)) {
+            let plain = quipu_compression::decompress(batch.codec(), &batch.section(), usize::MAX)?;
+            is_marked |= has_marker(&plain);
+        }
     }
     Ok(Vec::from_iter(is_marked.then(|| path.to_owned())))
+}
+
+#[tokio::test]
+async fn a_value_that_the_leader_compressed_leaves_every_file() -> Result<()> {
+    let bench = Bench::start(1, &[]).await?;
+    bench.run("topic create orders --config compression=lz4").await?;
+    // LZ4 replaces the first half of the marker with a reference to the text before it.
+    let value = format!("{0}{MARKER}{0}", MARKER[..4].repeat(1_000));
+    bench.run(&format!("pub orders {value} --key Ford --compression none")).await?;
+    let found = marked(&bench.cluster.nodes()[0].dir().join("data/journal"))?;
+    ensure!(!found.is_empty(), "the search misses compressed batches in the journal");
+    let is_plain = String::from_utf8_lossy(&std::fs::read(&found[0])?).contains(MARKER);
+    ensure!(!is_plain, "the batch is not compressed");
+    bench.run("erase start --key Ford --topic orders --wait --yes").await?;
+    bench.has_no_marker(&[1])
 }
 
 #[tokio::test]
