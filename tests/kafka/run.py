@@ -59,7 +59,8 @@ COMMON = [
 ]
 WITH_ERRORS = [*COMMON, scenarios.bad_input_raises_the_documented_exceptions]
 WITH_STATIC_MEMBERS = [*WITH_ERRORS, scenarios.a_static_member_restarts_without_a_rebalance]
-JAVA = [*WITH_STATIC_MEMBERS, scenarios.web_consoles_get_topics_messages_and_lag]
+WITH_COMPRESSION = [*WITH_STATIC_MEMBERS, scenarios.the_client_and_quipu_read_what_the_leader_compressed]
+JAVA = [*WITH_COMPRESSION, scenarios.web_consoles_get_topics_messages_and_lag]
 LOGIN = [secure.the_client_produces_and_consumes_with_the_least_rights]
 WITH_DENIALS = [*LOGIN, secure.a_wrong_token_and_missing_rights_raise_the_documented_exceptions]
 OAUTH = [oauth.a_producer_and_a_consumer_log_in_again_with_new_jwts]
@@ -111,7 +112,7 @@ SUITES = {
         secure.secure_cluster,
     ),
     "kcat": Suite(clients.Kcat, [*COMMON, scenarios.kcat_lists_the_brokers_and_the_partitions]),
-    "confluent-kafka": Suite(clients.confluent, WITH_STATIC_MEMBERS),
+    "confluent-kafka": Suite(clients.confluent, WITH_COMPRESSION),
     "kafka-python": Suite(clients.kafka_python, WITH_ERRORS),
     "kafkajs": Suite(clients.kafkajs, COMMON),
     "java-3": Suite(lambda: clients.java("3.9.1"), JAVA),

@@ -60,6 +60,24 @@ def the_client_reads_what_quipu_wrote(node: Fixture, client: Client) -> None:
     until("the offset commits", lambda: node.committed("reader") == len(expected))
 
 
+def the_client_and_quipu_read_what_the_leader_compressed(node: Fixture, client: Program) -> None:
+    """Each record is large enough to be compressed, however the client batches. The last has two LZ4 blocks."""
+    records = [(f"permit-{n}", "Gebühr " * n + "€") for n in (600, 700, 800, 10_000)]
+    topics, expected = [], set()
+    for codec in ("lz4", "zstd"):
+        topics.append(topic := f"leader-{codec}-none")
+        node.quipu("topic", "create", topic, f"--config=compression={codec}")
+        node.run(client.command("produce", f"leader-{codec}", "none"), "".join(f"{k}\t{v}\n" for k, v in records))
+        events = node.events(topic)
+        assert_equal([(it["key"], it["value"]) for it in events], records)
+        assert_compressed(node, topic, codec)
+        for offset, it in enumerate(events):
+            expected.add(f"{topic}\t0\t{offset}\t{milliseconds(it)}\t{it['key']}\t{it['value']}\torigin=kafka")
+    consumer = client.consume(node, "leader", topics)
+    until("all records", lambda: len(set(consumer.lines())) >= len(expected))
+    assert_equal(set(consumer.lines()) ^ expected, set())
+
+
 def a_compacted_topic_has_only_the_newest_record_of_each_key(node: Fixture, client: Client) -> None:
     """The first batch loses all its records, and the second some of them."""
     settings = ["cleanup-policy=compact", "compaction-lag-max=1s"]

@@ -3,6 +3,7 @@
 
 mod admin;
 mod any_node;
+mod compression;
 mod overlap;
 mod routing;
 
@@ -132,14 +133,14 @@ async fn topics_are_created_described_and_deleted_with_kafkas_names() -> Result<
     let client = node.client().await?;
     let mut kafka = KafkaConnection::connect(node.kafka_address()).await?;
     client.admin().create_topic(NewTopic::new("native").set("retention-time", "2h")).await?;
-    let topic = new_topic("kafka", &[("retention.ms", "1000"), ("compression.type", "lz4")]);
+    let topic = new_topic("kafka", &[("retention.ms", "1000"), ("compression.type", "gzip")]);
     let created = create(&mut kafka, CreatableTopic { num_partitions: 3, ..topic }).await?;
     ensure!((created.num_partitions, created.replication_factor) == (3, 1), "{created:?}");
 
     for (resource_type, name, key, expected) in [
         (2, "native", "retention.ms", ("7200000", 1)),
         (2, "kafka", "retention.ms", ("1000", 1)),
-        (2, "kafka", "compression.type", ("lz4", 1)),
+        (2, "kafka", "compression.type", ("gzip", 1)),
         (2, "kafka", "cleanup.policy", ("delete", 5)),
         (4, "1", "auto.create.topics.enable", ("false", 4)),
     ] {

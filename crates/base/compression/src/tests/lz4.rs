@@ -33,6 +33,16 @@ fn the_written_flags_are_those_of_kafka() {
     assert!(stream.ends_with(&END));
 }
 
+/// Unlike our reader, the library's verifies the checksum of the descriptor.
+#[test]
+fn the_library_reads_written_frames_with_compressed_and_stored_blocks() {
+    let plain = [&vec![7_u8; 128 << 10][..], &b"end"[..]].concat();
+    let (stream, mut found) = (compressed(Codec::Lz4, &plain), Vec::new());
+    let mut decoder = lz4_flex::frame::FrameDecoder::new(&stream[..]);
+    std::io::Read::read_to_end(&mut decoder, &mut found).unwrap();
+    assert_eq!(found, plain);
+}
+
 #[test]
 fn a_gibibyte_is_refused() {
     let block = block(&vec![0; 4 * MIB]);

@@ -41,12 +41,12 @@ fn what_is_refused_is_refused_with_key_value_and_rule() {
         (
             "colour",
             "blue",
-            r#"there is no topic setting "colour": the settings are min-insync, min-acks, max-batch-bytes, timestamp-type, retention-time, retention-bytes, segment-bytes, segment-time, cleanup-policy, tombstone-retention, compaction-lag-min, compaction-lag-max, schema-validation, schema-subject, event-types, timestamp-ahead-max, streams"#,
+            r#"there is no topic setting "colour": the settings are min-insync, min-acks, max-batch-bytes, timestamp-type, retention-time, retention-bytes, segment-bytes, segment-time, cleanup-policy, tombstone-retention, compaction-lag-min, compaction-lag-max, schema-validation, schema-subject, event-types, timestamp-ahead-max, streams, compression"#,
         ),
         (
             "",
             "1",
-            r#"there is no topic setting "": the settings are min-insync, min-acks, max-batch-bytes, timestamp-type, retention-time, retention-bytes, segment-bytes, segment-time, cleanup-policy, tombstone-retention, compaction-lag-min, compaction-lag-max, schema-validation, schema-subject, event-types, timestamp-ahead-max, streams"#,
+            r#"there is no topic setting "": the settings are min-insync, min-acks, max-batch-bytes, timestamp-type, retention-time, retention-bytes, segment-bytes, segment-time, cleanup-policy, tombstone-retention, compaction-lag-min, compaction-lag-max, schema-validation, schema-subject, event-types, timestamp-ahead-max, streams, compression"#,
         ),
         ("min-insync", "0", r#"min-insync = "0": expected a number of replicas, 1 to 7"#),
         ("min-insync", "8", r#"min-insync = "8": expected a number of replicas, 1 to 7"#),
@@ -168,6 +168,9 @@ fn what_is_accepted_is_shown_as_it_would_be_written() {
         ("schema-validation", "full", "full"),
         ("schema-subject", " fees-value ", "fees-value"),
         ("schema-subject", "", ""),
+        ("compression", "producer", "producer"),
+        ("compression", "lz4", "lz4"),
+        ("compression", "zstd", "zstd"),
         ("event-types", "CaseFiled, patient.created", "CaseFiled,patient.created"),
     ] {
         let setting = Setting::parse(key, value).expect(value);
@@ -244,6 +247,7 @@ fn a_stored_config_of_an_older_release_has_the_defaults_of_newer_keys() {
 fn a_topic_that_is_not_compacted_is_stored_as_a_release_without_compaction_does() {
     let stored = serde_json::to_string(&TopicConfig::default()).expect("encode");
     assert!(!stored.contains("cleanup") && !stored.contains("compaction"), "{stored}");
+    assert!(!stored.contains("compression"), "{stored}");
     let mut config = TopicConfig::default();
     config.set(&Setting::parse("cleanup-policy", "delete,compact").expect("in any order"));
     let stored = serde_json::to_string(&config).expect("encode");
@@ -279,6 +283,7 @@ fn compaction_lag_min_cannot_exceed_compaction_lag_max() {
 fn any_setting() -> impl Strategy<Value = Setting> {
     prop_oneof![
         (1..=7_u8).prop_map(Setting::MinInsync),
+        prop::option::of(Just(Codec::Zstd)).prop_map(Setting::Compression),
         prop_oneof![Just(Acks::None), Just(Acks::Leader), Just(Acks::Quorum)]
             .prop_map(Setting::MinAcks),
         (1_024..=limits::BATCH_BYTES_MAX).prop_map(Setting::MaxBatchBytes),

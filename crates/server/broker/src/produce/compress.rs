@@ -74,10 +74,6 @@ impl Sampler {
                  and report a bug if it is sound"
             );
         }
-        self.count(topic, attempt);
-    }
-
-    fn count(&self, topic: TopicId, attempt: &Attempt) {
         let mut misses = self.misses.lock();
         if matches!(attempt, Attempt::Smaller(_)) {
             misses.remove(&topic);
@@ -116,3 +112,6 @@ pub(super) fn attempt(
         Err(error) => Attempt::Failed(error.to_string()),
     }
 }
+
+#[cfg(test)]
+mod tests;

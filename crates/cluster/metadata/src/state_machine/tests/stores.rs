@@ -54,8 +54,12 @@ fn no_policy_gives_a_store_a_retention() {
 #[test]
 fn changes_that_would_break_streams_are_refused() {
     let mut state = at_level(FormatLevel::V0_1);
-    let invalid =
-        [("cleanup-policy", "compact"), ("min-acks", "leader"), ("timestamp-type", "create")];
+    let invalid = [
+        ("cleanup-policy", "compact"),
+        ("min-acks", "leader"),
+        ("timestamp-type", "create"),
+        ("compression", "lz4"),
+    ];
     for command in invalid.map(|it| store("cases", &[it])).into_iter().chain([store("a.dlq", &[])])
     {
         assert_eq!(refusal(&mut state, command), ErrorCode::InvalidConfig);

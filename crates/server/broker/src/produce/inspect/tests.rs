@@ -7,6 +7,7 @@ use quipu_types::{Acks, ErrorCode, OperationError, TimestampMs};
 
 use super::*;
 use crate::produce::check;
+use crate::produce::compress::attempt;
 
 const CODECS: [Codec; 4] = [Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd];
 
@@ -175,6 +176,62 @@ fn inline_inspection_lets_other_tasks_run() {
     let (count, polls) = inline(&vec![uninspected(&batch); 100]);
     assert_eq!(count, 100);
     assert!(100 * batch.bytes().len() / polls < 2 * YIELD_BYTES, "{polls} polls");
+}
+
+fn to_compress(batch: &ValidatedBatch, codec: Codec) -> UninspectedBatch {
+    UninspectedBatch {
+        compression: Some(codec),
+        corrects_max_timestamp: true,
+        ..uninspected(batch)
+    }
+}
+
+#[test]
+fn compression_keeps_the_records_the_corrected_header_and_the_size_limit() {
+    let (correct, sent) = correct_and_understated(&[100, 300, 200], Codec::None);
+    for codec in [Codec::Lz4, Codec::Zstd] {
+        let checked = |max_batch_bytes| {
+            let inspected = inspect(&to_compress(&sent, codec), INLINE_BYTES).0;
+            let config = TopicConfig { max_batch_bytes, ..TopicConfig::default() };
+            check::batch(sent.clone(), inspected, &config, Acks::Quorum, TimestampMs::new(1_000))
+        };
+        let (expected, _) = correct_and_understated(&[100, 300, 200], codec);
+        assert_eq!(checked(correct.bytes().len()).unwrap().bytes(), expected.bytes(), "{codec}");
+        assert_eq!(checked(1_024).unwrap_err().code(), ErrorCode::RecordTooLarge, "{codec}");
+    }
+}
+
+#[test]
+fn after_a_fault_in_the_compressor_the_original_is_stored() {
+    let sent = plain(1_000);
+    for codec in [Codec::Lz4, Codec::Zstd] {
+        let mut changed = sent.section().to_vec();
+        changed[20] ^= 1;
+        let faults = [
+            compress(codec, &changed),
+            compress(codec, &sent.section()[1..]),
+            compress(codec, &sent.section().repeat(2)),
+            Ok(Bytes::from_static(b"junk")),
+            Err(quipu_compression::CompressError { codec, bytes: 0, reason: String::new() }),
+        ];
+        for fault in faults {
+            let failed = attempt(&sent, codec, |_, _| fault);
+            assert!(matches!(failed, Attempt::Failed(_)), "{failed:?}");
+            let found = Ok(Findings { compression: Some(failed), ..Findings::default() });
+            let (config, now) = (TopicConfig::default(), TimestampMs::new(1_000));
+            let stored = check::batch(sent.clone(), found, &config, Acks::Quorum, now).unwrap();
+            assert_eq!(stored.bytes(), sent.bytes());
+        }
+    }
+}
+
+#[test]
+fn small_batches_are_compressed_inline_with_more_yields() {
+    let batch = plain(1_000);
+    let (count, polls) = inline(&vec![to_compress(&batch, Codec::Lz4); 100]);
+    assert_eq!(count, 100);
+    assert!(100 * batch.bytes().len() / polls < YIELD_BYTES / 2, "{polls} polls");
+    assert_eq!(inline(&[to_compress(&plain(10_000), Codec::Lz4)]).0, 0);
 }
 
 /// Returns the number of batches that are inspected inline, and the number of polls that it takes.

@@ -41,6 +41,17 @@ fn a_value_is_read_as_it_was_written_until_another_api_changes_it() {
 }
 
 #[test]
+fn every_codec_is_read_back_but_only_lz4_and_zstd_take_effect() {
+    for &codec in CODECS {
+        let config = created("compression.type", codec, LEVEL).unwrap();
+        let expected = if matches!(codec, "lz4" | "zstd") { codec } else { "producer" };
+        assert_eq!(config.get(ConfigKey::Compression).value(), expected);
+        let entry = reported(&config, "compression.type");
+        assert_eq!((&*entry.value, entry.note.is_some()), (codec, codec != expected));
+    }
+}
+
+#[test]
 fn values_are_kept_or_raised_to_the_minimum() {
     for (name, value, expected) in [
         ("cleanup.policy", "compact", "compact"),
