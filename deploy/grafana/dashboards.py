@@ -230,10 +230,13 @@ TOPICS_BOARD = Dashboard(
             graph("Mean record size", [
                 Query(f"{rate('quipu_topic_in_bytes_total', TOPIC, 'topic')}"
                       f" / ({rate('quipu_topic_records_in_total', TOPIC, 'topic')} > 0)", "{{topic}}"),
-            ], "As sent: after compression, including a share of the batch header.", "bytes", width=12),
+            ], "As sent: after the producer's compression, including a share of the batch header.", "bytes", width=8),
+            graph("Bytes saved by compression", [
+                Query(rate("quipu_topic_compression_saved_bytes_total", TOPIC, "topic"), "{{topic}}"),
+            ], "Saved in each replica by the topic setting compression.", "Bps", width=8, stack=True),
             graph("Duplicates detected", [
                 Query(rate("quipu_topic_duplicate_batches_total", TOPIC, "topic"), "{{topic}}"),
-            ], "Retried batches that were already stored and were therefore not stored again.", "ops", width=12),
+            ], "Retried batches that were already stored and were therefore not stored again.", "ops", width=8),
         ]),
         Row("Size", [
             graph("Size by topic", [Query(f"sum by (topic) (quipu_topic_size_bytes{{{TOPIC}}})", "{{topic}}")],
