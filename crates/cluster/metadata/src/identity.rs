@@ -8,6 +8,7 @@
 mod error;
 mod file;
 mod inspect;
+mod owner;
 mod quarantine;
 mod recover;
 #[cfg(test)]
@@ -37,6 +38,8 @@ const LOCK_FILE: &str = "LOCK";
 /// The journal directory. It is never empty once the node belongs to a cluster, because it holds
 /// the node's votes.
 const JOURNAL: &str = "journal";
+/// The file in the journal directory that names its data directory.
+const OWNER_FILE: &str = "OWNER";
 /// The directory in which data that the node must no longer use is kept for inspection.
 const QUARANTINE: &str = "quarantine";
 /// The directory that `mkfs` creates in the root of a file system. The journal may be on its own
@@ -109,6 +112,7 @@ impl Identity {
                 if is_member && file.rebuild.is_none() && is_empty(&*disk, &dir.join(JOURNAL))? {
                     return Err(IdentityError::NoJournal { dir: dir.to_owned() });
                 }
+                owner::check(&*disk, dir, &file)?;
                 file
             }
             None => {
@@ -308,7 +312,7 @@ fn is_empty(disk: &dyn Disk, path: &Path) -> Result<bool, IdentityError> {
     }
     let found = disk.read_dir(path);
     let found = found.map_err(|error| IdentityError::Io { path: path.to_owned(), error })?;
-    Ok(found.iter().all(|entry| stays_on_disk(&entry.name)))
+    Ok(found.iter().all(|entry| stays_on_disk(&entry.name) || entry.name == OWNER_FILE))
 }
 
 /// Whether an entry belongs to the mounted file system itself and must stay in place.

@@ -101,6 +101,11 @@ async fn a_journal_that_is_gone_is_refused() -> Result<()> {
     std::fs::create_dir(&folder)?;
     is_refused(1, &data, "").await.context("an empty journal folder")?;
     std::fs::remove_dir_all(&folder)?;
+    let (mut other, _) = self::cluster(1, 10).await?;
+    other.node(1).kill()?;
+    std::fs::rename(other.node(1).dir().join("data/journal"), &folder)?;
+    is_refused(1, &data, "and an empty journal/").await.context("another node's journal")?;
+    std::fs::remove_dir_all(&folder)?;
     std::fs::rename(&aside, &folder)?;
     recover(&mut cluster).await.context("with its journal again")?;
     holds(&client, RECORDS).await

@@ -119,6 +119,19 @@ pub enum IdentityError {
         /// The directory.
         dir: PathBuf,
     },
+    /// The journal is not the one with which the node last ran.
+    #[error(
+        "the journal/ of data directory {} {reason}, so it lacks this node's votes and records: \
+         mount the right disk; if that is permanently lost, replace the node, with an empty data \
+         directory and an empty journal/",
+        dir.display()
+    )]
+    OtherJournal {
+        /// The directory.
+        dir: PathBuf,
+        /// How the journal differs.
+        reason: String,
+    },
     /// `quipu recover` started rewriting the directory and did not finish.
     #[error(
         "data directory {} is half recovered, because quipu recover was interrupted: run it again, \

@@ -45,6 +45,7 @@ pub fn inspect(disk: &dyn Disk, dir: &Path) -> Result<IdentityReport, IdentityEr
     if is_whole && is_empty(disk, &dir.join(JOURNAL))? {
         return Err(IdentityError::NoJournal { dir: dir.to_owned() });
     }
+    super::owner::check(disk, dir, &file)?;
     Ok(IdentityReport {
         node: file.node,
         directory: file.directory,

@@ -39,6 +39,7 @@ impl Identity {
         if file.rebuild.is_some() {
             return Err(IdentityError::Rebuilding { dir: dir.to_owned() });
         }
+        super::owner::check(&*disk, dir, &file)?;
         let identity =
             Self { inner: Arc::new(Inner { disk, path, file: Mutex::new(file), _lock: lock }) };
         if !without_journal && !identity.has_journal()? {

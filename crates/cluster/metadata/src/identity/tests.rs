@@ -49,6 +49,59 @@ fn a_fresh_disk_mounted_as_the_journal_counts_as_empty() {
     assert!(matches!(open_as(&disk, 1), Err(IdentityError::NoJournal { .. })));
 }
 
+/// Runs a complete start of node 1, and returns the file `OWNER` that it wrote.
+fn run_registered(disk: &FaultyDisk, level: FormatLevel) -> Vec<u8> {
+    let identity = open_as(disk, 1).unwrap();
+    adopt(disk, &identity, vec![]);
+    identity.claim_journal().unwrap();
+    identity.note_level(level).unwrap();
+    identity.note_registered().unwrap();
+    let mut bytes = vec![0_u8; 28];
+    disk.open(&owner_path(), OpenMode::Read).unwrap().read_exact_at(&mut bytes, 0).unwrap();
+    assert_eq!(bytes[..16], identity.directory().to_bytes());
+    assert_eq!(bytes[16..24], identity.incarnation().get().to_le_bytes());
+    bytes
+}
+
+fn owner_path() -> PathBuf {
+    Path::new(DIR).join(JOURNAL).join(OWNER_FILE)
+}
+
+#[test]
+fn a_journal_of_another_directory_or_of_an_earlier_start_is_refused() {
+    let (ours, theirs) = (disk(), disk());
+    let [foreign, old, own] =
+        [&theirs, &ours, &ours].map(|disk| run_registered(disk, FormatLevel::V0_1));
+    for (bytes, expected) in [
+        (foreign, "belongs to the directory with the id"),
+        (old, "is an old copy, from start 1 of at least 2"),
+    ] {
+        write_atomic(&ours, &owner_path(), &bytes).unwrap();
+        for refused in [
+            open_as(&ours, 1).unwrap_err(),
+            inspect(&ours, Path::new(DIR)).unwrap_err(),
+            Identity::open_stopped(Arc::new(ours.clone()), Path::new(DIR), false).unwrap_err(),
+        ] {
+            assert!(refused.to_string().contains(expected), "{refused}");
+        }
+    }
+    // Neither a torn write nor a start that ends before it claims the journal blocks the next one.
+    for bytes in [&own[..9], &own[..], &own[..]] {
+        write_atomic(&ours, &owner_path(), bytes).unwrap();
+        open_as(&ours, 1).unwrap();
+    }
+    ours.remove_file(&Path::new(DIR).join(JOURNAL).join("1.journal")).unwrap();
+    assert!(matches!(open_as(&ours, 1), Err(IdentityError::NoJournal { .. })));
+}
+
+#[test]
+fn a_start_of_an_earlier_release_does_not_make_the_journal_an_old_copy() {
+    let disk = disk();
+    run_registered(&disk, FormatLevel::FIRST);
+    open_as(&disk, 1).unwrap().note_registered().unwrap();
+    open_as(&disk, 1).unwrap();
+}
+
 fn cluster(id: u8) -> ClusterId {
     ClusterId::from_bytes([id; 16])
 }

@@ -69,9 +69,15 @@ pub(super) async fn open(
     tasks: &TaskGroup,
 ) -> anyhow::Result<Found> {
     let (config, identity, fatal) = (config.clone(), identity.clone(), tasks.fatal().clone());
-    let opened = move || match open_blocking(&config, identity, fatal)? {
-        Found::Whole(local) => local.cross_check(),
-        lost @ (Found::Lost(_) | Found::TablesLost(_)) => Ok(lost),
+    let opened = move || {
+        let found = match open_blocking(&config, identity, fatal)? {
+            Found::Whole(local) => local.cross_check()?,
+            lost @ (Found::Lost(_) | Found::TablesLost(_)) => lost,
+        };
+        if let Found::Whole(local) = &found {
+            local.identity.claim_journal()?;
+        }
+        anyhow::Ok(found)
     };
     tokio::task::spawn_blocking(opened).await?
 }
