@@ -451,7 +451,10 @@ groups:
           runbook_url: https://quipu.example/docs/runbooks/BackupOverdue.md
 
       - alert: DiskLow
-        expr: quipu_disk_free_bytes / quipu_disk_total_bytes < 0.15
+        expr: |-
+          quipu_disk_free_bytes / quipu_disk_total_bytes < 0.15
+          or
+          quipu_journal_disk_free_bytes / quipu_journal_disk_total_bytes < 0.15
         for: 5m
         labels:
           severity: warning

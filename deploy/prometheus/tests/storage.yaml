@@ -31,6 +31,31 @@ tests:
               description: 'Less than 15 % of the disk of node quipu-1 has been free for five minutes; now 14%.'
               runbook_url: https://quipu.example/docs/runbooks/DiskLow.md
 
+  - name: 'DiskLow: 14 % of the disk of the journal is free'
+    interval: 1m
+    input_series:
+      - series: 'quipu_journal_disk_free_bytes{cluster="a",job="quipu",instance="quipu-1"}'
+        values: '14e9x20'
+      - series: 'quipu_journal_disk_total_bytes{cluster="a",job="quipu",instance="quipu-1"}'
+        values: '100e9x200'
+    alert_rule_test:
+      - alertname: DiskLow
+        eval_time: 4m
+        exp_alerts: []
+      - alertname: DiskLow
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels:
+              component: quipu
+              severity: warning
+              cluster: a
+              instance: quipu-1
+              job: quipu
+            exp_annotations:
+              summary: '14% of the disk of node quipu-1 is free'
+              description: 'Less than 15 % of the disk of node quipu-1 has been free for five minutes; now 14%.'
+              runbook_url: https://quipu.example/docs/runbooks/DiskLow.md
+
   - name: 'DiskLow: 16 % is free'
     interval: 1m
     input_series:

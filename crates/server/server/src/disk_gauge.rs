@@ -21,10 +21,14 @@ const FREE: &str = "quipu_disk_free_bytes";
 const REQUIRED: &str = "quipu_disk_required_bytes";
 const TOTAL: &str = "quipu_disk_total_bytes";
 const STATE: &str = "quipu_disk_state";
+const JOURNAL_FREE: &str = "quipu_journal_disk_free_bytes";
+const JOURNAL_TOTAL: &str = "quipu_journal_disk_total_bytes";
 
 /// The directory to measure, and the consensus layer that receives the result.
 pub(crate) struct DiskGauge {
     pub(crate) dir: PathBuf,
+    /// It may be on another disk, whose space is only reported, because checkpoints limit its use.
+    pub(crate) journal_dir: PathBuf,
     /// The configured `storage.min-free`.
     pub(crate) min_free: u64,
     pub(crate) consensus: Arc<Consensus>,
@@ -42,6 +46,8 @@ pub(crate) fn describe() {
     describe_gauge!(FREE, Unit::Bytes, "Bytes free on the disk of the data directory.");
     describe_gauge!(REQUIRED, Unit::Bytes, "Bytes that must be free, or writes are refused.");
     describe_gauge!(TOTAL, Unit::Bytes, "Total bytes of the disk of the data directory.");
+    describe_gauge!(JOURNAL_FREE, Unit::Bytes, "Bytes free on the disk of the journal.");
+    describe_gauge!(JOURNAL_TOTAL, Unit::Bytes, "Total bytes of the disk of the journal.");
     describe_gauge!(
         STATE,
         "Free space on the disk of the data directory. 0: enough; 1: less than twice the required \
@@ -55,7 +61,12 @@ impl DiskGauge {
         loop {
             self.consensus.disk().begin_measuring();
             let (dir, keeps_reserve) = (self.dir.clone(), self.min_free > 0);
+            let journal_dir = self.journal_dir.clone();
             let look = move || {
+                if let Ok(space) = measure(&journal_dir) {
+                    gauge!(JOURNAL_FREE).set(space.free as f64);
+                    gauge!(JOURNAL_TOTAL).set(space.whole as f64);
+                }
                 let space = measure(&dir)?;
                 if keeps_reserve && let Err(error) = reserve::keep(&dir, space) {
                     tracing::debug!(%error, "cannot adjust the disk reserve");

@@ -114,6 +114,7 @@ pub(crate) async fn start(
     service_manager::up();
     let gauge = DiskGauge {
         dir: config.node.data_dir.clone(),
+        journal_dir: local::journal_dir(config),
         min_free: config.storage.min_free,
         consensus: Arc::clone(&consensus),
     };
