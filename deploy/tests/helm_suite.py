@@ -23,6 +23,7 @@ from helm_live import check_cert_manager, check_certificates_fit, check_own_secr
 from runner import DEPLOY, ROOT, Context, Skipped, compare, ensure
 
 FIXTURES = DEPLOY / "tests/fixtures"
+JOURNAL = {"storage": {"journal": {"size": "10Gi"}}}
 KUBERNETES = ("1.28", "1.33", "1.37")
 #: The first Kubernetes version that supports each kind.
 SINCE = {"ValidatingAdmissionPolicy": "1.30", "ValidatingAdmissionPolicyBinding": "1.30"}
@@ -239,6 +240,11 @@ REFUSED = [
     ({"external": {"enabled": True, "addresses": ["a", "b", "c"]}}, "/external/addresses/0"),
     ({"external": {"enabled": True, "type": "NodePort", "addresses": ["a:1", "b:1", "c:1"]}}, "external.nodePorts: 0 are given"),
     ({"storage": {"size": "20"}}, "/storage/size"),
+    ({"storage": {"journal": {"size": "10"}}}, "/storage/journal/size"),
+    ({"storage": {"journal": {"size": "5119Mi"}}}, "use at least 5120Mi"),
+    ({**JOURNAL, "config": {"storage": {"journal-bytes-kept": "8GB", "checkpoint-bytes": 1 << 28}}}, "can need 10573Mi"),
+    ({**JOURNAL, "config": {"journal": {"file-bytes": "1GiB"}, "cluster": {"shards-per-node": 4}}}, "can need 6272Mi"),
+    ({**JOURNAL, "extraVolumes": [{"name": "journal", "emptyDir": {}}]}, "the name journal is in use"),
     ({"storage": {"accessModes": ["ReadWriteMany"]}}, "/storage/accessModes"),
     ({"storage": {"retention": {"whenScaled": "Delete"}}}, "storage.retention.whenScaled: the chart never deletes volumes"),
     ({"storage": {"retention": {"whenDeleted": "Delete"}}}, "storage.retention.whenDeleted: the chart never deletes volumes"),
@@ -264,6 +270,37 @@ def check_refusals(context: Context) -> None:
     for values, expected in REFUSED:
         words = refused(values)
         ensure(expected in words, f"{values}: {expected!r} is not in {words!r}")
+
+
+def check_journal_defaults(context: Context) -> None:
+    """the size of the journal's volume is checked with Quipu's default settings"""
+    page, config = (ROOT / "docs/reference/config.md").read_text(), {}
+    for section, key in ("cluster", "shards-per-node"), ("storage", "checkpoint-bytes"), ("storage", "journal-bytes-kept"), ("journal", "file-bytes"):
+        config.setdefault(section, {})[key] = re.search(rf"\| `{section}.{key}` \|[^|]*\| `(\w+)`", page)[1]
+    small = {"storage": {"journal": {"size": "1Mi"}}}
+    ours, theirs = refused(small), refused({**small, "config": config})
+    ensure("too small" in ours and ours == theirs, f"{ours} differs from {theirs}")
+
+
+def check_existing_claims(context: Context) -> None:
+    """the journal's volume can grow, but neither an upgrade nor a reinstallation adds or removes it"""
+    larger = {"storage": {"journal": {"size": "11Gi"}}}
+    with chart.with_files(None, {}) as path:
+        for before, after, of_upgrade, of_reinstallation in (
+            ({}, {}, "", ""),
+            (JOURNAL, JOURNAL, "", ""),
+            ({}, JOURNAL, "cannot be added", "cannot be added"),
+            (JOURNAL, {}, "cannot be removed", "cannot be removed"),
+            (JOURNAL, larger, "upgrade:\n  kubectl -n events patch pvc journal-quipu-1 -p", ""),
+            (JOURNAL, larger, "orphan\n  kubectl -n events delete pod/quipu-2 pvc/journal-quipu-2 ", ""),
+        ):
+            templates = stateful_set(chart.documents(chart.render(before)))["spec"]["volumeClaimTemplates"]
+            claims = [{"metadata": {"name": f"{it['metadata']['name']}-quipu-{pod}"}, "spec": spec} for it in templates for pod, spec in ((1, {"volumeName": "bound"}), (2, {}))]
+            for live, expected in (templates, of_upgrade), ([], of_reinstallation):
+                # Without Kubernetes, `lookup` finds nothing.
+                (path / "templates/live.yaml").write_text('{{ include "quipu.checkClaims" (prepend (fromJsonArray `%s`) .) }}' % json.dumps([live, claims]))
+                words = refused(after, path=path)
+                ensure(expected in words if expected else not words, f"{before} to {after}: {words!r} instead of {expected!r}")
 
 
 def check_completeness(context: Context) -> None:

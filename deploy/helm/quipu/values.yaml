@@ -131,6 +131,12 @@ storage:
   accessModes: [ReadWriteOnce]
   # -- Annotations of the volume claims.
   annotations: {}
+  journal:
+    # -- Size of a second volume for each node's journal, such as `10Gi`. Empty keeps the journal on the first
+    # volume. Cannot be added or removed after installation; see "A volume for the journal".
+    size: ""
+    # -- Storage class of that volume. Defaults to `storage.className`.
+    className: ""
 
 # -- CPU and memory of a node. The memory must cover requests (`limits.request-memory`), the journal tail
 # cache and the state tables.

@@ -119,6 +119,10 @@ def scenario_back_up(kube: Release) -> None:
     """a stopped cluster is copied with tar, and later restored from the copy, but not from a part of it"""
     kube.three()
     kube.is_shared = False
+    copy_and_restore(kube)
+
+
+def copy_and_restore(kube: Release) -> None:
     readme = (CHART / "README.md").read_text().replace("-n events", f"-n {kube.namespace}")
     copy, restore = re.findall(r"kubectl .* -c tools [^`]*? backup.tgz", readme)
     kube.exec(1, "pub", "fees", "1", "--create")
@@ -133,6 +137,39 @@ def scenario_back_up(kube: Release) -> None:
         kube.settled(3)
         ensure_events(kube, "1")
         kube.exec(1, "pub", "fees", "2")
+
+
+def scenario_journal_volume(kube: Release) -> None:
+    """with a volume for the journal, no event is lost with a pod or with only that volume"""
+    kube.install("storage.journal.size=10Gi")
+    kube.settled(3)
+    ensure(any(kube.volume(2, "journal").glob("journal/*.journal")), "the journal is not on its volume")
+    ensure_in("cannot be removed", kube.upgrade("storage.journal.size=", fails=True))
+    before = kube.nodes()
+    with Load(kube, running=2) as load:
+        kube.kubectl("delete", "pod", "quipu-2", "--now")
+        kube.settled(3)
+        ensure(kube.nodes() == before, f"the nodes were {before} and are {kube.nodes()}")
+        load.goes_on()
+        kube.kubectl("delete", "pvc/journal-quipu-2", "pod/quipu-2", "--now")
+        until("the node to refuse to start", lambda: "its journal/ is empty" in kube.kubectl("logs", "quipu-2"))
+        load.goes_on()
+        kube.kubectl("delete", "pvc/data-quipu-2", "pvc/journal-quipu-2", "pod/quipu-2", "--now")
+        ensure_spread(kube, 3)
+    ensure(kube.nodes()[2] not in before.values(), f"the nodes were {before} and are {kube.nodes()}")
+
+
+def scenario_journal_procedures(kube: Release) -> None:
+    """with a volume for the journal, a removed pod returns on its old volumes, and a cold copy is restored"""
+    kube.install("storage.journal.size=10Gi", "replicas=4")
+    kube.settled(4)
+    ensure_in("delete pvc data-quipu-4 journal-quipu-4", kube.upgrade("replicas=3"))
+    kube.settled(3)
+    for count in 4, 3:
+        kube.upgrade(f"replicas={count}")
+        kube.settled(count)
+    ensure(any(kube.volume(4, "journal").glob("journal/quarantine/removed/*.journal")), "the old journal is not in quarantine")
+    copy_and_restore(kube)
 
 
 def scenario_scheduled_backup(kube: Release) -> None:

@@ -131,8 +131,8 @@ class Release:
         """The node IDs by ordinal."""
         return {int(re.match(r"quipu-(\d+)", it["address"])[1]): it["node_id"] for it in self.cluster()["nodes"]}
 
-    def volume(self, ordinal: int) -> Path:
-        return STATE / "volumes" / self.get(f"pvc/data-quipu-{ordinal}")["spec"]["volumeName"]
+    def volume(self, ordinal: int, name: str = "data") -> Path:
+        return STATE / "volumes" / self.get(f"pvc/{name}-quipu-{ordinal}")["spec"]["volumeName"]
 
     def settled(self, count: int) -> None:
         """Waits until exactly this many pods are updated and ready, and are all the members of a healthy cluster."""

@@ -101,12 +101,13 @@
 {{- fail (printf "commonLabels, podTemplate.labels: %s is set by the chart" $label) -}}
 {{- end -}}
 {{- end -}}
-{{- $volumes := list -}}
+{{- $volumes := include "quipu.volumes" . | fromYaml | keys -}}
 {{- range (include "quipu.pod" . | fromYaml).spec.volumes -}}
-{{- if has .name (append $volumes "data") }}{{ fail (printf "extraVolumes: the name %s is in use" .name) }}{{ end -}}
+{{- if has .name $volumes }}{{ fail (printf "extraVolumes: the name %s is in use" .name) }}{{ end -}}
 {{- $volumes = append $volumes .name -}}
 {{- end -}}
 {{- $selector := include "quipu.selector" . | fromYaml -}}
+{{- $templates := list -}}
 {{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items -}}
 {{- $labels := default dict .metadata.labels -}}
 {{- if and (eq (get $labels "app.kubernetes.io/instance") $.Release.Name) (regexMatch (printf "^%s-[0-9]+[.]" $.Chart.Name) (get $labels "helm.sh/chart")) -}}
@@ -114,9 +115,12 @@
 {{- fail (printf "nameOverride and fullnameOverride cannot change, because the pods and volumes belong to the StatefulSet %s" .metadata.name) -}}
 {{- end -}}
 {{- include "quipu.checkFixed" (list $ .) -}}
+{{- $templates = .spec.volumeClaimTemplates -}}
 {{- if and .status.readyReplicas (not $.Values.stopped) }}{{ include "quipu.checkSecrets" $ }}{{ end -}}
 {{- end -}}
 {{- end -}}
+{{- if (.Values.storage.journal).size }}{{ include "quipu.checkJournalSize" . }}{{ end -}}
+{{- include "quipu.checkClaims" (list . $templates (lookup "v1" "PersistentVolumeClaim" .Release.Namespace "").items) -}}
 {{- end -}}
 
 {{/* Rejects a missing Secret or key, unless extraObjects may create it. */}}
@@ -142,7 +146,6 @@
 {{- define "quipu.checkFixed" -}}
 {{- $root := index . 0 -}}
 {{- $live := index . 1 -}}
-{{- $storage := $root.Values.storage -}}
 {{- range (first $live.spec.template.spec.containers).env -}}
 {{- if and $live.status.readyReplicas (eq .name "QUIPU_CLUSTER__JOIN") (ne .value (get (include "quipu.ownSettings" $root | fromYaml) "cluster.join")) -}}
 {{- fail (printf "clusterDomain and listeners.peer.port cannot change, because the nodes know each other at %s" .value) -}}
@@ -158,37 +161,4 @@
 {{- fail (printf "replicas: a stopped cluster cannot move its data: set replicas=%d, and scale while it runs" $nodes) -}}
 {{- end -}}
 {{- end -}}
-{{- range $root.Values.maintenance.volumes -}}
-{{- if and $root.Values.stopped (not (lookup "v1" "PersistentVolumeClaim" $root.Release.Namespace (printf "data-%s-%d" $live.metadata.name (int .)))) -}}
-{{- fail (printf "maintenance.volumes: pod %d has no volume claim: remove it from the list" (int .)) -}}
-{{- end -}}
-{{- end -}}
-{{- $claim := first $live.spec.volumeClaimTemplates -}}
-{{- $size := $claim.spec.resources.requests.storage -}}
-{{- $growth := sub (include "quipu.mebibytes" $storage.size) (include "quipu.mebibytes" $size) -}}
-{{- $before := list (default "" $claim.spec.storageClassName) $claim.spec.accessModes (default dict $claim.metadata.annotations) -}}
-{{- if or $growth (ne (toJson $before) (list $storage.className $storage.accessModes (default dict $storage.annotations) | toJson)) -}}
-{{- $kubectl := printf "\n  kubectl -n %s" $root.Release.Namespace -}}
-{{- $bound := list -}}
-{{- $unbound := list -}}
-{{- range (lookup "v1" "PersistentVolumeClaim" $root.Release.Namespace "").items -}}
-{{- if regexMatch (printf "^data-%s-[0-9]+$" $live.metadata.name) .metadata.name -}}
-{{- if .spec.volumeName }}{{ $bound = append $bound .metadata.name }}{{ else }}{{ $unbound = append $unbound .metadata.name }}{{ end -}}
-{{- end -}}
-{{- end -}}
-{{- $steps := printf "%s delete statefulset %s --cascade=orphan" $kubectl $live.metadata.name -}}
-{{- if and $bound (gt $growth 0) -}}
-{{- $patch := dict "spec" (dict "resources" (dict "requests" (dict "storage" $storage.size))) | toJson -}}
-{{- $steps = printf "%s patch pvc %s -p '%s'%s" $kubectl (join " " $bound) $patch $steps -}}
-{{- end -}}
-{{- range $unbound -}}
-{{- $steps = printf "%s%s delete pod/%s pvc/%s --ignore-not-found" $steps $kubectl (trimPrefix "data-" .) . -}}
-{{- end -}}
-{{- fail (printf "storage: Kubernetes cannot change the claims of a StatefulSet (now %s). Existing volumes can only grow; other changes apply to new volumes. Run these commands, which stop no running pod, and repeat the upgrade:%s\n" $size $steps) -}}
-{{- end -}}
-{{- end -}}
-
-{{/* Kubernetes stores 1024Mi as 1Gi, so sizes are compared as numbers. */}}
-{{- define "quipu.mebibytes" -}}
-{{- mul (regexFind "^[0-9]+" .) (get (dict "Mi" 1 "Gi" 1024 "Ti" 1048576) (trunc -2 .)) -}}
 {{- end -}}

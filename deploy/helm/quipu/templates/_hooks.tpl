@@ -121,4 +121,7 @@ secret: {{ if .Values.tls.source }}{{ include "quipu.adminSecret" . | quote }}{{
 {{- with .Values.storage -}}
 claims-{{ list (include "quipu.mebibytes" .size) .className .accessModes .annotations | toJson | sha256sum | trunc 8 }}
 {{- end -}}
+{{- with (include "quipu.volumes" . | fromYaml).journal -}}
+-{{ list (include "quipu.mebibytes" .size) .className | toJson | sha256sum | trunc 8 }}
+{{- end -}}
 {{- end -}}

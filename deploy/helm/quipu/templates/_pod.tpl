@@ -134,6 +134,9 @@ spec:
       volumeMounts:
         - name: data
           mountPath: /var/lib/quipu
+        {{- if (.Values.storage.journal).size }}
+        {{- include "quipu.journalMounts" (list "" "/var/lib/quipu") | nindent 8 }}
+        {{- end }}
         {{- if $files }}
         - name: config
           mountPath: /etc/quipu
@@ -178,26 +181,4 @@ spec:
     {{- with .Values.extraVolumes }}
     {{- toYaml . | nindent 4 }}
     {{- end }}
-{{- end -}}
-
-{{- define "quipu.claims" -}}
-- apiVersion: v1
-  kind: PersistentVolumeClaim
-  metadata:
-    name: data
-    # Immutable, so it contains no version.
-    labels:
-      {{- include "quipu.selector" . | nindent 6 }}
-    {{- with .Values.storage.annotations }}
-    annotations:
-      {{- toYaml . | nindent 6 }}
-    {{- end }}
-  spec:
-    accessModes: {{ toJson .Values.storage.accessModes }}
-    {{- with .Values.storage.className }}
-    storageClassName: {{ . }}
-    {{- end }}
-    resources:
-      requests:
-        storage: {{ .Values.storage.size }}
 {{- end -}}

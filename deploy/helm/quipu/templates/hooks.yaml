@@ -55,7 +55,7 @@ spec:
     matchLabels: {{ toJson $labels }}
   template: {{ merge (include "quipu.pod" $ | fromYaml) (dict "metadata" (dict "labels" $labels)) | toJson }}
   volumeClaimTemplates:
-    {{- include "quipu.claims" $ | nindent 4 }}
+    {{- include "quipu.claims" $ | trim | nindent 4 }}
 {{- end }}
 ---
 {{- /* Kubernetes rejects other claims only after this hook. Without the key, the hook fails first, and prints the variable's name. */}}

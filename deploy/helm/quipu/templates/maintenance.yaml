@@ -2,6 +2,9 @@
 {{- $mounts := list (dict "name" "tmp" "mountPath" "/tmp") }}
 {{- range .Values.maintenance.volumes }}
 {{- $mounts = append $mounts (dict "name" (printf "data-%d" (int .)) "mountPath" (printf "/volumes/%d" (int .))) }}
+{{- if ($.Values.storage.journal).size }}
+{{- $mounts = concat $mounts (include "quipu.journalMounts" (list (printf "-%d" (int .)) (printf "/volumes/%d" (int .))) | fromYamlArray) }}
+{{- end }}
 {{- end }}
 apiVersion: apps/v1
 kind: Deployment
@@ -48,9 +51,11 @@ spec:
       volumes:
         - name: tmp
           emptyDir: {}
-        {{- range .Values.maintenance.volumes }}
-        - name: data-{{ int . }}
+        {{- range $name, $_ := include "quipu.volumes" . | fromYaml }}
+        {{- range $.Values.maintenance.volumes }}
+        - name: {{ $name }}-{{ int . }}
           persistentVolumeClaim:
-            claimName: data-{{ include "quipu.podName" (list $ .) }}
+            claimName: {{ $name }}-{{ include "quipu.podName" (list $ .) }}
+        {{- end }}
         {{- end }}
 {{- end }}

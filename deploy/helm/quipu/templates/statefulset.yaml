@@ -39,4 +39,4 @@ spec:
     {{- $_ := set $template.metadata.annotations "quipu/revision" (toJson $template | sha256sum) }}
     {{- toYaml $template | nindent 4 }}
   volumeClaimTemplates:
-    {{- include "quipu.claims" . | nindent 4 }}
+    {{- include "quipu.claims" . | trim | nindent 4 }}

@@ -42,6 +42,8 @@ service:
   type: LoadBalancer
   annotations:
     example.org/internal: "true"
+storage:
+  journal: {size: 16Gi, className: fast}
 scaling:
   lowerReplication: true
 terminationGracePeriodSeconds: 120

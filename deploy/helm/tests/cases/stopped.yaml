@@ -4,3 +4,5 @@ maintenance:
   volumes: [1, 3]
   toolsImage: busybox:1
 insecure: true
+storage:
+  journal: {size: 5Gi}

@@ -337,7 +337,7 @@ data:
   # Only a node with an empty volume uses this list, so it is not part of the pod template.
   bootstrap: quipu-events-1.quipu-events-headless.events.svc.k8s.example.org:19292,quipu-events-2.quipu-events-headless.events.svc.k8s.example.org:19292,quipu-events-3.quipu-events-headless.events.svc.k8s.example.org:19292
   # An argument of the rollback hook.
-  claims-af7c5af2: if-reachable
+  claims-af7c5af2-f14152d7: if-reachable
 
 # extra.yaml
 ---
@@ -560,7 +560,7 @@ spec:
       env:
         - name: QUIPU_SERVERS
           value: quipu-events-1.quipu-events-headless.events.svc.k8s.example.org:19192,quipu-events-2.quipu-events-headless.events.svc.k8s.example.org:19192,quipu-events-3.quipu-events-headless.events.svc.k8s.example.org:19192
-        - {"name":"STORAGE_HAS_CHANGED__ROLL_BACK_TO_THE_DEPLOYED_REVISION_AND_USE_HELM_UPGRADE","valueFrom":{"configMapKeyRef":{"key":"claims-af7c5af2","name":"quipu-events","optional":true}}}
+        - {"name":"STORAGE_HAS_CHANGED__ROLL_BACK_TO_THE_DEPLOYED_REVISION_AND_USE_HELM_UPGRADE","valueFrom":{"configMapKeyRef":{"key":"claims-af7c5af2-f14152d7","name":"quipu-events","optional":true}}}
         - name: QUIPU_TLS_CA
           value: /etc/quipu-admin/ca.crt
         - name: QUIPU_TLS_CERT
@@ -1164,7 +1164,7 @@ spec:
       annotations:
         example.org/owner: events
         kubectl.kubernetes.io/default-container: quipu
-        quipu/revision: 2912c2fff4edf4d26332ff4e4f2f4dd8b18e2adac0348b6d0978048314a9700f
+        quipu/revision: 83d499a87732cc4c3b6fd616c4915bf02ae7e418f06c460b4c8ff04dd1f9e8e1
       labels:
         app.kubernetes.io/component: node
         app.kubernetes.io/instance: quipu
@@ -1362,6 +1362,12 @@ spec:
         volumeMounts:
         - mountPath: /var/lib/quipu
           name: data
+        - mountPath: /var/lib/quipu/data
+          name: data
+          subPath: data
+        - mountPath: /var/lib/quipu/data/journal
+          name: journal
+          subPath: journal
         - mountPath: /tmp
           name: tmp
         - mountPath: /etc/quipu-tls
@@ -1442,6 +1448,21 @@ spec:
         resources:
           requests:
             storage: 20Gi
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
+        name: journal
+        # Immutable, so it contains no version.
+        labels:
+          app.kubernetes.io/name: events
+          app.kubernetes.io/instance: quipu
+          app.kubernetes.io/component: node
+      spec:
+        accessModes: ["ReadWriteOnce"]
+        storageClassName: fast
+        resources:
+          requests:
+            storage: 16Gi
 
 # topology.yaml
 apiVersion: v1
