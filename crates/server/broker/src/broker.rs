@@ -45,7 +45,7 @@ pub(crate) struct Inner {
     /// Limits the log lines about invalid records.
     pub(crate) invalid_log: LogLimiter,
     pub(crate) advertised: Advertised,
-    pub(crate) tls_ports: OnceLock<Vec<Arc<quipu_tls::PortTls>>>,
+    pub(crate) tls_ports: OnceLock<Vec<(&'static str, Arc<quipu_tls::PortTls>)>>,
     pub(crate) reporter: OnceLock<Reporter>,
     pub(crate) log_control: OnceLock<LogControl>,
     /// Set if this node records an audit log.

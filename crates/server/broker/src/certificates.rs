@@ -3,14 +3,16 @@
 use std::sync::Arc;
 
 use quipu_tls::{PortTls, RejectedCertificate};
+use quipu_types::marker::problem::ADVICE;
 
 use crate::Broker;
 
 impl Broker {
-    /// Sets the node's TLS ports, once. The certificates that they reject are recorded as failed
-    /// logins, because their connections end before they reach the [`Gate`](crate::Gate).
-    pub fn set_tls_ports(&self, ports: Vec<Arc<PortTls>>) {
-        for port in self.inner.tls_ports.get_or_init(|| ports) {
+    /// Sets the node's TLS ports with their names, once. The certificates that they reject are
+    /// recorded as failed logins, because their connections end before they reach the
+    /// [`Gate`](crate::Gate).
+    pub fn set_tls_ports(&self, ports: Vec<(&'static str, Arc<PortTls>)>) {
+        for (_, port) in self.inner.tls_ports.get_or_init(|| ports) {
             // The broker owns the port, so a strong reference would form a cycle.
             let Some(recorder) = self.audit().map(Arc::downgrade) else { return };
             port.on_rejection(move |from, RejectedCertificate { reason, identity }| {
@@ -24,11 +26,21 @@ impl Broker {
 
     /// The number of certificates in the node's revocation lists, if it uses TLS.
     pub(crate) fn revoked_certificates(&self) -> Option<u64> {
-        self.inner.tls_ports.get()?.iter().map(|port| port.revoked_count() as u64).max()
+        self.inner.tls_ports.get()?.iter().map(|(_, port)| port.revoked_count() as u64).max()
     }
 
-    pub(crate) fn has_expired_certificate(&self) -> bool {
-        let mut ports = self.inner.tls_ports.get().into_iter().flatten();
-        ports.any(|port| port.not_after().as_millisecond() < self.clock().cluster_ms())
+    /// The ports that accept no connection because a certificate has expired, one sentence each.
+    /// Readiness ignores them: open connections still work, and a restart would fail.
+    pub(crate) fn expired_certificates(&self) -> Vec<String> {
+        let ports = self.inner.tls_ports.get().into_iter().flatten();
+        let ends = ports.map(|(name, port)| (name, port.not_after()));
+        let expired = ends.filter(|(_, end)| end.as_millisecond() < self.clock().cluster_ms());
+        Vec::from_iter(expired.map(|(name, end)| {
+            format!(
+                "the certificate of the {name} port expired at {end}, so new TLS connections \
+                 fail{ADVICE}issue a new one and replace the files; the node reloads them without \
+                 a restart"
+            )
+        }))
     }
 }

@@ -246,6 +246,7 @@ impl Broker {
                 let reported = self.inner.reporter.get().map(|look| look()).unwrap_or_default();
                 reported
                     .into_iter()
+                    .chain(self.expired_certificates())
                     .chain(self.advertised().problems())
                     .chain(self.shared_address(image))
                     .chain(self.stalled_moves(image))

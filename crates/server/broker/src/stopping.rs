@@ -174,7 +174,7 @@ impl Broker {
     fn stop_report(&self) -> Report {
         let (image, consensus) = (self.image(), &self.node.consensus);
         let mut report = Report {
-            has_expired_certificate: self.has_expired_certificate(),
+            has_expired_certificate: !self.expired_certificates().is_empty(),
             is_ready: self.ready_problems().is_empty(),
             connected: image.nodes.keys().copied().filter(|it| consensus.is_mutual(*it)).collect(),
             ..Report::default()

@@ -15,7 +15,6 @@ use quipu_journal::Journal;
 use quipu_metadata::KafkaAddresses;
 use quipu_runtime::{Clock, OnExit, TaskGroup, run_blocking};
 use quipu_tls::{Certificate, Encryption, FileError, PortTls, Usage};
-use quipu_types::marker::problem::ADVICE;
 use quipu_types::{Enforcement, NodeId};
 
 use crate::config::{Config, OidcConfig, PortConfig};
@@ -139,19 +138,6 @@ impl Security {
         });
     }
 
-    /// The ports that accept no connection because a certificate has expired, one sentence each.
-    /// Readiness ignores them: open connections still work, and a restart would fail.
-    pub(crate) fn problems(&self, clock: &Clock) -> Vec<String> {
-        let ends = self.ports.iter().map(|port| (port.name, port.tls.not_after()));
-        let expired = ends.filter(|(_, end)| end.as_millisecond() < clock.cluster_ms());
-        Vec::from_iter(expired.map(|(name, end)| {
-            format!(
-                "the certificate of the {name} port expired at {end}, so new TLS connections \
-                 fail{ADVICE}{RENEW}"
-            )
-        }))
-    }
-
     /// The gate through which clients reach the broker.
     pub(crate) fn gate(
         &self,
@@ -161,7 +147,7 @@ impl Security {
         journal: Weak<Journal>,
     ) -> Gate {
         let (of_settings, ports, broker) = (findings(config), self.ports.clone(), broker.clone());
-        broker.set_tls_ports(ports.iter().map(|port| Arc::clone(&port.tls)).collect());
+        broker.set_tls_ports(ports.iter().map(|port| (port.name, Arc::clone(&port.tls))).collect());
         Gate::new(broker.clone(), self.auth.clone(), move || {
             let of_files = ports.iter().flat_map(|port| port.findings(now(broker.clock())));
             of_settings

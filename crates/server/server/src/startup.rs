@@ -177,10 +177,7 @@ pub(crate) async fn start(
     let listeners = tasks.child("listeners");
     crate::log_filter::serve(&broker, config.log.filter.clone(), &listeners);
     let memory = RequestMemory::new(usize::try_from(config.limits.request_memory_bytes)?);
-    let (tls, time) = (security.clone(), clock.clone());
-    broker.add_health_check(move || {
-        ports.iter().filter_map(PortState::problem).chain(tls.problems(&time)).collect()
-    });
+    broker.add_health_check(move || ports.iter().filter_map(PortState::problem).collect());
     crate::advertised::check(config, &broker, &listeners);
     let (requests, spans) = spans::start(&config.tracing, id)?;
     let kafka = kafka_ports.iter().map(|(_, config)| config.advertised.clone()).collect();
