@@ -73,10 +73,11 @@ impl HealthSnapshot {
     }
 
     /// Whether a shard has a leader and a quorum of its voters is reachable. Both are checked
-    /// because a leader without a quorum does not step down.
+    /// because a leader without a quorum does not step down. A single voter is its own quorum, even
+    /// if only other nodes can reach it.
     fn is_led(&self, shard: &ShardHealth) -> bool {
         let alive = shard.voters.iter().filter(|node| !self.down.contains_key(node)).count();
-        shard.has_leader && alive > shard.voters.len() / 2
+        shard.has_leader && (shard.voters.len() == 1 || alive > shard.voters.len() / 2)
     }
 
     /// Number of partitions whose shard has an unresponsive replica.
@@ -157,7 +158,7 @@ impl HealthSnapshot {
             (NO_LEADER, shard.partitions, ("is not served", "are not served"))
         } else if !self.is_led(shard) {
             (NO_MAJORITY, shard.partitions, rejecting)
-        } else if shard.below_min_insync > 0 {
+        } else if shard.below_min_insync > 0 && shard.voters.len() > 1 {
             ("has fewer live replicas than min-insync requires", shard.below_min_insync, rejecting)
         } else {
             return None;
@@ -448,6 +449,16 @@ mod tests {
         let problems = survey.problems();
         let expected = "shard 1 has a leader without a majority: 4 partitions accept no records";
         assert!(problems.iter().any(|problem| problem == expected), "{problems:?}");
+    }
+
+    #[test]
+    fn a_single_replica_that_only_other_nodes_reach_accepts_records() {
+        let (mut survey, id) = (survey(), ShardId::new(2));
+        survey.down.insert(NodeId::new(2), String::new());
+        let shard = survey.shards.get_mut(&id).expect("the shard exists");
+        (shard.voters, shard.below_min_insync) = (vec![NodeId::new(2)], 2);
+        assert_eq!(survey.outage(id, &survey.shards[&id]), None);
+        assert_eq!(survey.leaderless_partitions(), 0);
     }
 
     #[test]
