@@ -57,8 +57,13 @@ impl Protobuf {
 
     fn compile(text: &str, references: &[Reference]) -> Result<Self, InvalidSchema> {
         let (source, file) = link::compile(text, references)?;
-        let canonical = print::file(&file, &source.imports, None)?;
-        let stripped = print::file(&file, &source.imports, Some(Stripper::default()))?;
+        let mut stripper = Stripper::default();
+        let printed = print::file(&file, &source.imports, Some(&mut stripper))?;
+        let (canonical, stripped) = if stripper.has_removed_any() {
+            (print::file(&file, &source.imports, None)?, Some(printed))
+        } else {
+            (printed, None)
+        };
         if source.is_descriptor {
             // The registry stores the text, so the text must compile too. A descriptor can express
             // what the language forbids, such as a required field in proto3.
@@ -73,7 +78,7 @@ impl Protobuf {
         }
         Ok(Self {
             model: Model::new(&file),
-            stripped: (stripped != canonical).then_some(stripped),
+            stripped: stripped.filter(|it| *it != canonical),
             canonical,
             text: (!source.is_descriptor).then(|| text.to_owned()),
             descriptor: source.descriptor(&file)?,

@@ -39,6 +39,10 @@ pub(super) struct Stripper {
 }
 
 impl Stripper {
+    pub(super) fn has_removed_any(&self) -> bool {
+        self.is_source_only.values().any(|it| *it)
+    }
+
     pub(super) fn message(&mut self, message: &mut DynamicMessage) {
         for (field, mut value) in Vec::from_iter(message.take_fields()) {
             if self.keeps(field.full_name(), || field.options()) {

@@ -21,7 +21,7 @@ use crate::limits::TOTAL_BYTES_MAX;
 pub(super) fn file(
     file: &FileDescriptor,
     imports: &Imports,
-    stripper: Option<Stripper>,
+    stripper: Option<&mut Stripper>,
 ) -> Result<String, InvalidSchema> {
     let mut printer = Printer { file, stripper, text: String::new(), indent: String::new() };
     match printer.whole(imports) {
@@ -35,7 +35,7 @@ pub(super) fn file(
 
 struct Printer<'a> {
     file: &'a FileDescriptor,
-    stripper: Option<Stripper>,
+    stripper: Option<&'a mut Stripper>,
     text: String,
     indent: String,
 }
