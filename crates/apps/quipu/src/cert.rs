@@ -19,7 +19,7 @@ use quipu_runtime::Clock;
 use quipu_server::config::check_cluster_name;
 use quipu_server::security::Security;
 use quipu_tls::issue::{Authority, Issued, Subject};
-use quipu_tls::read_certificates;
+use quipu_tls::{Certificate, read_certificates};
 use quipu_types::NodeId;
 use serde::Serialize;
 
@@ -82,7 +82,14 @@ pub(crate) fn run(global: &Global, verb: CertVerb) -> anyhow::Result<()> {
             output::note(&format!("use it:          quipu access whoami {}", bundle.flags()));
             Ok(())
         }
-        CertVerb::Revoke { file, ca: CaDir { dir } } => Ca::open(&dir)?.revoke(&file),
+        CertVerb::Revoke { file, serial, ca: CaDir { dir } } => {
+            let ca = Ca::open(&dir)?;
+            let certificate = match file {
+                Some(file) => read_certificates(&file)?.swap_remove(0),
+                None => ca.with_serial(&serial.unwrap_or_default())?,
+            };
+            ca.revoke(&certificate)
+        }
         CertVerb::Show { file } => show(global, &file),
         CertVerb::Check(settings) => check(&config::parse(&settings)?),
     }
@@ -190,12 +197,23 @@ impl Ca {
         write(&bundle.certificate(), &certificate, 0o644)
     }
 
-    fn revoke(&self, file: &Path) -> anyhow::Result<()> {
-        let (certificate, path) =
-            (read_certificates(file)?.swap_remove(0), self.dir.join("crl.pem"));
+    /// The fields that a revocation needs, for a certificate of this CA whose file is lost.
+    fn with_serial(&self, text: &str) -> anyhow::Result<Certificate> {
+        let serial = parse_serial(text).ok_or_else(|| {
+            Failure::usage(format!(
+                "--serial {text:?}: give the whole number, 16 to 20 pairs of hexadecimal digits"
+            ))
+        })?;
+        let issuer = read_certificates(&self.dir.join("ca.crt"))?.swap_remove(0).subject;
+        let subject = format!("the serial number {text}");
+        Ok(Certificate { subject, issuer, serial, ..Certificate::default() })
+    }
+
+    fn revoke(&self, certificate: &Certificate) -> anyhow::Result<()> {
+        let path = self.dir.join("crl.pem");
         let before = path.exists().then(|| read(&path)).transpose()?;
-        let revoked = self.authority.revoke(before.as_deref(), &certificate, Timestamp::now());
-        write(&path, &revoked.with_context(|| file.display().to_string())?, 0o644)?;
+        let revoked = self.authority.revoke(before.as_deref(), certificate, Timestamp::now());
+        write(&path, &revoked.with_context(|| format!("revoke {}", certificate.subject))?, 0o644)?;
         output::note(&format!(
             "added {} to {}. The certificate works until you copy that list to every node, to the \
              path in tls.crl. Tokens that were created with it stay valid: see `quipu token list`",
@@ -237,6 +255,14 @@ impl Bundle {
             [self.ca(), self.certificate(), self.key()].map(|it| quoted(&it.to_string_lossy()));
         format!("--tls-ca {ca} --tls-cert {certificate} --tls-key {key}")
     }
+}
+
+/// The CA's serial numbers have 20 bytes, less any leading zeros. OpenSSL may print colons.
+fn parse_serial(text: &str) -> Option<Vec<u8>> {
+    let digits = text.replace(':', "");
+    let byte = |at: usize| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok();
+    let bytes: Option<Vec<u8>> = (0..digits.len()).step_by(2).map(byte).collect();
+    bytes.filter(|it| (16..=20).contains(&it.len()))
 }
 
 fn read(path: &Path) -> anyhow::Result<String> {
@@ -314,4 +340,17 @@ fn check(config: &quipu_server::config::Config) -> anyhow::Result<()> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_serial_number_is_complete_and_hexadecimal() {
+        assert_eq!(parse_serial(&["7a"; 20].join(":")), Some(vec![0x7a; 20]));
+        for text in ["7A".repeat(4), "7".repeat(39), "7G".repeat(20), "7A".repeat(21)] {
+            assert_eq!(parse_serial(&text), None, "{text}");
+        }
+    }
 }

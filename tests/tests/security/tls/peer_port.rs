@@ -173,7 +173,8 @@ async fn ends_revoked_connections(secured: &Secured, node: &NodeProcess) -> Resu
     mentions(&call(peer.clone(), hello(2, node)).await?, &["NOT_ALLOWED"])?;
     let user = impatient(secured, "user-ana").await?;
     cert(secured, "revoke certs/node-2/tls.crt").await?;
-    cert(secured, "revoke certs/user-ana/tls.crt").await?;
+    let serial = certificate_in(secured, "user-ana")?.serial_text();
+    cert(secured, &format!("revoke --serial {serial}")).await?;
     until("the node's connection to end", WAIT, async || {
         let error = call(peer.clone(), hello(2, node)).await?;
         ensure!(!error.contains("NOT_ALLOWED"), "the node still responds: {error}");

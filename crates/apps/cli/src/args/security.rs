@@ -115,7 +115,11 @@ pub enum CertVerb {
     #[command(after_help = "Example:\n  quipu cert revoke certs/user-ana/tls.crt")]
     Revoke {
         /// The certificate.
-        file: PathBuf,
+        #[arg(required_unless_present = "serial", conflicts_with = "serial")]
+        file: Option<PathBuf>,
+        /// Its serial number instead, as the audit log shows it.
+        #[arg(long, value_name = "HEX")]
+        serial: Option<String>,
         /// The CA.
         #[command(flatten)]
         ca: CaDir,
