@@ -359,7 +359,8 @@ fn changes_text(changes: &[Change]) -> String {
                 _ => format!("SHA-256 {}", quipu_audit::Hash::of(text.as_bytes())),
             };
             let (keys, ca) = (hashed(&issuer.keys), hashed(&issuer.ca));
-            format!("{change} with {:?}", quipu_access::Issuer { keys, ca, ..(**issuer).clone() })
+            let issuer = quipu_access::Issuer { keys, ca, ..(**issuer).clone() };
+            format!("{change} with {}", serde_json::json!(issuer))
         } else if let Change::AddToken(_, token) = change {
             let expires = token.expires_ms.map(|ms| format!(", until {ms} ms after 1970"));
             format!(

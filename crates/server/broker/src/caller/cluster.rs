@@ -19,7 +19,7 @@ use crate::levels::FinalizedLevel;
 use crate::log_filter::LogFilterError;
 use crate::nodes::{ClusterChangeError, MoveView, NodeChange, scale};
 use crate::summary::{Selection, Summary};
-use crate::topics::{MovePartitions, TopicDescription};
+use crate::topics::{Destination, MovePartitions, TopicDescription};
 use crate::transfer::TransferLeaderError;
 
 type Changed<T> = Result<T, Guarded<ClusterChangeError>>;
@@ -139,7 +139,7 @@ impl Caller {
         deadline: Deadline,
     ) -> Result<TopicDescription, Guarded<AdminError>> {
         let act = Act::new("MovePartitions", Operate, "")
-            .detail(format!("topic {:?} to {:?}", request.name, request.to))
+            .detail(format!("topic {:?}: {}", request.name, destination_text(&request.to)))
             .dry_run(request.is_validate_only);
         self.audited(act, async {
             self.require(Operate, "").await?;
@@ -162,7 +162,8 @@ impl Caller {
         let is_check = change == NodeChange::CheckStop;
         let is_own = matches!(change, NodeChange::Drain { .. }) && self.principal().may_be(node);
         let action = if is_check || is_own { Inspect } else { Operate };
-        let act = Act::new("ChangeNode", action, "").detail(format!("node {node}: {change:?}"));
+        let act = Act::new("ChangeNode", action, "")
+            .detail(format!("node {node}: {}", change_text(change)));
         self.perform(act.dry_run(is_check), self.broker().change_node(node, change, deadline)).await
     }
 
@@ -176,7 +177,11 @@ impl Caller {
         is_validate_only: bool,
         deadline: Deadline,
     ) -> Changed<scale::Plan> {
-        let act = Act::new("Scale", Operate, "").detail(format!("{target:?}"));
+        let scale::Target { addresses, remove_only, lower_replication } = target;
+        let act = Act::new("Scale", Operate, "").detail(format!(
+            "remove-only={remove_only} lower-replication={lower_replication} addresses={}",
+            serde_json::json!(addresses)
+        ));
         let scaled = self.broker().scale(target, is_validate_only, deadline);
         self.perform(act.dry_run(is_validate_only), scaled).await
     }
@@ -264,5 +269,46 @@ impl Caller {
             broker.finalize_level(level, deadline).await.map_err(Guarded::Failed)
         })
         .await
+    }
+}
+
+/// A change of a node, for the audit log.
+fn change_text(change: NodeChange) -> String {
+    let word = match change {
+        NodeChange::Drain { span, until_restart, force } => {
+            return format!("drain for {span:?} until-restart={until_restart} force={force}");
+        }
+        NodeChange::CheckStop => "check whether it may stop",
+        NodeChange::Activate => "undrain",
+        NodeChange::Decommission => "decommission",
+        NodeChange::Replace => "replace",
+        NodeChange::Expel => "expel",
+        NodeChange::Shrink => "decommission, and lower the replication",
+    };
+    word.to_owned()
+}
+
+/// The destination of partitions, for the audit log.
+fn destination_text(to: &Destination) -> String {
+    match to {
+        Destination::Replication(count) => format!("replication {count}"),
+        Destination::Shards(shards) => {
+            let moves = shards.iter().map(|(index, shard)| format!("{index} to shard {shard}"));
+            format!("partition {}", Vec::from_iter(moves).join(", "))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_audit_log_describes_changes_without_the_names_of_types() {
+        let span = Duration::from_secs(90);
+        let drain = NodeChange::Drain { span, until_restart: false, force: true };
+        assert_eq!(change_text(drain), "drain for 90s until-restart=false force=true");
+        let to = Destination::Shards([(PartitionIndex::new(0), ShardId::new(4))].into());
+        assert_eq!(destination_text(&to), "partition 0 to shard 4");
     }
 }

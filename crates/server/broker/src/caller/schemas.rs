@@ -301,8 +301,11 @@ impl Caller {
         // A request may name a key any number of times.
         reset = SchemaSettingKey::ALL.iter().copied().filter(|key| reset.contains(key)).collect();
         let name = subject.as_ref().map_or_else(|| format!("{PREFIX}*"), name_of);
-        let act = Act::new("ChangeSchemaSettings", Action::Alter, &name)
-            .detail(format!("set {}, reset {reset:?}", serde_json::json!(set)));
+        let act = Act::new("ChangeSchemaSettings", Action::Alter, &name).detail(format!(
+            "set {}, reset {}",
+            serde_json::json!(set),
+            serde_json::json!(reset)
+        ));
         self.audited(act, async {
             match &subject {
                 Some(subject) => self.require(Action::Alter, &name_of(subject)).await?,
