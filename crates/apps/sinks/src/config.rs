@@ -117,6 +117,7 @@ impl Config {
         if text.len() > CONFIG_BYTES_MAX {
             return Err(format!("the file has more than {CONFIG_BYTES_MAX} bytes: split it"));
         }
+        let text = quipu_client::framework::trim_yaml(text);
         let Entries { sinks } = serde_saphyr::from_str(text).map_err(|error| {
             format!(
                 "{:.500}",

@@ -109,3 +109,9 @@ pub async fn advance_offsets(
     });
     client.admin().store_offsets(group, offsets.collect(), true).await
 }
+
+/// YAML without a last line of `---`, which a parser would read as a second, empty document.
+#[must_use]
+pub fn trim_yaml(text: &str) -> &str {
+    text.trim_end().strip_suffix("---").filter(|rest| rest.ends_with('\n')).unwrap_or(text)
+}

@@ -223,6 +223,7 @@ pub(crate) fn from_yaml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
             return Err(format!("line {number}: put a condition that starts with ! in quotes"));
         }
     }
+    let text = quipu_client::framework::trim_yaml(text);
     serde_saphyr::from_str(text).map_err(|error| {
         let reason =
             error.without_snippet().render_with_formatter(&serde_saphyr::UserMessageFormatter);
@@ -287,10 +288,15 @@ mod tests {
 
     #[test]
     fn a_second_document_is_reported_without_advice_for_programmers() {
-        let error = Definition::parse("flow: f\nsteps: [{id: a, action: x}]\n---\n")
+        let error = Definition::parse("flow: f\nsteps: [{id: a, action: x}]\n---\nflow: g\n")
             .unwrap_err()
             .to_string();
         assert!(error.contains("single YAML document") && !error.contains("from_str"), "{error}");
+    }
+
+    #[test]
+    fn a_separator_at_the_end_is_not_a_second_document() {
+        Definition::parse("---\nflow: f\nsteps: [{id: a, action: x}]\n---\n\n").unwrap();
     }
 
     #[test]

@@ -187,6 +187,7 @@ impl Topology {
         if text.len() > BYTES_MAX {
             return Err(InvalidTopology::TooLarge { bytes: text.len() });
         }
+        let text = quipu_client::framework::trim_yaml(text);
         let any: AnyVersion = serde_saphyr::from_str(text)?;
         match any.api_version {
             Some(found) if found == API_VERSION => {}
