@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quipu_client::queue::Handling;
-use quipu_client::{Error, Receipt, Record, Result, TimestampMs, framework};
+use quipu_client::{Error, ErrorCode, Receipt, Record, Result, TimestampMs, framework};
 use serde::Serialize;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
@@ -94,6 +94,22 @@ impl Flow {
             }
             return self.instance(history, waits);
         }
+    }
+
+    /// Like [`Self::get`], but also returns an instance whose definition was deleted. That instance
+    /// has no steps, its `error` says why, and it can only be terminated.
+    #[doc(hidden)]
+    pub async fn get_even_if_undefined(&self, id: &str) -> Result<Instance> {
+        let found = Box::pin(self.get(id)).await;
+        let code = found.as_ref().err().and_then(Error::code);
+        if !matches!(code, Some(ErrorCode::HistoryTruncated | ErrorCode::UnknownFlow)) {
+            return found;
+        }
+        let history = Box::pin(self.load_for(self.key(id), true)).await?;
+        let mut instance = self.instance(history, Vec::new())?;
+        instance.error = found.err().map(|it| it.to_string());
+        instance.verbs.retain(|verb| *verb == "terminate");
+        Ok(instance)
     }
 
     /// Waits until an instance is finished or needs an operator, also through an outage. Cancel-safe.

@@ -166,6 +166,23 @@ async fn a_failed_compensation_is_reported_daily_until_an_operator_acts() -> Res
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_instance_without_its_definition_is_shown_and_can_only_be_terminated() -> Result<()> {
+    let bus = Bus::memory("test");
+    // Each handle caches the definitions that it has read.
+    let (earlier, flow) = (Flow::new(&bus, "f"), Flow::new(&bus, "f"));
+    earlier.apply(&format!("flow: f\n{STEPS}")).await?;
+    earlier.start(&json!({})).key("1").await?;
+    bus.client().admin().delete_topic("flow.f.definition").await?;
+    let instance = flow.get_even_if_undefined("1").await?;
+    assert_eq!(instance.verbs, ["terminate"]);
+    assert!(instance.error.unwrap().contains("definition was deleted"));
+    assert_eq!(flow.terminate("1").await?, Terminated);
+    let unknown = Flow::new(&bus, "g").get_even_if_undefined("1").await;
+    assert_eq!(code(unknown), Some(ErrorCode::UnknownFlow));
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_late_success_is_undone_again_with_a_new_key() -> Result<()> {
     let test = Test::start(STEPS, json!({})).await?;
     let (task, receipt) = test.take("a").await?;

@@ -25,7 +25,7 @@ pub(crate) async fn send(viewer: &Viewer) -> Result<Reply> {
     };
     let target = viewer.hidden(&["key", "verb"]);
     let act = async |is_confirmed: bool| {
-        let (verb, instance) = (verb(viewer)?, Box::pin(flow.get(&key)).await?);
+        let (verb, instance) = (verb(viewer)?, Box::pin(flow.get_even_if_undefined(&key)).await?);
         // An instance may run further steps after the preview, but the verb must mean the same.
         let seen =
             format!("{} {}", instance.state, instance.failed_step.as_deref().unwrap_or_default());
