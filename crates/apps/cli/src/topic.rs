@@ -145,6 +145,7 @@ async fn create(
 ) -> anyhow::Result<()> {
     let (name, is_dry) = (topic.name.clone(), topic.validate_only);
     let is_store = topic.config.get(stream::SETTING).is_some_and(|it| it == "on");
+    warn_of_codec(topic.config.get("compression"));
     match admin.create_topic(topic).await.inspect(approval::warn) {
         Ok(valid) if is_dry => {
             output::note(&format!("topic {name} could be created"));
@@ -184,7 +185,18 @@ async fn alter(
             confirm_or_warn(&change.name, change.validate_only, what)?;
         }
     }
+    warn_of_codec(change.set.get("compression"));
     describe(global, admin, admin.alter_topic(change).await?).await
+}
+
+/// Small batches stay uncompressed, so a consumer that lacks the codec can pass a short test.
+fn warn_of_codec(compression: Option<&String>) {
+    if let Some(codec @ ("lz4" | "zstd")) = compression.map(|value| value.trim()) {
+        output::note(&format!(
+            "warning: a Kafka consumer that does not support {codec} stops at the first compressed \
+             batch; test each with events of 5 KiB or more"
+        ));
+    }
 }
 
 /// A topic in the listing.
