@@ -183,7 +183,7 @@ fn print_result(plan: &Plan, what: &str) -> Result<()> {
             Some(vec![topic.name.clone(), format!("{first}{last}"), ends.join(" ")])
         })
     });
-    output::table(&["topic", "partitions", "end offsets"], rows)?;
+    output::table(&["topic", "partition", "end offset"], rows)?;
     if let gap @ 1.. = plan.request.offset_gap {
         output::note(&format!("new events start at these offsets plus {gap}"));
     } else if plan.topics.iter().any(|topic| topic.name == topic.saved.name) {
