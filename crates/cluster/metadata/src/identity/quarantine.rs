@@ -181,8 +181,10 @@ impl Identity {
         }
         // Treat a symbolic link like a mount point: leave it in place, so that the new data is
         // stored on the disk that the link points to.
+        // A mount point that belongs to root fails the permission check before it is found busy.
+        let mounted = [io::ErrorKind::ResourceBusy, io::ErrorKind::PermissionDenied];
         match entry.is_dir.then(|| disk.rename(&from, &target.join(name))) {
-            Some(Err(error)) if error.kind() != io::ErrorKind::ResourceBusy => Err(error),
+            Some(Err(error)) if !mounted.contains(&error.kind()) => Err(error),
             Some(Ok(())) => Ok(()),
             Some(Err(_)) | None => empty_mounted(disk, &from, &aside, &note),
         }
