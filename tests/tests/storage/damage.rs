@@ -70,8 +70,8 @@ fn segments(cluster: &Cluster, node: u64) -> Result<Vec<PathBuf>> {
         .context("the node is not in the cluster")?;
     let root = node.dir().join("data/partitions");
     let mut found = Vec::new();
-    for folder in std::fs::read_dir(&root)? {
-        for file in std::fs::read_dir(folder?.path())? {
+    for folder in std::fs::read_dir(&root)?.flatten().filter(|it| it.path().is_dir()) {
+        for file in std::fs::read_dir(folder.path())? {
             let path = file?.path();
             found.extend(path.extension().is_some_and(|kind| kind == "log").then_some(path));
         }

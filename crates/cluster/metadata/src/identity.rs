@@ -38,8 +38,8 @@ const LOCK_FILE: &str = "LOCK";
 /// The journal directory. It is never empty once the node belongs to a cluster, because it holds
 /// the node's votes.
 const JOURNAL: &str = "journal";
-/// The file in the journal directory that names its data directory.
-const OWNER_FILE: &str = "OWNER";
+/// The file in a subdirectory that names its data directory.
+pub const OWNER_FILE: &str = "OWNER";
 /// The directory in which data that the node must no longer use is kept for inspection.
 const QUARANTINE: &str = "quarantine";
 /// The directory that `mkfs` creates in the root of a file system. The journal may be on its own

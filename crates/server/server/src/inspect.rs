@@ -7,6 +7,7 @@ use quipu_consensus::StateMachine;
 use quipu_disk::Disk;
 use quipu_kv::{KeyPrefix, Store};
 use quipu_metadata::MetadataStateMachine;
+use quipu_metadata::identity::OWNER_FILE;
 use quipu_types::Progress;
 
 use crate::config::{Config, Layers};
@@ -60,7 +61,9 @@ pub fn free_and_required(dir: &Path) -> anyhow::Result<(u64, u64)> {
 /// Whether a directory is absent or empty, as it is when its volume is not mounted or is new.
 pub(crate) fn holds_nothing(disk: &dyn Disk, dir: &Path) -> bool {
     match disk.read_dir(dir) {
-        Ok(entries) => entries.iter().all(|entry| entry.name == "lost+found"),
+        Ok(entries) => {
+            entries.iter().all(|entry| ["lost+found", OWNER_FILE].contains(&&*entry.name))
+        }
         Err(error) => error.kind() == std::io::ErrorKind::NotFound,
     }
 }

@@ -167,7 +167,7 @@ fn copies(dir: &std::path::Path) -> Result<usize> {
     for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
         let is_group = entry.file_name().to_string_lossy().starts_with("generation-");
-        found += if is_group { copies(&entry.path())? } else { 1 };
+        found += if is_group { copies(&entry.path())? } else { usize::from(entry.path().is_dir()) };
     }
     Ok(found)
 }

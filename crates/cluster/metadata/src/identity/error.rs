@@ -119,17 +119,19 @@ pub enum IdentityError {
         /// The directory.
         dir: PathBuf,
     },
-    /// The journal is not the one with which the node last ran.
+    /// A subdirectory is not the one with which the node last ran.
     #[error(
-        "the journal/ of data directory {} {reason}, so it lacks this node's votes and records: \
+        "the {name}/ of data directory {} {reason}, so it lacks this node's current data: \
          mount the right disk; if that is permanently lost, replace the node, with an empty data \
-         directory and an empty journal/",
+         directory and an empty {name}/",
         dir.display()
     )]
-    OtherJournal {
+    WrongSubdirectory {
         /// The directory.
         dir: PathBuf,
-        /// How the journal differs.
+        /// The subdirectory.
+        name: &'static str,
+        /// How it differs.
         reason: String,
     },
     /// `quipu recover` started rewriting the directory and did not finish.

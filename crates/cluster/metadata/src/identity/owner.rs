@@ -1,5 +1,5 @@
-//! The file `journal/OWNER`, which ties a journal to its data directory. A journal on its own disk
-//! can be swapped or restored alone, and would then lack this node's votes and entries.
+//! The files `OWNER`, which tie subdirectories to their data directory. A subdirectory on its own
+//! disk can be swapped or restored alone, and would then lack this node's votes or records.
 //! Byte layout: `docs/formats/identity.md`.
 
 use std::io;
@@ -13,50 +13,62 @@ use super::{Identity, IdentityError, JOURNAL, OWNER_FILE};
 
 /// The length of the file: a directory id, an incarnation and a checksum.
 const BYTES: usize = 16 + 8 + 4;
+/// The subdirectories with the file, and whether they must be current. Old tables are harmless,
+/// because startup compares them with the journal.
+const OWNED: [(&str, bool); 3] = [(JOURNAL, true), ("partitions", true), ("meta", false)];
 
 impl Identity {
-    /// Durably records in the journal's directory that this start uses it. Call it once the journal
-    /// is open, and before the start is registered. Blocks.
+    /// Durably records in the subdirectories that this start uses them. Call it once they are open,
+    /// and before the start is registered. Blocks.
     ///
     /// # Errors
     /// Fails on a disk error.
-    pub fn claim_journal(&self) -> Result<(), IdentityError> {
-        let (disk, journal) = (&*self.inner.disk, self.dir().join(JOURNAL));
-        let path = journal.join(OWNER_FILE);
+    pub fn claim_subdirectories(&self) -> Result<(), IdentityError> {
         let mut bytes = self.directory().to_bytes().to_vec();
         bytes.extend(self.incarnation().get().to_le_bytes());
-        let checksum = crc32c::crc32c(&bytes);
-        bytes.extend(checksum.to_le_bytes());
-        // Overwrite in place, so that a start needs no free space on the journal's disk.
-        let mode = if disk.exists(&path) { OpenMode::ReadWrite } else { OpenMode::CreateNew };
-        let written = disk.open(&path, mode).and_then(|file| {
-            file.write_all_at(&bytes, 0)?;
-            file.sync_all()?;
-            disk.sync_dir(&journal)
-        });
-        written.map_err(|error| IdentityError::Io { path, error })
+        bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
+        OWNED.into_iter().try_for_each(|(name, _)| {
+            let path = self.dir().join(name);
+            write(&*self.inner.disk, &path, &bytes)
+                .map_err(|error| IdentityError::Io { path, error })
+        })
     }
 }
 
-/// Rejects a member's journal if it belongs to another directory, or has missed a registered start.
+/// Rejects a member's subdirectory if it belongs to another directory, or has missed a registered
+/// start.
 pub(super) fn check(disk: &dyn Disk, dir: &Path, file: &VersionFile) -> Result<(), IdentityError> {
     if file.cluster == ClusterId::default() || file.rebuild.is_some() {
         return Ok(());
     }
-    let path = dir.join(JOURNAL).join(OWNER_FILE);
-    let found = read(disk, &path).map_err(|error| IdentityError::Io { path, error })?;
-    let Some((directory, start)) = found else { return Ok(()) };
     let registered = file.starts.since().get();
-    // Below this level, a release that does not write the file may have run in between.
-    let is_old = start < registered && file.level >= FormatLevel::V0_1;
-    let reason = if directory != file.directory {
-        format!("belongs to the directory with the id {directory}, not {}", file.directory)
-    } else if is_old {
-        format!("is an old copy, from start {start} of at least {registered}")
-    } else {
-        return Ok(());
-    };
-    Err(IdentityError::OtherJournal { dir: dir.to_owned(), reason })
+    for (name, must_be_current) in OWNED {
+        let path = dir.join(name).join(OWNER_FILE);
+        let found = read(disk, &path).map_err(|error| IdentityError::Io { path, error })?;
+        let Some((directory, start)) = found else { continue };
+        // Below this level, a release that does not write the file may have run in between.
+        let is_old = start < registered && file.level >= FormatLevel::V0_1;
+        let reason = if directory != file.directory {
+            format!("belongs to the directory with the id {directory}, not {}", file.directory)
+        } else if is_old && must_be_current {
+            format!("is an old copy, from start {start} of at least {registered}")
+        } else {
+            continue;
+        };
+        return Err(IdentityError::WrongSubdirectory { dir: dir.to_owned(), name, reason });
+    }
+    Ok(())
+}
+
+/// Overwrites the file in place, so that a start needs no free space on that disk.
+fn write(disk: &dyn Disk, dir: &Path, bytes: &[u8]) -> io::Result<()> {
+    disk.create_dir_all(dir)?;
+    let path = dir.join(OWNER_FILE);
+    let mode = if disk.exists(&path) { OpenMode::ReadWrite } else { OpenMode::CreateNew };
+    let file = disk.open(&path, mode)?;
+    file.write_all_at(bytes, 0)?;
+    file.sync_all()?;
+    disk.sync_dir(dir)
 }
 
 /// Returns `None` if the file is missing or invalid, as it may be after a crash during the write.
@@ -70,7 +82,7 @@ fn read(disk: &dyn Disk, path: &Path) -> io::Result<Option<(DirectoryId, u64)>> 
     }
     let (body, checksum) = bytes.split_at(BYTES - 4);
     if checksum != crc32c::crc32c(body).to_le_bytes() {
-        tracing::warn!(path = %path.display(), "the file is invalid: the journal's owner is not checked");
+        tracing::warn!(path = %path.display(), "the file is invalid: the owner is not checked");
         return Ok(None);
     }
     let start = body.last_chunk::<8>().copied().map(u64::from_le_bytes);

@@ -53,7 +53,7 @@ fn a_fresh_disk_mounted_as_the_journal_counts_as_empty() {
 fn run_registered(disk: &FaultyDisk, level: FormatLevel) -> Vec<u8> {
     let identity = open_as(disk, 1).unwrap();
     adopt(disk, &identity, vec![]);
-    identity.claim_journal().unwrap();
+    identity.claim_subdirectories().unwrap();
     identity.note_level(level).unwrap();
     identity.note_registered().unwrap();
     let mut bytes = vec![0_u8; 28];
@@ -92,6 +92,26 @@ fn a_journal_of_another_directory_or_of_an_earlier_start_is_refused() {
     }
     ours.remove_file(&Path::new(DIR).join(JOURNAL).join("1.journal")).unwrap();
     assert!(matches!(open_as(&ours, 1), Err(IdentityError::NoJournal { .. })));
+}
+
+#[test]
+fn foreign_tables_and_foreign_or_old_partitions_are_refused() {
+    let (ours, theirs) = (disk(), disk());
+    let [foreign, old, own] =
+        [&theirs, &ours, &ours].map(|disk| run_registered(disk, FormatLevel::V0_1));
+    for (name, bytes, is_refused) in [
+        ("meta", &foreign, true),
+        ("meta", &old, false),
+        ("partitions", &foreign, true),
+        ("partitions", &old, true),
+        ("partitions", &own, false),
+    ] {
+        let path = Path::new(DIR).join(name).join(OWNER_FILE);
+        assert!(ours.exists(&path));
+        write_atomic(&ours, &path, bytes).unwrap();
+        let named = open_as(&ours, 1).err().map(|error| error.to_string().contains(name));
+        assert_eq!(named, is_refused.then_some(true), "{name}");
+    }
 }
 
 #[test]

@@ -75,7 +75,7 @@ pub(super) async fn open(
             lost @ (Found::Lost(_) | Found::TablesLost(_)) => lost,
         };
         if let Found::Whole(local) = &found {
-            local.identity.claim_journal()?;
+            local.identity.claim_subdirectories()?;
         }
         anyhow::Ok(found)
     };
