@@ -89,7 +89,7 @@ async fn changes_of_a_group_or_an_issuer_end_streams_and_an_export_restores_them
     ensure!(disabled.code == Some(4) && disabled.stderr.contains("disabled"), "{disabled:?}");
 
     for (filter, words) in [
-        ("--kind access", ["set issuer corp", "tenant_claim: \\\"county"]),
+        ("--kind access", ["set issuer corp", r#"tenant_claim\":\"county"#]),
         ("--kind login --principal corp/ana", ["failed", "disabled"]),
     ] {
         until("the audit record", WAIT, async || {
