@@ -205,18 +205,19 @@ class Fixture:
         return sum(it["committed"] or 0 for it in self.positions(group))
 
     def batches(self, topic: str) -> list[Batch]:
-        """The batches of partition 0. Clients hide the batches, so this sends Fetch version 4 itself."""
+        """The batches of partition 0. Clients hide the batches, so this sends Fetch version 10 itself."""
         name = topic.encode()
         limit = 1 << 20
-        request = struct.pack(">hhih", 1, 4, 0, -1)  # API key, version, correlation id, no client id
+        request = struct.pack(">hhih", 1, 10, 0, -1)  # API key, version, correlation id, no client id
         request += struct.pack(">iiiib", -1, 0, 0, limit, 0)  # replica, wait, min and max bytes, isolation
-        request += struct.pack(f">ih{len(name)}siiqi", 1, len(name), name, 1, 0, 0, limit)
+        request += struct.pack(f">iiih{len(name)}si", 0, -1, 1, len(name), name, 1)  # no session, one partition
+        request += struct.pack(">iiqqii", 0, -1, 0, -1, limit, 0)  # index, epoch, offsets, bytes, no forgotten topics
         host, port = self.brokers[self.leader_of(topic)].split(":")
         with socket.create_connection((host, int(port)), WAIT) as connection, connection.makefile("rb") as stream:
             connection.sendall(struct.pack(">i", len(request)) + request)
             response = stream.read(int.from_bytes(stream.read(4), "big"))
         # The fields before the records have a fixed size, except for the topic's name.
-        records, batches = response[48 + len(name) :], []
+        records, batches = response[62 + len(name) :], []
         while records:
             length, attributes, producer_id = struct.unpack_from(">8xi9xh20xq", records)
             batches.append(Batch(12 + length, attributes & 7, producer_id))
