@@ -189,8 +189,12 @@ fn source(path: &Path, breaches: &mut Vec<String>) -> Result<()> {
     let text = std::fs::read_to_string(path)?;
     let shown = path.strip_prefix(run::root()).unwrap_or(path).display();
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    if name == "lib.rs" && !text.starts_with("//!") {
-        breaches.push(format!("{shown}: a crate must start with //! documentation"));
+    if name == "lib.rs" {
+        let is_sdk = shown.to_string().starts_with("crates/sdk/");
+        let start = if is_sdk { r#"#![doc = include_str!("../README.md")]"# } else { "//!" };
+        if !text.starts_with(start) {
+            breaches.push(format!("{shown}: a crate must start with its documentation: {start}"));
+        }
     }
     // A program compiled in one checkout also runs for other checkouts that share its target
     // directory.

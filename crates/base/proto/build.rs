@@ -10,8 +10,9 @@ use protox::prost_reflect::{
 
 fn main() -> Result<(), Box<dyn Error>> {
     // Read the variable when the script runs and not when it is compiled, because checkouts that
-    // share a target directory also share this build script binary.
-    let root = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR")?).join("../../../proto");
+    // share a target directory also share this build script binary. `proto` is a link to the
+    // top-level directory, which `cargo package` replaces with the files.
+    let root = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR")?).join("proto");
     let mut files: Vec<PathBuf> = std::fs::read_dir(&root)?
         .filter_map(|entry| entry.ok().map(|entry| entry.path()))
         .filter(|path| path.extension().is_some_and(|ending| ending == "proto"))
@@ -22,7 +23,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     // watched file: another `.proto` file or `src/lib.rs` has to reference it.
     println!("cargo::rerun-if-changed=src/lib.rs");
     for file in files.iter().filter_map(|file| file.file_name()) {
-        println!("cargo::rerun-if-changed=../../../proto/{}", file.display());
+        println!("cargo::rerun-if-changed=proto/{}", file.display());
     }
     let mut compiler = protox::Compiler::new([&root])?;
     compiler.include_source_info(true).include_imports(true).open_files(&files)?;

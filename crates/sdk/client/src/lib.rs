@@ -1,26 +1,6 @@
-//! The client library for Quipu: publish, read, replay and administer.
+#![doc = include_str!("../README.md")]
 //!
-//! ```no_run
-//! use futures::TryStreamExt;
-//! use quipu_client::{Client, End, NewRecord, Start};
-//!
-//! # async fn example() -> quipu_client::Result<()> {
-//! let client = Client::builder("quipu://127.0.0.1:9192,127.0.0.1:9193")
-//!     .service("sms-service")
-//!     .connect()
-//!     .await?;
-//!
-//! // On the disks of a quorum when this returns.
-//! let receipt = client.publish(NewRecord::new("fees", r#"{"amount":120}"#).key("T-1")).await?;
-//! assert!(receipt.offset.is_some());
-//!
-//! let mut replay = client.replay("fees").from(Start::Earliest).until(End::Latest).open().await?;
-//! while let Some(record) = replay.try_next().await? {
-//!     assert_eq!(&*record.topic, "fees");
-//! }
-//! # Ok(())
-//! # }
-//! ```
+//! # Design
 //!
 //! - Must not know: anything about the server except `proto/`.
 //! - The defaults are safe: quorum acknowledgement, idempotence, linger 5 ms, batches of 64 KiB,

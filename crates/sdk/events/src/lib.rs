@@ -1,23 +1,6 @@
-//! Typed events for services: publish a Rust type, and handle events by their type.
+#![doc = include_str!("../README.md")]
 //!
-//! ```no_run
-//! use quipu_events::{Bus, Event};
-//! use serde::{Deserialize, Serialize};
-//!
-//! #[derive(Event, Serialize, Deserialize)]
-//! #[event(topic = "court.case.filed", key = case_id)]
-//! struct CaseFiled {
-//!     case_id: String,
-//! }
-//!
-//! # async fn example() -> Result<(), quipu_events::BusError> {
-//! let bus = Bus::from_env("court-filing").await?;
-//! // On the disks of a quorum when this returns.
-//! let published = bus.publish(CaseFiled { case_id: "A-1".into() }).user("ana").await?;
-//! println!("published {}", published.id);
-//! # Ok(())
-//! # }
-//! ```
+//! # Design
 //!
 //! - An event is a record whose value is JSON and whose headers are the attributes of
 //!   `CloudEvents` 1.0 (binary mode of the Kafka binding), so any Kafka client can read it.
@@ -95,12 +78,12 @@ pub use window::{Tumbling, Window, Windows};
 /// Compiles the code examples in the documentation as doctests.
 #[cfg(doctest)]
 mod shown {
+    #[doc = include_str!("../../macros/README.md")]
+    mod macros {}
     #[doc = include_str!("../../../../docs/how-to/typed-events.md")]
     mod typed_events {}
     #[doc = include_str!("../../../../docs/how-to/queues.md")]
     mod queues {}
-    #[doc = include_str!("../../../../docs/how-to/delays.md")]
-    mod delays {}
     #[doc = include_str!("../../../../docs/how-to/event-store.md")]
     mod event_store {}
     #[doc = include_str!("../../../../docs/tutorial.md")]

@@ -1,4 +1,6 @@
-//! `#[derive(Event)]`. Use it through `quipu-events`, whose trait `Event` documents the attribute.
+#![doc = include_str!("../README.md")]
+//!
+//! # Design
 //!
 //! - Invariant: it generates only the `impl Event` and compile-time checks. Nothing registers
 //!   itself at link time.

@@ -1,17 +1,6 @@
-//! A broker in the memory of a test. It serves `quipu.v1` to the real client, so producers,
-//! readers, consumers and workers run unchanged.
+#![doc = include_str!("../README.md")]
 //!
-//! ```
-//! use quipu_client::{NewRecord, NewTopic};
-//!
-//! # #[tokio::main(flavor = "current_thread")]
-//! # async fn main() -> quipu_client::Result<()> {
-//! let client = quipu_test_broker::MemoryBroker::new().client("permit-office");
-//! client.admin().create_topic(NewTopic::new("fees")).await?;
-//! assert_eq!(client.publish(NewRecord::new("fees", "120")).await?.offset, Some(0));
-//! # Ok(())
-//! # }
-//! ```
+//! # Design
 //!
 //! - It has no socket, thread, task or file, and all its timers are tokio's. With
 //!   `#[tokio::test(start_paused = true)]`, timeouts, pauses, locks and delays take no time. The

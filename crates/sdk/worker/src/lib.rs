@@ -1,5 +1,6 @@
-//! A framework for services that handle events: retries, dead letters and circuit breakers, on top
-//! of [`quipu_client`].
+#![doc = include_str!("../README.md")]
+//!
+//! # Design
 //!
 //! - A [`Worker`] calls a handler for each event of a group or queue, retries it, and stores a dead
 //!   letter when no attempt succeeds. [`DeadLetters`] lists, redrives and discards dead letters. A

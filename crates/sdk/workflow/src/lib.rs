@@ -1,8 +1,10 @@
-//! Sagas and rules. A [`Flow`] runs steps, and undoes them in reverse order if one fails. [`rules`]
-//! turn events into further events and flows.
+#![doc = include_str!("../README.md")]
 //!
-//! - Both are client code. The history of an instance is a stream, and its tasks are events of that
-//!   stream, which queues deliver. Nothing owns an instance, and no user code is replayed.
+//! # Design
+//!
+//! - A [`Flow`] and [`rules`] are client code. The history of an instance is a stream, and its tasks
+//!   are events of that stream, which queues deliver. Nothing owns an instance, and no user code is
+//!   replayed.
 //! - Must not know: the wire protocol. It reaches a cluster only through the client.
 //! - Tasks: one per action of a worker, and one per call of an action.
 //! - Invariants: one append stores a result and the next task; an unfinished instance has an
