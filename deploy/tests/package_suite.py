@@ -66,12 +66,14 @@ def pages_of(context: Context, *words: str) -> list[str]:
 
 
 def check_artifacts(context: Context) -> None:
-    """a release has a tarball, a deb, a bill of materials and matching checksums, and is reproducible"""
+    """a release has a tarball, a deb, the SDK's packages, a bill of materials and matching checksums, and is reproducible"""
     first = artifacts(context.product.binary, OLD, "old")
     names = {it.name for it in first.iterdir()}
-    ensure(len(names) == 6 and "SHA256SUMS" in names, f"{names}")
+    crates = {name.rsplit("-", 1)[0] for name in names if name.endswith(".crate")}
+    ensure({f"quipu-{it.name}" for it in (ROOT / "crates/sdk").iterdir()} <= crates, f"{names}")
+    ensure(len(names) == 7 + len(crates) and any(name.endswith(".whl") for name in names), f"{names}")
     summed = subprocess.run(["sha256sum", "--check", "--strict", "SHA256SUMS"], cwd=first, capture_output=True, text=True)
-    ensure(summed.returncode == 0 and summed.stdout.count(": OK") == 4, summed.stdout + summed.stderr)
+    ensure(summed.returncode == 0 and summed.stdout.count(": OK") == len(names) - 2, summed.stdout + summed.stderr)
     again = artifacts(context.product.binary, OLD, "again")
     ensure((first / "SHA256SUMS").read_text() == (again / "SHA256SUMS").read_text(), "packed again it has other bytes")
     (packed,) = first.glob("*.tar.gz")
@@ -178,7 +180,7 @@ def check_bill(context: Context) -> None:
     lock = (ROOT / "Cargo.lock").read_text()
     pinned = set(re.findall(r'^checksum = "([^"]+)"', lock, re.MULTILINE))
     known = {it["name"]: it for it in bill["components"]}
-    for name in ("librocksdb-sys", "openraft", "tokio", "quipu-journal"):
+    for name in ("librocksdb-sys", "openraft", "opentelemetry", "tokio", "quipu-journal"):
         ensure(name in known, f"it lacks {name}")
     for name in ("proptest", "quipu-testkit", "quipu-sim", "bindgen", "serde_derive"):
         ensure(name not in known, f"{name} is not linked")

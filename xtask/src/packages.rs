@@ -30,6 +30,7 @@ const PACKING: &[(&str, &[&str])] = &[
     ("binutils", &["/usr/bin/strip"]),
     ("dpkg-dev", &["/usr/bin/dpkg-shlibdeps"]),
     ("openssh-client", &["/usr/bin/ssh-keygen"]),
+    ("python3-pip", &["/usr/bin/pip3"]),
     ("xz-utils", &["/usr/bin/xz"]),
 ];
 
@@ -146,7 +147,7 @@ fn is_root() -> bool {
 }
 
 /// Runs `apt-get`, retrying on unreliable mirrors and waiting for concurrent installations.
-fn apt(words: &[&str]) -> Result<()> {
+fn apt(args: &[&str]) -> Result<()> {
     // Both programs set a variable and then run a command. By default, `sudo` drops the proxy.
     let (program, flags): (_, &[&str]) = if is_root() {
         ("env", &[])
@@ -157,10 +158,10 @@ fn apt(words: &[&str]) -> Result<()> {
         .args(flags)
         .args(["DEBIAN_FRONTEND=noninteractive", "apt-get"])
         .args(["-o", "Acquire::Retries=10", "-o", "DPkg::Lock::Timeout=300"])
-        .args(words)
+        .args(args)
         .status()
         .with_context(|| format!("start {program}"))?;
-    ensure!(status.success(), "apt-get {} failed: {status}", words.join(" "));
+    ensure!(status.success(), "apt-get {} failed: {status}", args.join(" "));
     Ok(())
 }
 

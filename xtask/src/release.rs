@@ -5,6 +5,7 @@
 
 mod deb;
 mod sbom;
+mod sdk;
 mod signature;
 mod stage;
 
@@ -13,6 +14,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
 
+pub(crate) use crate::release::sdk::verify_crates;
 use crate::release::stage::Stage;
 use crate::{packages, run};
 
@@ -20,14 +22,18 @@ const USAGE: &str = "\
 Usage: cargo xtask release [--key FILE] [--binary FILE] [--version VERSION] [--out DIR] [--test]
 
 Writes quipu-VERSION-MACHINE.tar.gz, quipu_VERSION-1_ARCHITECTURE.deb, the binary alone as
-quipu-VERSION-MACHINE, quipu-VERSION.cdx.json and SHA256SUMS into target-dir/release-artifacts.
+quipu-VERSION-MACHINE, quipu-VERSION.cdx.json, the SDK's crates, the Python wheel and SHA256SUMS
+into target-dir/release-artifacts.
 
-  --key FILE         sign SHA256SUMS with this SSH key; see docs/how-to/verify-release.md
+  --key FILE         sign SHA256SUMS with this SSH key; see docs/how-to/install.md#verify-a-release
   --binary FILE      package this binary instead of building a release
-  --version VERSION  use this version instead of the workspace's
+  --version VERSION  give the binary's packages this version instead of the workspace's
   --out DIR          write to this directory instead of release-artifacts
   --test             accept a binary with failpoints and skip compression; only for package tests
 ";
+
+/// The features of the released binary, in addition to the default ones.
+const FEATURES: &str = "--features=quipu/otel";
 
 /// The inputs and options of a release.
 struct Release {
@@ -55,9 +61,8 @@ pub(crate) fn release(words: &[String]) -> Result<()> {
     release.check_out()?;
     if release.binary.as_os_str().is_empty() {
         packages::install()?;
-        let quipu = ["--package", "quipu", "--features", "otel", "--bin", "quipu"];
-        let build = [&["build", "--release", "--locked"], &quipu[..]].concat();
-        run::cargo(&build)?;
+        let quipu = ["--package=quipu", "--bin=quipu", FEATURES];
+        run::cargo(&[&["build", "--release", "--locked"], &quipu[..]].concat())?;
         release.binary = run::target_dir().join("release/quipu");
     }
     release.check_binary()?;
@@ -65,12 +70,13 @@ pub(crate) fn release(words: &[String]) -> Result<()> {
         std::fs::remove_dir_all(&release.out).context("empty the directory of artifacts")?;
     }
     let stage = Stage::fill(&release)?;
-    let made = [
+    let mut made = vec![
         release.tarball(&stage)?,
         deb::pack(&release, &stage)?,
         release.copy(&stage.binary(), release.name())?,
         release.copy(&stage.bill(), format!("quipu-{}.cdx.json", release.version))?,
     ];
+    made.extend(sdk::pack(&release, &stage)?);
     stage.remove()?;
     release.checksums(&made)?;
     made.iter().for_each(|name| run::say(&format!("{}", release.out.join(name).display())));
@@ -134,6 +140,7 @@ impl Release {
             let name = entry.file_name().to_string_lossy().into_owned();
             let version = name.strip_prefix("quipu-").or_else(|| name.strip_prefix("quipu_"));
             let is_artifact = name.starts_with("SHA256SUMS")
+                || (version.is_some() && name.ends_with(".crate"))
                 || version.is_some_and(|it| it.starts_with(|it: char| it.is_ascii_digit()));
             ensure!(
                 name == ".stage" || (is_artifact && entry.file_type()?.is_file()),

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
-use super::Release;
+use super::{FEATURES, Release};
 use crate::run;
 
 /// A crate's name and version, which identify it in cargo's output, lock file and metadata alike.
@@ -16,7 +16,7 @@ type Crate = (String, String);
 pub(super) fn bill(release: &Release) -> Result<String> {
     let linked = linked()?;
     let sums = checksums()?;
-    let words = ["metadata", "--format-version", "1", "--locked"];
+    let words = ["metadata", "--format-version", "1", "--locked", FEATURES];
     let metadata: Value = serde_json::from_slice(&run::cargo_output(&words)?)?;
     let packages = list(&metadata, "packages")?;
     let of_id: BTreeMap<&str, Crate> =
@@ -65,7 +65,7 @@ pub(super) fn bill(release: &Release) -> Result<String> {
 /// dependencies.
 fn linked() -> Result<BTreeSet<Crate>> {
     let tree = ["tree", "--locked", "--package", "quipu", "--edges", "normal,no-proc-macro"];
-    let form = ["--prefix", "none", "--no-dedupe", "--format", "{p}"];
+    let form = ["--prefix", "none", "--format", "{p}", FEATURES];
     let said = String::from_utf8(run::cargo_output(&[&tree[..], &form[..]].concat())?)?;
     let line = |line: &str| {
         let mut words = line.split_whitespace();
@@ -119,10 +119,10 @@ fn timestamp(release: &Release) -> Result<String> {
     super::output(date.args(["-u", "+%Y-%m-%dT%H:%M:%SZ", "-d"]).arg(format!("@{}", release.date)))
 }
 
-fn text<'a>(value: &'a Value, key: &str) -> Result<&'a str> {
+pub(super) fn text<'a>(value: &'a Value, key: &str) -> Result<&'a str> {
     value[key].as_str().with_context(|| format!("cargo metadata has no {key}"))
 }
 
-fn list<'a>(value: &'a Value, key: &str) -> Result<&'a Vec<Value>> {
+pub(super) fn list<'a>(value: &'a Value, key: &str) -> Result<&'a Vec<Value>> {
     value[key].as_array().with_context(|| format!("cargo metadata has no {key}"))
 }
