@@ -2,9 +2,9 @@
 //!
 //! Starts three real processes and publishes the file lists of this machine's packages. Kills the
 //! leader halfway through and restarts it, then reads everything back and reports what was lost
-//! (nothing). Finishes with a small streaming example.
+//! (nothing). Then kills a node again, while a saga is being undone.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::pin::pin;
@@ -14,16 +14,29 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, ensure};
 use bytes::Bytes;
 use indicatif::{ProgressBar, ProgressStyle};
-use quipu_client::{Client, End, NewRecord, NewTopic, Start};
+use quipu_client::{Client, NewTopic};
+use quipu_events::Bus;
 use quipu_testkit::{Cluster, ClusterOptions, Ledger};
+use quipu_workflow::{Flow, FlowEvent, FlowState, Nack, State, Task};
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 const TOPIC: &str = "packages.files";
 const PARTITIONS: u32 = 6;
 /// Debian keeps the names of all installed files here.
 const SOURCE: &str = "/var/lib/dpkg/info";
 const RECORDS_MIN: usize = 100_000;
+const ORDER: &str = "
+flow: order
+steps:
+  - {id: stock, action: reserve_stock, compensation: release_stock}
+  - {id: card, action: charge_card, compensation: refund_card}
+  - {id: parcel, action: ship}
+";
+/// The effects that the saga must have, in their order.
+const EFFECTS: [&str; 4] = ["reserve_stock", "charge_card", "refund_card", "release_stock"];
+const NO_CARRIER: &str = "no carrier delivers to this address";
+const SAGA_WAIT: Duration = Duration::from_secs(120);
 
 fn main() -> Result<()> {
     let runtime =
@@ -74,7 +87,7 @@ async fn show(cluster: &mut Cluster) -> Result<()> {
     let client = cluster.client().await?;
     client.admin().create_topic(NewTopic::new(TOPIC).partitions(PARTITIONS)).await?;
     publish_through_a_kill(cluster, &client).await?;
-    lab(&client).await
+    Box::pin(undo_through_a_kill(cluster, &client)).await
 }
 
 /// `--keep DIR` keeps the nodes' directories.
@@ -195,39 +208,70 @@ async fn leader(client: &Client) -> Result<(u64, Vec<u32>)> {
     Ok((leader, led.map(|partition| partition.index).collect()))
 }
 
-/// The streaming example: publishes three fees, then one more.
-async fn lab(client: &Client) -> Result<()> {
-    const FEES: &str = "FeeUpdated";
-    client.admin().create_topic(NewTopic::new(FEES)).await?;
-    say(&format!("\nreading {FEES} from its earliest record, and from its latest"));
-    let producer = client.producer().build()?;
-    let publish = async |amount: u32| {
-        let value = format!("{{\"amount\":{amount}}}");
-        let receipt = producer.publish(NewRecord::new(FEES, value.clone())).await?;
-        say(&format!("  published       offset {}   {value}", receipt.offset.context("offset")?));
-        anyhow::Ok(())
+/// Runs an order whose last step fails, and kills a node after the first compensation has had its
+/// effect, but before its result is stored.
+async fn undo_through_a_kill(cluster: &mut Cluster, client: &Client) -> Result<()> {
+    say("\nstarting a saga: reserve_stock, charge_card, ship");
+    let flow = Flow::new(&Bus::new(client.clone()), "order");
+    flow.apply(ORDER).await?;
+    let (sender, mut calls) = mpsc::channel::<Call>(1);
+    let actions = EFFECTS.into_iter().chain(["ship"]);
+    let worker = actions.fold(flow.worker().state(sender), |it, name| it.action(name, forward));
+    let worker = worker.start();
+    let id = flow.start("a lamp").key("4711").await?;
+    let (mut keys, mut effects) = (BTreeSet::new(), Vec::new());
+    let mut finished = Box::pin(tokio::time::timeout(SAGA_WAIT, flow.finished(&id)));
+    let instance = loop {
+        let (Task { action, effect_key, undo, .. }, result) = tokio::select! {
+            instance = &mut finished => break instance.context("the saga has not finished")??,
+            Some(call) = calls.recv() => call,
+        };
+        if action == "ship" {
+            say(&format!("  failed   {action}: {NO_CARRIER}"));
+            let _ = result.send(Err(Nack::dead_letter(NO_CARRIER)));
+            continue;
+        }
+        // An action may run again after a crash. A real target recognises that by its key too.
+        if keys.insert(effect_key) {
+            say(&format!("  {}     {action}", if undo.is_some() { "undo" } else { "done" }));
+            if action == "refund_card" {
+                let node = leader_of(client, &flow, "4711").await?;
+                cluster.node(node).kill()?;
+                say(&format!("  kill -9 of node {node}, leader of the saga's partition"));
+            }
+            effects.push(action);
+        } else {
+            say(&format!("  again    {action}, which has no effect"));
+        }
+        let _ = result.send(Ok(()));
     };
-    for amount in [120, 125, 135] {
-        publish(amount).await?;
-    }
-    let mut new = client.replay(FEES).from(Start::Latest).until(End::Never).open().await?;
-    let mut all = client.replay(FEES).from(Start::Earliest).until(End::Latest).open().await?;
-    let mut seen = 0;
-    while let Some(record) = all.next().await {
-        let record = record?;
-        seen += 1;
-        say(&format!("  from earliest   offset {}   {}", record.offset, text(record.value)));
-    }
-    ensure!(seen == 3, "from earliest showed {seen} of 3");
-    publish(140).await?;
-    let record = new.next().await.context("the new record was not delivered")??;
-    ensure!(record.offset == 3, "from latest showed offset {}", record.offset);
-    say(&format!("  from latest     offset {}   {}", record.offset, text(record.value)));
+    worker.stop().await?;
+    let history = instance.history.iter().map(|it| &it.event);
+    let undone = history.filter(|it| matches!(it, FlowEvent::StepCompensated { .. }));
+    let undone = Vec::from_iter(undone.filter_map(FlowEvent::step));
+    ensure!(instance.state == FlowState::Compensated, "FAILED: {id} is {}", instance.state);
+    ensure!(undone == ["card", "stock"], "FAILED: the history has the compensations {undone:?}");
+    ensure!(effects == EFFECTS, "FAILED: the effects were {effects:?}");
+    say(&format!("passed: {id} is {}, in reverse order and each effect once", instance.state));
     Ok(())
 }
 
-fn text(value: Option<Bytes>) -> String {
-    String::from_utf8_lossy(&value.unwrap_or_default()).into_owned()
+/// A task, and the channel for its result.
+type Call = (Task, oneshot::Sender<Result<(), Nack>>);
+
+/// Passes a task to the function that owns the cluster, and waits for its result.
+async fn forward(task: Task, State(calls): State<mpsc::Sender<Call>>) -> Result<(), Nack> {
+    let (sender, result) = oneshot::channel();
+    calls.send((task, sender)).await.map_err(|_| "the demonstration has ended")?;
+    result.await?
+}
+
+/// The node that leads the partition with the history of an instance.
+async fn leader_of(client: &Client, flow: &Flow, key: &str) -> Result<u64> {
+    let last = client.streams().last(flow.store(), key).await?.events.pop();
+    let index = last.context("the saga has no history")?.partition;
+    let partitions = client.admin().describe_topic(flow.store()).await?.partitions;
+    partitions.iter().find(|it| it.index == index).and_then(|it| it.leader).context("no leader")
 }
 
 /// Returns the lines of all file lists, followed by those of the checksum lists if more are needed.

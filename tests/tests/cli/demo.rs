@@ -16,13 +16,17 @@ fn demo(dir: &TempDir) -> Command {
 
 #[test]
 #[ignore = "long: publishes more than 100,000 records"]
-fn the_demo_reports_the_kill_and_the_verdict_without_a_terminal() -> Result<()> {
+fn the_demo_reports_the_kill_the_verdict_and_the_saga_without_a_terminal() -> Result<()> {
     let dir = TempDir::new()?;
     let output = demo(&dir).output()?;
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let printed = String::from_utf8(output.stdout)?;
     for wanted in ["kill -9 of node", "starts again", "missing        0", "passed: "] {
         assert!(printed.contains(wanted), "{wanted:?} is not in {printed}");
+    }
+    let mut saga = printed.lines().skip_while(|line| !line.starts_with("starting a saga"));
+    for wanted in ["failed   ship", "refund_card", "kill -9", "release_stock", "is COMPENSATED"] {
+        assert!(saga.any(|line| line.contains(wanted)), "{wanted:?} is not next in {printed}");
     }
     assert_eq!(dir.path().read_dir()?.count(), 0);
     Ok(())
