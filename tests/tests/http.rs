@@ -8,6 +8,7 @@ mod flows;
 mod logins;
 mod pages;
 mod queues;
+mod sample;
 mod stores;
 mod streams;
 mod walk;
@@ -151,8 +152,8 @@ impl Plain {
     }
 
     async fn quipu(&self, command: &str) -> Result<Value> {
-        let words = Vec::from_iter(command.split(' ').chain(["-o", "json"]));
-        Operator::of(&self.cluster)?.run(&words).await?.good()?.json()
+        let args = Vec::from_iter(command.split(' ').chain(["-o", "json"]));
+        Operator::of(&self.cluster)?.run(&args).await?.good()?.json()
     }
 
     /// Creates a topic that every node knows, with the values `{"n":NUMBER}` in its partitions in turn.

@@ -13,7 +13,7 @@ use quipu_server::config::{Config, ConfigError, Layers};
 use uuid::Uuid;
 
 use crate::cert::{Bundle, Ca};
-use crate::{canary, gateway, local};
+use crate::{canary, gateway, local, sample};
 
 const SCRATCH_PREFIX: &str = "quipu-dev-";
 const ABANDONED_AFTER: Duration = Duration::from_secs(60);
@@ -34,6 +34,7 @@ pub(crate) fn run(global: &Global, args: &DevArgs) -> anyhow::Result<()> {
         Scratch { dir: scratch.dir.with_added_extension("certs"), is_kept: scratch.is_kept };
     let ca = args.secure.then(|| Ca::local(&certs.dir)).transpose()?;
     let mut flags = ca.as_ref().map_or_else(|| Ok(Vec::new()), |ca| ca.local_node(1))?;
+    flags.extend(args.sample.then(|| sample::LOG_FILTER.to_owned()));
     flags.extend(args.set.iter().cloned());
     let mut config = config(&scratch.dir, crate::config::variables()?, &flags)
         .map_err(|error| Failure::with_code(USAGE, error.to_string()))?;
@@ -42,6 +43,7 @@ pub(crate) fn run(global: &Global, args: &DevArgs) -> anyhow::Result<()> {
     let servers = config.listeners.client_advertise.clone();
     let admin = ca.map(|ca| ca.admin());
     let entry = Entry::local(&servers, admin.as_ref().map(Bundle::credentials));
+    let sample = args.sample.then(|| entry.clone().target());
     let secure =
         if args.secure { format!("   TLS: CA in {}", certs.dir.display()) } else { String::new() };
     let metrics = config.listeners.metrics;
@@ -59,7 +61,8 @@ pub(crate) fn run(global: &Global, args: &DevArgs) -> anyhow::Result<()> {
     let saved = Arc::new(OnceLock::new());
     let saving = Arc::clone(&saved);
     let ended = quipu_server::run(config, move |ready| {
-        let Ready { elapsed, cluster, node, kafka, schema_registry, http, listeners } = ready;
+        let Ready { elapsed, cluster, node, kafka, schema_registry, http, listeners, clients } =
+            ready;
         let schemas = schema_registry.map(|port| gateway::start(&settings, port, &listeners));
         let schemas = schemas.map(|url| format!("   schemas {url}")).unwrap_or_default();
         let name: &String = saving.get_or_init(|| name);
@@ -94,6 +97,10 @@ pub(crate) fn run(global: &Global, args: &DevArgs) -> anyhow::Result<()> {
             Err(error) => output::note(&format!("the context was not saved: {error:#}")),
         }
         canary::start(&settings, node);
+        if let Some(target) = sample {
+            output::note(sample::HINT);
+            sample::start(target, &clients);
+        }
     });
     // Remove the context. Otherwise commands would keep connecting to a node that has stopped.
     if let Some(Err(error)) = saved.get().map(|name| context::forget(name)) {
@@ -142,7 +149,7 @@ struct Scratch {
 
 impl Scratch {
     fn new(args: &DevArgs) -> anyhow::Result<Self> {
-        if let Some(dir) = &args.keep {
+        if let Some(dir) = &args.dir {
             return Ok(Self { dir: std::path::absolute(dir)?, is_kept: true });
         }
         let temporary = std::env::temp_dir();

@@ -17,6 +17,7 @@ mod local;
 mod metrics;
 mod own_node;
 mod recover;
+mod sample;
 mod serve;
 mod version;
 

@@ -23,7 +23,7 @@ pub(crate) fn run(args: &ServeCommand) -> anyhow::Result<()> {
     let settings = config.clone();
     let log = config.log.clone();
     let ended = quipu_server::run(config, move |ready| {
-        let Ready { elapsed, cluster, node, kafka, schema_registry, http, listeners } = ready;
+        let Ready { elapsed, cluster, node, kafka, schema_registry, http, listeners, .. } = ready;
         let schemas = schema_registry.map(|port| gateway::start(&settings, port, &listeners));
         let console = http.map(|port| gateway::start_http(&settings, cluster, port, &listeners));
         tracing::info!(seconds = elapsed.as_secs_f64(), console, "ready");

@@ -44,6 +44,9 @@ use startup::HttpPort;
 pub use quipu_listener::build_digest;
 pub use quipu_listener::kafka::reference as kafka_reference;
 
+/// How long a shutdown waits for [`Ready::clients`].
+const CLIENTS_WAIT: Duration = Duration::from_secs(10);
+
 /// What a node reports when it can serve clients.
 #[derive(Debug)]
 pub struct Ready {
@@ -57,8 +60,11 @@ pub struct Ready {
     pub schema_registry: Option<HttpPort>,
     /// The same for the port of the HTTP API and the console.
     pub http: Option<HttpPort>,
-    /// The group for tasks that accept clients. It is the first to be cancelled at shutdown.
+    /// The group for tasks that accept clients. It is the node's first to be cancelled at shutdown.
     pub listeners: TaskGroup,
+    /// The group for clients in this process. They stop before the node, so that they can leave
+    /// their consumer groups.
+    pub clients: TaskGroup,
 }
 
 /// Runs a node until a signal or a fatal error stops it. `on_ready` is called once, when clients
@@ -87,6 +93,7 @@ async fn node(config: Config, on_ready: impl FnOnce(Ready) + Send + 'static) -> 
     let clock = Clock::system();
     let (fatal, mut reason) = Fatal::new();
     let probes = TaskGroup::root("probes", fatal.clone());
+    let clients = TaskGroup::root("clients", fatal.clone());
     let tasks = TaskGroup::root("node", fatal);
     let mut signals = signal::Signals::new(&config).context("listen for signals")?;
     let progress = StartProgress::new();
@@ -116,6 +123,7 @@ async fn node(config: Config, on_ready: impl FnOnce(Ready) + Send + 'static) -> 
         schema_registry,
         http,
         listeners: node.listeners.clone(),
+        clients: clients.clone(),
     });
     tokio::select! {
         reason = reason.wait() => {
@@ -130,8 +138,12 @@ async fn node(config: Config, on_ready: impl FnOnce(Ready) + Send + 'static) -> 
         }
         name = signals.wait() => tracing::info!(signal = name, "stopping"),
     }
+    let stopping = async {
+        clients.stop(CLIENTS_WAIT).await;
+        shutdown::stop(node, &config, &tasks).await
+    };
     tokio::select! {
-        stopped = shutdown::stop(node, &config, &tasks) => stopped,
+        stopped = stopping => stopped,
         name = signals.wait() => bail!("stopped immediately by a second {name}"),
     }
 }

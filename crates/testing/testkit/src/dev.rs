@@ -1,16 +1,17 @@
 //! A `quipu dev` process on free ports.
 
 use std::fs::File;
+use std::future::ready;
 use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use quipu_client::Client;
 use quipu_runtime::free_ports;
 use tempfile::TempDir;
 
-use crate::{quipu_binary, until};
+use crate::{quipu_binary, signal, until};
 
 /// Timeout for the node to become ready.
 const READY_WAIT: Duration = Duration::from_secs(60);
@@ -19,6 +20,7 @@ const READY_WAIT: Duration = Duration::from_secs(60);
 /// data.
 #[derive(Debug)]
 pub struct DevNode {
+    command: Command,
     child: Child,
     /// The process's home directory, which contains `data/` and `log`.
     home: TempDir,
@@ -34,10 +36,18 @@ impl DevNode {
     /// # Errors
     /// If no port is free, or the node does not become ready in time.
     pub async fn start(settings: &[&str]) -> Result<Self> {
+        Self::start_with(&[], settings).await
+    }
+
+    /// Like [`Self::start`], with flags such as `--sample`.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub async fn start_with(flags: &[&str], settings: &[&str]) -> Result<Self> {
         let home = tempfile::Builder::new().prefix("quipu-test-").tempdir()?;
         let ports = free_ports(5)?;
         let mut command = Command::new(quipu_binary()?);
-        command.arg("dev").arg("--keep").arg(home.path().join("data"));
+        command.arg("dev").args(flags).arg("--dir").arg(home.path().join("data"));
         for (name, address) in ["client", "kafka", "metrics", "peer", "http"].iter().zip(&ports) {
             command.args(["--set", &format!("listeners.{name}={address}")]);
         }
@@ -53,6 +63,7 @@ impl DevNode {
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         let child = command.spawn().context("start quipu dev")?;
         let node = Self {
+            command,
             child,
             home,
             client: ports[0],
@@ -66,6 +77,20 @@ impl DevNode {
         })
         .await?;
         Ok(node)
+    }
+
+    /// Stops the process with SIGTERM, and starts it again with its data. It does not wait until the
+    /// node is ready.
+    ///
+    /// # Errors
+    /// If the process does not exit with success.
+    pub async fn restart(&mut self) -> Result<()> {
+        signal::terminate(self.pid())?;
+        let mut exited = || self.child.try_wait()?.context("it is running");
+        let status = until("quipu dev to exit", READY_WAIT, || ready(exited())).await?;
+        ensure!(status.success(), "quipu dev ended with {status}: {}", self.log());
+        self.child = self.command.spawn().context("start quipu dev")?;
+        Ok(())
     }
 
     /// Where Quipu's own clients connect.

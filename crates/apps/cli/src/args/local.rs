@@ -11,7 +11,10 @@ use super::LOCAL_DIR;
 pub struct DevArgs {
     /// Keep the data in this directory instead of a temporary one.
     #[arg(long, value_name = "DIR")]
-    pub keep: Option<PathBuf>,
+    pub dir: Option<PathBuf>,
+    /// Run a sample shop on the node, so that every page of the console has something to show.
+    #[arg(long)]
+    pub sample: bool,
     /// Require TLS and logins. Creates a CA, the certificates and a context for the user admin.
     #[arg(long)]
     pub secure: bool,
@@ -24,9 +27,12 @@ pub struct DevArgs {
 #[derive(Debug, Subcommand)]
 pub enum LocalVerb {
     /// Starts a cluster and makes it the current context.
+    #[command(
+        after_help = "Examples:\n  quipu local up\n  quipu local up --nodes 5 --secure --dir ./five"
+    )]
     Up {
         /// Number of nodes.
-        #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=9))]
+        #[arg(long, default_value_t = 3, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=9))]
         nodes: u64,
         /// Directory of the local cluster.
         #[arg(long, default_value = LOCAL_DIR, value_name = "DIR")]
@@ -59,7 +65,9 @@ pub enum LocalVerb {
         #[arg(long, default_value = LOCAL_DIR, value_name = "DIR")]
         dir: PathBuf,
     },
-    /// Adds a node to the cluster and starts it. Its ports follow the --port of `local up`.
+    /// Adds a node to the cluster and starts it.
+    ///
+    /// Its ports follow the --port of `local up`.
     Add {
         /// Directory of the local cluster.
         #[arg(long, default_value = LOCAL_DIR, value_name = "DIR")]
@@ -73,6 +81,7 @@ pub enum LocalVerb {
     /// Stops a node in an orderly way (SIGTERM), and waits until it has exited.
     Stop(LocalNode),
     /// Kills a node immediately (SIGKILL).
+    #[command(after_help = "Example:\n  quipu local kill 2 && quipu cluster health")]
     Kill(LocalNode),
     /// Pauses a node (SIGSTOP).
     Pause(LocalNode),

@@ -73,7 +73,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
             }
             (chart::chart("Lag", &figures.lags, groups::current(&figures), |it| shown::counted(shown::whole(it), "record")))
             h2 { "Partitions" span.muted { "of the topics that you may see" } }
-            (parts::table("Partitions", &["Partition", "Lag and its age|num l", "Position|num m", "End|num m wide", "Owner|l wide", "Reason|third lines"], partitions.iter().map(|it| partition(&group, it))))
+            (parts::table("Partitions", &["Partition", "Lag and its age|num l", "Position|num m", "End|num m wide", "Owner|l wide", "Reason|lines"], partitions.iter().map(|it| partition(&group, it))))
             (pager)
             h2 { "Members" @if !group.last_change.is_empty() { span.muted { "last change " (shown::time(TimestampMs::new(group.changed_at_ms))) ": " (group.last_change) } } }
             @if group.members.is_empty() { p.muted { "No consumer is connected." } } @else {

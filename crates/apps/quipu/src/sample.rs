@@ -1,0 +1,102 @@
+//! `quipu dev --sample`: an online shop, which gives every page of the console something to show.
+//!
+//! Its services are ordinary clients of the node. Some of them fail or lag on purpose. Start reading
+//! at `sample/events.rs`.
+
+mod checkout;
+mod events;
+mod readers;
+mod storefront;
+
+use std::time::Duration;
+
+use anyhow::Result;
+use futures::FutureExt;
+use futures::future::try_join_all;
+use quipu_cli::connect::Target;
+use quipu_client::NewTopic;
+use quipu_client::queue::NewQueue;
+use quipu_events::Bus;
+use quipu_runtime::{OnExit, TaskGroup};
+
+/// What to look at.
+pub(crate) const HINT: &str = "\
+    sample: a shop is running. In the console, open Map, Flows, Groups and Dead letters,\n        \
+    or press / and search for order-1003, whose saga was undone";
+
+/// The setting that keeps the failures of handlers out of the terminal. The console shows them.
+pub(crate) const LOG_FILTER: &str =
+    "log.filter=warn,openraft=error,quipu_worker::worker::nack=error,quipu_workflow::worker=error";
+
+const TOPICS: [&str; 7] = [
+    "shop.views",
+    "shop.orders",
+    "shop.payments",
+    "shop.ledger",
+    "shop.shipments",
+    "shop.emails",
+    "shop.emails.dlq",
+];
+const STORES: [&str; 3] = ["shop.stock", "shop.stock.snapshots", "flow.checkout.events"];
+/// The limit is a size and not an age, so that a saga keeps its history while the node is stopped.
+const RETAINED: &str = "2MiB";
+const RESTART_PAUSE: Duration = Duration::from_secs(5);
+
+/// Runs the shop on a thread of its own until `tasks` is cancelled.
+pub(crate) fn start(node: Target, tasks: &TaskGroup) {
+    let own = tasks.clone();
+    let thread = tokio::task::spawn_blocking(move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        runtime.map(|runtime| runtime.block_on(supervise(&node, &own)))
+    });
+    tasks.spawn_graceful("sample", OnExit::Log, async {
+        if let Err(error) = thread.await.unwrap_or_else(|panic| Err(panic.into())) {
+            tracing::error!(%error, "the sample has stopped");
+        }
+    });
+}
+
+/// Restarts the shop after an error, such as a topic that the user has deleted.
+async fn supervise(node: &Target, tasks: &TaskGroup) {
+    let stop = tasks.token();
+    while let Err(error) = Box::pin(run(node, tasks)).await {
+        tracing::warn!(error = format!("{error:#}"), "the sample has failed, and restarts");
+        if tokio::time::timeout(RESTART_PAUSE, stop.cancelled()).await.is_ok() {
+            return;
+        }
+    }
+}
+
+async fn run(node: &Target, tasks: &TaskGroup) -> Result<()> {
+    let bus = async |name| anyhow::Ok(Bus::new(Box::pin(node.builder(name).connect()).await?));
+    let stop = || tasks.token().cancelled_owned();
+    let storefront = bus("storefront").await?;
+    create_topics(&storefront).await?;
+    checkout::flow(&storefront).apply(checkout::DEFINITION).await?;
+    let services = [
+        storefront::run(storefront, stop()).boxed_local(),
+        checkout::orders(bus("orders").await?, stop()).boxed_local(),
+        checkout::warehouse(bus("warehouse").await?, stop()).boxed_local(),
+        checkout::payments(bus("payments").await?, stop()).boxed_local(),
+        readers::notifications(bus("notifications").await?, stop()).boxed_local(),
+        readers::analytics(bus("analytics").await?, stop()).boxed_local(),
+        readers::accounting(bus("accounting").await?, stop()).boxed_local(),
+        readers::mailer(bus("mailer").await?, stop()).boxed_local(),
+    ];
+    try_join_all(services).await.map(drop)
+}
+
+/// A bus would create the topics itself, but without a limit.
+async fn create_topics(bus: &Bus) -> Result<()> {
+    let admin = bus.client().admin();
+    for topic in TOPICS.map(NewTopic::new).into_iter().chain(STORES.map(NewTopic::store)) {
+        match admin.create_topic(topic.partitions(2).set("retention-bytes", RETAINED)).await {
+            Err(error) if !error.is_conflict() => return Err(error.into()),
+            Ok(_) | Err(_) => {}
+        }
+    }
+    // A delayed event needs a queue, and may be published before the mailer has started.
+    let mailer = NewQueue::new("shop.emails", "mailer").set("max-deliveries", "2");
+    bus.client().queues().declare(mailer).await?;
+    Ok(())
+}
