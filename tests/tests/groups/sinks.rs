@@ -42,7 +42,7 @@ impl Scene {
     }
 
     fn start(&self, kind: &str) -> Result<Child> {
-        let mut command = self.operator.command(&["sink", "run", "-f", &self.write_file(kind)?])?;
+        let mut command = self.operator.command(&["sink", "run", &self.write_file(kind)?])?;
         Ok(command.stderr(Stdio::inherit()).spawn()?)
     }
 
@@ -102,6 +102,30 @@ async fn a_receiver_that_fails_for_a_while_gets_all_events_in_the_order_of_each_
     ensure!(BTreeSet::from_iter(requests.iter().map(|it| &it.1)).len() == 40, "{requests:?}");
     let letters = read_all(&scene.client, &format!("{}.dlq", scene.cluster.topic())).await?;
     ensure!(letters.len() == 1 && letters[0].value == Some("[30]".into()), "{letters:?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_sink_that_cannot_store_a_dead_letter_starts_again() -> Result<()> {
+    let scene = Scene::new().await?;
+    scene.publish(0..10, 10).await?;
+    let (count, requests) = watch::channel(0);
+    let receive = move || async move {
+        let mut is_first = false;
+        count.send_modify(|count| (is_first, *count) = (*count == 0, *count + 1));
+        if is_first { StatusCode::UNPROCESSABLE_ENTITY } else { StatusCode::NO_CONTENT }
+    };
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
+    let (address, secret) = (listener.local_addr()?, "A".repeat(32));
+    // The name of the topic has no ninth part.
+    let sink = scene.start(&format!(
+        "dead-letters: '{{9}}'\n  webhook: {{url: 'http://{address}', secret: whsec_{secret}}}"
+    ))?;
+    tokio::select! {
+        result = axum::serve(listener, axum::Router::new().fallback(receive)) => result?,
+        result = scene.finish(sink) => result?,
+    }
+    ensure!(*requests.borrow() > 10, "the rejected event was not delivered again");
     Ok(())
 }
 
@@ -196,7 +220,7 @@ async fn a_sink_that_cannot_start_ends_the_command_with_advice() -> Result<()> {
         ("file: {to: 'gs://acme'}", 2, "s3://BUCKET"),
         ("topic: {to: no-such-target}", 3, "no-such-target"),
     ] {
-        let ended = scene.operator.run(&["sink", "run", "-f", &scene.write_file(kind)?]).await?;
+        let ended = scene.operator.run(&["sink", "run", &scene.write_file(kind)?]).await?;
         ensure!(ended.code == Some(code) && ended.stderr.contains(advice), "{kind}: {ended:?}");
     }
     Ok(())

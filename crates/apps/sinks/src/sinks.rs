@@ -48,8 +48,8 @@ impl Sinks {
         }
     }
 
-    /// Delivers events until `stop` resolves, or a sink fails permanently. In both cases all sinks
-    /// finish their current deliveries and commit.
+    /// Delivers events until `stop` resolves, a sink cannot start, or the cluster is replaced. In
+    /// each case all sinks finish their current deliveries and commit.
     pub async fn run(&self, stop: impl Future) -> Result<(), Error> {
         let all = join_all(self.sinks.iter().map(async |(source, kind)| {
             let _stops_others = self.stop.clone().drop_guard();
@@ -75,13 +75,16 @@ impl Sinks {
     }
 }
 
-/// After a temporary error, starts the sink again at its group's position.
+/// After an error, starts the sink again at its group's position. Only a permanent error before the
+/// first join is returned. A later one may be due to one event, which must not stop the other sinks.
 async fn supervise(source: &Arc<Source>, kind: &Kind) -> Result<(), Cause> {
     let mut pause = PAUSE_MIN;
     while !source.stop.is_cancelled() {
         match Box::pin(deliver(source, kind)).await {
             Err(Cause::Cluster(quipu_client::Error::Closed)) if source.stop.is_cancelled() => {}
-            Err(cause) if cause.is_temporary() => _ = source.back_off(&mut pause, cause).await,
+            Err(cause) if cause.is_temporary() || source.is_member().is_some() => {
+                _ = source.back_off(&mut pause, cause).await;
+            }
             result => return result,
         }
     }
