@@ -49,8 +49,8 @@ impl Bench {
 
     async fn apply(&self, text: &str, flags: &[&str]) -> Result<Ended> {
         std::fs::write(self.file(), text)?;
-        let words = ["cluster", "apply", "-f", "topology.yaml", "-o", "json"];
-        self.operator.run(&[&words[..], flags].concat()).await
+        let args = ["cluster", "apply", "-f", "topology.yaml", "-o", "json"];
+        self.operator.run(&[&args[..], flags].concat()).await
     }
 
     /// The name and the number of partitions of each topic.
@@ -106,8 +106,8 @@ async fn a_file_is_applied_once_and_then_nothing_changes() -> Result<()> {
 
     let second = bench.apply(FILE, &["--yes"]).await?.good()?;
     ensure!(second.json()?["is_changed"] == false && results(&second)?.is_empty(), "{second:?}");
-    let words = ["cluster", "apply", "-f", "topology.yaml"];
-    let told = bench.operator.run(&words).await?.good()?;
+    let args = ["cluster", "apply", "-f", "topology.yaml"];
+    let told = bench.operator.run(&args).await?.good()?;
     ensure!(told.stderr.contains("no change: 3 items are as declared"), "{told:?}");
 
     // The export contains the complete declared state, and applying it changes nothing.
@@ -159,9 +159,9 @@ async fn what_is_declared_otherwise_is_changed_and_what_is_not_named_stays() -> 
     bench.client.publish(NewRecord::new("fees", "120")).await?;
 
     let grown = FILE.replace("partitions: 6", "partitions: 8").replace("90d", "60d");
-    let words = ["cluster", "apply", "-f", "topology.yaml", "--dry-run"];
+    let args = ["cluster", "apply", "-f", "topology.yaml", "--dry-run"];
     std::fs::write(bench.file(), &grown)?;
-    let shown = bench.operator.run(&words).await?.good()?.stdout;
+    let shown = bench.operator.run(&args).await?.good()?.stdout;
     let lines = "~ topic fees\n    ~ partitions 6 -> 8\n    ~ retention-time 90d -> 60d\n";
     ensure!(shown == lines, "{shown}");
     let applied = bench.apply(&grown, &["--yes"]).await?.good()?;
@@ -201,7 +201,9 @@ async fn what_is_declared_otherwise_is_changed_and_what_is_not_named_stays() -> 
 
     let small = "apiVersion: quipu/v1\ntopics:\n- name: fees\n";
     let kept = bench.apply(small, &["--yes"]).await?.good()?;
-    ensure!(kept.json()?["is_changed"] == false && kept.json()?["others"] == 3, "{kept:?}");
+    ensure!(kept.json()?["is_changed"] == false && kept.json()?["others"] == 4, "{kept:?}");
+    let shown = bench.operator.run(&args).await?.good()?.stderr;
+    ensure!(shown.contains("including retention-time of topic fees, topic other"), "{shown}");
     let pruned = bench.apply(small, &["--prune", "--yes"]).await?.good()?;
     let made = [
         "change topic fees done",

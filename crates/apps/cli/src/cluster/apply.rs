@@ -77,7 +77,7 @@ struct Report<'a> {
     is_changed: bool,
     /// Number of declared items that already match the file.
     unchanged: usize,
-    /// Number of topics and policies that the file does not list. They are kept.
+    /// Number of items and settings that the file does not list. They are kept.
     others: usize,
     changes: Vec<Item<'a>>,
     refused: &'a [Refused],
@@ -151,11 +151,10 @@ fn show(plan: &Plan) -> anyhow::Result<()> {
     if plan.changes.is_empty() && plan.refused.is_empty() {
         output::note(&format!("no change: {} items are as declared", plan.unchanged));
     }
-    if plan.others > 0 {
-        let count = plan.others;
-        output::note(&format!(
-            "{count} topics and policies are not in the file and are kept (--prune deletes them)"
-        ));
+    if !plan.others.is_empty() {
+        let first = plan.others[..plan.others.len().min(8)].join(", ");
+        let count = output::counted(plan.others.len(), "undeclared item");
+        output::note(&format!("keeping {count} that --prune would remove, including {first}"));
     }
     Ok(())
 }
@@ -261,7 +260,7 @@ fn report(
         is_dry_run: args.dry_run,
         is_changed: !plan.changes.is_empty() && !is_refused,
         unchanged: plan.unchanged,
-        others: plan.others,
+        others: plan.others.len(),
         changes: changes.collect(),
         refused: &plan.refused,
     })

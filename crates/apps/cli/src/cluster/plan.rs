@@ -22,8 +22,8 @@ pub(super) struct Plan {
     pub(super) refused: Vec<Refused>,
     /// Number of declared items that already match the file.
     pub(super) unchanged: usize,
-    /// Number of topics and policies that the file does not list. They are kept.
-    pub(super) others: usize,
+    /// The items and settings that the file does not list. They are kept.
+    pub(super) others: Vec<String>,
 }
 
 /// A change and the step that performs it.
@@ -127,6 +127,9 @@ pub(super) async fn plan(
         policies.iter().map(|policy| (policy.pattern.as_str(), policy)).collect();
     for spec in &topology.policies {
         let present = policies.get(spec.pattern.as_str()).copied();
+        if let Some(present) = present.filter(|_| !is_pruned) {
+            plan.keep_settings(POLICY, &spec.pattern, present.config.keys(), &spec.config);
+        }
         let wanted = wanted_policy(spec, present, is_pruned);
         let settled = admin.preview_set_policy(wanted).await;
         plan.take(POLICY, &spec.pattern, settled, |policy| policy_change(present, policy))?;
@@ -168,11 +171,7 @@ pub(super) async fn plan(
     let topics = topics.map(|topic| deletion(TOPIC, &topic.name, Step::DeleteTopic));
     let policies = policies.values().filter(|policy| !kept.contains(policy.pattern.as_str()));
     let policies = policies.map(|policy| deletion(POLICY, &policy.pattern, Step::DeletePolicy));
-    if is_pruned {
-        plan.changes.extend(queues.into_iter().chain(topics).chain(policies));
-    } else {
-        plan.others = topics.chain(policies).count();
-    }
+    plan.prune(queues.into_iter().chain(topics).chain(policies), is_pruned);
     Ok(plan)
 }
 
@@ -198,6 +197,28 @@ impl Plan {
 
     fn refuse(&mut self, kind: &'static str, name: &str, reason: String) {
         self.refused.push(Refused { kind, name: name.to_owned(), reason });
+    }
+
+    /// Plans the deletions of undeclared items, or records that the items are kept.
+    fn prune(&mut self, deletions: impl Iterator<Item = Planned>, is_pruned: bool) {
+        if is_pruned {
+            self.changes.extend(deletions);
+        } else {
+            self.others
+                .extend(deletions.map(|it| format!("{} {}", it.change.kind, it.change.name)));
+        }
+    }
+
+    /// Records that the undeclared settings of an item are kept.
+    fn keep_settings<'a>(
+        &mut self,
+        kind: &str,
+        name: &str,
+        present: impl Iterator<Item = &'a String>,
+        declared: &BTreeMap<String, String>,
+    ) {
+        let kept = present.filter(|key| !declared.contains_key(*key));
+        self.others.extend(kept.map(|key| format!("{key} of {kind} {name}")));
     }
 
     async fn compare_topic(
@@ -229,6 +250,8 @@ impl Plan {
         if is_pruned {
             let gone = own.keys().filter(|key| !spec.config.contains_key(*key));
             change.reset = gone.cloned().collect();
+        } else {
+            self.keep_settings(TOPIC, &spec.name, own.keys(), &spec.config);
         }
         let settled = if change.set.is_empty() && change.reset.is_empty() {
             Ok(present.clone())

@@ -141,8 +141,8 @@ impl Plan {
         });
         if is_pruned {
             self.check_issuers_stay(&of_issuers, &kept);
-            self.changes.extend(of_users.into_iter().chain(of_issuers).chain(roles));
         }
+        self.prune(of_users.into_iter().chain(of_issuers).chain(roles), is_pruned);
         let steps = self.changes[first..].iter();
         let changes = steps.filter_map(|it| {
             if let Step::Access(change) = &it.step { Some(change.clone()) } else { None }

@@ -64,10 +64,7 @@ impl Plan {
                 self.changes.push(alias_change(spec, before));
             }
         }
-        if is_pruned {
-            self.changes
-                .extend(present.keys().map(|name| deletion(ALIAS, name, Step::DeleteAlias)));
-        }
+        self.prune(present.keys().map(|name| deletion(ALIAS, name, Step::DeleteAlias)), is_pruned);
         Ok(())
     }
 }

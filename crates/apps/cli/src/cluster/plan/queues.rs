@@ -37,6 +37,11 @@ impl Plan {
                     continue;
                 }
             };
+            if let Some(before) = before.as_ref().filter(|_| !is_pruned) {
+                let own =
+                    before.settings.keys().filter(|it| before.settings.get(*it) != all.get(*it));
+                self.keep_settings(QUEUE, &name, own, &spec.config);
+            }
             let settings = if is_pruned && before.is_some() { all } else { spec.config.clone() };
             let queue = NewQueue { settings, ..NewQueue::new(topic, &spec.name) };
             let planned = |action, details, step| Planned {

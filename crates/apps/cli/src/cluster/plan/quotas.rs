@@ -52,10 +52,8 @@ impl Plan {
             Err(error) => self.refuse(QUOTA, "list", error.to_string()),
             Ok(()) => {}
         }
-        if is_pruned {
-            let step = |target| Step::Access(AccessChange::DeleteQuota(target));
-            self.changes.extend(present.keys().map(|target| deletion(QUOTA, target, step)));
-        }
+        let step = |target| Step::Access(AccessChange::DeleteQuota(target));
+        self.prune(present.keys().map(|target| deletion(QUOTA, target, step)), is_pruned);
         Ok(())
     }
 }
