@@ -48,6 +48,8 @@ def test_the_result_of_a_handler_decides_the_verdict(cluster, topic):
     assert " ".join(seen) == "defer1 defer1 retry1 retry2 fail1 fail2 reject1 hang1 hang2"
     expected = [('"fail"', "OSError", "2"), ('"reject"', "Reject", "1"), ('"untyped"', "Reject", "1")]
     assert cluster.dead_letters(topic, "error-type", "attempts") == expected
+    # A queue does not know when an earlier attempt failed.
+    assert [it[1] is None for it in cluster.dead_letters(topic, "first-failed-at")] == [True, False, False]
 
 
 def test_records_that_are_not_json_reach_the_handler(cluster, topic):

@@ -17,7 +17,7 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use crate::cli::operator::Operator;
-use crate::groups::crew::WAIT;
+use crate::groups::harness::WAIT;
 use crate::groups::sinks::stored;
 
 const TOPIC: &str = "fees";
@@ -149,7 +149,7 @@ async fn readers_see_only_committed_records_and_an_operators_abort_releases_them
     let (file, lake) = (operator.home().join("sinks.yaml"), operator.home().join("lake"));
     let sink = format!("{{name: lake, topics: [fees], file: {{to: {lake:?}, roll-time: 1s}}}}");
     std::fs::write(&file, format!("sinks: [{sink}]"))?;
-    let _sink = operator.command(&["sink", "run", "-f", &file.display().to_string()])?.spawn()?;
+    let _sink = operator.command(&["sink", "run", &file.display().to_string()])?.spawn()?;
     client.queues().declare(NewQueue::new(TOPIC, "jobs")).await?;
     let mut receiver = client.queues().receiver([(TOPIC, "jobs")]);
     let mut consumer = client.subscribe([TOPIC]).group("sms").join().await?;
@@ -233,6 +233,11 @@ async fn readers_see_only_committed_records_and_an_operators_abort_releases_them
     }
     let topics = letters.topics().await?;
     ensure!(topics.iter().map(|it| it.open).eq([0]), "{topics:?}");
+    // A marker without a dead letter next to it is settled too.
+    admin.commit_offsets(quipu_types::dead_letters::GROUP, [(TOPIC, 0, 9)]).await?;
+    ensure!(letters.topics().await?[0].open > 0);
+    operator.run(&["dlq", "discard", TOPIC, "--yes"]).await?.good()?;
+    ensure!(letters.topics().await?[0].open == 0);
     cluster.end();
     Ok(())
 }

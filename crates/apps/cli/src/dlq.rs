@@ -40,14 +40,14 @@ pub fn run(global: &Global, verb: DlqVerb) -> anyhow::Result<()> {
             DlqVerb::Show(args) => {
                 show_each(global, &printer, &dead, &Selection::new(args)?).await.map(drop)
             }
-            DlqVerb::Redrive { letters, sources, to, group, for_all, again, dry_run } => {
+            DlqVerb::Redrive { letters, sources, to_topic, group, for_all, again, dry_run } => {
                 let dead = dead.sources(sources);
                 let chosen = Selection {
                     redrives_max: if again { u32::MAX } else { REDRIVES_MAX },
                     needs_event: true,
                     ..Selection::new(letters)?
                 };
-                let audience = match (&to, &group) {
+                let audience = match (&to_topic, &group) {
                     (Some(topic), _) => Audience::Topic(topic),
                     (None, Some(group)) => Audience::Group(group),
                     (None, None) if for_all => Audience::AllGroups,
@@ -64,6 +64,10 @@ pub fn run(global: &Global, verb: DlqVerb) -> anyhow::Result<()> {
                 confirm(&chosen.topic, yes, "settles dead letters that have not been handled")?;
                 let discard = async |letters: &[DeadLetter]| Ok(dead.discard(letters).await?);
                 let count = each_chunk(global, &dead, &chosen, CHUNK, discard).await?;
+                if count == 0 {
+                    // Offsets without a record are otherwise settled only with their neighbours.
+                    Box::pin(dead.settle_erased(std::slice::from_ref(&chosen.topic))).await?;
+                }
                 print_count(global, count, "discarded", &BTreeSet::new())
             }
         }

@@ -300,7 +300,8 @@ impl Sample {
     fn open(&self, partition: PartitionId, reader_lag: &ReaderLag) -> u64 {
         let (start, end) = (reader_lag.progress.log_start(), reader_lag.progress.high_watermark());
         match self.settled.get(&partition) {
-            Some(settled) => settled.count_open(start.get(), end.get()),
+            // Markers and aborted records before the first open dead letter do not count.
+            Some(settled) => settled.count_open(start.max(reader_lag.next_record).get(), end.get()),
             None => reader_lag.lag(self.positions.get(&partition).copied().flatten()),
         }
     }
@@ -472,5 +473,7 @@ mod tests {
         sample.settled.insert(id(1, 0), Settled::new(4, "6-7"));
         let lags = by_topic(&sample, &partition_lags, TimestampMs::new(1_000));
         assert_eq!(lags[&TopicId::from_bytes([1; 16])].messages, 7, "two dead letters are settled");
+        let only_markers = ReaderLag { next_record: Offset::new(10), ..reader_lag(10, 900) };
+        assert_eq!(sample.open(id(1, 0), &only_markers), 0);
     }
 }

@@ -25,7 +25,7 @@ mod writer;
 
 pub use failure::Failure;
 pub use letter::{DeadLetter, REDRIVE_GROUP, REDRIVE_ORIGIN, is_for_others, is_letter};
-pub(crate) use letter::{place, redrives};
+pub(crate) use letter::{placeholder, redrives};
 pub use readers::{Readers, Unread};
 pub use writer::{DeadLetterWriter, topic_of};
 pub(crate) use writer::{FailureDetails, RENEWALS_PER_LOCK};

@@ -38,8 +38,8 @@ const UNDECODABLE: &str = "quipu-undecodable";
 /// location.
 const TOO_LARGE: &str = "quipu-dlq-too-large";
 
-/// The headers in which other systems store the source topic of a dead letter: the header that
-/// Spring uses, and an older header.
+/// The headers in which other systems store the source topic of a dead letter: Spring's header,
+/// and `x-original-topic`.
 const FOREIGN_TOPICS: [&str; 2] = ["kafka_dlt-original-topic", "x-original-topic"];
 
 /// An event that a service failed to process, with the reason. A field is `None` if the dead letter
@@ -67,7 +67,7 @@ pub struct DeadLetter {
     pub error_type: Option<String>,
     /// The last error, with its causes.
     pub error: Option<String>,
-    /// When the first attempt failed.
+    /// When the first attempt failed. A queue does not remember this if there were further attempts.
     pub first_failed_at: Option<TimestampMs>,
     /// When the event was dead-lettered.
     pub failed_at: Option<TimestampMs>,
@@ -98,7 +98,7 @@ impl DeadLetter {
         }
     }
 
-    /// The pairs of [`crate::Failure::metadata`].
+    /// The keys and values that the handler attached with [`crate::Failure::metadata`].
     pub fn metadata(&self) -> impl Iterator<Item = (&str, &str)> {
         self.record.headers.iter().filter_map(|header| {
             Some((header.key().strip_prefix(METADATA)?, str::from_utf8(header.value()?).ok()?))
@@ -132,7 +132,7 @@ impl DeadLetter {
         Some(whole)
     }
 
-    /// Whether a redrive would publish nothing but `event`.
+    /// Whether this dead letter is an unaltered copy of `event`.
     pub(super) fn is_copy_of(&self, event: &Record) -> bool {
         self.refers_to(event)
             && self.record.value == event.value
@@ -206,7 +206,7 @@ impl DeadLetter {
 }
 
 /// A placeholder record for events that cannot be decoded.
-pub(crate) fn place(mut record: Record, undecodable: &Undecodable) -> Record {
+pub(crate) fn placeholder(mut record: Record, undecodable: &Undecodable) -> Record {
     let (offset, last) = (record.offset, undecodable.next.saturating_sub(1).max(record.offset));
     record.headers.push(header(UNDECODABLE, format!("{offset}-{last}")));
     record
@@ -230,10 +230,10 @@ pub(super) fn write(event: &Record, given: &FailureDetails<'_>, to: &str) -> New
         header(ATTEMPTS, given.attempts),
         header(ERROR_TYPE, &given.failure.kind),
         header(ERROR, &given.failure.text),
-        header(FIRST_FAILED, given.first_failed_at.get()),
-        header(FAILED, given.failed_at.get()),
-        header(FOREIGN_TOPICS[0], &event.topic),
     ]);
+    headers.extend(given.first_failed_at.map(|at| header(FIRST_FAILED, at.get())));
+    headers
+        .extend([header(FAILED, given.failed_at.get()), header(FOREIGN_TOPICS[0], &event.topic)]);
     for (key, value) in &given.failure.metadata {
         headers.push(header(&format!("{METADATA}{key}"), value));
     }
@@ -249,7 +249,11 @@ pub(super) fn write(event: &Record, given: &FailureDetails<'_>, to: &str) -> New
 }
 
 /// Creates a dead letter without the event's value and own headers.
-pub(super) fn write_place(event: &Record, given: &FailureDetails<'_>, to: &str) -> NewRecord {
+pub(super) fn write_location_only(
+    event: &Record,
+    given: &FailureDetails<'_>,
+    to: &str,
+) -> NewRecord {
     let mut place = Record { value: None, ..event.clone() };
     place.headers.retain(|header| [REDRIVES, REDRIVE_TIMESTAMP].contains(&header.key()));
     let mut letter = write(&place, given, to);
@@ -327,7 +331,7 @@ mod tests {
             service: "sms-service",
             attempts: 5,
             failure: &failure,
-            first_failed_at: TimestampMs::new(2_000),
+            first_failed_at: Some(TimestampMs::new(2_000)),
             failed_at: TimestampMs::new(3_000),
         };
         let NewRecord { topic, key, value, headers, timestamp, .. } =
@@ -367,7 +371,7 @@ mod tests {
     #[test]
     fn a_dead_letter_with_only_a_location_accepts_only_its_own_event() {
         let event = Record { value: Some("120".into()), ..event() };
-        let place = written_by(write_place, &event);
+        let place = written_by(write_location_only, &event);
         assert!(!place.has_event() && place.can_be_redriven());
         let redriven = |letter: DeadLetter| letter.event(Audience::OwnGroup).unwrap();
         assert_eq!(redriven(place.with_event(&event).unwrap()), redriven(letter(&event)));

@@ -31,7 +31,7 @@ pub(crate) struct FailureDetails<'a> {
     pub(crate) service: &'a str,
     pub(crate) attempts: u32,
     pub(crate) failure: &'a Failure,
-    pub(crate) first_failed_at: TimestampMs,
+    pub(crate) first_failed_at: Option<TimestampMs>,
     pub(crate) failed_at: TimestampMs,
 }
 
@@ -122,7 +122,7 @@ impl DeadLetterWriter {
             service,
             attempts,
             failure,
-            first_failed_at: failed_at,
+            first_failed_at: (attempts <= 1).then_some(failed_at),
             failed_at,
         };
         Box::pin(self.write(event, &given, template)).await
@@ -148,7 +148,7 @@ impl DeadLetterWriter {
         let mut written = self.producer.publish(whole).await;
         if has_too_many_headers || matches!(written, Err(Error::TooLarge(_))) {
             // An event may already be at a limit, and a dead letter adds headers.
-            written = self.producer.publish(letter::write_place(event, given, topic)).await;
+            written = self.producer.publish(letter::write_location_only(event, given, topic)).await;
         }
         // After an error, prepare the topic again next time, because it may have been deleted.
         written.map(|_| metrics::dead_letters(given.service, &event.topic, 1)).inspect_err(|_| {

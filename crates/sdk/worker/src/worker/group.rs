@@ -13,7 +13,7 @@ use super::attempt::Attempt;
 use super::nack::{Nack, NackAction};
 use super::retries::Retries;
 use super::work::{PAUSE_MAX, PAUSE_MIN, SHUTDOWN_WAIT, Work};
-use crate::dead_letters::{FailureDetails, is_for_others, is_letter, place};
+use crate::dead_letters::{FailureDetails, is_for_others, is_letter, placeholder};
 
 /// Pause before retrying a dead letter that could not be stored.
 const LETTER_PAUSE: Duration = Duration::from_secs(1);
@@ -65,7 +65,7 @@ where
         let undecodable = message.undecodable.clone();
         let event = message.into_record();
         if let Some(undecodable) = undecodable {
-            let event = place(event, &undecodable);
+            let event = placeholder(event, &undecodable);
             let nack = Nack::dead_letter(Corrupt::clone(&undecodable.corrupt));
             let given_up =
                 self.store_dead_letter(&handle, &event, &nack, &FailureHistory::default()).await;
@@ -194,7 +194,7 @@ where
             service: self.work.service(),
             attempts: history.failures,
             failure: &nack.failure,
-            first_failed_at: history.first_failed_at.unwrap_or(failed_at),
+            first_failed_at: history.first_failed_at.or(Some(failed_at)),
             failed_at,
         };
         while let Err(error) = self.work.writer.write(event, &given, &self.letters).await {
