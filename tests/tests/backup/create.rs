@@ -46,6 +46,7 @@ async fn a_flipped_byte_is_named_and_the_next_backup_copies_its_offsets_again() 
     let first = create(operator, &location).await?;
     let time = first["taken_at"].as_str().context("no time")?;
     expect(operator, "backup verify saved --at 1d", 3, time).await?;
+    expect(operator, "backup list .", 0, "give the location ./saved").await?;
 
     let file = data_files(&location).await?.remove(0);
     let name = file.strip_prefix(&location)?.to_string_lossy();
@@ -54,12 +55,12 @@ async fn a_flipped_byte_is_named_and_the_next_backup_copies_its_offsets_again() 
     content[15] ^= 1;
     std::fs::write(&file, content)?;
     expect(operator, "backup verify saved", 0, "is complete").await?;
-    expect(operator, "backup verify saved --read", 1, &name).await?;
+    expect(operator, "backup verify saved --thorough", 1, &name).await?;
     expect(operator, "backup list saved", 0, "damaged").await?;
     expect(operator, "backup prune saved --keep 0s", 1, "nothing was pruned").await?;
 
     create(operator, &location).await?;
-    expect(operator, "backup verify saved --read", 0, "is intact").await?;
+    expect(operator, "backup verify saved --thorough", 0, "is intact").await?;
     ensure!(saved_records(&location, "fees").await?.len() == 2_000);
     expect(operator, "backup prune saved --keep 0s --grace 0s --dry-run", 0, time).await?;
     expect(operator, &format!("backup verify saved --at {time}"), 1, &name).await?;
@@ -91,7 +92,7 @@ async fn a_backup_keeps_its_objects_when_it_is_stopped_and_when_a_node_is_killed
     let location = &operator.home().join("saved");
     fill(&client, 120).await?;
     let leader = replicas::preferred_leader(&client, "fees").await?;
-    let words = ["backup", "create", "saved", "--exclude", "__*"];
+    let args = ["backup", "create", "saved", "--exclude", "__*"];
     let uploaded = |count| {
         until("an upload", Duration::from_secs(90), move || async move {
             ensure!(data_files(location).await?.len() >= count);
@@ -99,7 +100,7 @@ async fn a_backup_keeps_its_objects_when_it_is_stopped_and_when_a_node_is_killed
         })
     };
 
-    let stopped = operator.command(&words)?.spawn()?;
+    let stopped = operator.command(&args)?.spawn()?;
     uploaded(2).await?;
     quipu_testkit::signal::terminate(stopped.id().context("the command has exited")?)?;
     let stderr = String::from_utf8(stopped.wait_with_output().await?.stderr)?;
@@ -107,7 +108,7 @@ async fn a_backup_keeps_its_objects_when_it_is_stopped_and_when_a_node_is_killed
     expect(&operator, "backup verify saved", 3, "has no complete backup").await?;
 
     let kill = async { uploaded(3).await.and_then(|()| cluster.node(leader).kill()) };
-    let (ended, ()) = tokio::try_join!(operator.run(&words), kill)?;
+    let (ended, ()) = tokio::try_join!(operator.run(&args), kill)?;
     ensure!(ended.good()?.stderr.contains("continuing from a new backup point"));
     // The signal may arrive between an upload and its entry in the progress file.
     ensure!((4..=5).contains(&data_files(location).await?.len()));
@@ -130,7 +131,7 @@ async fn a_full_disk_fails_the_backup_and_leaves_the_earlier_one_needs_root() ->
     file.set_len(file.metadata()?.len() - (1 << 20))?;
     expect(operator, "backup create disk/saved", 1, "free some space").await?;
     let time = first["taken_at"].as_str().context("no time")?;
-    expect(operator, "backup verify disk/saved --read", 0, time).await?;
+    expect(operator, "backup verify disk/saved --thorough", 0, time).await?;
     file.set_len(0)?;
     create(operator, "disk/saved").await?;
     ensure!(saved_records(home.join("disk/saved"), "fees").await?.len() == 8);

@@ -81,13 +81,13 @@ async fn three_nodes_fit_into_one_and_one_into_three_with_positions_schemas_and_
     let schema = client.schemas().by_id(register(&client, "int").await?).await?;
     run(&secured, "role set clerk --allow publish:fees").await?;
     run(&secured, "user set ann --role clerk").await?;
-    let token = run(&secured, "token create --for ann --expires 1d").await?;
+    let token = run(&secured, "token create --user ann --valid-for 1d").await?;
 
     for (nodes, later_schema) in [(1, "long"), (3, "string")] {
         let location = format!("{}/{nodes}", dir.path().display());
         let client = secured.admin_client().await?;
         let known = client.admin().list_tokens().await?;
-        let revoked = run(&secured, "token create --for ann --expires 1d").await?;
+        let revoked = run(&secured, "token create --user ann --valid-for 1d").await?;
         let saved = checksums(&client, "fees").await?;
         let at = run(&secured, &format!("backup create {location} -o raw")).await?;
         let tokens = client.admin().list_tokens().await?;
@@ -99,7 +99,9 @@ async fn three_nodes_fit_into_one_and_one_into_three_with_positions_schemas_and_
         secured.cluster.kill_all()?;
 
         secured = Secured::start(nodes, &[]).await?;
-        run(&secured, &format!("backup restore {location} --at {at} --yes")).await?;
+        let restore = ["backup", "restore", &location, "--at", &at, "--yes"];
+        let plan = secured.as_admin(&restore).await?.good()?.stderr;
+        ensure!(plan.contains("without __audit") && !plan.contains("before --at"), "{plan}");
         let client = secured.admin_client().await?;
         assert_eq!(checksums(&client, "fees").await?, saved);
         assert_eq!(positions(&client, "billing").await?, position);

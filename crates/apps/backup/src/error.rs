@@ -23,6 +23,8 @@ pub enum Error {
          given, or run that command again if it was interrupted"
     )]
     NoBackup { location: String },
+    #[error("{location} has no backup, but a folder in it has: give the location {folder}")]
+    BackupInFolder { location: String, folder: String },
     #[error("{location} has no backup of cluster {cluster}; give --cluster with one of: {known}")]
     UnknownCluster { location: String, cluster: String, known: String },
     #[error(
@@ -46,7 +48,7 @@ pub enum Error {
     DamagedErasure { url: String, why: String },
     #[error(
         "{url} is damaged: {why}; replace it with an intact copy, or choose another backup with \
-         --at and check it with `quipu backup verify --read`"
+         --at and check it with `quipu backup verify --thorough`"
     )]
     DamagedObject { url: String, why: String },
     #[error(

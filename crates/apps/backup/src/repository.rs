@@ -16,6 +16,8 @@ use crate::manifest::{ErasureId, InvalidManifest, Manifest};
 
 /// The size of a manifest without compression. This is enough for four million objects.
 const DOCUMENT_BYTES_MAX: usize = 1 << 30;
+/// How many folders of a location without backups are searched for them, with one request each.
+const SEARCHED_FOLDERS_MAX: usize = 100;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Folder {
@@ -73,7 +75,7 @@ impl Repository {
         }
         let (location, known) = (objects.to_string(), known.join(", "));
         match (cluster, all.len()) {
-            (_, 0) => Err(Error::NoBackup { location }),
+            (_, 0) => Err(Self::no_backup(&objects).await),
             (None, 1) => Ok(all.remove(0)),
             (None, _) => Err(Error::SeveralClusters { location, known }),
             (Some(id), _) => all
@@ -81,6 +83,21 @@ impl Repository {
                 .find(|it| it.cluster == id)
                 .ok_or_else(|| Error::UnknownCluster { location, cluster: id.to_string(), known }),
         }
+    }
+
+    /// The error for a location without backups. It names a folder of the location that has some.
+    pub async fn no_backup(objects: &Objects) -> Error {
+        let location = objects.to_string();
+        let folders = async |prefix: String| objects.folders(&prefix).await.unwrap_or_default();
+        for folder in folders(String::new()).await.into_iter().take(SEARCHED_FOLDERS_MAX) {
+            let mut inner = folders(folder.clone()).await.into_iter();
+            if let Some(cluster) = inner.find(|it| it.parse::<ClusterId>().is_ok())
+                && folders(format!("{folder}/{cluster}")).await.iter().any(|it| it == "backups")
+            {
+                return Error::BackupInFolder { location, folder: objects.url(&folder) };
+            }
+        }
+        Error::NoBackup { location }
     }
 
     pub fn cluster(&self) -> ClusterId {

@@ -76,7 +76,7 @@ impl Inventory {
             return Some(format!("it has {} bytes instead of {}", entry.bytes, object.bytes));
         }
         let is_marked = self.marks.contains_key(&name);
-        is_marked.then(|| "it failed the last `quipu backup verify --read`".to_owned())
+        is_marked.then(|| "it failed the last `quipu backup verify --thorough`".to_owned())
     }
 }
 

@@ -29,8 +29,8 @@ pub fn run(global: &Global, verb: BackupVerb) -> Result<()> {
             }
             BackupVerb::Restore(args) => Box::pin(restore::run(global, args)).await,
             BackupVerb::List(source) => list(global, &source).await,
-            BackupVerb::Verify { source, at: time, read } => {
-                verify(global, &source, at(time.as_deref())?, read).await
+            BackupVerb::Verify { source, at: time, thorough } => {
+                verify(global, &source, at(time.as_deref())?, thorough).await
             }
             BackupVerb::Prune { source, keep, dry_run } => {
                 let keep = rule(&keep)?.expect("the parser requires a rule");
@@ -54,7 +54,7 @@ pub(crate) async fn open(location: &str, cluster: Option<ClusterId>) -> Result<R
 
 /// Parses `--at`.
 pub(crate) fn at(text: Option<&str>) -> Result<Option<TimestampMs>> {
-    text.map(|text| crate::audit::period::time("--at", text, now())).transpose()
+    text.map(|text| start_point::past("--at", text, now())).transpose()
 }
 
 fn now() -> TimestampMs {
@@ -103,7 +103,8 @@ async fn create(
     document["pause_ms"] = pause_ms.into();
     document["pruned"] = Value::Null;
     if let Some(keep) = keep {
-        // If this machine's clock is ahead of the cluster's, all earlier backups seem expired.
+        // If this machine's clock is ahead of the cluster's, all earlier backups seem expired. So
+        // the time is capped at the new backup's timestamp plus the time that has elapsed.
         let elapsed_ms = i64::try_from(clock.monotonic().as_millis())?;
         let latest = TimestampMs::new(created.taken_at.get().saturating_add(elapsed_ms));
         let pruned = tokio::select! {
@@ -141,7 +142,8 @@ async fn list(global: &Global, source: &BackupLocation) -> Result<()> {
         return output::json(&documents.collect::<Vec<_>>());
     }
     if backups.is_empty() {
-        output::note(&Error::NoBackup { location: source.location.clone() }.to_string());
+        let objects = Objects::open(&source.location).await?;
+        output::note(&Repository::no_backup(&objects).await.to_string());
         return Ok(());
     }
     let rows = backups.iter().map(|(repository, it)| {
@@ -170,14 +172,14 @@ async fn verify(
     global: &Global,
     source: &BackupLocation,
     at: Option<TimestampMs>,
-    read: bool,
+    thorough: bool,
 ) -> Result<()> {
     let repository = open(&source.location, source.cluster).await?;
     let manifest = repository.manifest(repository.choose(at).await?).await?;
-    // A restore needs these too.
+    // A restore also reads the saved erasures, so check that they load.
     repository.later_erasures(&manifest).await?;
     let bar = Bar::bytes("verifying");
-    let damage = match read {
+    let damage = match thorough {
         true => bar.during(repository.verify_contents(&manifest, &bar)).await?,
         false => bar.during(repository.verify(&manifest)).await?,
     };
@@ -186,15 +188,15 @@ async fn verify(
     match global.output {
         Format::Json => {
             let mut document = document(&repository, manifest.taken_at, summary);
-            (document["read"], document["damage"]) = (read.into(), json!(damage));
+            (document["read"], document["damage"]) = (thorough.into(), json!(damage));
             output::json(&document)?;
         }
         Format::Raw => damage.iter().try_for_each(|it| output::line(&it.url))?,
         Format::Table if damage.is_empty() => {
-            let (state, more) = if read {
+            let (state, more) = if thorough {
                 ("intact", "")
             } else {
-                ("complete", "; --read also checks the contents")
+                ("complete", "; --thorough also checks the contents")
             };
             output::line(&format!("backup {taken_at} is {state}: {}{more}", described(summary)))?;
         }

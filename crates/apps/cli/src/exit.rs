@@ -92,9 +92,10 @@ fn known_code(cause: &(dyn std::error::Error + 'static)) -> Option<u8> {
         return match error {
             Error::Storage(error) => known_code(error),
             Error::Cluster(error) => known_code(error),
-            Error::NoBackup { .. } | Error::UnknownCluster { .. } | Error::TooEarly { .. } => {
-                Some(NOT_FOUND)
-            }
+            Error::NoBackup { .. }
+            | Error::BackupInFolder { .. }
+            | Error::UnknownCluster { .. }
+            | Error::TooEarly { .. } => Some(NOT_FOUND),
             Error::SeveralClusters { .. } => Some(USAGE),
             _ => None,
         };

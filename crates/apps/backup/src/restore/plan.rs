@@ -52,6 +52,8 @@ pub struct Plan {
     /// Its topics have been moved to `topics`.
     pub manifest: Manifest,
     pub topics: Vec<PlannedTopic>,
+    /// The topics of the backup that are not restored, because every cluster has its own.
+    pub omitted: Vec<String>,
     /// The id of the cluster that is restored into.
     pub target: String,
     /// The time in that cluster.
@@ -101,6 +103,8 @@ impl Plan {
         });
         let last = unfinished.filter(|_| request.at.is_none()).unwrap_or(newest);
         let mut manifest = select(&repository, &backups, last, &request.scope, observer).await?;
+        let own = manifest.topics.extract_if(.., |it| OWN_TOPICS.contains(&it.name.as_str()));
+        let omitted = own.map(|it| it.name).collect();
         if manifest.format_level.get() > cluster.format_level {
             let (backup, cluster) = (manifest.format_level.get(), cluster.format_level);
             return Err(RestoreError::Level { backup, cluster });
@@ -120,6 +124,7 @@ impl Plan {
         }
         let mut plan = Self {
             topics: Vec::new(),
+            omitted,
             target: cluster.cluster_id,
             now: TimestampMs::new(cluster.time_ms),
             is_resumed,
@@ -371,9 +376,7 @@ async fn select(
     observer: &dyn Observer,
 ) -> Result<Manifest, RestoreError> {
     let Scope::Topic { source, .. } = scope else {
-        let mut manifest = repository.manifest(last).await?;
-        manifest.topics.retain(|topic| !OWN_TOPICS.contains(&topic.name.as_str()));
-        return Ok(manifest);
+        return Ok(repository.manifest(last).await?);
     };
     if OWN_TOPICS.contains(&source.as_str()) {
         return Err(RestoreError::OwnTopic(source.clone()));

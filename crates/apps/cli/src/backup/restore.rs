@@ -111,8 +111,11 @@ fn failure(error: RestoreError) -> anyhow::Error {
 fn print_plan(global: &Global, plan: &Plan) -> Result<()> {
     let (taken_at, cluster) = (plan.manifest.taken_at, plan.manifest.cluster_id);
     let (later, relation) = plan.request.at.map_or((plan.now, "ago"), |at| (at, "before --at"));
-    let age = duration(later.get().saturating_sub(taken_at.get()).try_into().unwrap_or(0));
-    output::note(&format!("backup {} ({age} {relation}) of cluster {cluster}", time(taken_at)));
+    let age = match u64::try_from(later.get().saturating_sub(taken_at.get())) {
+        Ok(ms @ 1_000..) => format!(" ({} {relation})", duration(ms)),
+        Ok(_) | Err(_) => String::new(),
+    };
+    output::note(&format!("backup {}{age} of cluster {cluster}", time(taken_at)));
     if plan.is_resumed {
         output::note("continuing an unfinished restore of this backup");
     }
@@ -134,6 +137,10 @@ fn print_plan(global: &Global, plan: &Plan) -> Result<()> {
         output::note(&format!(
             "with {schemas}, and all users, roles, quotas, policies and aliases"
         ));
+    }
+    if !plan.omitted.is_empty() {
+        let omitted = plan.omitted.join(" and ");
+        output::note(&format!("without {omitted}, which every cluster creates for itself"));
     }
     let ids = BTreeSet::from_iter(plan.topics.iter().map(|topic| topic.saved.id));
     let applied = plan.erasures.iter().filter(|it| it.topics.keys().any(|id| ids.contains(id)));
