@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use quipu_client::{Client, NewTopic};
 use quipu_testkit::{Cluster, ClusterOptions, Network, signal};
 
-use crate::groups::crew::{
+use crate::groups::harness::{
     Handled, Log, Member, committed, handles_all, is_drained, owners, publish,
 };
 use crate::groups::process::{Process, Role};
@@ -99,6 +99,9 @@ async fn is_away(client: &Client, role: Role<'_>, fault: Fault<'_>) -> Result<()
     expected.extend(publish(client, topic, PART..2 * PART).await?);
     handles_all(&log, &expected).await?;
 
+    // A member that wakes up may handle the response to its last fetch before it learns of its
+    // removal. That could not be told from a member that rejoins at the wrong position.
+    away.halt().await?;
     let process = away.pid()?;
     fault.begin(process)?;
     let committed = committed(client, topic).await?;

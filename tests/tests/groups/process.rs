@@ -16,7 +16,7 @@ use tokio::process::{Child, Command};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-use crate::groups::crew::{Handled, Log, WAIT};
+use crate::groups::harness::{Handled, Log, WAIT};
 
 /// The variable with the settings of a member's process.
 const SETTINGS: &str = "QUIPU_TEST_MEMBER";
@@ -93,6 +93,12 @@ impl Process {
     pub(crate) async fn keep(&mut self) -> Result<()> {
         self.command("keep").await?;
         self.answer("keeps").await.map(drop)
+    }
+
+    /// Makes the member read no further record before [`Self::ack`] has an outcome.
+    pub(crate) async fn halt(&mut self) -> Result<()> {
+        self.command("halt").await?;
+        self.answer("halted").await.map(drop)
     }
 
     /// Makes the member acknowledge the withheld records and resume normal acknowledgements.
@@ -198,10 +204,10 @@ async fn serve(
     let mut consumer = join(settings).await?;
     tell(out, json!({ "joined": consumer.member_id() })).await?;
     let mut kept: Vec<Message> = Vec::new();
-    let mut keeps = false;
+    let (mut keeps, mut is_halted) = (false, false);
     loop {
         tokio::select! {
-            message = consumer.next() => {
+            message = consumer.next(), if !is_halted => {
                 let message = message.context("the consumer ended")??;
                 tell(out, handled(&message)).await?;
                 if keeps {
@@ -215,8 +221,12 @@ async fn serve(
                     keeps = true;
                     tell(out, json!({ "keeps": true })).await?;
                 }
+                Some("halt") => {
+                    is_halted = true;
+                    tell(out, json!({ "halted": true })).await?;
+                }
                 Some("ack") => {
-                    keeps = false;
+                    (keeps, is_halted) = (false, false);
                     let acks = futures::future::join_all(kept.iter().map(Message::ack)).await;
                     let outcomes: Vec<String> = acks.into_iter().map(outcome).collect();
                     kept.clear();

@@ -9,6 +9,7 @@ use quipu_client::{NewRecord, NewTopic};
 use quipu_proto::v1;
 use quipu_proto::v1::restore_request::Step;
 use quipu_testkit::{read_all, until};
+use quipu_worker::DeadLetters;
 
 use super::{WAIT, checksums, expect, positions};
 use crate::backup::{cluster_of, create, data_files, newest, publish};
@@ -17,7 +18,7 @@ use crate::cli::operator::Operator;
 const GAP: u64 = i32::MAX as u64;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn queues_stores_and_backups_continue_after_each_of_three_gaps() -> Result<()> {
+async fn queues_stores_dead_letters_and_backups_continue_after_each_of_three_gaps() -> Result<()> {
     let mut cluster = cluster_of(1).await?;
     let mut client = cluster.client().await?;
     client.admin().create_topic(NewTopic::new("fees")).await?;
@@ -26,6 +27,9 @@ async fn queues_stores_and_backups_continue_after_each_of_three_gaps() -> Result
     publish(&client, "fees", 0..5).await?;
     client.admin().commit_offsets("g", [("fees", 0, 5)]).await?;
     client.admin().delete_records("fees", 0, None).await?;
+    client.admin().create_topic(NewTopic::new("fees.dlq")).await?;
+    publish(&client, "fees.dlq", 0..2).await?;
+    client.admin().commit_offsets("quipu.dlq", [("fees.dlq", 0, 0)]).await?;
     let event = |id: u64| vec![NewRecord::new("cases", "x").header("ce_id", id.to_string())];
     client.streams().append("cases", "a", Expected::NoStream, event(0)).await?;
     let mut offsets = Vec::new();
@@ -40,6 +44,7 @@ async fn queues_stores_and_backups_continue_after_each_of_three_gaps() -> Result
         cluster.wait_healthy().await?;
         client = cluster.client().await?;
         assert_eq!(positions(&client, "g").await?[0].1, 5);
+        assert_eq!(DeadLetters::new(&client).topics().await?[0].open, 2);
         let again = "backup create c --exclude __audit -o json";
         expect(&operator, again, 0, "").await?;
         assert_eq!(expect(&operator, again, 0, "").await?.json()?["uploaded_objects"], 0);
