@@ -1,17 +1,9 @@
-"""Files a complaint: python complaint_service.py 'Unpaid overtime'"""
+"""Files a complaint: python complaint_service.py C-991 'Unpaid overtime'"""
 
 import sys
-import uuid
 
 from quipu import publish
 
-
-def file_complaint(payload):
-    cid = f"C-{uuid.uuid4().hex}"  # Rules take two events with the same id for one.
-    event = {"type": "ComplaintFiled", "id": cid, "data": payload}
-    publish(topic="complaints.v1", event=event)
-    return cid
-
-
-if __name__ == "__main__":
-    print(file_complaint({"text": sys.argv[1]}))
+complaint, text = sys.argv[1:]
+# The id also becomes the correlation id of every event that follows from this one.
+publish(topic="complaints.v1", event={"type": "ComplaintFiled", "id": complaint, "data": {"text": text}})

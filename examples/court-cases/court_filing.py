@@ -2,14 +2,9 @@
 
 import sys
 
-from quipu import new_event_id, publish
+from quipu import publish
 
-
-def file_case(case_id, juvenile_id):
-    event = {"id": new_event_id(), "type": "CaseFiled", "case_id": case_id, "juvenile_id": juvenile_id}
-    publish(topic="court.case.filed", event=event)
-    return "case filed"
-
-
-if __name__ == "__main__":
-    print(file_case(*sys.argv[1:]))
+case_id, juvenile_id = sys.argv[1:]
+# A case is filed once, so its number can serve as the id of the event.
+event = {"id": f"filed-{case_id}", "type": "CaseFiled", "case_id": case_id, "juvenile_id": juvenile_id}
+publish(topic="court.case.filed", event=event)

@@ -12,8 +12,8 @@ async def admit(tenant_id, patient_id, ward_id):
         workflow_id="patient-admission",
         tenant_id=tenant_id,
         context={"patient_id": patient_id, "ward_id": ward_id},
+        key=patient_id,  # A repeated start returns the same instance.
     )
-    print(instance_id)
     await engine.wait_for_workflow(instance_id)
     print(f"Workflow state: {engine.get_instance_state(instance_id)}")
 

@@ -1,4 +1,4 @@
-"""Runs the steps of admissions: python admission_worker.py [SECONDS-PER-STEP]
+"""Runs the steps of admission.yaml: python admission_worker.py [SECONDS-PER-STEP]
 
 The third step fails for the ward `closed`. Each step records its effect in the store `admissions`.
 """
@@ -6,37 +6,8 @@ The third step fails for the ward `closed`. Each step records its effect in the 
 import asyncio
 import sys
 
-from quipu import EventStore, Reject, WorkflowDefinition, WorkflowStep, get_workflow_engine
+from quipu import EventStore, Reject, get_workflow_engine
 
-workflow = WorkflowDefinition(
-    workflow_id="patient-admission",
-    name="Patient Admission Workflow",
-    description="Complete patient admission process",
-    steps=[
-        WorkflowStep(
-            step_id="check-bed-availability",
-            name="Check Bed Availability",
-            action="check_beds",
-            compensation_action="release_bed_hold",
-            timeout_seconds=30,
-        ),
-        WorkflowStep(
-            step_id="create-admission",
-            name="Create Admission Record",
-            action="create_admission",
-            compensation_action="cancel_admission",
-        ),
-        WorkflowStep(
-            step_id="assign-bed",
-            name="Assign Bed to Patient",
-            action="assign_bed",
-            compensation_action="unassign_bed",
-        ),
-        WorkflowStep(step_id="notify-ward", name="Notify Ward Staff", action="notify_ward_staff"),
-    ],
-    enable_compensation=True,
-    compensate_failed_step=True,
-)
 admissions = EventStore("admissions")
 pause = float(sys.argv[1]) if sys.argv[1:] else 0
 
@@ -82,7 +53,6 @@ async def unassign_bed(context, output_data):
 
 
 engine = get_workflow_engine()
-print(f"patient-admission is at version {engine.register_workflow(workflow)}")
 engine.register_action("check_beds", check_beds)
 engine.register_action("create_admission", create_admission)
 engine.register_action("assign_bed", assign_bed)
@@ -90,4 +60,4 @@ engine.register_action("notify_ward_staff", notify_ward_staff)
 engine.register_compensation("release_bed_hold", release_bed_hold)
 engine.register_compensation("cancel_admission", cancel_admission)
 engine.register_compensation("unassign_bed", unassign_bed)
-asyncio.run(engine.run())
+asyncio.run(engine.run("patient-admission"))

@@ -1,3 +1,5 @@
+"""Prints every change of the fee since the first, and then waits for new ones."""
+
 from quipu import stream
 
 for event in stream("FeeUpdated", offset="earliest"):

@@ -1,3 +1,5 @@
+"""Texts the carriers when the fee changes."""
+
 from quipu import ack, run, subscribe
 
 

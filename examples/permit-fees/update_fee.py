@@ -5,4 +5,4 @@ from datetime import UTC, datetime
 
 from quipu import publish
 
-publish(topic="FeeUpdated", payload={"amount": int(sys.argv[1]), "effective": datetime.now(UTC)})
+publish(topic="FeeUpdated", payload={"amount": int(sys.argv[1]), "effective": datetime.now(UTC)}, key="truck-permit")

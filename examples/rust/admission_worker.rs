@@ -30,7 +30,7 @@ async fn assign_bed(task: Task<Admission>) -> Result<(), Nack> {
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let flow = Flow::new(&Bus::from_env("admissions").await?, "patient-admission");
-    flow.apply(include_str!("admission.yaml")).await?;
+    flow.apply(include_str!("../healthcare/admission.yaml")).await?;
     let worker = flow
         .worker()
         .concurrency(64)

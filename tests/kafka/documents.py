@@ -1,4 +1,4 @@
-"""Runs the Kafka section of the README and the Kafka programs in examples/."""
+"""Runs the Kafka examples of the README and of the guide, and the Kafka programs in examples/."""
 
 import json
 import re
@@ -9,19 +9,20 @@ from clients import Kcat, Program
 from cluster import Cluster
 from node import ROOT, Node, assert_equal, until
 
-HEALTHCARE = ROOT / "examples/healthcare"
-POLICY_UPDATES = ROOT / "examples/policy-updates"
+HEALTHCARE = ROOT / "examples/kafka/python"
+POLICY_UPDATES = ROOT / "examples/kafka/javascript"
 
 
-def readme_block(node: Node, language: str) -> str:
-    """The section's code block in a language, with the node's address instead of the default one."""
-    section = (ROOT / "README.md").read_text(encoding="utf-8").split("\n## From Kafka clients\n")[1]
-    (block,) = re.findall(f"^```{language}\n(.*?)^```", section.split("\n## ")[0], re.DOTALL | re.MULTILINE)
+def first_block(node: Node, page: str, heading: str, language: str) -> str:
+    """The first code block in a language below a heading, with the node's address instead of the default one."""
+    section = (ROOT / page).read_text(encoding="utf-8").split(f"# {heading}\n")[1]
+    block = re.search(f"^```{language}\n(.*?)^```", section, re.DOTALL | re.MULTILINE)[1]
     return block.replace("127.0.0.1:9092", node.servers)
 
 
-def the_readme_commands_print_what_is_shown(node: Node, _: Kcat) -> None:
-    start, *steps = (it.splitlines() for it in re.split(r"^\$ ", readme_block(node, "console"), flags=re.M)[1:])
+def the_commands_of_the_guide_print_what_is_shown(node: Node, _: Kcat) -> None:
+    block = first_block(node, "docs/how-to/kafka-clients.md", "Use Kafka clients", "console")
+    start, *steps = (it.splitlines() for it in re.split(r"^\$ ", block, flags=re.M)[1:])
     assert start[0].startswith("quipu dev ") and len(steps) >= 3, (start, steps)
     assert f"kafka {node.servers}" in node.nodes[1].read("err"), "quipu dev does not print its Kafka address"
     for command, *shown in steps:
@@ -29,7 +30,7 @@ def the_readme_commands_print_what_is_shown(node: Node, _: Kcat) -> None:
 
 
 def the_readme_program_reads_its_event(node: Node, client: Program) -> None:
-    program = readme_block(node, "python")
+    program = first_block(node, "README.md", "From Kafka clients", "python")
     assert_equal(node.run([*client.runtime, "-c", program]), ['permit-1 {"amount":120}'])
     assert_equal(node.committed("mailer"), 1)
 

@@ -102,7 +102,7 @@ CONTROLS["apache-transactions-confluent-kafka"] = Suite(
     clients.debian_confluent, [*TRANSACTION, *transactions.COPY], foreign_apache.ApacheKafka
 )
 SUITES = {
-    "quick-kcat": Suite(clients.Kcat, [*EXCHANGE, documents.the_readme_commands_print_what_is_shown], Node),
+    "quick-kcat": Suite(clients.Kcat, [*EXCHANGE, documents.the_commands_of_the_guide_print_what_is_shown], Node),
     "quick-python": Suite(
         clients.debian_confluent, [*EXCHANGE, documents.the_readme_program_reads_its_event, *TRANSACTION], Node
     ),

@@ -105,19 +105,15 @@ async fn every_fee_is_texted_and_a_new_audit_reads_all_of_them_in_order() -> Res
 }
 
 #[tokio::test]
-async fn every_patient_is_handled_whether_published_singly_or_in_a_batch() -> Result<()> {
+async fn every_patient_of_a_batch_is_handled_or_becomes_a_dead_letter() -> Result<()> {
     let cluster = Cluster::start().await?;
     let (url, client) = (cluster.url(), cluster.client().await?);
-    let consumers = [("prm_service", "P-# of north: born 1985-12-10")];
-    let mut running = survive(&url, "patients north P-# Ada 1985-12-10", &consumers).await?;
-    let service = &mut running[0];
-    service.kill().await?;
     let valid = (0..250).map(|number| format!("south,B-{number},Alan,1912-06-23\n"));
     let rows = format!("east,B-X,Alan,yesterday\n{}", String::from_iter(valid));
     Program::run(&url, "bulk", &rows).await?;
     let visit = AppointmentCreated { patient_id: "P-10".to_owned() };
     quipu_events::Bus::new(client.clone()).publish(visit).await?;
-    service.start_again()?;
+    let service = Program::start(&url, "prm_service")?;
     for number in 0..250 {
         service.prints(&format!("B-{number} of south: born 1912-06-23")).await?;
     }

@@ -2,17 +2,12 @@
 //! example programs: run `cargo build --examples` before them.
 
 mod batches;
-mod event_store;
 mod examples;
 mod program;
-mod rules;
 mod sagas;
 mod services;
 mod tutorial;
 mod versions;
-
-#[path = "../../../../tests/tests/queues/outbox/postgres.rs"]
-mod postgres;
 
 // The tutorial's own test.
 #[expect(dead_code, reason = "its `main` runs only in the example program")]

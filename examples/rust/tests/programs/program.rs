@@ -88,9 +88,6 @@ impl Program {
 
 /// Cargo stores the examples in a directory next to that of the test binary.
 fn binary(name: &str) -> Result<PathBuf> {
-    if name == "quipu" {
-        return quipu_testkit::quipu_binary();
-    }
     let test = std::env::current_exe()?;
     let mut paths = test.ancestors().map(|dir| dir.join("examples").join(name));
     let found = paths.find(|path| path.is_file());

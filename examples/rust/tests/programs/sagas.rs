@@ -18,7 +18,7 @@ const UNDONE: &str = "check_beds create_admission unassign_bed cancel_admission 
 
 async fn apply(cluster: &Cluster) -> Result<Flow> {
     let flow = Flow::new(&Bus::new(cluster.client().await?), "patient-admission");
-    flow.apply(include_str!("../../admission.yaml")).await?;
+    flow.apply(include_str!("../../../healthcare/admission.yaml")).await?;
     Ok(flow)
 }
 

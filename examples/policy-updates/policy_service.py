@@ -1,4 +1,4 @@
-"""Announces that a policy has changed: python event_publisher.py ID TITLE"""
+"""Announces that a policy has changed: python policy_service.py ID TITLE"""
 
 import sys
 from datetime import UTC, datetime
