@@ -1,21 +1,15 @@
 """Runs Debezium's connector for PostgreSQL in Kafka Connect, against three nodes."""
 
 import json
-import os
-import shutil
-import signal
-import subprocess
-import tempfile
 import time
-from contextlib import contextmanager
 from pathlib import Path
-from typing import Callable, Iterator, NamedTuple
+from typing import NamedTuple
 
 import foreign_build
+import postgresql
 from cluster import Cluster
 from foreign_tools import configure_worker, http
-from install import NotInstalled, require
-from node import WAIT, assert_equal, until
+from node import assert_equal, until
 
 ROWS, HEARTBEATS = "shop.public.orders", "__debezium-heartbeat.shop"
 # Seconds. A call that waits for the killed node would block the connector for a minute.
@@ -32,43 +26,7 @@ class Tools(NamedTuple):
 
 
 def tools() -> Tools:
-    """Installs Debian's PostgreSQL if it is missing, which only root can do."""
-
-    def find() -> Path | None:
-        return max((it.parent for it in Path("/usr/lib/postgresql").glob("*/bin/initdb")), default=None)
-
-    if not find():
-        if os.geteuid() != 0:
-            raise NotInstalled("run `apt-get install postgresql` as root")
-        # Another suite may be installing its packages at the same time.
-        apt = ["env", "DEBIAN_FRONTEND=noninteractive", "apt-get", "-o", "DPkg::Lock::Timeout=300"]
-        require(*apt, "update", "-qq")
-        require(*apt, "install", "-y", "-qq", "--no-install-recommends", "postgresql")
-        # The package starts a server that the test does not use.
-        subprocess.run(["service", "postgresql", "stop"], capture_output=True, check=False)
-    return Tools(foreign_build.connect("debezium"), find())
-
-
-@contextmanager
-def database(cluster: Cluster, programs: Path, port: str) -> Iterator[Callable[[str], list[str]]]:
-    """Runs a temporary server, and yields a function that executes a statement."""
-    with tempfile.TemporaryDirectory(prefix="quipu-postgresql-") as data:
-        launch = ["env", f"--chdir={data}"]
-        # PostgreSQL refuses to run as root.
-        if os.geteuid() == 0:
-            shutil.chown(data, "postgres")
-            launch += ["setpriv", "--reuid=postgres", "--regid=postgres", "--clear-groups"]
-        cluster.run([*launch, programs / "initdb", "--no-sync", "--auth=trust", "--username=postgres", data])
-        settings = ["--wal_level=logical", "--fsync=off", "--listen_addresses=127.0.0.1", "--unix_socket_directories="]
-        server = cluster.start([*launch, programs / "postgres", "-D", data, f"--port={port}", *settings])
-        login = ["--host=127.0.0.1", f"--port={port}", "--username=postgres"]
-        try:
-            until("PostgreSQL", lambda: subprocess.run([programs / "pg_isready", "--quiet", *login]).returncode == 0)
-            yield lambda statement: cluster.run([programs / "psql", *login, "--command", statement])
-        finally:
-            # Unlike SIGKILL, this also stops the server's children and frees its shared memory.
-            server.child.send_signal(signal.SIGQUIT)
-            server.child.wait(WAIT)
+    return Tools(foreign_build.connect("debezium"), postgresql.programs())
 
 
 def debezium_delivers_every_row_and_heartbeats_while_a_node_is_killed(cluster: Cluster, tools: Tools) -> None:
@@ -110,7 +68,7 @@ def debezium_delivers_every_row_and_heartbeats_while_a_node_is_killed(cluster: C
         before = len(events(HEARTBEATS))
         until("a new heartbeat", lambda: len(events(HEARTBEATS)) > before)
 
-    with database(cluster, tools.postgresql, port) as sql:
+    with postgresql.database(cluster, tools.postgresql, port) as sql:
         sql("CREATE TABLE orders (id integer PRIMARY KEY)")
         insert(100)
         url = f"http://{configure_worker(cluster)}/connectors/shop"

@@ -25,6 +25,7 @@ mod reach;
 mod release;
 mod rocksdb;
 mod run;
+mod scenarios;
 mod suites;
 mod tidy;
 mod times;
@@ -40,8 +41,8 @@ use crate::suites::Choice;
 const USAGE: &str = "\
 Usage: cargo xtask <verb>
 
-  demo    build, start three nodes, publish, kill the leader, verify, clean up.
-          --keep DIR: keep the nodes' data and logs in DIR
+  demo    build, start three nodes, publish, kill the leader, verify, and undo a saga
+          while a node is killed. --keep DIR: keep the nodes' data and logs in DIR
   test    run the quick tests, which every change must pass. --all: the long tests too;
           --changed: only tests that your change can affect; other arguments go to `cargo test`
   check   check formatting, lints and project rules; changes nothing. --quick: without the lints
@@ -56,7 +57,10 @@ Usage: cargo xtask <verb>
           --help builds the suite, then lists its options
   kafka   build, then run Kafka clients in Python, Node, Java and Go against real nodes; see --help
   console build, then test the console in Chromium and the HTTP API with schemathesis; see --help
-  python  build, then test the Python package and its examples; arguments go to pytest
+  python  build, then test the Python package; arguments go to pytest
+  scenarios
+          build, then play the scenarios of examples/ on three secure nodes while nodes are
+          killed; arguments go to pytest
   fuzz    run fuzz targets under libFuzzer: [--seconds N] [TARGET…]. Default: all, 120 s each
   bench   build and benchmark against other systems. micro: benchmarks inside a node.
           --help builds the benchmark, then lists its options
@@ -64,13 +68,13 @@ Usage: cargo xtask <verb>
   deploy  check charts, Compose files, units, images and packages
   kubernetes
           build, then run the chart on a real Kubernetes under load; see --help
-  release build a tarball, a deb, checksums and a bill of materials; see --help
+  release build a tarball, a deb, the SDK's packages, checksums and a bill of materials; see --help
 ";
 
 fn main() -> ExitCode {
-    let mut words = std::env::args().skip(1);
-    let verb = words.next().unwrap_or_default();
-    let rest: Vec<String> = words.collect();
+    let mut args = std::env::args().skip(1);
+    let verb = args.next().unwrap_or_default();
+    let rest: Vec<String> = args.collect();
     match dispatch(&verb, &rest) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => {
@@ -104,6 +108,7 @@ fn dispatch(verb: &str, rest: &[String]) -> Result<bool> {
         "kafka" => kafka::kafka(rest)?,
         "console" => console::console(rest)?,
         "python" => python::python(rest)?,
+        "scenarios" => scenarios::scenarios(rest)?,
         "fuzz" => fuzz::fuzz(rest)?,
         "bench" => bench::bench(rest)?,
         "planted" => planted::planted(rest)?,
@@ -126,20 +131,20 @@ fn dispatch(verb: &str, rest: &[String]) -> Result<bool> {
     Ok(true)
 }
 
-fn test(words: &[String]) -> Result<()> {
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    match words[..] {
+fn test(args: &[String]) -> Result<()> {
+    let args: Vec<&str> = args.iter().map(String::as_str).collect();
+    match args[..] {
         [] => suites::run_all(&Choice::Quick),
         ["--all"] => suites::run_all(&Choice::All),
         ["--changed"] => suites::run_all(&reach::changed()?),
         _ => {
             // Let cargo reject a mistyped flag now, and not after the build.
-            let flags = words.split(|word| *word == "--").next().unwrap_or_default();
+            let flags = args.split(|word| *word == "--").next().unwrap_or_default();
             run::output("cargo", &[&["test"], flags, &["--help"]].concat())?;
             packages::install()?;
             run::cargo(&[suites::BUILD, DEBUG_FEATURES].concat())?;
             run::cargo(
-                &[&["test", "--workspace", "--no-fail-fast"], DEBUG_FEATURES, &words].concat(),
+                &[&["test", "--workspace", "--no-fail-fast"], DEBUG_FEATURES, &args].concat(),
             )
         }
     }
@@ -165,10 +170,10 @@ fn fix() -> Result<()> {
 
 fn docs() -> Result<()> {
     packages::install()?;
-    for (page, words) in tidy::GENERATED {
+    for (page, args) in tidy::GENERATED {
         let program: &[&str] = &["run", "--quiet", "--package", "quipu", "--bin", "quipu"];
         let mut line = [program, DEBUG_FEATURES, &["--"]].concat();
-        line.extend(words.iter().copied());
+        line.extend(args.iter().copied());
         std::fs::write(run::root().join(page), run::cargo_output(&line)?)?;
         run::say(&format!("wrote {page}"));
     }

@@ -1,17 +1,17 @@
-//! Tests the Python package in `clients/python`, its examples and its guide, on real nodes.
+//! Tests the Python package in `clients/python` and its guides, on real nodes.
 
 use anyhow::Result;
 
 use crate::{packages, run};
 
-/// Builds the `quipu` command and runs the suite. `words` go to pytest.
-pub(crate) fn python(words: &[String]) -> Result<()> {
+/// Builds the `quipu` command and runs the suite. `args` go to pytest.
+pub(crate) fn python(args: &[String]) -> Result<()> {
     packages::install_for_tests()?;
     run::cargo(&[&["build", "--workspace", "--bin", "quipu"], run::DEBUG_FEATURES].concat())?;
-    check(words)
+    check(args)
 }
 
 /// Runs the suite with the existing binary.
-pub(crate) fn check(words: &[String]) -> Result<()> {
-    run::python_suite("clients/python/tests/run.py", words, run::LONG_TIMEOUT)
+pub(crate) fn check(args: &[String]) -> Result<()> {
+    run::python_suite("clients/python/tests/run.py", args, run::LONG_TIMEOUT)
 }

@@ -17,7 +17,9 @@ use serde_json::Value;
 
 use crate::run::{self, DEBUG_FEATURES};
 use crate::times::{self, Figures, SuiteFigures, TestFigures};
-use crate::{console, demo, deploy, failures, gate, kafka, kubernetes, lints, packages, python};
+use crate::{
+    console, demo, deploy, failures, gate, kafka, kubernetes, lints, packages, python, scenarios,
+};
 
 /// Builds the tests together with the binaries that the process-based tests start. A single build
 /// gives them the same dependencies and features, so nothing is compiled twice.
@@ -69,7 +71,7 @@ pub(crate) enum Choice {
     Quick,
     /// The quick tests, and the lints of the product's code.
     Gate,
-    /// The long tests too. Run these before resolving an issue and before a release.
+    /// The long tests too. Run these before a release.
     All,
     /// The quick tests of these packages (`crates/cluster/shard`, `tests`, `deploy`, …).
     Packages(BTreeSet<String>),
@@ -183,7 +185,7 @@ pub(crate) fn run_all(choice: &Choice) -> Result<()> {
     // Skip the tests that the gate has already run for this commit.
     let has_passed = choice.is_all() && gate::has_passed()?;
     figures.suites = build_and_run(choice, has_passed, &mut figures)?;
-    figures.report(choice, has_passed)?;
+    figures.report()?;
     let failed = figures.suites.iter().filter(|suite| !suite.passed);
     let failed = Vec::from_iter(failed.map(|suite| suite.name.as_str()));
     if failed.is_empty() { Ok(()) } else { bail!("failed: {}", failed.join(", ")) }
@@ -228,6 +230,7 @@ fn build_and_run(
         ran.extend(is_all.then(|| timed("Kafka clients, alone", kafka::check_timed)));
         ran.extend(is_all.then(|| timed("console, alone", || console::check(&[]))));
         ran.extend(is_all.then(|| timed("Python package, alone", || python::check(&[]))));
+        ran.extend(is_all.then(|| timed("scenarios, alone", || scenarios::check(&[]))));
         let drill = || run::python_suite("tests/backup/run.py", &[], run::LONG_TIMEOUT);
         ran.extend(is_all.then(|| timed("restore drill, alone", drill)));
         let sinks = || run::python_suite("tests/sinks/run.py", &[], run::LONG_TIMEOUT);
@@ -280,7 +283,7 @@ fn other_checks(choice: &Choice, has_passed: bool) -> Vec<Job<'static>> {
     // Cargo compiles at low priority, so it may be silent for longer than a test.
     let timeout = if is_all { run::LONG_TIMEOUT } else { 2 * run::QUICK_TIMEOUT };
     let cargo =
-        |words: Vec<&'static str>| -> Check { Box::new(move || watched_cargo(&words, timeout)) };
+        |args: Vec<&'static str>| -> Check { Box::new(move || watched_cargo(&args, timeout)) };
     let doctests = [&["test", "--workspace", "--doc"], DEBUG_FEATURES].concat();
     let private_docs = || {
         run::cargo_with(
@@ -288,7 +291,7 @@ fn other_checks(choice: &Choice, has_passed: bool) -> Vec<Job<'static>> {
             &[("RUSTDOCFLAGS", "-D warnings -A rustdoc::private-intra-doc-links")],
         )
     };
-    let checks: [(bool, &str, Check); 7] = [
+    let checks: [(bool, &str, Check); 8] = [
         (choice.has("tests"), "Kafka clients", Box::new(move || kafka::check(is_all))),
         (choice.has("deploy"), "deploy", Box::new(move || deploy::check(is_all))),
         (
@@ -299,6 +302,7 @@ fn other_checks(choice: &Choice, has_passed: bool) -> Vec<Job<'static>> {
         (*choice == Choice::Gate, "lints", cargo(lints::arguments(lints::Targets::WithoutTests))),
         (is_all, "lints of tests", cargo(lints::arguments(lints::Targets::All))),
         (is_all, "documentation of private items", Box::new(private_docs)),
+        (is_all, "packaged crates", Box::new(crate::release::verify_crates)),
         // No other check builds with its profile, its features and its copy of RocksDB.
         (is_all, "cargo xtask demo", Box::new(|| demo::demo(&[]))),
     ];
@@ -413,21 +417,21 @@ fn watched(command: &mut Command, timeout: Duration) -> Result<(bool, String)> {
 }
 
 /// Runs cargo under [`watched`], and prints its output if it fails.
-fn watched_cargo(words: &[&str], timeout: Duration) -> Result<()> {
-    run::say(&format!("cargo {}", words.join(" ")));
+fn watched_cargo(args: &[&str], timeout: Duration) -> Result<()> {
+    run::say(&format!("cargo {}", args.join(" ")));
     let (passed, printed) =
-        run::building(words, || watched(&mut run::cargo_command(words), timeout))?;
+        run::building(args, || watched(&mut run::cargo_command(args), timeout))?;
     if !passed {
         run::say(&printed);
-        bail!("cargo {} failed: {}", words.join(" "), printed.lines().last().unwrap_or_default());
+        bail!("cargo {} failed: {}", args.join(" "), printed.lines().last().unwrap_or_default());
     }
     Ok(())
 }
 
 /// Compiles the tests and returns their binaries.
-fn built(words: &[&str], tests: Tests) -> Result<Vec<Suite>> {
+fn built(args: &[&str], tests: Tests) -> Result<Vec<Suite>> {
     let format: &[&str] = &["--message-format", "json-render-diagnostics"];
-    let messages = run::cargo_output(&[words, DEBUG_FEATURES, format].concat())?;
+    let messages = run::cargo_output(&[args, DEBUG_FEATURES, format].concat())?;
     let messages = String::from_utf8(messages)?;
     let messages: Vec<Value> =
         messages.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;

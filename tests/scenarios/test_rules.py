@@ -1,0 +1,112 @@
+"""`quipu rules run`: the files of the complaints scenario, conditions, edits, rights and metrics."""
+
+import json
+import time
+from urllib.request import urlopen
+
+from node import ROOT, until
+from quipu import WorkflowEngine, publish
+
+FILES = {
+    "rules": ("ComplaintFiled", "SendAcknowledgment", "AssignInvestigator"),
+    "admissions": ("ApplicationSubmitted", "RunEligibilityCheck", "ScheduleInterview"),
+    "licensing": ("CasinoAuditCompleted", "GenerateReport", "NotifyTribeCouncil"),
+    "legislation": ("BillSigned", "UpdateStatutes", "AlertAgencies", "ArchivePDF"),
+}
+
+
+def start_rules(cluster, file, topics, *options, **login):
+    command = ["quipu", "rules", "run", file, f"--group={file.stem}", f"--topic={topics}", *options]
+    process = cluster.start(command, **cluster.service | login)
+    wait_logged(process, "joined")
+    return process
+
+
+def wait_logged(process, text):
+    until(repr(text), lambda: process.assert_running() or text in process.read("err"))
+
+
+def test_each_file_turns_its_own_trigger_into_its_commands(cluster):
+    for trigger, *_ in FILES.values():
+        publish("agency.v1", event={"type": trigger, "id": f"id-{trigger}"})
+    for name, (trigger, *commands) in FILES.items():
+        rules = start_rules(cluster, ROOT / f"examples/complaints/{name}.yml", "agency.v1", "--from=start")
+        cluster.wait_committed(name, len(FILES), rules)
+        for command in commands:
+            assert [it["value"] for it in cluster.events(command)] == [{"type": command, "id": f"id-{trigger}"}]
+
+
+def test_two_topics_start_one_flow_and_an_edit_acts_within_a_second_but_not_on_running_instances(cluster):
+    def define(*signals):
+        steps = [{"id": it, "signal": it, "timeout": "1h"} for it in signals]
+        cluster.quipu("flow", "apply", "-", stdin=json.dumps({"flow": "inquiry", "steps": steps}))
+
+    def write_rules(limit):
+        rule = {"if": f"event.data.amount > {limit}", "then": [{"flow": "inquiry"}]}
+        file.write_text(json.dumps([rule | {"when": it} for it in ("ClaimFiled", "TipReceived")]))
+
+    def instances(published):
+        cluster.wait_committed("inquiries", published, rules)
+        found = [engine.get_instance(it["id"]) for it in engine.list_instances("inquiry")]
+        return {it["input"]["amount"]: it for it in found}
+
+    file, engine = cluster.home / "inquiries.yml", WorkflowEngine()
+    define("closed")
+    write_rules(1000)
+    for topic, kind, amount in [
+        ("claims", "ClaimFiled", 1200),
+        ("claims", "ClaimFiled", 900),
+        ("tips", "TipReceived", 5000),
+    ]:
+        publish(topic, {"amount": amount}, event_type=kind)
+    rules = start_rules(cluster, file, "claims,tips", "--from=start")
+    assert instances(3).keys() == {1200, 5000}
+
+    define("closed", "reviewed")
+    write_rules(500)
+    time.sleep(1)
+    publish("claims", {"amount": 800}, event_type="ClaimFiled")
+    for instance in instances(4).values():
+        cluster.quipu("flow", "signal", instance["id"], "closed")
+    states = {amount: (it["version"], it["state"]) for amount, it in instances(4).items()}
+    assert states == {1200: (1, "COMPLETED"), 5000: (1, "COMPLETED"), 800: (2, "RUNNING")}
+
+
+def test_an_invalid_edit_and_a_denied_target_show_in_the_metrics_and_the_audit_log(cluster):
+    file, address = cluster.home / "tolls.yml", cluster.reserve_address()
+    login = cluster.login("tolls", "subscribe:tolls", "join:tolls", "publish:tolls.*", "create:tolls.*")
+
+    def wait_metric(name, count, labels=',rule="Passed"'):
+        line = f'{name}{{service="tolls"{labels}}} {count}\n'
+        until(line, lambda: line in urlopen(f"http://{address}/metrics").read().decode())
+
+    def passed(number):
+        publish("tolls", {"n": number}, event_type="Passed", key="car")
+
+    passed(0)
+    cluster.quipu("topic", "create", "secret")
+    file.write_text("[{when: Passed, then: [tolls.bill]}]")
+    rules = start_rules(cluster, file, "tolls", f"--metrics={address}", **login)
+    file.write_text("[{when: Passed, than: []}]")
+    wait_logged(rules, "tolls.yml: line 1")
+    wait_metric("rules_file_invalid", 1, "")
+    passed(1)
+    wait_metric("rules_fired_total", 1)
+    wait_metric("event_processing_duration_seconds_count", 1, ',topic="tolls",group="tolls"')
+
+    file.write_text("[{when: Passed, then: [secret, tolls.bill]}]")
+    wait_metric("rules_file_invalid", 0, "")
+    passed(2)
+    wait_metric("rule_errors_total", 1)
+    until("the dead letter", lambda: cluster.committed("tolls") == 3)
+    rules.stop()
+    (letter,) = cluster.events("tolls.dlq")
+    assert letter["value"] == {"n": 2} and "cannot emit secret" in str(letter["headers"])
+    assert not cluster.events("secret")
+    denials = ("audit", "tail", "--kind=denial", "--principal=tolls")
+    until("the audit record", lambda: any("secret" in it for it in cluster.quipu(*denials)))
+
+    cluster.quipu("group", "reset", "tolls", "--to=start", "--yes")
+    start_rules(cluster, file, "tolls", f"--metrics={address}", **login)
+    wait_metric("rule_errors_total", 3)
+    assert [it["value"]["n"] for it in cluster.events("tolls.bill")] == [1, 2, 0]

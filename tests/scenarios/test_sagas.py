@@ -1,0 +1,152 @@
+"""Flows: their data, their failures, and ten thousand instances."""
+
+import asyncio
+import json
+import time
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+
+import duckdb
+import pytest
+from node import ROOT, WAIT, until
+from quipu import EventStore, Reject, WorkflowEngine
+
+HEALTHCARE = ROOT / "examples/healthcare"
+
+
+def apply(cluster, flow, *steps, **fields):
+    cluster.quipu("flow", "apply", "-", stdin=json.dumps({"flow": flow, "steps": steps, **fields}))
+
+
+def play(flow, *actions, **context):
+    """Runs a worker with these actions until a new instance has ended, and returns that instance."""
+
+    async def main():
+        for action in actions:
+            engine.register_action(action.__name__, action)
+        worker = asyncio.create_task(engine.run(flow))
+        instance = await engine.start_workflow(flow, "north", context)
+        await engine.wait_for_workflow(instance, WAIT)
+        await engine.stop()
+        await worker
+        return engine.get_instance(instance)
+
+    engine = WorkflowEngine()
+    return asyncio.run(main())
+
+
+def test_an_admission_with_the_documented_rights_has_each_effect_once_when_its_leader_is_killed(cluster):
+    def start(tenant):
+        context = {"patient_id": "P-7", "ward_id": "east"}
+        return asyncio.run(WorkflowEngine().start_workflow("patient-admission", tenant, context, key="P-7"))
+
+    flow = "flow.patient-admission"
+    starting = [f"publish:{flow}.events", f"subscribe:{flow}.events", f"subscribe:{flow}.definition"]
+    deployer = cluster.login("deployer", *(f"{it}:{flow}.*" for it in ("create", "publish", "subscribe", "join")))
+    ward = cluster.login("ward", *starting, f"join:{flow}.*", "publish:admissions", "create:admissions")
+    cluster.run(["quipu", "flow", "apply", HEALTHCARE / "admission.yaml"], **deployer)
+    definition = cluster.events(f"{flow}.definition")[-1]["value"]
+    assert (definition["name"], len(definition["steps"])) == ("Patient Admission Workflow", 4)
+    assert definition["description"] == "Complete patient admission process"
+
+    clerk = cluster.python(HEALTHCARE / "admission.py", "north", "P-7", "east", **cluster.login("clerk", *starting))
+    until("the start", lambda: "P-7" in str(cluster.query("flow", "list", "patient-admission")))
+    assert start("north") == "patient-admission/P-7"
+    instance = cluster.query("flow", "get", "patient-admission/P-7")
+    assert (instance["state"], instance["tenant"]) == ("RUNNING", "north")
+
+    leader = cluster.leader_of(f"{flow}.events", EventStore(f"{flow}.events").get_events("P-7")[0].partition)
+    worker = cluster.python(HEALTHCARE / "admission_worker.py", "2", **ward)
+    until("the second step", lambda: "P-7: AdmissionCreated" in worker.lines())
+    cluster.kill(leader)
+    assert clerk.finish() == ["Workflow state: COMPLETED"]
+    effects = EventStore("admissions").get_events("P-7")
+    assert [it.event_type for it in effects] == ["BedHeld", "AdmissionCreated", "BedAssigned", "WardNotified"]
+    history = Counter(it["type"] for it in cluster.query("flow", "get", "patient-admission/P-7")["history"])
+    assert [history[it] for it in ("FlowStarted", "StepSucceeded", "FlowCompleted")] == [1, 4, 1]
+
+
+def test_steps_are_undone_in_reverse_with_their_data_and_a_consumer_sees_it(cluster):
+    def do(context, data):
+        calls.append((context.step_id, data))
+        if context.step_id == "four":
+            raise Reject("no bed")
+        return {context.step_id: context["patient"]}
+
+    def undo(context, output):
+        calls.append((f"undo {context.step_id} of {context['patient']}", output))
+
+    steps = [{"id": it, "action": "do", "compensation": "undo"} for it in ("one", "two")]
+    steps += [{"id": it, "action": "do"} for it in ("three", "four")]
+    apply(cluster, "transfer", *steps)
+    calls = []
+    assert play("transfer", do, undo, patient="P")["state"] == "COMPENSATED"
+    assert calls[:2] == [("one", {"patient": "P"}), ("two", {"patient": "P", "one": "P"})]
+    assert calls[4:] == [("undo two of P", {"two": "P"}), ("undo one of P", {"one": "P"})]
+    seen = [(it["value"]["type"], it["value"].get("step")) for it in cluster.events("flow.transfer.events")]
+    undone = [("StepCompensated", it) for it in ("two", "one")]
+    assert [it for it in seen if "Compens" in it[0]] == [
+        ("CompensationStarted", None),
+        *undone,
+        ("FlowCompensated", None),
+    ]
+
+    apply(cluster, "transfer", *steps, compensation=False)
+    calls = []
+    assert play("transfer", do, undo, patient="P")["state"] == "FAILED"
+    assert [it[0] for it in calls] == ["one", "two", "three", "four"]
+
+
+def test_a_step_that_exceeds_thirty_seconds_fails_and_is_undone(cluster):
+    async def hang(context, data):
+        await asyncio.sleep(WAIT)
+
+    def undo(context, output):
+        undone.append(time.monotonic() - began)
+
+    apply(cluster, "slow", {"id": "beds", "action": "hang", "compensation": "undo", "timeout": "30s", "attempts": 1})
+    began, undone = time.monotonic(), []
+    instance = play("slow", hang, undo)
+    assert instance["state"] == "COMPENSATED" and "timeout of 30 s" in instance["error"]
+    assert len(undone) == 1 and undone[0] >= 30
+
+
+def test_a_worker_with_an_action_that_the_flow_does_not_name_is_rejected(cluster):
+    apply(cluster, "discharge", {"id": "letter", "action": "write_letter"})
+    (engine := WorkflowEngine()).register_action("write_leter", lambda context, data: None)
+    pytest.raises(ValueError, asyncio.run, engine.run("discharge")).match("write_leter")
+
+
+def test_ten_thousand_instances_finish_while_a_node_is_killed_and_a_data_lake_is_added(cluster):
+    def start(number):
+        return asyncio.run(engine.start_workflow("census", "north", {"n": number}, key=number))
+
+    def wait_counted(wanted):
+        """Waits for as long as the worker makes progress."""
+        while (count := len(set(worker.lines()))) < wanted:
+            until("further steps", lambda: time.sleep(1) or len(set(worker.lines())) > count)
+
+    apply(cluster, "census", {"id": "count", "action": "count"})
+    engine = WorkflowEngine()
+    with ThreadPoolExecutor(32) as pool:
+        instances = set(pool.map(start, range(10_000)))
+    program = """import asyncio, quipu
+async def count(context, data):
+    print(data["n"], context["effect_key"])
+engine = quipu.WorkflowEngine()
+engine.register_action("count", count)
+asyncio.run(engine.run("census", concurrency=32))"""
+    worker = cluster.python("-c", program)
+    wait_counted(3000)
+    lake = cluster.sink("census", "flow.census.events", {"file": {"to": "census", "roll-time": "5s"}})
+    cluster.kill(1)
+    wait_counted(10_000)
+    until("the last instance", lambda: not engine.list_instances("census", unfinished=True))
+
+    listed = cluster.query("flow", "list", "census", "--state=completed", "--count=20000")
+    assert len(instances) == 10_000 and {it["id"] for it in listed} == instances
+    assert sorted(int(it.split()[0]) for it in set(worker.lines())) == list(range(10_000))
+    positions = sorted((it["partition"], it["offset"]) for it in cluster.events("flow.census.events"))
+    cluster.wait_committed("sink.census", len(positions), lake)
+    files = duckdb.sql(f"""SELECT "partition", "offset" FROM read_json('{cluster.home}/census/*/*/*.zst')""")
+    assert sorted(files.fetchall()) == positions
