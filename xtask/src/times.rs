@@ -8,12 +8,9 @@ use anyhow::Result;
 use serde_json::json;
 
 use crate::run;
-use crate::suites::Choice;
 
 /// Written into the target directory after each run.
 const FILE: &str = "test-times.json";
-/// The page with the results of the last full run.
-const LAST_FULL_RUN: &str = "docs/last-full-run.md";
 /// How many of the slowest tests are listed.
 const SLOWEST: usize = 10;
 /// The variable that names the file to which `quipu_testkit::until` appends a table row for each
@@ -84,25 +81,16 @@ impl Figures {
         self.building = self.began.elapsed().as_secs_f64();
     }
 
-    /// Prints the tables and writes the timings file. After a full run, also writes the page in
-    /// `docs/`.
-    pub(crate) fn report(&mut self, choice: &Choice, without_quick: bool) -> Result<()> {
+    /// Prints the tables and writes the timings file.
+    pub(crate) fn report(&mut self) -> Result<()> {
         let total = self.began.elapsed().as_secs_f64();
         self.suites.sort_by(|a, b| b.seconds.total_cmp(&a.seconds));
-        let table = self.table(total);
-        run::say(&format!("\n{table}"));
+        run::say(&format!("\n{}", self.table(total)));
         let file = run::target_dir().join(FILE);
         std::fs::write(&file, serde_json::to_string_pretty(&self.document(total))?)?;
         run::say(&format!("all times: {}", file.display()));
         let passed = self.suites.iter().flat_map(|it| &it.tests).filter(|it| it.passed).count();
         let failed: usize = self.suites.iter().map(SuiteFigures::failures).sum();
-        if *choice == Choice::All {
-            std::fs::write(
-                run::root().join(LAST_FULL_RUN),
-                self.page(&table, passed, without_quick)?,
-            )?;
-            run::say(&format!("wrote {LAST_FULL_RUN}"));
-        }
         // The errors come last, because a CI system may keep only the end of the output.
         for suite in self.suites.iter().filter(|it| !it.passed) {
             run::say(&format!("\nFAIL  {}\n{}", suite.name, suite.errors));
@@ -155,28 +143,6 @@ impl Figures {
             "compiling": self.building,
             "suites": suites.collect::<Vec<_>>(),
         })
-    }
-
-    fn page(&self, table: &str, passed: usize, without_quick: bool) -> Result<String> {
-        let date = run::output("date", &["--utc", "+%Y-%m-%d %H:%M UTC"])?;
-        let commit = run::output("git", &["describe", "--always", "--dirty"])?;
-        let failed: Vec<String> = self
-            .suites
-            .iter()
-            .filter(|suite| !suite.passed)
-            .map(|suite| {
-                let tests = suite.tests.iter().filter(|test| !test.passed);
-                let tests: Vec<&str> = tests.map(|test| test.name.as_str()).collect();
-                format!("- {} {}", suite.name, tests.join(", "))
-            })
-            .collect();
-        let failed = if failed.is_empty() { "none".to_owned() } else { failed.join("\n") };
-        let gate = if without_quick { ", excluding the quick set, which the gate ran" } else { "" };
-        Ok(format!(
-            "# The last run of all tests\n\nWritten by `cargo xtask test --all`.\n\n\
-             Date: {date}  \nCommit: {commit}  \nTests that passed: {passed}{gate}\n\n\
-             ## Failures\n\n{failed}\n\n## Times\n\n{table}"
-        ))
     }
 }
 

@@ -15,8 +15,8 @@ pub(crate) fn describe() -> BTreeMap<String, String> {
         ("disks.txt", "lsblk", &["-o", "NAME,SIZE,ROTA,SCHED,MODEL,MOUNTPOINTS"]),
         ("commit.txt", "git", &["log", "-1", "--format=%H %cI %s"]),
     ];
-    for (name, program, words) in programs {
-        if let Ok(text) = run(Command::new(program).args(words)) {
+    for (name, program, args) in programs {
+        if let Ok(text) = run(Command::new(program).args(args)) {
             found.insert(name.to_owned(), text);
         }
     }
@@ -33,7 +33,7 @@ pub(crate) fn describe() -> BTreeMap<String, String> {
     found
 }
 
-/// The machine in one line: for tables and the progress file.
+/// The machine in one line, for tables.
 pub(crate) fn summary() -> String {
     let cpu = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let model = cpu.lines().find_map(|line| line.strip_prefix("model name")?.split_once(':'));

@@ -18,7 +18,6 @@ mod nemesis;
 mod options;
 mod outcome;
 mod probe;
-mod progress;
 mod quiet;
 mod report;
 mod results;

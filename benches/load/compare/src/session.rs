@@ -17,7 +17,7 @@ use crate::outcome::Outcome;
 use crate::results::{Results, Session};
 use crate::scenario::{self, Client, Contender, Scenario, Step};
 use crate::shell::{bar, run, say};
-use crate::{machine, probe, progress, quiet, report, shell, warm_up};
+use crate::{machine, probe, quiet, report, shell, warm_up};
 
 /// Runs the session that the command line describes.
 pub(crate) fn session(options: Options) -> Result<()> {
@@ -346,11 +346,6 @@ impl Bench {
         drop((self.tools, self.suspended));
         self.results.save(&self.session)?;
         report::write(&self.results, &self.session, scenarios)?;
-        if let Some(probe) = &self.session.probe {
-            let path =
-                self.options.results.parent().unwrap_or_else(|| Path::new(".")).join("PROGRESS.md");
-            progress::append(&path, &self.session.when, &self.session.samples, probe)?;
-        }
         // Empty by now, unless the servers' directories are kept.
         drop(std::fs::remove_dir(&self.data));
         say(&format!("report: {}", self.results.dir().join("report.md").display()));
