@@ -1,6 +1,7 @@
 //! Verifies the tutorial and the README by running their commands in order in a shell and comparing
 //! the output.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
@@ -16,6 +17,8 @@ const WAIT: Duration = Duration::from_secs(120);
 /// A simulated reader that types the commands of a document.
 struct Reader {
     home: tempfile::TempDir,
+    /// The HTTP port of `quipu dev`, which takes the place of the one in the documents.
+    http: SocketAddr,
     /// The commands that keep running: `quipu dev` and any command that follows a topic.
     running: Vec<Child>,
 }
@@ -28,16 +31,27 @@ impl Reader {
             std::path::absolute(quipu_testkit::quipu_binary()?)?,
             home.path().join("bin/quipu"),
         )?;
-        Ok(Self { home, running: Vec::new() })
+        Ok(Self { home, http: free_ports(1)?[0], running: Vec::new() })
     }
 
     fn shell(&self, line: &str) -> Result<Command> {
         let path = std::env::var("PATH").context("PATH is not set")?;
         let mut shell = Command::new("bash");
-        shell.args(["-c", line]).current_dir(self.home.path()).env_clear();
+        let line = line.replace("localhost:8080", &self.http.to_string());
+        shell.args(["-c", &line]).current_dir(self.home.path()).env_clear();
         shell.env("PATH", format!("{}/bin:{path}", self.home.path().display()));
         shell.env("HOME", self.home.path()).kill_on_drop(true).stdin(Stdio::null());
         Ok(shell)
+    }
+
+    /// Runs the commands of a section of a document, or of all of it.
+    async fn follow_page(&mut self, path: &str, section: Option<&str>, least: usize) -> Result<()> {
+        let commands = commands(path, section)?;
+        ensure!(commands.len() >= least, "only {} commands in {path}", commands.len());
+        for shown in &commands {
+            self.follow(shown).await.with_context(|| format!("{path}: {}", shown.command))?;
+        }
+        Ok(())
     }
 
     /// Runs a command and compares its output. A command that inspects the cluster right after a
@@ -84,6 +98,7 @@ impl Reader {
         for (name, place) in ["CLIENT", "PEER", "METRICS"].iter().zip(ports) {
             node.env(format!("QUIPU_LISTENERS__{name}"), place.to_string());
         }
+        node.env("QUIPU_LISTENERS__HTTP", self.http.to_string());
         self.running.push(node.stdout(Stdio::null()).spawn()?);
         let log = self.home.path().join("node.log");
         // The node writes its connection context only after it reports that it is ready.
@@ -128,13 +143,7 @@ fn commands(path: &str, section: Option<&str>) -> Result<Vec<Shown>> {
 }
 
 async fn follow(path: &str, section: Option<&str>, least: usize) -> Result<()> {
-    let commands = commands(path, section)?;
-    ensure!(commands.len() >= least, "only {} commands in {path}", commands.len());
-    let mut reader = Reader::new()?;
-    for shown in &commands {
-        reader.follow(shown).await.with_context(|| format!("{path}: {}", shown.command))?;
-    }
-    Ok(())
+    Reader::new()?.follow_page(path, section, least).await
 }
 
 #[tokio::test]
@@ -143,14 +152,18 @@ async fn the_tutorial_does_what_it_says() -> Result<()> {
 }
 
 #[tokio::test]
-async fn the_pages_on_queues_and_delays_do_what_they_say() -> Result<()> {
+async fn the_page_on_queues_and_delays_does_what_it_says() -> Result<()> {
     follow("docs/how-to/queues.md", Some("## Try it\n"), 8).await?;
-    follow("docs/how-to/delays.md", Some("## Try it\n"), 8).await
+    follow("docs/how-to/queues.md", Some("## Delay events\n"), 8).await
 }
 
 #[tokio::test]
 async fn the_readme_does_what_it_says() -> Result<()> {
-    follow("README.md", Some("## Try it\n"), 9).await
+    let mut reader = Reader::new()?;
+    for (section, least) in [("## Try it\n", 9), ("## From curl\n", 2)] {
+        reader.follow_page("README.md", Some(section), least).await?;
+    }
+    Ok(())
 }
 
 #[tokio::test]
