@@ -12,8 +12,8 @@ from pathlib import Path
 
 import yaml
 
-#: A flag in a help text: `-o, --output <OUTPUT>`, `    --yes`.
-FLAG = re.compile(r"^\s+(?:-(?P<short>\w), )?--(?P<long>[a-z][a-z-]*)(?P<value>[ =]<[^>]+>)?", re.MULTILINE)
+#: A flag in a help text: `-o, --output <FORMAT>`, `    --yes`.
+FLAG = re.compile(r"^  (?:-(?P<short>\w), |    )--(?P<long>[a-z][a-z-]*)(?P<value>[ =]<[^>]+>)?", re.MULTILINE)
 POSITIONAL = re.compile(r"^  (?:<(?P<required>[A-Z_]+)>|\[(?P<optional>[A-Z_]+)\])", re.MULTILINE)
 SUBCOMMAND = re.compile(r"^  (?P<name>[a-z][a-z-]*)(?:  |$)", re.MULTILINE)
 VARIABLE = re.compile(r"(?:\[env: |\$)(QUIPU_[A-Z_]+)")
@@ -60,7 +60,9 @@ class Product:
         commands = text.split("Commands:\n")[1].split("\n\n")[0] if "Commands:\n" in text else ""
         arguments = text.split("Arguments:\n")[1].split("\nOptions:")[0] if "Arguments:\n" in text else ""
         options = text.split("Options:\n")[1] if "Options:\n" in text else ""
-        flags = {}
+        # The overview has one line for each task, which ends with its commands.
+        names = SUBCOMMAND.findall(commands) if words else [it for line in commands.splitlines() for it in line.split("  ")[-1].strip().split(", ")]
+        flags = dict(self.verb("connection").flags) if "`quipu help connection`" in text else {}
         for found in FLAG.finditer(options):
             takes_value = found["value"] is not None
             flags["--" + found["long"]] = takes_value
@@ -73,7 +75,7 @@ class Product:
             flags=flags,
             required=sum(1 for it in positional if it["required"]),
             most=float("inf") if many else len(positional),
-            subcommands=frozenset(SUBCOMMAND.findall(commands)) - {"help"},
+            subcommands=frozenset(names) - {"help"},
             variables=frozenset(VARIABLE.findall(options)),
         )
 
@@ -130,7 +132,7 @@ class Product:
     def variables(self) -> frozenset[str]:
         """Environment variables that Quipu reads."""
         settings = {"QUIPU_" + key.replace(".", "__").replace("-", "_").upper() for key in self.reference}
-        return frozenset(settings | self.verb("serve").variables)
+        return frozenset(settings | self.verb("serve").variables | self.verb("connection").variables)
 
     @cached_property
     def routes(self) -> frozenset[str]:

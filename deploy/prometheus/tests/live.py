@@ -13,7 +13,7 @@ from lab import SCRAPE_SECONDS, wait_for
 # Long enough for rates over a few scrapes, and for the coordinators' gauges, updated every 5 s.
 SETTLE_SECONDS = 45
 # Timeout on a busy machine for conditions that take seconds on an idle one.
-PATIENCE_SECONDS = 120
+TIMEOUT_SECONDS = 120
 # The node that is killed.
 DEAD = 2
 
@@ -120,7 +120,7 @@ def silent(lab):
 def check_panels(lab, report, lacks):
     allowed = offline.expected()["empty_panels"]
     # One deadline for all panels, because the wait for one panel also benefits the next.
-    deadline = time.monotonic() + PATIENCE_SECONDS
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     empty, needless, unjudged = [], [], []
     count = queries = 0
     for title, panel in offline.panels():
@@ -169,7 +169,7 @@ def unknown_flags(lab):
             words = command.split()
             verbs = [word for word in words[:3] if re.fullmatch(r"[a-z][a-z-]*", word)]
             try:
-                page = help_of(lab, verbs)
+                page = help_of(lab, verbs) + help_of(lab, ["connection"])
             except RuntimeError as error:
                 yield f"{path.name}: quipu {command}: {error}"
                 continue
@@ -200,7 +200,7 @@ def bad_queries(lab):
 
 def settled(look, lab):
     """Polls until there are no problems, and returns those left at the deadline. A scrape may be late."""
-    deadline = time.monotonic() + PATIENCE_SECONDS
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while True:
         try:
             problems = list(look(lab))
@@ -242,8 +242,8 @@ def while_dead(lab):
     lab.node("kill", DEAD)
     up = f'sum(up{{job="quipu"}}) == {len(lab.nodes()) - 1}'
     try:
-        wait_for("a scrape to miss the node", PATIENCE_SECONDS, lambda: lab.query(up))
-        wait_for("others to lead", PATIENCE_SECONDS, lambda: lab.value("max(quipu_cluster_leaderless_partitions)") == 0)
+        wait_for("a scrape to miss the node", TIMEOUT_SECONDS, lambda: lab.query(up))
+        wait_for("others to lead", TIMEOUT_SECONDS, lambda: lab.value("max(quipu_cluster_leaderless_partitions)") == 0)
     except TimeoutError as error:
         return [str(error)]
     problems = settled(lag, lab) + settled(throughput, lab)
@@ -255,11 +255,11 @@ def vanished(lab):
     lab.run("topic", "create", "gone", "--partitions", 1)
     lab.run("pub", "gone", "x")
     there = 'count(quipu_topic_records_in_total{topic="gone"})'
-    wait_for("the series of a topic", PATIENCE_SECONDS, lambda: lab.query(there))
+    wait_for("the series of a topic", TIMEOUT_SECONDS, lambda: lab.query(there))
     lab.run("topic", "delete", "gone", "--yes")
     try:
         # Prometheus marks a series as stale when a scrape omits it.
-        wait_for("the series to end", PATIENCE_SECONDS, lambda: not lab.query(there))
+        wait_for("the series to end", TIMEOUT_SECONDS, lambda: not lab.query(there))
     except TimeoutError as error:
         return [str(error)]
     return []

@@ -11,6 +11,7 @@ mod events;
 mod export;
 mod flow;
 mod group;
+pub mod help;
 mod issuer;
 mod local;
 mod node;
@@ -76,13 +77,12 @@ pub const LOCAL_DIR: &str = ".quipu";
 
 /// Quipu: a replicated event log.
 #[derive(Debug, Parser)]
-#[command(name = "quipu", version, propagate_version = true, max_term_width = 100)]
-#[command(
-    after_help = "Quick start:\n  quipu dev                            one node, data deleted on exit\n  \
-         quipu local up --nodes 3             three real processes on this machine\n  quipu pub \
-         fees '{\"amount\":120}'      publish one event\n  quipu sub fees --from start          \
-         follow a topic from its first event"
-)]
+#[command(name = "quipu", version, max_term_width = 100)]
+#[command(after_help = "Quick start:
+  quipu dev                          run one node; its data is deleted on exit
+  quipu topic create fees            in another terminal: create a topic
+  quipu pub fees '{\"amount\":120}'    publish an event
+  quipu sub fees --from start        follow the topic from its first event")]
 pub struct Invocation {
     /// Flags that apply to every subcommand.
     #[command(flatten)]
@@ -112,7 +112,18 @@ impl Invocation {
     where
         W: Into<OsString> + Clone,
     {
-        let matches = Self::command().version(version).try_get_matches_from(words)?;
+        let words = Vec::from_iter(words);
+        let program = || help::program().version(version);
+        let matches = match program().try_get_matches_from(words.clone()) {
+            // clap prints the help only if there is no argument, and counts a variable as one.
+            Err(error) if error.kind() == ErrorKind::MissingSubcommand => {
+                program().mut_args(|arg| arg.env(None)).try_get_matches_from(words)
+            }
+            parsed => parsed,
+        }?;
+        if matches.subcommand_name() == Some(help::CONNECTION) {
+            return Self::of(["quipu", "help", help::CONNECTION]);
+        }
         let mut invocation = Self::from_arg_matches(&matches)?;
         invocation.global.choose(&matches)?;
         unused::reject(&matches, invocation.global.output)?;
@@ -123,15 +134,16 @@ impl Invocation {
 /// Flags that apply to every subcommand.
 #[derive(Clone, Debug, Args)]
 pub struct Global {
-    /// Nodes to connect to, as host:port,host:port, or quipus://host:port,… for TLS. Default: the current context, else
-    /// 127.0.0.1:9192.
+    /// Nodes to connect to, as host:port,host:port, or quipus://host:port,… for TLS. Default: the
+    /// current context, else 127.0.0.1:9192.
     #[arg(long, global = true, env = "QUIPU_SERVERS", value_name = "ADDRESSES")]
     pub servers: Option<String>,
     /// Context to use. Overrides the current context and $QUIPU_SERVERS.
     #[arg(long, global = true, env = "QUIPU_CONTEXT", value_name = "NAME")]
     pub context: Option<String>,
-    /// Output format.
+    /// table, json, or raw (only names or values).
     #[arg(short, long, global = true, value_enum, default_value_t = Format::Table)]
+    #[arg(value_name = "FORMAT", hide_possible_values = true, display_order = 100)]
     pub output: Format,
     /// `--servers …` or `--context …`, if one was given on the command line.
     #[arg(skip)]
@@ -217,7 +229,7 @@ pub enum Command {
     #[command(after_help = "Example:\n  quipu serve --config quipu.toml --set node.id=2")]
     Serve(ServeCommand),
     /// Runs a development node with temporary data and no configuration.
-    #[command(after_help = "Example:\n  quipu dev --keep ./data")]
+    #[command(after_help = "Example:\n  quipu dev --dir ./data")]
     Dev(DevArgs),
     /// Runs clusters of real processes on this machine.
     #[command(subcommand)]
@@ -225,7 +237,7 @@ pub enum Command {
     /// Creates, shows, changes and deletes topics.
     #[command(subcommand)]
     Topic(TopicVerb),
-    /// Shows the progress of a partition's replicas, and moves partitions to other shards.
+    /// Shows the replicas of a partition, and moves partitions between shards.
     #[command(subcommand)]
     Partition(PartitionVerb),
     /// Manages retention policies, which topics inherit based on their names.
@@ -234,7 +246,7 @@ pub enum Command {
     /// Registers, shows, compares and deletes the schemas of events.
     #[command(subcommand)]
     Schema(SchemaVerb),
-    /// Documents the event types of a cluster, with their schemas, publishers and handlers.
+    /// Documents event types, with their schemas, publishers and handlers.
     #[command(subcommand)]
     Catalog(CatalogVerb),
     /// Shows consumer groups and their lag, and resets their positions.
@@ -243,13 +255,13 @@ pub enum Command {
     /// Lists unfinished transactions, and aborts one that delays readers.
     #[command(subcommand)]
     Transaction(TransactionVerb),
-    /// Manages queues, in which each record is locked, retried and acknowledged by itself.
+    /// Manages queues, which lock, retry and acknowledge each record separately.
     #[command(subcommand)]
     Queue(QueueVerb),
     /// Appends to, reads and deletes the streams of an event store.
     #[command(subcommand)]
     Stream(StreamVerb),
-    /// Manages flows, which are sagas: steps that are undone in reverse order if one fails.
+    /// Manages flows (sagas), whose steps are undone in reverse order if one fails.
     #[command(subcommand)]
     Flow(FlowVerb),
     /// Shows dead letters (events that services failed to process) and sends them again.
@@ -258,7 +270,7 @@ pub enum Command {
     /// Erases the events of a key, such as a customer, from every replica.
     #[command(subcommand)]
     Erase(EraseVerb),
-    /// Publishes the events that services store in PostgreSQL together with their own changes.
+    /// Publishes the events that services write to an outbox table in PostgreSQL.
     #[command(subcommand)]
     Outbox(OutboxVerb),
     /// Turns events into further events and flows, by the rules in a YAML file.
@@ -267,24 +279,25 @@ pub enum Command {
     /// Delivers events to webhooks, files, Elasticsearch or other topics.
     #[command(subcommand)]
     Sink(SinkVerb),
-    /// Shows, upgrades and rebalances the cluster, and applies topics, policies, roles and users from
-    /// a file.
+    /// Shows, scales and upgrades the cluster, and applies a file of topics and users.
     #[command(subcommand)]
     Cluster(ClusterVerb),
-    /// Backs up a running cluster to a directory or S3, and restores clusters and topics.
+    /// Backs up a cluster to a directory or S3, and restores clusters and topics.
     #[command(subcommand)]
     Backup(BackupVerb),
-    /// Diagnoses a cluster, or the data directory of a stopped node, and suggests fixes. Exits with
-    /// code 1 if it finds a problem.
+    /// Diagnoses a cluster, or a stopped node's data directory, and suggests fixes.
+    ///
+    /// Exits with code 1 if it finds a problem.
     #[command(
         after_help = "Examples:\n  quipu doctor\n  quipu doctor --dir /var/lib/quipu -o json"
     )]
     Doctor(DoctorArgs),
-    /// Rebuilds a cluster from its remaining nodes, which must be stopped. This is the last resort
-    /// for a cluster that cannot start because a majority of its disks is permanently lost, or
-    /// because the journal of its only node is damaged. The command first shows, for each shard,
-    /// what the nodes hold and what may be missing, and changes nothing until you confirm. It
-    /// refuses to run if a majority remains or a node is running.
+    /// Rebuilds a cluster from its remaining nodes, which must be stopped.
+    ///
+    /// This is the last resort for a cluster that cannot start because a majority of its disks is
+    /// permanently lost, or because the journal of its only node is damaged. The command first
+    /// shows, for each shard, what the nodes hold and what may be missing, and changes nothing
+    /// until you confirm. It refuses to run if a majority remains or a node is running.
     ///
     /// The data directories of all remaining nodes must be on this machine. Mount them, or copy
     /// them here while their nodes are stopped and copy them back afterwards. Run the command as
@@ -294,7 +307,7 @@ pub enum Command {
         quipu recover --dir /var/lib/quipu\n  \
         quipu recover --dir /mnt/node1 --dir /mnt/node4 --yes")]
     Recover(RecoverArgs),
-    /// Shows a live view of nodes, topics, groups and queues: leaders, throughput and consumer lag.
+    /// Shows a live view of nodes, topics, groups and queues, with throughput and lag.
     #[command(after_help = "Examples:\n  quipu top\n  quipu top --once -o json")]
     Top(TopArgs),
     /// Lists, drains and decommissions nodes.
@@ -303,8 +316,9 @@ pub enum Command {
     /// Moves shards between nodes manually.
     #[command(subcommand)]
     Shard(ShardVerb),
-    /// Publishes events. By default, each event is on a quorum of disks by the time its line is
-    /// printed.
+    /// Publishes events.
+    ///
+    /// By default, each event is on a quorum of disks by the time its line is printed.
     #[command(after_help = "Examples:\n  quipu pub fees '{\"amount\":120}'\n  \
         quipu pub fees --file events.jsonl --key-field permit\n  \
         seq 1000 | quipu pub numbers\n\n\
@@ -328,31 +342,35 @@ pub enum Command {
         after_help = "Examples:\n  quipu replay fees --from @2026-01-01T00:00Z --until @2026-02-01T00:00Z\n  quipu replay patients --tenant north --type PatientAdmitted\n  quipu replay fees --from @-1d --to-topic fees.north --filter office=north --dry-run"
     )]
     Replay(ReplayArgs),
-    /// Writes the records of a topic to a file, one JSON object per line, from a cluster or a backup.
+    /// Writes the records of a topic to a file, from a cluster or a backup.
+    ///
+    /// Each line is one JSON object.
     #[command(after_help = "Examples:\n  quipu export fees -f fees.jsonl\n  \
         quipu export fees --from @-1d | gzip > fees.jsonl.gz\n  \
         quipu export fees -f fees.jsonl --backup s3://acme/quipu")]
     Export(TopicExportArgs),
-    /// Publishes the records of an export, with their keys, headers and timestamps. Offsets are new.
+    /// Publishes the records of an export, with their keys, headers and timestamps.
+    ///
+    /// The records get new offsets.
     #[command(after_help = "Examples:\n  quipu import fees -f fees.jsonl --dry-run\n  \
         quipu import fees -f fees.jsonl")]
     Import(ImportArgs),
-    /// Shows the events with a correlation id as a tree of causes, and what each group and
-    /// queue did with them.
+    /// Shows the events with a correlation id as a tree of causes.
     ///
-    /// Exits with code 3 if there is no such event, and with code 5 if a partition or a group could
-    /// not be read. Ctrl-C prints what has been found so far.
+    /// It also shows what each group and queue did with them. Exits with code 3 if there is no such
+    /// event, and with code 5 if a partition or a group could not be read. Ctrl-C prints what has
+    /// been found so far.
     #[command(after_help = "Examples:\n  quipu trace C-991\n  \
         quipu trace C-991 --since 7d --topic court.case.filed --topic court.risk.scored\n  \
         quipu trace C-991 -o json")]
     Trace(TraceArgs),
-    /// Shows where the event with an id is stored, and what each group and queue did with it.
+    /// Finds an event by its id, and shows what each group and queue did with it.
     ///
     /// The exit codes are those of `quipu trace`.
     #[command(after_help = "Examples:\n  quipu find --id 019b5c3e-7a10-7c52-9d41-6f0e8a2b7c11\n  \
         quipu find --id E-17 --since all --topic fees")]
     Find(FindArgs),
-    /// Measures throughput and latency, at a fixed rate (`--rate`) or as fast as possible.
+    /// Measures throughput and latency, at a fixed rate or as fast as possible.
     #[command(
         after_help = "Example:\n  quipu bench --partitions 12 --rate 50000 --record-bytes 1KiB --duration 30s"
     )]
@@ -360,17 +378,16 @@ pub enum Command {
     /// Inspects a node's journal files.
     #[command(subcommand)]
     Journal(JournalVerb),
-    /// Checks and explains settings.
+    /// Checks and explains the settings of a node.
     #[command(subcommand)]
     Config(ConfigVerb),
-    /// Manages contexts. A context is a saved name for the addresses of a cluster and the
-    /// credentials for it.
+    /// Manages contexts, which save a cluster's addresses and credentials under a name.
     #[command(subcommand)]
     Context(ContextVerb),
     /// Creates a CA, and issues, revokes and checks the certificates of nodes and users.
     #[command(subcommand)]
     Cert(CertVerb),
-    /// Manages roles. A role is a named set of rules that allow or deny actions.
+    /// Manages roles, which are named sets of rules that allow or deny actions.
     #[command(subcommand)]
     Role(RoleVerb),
     /// Manages users and their roles.
@@ -379,7 +396,7 @@ pub enum Command {
     /// Manages the identity providers whose JWTs the cluster accepts.
     #[command(subcommand)]
     Issuer(IssuerVerb),
-    /// Gives roles to the groups that JWTs list.
+    /// Gives roles to the user groups of an identity provider.
     #[command(subcommand)]
     UserGroup(UserGroupVerb),
     /// Manages API tokens.
@@ -388,7 +405,7 @@ pub enum Command {
     /// Limits the traffic and the connections of users and tenants.
     #[command(subcommand)]
     Quota(QuotaVerb),
-    /// Shows who a client is, tests permissions, and lists what was denied.
+    /// Shows the caller's identity, tests permissions, and lists what was denied.
     #[command(subcommand)]
     Access(AccessVerb),
     /// Shows, verifies and exports the audit log.
@@ -408,7 +425,10 @@ pub enum Command {
     /// Prints the reference of the Kafka port as Markdown.
     #[command(hide = true)]
     KafkaReference,
-    /// Prints a completion script.
+    /// Prints a completion script for a shell.
+    #[command(
+        after_help = "Example:\n  quipu completion bash > ~/.local/share/bash-completion/completions/quipu"
+    )]
     Completion {
         /// The shell to generate the script for.
         shell: clap_complete::Shell,
@@ -454,6 +474,7 @@ fn skipped_entry(text: &str) -> Result<(ShardId, LogIndex), String> {
 #[derive(Debug, Subcommand)]
 pub enum JournalVerb {
     /// Prints the frames of a journal directory; the node must be stopped.
+    #[command(after_help = "Example:\n  quipu journal dump /var/lib/quipu/journal")]
     Dump {
         /// The `journal` directory of a node's data directory.
         dir: PathBuf,
@@ -464,8 +485,10 @@ pub enum JournalVerb {
 #[derive(Debug, Subcommand)]
 pub enum ConfigVerb {
     /// Validates a configuration file together with the environment and flags.
+    #[command(after_help = "Example:\n  quipu config check --config quipu.toml")]
     Check(ServeArgs),
     /// Prints every setting with its value and origin.
+    #[command(after_help = "Example:\n  quipu config show --config quipu.toml --set node.id=2")]
     Show(ServeArgs),
     /// Prints the reference page as Markdown.
     Reference,
@@ -504,7 +527,7 @@ pub enum ContextVerb {
 
 /// Prints the completion script of a shell.
 pub fn completion(shell: clap_complete::Shell) -> anyhow::Result<()> {
-    clap_complete::generate(shell, &mut Invocation::command(), "quipu", &mut std::io::stdout());
+    clap_complete::generate(shell, &mut help::program(), "quipu", &mut std::io::stdout());
     Ok(())
 }
 
@@ -514,7 +537,26 @@ mod tests {
 
     #[test]
     fn the_command_line_is_consistent() {
-        Invocation::command().debug_assert();
+        help::program().debug_assert();
+    }
+
+    #[test]
+    fn a_flag_has_the_same_short_form_and_kind_of_value_in_every_command() {
+        // Each command makes the meaning of these clear, as in `shard move --to`.
+        let varying = ["config", "file", "from", "reset", "to", "until", "wait"];
+        let mut program = help::program();
+        program.build();
+        let mut forms = std::collections::BTreeMap::new();
+        for command in help::descendants(&program) {
+            for arg in command.get_arguments() {
+                let Some(long) = arg.get_long().filter(|it| !varying.contains(it)) else {
+                    continue;
+                };
+                let value = arg.get_value_names().filter(|_| arg.get_action().takes_values());
+                let form = (arg.get_short(), value);
+                assert_eq!(form, *forms.entry(long).or_insert(form), "{command} --{long}");
+            }
+        }
     }
 
     #[test]

@@ -5,9 +5,11 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use anyhow::Context as _;
-use clap::{Arg, Command, CommandFactory};
+use clap::{Arg, Command};
+use clap_mangen::Man;
+use clap_mangen::roff::{Roff, bold, roman};
 
-use crate::args::Invocation;
+use crate::args::help::{self, TASKS, descendants, verbs};
 use crate::output;
 
 /// The source shown on each man page.
@@ -15,7 +17,7 @@ const SOURCE: &str = concat!("Quipu ", env!("CARGO_PKG_VERSION"));
 
 /// Prints the reference, or writes the pages.
 pub fn run(pages: Option<&Path>) -> anyhow::Result<()> {
-    let mut program = Invocation::command();
+    let mut program = help::program();
     program.build();
     match pages {
         Some(dir) => write_pages(&program, dir),
@@ -23,36 +25,76 @@ pub fn run(pages: Option<&Path>) -> anyhow::Result<()> {
     }
 }
 
-/// The visible subcommands, excluding `help`.
-fn verbs(command: &Command) -> impl Iterator<Item = &Command> {
-    command.get_subcommands().filter(|it| !it.is_hide_set() && it.get_name() != "help")
+/// Each task with its commands.
+fn tasks(program: &Command) -> impl Iterator<Item = (&str, Vec<&Command>)> {
+    let find = move |name: &&str| program.find_subcommand(name);
+    TASKS.into_iter().map(move |(task, names)| (task, names.iter().filter_map(find).collect()))
 }
 
 /// Writes one page for the program and one for each subcommand, with nested names such as
 /// `quipu-topic-create.1`.
-fn write_pages(command: &Command, dir: &Path) -> anyhow::Result<()> {
-    let name = command.get_display_name().unwrap_or_else(|| command.get_name()).to_owned();
-    let mut bytes = Vec::new();
-    clap_mangen::Man::new(command.clone())
-        .date("")
-        .source(SOURCE)
-        .manual("Quipu")
-        .render(&mut bytes)?;
-    let path = dir.join(format!("{name}.1"));
-    std::fs::write(&path, bytes).with_context(|| format!("write {}", path.display()))?;
-    verbs(command).try_for_each(|verb| write_pages(verb, dir))
+fn write_pages(program: &Command, dir: &Path) -> anyhow::Result<()> {
+    for command in descendants(program) {
+        let man = Man::new(command.clone()).date("").source(SOURCE).manual("Quipu");
+        let (mut bytes, mut rest) = (Vec::new(), Roff::new());
+        if std::ptr::eq(command, program) {
+            man.render_title(&mut bytes)?;
+            man.render_name_section(&mut bytes)?;
+            man.render_synopsis_section(&mut bytes)?;
+            man.render_options_section(&mut bytes)?;
+            man.render_extra_section(&mut bytes)?;
+            list_commands(program, &mut rest);
+        } else {
+            man.render(&mut bytes)?;
+        }
+        rest.control("SH", ["SEE ALSO"]).text([roman("quipu(1), quipu-connection(1)")]);
+        rest.to_writer(&mut bytes)?;
+        let path = dir.join(man.get_filename());
+        std::fs::write(&path, bytes).with_context(|| format!("write {}", path.display()))?;
+    }
+    Ok(())
 }
+
+fn list_commands(program: &Command, page: &mut Roff) {
+    page.control("SH", ["COMMANDS"]);
+    for (task, commands) in tasks(program) {
+        page.control("SS", [task]);
+        for command in commands {
+            let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+            page.control("TP", []).text([bold(format!("quipu-{command}")), roman("(1)")]);
+            page.text([roman(about)]);
+        }
+    }
+}
+
+/// The start of the reference page.
+const INTRODUCTION: &str = "\
+# Command line
+
+`quipu help COMMAND` prints the section of a command. These rules hold for all commands:
+
+- [Connection flags](#quipu-connection) select a cluster and log in to it.
+- `-o` or `--output` selects the format: `table`, `json` for scripts, or `raw` for only names or values.
+- A `DURATION` is written as `30s`, `2m` or `90d`, and a `SIZE` as `64KiB`.
+- `--from` and `--until` of the commands that read events take a `POSITION` in each partition. `--since` takes a `TIME`.
+- The exit codes are 0 (success), 1 (failure), 2 (usage error), 3 (not found), 4 (denied), 5 (unavailable) and 6 (conflict).
+
+| Task | Commands |
+|---|---|
+";
 
 /// Renders the reference page.
 fn reference(program: &Command) -> String {
-    let mut page = String::from(
-        "# Command line\n\nEvery subcommand has `--help`. `-o json` is for scripts. Exit codes: 0 \
-         done, 1 failed, 2 usage, 3 not found, 4 denied, 5 unavailable, 6 conflict. `quipu \
-         completion bash` (or `zsh`, `fish`) prints a completion script.\n\n## Global flags\n\n",
-    );
-    table(&mut page, program.get_arguments().filter(|it| it.is_global_set()));
-    for verb in verbs(program) {
-        section(&mut page, verb, 2);
+    let mut page = String::from(INTRODUCTION);
+    for (task, names) in TASKS {
+        let links = Vec::from_iter(names.iter().map(|name| format!("[{name}](#quipu-{name})")));
+        put(&mut page, &format!("| {task} | {} |\n", links.join(", ")));
+    }
+    for (task, commands) in tasks(program) {
+        put(&mut page, &format!("\n## {task}\n"));
+        for command in commands {
+            section(&mut page, command, 3);
+        }
     }
     page
 }
@@ -63,7 +105,7 @@ fn section(page: &mut String, verb: &Command, depth: usize) {
     let about = verb.get_long_about().or_else(|| verb.get_about());
     let about = about.map(ToString::to_string).unwrap_or_default();
     put(page, &format!("\n{} {path}\n\n{about}\n", "#".repeat(depth)));
-    let own = || verb.get_arguments().filter(|it| !it.is_global_set() && is_shown(it));
+    let own = || verb.get_arguments().filter(|it| is_shown(it));
     if verb.get_subcommands().next().is_none() {
         let usage = verb.clone().render_usage().to_string();
         put(page, &format!("\n```text\n{}\n```\n", usage.trim_start_matches("Usage: ")));
@@ -81,19 +123,24 @@ fn section(page: &mut String, verb: &Command, depth: usize) {
 }
 
 fn is_shown(arg: &Arg) -> bool {
-    !arg.is_hide_set() && !matches!(arg.get_id().as_str(), "help" | "version")
+    !arg.is_hide_set() && !matches!(arg.get_id().as_str(), "help" | "output")
 }
 
 fn table<'a>(page: &mut String, args: impl Iterator<Item = &'a Arg>) {
     put(page, "| Argument | Default | Meaning |\n|---|---|---|\n");
     for arg in args {
-        let meaning = arg.get_help().map(ToString::to_string).unwrap_or_default();
+        let mut meaning = arg.get_help().map(ToString::to_string).unwrap_or_default();
+        let values = arg.get_possible_values();
+        if arg.get_action().takes_values() && !values.is_empty() {
+            let names = Vec::from_iter(values.iter().map(|it| it.get_name()));
+            meaning = format!("{} (one of {})", meaning.trim_end_matches('.'), names.join(", "));
+        }
         let row = format!("| `{}` | {} | {} |\n", name(arg), default(arg), meaning);
         put(page, &row);
     }
 }
 
-/// Formats an argument's name, such as `-n, --count <COUNT>` or `<TOPIC>`.
+/// Formats an argument's name, such as `-n, --count <N>` or `<TOPIC>`.
 fn name(arg: &Arg) -> String {
     let value = arg.get_value_names().and_then(|names| names.first());
     let takes_value = arg.get_action().takes_values();
@@ -129,12 +176,11 @@ mod tests {
 
     #[test]
     fn every_verb_has_a_page_and_a_section() {
-        let mut program = Invocation::command();
+        let mut program = help::program();
         program.build();
         let dir = tempfile::tempdir().unwrap();
         write_pages(&program, dir.path()).unwrap();
         let page = reference(&program);
-        let topic = program.find_subcommand("topic").unwrap();
         for (name, words) in
             [("quipu-dev", "quipu dev"), ("quipu-topic-create", "quipu topic create")]
         {
@@ -146,7 +192,10 @@ mod tests {
         let leaves: usize = verbs(&program).map(|verb| 1 + verbs(verb).count()).sum();
         assert!(written > leaves, "{written} pages for {leaves} verbs and the program");
         assert!(!dir.path().join("quipu-manual.1").exists(), "a hidden subcommand has no page");
-        assert!(page.contains("| `-p, --partitions <PARTITIONS>` | `12` |"), "{page}");
-        assert!(verbs(topic).count() > 5);
+        assert!(page.contains("| `-p, --partitions <N>` | `12` |"), "{page}");
+        assert!(page.contains("\n## Run nodes\n\n### quipu dev\n"), "{page}");
+        assert_eq!(page.matches("| `--servers <ADDRESSES>` |").count(), 1);
+        let overview = std::fs::read_to_string(dir.path().join("quipu.1")).unwrap();
+        assert!(overview.contains(".SS \"Run nodes\"\n.TP\n\\fBquipu\\-dev"), "{overview}");
     }
 }

@@ -2,8 +2,7 @@
 
 use std::path::Path;
 
-use clap::Parser as _;
-use quipu_cli::args::{Command, ConfigVerb, Invocation, LocalVerb};
+use quipu_cli::args::{Command, ConfigVerb, Invocation, LocalVerb, help};
 use quipu_server::config::{Config, Layers};
 use quipu_testkit::document::blocks_in;
 
@@ -62,7 +61,7 @@ fn ours(words: &[String]) -> Option<&[String]> {
 
 /// The error for a command line, if it is rejected.
 fn refused(words: &[String]) -> Option<String> {
-    let invocation = match Invocation::try_parse_from(words) {
+    let invocation = match Invocation::of(words) {
         Ok(invocation) => invocation,
         Err(error) if error.exit_code() == 0 => return None,
         Err(error) => return Some(error.to_string()),
@@ -103,6 +102,23 @@ fn every_command_line_that_is_shown_is_understood() {
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     assert!(count > 100, "only {count} command lines were found");
+}
+
+#[test]
+fn every_example_in_the_help_is_understood() {
+    let program = help::program();
+    let mut count = 0;
+    for text in help::descendants(&program).iter().filter_map(|it| it.get_after_help()) {
+        for line in text.to_string().lines().filter(|line| line.starts_with("  ")) {
+            // A remark may follow the example, after several spaces.
+            let example = line.trim_start().split("   ").next().unwrap();
+            for words in programs(example).iter().filter_map(|it| ours(it)) {
+                count += 1;
+                assert_eq!(refused(words), None, "{example}");
+            }
+        }
+    }
+    assert!(count > 100, "only {count} examples were found");
 }
 
 #[test]

@@ -15,7 +15,9 @@ pub enum AuditVerb {
         quipu audit tail --action 'delete:*' --since 7d -n 1000 -o json\n  \
         quipu audit tail --file C-991.jsonl")]
     Tail(AuditTailArgs),
-    /// Checks that no record was changed, removed or reordered. Exits with code 1 if one was.
+    /// Checks that no record was changed, removed or reordered.
+    ///
+    /// Exits with code 1 if one was.
     ///
     /// The cluster's log is compared with the heads in its metadata. A file is checked without a
     /// cluster. Anyone who can rewrite all records can also recompute their hashes, so only heads
@@ -25,11 +27,11 @@ pub enum AuditVerb {
         quipu audit verify --file C-991.jsonl --heads heads.txt\n  \
         quipu audit verify --file C-991.jsonl --against-cluster")]
     Verify(AuditVerifyArgs),
-    /// Writes records to a file that `quipu audit verify --file` checks without a cluster.
+    /// Writes records to a file that can be verified without a cluster.
     ///
-    /// With --correlation, the file has the records of who published, read and committed the events
-    /// with that correlation id. That needs `subscribe` on their topics. Exits with code 3 if there
-    /// is no such event.
+    /// `quipu audit verify --file` checks the file. With --correlation, it has the records of who
+    /// published, read and committed the events with that correlation id. That needs `subscribe` on
+    /// their topics. Exits with code 3 if there is no such event.
     #[command(
         after_help = "Examples:\n  quipu audit export --correlation C-991 -f C-991.jsonl\n  \
         quipu audit export --since 2026-11-01 --until 2026-12-01 -f november.jsonl"
@@ -42,10 +44,10 @@ pub enum AuditVerb {
 pub struct AuditPeriod {
     /// Only records from this time on: an age (30m, 7d), a date in UTC (2026-11-01) or a time
     /// (2026-11-01T09:00Z).
-    #[arg(long, value_name = "TIME")]
+    #[arg(long, allow_hyphen_values = true, value_name = "TIME")]
     pub since: Option<String>,
     /// Only records from before this time.
-    #[arg(long, value_name = "TIME")]
+    #[arg(long, allow_hyphen_values = true, value_name = "TIME")]
     pub until: Option<String>,
 }
 
@@ -53,7 +55,7 @@ pub struct AuditPeriod {
 #[derive(Debug, Args)]
 pub struct AuditTailArgs {
     /// How many of the most recent matching records to print; at most 100,000.
-    #[arg(long, short = 'n', default_value_t = 50)]
+    #[arg(long, short = 'n', default_value_t = 50, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u32).range(..=100_000))]
     pub count: u32,
     /// Continue with new records as they arrive.
@@ -80,6 +82,7 @@ pub struct AuditTailArgs {
     #[arg(long, value_name = "ID")]
     pub node: Option<u64>,
     /// Read an export, or a file from a node's `audit` directory, instead of the cluster.
+    // No -f, which users of `tail` would read as --follow.
     #[arg(long, value_name = "FILE")]
     pub file: Option<PathBuf>,
 }
@@ -106,7 +109,7 @@ pub struct AuditExportArgs {
     #[arg(long, value_name = "ID")]
     pub correlation: Option<String>,
     /// Search for those events only in this topic; may be repeated. Default: all topics.
-    #[arg(long = "topic", value_name = "TOPIC", requires = "correlation")]
+    #[arg(long = "topic", value_name = "TOPIC", value_delimiter = ',', requires = "correlation")]
     pub topics: Vec<String>,
     /// The period.
     #[command(flatten)]

@@ -6,8 +6,10 @@ use quipu_types::ClusterId;
 /// `quipu backup`.
 #[derive(Debug, Subcommand)]
 pub enum BackupVerb {
-    /// Saves one instant of the running cluster: events, positions, queues, schemas and users. It
-    /// copies only what earlier backups in the location lack, and continues an interrupted run.
+    /// Saves one instant of the running cluster.
+    ///
+    /// A backup has events, positions, queues, schemas and users. The command copies only what
+    /// earlier backups in the location lack, and continues an interrupted run.
     #[command(after_help = "Examples:\n  quipu backup create /mnt/backups\n  \
         quipu backup create s3://acme/quipu --keep 7d --keep-daily 30 --exclude 'metrics.*'")]
     Create {
@@ -22,31 +24,35 @@ pub enum BackupVerb {
         keep: KeepArgs,
     },
     /// Lists the backups in a location. Needs no cluster.
-    #[command(after_help = "Example:\n  quipu backup list s3://acme/quipu")]
+    #[command(alias = "ls", after_help = "Example:\n  quipu backup list s3://acme/quipu")]
     List(BackupLocation),
-    /// Checks that all objects of a backup exist with their sizes. Needs no cluster. Exits with code
-    /// 1 if the backup is damaged.
-    #[command(after_help = "Example:\n  quipu backup verify s3://acme/quipu --read")]
+    /// Checks that all objects of a backup exist with their sizes.
+    ///
+    /// Needs no cluster. Exits with code 1 if the backup is damaged.
+    #[command(after_help = "Example:\n  quipu backup verify s3://acme/quipu --thorough")]
     Verify {
         #[command(flatten)]
         source: BackupLocation,
         /// Check the newest backup at or before this time, such as 2026-12-28T14:05Z, or 2h for two
         /// hours ago. Default: the newest.
-        #[arg(long, value_name = "TIME")]
+        #[arg(long, allow_hyphen_values = true, value_name = "TIME")]
         at: Option<String>,
         /// Also read every object, and check its hash and its batches. The next backup copies the
         /// events of damaged objects again.
         #[arg(long)]
-        read: bool,
+        thorough: bool,
     },
-    /// Restores a backup into an empty cluster of any size, or one topic into a live cluster, with
-    /// the same offsets. Shows its plan first. Run it again to continue an interrupted restore.
+    /// Restores a backup into an empty cluster, or one topic into a live cluster.
+    ///
+    /// The cluster may have any size, and offsets stay the same. The command shows its plan first.
+    /// Run it again to continue an interrupted restore.
     #[command(after_help = "Examples:\n  quipu backup restore s3://acme/quipu --dry-run\n  \
         quipu backup restore s3://acme/quipu --at 2026-12-28T14:05Z\n  \
         quipu backup restore /mnt/backups --topic fees --as fees-old --retention 90d")]
     Restore(RestoreArgs),
-    /// Deletes old backups, and the objects that only they need. The newest backup is always kept.
-    /// Needs no cluster, and may run while a backup is created.
+    /// Deletes old backups, and the objects that only they need.
+    ///
+    /// The newest backup is always kept. Needs no cluster, and may run while a backup is created.
     #[command(after_help = "Example:\n  \
         quipu backup prune s3://acme/quipu --keep 7d --keep-daily 30 --dry-run")]
     #[command(group(ArgGroup::new("rule").args(["keep", "keep_daily"]).multiple(true).required(true)))]
@@ -78,7 +84,7 @@ pub struct RestoreArgs {
     pub source: BackupLocation,
     /// Use the newest backup at or before this time, such as 2026-12-28T14:05Z, or 2h for two hours
     /// ago. Default: that of an unfinished restore, or else the newest.
-    #[arg(long, value_name = "TIME")]
+    #[arg(long, allow_hyphen_values = true, value_name = "TIME")]
     pub at: Option<String>,
     /// Restore only this topic, from the newest backup that has it.
     #[arg(long)]

@@ -7,11 +7,12 @@ use clap::Subcommand;
 /// `quipu catalog`.
 #[derive(Debug, Subcommand)]
 pub enum CatalogVerb {
-    /// Writes the event types with their schemas, topics, publishers and handlers to three files:
-    /// asyncapi.json (AsyncAPI 3.1), catalog.md and index.html. They contain only the topics and
-    /// subjects that you may describe.
+    /// Writes the event types with their schemas, topics, publishers and handlers.
+    ///
+    /// The files are asyncapi.json (AsyncAPI 3.1), catalog.md and index.html. They contain only the
+    /// topics and subjects that you may describe.
     #[command(after_help = "Examples:\n  quipu catalog build --out site/\n  \
-        quipu catalog build --out site/ --title 'Court events' --days 7")]
+        quipu catalog build --out site/ --title 'Court events' --since 7d")]
     Build {
         /// The directory for the files. It is created if it is missing, and the three files are
         /// replaced.
@@ -20,8 +21,9 @@ pub enum CatalogVerb {
         /// The title of the catalogue.
         #[arg(long, default_value = "Event catalogue")]
         title: String,
-        /// Omit a publisher or handler that has not announced itself for more than this many days.
-        #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u16).range(1..))]
-        days: u16,
+        /// Only publishers and handlers that have announced themselves from this day on: an age
+        /// (7d), a date in UTC (2026-11-01), or all.
+        #[arg(long, allow_hyphen_values = true, default_value = "30d", value_name = "TIME")]
+        since: String,
     },
 }

@@ -9,27 +9,30 @@ use clap::{Args, Subcommand};
 pub enum ClusterVerb {
     /// Shows nodes and shards.
     Info,
-    /// Reports whether the cluster is healthy and lists any problems. Exits with code 1 if there
-    /// are any.
+    /// Reports whether the cluster is healthy and lists any problems.
+    ///
+    /// Exits with code 1 if there is a problem.
+    #[command(after_help = "Example:\n  quipu cluster health --watch 5s")]
     Health {
         /// Repeat the check at this interval until interrupted.
         #[arg(long, value_name = "DURATION", num_args = 0..=1, default_missing_value = "2s")]
         watch: Option<String>,
     },
-    /// Moves replicas and leaderships until they are balanced over all nodes. Use it after adding
-    /// nodes.
+    /// Moves replicas and leaderships until they are balanced over all nodes.
+    ///
+    /// Use it after adding nodes.
     #[command(after_help = "Examples:\n  quipu cluster rebalance --dry-run\n  \
-        quipu cluster rebalance --at-once 4 --yes\n  quipu cluster rebalance --cancel")]
+        quipu cluster rebalance --concurrency 4 --yes\n  quipu cluster rebalance --cancel")]
     Rebalance {
-        /// Show the plan without changing anything.
+        /// Show the plan, and change nothing.
         #[arg(long)]
         dry_run: bool,
         /// Cancel the planned moves. Moves that have already started run to completion.
-        #[arg(long, conflicts_with_all = ["dry_run", "at_once"])]
+        #[arg(long, conflicts_with_all = ["dry_run", "concurrency"])]
         cancel: bool,
         /// Number of concurrent moves. Default: 2.
-        #[arg(long, default_value_t = 0, value_name = "MOVES")]
-        at_once: u32,
+        #[arg(long, default_value_t = 0, value_name = "N", hide_default_value = true)]
+        concurrency: u32,
         /// Return once the plan is accepted.
         #[arg(long)]
         no_wait: bool,
@@ -44,12 +47,13 @@ pub enum ClusterVerb {
     #[command(after_help = "Examples:\n  quipu cluster scale a:9292,b:9292,c:9292 --dry-run\n  \
         quipu cluster scale a:9292,b:9292,c:9292 --yes --timeout 1h")]
     Scale(ScaleArgs),
-    /// Prints topics, queues, policies, aliases and the topic-name-rule as YAML, for `apply`.
+    /// Prints topics, queues, policies and aliases as YAML, for `quipu cluster apply`.
     #[command(after_help = "Examples:\n  quipu cluster export > topology.yaml\n  \
         quipu cluster export --file topology.yaml")]
     Export(ExportArgs),
-    /// Creates and changes topics, queues and policies to match a file. Items that the file does not list
-    /// are kept.
+    /// Creates and changes topics, queues and policies to match a file.
+    ///
+    /// Items that the file does not list are kept.
     #[command(
         after_help = "File format (unknown fields are rejected):\n\n  apiVersion: quipu/v1\n  topics:\n  - \
          name: fees\n    partitions: 12\n    replication: 3\n    config:\n      retention-time: \
@@ -68,7 +72,7 @@ pub enum ClusterVerb {
     /// Shows the progress of an upgrade, and finalizes it.
     #[command(subcommand)]
     Upgrade(UpgradeVerb),
-    /// Restarts the nodes of a local cluster one at a time, so that the cluster stays available.
+    /// Restarts the nodes of a local cluster one at a time, without downtime.
     #[command(after_help = "If the command is interrupted, running it again resumes where it \
          stopped.\n\nExamples:\n  quipu cluster rolling-restart\n  quipu cluster rolling-restart \
          --node 2 --node 3")]
@@ -94,7 +98,7 @@ pub struct ScaleArgs {
     /// --remove-only or --if-reachable, this also waits for a cluster that does not respond yet.
     #[arg(long, value_name = "DURATION")]
     pub timeout: Option<String>,
-    /// Show the plan without changing anything.
+    /// Show the plan, and change nothing.
     #[arg(long)]
     pub dry_run: bool,
     /// Do not ask for confirmation.
@@ -116,7 +120,7 @@ pub struct ApplyArgs {
     /// The file; - for standard input.
     #[arg(long, short, value_name = "FILE")]
     pub file: PathBuf,
-    /// Show what would change, without changing anything.
+    /// Show what would change, and change nothing.
     #[arg(long)]
     pub dry_run: bool,
     /// Delete the topics, policies and settings that the file does not list. Queues are deleted
@@ -135,13 +139,15 @@ pub enum NameRuleVerb {
     /// Shows the rule.
     #[command(after_help = "Example:\n  quipu cluster topic-name-rule show -o json")]
     Show,
-    /// Sets the rule, and lists the existing topics that do not match it. They are not affected.
+    /// Sets the rule, and lists the existing topics that do not match it.
+    ///
+    /// Those topics are not affected.
     #[command(after_help = "Names that start with quipu. and names with the part dlq are \
         exempt.\n\nExample:\n  quipu cluster topic-name-rule set '[a-z]+(\\.[a-z0-9]+){2,}' --dry-run")]
     Set {
         /// A regular expression that the whole name of each new topic must match.
         rule: String,
-        /// Validate the rule and list the topics, without changing anything.
+        /// Validate the rule and list the topics, but change nothing.
         #[arg(long)]
         dry_run: bool,
     },
@@ -156,8 +162,9 @@ pub enum UpgradeVerb {
     /// Shows each node's release and format levels, and what `finalize` would do.
     #[command(after_help = "Example:\n  quipu cluster upgrade status -o json")]
     Status,
-    /// Allows nodes to write the new release's formats. A downgrade is no longer possible
-    /// afterwards.
+    /// Allows nodes to write the new release's formats.
+    ///
+    /// A downgrade is no longer possible afterwards.
     #[command(
         after_help = "The command is rejected while any node does not support the level.\n\nExample:\n  quipu \
          cluster upgrade finalize --dry-run"
@@ -171,7 +178,7 @@ pub struct FinalizeArgs {
     /// The level to finalize. Default: the newest level that any node supports.
     #[arg(long)]
     pub level: Option<u32>,
-    /// Validate the request without changing anything.
+    /// Validate the request, and change nothing.
     #[arg(long)]
     pub dry_run: bool,
     /// Do not ask for confirmation.
@@ -186,11 +193,11 @@ pub struct RollingArgs {
     #[arg(long, default_value = super::LOCAL_DIR, value_name = "DIR")]
     pub dir: PathBuf,
     /// Only this node; may be repeated.
-    #[arg(long = "node", value_name = "ID")]
+    #[arg(long = "node", value_name = "ID", value_delimiter = ',')]
     pub nodes: Vec<u64>,
     /// Start again from the first node instead of resuming.
     #[arg(long, conflicts_with = "nodes")]
-    pub again: bool,
+    pub start_over: bool,
     /// Timeout for each step of restarting a node.
     #[arg(long, default_value = "2m", value_name = "DURATION")]
     pub timeout: String,

@@ -12,12 +12,13 @@ pub enum DlqVerb {
     #[command(after_help = "Examples:\n  quipu dlq show fees.dlq\n  \
         quipu dlq show fees.dlq --error-type Timeout -n 5 -o json")]
     Show(DeadLetterArgs),
-    /// Republishes open dead letters as their original events, and settles them (they no longer
-    /// count as open).
+    /// Republishes open dead letters as their original events.
+    ///
+    /// They are then settled: they no longer count as open.
     #[command(after_help = "Examples:\n  quipu dlq redrive fees.dlq\n  \
         quipu dlq redrive fees.dlq --letter 0@17\n  \
         quipu dlq redrive fees.dlq --group sms-service-2\n  \
-        quipu dlq redrive fees.dlq --to fees.checked\n  \
+        quipu dlq redrive fees.dlq --to-topic fees.checked\n  \
         quipu dlq redrive failures --source fees --source fines")]
     Redrive {
         /// Selects the dead letters.
@@ -30,22 +31,23 @@ pub enum DlqVerb {
         sources: Vec<String>,
         /// Send the events to this topic instead of their original one, for all of its consumers.
         #[arg(long, value_name = "TOPIC")]
-        to: Option<String>,
+        to_topic: Option<String>,
         /// Send the events for this group or queue instead of the one that dead-lettered them.
-        #[arg(long, value_name = "NAME", conflicts_with = "to")]
+        #[arg(long, conflicts_with = "to_topic")]
         group: Option<String>,
         /// Send the events for all groups and queues that read the topic.
-        #[arg(long, conflicts_with_all = ["to", "group"])]
+        #[arg(long, conflicts_with_all = ["to_topic", "group"])]
         for_all: bool,
         /// Include dead letters that have already been redriven three times.
         #[arg(long)]
         again: bool,
-        /// Show the selected dead letters without changing anything.
+        /// Show the selected dead letters, and change nothing.
         #[arg(long)]
         dry_run: bool,
     },
-    /// Settles open dead letters without sending them. They no longer count as open, but stay in
-    /// the topic until retention removes them.
+    /// Settles open dead letters without sending them.
+    ///
+    /// They no longer count as open, but stay in the topic until retention removes them.
     #[command(after_help = "Example:\n  quipu dlq discard fees.dlq --error-type ParseIntError")]
     Discard {
         /// Selects the dead letters.
@@ -69,6 +71,6 @@ pub struct DeadLetterArgs {
     #[arg(long, value_name = "TEXT")]
     pub error_type: Option<String>,
     /// At most this many dead letters, oldest first.
-    #[arg(short = 'n', long)]
+    #[arg(short = 'n', long, value_name = "N")]
     pub count: Option<usize>,
 }

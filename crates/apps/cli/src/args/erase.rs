@@ -8,7 +8,9 @@ use clap::{Args, Subcommand};
 /// `quipu erase …`.
 #[derive(Debug, Subcommand)]
 pub enum EraseVerb {
-    /// Permanently removes all events with these keys from every replica. Offsets do not change.
+    /// Permanently removes all events with these keys from every replica.
+    ///
+    /// Offsets do not change.
     ///
     /// It includes the dead-letter topics, and the snapshots of a store. Exits with code 6 while
     /// another erasure is in progress. With -o raw, only the erasure's number is printed.
@@ -28,7 +30,7 @@ pub enum EraseVerb {
         wait: bool,
     },
     /// Lists the last erasures.
-    #[command(after_help = "Example:\n  quipu erase list")]
+    #[command(alias = "ls")]
     List,
 }
 
@@ -36,7 +38,7 @@ pub enum EraseVerb {
 #[derive(Debug, Args)]
 pub struct EraseArgs {
     /// A key to erase. Repeat it for up to 1,000 keys.
-    #[arg(long = "key", value_name = "KEY", required_unless_present = "keys_file")]
+    #[arg(short, long = "key", value_name = "KEY", required_unless_present = "keys_file")]
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     pub keys: Vec<String>,
     /// A file with one key per line, which keeps the keys out of the shell's history.
@@ -45,11 +47,11 @@ pub struct EraseArgs {
     /// The keys are given in hexadecimal, because they are not text.
     #[arg(long)]
     pub hex: bool,
-    /// A topic, an alias, or a pattern with `*`. Can be repeated.
-    #[arg(long = "topic", value_name = "TOPIC", required = true)]
+    /// A topic, an alias, or a pattern with `*`; may be repeated.
+    #[arg(long = "topic", value_name = "TOPIC", value_delimiter = ',', required = true)]
     pub topics: Vec<String>,
     /// A reference for the receipt and the audit log, such as REQ-88.
-    #[arg(long)]
+    #[arg(long, value_name = "ID")]
     pub ticket: Option<String>,
     /// Wait until the erasure is complete, and then settle the erased dead letters.
     #[arg(long)]

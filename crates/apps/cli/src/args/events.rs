@@ -7,13 +7,13 @@ use clap::Args;
 /// `quipu pub`.
 #[derive(Debug, Args)]
 pub struct PubArgs {
-    /// Topic; it is created with one partition if --create is given.
+    /// Topic to publish to.
     pub topic: String,
     /// The event. If it is omitted or `-`, one event is read per line from --file or standard
     /// input.
     pub value: Option<String>,
     /// Read events from a file, one per line.
-    #[arg(long, value_name = "FILE", conflicts_with = "value")]
+    #[arg(short, long, conflicts_with = "value")]
     pub file: Option<PathBuf>,
     /// Type of every event, such as CaseFiled. Adds the CloudEvents headers that typed services
     /// read, with a new id for each event. -H overrides them, for example -H ce_eventversion=2.
@@ -26,7 +26,7 @@ pub struct PubArgs {
     pub key: Option<String>,
     /// Publish to this partition, whatever the key. Use it for the tombstone of a key that was
     /// published before partitions were added.
-    #[arg(long)]
+    #[arg(short, long)]
     pub partition: Option<u32>,
     /// Take the key from this field of each JSON event.
     #[arg(long, value_name = "FIELD", conflicts_with = "key")]
@@ -49,15 +49,15 @@ pub struct PubArgs {
     #[arg(long, default_value = "quorum")]
     pub acks: String,
     /// Compression: auto (lz4 when it is worthwhile), none, lz4, zstd, snappy or gzip.
-    #[arg(long, default_value = "auto")]
+    #[arg(long, default_value = "auto", value_name = "CODEC")]
     pub compression: String,
-    /// Create the topic if it does not exist.
+    /// Create the topic, with one partition, if it does not exist.
     #[arg(long)]
     pub create: bool,
     /// Timeout for delivering each event.
-    #[arg(long, default_value = "2m")]
+    #[arg(long, default_value = "2m", value_name = "DURATION")]
     pub timeout: String,
-    /// Queues deliver each event only after this time; groups and readers see it immediately. Prints
+    /// Queues deliver each event only after this delay; groups and readers see it immediately. Prints
     /// a ticket for each event, for `quipu queue cancel`.
     #[arg(long, value_name = "DURATION", group = "queued")]
     pub after: Option<String>,
@@ -109,11 +109,11 @@ pub struct ReplayArgs {
     #[arg(long)]
     pub tenant: Option<String>,
     /// Only events of these types, without their redriven copies; may be repeated.
-    #[arg(long = "type", value_name = "TYPE,TYPE", value_delimiter = ',')]
+    #[arg(long = "type", value_name = "TYPE", value_delimiter = ',')]
     pub types: Vec<String>,
     /// Continue a copy that was interrupted, at the token that it printed.
     #[arg(long, value_name = "TOKEN", requires = "to_topic")]
-    pub after: Option<quipu_insight::extent::Cursor>,
+    pub resume: Option<quipu_insight::extent::Cursor>,
     /// Count the events without copying them.
     #[arg(long, requires = "to_topic")]
     pub dry_run: bool,
@@ -122,20 +122,20 @@ pub struct ReplayArgs {
 /// The part of `quipu sub` and `quipu replay` that selects events.
 #[derive(Debug, Args)]
 pub struct RangeArgs {
-    /// Topic. With --group, also a pattern in which each * matches any sequence of characters.
+    /// Topic to read. With --group, also a pattern in which each * matches any sequence of characters.
     pub topic: String,
     /// Where to start in each partition: start, end, an offset (42), its last n records (-10), a
     /// time (@2026-01-01T00:00Z) or a relative time (@-1h).
-    #[arg(long, allow_hyphen_values = true, value_name = "WHERE")]
+    #[arg(long, allow_hyphen_values = true, value_name = "POSITION")]
     pub from: Option<String>,
     /// Where to stop: never, end (as of now), an offset or a time.
-    #[arg(long, allow_hyphen_values = true, value_name = "WHERE")]
+    #[arg(long, allow_hyphen_values = true, value_name = "POSITION")]
     pub until: Option<String>,
     /// Stop after this many events.
-    #[arg(short = 'n', long)]
+    #[arg(short = 'n', long, value_name = "N")]
     pub count: Option<u64>,
     /// Only this partition; may be repeated.
-    #[arg(short, long = "partition")]
+    #[arg(short, long = "partition", value_name = "PARTITION", value_delimiter = ',')]
     pub partitions: Vec<u32>,
     /// Print keys and values as they are stored. By default, those that name a schema are printed as
     /// JSON.
@@ -150,29 +150,29 @@ pub struct BenchArgs {
     #[arg(long)]
     pub topic: Option<String>,
     /// Partitions of the new topic.
-    #[arg(short, long, default_value_t = 12, conflicts_with = "topic")]
+    #[arg(short, long, default_value_t = 12, value_name = "N", conflicts_with = "topic")]
     pub partitions: u32,
     /// Records per second to send; 0 sends as fast as the cluster accepts them.
     #[arg(long, default_value_t = 0)]
     pub rate: u64,
     /// Size of one record.
-    #[arg(long, default_value = "1KiB")]
+    #[arg(long, default_value = "1KiB", value_name = "SIZE")]
     pub record_bytes: String,
     /// Send records that compress to about two fifths of their size, in LZ4 batches. Default:
     /// random bytes, uncompressed.
     #[arg(long)]
     pub compress: bool,
     /// Size of the client's batches.
-    #[arg(long, default_value = "64KiB")]
+    #[arg(long, default_value = "64KiB", value_name = "SIZE")]
     pub batch_bytes: String,
     /// How long the client waits for a batch to fill.
-    #[arg(long, default_value = "5ms")]
+    #[arg(long, default_value = "5ms", value_name = "DURATION")]
     pub linger: String,
     /// Number of producers, each with its own connections.
-    #[arg(long, default_value_t = 1)]
+    #[arg(long, default_value_t = 1, value_name = "N")]
     pub producers: u32,
     /// Duration of the warm-up before the measurement.
-    #[arg(long, default_value = "5s")]
+    #[arg(long, default_value = "5s", value_name = "DURATION")]
     pub warmup: String,
     /// Duration of the measurement.
     #[arg(long, default_value = "30s")]
@@ -183,12 +183,12 @@ pub struct BenchArgs {
     /// Metrics addresses of the nodes, used to measure their CPU time and flushes. Default: those
     /// of a local cluster.
     #[arg(long, value_name = "ADDRESSES")]
-    pub metrics: Option<String>,
+    pub node_metrics: Option<String>,
     /// Also read the records, and report their end-to-end latency. The reader adds load, and each
     /// record gets a small header. Use it with --rate.
     #[arg(long)]
     pub end_to_end: bool,
     /// Keep the new topic afterwards.
     #[arg(long)]
-    pub keep: bool,
+    pub keep_topic: bool,
 }

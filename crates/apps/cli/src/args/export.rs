@@ -15,10 +15,10 @@ pub struct TopicExportArgs {
     pub file: Option<PathBuf>,
     /// Where to start in each partition: start, an offset (42), its last n records (-10), a time
     /// (@2026-01-01T00:00Z) or a relative time (@-1h).
-    #[arg(long, allow_hyphen_values = true, value_name = "WHERE", default_value = "start")]
+    #[arg(long, allow_hyphen_values = true, value_name = "POSITION", default_value = "start")]
     pub from: String,
     /// Where to stop: end (as of now), an offset or a time.
-    #[arg(long, allow_hyphen_values = true, value_name = "WHERE", default_value = "end")]
+    #[arg(long, allow_hyphen_values = true, value_name = "POSITION", default_value = "end")]
     pub until: String,
     /// Read the newest backup that has the topic, in this directory or at s3://BUCKET/PREFIX. No
     /// cluster is needed.

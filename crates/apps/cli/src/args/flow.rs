@@ -9,14 +9,22 @@ use serde_json::Value;
 /// `quipu flow …`.
 #[derive(Debug, Subcommand)]
 pub enum FlowVerb {
-    /// Creates a flow, or stores a new version of it. Running instances keep their version.
+    /// Creates a flow, or stores a new version of it.
+    ///
+    /// Running instances keep their version.
     #[command(after_help = "Example:\n  quipu flow apply admission.yaml")]
     Apply {
         /// The definition in YAML, or `-` for standard input.
         #[arg(required_unless_present = "named_file")]
         file: Option<PathBuf>,
         /// The same, as `quipu cluster apply` accepts it.
-        #[arg(short = 'f', long = "file", hide = true, conflicts_with = "file")]
+        #[arg(
+            short = 'f',
+            long = "file",
+            value_name = "FILE",
+            hide = true,
+            conflicts_with = "file"
+        )]
         named_file: Option<PathBuf>,
         /// Only validate the file. This needs no cluster.
         #[arg(long)]
@@ -123,9 +131,9 @@ pub struct StartArgs {
 pub struct InstancesArgs {
     /// The flow whose instances are listed.
     pub flow: Option<String>,
-    /// Only instances that changed within this period, such as 7d. Without this or --unfinished,
-    /// the flow's whole history is read.
-    #[arg(long, allow_hyphen_values = true, value_name = "DURATION", requires = "flow")]
+    /// Only instances that changed from this time on: an age (30m, 7d), a date in UTC (2026-11-01)
+    /// or a time (2026-11-01T09:00Z). Without this or --unfinished, the flow's whole history is read.
+    #[arg(long, allow_hyphen_values = true, value_name = "TIME", requires = "flow")]
     pub since: Option<String>,
     /// Only instances that have not ended.
     #[arg(long, requires = "flow")]
@@ -134,7 +142,7 @@ pub struct InstancesArgs {
     #[arg(long, requires = "flow")]
     pub state: Option<FlowState>,
     /// List at most this many instances.
-    #[arg(short = 'n', long, default_value_t = 100, requires = "flow")]
+    #[arg(short = 'n', long, default_value_t = 100, value_name = "N", requires = "flow")]
     pub count: usize,
 }
 

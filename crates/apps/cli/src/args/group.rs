@@ -5,7 +5,8 @@ use clap::{Args, Subcommand};
 /// `quipu group …`.
 #[derive(Debug, Subcommand)]
 pub enum GroupVerb {
-    /// Lists all groups.
+    /// Lists the consumer groups.
+    #[command(alias = "ls")]
     List,
     /// Shows members, positions and lag of a group.
     Describe {
@@ -23,6 +24,7 @@ pub enum GroupVerb {
     /// record, if that is later) to the end of the partition. It is an upper bound on the number of
     /// unread records. A compacted topic may have fewer, because some of these offsets no longer
     /// have a record. With -o raw, only the total is printed.
+    #[command(after_help = "Example:\n  quipu group lag sms --watch")]
     Lag {
         /// Name of the group.
         group: String,
@@ -30,7 +32,7 @@ pub enum GroupVerb {
         #[arg(long, value_name = "DURATION", num_args = 0..=1, default_missing_value = "2s")]
         watch: Option<String>,
     },
-    /// Lists stalled partitions and the reason for each, starting with the oldest unread record.
+    /// Lists stalled partitions with the reason for each, oldest unread record first.
     Stuck {
         /// Name of the group. Default: all groups.
         group: Option<String>,
@@ -39,10 +41,10 @@ pub enum GroupVerb {
     #[command(after_help = "Examples:\n  quipu group reset sms --to start --dry-run\n  \
         quipu group reset sms --topic fees --to @-1h --fence")]
     Reset(ResetArgs),
-    /// Deletes a group's positions in a topic that it no longer reads, and with them its lag there.
+    /// Deletes a group's positions in a topic that it no longer reads.
     ///
-    /// The group may have members, if none of them subscribes to the topic. The command needs the
-    /// same permissions as `quipu group reset`.
+    /// The group then has no lag in that topic. It may have members, if none of them subscribes to
+    /// the topic. The command needs the same permissions as `quipu group reset`.
     #[command(after_help = "Example:\n  quipu group forget sms --topic fees.v1")]
     Forget {
         /// Name of the group.
@@ -71,13 +73,13 @@ pub struct ResetArgs {
     pub group: String,
     /// The new position in each partition: start, end, an offset (42), its last n records (-10), a
     /// time (@2026-01-01T00:00Z) or a relative time (@-1h).
-    #[arg(long, allow_hyphen_values = true, value_name = "WHERE")]
+    #[arg(long, allow_hyphen_values = true, value_name = "POSITION")]
     pub to: String,
     /// Only this topic; may be repeated. Default: all topics in which the group has a position.
-    #[arg(long = "topic")]
+    #[arg(long = "topic", value_name = "TOPIC", value_delimiter = ',')]
     pub topics: Vec<String>,
     /// Only this partition; may be repeated.
-    #[arg(short, long = "partition")]
+    #[arg(short, long = "partition", value_name = "PARTITION", value_delimiter = ',')]
     pub partitions: Vec<u32>,
     /// Reset even if the group has members. They are removed, rejoin, and continue from the new
     /// positions.

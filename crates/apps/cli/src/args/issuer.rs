@@ -9,8 +9,10 @@ use super::{Deletion, Roles};
 /// `quipu issuer …`.
 #[derive(Debug, Subcommand)]
 pub enum IssuerVerb {
-    /// Creates an issuer, or changes it. Repeat the settings that stay the same. After a change, the
-    /// clients that use its JWTs log in again.
+    /// Creates an issuer, or changes it.
+    ///
+    /// Repeat the settings that stay the same. After a change, the clients that use its JWTs log in
+    /// again.
     #[command(after_help = "A CLAIM is the name of a claim, or a JSON pointer such as \
         /realm_access/roles.\n\nExample:\n  \
         quipu issuer set corp --iss https://login.example.org/realms/court --audience quipu")]
@@ -18,7 +20,9 @@ pub enum IssuerVerb {
     /// Lists the issuers. With -o json, shows all their settings.
     #[command(alias = "ls")]
     List,
-    /// Rejects all JWTs of an issuer and ends their streams, but keeps its users and user groups.
+    /// Rejects all JWTs of an issuer, and ends their streams.
+    ///
+    /// Its users and user groups are kept.
     Suspend {
         /// Name of the issuer.
         name: String,
@@ -28,14 +32,16 @@ pub enum IssuerVerb {
         /// Name of the issuer.
         name: String,
     },
-    /// Makes every node discard the keys of an issuer and fetch them now. The clients that use its
-    /// JWTs log in again.
+    /// Makes every node discard the keys of an issuer and fetch them now.
+    ///
+    /// The clients that use its JWTs log in again.
     Refresh {
         /// Name of the issuer.
         name: String,
     },
-    /// Deletes an issuer with its user groups and users, and ends the streams that use its JWTs. A
-    /// disabled user only loses its roles.
+    /// Deletes an issuer with its user groups and users.
+    ///
+    /// Streams that use its JWTs are ended. A disabled user only loses its roles.
     Delete(Deletion),
 }
 
@@ -111,7 +117,9 @@ pub enum UserGroupVerb {
     /// Lists the user groups with their roles.
     #[command(alias = "ls")]
     List,
-    /// Deletes a user group. Its members lose its roles, also on open streams. Fails if one of
-    /// these roles has deny rules.
+    /// Deletes a user group.
+    ///
+    /// Its members lose its roles, also on open streams. Fails if one of these roles has deny
+    /// rules.
     Delete(Deletion),
 }

@@ -36,7 +36,9 @@ pub enum NodeVerb {
         quipu node drain --all --force      before the whole cluster stops"
     )]
     Drain(DrainArgs),
-    /// Makes a drained node active again. A node that is being decommissioned stays in the cluster.
+    /// Makes a drained node active again.
+    ///
+    /// A node that is being decommissioned stays in the cluster.
     Undrain {
         /// Node id.
         node: u64,
@@ -147,8 +149,8 @@ pub struct LogLevelArgs {
     /// Return to the configured filter after this time, at most 24h.
     #[arg(long = "for", value_name = "DURATION", default_value = "15m")]
     pub span: String,
-    /// Node ids, separated by commas. Default: all nodes.
-    #[arg(long = "node", value_name = "NODES", value_delimiter = ',')]
+    /// Only this node; may be repeated. Default: all nodes.
+    #[arg(long = "node", value_name = "ID", value_delimiter = ',')]
     pub nodes: Vec<u64>,
 }
 

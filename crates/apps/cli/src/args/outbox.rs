@@ -8,8 +8,9 @@ pub enum OutboxVerb {
     /// Prints the SQL that creates the table quipu_outbox.
     #[command(after_help = "Example:\n  quipu outbox schema | psql shop")]
     Schema,
-    /// Publishes the rows of the table quipu_outbox and deletes them, until it is stopped. If several
-    /// relays run, one is active and the others stand by.
+    /// Publishes and deletes the rows of the table quipu_outbox, until it is stopped.
+    ///
+    /// If several relays run, one is active and the others stand by.
     #[command(after_help = "Example:\n  quipu outbox run --postgres postgres://relay@db/shop")]
     Run {
         /// The database, as postgres://USER@HOST:PORT/DATABASE?sslmode=verify-full. Other users can

@@ -18,15 +18,16 @@ pub enum QueueVerb {
         topic: String,
         /// Where to start in each partition: start, end, an offset (42), its last n records (-10),
         /// a time (@2026-01-01T00:00Z) or a relative time (@-1h).
-        #[arg(long, allow_hyphen_values = true, value_name = "WHERE", default_value = "start")]
+        #[arg(long, allow_hyphen_values = true, value_name = "POSITION", default_value = "start")]
         from: String,
         /// With `key`, a record waits until the earlier records of its key are settled. It cannot
         /// be changed later. Default: none.
         #[arg(long, value_parser = ["none", "key"])]
         order: Option<String>,
-        /// Deliver only events of these types. It cannot be changed later. Default: all records.
-        #[arg(long, value_name = "TYPE,TYPE")]
-        types: Option<String>,
+        /// Deliver only events of this type; may be repeated. It cannot be changed later. Default:
+        /// all records.
+        #[arg(long = "type", value_name = "TYPE", value_delimiter = ',')]
+        types: Vec<String>,
         #[command(flatten)]
         settings: QueueSettingArgs,
         /// Validate the queue and change nothing.
@@ -45,7 +46,7 @@ pub enum QueueVerb {
         dry_run: bool,
     },
     /// Lists queues, with the number of records in each state.
-    #[command(after_help = "Example:\n  quipu queue list --topic permits")]
+    #[command(alias = "ls", after_help = "Example:\n  quipu queue list --topic permits")]
     List {
         /// Only the queues of this topic.
         #[arg(long)]
@@ -57,7 +58,9 @@ pub enum QueueVerb {
     /// partition was not reported.
     #[command(after_help = "Example:\n  quipu queue describe reviews")]
     Describe(QueueName),
-    /// Starts a queue again at another position. It forgets its locks, acks and cancellations.
+    /// Starts a queue again at another position.
+    ///
+    /// It forgets its locks, acks and cancellations.
     #[command(after_help = "Examples:\n  quipu queue reset reviews --to @-1h --dry-run\n  \
         quipu queue reset reviews --to end    skip all unsettled records")]
     Reset {
@@ -65,7 +68,7 @@ pub enum QueueVerb {
         queue: QueueName,
         /// The new start in each partition: start, end, an offset (42), its last n records (-10), a
         /// time (@2026-01-01T00:00Z) or a relative time (@-1h).
-        #[arg(long, allow_hyphen_values = true, value_name = "WHERE")]
+        #[arg(long, allow_hyphen_values = true, value_name = "POSITION")]
         to: String,
         /// Show the effect and change nothing.
         #[arg(long)]
@@ -83,7 +86,9 @@ pub enum QueueVerb {
         #[arg(long, short)]
         yes: bool,
     },
-    /// Withdraws a delayed event from every queue of its topic. Exits with code 6 if it is too late.
+    /// Withdraws a delayed event from every queue of its topic.
+    ///
+    /// Exits with code 6 if it is too late.
     #[command(after_help = "Example:\n  ticket=$(quipu pub reminders '{}' --after 72h -o raw)\n  \
         quipu queue cancel $ticket")]
     Cancel {

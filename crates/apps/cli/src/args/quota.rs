@@ -34,10 +34,10 @@ pub enum QuotaVerb {
 #[group(required = true, multiple = false)]
 pub struct QuotaTargetArgs {
     /// One principal, such as fees or corp/ana, over all its connections.
-    #[arg(long, value_name = "NAME")]
+    #[arg(long)]
     pub user: Option<String>,
     /// All principals of a tenant together. Their own quotas apply too.
-    #[arg(long, value_name = "NAME")]
+    #[arg(long)]
     pub tenant: Option<String>,
     /// Each principal separately, for the limits that its own quota does not set.
     #[arg(long)]
@@ -59,6 +59,6 @@ pub struct QuotaLimitArgs {
     #[arg(long, value_name = "RATE", value_parser = |text: &str| Limit::Requests.parse(text))]
     pub requests: Option<u64>,
     /// Open connections. One client opens up to three to each node.
-    #[arg(long, value_name = "COUNT", value_parser = |text: &str| Limit::Connections.parse(text))]
+    #[arg(long, value_name = "N", value_parser = |text: &str| Limit::Connections.parse(text))]
     pub connections: Option<u64>,
 }

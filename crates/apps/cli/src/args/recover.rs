@@ -26,8 +26,8 @@ pub struct RecoverArgs {
     /// Continue even if something accepts connections at the address of a node that is to be
     /// removed.
     #[arg(long)]
-    pub even_if_they_answer: bool,
+    pub ignore_reachable: bool,
     /// Do not ask for confirmation.
-    #[arg(long)]
+    #[arg(long, short)]
     pub yes: bool,
 }

@@ -13,9 +13,10 @@ pub enum RulesVerb {
         /// The rules, as YAML.
         file: PathBuf,
     },
-    /// Applies the rules to each event of the topics, until it is stopped. A change of the file takes
-    /// effect within a second.
-    #[command(after_help = "Example:\n  quipu rules run rules.yml --topics complaints.v1")]
+    /// Applies the rules to each event of the topics, until it is stopped.
+    ///
+    /// A change of the file takes effect within a second.
+    #[command(after_help = "Example:\n  quipu rules run rules.yml --topic complaints.v1")]
     Run(RulesRunArgs),
 }
 
@@ -24,8 +25,8 @@ pub enum RulesVerb {
 pub struct RulesRunArgs {
     /// The rules, as YAML.
     pub file: PathBuf,
-    /// The topics to read, separated by commas. In a name, * matches any characters.
-    #[arg(long, required = true, value_delimiter = ',')]
+    /// A topic to read, in which * matches any characters; may be repeated.
+    #[arg(long = "topic", value_name = "TOPIC", required = true, value_delimiter = ',')]
     pub topics: Vec<String>,
     /// The consumer group, which is also the source of the emitted events. Its processes share the
     /// events, so give each file its own group.

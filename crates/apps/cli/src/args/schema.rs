@@ -33,7 +33,9 @@ pub enum SchemaVerb {
         #[arg(long, conflicts_with = "subject")]
         id: Option<u32>,
     },
-    /// Registers a schema as the next version of a subject. Exits with code 6 if it is incompatible.
+    /// Registers a schema as the next version of a subject.
+    ///
+    /// Exits with code 6 if it is incompatible.
     #[command(after_help = "Examples:\n  quipu schema register fees-value.avsc\n  \
         quipu schema register fee.proto --subject fees-value --reference money.proto=money:1")]
     Register(SchemaFile),
@@ -85,7 +87,7 @@ pub enum SchemaVerb {
         #[command(flatten)]
         scope: SchemaScope,
     },
-    /// Sets whether services register the schemas of their typed events, or only look them up.
+    /// Sets whether services register their schemas, or only look them up.
     #[command(after_help = "Example:\n  quipu schema set-auto-register false --default")]
     SetAutoRegister {
         /// Whether services register their schemas.
@@ -95,8 +97,9 @@ pub enum SchemaVerb {
         #[command(flatten)]
         scope: SchemaScope,
     },
-    /// Deletes one version or all versions of a subject. Their schemas can still be read by id until
-    /// they are also deleted with --permanent.
+    /// Deletes one version or all versions of a subject.
+    ///
+    /// Their schemas can still be read by id until they are also deleted with --permanent.
     #[command(after_help = "Examples:\n  quipu schema delete fees-value 2\n  \
         quipu schema delete fees-value 2 --permanent")]
     Delete {

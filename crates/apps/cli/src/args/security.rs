@@ -9,7 +9,6 @@ use super::ServeArgs;
 
 /// The flags for TLS and logins. A context stores the same values.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args, Serialize, Deserialize)]
-#[command(next_help_heading = "TLS and login")]
 #[serde(rename_all = "kebab-case", default, deny_unknown_fields)]
 pub struct Credentials {
     /// The CA that signed the nodes' certificates; turns on TLS. Default: $QUIPU_TLS_CA, else the
@@ -125,11 +124,14 @@ pub enum CertVerb {
         ca: CaDir,
     },
     /// Shows the names, the dates and the usages of the certificates in a file.
+    #[command(after_help = "Example:\n  quipu cert show certs/node-2/tls.crt")]
     Show {
         /// A PEM file.
         file: PathBuf,
     },
-    /// Checks a node's TLS files in the same way as its start does. Run it as the node's user.
+    /// Checks a node's TLS files in the same way as its start does.
+    ///
+    /// Run it as the node's user.
     #[command(
         after_help = "Example:\n  sudo -u quipu quipu cert check --config /etc/quipu/quipu.toml"
     )]
@@ -161,7 +163,9 @@ pub enum RoleVerb {
     /// Lists the roles with their rules.
     #[command(alias = "ls")]
     List,
-    /// Deletes a role, and removes it from all users. Fails if it has deny rules and is in use.
+    /// Deletes a role, and removes it from all users.
+    ///
+    /// Fails if it has deny rules and is in use.
     Delete(Deletion),
 }
 
@@ -208,8 +212,9 @@ pub enum UserVerb {
         /// Name of the user.
         name: String,
     },
-    /// Deletes a user and revokes its tokens. Its certificate still logs in, but has no rights. Fails
-    /// if the user is disabled.
+    /// Deletes a user and revokes its tokens.
+    ///
+    /// Its certificate still logs in, but has no rights. Fails if the user is disabled.
     Delete(Deletion),
 }
 
@@ -218,16 +223,16 @@ pub enum UserVerb {
 pub enum TokenVerb {
     /// Creates an API token and prints it. It cannot be shown again.
     #[command(
-        after_help = "Example:\n  quipu token create --for sms-service --expires 90d > sms.token"
+        after_help = "Example:\n  quipu token create --user sms-service --valid-for 90d > sms.token"
     )]
     Create {
         /// The user that the token authenticates. Default: the caller.
-        #[arg(long = "for", value_name = "USER")]
+        #[arg(long)]
         user: Option<String>,
         /// How long the token is valid. Default: it does not expire. A token for the caller expires
         /// no later than the caller's credential.
         #[arg(long, value_name = "DURATION")]
-        expires: Option<String>,
+        valid_for: Option<String>,
         /// Limit the token to what this rule includes; may be repeated.
         #[arg(long, value_name = "RULE")]
         scope: Vec<String>,
@@ -245,33 +250,38 @@ pub enum TokenVerb {
 /// `quipu access …`.
 #[derive(Debug, Subcommand)]
 pub enum AccessVerb {
-    /// Shows who the cluster takes this client to be.
+    /// Shows the identity with which this client is logged in.
     Whoami,
-    /// Creates a browser token and prints it. It has this client's rights, and expires after 12
-    /// hours or with this client's credential.
+    /// Creates a browser token and prints it.
+    ///
+    /// It has this client's rights, and expires after 12 hours or with this client's credential.
     Login,
-    /// Shows whether the rules give a permission, and which rule decides. Exits with code 4 if they
-    /// do not.
-    #[command(after_help = "Examples:\n  quipu access test --as sms-service publish:fees\n  \
-        quipu access test --as corp/ana --user-group corp/clerks publish:fees")]
+    /// Shows whether the rules give a permission, and which rule decides.
+    ///
+    /// Exits with code 4 if the permission is denied.
+    #[command(after_help = "Examples:\n  quipu access test --user sms-service publish:fees\n  \
+        quipu access test --user corp/ana --user-group corp/clerks publish:fees")]
     Test {
         /// ACTION:NAME, or an action on the cluster.
         permission: String,
         /// The user to test. Default: the caller.
-        #[arg(long = "as", value_name = "USER")]
+        #[arg(long)]
         user: Option<String>,
         /// Assume that the user's JWT lists this group, such as corp/clerks; may be repeated.
         #[arg(long, value_name = "NAME", requires = "user")]
         user_group: Vec<String>,
         /// Assume that the user's JWT has this tenant.
-        #[arg(long, value_name = "NAME", requires = "user")]
+        #[arg(long, requires = "user")]
         tenant: Option<String>,
     },
-    /// Lists what each node has denied since it started. With auth.client = accept, lists what it
-    /// would have denied.
+    /// Lists what each node has denied since it started.
+    ///
+    /// With auth.client = accept, lists what it would have denied.
+    #[command(after_help = "Example:\n  quipu access denied --since 1h")]
     Denied {
-        /// Show only what happened within this time.
-        #[arg(long, value_name = "DURATION")]
+        /// Only denials from this time on: an age (30m, 7d), a date in UTC (2026-11-01) or a time
+        /// (2026-11-01T09:00Z).
+        #[arg(long, allow_hyphen_values = true, value_name = "TIME")]
         since: Option<String>,
     },
 }

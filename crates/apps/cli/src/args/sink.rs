@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Subcommand;
 
 const EXAMPLE: &str = "Example:
-  quipu sink run -f sinks.yaml
+  quipu sink run sinks.yaml
 
 A file with one sink of each kind:
   sinks:
@@ -25,12 +25,13 @@ A file with one sink of each kind:
 /// `quipu sink`.
 #[derive(Debug, Subcommand)]
 pub enum SinkVerb {
-    /// Runs the sinks of a file, until it is stopped. Each sink is the consumer group sink.NAME, so
-    /// processes with the same file share the partitions.
+    /// Runs the sinks of a file, until it is stopped.
+    ///
+    /// Each sink is the consumer group sink.NAME, so processes with the same file share the
+    /// partitions.
     #[command(after_help = EXAMPLE)]
     Run {
         /// The sinks, as YAML.
-        #[arg(long, short)]
         file: PathBuf,
         /// Serve /metrics, /health/live and /health/ready on this address, such as 127.0.0.1:9464.
         #[arg(long, value_name = "ADDRESS")]

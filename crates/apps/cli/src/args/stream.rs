@@ -25,16 +25,18 @@ pub enum StreamVerb {
         #[arg(long, allow_hyphen_values = true, value_name = "REVISION", default_value = "start")]
         from: String,
         /// Stop after this many events.
-        #[arg(short = 'n', long, value_parser = clap::value_parser!(u32).range(1..))]
+        #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
         count: Option<u32>,
     },
-    /// Ends a stream permanently. Its name cannot be used again, and its events stay in the topic.
+    /// Ends a stream permanently.
+    ///
+    /// Its name cannot be used again, and its events stay in the topic.
     #[command(after_help = "Example:\n  quipu stream delete patients 7f3a --expect 12")]
     Delete {
         #[command(flatten)]
         name: StreamName,
         /// The condition: any, no-stream, exists, or the revision of the stream's last event.
-        #[arg(long, alias = "expected", value_name = "HEAD", default_value = "exists")]
+        #[arg(long, value_name = "HEAD", default_value = "exists")]
         expect: Expected,
         /// Do not ask for confirmation.
         #[arg(long, short)]
@@ -62,7 +64,7 @@ pub struct AppendArgs {
     #[arg(long = "type", value_name = "TYPE")]
     pub event_type: Option<String>,
     /// The condition: any, no-stream, exists, or the revision of the stream's last event.
-    #[arg(long, alias = "expected", value_name = "HEAD", default_value = "any")]
+    #[arg(long, value_name = "HEAD", default_value = "any")]
     pub expect: Expected,
     /// Id of the first event; the next get ID.2, ID.3 and so on. Repeating the command then stores
     /// nothing twice. Default: new ids.

@@ -7,7 +7,7 @@ use clap::Args;
 pub struct TopArgs {
     /// Refresh interval.
     #[arg(long, default_value = "2s", value_name = "DURATION")]
-    pub every: String,
+    pub interval: String,
     /// Take two samples one interval apart, print the activity between them, and exit.
     #[arg(long)]
     pub once: bool,

@@ -15,17 +15,17 @@ pub enum TopicVerb {
         name: String,
         /// Number of partitions. With more than one, events are ordered only per key. Default: that
         /// of a policy, or else 1, or 12 for a store.
-        #[arg(short, long, value_parser = clap::value_parser!(u32).range(1..))]
+        #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
         partitions: Option<u32>,
         /// Number of replicas of each partition. Default: that of a policy, or else 3, or the number
         /// of nodes if there are fewer.
-        #[arg(short, long, default_value_t = 0, hide_default_value = true)]
+        #[arg(short, long, default_value_t = 0, value_name = "N", hide_default_value = true)]
         replication: u32,
         /// A setting of the topic, such as retention-time=7d or cleanup-policy=compact; may be
         /// repeated. `quipu config reference` lists them all.
         #[arg(short, long = "config", value_name = "KEY=VALUE")]
         config: Vec<String>,
-        /// Validate the request without creating anything.
+        /// Validate the request, and change nothing.
         #[arg(long)]
         dry_run: bool,
         /// Succeed if the topic already exists.
@@ -51,7 +51,9 @@ pub enum TopicVerb {
         #[arg(long, short)]
         yes: bool,
     },
-    /// Changes settings of a topic. Asks for confirmation if events would be deleted sooner.
+    /// Changes settings of a topic.
+    ///
+    /// Asks for confirmation if events would be deleted sooner.
     #[command(after_help = "Example:\n  quipu topic alter fees --config retention-time=30d")]
     Alter {
         /// Name of the topic.
@@ -62,7 +64,7 @@ pub enum TopicVerb {
         /// A setting to reset to its default; may be repeated.
         #[arg(long, value_name = "KEY")]
         reset: Vec<String>,
-        /// Validate the request without changing anything.
+        /// Validate the request, and change nothing.
         #[arg(long)]
         dry_run: bool,
         /// Do not ask for confirmation.
@@ -94,26 +96,27 @@ pub enum TopicVerb {
         /// The new total number of partitions, including the existing ones.
         #[arg(long, value_name = "TOTAL")]
         to: u32,
-        /// Validate the request without changing anything.
+        /// Validate the request, and change nothing.
         #[arg(long)]
         dry_run: bool,
     },
-    /// Changes the number of replicas of a topic while it stays available for writes and reads.
+    /// Changes the number of replicas of a topic, which stays available.
     #[command(after_help = "Example:\n  quipu topic set-replication fees 5 --dry-run")]
     SetReplication {
         /// Name of the topic.
         name: String,
         /// Number of replicas of each partition.
         replicas: u32,
-        /// Validate the request without changing anything.
+        /// Validate the request, and change nothing.
         #[arg(long)]
         dry_run: bool,
         /// Return once the change is accepted, without waiting for it to complete.
         #[arg(long)]
         no_wait: bool,
     },
-    /// Creates an alias, or replaces its topics. Producers write to the last topic, and consumers
-    /// read all of them.
+    /// Creates an alias, or replaces its topics.
+    ///
+    /// Producers write to the last topic, and consumers read all of them.
     #[command(
         after_help = "Running clients follow a change within 30 s. Kafka clients cannot use \
         aliases.\n\nExamples:\n  quipu topic alias complaints complaints.v1\n  \
@@ -142,6 +145,7 @@ pub enum TopicVerb {
         yes: bool,
     },
     /// Deletes the oldest events of a partition.
+    #[command(after_help = "Example:\n  quipu topic trim fees --partition 0 --before 1000")]
     Trim {
         /// Name of the topic.
         name: String,
@@ -180,7 +184,7 @@ pub enum PolicyVerb {
         /// require-ticket. May be repeated.
         #[arg(short, long = "config", value_name = "KEY=VALUE", required = true)]
         config: Vec<String>,
-        /// Validate the request and show how many topics it affects, without changing anything.
+        /// Validate the request and show how many topics it affects, but change nothing.
         #[arg(long)]
         dry_run: bool,
         /// Do not ask for confirmation if the retention of a topic would be shortened.
@@ -190,7 +194,9 @@ pub enum PolicyVerb {
     /// Lists policies, and how many topics inherit a setting from each.
     #[command(alias = "ls", after_help = "Example:\n  quipu policy list -o json")]
     List,
-    /// Deletes a policy. Its topics fall back to less specific policies or to the defaults.
+    /// Deletes a policy.
+    ///
+    /// Its topics fall back to less specific policies or to the defaults.
     #[command(after_help = "Example:\n  quipu policy delete 'healthtech.*' --dry-run")]
     Delete {
         /// Pattern of the policy.
@@ -198,7 +204,7 @@ pub enum PolicyVerb {
         /// Do not ask for confirmation.
         #[arg(long, short)]
         yes: bool,
-        /// Show what would be deleted, without changing anything.
+        /// Show what would be deleted, and change nothing.
         #[arg(long)]
         dry_run: bool,
     },
@@ -207,7 +213,7 @@ pub enum PolicyVerb {
 /// `quipu partition …`.
 #[derive(Debug, Subcommand)]
 pub enum PartitionVerb {
-    /// Moves partitions of a topic to another shard while they stay available for writes and reads.
+    /// Moves partitions of a topic to another shard. They stay available.
     #[command(
         after_help = "To cancel a move, move the partition to its current shard.\n\nExample:\n  quipu \
          partition move fees 0 3 --to 5"
@@ -225,7 +231,7 @@ pub enum PartitionVerb {
         #[arg(long)]
         no_wait: bool,
     },
-    /// Shows the role and progress of each replica, and any snapshot that it is receiving.
+    /// Shows the role and progress of each replica, and any snapshot transfer.
     #[command(after_help = "Examples:\n  quipu partition describe fees 0\n  \
         quipu partition describe fees 0 -o json")]
     Describe {
@@ -252,12 +258,15 @@ pub enum ShardVerb {
         #[arg(long)]
         no_wait: bool,
     },
-    /// Makes a node the leader of a shard, and its preferred leader until the next rebalance.
+    /// Makes a node the leader of a shard.
+    ///
+    /// The node is also the shard's preferred leader until the next rebalance.
+    #[command(after_help = "Example:\n  quipu shard lead 3 --node 2")]
     Lead {
         /// Shard id.
         shard: u32,
-        /// Node id.
-        #[arg(long)]
-        by: u64,
+        /// The new leader.
+        #[arg(long, value_name = "ID")]
+        node: u64,
     },
 }

@@ -26,15 +26,17 @@ pub struct FindArgs {
 /// The scope of a search.
 #[derive(Debug, Args)]
 pub struct SearchArgs {
-    /// How far back to search, by the timestamps of the events: a duration, or all.
-    #[arg(long, default_value = "24h", value_name = "DURATION")]
+    /// Only events from this time on: an age (30m, 7d), a date in UTC (2026-11-01), a time
+    /// (2026-11-01T09:00Z), or all.
+    #[arg(long, allow_hyphen_values = true, default_value = "24h", value_name = "TIME")]
     pub since: String,
     /// Only this topic, with the dead letters of its events; may be repeated. Default: all topics.
-    #[arg(long = "topic", value_name = "TOPIC")]
+    #[arg(long = "topic", value_name = "TOPIC", value_delimiter = ',')]
     pub topics: Vec<String>,
     /// Stop if more than this many records match; at most 100,000.
-    #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
-    pub limit: u32,
+    #[arg(short = 'n', long, default_value_t = 1_000, value_name = "N")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    pub count: u32,
     /// How long to wait for the leader of a partition before the search continues without it.
     #[arg(long, default_value = "30s", value_name = "DURATION")]
     pub timeout: String,

@@ -9,7 +9,7 @@ pub enum TransactionVerb {
     ///
     /// An open transaction delays the readers of the partitions that it has written to. With -o raw,
     /// only the transactional ids are printed.
-    #[command(after_help = "Examples:\n  quipu transaction list\n  quipu transaction list -o json")]
+    #[command(alias = "ls", after_help = "Example:\n  quipu transaction list -o json")]
     List,
     /// Aborts the open transaction of a transactional id, as its timeout would.
     ///

@@ -8,7 +8,7 @@ use clap::{ArgMatches, CommandFactory};
 use super::{Format, Invocation};
 
 /// The flags that select a cluster or log in to it.
-const CONNECTION_FLAGS: [&str; 8] = [
+pub(super) const CONNECTION_FLAGS: [&str; 8] = [
     "servers",
     "context",
     "tls_ca",
@@ -20,7 +20,7 @@ const CONNECTION_FLAGS: [&str; 8] = [
 ];
 
 /// Commands that use no cluster, or that find theirs in a directory or in a node's settings.
-const WITHOUT_CONNECTION: [&str; 23] = [
+pub(super) const WITHOUT_CONNECTION: [&str; 23] = [
     "backup list",
     "backup prune",
     "backup verify",
@@ -47,7 +47,7 @@ const WITHOUT_CONNECTION: [&str; 23] = [
 ];
 
 /// Commands that have only one output format.
-const WITHOUT_FORMATS: [&str; 10] = [
+pub(super) const WITHOUT_FORMATS: [&str; 10] = [
     "cert check",
     "completion",
     "config reference",
@@ -124,6 +124,7 @@ mod tests {
             ("node health --local --servers a:1", "--servers has no effect"),
             ("node drain 2 --config quipu.toml", "--config has no effect on `quipu node drain`"),
             ("serve -o json", "only one output format"),
+            ("-o json sink run f", "only one output format"),
             ("recover --dir d -o raw", "only -o table and -o json"),
         ] {
             let error = error(line).unwrap_or_default();
