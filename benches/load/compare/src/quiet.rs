@@ -1,27 +1,27 @@
 //! Checks whether other processes are using the machine.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
+use quipu_usage::processes;
 
 const SAMPLE_DURATION: Duration = Duration::from_secs(2);
 /// Maximum CPU use by unrelated processes, as a fraction of one processor. Above this, results are
 /// unreliable.
 pub(crate) const FOREIGN_CPU_MAX: f64 = 0.02;
-const KERNEL_THREAD: u64 = 0x0020_0000;
 
 /// Samples the CPU use of other processes for two seconds, except that of an idle `client`.
 pub(crate) fn check(even_if_busy: bool, client: Option<u32>) -> Result<Option<String>> {
-    let before = ticks()?;
+    let before = processes()?;
     std::thread::sleep(SAMPLE_DURATION);
-    let after = ticks()?;
+    let after = processes()?;
     let mut busy: Vec<(f64, String)> = after
         .iter()
-        .filter(|(pid, _)| **pid != std::process::id() && Some(**pid) != client)
-        .map(|(pid, (name, now))| {
-            let earlier = before.get(pid).map_or(0, |(_, ticks)| *ticks);
-            (share(now.saturating_sub(earlier)), format!("{name} ({pid})"))
+        .filter(|(pid, it)| !it.is_kernel && **pid != std::process::id() && Some(**pid) != client)
+        .map(|(pid, now)| {
+            // Exited children are left out: their parent is charged all their time when they exit.
+            let earlier = before.get(pid).map_or(0, |it| it.own);
+            (share(now.own.saturating_sub(earlier)), format!("{} ({pid})", now.name))
         })
         .filter(|(share, _)| *share > 0.0)
         .collect();
@@ -46,30 +46,4 @@ pub(crate) fn check(even_if_busy: bool, client: Option<u32>) -> Result<Option<St
 fn share(ticks: u64) -> f64 {
     let per_second = rustix::param::clock_ticks_per_second() as f64;
     ticks as f64 / per_second / SAMPLE_DURATION.as_secs_f64()
-}
-
-/// Clock ticks of every process except kernel threads. Ticks of exited children are excluded: the
-/// process that reaps orphans would be charged a child's entire CPU time at the moment it exits.
-fn ticks() -> Result<BTreeMap<u32, (String, u64)>> {
-    let mut found = BTreeMap::new();
-    for entry in std::fs::read_dir("/proc").context("list processes")? {
-        let name = entry?.file_name();
-        let Some(pid) = name.to_str().and_then(|name| name.parse().ok()) else { continue };
-        // The process may have exited since the directory was listed.
-        let Ok(stat) = std::fs::read_to_string(format!("/proc/{pid}/stat")) else { continue };
-        if let Some(process) = parse(&stat) {
-            found.insert(pid, process);
-        }
-    }
-    Ok(found)
-}
-
-/// Parses the name and the clock ticks of a process from `/proc/PID/stat`. See proc(5).
-fn parse(stat: &str) -> Option<(String, u64)> {
-    let (before, after) = stat.rsplit_once(") ")?;
-    let fields: Vec<&str> = after.split_whitespace().collect();
-    let count = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
-    let is_kernel = count(9)? & KERNEL_THREAD != 0;
-    let ticks = (14..=15).filter_map(count).sum();
-    (!is_kernel).then(|| (before.split_once('(').map_or("", |it| it.1).to_owned(), ticks))
 }

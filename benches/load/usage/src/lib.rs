@@ -29,12 +29,13 @@ pub struct Snapshot {
     servers: BTreeMap<u32, u64>,
 }
 
+/// A process, as `/proc/PID/stat` describes it.
 #[derive(Clone, Debug)]
-struct Process {
-    name: String,
-    is_kernel: bool,
+pub struct Process {
+    pub name: String,
+    pub is_kernel: bool,
     /// Clock ticks of the process itself.
-    own: u64,
+    pub own: u64,
     /// Clock ticks of its exited children.
     children: u64,
     resident_bytes: u64,
@@ -187,7 +188,8 @@ fn ticks_per_second() -> f64 {
     rustix::param::clock_ticks_per_second() as f64
 }
 
-fn processes() -> Result<BTreeMap<u32, Process>> {
+/// All processes of the machine, by id.
+pub fn processes() -> Result<BTreeMap<u32, Process>> {
     let mut found = BTreeMap::new();
     for entry in std::fs::read_dir("/proc").context("list processes")? {
         let name = entry?.file_name();

@@ -49,9 +49,9 @@ async fn examine(global: &Global, args: &DoctorArgs) -> anyhow::Result<Vec<Findi
         Err(error) => return Err(error.into()),
     };
     let admin = client.admin();
-    let first = Sample::take(&admin).await;
+    let first = Sample::take(&admin, None).await;
     tokio::time::sleep(interval).await;
-    let second = Sample::take(&admin).await;
+    let second = Sample::take(&admin, None).await;
     match (first, second) {
         (Ok(first), Ok(second)) => {
             let mut findings = cluster::findings(&first, &second);

@@ -14,6 +14,7 @@ mod fatal;
 mod log_limiter;
 mod ports;
 mod rng;
+mod seeds;
 pub mod task_group;
 
 pub use blocking::{BackgroundJob, JobLost, run_blocking, run_in_place, spawn_background};
@@ -23,4 +24,5 @@ pub use fatal::{Fatal, FatalReceiver};
 pub use log_limiter::LogLimiter;
 pub use ports::free_ports;
 pub use rng::Rng;
-pub use task_group::{OnExit, TaskGroup};
+pub use seeds::{for_seeds, seeds};
+pub use task_group::{OnExit, TaskGroup, panic_message};

@@ -56,12 +56,6 @@ impl TaskGroup {
         }
     }
 
-    /// The path of names from the root.
-    #[must_use]
-    pub fn name(&self) -> &str {
-        &self.name
-    }
-
     /// The handle for reporting a fatal error.
     #[must_use]
     pub const fn fatal(&self) -> &Fatal {
@@ -133,7 +127,7 @@ fn report_exit(
     let reason = match outcome {
         Ok(()) if is_cancelled || on_exit == OnExit::Log => return,
         Ok(()) => format!("task {name} ended unexpectedly"),
-        Err(panic) => format!("task {name} panicked: {}", panic_text(panic.as_ref())),
+        Err(panic) => format!("task {name} panicked: {}", panic_message(panic.as_ref())),
     };
     match on_exit {
         OnExit::StopNode => fatal.stop_node(reason),
@@ -142,7 +136,8 @@ fn report_exit(
 }
 
 /// The message of a panic.
-fn panic_text(panic: &(dyn std::any::Any + Send)) -> &str {
+#[must_use]
+pub fn panic_message(panic: &(dyn std::any::Any + Send)) -> &str {
     panic
         .downcast_ref::<&'static str>()
         .copied()

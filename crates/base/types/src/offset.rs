@@ -4,28 +4,16 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// The position of a record in a partition: dense from 0, never reused.
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
-)]
-#[serde(transparent)]
-pub struct Offset(u64);
+use crate::ids::number_id;
+
+number_id! {
+    /// The position of a record in a partition: dense from 0, never reused.
+    Offset, u64
+}
 
 impl Offset {
     /// The first offset of every partition.
     pub const ZERO: Self = Self(0);
-
-    /// Wraps an offset.
-    #[must_use]
-    pub const fn new(value: u64) -> Self {
-        Self(value)
-    }
-
-    /// The raw number.
-    #[must_use]
-    pub const fn get(self) -> u64 {
-        self.0
-    }
 
     /// The offset `count` records later.
     #[must_use]
@@ -34,38 +22,10 @@ impl Offset {
     }
 }
 
-impl fmt::Display for Offset {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(&self.0, f)
-    }
-}
-
-/// The leader epoch in which a batch was appended: the shard's term plus the partition's epoch
-/// base. It stays monotonic across moves between shards and is written into each stored batch.
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
-)]
-#[serde(transparent)]
-pub struct LeaderEpoch(i32);
-
-impl LeaderEpoch {
-    /// Wraps an epoch.
-    #[must_use]
-    pub const fn new(value: i32) -> Self {
-        Self(value)
-    }
-
-    /// The raw number.
-    #[must_use]
-    pub const fn get(self) -> i32 {
-        self.0
-    }
-}
-
-impl fmt::Display for LeaderEpoch {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(&self.0, f)
-    }
+number_id! {
+    /// The leader epoch in which a batch was appended: the shard's term plus the partition's epoch
+    /// base. It stays monotonic across moves between shards and is written into each stored batch.
+    LeaderEpoch, i32
 }
 
 /// The offset range of a partition. Invariant: `log_start ≤ high_watermark`.

@@ -85,14 +85,6 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Checks that the settings are consistent.
-    ///
-    /// # Errors
-    /// A description of the first inconsistency.
-    pub fn validate(&self) -> Result<(), String> {
-        self.raft().map(drop)
-    }
-
     /// How long a stream between nodes may deliver nothing, not even a heartbeat, before it is
     /// abandoned. Without this timeout, a length field that was corrupted in transit would make the
     /// reader wait for bytes that never arrive.
@@ -169,6 +161,6 @@ mod tests {
     #[test]
     fn settings_that_contradict_each_other_are_refused() {
         let config = Config { heartbeat_interval: Duration::from_secs(5), ..Config::default() };
-        assert!(config.validate().is_err());
+        assert!(config.raft().is_err());
     }
 }

@@ -1,7 +1,6 @@
 //! Adapts Quipu's state machines to openraft. The adapter guards each state machine with one lock,
 //! applies entries in order and catches panics.
 
-use std::any::Any;
 use std::collections::BTreeSet;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -12,7 +11,7 @@ use futures::{Stream, StreamExt};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine, SnapshotMeta};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use quipu_journal::RaftGroupJournal;
-use quipu_runtime::{Fatal, JobLost, run_blocking};
+use quipu_runtime::{Fatal, JobLost, panic_message, run_blocking};
 use quipu_types::{EntryId, LogIndex, ShardId};
 use tokio::sync::{Mutex, OwnedMutexGuard, oneshot};
 
@@ -148,15 +147,6 @@ fn guarded<T>(call: impl FnOnce() -> Result<T, StateMachineError>) -> Result<T, 
     catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(|panic| {
         Err(StateMachineError::panicked(format!("panicked: {}", panic_message(panic.as_ref()))))
     })
-}
-
-/// The message of a panic.
-fn panic_message(panic: &(dyn Any + Send)) -> &str {
-    panic
-        .downcast_ref::<&'static str>()
-        .copied()
-        .or_else(|| panic.downcast_ref::<String>().map(String::as_str))
-        .unwrap_or("no message")
 }
 
 impl Machine {

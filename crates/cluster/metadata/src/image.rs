@@ -365,15 +365,6 @@ impl Image {
         self.topic_by_id(&partition.topic)?.moves.get(&partition.index).copied()
     }
 
-    /// The id of the move that is transferring a partition to `shard`, or else the id of the move
-    /// that placed the partition on its current shard.
-    #[must_use]
-    pub fn placing_move(&self, partition: PartitionId, shard: ShardId) -> Option<MoveId> {
-        let topic = self.topic_by_id(&partition.topic)?;
-        let coming = topic.moves.get(&partition.index).filter(|moving| moving.to == shard);
-        coming.map(|moving| moving.id).or_else(|| topic.arrived.get(&partition.index).copied())
-    }
-
     /// How many partitions a shard hosts.
     #[must_use]
     pub fn partition_count(&self, shard: ShardId) -> usize {
@@ -599,15 +590,11 @@ pub(crate) mod tests {
         image.insert_topic(Arc::new(moving.clone()));
         assert_eq!(image.arriving_at(to.to).collect::<Vec<_>>(), [(partition, to)]);
         assert_eq!(image.shard_of(partition), Some(ShardId::new(1)));
-        assert_eq!(image.placing_move(partition, to.to), Some(to.id));
-        assert_eq!(image.placing_move(partition, ShardId::new(1)), None);
         moving.moves.clear();
         moving.partitions[1] = to.to;
-        moving.arrived.insert(partition.index, to.id);
         image.insert_topic(Arc::new(moving));
         assert_eq!(image.arriving_at(to.to).count(), 0);
         assert_eq!((image.partition_count(ShardId::new(1)), image.partition_count(to.to)), (1, 1));
-        assert_eq!(image.placing_move(partition, to.to), Some(to.id));
         assert_eq!(image.partitions_moving(), 0);
     }
 

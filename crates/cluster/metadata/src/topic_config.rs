@@ -346,16 +346,3 @@ impl TryFrom<BTreeMap<String, String>> for TopicConfig {
         Ok(config)
     }
 }
-
-/// The reference of topic settings, as Markdown.
-#[must_use]
-pub fn reference() -> String {
-    let mut page = String::from("| Key | Value | Default | Meaning |\n|---|---|---|---|\n");
-    let defaults = TopicConfig::default();
-    for doc in KEYS {
-        let default = defaults.get(doc.key).value();
-        let default = if default.is_empty() { "empty".to_owned() } else { format!("`{default}`") };
-        page.push_str(&format!("| `{}` | {} | {default} | {} |\n", doc.name, doc.values, doc.doc));
-    }
-    page
-}

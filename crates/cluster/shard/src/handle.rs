@@ -154,12 +154,6 @@ impl Shard {
         }
     }
 
-    /// Whether [`Self::admit`] would return immediately for a small batch.
-    #[must_use]
-    pub fn has_capacity(&self) -> bool {
-        self.inner.capacity.available_permits() > 0
-    }
-
     /// Submits a control command, which changes what the shard hosts. A follower forwards the
     /// command to the leader.
     ///

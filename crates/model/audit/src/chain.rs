@@ -83,18 +83,6 @@ impl Chain {
         Self { id: head.chain, head: Some(head) }
     }
 
-    /// Its id.
-    #[must_use]
-    pub const fn id(&self) -> ChainId {
-        self.id
-    }
-
-    /// Its last record, if it has one.
-    #[must_use]
-    pub const fn head(&self) -> Option<Head> {
-        self.head
-    }
-
     /// Adds a record, and returns the lines to store, without line ends: one line, or one for each
     /// 1,000 ranges. Texts above 1 KiB (`detail`: 8 KiB) are cut.
     #[must_use]

@@ -67,6 +67,18 @@ impl Findings {
         Self { direction, policy, list: Vec::new() }
     }
 
+    /// The text for the direction of this comparison.
+    pub(crate) fn by_direction(
+        &self,
+        backward: &'static str,
+        forward: &'static str,
+    ) -> &'static str {
+        match self.direction {
+            Direction::Backward => backward,
+            Direction::Forward => forward,
+        }
+    }
+
     /// Adds a finding, unless there are [`FINDINGS_MAX`] already. An absent fragment is `""`.
     pub(crate) fn add(
         &mut self,

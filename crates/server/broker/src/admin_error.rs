@@ -64,15 +64,12 @@ pub enum AdminError {
     Metadata(#[from] MetadataError),
     /// Partitions cannot leave shards that have no majority.
     #[error(transparent)]
-    #[op(InvalidPlacement, effect = None)]
     NoMajority(#[from] LostMajority),
     /// Partitions cannot arrive in shards that have no majority.
     #[error(transparent)]
-    #[op(InvalidPlacement, effect = None)]
     TargetDown(#[from] TargetDown),
     /// This node cannot know which nodes are alive.
     #[error(transparent)]
-    #[op(NodeIsolated, effect = None, retry = RETRY_LATER)]
     Isolated(#[from] Isolation),
     /// The topic exists, but not all of it is served yet.
     #[error(

@@ -19,10 +19,8 @@ mod audit;
 mod broker;
 pub mod caller;
 mod certificates;
-pub mod checksum;
 pub mod cluster;
 pub mod delete_records;
-pub mod describe_replica;
 pub mod erasure;
 #[cfg(test)]
 mod error_tests;
@@ -43,6 +41,7 @@ pub mod produce;
 mod producer_id;
 pub mod queues;
 pub mod quorum;
+pub mod replica;
 pub mod restore;
 pub mod schemas;
 pub mod search;

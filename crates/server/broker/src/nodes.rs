@@ -11,7 +11,6 @@ use quipu_runtime::Deadline;
 use quipu_types::{FormatLevel, NodeId, OperationError, ShardId};
 
 use crate::Broker;
-use crate::error::RETRY_LATER;
 use crate::quorum::{Isolation, LostMajority, TargetDown};
 
 /// The maximum drain duration: longer than any maintenance, but short enough that a forgotten drain
@@ -101,15 +100,12 @@ pub enum ClusterChangeError {
     },
     /// The change could never complete, because shards have no majority.
     #[error(transparent)]
-    #[op(InvalidPlacement, effect = None)]
     NoMajority(#[from] LostMajority),
     /// A move would wait for nodes of its target.
     #[error(transparent)]
-    #[op(InvalidPlacement, effect = None)]
     TargetDown(#[from] TargetDown),
     /// This node cannot know which nodes are alive.
     #[error(transparent)]
-    #[op(NodeIsolated, effect = None, retry = RETRY_LATER)]
     Isolated(#[from] Isolation),
     /// The drain duration is too short or too long.
     #[error("a drain of {given:?} is out of bounds: use 1 s to {DRAIN_MAX:?}")]
@@ -197,7 +193,7 @@ impl Broker {
         drained: impl Fn(&NodeRecord) -> Option<NodeState>,
         deadline: Deadline,
     ) -> Result<Vec<String>, ClusterChangeError> {
-        let patience = deadline.earlier(Deadline::after(self.clock(), CATCH_UP_WAIT));
+        let retry_until = deadline.earlier(Deadline::after(self.clock(), CATCH_UP_WAIT));
         loop {
             self.check_isolation(&self.image())?;
             if !self.node.confirm_image(deadline).await {
@@ -207,7 +203,7 @@ impl Broker {
             let record = image.member(node).map_err(MetadataError::from)?;
             let verdict = self.judge_stop(&image, node).await;
             self.check_isolation(&image)?;
-            let may_retry = !patience.is_past(self.clock());
+            let may_retry = !retry_until.is_past(self.clock());
             if let Some(why) = verdict.objection().filter(|_| !force && !was_forced(record)) {
                 if may_retry && verdict.may_pass() {
                     tokio::time::sleep(CHECK_PAUSE).await;

@@ -8,15 +8,18 @@ use quipu_consensus::PeerStatus;
 use quipu_metadata::Image;
 use quipu_types::marker::problem::{ADVICE, MOVE_WAITS, UNREACHABLE};
 use quipu_types::marker::rejection::REMOVED;
-use quipu_types::{NodeId, ShardId, TopicName, named};
+use quipu_types::{NodeId, OperationError, ShardId, TopicName, named};
 
 use crate::Broker;
+use crate::error::RETRY_LATER;
 
 /// Why this node's view of the other nodes is not that of the cluster.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
+#[op(no_effect)]
 pub enum Isolation {
     /// The other nodes no longer accept this node.
     #[error("node {node} {REMOVED}: use another node")]
+    #[op(NodeIsolated, retry = RETRY_LATER)]
     Removed {
         /// This node.
         node: NodeId,
@@ -27,6 +30,7 @@ pub enum Isolation {
          or from {} is missing; `quipu doctor` compares the views of all nodes",
         named("node", .missing)
     )]
+    #[op(NodeIsolated, retry = RETRY_LATER)]
     CutOff {
         /// This node.
         node: NodeId,
@@ -36,7 +40,8 @@ pub enum Isolation {
 }
 
 /// Shards that have no reachable majority. Displays as an error message with the remedies.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, OperationError)]
+#[op(InvalidPlacement, effect = None)]
 pub struct LostMajority {
     shards: BTreeSet<ShardId>,
     /// The voters of those shards that do not respond.
@@ -66,12 +71,13 @@ impl fmt::Display for LostMajority {
 impl std::error::Error for LostMajority {}
 
 /// The nodes that the target of a move needs, and that do not respond.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
 #[error(
     "the target of the move needs nodes that do not respond: start or replace {}, or choose \
      another target",
     named("node", .0)
 )]
+#[op(InvalidPlacement, effect = None)]
 pub struct TargetDown(pub(crate) BTreeSet<NodeId>);
 
 impl Broker {

@@ -59,7 +59,9 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
     ///
     /// # Errors
     /// As [`Self::write_all_at`].
-    fn write_all_vectored_at(&self, bufs: &[IoSlice<'_>], at: u64) -> io::Result<()>;
+    fn write_all_vectored_at(&self, bufs: &[IoSlice<'_>], at: u64) -> io::Result<()> {
+        self.write_all_at(&Vec::from_iter(bufs.iter().map(|slice| &**slice)).concat(), at)
+    }
 
     /// Writes whole pages at a page boundary, bypassing the page cache if the file system supports
     /// that. Each buffer must start and end on a page boundary. Intended for data that is rarely
@@ -68,7 +70,7 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
     /// # Errors
     /// As [`Self::write_all_at`].
     fn write_pages(&self, pages: &[IoSlice<'_>], at: u64) -> io::Result<()> {
-        self.write_all_at(&Vec::from_iter(pages.iter().map(|slice| &**slice)).concat(), at)
+        self.write_all_vectored_at(pages, at)
     }
 
     /// Extends an empty file to `bytes` and allocates its space. The file reads as zeros without

@@ -35,7 +35,7 @@ impl Writeback {
 
 #[cfg(test)]
 mod tests {
-    use std::io::{self, IoSlice};
+    use std::io;
     use std::ops::Range;
 
     use parking_lot::Mutex;
@@ -55,10 +55,6 @@ mod tests {
         }
 
         fn write_all_at(&self, _: &[u8], _: u64) -> io::Result<()> {
-            unimplemented!()
-        }
-
-        fn write_all_vectored_at(&self, _: &[IoSlice<'_>], _: u64) -> io::Result<()> {
             unimplemented!()
         }
 

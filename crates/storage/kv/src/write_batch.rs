@@ -42,18 +42,6 @@ impl WriteBatch {
         self.changes.push(change);
     }
 
-    /// How many changes there are.
-    #[must_use]
-    pub fn len(&self) -> usize {
-        self.changes.len()
-    }
-
-    /// Whether the batch has no changes.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.changes.is_empty()
-    }
-
     pub(crate) fn changes(&self) -> &[Change] {
         &self.changes
     }

@@ -424,14 +424,6 @@ impl Partition {
         self.producers = Arc::default();
     }
 
-    /// Removes the partition with its folder.
-    ///
-    /// # Errors
-    /// [`StorageError`] when a file cannot be removed.
-    pub fn delete(self) -> Result<(), StorageError> {
-        Ok(self.log.delete()?)
-    }
-
     /// Installs a snapshot. `batches` are the stored batches from this partition's end onward. If
     /// the snapshot's log start is beyond this partition's end, `batches` begins with the batch
     /// that contains the snapshot's log start.

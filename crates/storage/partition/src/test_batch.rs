@@ -26,19 +26,3 @@ pub(crate) fn from_producer(
     batch.set_producer(id, epoch, Sequence::new(sequence)).unwrap();
     batch
 }
-
-/// Runs a test for `count` seeds starting at 0, or only for the seed in `QUIPU_SEED`, and prints
-/// the seed that fails. `QUIPU_SEEDS` overrides the count that CI uses.
-pub(crate) fn for_seeds(count: u64, run: impl Fn(u64) + std::panic::RefUnwindSafe) {
-    let number = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-    let seeds = match number("QUIPU_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..number("QUIPU_SEEDS").unwrap_or(count),
-    };
-    for seed in seeds {
-        if let Err(panic) = std::panic::catch_unwind(|| run(seed)) {
-            eprintln!("seed {seed} failed; replay it alone with QUIPU_SEED={seed}");
-            std::panic::resume_unwind(panic);
-        }
-    }
-}

@@ -3,7 +3,7 @@
 mod growth;
 mod pending;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -383,23 +383,6 @@ impl SegmentLog {
     /// be compacted.
     pub fn settle(&self, end: LogEnd) {
         self.shared.settle(end.segment);
-    }
-
-    /// Removes the log and its directory.
-    ///
-    /// # Errors
-    /// Fails if a file or the directory cannot be removed.
-    pub fn delete(mut self) -> Result<(), WriteError> {
-        self.end_write();
-        let dir = self.shared.dir.clone();
-        if !self.disk.exists(&dir) {
-            return Ok(());
-        }
-        let fail = |error| FileFailure::new("remove", &dir, error);
-        self.disk.remove_dir_all(&dir).map_err(fail)?;
-        let parent = dir.parent().unwrap_or_else(|| Path::new("."));
-        self.disk.sync_dir(parent).map_err(|error| FileFailure::new("flush", parent, error))?;
-        Ok(())
     }
 
     /// Changes the segment size and age limits from now on. Sealed segments are unaffected. If the

@@ -9,7 +9,6 @@ use quipu_insight::doctor::backups::OVERDUE_MS;
 use quipu_insight::doctor::cluster::{self, Sample};
 use quipu_insight::doctor::finding::{Finding, Severity};
 use quipu_insight::doctor::queues::KINDS as QUEUE_KINDS;
-use quipu_insight::doctor::views::Views;
 use quipu_insight::summary::{GroupFigures, Summary};
 use quipu_insight::text;
 use quipu_types::named;
@@ -112,8 +111,7 @@ pub(crate) async fn findings(viewer: &Viewer) -> Result<Reply> {
     let names = furthest_behind(&Summary::all(viewer.client()).await?);
     let sample = async |delay| {
         tokio::time::sleep(delay).await;
-        Sample::with_groups(&viewer.admin, Views::collect(&viewer.admin).await?, names.clone())
-            .await
+        Sample::take(&viewer.admin, Some(names.as_slice())).await
     };
     let (first, second) =
         futures::try_join!(Box::pin(sample(Duration::ZERO)), Box::pin(sample(SAMPLE_INTERVAL)))?;

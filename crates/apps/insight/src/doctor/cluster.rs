@@ -27,29 +27,20 @@ pub struct Sample {
 }
 
 impl Sample {
-    /// Takes a sample of the nodes and of all groups.
-    pub async fn take(admin: &Admin) -> quipu_client::Result<Self> {
+    /// Takes a sample of the nodes, queues and transactions, and of the groups in `only` or else of
+    /// all groups. Without a majority, the sample has only the views of the nodes.
+    pub async fn take(admin: &Admin, only: Option<&[String]>) -> quipu_client::Result<Self> {
         let views = Views::collect(admin).await?;
         if !views.has_majority() {
             return Ok(Self { views, ..Self::default() });
         }
-        let listed = match admin.list_groups().await {
-            Err(error) if error.is_unavailable() => Vec::new(),
-            listed => listed?,
+        let names = match only {
+            Some(names) => names.to_vec(),
+            None => match admin.list_groups().await {
+                Err(error) if error.is_unavailable() => Vec::new(),
+                listed => listed?.into_iter().map(|it| it.group).collect(),
+            },
         };
-        Self::with_groups(admin, views, listed.into_iter().map(|it| it.group).collect()).await
-    }
-
-    /// Completes the views of the nodes with a sample of the named groups, and of all queues and
-    /// transactions. Without a majority, the sample has only the views.
-    pub async fn with_groups(
-        admin: &Admin,
-        views: Views,
-        names: Vec<String>,
-    ) -> quipu_client::Result<Self> {
-        if !views.has_majority() {
-            return Ok(Self { views, ..Self::default() });
-        }
         let (groups, queues, transactions) = tokio::join!(
             groups::sample(admin, names),
             queues::sample(admin),

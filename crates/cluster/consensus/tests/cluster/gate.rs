@@ -1,7 +1,7 @@
 //! A wrapper for the real disk that can block writes and then lose them.
 
 use std::fmt;
-use std::io::{self, IoSlice};
+use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
@@ -152,11 +152,6 @@ impl DiskFile for GatedFile {
     fn write_all_at(&self, buf: &[u8], at: u64) -> io::Result<()> {
         self.gate.pass()?;
         self.file.write_all_at(buf, at)
-    }
-
-    fn write_all_vectored_at(&self, bufs: &[IoSlice<'_>], at: u64) -> io::Result<()> {
-        self.gate.pass()?;
-        self.file.write_all_vectored_at(bufs, at)
     }
 
     fn set_len(&self, bytes: u64) -> io::Result<()> {

@@ -13,7 +13,7 @@ use std::mem::discriminant;
 use super::defaults;
 use super::types::{Enum, Field, Id, Logical, Name, Record, Shown, Type};
 use crate::error::{quote, shorten};
-use crate::finding::{Direction, Findings};
+use crate::finding::Findings;
 
 /// Recursive schemas can pair each of the reader's records with each of the writer's. One step is one
 /// comparison of two names.
@@ -104,7 +104,7 @@ impl<'a> Resolver<'a> {
                 self.findings.add("FIXED_SIZE_MISMATCH", path, (reader.size, writer.size), cure);
             }
             _ if !is_readable_as(reader, writer) => {
-                let cure = self.by_direction(
+                let cure = self.findings.by_direction(
                     "keep the type, or change it to a union that includes the old type",
                     "keep the type, and add a new field for values of the other type",
                 );
@@ -166,7 +166,7 @@ impl<'a> Resolver<'a> {
             let cure = format!("remove the alias {} from {}", writer.full, rival.name.full);
             return self.findings.add("AMBIGUOUS_ALIAS", path, names, cure);
         }
-        let cure = self.by_direction(
+        let cure = self.findings.by_direction(
             "keep the name, or list the old full name in \"aliases\"",
             "keep the name",
         );
@@ -210,7 +210,7 @@ impl<'a> Resolver<'a> {
                 None => {
                     self.steps += STEPS_PER_PAIR;
                     let kind = if is_union { "MISSING_UNION_BRANCH" } else { "TYPE_MISMATCH" };
-                    let verb = self.by_direction("keep", "do not add");
+                    let verb = self.findings.by_direction("keep", "do not add");
                     let cure =
                         format!("{verb} {} as a possible type", quote(Shown(writers, written)));
                     self.mismatch(kind, pair, path, &cure);
@@ -307,14 +307,14 @@ impl<'a> Resolver<'a> {
             Some(value) if defaults::is_readable(self.reader, field.id, value, &mut self.steps) => return,
             Some(_) => (
                 "UNREADABLE_DEFAULT_VALUE",
-                self.by_direction(
+                self.findings.by_direction(
                     "in a union, put the type of the default first; for bytes, use characters up to U+00FF",
                     "keep the field; it can be removed only after a version that corrects its default",
                 ),
             ),
             None => (
                 "READER_FIELD_MISSING_DEFAULT_VALUE",
-                self.by_direction(
+                self.findings.by_direction(
                     "give the field a default; if it was renamed, list the old name in \"aliases\"",
                     "keep the field; it can be removed only after a version that gives it a default",
                 ),
@@ -330,7 +330,7 @@ impl<'a> Resolver<'a> {
         let missing: Vec<_> =
             writer.symbols.difference(&reader.symbols).map(String::as_str).collect();
         if !missing.is_empty() && !reader.has_default {
-            let cure = self.by_direction(
+            let cure = self.findings.by_direction(
                 "keep the symbols, or give the enum a default",
                 "add symbols only after a version that gives the enum a default",
             );
@@ -346,13 +346,6 @@ impl<'a> Resolver<'a> {
             (Shown(self.reader, pair.0), Shown(self.writer, pair.1)),
             cure,
         );
-    }
-
-    fn by_direction(&self, backward: &'static str, forward: &'static str) -> &'static str {
-        match self.findings.direction {
-            Direction::Backward => backward,
-            Direction::Forward => forward,
-        }
     }
 }
 

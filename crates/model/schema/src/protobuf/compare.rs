@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::model::{Encoding, Field, Id, Label, Message, Model, Range};
-use crate::finding::{Direction, Findings};
+use crate::finding::Findings;
 
 const NEW_NUMBER: &str = "keep the field, or reserve its number and add a field with a new number";
 
@@ -60,7 +60,7 @@ impl Comparison<'_> {
             if let Some(reader_id) = known.get(&written.local_name) {
                 self.push(*reader_id, id);
             } else {
-                let cure = self.by_direction(
+                let cure = self.findings.by_direction(
                     "keep the message",
                     "define the new message in an imported file, or use the level BACKWARD",
                 );
@@ -77,7 +77,9 @@ impl Comparison<'_> {
             let written = writer.field_or_extension(read.number);
             if read.label == Label::Required && written.is_none_or(|it| it.label != Label::Required)
             {
-                let cure = self.by_direction("make the field optional", "keep the field required");
+                let cure = self
+                    .findings
+                    .by_direction("make the field optional", "keep the field required");
                 self.report(Some(("REQUIRED_FIELD_ADDED", cure)), &path, Some(read), written);
             } else if let Some(kind) = written.and_then(|written| label_change(read, written)) {
                 self.report(Some((kind, NEW_NUMBER)), &path, Some(read), written);
@@ -121,11 +123,12 @@ impl Comparison<'_> {
             let finding = match read {
                 None if written.label == Label::Required => Some((
                     "REQUIRED_FIELD_REMOVED",
-                    self.by_direction("keep the required field", "make the new field optional"),
+                    self.findings
+                        .by_direction("keep the required field", "make the new field optional"),
                 )),
                 None if written.oneof.as_ref().is_some_and(|oneof| kept.contains(oneof)) => Some((
                     "ONEOF_FIELD_REMOVED",
-                    self.by_direction("keep the field", "add the field outside the oneof"),
+                    self.findings.by_direction("keep the field", "add the field outside the oneof"),
                 )),
                 _ => moved.map(|_| {
                     ("FIELD_NUMBER_CHANGED", "keep the number, or give the new field another name")
@@ -190,7 +193,7 @@ impl Comparison<'_> {
                     ("ENUM_CONST_CHANGED", format!("{name} = {read}"), "keep the number")
                 }
                 None if reader.is_closed && !reader.numbers.contains(number) => {
-                    let cure = self.by_direction(
+                    let cure = self.findings.by_direction(
                         "keep the constant, because proto2 ignores unknown ones",
                         "add a field instead, because proto2 ignores unknown constants",
                     );
@@ -221,7 +224,7 @@ impl Comparison<'_> {
                 (0 | 1, _) => "FIELD_MOVED_TO_EXISTING_ONEOF",
                 _ => "MULTIPLE_FIELDS_MOVED_TO_ONEOF",
             };
-            let cure = self.by_direction(
+            let cure = self.findings.by_direction(
                 "a value can have several of these fields; keep them out of one oneof",
                 "keep the fields in one oneof",
             );
@@ -243,13 +246,6 @@ impl Comparison<'_> {
         let shown = |field: Option<&Field>| field.map(Field::to_string).unwrap_or_default();
         let path = format!("{path}/{}", field.number);
         self.findings.add(kind, path, (shown(read), shown(written)), cure);
-    }
-
-    fn by_direction(&self, backward: &'static str, forward: &'static str) -> &'static str {
-        match self.findings.direction {
-            Direction::Backward => backward,
-            Direction::Forward => forward,
-        }
     }
 }
 

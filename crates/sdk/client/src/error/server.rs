@@ -131,20 +131,8 @@ impl Error {
 
     /// A numeric field of a server error, by name.
     pub(crate) fn number(&self, field: &str) -> Option<u64> {
-        match self {
-            Self::Server(error) => error.number(field),
-            Self::Connect(_)
-            | Self::Transport(_)
-            | Self::Timeout(_)
-            | Self::OffsetOutOfRange(_)
-            | Self::NoPosition(_)
-            | Self::ProcessingTimeout(_)
-            | Self::TooLarge(_)
-            | Self::Invalid(_)
-            | Self::Corrupt(_)
-            | Self::Undecodable(_)
-            | Self::Closed => None,
-        }
+        let Self::Server(error) = self else { return None };
+        error.number(field)
     }
 
     #[doc(hidden)]

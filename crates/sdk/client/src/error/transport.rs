@@ -146,24 +146,10 @@ impl Error {
 
     /// Adds a troubleshooting hint.
     pub(crate) fn with_hint(self, hint: impl FnOnce() -> String) -> Self {
-        match self {
-            Self::Transport(error) => {
-                let mut error = Arc::unwrap_or_clone(error);
-                error.hint = Some(hint());
-                Self::Transport(Arc::new(error))
-            }
-            other @ (Self::Server(_)
-            | Self::Connect(_)
-            | Self::Timeout(_)
-            | Self::OffsetOutOfRange(_)
-            | Self::NoPosition(_)
-            | Self::ProcessingTimeout(_)
-            | Self::TooLarge(_)
-            | Self::Invalid(_)
-            | Self::Corrupt(_)
-            | Self::Undecodable(_)
-            | Self::Closed) => other,
-        }
+        let Self::Transport(error) = self else { return self };
+        let mut error = Arc::unwrap_or_clone(error);
+        error.hint = Some(hint());
+        Self::Transport(Arc::new(error))
     }
 }
 

@@ -11,13 +11,12 @@ use quipu_types::{FormatLevel, NodeId, PartitionIndex, Progress, ShardId};
 use super::audit::Act;
 use super::{Caller, Guarded};
 use crate::AdminError;
-use crate::checksum::ChecksumError;
 use crate::cluster::ClusterDescription;
-use crate::describe_replica::{DescribeReplicaError, ReplicaView};
 use crate::gate::NodeWarning;
 use crate::levels::FinalizedLevel;
 use crate::log_filter::LogFilterError;
 use crate::nodes::{ClusterChangeError, MoveView, NodeChange, scale};
+use crate::replica::{ReplicaError, ReplicaView};
 use crate::summary::{Selection, Summary};
 use crate::topics::{Destination, MovePartitions, TopicDescription};
 use crate::transfer::TransferLeaderError;
@@ -66,13 +65,13 @@ impl Caller {
     /// Describes this node's replica of a partition.
     ///
     /// # Errors
-    /// [`DescribeReplicaError`].
+    /// [`ReplicaError`].
     pub async fn describe_replica(
         &self,
         topic: &str,
         index: PartitionIndex,
         deadline: Deadline,
-    ) -> Result<ReplicaView, Guarded<DescribeReplicaError>> {
+    ) -> Result<ReplicaView, Guarded<ReplicaError>> {
         self.require(Inspect, "").await?;
         self.guard(Describe, topic, self.broker().describe_replica(topic, index, deadline)).await
     }
@@ -80,13 +79,13 @@ impl Caller {
     /// The bounds and the checksum of this node's replica of a partition.
     ///
     /// # Errors
-    /// [`ChecksumError`].
+    /// [`ReplicaError`].
     pub async fn partition_checksum(
         &self,
         topic: &str,
         index: PartitionIndex,
         deadline: Deadline,
-    ) -> Result<(Progress, u32), Guarded<ChecksumError>> {
+    ) -> Result<(Progress, u32), Guarded<ReplicaError>> {
         self.require(Inspect, "").await?;
         self.guard(Describe, topic, self.broker().partition_checksum(topic, index, deadline)).await
     }

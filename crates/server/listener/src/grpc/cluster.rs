@@ -2,7 +2,7 @@
 //! format level.
 
 use quipu_broker::cluster::ShardView;
-use quipu_broker::describe_replica::{ReplicaView, Role};
+use quipu_broker::replica::{ReplicaView, Role};
 use quipu_broker::{Full, NodeWarning};
 use quipu_proto::v1;
 use quipu_types::{FormatLevel, LogIndex, NodeId, ShardId};

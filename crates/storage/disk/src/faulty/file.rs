@@ -1,7 +1,7 @@
 //! An open file of a faulty disk.
 
 use std::fmt;
-use std::io::{self, IoSlice};
+use std::io;
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -104,11 +104,6 @@ impl DiskFile for FaultyFile {
     fn write_all_at(&self, buf: &[u8], at: u64) -> io::Result<()> {
         self.check_writable()?;
         self.state().write(self.id, buf, position(at)?)
-    }
-
-    fn write_all_vectored_at(&self, bufs: &[IoSlice<'_>], at: u64) -> io::Result<()> {
-        let whole: Vec<u8> = bufs.iter().flat_map(|buf| buf.iter().copied()).collect();
-        self.write_all_at(&whole, at)
     }
 
     fn set_len(&self, bytes: u64) -> io::Result<()> {

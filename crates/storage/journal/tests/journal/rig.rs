@@ -10,6 +10,7 @@ use quipu_disk::{Disk, FaultyDisk};
 use quipu_journal::{
     Config, FlushCallback, FlushFailed, Journal, JournalEntry, OnFatal, OpenError, RecoveryReport,
 };
+use quipu_runtime::seeds;
 
 use crate::model::id;
 
@@ -65,16 +66,6 @@ pub(crate) fn awaited() -> (FlushCallback, mpsc::Receiver<Result<(), FlushFailed
         let _ = sender.send(result);
     });
     (callback, receiver)
-}
-
-/// The seeds to run. If `QUIPU_SEED` is set, only that seed runs. Otherwise the number of seeds is
-/// `QUIPU_SEEDS` if it is set, or else `count`.
-pub(crate) fn seeds(count: u64) -> std::ops::Range<u64> {
-    let number = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-    match number("QUIPU_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..number("QUIPU_SEEDS").unwrap_or(count),
-    }
 }
 
 /// Runs a test for each seed on all cores. A failing seed is printed with instructions for

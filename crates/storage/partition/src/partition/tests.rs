@@ -261,9 +261,8 @@ fn a_closed_partition_is_reported_as_closed() {
     let handle = partition.handle();
     let watch = handle.watch();
     assert_eq!(read_all(&handle).len(), 5);
-    partition.delete().unwrap();
+    drop(partition);
     assert!(watch.has_changed().is_err());
-    assert_eq!(std::fs::read_dir(scratch.path()).unwrap().count(), 0);
     let fresh = handle.read(Offset::ZERO, 10).map(|read| read.len());
     assert!(matches!(fresh, Ok(1) | Err(ReadError::Closed)), "{fresh:?}");
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quipu_runtime::Rng;
+use quipu_runtime::{Rng, for_seeds};
 use quipu_types::record::{BatchBuilder, Codec, Record, ValidatedBatch};
 
 use super::NONE_ABORTED;
@@ -11,7 +11,7 @@ use super::*;
 use crate::file_name::Kind;
 use crate::rewrite::Rewrite;
 use crate::sealed::Sealed;
-use crate::test_batch::{compressed, for_seeds};
+use crate::test_batch::compressed;
 use crate::{CompactionReport, CompactionRule, contents, inspect, prefix};
 
 const FOREVER: u64 = u64::MAX;

@@ -1,7 +1,8 @@
 //! Handing files over from one log to another on the same disk.
 
+use quipu_runtime::for_seeds;
+
 use super::*;
-use crate::test_batch::for_seeds;
 use crate::{HandoverError, OpenError};
 
 fn target_dir() -> PathBuf {
@@ -60,7 +61,9 @@ fn a_log_continues_with_the_files_of_another_log() {
     assert_eq!(handovers(&disk), 1, "a restart may still need the handover directory");
     target.trim(Offset::new(5)).unwrap();
     assert_eq!(handovers(&disk), 0);
-    log.delete().unwrap();
+    drop(log);
+    disk.remove_dir_all(&dir()).unwrap();
+    disk.sync_dir(Path::new("/partitions")).unwrap();
     let target = open_target(&disk.power_cut(), &config, 5, end);
     assert_holds(&target, &model, Offset::new(5));
 }

@@ -1,9 +1,8 @@
 //! Appends that bypass the page cache, and the part of them that stays in memory.
 
-use quipu_runtime::Rng;
+use quipu_runtime::{Rng, for_seeds};
 
 use super::*;
-use crate::test_batch::for_seeds;
 
 /// Roughly the number of bytes that a log buffers before it writes.
 const MANY: u64 = 900_000;

@@ -1,11 +1,11 @@
 //! Seeded power cuts and kills at any step. Everything that a checkpoint covers survives bit for
 //! bit, and applying the rest again gives the same log.
 
-use quipu_runtime::Rng;
+use quipu_runtime::{Rng, for_seeds};
 
 use super::*;
 use crate::WriteError;
-use crate::test_batch::{for_seeds, random_batch};
+use crate::test_batch::random_batch;
 
 /// A log, its disk, and the owner's durable checkpoint.
 struct World {

@@ -5,13 +5,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quipu_runtime::Rng;
+use quipu_runtime::{Rng, for_seeds};
 use quipu_types::record::{BatchBuilder, BatchHeader, Record, ValidatedBatch};
 
 use super::NONE_ABORTED;
 use super::compaction::{World, kept, rule};
 use super::*;
-use crate::test_batch::for_seeds;
 use crate::{Prefix, PrefixCopy, RepairError};
 
 fn replica(seed: u64, model: Option<&Model>) -> World {

@@ -1,10 +1,10 @@
 //! Lookup by timestamp.
 
-use quipu_runtime::Rng;
+use quipu_runtime::{Rng, for_seeds};
 use quipu_types::record::Codec;
 
 use super::*;
-use crate::test_batch::{builder, for_seeds, random_batch};
+use crate::test_batch::{builder, random_batch};
 
 #[test]
 fn the_first_record_that_is_not_older_is_found_whatever_the_order_of_times() {

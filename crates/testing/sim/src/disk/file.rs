@@ -1,7 +1,7 @@
 //! An open file whose calls are traced.
 
 use std::fmt;
-use std::io::{self, IoSlice};
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -62,17 +62,6 @@ impl SimFile {
             && self.witness.segment_writes.fetch_add(1, Ordering::Relaxed) % LOST_ONE_IN
                 == LOST_ONE_IN - 1
     }
-
-    fn write(&self, buf: &[u8], at: u64) -> io::Result<()> {
-        let written = if self.is_write_lost() {
-            // Write zeros of the same length.
-            self.file.write_all_at(&vec![0; buf.len()], at)
-        } else {
-            self.file.write_all_at(buf, at)
-        };
-        let digest = self.digest(buf);
-        self.seen(format_args!("write {at}+{} {digest:08x}", buf.len()), written)
-    }
 }
 
 impl DiskFile for SimFile {
@@ -87,12 +76,14 @@ impl DiskFile for SimFile {
     }
 
     fn write_all_at(&self, buf: &[u8], at: u64) -> io::Result<()> {
-        self.write(buf, at)
-    }
-
-    fn write_all_vectored_at(&self, bufs: &[IoSlice<'_>], at: u64) -> io::Result<()> {
-        let whole: Vec<u8> = bufs.iter().flat_map(|buf| buf.iter().copied()).collect();
-        self.write(&whole, at)
+        let written = if self.is_write_lost() {
+            // Write zeros of the same length.
+            self.file.write_all_at(&vec![0; buf.len()], at)
+        } else {
+            self.file.write_all_at(buf, at)
+        };
+        let digest = self.digest(buf);
+        self.seen(format_args!("write {at}+{} {digest:08x}", buf.len()), written)
     }
 
     fn set_len(&self, bytes: u64) -> io::Result<()> {

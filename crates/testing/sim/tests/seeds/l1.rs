@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use crate::program;
+use crate::{check_found, check_traces, program};
 use quipu_sim::l1::{Event, Plant, run_seeds};
 
 const SEEDS_QUICK: u64 = 20;
@@ -70,39 +70,16 @@ fn nothing_that_was_promised_is_lost_while_everything_happens_often() {
 #[test]
 #[ignore = "long: it tests the simulator, not the product"]
 fn one_seed_gives_one_trace() {
-    let trace = |seed: u64| {
-        let mut command = Command::new(program());
-        command.args(["l1", "--trace", "--seeds", "1", "--from", &seed.to_string()]);
-        command.output().expect("the program runs").stdout
-    };
-    let mut traces: Vec<Vec<u8>> = (0..50)
-        .map(|seed| {
-            let first = trace(seed);
-            assert!(trace(seed) == first, "two runs of seed {seed} produced different traces");
-            first
-        })
-        .collect();
-    traces.sort_unstable();
-    traces.dedup();
-    assert_eq!(traces.len(), 50, "different seeds produce different traces");
+    check_traces("l1", 50);
 }
 
 /// Covers the planted bugs that need only a few seeds. Use `quipu-sim` to detect the others.
 #[test]
 #[ignore = "long: it tests the simulator, not the product"]
 fn planted_faults_are_found() {
-    let missed: Vec<Plant> = Plant::QUICK
-        .into_iter()
-        .filter(|plant| {
-            let found = run_seeds(program(), 0..SEEDS_TO_FIND, 1, Some(*plant), &|| {});
-            match &found {
-                Err(failure) => println!("{plant}: {failure}\n"),
-                Ok(_) => println!("{plant}: missed"),
-            }
-            found.is_ok()
-        })
-        .collect();
-    assert!(missed.is_empty(), "not found within {SEEDS_TO_FIND} seeds: {missed:?}");
+    check_found(&Plant::QUICK, |plant| {
+        run_seeds(program(), 0..SEEDS_TO_FIND, 1, Some(plant), &|| {})
+    });
 }
 
 /// In this seed, a node's image is still old when its registration times out. A change of the

@@ -1,8 +1,6 @@
 //! Clients of a cluster under faults: no violation occurs, and planted bugs are detected.
 
-use std::process::Command;
-
-use crate::program;
+use crate::{check_found, check_traces, program};
 use quipu_sim::l2::{Census, Event, Plant, run_seeds};
 
 const SEEDS_QUICK: u64 = 3;
@@ -130,40 +128,13 @@ fn clients_are_given_what_they_are_promised_while_everything_happens_often() {
 #[test]
 #[ignore = "long: it tests the simulator, not the product"]
 fn one_seed_gives_one_trace() {
-    let trace = |seed: u64| {
-        let mut command = Command::new(program());
-        command.args(["l2", "--trace", "--seeds", "1", "--from", &seed.to_string()]);
-        command.output().expect("the program runs").stdout
-    };
-    let mut traces: Vec<Vec<u8>> = (0..SEEDS_TWICE)
-        .map(|seed| {
-            let first = trace(seed);
-            assert!(trace(seed) == first, "two runs of seed {seed} produced different traces");
-            first
-        })
-        .collect();
-    traces.sort_unstable();
-    traces.dedup();
-    assert_eq!(
-        u64::try_from(traces.len()),
-        Ok(SEEDS_TWICE),
-        "different seeds produce different traces"
-    );
+    check_traces("l2", SEEDS_TWICE);
 }
 
 #[test]
 #[ignore = "long: it tests the simulator, not the product"]
 fn planted_faults_are_found() {
-    let missed: Vec<Plant> = Plant::QUICK
-        .into_iter()
-        .filter(|plant| {
-            let found = run_seeds(program(), 0..SEEDS_TO_FIND, 1, Some(*plant), &|| {});
-            match &found {
-                Err(failure) => println!("{plant}: {failure}\n"),
-                Ok(_) => println!("{plant}: missed"),
-            }
-            found.is_ok()
-        })
-        .collect();
-    assert!(missed.is_empty(), "not found within {SEEDS_TO_FIND} seeds: {missed:?}");
+    check_found(&Plant::QUICK, |plant| {
+        run_seeds(program(), 0..SEEDS_TO_FIND, 1, Some(plant), &|| {})
+    });
 }

@@ -123,7 +123,7 @@ fn produce() {
 
 #[test]
 fn fetch() {
-    let words = || "segment 0 at 61".to_owned();
+    let cause = || "segment 0 at 61".to_owned();
     let out_of_range = FetchError::OffsetOutOfRange {
         asked: Offset::new(9),
         log_start: Offset::new(2),
@@ -136,12 +136,12 @@ fn fetch() {
         (FetchError::Route(RouteError::Stopping), "STOPPING", NONE, Again::Later),
         (out_of_range, "OFFSET_OUT_OF_RANGE", NONE, Again::Never),
         (
-            FetchError::Corrupt { words: words(), asked: Offset::ZERO, is_mending: false },
+            FetchError::Corrupt { cause: cause(), asked: Offset::ZERO, is_repairing: false },
             "DATA_CORRUPT",
             NONE,
             Again::Never,
         ),
-        (FetchError::Io { words: words() }, "INTERNAL", NONE, Again::Later),
+        (FetchError::Io { cause: cause() }, "INTERNAL", NONE, Again::Later),
     ]);
 }
 

@@ -4,11 +4,10 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use quipu_runtime::Rng;
+use quipu_runtime::{Rng, for_seeds};
 use quipu_types::{ProducerEpoch, Sequence};
 
 use super::*;
-use crate::test_batch::for_seeds;
 
 type AppendResult = Result<Appended, AppendRefused>;
 
