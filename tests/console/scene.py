@@ -103,7 +103,7 @@ class WebCluster(Cluster):
 
     def token_for(self, user: str, role: str) -> str:
         self.quipu("user", "set", user, f"--role={role}")
-        return self.quipu("token", "create", f"--for={user}")[0]
+        return self.quipu("token", "create", f"--user={user}")[0]
 
     def create_topics(self, partitions: dict[str, int]) -> None:
         topics = [{"name": name, "partitions": count} for name, count in partitions.items()]

@@ -89,7 +89,7 @@ class Cluster(Fixture):
     def token(self, user: str, *rules: str) -> str:
         """Creates a user, and returns its password for SASL PLAIN."""
         self.create_user(user, *rules)
-        return self.quipu("token", "create", f"--for={user}")[0]
+        return self.quipu("token", "create", f"--user={user}")[0]
 
     def token_login(self, user: str, *rules: str) -> dict[str, str]:
         """Creates a user, and returns the variables with which our programs log in by SASL PLAIN."""

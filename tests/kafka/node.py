@@ -231,7 +231,7 @@ class Node(Fixture):
     def start_nodes(self) -> None:
         listeners = self.reserve_listeners()
         settings = [*SETTINGS, *(f"listeners.{name}={address}" for name, address in listeners.items())]
-        command = ["quipu", "dev", "--keep", self.home / "data", *(f"--set={it}" for it in settings)]
+        command = ["quipu", "dev", "--dir", self.home / "data", *(f"--set={it}" for it in settings)]
         self.nodes[1] = process = Process(command, self.home, self.environment)
         self.brokers[1] = listeners["kafka"]
         self.environment["QUIPU_SERVERS"] = listeners["client"]

@@ -109,7 +109,7 @@ class Lab:
         lines = "".join(f'{{"amount":{amount}}}\n' for amount in range(400))
         self.run("pub", "fees", input=lines)
         self.run("sub", "fees", "--group", "archive", "--from", "start", "-n", 150)
-        self.run("queue", "create", "refunds", "--topic", "fees", "--types", "FeeRefunded")
+        self.run("queue", "create", "refunds", "--topic", "fees", "--type", "FeeRefunded")
         self.run("pub", "audit", input=lines)
         self.run("topic", "trim", "audit", "--partition", 0, "--before", 100, "--yes")
         self.run("sub", "audit", "--group", "auditors", "--from", "start", "-n", 300)
@@ -126,9 +126,9 @@ class Lab:
         rules.write_text("[{when: PermitFiled, then: [{flow: review}]}]")
         self.run("flow", "apply", flow)
         self.run("topic", "create", "permits", "--partitions", 1)
-        process = self.start([self.quipu, "rules", "run", rules, "--topics=permits", "--metrics", self.rules_page], "rules.log")
+        process = self.start([self.quipu, "rules", "run", rules, "--topic=permits", "--metrics", self.rules_page], "rules.log")
         address = tomllib.loads(min(self.dir.glob("cluster/*/quipu.toml")).read_text())["listeners"]["http"]
-        token = self.run("token", "create", "--for=admin").split()[0]
+        token = self.run("token", "create", "--user=admin").split()[0]
         headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
         tls = ssl.create_default_context(cafile=self.environment["QUIPU_TLS_CA"])
 

@@ -46,7 +46,7 @@ class Load:
         until("the service", lambda: kube.quipu("node", "list"))
         kube.quipu("role", "set", "load", "--allow=publish:load-*", "--allow=subscribe:load-*", "--allow=join:load-*")
         kube.quipu("user", "set", "load", "--role=load")
-        self.token = kube.quipu("token", "create", "--for=load").strip()
+        self.token = kube.quipu("token", "create", "--user=load").strip()
         self.streams = self.native, self.kafka = Stream(kube, "native"), Stream(kube, "kafka")
         #: The time at which each event was sent.
         self.sent: list[float] = []

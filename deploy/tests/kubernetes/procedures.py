@@ -179,7 +179,7 @@ def scenario_scheduled_backup(kube: Release) -> None:
     kube.exec(1, "pub", "fees", "1", "--create")
     kube.quipu("role", "set", "saver", "--allow=backup")
     kube.quipu("user", "set", "saver", "--role=saver")
-    token = kube.quipu("token", "create", "--for=saver")
+    token = kube.quipu("token", "create", "--user=saver")
     kube.kubectl("create", "secret", "generic", "saver", f"--from-literal=token={token}")
     apply({
         "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "backups", "namespace": kube.namespace},

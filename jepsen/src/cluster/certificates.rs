@@ -104,9 +104,9 @@ impl Certificates {
         self.ca(self.newest).join("ca.crt")
     }
 
-    fn cert(&self, words: &[&str]) -> Result<()> {
+    fn cert(&self, args: &[&str]) -> Result<()> {
         let ca = self.ca(self.newest);
-        run(text(&self.program)?, &[&["cert"], words, &["--dir", text(&ca)?]].concat()).map(drop)
+        run(text(&self.program)?, &[&["cert"], args, &["--dir", text(&ca)?]].concat()).map(drop)
     }
 
     fn create_ca(&mut self) -> Result<()> {
@@ -121,9 +121,9 @@ impl Certificates {
         let hosts = self.hosts.get(&node).context("the node has no certificate")?;
         let hosts: Vec<String> = hosts.iter().map(|host| format!("--host={host}")).collect();
         let (id, Bundle(out)) = (node.to_string(), self.node(node));
-        let mut words = vec!["node", &id, "--renew", "--out", text(&out)?];
-        words.extend(hosts.iter().map(String::as_str));
-        self.cert(&words)
+        let mut args = vec!["node", &id, "--renew", "--out", text(&out)?];
+        args.extend(hosts.iter().map(String::as_str));
+        self.cert(&args)
     }
 
     /// Replaces the certificates and the keys of all nodes and users.

@@ -104,7 +104,7 @@ async fn a_trace_equals_the_known_tree() -> Result<()> {
     }
     let found = operator.run(&["find", "--id", first.as_str()]).await?.good()?.stdout;
     assert!(found.contains("C-991") && !found.contains("RiskScored"), "{found}");
-    let cut = operator.run(&["trace", "C-991", "--limit", "2", "-o", "json"]).await?;
+    let cut = operator.run(&["trace", "C-991", "--count", "2", "-o", "json"]).await?;
     assert_eq!((cut.code, &cut.json()?["stopped"]), (Some(1), &json!("limit")));
     assert_eq!(operator.run(&["trace", "C-993"]).await?.code, Some(3));
     for service in services {
@@ -202,8 +202,8 @@ async fn a_trace_has_only_the_recent_events_that_the_caller_may_read() -> Result
     admin.change_access(vec![AccessChange::SetRole(role), AccessChange::SetUser(user)]).await?;
     let token = admin.create_token(NewToken { user: Some(name), ..NewToken::default() }).await?.1;
     let trace = async |flags: &[&str]| {
-        let words = [&["trace", "C-1"], flags].concat();
-        secured.run(&words, &[("QUIPU_TOKEN", token.expose())]).await
+        let args = [&["trace", "C-1"], flags].concat();
+        secured.run(&args, &[("QUIPU_TOKEN", token.expose())]).await
     };
 
     let shown = trace(&[]).await?.good()?;

@@ -118,7 +118,7 @@ async fn the_permission_to_delete_suffices_for_the_receipt() -> Result<()> {
         "topic create orders",
         "role set eraser --allow delete:orders",
         "user set ann --role eraser",
-        "token create --for ann --expires 1d",
+        "token create --user ann --valid-for 1d",
     ] {
         token = secured.as_admin(&Vec::from_iter(line.split(' '))).await?.good()?.stdout;
     }

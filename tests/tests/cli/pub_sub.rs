@@ -27,9 +27,9 @@ async fn one_node() -> Result<(Cluster, Client)> {
     Ok((cluster, client))
 }
 
-fn quipu(cluster: &Cluster, words: &[&str]) -> Result<Command> {
+fn quipu(cluster: &Cluster, args: &[&str]) -> Result<Command> {
     let mut command = Command::new(quipu_testkit::quipu_binary()?);
-    command.args(words).env("QUIPU_SERVERS", cluster.url().trim_start_matches("quipu://"));
+    command.args(args).env("QUIPU_SERVERS", cluster.url().trim_start_matches("quipu://"));
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     Ok(command)
 }
@@ -69,10 +69,10 @@ async fn lines_before_a_bad_one_are_stored_and_counted() -> Result<()> {
 
     client.admin().create_topic(NewTopic::new("large").partitions(3)).await?;
     let output = ended(quipu(&cluster, &["pub", "large", "--file", path])?.spawn()?).await?;
-    let words = said(&output);
+    let stderr = said(&output);
     ensure!(output.status.code() == Some(1), "{output:?}");
-    ensure!(words.starts_with("error: line 18001: event of 2097"), "{words}");
-    ensure!(words.trim_end().ends_with("; the 18000 lines before it are stored"), "{words}");
+    ensure!(stderr.starts_with("error: line 18001: event of 2097"), "{stderr}");
+    ensure!(stderr.trim_end().ends_with("; the 18000 lines before it are stored"), "{stderr}");
     ensure!(
         read_all(&client, "large").await?.len() == GOOD,
         "the stored lines must match the error message"
@@ -85,14 +85,14 @@ async fn lines_before_a_bad_one_are_stored_and_counted() -> Result<()> {
     ensure!(output.status.success(), "{}", said(&output));
     ensure!(read_all(&client, "larger").await?.len() == GOOD + 2, "all lines must be stored");
 
-    let words = ["pub", "keyed", "--create", "--key-field", "permit"];
-    let mut child = quipu(&cluster, &words)?.spawn()?;
+    let args = ["pub", "keyed", "--create", "--key-field", "permit"];
+    let mut child = quipu(&cluster, &args)?.spawn()?;
     let mut lines = child.stdin.take().context("stdin is not piped")?;
     lines.write_all(b"{\"permit\":1}\n{\"permit\":2}\nno JSON\n{\"permit\":3}\n").await?;
     let output = ended(child).await?;
-    let words = said(&output);
-    ensure!(words.starts_with("error: line 3: --key-field needs JSON events: "), "{words}");
-    ensure!(words.trim_end().ends_with("; the 2 lines before it are stored"), "{words}");
+    let stderr = said(&output);
+    ensure!(stderr.starts_with("error: line 3: --key-field needs JSON events: "), "{stderr}");
+    ensure!(stderr.trim_end().ends_with("; the 2 lines before it are stored"), "{stderr}");
     ensure!(
         stored(&client, "keyed").await?.len() == 2,
         "no line after the invalid line may be stored"
@@ -103,8 +103,8 @@ async fn lines_before_a_bad_one_are_stored_and_counted() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dash_is_standard_input_as_in_other_tools() -> Result<()> {
     let (cluster, client) = one_node().await?;
-    for words in [&["pub", "log", "-", "--create"][..], &["pub", "log", "--file", "-"]] {
-        let mut child = quipu(&cluster, words)?.spawn()?;
+    for args in [&["pub", "log", "-", "--create"][..], &["pub", "log", "--file", "-"]] {
+        let mut child = quipu(&cluster, args)?.spawn()?;
         child.stdin.take().context("stdin is not piped")?.write_all(b"1\n2\n").await?;
         let output = ended(child).await?;
         ensure!(output.status.success(), "{}", said(&output));
@@ -129,10 +129,10 @@ async fn an_outage_while_publishing_from_a_pipe_is_reported_and_no_later_line_is
     lines.write_all(b"4\n5\n").await?;
     // The input stays open, as with `tail -f`.
     let output = ended(child).await?;
-    let words = said(&output);
+    let stderr = said(&output);
     ensure!(output.status.code() == Some(5), "{output:?}");
-    ensure!(words.starts_with("error: line 4: "), "{words}");
-    ensure!(words.contains("; the 3 lines before it are stored"), "{words}");
+    ensure!(stderr.starts_with("error: line 4: "), "{stderr}");
+    ensure!(stderr.contains("; the 3 lines before it are stored"), "{stderr}");
     drop(lines);
     cluster.start_all()?;
     cluster.wait_healthy().await?;
@@ -156,10 +156,10 @@ async fn an_outage_while_publishing_from_a_pipe_is_reported_and_no_later_line_is
         rustix::process::Signal::TERM,
     )?;
     let output = ended(child).await?;
-    let words = said(&output);
+    let stderr = said(&output);
     ensure!(
-        words.trim_end() == "error: line 2: interrupted; the line before it is stored",
-        "{words}"
+        stderr.trim_end() == "error: line 2: interrupted; the line before it is stored",
+        "{stderr}"
     );
     Ok(())
 }
@@ -233,12 +233,12 @@ async fn undecodable_batches_are_rejected_and_stored_ones_block_no_reader() -> R
     failpoints::arm(node.metrics_address(), "emulate.batches.unseen=off").await?;
     client.publish(NewRecord::new("orders", "after")).await?;
 
-    let words = ["sub", "orders", "--from", "start", "--until", "end", "-o", "raw"];
-    let output = ended(quipu(&cluster, &words)?.spawn()?).await?;
+    let args = ["sub", "orders", "--from", "start", "--until", "end", "-o", "raw"];
+    let output = ended(quipu(&cluster, &args)?.spawn()?).await?;
     ensure!(output.stdout == b"before\nafter\n" && output.status.code() == Some(1), "{output:?}");
     ensure!(said(&output).matches("skipped: ").count() == 3, "{}", said(&output));
-    let words = ["sub", "orders", "--group", "lists", "-n", "2", "-o", "raw"];
-    let output = ended(quipu(&cluster, &words)?.spawn()?).await?;
+    let args = ["sub", "orders", "--group", "lists", "-n", "2", "-o", "raw"];
+    let output = ended(quipu(&cluster, &args)?.spawn()?).await?;
     ensure!(output.stdout == b"before\nafter\n" && output.status.success(), "{output:?}");
     ensure!(said(&output).matches("skipped: ").count() == 3, "{}", said(&output));
 
@@ -253,8 +253,8 @@ async fn undecodable_batches_are_rejected_and_stored_ones_block_no_reader() -> R
     };
     let worker = Worker::new(client.subscribe(["orders"]).group("sms"));
     Box::pin(worker.run_until(|_: Attempt| async { Ok(()) }, is_read)).await?;
-    let words = ["dlq", "show", "orders.dlq", "-o", "json"];
-    let output = ended(quipu(&cluster, &words)?.spawn()?).await?;
+    let args = ["dlq", "show", "orders.dlq", "-o", "json"];
+    let output = ended(quipu(&cluster, &args)?.spawn()?).await?;
     let letters = String::from_utf8(output.stdout)?;
     let places = ["1-1", "2-2", "3-1002"];
     ensure!(places.iter().all(|place| letters.contains(place)), "{letters}");
@@ -293,14 +293,14 @@ async fn letters_wait_for_a_group_that_reads_them() -> Result<()> {
     client.admin().delete_group("sms-1").await?;
 
     let redrive = async |more: &[&str]| -> Result<Output> {
-        let words = [&["dlq", "redrive", "orders.dlq"], more].concat();
-        ended(quipu(&cluster, &words)?.spawn()?).await
+        let args = [&["dlq", "redrive", "orders.dlq"], more].concat();
+        ended(quipu(&cluster, &args)?.spawn()?).await
     };
     let refused = redrive(&[]).await?;
-    let words = said(&refused);
+    let stderr = said(&refused);
     ensure!(refused.status.code() == Some(3), "{refused:?}");
-    ensure!(words.contains(r#"no group or queue "sms-1" reads topic "orders""#), "{words}");
-    ensure!(words.contains("--group NAME, or --for-all"), "{words}");
+    ensure!(stderr.contains(r#"no group or queue "sms-1" reads topic "orders""#), "{stderr}");
+    ensure!(stderr.contains("--group NAME, or --for-all"), "{stderr}");
     let unread = redrive(&["--group", "texts-1"]).await?;
     ensure!(unread.status.code() == Some(3), "no group has that name yet: {unread:?}");
     ensure!(
@@ -335,8 +335,8 @@ async fn events_that_are_unread_in_a_pipe_are_not_committed() -> Result<()> {
     for number in 0..EVENTS {
         client.publish(NewRecord::new("jobs", format!("{number:09}"))).await?;
     }
-    let words = ["sub", "jobs", "--group", "workers", "-o", "raw"];
-    let mut child = quipu(&cluster, &words)?.spawn()?;
+    let args = ["sub", "jobs", "--group", "workers", "-o", "raw"];
+    let mut child = quipu(&cluster, &args)?.spawn()?;
     let mut lines = child.stdout.take().context("stdout is not piped")?;
     let mut taken = vec![0; 10 * TAKEN];
     tokio::time::timeout(WAIT, lines.read_exact(&mut taken)).await??;
@@ -365,8 +365,8 @@ async fn events_that_are_unread_in_a_pipe_are_not_committed() -> Result<()> {
     ensure!(output.status.success(), "{output:?}");
     let members = client.admin().describe_group("workers").await?.members;
     ensure!(members.is_empty(), "{members:?}");
-    let words = ["sub", "j*s", "--group", "workers", "-o", "raw", "-n", "1"];
-    let mut child = quipu(&cluster, &words)?.spawn()?;
+    let args = ["sub", "j*s", "--group", "workers", "-o", "raw", "-n", "1"];
+    let mut child = quipu(&cluster, &args)?.spawn()?;
     let mut lines = child.stdout.take().context("stdout is not piped")?;
     let mut line = [0; 10];
     tokio::time::timeout(WAIT, lines.read_exact(&mut line)).await??;
@@ -382,8 +382,8 @@ async fn a_groups_position_is_never_set_behind_the_end() -> Result<()> {
     for number in 0..10 {
         client.publish(NewRecord::new("fees", number.to_string())).await?;
     }
-    let words = ["group", "reset", "sms", "--topic", "fees", "--to", "100", "--yes"];
-    let output = ended(quipu(&cluster, &words)?.spawn()?).await?;
+    let args = ["group", "reset", "sms", "--topic", "fees", "--to", "100", "--yes"];
+    let output = ended(quipu(&cluster, &args)?.spawn()?).await?;
     ensure!(output.status.success(), "{}", said(&output));
     ensure!(said(&output).contains("10 instead of 100"), "{}", said(&output));
     let group = client.admin().describe_group("sms").await?;
@@ -402,7 +402,7 @@ async fn a_groups_position_is_never_set_behind_the_end() -> Result<()> {
 /// A clock that is years behind gives events timestamps that are older than their topic's retention
 /// time. They are still accepted, because importing history is legitimate.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_producer_is_told_that_its_events_are_older_than_their_topic_keeps() -> Result<()> {
+async fn a_producer_is_warned_that_its_events_are_older_than_their_topic_keeps() -> Result<()> {
     let (cluster, client) = one_node().await?;
     let topic = NewTopic::new("readings").set("retention-time", "7d");
     client.admin().create_topic(topic).await?;
@@ -412,10 +412,10 @@ async fn a_producer_is_told_that_its_events_are_older_than_their_topic_keeps() -
         clock.set(-years * 365 * 86_400)?;
         let mut command = quipu(&cluster, &["pub", "readings", "{}"])?;
         let output = ended(command.envs(clock.variables()).spawn()?).await?;
-        let words = said(&output);
-        ensure!(output.status.success(), "{words}");
-        let is_told = words.contains("check the clock of this machine");
-        ensure!(is_told == (years > 0), "{years} years behind: {words}");
+        let stderr = said(&output);
+        ensure!(output.status.success(), "{stderr}");
+        let is_told = stderr.contains("check the clock of this machine");
+        ensure!(is_told == (years > 0), "{years} years behind: {stderr}");
     }
     let labels = [r#"topic="readings""#];
     let counted = metrics::sum(&cluster, "quipu_topic_records_expired_total", &labels).await?;

@@ -42,15 +42,15 @@ impl Local {
     async fn up(nodes: &str) -> Result<Self> {
         let mut local = Self { operator: Operator::new()?, pids: Vec::new() };
         let set = ["--set", "cluster.shards-per-node=1", "--set", "log.format=text"];
-        let words = [&["local", "up", "--nodes", nodes, "--dir", "c"][..], &set].concat();
-        local.operator.run(&words).await?.good()?;
+        let args = [&["local", "up", "--nodes", nodes, "--dir", "c"][..], &set].concat();
+        local.operator.run(&args).await?.good()?;
         local.note_pids().await?;
         Ok(local)
     }
 
     async fn rows(&self) -> Result<Vec<Value>> {
-        let words = ["local", "status", "--dir", "c", "-o", "json"];
-        let rows = self.operator.run(&words).await?.good()?.json()?;
+        let args = ["local", "status", "--dir", "c", "-o", "json"];
+        let rows = self.operator.run(&args).await?.good()?.json()?;
         rows.as_array().cloned().context("rows")
     }
 
@@ -94,8 +94,8 @@ impl Local {
     }
 
     async fn rolling_restart(&mut self, flags: &[&str]) -> Result<Ended> {
-        let words = [&["cluster", "rolling-restart", "--dir", "c"][..], flags].concat();
-        self.operator.run(&words).await
+        let args = [&["cluster", "rolling-restart", "--dir", "c"][..], flags].concat();
+        self.operator.run(&args).await
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -189,8 +189,8 @@ async fn a_node_that_was_added_is_there_once_the_command_says_so() -> Result<()>
     added.good()?;
     let nodes = local.operator.run(&["node", "list", "-o", "json"]).await?.good()?.json()?;
     ensure!(nodes.as_array().is_some_and(|nodes| nodes.len() == 4), "{nodes}");
-    let words = ["topic", "create", TOPIC, "--replication", "4"];
-    local.operator.run(&words).await?.good()?;
+    let args = ["topic", "create", TOPIC, "--replication", "4"];
+    local.operator.run(&args).await?.good()?;
 
     let rows = local.rows().await?;
     for port in ["schema_registry", "console"] {
@@ -241,7 +241,8 @@ async fn a_decommissioned_node_is_not_started_again() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: half a minute"]
-async fn it_stops_at_a_node_that_does_not_come_back_and_goes_on_when_called_again() -> Result<()> {
+async fn it_stops_at_a_node_that_does_not_come_back_and_continues_when_called_again() -> Result<()>
+{
     let mut local = Local::up("3").await?;
     let before = local.note_pids().await?;
     let config = local.path("node-2/quipu.toml");

@@ -15,8 +15,8 @@ const PUBLISHED: u64 = 100;
 const READ: u64 = 40;
 
 async fn look(operator: &Operator) -> Result<Value> {
-    let words = ["top", "--once", "--every", "300ms", "-o", "json"];
-    let ended = operator.run(&words).await?.good()?;
+    let args = ["top", "--once", "--interval", "300ms", "-o", "json"];
+    let ended = operator.run(&args).await?.good()?;
     ensure!(ended.stdout.trim_end().lines().count() == 1, "one document: {ended:?}");
     ended.json()
 }
@@ -104,7 +104,7 @@ async fn top_reports_the_activity_of_a_cluster_even_with_a_dead_node() -> Result
 #[tokio::test]
 async fn what_makes_no_sense_is_refused() -> Result<()> {
     let operator = Operator::new()?;
-    for flags in [&["--every", "0s"][..], &["--every", "soon"], &["-o", "raw"]] {
+    for flags in [&["--interval", "0s"][..], &["--interval", "soon"], &["-o", "raw"]] {
         let ended = operator.run(&[&["top", "--once"][..], flags].concat()).await?;
         ensure!(ended.code == Some(2), "{flags:?}: {ended:?}");
     }

@@ -60,7 +60,7 @@ where
 /// A subscription pattern may match dead-letter topics, but a group must not receive its own dead
 /// letters through the pattern.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_pattern_brings_no_dead_letters() -> Result<()> {
+async fn a_pattern_matches_no_dead_letters() -> Result<()> {
     let (_cluster, client) = cluster(1).await?;
     let others = Arc::new(Mutex::new(Vec::new()));
     let handed = Arc::clone(&others);
@@ -391,7 +391,7 @@ async fn dead_letters_of_one_kind_are_all_settled_when_interleaved_with_others()
     }
     producer.close(WAIT).await?;
 
-    let sent = ["dlq", "redrive", LEFT, "--error-type", "Timeout", "--to", "fees.checked"];
+    let sent = ["dlq", "redrive", LEFT, "--error-type", "Timeout", "--to-topic", "fees.checked"];
     let sent = operator.run(&sent).await?.good()?;
     ensure!(sent.stdout == format!("redriven {EACH} dead letters to fees.checked\n"), "{sent:?}");
     let numbers = |records: Vec<Record>| -> Result<Vec<usize>> {
@@ -419,8 +419,8 @@ async fn dead_letters_of_one_kind_are_all_settled_when_interleaved_with_others()
         numbers(open)?.into_iter().eq((1..2 * EACH).step_by(2)),
         "each other dead letter must be open exactly once"
     );
-    let words = ["dlq", "discard", LEFT, "--error-type", "Utf8", "--yes"];
-    let discarded = operator.run(&words).await?.good()?;
+    let args = ["dlq", "discard", LEFT, "--error-type", "Utf8", "--yes"];
+    let discarded = operator.run(&args).await?.good()?;
     ensure!(discarded.stdout == format!("discarded {EACH} dead letters\n"), "{discarded:?}");
     ensure!(
         DeadLetters::new(&client).topics().await?[0].open == 0,

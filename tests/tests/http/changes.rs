@@ -179,7 +179,7 @@ pub(super) async fn a_replay_copies_the_previewed_records(plain: &Plain) -> Resu
     );
     // A position that is relative to the end has moved when a copy continues, so it is ignored.
     for flags in
-        ["--dry-run".to_owned(), format!("--from=-1 --after {}", parameter(&replay.2, "start"))]
+        ["--dry-run".to_owned(), format!("--from=-1 --resume {}", parameter(&replay.2, "start"))]
     {
         let copied = plain
             .quipu(&format!("replay past --to-topic by-command --filter n>99 {flags}"))

@@ -183,7 +183,7 @@ async fn quipu_dev_prints_another_kafka_port_if_the_default_one_is_in_use() -> R
     let home = tempfile::tempdir()?;
     let log = home.path().join("log");
     let mut dev = Command::new(quipu_testkit::quipu_binary()?);
-    dev.args(["dev", "--set", "journal.file-bytes=4MiB", "--keep"]).arg(home.path().join("data"));
+    dev.args(["dev", "--set", "journal.file-bytes=4MiB", "--dir"]).arg(home.path().join("data"));
     for (name, address) in ["client", "peer", "metrics"].iter().zip(free_ports(3)?) {
         dev.args(["--set", &format!("listeners.{name}={address}")]);
     }

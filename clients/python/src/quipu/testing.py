@@ -44,7 +44,7 @@ def quipu_dev(monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
     settings = [f"listeners.{name}=127.0.0.1:{port}" for name, port in ports.items()]
     settings += ["listeners.kafka=", "listeners.schema-registry=", "journal.file-bytes=4MiB"]
     with tempfile.TemporaryDirectory() as home, open(Path(home, "log"), "w") as log:
-        command = [program, "dev", f"--keep={home}/data", *(f"--set={it}" for it in settings)]
+        command = [program, "dev", f"--dir={home}/data", *(f"--set={it}" for it in settings)]
         # With its own home directory, the node does not change the user's contexts.
         node = subprocess.Popen(command, env={"HOME": home}, stdout=log, stderr=log)
         try:

@@ -137,9 +137,12 @@ fn is_expired(token: &Token) -> bool {
 /// Runs `quipu token`.
 pub fn token(global: &Global, verb: TokenVerb) -> anyhow::Result<()> {
     with_admin(global, async |admin| match verb {
-        TokenVerb::Create { user, expires, scope } => {
-            let lasts =
-                expires.as_deref().map(start_point::duration).transpose().context("--expires")?;
+        TokenVerb::Create { user, valid_for, scope } => {
+            let lasts = valid_for
+                .as_deref()
+                .map(start_point::duration)
+                .transpose()
+                .context("--valid-for")?;
             let (token, secret) =
                 admin.create_token(NewToken { user, scopes: scope, lasts }).await?;
             show_new_token(global, token, secret.expose())
@@ -219,12 +222,10 @@ pub fn access(global: &Global, verb: AccessVerb) -> anyhow::Result<()> {
             if verdict.is_allowed { Ok(()) } else { Err(Failure::with_code(DENIED, "")) }
         }
         AccessVerb::Denied { since } => {
-            let since =
-                since.as_deref().map(start_point::duration).transpose().context("--since")?;
-            let since_ms =
-                since.map_or(i64::MAX, |since| since.as_millis().try_into().unwrap_or(i64::MAX));
+            let now = TimestampMs::new(wall_ms());
+            let since = start_point::since(since.as_deref().unwrap_or("all"), now)?;
             let mut denials = admin.list_denials().await?;
-            denials.retain(|denial| wall_ms().saturating_sub(denial.last_ms) <= since_ms);
+            denials.retain(|denial| since.is_none_or(|since| denial.last_ms >= since.get()));
             denials
                 .sort_by(|a, b| (&a.principal, &a.permission).cmp(&(&b.principal, &b.permission)));
             warn_if_open(admin).await;

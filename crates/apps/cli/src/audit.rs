@@ -7,7 +7,7 @@ mod acts;
 mod export;
 mod file;
 mod log;
-pub(crate) mod period;
+mod period;
 mod tail;
 mod verify;
 

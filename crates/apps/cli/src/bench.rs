@@ -26,9 +26,9 @@ pub fn run(global: &Global, args: BenchArgs) -> anyhow::Result<()> {
     connect::block_on(async {
         let client = connect::client(global).await?;
         let topic = topic(&client, &args).await?;
-        let addresses = nodes::addresses(args.metrics.as_deref())?;
+        let addresses = nodes::addresses(args.node_metrics.as_deref())?;
         let outcome = measure(global, &load, &topic, &addresses).await;
-        if args.topic.is_none() && !args.keep {
+        if args.topic.is_none() && !args.keep_topic {
             client.admin().delete_topic(&topic).await?;
         }
         let (outcome, counters) = outcome?;

@@ -12,12 +12,13 @@ use std::path::Path;
 use anyhow::Context as _;
 use futures::{StreamExt, stream};
 use indicatif::{ProgressBar, ProgressDrawTarget};
+use quipu_client::framework;
 use quipu_client::schemas::{Schemas, VersionedSchema};
 use quipu_types::limits::REGISTRY_BYTES_MAX;
 use serde_json::json;
 
 use crate::args::{CatalogVerb, Format, Global};
-use crate::{connect, output};
+use crate::{connect, output, start_point};
 use model::{Catalog, Topic};
 
 const DAY_MS: i64 = 24 * 3_600_000;
@@ -26,12 +27,13 @@ const REQUESTS_MAX: usize = 8;
 
 /// Runs the subcommand.
 pub fn run(global: &Global, verb: CatalogVerb) -> anyhow::Result<()> {
-    let CatalogVerb::Build { out, title, days } = verb;
+    let CatalogVerb::Build { out, title, since } = verb;
+    let first_day =
+        start_point::since(&since, framework::wall())?.map_or(0, |it| it.get() / DAY_MS);
     let catalog = connect::block_on(async {
         let client = connect::client(global).await?;
         let mut announcements = client.schemas().announcements().await?;
-        let today = jiff::Timestamp::now().as_millisecond() / DAY_MS;
-        announcements.retain(|it| today - it.last_day.get() / DAY_MS <= i64::from(days));
+        announcements.retain(|it| it.last_day.get() / DAY_MS >= first_day);
         let topics = client.admin().list_topics().await?.into_iter().map(|topic| {
             let settings = topic.config.into_iter().map(|it| (it.key, it.value)).collect();
             (topic.name, Topic { partitions: topic.partitions.len(), settings })

@@ -38,8 +38,8 @@ pub fn run(global: &Global, verb: ClusterVerb, restart: RollingRestart) -> anyho
                 output::note(&format!("cancelled {} planned moves", dropped.len()));
                 show_moves(global, &dropped)
             }
-            ClusterVerb::Rebalance { at_once, no_wait, yes, .. } => {
-                rebalance(global, &admin().await?, at_once, no_wait, yes).await
+            ClusterVerb::Rebalance { concurrency, no_wait, yes, .. } => {
+                rebalance(global, &admin().await?, concurrency, no_wait, yes).await
             }
             ClusterVerb::Scale(args) => Box::pin(scale::run(global, args)).await,
             ClusterVerb::Export(args) => apply::export(global, &admin().await?, &args).await,
@@ -56,7 +56,7 @@ pub fn run(global: &Global, verb: ClusterVerb, restart: RollingRestart) -> anyho
 async fn rebalance(
     global: &Global,
     admin: &Admin,
-    at_once: u32,
+    concurrency: u32,
     no_wait: bool,
     yes: bool,
 ) -> anyhow::Result<()> {
@@ -69,7 +69,7 @@ async fn rebalance(
         show_moves(global, &preview)?;
     }
     confirm("rebalance", yes, "moves the replicas of these shards")?;
-    let moves = admin.rebalance(at_once).await?;
+    let moves = admin.rebalance(concurrency).await?;
     if yes {
         show_moves(global, &moves)?;
     }

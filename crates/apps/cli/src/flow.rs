@@ -15,7 +15,7 @@ use crate::confirm::confirm;
 use crate::exit::{FAILED, Failure, UNAVAILABLE};
 use crate::output::optional;
 use crate::start_point::{self, time};
-use crate::{cluster, connect, output, trace};
+use crate::{cluster, connect, output};
 
 /// The length of an input, an output or an error in a table. `-o json` has all of it.
 const CELL_CHARS: usize = 160;
@@ -134,7 +134,7 @@ async fn list(global: &Global, args: InstancesArgs) -> anyhow::Result<()> {
             ]
         });
     };
-    let since = trace::since(args.since.as_deref().unwrap_or("all"), framework::wall())?
+    let since = start_point::since(args.since.as_deref().unwrap_or("all"), framework::wall())?
         .map(Start::Timestamp);
     let is_unfinished = args.unfinished || args.state.is_some_and(|it| !it.is_finished());
     let filter = Filter { since, is_unfinished, state: args.state, limit: args.count };

@@ -126,7 +126,7 @@ impl Import {
                 continue;
             };
             if reader.partitions != self.target.partitions {
-                // Records without a key keep their order only if they stay together.
+                // To keep their order, the keyless records of a partition go to one partition.
                 let keyless = draft.partition.filter(|_| draft.key.is_none());
                 draft.partition = keyless.map(|index| index % self.target.partitions);
             }
@@ -149,7 +149,7 @@ impl Import {
         Ok(())
     }
 
-    /// Ends the deliveries, and counts the records from `next_line` on that may be stored.
+    /// Closes the producer, and counts the records from `next_line` on that may be stored.
     async fn stored_beyond(&mut self) -> usize {
         // The deliveries report these errors again.
         let _ = self.producer.close(CLOSE_WAIT).await;

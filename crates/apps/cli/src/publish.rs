@@ -530,8 +530,9 @@ mod tests {
     #[test]
     fn a_type_adds_an_envelope_to_valid_json() {
         let record = |flags: &[&str], event: &str| {
-            let words = [&["quipu", "pub", "fees", "--type"], flags].concat();
-            let Command::Pub(args) = Invocation::of(words).expect("the flags are valid").command
+            let arguments = [&["quipu", "pub", "fees", "--type"], flags].concat();
+            let Command::Pub(args) =
+                Invocation::of(arguments).expect("the flags are valid").command
             else {
                 panic!("parsed as another subcommand")
             };
@@ -556,8 +557,9 @@ mod tests {
     #[test]
     fn a_field_that_is_null_makes_a_tombstone_and_that_needs_a_key() {
         let record = |flags: &[&str], event: &str| {
-            let words = ["quipu", "pub", "people", "--value-field", "value"];
-            let invocation = Invocation::of([&words, flags].concat()).expect("the flags are valid");
+            let arguments = ["quipu", "pub", "people", "--value-field", "value"];
+            let invocation =
+                Invocation::of([&arguments, flags].concat()).expect("the flags are valid");
             let Command::Pub(args) = invocation.command else {
                 panic!("parsed as another subcommand")
             };

@@ -25,6 +25,7 @@ pub fn run(global: &Global, verb: QueueVerb) -> anyhow::Result<()> {
         let queues = client.queues();
         match verb {
             QueueVerb::Create { name, topic, from, order, types, settings, dry_run } => {
+                let types = (!types.is_empty()).then(|| types.join(","));
                 let settings = settings.with(&[("order", order), ("types", types)]);
                 let new = NewQueue { topic, name, settings, start: start_point::start(&from)? };
                 create(global, queues, new, dry_run).await

@@ -46,23 +46,23 @@ async fn copy(
     let mut extent = Extent::of(&client, &args.range.topic, &args.range.partitions).await?;
     crate::transaction::note_hidden(&client, &args.range.topic).await;
     // A relative start has moved since the first run, and may now be beyond the token.
-    extent.narrow(if args.after.is_some() { Start::Earliest } else { from }, until).await?;
-    if let Some(after) = &args.after {
-        extent.start_at(after)?;
+    extent.narrow(if args.resume.is_some() { Start::Earliest } else { from }, until).await?;
+    if let Some(token) = &args.resume {
+        extent.start_at(token)?;
     }
     let (total, mut count) = (extent.len(), 0);
     let mut replay = Replay::new(&client, Decoder::new(&client), extent, filter, target).await?;
     let bar = ProgressBar::new(total).with_finish(ProgressFinish::AndClear);
     let (producer, mut stop) = (client.producer().build()?, Box::pin(quipu_client::stop_signal()));
     while !replay.extent.is_empty() {
-        let after = replay.extent.starts();
+        let token = replay.extent.starts();
         let step = match futures::poll!(&mut stop).is_ready() {
             true => Err(anyhow::anyhow!("interrupted")),
             false if args.dry_run => Ok(replay.count().await?),
             false => replay.copy(&producer).await.map_err(Into::into),
         };
         count += step
-            .with_context(|| format!("after {count} events; to continue, add --after {after}"))?;
+            .with_context(|| format!("after {count} events; to continue, add --resume {token}"))?;
         bar.set_position(total - replay.extent.len());
     }
     Ok(count)

@@ -103,7 +103,7 @@ fn failure(error: ServiceError) -> anyhow::Error {
         Some(StartProblem::Setting { setting, reason }) => Failure::usage(match *setting {
             "health" => format!("--metrics: {reason}"),
             "group" => format!("--group: {reason}"),
-            _ => format!("--topics: {reason}"),
+            _ => format!("--topic: {reason}"),
         }),
         Some(StartProblem::Topic { error: BusError::Client(error), .. }) => error.clone().into(),
         _ => error.into(),

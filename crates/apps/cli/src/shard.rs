@@ -15,9 +15,9 @@ pub fn run(global: &Global, verb: ShardVerb) -> anyhow::Result<()> {
                 admin.move_replicas(ShardId::new(shard), &to).await?;
                 if no_wait { Ok(()) } else { waiting::for_moves(&admin, Some(shard)).await }
             }
-            ShardVerb::Lead { shard, by } => {
-                admin.transfer_leader(ShardId::new(shard), NodeId::new(by)).await?;
-                output::note(&format!("node {by} leads shard {shard}"));
+            ShardVerb::Lead { shard, node } => {
+                admin.transfer_leader(ShardId::new(shard), NodeId::new(node)).await?;
+                output::note(&format!("node {node} leads shard {shard}"));
                 Ok(())
             }
         }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quipu_client::{End, InvalidPosition, Start};
+use quipu_client::{End, InvalidPosition, Start, TimestampMs};
 pub use quipu_insight::document::time;
 use quipu_types::ByteCount;
 use quipu_types::record::Codec;
@@ -29,6 +29,33 @@ pub(crate) fn position(flag: &str, text: &str) -> anyhow::Result<Start> {
 pub fn end(text: &str) -> anyhow::Result<End> {
     text.parse()
         .map_err(|error: InvalidPosition| Failure::usage(format!("--until {text}: {error}")))
+}
+
+/// Parses a time in the past: an age, a date, or a time with a zone.
+pub(crate) fn past(flag: &str, text: &str, now: TimestampMs) -> anyhow::Result<TimestampMs> {
+    // The forms of `quipu sub --from`, `@-1h` and `@2026-11-01`, are accepted too.
+    let bare = text.trim_start_matches(['@', '-']);
+    if let Ok(age) = duration(bare) {
+        let age = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
+        return Ok(TimestampMs::new(now.get().saturating_sub(age).max(0)));
+    }
+    if bare.contains('-')
+        && let Ok(Start::Timestamp(time)) = format!("@{bare}").parse()
+    {
+        return Ok(time);
+    }
+    Err(Failure::usage(format!(
+        "{flag} {text:?}: expected an age such as 30m or 7d, a date such as 2026-11-01, or a time \
+         with a zone such as 2026-11-01T09:00Z"
+    )))
+}
+
+/// Parses `--since`. `None` means no limit.
+pub(crate) fn since(text: &str, now: TimestampMs) -> anyhow::Result<Option<TimestampMs>> {
+    if text == "all" {
+        return Ok(None);
+    }
+    Ok(Some(past("--since", text, now)?).filter(|time| time.get() > 0))
 }
 
 /// Parses a duration, such as `30s`, `2m` or `90d`.
@@ -68,5 +95,21 @@ pub fn codec(text: &str) -> anyhow::Result<Option<Codec>> {
         other => Err(Failure::usage(format!(
             "--compression {other}: expected auto, none, lz4, zstd, snappy or gzip"
         ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::exit::{USAGE, code_of};
+
+    #[test]
+    fn since_is_a_time_in_the_past_or_no_limit() {
+        let now = TimestampMs::new(100_000);
+        for text in ["1m", "1970-01-01T00:00:40Z"] {
+            assert_eq!(since(text, now).unwrap(), Some(TimestampMs::new(40_000)));
+        }
+        assert_eq!((since("all", now).unwrap(), since("7d", now).unwrap()), (None, None));
+        assert_eq!(code_of(&since("yesterday", now).unwrap_err()), USAGE);
     }
 }

@@ -23,7 +23,7 @@ const EVERY_MIN: Duration = Duration::from_millis(100);
 
 /// Runs the subcommand.
 pub fn run(global: &Global, args: &TopArgs) -> anyhow::Result<()> {
-    let every = every(&args.every)?;
+    let every = every(&args.interval)?;
     connect::block_on(async {
         let client = connect::client(global).await?;
         #[cfg(feature = "full-screen")]
@@ -75,7 +75,7 @@ pub(crate) async fn repeat_every(
 /// Parses the refresh interval.
 fn every(text: &str) -> anyhow::Result<Duration> {
     let every = start_point::duration(text)?;
-    ensure!(every >= EVERY_MIN, Failure::usage(format!("--every {text}: at least 100ms")));
+    ensure!(every >= EVERY_MIN, Failure::usage(format!("the interval {text} is below 100ms")));
     Ok(every)
 }
 

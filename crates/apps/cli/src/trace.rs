@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use quipu_client::{Admin, SearchKey, TimestampMs, framework, stop_signal};
+use quipu_client::{Admin, SearchKey, framework, stop_signal};
 use quipu_insight::trace::{self, Findings, ID_BYTES_MAX, Query, Report, Stop};
 
 use crate::args::{FindArgs, Global, SearchArgs, TraceArgs};
@@ -26,9 +26,9 @@ pub fn find(global: &Global, args: FindArgs) -> anyhow::Result<()> {
 }
 
 fn search_and_show(global: &Global, key: SearchKey, args: SearchArgs) -> anyhow::Result<()> {
-    let since = since(&args.since, framework::wall())?;
+    let since = start_point::since(&args.since, framework::wall())?;
     let timeout = start_point::duration(&args.timeout)?;
-    let query = Query { key, since, topics: args.topics, limit: usize::try_from(args.limit)? };
+    let query = Query { key, since, topics: args.topics, limit: usize::try_from(args.count)? };
     let builder = context::target(global)?.builder(connect::SERVICE).request_timeout(timeout);
     let findings = RefCell::new(Findings::default());
     connect::block_on(async {
@@ -74,16 +74,4 @@ pub(crate) fn checked(id: String) -> anyhow::Result<String> {
         return Ok(id);
     }
     Err(Failure::usage(format!("the id has {} bytes; an id has 1 to {ID_BYTES_MAX}", id.len())))
-}
-
-/// The time that `--since` names. `None` means no limit.
-pub(crate) fn since(text: &str, now: TimestampMs) -> anyhow::Result<Option<TimestampMs>> {
-    if text == "all" {
-        return Ok(None);
-    }
-    let back = start_point::duration(text).map_err(|_| {
-        Failure::usage(format!("--since {text}: expected a duration such as 30m or 7d, or all"))
-    })?;
-    let start = i64::try_from(back.as_millis()).ok().map(|back| now.get().saturating_sub(back));
-    Ok(start.filter(|start| *start > 0).map(TimestampMs::new))
 }

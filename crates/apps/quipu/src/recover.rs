@@ -12,7 +12,7 @@ use quipu_client::Record;
 use quipu_insight::document::Document;
 use quipu_server::recover::{LostEvents, LostTail, Missing, Report, ShardReport, Survivors};
 use quipu_types::limits::DECOMPRESSED_BYTES_MAX;
-use quipu_types::{LogIndex, NodeId};
+use quipu_types::{LogIndex, comma_separated};
 
 /// Maximum number of rows for partitions that lost events. `-o json` lists all of them.
 const PARTITIONS_SHOWN: usize = 20;
@@ -39,12 +39,12 @@ pub(crate) fn run(global: &Global, args: &RecoverArgs) -> anyhow::Result<()> {
         output::note("nothing was changed");
         return Ok(());
     }
-    if let Some((node, address)) = report.answering.first().filter(|_| !args.even_if_they_answer) {
+    if let Some((node, address)) = report.answering.first().filter(|_| !args.ignore_reachable) {
         bail!(
             "node {node} would be removed permanently, but something responds at its address \
              {address}: nothing was changed. If that node is running, it has all of this node's \
              data and more: start this node again. If it is cut off, stop it and pass its \
-             directory too (--dir). If another program responds there, pass --even-if-they-answer"
+             directory too (--dir). If another program responds there, pass --ignore-reachable"
         );
     }
     let what = "permanently abandons the missing data and any data that only the lost nodes have";
@@ -117,7 +117,7 @@ fn show(report: &Report) -> anyhow::Result<()> {
         output::note(&format!(
             "nodes to be removed permanently: {}. If the directory of one of them still exists, \
              pass it too (--dir)",
-            words(&report.lost_nodes)
+            comma_separated(&report.lost_nodes)
         ));
     }
     if report.shards.iter().any(|shard| shard.missing == Missing::Newest) {
@@ -190,7 +190,7 @@ fn row(report: &Report, shard: &ShardReport) -> Vec<String> {
     vec![
         shard.shard.to_string(),
         holds(report, shard),
-        words(&shard.replicas),
+        comma_separated(&shard.replicas),
         shard.newest_on.map_or_else(|| "-".to_owned(), |node| node.to_string()),
         index(newest.map(|held| held.last_entry)),
         index(committed),
@@ -211,8 +211,4 @@ fn holds(report: &Report, shard: &ShardReport) -> String {
     all.extend(is_metadata.then(|| "metadata".to_owned()));
     all.extend(shard.has_groups.then(|| "positions of groups".to_owned()));
     if all.is_empty() { "-".to_owned() } else { all.join(", ") }
-}
-
-fn words(nodes: &[NodeId]) -> String {
-    nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }

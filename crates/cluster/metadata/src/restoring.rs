@@ -40,7 +40,9 @@ pub enum RestoreRefusal {
     #[error("topic {0} is in use: another run of the command may have finished its restore")]
     #[op(RestoreConflict, topic = _0)]
     Finished(TopicName),
-    #[error("{0}: check the backup with `quipu backup verify --read`, or restore an earlier one")]
+    #[error(
+        "{0}: check the backup with `quipu backup verify --thorough`, or restore an earlier one"
+    )]
     #[op(InvalidRestore)]
     Invalid(String),
 }

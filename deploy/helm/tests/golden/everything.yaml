@@ -44,7 +44,7 @@ cert-manager renews the Secret but not your copy, which expires within 4320h.
 An application needs ca.crt, a role and a token:
   kubectl -n events exec quipu-events-1 -- quipu role set fees --allow publish:fees
   kubectl -n events exec quipu-events-1 -- quipu user set fees-service --role fees
-  kubectl -n events exec quipu-events-1 -- quipu token create --for fees-service
+  kubectl -n events exec quipu-events-1 -- quipu token create --user fees-service
 
 # admissionpolicy.yaml
 ---

@@ -29,7 +29,7 @@ async fn start() -> Result<(Cluster, Operator)> {
 async fn a_backup_of_version_1_is_restored_once_its_retention_is_chosen() -> Result<()> {
     let (cluster, operator) = start().await?;
     for (line, code, text) in [
-        ("backup verify b --read", 0, "intact"),
+        ("backup verify b --thorough", 0, "intact"),
         ("backup restore b --yes", 2, "delete most of fees;"),
         ("backup restore b --retention unchanged --dry-run", 0, "deletes about 100%"),
         ("backup restore b --retention 20000d --yes", 0, "only the settings of metrics"),

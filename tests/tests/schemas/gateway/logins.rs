@@ -22,7 +22,7 @@ async fn the_http_port_requires_tls_and_has_only_the_rights_of_the_callers_token
     secured.as_admin(&["user", "set", "ci", "--role", "ci"]).await?.good()?;
     let mut tokens = Vec::new();
     for user in ["ci", "admin"] {
-        let created = secured.as_admin(&["token", "create", "--for", user]).await?.good()?;
+        let created = secured.as_admin(&["token", "create", "--user", user]).await?.good()?;
         tokens.push(created.stdout.trim().to_owned());
     }
     let anonymous = Http { ca: Some(secured.path("ca.crt")), ..Http::new(address) };
@@ -54,8 +54,8 @@ async fn the_http_port_requires_tls_and_has_only_the_rights_of_the_callers_token
     let key = Key::generate("only", "ES256");
     let keys = json!({"keys": [key.public()]}).to_string();
     std::fs::write(secured.operator.home().join("keys.json"), keys)?;
-    let words = "issuer set corp --iss builds --audience quipu --keys keys.json --may-grant";
-    secured.as_admin(&words.split(' ').collect::<Vec<_>>()).await?.good()?;
+    let args = "issuer set corp --iss builds --audience quipu --keys keys.json --may-grant";
+    secured.as_admin(&args.split(' ').collect::<Vec<_>>()).await?.good()?;
     for id in ["j1", "j2", "j1"] {
         let jwt = key.sign(&json!({
             "iss": "builds", "aud": "quipu", "sub": "ci", "exp": 1_u64 << 33, "jti": id,

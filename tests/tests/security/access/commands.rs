@@ -92,13 +92,13 @@ async fn a_file_declares_roles_and_users(site: &Site) -> Result<()> {
 }
 
 async fn commands_exit_with_4_and_name_the_missing_permission(site: &Site) -> Result<()> {
-    let allowed = quipu(site, "access test --as desk publish:fees -o table").await?;
+    let allowed = quipu(site, "access test --user desk publish:fees -o table").await?;
     ensure!(allowed.starts_with("allowed: the rule publish:f* of role clerk"), "{allowed}");
     let reason = "denied: no rule of sms-service allows publish:fees (roles: sms)";
-    let tested = try_quipu(site, "access test --as sms-service publish:fees -o table").await?;
+    let tested = try_quipu(site, "access test --user sms-service publish:fees -o table").await?;
     exits_denied(&tested, reason)?;
 
-    let token = quipu(site, "token create --for sms-service --expires 90d -o raw").await?;
+    let token = quipu(site, "token create --user sms-service --valid-for 90d -o raw").await?;
     let token = token.trim();
     let me = with_token(site, token, "access whoami -o json").await?.good()?.json()?;
     ensure!(me["principal"] == "sms-service" && me["roles"] == json!(["sms"]), "{me}");
@@ -127,7 +127,7 @@ async fn commands_exit_with_4_and_name_the_missing_permission(site: &Site) -> Re
 async fn the_tokens_that_a_departing_administrator_created_are_named(site: &Site) -> Result<()> {
     quipu(site, "user set leaver --role admin").await?;
     let own = site.token("leaver").await?;
-    let left = with_token(site, &own, "token create --for admin -o raw").await?.good()?.stdout;
+    let left = with_token(site, &own, "token create --user admin -o raw").await?.good()?.stdout;
     let id = token_id(left.trim())?;
     let listed = quipu(site, "token list -o table").await?;
     ensure!(listed.lines().any(|it| it.contains(id) && it.contains("leaver")), "{listed}");

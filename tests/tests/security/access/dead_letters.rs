@@ -104,7 +104,7 @@ async fn a_redrive_sends_only_to_sources_that_are_accepted(site: &Site) -> Resul
         .header("quipu-dlq-timestamp", secret.timestamp.get().to_string())
         .header("quipu-dlq-too-large", super::EVENT.len().to_string());
     site.client.publish(location).await?;
-    let ended = try_quipu(site, "dlq redrive north.fees.dlq --to north.fees").await?;
+    let ended = try_quipu(site, "dlq redrive north.fees.dlq --to-topic north.fees").await?;
     ensure!(ended.code != Some(0) && ended.stderr.contains("--source"), "{ended:?}");
     ensure!(read_all(&site.client, "north.fees").await?.len() == 3);
     Ok(())

@@ -175,8 +175,8 @@ async fn streams_end_when_their_credential_expires() -> Result<()> {
     site.set_rules("brief", &["subscribe:fees"], &[]).await?;
     let by_token = async |seconds| expiring_token(&site, seconds * 1_000).await;
     let by_certificate = async |seconds: u64| {
-        let words = ["cert", "user", "brief", "--renew", "--valid-for", &format!("{seconds}s")];
-        site.secured.operator.run(&words).await?.good()?;
+        let args = ["cert", "user", "brief", "--renew", "--valid-for", &format!("{seconds}s")];
+        site.secured.operator.run(&args).await?.good()?;
         site.connect(1, site.secured.certificate("user-brief")).await
     };
 

@@ -54,7 +54,7 @@ async fn changes_of_a_group_or_an_issuer_end_streams_and_an_export_restores_them
     ensure!(refusal.code == Some(6) && refusal.stderr.contains(omitted), "{refusal:?}");
     quipu(site, "role set clerk --allow subscribe:{tenant}.*").await?;
     quipu(site, "user-group set corp/clerks --role clerk").await?;
-    let test = "access test subscribe:north.fees --as corp/ana --user-group corp/clerks --tenant";
+    let test = "access test subscribe:north.fees --user corp/ana --user-group corp/clerks --tenant";
     quipu(site, &format!("{test} north")).await?;
     ensure!(try_quipu(site, &format!("{test} south")).await?.code == Some(4));
 
@@ -88,13 +88,13 @@ async fn changes_of_a_group_or_an_issuer_end_streams_and_an_export_restores_them
     let disabled = with_token(site, &jwt, "access whoami").await?;
     ensure!(disabled.code == Some(4) && disabled.stderr.contains("disabled"), "{disabled:?}");
 
-    for (filter, words) in [
+    for (filter, phrases) in [
         ("--kind access", ["set issuer corp", r#"tenant_claim\":\"county"#]),
         ("--kind login --principal corp/ana", ["failed", "disabled"]),
     ] {
         until("the audit record", WAIT, async || {
             let tail = try_quipu(site, &format!("audit tail {filter} -o json")).await?.stdout;
-            ensure!(tail.lines().any(|line| words.iter().all(|it| line.contains(it))), "{tail}");
+            ensure!(tail.lines().any(|line| phrases.iter().all(|it| line.contains(it))), "{tail}");
             Ok(())
         })
         .await?;

@@ -25,14 +25,14 @@ async fn damage_in_the_middle_is_refused_and_a_torn_tail_is_cut() -> Result<()> 
     for (name, at) in [("a third", used / 3), ("half", used / 2), ("two thirds", used / 3 * 2)] {
         let at = within_a_record(&journal, at)?;
         flip(&journal, at)?;
-        let words = [
+        let phrases = [
             &*journal.display().to_string(),
             "is damaged at byte",
             "this node is not rebuilt: cluster.bootstrap lists no other node",
             "nothing was moved",
             &format!("quipu recover --dir {} --dry-run", data.display()),
         ];
-        gives_up(&mut cluster, 1, &words)
+        gives_up(&mut cluster, 1, &phrases)
             .await
             .with_context(|| format!("a bit flipped at {name} of the journal"))?;
         flip(&journal, at)?;
@@ -119,8 +119,8 @@ async fn a_node_that_lost_its_newest_journal_file_does_not_start() -> Result<()>
     cluster.node(1).kill()?;
     let (journal, aside) = (newest(&data)?, data.with_file_name("newest-aside"));
     std::fs::rename(&journal, &aside)?;
-    let words = [&*journal.display().to_string(), "is damaged or missing", "quipu recover --dir"];
-    gives_up(&mut cluster, 1, &words).await?;
+    let phrases = [&*journal.display().to_string(), "is damaged or missing", "quipu recover --dir"];
+    gives_up(&mut cluster, 1, &phrases).await?;
     std::fs::rename(&aside, &journal)?;
     recover(&mut cluster).await.context("with the file again")?;
     holds(&client, 40).await

@@ -1,11 +1,11 @@
 //! `--since` and `--until`.
 
 use quipu_audit::Record;
-use quipu_client::{Start, TimestampMs};
+use quipu_client::TimestampMs;
 
 use crate::args::AuditPeriod;
 use crate::exit::Failure;
-use crate::start_point;
+use crate::start_point::{self, past};
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Period {
@@ -15,7 +15,7 @@ pub(super) struct Period {
 
 impl Period {
     pub(super) fn parse(args: &AuditPeriod, now: TimestampMs) -> anyhow::Result<Self> {
-        let parse = |flag, text: Option<&str>| text.map(|text| time(flag, text, now)).transpose();
+        let parse = |flag, text: Option<&str>| text.map(|text| past(flag, text, now)).transpose();
         let since = parse("--since", args.since.as_deref())?;
         let until = parse("--until", args.until.as_deref())?;
         if let Some((since, until)) = since.zip(until).filter(|(since, until)| since >= until) {
@@ -32,24 +32,6 @@ impl Period {
         self.since.is_none_or(|since| record.time >= since)
             && self.until.is_none_or(|until| record.since.unwrap_or(record.time) < until)
     }
-}
-
-pub(crate) fn time(flag: &str, text: &str, now: TimestampMs) -> anyhow::Result<TimestampMs> {
-    // The forms of `quipu sub --from`, `@-1h` and `@2026-11-01`, are accepted too.
-    let bare = text.trim_start_matches(['@', '-']);
-    if let Ok(age) = start_point::duration(bare) {
-        let age = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
-        return Ok(TimestampMs::new(now.get().saturating_sub(age).max(0)));
-    }
-    if bare.contains('-')
-        && let Ok(Start::Timestamp(time)) = format!("@{bare}").parse()
-    {
-        return Ok(time);
-    }
-    Err(Failure::usage(format!(
-        "{flag} {text:?}: expected an age such as 30m or 7d, a date such as 2026-11-01, or a time \
-         with a zone such as 2026-11-01T09:00Z"
-    )))
 }
 
 #[cfg(test)]

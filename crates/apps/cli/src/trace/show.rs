@@ -104,7 +104,7 @@ pub(super) fn outcome(query: &Query, report: &Report) -> anyhow::Result<()> {
         Some(Stop::Limit) => (
             FAILED,
             format!(
-                "the result is incomplete: more than {} records match; raise --limit, or narrow \
+                "the result is incomplete: more than {} records match; raise --count, or narrow \
                  the search with --topic or --since",
                 query.limit
             ),

@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use quipu_client::{FoundEvent, Record, RecordHeader, TopicPartition};
+use quipu_client::{FoundEvent, Record, RecordHeader, TimestampMs, TopicPartition};
 use quipu_types::dead_letters::Settled;
 
 use super::*;
@@ -215,12 +215,8 @@ fn an_incomplete_search_is_never_reported_as_not_found() {
 }
 
 #[test]
-fn an_invalid_id_or_duration_is_a_usage_error() {
+fn an_invalid_id_is_a_usage_error() {
     let error = checked("x".repeat(1 << 20)).unwrap_err();
     assert_eq!(error.to_string(), "the id has 1048576 bytes; an id has 1 to 512");
     assert_eq!(code_of(&checked(String::new()).unwrap_err()), USAGE);
-    let now = TimestampMs::new(100_000);
-    assert_eq!(since("1m", now).unwrap(), Some(TimestampMs::new(40_000)));
-    assert_eq!((since("all", now).unwrap(), since("7d", now).unwrap()), (None, None));
-    assert_eq!(code_of(&since("yesterday", now).unwrap_err()), USAGE);
 }

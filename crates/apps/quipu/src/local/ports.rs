@@ -98,7 +98,7 @@ pub(crate) fn kafka_login_hint(quipu: &str, servers: &str, admin: &Bundle) -> St
         "Kafka clients log in with SASL PLAIN over TLS; the password is a token of the user:\n  \
          kcat -L -b {servers} -X security.protocol=SASL_SSL -X sasl.mechanism=PLAIN \\\n    \
          -X ssl.ca.location={} \\\n    \
-         -X sasl.username=admin -X sasl.password=\"$({quipu} token create --for admin)\"",
+         -X sasl.username=admin -X sasl.password=\"$({quipu} token create --user admin)\"",
         quoted(&admin.ca().to_string_lossy())
     )
 }

@@ -64,7 +64,7 @@ fn begin(layout: &Layout, args: &RollingArgs, path: &Path) -> anyhow::Result<Vec
     if !args.nodes.is_empty() {
         return Ok(args.nodes.clone());
     }
-    let before = if args.again { None } else { load(path)? };
+    let before = if args.start_over { None } else { load(path)? };
     let left = before.map(|before| before.left).unwrap_or_default();
     let left: Vec<u64> = left.into_iter().filter(|node| all.contains(node)).collect();
     let Some(first) = left.first() else {
@@ -73,7 +73,7 @@ fn begin(layout: &Layout, args: &RollingArgs, path: &Path) -> anyhow::Result<Vec
     };
     save(path, &Progress { left: left.clone() })?;
     output::note(&format!(
-        "resuming with node {first}, where the previous run stopped; --again starts over"
+        "resuming with node {first}, where the previous run stopped; to restart all nodes, pass --start-over"
     ));
     Ok(left)
 }
@@ -296,14 +296,14 @@ async fn until<T>(
 mod tests {
     use super::*;
 
-    fn args(nodes: &[u64], again: bool) -> RollingArgs {
+    fn args(nodes: &[u64], start_over: bool) -> RollingArgs {
         let (dir, timeout) = (std::path::PathBuf::new(), "1m".to_owned());
-        RollingArgs { dir, nodes: nodes.to_vec(), again, timeout }
+        RollingArgs { dir, nodes: nodes.to_vec(), start_over, timeout }
     }
 
-    fn left(layout: &Layout, nodes: &[u64], again: bool) -> Vec<u64> {
+    fn left(layout: &Layout, nodes: &[u64], start_over: bool) -> Vec<u64> {
         let path = layout.dir.join(PROGRESS);
-        begin(layout, &args(nodes, again), &path).expect("the nodes belong to the cluster")
+        begin(layout, &args(nodes, start_over), &path).expect("the nodes belong to the cluster")
     }
 
     #[test]
