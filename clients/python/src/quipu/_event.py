@@ -21,11 +21,11 @@ handled: ContextVar[Cause | None] = ContextVar("handled", default=None)
 
 
 class Reject(Exception):
-    """Raise it in a handler to store the event as a dead letter, or in an action to fail its step, without a retry."""
+    """Raise it to fail without a retry. A handler's event becomes a dead letter, and a saga's step fails."""
 
 
 class Defer(Exception):
-    """Raise it in a handler to get the event again after `pause` seconds. The delivery does not count."""
+    """Raise it in a handler to get the event again after `pause` seconds. This uses no attempt."""
 
     def __init__(self, pause: float | timedelta = 1.0) -> None:
         super().__init__(pause)
@@ -33,7 +33,7 @@ class Defer(Exception):
 
 
 class UndecodableError(ValueError):
-    """The schema of an event is unavailable, may not be read, or does not fit the event."""
+    """The schema of an event is unavailable, does not fit the event, or access to it is denied."""
 
 
 class Lock:
@@ -44,7 +44,7 @@ class Lock:
         self.renewal_interval: float = delivery["lock_ms"] / 3000
 
     def settle(self, verdict: str, **details: Any) -> None:
-        """Only the first final verdict is sent, so that an ack never follows a dead letter that failed."""
+        """Sends only the first final verdict, so an event whose dead letter was not stored is never acknowledged."""
         # If a node hangs, another one must be tried before the lock expires.
         timeout = RESPONSE_WAIT if "error" in details else min(max(self.renewal_interval, 1), RESPONSE_WAIT)
         if self.is_held:
@@ -157,7 +157,7 @@ def failure(error: BaseException | str) -> dict[str, str]:
 
 def lock_of(event: Event) -> Lock:
     if event._lock is None:
-        raise ValueError(f"{event} is from a stream: only the events of a queue can be settled")
+        raise ValueError(f"{event} was not received from a queue, so it cannot be settled")
     return event._lock
 
 

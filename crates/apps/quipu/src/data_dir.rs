@@ -133,8 +133,8 @@ fn refuse_running(disk: &dyn Disk, dir: &Path) -> anyhow::Result<()> {
 }
 
 /// Creates a finding from an error message whose advice follows its last colon.
-fn sentence(kind: &'static str, place: impl std::fmt::Display, words: &str) -> Finding {
-    let (what, advice) = words.rsplit_once(": ").unwrap_or((words, "see the message above"));
+fn sentence(kind: &'static str, place: impl std::fmt::Display, message: &str) -> Finding {
+    let (what, advice) = message.rsplit_once(": ").unwrap_or((message, "see the message above"));
     Finding::new(Severity::Error, kind, place.to_string(), what, advice)
 }
 
@@ -301,11 +301,11 @@ fn unreadable(path: &Path, why: &str) -> Finding {
 }
 
 fn error_chain(error: &dyn std::error::Error) -> String {
-    let mut words = error.to_string();
+    let mut message = error.to_string();
     let mut source = error.source();
     while let Some(cause) = source {
-        words.push_str(&format!(": {cause}"));
+        message.push_str(&format!(": {cause}"));
         source = cause.source();
     }
-    words
+    message
 }

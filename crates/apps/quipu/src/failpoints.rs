@@ -11,9 +11,9 @@ pub(crate) const ARE_ENABLED: bool = cfg!(feature = "failpoints");
 /// error if the variable is set, so that a test cannot pass without injecting a fault. Every command
 /// needs this check, because `quipu-failpoint` reads the variable itself at the first failpoint.
 pub(crate) fn arm() -> anyhow::Result<()> {
-    let Some(words) = std::env::var_os(VARIABLE) else { return Ok(()) };
+    let Some(spec) = std::env::var_os(VARIABLE) else { return Ok(()) };
     let armed = if ARE_ENABLED {
-        quipu_failpoint::arm(&words.to_string_lossy(), quipu_failpoint_names::is_known)
+        quipu_failpoint::arm(&spec.to_string_lossy(), quipu_failpoint_names::is_known)
     } else {
         Err(ArmError::NotBuiltIn)
     };

@@ -24,8 +24,8 @@ struct VersionArgs {
 
 /// Prints the version for scripts. Returns `None` unless the command line asks for that. An
 /// invalid format ends the process.
-pub(crate) fn for_scripts(words: &[std::ffi::OsString]) -> Option<anyhow::Result<()>> {
-    let args = match VersionArgs::try_parse_from(words) {
+pub(crate) fn for_scripts(arguments: &[std::ffi::OsString]) -> Option<anyhow::Result<()>> {
+    let args = match VersionArgs::try_parse_from(arguments) {
         Err(error) if error.kind() == ErrorKind::InvalidValue => error.exit(),
         args => args.ok()?,
     };

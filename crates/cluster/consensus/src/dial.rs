@@ -43,7 +43,7 @@ pub(crate) async fn keep_connected(peers: Arc<Peers>, peer: Arc<Peer>) {
     let mut rng = Rng::from_entropy();
     let (shortest, longest) = (peers.config().reconnect_min, peers.config().reconnect_max);
     let mut pause = shortest;
-    let mut tell_at = None;
+    let mut warn_at = None;
     loop {
         let end = connection(&peers, &peer).await;
         pause = next_pause(&end, pause, shortest, longest);
@@ -51,12 +51,12 @@ pub(crate) async fn keep_connected(peers: Arc<Peers>, peer: Arc<Peer>) {
             && !peers.policy().is_shut_out(peer.node())
         {
             let now = peers.clock().monotonic();
-            if now >= *tell_at.get_or_insert(now + MISSING_FIRST) {
+            if now >= *warn_at.get_or_insert(now + MISSING_FIRST) {
                 tracing::warn!(node = %peer.node(), why, "a peer cannot be reached; still retrying");
-                tell_at = Some(now + MISSING_AGAIN);
+                warn_at = Some(now + MISSING_AGAIN);
             }
         } else {
-            tell_at = None;
+            warn_at = None;
         }
         report(&peer, end);
         tokio::select! {

@@ -222,9 +222,9 @@ async fn run(consensus: &Consensus, group: &RaftGroup, lost: Lost, rank: u32) {
         let Ok(vote) = group.vote().await else { return };
         let is_anothers = vote.leader_id.term > lost.term.get()
             && vote.leader_id.voted_for != group.replica().get();
-        let is_in_vain =
+        let cannot_win =
             peers.has_seen_longer_log(group.shard(), lost.term) || !group.may_campaign();
-        if is_anothers && vote.committed || is_in_vain {
+        if is_anothers && vote.committed || cannot_win {
             return;
         }
         // If this replica has voted for another candidate, give that candidate time to win. Do this

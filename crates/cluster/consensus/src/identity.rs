@@ -266,9 +266,9 @@ mod tests {
         Hello { sender: identity(cluster, from), receiver: NodeId::new(to) }
     }
 
-    struct Everyone;
+    struct AcceptAll;
 
-    impl HelloPolicy for Everyone {
+    impl HelloPolicy for AcceptAll {
         fn is_known(&self, _: NodeId) -> bool {
             true
         }
@@ -286,11 +286,11 @@ mod tests {
     fn a_rejected_peer_gets_the_reason() {
         let own = identity(1, 1);
         assert_eq!(check_hello(&own, &hello(1, 2, 1), &MembersOnly), Ok(()));
-        let wrong_node = check_hello(&own, &hello(1, 2, 3), &Everyone);
+        let wrong_node = check_hello(&own, &hello(1, 2, 3), &AcceptAll);
         assert!(matches!(wrong_node, Err(Rejection::WrongNode(_))));
-        let twin = check_hello(&own, &hello(1, 1, 1), &Everyone);
+        let twin = check_hello(&own, &hello(1, 1, 1), &AcceptAll);
         assert!(matches!(twin, Err(Rejection::Duplicate(_))));
-        let foreign = check_hello(&own, &hello(2, 2, 1), &Everyone);
+        let foreign = check_hello(&own, &hello(2, 2, 1), &AcceptAll);
         assert!(matches!(foreign, Err(Rejection::WrongCluster(_))));
     }
 
@@ -299,19 +299,19 @@ mod tests {
         let start = |id| StartHistory::first(StartId::from_bytes([id; 16]));
         let own = PeerIdentity { starts: start(1), ..identity(1, 1) };
         let itself = Hello { sender: own.clone(), receiver: own.node };
-        assert_eq!(check_hello(&own, &itself, &Everyone), Err(Rejection::SameProcess));
+        assert_eq!(check_hello(&own, &itself, &AcceptAll), Err(Rejection::SameProcess));
         let sender = PeerIdentity { starts: start(2), address: "copy:1".to_owned(), ..own };
-        let copy = check_hello(&own, &Hello { sender, receiver: own.node }, &Everyone);
+        let copy = check_hello(&own, &Hello { sender, receiver: own.node }, &AcceptAll);
         assert!(copy.unwrap_err().to_string().contains("copy:1"));
     }
 
     #[test]
     fn a_node_without_a_cluster_needs_the_policy() {
         let own = identity(1, 1);
-        assert_eq!(check_hello(&own, &hello(0, 2, 1), &Everyone), Ok(()));
+        assert_eq!(check_hello(&own, &hello(0, 2, 1), &AcceptAll), Ok(()));
         let refused = check_hello(&own, &hello(0, 2, 1), &MembersOnly);
         assert!(matches!(refused, Err(Rejection::WrongCluster(_))));
         assert!(check_hello(&identity(0, 1), &hello(0, 2, 1), &MembersOnly).is_err());
-        assert_eq!(check_hello(&identity(0, 1), &hello(0, 2, 1), &Everyone), Ok(()));
+        assert_eq!(check_hello(&identity(0, 1), &hello(0, 2, 1), &AcceptAll), Ok(()));
     }
 }

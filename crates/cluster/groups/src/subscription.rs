@@ -24,7 +24,7 @@ impl TopicSelection {
     /// # Errors
     /// `InvalidSubscription`, which describes what is invalid.
     pub fn new(topics: &[String], patterns: &[String]) -> Result<Self, GroupError> {
-        let invalid = |words: String| Err(GroupError::InvalidSubscription(words));
+        let invalid = |reason: String| Err(GroupError::InvalidSubscription(reason));
         let count = topics.len() + patterns.len();
         if count == 0 {
             return invalid("the subscription names no topic and no pattern".to_owned());
@@ -111,14 +111,14 @@ pub(crate) fn counted(topics: &BTreeSet<TopicId>, image: &Image) -> Vec<TopicPar
 mod tests {
     use super::*;
 
-    fn words(list: &[&str]) -> Vec<String> {
+    fn strings(list: &[&str]) -> Vec<String> {
         list.iter().map(|word| (*word).to_owned()).collect()
     }
 
     #[test]
     fn an_invalid_subscription_is_rejected_with_the_reason() {
         let refused = |topics: &[&str], patterns: &[&str]| {
-            let wanted = TopicSelection::new(&words(topics), &words(patterns));
+            let wanted = TopicSelection::new(&strings(topics), &strings(patterns));
             wanted.and_then(|wanted| wanted.check_patterns()).expect_err("refused").to_string()
         };
         assert_eq!(refused(&[], &[]), "the subscription names no topic and no pattern");
@@ -148,7 +148,7 @@ mod tests {
     #[test]
     fn a_topic_named_twice_counts_once() {
         let wanted =
-            TopicSelection::new(&words(&["b", "a", "b"]), &words(&["x", "x"])).expect("valid");
+            TopicSelection::new(&strings(&["b", "a", "b"]), &strings(&["x", "x"])).expect("valid");
         assert_eq!((wanted.topics.len(), wanted.patterns.len()), (2, 1));
     }
 

@@ -7,7 +7,7 @@
 //! the remaining records are copied, and the metadata group is notified that the move is complete.
 //! This module keeps no state: the current leader derives the next step from the replicated state.
 
-mod bring;
+mod copy;
 mod hand_over;
 mod piece;
 
@@ -24,7 +24,7 @@ use quipu_runtime::Deadline;
 use quipu_shard::Shard;
 use quipu_types::PartitionId;
 
-use bring::MoveError;
+use copy::MoveError;
 
 use crate::damage::Damages;
 
@@ -54,7 +54,7 @@ pub(crate) async fn run(local: Arc<Node>, shard: Shard) {
     let mut images = local.metadata.watch();
     let mut status_watch = [shard.group().status()];
     let mut in_flight = BTreeSet::new();
-    let mut bringing = IncomingMove::new();
+    let mut in_progress = IncomingMove::new();
     let mut last: Option<PartitionId> = None;
     loop {
         status_watch[0].borrow_and_update();
@@ -66,11 +66,11 @@ pub(crate) async fn run(local: Arc<Node>, shard: Shard) {
             for (partition, moving) in next {
                 in_flight.insert(partition);
                 last = Some(partition);
-                bringing.push(bring(Arc::clone(&local), shard.clone(), partition, moving));
+                in_progress.push(copy_in(Arc::clone(&local), shard.clone(), partition, moving));
             }
         } else {
             // This node is not the leader. The leader resumes the moves from the replicated state.
-            bringing.clear();
+            in_progress.clear();
             in_flight.clear();
         }
         let clock = &local.clock;
@@ -79,9 +79,9 @@ pub(crate) async fn run(local: Arc<Node>, shard: Shard) {
             long_poll::wait(std::iter::once(&mut images), &mut status_watch, clock, deadline);
         tokio::select! {
             _ = news => {}
-            Some((partition, brought)) = bringing.next(), if !bringing.is_empty() => {
+            Some((partition, copied)) = in_progress.next(), if !in_progress.is_empty() => {
                 in_flight.remove(&partition);
-                if let Err(why) = brought {
+                if let Err(why) = copied {
                     tracing::info!(shard = %shard.id(), %partition, %why, "partition move is not complete yet");
                 }
             }
@@ -89,18 +89,18 @@ pub(crate) async fn run(local: Arc<Node>, shard: Shard) {
     }
 }
 
-fn bring(
+fn copy_in(
     local: Arc<Node>,
     shard: Shard,
     partition: PartitionId,
     moving: PartitionMove,
 ) -> BoxFuture<'static, (PartitionId, Result<(), MoveError>)> {
     Box::pin(async move {
-        let brought = bring::bring(&local, &shard, partition, moving).await;
-        if brought.is_err() {
+        let copied = copy::copy_in(&local, &shard, partition, moving).await;
+        if copied.is_err() {
             tokio::time::sleep(PAUSE).await;
         }
-        (partition, brought)
+        (partition, copied)
     })
 }
 

@@ -76,11 +76,11 @@ async fn advance(local: &Node, shard: &Shard, record: &ShardRecord, as_of: Metad
     };
     let Some(step) = step else { return };
     // Without a majority, Raft rejects every new membership change and logs an error each time.
-    let is_new_change = !raft_state.is_half_way() && !matches!(step, Step::Settle(_));
+    let is_new_change = !raft_state.is_halfway() && !matches!(step, Step::Settle(_));
     if is_new_change && !local.consensus.has_majority(group) {
         return;
     }
-    if !raft_state.is_half_way() && !is_confirmed(local, shard, record).await {
+    if !raft_state.is_halfway() && !is_confirmed(local, shard, record).await {
         return;
     }
     tracing::info!(shard = %shard.id(), ?step, "changing the members of a shard");

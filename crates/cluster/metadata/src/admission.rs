@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn a_removed_node_loses_its_connections_and_is_told_why() {
+    fn a_removed_node_loses_its_connections_and_receives_the_reason() {
         let mut image = image();
         image.removed.insert(NodeId::new(2), directory(2));
         let admission = admission(image);

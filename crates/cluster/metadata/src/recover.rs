@@ -157,7 +157,7 @@ mod tests {
     use crate::topic_config::{ConfigKey, Setting, TopicConfig};
 
     #[test]
-    fn survivors_go_on_with_one_replica_of_everything_and_lost_nodes_are_removed() {
+    fn survivors_continue_with_one_replica_of_everything_and_lost_nodes_are_removed() {
         let (node, shard, replica) = (NodeId::new, ShardId::new, ReplicaId::new);
         let mut state = State::default();
         let image = &mut state.image;

@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn payloads_have_the_layouts_of_earlier_releases_and_no_other_length() {
+    fn payloads_have_fixed_layouts_and_reject_other_lengths() {
         let long = u64::to_be_bytes;
         let partition = PartitionId::new(TopicId::from_bytes([9; 16]), PartitionIndex::new(3));
         check(partition, &[&[9; 16], &[0, 0, 0, 3]]);

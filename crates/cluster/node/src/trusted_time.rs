@@ -526,9 +526,8 @@ mod tests {
         assert_eq!(time.now(&clock, true), Some(TimestampMs::new(NOW_MS)));
     }
 
-    /// Regression test for two cases that a chaos run found. A node that had started while all
-    /// clocks were an hour ahead deleted events a second after they were stored, and kept doing so
-    /// for a day.
+    /// If the node trusted clocks that are an hour ahead, it would delete events a second after
+    /// they are stored.
     #[tokio::test(start_paused = true)]
     async fn a_node_that_starts_while_all_clocks_are_ahead_deletes_nothing_early() {
         const HOUR_MS: i64 = 3_600_000;
@@ -552,8 +551,8 @@ mod tests {
         }
     }
 
-    /// Regression test for a case that a chaos run found. One clock was behind, and its time was
-    /// recorded on disk. All nodes adopted that time at their next start, and retention stopped.
+    /// If the time of that clock were recorded on disk, all nodes would adopt it at their next
+    /// start, and retention would stop.
     #[tokio::test(start_paused = true)]
     async fn one_clock_that_is_behind_does_not_prevail_while_the_third_node_is_down() {
         const BEHIND_MS: i64 = 2 * 3_600_000;
@@ -572,7 +571,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_clock_that_jumps_between_two_comparisons_changes_no_stamp() {
+    async fn a_clock_that_jumps_between_two_comparisons_changes_no_timestamp() {
         let clock = Clock::fixed(NOW_MS);
         let time = TrustedTime::new(&clock, None);
         time.note(&clock, vec![reading(&clock, 2, 0), reading(&clock, 3, 0)]);
@@ -581,7 +580,6 @@ mod tests {
         assert_eq!(clock.cluster_ms(), NOW_MS + 5_000);
     }
 
-    /// Regression test for a case that a chaos run found.
     #[tokio::test(start_paused = true)]
     async fn a_clock_that_jumps_during_a_comparison_changes_no_timestamp() {
         let clock = Clock::fixed(NOW_MS);
@@ -592,7 +590,6 @@ mod tests {
         assert_eq!(clock.cluster_ms(), NOW_MS);
     }
 
-    /// Regression test for a case that a chaos run found.
     #[tokio::test(start_paused = true)]
     async fn timestamps_follow_a_backward_jump_of_all_clocks_only_if_it_lasts() {
         let clock = Clock::fixed(NOW_MS);

@@ -152,7 +152,7 @@ pub enum PartitionControl {
         /// The id of the move.
         by: MoveId,
         /// Whether to discard the data received so far.
-        is_anew: bool,
+        is_restart: bool,
         /// The configuration that apply needs.
         config: PartitionConfig,
     },
@@ -435,9 +435,9 @@ impl PartitionControl {
             | Self::Seal { by, .. }
             | Self::Unseal { by, .. } => into.put_u64(by.get()),
             Self::Trim { to, .. } => into.put_u64(to.get()),
-            Self::Receive { by, is_anew, config, .. } => {
+            Self::Receive { by, is_restart, config, .. } => {
                 into.put_u64(by.get());
-                into.put_u8(u8::from(*is_anew));
+                into.put_u8(u8::from(*is_restart));
                 config.encode(into);
             }
             Self::TakeOver { by, progress, .. } => {
@@ -469,7 +469,7 @@ impl PartitionControl {
             (tag::RECEIVE, 25) => Ok(Self::Receive {
                 partition,
                 by: MoveId::new(body.get_u64()),
-                is_anew: body.get_u8() != 0,
+                is_restart: body.get_u8() != 0,
                 config: PartitionConfig::decode(&mut body),
             }),
             (tag::CUT, 0) => Ok(Self::Cut { partition }),

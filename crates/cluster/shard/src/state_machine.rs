@@ -336,8 +336,8 @@ impl ShardStateMachine {
             PartitionControl::Close { partition, arrived_by } => {
                 Ok(self.apply_close(partition, arrived_by))
             }
-            PartitionControl::Receive { partition, by, is_anew, config } => {
-                self.apply_receive(id, partition, by, is_anew, config)
+            PartitionControl::Receive { partition, by, is_restart, config } => {
+                self.apply_receive(id, partition, by, is_restart, config)
             }
             PartitionControl::Cut { partition } => self.apply_cut(partition),
             PartitionControl::TakeOver { partition, by, progress } => {

@@ -218,7 +218,7 @@ fn a_change_of_any_byte_is_reported_with_the_chain_and_the_number() {
 }
 
 #[test]
-fn removed_swapped_and_cut_records_are_told_apart() {
+fn removed_swapped_and_cut_records_are_distinguished() {
     let check = |numbers: &[usize]| found(&verify(&pick(numbers), NOTHING_DELETED));
     assert_eq!(check(&[1, 2, 5, 6]), [(Missing, 3, 4)]);
     assert_eq!(check(&[1, 2, 4, 3, 5, 6]), [(OutOfOrder, 3, 3)]);

@@ -39,8 +39,8 @@ pub enum Command {
         /// update removes no topic from any member.
         #[serde(default)]
         image: MetadataVersion,
-        /// Whether the group keeps its subscription while it has no members, and reads from their
-        /// beginning the topics that the subscription selects later. Set from format level 6.
+        /// Whether the group keeps its subscription while it has no members. Topics that match
+        /// the subscription later are then read from their start. This needs format level 6.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         remember: bool,
     },
@@ -135,7 +135,7 @@ pub enum Command {
         key: TransactionKey,
         /// The epoch of its producer.
         epoch: ProducerEpoch,
-        /// The member that has read the records, or `None` unless it is a native one.
+        /// The member that has read the records, if it uses Quipu's own protocol.
         member: Option<Committer>,
         /// The positions.
         #[serde(with = "by_topic::rows")]

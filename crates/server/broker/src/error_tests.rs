@@ -14,12 +14,12 @@ use quipu_types::{
 };
 
 use crate::AdminError;
-use crate::checksum::ChecksumError;
 use crate::delete_records::DeleteRecordsError;
 use crate::error::{RETRY_LATER, RETRY_SOON, RouteError};
 use crate::fetch::FetchError;
 use crate::list_offsets::ListOffsetsError;
 use crate::produce::ProduceError;
+use crate::replica::ReplicaError;
 use crate::topics::LookupError;
 use crate::transfer::TransferLeaderError;
 use quipu_consensus::Full;
@@ -41,10 +41,10 @@ fn check<E: OperationError>(table: &[Row<E>]) {
             (*code, *effect, *retry),
             "{error}"
         );
-        let words = error.to_string();
-        assert!(!words.is_empty() && !words.ends_with('.'), "{words:?}");
+        let message = error.to_string();
+        assert!(!message.is_empty() && !message.ends_with('.'), "{message:?}");
         for (name, value) in error.fields() {
-            assert!(!value.is_empty(), "{name} of {words:?}");
+            assert!(!value.is_empty(), "{name} of {message:?}");
         }
     }
 }
@@ -57,11 +57,11 @@ fn bad_name() -> quipu_types::InvalidTopicName {
     TopicName::new("a/b").expect_err("a topic name cannot contain a slash")
 }
 
-fn corrupt(is_mending: bool) -> FetchError {
-    FetchError::Corrupt { words: words(), asked: Offset::ZERO, is_mending }
+fn corrupt(is_repairing: bool) -> FetchError {
+    FetchError::Corrupt { cause: cause(), asked: Offset::ZERO, is_repairing }
 }
 
-fn words() -> String {
+fn cause() -> String {
     "segment 0 at 61".to_owned()
 }
 
@@ -197,7 +197,7 @@ fn reads() {
         ),
         (corrupt(false), ErrorCode::DataCorrupt, NO, NEVER),
         (corrupt(true), ErrorCode::DataCorrupt, NO, Retry::After(Duration::from_secs(1))),
-        (FetchError::Io { words: words() }, ErrorCode::Internal, NO, LATER),
+        (FetchError::Io { cause: cause() }, ErrorCode::Internal, NO, LATER),
     ]);
     let unconfirmed = ListOffsetsError::Unconfirmed;
     check(&[
@@ -217,16 +217,16 @@ fn reads() {
         (unconfirmed(ReadIndexError::NoQuorum), ErrorCode::LeadershipLost, NO, SOON),
         (unconfirmed(ReadIndexError::Deadline), ErrorCode::DeadlineExceeded, NO, SOON),
         (unconfirmed(ReadIndexError::Stopped), ErrorCode::Stopping, NO, LATER),
-        (ListOffsetsError::Corrupt { words: words() }, ErrorCode::DataCorrupt, NO, NEVER),
-        (ListOffsetsError::Io { words: words() }, ErrorCode::Internal, NO, LATER),
+        (ListOffsetsError::Corrupt { cause: cause() }, ErrorCode::DataCorrupt, NO, NEVER),
+        (ListOffsetsError::Io { cause: cause() }, ErrorCode::Internal, NO, LATER),
     ]);
     let unknown = LookupError::Unknown { name: name(), auto_create: None };
     check(&[
-        (ChecksumError::Lookup(unknown), ErrorCode::UnknownTopic, NO, NEVER),
-        (ChecksumError::Route(RouteError::NotReady), ErrorCode::PartitionNotReady, NO, SOON),
-        (ChecksumError::NoReplica { nodes: vec![NODE] }, ErrorCode::WrongNode, NO, AT),
-        (ChecksumError::Corrupt { words: words() }, ErrorCode::DataCorrupt, NO, NEVER),
-        (ChecksumError::Io { words: words() }, ErrorCode::Internal, NO, LATER),
+        (ReplicaError::Lookup(unknown), ErrorCode::UnknownTopic, NO, NEVER),
+        (ReplicaError::Route(RouteError::NotReady), ErrorCode::PartitionNotReady, NO, SOON),
+        (ReplicaError::NoReplica { nodes: vec![NODE] }, ErrorCode::WrongNode, NO, AT),
+        (ReplicaError::Corrupt { cause: cause() }, ErrorCode::DataCorrupt, NO, NEVER),
+        (ReplicaError::Io { cause: cause() }, ErrorCode::Internal, NO, LATER),
     ]);
 }
 
@@ -339,7 +339,7 @@ fn transfers() {
         (call(CallError::Unreachable { node: NODE }), ErrorCode::LeaderUnknown, NO, LATER),
         (call(CallError::Lost { node: NODE }), ErrorCode::LeaderUnknown, MAYBE, LATER),
         (call(CallError::NoHandler { node: NODE, kind: 1 }), ErrorCode::LeaderUnknown, NO, LATER),
-        (call(CallError::Refused(words())), ErrorCode::NotEnoughReplicas, MAYBE, LATER),
+        (call(CallError::Refused(cause())), ErrorCode::NotEnoughReplicas, MAYBE, LATER),
         (call(CallError::Deadline), ErrorCode::DeadlineExceeded, MAYBE, LATER),
     ]);
 }

@@ -261,11 +261,11 @@ impl Broker {
     /// the data is being repaired. The client retries only in that case.
     fn note_damage(&self, known: &Known, fetched: &mut [FetchedPartition]) {
         for partition in fetched {
-            let Err(FetchError::Corrupt { asked, is_mending, .. }) = &mut partition.result else {
+            let Err(FetchError::Corrupt { asked, is_repairing, .. }) = &mut partition.result else {
                 continue;
             };
             let id = PartitionId::new(partition.topic, partition.partition);
-            *is_mending = self.inner.hosting.note_damage(&known.image, id, *asked);
+            *is_repairing = self.inner.hosting.note_damage(&known.image, id, *asked);
         }
     }
 

@@ -64,18 +64,18 @@ pub enum ListOffsetsError {
     #[op(ReadIndexError::Stopped => Stopping, retry = RETRY_LATER)]
     Unconfirmed(ReadIndexError),
     /// Stored bytes failed their checksum.
-    #[error("stored bytes are damaged: {words}")]
+    #[error("stored bytes are damaged: {cause}")]
     #[op(DataCorrupt)]
     Corrupt {
         /// The file, the position, and the expected and actual values.
-        words: String,
+        cause: String,
     },
     /// The disk failed.
-    #[error("reading failed: {words}")]
+    #[error("reading failed: {cause}")]
     #[op(Internal, retry = RETRY_LATER)]
     Io {
         /// The operating system's error message.
-        words: String,
+        cause: String,
     },
 }
 
@@ -175,14 +175,14 @@ async fn find_by_time(
             timestamp: found.map(|(_, timestamp)| timestamp),
         }),
         Err(error) => {
-            let words = error.to_string();
+            let cause = error.to_string();
             Err(match error {
                 // The prefix was trimmed between the lookup and the read.
                 ReadError::OffsetOutOfRange { .. } | ReadError::Closed => {
                     RouteError::NotReady.into()
                 }
-                ReadError::Corrupt(_) => ListOffsetsError::Corrupt { words },
-                ReadError::Io(_) => ListOffsetsError::Io { words },
+                ReadError::Corrupt(_) => ListOffsetsError::Corrupt { cause },
+                ReadError::Io(_) => ListOffsetsError::Io { cause },
             })
         }
     }

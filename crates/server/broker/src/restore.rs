@@ -295,7 +295,8 @@ impl Broker {
             None => {
                 let config =
                     quipu_hosting::partition_config(&known.image.effective(&target.route.topic));
-                let receive = PartitionControl::Receive { partition, by, is_anew: false, config };
+                let receive =
+                    PartitionControl::Receive { partition, by, is_restart: false, config };
                 shard.control_as_leader(receive, deadline).await?;
                 Offset::ZERO
             }

@@ -154,8 +154,8 @@ impl Broker {
             scan.run(&mut index, |from, bytes| handle.read_committed(from, bytes))
         });
         let mut page = search.await.expect("the blocking search does not panic");
-        if let Err(FetchError::Corrupt { asked, is_mending, .. }) = &mut page {
-            *is_mending = self.inner.hosting.note_damage(&known.image, partition, *asked);
+        if let Err(FetchError::Corrupt { asked, is_repairing, .. }) = &mut page {
+            *is_repairing = self.inner.hosting.note_damage(&known.image, partition, *asked);
         }
         Ok(page?)
     }

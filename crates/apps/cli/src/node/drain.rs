@@ -230,9 +230,9 @@ impl Drain<'_> {
                 self.obstacle.replace(format!("it is not certain that node {node} leads nothing"));
                 return None;
             }
-            let words = format!("node {node} still leads {}", named("shard", &left.pending));
-            self.obstacle.replace(format!("{words}; leadership moves when it stops"));
-            Some((left.pending.len(), words))
+            let message = format!("node {node} still leads {}", named("shard", &left.pending));
+            self.obstacle.replace(format!("{message}; leadership moves when it stops"));
+            Some((left.pending.len(), message))
         };
         let waited = waiting::wait_until_done(|| admin.describe_cluster(), look).await;
         waited.with_context(|| format!("node {node} may still lead some shards"))?;
@@ -256,9 +256,9 @@ mod tests {
     use super::*;
     use crate::args::{Command, Invocation, NodeVerb};
 
-    fn args(words: &[&str]) -> Result<DrainArgs, clap::Error> {
-        let words = ["quipu", "node", "drain"].iter().chain(words);
-        let Command::Node(NodeVerb::Drain(args)) = Invocation::try_parse_from(words)?.command
+    fn args(arguments: &[&str]) -> Result<DrainArgs, clap::Error> {
+        let arguments = ["quipu", "node", "drain"].iter().chain(arguments);
+        let Command::Node(NodeVerb::Drain(args)) = Invocation::try_parse_from(arguments)?.command
         else {
             panic!("parsed as another subcommand")
         };
@@ -280,8 +280,10 @@ mod tests {
 
     #[test]
     fn a_drain_has_an_end() {
-        let of =
-            |words: &[&str]| change(&args(words).expect("words")).expect("the duration is valid");
+        let of = |arguments: &[&str]| {
+            change(&args(arguments).expect("the arguments are valid"))
+                .expect("the duration is valid")
+        };
         let until_restart = |span, force| NodeChange::Drain { span, until_restart: true, force };
         assert_eq!(of(&["2"]), NodeChange::drain(SPAN));
         assert_eq!(of(&["--local", "--until-restart"]), until_restart(SPAN_UNTIL_RESTART, false));

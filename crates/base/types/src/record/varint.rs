@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn too_long_too_wide_and_cut_varints_are_told_apart() {
+    fn too_long_too_wide_and_cut_varints_are_distinguished() {
         assert_eq!(get_i64(&[]), Err(InvalidVarint::Truncated));
         assert_eq!(get_i64(&[0x80; 9]), Err(InvalidVarint::Truncated));
         assert_eq!(get_i64(&[0x80; 10]), Err(InvalidVarint::TooLong));

@@ -79,8 +79,8 @@ async fn leadership_is_handed_over_on_request() {
     assert_eq!(leader.leadership(), None);
     cluster.write("after").await;
     cluster.agree_on(&["before", "after"].map(|it| Bytes::from_static(it.as_bytes()))).await;
-    let to_nobody = cluster.group(to).transfer_leadership(ReplicaId::new(99)).await;
-    assert!(to_nobody.is_err());
+    let to_unknown = cluster.group(to).transfer_leadership(ReplicaId::new(99)).await;
+    assert!(to_unknown.is_err());
 }
 
 /// The leader's own connections keep working, so its followers' election timers never expire.

@@ -264,15 +264,15 @@ async fn throughput_is_printed() {
     let command = Bytes::from(vec![0; 1_024]);
     let (count, in_flight) = (4_000, 64);
     let started = clock.monotonic();
-    let mut under_way = futures::stream::FuturesUnordered::new();
+    let mut pending = futures::stream::FuturesUnordered::new();
     let mut proposed = 0;
     let mut done = 0;
     while done < count {
-        while proposed < count && under_way.len() < in_flight {
-            under_way.push(leader.propose(leadership, command.clone(), None));
+        while proposed < count && pending.len() < in_flight {
+            pending.push(leader.propose(leadership, command.clone(), None));
             proposed += 1;
         }
-        let next = futures::StreamExt::next(&mut under_way);
+        let next = futures::StreamExt::next(&mut pending);
         tokio::time::timeout(TIMEOUT, next)
             .await
             .expect("the proposal completes in time")

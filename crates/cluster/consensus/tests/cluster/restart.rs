@@ -167,8 +167,8 @@ async fn a_closed_group_stores_nothing_any_more() {
     let (group, consensus) = (cluster.group(3), Arc::clone(&cluster.node(3).consensus));
     let file = cluster.plan_of(3).directory.join(format!("checkpoint-{SHARD}"));
     let (made, stored) = futures::join!(group.checkpoint(), async {
-        let is_under_way = || group.checkpointed().now_or_never().is_none().then_some(());
-        until("the checkpoint to wait for the journal", is_under_way).await;
+        let is_in_progress = || group.checkpointed().now_or_never().is_none().then_some(());
+        until("the checkpoint to wait for the journal", is_in_progress).await;
         let releasing = async {
             let mut status = group.status();
             status.wait_for(|status| status.role == Role::Stopped).await.unwrap();

@@ -16,7 +16,7 @@ use quipu_types::{
 };
 use tokio::sync::Mutex;
 
-use super::bring::{IncomingMove, MoveError};
+use super::copy::{IncomingMove, MoveError};
 
 /// Minimum partition size for a handover. Copying a smaller partition is faster than taking a
 /// checkpoint on every replica of both shards.

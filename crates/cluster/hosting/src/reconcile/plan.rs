@@ -187,13 +187,13 @@ mod tests {
     fn missing_partitions_are_opened_and_extra_ones_are_candidates_for_closing() {
         let image = image(&[("a", None)]);
         let (partition, shard) = only_partition(&image, "a");
-        let stranger = PartitionId::new(TopicId::from_bytes([9; 16]), partition.index);
+        let unplaced = PartitionId::new(TopicId::from_bytes([9; 16]), partition.index);
         let hosted =
-            BTreeMap::from([(stranger, (PartitionConfig::default(), Ownership::default()))]);
+            BTreeMap::from([(unplaced, (PartitionConfig::default(), Ownership::default()))]);
         let plan = Plan::compare(&image, shard, &hosted);
         let opened: Vec<PartitionId> = plan.open.iter().map(|(partition, _)| *partition).collect();
         assert!(plan.must_be_confirmed());
-        assert_eq!((opened, plan.close), (vec![partition], vec![(stranger, None)]));
+        assert_eq!((opened, plan.close), (vec![partition], vec![(unplaced, None)]));
     }
 
     #[test]

@@ -40,7 +40,7 @@ pub(super) struct LeaderView {
 impl LeaderView {
     /// Whether a membership change is half complete. It must be finished regardless of the current
     /// target.
-    pub(super) const fn is_half_way(&self) -> bool {
+    pub(super) const fn is_halfway(&self) -> bool {
         matches!(self.change, MembersChange::Joint(_))
     }
 

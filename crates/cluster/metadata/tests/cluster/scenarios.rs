@@ -169,8 +169,8 @@ async fn leadership_moves_back_to_the_preferred_leader() {
             let at = nodes.iter().find(|other| other.consensus.identity().node == *node).unwrap();
             groups.push(at.open(*shard, *replica, Box::new(Idle)).await);
         }
-        let stranger = groups.last().unwrap();
-        stranger.initialize(record.replicas.clone()).await.unwrap();
+        let last = groups.last().unwrap();
+        last.initialize(record.replicas.clone()).await.unwrap();
     }
     eventually("every shard led by its preferred leader", || {
         let is_home = |shard: &ShardId| {

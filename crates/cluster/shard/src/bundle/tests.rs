@@ -32,7 +32,7 @@ fn every_command() -> Bundle {
 fn every_move() -> Bundle {
     let (partition, by) = (partition(7), MoveId::new(9));
     let config = PartitionConfig { segment_bytes: 0x0102_0304, segment_age_ms: 5 };
-    let receive = PartitionControl::Receive { partition, by, is_anew: true, config };
+    let receive = PartitionControl::Receive { partition, by, is_restart: true, config };
     let state = Bytes::from_static(b"a state");
     let adopt = PartitionControl::Adopt { partition, by, epoch_after: LeaderEpoch::new(4), state };
     let import =
@@ -195,7 +195,7 @@ fn any_command() -> impl Strategy<Value = Command> {
             5 => Command::Control(PartitionControl::Receive {
                 partition,
                 by: MoveId::new(a),
-                is_anew: b % 2 == 0,
+                is_restart: b % 2 == 0,
                 config: PartitionConfig { segment_bytes: a, segment_age_ms: b },
             }),
             6 => Command::Control(PartitionControl::Adopt {

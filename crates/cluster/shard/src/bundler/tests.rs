@@ -465,7 +465,7 @@ async fn imported_batches_are_not_measured_as_appends() {
 #[tokio::test(start_paused = true)]
 async fn stopping_rejects_queued_commands_and_completes_those_in_flight() {
     let bench = Bench::start();
-    let on_its_way = bench.append(1, Acks::Quorum, 1);
+    let in_flight = bench.append(1, Acks::Quorum, 1);
     let call = bench.call().await;
     bench.set_role(ProposerRole::LeaderNotReady);
     let waiting = bench.append(1, Acks::Quorum, 1);
@@ -473,7 +473,7 @@ async fn stopping_rejects_queued_commands_and_completes_those_in_flight() {
     bench.stop.notify_one();
     assert_eq!(answer(waiting).await, Err(AppendError::Stopping));
     call.reply.send(applied(1, &[appended(3)])).unwrap();
-    assert_eq!(answer(on_its_way).await.unwrap().base_offset, Some(Offset::new(3)));
+    assert_eq!(answer(in_flight).await.unwrap().base_offset, Some(Offset::new(3)));
     bench.task.await.unwrap();
 }
 

@@ -17,19 +17,19 @@ use crate::reply::Outcome;
 use crate::table::leader_epoch;
 
 impl ShardStateMachine {
-    /// Starts receiving a partition. With `is_anew`, an incomplete copy is discarded and the
+    /// Starts receiving a partition. With `is_restart`, an incomplete copy is discarded and the
     /// transfer restarts.
     pub(super) fn apply_receive(
         &mut self,
         id: EntryId,
         partition: PartitionId,
         by: MoveId,
-        is_anew: bool,
+        is_restart: bool,
         config: PartitionConfig,
     ) -> Result<Outcome, StateMachineError> {
         if let Some(ownership) = self.hosted.get(&partition).map(|hosted| hosted.ownership) {
             match ownership.claim(by) {
-                Claim::Same if is_anew && ownership.is_receiving(by) => self.unhost(partition),
+                Claim::Same if is_restart && ownership.is_receiving(by) => self.unhost(partition),
                 Claim::Same => return Ok(Outcome::Opened { is_new: false }),
                 Claim::Refused => return Ok(Outcome::Misplaced),
                 Claim::Replaces => self.unhost(partition),

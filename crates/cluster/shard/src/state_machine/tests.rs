@@ -507,7 +507,7 @@ fn a_snapshot_carries_only_what_the_follower_lacks() {
 }
 
 #[test]
-fn a_partition_behind_the_leaders_log_start_begins_anew() {
+fn a_partition_behind_the_leaders_log_start_starts_empty() {
     let (mut leader, mut follower) = (Replica::new(), Replica::new());
     for replica in [&mut leader, &mut follower] {
         replica.apply(vec![open_with(1, small()), append_large(1, 1)]);

@@ -41,7 +41,7 @@ impl Cluster {
         Self { counts, image: 1, group_count, is_honest }
     }
 
-    pub(crate) fn wish(&mut self, random: &mut Random, model: &Model) -> Command {
+    pub(crate) fn next_command(&mut self, random: &mut Random, model: &Model) -> Command {
         let group = GroupName::new(&format!("g{}", random.below(self.group_count))).unwrap();
         let none = ModelGroup::default();
         let now = model.groups.get(&group).unwrap_or(&none);

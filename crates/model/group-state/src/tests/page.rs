@@ -149,9 +149,9 @@ fn another_version_or_an_unknown_field_is_refused() {
         Groups::open([(key, row.to_owned().into())]).map(drop).map_err(|error| error.to_string())
     };
     let newer = row.replacen("\"v\":1", "\"v\":2", 1);
-    let words = "a consumer group row is damaged or was written by a newer release: version 2, this \
+    let message = "a consumer group row is damaged or was written by a newer release: version 2, this \
                  release reads 1";
-    assert_eq!(open(&newer), Err(words.to_owned()));
+    assert_eq!(open(&newer), Err(message.to_owned()));
     assert!(open(&row.replacen("\"epoch\"", "\"epoque\"", 1)).is_err());
     assert!(open(&row[..row.len() - 1]).is_err());
     for example in examples("Commands") {

@@ -90,7 +90,7 @@ impl Run {
                 return self.apply(command, is_traced);
             }
         }
-        let command = self.cluster.wish(&mut self.random, &self.model);
+        let command = self.cluster.next_command(&mut self.random, &self.model);
         self.apply(command, is_traced)
     }
 

@@ -380,12 +380,12 @@ impl Receiver {
 
     /// The time from which the nodes that are not probed yet are no longer waited for, which is at
     /// least `earliest`. `None` while no node has responded.
-    fn probed_at(&self, earliest: Instant, patience: Duration) -> Option<Instant> {
+    fn probed_at(&self, earliest: Instant, timeout: Duration) -> Option<Instant> {
         let is_probed = |id| self.nodes.get(&id).is_some_and(|node| node.is_probed);
         if self.client.shared.view.load().live_nodes().all(is_probed) {
             return Some(earliest);
         }
-        self.responded_at.map(|at| earliest.max(at + patience))
+        self.responded_at.map(|at| earliest.max(at + timeout))
     }
 
     /// When the next `Receive` can start.

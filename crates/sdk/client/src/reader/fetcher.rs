@@ -190,9 +190,9 @@ impl Fetcher {
     /// Sends requests for the partitions that have none in flight. Returns the time of the next
     /// check.
     fn request(&mut self, now: Duration, output: &Output) -> Result<Duration> {
-        let mut look_again = self.next_tick;
+        let mut check_at = self.next_tick;
         if output.buffered() >= self.config.buffer_bytes {
-            return Ok(look_again);
+            return Ok(check_at);
         }
         // Half of the buffer is divided among the partitions, so that backlogs cannot fill it.
         let half = self.config.buffer_bytes.div_ceil(2);
@@ -210,15 +210,15 @@ impl Fetcher {
         for id in idle {
             match self.leader(id, now)? {
                 Ok(leader) => by_node.entry(leader).or_default().push(id),
-                Err(at) => look_again = look_again.min(at),
+                Err(at) => check_at = check_at.min(at),
             }
         }
         for (node, ids) in by_node {
             if let Err(at) = self.ask(node, ids, allowance, now) {
-                look_again = look_again.min(at);
+                check_at = check_at.min(at);
             }
         }
-        Ok(look_again)
+        Ok(check_at)
     }
 
     /// The node to fetch a partition from, or the time of the next check.

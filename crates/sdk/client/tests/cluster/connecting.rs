@@ -183,7 +183,7 @@ async fn an_unknown_topic_is_an_error_of_the_call_that_named_it() {
 #[tokio::test]
 async fn a_topic_is_found_if_any_node_knows_it() {
     let cluster = Cluster::start(3, 1).await;
-    cluster.lock().ignorant = vec![1, 3];
+    cluster.lock().unaware_nodes = vec![1, 3];
     let client = cluster.client().await;
     client.publish(NewRecord::new("fees", "0")).await.unwrap();
 }
@@ -192,7 +192,7 @@ async fn a_topic_is_found_if_any_node_knows_it() {
 async fn a_topic_can_be_used_as_soon_as_it_was_created() {
     let cluster = Cluster::start(2, 1).await;
     let client = cluster.client().await;
-    cluster.lock().ignorant = vec![1, 2];
+    cluster.lock().unaware_nodes = vec![1, 2];
     let topic = client.admin().create_topic(NewTopic::new("new").partitions(2)).await.unwrap();
     assert_eq!(topic.partitions.len(), 2);
     let receipt = client.publish(NewRecord::new("new", "0").partition(1)).await.unwrap();
@@ -236,7 +236,7 @@ async fn offsets_are_asked_of_each_leader_even_after_it_moved() {
     {
         let mut state = cluster.lock();
         let topic = state.topics.get_mut("fees").unwrap();
-        topic.rumour = Some(topic.leaders.clone());
+        topic.stale_leaders = Some(topic.leaders.clone());
         topic.leaders = vec![Some(2), Some(1)];
     }
     let latest = client.admin().list_offsets("fees", &[], OffsetAt::Latest).await.unwrap();

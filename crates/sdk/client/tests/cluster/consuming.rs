@@ -58,7 +58,7 @@ async fn an_acknowledgement_resolves_when_the_position_that_covers_it_is_committ
 }
 
 #[tokio::test]
-async fn reading_goes_on_at_the_position_of_the_group() {
+async fn reading_continues_at_the_position_of_the_group() {
     let cluster = Cluster::start(1, 2).await;
     let client = cluster.client().await;
     fill(&client, 0, 10, 5).await;
@@ -204,7 +204,7 @@ async fn a_revoked_partition_whose_messages_were_dropped_is_released_immediately
 }
 
 #[tokio::test]
-async fn a_stale_commit_loses_the_assignment_and_others_go_on() {
+async fn a_stale_commit_loses_the_assignment_and_others_continue() {
     let cluster = Cluster::start(1, 2).await;
     let client = cluster.client().await;
     fill(&client, 0, 10, 5).await;

@@ -34,7 +34,7 @@ async fn the_coordinator_is_followed_when_it_moves_and_the_epoch_stays() {
 }
 
 #[tokio::test]
-async fn a_broken_stream_is_resumed_and_reading_goes_on_meanwhile() {
+async fn a_broken_stream_is_resumed_and_reading_continues_meanwhile() {
     let cluster = Cluster::start(1, 1).await;
     let client = cluster.client().await;
     fill(&client, 0, 10, 5).await;
@@ -51,7 +51,7 @@ async fn a_broken_stream_is_resumed_and_reading_goes_on_meanwhile() {
 }
 
 #[tokio::test]
-async fn a_member_the_group_does_not_know_drops_everything_and_joins_anew() {
+async fn a_member_the_group_does_not_know_drops_everything_and_rejoins() {
     let cluster = Cluster::start(1, 1).await;
     let client = cluster.client().await;
     fill(&client, 0, 10, 5).await;

@@ -64,7 +64,7 @@ pub(crate) struct State {
     /// Nodes that are unreachable from the other nodes.
     pub(crate) lost: Vec<u64>,
     /// Nodes that do not know any topic.
-    pub(crate) ignorant: Vec<u64>,
+    pub(crate) unaware_nodes: Vec<u64>,
     /// Isolated nodes, which still consider themselves leaders and receive no updates.
     pub(crate) deposed: Vec<u64>,
     /// Nodes that report that they are cut off from the majority.
@@ -95,7 +95,7 @@ pub(crate) struct Topic {
     /// The initial number of partitions.
     first: u32,
     /// The leaders that metadata reports, if they differ from the actual ones.
-    pub(crate) rumour: Option<Vec<Option<u64>>>,
+    pub(crate) stale_leaders: Option<Vec<Option<u64>>>,
     pub(crate) logs: Vec<Log>,
     pub(crate) max_batch_bytes: u32,
 }
@@ -162,7 +162,7 @@ impl Cluster {
             id: [7; 16],
             leaders,
             first: partitions,
-            rumour: None,
+            stale_leaders: None,
             logs: (0..partitions).map(|_| Log::default()).collect(),
             max_batch_bytes: 1 << 20,
         };
@@ -174,7 +174,7 @@ impl Cluster {
             most_open: 0,
             next_producer: 100,
             lost: Vec::new(),
-            ignorant: Vec::new(),
+            unaware_nodes: Vec::new(),
             deposed: Vec::new(),
             isolated: Vec::new(),
             without_replicas: Vec::new(),
@@ -324,12 +324,12 @@ impl State {
     }
 
     fn metadata(&self, node: u64, name: &str) -> v1::TopicMetadata {
-        let known = self.topics.get(name).filter(|_| !self.ignorant.contains(&node));
+        let known = self.topics.get(name).filter(|_| !self.unaware_nodes.contains(&node));
         let Some(topic) = known else {
             let error = Some(refusal(ErrorCode::UnknownTopic));
             return v1::TopicMetadata { name: name.to_owned(), error, ..Default::default() };
         };
-        let leaders = topic.rumour.as_ref().unwrap_or(&topic.leaders);
+        let leaders = topic.stale_leaders.as_ref().unwrap_or(&topic.leaders);
         let partitions = leaders
             .iter()
             .map(|leader| v1::PartitionMetadata { leader_node: *leader, replica_nodes: vec![] });
@@ -803,7 +803,7 @@ impl v1::admin_server::Admin for Node {
             id: [u8::try_from(state.topics.len()).unwrap() + 50; 16],
             leaders: vec![Some(1); usize::try_from(partitions).unwrap()],
             first: partitions,
-            rumour: None,
+            stale_leaders: None,
             logs: (0..partitions).map(|_| Log::default()).collect(),
             max_batch_bytes: 1 << 20,
         };

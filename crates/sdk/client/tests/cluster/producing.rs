@@ -141,7 +141,7 @@ async fn a_redirect_is_followed_to_the_leader() {
     {
         let mut state = cluster.lock();
         let topic = state.topics.get_mut("fees").unwrap();
-        topic.rumour = Some(vec![Some(1)]);
+        topic.stale_leaders = Some(vec![Some(1)]);
         topic.leaders = vec![Some(2)];
     }
     let receipt = producer.publish(NewRecord::new("fees", "1")).await.unwrap();

@@ -199,7 +199,7 @@ async fn an_out_of_range_policy_resumes_where_records_exist() {
 }
 
 #[tokio::test]
-async fn a_reader_goes_on_from_saved_positions() {
+async fn a_reader_continues_from_saved_positions() {
     let cluster = Cluster::start(1, 2).await;
     let client = cluster.client().await;
     fill(&client, 0, 10, 5).await;

@@ -273,12 +273,12 @@ impl Caller {
 
 /// A change as its audit record shows it.
 fn detail(ChangeQueue { topic, change, .. }: &ChangeQueue) -> String {
-    let mut words = vec![format!("topic={topic:.255}")];
+    let mut parts = vec![format!("topic={topic:.255}")];
     if let QueueChange::Declare { settings, .. } | QueueChange::Alter { settings } = change {
-        words.extend(settings.iter().map(|(key, value)| format!("{key}={value}")));
+        parts.extend(settings.iter().map(|(key, value)| format!("{key}={value}")));
     }
     if let QueueChange::Declare { starts, .. } | QueueChange::Reset { starts, .. } = change {
-        words.extend(starts.iter().map(|(partition, offset)| format!("{partition}={offset}")));
+        parts.extend(starts.iter().map(|(partition, offset)| format!("{partition}={offset}")));
     }
-    words.join(" ")
+    parts.join(" ")
 }

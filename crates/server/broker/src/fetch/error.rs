@@ -29,37 +29,37 @@ pub enum FetchError {
         high_watermark: Offset,
     },
     /// Stored bytes failed their checksum; they are never served.
-    #[error("stored bytes are damaged: {words}")]
-    #[op(DataCorrupt, retry = if *is_mending { RETRY_AFTER_REPAIR.into() } else { Retry::Never })]
+    #[error("stored bytes are damaged: {cause}")]
+    #[op(DataCorrupt, retry = if *is_repairing { RETRY_AFTER_REPAIR.into() } else { Retry::Never })]
     Corrupt {
         /// The file, the position, and the expected and actual values.
-        words: String,
+        cause: String,
         /// The offset that was being read.
         asked: Offset,
         /// Whether the data is being repaired from a peer's copy.
-        is_mending: bool,
+        is_repairing: bool,
     },
     /// The disk failed.
-    #[error("reading failed: {words}")]
+    #[error("reading failed: {cause}")]
     #[op(Internal, retry = RETRY_LATER)]
     Io {
         /// The operating system's error message.
-        words: String,
+        cause: String,
     },
 }
 
 impl FetchError {
     /// Converts the error of a partition read at offset `asked` into a fetch error.
     pub(crate) fn from_read(error: &ReadError, asked: Offset) -> Self {
-        let words = error.to_string();
+        let cause = error.to_string();
         match error {
             ReadError::OffsetOutOfRange { log_start, high_watermark, .. } => {
                 let (log_start, high_watermark) = (*log_start, *high_watermark);
                 Self::OffsetOutOfRange { asked, log_start, high_watermark }
             }
             ReadError::Closed => Self::Route(RouteError::NotReady),
-            ReadError::Corrupt(_) => Self::Corrupt { words, asked, is_mending: false },
-            ReadError::Io(_) => Self::Io { words },
+            ReadError::Corrupt(_) => Self::Corrupt { cause, asked, is_repairing: false },
+            ReadError::Io(_) => Self::Io { cause },
         }
     }
 }

@@ -94,7 +94,7 @@ impl<'a> Scan<'a> {
                 }
             }
             if self.page.next == from {
-                return Err(FetchError::Io { words: format!("no batch contains offset {from}") });
+                return Err(FetchError::Io { cause: format!("no batch contains offset {from}") });
             }
         }
         Ok(self.page)

@@ -34,27 +34,12 @@ fn cluster() -> ClusterDescription {
         is_empty: false,
     };
     ClusterDescription {
-        cluster_id: "c".to_owned(),
-        answering_node: 1,
-        is_isolated: false,
-        last_backup_ms: None,
-        controller: Some(1),
         nodes: vec![node(1, true), node(2, false)],
         shards: vec![shard(0, Some(1)), shard(1, Some(1)), shard(2, None)],
-        topics: 1,
         partitions: 2,
         is_healthy: false,
         problems: vec!["node 2 (host2:9292) does not respond".to_owned()],
-        planned_moves: Vec::new(),
-        removed_nodes: Vec::new(),
-        format_level: 1,
-        warnings: Vec::new(),
-        wall_ms: 0,
-        time_ms: 0,
-        revoked_certificates: None,
-        kafka_addresses: BTreeMap::new(),
-        storage_full: None,
-        traffic: None,
+        ..quipu_insight::doctor::samples::cluster(2)
     }
 }
 

@@ -89,11 +89,11 @@ fn moving_back_gives_the_replica_that_has_not_left_its_place_again() {
     let before = shard(&state);
     let home: Vec<u64> = before.nodes().iter().map(|node| node.get()).collect();
     run(&mut state, Command::MoveReplicas(to(1, &[home[0], home[1], 4]))).expect("move");
-    let stranger = shard(&state).replicas[2];
+    let added = shard(&state).replicas[2];
     run(&mut state, Command::MoveReplicas(to(1, &home))).expect("move back");
     let back = shard(&state);
     assert_eq!(back.replicas, before.replicas);
-    assert_eq!(back.leaving, [stranger]);
+    assert_eq!(back.leaving, [added]);
     let version = state.image.version;
     run(&mut state, Command::MoveReplicas(to(1, &home))).expect("again");
     assert_eq!(shard(&state), back);
@@ -113,13 +113,13 @@ fn an_invalid_placement_is_refused_without_effect() {
         (to(1, &[1, 2, 9]), "there is no node 9"),
         (to(1, &[1, 2, 4]), "being decommissioned"),
     ];
-    for (wrong, words) in cases {
+    for (wrong, message) in cases {
         for command in [
             Command::MoveReplicas(wrong.clone()),
             Command::PlanMoves(PlannedMoves { moves: vec![wrong.clone()], at_once: 1 }),
         ] {
-            let refused = run(&mut state, command).expect_err(words);
-            assert!(refused.to_string().contains(words), "{refused}");
+            let refused = run(&mut state, command).expect_err(message);
+            assert!(refused.to_string().contains(message), "{refused}");
             assert_eq!(state, before);
         }
     }

@@ -57,7 +57,7 @@ fn a_partition_is_where_it_was_until_it_has_arrived() {
     assert_eq!((moving(&state, 0), state.image.version), (Some(first), version), "the same move");
     run(&mut state, arrive(1, 0, first.id.get())).expect("arrive");
     assert_eq!(state.image.shard_of(partition), Some(first.to));
-    assert_eq!(state.image.placing_move(partition, first.to), Some(first.id));
+    assert_eq!(record(&state).arrived.get(&partition.index), Some(&first.id));
     let arrived = record(&state);
     run(&mut state, arrive(1, 0, first.id.get())).expect("finishing a move twice is harmless");
     assert_eq!(record(&state), arrived);

@@ -32,9 +32,9 @@ pub(super) fn random(rng: &mut Rng, index: u32) -> Command {
     }
 }
 
-fn receive(index: u32, by: MoveId, is_anew: bool) -> Command {
+fn receive(index: u32, by: MoveId, is_restart: bool) -> Command {
     let partition = partition(index);
-    Command::Control(PartitionControl::Receive { partition, by, is_anew, config: small() })
+    Command::Control(PartitionControl::Receive { partition, by, is_restart, config: small() })
 }
 
 fn import(index: u32, by: MoveId, log_start: Offset, batch: ValidatedBatch) -> Command {

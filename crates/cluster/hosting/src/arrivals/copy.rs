@@ -75,7 +75,7 @@ pub(super) struct IncomingMove<'a> {
 }
 
 /// Runs a partition move to completion, resuming from its current stage.
-pub(super) async fn bring(
+pub(super) async fn copy_in(
     local: &Node,
     shard: &Shard,
     partition: PartitionId,
@@ -144,12 +144,12 @@ impl IncomingMove<'_> {
         Ok(self.shard.control_as_leader(command, self.deadline()).await?)
     }
 
-    async fn receive(&self, is_anew: bool) -> Result<(), MoveError> {
+    async fn receive(&self, is_restart: bool) -> Result<(), MoveError> {
         let image = self.local.image();
         let topic = image.topic_by_id(&self.partition.topic).ok_or(MoveError::Over)?;
         let config = reconcile::config(&image.effective(topic));
         let (partition, by) = (self.partition, self.moving.id);
-        let command = PartitionControl::Receive { partition, by, is_anew, config };
+        let command = PartitionControl::Receive { partition, by, is_restart, config };
         quipu_failpoint::hold("broker.move.receive.before");
         let outcome = self.control(command).await?;
         let is_taken = matches!(outcome, Outcome::Opened { .. });
