@@ -146,7 +146,7 @@ impl Campaign {
             let anomalies = run.report.counts_by_anomaly.iter();
             let mut why: Vec<String> =
                 anomalies.map(|(anomaly, count)| format!("{anomaly}: {count}")).collect();
-            why.extend(run.report.gaps.iter().chain(&run.deaths).map(|words| cell(words)));
+            why.extend(run.report.gaps.iter().chain(&run.deaths).map(|content| cell(content)));
             let (shown, verdict) = (dir.display(), run.verdict());
             let _ = writeln!(text, "| {shown} | {} | {verdict} | {} |", run.seed, why.join("; "));
         }
@@ -161,11 +161,11 @@ impl Run {
 }
 
 /// Shortens a text to fit into a table cell. Keeps the end, which holds the reason.
-fn cell(words: &str) -> String {
-    let words = words.replace(['\n', '|'], " ");
-    let from = words.len().saturating_sub(CELL_BYTES_MAX);
-    let from = (from..=words.len()).find(|at| words.is_char_boundary(*at)).unwrap_or_default();
-    words[from..].to_owned()
+fn cell(text: &str) -> String {
+    let text = text.replace(['\n', '|'], " ");
+    let from = text.len().saturating_sub(CELL_BYTES_MAX);
+    let from = (from..=text.len()).find(|at| text.is_char_boundary(*at)).unwrap_or_default();
+    text[from..].to_owned()
 }
 
 fn unclear(run: &Run) -> u64 {

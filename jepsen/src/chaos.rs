@@ -14,7 +14,7 @@ use crate::initial_state::{Condition, Conditions, InitialState};
 use crate::nemesis::{Kind, Needs, Nemesis, Plan, Remarks};
 use crate::page;
 use crate::say::say;
-use crate::services::{HABITS, QUEUE_HABITS, STREAM_HABIT, Services};
+use crate::services::{BEHAVIORS, QUEUE_BEHAVIORS, STREAM_BEHAVIOR, Services};
 use crate::transactions::Transactions;
 use crate::workload::{self, Workload};
 
@@ -117,11 +117,12 @@ pub async fn run(options: &Options) -> Result<Outcome> {
     }
     say(&format!("{}: {} faults planned", name(options), plan.steps().len()));
     say(&format!("initial state: {state}"));
-    let mut habits = Vec::new();
-    habits.extend(HABITS.into_iter().filter(|_| state.has_services()));
-    habits.extend(QUEUE_HABITS.into_iter().filter(|_| state.has_queues()));
-    habits.extend(state.has_streams().then_some(STREAM_HABIT));
-    let services = (!habits.is_empty()).then(|| Services::start(habits, &recorder, &cluster, &dir));
+    let mut behaviors = Vec::new();
+    behaviors.extend(BEHAVIORS.into_iter().filter(|_| state.has_services()));
+    behaviors.extend(QUEUE_BEHAVIORS.into_iter().filter(|_| state.has_queues()));
+    behaviors.extend(state.has_streams().then_some(STREAM_BEHAVIOR));
+    let services =
+        (!behaviors.is_empty()).then(|| Services::start(behaviors, &recorder, &cluster, &dir));
     let services = services.transpose()?;
     state.reach(&mut cluster, options.seed).await?;
     if options.tls {
@@ -347,7 +348,7 @@ mod tests {
         assert_eq!(possible(&plain, &usual), [Kind::KillOne]);
         let conditions = Conditions::parse("wrong-clocks").unwrap();
         let tls = Options { tls: true, conditions, ..options("rotate,clock,ports,unread", 60) };
-        assert_eq!(possible(&tls, &usual), [Kind::Strangers, Kind::Rotate]);
+        assert_eq!(possible(&tls, &usual), [Kind::Flood, Kind::Rotate]);
         assert!(!initial_state(&tls).has_wrong_clocks());
     }
 

@@ -213,8 +213,8 @@ impl Cluster {
 
     /// The source address for clients that are not part of the workload. It differs from the
     /// address of the workload's clients.
-    pub(crate) fn strangers_address(&self) -> IpAddr {
-        if self.lab.is_some() { lab::STRANGERS.into() } else { Ipv4Addr::new(127, 0, 0, 99).into() }
+    pub(crate) fn hostile_address(&self) -> IpAddr {
+        if self.lab.is_some() { lab::HOSTILE.into() } else { Ipv4Addr::new(127, 0, 0, 99).into() }
     }
 
     /// The cluster's private network, if it has one.

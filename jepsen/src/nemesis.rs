@@ -12,6 +12,7 @@ mod copied;
 mod disk_error;
 mod disk_full;
 mod duplicate;
+mod flood;
 mod intruders;
 mod kill;
 mod kind;
@@ -36,7 +37,6 @@ mod rot;
 mod rotate;
 mod slow;
 mod slow_disk;
-mod strangers;
 mod swapped;
 mod unread;
 mod wiped;
@@ -159,7 +159,7 @@ impl<'a> Nemesis<'a> {
                 Hit::default()
             }
         };
-        say(&format!("{:>5.1} s  {}: {}", seconds(begun), step.kind, hit.words));
+        say(&format!("{:>5.1} s  {}: {}", seconds(begun), step.kind, hit.summary));
         self.note(step.kind, Stage::Injected, &hit, &leads, cluster);
         self.active.push(Active { step, fault, hit });
     }
@@ -175,7 +175,7 @@ impl<'a> Nemesis<'a> {
             World { cluster, leads: &leads, out: &out, impaired, services, rng, remarks, recorder };
         fault.heal(&mut world).await?;
         self.note(step.kind, Stage::Healed, &hit, &leads, cluster);
-        if matches!(step.kind, Kind::Strangers | Kind::Intruders) {
+        if matches!(step.kind, Kind::Flood | Kind::Intruders) {
             // Healing these faults kills all nodes. Record that in the history for the checker.
             let all = Hit::out(&cluster.ids(), true, String::new());
             for stage in [Stage::Injected, Stage::Healed] {
@@ -230,16 +230,16 @@ impl<'a> Nemesis<'a> {
             if !node.has_died() {
                 continue;
             }
-            let words = format!("node {} exited on its own: {}", node.id(), node.end());
-            say(&words);
+            let summary = format!("node {} exited on its own: {}", node.id(), node.end());
+            say(&summary);
             if active.contains(&node.id()) {
                 // The node is restarted when the fault is healed.
-                self.remarks.notes.push(words);
+                self.remarks.notes.push(summary);
             } else if lately.contains(&node.id()) {
-                self.remarks.notes.push(words);
+                self.remarks.notes.push(summary);
                 node.start()?;
             } else {
-                self.remarks.deaths.push(format!("{words}\n{}", node.log_tail()));
+                self.remarks.deaths.push(format!("{summary}\n{}", node.log_tail()));
                 node.start()?;
             }
         }

@@ -1,7 +1,7 @@
-//! Typical user services that run alongside the load. Each service follows one usage pattern (a
-//! `Habit`) and has two processes of `chaos-service`. With a private network, the second process
-//! runs on a separate simulated machine. The processes are stopped and restarted one after another,
-//! as in a rolling update.
+//! Typical user services that run alongside the load. Each service has one `Behavior` and two
+//! processes of `chaos-service`. With a private network, the second process runs on a separate
+//! simulated machine. The processes are stopped and restarted one after another, as in a rolling
+//! update.
 //!
 //! The services start before the cluster. Each process writes its events and log messages to a
 //! file, from which they are copied into the history.
@@ -56,38 +56,38 @@ const LIVES_MAX: u64 = 1_000;
 
 /// A usage pattern of a service.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Habit {
+pub(crate) struct Behavior {
     name: &'static str,
     /// Whether the service consumes events. Otherwise it publishes them.
     reads: bool,
     /// Maximum time for which an event may wait for the service while no fault is active.
-    patience: Duration,
+    wait_max: Duration,
     /// Whether it uses the queue. Its processes then get SIGKILL, and sooner.
     uses_queue: bool,
 }
 
 /// The usage patterns of all services. A service that causes delays through its own behaviour is
 /// allowed more time per event.
-pub(crate) const HABITS: [Habit; 5] = [
-    Habit::new("publishes", false, 8),
-    Habit::new("pipes", false, 60),
-    Habit::new("blocks", true, 8),
-    Habit::new("hangs", true, 30),
-    Habit::new("forgets", true, 40),
+pub(crate) const BEHAVIORS: [Behavior; 5] = [
+    Behavior::new("publishes", false, 8),
+    Behavior::new("pipes", false, 60),
+    Behavior::new("blocks", true, 8),
+    Behavior::new("hangs", true, 30),
+    Behavior::new("forgets", true, 40),
 ];
 
 /// The publishers and the receivers of [`queues`].
-pub(crate) const QUEUE_HABITS: [Habit; 2] = [
-    Habit { uses_queue: true, ..Habit::new("enqueues", false, 0) },
-    Habit { uses_queue: true, ..Habit::new(QUEUE, true, 0) },
+pub(crate) const QUEUE_BEHAVIORS: [Behavior; 2] = [
+    Behavior { uses_queue: true, ..Behavior::new("enqueues", false, 0) },
+    Behavior { uses_queue: true, ..Behavior::new(QUEUE, true, 0) },
 ];
 
 /// The writers of [`streams`]. They do not handle SIGTERM, so it ends them in the middle of a call.
-pub(crate) const STREAM_HABIT: Habit = Habit::new(streams::SERVICE, false, 0);
+pub(crate) const STREAM_BEHAVIOR: Behavior = Behavior::new(streams::SERVICE, false, 0);
 
-impl Habit {
+impl Behavior {
     const fn new(name: &'static str, reads: bool, seconds: u64) -> Self {
-        Self { name, reads, patience: Duration::from_secs(seconds), uses_queue: false }
+        Self { name, reads, wait_max: Duration::from_secs(seconds), uses_queue: false }
     }
 
     const fn has_group(self) -> bool {
@@ -98,8 +98,8 @@ impl Habit {
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         Note::Started {
             attempts: if self.has_group() { ATTEMPTS.into() } else { 0 },
-            patience_ms: ms(self.patience),
-            silence_ms: ms(self.patience.max(SESSION_TIMEOUT * 3 / 2)),
+            wait_max_ms: ms(self.wait_max),
+            silence_ms: ms(self.wait_max.max(SESSION_TIMEOUT * 3 / 2)),
         }
     }
 }
@@ -107,7 +107,7 @@ impl Habit {
 /// The running services. Dropping this value kills them.
 #[derive(Debug)]
 pub(crate) struct Services {
-    habits: Vec<Habit>,
+    behaviors: Vec<Behavior>,
     recorder: Recorder,
     processes: Arc<Mutex<Vec<Process>>>,
     /// The monitoring task, which is aborted when this value is dropped.
@@ -117,23 +117,23 @@ pub(crate) struct Services {
 impl Services {
     /// Starts the services. The cluster does not need to be running yet.
     pub(crate) fn start(
-        habits: Vec<Habit>,
+        behaviors: Vec<Behavior>,
         recorder: &Recorder,
         cluster: &Cluster,
         dir: &Path,
     ) -> Result<Self> {
         let (program, servers) = (program()?, cluster.operator());
         let mut processes = Vec::new();
-        for (place, &habit) in (0..).zip(&habits) {
+        for (place, &behavior) in (0..).zip(&behaviors) {
             for second in [0, 1] {
                 let lab = cluster.lab().filter(|_| second > 0);
-                let mut words = lab.map(|lab| lab.at(GUEST)).unwrap_or_default();
-                words.extend([&*program, habit.name, &servers.url].map(str::to_owned));
-                let log = dir.join(format!("service-{}-{}.log", habit.name, second + 1));
+                let mut command_line = lab.map(|lab| lab.at(GUEST)).unwrap_or_default();
+                command_line.extend([&*program, behavior.name, &servers.url].map(str::to_owned));
+                let log = dir.join(format!("service-{}-{}.log", behavior.name, second + 1));
                 let lives = (2 * place + second) * LIVES_MAX;
                 processes.push(Process::new(
-                    habit,
-                    words,
+                    behavior,
+                    command_line,
                     servers.variables(),
                     log,
                     recorder,
@@ -143,8 +143,8 @@ impl Services {
         }
         let processes = Arc::new(Mutex::new(processes));
         let mut watching = JoinSet::new();
-        watching.spawn(watch(habits.clone(), processes.clone(), recorder.clone(), servers));
-        Ok(Self { habits, recorder: recorder.clone(), processes, _watching: watching })
+        watching.spawn(watch(behaviors.clone(), processes.clone(), recorder.clone(), servers));
+        Ok(Self { behaviors, recorder: recorder.clone(), processes, _watching: watching })
     }
 
     /// Pauses or resumes the second process of each service.
@@ -162,17 +162,17 @@ impl Services {
     /// Stops the services, publishers first. By then every event must be processed or be an open
     /// dead letter.
     pub(crate) async fn finish(self, client: &Client) -> Result<()> {
-        self.end(|habit| !habit.reads).await?;
+        self.end(|behavior| !behavior.reads).await?;
         let handled = until("all events to be handled", HANDLE_WAIT, async || {
-            if self.habits.iter().any(|habit| habit.uses_queue) {
+            if self.behaviors.iter().any(|behavior| behavior.uses_queue) {
                 for queue in client.queues().describe(Some(queues::TOPIC), Some(QUEUE)).await? {
                     ensure!(queue.unavailable.is_empty() && queue.unsettled() == 0, "{queue:?}");
                 }
             }
-            for habit in self.habits.iter().filter(|habit| habit.has_group()) {
-                let group = client.admin().describe_group(habit.name).await?;
+            for behavior in self.behaviors.iter().filter(|behavior| behavior.has_group()) {
+                let group = client.admin().describe_group(behavior.name).await?;
                 let lag: Option<u64> = group.partitions.iter().map(|it| it.lag).sum();
-                ensure!(lag == Some(0), "{}: {:?}", habit.name, group.partitions);
+                ensure!(lag == Some(0), "{}: {:?}", behavior.name, group.partitions);
             }
             Ok(())
         });
@@ -181,7 +181,7 @@ impl Services {
             say(&format!("{late:#}"));
         }
         self.end(|_| true).await?;
-        if self.habits.iter().any(|habit| habit.name == streams::SERVICE) {
+        if self.behaviors.iter().any(|behavior| behavior.name == streams::SERVICE) {
             for note in streams::stored(client).await? {
                 self.recorder.observe(None, seen(streams::SERVICE, note));
             }
@@ -190,15 +190,15 @@ impl Services {
         self.letters(client, queues::TOPIC).await
     }
 
-    async fn end(&self, is_selected: impl Fn(Habit) -> bool) -> Result<()> {
-        for process in self.processes.lock().iter_mut().filter(|it| is_selected(it.habit)) {
+    async fn end(&self, is_selected: impl Fn(Behavior) -> bool) -> Result<()> {
+        for process in self.processes.lock().iter_mut().filter(|it| is_selected(it.behavior)) {
             process.is_wanted = false;
             process.terminate()?;
         }
         until("services to stop", STOP_WAIT, async || {
             let processes = self.processes.lock();
             let late = processes.iter().find(|it| !it.is_wanted && it.child.is_some());
-            ensure!(late.is_none(), "{:?}", late.map(|it| it.habit.name));
+            ensure!(late.is_none(), "{:?}", late.map(|it| it.behavior.name));
             Ok(())
         })
         .await
@@ -245,7 +245,7 @@ fn seen(name: &str, note: Note) -> Event {
 
 /// Records the services' output, and stops one process after another.
 async fn watch(
-    habits: Vec<Habit>,
+    behaviors: Vec<Behavior>,
     processes: Arc<Mutex<Vec<Process>>>,
     recorder: Recorder,
     servers: Servers,
@@ -255,14 +255,15 @@ async fn watch(
         tokio::time::sleep(PACE).await;
         // Fetch the offsets before reading the output, so that the events that led to an offset are
         // recorded before it.
-        let asked = tokio::time::timeout(ASK_WAIT, positions(&habits, &mut client, &servers)).await;
+        let asked =
+            tokio::time::timeout(ASK_WAIT, positions(&behaviors, &mut client, &servers)).await;
         let mut processes = processes.lock();
         for (place, process) in (0..).zip(processes.iter_mut()) {
-            let life = if process.habit.uses_queue { LIFE / 2 } else { LIFE };
+            let life = if process.behavior.uses_queue { LIFE / 2 } else { LIFE };
             let is_old = process.started.elapsed() > life + place * LIFE_MORE;
             let asked = if is_old { process.terminate() } else { Ok(()) };
             if let Err(error) = asked.and_then(|()| process.poll_output()) {
-                say(&format!("{}: {error:#}", process.habit.name));
+                say(&format!("{}: {error:#}", process.behavior.name));
             }
         }
         for (group, note) in asked.into_iter().flatten() {
@@ -274,7 +275,7 @@ async fn watch(
 /// Fetches the committed offsets of all groups. The result is empty while the cluster does not
 /// respond.
 async fn positions(
-    habits: &[Habit],
+    behaviors: &[Behavior],
     client: &mut Option<Client>,
     servers: &Servers,
 ) -> Vec<(&'static str, Note)> {
@@ -283,12 +284,12 @@ async fn positions(
     }
     let mut found = Vec::new();
     let Some(client) = client else { return found };
-    for habit in habits.iter().filter(|habit| habit.has_group()) {
-        let stored = client.admin().fetch_offsets(habit.name).await.unwrap_or_default();
+    for behavior in behaviors.iter().filter(|behavior| behavior.has_group()) {
+        let stored = client.admin().fetch_offsets(behavior.name).await.unwrap_or_default();
         let notes = stored.into_iter().map(|(name, stored)| {
             let note =
                 Note::Position { partition: partition(name.partition), offset: stored.offset };
-            (habit.name, note)
+            (behavior.name, note)
         });
         found.extend(notes);
     }
@@ -298,9 +299,9 @@ async fn positions(
 /// One process of a service, which is restarted repeatedly.
 #[derive(Debug)]
 struct Process {
-    habit: Habit,
+    behavior: Behavior,
     /// The program and all its arguments except the last.
-    words: Vec<String>,
+    command_line: Vec<String>,
     /// The environment variables with its credentials.
     variables: Vec<(&'static str, PathBuf)>,
     path: PathBuf,
@@ -319,8 +320,8 @@ struct Process {
 
 impl Process {
     fn new(
-        habit: Habit,
-        words: Vec<String>,
+        behavior: Behavior,
+        command_line: Vec<String>,
         variables: Vec<(&'static str, PathBuf)>,
         path: PathBuf,
         recorder: &Recorder,
@@ -328,8 +329,8 @@ impl Process {
     ) -> Result<Self> {
         File::create_new(&path)?;
         let mut process = Self {
-            habit,
-            words,
+            behavior,
+            command_line,
             variables,
             log: BufReader::new(File::open(&path)?),
             path,
@@ -348,11 +349,12 @@ impl Process {
 
     fn start(&mut self) -> Result<()> {
         self.session = self.recorder.session(None);
-        self.session.observe(seen(self.habit.name, self.habit.started()));
+        self.session.observe(seen(self.behavior.name, self.behavior.started()));
         let log = File::options().append(true).open(&self.path)?;
-        let (program, words) = self.words.split_first().context("the command line is empty")?;
+        let (program, command_line) =
+            self.command_line.split_first().context("the command line is empty")?;
         let mut command = Command::new(program);
-        command.args(words).arg((self.life * EVENTS_MAX).to_string());
+        command.args(command_line).arg((self.life * EVENTS_MAX).to_string());
         command.envs(self.variables.iter().cloned());
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         self.child = Some(command.spawn().with_context(|| program.clone())?);
@@ -363,7 +365,7 @@ impl Process {
 
     fn terminate(&mut self) -> Result<()> {
         let Some(child) = self.child.as_mut().filter(|_| !self.is_paused) else { return Ok(()) };
-        if self.habit.uses_queue { Ok(child.kill()?) } else { signal::terminate(child.id()) }
+        if self.behavior.uses_queue { Ok(child.kill()?) } else { signal::terminate(child.id()) }
     }
 
     /// Records the process's new output, and restarts the process if it has exited.
@@ -376,7 +378,7 @@ impl Process {
             let line = String::from_utf8_lossy(&self.line);
             let said = || Note::Said { text: line.trim_end().to_owned() };
             let note = serde_json::from_str(&line).unwrap_or_else(|_| said());
-            self.session.observe(seen(self.habit.name, note));
+            self.session.observe(seen(self.behavior.name, note));
             self.line.clear();
         }
         if has_ended {

@@ -36,7 +36,7 @@ pub(crate) use access::grant;
 use admin::Admin;
 use appender::Appender;
 use fetcher::Fetcher;
-use member::Crew;
+use member::MemberEnv;
 use observer::Observer;
 use place::{EVENTS, TOPICS, Topic, WorkloadPartition};
 use raw_client::RawClient;
@@ -105,10 +105,10 @@ impl Workload {
         load.append(recorder, &servers, rate, &stopped).await?;
         load.read(recorder, cluster, &client, seed, &stopped)?;
         let (grants, recorder) = (Arc::default(), recorder.clone());
-        let crew = Crew { servers, recorder, stop: stopped, grants };
+        let env = MemberEnv { servers, recorder, stop: stopped, grants };
         for number in 0..MEMBERS {
             load.members
-                .push(crew.spawn_member_slot(seed.wrapping_mul(MEMBERS).wrapping_add(number))?);
+                .push(env.spawn_member_slot(seed.wrapping_mul(MEMBERS).wrapping_add(number))?);
         }
         Ok(load)
     }

@@ -35,10 +35,10 @@ pub(crate) fn bench(rest: &[String]) -> Result<()> {
 /// Runs microbenchmarks of a node's internals: codec, checksum, journal, segments and apply.
 fn micro(rest: &[String]) -> Result<()> {
     packages::install()?;
-    let mut words = vec!["bench", "--manifest-path", MANIFEST, "--package", "quipu-micro"];
+    let mut args = vec!["bench", "--manifest-path", MANIFEST, "--package", "quipu-micro"];
     if !rest.is_empty() {
-        words.push("--");
-        words.extend(rest.iter().map(String::as_str));
+        args.push("--");
+        args.extend(rest.iter().map(String::as_str));
     }
-    run::cargo(&words)
+    run::cargo(&args)
 }

@@ -7,12 +7,12 @@ use crate::{packages, run};
 
 const RUNNER: &str = "tests/kafka/run.py";
 
-/// Builds the `quipu` command and runs the suites named in `words`, or all suites.
-pub(crate) fn kafka(words: &[String]) -> Result<()> {
+/// Builds the `quipu` command and runs the suites named in `args`, or all suites.
+pub(crate) fn kafka(args: &[String]) -> Result<()> {
     packages::install()?;
     packages::install_kafka_clients();
     run::cargo(&[&["build", "--workspace", "--bin", "quipu"], run::DEBUG_FEATURES].concat())?;
-    run::python_suite(RUNNER, words, run::LONG_TIMEOUT)
+    run::python_suite(RUNNER, args, run::LONG_TIMEOUT)
 }
 
 /// Runs the suites with the existing binary. The quick set uses only clients that Debian packages,

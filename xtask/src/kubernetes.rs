@@ -4,19 +4,19 @@ use anyhow::Result;
 
 use crate::{packages, run};
 
-/// Builds the `quipu` command and runs the scenarios named in `words`, or all scenarios.
-pub(crate) fn kubernetes(words: &[String]) -> Result<()> {
+/// Builds the `quipu` command and runs the scenarios named in `args`, or all scenarios.
+pub(crate) fn kubernetes(args: &[String]) -> Result<()> {
     packages::install_for_tests()?;
     if let Some(note) = obstacle() {
         anyhow::bail!("{}", note.trim());
     }
     run::cargo(&[&["build", "--workspace", "--bin", "quipu"], run::DEBUG_FEATURES].concat())?;
-    check(words)
+    check(args)
 }
 
 /// Runs the scenarios with the existing binary.
-pub(crate) fn check(words: &[String]) -> Result<()> {
-    run::python_suite("deploy/tests/kubernetes/run.py", words, run::LONG_TIMEOUT)
+pub(crate) fn check(args: &[String]) -> Result<()> {
+    run::python_suite("deploy/tests/kubernetes/run.py", args, run::LONG_TIMEOUT)
 }
 
 /// What this machine lacks, as a paragraph of the test report. If the probe itself fails, so does

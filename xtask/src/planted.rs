@@ -28,8 +28,8 @@ struct Search {
 }
 
 /// Plants each bug in turn, or only the named ones, and runs the suite until it detects the bug.
-pub(crate) fn planted(words: &[String]) -> Result<()> {
-    let plants = chosen(words)?;
+pub(crate) fn planted(args: &[String]) -> Result<()> {
+    let plants = chosen(args)?;
     packages::install_for_chaos()?;
     // The build of `cargo xtask test`, which includes the chaos suite, so nothing is compiled twice.
     run::cargo(&[suites::BUILD, DEBUG_FEATURES].concat())?;
@@ -69,9 +69,9 @@ pub(crate) fn check_finders(breaches: &mut Vec<String>) -> Result<()> {
     Ok(())
 }
 
-fn chosen(words: &[String]) -> Result<Vec<&'static Plant>> {
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    match words[..] {
+fn chosen(args: &[String]) -> Result<Vec<&'static Plant>> {
+    let args: Vec<&str> = args.iter().map(String::as_str).collect();
+    match args[..] {
         [] => Ok(PLANTS.iter().collect()),
         ["--only", part] => {
             let found: Vec<_> = PLANTS.iter().filter(|it| it.name.contains(part)).collect();
@@ -141,19 +141,19 @@ fn test(plant: &Plant, target: &str, part: &str) -> Result<ExitStatus> {
     let target: &[&str] = if target == "lib" { &["--lib"] } else { &["--test", target] };
     let build = [&["test", "--workspace", "--no-run"], DEBUG_FEATURES, target].concat();
     run::cargo(&build)?;
-    let words =
+    let args =
         [&["test", "--workspace"], DEBUG_FEATURES, target, &["--", part, "--include-ignored"]]
             .concat();
-    let mut command = run::cargo_command(&words);
+    let mut command = run::cargo_command(&args);
     command.envs(planted_in(plant)).stdout(Stdio::null()).stderr(Stdio::null());
     command.status().context("start cargo")
 }
 
 /// The environment variables that plant a bug, both in nodes and in tests that run without nodes.
 fn planted_in(plant: &Plant) -> Vec<(&'static str, String)> {
-    let words = format!("{}=return", plant.name);
+    let spec = format!("{}=return", plant.name);
     match plant.nodes {
-        Nodes::Every => vec![(NODES, words.clone()), (VARIABLE, words)],
-        Nodes::One => vec![(NODES, format!("1:{words}"))],
+        Nodes::Every => vec![(NODES, spec.clone()), (VARIABLE, spec)],
+        Nodes::One => vec![(NODES, format!("1:{spec}"))],
     }
 }

@@ -27,19 +27,19 @@ const ROUTINE: &[&str] = &[
 /// # Errors
 ///
 /// When the build fails.
-pub(crate) fn build(words: &[&str], library: &Library) -> Result<()> {
-    let words = [&["build"], words].concat();
-    run::building(&words, || run_cargo(&words, library))
+pub(crate) fn build(args: &[&str], library: &Library) -> Result<()> {
+    let args = [&["build"], args].concat();
+    run::building(&args, || run_cargo(&args, library))
 }
 
-fn run_cargo(words: &[&str], library: &Library) -> Result<()> {
-    let mut command = run::cargo_command(words);
+fn run_cargo(args: &[&str], library: &Library) -> Result<()> {
+    let mut command = run::cargo_command(args);
     command.envs(library.environment()).stderr(Stdio::piped());
     command.env("CARGO_TERM_PROGRESS_WHEN", "always").env("CARGO_TERM_PROGRESS_WIDTH", "100");
     let mut cargo = command.spawn().context("start cargo")?;
     show(BufReader::new(cargo.stderr.take().context("open the standard error of cargo")?))?;
     let status = cargo.wait()?;
-    ensure!(status.success(), "cargo {} failed: {status}", words.join(" "));
+    ensure!(status.success(), "cargo {} failed: {status}", args.join(" "));
     Ok(())
 }
 

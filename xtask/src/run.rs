@@ -50,25 +50,25 @@ pub(crate) fn cache_dir() -> PathBuf {
 }
 
 /// Runs cargo and fails if it exits with an error.
-pub(crate) fn cargo(words: &[&str]) -> Result<()> {
-    cargo_with(words, &[])
+pub(crate) fn cargo(args: &[&str]) -> Result<()> {
+    cargo_with(args, &[])
 }
 
 /// Runs cargo with additional environment variables.
-pub(crate) fn cargo_with(words: &[&str], environment: &[(&str, &str)]) -> Result<()> {
-    say(&format!("cargo {}", words.join(" ")));
-    building(words, || {
-        let mut command = cargo_command(words);
+pub(crate) fn cargo_with(args: &[&str], environment: &[(&str, &str)]) -> Result<()> {
+    say(&format!("cargo {}", args.join(" ")));
+    building(args, || {
+        let mut command = cargo_command(args);
         let status = command.envs(environment.iter().copied()).status().context("start cargo")?;
-        ensure!(status.success(), "cargo {} failed: {status}", words.join(" "));
+        ensure!(status.success(), "cargo {} failed: {status}", args.join(" "));
         Ok(())
     })
 }
 
 /// Runs a step that may compile, and keeps change detection correct for clones that share the
 /// target directory.
-pub(crate) fn building<T>(words: &[&str], run: impl FnOnce() -> Result<T>) -> Result<T> {
-    let compiles = words.first().is_some_and(|verb| COMPILING.contains(verb));
+pub(crate) fn building<T>(args: &[&str], run: impl FnOnce() -> Result<T>) -> Result<T> {
+    let compiles = args.first().is_some_and(|verb| COMPILING.contains(verb));
     if !compiles {
         return run();
     }
@@ -80,29 +80,29 @@ pub(crate) fn building<T>(words: &[&str], run: impl FnOnce() -> Result<T>) -> Re
 }
 
 /// Runs cargo and returns its standard output.
-pub(crate) fn cargo_output(words: &[&str]) -> Result<Vec<u8>> {
-    building(words, || {
+pub(crate) fn cargo_output(args: &[&str]) -> Result<Vec<u8>> {
+    building(args, || {
         let output =
-            cargo_command(words).stderr(Stdio::inherit()).output().context("start cargo")?;
-        ensure!(output.status.success(), "cargo {} failed: {}", words.join(" "), output.status);
+            cargo_command(args).stderr(Stdio::inherit()).output().context("start cargo")?;
+        ensure!(output.status.success(), "cargo {} failed: {}", args.join(" "), output.status);
         Ok(output.stdout)
     })
 }
 
 /// Runs a program and returns its output without the trailing newline. Fails if it exits with an
 /// error.
-pub(crate) fn output(program: &str, words: &[&str]) -> Result<String> {
+pub(crate) fn output(program: &str, args: &[&str]) -> Result<String> {
     let output =
-        command(program).args(words).output().with_context(|| format!("start {program}"))?;
+        command(program).args(args).output().with_context(|| format!("start {program}"))?;
     let errors = String::from_utf8_lossy(&output.stderr);
-    let (line, status) = (words.join(" "), output.status);
+    let (line, status) = (args.join(" "), output.status);
     ensure!(status.success(), "{program} {line} failed: {status}\n{}", errors.trim_end());
     Ok(String::from_utf8(output.stdout)?.trim_end().to_owned())
 }
 
 /// Runs a git command that lists paths, and returns the paths without git's quoting.
-pub(crate) fn git_paths(words: &[&str]) -> Result<Vec<String>> {
-    let list = output("git", &[words, &["-z"]].concat())?;
+pub(crate) fn git_paths(args: &[&str]) -> Result<Vec<String>> {
+    let list = output("git", &[args, &["-z"]].concat())?;
     Ok(list.split_terminator('\0').map(str::to_owned).collect())
 }
 
@@ -141,13 +141,13 @@ pub(crate) fn lock(path: &Path, holder: &str) -> Result<File> {
 }
 
 /// Runs a test suite written in Python against the debug build of `quipu`.
-pub(crate) fn python_suite(program: &str, words: &[String], timeout: Duration) -> Result<()> {
-    say(&format!("python3 {program} {}", words.join(" ")));
+pub(crate) fn python_suite(program: &str, args: &[String], timeout: Duration) -> Result<()> {
+    say(&format!("python3 {program} {}", args.join(" ")));
     let binary = target_dir().join("debug/quipu");
     let mut suite = command("timeout");
     // An interrupt lets the suite stop the nodes that it started.
     suite.args(["--foreground", "--signal=INT", "--kill-after=60", &timeout.as_secs().to_string()]);
-    suite.args(["python3", program]).args(words).env("QUIPU_BIN", binary);
+    suite.args(["python3", program]).args(args).env("QUIPU_BIN", binary);
     let status = suite.status().context("start python3")?;
     match status.code() {
         Some(0) => Ok(()),
@@ -163,13 +163,13 @@ pub(crate) fn python_suite(program: &str, words: &[String], timeout: Duration) -
 }
 
 /// Cargo with these arguments.
-pub(crate) fn cargo_command(words: &[&str]) -> Command {
+pub(crate) fn cargo_command(args: &[&str]) -> Command {
     // Tests with deadlines may be running at the same time, and get the processors first.
-    let only_compiles = words.first().is_some_and(|verb| ["build", "clippy", "doc"].contains(verb));
+    let only_compiles = args.first().is_some_and(|verb| ["build", "clippy", "doc"].contains(verb));
     let mut command = command("nice");
-    command.args(["-n", if only_compiles { "19" } else { "0" }, "cargo"]).args(words);
-    let release = words.iter().any(|word| ["-r", "--release", "--profile=release"].contains(word))
-        || words.windows(2).any(|pair| pair == ["--profile", "release"]);
+    command.args(["-n", if only_compiles { "19" } else { "0" }, "cargo"]).args(args);
+    let release = args.iter().any(|word| ["-r", "--release", "--profile=release"].contains(word))
+        || args.windows(2).any(|pair| pair == ["--profile", "release"]);
     if !release {
         // jemalloc's makefile ignores the profile, and would use `-O3 -g3`.
         command.env("EXTRA_CFLAGS", "-O1 -g0");

@@ -101,9 +101,9 @@ impl Checkout {
         Ok(())
     }
 
-    fn xtask(&self, words: &[&str]) -> Command {
+    fn xtask(&self, args: &[&str]) -> Command {
         let mut command = self.command(env!("CARGO_BIN_EXE_xtask"));
-        command.args(words);
+        command.args(args);
         command
     }
 

@@ -25,8 +25,8 @@ const WAIT: Duration = Duration::from_secs(120);
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() -> Result<()> {
-    let mut words = std::env::args().skip(1);
-    if let (Some("reader"), Some(url)) = (words.next().as_deref(), words.next()) {
+    let mut args = std::env::args().skip(1);
+    if let (Some("reader"), Some(url)) = (args.next().as_deref(), args.next()) {
         return read(&url).await;
     }
     let cluster = Cluster::start().await?;

@@ -58,8 +58,8 @@ struct Bench {
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() -> Result<()> {
-    let mut words = std::env::args().skip(1);
-    let mut number = |default: u64| words.next().map_or(Ok(default), |word| word.parse());
+    let mut args = std::env::args().skip(1);
+    let mut number = |default: u64| args.next().map_or(Ok(default), |word| word.parse());
     let (mib, pace, behind_mib) = (number(1024)?, number(4000)?, number(1024)?);
     ensure!(pace >= 200, "the rate must be at least 200 records per second");
     let cluster = Cluster::start().await?;

@@ -1,7 +1,6 @@
 //! A service for the chaos suite that uses the client the way typical applications do:
-//! `chaos-service HABIT SERVERS NUMBER`. HABIT selects the service's behaviour. The service logs
-//! its actions to standard output and errors to standard error. Events are numbered starting at
-//! NUMBER.
+//! `chaos-service BEHAVIOR SERVERS NUMBER`. It logs its actions to standard output and errors to
+//! standard error. Events are numbered starting at NUMBER.
 
 use std::io::Write;
 use std::process::{ExitCode, Stdio};
@@ -45,27 +44,27 @@ fn main() -> ExitCode {
 }
 
 fn serve() -> Result<()> {
-    let words: Vec<String> = std::env::args().collect();
-    let [_, habit, servers, number] = &words[..] else {
-        bail!("usage: chaos-service HABIT SERVERS NUMBER");
+    let args: Vec<String> = std::env::args().collect();
+    let [_, behavior, servers, number] = &args[..] else {
+        bail!("usage: chaos-service BEHAVIOR SERVERS NUMBER");
     };
     let log = tracing_subscriber::fmt().with_max_level(LevelFilter::WARN).with_ansi(false);
     log.with_writer(std::io::stderr).init();
     let first = number.parse()?;
-    if habit == "publishes" {
+    if behavior == "publishes" {
         return publish(servers, first);
     }
     runtime()?.block_on(async {
-        match habit.as_str() {
+        match behavior.as_str() {
             "pipes" => return pipe(servers, first).await,
             "neglects" => return neglect(servers, first).await,
             _ => {}
         }
-        let client = connect(servers, habit).await;
-        let orders = client.subscribe([TOPIC]).group(habit.as_str());
+        let client = connect(servers, behavior).await;
+        let orders = client.subscribe([TOPIC]).group(behavior.as_str());
         let orders = orders.session_timeout(SESSION_TIMEOUT);
         let retries = Retries::new(ATTEMPTS).first_pause(PACE);
-        match habit.as_str() {
+        match behavior.as_str() {
             "blocks" => {
                 Worker::new(orders).retries(retries).run_until(block, stop_signal()).await?;
             }
@@ -77,7 +76,7 @@ fn serve() -> Result<()> {
             "appends" => streams::write(&client, note).await?,
             "enqueues" => queues::publish(&client, note).await?,
             "receives" => queues::receive(&client, note).await?,
-            _ => bail!("unknown habit {habit:?}"),
+            _ => bail!("unknown behavior {behavior:?}"),
         }
         Ok(())
     })
@@ -89,9 +88,9 @@ fn runtime() -> Result<Runtime> {
 }
 
 /// Retries until it connects, because the cluster may not be up yet.
-async fn connect(servers: &str, habit: &str) -> Client {
+async fn connect(servers: &str, behavior: &str) -> Client {
     loop {
-        match Client::builder(servers).service(habit).connect().await {
+        match Client::builder(servers).service(behavior).connect().await {
             Ok(client) => return client,
             Err(error) => complain(&error.to_string()),
         }

@@ -238,15 +238,15 @@ fn note(text: &str) {
 mod tests {
     use super::*;
 
-    fn parse(words: &[&str]) -> Result<Invocation, String> {
-        let words = ["quipu-chaos"].iter().chain(words);
-        Invocation::try_parse_from(words).map_err(|error| error.to_string())
+    fn parse(args: &[&str]) -> Result<Invocation, String> {
+        let args = ["quipu-chaos"].iter().chain(args);
+        Invocation::try_parse_from(args).map_err(|error| error.to_string())
     }
 
     #[test]
     fn runs_count_up_from_the_seed_and_draw_from_the_named_faults() {
-        let words = ["--time", "30", "--seed", "7", "--runs", "3", "--faults", "kill,pause-one"];
-        let options = parse(&words).unwrap().options();
+        let args = ["--time", "30", "--seed", "7", "--runs", "3", "--faults", "kill,pause-one"];
+        let options = parse(&args).unwrap().options();
         let seeds: Vec<u64> = options.iter().map(|options| options.seed).collect();
         assert_eq!(seeds, [7, 8, 9]);
         assert_eq!(options[0].time, Duration::from_secs(30));

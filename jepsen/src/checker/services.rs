@@ -29,7 +29,7 @@ pub(crate) struct Services {
 #[derive(Debug, Default)]
 struct Service {
     attempts: u64,
-    patience: u64,
+    wait_max: u64,
     silence: u64,
     /// The times at which the service published events.
     published: Vec<Moment>,
@@ -52,9 +52,9 @@ impl Family for Services {
         let service = self.services.entry(name.clone()).or_default();
         let now = seen.now;
         match note {
-            Note::Started { attempts, patience_ms, silence_ms } => {
+            Note::Started { attempts, wait_max_ms, silence_ms } => {
                 service.attempts = *attempts;
-                service.patience = patience_ms.saturating_mul(1_000_000);
+                service.wait_max = wait_max_ms.saturating_mul(1_000_000);
                 service.silence = silence_ms.saturating_mul(1_000_000);
                 return;
             }
@@ -203,11 +203,11 @@ impl Service {
         out: &mut Findings,
     ) {
         let (waited, span) = (to.at.saturating_sub(from.at), (from.at, to.at));
-        if waited <= self.patience || !course.is_calm(span) {
+        if waited <= self.wait_max || !course.is_calm(span) {
             return;
         }
         let stands_still = course.is_hit(span, 0, |fault| fault.nodes.is_empty());
-        if waited > self.patience + if stands_still { self.silence } else { 0 } {
+        if waited > self.wait_max + if stands_still { self.silence } else { 0 } {
             out.report(Anomaly::LateWork, &name, &[], &[from.line, to.line], || {
                 format!("the service continued only after {} ms", waited / 1_000_000)
             });

@@ -6,10 +6,10 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 
 /// Runs a command. If it fails, the error includes its error output.
-pub(crate) fn run(program: &str, words: &[&str]) -> Result<String> {
-    let output = Command::new(program).args(words).output().with_context(|| program.to_owned())?;
+pub(crate) fn run(program: &str, args: &[&str]) -> Result<String> {
+    let output = Command::new(program).args(args).output().with_context(|| program.to_owned())?;
     let said = String::from_utf8_lossy(&output.stderr);
-    let line = words.join(" ");
+    let line = args.join(" ");
     ensure!(output.status.success(), "{program} {line}: {}: {}", output.status, said.trim());
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

@@ -21,7 +21,7 @@ pub const CLIENTS: u64 = 0;
 pub(crate) const GUEST: u64 = 200;
 /// The source address for clients that are not part of the workload. It is a second address of the
 /// hub.
-pub(super) const STRANGERS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 253);
+pub(super) const HOSTILE: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 253);
 /// The last byte of the clients' IP address.
 const HUB: u8 = 254;
 /// A MAC address that no interface has.
@@ -83,11 +83,11 @@ impl Lab {
     fn build(&self) -> Result<()> {
         let hub = self.space(CLIENTS);
         run("ip", &["netns", "add", &hub])?;
-        let of_hub = |words: &[&str]| run("ip", &[&["-n", &hub], words].concat());
+        let of_hub = |args: &[&str]| run("ip", &[&["-n", &hub], args].concat());
         of_hub(&["link", "set", "lo", "up"])?;
         of_hub(&["link", "add", "name", BRIDGE, "type", "bridge"])?;
         of_hub(&["addr", "add", &format!("{}/24", address(CLIENTS)?), "dev", BRIDGE])?;
-        of_hub(&["addr", "add", &format!("{STRANGERS}/24"), "dev", BRIDGE])?;
+        of_hub(&["addr", "add", &format!("{HOSTILE}/24"), "dev", BRIDGE])?;
         of_hub(&["link", "set", BRIDGE, "up"])?;
         for node in (1..=self.nodes).chain([GUEST]) {
             let (space, port) = (self.space(node), format!("port{node}"));
@@ -95,7 +95,7 @@ impl Lab {
             let pair = ["link", "add", "name", &port, "type", "veth", "peer", "name", WIRE];
             of_hub(&[&pair[..], &["netns", &space]].concat())?;
             of_hub(&["link", "set", &port, "master", BRIDGE, "up"])?;
-            let of_node = |words: &[&str]| run("ip", &[&["-n", &space], words].concat());
+            let of_node = |args: &[&str]| run("ip", &[&["-n", &space], args].concat());
             of_node(&["addr", "add", &format!("{}/24", address(node)?), "dev", WIRE])?;
             of_node(&["link", "set", WIRE, "up"])?;
             of_node(&["link", "set", "lo", "up"])?;
@@ -163,8 +163,8 @@ impl Lab {
     pub fn cut(&self, from: u64, to: u64) -> Result<()> {
         let (space, ip) = (self.space(from), address(to)?.to_string());
         let dev = device(from);
-        let words = ["neigh", "replace", &ip, "lladdr", UNUSED_MAC, "dev", dev, "nud", "permanent"];
-        run("ip", &[&["-n", &space], &words[..]].concat()).map(drop)
+        let args = ["neigh", "replace", &ip, "lladdr", UNUSED_MAC, "dev", dev, "nud", "permanent"];
+        run("ip", &[&["-n", &space], &args[..]].concat()).map(drop)
     }
 
     /// Undoes [`Self::cut`].
@@ -194,8 +194,8 @@ impl Lab {
         self.inside(node, &["iptables", "-F", "INPUT"])?;
         let Some(percent) = percent else { return Ok(()) };
         let share = format!("0.{percent:02}");
-        let by_chance = ["-m", "statistic", "--mode", "random", "--probability", &share];
-        let rule = [&["iptables", "-A", "INPUT", "-i", WIRE][..], &by_chance, &["-j", "DROP"]];
+        let at_random = ["-m", "statistic", "--mode", "random", "--probability", &share];
+        let rule = [&["iptables", "-A", "INPUT", "-i", WIRE][..], &at_random, &["-j", "DROP"]];
         self.inside(node, &rule.concat())
     }
 
@@ -209,8 +209,8 @@ impl Lab {
         };
         let rate = format!("{kbit}kbit");
         let bucket = ["tbf", "rate", &rate, "burst", "32kb", "latency", "2s"];
-        let words = [&["tc", "qdisc", "replace", "dev", WIRE, "root"][..], &bucket];
-        self.inside(node, &words.concat())
+        let args = [&["tc", "qdisc", "replace", "dev", WIRE, "root"][..], &bucket];
+        self.inside(node, &args.concat())
     }
 
     /// Starts or stops diverting packets from a node to the other nodes into the suite's queue.
@@ -234,12 +234,12 @@ impl Lab {
         self.inside(node, &["iptables", "-t", "mangle", "-F", "OUTPUT"])?;
         let Some(percent) = percent else { return Ok(()) };
         let share = format!("0.{percent:02}");
-        let by_chance = ["-m", "statistic", "--mode", "random", "--probability", &share];
+        let at_random = ["-m", "statistic", "--mode", "random", "--probability", &share];
         for other in (1..=self.nodes).filter(|other| *other != node) {
             let to = address(other)?.to_string();
             let rule = ["iptables", "-t", "mangle", "-A", "OUTPUT", "-d", &to];
             let twice = ["-j", "TEE", "--gateway", &to];
-            self.inside(node, &[&rule[..], &by_chance, &twice].concat())?;
+            self.inside(node, &[&rule[..], &at_random, &twice].concat())?;
         }
         Ok(())
     }
@@ -255,15 +255,14 @@ impl Lab {
         Ok(counts.sum())
     }
 
-    fn inside(&self, node: u64, words: &[&str]) -> Result<()> {
-        self.output(node, words).map(drop)
+    fn inside(&self, node: u64, args: &[&str]) -> Result<()> {
+        self.output(node, args).map(drop)
     }
 
-    fn output(&self, node: u64, words: &[&str]) -> Result<String> {
+    fn output(&self, node: u64, args: &[&str]) -> Result<String> {
         let before = self.at(node);
         let (program, rest) = before.split_first().context("the command prefix is empty")?;
-        let rest: Vec<&str> =
-            rest.iter().map(String::as_str).chain(words.iter().copied()).collect();
+        let rest: Vec<&str> = rest.iter().map(String::as_str).chain(args.iter().copied()).collect();
         run(program, &rest)
     }
 }

@@ -126,7 +126,7 @@ impl Node {
             clock.apply_to(&mut command);
         }
         let planted = quipu_testkit::failpoints_of(self.id);
-        command.envs(planted.map(|words| (quipu_failpoint::VARIABLE, words)));
+        command.envs(planted.map(|spec| (quipu_failpoint::VARIABLE, spec)));
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         self.child = Some(command.spawn().context("start quipu serve")?);
         self.ended = None;
@@ -147,11 +147,11 @@ impl Node {
     }
 
     fn command(&self) -> Result<Command> {
-        let mut words = self.before.clone();
+        let mut command_line = self.before.clone();
         if let Some(limit) = self.files_max {
-            words.extend(["prlimit".to_owned(), format!("--nofile={limit}:{limit}")]);
+            command_line.extend(["prlimit".to_owned(), format!("--nofile={limit}:{limit}")]);
         }
-        let Some((first, rest)) = words.split_first() else {
+        let Some((first, rest)) = command_line.split_first() else {
             return Ok(Command::new(&self.program));
         };
         let mut command = Command::new(first);

@@ -178,7 +178,7 @@ pub enum Note {
         /// Maximum attempts per event and process. 0 means that the service only publishes events.
         attempts: u64,
         /// Maximum time for which an event may wait to be processed while no fault is active.
-        patience_ms: u64,
+        wait_max_ms: u64,
         /// Maximum time for which the service may stall without logging why.
         silence_ms: u64,
     },

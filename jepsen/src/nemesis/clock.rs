@@ -77,8 +77,8 @@ impl Fault for Clocks {
                     }
                 }
             }
-            let words = format!("the clocks of {:?} are off by {seconds:+} s", self.hit);
-            Ok(Hit::hindered(&self.hit, bit, words))
+            let summary = format!("the clocks of {:?} are off by {seconds:+} s", self.hit);
+            Ok(Hit::hindered(&self.hit, bit, summary))
         }
         .boxed()
     }

@@ -40,10 +40,10 @@ impl Fault for ClockAtStart {
             for (node, offset) in &wrong {
                 bit &= is_offset_applied(world.cluster.node(*node)?, *offset).await?;
             }
-            let words =
+            let summary =
                 format!("clocks have been ahead since the nodes started, in seconds: {wrong:?}");
             let misleads_majority = 2 * self.hit.len() > world.all().len();
-            Ok(Hit { misleads_majority, ..Hit::hindered(&self.hit, bit, words) })
+            Ok(Hit { misleads_majority, ..Hit::hindered(&self.hit, bit, summary) })
         }
         .boxed()
     }

@@ -53,15 +53,15 @@ impl Fault for Copied {
             let names = |address: &dyn ToString| said.contains(&address.to_string());
             let names_both = names(&original) && names(&copy.ports().peer);
             if !copy.runs() && !names_both {
-                let words = format!(
+                let summary = format!(
                     "the log of the copy of node {node} does not name both addresses: {said}"
                 );
-                world.remarks.deaths.push(words);
+                world.remarks.deaths.push(summary);
             }
-            let words = format!(
+            let summary = format!(
                 "a copy of node {node} was started alongside the original, {ahead:?} are down"
             );
-            Ok(Hit::out(ahead, true, words))
+            Ok(Hit::out(ahead, true, summary))
         }
         .boxed()
     }

@@ -59,9 +59,9 @@ impl Fault for DiskError {
             if must_end && process.ends_within(END_WAIT).await {
                 world.note_end(node)?;
             } else if must_end {
-                let words =
+                let summary =
                     format!("node {node} kept running after {operation:?} of its journal failed");
-                world.remarks.deaths.push(words);
+                world.remarks.deaths.push(summary);
             }
             let files = class.map_or_else(|| "all".to_owned(), |class| format!("{class:?}"));
             Ok(Hit::out(&[node], bit, format!("{operation:?} fails on {node}, files: {files}")))

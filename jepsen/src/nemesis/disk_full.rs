@@ -20,8 +20,8 @@ impl Fault for DiskFull {
             self.hit = Some(node);
             let taken = disk.fill()?;
             let bit = disk.free()? < 4096;
-            let words = format!("filled the last {} MiB of the disk of node {node}", taken >> 20);
-            Ok(Hit::out(&[node], bit, words))
+            let summary = format!("filled the last {} MiB of the disk of node {node}", taken >> 20);
+            Ok(Hit::out(&[node], bit, summary))
         }
         .boxed()
     }

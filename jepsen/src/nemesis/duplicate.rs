@@ -34,8 +34,8 @@ impl Fault for Duplicate {
                 Ok(())
             });
             let bit = bites.await.is_ok();
-            let words = format!("{PERCENT} % of the packets between nodes arrive twice");
-            Ok(Hit::hindered(&self.hit, bit, words))
+            let summary = format!("{PERCENT} % of the packets between nodes arrive twice");
+            Ok(Hit::hindered(&self.hit, bit, summary))
         }
         .boxed()
     }

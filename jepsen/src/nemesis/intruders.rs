@@ -13,7 +13,7 @@ use quipu_peer_proto::message::Body;
 use quipu_peer_proto::peer_client::PeerClient;
 use tonic::transport::{Channel, Endpoint};
 
-use super::strangers::restart_all;
+use super::flood::restart_all;
 use super::{Fault, Hit, World};
 
 /// How long an intruder waits for a response.
@@ -44,15 +44,15 @@ impl Fault for Intruders {
             for node in &nodes {
                 let address = world.cluster.node(*node)?.ports().peer;
                 let endpoint = Endpoint::from_shared(format!("http://{address}"))?;
-                let endpoint = endpoint.local_address(Some(world.cluster.strangers_address()));
+                let endpoint = endpoint.local_address(Some(world.cluster.hostile_address()));
                 let channel = endpoint.timeout(WAIT).connect_lazy();
                 let mut intruder = Intruder { client: PeerClient::new(channel), receiver: *node };
                 responses += intruder.attack(known.as_ref()).await;
                 // A welcome message contains enough to impersonate the node that sent it.
-                known = intruder.meet(stranger(INVENTED.start)).await.ok().or(known);
+                known = intruder.meet(unknown_node(INVENTED.start)).await.ok().or(known);
             }
-            let words = format!("{responses} messages from intruders got a response");
-            Ok(Hit::hindered(&nodes, responses > 0, words))
+            let summary = format!("{responses} messages from intruders got a response");
+            Ok(Hit::hindered(&nodes, responses > 0, summary))
         }
         .boxed()
     }
@@ -74,8 +74,8 @@ impl Intruder {
     async fn attack(&mut self, known: Option<&proto::Identity>) -> u64 {
         let mut responses = 0;
         let other_cluster =
-            proto::Identity { cluster: Bytes::from_static(&[7; 16]), ..stranger(1) };
-        let senders = [Some(stranger(999)), Some(other_cluster), known.cloned()];
+            proto::Identity { cluster: Bytes::from_static(&[7; 16]), ..unknown_node(1) };
+        let senders = [Some(unknown_node(999)), Some(other_cluster), known.cloned()];
         for sender in senders.into_iter().flatten() {
             for shard in SHARDS {
                 for command in COMMANDS {
@@ -86,11 +86,11 @@ impl Intruder {
         for term in TERMS {
             for shard in SHARDS {
                 let votes = REPLICAS.map(|replica| vote(shard, replica, term)).collect();
-                responses += u64::from(self.exchange(stranger(999), votes).await.is_ok());
+                responses += u64::from(self.exchange(unknown_node(999), votes).await.is_ok());
             }
         }
         for node in INVENTED {
-            responses += u64::from(self.meet(stranger(node)).await.is_ok());
+            responses += u64::from(self.meet(unknown_node(node)).await.is_ok());
         }
         responses
     }
@@ -139,7 +139,7 @@ impl Intruder {
 }
 
 /// The identity of a node that the cluster does not know.
-fn stranger(node: u64) -> proto::Identity {
+fn unknown_node(node: u64) -> proto::Identity {
     proto::Identity {
         node,
         cluster: Bytes::from_static(&[0; 16]),

@@ -136,7 +136,7 @@ pub enum Kind {
     /// All nodes change their peer addresses simultaneously.
     NewAddresses,
     /// Connections that send nothing or garbage, on every port of a node.
-    Strangers,
+    Flood,
     /// Messages from nodes that do not exist, on every peer port.
     Intruders,
     /// A node is restarted a dozen times and runs only briefly each time.
@@ -204,7 +204,7 @@ const ALL: [(Kind, &str, &str, Needs); 58] = [
     (Kind::Restored, "restored", "identity", Needs::Lab),
     (Kind::RestoredAll, "restored-all", "identity", Needs::Nothing),
     (Kind::NewAddresses, "new-addresses", "addresses", Needs::Nothing),
-    (Kind::Strangers, "strangers", "ports", Needs::Nothing),
+    (Kind::Flood, "flood", "ports", Needs::Nothing),
     (Kind::Intruders, "intruders", "ports", Needs::Nothing),
     (Kind::Restarts, "restarts", "restart", Needs::Nothing),
     (Kind::Unread, "unread", "idle-clients", Needs::Nothing),
@@ -323,7 +323,7 @@ impl Kind {
                 | Self::Restored
                 | Self::RestoredAll
                 | Self::NewAddresses
-                | Self::Strangers
+                | Self::Flood
                 | Self::Intruders
                 | Self::Unread
         )

@@ -23,8 +23,8 @@ impl Fault for Files {
             let process = world.cluster.node(node)?;
             let before = process.limit_files(FileLimit::Spare(SPARE))?;
             self.hit = process.pid().map(|pid| (node, pid, before));
-            let words = format!("{node} may open {SPARE} more files");
-            Ok(Hit::out(&[node], true, words))
+            let summary = format!("{node} may open {SPARE} more files");
+            Ok(Hit::out(&[node], true, summary))
         }
         .boxed()
     }

@@ -35,19 +35,19 @@ impl Fault for LostWrites {
             let nodes = if self.is_all { world.all() } else { vec![world.leader()?] };
             kill_at_once(&nodes, world).await?;
             self.killed.clone_from(&nodes);
-            let mut words = Vec::new();
+            let mut summary = Vec::new();
             for node in &nodes {
                 let layer = world.cluster.node(*node)?.disk().layer()?;
                 let loss = if self.is_torn { Loss::Some(&mut world.rng) } else { Loss::All };
                 let lost = layer.lose(loss)?;
-                words.push(format!(
+                summary.push(format!(
                     "node {node} lost {} of {} unflushed blocks and {} directory changes",
                     lost.blocks,
                     lost.blocks + lost.kept,
                     lost.names
                 ));
             }
-            Ok(Hit::out(&nodes, true, words.join(", ")))
+            Ok(Hit::out(&nodes, true, summary.join(", ")))
         }
         .boxed()
     }

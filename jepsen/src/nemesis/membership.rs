@@ -93,8 +93,9 @@ impl Fault for MoveShard {
             let ids: Vec<NodeId> = to.iter().copied().map(NodeId::new).collect();
             admin.move_replicas(ShardId::new(shard.shard), &ids).await?;
             let bit = to != shard.replicas;
-            let words = format!("shard {} moves from {:?} to {to:?}", shard.shard, shard.replicas);
-            Ok(Hit::hindered(&to, bit, words))
+            let summary =
+                format!("shard {} moves from {:?} to {to:?}", shard.shard, shard.replicas);
+            Ok(Hit::hindered(&to, bit, summary))
         }
         .boxed()
     }
@@ -132,18 +133,19 @@ impl Fault for MovePartition {
             let (name, index, from) = (&topic.name, partition.index, partition.shard);
             let wanted = |shard: u32| [(index, ShardId::new(shard))].into();
             admin.move_partitions(name, &wanted(to)).await?;
-            let mut words = format!("partition {index} of {name} moves from shard {from} to {to}");
+            let mut summary =
+                format!("partition {index} of {name} moves from shard {from} to {to}");
             if draw(world, 3)? == 0 {
                 let pause = Duration::from_millis(world.rng.below(BACK_MS));
                 tokio::time::sleep(pause).await;
-                words += &match admin.move_partitions(name, &wanted(from)).await {
+                summary += &match admin.move_partitions(name, &wanted(from)).await {
                     Ok(_) => format!(", and back {pause:?} later"),
                     Err(error) => format!(", and perhaps back {pause:?} later: {error:#}"),
                 };
             }
             let replicas = || partition.replicas.clone();
             let nodes = partition.leader.map_or_else(replicas, |leader| vec![leader]);
-            Ok(Hit::hindered(&nodes, true, words))
+            Ok(Hit::hindered(&nodes, true, summary))
         }
         .boxed()
     }

@@ -22,9 +22,9 @@ impl Fault for Memory {
             let process = world.cluster.node(node)?;
             let bit = process.limit_memory(Some(SPARE_BYTES))?;
             self.hit = process.pid().map(|pid| (node, pid));
-            let words =
+            let summary =
                 format!("node {node} may allocate at most {} KiB more memory", SPARE_BYTES >> 10);
-            Ok(Hit::out(&[node], bit, words))
+            Ok(Hit::out(&[node], bit, summary))
         }
         .boxed()
     }

@@ -34,8 +34,8 @@ impl Fault for NewAddresses {
     fn heal<'a>(&'a mut self, world: &'a mut World<'_>) -> BoxFuture<'a, Result<()>> {
         async move {
             let Err(error) = world.cluster.wait_ready().await else { return Ok(()) };
-            let words = format!("nodes with new addresses do not find each other: {error:#}");
-            world.remarks.deaths.push(words);
+            let summary = format!("nodes with new addresses do not find each other: {error:#}");
+            world.remarks.deaths.push(summary);
             Self::change(world).await
         }
         .boxed()

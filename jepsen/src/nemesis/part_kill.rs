@@ -42,9 +42,9 @@ impl Fault for PartKill {
             self.resume(world)?;
             self.pause(last, world).await?;
             tokio::time::sleep(STAY).await;
-            let words =
+            let summary =
                 format!("paused {first:?}, power loss of {killed}, paused {last:?} instead");
-            Ok(Hit::out(&nodes, true, words))
+            Ok(Hit::out(&nodes, true, summary))
         }
         .boxed()
     }

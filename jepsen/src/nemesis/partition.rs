@@ -51,9 +51,9 @@ impl Fault for Cut {
                 lab.cut(*from, *to)?;
                 bit &= lab.is_cut(*from, *to)?;
             }
-            let (out, words) = (without_majority(&self.pairs, &nodes), self.words(hit));
+            let (out, summary) = (without_majority(&self.pairs, &nodes), self.summary(hit));
             let nodes = touched(self.shape, hit, &self.pairs);
-            Ok(Hit { out, ..Hit::hindered(&nodes, bit, words) })
+            Ok(Hit { out, ..Hit::hindered(&nodes, bit, summary) })
         }
         .boxed()
     }
@@ -69,7 +69,7 @@ impl Fault for Cut {
 }
 
 impl Cut {
-    fn words(&self, hit: u64) -> String {
+    fn summary(&self, hit: u64) -> String {
         let arrows: Vec<String> =
             self.pairs.iter().map(|(from, to)| format!("{from}→{to}")).collect();
         format!("{:?} around {hit}: {}", self.shape, arrows.join(" "))

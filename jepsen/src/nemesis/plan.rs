@@ -97,7 +97,7 @@ fn lasts_ms(kind: Kind, rng: &mut Rng) -> u64 {
         Kind::PartKill => (8_000, 12_000),
         Kind::Wiped | Kind::ClockStrobe => (12_000, 15_000),
         Kind::Copied | Kind::Restored | Kind::RestoredAll => (5_000, 8_000),
-        Kind::Strangers | Kind::Restarts => (12_000, 20_000),
+        Kind::Flood | Kind::Restarts => (12_000, 20_000),
         // These faults must outlast the services' session timeout or, for `Unread`, the time for
         // which a node keeps unread responses.
         Kind::Asleep | Kind::Vanished => (22_000, 28_000),

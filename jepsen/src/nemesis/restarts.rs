@@ -36,8 +36,8 @@ impl Fault for Restarts {
             for number in 1..=STARTS {
                 let process = world.cluster.node(node)?;
                 if process.has_died() {
-                    let words = format!("node {node} exited on its own: {}", process.end());
-                    world.remarks.deaths.push(words);
+                    let summary = format!("node {node} exited on its own: {}", process.end());
+                    world.remarks.deaths.push(summary);
                 } else if number.is_multiple_of(2) {
                     process.terminate(STOP_WAIT).await?;
                 } else {

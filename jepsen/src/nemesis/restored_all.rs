@@ -61,8 +61,8 @@ impl Fault for RestoredAll {
             match self.lost_events(world).await {
                 Ok(lost) if lost.is_empty() => {}
                 Ok(lost) => {
-                    let words = format!("acknowledged after a restore, but not stored: {lost:?}");
-                    world.remarks.deaths.push(words);
+                    let summary = format!("acknowledged after a restore, but not stored: {lost:?}");
+                    world.remarks.deaths.push(summary);
                 }
                 Err(error) => world.remarks.deaths.push(format!("after a restore: {error:#}")),
             }

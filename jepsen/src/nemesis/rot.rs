@@ -114,7 +114,7 @@ impl Fault for Rot {
             self.hit = Some(node);
             let damage = self.target.draw(node, world)?;
             damage.inflict()?;
-            let words = format!("{damage} on node {node}");
+            let summary = format!("{damage} on node {node}");
             self.damage = Some(damage);
             let process = world.cluster.node(node)?;
             let before = process.log_length();
@@ -129,9 +129,9 @@ impl Fault for Rot {
                 } else {
                     reported.join(" | ")
                 };
-                world.remarks.notes.push(format!("node {node} runs with {words}: {reported}"));
+                world.remarks.notes.push(format!("node {node} runs with {summary}: {reported}"));
             }
-            Ok(Hit::out(&[node], true, words))
+            Ok(Hit::out(&[node], true, summary))
         }
         .boxed()
     }
@@ -146,8 +146,8 @@ impl Fault for Rot {
             if let Some(damage) = &self.damage
                 && !damage.repair()?
             {
-                let words = format!("node {node} overwrote {damage}");
-                world.remarks.notes.push(words);
+                let summary = format!("node {node} overwrote {damage}");
+                world.remarks.notes.push(summary);
             }
             start_again(&[node], world)
         }

@@ -51,8 +51,8 @@ impl Rotate {
             (nodes, "of the same CA")
         };
         let verified = verify(world, &nodes, Expected::Current).await?;
-        let words = format!("{nodes:?} have new certificates {what}, {verified:?} present them");
-        Ok(Hit::hindered(&nodes, !verified.is_empty(), words))
+        let summary = format!("{nodes:?} have new certificates {what}, {verified:?} present them");
+        Ok(Hit::hindered(&nodes, !verified.is_empty(), summary))
     }
 }
 

@@ -31,8 +31,8 @@ impl Fault for SlowDisk {
             // Under load a node flushes many times a second.
             tokio::time::sleep(delay * 4).await;
             let bit = layer.struck() > 0;
-            let words = format!("a flush takes {} ms longer on {node}", delay.as_millis());
-            Ok(Hit::hindered(&[node], bit, words))
+            let summary = format!("a flush takes {} ms longer on {node}", delay.as_millis());
+            Ok(Hit::hindered(&[node], bit, summary))
         }
         .boxed()
     }

@@ -63,7 +63,7 @@ impl Fault for Unread {
             let any = Endpoint::from_shared(format!("http://{any}"))?.connect().await?;
             let (node, _) = first_partition(any).await?;
             let count = CROWDS[usize::try_from(world.rng.below(2))?];
-            let from = world.cluster.strangers_address();
+            let from = world.cluster.hostile_address();
             let process = world.cluster.node(node)?;
             let ports = process.ports();
             let not_taken = metrics::at(ports.metrics, CLOSED, &[REASON]).await?;
@@ -99,7 +99,7 @@ impl Fault for Unread {
             let Some(Before { node, count, not_taken, memory }) = self.hit else {
                 return Ok(());
             };
-            let (servers, from) = (world.cluster.operator(), world.cluster.strangers_address());
+            let (servers, from) = (world.cluster.operator(), world.cluster.hostile_address());
             let process = world.cluster.node(node)?;
             let page = process.ports().metrics;
             let ended = until(

@@ -118,22 +118,22 @@ pub(crate) struct Hit {
     /// majority agrees on the wrong time.
     pub(super) misleads_majority: bool,
     /// A description of the effect.
-    pub(super) words: String,
+    pub(super) summary: String,
 }
 
 impl Hit {
     /// A fault that takes nodes out of service.
-    pub(super) fn out(nodes: &[u64], bit: bool, words: String) -> Self {
-        Self { out: nodes.iter().copied().collect(), ..Self::hindered(nodes, bit, words) }
+    pub(super) fn out(nodes: &[u64], bit: bool, summary: String) -> Self {
+        Self { out: nodes.iter().copied().collect(), ..Self::hindered(nodes, bit, summary) }
     }
 
     /// A fault that affects only some clients. All other clients must continue unaffected.
-    pub(super) fn of_clients(bit: bool, words: String) -> Self {
-        Self::hindered(&[], bit, words)
+    pub(super) fn of_clients(bit: bool, summary: String) -> Self {
+        Self::hindered(&[], bit, summary)
     }
 
     /// A fault that impairs nodes but leaves them in service.
-    pub(super) fn hindered(nodes: &[u64], bit: bool, words: String) -> Self {
-        Self { nodes: nodes.to_vec(), bit, words, ..Self::default() }
+    pub(super) fn hindered(nodes: &[u64], bit: bool, summary: String) -> Self {
+        Self { nodes: nodes.to_vec(), bit, summary, ..Self::default() }
     }
 }

@@ -147,12 +147,12 @@ fn bar(text: &mut String, scale: &Scale, row: usize, span: &Span, colour: &str) 
     );
 }
 
-fn label(text: &mut String, x: f64, y: f64, anchor: &str, words: &str) {
+fn label(text: &mut String, x: f64, y: f64, anchor: &str, content: &str) {
     let _infallible = writeln!(
         text,
         "<text x=\"{x:.1}\" y=\"{y:.1}\" font-size=\"11\" fill=\"#555\" \
          text-anchor=\"{anchor}\">{}</text>",
-        escape(words)
+        escape(content)
     );
 }
 

@@ -68,7 +68,7 @@ impl Admin {
         let found = offsets(&self.session, &self.raw, node, place).await;
         if found.is_err() {
             // Ignore a failed metadata refresh. A later one will succeed.
-            let _nobody = self.raw.refresh_leaders().await;
+            let _refreshed = self.raw.refresh_leaders().await;
         }
         let (log_start, end) = found.ok()?;
         let known = self.starts.insert(place.clone(), log_start);

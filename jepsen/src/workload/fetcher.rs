@@ -62,7 +62,7 @@ impl Fetcher {
                     *position = start;
                 }
                 // Ignore a failed metadata refresh. The next round tries again.
-                let _nobody = self.raw.refresh_leaders().await;
+                let _refreshed = self.raw.refresh_leaders().await;
             }
         }
     }

@@ -46,7 +46,7 @@ pub(super) const fn epoch(of_group: u64) -> u64 {
 
 /// The state that all members of a run share.
 #[derive(Clone, Debug)]
-pub(super) struct Crew {
+pub(super) struct MemberEnv {
     pub(super) servers: Servers,
     pub(super) recorder: Recorder,
     pub(super) stop: watch::Receiver<bool>,
@@ -54,12 +54,12 @@ pub(super) struct Crew {
     pub(super) grants: Arc<AtomicU64>,
 }
 
-impl Crew {
+impl MemberEnv {
     /// Starts a thread that runs one member after another until it is stopped.
     pub(super) fn spawn_member_slot(&self, seed: u64) -> std::io::Result<JoinHandle<Result<()>>> {
-        let crew = self.clone();
+        let env = self.clone();
         let name = format!("member-{seed}");
-        std::thread::Builder::new().name(name).spawn(move || crew.work(Rng::seeded(seed)))
+        std::thread::Builder::new().name(name).spawn(move || env.work(Rng::seeded(seed)))
     }
 
     fn work(&self, mut rng: Rng) -> Result<()> {

@@ -140,7 +140,7 @@ fn a_fetch_that_begins_too_late_breaks_its_window() {
 }
 
 #[test]
-fn an_unknown_value_a_changed_one_and_a_foreign_one_are_told_apart() {
+fn an_unknown_value_a_changed_one_and_a_foreign_one_are_distinguished() {
     each_is_found(&[Anomaly::Phantom], |lines, rng| {
         let offset = inner(lines, rng)?.offset;
         let batches = &mut final_read(lines, 0).batches;

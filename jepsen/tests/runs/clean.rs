@@ -9,9 +9,9 @@ use quipu_jepsen::cluster::Lab;
 /// A namespace whose owner cannot exist, because the highest possible pid is 2^22.
 const LEFT: &str = "quipu-chaos-4194305-1";
 
-fn ip(words: &[&str]) -> Result<String> {
-    let done = Command::new("ip").args(words).output().context("ip")?;
-    ensure!(done.status.success(), "ip {words:?}: {}", String::from_utf8_lossy(&done.stderr));
+fn ip(args: &[&str]) -> Result<String> {
+    let done = Command::new("ip").args(args).output().context("ip")?;
+    ensure!(done.status.success(), "ip {args:?}: {}", String::from_utf8_lossy(&done.stderr));
     Ok(String::from_utf8(done.stdout)?)
 }
 

@@ -24,11 +24,11 @@ fn lock_cluster() -> MutexGuard<'static, ()> {
 
 /// Performs one run, optionally with a bug planted in every node. Returns what the suite printed,
 /// and its output directory.
-fn start(words: &[&str], plant: Option<&Plant>) -> Result<(Output, TempDir)> {
+fn start(args: &[&str], plant: Option<&Plant>) -> Result<(Output, TempDir)> {
     let out = tempfile::tempdir()?;
     let _turn = lock_cluster();
     let done = Command::new(env!("CARGO_BIN_EXE_quipu-chaos"))
-        .args(words)
+        .args(args)
         .args(["--format", "json", "--out"])
         .arg(out.path())
         .envs(plant.map(|plant| ("QUIPU_NODE_FAILPOINTS", format!("{}=return", plant.name))))
@@ -38,9 +38,9 @@ fn start(words: &[&str], plant: Option<&Plant>) -> Result<(Output, TempDir)> {
 
 /// Runs for `minutes` minutes and expects no anomaly. Returns the suite's result and its output
 /// directory. After a failure, the directory is kept, because a run cannot be repeated exactly.
-fn run(minutes: u64, words: &[&str]) -> Result<(Value, TempDir)> {
+fn run(minutes: u64, args: &[&str]) -> Result<(Value, TempDir)> {
     let seconds = (60 * minutes).to_string();
-    let (done, out) = start(&[&["--time", &seconds], words].concat(), None)?;
+    let (done, out) = start(&[&["--time", &seconds], args].concat(), None)?;
     let (said, told) =
         (String::from_utf8_lossy(&done.stdout), String::from_utf8_lossy(&done.stderr));
     if !done.status.success() {

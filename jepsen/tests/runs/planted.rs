@@ -34,11 +34,11 @@ fn planted_defects_are_found() -> Result<()> {
 }
 
 /// Runs the suite with successive seeds until a run is invalid, and returns that run's result.
-fn first_invalid_run(plant: &Plant, faults: &str, words: &[&str], runs_max: u32) -> Result<Value> {
+fn first_invalid_run(plant: &Plant, faults: &str, args: &[&str], runs_max: u32) -> Result<Value> {
     for seed in 1..=runs_max {
         let seed = seed.to_string();
-        let words = [words, &["--begin", "usual", "--faults", faults, "--seed", &seed]].concat();
-        let (done, _out) = start(&words, Some(plant))?;
+        let args = [args, &["--begin", "usual", "--faults", faults, "--seed", &seed]].concat();
+        let (done, _out) = start(&args, Some(plant))?;
         if done.status.code() == Some(1) {
             let result: Value = serde_json::from_slice(&done.stdout)?;
             assert_eq!(result["report"]["verdict"], "invalid", "{}: {result}", plant.name);

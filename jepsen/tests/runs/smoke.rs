@@ -13,8 +13,8 @@ const RECORDS_A_MINUTE: u64 = 7_500;
 const FAULTS_A_MINUTE: u64 = 4;
 
 /// Runs for `minutes` minutes and checks all the output.
-fn judge(minutes: u64, words: &[&str]) -> Result<()> {
-    let (result, out) = super::run(minutes, words)?;
+fn judge(minutes: u64, args: &[&str]) -> Result<()> {
+    let (result, out) = super::run(minutes, args)?;
     let dir = out.path().join(result["seed"].to_string());
     let report = judge_again(&dir)?;
     assert_eq!(report.verdict, Verdict::Valid);
@@ -52,8 +52,8 @@ const ALL_FAULTS: &str = "kill,pause,partition,net,power,rolling";
 fn a_minute_of_all_faults_breaks_no_promise() -> Result<()> {
     if let Some(why) = Lab::unavailable_reason() {
         eprintln!("on loopback, with fewer faults: {why}");
-        let words = ["--loopback", "--faults", "kill,pause", "--begin", "usual", "--seed", "303"];
-        return judge(1, &words);
+        let args = ["--loopback", "--faults", "kill,pause", "--begin", "usual", "--seed", "303"];
+        return judge(1, &args);
     }
     judge(1, &["--faults", ALL_FAULTS, "--begin", "usual", "--seed", "303"])
 }

@@ -103,8 +103,8 @@ fn debian(package: &str) -> Result<()> {
             .context("write the policy script that prevents services from starting")?;
         run(Command::new("chmod").args(["+x", POLICY]))?;
     }
-    let apt = |words: &[&str]| {
-        run(Command::new("apt-get").args(words).env("DEBIAN_FRONTEND", "noninteractive"))
+    let apt = |args: &[&str]| {
+        run(Command::new("apt-get").args(args).env("DEBIAN_FRONTEND", "noninteractive"))
     };
     let installed = apt(&["update", "-qq"])
         .and_then(|_| apt(&["install", "-y", "-qq", "--no-install-recommends", package]));

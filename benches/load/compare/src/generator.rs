@@ -51,14 +51,14 @@ impl Job<'_> {
 
     pub(crate) fn start(&self) -> Result<Running> {
         std::fs::create_dir_all(self.out)?;
-        let words = self.words()?;
+        let arguments = self.arguments()?;
         let program = program(self.options)?;
-        let line = format!("{} {}\n", program.display(), words.join(" "));
+        let line = format!("{} {}\n", program.display(), arguments.join(" "));
         std::fs::write(self.out.join("command"), line)?;
         let log = self.out.join("generator.log");
         let file = File::create(&log)?;
         let mut command = Command::new(program);
-        command.args(words).stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
+        command.args(arguments).stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
         // Errors are reported with the tail of the log, which should show the causes, not a
         // backtrace.
         command.env("RUST_BACKTRACE", "0");
@@ -66,14 +66,14 @@ impl Job<'_> {
         Ok(Running { child, log, out: self.out.to_owned(), dirs: self.cluster.dirs() })
     }
 
-    fn words(&self) -> Result<Vec<String>> {
+    fn arguments(&self) -> Result<Vec<String>> {
         let Self { options, cluster, step, .. } = self;
         let pids: Vec<String> = cluster.pids().iter().map(u32::to_string).collect();
         ensure!(!pids.is_empty(), "no process of {} found", cluster.system.label());
         let in_flight = step.in_flight.unwrap_or(options.in_flight);
         let linger = step.linger_us.unwrap_or(options.linger_us);
-        let mut words: Vec<String> = Vec::new();
-        let mut say = |name: &str, value: String| words.extend([format!("--{name}"), value]);
+        let mut arguments: Vec<String> = Vec::new();
+        let mut say = |name: &str, value: String| arguments.extend([format!("--{name}"), value]);
         say("system", cluster.system.driver().to_owned());
         say("servers", cluster.addresses.join(","));
         say("mode", step.mode.to_owned());
@@ -119,7 +119,7 @@ impl Job<'_> {
         if step.kills > 0 {
             say("gaps-ms", GAPS_MS.to_string());
         }
-        Ok(words)
+        Ok(arguments)
     }
 
     fn rate(&self) -> Result<Option<f64>> {

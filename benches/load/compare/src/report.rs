@@ -341,7 +341,7 @@ fn markdown(parts: &[Part]) -> String {
             Part::Heading(level, title) => {
                 text.push_str(&format!("{} {title}\n\n", "#".repeat(usize::from(*level))));
             }
-            Part::Text(words) => text.push_str(&format!("{words}\n\n")),
+            Part::Text(content) => text.push_str(&format!("{content}\n\n")),
             Part::Plot(title, name, _) => text.push_str(&format!("![{title}]({name})\n\n")),
             Part::Table(head, rows) => {
                 text.push_str(&format!(

@@ -42,7 +42,7 @@ mod tests {
     #[test]
     fn a_panic_is_converted_into_its_message() {
         assert_eq!(caught(|| 7), Ok(7));
-        let words = caught(|| assert_eq!(1 + 1, 3, "of no use")).unwrap_err();
-        assert!(words.contains("of no use") && words.contains("panics.rs"), "{words}");
+        let message = caught(|| assert_eq!(1 + 1, 3, "of no use")).unwrap_err();
+        assert!(message.contains("of no use") && message.contains("panics.rs"), "{message}");
     }
 }

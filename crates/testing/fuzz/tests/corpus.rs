@@ -55,7 +55,8 @@ fn every_corpus_reaches_beyond_the_first_check() {
         let mut accepted = 0;
         for (name, input) in inputs(target) {
             let verdict = caught(|| (target.run)(&input));
-            let verdict = verdict.unwrap_or_else(|words| panic!("{}/{name}: {words}", target.name));
+            let verdict =
+                verdict.unwrap_or_else(|message| panic!("{}/{name}: {message}", target.name));
             if name.starts_with("ok-") {
                 assert_eq!(verdict, Verdict::Accepted, "{}/{name}", target.name);
                 accepted += 1;

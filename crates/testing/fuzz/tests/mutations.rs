@@ -90,15 +90,15 @@ fn mutate(name: &str, count: usize) {
     let mut mutator = Mutator::seeded(SEED);
     for _ in 0..count {
         let input = mutator.next(&corpus).expect("a corpus has inputs");
-        if let Err(words) = caught(|| (target.run)(&input)) {
-            fail(target, &input, &words);
+        if let Err(message) = caught(|| (target.run)(&input)) {
+            fail(target, &input, &message);
         }
     }
 }
 
-fn fail(target: &Target, input: &[u8], words: &str) -> ! {
+fn fail(target: &Target, input: &[u8], message: &str) -> ! {
     let file = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("found-{}", target.name));
     std::fs::write(&file, input).expect("save the failing input");
     let (name, file) = (target.name, file.display());
-    panic!("{words}\nto keep the input as a test, copy {file} to corpus/{name}/");
+    panic!("{message}\nto keep the input as a test, copy {file} to corpus/{name}/");
 }

@@ -13,7 +13,7 @@
 //!   `controller` declares and resets queues and moves partitions, the nodes learn of that late,
 //!   and `receiver` is a further application. In every eighth seed, `stream_client` uses a store
 //!   whose partitions move.
-//! - The checker consists of the modules `books`, which holds its state, and `rules`. It runs when
+//! - The checker consists of the modules `checker`, which holds its state, and `rules`. It runs when
 //!   a command is first applied and when a client receives a response, and checks these properties:
 //!   - An acknowledged record is stored exactly once, at its offset.
 //!   - Stored records are in their producer's order, including abandoned records that arrive late.
@@ -32,9 +32,10 @@
 //!   documented limitation. The simulator therefore makes clocks jump only while a process runs.
 //! - Start reading at [`run_seed`], then `world.rs`, then `rules.rs`.
 
-mod books;
 mod broker_env;
 mod changes;
+mod checker;
+mod client_env;
 mod controller;
 mod member;
 mod member_slot;
@@ -49,7 +50,6 @@ mod run;
 mod stream_client;
 mod tap;
 mod trouble;
-mod way;
 mod world;
 
 pub use crate::l1::{Census, Event};

@@ -67,8 +67,8 @@ fn main() -> ExitCode {
             say(&failure.to_string());
             ExitCode::from(1)
         }
-        Err(End::Usage(words)) => {
-            say(&words);
+        Err(End::Usage(message)) => {
+            say(&message);
             ExitCode::from(2)
         }
     }
@@ -153,6 +153,6 @@ fn show<P: ValueEnum + Send + Sync>(
 }
 
 /// Prints a line. Ignores write errors, such as a closed pipe.
-fn say(words: &str) {
-    let _ = writeln!(io::stdout(), "{words}");
+fn say(message: &str) {
+    let _ = writeln!(io::stdout(), "{message}");
 }

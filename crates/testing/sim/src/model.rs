@@ -117,8 +117,8 @@ impl Model {
                 Some(found) => Outcome::Cut(found.progress()),
                 None => Outcome::UnknownPartition,
             },
-            PartitionControl::Receive { partition, by, is_anew, .. } => {
-                self.receive(id, partition, by, is_anew)
+            PartitionControl::Receive { partition, by, is_restart, .. } => {
+                self.receive(id, partition, by, is_restart)
             }
             PartitionControl::Seal { partition, by } => self.seal(id, partition, by),
             PartitionControl::Adopt { partition, by, epoch_after, ref state } => {

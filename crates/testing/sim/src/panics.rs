@@ -19,7 +19,7 @@ pub(crate) fn caught<T>(run: impl FnOnce() -> T) -> Result<T, String> {
     // A panic counts even if code inside `run` caught it.
     match (outcome, CAPTURED.take()) {
         (Ok(outcome), None) => Ok(outcome),
-        (_, Some(words)) => Err(words),
+        (_, Some(message)) => Err(message),
         (Err(_), None) => Err("panicked without a message".to_owned()),
     }
 }
@@ -47,7 +47,7 @@ mod tests {
     #[test]
     fn a_panic_is_captured_as_its_message() {
         assert_eq!(caught(|| 7), Ok(7));
-        let words = caught(|| assert_eq!(1 + 1, 3, "test message")).unwrap_err();
-        assert!(words.contains("test message") && words.contains("panics.rs"), "{words}");
+        let message = caught(|| assert_eq!(1 + 1, 3, "test message")).unwrap_err();
+        assert!(message.contains("test message") && message.contains("panics.rs"), "{message}");
     }
 }

@@ -57,8 +57,8 @@ pub struct Failure {
 
 impl Failure {
     /// Extracts the reason from the text of a failure.
-    pub(crate) fn reason_in(words: &str) -> Option<String> {
-        let (_, rest) = words.split_once(" failed: ")?;
+    pub(crate) fn reason_in(message: &str) -> Option<String> {
+        let (_, rest) = message.split_once(" failed: ")?;
         let (reason, _) = rest.rsplit_once("\nreplay with: ")?;
         Some(reason.to_owned())
     }

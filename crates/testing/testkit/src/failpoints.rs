@@ -11,10 +11,10 @@ use tokio::net::TcpStream;
 ///
 /// # Errors
 /// If the node is unreachable or rejects the specification.
-pub async fn arm(address: SocketAddr, words: &str) -> Result<()> {
+pub async fn arm(address: SocketAddr, spec: &str) -> Result<()> {
     let mut stream = TcpStream::connect(address).await?;
     let head = format!("PUT /failpoints HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n");
-    let request = format!("{head}content-length: {}\r\n\r\n{words}", words.len());
+    let request = format!("{head}content-length: {}\r\n\r\n{spec}", spec.len());
     stream.write_all(request.as_bytes()).await?;
     let mut answer = String::new();
     // A node that hits the failpoint immediately may exit before it responds.

@@ -82,8 +82,8 @@ fn text(path: &Path) -> Result<&str> {
     path.to_str().context("the path is not valid UTF-8")
 }
 
-fn run(program: &str, words: &[&str]) -> Result<()> {
-    let status = Command::new(program).args(words).status().with_context(|| program.to_owned())?;
-    ensure!(status.success(), "{program} {}: {status}", words.join(" "));
+fn run(program: &str, args: &[&str]) -> Result<()> {
+    let status = Command::new(program).args(args).status().with_context(|| program.to_owned())?;
+    ensure!(status.success(), "{program} {}: {status}", args.join(" "));
     Ok(())
 }

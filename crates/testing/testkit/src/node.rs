@@ -273,10 +273,10 @@ impl Drop for NodeProcess {
 /// every node, or, with a prefix such as `1:`, to that node only.
 #[must_use]
 pub fn failpoints_of(node: u64) -> Option<String> {
-    let words = std::env::var("QUIPU_NODE_FAILPOINTS").ok()?;
-    match words.split_once(':') {
-        Some((id, words)) => (id == node.to_string()).then(|| words.to_owned()),
-        None => Some(words),
+    let spec = std::env::var("QUIPU_NODE_FAILPOINTS").ok()?;
+    match spec.split_once(':') {
+        Some((id, spec)) => (id == node.to_string()).then(|| spec.to_owned()),
+        None => Some(spec),
     }
 }
 

@@ -45,11 +45,11 @@ impl Family for Healing {
 
     fn finish(&mut self, run: &mut Run, out: &mut Findings) {
         let Some(healed) = run.course.began(Phase::Healed) else { return };
-        let patience = run.limits.heal_ms.saturating_mul(1_000_000);
+        let heal_ns = run.limits.heal_ms.saturating_mul(1_000_000);
         let mut states: Vec<_> = self.states.iter().collect();
         states.sort_by_key(|(group, _)| *group);
         for (group, state) in states {
-            let is_due = |since: Moment| state.invoked.at >= since.at.saturating_add(patience);
+            let is_due = |since: Moment| state.invoked.at >= since.at.saturating_add(heal_ns);
             if !is_due(healed) {
                 continue;
             }

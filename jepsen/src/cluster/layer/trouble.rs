@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_are_told_apart_by_their_directory() {
+    fn files_are_distinguished_by_their_directory() {
         let of = |path: &str| Class::of(Path::new(path));
         assert_eq!(of("/x/data/journal/0001"), Class::Journal);
         assert_eq!(of("/x/data/partitions/7/00.log"), Class::Segments);

@@ -3,10 +3,10 @@
 use super::super::partition::Shape;
 use super::super::rot::{Rot, Target};
 use super::super::{
-    Fault, asleep, clients, clock, clock_at_start, copied, disk_error, disk_full, duplicate,
+    Fault, asleep, clients, clock, clock_at_start, copied, disk_error, disk_full, duplicate, flood,
     intruders, kill, limits, loss, lost_writes, membership, memory, new_addresses, packets,
     part_kill, partition, pause, power, restarts, restored, restored_all, rolling, rotate, slow,
-    slow_disk, strangers, swapped, unread, wiped,
+    slow_disk, swapped, unread, wiped,
 };
 use super::Kind;
 use crate::cluster::{Operation, Treatment};
@@ -66,7 +66,7 @@ impl Kind {
             Self::Restored => Box::new(restored::Restored::default()),
             Self::RestoredAll => Box::new(restored_all::RestoredAll::default()),
             Self::NewAddresses => Box::new(new_addresses::NewAddresses),
-            Self::Strangers => Box::new(strangers::Strangers::default()),
+            Self::Flood => Box::new(flood::Flood::default()),
             Self::Intruders => Box::new(intruders::Intruders),
             Self::Restarts => Box::new(restarts::Restarts),
             Self::Unread => Box::new(unread::Unread::default()),

@@ -60,8 +60,8 @@ pub(super) fn start(cluster: &mut Cluster, may_be_suspended: bool) -> Result<()>
         let mut format = Command::new(&java);
         format.current_dir(&dir).args(["-cp", &class_path, "kafka.tools.StorageTool", "format"]);
         run(format.args(["-t", CLUSTER_ID, "-c", "server.properties"])).context("format")?;
-        let words = ["-Xms1g", "-Xmx1g", "-XX:+UseG1GC", "-cp", &class_path, "kafka.Kafka"];
-        let server = Server::new(format!("kafka {id}"), &java, &dir).args(words);
+        let args = ["-Xms1g", "-Xmx1g", "-XX:+UseG1GC", "-cp", &class_path, "kafka.Kafka"];
+        let server = Server::new(format!("kafka {id}"), &java, &dir).args(args);
         cluster.launch(server.args(["server.properties"]))?;
         cluster.addresses.push(clients.to_string());
     }

@@ -52,9 +52,9 @@ pub(super) fn start(cluster: &mut Cluster, options: &Options) -> Result<()> {
             settings.push("kafka.group-initial-delay=0s".to_owned());
         }
         settings.extend(options.quipu_set.iter().cloned());
-        let words = settings.into_iter().flat_map(|setting| ["--set".to_owned(), setting]);
+        let args = settings.into_iter().flat_map(|setting| ["--set".to_owned(), setting]);
         let server = Server::new(format!("quipu {id}"), &program, &dir).args(["serve"]);
-        cluster.launch(server.args(words))?;
+        cluster.launch(server.args(args))?;
         cluster.addresses.push(address.to_string());
         cluster.metrics.push(ports[2].to_string());
     }

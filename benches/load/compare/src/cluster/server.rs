@@ -16,7 +16,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) struct Server {
     name: String,
     program: PathBuf,
-    words: Vec<String>,
+    arguments: Vec<String>,
     environment: Vec<(String, String)>,
     dir: PathBuf,
     /// Name of the actual server process, if it is started through wrapper scripts.
@@ -29,7 +29,7 @@ impl Server {
         Self {
             name: name.into(),
             program: program.to_owned(),
-            words: Vec::new(),
+            arguments: Vec::new(),
             environment: Vec::new(),
             dir: dir.to_owned(),
             worker: None,
@@ -37,8 +37,8 @@ impl Server {
         }
     }
 
-    pub(crate) fn args<T: Into<String>>(mut self, words: impl IntoIterator<Item = T>) -> Self {
-        self.words.extend(words.into_iter().map(Into::into));
+    pub(crate) fn args<T: Into<String>>(mut self, arguments: impl IntoIterator<Item = T>) -> Self {
+        self.arguments.extend(arguments.into_iter().map(Into::into));
         self
     }
 
@@ -66,13 +66,13 @@ impl Server {
         let environment: Vec<String> =
             self.environment.iter().map(|(name, value)| format!("{name}='{value}'")).collect();
         let program = self.program.display().to_string();
-        [environment, vec![program], self.words.clone()].concat().join(" ")
+        [environment, vec![program], self.arguments.clone()].concat().join(" ")
     }
 
     pub(crate) fn start(&mut self) -> Result<()> {
         let log = File::options().create(true).append(true).open(self.log())?;
         let mut command = Command::new(&self.program);
-        command.args(&self.words).current_dir(&self.dir);
+        command.args(&self.arguments).current_dir(&self.dir);
         // Do not let the servers inherit the user's `QUIPU_*` environment variables.
         for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("QUIPU_")) {
             command.env_remove(name);

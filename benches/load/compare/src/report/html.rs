@@ -27,9 +27,9 @@ pub(super) fn page(parts: &[Part]) -> String {
 fn rendered(part: &Part) -> String {
     match part {
         Part::Heading(level, title) => format!("<h{level}>{}</h{level}>", escaped(title)),
-        Part::Text(words) => match words.strip_prefix('`').and_then(|it| it.strip_suffix('`')) {
+        Part::Text(text) => match text.strip_prefix('`').and_then(|it| it.strip_suffix('`')) {
             Some(code) => format!("<p><code>{}</code></p>", escaped(code)),
-            None => format!("<p>{}</p>", escaped(words)),
+            None => format!("<p>{}</p>", escaped(text)),
         },
         Part::Plot(title, _, picture) => {
             format!("<figure>{picture}<figcaption>{}</figcaption></figure>", escaped(title))

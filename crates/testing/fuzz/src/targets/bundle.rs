@@ -74,7 +74,7 @@ fn controls() -> Vec<Command> {
         PartitionControl::Trim { partition, to: Offset::new(3) },
         PartitionControl::Close { partition, arrived_by: None },
         PartitionControl::Close { partition, arrived_by: Some(MoveId::new(5)) },
-        PartitionControl::Receive { partition, by: MoveId::new(6), is_anew: true, config },
+        PartitionControl::Receive { partition, by: MoveId::new(6), is_restart: true, config },
         PartitionControl::Seal { partition, by: MoveId::new(6) },
         PartitionControl::Unseal { partition, by: MoveId::new(6) },
     ];

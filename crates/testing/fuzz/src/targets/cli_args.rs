@@ -12,11 +12,11 @@ const WORDS_MAX: usize = 20;
 /// The input is the arguments after `quipu`, one per line.
 pub(crate) fn run(input: &[u8]) -> Verdict {
     let Some(text) = text(input) else { return Verdict::Refused };
-    let words = || std::iter::once("quipu").chain(text.split('\n').take(WORDS_MAX));
-    match Invocation::try_parse_from(words()) {
+    let args = || std::iter::once("quipu").chain(text.split('\n').take(WORDS_MAX));
+    match Invocation::try_parse_from(args()) {
         Ok(parsed) => {
             let again =
-                Invocation::try_parse_from(words()).expect("the same arguments parsed before");
+                Invocation::try_parse_from(args()).expect("the same arguments parsed before");
             assert_eq!(format!("{again:?}"), format!("{parsed:?}"));
             Verdict::Accepted
         }
@@ -28,7 +28,7 @@ pub(crate) fn run(input: &[u8]) -> Verdict {
 }
 
 pub(crate) fn seeds() -> Vec<Seed> {
-    let seed = |words: &[&str]| words.join("\n").into_bytes();
+    let seed = |args: &[&str]| args.join("\n").into_bytes();
     vec![
         ("ok-sub", seed(&["sub", "fees", "--from", "-10"])),
         ("ok-pub", seed(&["pub", "fees", "{\"amount\":120}", "--key", "T-1"])),

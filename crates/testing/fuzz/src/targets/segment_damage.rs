@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use quipu_disk::Disk;
 use quipu_types::Offset;
 
-use super::segment_rig::{Written, dir, look_for_times, open, written};
+use super::segment_rig::{Written, dir, open, search_timestamps, written};
 use crate::input::file_bytes;
 use crate::{Seed, Verdict};
 
@@ -23,7 +23,7 @@ pub(crate) fn run(input: &[u8]) -> Verdict {
     damages.for_each(|damage| corrupt(&written, damage));
     match open(&written.disk, Offset::ZERO, written.end) {
         Ok(log) => {
-            look_for_times(&log, Offset::ZERO);
+            search_timestamps(&log, Offset::ZERO);
             let read = written.assert_right_or_refused(&log);
             assert!(
                 !is_whole || read >= written.batches.len(),

@@ -3,7 +3,7 @@
 use quipu_segment::LogEnd;
 use quipu_types::{LeaderEpoch, Offset};
 
-use super::segment_rig::{append, look_for_times, open, path, walk, written};
+use super::segment_rig::{append, open, path, search_timestamps, walk, written};
 use crate::input::{disk, file_bytes, joined, parts, put_file};
 use crate::{Seed, Verdict, reseal, samples};
 
@@ -42,7 +42,7 @@ fn check(parts: &[&[u8]; 5]) -> Verdict {
     }
     let Ok(mut opened) = open(&disk, log_start, end) else { return Verdict::Refused };
     assert_eq!(opened.end().next, end.next);
-    look_for_times(&opened, log_start);
+    search_timestamps(&opened, log_start);
     let walked = walk(&opened, log_start);
     let _ = opened.reader().checksum(log_start, end.next);
     append(&mut opened, end.next, LeaderEpoch::new(9), &samples::batch(2, b"after"));

@@ -2,7 +2,7 @@
 
 use quipu_types::Offset;
 
-use super::segment_rig::{look_for_times, open, path, written};
+use super::segment_rig::{open, path, search_timestamps, written};
 use crate::input::{file_bytes, joined, parts};
 use crate::{Seed, Verdict, reseal};
 
@@ -29,7 +29,7 @@ fn check(index: &[u8], times: &[u8]) -> Verdict {
     written.replace(&path(0, "index"), Some(index));
     written.replace(&path(0, "timeindex"), Some(times));
     let Ok(log) = open(&written.disk, Offset::ZERO, written.end) else { return Verdict::Refused };
-    look_for_times(&log, Offset::ZERO);
+    search_timestamps(&log, Offset::ZERO);
     let read = written.assert_right_or_refused(&log);
     let is_whole = log.reader().checksum(Offset::ZERO, written.end.next).is_ok();
     Verdict::when(is_whole && read >= written.batches.len())

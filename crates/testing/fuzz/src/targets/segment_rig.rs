@@ -125,7 +125,7 @@ pub(super) fn walk(log: &SegmentLog, log_start: Offset) -> Result<usize, ReadErr
 }
 
 /// Looks up timestamps in a log and checks that the results are within the log.
-pub(super) fn look_for_times(log: &SegmentLog, log_start: Offset) {
+pub(super) fn search_timestamps(log: &SegmentLog, log_start: Offset) {
     let end = log.end().next;
     for at in [i64::MIN, samples::NOON, samples::NOON + 1, i64::MAX] {
         let at = TimestampMs::new(at);

@@ -76,7 +76,7 @@ fn moves() -> Vec<Command> {
     let config = PartitionConfig { segment_bytes: 200, segment_age_ms: 5 };
     let progress = Progress::new(Offset::ZERO, Offset::new(3));
     let state = PartitionCheckpoint::bare(progress).encode();
-    let receive = PartitionControl::Receive { partition, by, is_anew: false, config };
+    let receive = PartitionControl::Receive { partition, by, is_restart: false, config };
     let batch = samples::batch(3, b"x");
     let import = Command::Import { partition, by, log_start: Offset::ZERO, batch };
     let epoch_after = LeaderEpoch::new(4);

@@ -40,40 +40,40 @@ fn command(which: u8, message: Bytes) -> Result<Command, String> {
     match which % 4 {
         0 => {
             let request = decode::<v1::CreateTopicRequest>(message)?;
-            let replication = u8::try_from(request.replication).map_err(words)?;
+            let replication = u8::try_from(request.replication).map_err(text)?;
             let replication = (replication > 0).then_some(replication);
             let partitions = request.partitions.clamp(1, PARTITIONS_MAX);
-            let name = TopicName::new(&request.name).map_err(words)?;
+            let name = TopicName::new(&request.name).map_err(text)?;
             let topic = NewTopic::parse(name, partitions, replication, request.config);
-            Ok(Command::CreateTopic { topic: topic.map_err(words)?, rule: RULE })
+            Ok(Command::CreateTopic { topic: topic.map_err(text)?, rule: RULE })
         }
         1 => {
             let request = decode::<v1::AlterTopicRequest>(message)?;
-            let name = TopicName::new(&request.name).map_err(words)?;
-            let set = parse_settings(request.set).map_err(words)?;
-            let reset = parse_keys(request.reset).map_err(words)?;
+            let name = TopicName::new(&request.name).map_err(text)?;
+            let set = parse_settings(request.set).map_err(text)?;
+            let reset = parse_keys(request.reset).map_err(text)?;
             Ok(Command::AlterTopic { name, set, reset })
         }
         2 => {
             let request = decode::<v1::AddPartitionsRequest>(message)?;
             let total = request.total.min(PARTITIONS_MAX);
-            TopicName::new(&request.name).map_err(words)?;
+            TopicName::new(&request.name).map_err(text)?;
             Ok(Command::AddPartitions { topic: samples::topic(), total, rule: RULE })
         }
         _ => {
             let request = decode::<v1::DeleteTopicRequest>(message)?;
-            let name = TopicName::new(&request.name).map_err(words)?;
+            let name = TopicName::new(&request.name).map_err(text)?;
             Ok(Command::DeleteTopic { name, id: None })
         }
     }
 }
 
 fn decode<T: Message + Default>(message: Bytes) -> Result<T, String> {
-    T::decode(message).map_err(words)
+    T::decode(message).map_err(text)
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "the function is passed to map_err")]
-fn words(error: impl ToString) -> String {
+fn text(error: impl ToString) -> String {
     error.to_string()
 }
 

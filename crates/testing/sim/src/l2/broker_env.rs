@@ -18,7 +18,7 @@ use quipu_types::{
     PartitionIndex, ShardId, StartId, TopicId, TopicName,
 };
 
-use super::books::Checker;
+use super::checker::Checker;
 use super::plan::{PARTITIONS, Plan, TopicPlan};
 use super::rules::Rules;
 use crate::commands::pick;

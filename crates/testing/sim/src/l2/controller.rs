@@ -9,8 +9,8 @@ use quipu_types::{MoveId, PartitionId};
 use tokio_util::sync::CancellationToken;
 
 use super::changes::{UNREAD, change, change_queue};
+use super::client_env::ClientEnv;
 use super::trouble::Trouble;
-use super::way::ClientEnv;
 use crate::commands::{one_in, pick};
 
 /// The queues of each topic, with their `order`. The last one is reset repeatedly.

@@ -9,9 +9,9 @@ use quipu_runtime::Rng;
 use quipu_types::ErrorCode;
 use tokio_util::sync::CancellationToken;
 
+use super::client_env::ClientEnv;
 use super::network::Network;
 use super::plan::GroupPlan;
-use super::way::ClientEnv;
 use crate::commands::one_in;
 use crate::l1::census::Event;
 

@@ -7,10 +7,10 @@ use quipu_runtime::Rng;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
+use super::client_env::ClientEnv;
 use super::member::Member;
 use super::network::Network;
 use super::plan::GroupPlan;
-use super::way::ClientEnv;
 use crate::commands::one_in;
 use crate::l1::census::Event;
 

@@ -24,8 +24,8 @@ use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 
 use super::broker_env::client_address;
+use super::client_env::ClientEnv;
 use super::tap;
-use super::way::ClientEnv;
 use crate::commands::one_in;
 use crate::l1::life::Life;
 

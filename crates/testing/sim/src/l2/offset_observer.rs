@@ -9,9 +9,9 @@ use quipu_runtime::Rng;
 use quipu_types::NodeId;
 use tokio_util::sync::CancellationToken;
 
+use super::client_env::ClientEnv;
 use super::network::{Network, TIMEOUT};
 use super::plan::GroupPlan;
-use super::way::ClientEnv;
 use crate::commands::pick;
 
 /// Maximum pause between two reads, in milliseconds.

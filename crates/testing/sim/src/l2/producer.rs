@@ -11,8 +11,8 @@ use quipu_types::{Effect, PartitionId, TimestampMs};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
+use super::client_env::ClientEnv;
 use super::network::Network;
-use super::way::ClientEnv;
 use crate::commands::{one_in, pick};
 use crate::l1::census::Event;
 

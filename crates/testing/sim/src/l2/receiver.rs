@@ -9,8 +9,8 @@ use quipu_types::queue::{QueueId, SettleOutcome, Verdict};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
+use super::client_env::ClientEnv;
 use super::network::{Network, TIMEOUT};
-use super::way::ClientEnv;
 use crate::commands::{one_in, pick};
 
 const RECORDS_MAX: usize = 20;

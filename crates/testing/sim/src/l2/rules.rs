@@ -14,8 +14,8 @@ use quipu_metadata::Images;
 use quipu_shard::{Command, Outcome, Ownership, PartitionControl};
 use quipu_types::{PartitionId, ShardId};
 
-use super::books::{Checker, Stored};
 use super::changes;
+use super::checker::{Checker, Stored};
 use crate::l1::census::Event;
 use crate::l1::oracle::Watch;
 use crate::l1::run_context::RunContext;
@@ -158,8 +158,8 @@ impl Change<'_> {
             group.members().map(|member| (member.id().clone(), member.joined())).collect()
         };
         let is_other = self.before.map(members) != Some(members(after));
-        let has_risen = self.before.is_none_or(|before| after.epoch() > before.epoch());
-        if is_other && !has_risen {
+        let has_increased = self.before.is_none_or(|before| after.epoch() > before.epoch());
+        if is_other && !has_increased {
             let (name, epoch) = (self.name, after.epoch());
             return Err(format!(
                 "the members of group {name} changed, but its epoch is still {epoch}"

@@ -13,9 +13,9 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::broker_env::STORE;
+use super::client_env::ClientEnv;
 use super::network::{Network, TIMEOUT};
 use super::plan::PARTITIONS;
-use super::way::ClientEnv;
 use crate::commands::{one_in, pick};
 use crate::l1::census::Event;
 

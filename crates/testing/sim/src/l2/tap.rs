@@ -16,8 +16,8 @@ use tonic::codegen::Service;
 use tonic::codegen::http::{HeaderMap, HeaderValue, Request, Response};
 use tonic::service::Routes;
 
-use super::books::CommitResponse;
-use super::way::ClientEnv;
+use super::checker::CommitResponse;
+use super::client_env::ClientEnv;
 use crate::l1::census::Event;
 
 /// Size of the prefix of each gRPC message: a compression flag and the length.

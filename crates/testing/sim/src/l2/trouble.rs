@@ -10,10 +10,10 @@ use quipu_types::{NodeId, PartitionId, ShardId, TimestampMs};
 use tokio_util::sync::CancellationToken;
 
 use super::changes::change;
+use super::client_env::ClientEnv;
 use super::network::Network;
 use super::offset_observer;
 use super::plant::Plant;
-use super::way::ClientEnv;
 use crate::commands::pick;
 use crate::l1::census::Event;
 use crate::l1::client::is_ready;

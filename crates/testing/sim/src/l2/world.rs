@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::broker_env::BrokerSimEnv;
+use super::client_env::ClientEnv;
 use super::member_slot::MemberSlot;
 use super::network::Network;
 use super::offset_observer::OffsetObserver;
@@ -19,7 +20,6 @@ use super::plan::{GroupPlan, Plan};
 use super::producer::Publisher;
 use super::stream_client::StreamClient;
 use super::trouble::Trouble;
-use super::way::ClientEnv;
 use super::{controller, receiver};
 use crate::l1::census::Event;
 use crate::l1::nemesis::Nemesis;

@@ -14,11 +14,11 @@ impl Model {
         id: EntryId,
         partition: PartitionId,
         by: MoveId,
-        is_anew: bool,
+        is_restart: bool,
     ) -> Outcome {
         if let Some(Ownership { arrived_by, stage }) = self.ownership(partition) {
             match stage {
-                Stage::Receiving if arrived_by == Some(by) && is_anew => {}
+                Stage::Receiving if arrived_by == Some(by) && is_restart => {}
                 _ if arrived_by == Some(by) => return Outcome::Opened { is_new: false },
                 Stage::Receiving if arrived_by < Some(by) => {}
                 Stage::Sealed(left_by) if left_by < by => {}

@@ -61,8 +61,8 @@ impl Knobs {
 
 #[tokio::main(worker_threads = 1)]
 async fn main() -> Result<()> {
-    let words: Vec<String> = std::env::args().collect();
-    let [_, servers, port] = &words[..] else { bail!("usage: orders-service SERVERS PORT") };
+    let args: Vec<String> = std::env::args().collect();
+    let [_, servers, port] = &args[..] else { bail!("usage: orders-service SERVERS PORT") };
     let page = PrometheusBuilder::new()
         .set_buckets_for_metric(Matcher::Suffix("_seconds".to_owned()), BUCKETS)?
         .install_recorder()?;

@@ -39,13 +39,13 @@ const SPARE: u64 = 64;
 
 /// Connections from an address that no real client uses. Healing restarts all nodes.
 #[derive(Debug, Default)]
-pub(super) struct Strangers {
+pub(super) struct Flood {
     hit: Option<(u64, u64)>,
     silent: Vec<TcpStream>,
     noise: JoinSet<()>,
 }
 
-impl Fault for Strangers {
+impl Fault for Flood {
     fn start<'a>(&'a mut self, world: &'a mut World<'_>) -> BoxFuture<'a, Result<Hit>> {
         async move {
             let node = world.leader()?;
@@ -56,7 +56,7 @@ impl Fault for Strangers {
             world.cluster.node(node)?.files_max = Some(FILES_MAX);
             start_again(&[node], world)?;
             world.cluster.wait_ready().await?;
-            let from = world.cluster.strangers_address();
+            let from = world.cluster.hostile_address();
             let process = world.cluster.node(node)?;
             self.hit = Some((node, process.open_sockets()?));
             let ports = process.ports();
@@ -102,9 +102,9 @@ impl Fault for Strangers {
                     world.remarks.deaths.push(format!("node {node}: {error:#}"));
                 }
             } else {
-                let words =
+                let summary =
                     format!("the connection flood terminated node {node}: {}", process.end());
-                world.remarks.deaths.push(words);
+                world.remarks.deaths.push(summary);
             }
             restart_all(world).await
         }
