@@ -215,7 +215,7 @@ class Drill(Cluster):
         """Runs a file sink until it has no lag, and returns the values in all its files."""
         sink = {"name": "lake", "topics": [TOPIC], "from": "start", "file": {"to": "lake", "roll-time": "1s"}}
         (self.home / "sinks.yaml").write_text(json.dumps({"sinks": [sink]}))
-        process = self.start(["quipu", "sink", "run", "-f", "sinks.yaml"])
+        process = self.start(["quipu", "sink", "run", "sinks.yaml"])
         until("the sink", lambda: process.assert_running() or self.has_no_lag("sink.lake"))
         send(signal.SIGTERM, process)
         process.finish()

@@ -37,7 +37,7 @@ class Sink:
         (cluster.home / f"{name}.yaml").write_text(json.dumps({"sinks": [{"name": name, "topics": [name], **kind}]}))
 
     def start(self, *flags: str, **environment: str) -> Process:
-        command = ["env", "-uQUIPU_TLS_CERT", "-uQUIPU_TLS_KEY", "quipu", "sink", "run", "-f", f"{self.name}.yaml"]
+        command = ["env", "-uQUIPU_TLS_CERT", "-uQUIPU_TLS_KEY", "quipu", "sink", "run", f"{self.name}.yaml"]
         return self.cluster.start([*command, *flags], QUIPU_TOKEN=self.token, **environment)
 
     def publish(self, count: int, *flags: str) -> None:

@@ -44,8 +44,8 @@ async fn commands_and_kafka_clients_obey_the_rule_and_report_aliases() -> Result
     let node = DevNode::start(&["kafka.create-topics=true"]).await?;
     let (operator, servers) = (Operator::new()?, node.client_address().to_string());
     let run = async |line: &str| {
-        let words: Vec<&str> = line.split(',').collect();
-        operator.run_with(&words, &[("QUIPU_SERVERS", &servers)]).await
+        let args: Vec<&str> = line.split(',').collect();
+        operator.run_with(&args, &[("QUIPU_SERVERS", &servers)]).await
     };
     let apply = async |text: &str| {
         std::fs::write(operator.home().join("file"), format!("apiVersion: quipu/v1\n{text}"))?;

@@ -11,7 +11,7 @@ use quipu_testkit::{Cluster, ClusterOptions, read_all, until};
 use serde::{Deserialize, Serialize};
 
 use crate::cli::operator::Operator;
-use crate::groups::crew::coordinator;
+use crate::groups::harness::coordinator;
 
 const WAIT: Duration = Duration::from_secs(60);
 

@@ -146,8 +146,8 @@ async fn a_restore_and_an_export_have_exactly_the_transactions_that_were_decided
     assert_eq!(next.offset, Some(17), "4 records, 3 markers, and the gap");
 
     let (target, ports) = with_kafka(one_node()).await?;
-    let words = ["backup", "restore", &location.to_string_lossy(), "-y"];
-    Operator::of(&target)?.run(&words).await?.good()?;
+    let args = ["backup", "restore", &location.to_string_lossy(), "-y"];
+    Operator::of(&target)?.run(&args).await?.good()?;
     let client = target.client().await?;
     assert_eq!(values(&client, TOPIC).await?, expected);
     assert_eq!(

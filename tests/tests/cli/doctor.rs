@@ -17,8 +17,8 @@ const CONTROLLER: &str = "quipu_controller_node";
 type Diagnosis = (Option<i32>, Vec<(String, String, String)>);
 
 async fn ask(operator: &Operator, flags: &[&str]) -> Result<Diagnosis> {
-    let words = [&["doctor", "-o", "json"][..], flags].concat();
-    let ended = operator.run(&words).await?;
+    let args = [&["doctor", "-o", "json"][..], flags].concat();
+    let ended = operator.run(&args).await?;
     let document = ended.json()?;
     let findings = document["findings"].as_array().context("findings")?;
     let mut found = Vec::new();
@@ -166,7 +166,7 @@ async fn a_group_without_members_is_reported_while_its_lag_grows() -> Result<()>
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: 20 s for one finding of `doctor`"]
-async fn a_stopped_nodes_directory_is_looked_at_without_a_change() -> Result<()> {
+async fn a_stopped_nodes_directory_is_inspected_without_a_change() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let operator = Operator::new()?;
     let client = cluster.client().await?;

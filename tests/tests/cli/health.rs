@@ -20,9 +20,9 @@ const WAIT: Duration = Duration::from_secs(120);
 async fn each_node_says_whether_it_serves_clients() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let operator = Operator::of(&cluster)?;
-    let words = ["node", "health", "-o", "json", "--timeout"];
+    let args = ["node", "health", "-o", "json", "--timeout"];
     // Use a long timeout, so that a healthy node responds even on a busy machine.
-    let ask = [&words[..], &["30s"]].concat();
+    let ask = [&args[..], &["30s"]].concat();
     until("the nodes to report that they serve clients", WAIT, async || {
         let rows = operator.run(&ask).await?.good()?.json()?;
         let all = rows.as_array().is_some_and(|rows| rows.len() == 3 && rows.iter().all(serves));
@@ -48,7 +48,7 @@ async fn each_node_says_whether_it_serves_clients() -> Result<()> {
     // A paused node accepts connections but never responds.
     cluster.node(3).pause()?;
     let silent = cluster.nodes()[2].client_address().to_string();
-    let asked = operator.run(&[&words[..], &["300ms", "--servers", &silent]].concat()).await?;
+    let asked = operator.run(&[&args[..], &["300ms", "--servers", &silent]].concat()).await?;
     cluster.node(3).resume()?;
     ensure!(asked.code == UNAVAILABLE && asked.stdout.contains("within 0.3 s"), "{asked:?}");
     Ok(())

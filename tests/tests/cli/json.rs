@@ -118,9 +118,9 @@ async fn commands_print_the_json_of_the_golden_file() -> Result<()> {
     let mut printed = String::new();
     for command in golden.lines().filter_map(|line| line.strip_prefix("$ quipu ")) {
         printed += &format!("$ quipu {command}\n");
-        let words = Vec::from_iter(command.split(' ').chain(["-o", "json"]));
+        let args = Vec::from_iter(command.split(' ').chain(["-o", "json"]));
         for address in &nodes {
-            let ended = operator.run_with(&words, &[("QUIPU_SERVERS", address.as_str())]).await?;
+            let ended = operator.run_with(&args, &[("QUIPU_SERVERS", address.as_str())]).await?;
             let line: String = ended.stdout.lines().map(str::trim).collect();
             printed += &format!("{line} (exit {})\n", ended.code.unwrap_or(-1));
         }

@@ -56,32 +56,32 @@ impl Operator {
         self.home.path()
     }
 
-    pub(crate) fn command(&self, words: &[&str]) -> Result<Command> {
+    pub(crate) fn command(&self, args: &[&str]) -> Result<Command> {
         let mut command = Command::new(quipu_testkit::quipu_binary()?);
         for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("QUIPU_")) {
             command.env_remove(name);
         }
-        command.args(words).env("XDG_CONFIG_HOME", self.home()).current_dir(self.home());
+        command.args(args).env("XDG_CONFIG_HOME", self.home()).current_dir(self.home());
         command.envs(self.servers.iter().map(|servers| ("QUIPU_SERVERS", servers)));
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command.kill_on_drop(true);
         Ok(command)
     }
 
-    pub(crate) async fn run(&self, words: &[&str]) -> Result<Ended> {
-        self.run_with(words, &[]).await
+    pub(crate) async fn run(&self, args: &[&str]) -> Result<Ended> {
+        self.run_with(args, &[]).await
     }
 
     /// Runs the command with additional environment variables.
     pub(crate) async fn run_with(
         &self,
-        words: &[&str],
+        args: &[&str],
         variables: &[(&str, &str)],
     ) -> Result<Ended> {
-        let mut command = self.command(words)?;
+        let mut command = self.command(args)?;
         command.envs(variables.iter().copied());
         let output = tokio::time::timeout(WAIT, command.output()).await;
-        let output = output.with_context(|| format!("quipu {words:?} did not exit"))??;
+        let output = output.with_context(|| format!("quipu {args:?} did not exit"))??;
         quipu_testkit::leaks::check("standard error", &String::from_utf8_lossy(&output.stderr))?;
         Ok(Ended {
             code: output.status.code(),

@@ -13,16 +13,16 @@ use tokio::process::Command;
 
 #[tokio::test]
 async fn the_reference_pages_are_those_of_this_release() -> Result<()> {
-    for (words, page) in [
+    for (args, page) in [
         (&["errors"][..], include_str!("../../../docs/reference/errors.md")),
         (&["manual"][..], include_str!("../../../docs/reference/cli.md")),
         (&["config", "reference"][..], include_str!("../../../docs/reference/config.md")),
         (&["metrics"][..], include_str!("../../../docs/reference/metrics.md")),
         (&["kafka-reference"][..], include_str!("../../../docs/reference/kafka.md")),
     ] {
-        let command = Command::new(quipu_testkit::quipu_binary()?).args(words).output().await;
+        let command = Command::new(quipu_testkit::quipu_binary()?).args(args).output().await;
         let printed = String::from_utf8(command?.stdout).context("text")?;
-        ensure!(printed == page, "`quipu {}` differs: run `cargo xtask docs`", words.join(" "));
+        ensure!(printed == page, "`quipu {}` differs: run `cargo xtask docs`", args.join(" "));
     }
     Ok(())
 }

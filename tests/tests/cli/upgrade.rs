@@ -41,8 +41,8 @@ impl Bench {
     }
 
     async fn status(&self) -> Result<serde_json::Value> {
-        let words = ["cluster", "upgrade", "status", "-o", "json"];
-        self.operator.run(&words).await?.good()?.json()
+        let args = ["cluster", "upgrade", "status", "-o", "json"];
+        self.operator.run(&args).await?.good()?.json()
     }
 
     async fn finalize(&self) -> Result<Ended> {
@@ -75,8 +75,8 @@ async fn a_level_is_finalized_once_all_have_it_and_keeps_the_old_release_out() -
         restart(&mut bench.cluster, node, true).await?;
     }
     ensure!(bench.status().await?["can_finalize"] == true);
-    let words = ["cluster", "upgrade", "finalize", "--dry-run"];
-    let dry = bench.operator.run(&words).await?.good()?;
+    let args = ["cluster", "upgrade", "finalize", "--dry-run"];
+    let dry = bench.operator.run(&args).await?.good()?;
     ensure!(bench.status().await?["finalized_level"] == 6, "{dry:?}");
     let done = bench.finalize().await?.good()?.json()?;
     ensure!(done["before"] == 6 && done["level"] == 7, "{done}");

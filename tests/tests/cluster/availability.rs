@@ -56,7 +56,7 @@ async fn waiting_changes_delay_no_read_of_their_connection(node: SocketAddr) -> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn writes_go_on_without_one_node_stop_without_two_and_resume() -> Result<()> {
+async fn writes_continue_without_one_node_stop_without_two_and_resume() -> Result<()> {
     let (mut cluster, client) = cluster().await?;
     let producer = client.producer().delivery_timeout(Duration::from_secs(30)).build()?;
     producer.publish(record("all")).await?;

@@ -31,7 +31,7 @@ struct Intruder {
     receiver: u64,
 }
 
-fn stranger(node: u64) -> proto::Identity {
+fn unknown_node(node: u64) -> proto::Identity {
     proto::Identity {
         cluster: Bytes::from_static(&[0; 16]),
         node,
@@ -111,13 +111,13 @@ impl Intruder {
 async fn is_refused(intruder: &mut Intruder) -> Result<()> {
     for shard in [0, 1, 2] {
         for command in [b"".as_slice(), b"junk", &[1; 64]] {
-            let refused = intruder.forward(stranger(999), shard, command).await;
+            let refused = intruder.forward(unknown_node(999), shard, command).await;
             let refused = refused.err().context("a command from an unknown node was accepted")?;
             ensure!(refused.code() == Code::FailedPrecondition, "{refused}");
             ensure!(refused.message().starts_with("NOT_ALLOWED"), "{refused}");
         }
     }
-    let hello = Some(intruder.hello(stranger(999)));
+    let hello = Some(intruder.hello(unknown_node(999)));
     let request = proto::CallRequest { hello, kind: TRANSFER_LEADER, payload: Bytes::new() };
     let refused = intruder
         .client
@@ -126,10 +126,10 @@ async fn is_refused(intruder: &mut Intruder) -> Result<()> {
         .err()
         .context("a call from an unknown node was accepted")?;
     ensure!(refused.message().starts_with("NOT_ALLOWED"), "{refused}");
-    let voted = intruder.last_term(stranger(999), 999).await?;
+    let voted = intruder.last_term(unknown_node(999), 999).await?;
     ensure!(voted.unavailable.contains("refused term"), "{voted:?}");
     for node in INVENTED {
-        intruder.exchange(stranger(node), None).await?;
+        intruder.exchange(unknown_node(node), None).await?;
     }
     Ok(())
 }
@@ -177,8 +177,8 @@ async fn unknown_clients_on_the_peer_port_end_no_node_and_leave_nothing_behind()
         is_refused(intruder).await?;
     }
     // A welcome message contains enough to impersonate the node that sent it.
-    let (first, _) = intruders[0].exchange(stranger(999), None).await?;
-    let (second, _) = intruders[1].exchange(stranger(999), None).await?;
+    let (first, _) = intruders[0].exchange(unknown_node(999), None).await?;
+    let (second, _) = intruders[1].exchange(unknown_node(999), None).await?;
     is_validated(&mut intruders[0], &second).await?;
     for intruder in &mut intruders[1..] {
         is_validated(intruder, &first).await?;
@@ -233,7 +233,7 @@ async fn the_certificate_of_a_node_without_replicas_harms_no_shard() -> Result<(
     };
     secured.operator.run(&["cert", "node", "999"]).await?.good()?;
     // A node sends its identity only once it has received the metadata.
-    let greet = async |at| reach(&secured, at, "node-999")?.exchange(stranger(999), None).await;
+    let greet = async |at| reach(&secured, at, "node-999")?.exchange(unknown_node(999), None).await;
     let (fourth, _) = until("the identity of node 4", WAIT, || greet(3)).await?;
     let (first, _) = greet(0).await?;
     secured.cluster.node(4).kill()?;

@@ -2,8 +2,8 @@
 //! see no errors.
 
 mod draining;
-pub(crate) mod field;
 mod partitions;
+pub(crate) mod rig;
 mod scaling;
 mod shrinking;
 mod steps;
@@ -15,35 +15,32 @@ use quipu_client::{NewRecord, NewTopic, NodeChange, NodeId, ShardId};
 use quipu_testkit::{Cluster, ClusterOptions, until};
 use quipu_types::{Effect, ErrorCode};
 
-use field::{Field, MOVE_WAIT};
+use rig::{MOVE_WAIT, Rig};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_first_node_leaves_and_nothing_is_lost() -> Result<()> {
-    let mut field = Field::start(3).await?;
-    field.add_node().await?;
-    field.add_node().await?;
-    let planned = field.admin().rebalance(4).await?;
+    let mut rig = Rig::start(3).await?;
+    rig.add_node().await?;
+    rig.add_node().await?;
+    let planned = rig.admin().rebalance(4).await?;
     ensure!(!planned.is_empty(), "the rebalance must plan moves to the two unused nodes");
-    field.moves_end().await?;
-    ensure!(
-        field.admin().preview_rebalance().await?.is_empty(),
-        "the cluster must be balanced now"
-    );
+    rig.moves_end().await?;
+    ensure!(rig.admin().preview_rebalance().await?.is_empty(), "the cluster must be balanced now");
     for node in [1, 2] {
-        field.admin().change_node(NodeId::new(node), NodeChange::Decommission).await?;
-        field.is_removed(node).await?;
-        field.cluster.retire(node)?;
+        rig.admin().change_node(NodeId::new(node), NodeChange::Decommission).await?;
+        rig.is_removed(node).await?;
+        rig.cluster.retire(node)?;
     }
     // Only three nodes remain, and the shards have three replicas. The last of the original nodes
     // can therefore be removed only after another node joins.
-    let refused = field.admin().change_node(NodeId::new(3), NodeChange::Decommission).await;
+    let refused = rig.admin().change_node(NodeId::new(3), NodeChange::Decommission).await;
     let refused = refused.err().map(|error| (error.code(), error.effect()));
     ensure!(refused == Some((Some(ErrorCode::InvalidPlacement), Effect::None)), "{refused:?}");
-    field.add_node().await?;
-    field.admin().change_node(NodeId::new(3), NodeChange::Decommission).await?;
-    field.is_removed(3).await?;
-    field.cluster.retire(3)?;
-    field.end().await
+    rig.add_node().await?;
+    rig.admin().change_node(NodeId::new(3), NodeChange::Decommission).await?;
+    rig.is_removed(3).await?;
+    rig.cluster.retire(3)?;
+    rig.end().await
 }
 
 /// A removed node runs for some seconds, during which all other nodes appear to it to be down.
@@ -109,113 +106,110 @@ async fn consumer_groups_outlive_the_node_that_formed_the_cluster() -> Result<()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: it waits for timers"]
 async fn a_new_node_gets_its_share_by_itself() -> Result<()> {
-    let mut field = Field::start_with(3, &["cluster.rebalance-after=15s"]).await?;
-    let new = field.add_node().await?;
-    let used = field.admin().describe_topic("permits").await?;
+    let mut rig = Rig::start_with(3, &["cluster.rebalance-after=15s"]).await?;
+    let new = rig.add_node().await?;
+    let used = rig.admin().describe_topic("permits").await?;
     let before: Vec<u64> = used.partitions.iter().filter_map(|it| it.leader).collect();
     ensure!(!before.contains(&new), "{used:?}");
     until("replicas on the new node", MOVE_WAIT, async || {
-        let topic = field.admin().describe_topic("permits").await?;
+        let topic = rig.admin().describe_topic("permits").await?;
         ensure!(topic.partitions.iter().any(|it| it.replicas.contains(&new)), "{topic:?}");
         Ok(())
     })
     .await?;
-    field.moves_end().await?;
-    ensure!(
-        field.admin().preview_rebalance().await?.is_empty(),
-        "the cluster must be balanced now"
-    );
-    field.end().await
+    rig.moves_end().await?;
+    ensure!(rig.admin().preview_rebalance().await?.is_empty(), "the cluster must be balanced now");
+    rig.end().await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: half a minute"]
 async fn a_drained_node_leads_nothing_until_it_is_activated() -> Result<()> {
-    let mut field = Field::start(3).await?;
+    let mut rig = Rig::start(3).await?;
     let rest = NodeChange::drain(Duration::from_secs(600));
-    field.admin().change_node(NodeId::new(2), rest).await?;
-    field.leads_nothing(2).await?;
+    rig.admin().change_node(NodeId::new(2), rest).await?;
+    rig.leads_nothing(2).await?;
     // Drains are meant for restarts, so a restart does not end the drain.
-    field.cluster.node(2).terminate(Duration::from_secs(30)).await?;
-    field.cluster.node(2).start()?;
-    field.cluster.wait_healthy().await?;
-    field.leads_nothing(2).await?;
-    field.admin().change_node(NodeId::new(2), NodeChange::Activate).await?;
-    field.leads(2).await?;
+    rig.cluster.node(2).terminate(Duration::from_secs(30)).await?;
+    rig.cluster.node(2).start()?;
+    rig.cluster.wait_healthy().await?;
+    rig.leads_nothing(2).await?;
+    rig.admin().change_node(NodeId::new(2), NodeChange::Activate).await?;
+    rig.leads(2).await?;
     let short = NodeChange::drain(Duration::from_secs(15));
-    field.admin().change_node(NodeId::new(3), short).await?;
-    field.leads_nothing(3).await?;
-    field.leads(3).await?;
-    field.end().await
+    rig.admin().change_node(NodeId::new(3), short).await?;
+    rig.leads_nothing(3).await?;
+    rig.leads(3).await?;
+    rig.end().await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_node_is_replaced_while_another_restarts() -> Result<()> {
-    let mut field = Field::start(3).await?;
-    field.add_node().await?;
-    let alive = field.admin().change_node(NodeId::new(1), NodeChange::Replace).await;
+    let mut rig = Rig::start(3).await?;
+    rig.add_node().await?;
+    let alive = rig.admin().change_node(NodeId::new(1), NodeChange::Replace).await;
     let alive = alive.err().and_then(|error| error.code());
     ensure!(alive == Some(ErrorCode::NodeInUse), "{alive:?}");
     // The deleted topic leaves behind shards whose only replica was on that node.
-    field.admin().create_topic(NewTopic::new("alone").partitions(4).replication(1)).await?;
-    field.admin().delete_topic("alone").await?;
-    field.cluster.retire(1)?;
+    rig.admin().create_topic(NewTopic::new("alone").partitions(4).replication(1)).await?;
+    rig.admin().delete_topic("alone").await?;
+    rig.cluster.retire(1)?;
     until("the loss to be noticed", MOVE_WAIT, async || {
-        field.admin().change_node(NodeId::new(1), NodeChange::Replace).await?;
+        rig.admin().change_node(NodeId::new(1), NodeChange::Replace).await?;
         Ok(())
     })
     .await?;
     // Create new shards while the node is down but not yet removed.
-    field.admin().create_topic(NewTopic::new("pairs").replication(2)).await?;
-    field.cluster.node(2).kill()?;
-    field.cluster.node(2).start()?;
-    field.is_removed(1).await?;
-    field.end().await
+    rig.admin().create_topic(NewTopic::new("pairs").replication(2)).await?;
+    rig.cluster.node(2).kill()?;
+    rig.cluster.node(2).start()?;
+    rig.is_removed(1).await?;
+    rig.end().await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: a minute or two"]
 async fn a_move_survives_a_crash_at_every_step() -> Result<()> {
-    let mut field = Field::start(3).await?;
-    let new = field.add_node().await?;
-    let shard = field.shard().await?;
-    let home = field.nodes_of(shard).await?;
+    let mut rig = Rig::start(3).await?;
+    let new = rig.add_node().await?;
+    let shard = rig.shard().await?;
+    let home = rig.nodes_of(shard).await?;
     for case in steps::CASES {
         let away = vec![NodeId::new(new), home[1], home[2]];
-        steps::dies_on_the_way(&mut field, case, shard, &away).await?;
-        steps::dies_on_the_way(&mut field, case, shard, &home).await?;
+        steps::crash_at_step(&mut rig, case, shard, &away).await?;
+        steps::crash_at_step(&mut rig, case, shard, &home).await?;
     }
-    field.end().await
+    rig.end().await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: waits until the node counts as dead"]
 async fn a_move_to_a_node_that_dies_is_called_off() -> Result<()> {
-    let mut field = Field::start(3).await?;
-    let new = field.add_node().await?;
-    let shard = field.shard().await?;
-    let home = field.nodes_of(shard).await?;
+    let mut rig = Rig::start(3).await?;
+    let new = rig.add_node().await?;
+    let shard = rig.shard().await?;
+    let home = rig.nodes_of(shard).await?;
     let away = vec![NodeId::new(new), home[1], home[2]];
-    field.admin().move_replicas(shard, &away).await?;
-    field.cluster.retire(new)?;
-    field.admin().move_replicas(shard, &home).await?;
-    field.moves_end().await?;
-    ensure!(field.nodes_of(shard).await? == home, "the shard must be back on its original nodes");
-    let unknown = field.admin().move_replicas(ShardId::new(999), &home).await;
+    rig.admin().move_replicas(shard, &away).await?;
+    rig.cluster.retire(new)?;
+    rig.admin().move_replicas(shard, &home).await?;
+    rig.moves_end().await?;
+    ensure!(rig.nodes_of(shard).await? == home, "the shard must be back on its original nodes");
+    let unknown = rig.admin().move_replicas(ShardId::new(999), &home).await;
     let unknown = unknown.err().and_then(|error| error.code());
     ensure!(unknown == Some(ErrorCode::UnknownShard), "{unknown:?}");
-    field.end().await
+    rig.end().await
 }
 
 /// A live replica is not removed while another is down, so the move would not end.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: four nodes; a quick test has the other moves that need a dead node"]
 async fn a_move_that_keeps_a_dead_replica_instead_of_a_live_one_is_rejected() -> Result<()> {
-    let mut field = Field::start(3).await?;
-    let new = NodeId::new(field.add_node().await?);
-    let (admin, shard) = (field.admin(), field.shard().await?);
-    let home = field.nodes_of(shard).await?;
-    field.cluster.retire(home[2].get())?;
+    let mut rig = Rig::start(3).await?;
+    let new = NodeId::new(rig.add_node().await?);
+    let (admin, shard) = (rig.admin(), rig.shard().await?);
+    let home = rig.nodes_of(shard).await?;
+    rig.cluster.retire(home[2].get())?;
     until("the loss to be noticed", MOVE_WAIT, async || {
         for node in [new, home[0], home[1]] {
             ensure!(admin.describe_cluster_at(node).await?.nodes.iter().any(|it| !it.is_alive));

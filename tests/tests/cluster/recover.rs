@@ -224,11 +224,11 @@ pub(crate) fn data(cluster: &mut Cluster, node: u64) -> PathBuf {
 /// Runs the command on these directories, without a terminal.
 pub(crate) fn recover(
     dirs: &[&PathBuf],
-    words: &[&str],
+    args: &[&str],
     failpoints: Option<&str>,
 ) -> Result<Output> {
     let mut command = Command::new(quipu_binary()?);
-    command.arg("recover").args(words).stdin(Stdio::null());
+    command.arg("recover").args(args).stdin(Stdio::null());
     for dir in dirs {
         command.arg("--dir").arg(dir);
     }
@@ -238,8 +238,8 @@ pub(crate) fn recover(
 }
 
 pub(crate) fn said(output: &Output) -> String {
-    let words = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
-    words.concat()
+    let printed = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    printed.concat()
 }
 
 async fn publish(client: &Client, numbers: std::ops::Range<u32>) -> Result<()> {

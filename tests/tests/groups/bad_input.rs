@@ -9,12 +9,12 @@ mod bounds;
 mod bystander;
 mod call;
 mod commits;
-mod far;
 mod instances;
+mod largest_offsets;
 mod members;
 mod names;
 mod operators;
-mod seat;
+mod raw_member;
 mod streams;
 mod subscriptions;
 
@@ -50,7 +50,7 @@ async fn every_bad_input_of_groups_is_rejected_with_its_code_and_does_no_harm() 
     catalogue.family("afterwards");
     catalogue.note("join, commit and fetch", join_commit_and_fetch(&bench).await);
     // This family runs last, because any harm that it causes shows only after a delay.
-    families! { bench, bystander, catalogue: far }
+    families! { bench, bystander, catalogue: largest_offsets }
     catalogue.note("the cluster", bench.nodes.cluster.wait_healthy().await);
     catalogue.verdict(CASES_MIN)
 }
@@ -58,11 +58,12 @@ async fn every_bad_input_of_groups_is_rejected_with_its_code_and_does_no_harm() 
 /// Checks that a well-behaved member still works after all cases.
 async fn join_commit_and_fetch(bench: &Bench) -> Result<()> {
     const GROUP: &str = "good.afterwards";
-    let mut seat = call::join(bench, seat::joining(GROUP, "honest")).await.context("join")?;
-    seat.owns(bench::PARTITIONS).await.context("wait for all partitions")?;
+    let mut joined =
+        call::join(bench, raw_member::joining(GROUP, "honest")).await.context("join")?;
+    joined.owns(bench::PARTITIONS).await.context("wait for all partitions")?;
     let offsets = vec![bench.position(0, 30), bench.position(1, 31)];
-    let commit = call::committing(GROUP, Some(("honest", seat.epoch)), offsets);
+    let commit = call::committing(GROUP, Some(("honest", joined.epoch)), offsets);
     call::commit(bench, commit).await.context("commit")?;
     call::stores(bench, GROUP, &[(0, 30), (1, 31)]).await?;
-    seat.leave().await.context("leave")
+    joined.leave().await.context("leave")
 }

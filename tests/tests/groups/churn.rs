@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use quipu_client::NewTopic;
 
-use crate::groups::crew::{Log, Member, cluster, handles_all, is_drained, publish, value};
+use crate::groups::harness::{Log, Member, cluster, handles_all, is_drained, publish, value};
 use crate::groups::load::Load;
 
 const STEADY: &str = "court.filed";
@@ -17,7 +17,7 @@ const FLEETING: &str = "court.hearing";
 /// topic is written to meanwhile. No member sees an error, and each new topic is read from its
 /// beginning.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_pattern_goes_on_while_topics_are_created_and_deleted_under_load() -> Result<()> {
+async fn a_pattern_continues_while_topics_are_created_and_deleted_under_load() -> Result<()> {
     let (cluster, client) = cluster(STEADY, 4).await?;
     // Give the members their own client, so that they do not share metadata with the admin client.
     let readers = cluster.client().await?;

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use quipu_client::{Codec, NewRecord};
 
-use crate::groups::crew::{WAIT, cluster, deliver, next, producer};
+use crate::groups::harness::{WAIT, cluster, deliver, next, producer};
 
 const TOPIC: &str = "ledger";
 const GROUP: &str = "auditors";

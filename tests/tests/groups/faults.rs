@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use anyhow::{Result, ensure};
 use quipu_testkit::until;
 
-use crate::groups::crew::{
+use crate::groups::harness::{
     Log, Member, SESSION, WAIT, cluster, coordinator, handles_all, is_drained, owners, publish,
 };
 

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use quipu_client::Start;
 use quipu_testkit::until;
 
-use crate::groups::crew::{
+use crate::groups::harness::{
     Handled, Log, Member, WAIT, handles_all, is_drained, key, owners, publish, shared,
 };
 use crate::groups::load::Load;

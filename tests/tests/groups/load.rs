@@ -8,7 +8,7 @@ use quipu_client::Client;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::groups::crew::{producer, publish_by};
+use crate::groups::harness::{producer, publish_by};
 
 /// A rate low enough to leave CPU for the members.
 const INTERVAL: Duration = Duration::from_millis(50);

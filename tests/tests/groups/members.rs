@@ -11,7 +11,7 @@ use quipu_types::ErrorCode;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 
-use crate::groups::crew::{
+use crate::groups::harness::{
     Log, Member, WAIT, cluster, handles_all, is_drained, owners, publish, shared,
 };
 
@@ -56,19 +56,19 @@ async fn a_command_whose_reader_left_ends_without_another_event() -> Result<()> 
     let (topic, group) = (cluster.topic(), cluster.group());
     publish(&client, topic, 0..1).await?;
     let servers = cluster.url().trim_start_matches("quipu://").to_owned();
-    for words in [&["--group", group][..], &["--from", "start"]] {
+    for args in [&["--group", group][..], &["--from", "start"]] {
         let mut child = Command::new(quipu_testkit::quipu_binary()?)
             .args(["sub", topic, "--servers", &servers])
-            .args(words)
+            .args(args)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .kill_on_drop(true)
             .spawn()?;
         let mut lines = BufReader::new(child.stdout.take().context("stdout is not piped")?).lines();
-        ensure!(tokio::time::timeout(WAIT, lines.next_line()).await??.is_some(), "{words:?}");
+        ensure!(tokio::time::timeout(WAIT, lines.next_line()).await??.is_some(), "{args:?}");
         drop(lines);
         let status = tokio::time::timeout(WAIT, child.wait()).await;
-        ensure!(status.with_context(|| format!("{words:?} kept running"))??.success(), "{words:?}");
+        ensure!(status.with_context(|| format!("{args:?} kept running"))??.success(), "{args:?}");
     }
     Ok(())
 }
@@ -182,12 +182,12 @@ async fn partitions_are_spread_evenly_as_members_join() -> Result<()> {
     let (cluster, client) = shared(8).await?;
     let (topic, group) = (cluster.topic(), cluster.group());
     let log = Log::default();
-    let mut crew = Vec::new();
+    let mut members = Vec::new();
     for count in 1..=4_usize {
         let consumer = client.subscribe([topic]).group(group);
-        crew.push(Member::start(&format!("m{count}"), consumer, &log).await?);
+        members.push(Member::start(&format!("m{count}"), consumer, &log).await?);
         let owners = owners(&client, group, count).await?;
-        for member in &crew {
+        for member in &members {
             let share = owners.values().filter(|owner| **owner == member.id).count();
             let even = [8 / count, 8_usize.div_ceil(count)];
             ensure!(even.contains(&share), "{count} members: {owners:?}");
@@ -199,7 +199,7 @@ async fn partitions_are_spread_evenly_as_members_join() -> Result<()> {
     busy.sort();
     busy.dedup();
     ensure!(busy.len() == 4, "only {busy:?} had work");
-    for member in crew {
+    for member in members {
         member.leave().await?;
     }
     until("an empty group", WAIT, || async {

@@ -14,7 +14,7 @@ use quipu_client::{
 use quipu_testkit::{Cluster, SharedCluster, read_all, signal, until};
 use tokio::process::{Child, Command};
 
-use crate::groups::crew::WAIT;
+use crate::groups::harness::WAIT;
 
 /// The variable with the servers and the transactional id of a copier's process.
 const SETTINGS: &str = "QUIPU_TEST_COPIER";

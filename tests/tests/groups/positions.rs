@@ -5,7 +5,9 @@ use quipu_client::TopicPartition;
 use quipu_testkit::until;
 use quipu_types::ErrorCode;
 
-use crate::groups::crew::{Log, Member, WAIT, cluster, handles_all, is_drained, publish, shared};
+use crate::groups::harness::{
+    Log, Member, WAIT, cluster, handles_all, is_drained, publish, shared,
+};
 
 const TOPIC: &str = "tolls";
 const GROUP: &str = "billing";

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use quipu_client::Client;
 use quipu_testkit::until;
 
-use crate::groups::crew::{Log, WAIT, cluster, committed, handles_all, is_drained};
+use crate::groups::harness::{Log, WAIT, cluster, committed, handles_all, is_drained};
 use crate::groups::load::Load;
 use crate::groups::process::{Process, Role};
 use crate::groups::watch::Watch;
@@ -21,7 +21,7 @@ const SESSION: Duration = Duration::from_secs(60);
 /// A consumer that is killed or stopped in the middle of its work resumes from its last commit.
 /// Covers the Jepsen checker's anomalies G6 and G7.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_consumer_that_is_restarted_under_load_goes_on_where_it_was() -> Result<()> {
+async fn a_consumer_that_is_restarted_under_load_continues_where_it_was() -> Result<()> {
     let (cluster, client) = cluster(TOPIC, 4).await?;
     let servers = cluster.url();
     // Use static membership, so that the next process does not have to wait for the session of the

@@ -15,7 +15,7 @@ use quipu_testkit::until;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-use crate::groups::crew::{
+use crate::groups::harness::{
     Log, Member, WAIT, cluster, committed, coordinator, handles_all, is_drained, next, owners,
     publish, shared, spread, value,
 };

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use quipu_client::{Client, Start};
 
-use crate::groups::crew::{Log, Member, cluster, handles_all, owners, spread};
+use crate::groups::harness::{Log, Member, cluster, handles_all, owners, spread};
 
 const TOPIC: &str = "parcels";
 const PARTITIONS: u32 = 8;
@@ -31,10 +31,10 @@ async fn four_members_with_slow_handlers_are_done_sooner_than_one() -> Result<()
 async fn work_off(client: &Client, members: usize) -> Result<Duration> {
     let group = format!("crew-of-{members}");
     let log = Log::default();
-    let mut crew = Vec::new();
+    let mut started = Vec::new();
     for number in 0..members {
         let consumer = client.subscribe([TOPIC]).group(group.as_str()).start_at(Start::Latest);
-        crew.push(Member::start_slow(&name(number), consumer, &log, WORK).await?);
+        started.push(Member::start_slow(&name(number), consumer, &log, WORK).await?);
     }
     owners(client, &group, members).await?;
     let begun = Instant::now();
@@ -48,7 +48,7 @@ async fn work_off(client: &Client, members: usize) -> Result<Duration> {
         let share = log.of(&name(number)).len();
         ensure!(2 * share * members >= RECORDS, "{share} of {RECORDS} is too small a share");
     }
-    for member in crew {
+    for member in started {
         member.leave().await?;
     }
     Ok(took)

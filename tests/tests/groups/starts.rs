@@ -9,7 +9,7 @@ use quipu_client::{
 };
 use quipu_testkit::until;
 
-use crate::groups::crew::{WAIT, cluster, committed, deliver, next, producer, value};
+use crate::groups::harness::{WAIT, cluster, committed, deliver, next, producer, value};
 
 const TOPIC: &str = "tides";
 const HOUR: Duration = Duration::from_secs(3_600);

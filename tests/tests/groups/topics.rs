@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use quipu_client::NewTopic;
 
-use crate::groups::crew::{Log, Member, cluster, handles_all, is_drained, publish, shared};
+use crate::groups::harness::{Log, Member, cluster, handles_all, is_drained, publish, shared};
 
 const GROUP: &str = "auditors";
 

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use anyhow::{Result, ensure};
 
-use crate::groups::crew::Handled;
+use crate::groups::harness::Handled;
 
 /// For each departure of a member, the offsets that it processed after the last commit, by
 /// partition of one topic (anomaly G7 of the Jepsen checker).

@@ -109,11 +109,11 @@ impl Response {
     }
 
     /// Checks that one row of a table has all these words.
-    pub(super) fn has_row(&self, words: &[String]) -> Result<()> {
+    pub(super) fn has_row(&self, cells: &[String]) -> Result<()> {
         let rows = self.body.split("<tr").filter_map(|it| it.split_once("</tr>"));
         let mut rows = rows.map(|(row, _)| format!(" {} ", text(row).replace(',', "")));
-        let is_found = rows.any(|row| words.iter().all(|it| row.contains(&format!(" {it} "))));
-        ensure!(is_found, "no row with {words:?}: {self}");
+        let is_found = rows.any(|row| cells.iter().all(|it| row.contains(&format!(" {it} "))));
+        ensure!(is_found, "no row with {cells:?}: {self}");
         Ok(())
     }
 

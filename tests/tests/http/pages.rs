@@ -80,10 +80,10 @@ pub(super) async fn figures_equal_those_of_the_command(plain: &Plain) -> Result<
                 page.has_row(&Vec::from_iter(fields.split(' ').map(|it| bare(&row[it]))))?;
             }
         }
-        for (path, words) in
+        for (path, cells) in
             [("/topics", ["1124", "965"]), ("/groups", ["slow", "965"]), ("/", ["slow", "965"])]
         {
-            plain.at(1).get(path).await?.has_row(&words.map(str::to_owned))?;
+            plain.at(1).get(path).await?.has_row(&cells.map(str::to_owned))?;
         }
         Ok(())
     })

@@ -214,8 +214,7 @@ async fn a_relay_and_a_sink_exit_when_another_cluster_replaces_their_target() ->
     let copy = format!("topic: {{to: orders, cluster: {{servers: '{target}'}}}}");
     let sinks = format!("sinks:\n- name: {name}\n  topics: [{topic}]\n  {copy}");
     fs::write(shop.postgres.dir().join("sinks.yaml"), sinks)?;
-    let sink =
-        shop.spawn(&format!("QUIPU_SERVERS={} quipu sink run -f sinks.yaml", source.url()))?;
+    let sink = shop.spawn(&format!("QUIPU_SERVERS={} quipu sink run sinks.yaml", source.url()))?;
     let relay = shop.relay("")?;
     sink.logs("as the group").await?;
     shop.relays("first").await?;

@@ -90,16 +90,16 @@ impl Secured {
     }
 
     /// Runs `quipu` with the certificate of the user `admin`.
-    pub(crate) async fn as_admin(&self, words: &[&str]) -> Result<Ended> {
+    pub(crate) async fn as_admin(&self, args: &[&str]) -> Result<Ended> {
         let certificate = ("QUIPU_TLS_CERT", "certs/user-admin/tls.crt");
-        self.run(words, &[certificate, ("QUIPU_TLS_KEY", "certs/user-admin/tls.key")]).await
+        self.run(args, &[certificate, ("QUIPU_TLS_KEY", "certs/user-admin/tls.key")]).await
     }
 
     /// Runs `quipu` against this cluster, with the login that `variables` give it.
-    pub(crate) async fn run(&self, words: &[&str], variables: &[(&str, &str)]) -> Result<Ended> {
+    pub(crate) async fn run(&self, args: &[&str], variables: &[(&str, &str)]) -> Result<Ended> {
         let url = self.url();
         let shared = [("QUIPU_SERVERS", url.as_str()), ("QUIPU_TLS_CA", "certs/ca.crt")];
-        self.operator.run_with(words, &[&shared, variables].concat()).await
+        self.operator.run_with(args, &[&shared, variables].concat()).await
     }
 
     /// Waits until every running node reports the cluster as healthy.

@@ -236,8 +236,8 @@ async fn the_command_line_deletes_a_key() -> Result<()> {
     let printed = operator.run(&["sub", TOPIC, "--from", "1", "-n", "1", "-o", "json"]).await?;
     let printed = printed.good()?;
     let fields = ["--key-field", "key", "--value-field", "value"];
-    let words = [&["pub", TOPIC, printed.stdout.trim()], &fields[..]].concat();
-    operator.run(&words).await?.good()?;
+    let args = [&["pub", TOPIC, printed.stdout.trim()], &fields[..]].concat();
+    operator.run(&args).await?.good()?;
     let records = read(&client).await?;
     let expected = [Some(&b"{}"[..]), None, None];
     let expected = expected.map(|value| (Some(&b"anna"[..]), value));

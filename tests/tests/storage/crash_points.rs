@@ -8,9 +8,9 @@
 //! failpoints lists with a reason.
 
 mod cases;
-mod field;
 mod load;
 mod reach;
+mod rig;
 mod trimmed;
 
 use std::collections::BTreeSet;
@@ -22,7 +22,7 @@ use quipu_testkit::quipu_binary;
 use crate::storage::crash_points::cases::{
     BOTH, JOURNAL, OUT_OF_REACH, Part, Role, SHARDS, STORAGE,
 };
-use crate::storage::crash_points::field::Field;
+use crate::storage::crash_points::rig::Rig;
 
 /// The quick tests run only every seventh (failpoint, role) pair of each `Part`. This suffices
 /// because nearly all bugs that lose data at one failpoint also lose it at other failpoints.
@@ -30,12 +30,12 @@ const QUICK_STEP: usize = 7;
 
 /// Runs every `step`th case of a part, one after another, on one cluster.
 async fn run(part: &Part, step: usize) -> Result<()> {
-    let mut field = Field::start(part.entries_kept).await?;
+    let mut rig = Rig::start(part.entries_kept).await?;
     let pairs = part.cases.iter().flat_map(|case| case.roles.iter().map(move |role| (case, *role)));
     for (case, role) in pairs.step_by(step) {
-        field.run(case, role).await?;
+        rig.run(case, role).await?;
     }
-    field.end().await
+    rig.end().await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -87,7 +87,7 @@ fn every_failpoint_is_tested_in_both_roles_or_listed_as_unreachable() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn words_that_name_no_point_keep_a_node_from_starting() -> Result<()> {
+async fn an_unknown_failpoint_keeps_a_node_from_starting() -> Result<()> {
     let output = tokio::process::Command::new(quipu_binary()?)
         .args(["serve", "--set", "node.id=1", "--set", "node.data-dir=/nonexistent"])
         .env(quipu_failpoint::VARIABLE, "journal.flush.sideways=crash")

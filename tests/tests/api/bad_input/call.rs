@@ -23,7 +23,7 @@ pub(crate) async fn bounded<T>(what: &str, call: impl Future<Output = T>) -> Res
 
 /// Retries a call until it no longer fails with a transient error such as an election. A timeout
 /// applies here too.
-pub(crate) async fn patiently<T>(
+pub(crate) async fn retrying<T>(
     what: &str,
     call: impl AsyncFn() -> Result<Reply<T>>,
 ) -> Result<Reply<T>> {
@@ -156,7 +156,7 @@ pub(crate) async fn delete_records(
     target: v1::DeleteRecordsTarget,
 ) -> Result<Reply<v1::DeleteRecordsResult>> {
     let request = v1::DeleteRecordsRequest { targets: vec![target], timeout_ms: 20_000 };
-    patiently("delete records", async || {
+    retrying("delete records", async || {
         let answer = admin(channel).delete_records(request.clone()).await.map_err(Refusal::from);
         Ok(answer.and_then(|it| only(it.into_inner().results)))
     })
@@ -166,7 +166,7 @@ pub(crate) async fn delete_records(
 /// Describes one topic.
 pub(crate) async fn describe(channel: &Channel, name: &str) -> Result<Reply<v1::TopicDescription>> {
     let request = v1::DescribeTopicsRequest { names: vec![name.to_owned()] };
-    patiently("describe", async || {
+    retrying("describe", async || {
         let answer = admin(channel).describe_topics(request.clone()).await.map_err(Refusal::from);
         Ok(answer.and_then(|it| only(it.into_inner().topics)))
     })
@@ -184,7 +184,7 @@ pub(crate) async fn metadata(
     channel: &Channel,
     request: v1::MetadataRequest,
 ) -> Result<Reply<v1::TopicMetadata>> {
-    patiently("metadata", async || {
+    retrying("metadata", async || {
         let answer = cluster(channel).metadata(request.clone()).await.map_err(Refusal::from);
         Ok(answer.and_then(|it| only(it.into_inner().topics)))
     })
@@ -198,7 +198,7 @@ pub(crate) async fn checksum(
     partition: u32,
 ) -> Result<Reply<v1::PartitionChecksumResponse>> {
     let request = v1::PartitionChecksumRequest { topic: topic.to_owned(), partition };
-    patiently("checksum", async || {
+    retrying("checksum", async || {
         Ok(settle(cluster(channel).partition_checksum(request.clone()).await))
     })
     .await

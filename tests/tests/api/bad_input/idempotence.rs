@@ -16,7 +16,7 @@ pub(crate) async fn run(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> 
     catalogue.family("idempotence");
     window(bench, catalogue).await?;
     epochs(bench, catalogue).await?;
-    strangers(bench, catalogue).await
+    unknown_producers(bench, catalogue).await
 }
 
 /// Sequence numbers must be consecutive, and the offsets of the last 32 batches are remembered.
@@ -94,11 +94,11 @@ async fn epochs(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> {
 }
 
 /// Producer ids that this partition has never seen.
-async fn strangers(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> {
-    let mut victim = Victim::create(bench, "bad.strangers", &[]).await?;
+async fn unknown_producers(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> {
+    let mut victim = Victim::create(bench, "bad.producers", &[]).await?;
     let here = bench.producer().await?;
     let elsewhere = bench.producer().await?;
-    let other = Victim::create(bench, "bad.strangers.other", &[]).await?;
+    let other = Victim::create(bench, "bad.producers.other", &[]).await?;
     let first = other.send(Batch::of(3).producer(elsewhere, 0).done()).await?;
     first.map_err(|refusal| anyhow::anyhow!("the other partition: {refusal}"))?;
     for (name, producer, sequence) in [

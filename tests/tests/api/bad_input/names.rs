@@ -8,6 +8,7 @@ use crate::api::bad_input::bench::Bench;
 use crate::api::bad_input::call;
 use crate::api::bad_input::catalogue::{Catalogue, Want};
 use crate::api::bad_input::refusal::settle;
+use crate::api::bad_input::topics::dry;
 
 pub(crate) async fn run(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> {
     catalogue.family("name");
@@ -21,12 +22,6 @@ pub(crate) async fn run(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> 
         catalogue.case(format!("create with {shown:?} as a dry run"), Want::Accepted, &reply);
     }
     elsewhere(bench, catalogue).await
-}
-
-/// A request that changes nothing, so that an accepted bad name does no harm.
-fn dry(name: &str) -> v1::CreateTopicRequest {
-    let name = name.to_owned();
-    v1::CreateTopicRequest { name, validate_only: true, ..v1::CreateTopicRequest::default() }
 }
 
 fn bad() -> Vec<(&'static str, String, ErrorCode)> {

@@ -57,7 +57,7 @@ impl Probe {
         let records = Batch::of(1).done().into();
         let batch = v1::ProduceBatch { topic_id, partition, records };
         let call = async || call::append(bench.any(), v1::Acks::Quorum.into(), batch.clone()).await;
-        call::patiently("a response", call).await
+        call::retrying("a response", call).await
     }
 
     async fn fetch(
@@ -66,7 +66,7 @@ impl Probe {
     ) -> Result<crate::api::bad_input::refusal::Reply<v1::FetchedPartition>> {
         let (topic_id, partition) = (self.id.clone(), self.partition);
         let position = v1::FetchPosition { topic_id, partition, offset: 0, ..<_>::default() };
-        call::patiently("a response", async || call::fetch_one(bench.any(), position.clone()).await)
+        call::retrying("a response", async || call::fetch_one(bench.any(), position.clone()).await)
             .await
     }
 
@@ -76,7 +76,7 @@ impl Probe {
     ) -> Result<crate::api::bad_input::refusal::Reply<v1::OffsetAnswer>> {
         let at = Some(At::Latest(v1::Latest {}));
         let query = v1::OffsetQuery { topic_id: self.id.clone(), partition: self.partition, at };
-        call::patiently("a response", async || call::offset(bench.any(), query.clone()).await).await
+        call::retrying("a response", async || call::offset(bench.any(), query.clone()).await).await
     }
 
     async fn is_unknown(&self, bench: &Bench, catalogue: &mut Catalogue, what: &str) -> Result<()> {

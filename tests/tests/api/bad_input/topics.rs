@@ -24,7 +24,7 @@ pub(crate) async fn run(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> 
 }
 
 /// A dry run of creating a topic.
-fn dry(name: &str) -> v1::CreateTopicRequest {
+pub(crate) fn dry(name: &str) -> v1::CreateTopicRequest {
     let name = name.to_owned();
     v1::CreateTopicRequest { name, validate_only: true, ..v1::CreateTopicRequest::default() }
 }

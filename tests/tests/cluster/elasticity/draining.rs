@@ -8,24 +8,24 @@ use quipu_client::{ClusterDescription, ErrorCode, NewTopic, NodeChange, NodeId};
 use quipu_testkit::{Cluster, ClusterOptions, until};
 
 use crate::cli::operator::{Ended, Operator};
-use crate::cluster::elasticity::field::{Field, MOVE_WAIT};
+use crate::cluster::elasticity::rig::{MOVE_WAIT, Rig};
 
 const STOP_WAIT: Duration = Duration::from_secs(30);
 const HOOK: [&str; 6] = ["node", "drain", "--local", "--until-restart", "--timeout", "120s"];
 
 /// Drains a node as a hook on its own machine would: with the node's settings and without the
 /// addresses of other nodes.
-async fn drain(cluster: &mut Cluster, node: u64, words: &[&str]) -> Result<Ended> {
-    drain_as(cluster.node(node).client_address(), None, words).await
+async fn drain(cluster: &mut Cluster, node: u64, args: &[&str]) -> Result<Ended> {
+    drain_as(cluster.node(node).client_address(), None, args).await
 }
 
 /// Drains the node at `address`, with or without a node id in the settings.
-async fn drain_as(address: SocketAddr, id: Option<&str>, words: &[&str]) -> Result<Ended> {
+async fn drain_as(address: SocketAddr, id: Option<&str>, args: &[&str]) -> Result<Ended> {
     let address = address.to_string();
     let mut settings =
         vec![("QUIPU_NODE__DATA_DIR", "data"), ("QUIPU_LISTENERS__CLIENT", address.as_str())];
     settings.extend(id.map(|id| ("QUIPU_NODE__ID", id)));
-    Operator::new()?.run_with(words, &settings).await
+    Operator::new()?.run_with(args, &settings).await
 }
 
 /// Whether a node leads a shard that another node could lead.
@@ -53,55 +53,53 @@ async fn rests_until_restart(cluster: &Cluster, node: u64) -> Result<()> {
     .await
 }
 
-async fn restart(field: &mut Field, node: u64) -> Result<()> {
-    field.cluster.node(node).terminate(STOP_WAIT).await?;
-    field.goes_on().await?;
-    field.cluster.node(node).start()?;
-    field.cluster.wait_healthy().await?;
-    field.goes_on().await
+async fn restart(rig: &mut Rig, node: u64) -> Result<()> {
+    rig.cluster.node(node).terminate(STOP_WAIT).await?;
+    rig.goes_on().await?;
+    rig.cluster.node(node).start()?;
+    rig.cluster.wait_healthy().await?;
+    rig.goes_on().await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: a minute"]
 async fn every_node_is_drained_by_its_own_machine_and_leads_again_after_its_start() -> Result<()> {
-    let mut field = Field::start(3).await?;
+    let mut rig = Rig::start(3).await?;
     let single = NewTopic::new("single").partitions(3).replication(1);
-    field.admin().create_topic(single).await?;
+    rig.admin().create_topic(single).await?;
     for node in [3, 2, 1] {
-        field
-            .finds("the node to lead", |cluster| {
-                ensure!(leads_shared(&cluster, node), "{:?}", cluster.shards);
-                Ok(())
-            })
-            .await?;
-        let ended = drain(&mut field.cluster, node, &HOOK).await?.good()?;
+        rig.finds("the node to lead", |cluster| {
+            ensure!(leads_shared(&cluster, node), "{:?}", cluster.shards);
+            Ok(())
+        })
+        .await?;
+        let ended = drain(&mut rig.cluster, node, &HOOK).await?.good()?;
         ensure!(ended.stderr.contains("it may be stopped"), "{ended:?}");
         ensure!(
             ended.stderr.contains("skipped: shard"),
             "the node leads a shard with one replica, which must be skipped: {ended:?}"
         );
-        let cluster = field.admin().describe_cluster_at(NodeId::new(node)).await?;
+        let cluster = rig.admin().describe_cluster_at(NodeId::new(node)).await?;
         ensure!(!leads_shared(&cluster, node), "{:?}", cluster.shards);
-        rests_until_restart(&field.cluster, node).await?;
-        field.goes_on().await?;
-        restart(&mut field, node).await?;
-        field
-            .finds("the node to lead again", |cluster| {
-                ensure!(state(&cluster, node) == Some("active"), "{:?}", cluster.nodes);
-                ensure!(leads_shared(&cluster, node), "{:?}", cluster.shards);
-                Ok(())
-            })
-            .await?;
+        rests_until_restart(&rig.cluster, node).await?;
+        rig.goes_on().await?;
+        restart(&mut rig, node).await?;
+        rig.finds("the node to lead again", |cluster| {
+            ensure!(state(&cluster, node) == Some("active"), "{:?}", cluster.nodes);
+            ensure!(leads_shared(&cluster, node), "{:?}", cluster.shards);
+            Ok(())
+        })
+        .await?;
     }
     // An operator requests a longer drain, which the next restart must not end.
     let rest = NodeChange::drain(Duration::from_secs(3600));
-    field.admin().change_node(NodeId::new(2), rest).await?;
-    drain(&mut field.cluster, 2, &HOOK).await?.good()?;
-    restart(&mut field, 2).await?;
-    let cluster = field.admin().describe_cluster().await?;
+    rig.admin().change_node(NodeId::new(2), rest).await?;
+    drain(&mut rig.cluster, 2, &HOOK).await?.good()?;
+    restart(&mut rig, 2).await?;
+    let cluster = rig.admin().describe_cluster().await?;
     ensure!(state(&cluster, 2) == Some("drained"), "{:?}", cluster.nodes);
-    field.admin().change_node(NodeId::new(2), NodeChange::Activate).await?;
-    field.end().await
+    rig.admin().change_node(NodeId::new(2), NodeChange::Activate).await?;
+    rig.end().await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -5,13 +5,13 @@ use quipu_client::NodeId;
 use quipu_testkit::{Cluster, until};
 
 use crate::cli::operator::Operator;
-use crate::cluster::elasticity::field::{Field, MOVE_WAIT, TOPIC};
+use crate::cluster::elasticity::rig::{MOVE_WAIT, Rig, TOPIC};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_third_of_three_nodes_leaves_once_the_operator_accepts_two_replicas() -> Result<()> {
-    let mut field = Field::start(3).await?;
-    field.admin().reset_offsets("sms", [(TOPIC, 0, 3)], false).await?;
-    let operator = Operator::of(&field.cluster)?;
+    let mut rig = Rig::start(3).await?;
+    rig.admin().reset_offsets("sms", [(TOPIC, 0, 3)], false).await?;
+    let operator = Operator::of(&rig.cluster)?;
     let refused = operator.run(&["node", "decommission", "3", "--yes"]).await?;
     ensure!(refused.code != Some(0), "{refused:?}");
     let way = "quipu node decommission 3 --lower-replication";
@@ -19,19 +19,19 @@ async fn the_third_of_three_nodes_leaves_once_the_operator_accepts_two_replicas(
     let lowered = ["node", "decommission", "3", "--lower-replication", "--yes"];
     let ended = operator.run(&lowered).await?.good()?;
     ensure!(ended.stderr.contains("warning: only two nodes would remain"), "{ended:?}");
-    field.is_removed(3).await?;
-    field.cluster.retire(3)?;
-    holds_on(&field, &[1, 2]).await?;
-    field.end().await
+    rig.is_removed(3).await?;
+    rig.cluster.retire(3)?;
+    holds_on(&rig, &[1, 2]).await?;
+    rig.end().await
 }
 
 /// The first node is the only voter of the metadata group when it leaves.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_that_lost_its_third_node_goes_on_with_two_and_then_with_one() -> Result<()> {
-    let mut field = Field::start(3).await?;
-    field.admin().reset_offsets("sms", [(TOPIC, 0, 3)], false).await?;
-    field.cluster.retire(3)?;
-    let operator = Operator::of(&field.cluster)?;
+async fn a_cluster_that_lost_its_third_node_continues_with_two_and_then_with_one() -> Result<()> {
+    let mut rig = Rig::start(3).await?;
+    rig.admin().reset_offsets("sms", [(TOPIC, 0, 3)], false).await?;
+    rig.cluster.retire(3)?;
+    let operator = Operator::of(&rig.cluster)?;
     until("advice to wait for the replacement", MOVE_WAIT, async || {
         let early = operator.run(&["node", "replace", "3", "--yes"]).await?;
         ensure!(early.stderr.contains("start its replacement, wait"), "{early:?}");
@@ -40,15 +40,15 @@ async fn a_cluster_that_lost_its_third_node_goes_on_with_two_and_then_with_one()
     .await?;
     for (leaves, left) in [(3, &[1, 2][..]), (1, &[2])] {
         let node = leaves.to_string();
-        let words = ["node", "decommission", &node, "--lower-replication", "--yes"];
-        operator.run(&words).await?.good()?;
-        field.is_removed(leaves).await?;
+        let args = ["node", "decommission", &node, "--lower-replication", "--yes"];
+        operator.run(&args).await?.good()?;
+        rig.is_removed(leaves).await?;
         if leaves != 3 {
-            field.cluster.retire(leaves)?;
+            rig.cluster.retire(leaves)?;
         }
-        holds_on(&field, left).await?;
+        holds_on(&rig, left).await?;
     }
-    field.end().await
+    rig.end().await
 }
 
 /// A removed node receives no more metadata, so it would serve clients with outdated users and
@@ -59,8 +59,8 @@ async fn a_removed_node_exits_and_does_not_start_again() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let operator = Operator::of(&cluster)?;
     for id in [3, 2] {
-        let words = ["node", "decommission", &id.to_string(), "--lower-replication", "--yes"];
-        operator.run(&words).await?.good()?;
+        let args = ["node", "decommission", &id.to_string(), "--lower-replication", "--yes"];
+        operator.run(&args).await?.good()?;
         let node = cluster.node(id);
         let status = node.wait_exit(MOVE_WAIT).await?;
         let log = node.log();
@@ -77,20 +77,20 @@ async fn a_removed_node_exits_and_does_not_start_again() -> Result<()> {
 }
 
 /// Checks that all events and committed offsets are stored on these nodes.
-async fn holds_on(field: &Field, nodes: &[u64]) -> Result<()> {
+async fn holds_on(rig: &Rig, nodes: &[u64]) -> Result<()> {
     until("all data to be on the remaining nodes", MOVE_WAIT, async || {
-        let topic = field.admin().describe_topic(TOPIC).await?;
+        let topic = rig.admin().describe_topic(TOPIC).await?;
         ensure!(usize::try_from(topic.replication)? == nodes.len(), "{topic:?}");
         for partition in &topic.partitions {
             let mut replicas = partition.replicas.clone();
             replicas.sort_unstable();
             ensure!(replicas == nodes, "{partition:?}");
         }
-        let group = field.admin().describe_group("sms").await?;
+        let group = rig.admin().describe_group("sms").await?;
         let first = group.partitions.first();
         ensure!(first.is_some_and(|it| it.committed == Some(3)), "{:?}", group.partitions);
         for node in nodes {
-            let cluster = field.admin().describe_cluster_at(NodeId::new(*node)).await?;
+            let cluster = rig.admin().describe_cluster_at(NodeId::new(*node)).await?;
             ensure!(cluster.nodes.len() == nodes.len(), "{:?}", cluster.nodes);
         }
         Ok(())

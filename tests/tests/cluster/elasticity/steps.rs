@@ -4,7 +4,7 @@ use anyhow::{Context, Result, bail, ensure};
 use quipu_client::{Admin, NodeId, ShardId};
 use quipu_testkit::until;
 
-use crate::cluster::elasticity::field::{Field, MOVE_WAIT, TRIES};
+use crate::cluster::elasticity::rig::{MOVE_WAIT, Rig, TRIES};
 
 /// A failpoint, and the number of hits to skip before it triggers.
 pub(crate) struct Case {
@@ -30,42 +30,42 @@ pub(crate) const CASES: &[Case] = &[
 
 /// Moves a shard while its leader, or the node that it leaves, crashes at the failpoint and
 /// restarts.
-pub(crate) async fn dies_on_the_way(
-    field: &mut Field,
+pub(crate) async fn crash_at_step(
+    rig: &mut Rig,
     case: &Case,
     shard: ShardId,
     to: &[NodeId],
 ) -> Result<()> {
-    let words = match case.skip {
+    let spec = match case.skip {
         0 => format!("{}=crash", case.point),
         skip => format!("{}={skip}*off->crash", case.point),
     };
-    let ran = course(field, case, shard, to, &words).await;
-    ran.with_context(|| format!("{words}, to {to:?}"))
+    let ran = course(rig, case, shard, to, &spec).await;
+    ran.with_context(|| format!("{spec}, to {to:?}"))
 }
 
 async fn course(
-    field: &mut Field,
+    rig: &mut Rig,
     case: &Case,
     shard: ShardId,
     to: &[NodeId],
-    words: &str,
+    spec: &str,
 ) -> Result<()> {
-    let home = field.nodes_of(shard).await?;
+    let home = rig.nodes_of(shard).await?;
     for _ in 0..TRIES {
         let target = if case.point.starts_with("shard.evict") {
             let left = home.iter().find(|node| !to.contains(node));
             left.context("the move leaves no node")?.get()
         } else {
-            field.leader_of(shard).await?
+            rig.leader_of(shard).await?
         };
-        if field.dies(target, words, Box::pin(move_to(field.admin(), shard, to))).await? {
-            field.moves_end().await?;
-            ensure!(field.nodes_of(shard).await? == to, "the shard is not on the target nodes");
-            return field.cluster.wait_healthy().await;
+        if rig.dies(target, spec, Box::pin(move_to(rig.admin(), shard, to))).await? {
+            rig.moves_end().await?;
+            ensure!(rig.nodes_of(shard).await? == to, "the shard is not on the target nodes");
+            return rig.cluster.wait_healthy().await;
         }
-        field.admin().move_replicas(shard, &home).await?;
-        field.moves_end().await?;
+        rig.admin().move_replicas(shard, &home).await?;
+        rig.moves_end().await?;
     }
     bail!("the armed node did not reach the failpoint in {TRIES} moves")
 }

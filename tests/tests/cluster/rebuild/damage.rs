@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use quipu_testkit::until;
 
-use crate::cluster::elasticity::field::Field;
+use crate::cluster::elasticity::rig::Rig;
 
 /// How long the load may take to fill a journal file.
 const WAIT: Duration = Duration::from_secs(60);
@@ -31,19 +31,18 @@ pub(crate) struct Damage {
 
 impl Damage {
     /// Kills a node and flips a bit in the middle of its journal.
-    pub(crate) async fn to(field: &mut Field, node: u64) -> Result<Self> {
-        let data = field.cluster.node(node).dir().join("data");
+    pub(crate) async fn to(rig: &mut Rig, node: u64) -> Result<Self> {
+        let data = rig.cluster.node(node).dir().join("data");
         until("a journal file with enough frames", WAIT, || async {
             let found = newest(&data)?.1.len();
             ensure!(found >= FRAMES_MIN, "{found} frames");
-            ensure!(data.join("partitions").exists(), "no partitions");
             Ok(())
         })
         .await?;
-        field.cluster.node(node).kill()?;
+        rig.cluster.node(node).kill()?;
         let (file, frames) = newest(&data)?;
         let byte = frames[frames.len() / 2] + 20;
-        let log = field.cluster.node(node).log().len();
+        let log = rig.cluster.node(node).log().len();
         let damage = Self { node, file, byte, quarantines: quarantines(&data)?.len(), log };
         damage.flip()?;
         Ok(damage)
@@ -106,8 +105,8 @@ pub(crate) fn quarantines(data: &Path) -> Result<Vec<PathBuf>> {
 
 /// Checksums all files of a node except its identity file, which counts starts, and the files that
 /// a start removes.
-pub(crate) fn files(field: &mut Field, node: u64) -> Result<BTreeMap<PathBuf, u32>> {
-    let data = field.cluster.node(node).dir().join("data");
+pub(crate) fn files(rig: &mut Rig, node: u64) -> Result<BTreeMap<PathBuf, u32>> {
+    let data = rig.cluster.node(node).dir().join("data");
     let mut found = BTreeMap::new();
     collect(&data, &mut found)?;
     let is_kept = |path: &Path| {

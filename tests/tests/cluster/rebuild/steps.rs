@@ -6,9 +6,9 @@ use std::os::unix::process::ExitStatusExt;
 use anyhow::{Context, Result, ensure};
 use quipu_testkit::{failpoints, until};
 
-use crate::cluster::elasticity::field::{Field, MOVE_WAIT};
+use crate::cluster::elasticity::rig::{MOVE_WAIT, Rig};
 use crate::cluster::rebuild::damage::Damage;
-use crate::cluster::rebuild::patient::is_rebuilt;
+use crate::cluster::rebuild::damaged_node::is_rebuilt;
 
 /// SIGKILL.
 const KILLED: i32 = 9;
@@ -51,50 +51,50 @@ pub(crate) const CASES: &[Case] = &[
 ];
 
 /// Damages a node, then crashes and restarts it, or the node that it contacts, at a failpoint.
-pub(crate) async fn dies_on_the_way(field: &mut Field, case: &Case) -> Result<()> {
-    let words = match case.skip {
+pub(crate) async fn crash_at_step(rig: &mut Rig, case: &Case) -> Result<()> {
+    let spec = match case.skip {
         0 => format!("{}=crash", case.point),
         skip => format!("{}={skip}*off->crash", case.point),
     };
-    course(field, case, &words).await.with_context(|| words.clone())
+    course(rig, case, &spec).await.with_context(|| spec.clone())
 }
 
-async fn course(field: &mut Field, case: &Case, words: &str) -> Result<()> {
-    let controller = field
+async fn course(rig: &mut Rig, case: &Case, spec: &str) -> Result<()> {
+    let controller = rig
         .admin()
         .describe_cluster()
         .await?
         .controller
         .context("the cluster has no controller")?;
     let node = controller % 3 + 1;
-    let damage = Damage::to(field, node).await?;
+    let damage = Damage::to(rig, node).await?;
     let target = match case.crashing {
         CrashingNode::Damaged => {
-            field.cluster.node(node).arm(words);
-            field.cluster.node(node).start()?;
+            rig.cluster.node(node).arm(spec);
+            rig.cluster.node(node).start()?;
             node
         }
         CrashingNode::Contacted => {
             let first = if node == 1 { 2 } else { 1 };
-            let address = field.cluster.node(first).metrics_address();
-            failpoints::arm(address, words).await?;
-            field.cluster.node(node).start()?;
+            let address = rig.cluster.node(first).metrics_address();
+            failpoints::arm(address, spec).await?;
+            rig.cluster.node(node).start()?;
             first
         }
     };
-    let status = field.cluster.node(target).wait_exit(MOVE_WAIT).await;
-    let status = status.with_context(|| field.cluster.tails())?;
+    let status = rig.cluster.node(target).wait_exit(MOVE_WAIT).await;
+    let status = status.with_context(|| rig.cluster.tails())?;
     ensure!(status.signal() == Some(KILLED), "node {target} exited on its own: {status}");
-    field.cluster.node(target).start()?;
-    is_rebuilt(field, &damage).await.map(drop)
+    rig.cluster.node(target).start()?;
+    is_rebuilt(rig, &damage).await.map(drop)
 }
 
-/// Waits until a node's log contains `words`.
-pub(crate) async fn says(field: &mut Field, node: u64, words: &str) -> Result<()> {
-    until(words, MOVE_WAIT, async || {
-        let nodes = field.cluster.nodes().iter();
+/// Waits until a node's log contains `spec`.
+pub(crate) async fn says(rig: &mut Rig, node: u64, text: &str) -> Result<()> {
+    until(text, MOVE_WAIT, async || {
+        let nodes = rig.cluster.nodes().iter();
         let log = nodes.filter(|it| it.id() == node).map(|it| it.log()).collect::<String>();
-        ensure!(log.contains(words), "the log does not contain the text yet");
+        ensure!(log.contains(text), "the log does not contain the text yet");
         Ok(())
     })
     .await

@@ -19,7 +19,7 @@ const HEADER_BYTES: usize = 64;
 /// In the first case a checkpoint covers everything that is damaged. In the second, the damaged
 /// events exist only in the journal.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_only_node_goes_on_after_a_byte_of_its_journal_flipped() -> Result<()> {
+async fn the_only_node_continues_after_a_byte_of_its_journal_flipped() -> Result<()> {
     let mut cluster = started_with(1, &["storage.checkpoint-interval=300ms"]).await?;
     let client = cluster.client().await?;
     client.admin().create_topic(NewTopic::new(TOPIC)).await?;
@@ -74,8 +74,8 @@ async fn the_only_node_goes_on_after_a_byte_of_its_journal_flipped() -> Result<(
     let [(_, kept, readable)] = lost.as_slice() else { anyhow::bail!("{report}") };
     ensure!((200..500).contains(kept) && *readable > 0 && kept + readable < 500, "{report}");
     let saved = data.with_file_name("saved.jsonl");
-    let words = ["--yes", "--save-events", saved.to_str().context("the path is not valid UTF-8")?];
-    let done = recover(&[&data], &words, None)?;
+    let args = ["--yes", "--save-events", saved.to_str().context("the path is not valid UTF-8")?];
+    let done = recover(&[&data], &args, None)?;
     ensure!(done.status.success(), "{}", said(&done));
     cluster.start_all()?;
     cluster.wait_healthy().await?;
@@ -116,8 +116,8 @@ async fn the_only_node_goes_on_after_a_byte_of_its_journal_flipped() -> Result<(
 /// Each journal is damaged at a different position, and no node can rebuild another.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: half a minute; a quick test recovers one damaged node"]
-async fn three_nodes_whose_journals_are_all_damaged_go_on_with_the_best_of_each_shard() -> Result<()>
-{
+async fn three_nodes_whose_journals_are_all_damaged_continue_with_the_best_of_each_shard()
+-> Result<()> {
     let mut cluster = started(3).await?;
     let client = cluster.client().await?;
     client.admin().create_topic(NewTopic::new(TOPIC).partitions(3).replication(3)).await?;

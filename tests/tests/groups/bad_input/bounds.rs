@@ -8,7 +8,7 @@ use quipu_types::ErrorCode::{InvalidGroup, Malformed, RequestTooLarge, UnknownGr
 use crate::api::bad_input::catalogue::{Catalogue, Want};
 use crate::groups::bad_input::bench::{Bench, TOPIC};
 use crate::groups::bad_input::call;
-use crate::groups::bad_input::seat::{joining, subscribing};
+use crate::groups::bad_input::raw_member::{joining, subscribing};
 
 const GROUP: &str = "bad.bounds";
 
@@ -58,32 +58,32 @@ type Case = (String, v1::Subscription, Want);
 fn refused() -> Vec<Case> {
     let mut cases: Vec<Case> = Vec::new();
     for ms in [1, 5_999, 1_800_001, u32::MAX] {
-        let words =
+        let message =
             format!("session_timeout_ms is {ms}; it must be 6000 to 1800000, or 0 for the default");
-        cases.push((format!("a session of {ms} ms"), session(ms), (Malformed, words).into()));
+        cases.push((format!("a session of {ms} ms"), session(ms), (Malformed, message).into()));
     }
     for ms in [1, 999, 86_400_001, u32::MAX] {
-        let words = format!(
+        let message = format!(
             "processing_timeout_ms is {ms}; it must be 1000 to 86400000, or 0 for the default"
         );
-        cases.push((format!("processing of {ms} ms"), processing(ms), (Malformed, words).into()));
+        cases.push((format!("processing of {ms} ms"), processing(ms), (Malformed, message).into()));
     }
     for assignor in [-1, 3, 99, i32::MAX, i32::MIN] {
-        let words =
+        let message =
             format!("subscription.assignor: {assignor} is unknown; use 1 (uniform), 2 (range)");
         let subscription = v1::Subscription { assignor, ..reading() };
-        cases.push((format!("assignor {assignor}"), subscription, (Malformed, words).into()));
+        cases.push((format!("assignor {assignor}"), subscription, (Malformed, message).into()));
     }
-    for (what, id, words) in [
+    for (what, id, message) in [
         ("65 bytes", "i".repeat(65), "instance_id: it has 65 bytes; at most 64 are allowed"),
         ("a blank", "desk 1".to_owned(), "instance_id: it has ' ' at byte 4"),
         ("NUL", "\0".to_owned(), "instance_id: it has '\\0' at byte 0"),
     ] {
-        let want = Want::from((InvalidGroup, words));
+        let want = Want::from((InvalidGroup, message));
         cases.push((format!("an instance id of {what}"), instance(&id), want));
     }
-    let words = "subscription.client: 256 is above the limit of 255";
-    let want = Want::from((RequestTooLarge, words));
+    let message = "subscription.client: 256 is above the limit of 255";
+    let want = Want::from((RequestTooLarge, message));
     cases.push(("a client of 256 bytes".to_owned(), client("c".repeat(256)), want));
     cases
 }
@@ -93,12 +93,12 @@ fn held(bench: &Bench) -> Vec<(String, v1::TopicPartitions, Want)> {
     for length in [0, 15, 17] {
         let topic_id = Bytes::from(vec![7; length]);
         let topic = v1::TopicPartitions { topic_id, partitions: vec![0], ..Default::default() };
-        let words =
+        let message =
             format!("held.partitions[0].topic_id: a topic id must have 16 bytes, got {length}");
-        cases.push((format!("a topic id of {length} bytes"), topic, (Malformed, words).into()));
+        cases.push((format!("a topic id of {length} bytes"), topic, (Malformed, message).into()));
     }
-    let words = "held.partitions: 200001 is above the limit of 200000";
-    let want = Want::from((RequestTooLarge, words));
+    let message = "held.partitions: 200001 is above the limit of 200000";
+    let want = Want::from((RequestTooLarge, message));
     cases.push(("200001 partitions".to_owned(), bench.partitions(0..200_001), want));
     cases
 }

@@ -5,7 +5,7 @@ use quipu_proto::v1;
 
 use crate::groups::bad_input::bench::{Bench, PARTITIONS};
 use crate::groups::bad_input::call;
-use crate::groups::bad_input::seat::{Seat, joining};
+use crate::groups::bad_input::raw_member::{RawMember, joining};
 
 const GROUP: &str = "good.bystander";
 const MEMBER: &str = "bystander";
@@ -15,7 +15,7 @@ const SESSION_TIMEOUT_MS: u32 = 300_000;
 
 /// The member and its initial state.
 pub(crate) struct Bystander {
-    seat: Seat,
+    joined: RawMember,
     epoch: u64,
     /// The last offset that the member committed.
     offset: u64,
@@ -24,24 +24,24 @@ pub(crate) struct Bystander {
 impl Bystander {
     /// Joins and waits for all partitions.
     pub(crate) async fn sit(bench: &Bench) -> Result<Self> {
-        let mut seat = call::join(bench, request(bench, 0)).await.context("join")?;
-        seat.owns(PARTITIONS).await.context("wait for all partitions")?;
-        let epoch = seat.epoch;
-        Ok(Self { seat, epoch, offset: 0 })
+        let mut joined = call::join(bench, request(bench, 0)).await.context("join")?;
+        joined.owns(PARTITIONS).await.context("wait for all partitions")?;
+        let epoch = joined.epoch;
+        Ok(Self { joined, epoch, offset: 0 })
     }
 
     /// Checks that the member's heartbeats succeed, that its partitions and epoch are unchanged,
     /// and that it can commit.
     pub(crate) async fn is_unmoved(&mut self, bench: &Bench) -> Result<()> {
-        match self.seat.beat().await {
+        match self.joined.beat().await {
             // The coordinator has moved to another node, which is not a failure.
             Err(refusal) if refusal.is_transient_for_group() => {
                 let again = call::join(bench, request(bench, self.epoch)).await;
-                self.seat = again.context("rejoin at the new coordinator")?;
+                self.joined = again.context("rejoin at the new coordinator")?;
             }
             beat => beat.context("heartbeat")?,
         }
-        let (epoch, partitions) = (self.seat.epoch, self.seat.partitions());
+        let (epoch, partitions) = (self.joined.epoch, self.joined.partitions());
         ensure!(epoch == self.epoch, "epoch {epoch}, not {}", self.epoch);
         let all: Vec<u32> = (0..PARTITIONS).collect();
         ensure!(partitions == all, "the member has partitions {partitions:?}");

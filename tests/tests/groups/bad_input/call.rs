@@ -7,7 +7,7 @@ use tonic::transport::Channel;
 
 use crate::api::bad_input::refusal::{Answer, Reply, settle};
 use crate::groups::bad_input::bench::Bench;
-use crate::groups::bad_input::seat::Seat;
+use crate::groups::bad_input::raw_member::RawMember;
 
 /// The server-side timeout, which is shorter than the timeout of a case.
 const TIMEOUT_MS: u32 = 30_000;
@@ -21,8 +21,8 @@ macro_rules! call {
 }
 
 /// Joins a group.
-pub(crate) async fn join(bench: &Bench, request: v1::JoinRequest) -> Reply<Seat> {
-    bench.ask(async |channel| Seat::take(channel, request.clone()).await).await
+pub(crate) async fn join(bench: &Bench, request: v1::JoinRequest) -> Reply<RawMember> {
+    bench.ask(async |channel| RawMember::take(channel, request.clone()).await).await
 }
 
 /// Builds a commit request, with or without a member.

@@ -12,7 +12,7 @@ use crate::api::bad_input::catalogue::{Catalogue, Want};
 use crate::api::bad_input::refusal::Reply;
 use crate::groups::bad_input::bench::{Bench, PARTITIONS};
 use crate::groups::bad_input::call::{self, committing, stores};
-use crate::groups::bad_input::seat::{Seat, joining};
+use crate::groups::bad_input::raw_member::{RawMember, joining};
 
 const GROUP: &str = "bad.commits";
 const ALONE: &str = "bad.commits.alone";
@@ -92,15 +92,15 @@ async fn of_members(bench: &Bench, catalogue: &mut Catalogue, epoch: u64) {
 fn positions(bench: &Bench) -> Vec<(String, Vec<v1::CommitOffset>, Want)> {
     let mut cases: Vec<(String, Vec<v1::CommitOffset>, Want)> = Vec::new();
     for offset in [1 << 63, u64::MAX] {
-        let words = format!("offset {offset} is above 9223372036854775807");
+        let message = format!("offset {offset} is above 9223372036854775807");
         let offsets = vec![bench.position(0, offset)];
-        cases.push((format!("offset {offset}"), offsets, (InvalidCommit, words).into()));
+        cases.push((format!("offset {offset}"), offsets, (InvalidCommit, message).into()));
     }
-    let words = "metadata has 4097 bytes; at most 4096 are allowed";
+    let message = "metadata has 4097 bytes; at most 4096 are allowed";
     let long = |metadata: String| vec![v1::CommitOffset { metadata, ..bench.position(0, 1) }];
     for (what, metadata) in [("a", "a".repeat(4097)), ("ü", format!("{}a", "ü".repeat(2048)))] {
         let name = format!("4097 bytes of {what:?}");
-        cases.push((name, long(metadata), (InvalidCommit, words).into()));
+        cases.push((name, long(metadata), (InvalidCommit, message).into()));
     }
     let twice = vec![bench.position(1, 1), bench.position(0, 1), bench.position(1, 2)];
     let want = Want::from((InvalidCommit, "-1: the partition is listed twice"));
@@ -108,13 +108,13 @@ fn positions(bench: &Bench) -> Vec<(String, Vec<v1::CommitOffset>, Want)> {
     for length in [0, 15, 17] {
         let topic_id = Bytes::from(vec![7; length]);
         let bad = v1::CommitOffset { topic_id, ..bench.position(0, 1) };
-        let words = format!("offsets[1].topic_id: a topic id must have 16 bytes, got {length}");
+        let message = format!("offsets[1].topic_id: a topic id must have 16 bytes, got {length}");
         let name = format!("a topic id of {length} bytes");
-        cases.push((name, vec![bench.position(0, 1), bad], (Malformed, words).into()));
+        cases.push((name, vec![bench.position(0, 1), bad], (Malformed, message).into()));
     }
     let many = (0..10_001).map(|partition| bench.position(partition, 1)).collect();
-    let words = "offsets: 10001 is above the limit of 10000";
-    cases.push(("10001 positions".to_owned(), many, (RequestTooLarge, words).into()));
+    let message = "offsets: 10001 is above the limit of 10000";
+    cases.push(("10001 positions".to_owned(), many, (RequestTooLarge, message).into()));
     cases
 }
 
@@ -125,13 +125,13 @@ fn nowhere() -> Bytes {
 
 /// With two members, neither can commit the other's partitions, and a member that has left cannot
 /// commit at all.
-async fn of_two(bench: &Bench, catalogue: &mut Catalogue, one: &mut Seat) -> Result<()> {
+async fn of_two(bench: &Bench, catalogue: &mut Catalogue, one: &mut RawMember) -> Result<()> {
     // The first member releases nothing, so the second owns nothing yet.
     let mut two = call::join(bench, joining(GROUP, "two")).await.context("join")?;
     let theirs = committing(GROUP, Some(("two", two.epoch)), vec![bench.position(0, 7)]);
-    let words = format!("-0 is not owned by member two in epoch {}", two.epoch);
+    let message = format!("-0 is not owned by member two in epoch {}", two.epoch);
     let reply = call::commit(bench, theirs.clone()).await;
-    catalogue.case("a partition of another member", (StaleMemberEpoch, words), &reply);
+    catalogue.case("a partition of another member", (StaleMemberEpoch, message), &reply);
     let mixed = vec![bench.position(2, 8), bench.position(9, 8), bench.position(3, 8)];
     let mixed = committing(GROUP, Some(("one", one.epoch)), mixed);
     let results = call::commit_each(bench, mixed)
@@ -172,27 +172,27 @@ async fn outside(bench: &Bench, catalogue: &mut Catalogue) {
         catalogue.case(format!("{what}, by a non-member"), want, &reply);
     }
     let gone = v1::CommitOffset { topic_id: nowhere(), ..bench.position(0, 1) };
-    let words = "there is no topic with id 07070707-0707-0707-0707-070707070707: it was deleted";
+    let message = "there is no topic with id 07070707-0707-0707-0707-070707070707: it was deleted";
     let reply =
         call::commit(bench, committing(ALONE, None, vec![bench.position(0, 1), gone])).await;
-    catalogue.case("an unknown topic, by a non-member", (UnknownTopicId, words), &reply);
+    catalogue.case("an unknown topic, by a non-member", (UnknownTopicId, message), &reply);
     for index in [PARTITIONS, u32::MAX] {
-        let words = format!("numbered from 0; there is no partition {index}");
+        let message = format!("numbered from 0; there is no partition {index}");
         let reply =
             call::commit(bench, committing(ALONE, None, vec![bench.position(index, 1)])).await;
         catalogue.case(
             format!("index {index}, by a non-member"),
-            (UnknownPartition, words),
+            (UnknownPartition, message),
             &reply,
         );
     }
     // The partitions are empty, and the coordinator does not lead all of them.
     for index in 0..PARTITIONS {
-        let words = format!("-{index}: offset 1 is above the end of the partition, 0");
+        let message = format!("-{index}: offset 1 is above the end of the partition, 0");
         let reply =
             call::commit(bench, committing(ALONE, None, vec![bench.position(index, 1)])).await;
         let what = format!("above the end of partition {index}, by a non-member");
-        catalogue.case(what, (InvalidCommit, words), &reply);
+        catalogue.case(what, (InvalidCommit, message), &reply);
     }
     let reply = call::describe(bench, ALONE).await;
     let want = (UnknownGroup, "there is no consumer group \"bad.commits.alone\"");

@@ -7,7 +7,7 @@ use quipu_types::ErrorCode::{InstanceInUse, UnknownMember};
 use crate::api::bad_input::catalogue::{Catalogue, Want};
 use crate::groups::bad_input::bench::{Bench, TOPIC};
 use crate::groups::bad_input::call;
-use crate::groups::bad_input::seat::{joining, subscribing};
+use crate::groups::bad_input::raw_member::{joining, subscribing};
 
 pub(crate) async fn run(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> {
     catalogue.family("instance");
@@ -24,10 +24,10 @@ async fn held(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> {
         subscribing("bad.instances", member, subscription)
     };
     let mut first = call::join(bench, desk("one")).await?;
-    let words = "instance \"desk-1\" is held by member one, which is alive: give each running \
+    let message = "instance \"desk-1\" is held by member one, which is alive: give each running \
                  instance its own id";
     let reply = call::join(bench, desk("two")).await;
-    catalogue.case("a second live holder", (InstanceInUse, words), &reply);
+    catalogue.case("a second live holder", (InstanceInUse, message), &reply);
     catalogue.case("the first member stays", Want::Accepted, &first.beat().await);
     let leaving = v1::Leaving::Temporarily.into();
     let away = first.say(v1::JoinRequest { leaving, ..v1::JoinRequest::default() }).await;
@@ -55,12 +55,12 @@ async fn superseded(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> {
 /// A fenced member is notified and can no longer commit.
 async fn fenced(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> {
     const GROUP: &str = "bad.instances.fenced";
-    let mut seat = call::join(bench, joining(GROUP, "one")).await?;
-    let epoch = seat.epoch;
+    let mut joined = call::join(bench, joining(GROUP, "one")).await?;
+    let epoch = joined.epoch;
     let reset = call::reset(bench, GROUP, vec![bench.position(0, 5)], true).await;
     catalogue.case("a reset that fences", Want::Accepted, &reset);
     let want = Want::from((UnknownMember, "join again with epoch 0"));
-    catalogue.case("the fenced member", want.clone(), &seat.last().await);
+    catalogue.case("the fenced member", want.clone(), &joined.last().await);
     let again = v1::JoinRequest { epoch, ..joining(GROUP, "one") };
     catalogue.case(
         "a join with the fenced member's old epoch",

@@ -6,12 +6,12 @@ use quipu_types::ErrorCode::InvalidGroup;
 use crate::api::bad_input::catalogue::{Catalogue, Want};
 use crate::groups::bad_input::bench::Bench;
 use crate::groups::bad_input::call;
-use crate::groups::bad_input::seat::joining;
+use crate::groups::bad_input::raw_member::joining;
 
 pub(crate) async fn run(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> {
     catalogue.family("name");
-    for (what, group, words) in bad_groups() {
-        everywhere(bench, catalogue, (what, group.as_str()), words).await;
+    for (what, group, message) in bad_groups() {
+        everywhere(bench, catalogue, (what, group.as_str()), message).await;
     }
     for (what, group) in [
         ("255 bytes", "x".repeat(255)),
@@ -21,10 +21,10 @@ pub(crate) async fn run(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> 
         let reply = call::join(bench, joining(&group, "one")).await;
         catalogue.case(format!("join a group of {what}"), Want::Accepted, &reply);
     }
-    for (what, member, words) in bad_members() {
+    for (what, member, message) in bad_members() {
         let reply = call::join(bench, joining("bad.names", &member)).await;
-        let words = format!("member_id: {words}");
-        catalogue.case(format!("join as {what}"), (InvalidGroup, words), &reply);
+        let message = format!("member_id: {message}");
+        catalogue.case(format!("join as {what}"), (InvalidGroup, message), &reply);
     }
     for member in ["m".repeat(64), "sms-1_A.9".to_owned()] {
         let reply = call::join(bench, joining("bad.names", &member)).await;
@@ -67,9 +67,9 @@ async fn everywhere(
     bench: &Bench,
     catalogue: &mut Catalogue,
     (what, group): (&str, &str),
-    words: &str,
+    message: &str,
 ) {
-    let want = Want::from((InvalidGroup, words));
+    let want = Want::from((InvalidGroup, message));
     let reply = call::join(bench, joining(group, "one")).await;
     catalogue.case(format!("join {what}"), want.clone(), &reply);
     let commit = call::committing(group, None, vec![bench.position(0, 0)]);

@@ -11,14 +11,14 @@ use quipu_types::ErrorCode::{
 use crate::api::bad_input::catalogue::{Catalogue, Want};
 use crate::groups::bad_input::bench::Bench;
 use crate::groups::bad_input::call;
-use crate::groups::bad_input::seat::joining;
+use crate::groups::bad_input::raw_member::joining;
 
 const GROUP: &str = "bad.operators";
 const NONE: &str = "bad.operators.none";
 
 pub(crate) async fn run(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> {
     catalogue.family("operator");
-    let mut seat = call::join(bench, joining(GROUP, "one")).await.context("join")?;
+    let mut joined = call::join(bench, joining(GROUP, "one")).await.context("join")?;
     let not_empty = || {
         (
             GroupNotEmpty,
@@ -36,10 +36,10 @@ pub(crate) async fn run(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> 
     let many = (0..10_001).map(|partition| bench.position(partition, 1)).collect();
     let want = (RequestTooLarge, "offsets: 10001 is above the limit of 10000");
     catalogue.case("reset 10001", want, &call::reset(bench, GROUP, many, true).await);
-    catalogue.case("no rejected reset fenced a member", Want::Accepted, &seat.beat().await);
+    catalogue.case("no rejected reset fenced a member", Want::Accepted, &joined.beat().await);
     unknown(bench, catalogue).await;
     fetches(bench, catalogue).await;
-    catalogue.case("the member leaves", Want::Accepted, &seat.leave().await);
+    catalogue.case("the member leaves", Want::Accepted, &joined.leave().await);
     catalogue.case("delete without members", Want::Accepted, &call::delete(bench, GROUP).await);
     let want = (UnknownGroup, "there is no consumer group \"bad.operators\"");
     catalogue.case("delete the group again", want, &call::delete(bench, GROUP).await);
@@ -83,11 +83,11 @@ fn resets(bench: &Bench) -> Vec<(&'static str, v1::CommitOffset, Want)> {
 
 /// Sends requests for a group that does not exist.
 async fn unknown(bench: &Bench, catalogue: &mut Catalogue) {
-    let words = "there is no consumer group \"bad.operators.none\"";
+    let message = "there is no consumer group \"bad.operators.none\"";
     let reply = call::delete(bench, NONE).await;
-    catalogue.case("delete an unknown group", (UnknownGroup, words), &reply);
+    catalogue.case("delete an unknown group", (UnknownGroup, message), &reply);
     let reply = call::describe(bench, NONE).await;
-    catalogue.case("describe an unknown group", (UnknownGroup, words), &reply);
+    catalogue.case("describe an unknown group", (UnknownGroup, message), &reply);
     catalogue.judge("fetch of an unknown group", is_empty(bench, Vec::new()).await);
     let all = vec![bench.partitions(0..10_000)];
     catalogue.judge("fetch of 10000 partitions", is_empty(bench, all).await);
@@ -110,8 +110,9 @@ async fn fetches(bench: &Bench, catalogue: &mut Catalogue) {
     for length in [0, 15, 17] {
         let topic_id = Bytes::from(vec![7; length]);
         let topic = v1::TopicPartitions { topic_id, partitions: vec![0], ..Default::default() };
-        let words = format!("partitions[0].topic_id: a topic id must have 16 bytes, got {length}");
+        let message =
+            format!("partitions[0].topic_id: a topic id must have 16 bytes, got {length}");
         let reply = call::fetch(bench, GROUP, vec![topic]).await;
-        catalogue.case(format!("fetch of an id of {length} bytes"), (Malformed, words), &reply);
+        catalogue.case(format!("fetch of an id of {length} bytes"), (Malformed, message), &reply);
     }
 }

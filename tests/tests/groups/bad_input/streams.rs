@@ -6,7 +6,7 @@ use quipu_proto::v1;
 use crate::api::bad_input::catalogue::{Catalogue, Want};
 use crate::groups::bad_input::bench::{Bench, within};
 use crate::groups::bad_input::call;
-use crate::groups::bad_input::seat::{closed_after, joining};
+use crate::groups::bad_input::raw_member::{closed_after, joining};
 
 const GROUP: &str = "bad.streams";
 

@@ -7,7 +7,7 @@ use quipu_types::ErrorCode::{InvalidSubscription, Malformed, UnknownGroup};
 use crate::api::bad_input::catalogue::{Catalogue, Want};
 use crate::groups::bad_input::bench::Bench;
 use crate::groups::bad_input::call;
-use crate::groups::bad_input::seat::subscribing;
+use crate::groups::bad_input::raw_member::subscribing;
 
 const GROUP: &str = "bad.subscriptions";
 
@@ -20,19 +20,19 @@ pub(crate) async fn run(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> 
     };
     let want = (Malformed, "subscription: the first request must include a subscription");
     catalogue.case("no subscription in the first request", want, &call::join(bench, first).await);
-    for (what, topics, patterns, words) in counts() {
+    for (what, topics, patterns, message) in counts() {
         let reply = call::join(bench, wanting(&topics, &patterns)).await;
-        catalogue.case(what, (InvalidSubscription, words), &reply);
+        catalogue.case(what, (InvalidSubscription, message), &reply);
     }
-    for (what, topic, words) in topics() {
+    for (what, topic, message) in topics() {
         let reply = call::join(bench, wanting(std::slice::from_ref(&topic), &[])).await;
-        catalogue.case(format!("a topic with {what}"), (InvalidSubscription, words), &reply);
+        catalogue.case(format!("a topic with {what}"), (InvalidSubscription, message), &reply);
     }
-    for (pattern, words) in patterns() {
+    for (pattern, message) in patterns() {
         let shown: String = pattern.chars().take(20).collect();
         let reply = call::join(bench, wanting(&[], std::slice::from_ref(&pattern))).await;
-        let words = format!("pattern {pattern:?}: {words}");
-        catalogue.case(format!("pattern {shown:?}"), (InvalidSubscription, words), &reply);
+        let message = format!("pattern {pattern:?}: {message}");
+        catalogue.case(format!("pattern {shown:?}"), (InvalidSubscription, message), &reply);
     }
     let want = (UnknownGroup, "there is no consumer group \"bad.subscriptions\"");
     let reply = call::describe(bench, GROUP).await;

@@ -10,7 +10,7 @@ use quipu_kafka_wire::KafkaError;
 use quipu_kafka_wire::api::*;
 use quipu_testkit::{DevNode, KafkaConnection};
 
-use crate::groups::crew::publish;
+use crate::groups::harness::publish;
 
 pub(super) const TOPIC: &str = "fees";
 pub(super) const GROUP: &str = "sms";

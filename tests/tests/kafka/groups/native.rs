@@ -8,16 +8,16 @@ use quipu_types::ErrorCode;
 
 use super::consumer::{ASSIGNMENT, Consumer, GROUP, SUBSCRIPTION, TOPIC, WAIT, join_request, node};
 use crate::cli::operator::Operator;
-use crate::groups::crew::next;
+use crate::groups::harness::next;
 
 #[tokio::test]
 async fn the_group_commands_and_the_metrics_show_kafka_consumers() -> Result<()> {
     let (node, _client) = node().await?;
     let mut member = Consumer::alone(&node).await?;
     let (operator, servers) = (Operator::new()?, node.client_address().to_string());
-    let quipu = async |words: &[&str]| {
-        let words = [&["--output", "json", "group"][..], words].concat();
-        operator.run_with(&words, &[("QUIPU_SERVERS", &servers)]).await?.good()?.json()
+    let quipu = async |args: &[&str]| {
+        let args = [&["--output", "json", "group"][..], args].concat();
+        operator.run_with(&args, &[("QUIPU_SERVERS", &servers)]).await?.good()?.json()
     };
     // Before its first commit, the group exists only in the node's memory.
     for (positions, lag) in [(0, 10), (1, 6)] {

@@ -15,7 +15,7 @@ use super::requests::{self, WHO_AM_I};
 use super::{Site, user};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn accept_admits_everybody_and_lists_what_require_would_deny() -> Result<()> {
+async fn accept_admits_every_client_and_lists_what_require_would_deny() -> Result<()> {
     let kafka = format!("listeners.kafka={}", free_ports(1)?[0]);
     // Tokens without TLS are accepted from everywhere if `listeners.insecure` is set.
     let settings = ["tls.client=accept", "auth.client=accept", "listeners.insecure=false", &kafka];
@@ -50,29 +50,29 @@ async fn lacking(site: &Site, principal: &str) -> Result<Vec<String>> {
 
 async fn missing_rules_are_listed_and_wrong_tokens_rejected(site: &Site) -> Result<()> {
     let id = site.topic("fees").await?;
-    let stranger = plain(site, [127, 0, 0, 1].into()).await?;
+    let anonymous = plain(site, [127, 0, 0, 1].into()).await?;
     site.set_rules("sms", &["subscribe:fees"], &[]).await?;
     let token = site.token("sms").await?;
-    let sms = stranger.with_token(&token);
-    for caller in [&stranger, &sms] {
+    let sms = anonymous.with_token(&token);
+    for caller in [&anonymous, &sms] {
         caller.call(requests::produce(&[&id])).await?;
         caller.call(requests::fetch(&id, 0)).await?;
     }
-    let (of_stranger, of_sms) = (lacking(site, "anonymous").await?, lacking(site, "sms").await?);
-    ensure!(of_stranger == ["publish:fees", "subscribe:fees"], "{of_stranger:?}");
+    let (of_anonymous, of_sms) = (lacking(site, "anonymous").await?, lacking(site, "sms").await?);
+    ensure!(of_anonymous == ["publish:fees", "subscribe:fees"], "{of_anonymous:?}");
     ensure!(of_sms == ["publish:fees"], "{of_sms:?}");
 
-    refused(stranger.with_token("wrong").call(WHO_AM_I).await, UNAUTHENTICATED)?;
+    refused(anonymous.with_token("wrong").call(WHO_AM_I).await, UNAUTHENTICATED)?;
     site.revoke(&token).await?;
     refused(sms.call(WHO_AM_I).await, EXPIRED)?;
     Ok(())
 }
 
-/// Otherwise a stranger could create a token that still works once the cluster is closed.
+/// Otherwise an anonymous client could create a token that works once the cluster is closed.
 async fn managing_access_already_needs_govern(site: &Site) -> Result<()> {
-    let stranger = plain(site, [127, 0, 0, 1].into()).await?;
+    let anonymous = plain(site, [127, 0, 0, 1].into()).await?;
     site.set_rules("desk", &[], &[]).await?;
-    for caller in [&stranger, &stranger.with_token(&site.token("desk").await?)] {
+    for caller in [&anonymous, &anonymous.with_token(&site.token("desk").await?)] {
         denied(caller.call(requests::change(vec![user("desk", &["admin"])])).await, "govern")?;
         denied(caller.call(requests::new_token("admin")).await, "govern")?;
     }

@@ -478,8 +478,8 @@ async fn every_method_needs_a_login_and_a_rule() -> Result<()> {
     let before = state(&admin).await?;
     for probe in &probes {
         // The node soon closes a connection without a login, so each probe has its own.
-        let stranger = site.connect(1, site.secured.anonymous()).await?;
-        let refusal = refused(probe.send(&stranger).await, UNAUTHENTICATED).context(probe.path)?;
+        let anonymous = site.connect(1, site.secured.anonymous()).await?;
+        let refusal = refused(probe.send(&anonymous).await, UNAUTHENTICATED).context(probe.path)?;
         ensure!(refusal.status == Code::Unauthenticated, "{}: {refusal:?}", probe.path);
         probe.check_without_rules(&by_token).await.context(probe.path)?;
         probe.check_without_rules(&by_certificate).await.context(probe.path)?;
@@ -492,9 +492,9 @@ async fn every_method_needs_a_login_and_a_rule() -> Result<()> {
         let is_absent = reply.as_ref().is_err_and(|it| it.status == Code::Unimplemented);
         ensure!(is_absent, "the client port serves {path}: {reply:?}");
     }
-    let stranger = site.connect(1, site.secured.anonymous()).await?;
-    stranger.call_raw(HEALTH, Vec::new()).await.context(HEALTH)?;
-    refused(stranger.call_raw(REFLECTION, LIST_SERVICES.into()).await, UNAUTHENTICATED)?;
+    let anonymous = site.connect(1, site.secured.anonymous()).await?;
+    anonymous.call_raw(HEALTH, Vec::new()).await.context(HEALTH)?;
+    refused(anonymous.call_raw(REFLECTION, LIST_SERVICES.into()).await, UNAUTHENTICATED)?;
     by_token.call_raw(REFLECTION, LIST_SERVICES.into()).await.context(REFLECTION)?;
 
     for (at, probe) in probes.iter().filter(|probe| !probe.needs.is_empty()).enumerate() {

@@ -31,7 +31,7 @@ async fn clients_renew_their_jwts_before_they_expire() -> Result<()> {
     cases! {
         site;
         streams_move_to_new_jwts_without_an_error
-        a_disabled_user_is_told_although_its_jwts_are_new
+        a_disabled_user_is_notified_although_its_jwts_are_new
         the_command_line_takes_a_jwt_from_a_file_a_command_or_a_context
     }
     site.end();
@@ -357,7 +357,7 @@ async fn a_stream_answers_all_that_it_has_stored_before_it_ends(
     bail!("nothing was stored")
 }
 
-async fn a_disabled_user_is_told_although_its_jwts_are_new(site: &Site) -> Result<()> {
+async fn a_disabled_user_is_notified_although_its_jwts_are_new(site: &Site) -> Result<()> {
     let (issuer, _) = trusted(site, "staff").await?;
     prepare(site, ("staff", "leaver"), 1).await?;
     let source = Source::lasting(&issuer, "leaver", 3_600);

@@ -129,7 +129,7 @@ async fn the_commands_show_only_its_own_events(
     south: &Tenant,
 ) -> Result<()> {
     let login = [("QUIPU_TOKEN", north.jwt.as_str())];
-    let run = async |words: &[&str]| site.secured.run(words, &login).await;
+    let run = async |args: &[&str]| site.secured.run(args, &login).await;
     let all = site.secured.as_admin(&["trace", CHAIN, "-o", "raw"]).await?.good()?.stdout;
     ensure!(all.contains("south.cases/0@0") && all.contains("south.risks/0@0"), "{all}");
 
@@ -140,13 +140,13 @@ async fn the_commands_show_only_its_own_events(
     ensure!(!own.stdout.contains("south") && !own.stderr.contains("south"), "{own:?}");
     let found = run(&["find", "--id", &north.case_id, "-o", "raw"]).await?.good()?;
     ensure!(found.stdout == "north.cases/0@0\n", "{found:?}");
-    for (words, code) in [
+    for (args, code) in [
         (&["find", "--id", south.case_id.as_str()][..], 3),
         (&["trace", CHAIN, "--topic", "south.cases"][..], 4),
         (&["sub", "south.cases", "--from", "start", "-n", "1"][..], 4),
     ] {
-        let ended = run(words).await?;
-        ensure!(ended.code == Some(code) && ended.stdout.is_empty(), "{words:?}: {ended:?}");
+        let ended = run(args).await?;
+        ensure!(ended.code == Some(code) && ended.stdout.is_empty(), "{args:?}: {ended:?}");
     }
 
     until("the announcements of both tenants", WAIT, async || {

@@ -83,9 +83,9 @@ pub(crate) async fn is_refused(id: u64, data: &Path, sentence: &str) -> Result<(
     Ok(())
 }
 
-/// Starts a node of the cluster and checks that it exits on its own, with all of `words` at the end
+/// Starts a node of the cluster and checks that it exits on its own, with all of `phrases` at the end
 /// of its log.
-pub(crate) async fn gives_up(cluster: &mut Cluster, id: u64, words: &[&str]) -> Result<()> {
+pub(crate) async fn gives_up(cluster: &mut Cluster, id: u64, phrases: &[&str]) -> Result<()> {
     let node = cluster.node(id);
     let before = node.log().len();
     node.start()?;
@@ -94,8 +94,8 @@ pub(crate) async fn gives_up(cluster: &mut Cluster, id: u64, words: &[&str]) -> 
     let status = ended.with_context(|| format!("the node kept running: {}", tail(&log)))?;
     ensure!(status.code() == Some(1), "{status}: {}", tail(&log));
     let last = log.lines().last().unwrap_or_default();
-    for word in words {
-        ensure!(last.contains(word), "wanted {word:?} in the last line: {}", tail(&log));
+    for phrase in phrases {
+        ensure!(last.contains(phrase), "wanted {phrase:?} in the last line: {}", tail(&log));
     }
     others_live(cluster, id)
 }

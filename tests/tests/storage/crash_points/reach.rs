@@ -7,8 +7,8 @@ use quipu_client::{Client, NewRecord, NewTopic, NodeId, ShardId};
 use quipu_testkit::{NodeProcess, failpoints, until};
 
 use crate::storage::crash_points::cases::{Case, Drive, Role, Subject};
-use crate::storage::crash_points::field::Field;
 use crate::storage::crash_points::load::{Load, Size};
+use crate::storage::crash_points::rig::Rig;
 use crate::storage::crash_points::trimmed;
 
 /// Timeout for a node to respond.
@@ -26,126 +26,120 @@ const PACE: Duration = Duration::from_millis(20);
 
 /// Crashes a node with the given role at the case's failpoint, and returns its id.
 pub(crate) async fn crash(
-    field: &mut Field,
+    rig: &mut Rig,
     case: &Case,
     role: Role,
     topic: &str,
     load: &Load,
 ) -> Result<u64> {
     if case.drive == Drive::Trim {
-        return trimmed::crash(field, case, role).await;
+        return trimmed::crash(rig, case, role).await;
     }
-    let target = field.pick(case.subject, role, topic).await?;
-    let words = format!("{}=crash", case.point);
+    let target = rig.pick(case.subject, role, topic).await?;
+    let spec = format!("{}=crash", case.point);
     match case.drive {
-        Drive::Load(_) | Drive::Trim => arm(field, target, &words).await?,
-        Drive::Topics => return while_driven(field, target, &words, topics(field)).await,
-        Drive::Lead => return while_driven(field, target, &words, lead(field, topic)).await,
-        Drive::Start(_) | Drive::Lag => return tried(field, case, role, topic, load).await,
+        Drive::Load(_) | Drive::Trim => arm(rig, target, &spec).await?,
+        Drive::Topics => return while_driven(rig, target, &spec, topics(rig)).await,
+        Drive::Lead => return while_driven(rig, target, &spec, lead(rig, topic)).await,
+        Drive::Start(_) | Drive::Lag => return tried(rig, case, role, topic, load).await,
         Drive::StartTorn => {
-            arm(field, target, "journal.flush.before=crash").await?;
-            field.dies(target).await?;
-            start_armed(field, target, &words)?;
+            arm(rig, target, "journal.flush.before=crash").await?;
+            rig.dies(target).await?;
+            start_armed(rig, target, &spec)?;
         }
-        Drive::StartAhead => return ahead(field, case, topic, load).await,
+        Drive::StartAhead => return ahead(rig, case, topic, load).await,
         Drive::LagBehindTopics => {
-            field.cluster.node(target).kill()?;
+            rig.cluster.node(target).kill()?;
             let mut missed = 0;
             for number in 0..10 * TOPICS_MISSED {
                 // The first request may have gone to the node that is down.
                 let name = format!("missed-{number}");
-                missed += usize::from(come_and_go(&field.client, &name, Size::Line).await.is_ok());
+                missed += usize::from(come_and_go(&rig.client, &name, Size::Line).await.is_ok());
                 if missed == TOPICS_MISSED {
                     break;
                 }
             }
-            start_armed(field, target, &words)?;
+            start_armed(rig, target, &spec)?;
         }
     }
-    field.dies(target).await?;
+    rig.dies(target).await?;
     Ok(target)
 }
 
 /// Crashes a node at a failpoint that it reaches only sometimes, retrying as needed.
-async fn tried(
-    field: &mut Field,
-    case: &Case,
-    role: Role,
-    topic: &str,
-    load: &Load,
-) -> Result<u64> {
-    let words = format!("{}=crash", case.point);
+async fn tried(rig: &mut Rig, case: &Case, role: Role, topic: &str, load: &Load) -> Result<u64> {
+    let spec = format!("{}=crash", case.point);
     for _ in 0..TRIES {
-        let target = field.pick(case.subject, role, topic).await?;
+        let target = rig.pick(case.subject, role, topic).await?;
         if case.drive == Drive::Lag {
-            lag(field, target, role, topic, load, &words).await?;
+            lag(rig, target, role, topic, load, &spec).await?;
         } else {
             load.goes_on(1).await?;
-            field.cluster.node(target).kill()?;
-            start_armed(field, target, &words)?;
+            rig.cluster.node(target).kill()?;
+            start_armed(rig, target, &spec)?;
         }
-        let has_died = field.dies_within(target, TRY_WAIT).await?;
-        if has_died || disarm(field, target, case.point).await? {
+        let has_died = rig.dies_within(target, TRY_WAIT).await?;
+        if has_died || disarm(rig, target, case.point).await? {
             return Ok(target);
         }
     }
     bail!("the failpoint was not reached in {TRIES} attempts")
 }
 
-fn start_armed(field: &mut Field, id: u64, words: &str) -> Result<()> {
-    let node = field.cluster.node(id);
-    node.arm(words);
+fn start_armed(rig: &mut Rig, id: u64, spec: &str) -> Result<()> {
+    let node = rig.cluster.node(id);
+    node.arm(spec);
     node.start()
 }
 
 /// Arms a failpoint on a running node.
-async fn arm(field: &Field, id: u64, words: &str) -> Result<()> {
-    let mut nodes = field.cluster.nodes().iter();
+async fn arm(rig: &Rig, id: u64, spec: &str) -> Result<()> {
+    let mut nodes = rig.cluster.nodes().iter();
     let node = nodes.find(|node| node.id() == id).context("the node is not in the cluster")?;
     let address = node.metrics_address();
-    until("a node to be armed", ARM_WAIT, || failpoints::arm(address, words)).await
+    until("a node to be armed", ARM_WAIT, || failpoints::arm(address, spec)).await
 }
 
 /// Disarms a failpoint unless the node reaches it first. Returns whether the node reached it.
-async fn disarm(field: &mut Field, id: u64, point: &str) -> Result<bool> {
-    let (address, words) = (field.cluster.node(id).metrics_address(), format!("{point}=off"));
-    let disarmed = until("a node to be disarmed", ARM_WAIT, || failpoints::arm(address, &words));
+async fn disarm(rig: &mut Rig, id: u64, point: &str) -> Result<bool> {
+    let (address, spec) = (rig.cluster.node(id).metrics_address(), format!("{point}=off"));
+    let disarmed = until("a node to be disarmed", ARM_WAIT, || failpoints::arm(address, &spec));
     tokio::select! {
         disarmed = disarmed => disarmed?,
         // Longer than the timeout of the other branch.
-        died = field.dies_within(id, 2 * ARM_WAIT) => return died,
+        died = rig.dies_within(id, 2 * ARM_WAIT) => return died,
     }
     // The node may have crashed while handling the request.
-    field.dies_within(id, Duration::ZERO).await
+    rig.dies_within(id, Duration::ZERO).await
 }
 
 /// Arms a failpoint on a node and runs `driven` until the node has crashed.
 pub(crate) async fn while_driven(
-    field: &mut Field,
+    rig: &mut Rig,
     id: u64,
-    words: &str,
+    spec: &str,
     driven: impl Future<Output = ()> + 'static,
 ) -> Result<u64> {
-    arm(field, id, words).await?;
+    arm(rig, id, spec).await?;
     tokio::select! {
-        died = field.dies(id) => died?,
+        died = rig.dies(id) => died?,
         () = driven => {}
     }
     Ok(id)
 }
 
 /// Repeatedly creates, fills and deletes topics.
-fn topics(field: &Field) -> impl Future<Output = ()> + 'static {
-    let client = field.client.clone();
+fn topics(rig: &Rig) -> impl Future<Output = ()> + 'static {
+    let client = rig.client.clone();
     forever(async move |number| {
         let _again = come_and_go(&client, &format!("fleeting-{number}"), Size::Bulk).await;
     })
 }
 
 /// Transfers the leadership of the shard with the records from node to node.
-fn lead(field: &Field, topic: &str) -> impl Future<Output = ()> + 'static {
-    let (client, topic) = (field.client.clone(), topic.to_owned());
-    let ids: Vec<u64> = field.cluster.nodes().iter().map(NodeProcess::id).collect();
+fn lead(rig: &Rig, topic: &str) -> impl Future<Output = ()> + 'static {
+    let (client, topic) = (rig.client.clone(), topic.to_owned());
+    let ids: Vec<u64> = rig.cluster.nodes().iter().map(NodeProcess::id).collect();
     forever(async move |number| {
         let admin = client.admin();
         let Ok(described) = admin.describe_topic(&topic).await else { return };
@@ -181,20 +175,20 @@ async fn come_and_go(client: &Client, topic: &str, size: Size) -> Result<()> {
 
 /// Crashes the leader with entries that no other node has. When the old leader restarts, the new
 /// leader has conflicting entries at those indexes.
-async fn ahead(field: &mut Field, case: &Case, topic: &str, load: &Load) -> Result<u64> {
+async fn ahead(rig: &mut Rig, case: &Case, topic: &str, load: &Load) -> Result<u64> {
     for _ in 0..TRIES {
-        let leader = dies_alone(field, topic, load).await?;
-        for id in others(field, leader) {
+        let leader = dies_alone(rig, topic, load).await?;
+        for id in others(rig, leader) {
             // Killing the node discards the messages that it has not read yet.
-            field.cluster.node(id).kill()?;
-            field.cluster.node(id).start()?;
+            rig.cluster.node(id).kill()?;
+            rig.cluster.node(id).start()?;
         }
         load.goes_on(1).await?;
-        start_armed(field, leader, &format!("{}=crash", case.point))?;
+        start_armed(rig, leader, &format!("{}=crash", case.point))?;
         // The failpoint may not be reached, because the leader's last flush may have been for a
         // checkpoint rather than for an entry.
-        let has_died = field.dies_within(leader, TRY_WAIT).await?;
-        if has_died || disarm(field, leader, case.point).await? {
+        let has_died = rig.dies_within(leader, TRY_WAIT).await?;
+        if has_died || disarm(rig, leader, case.point).await? {
             return Ok(leader);
         }
     }
@@ -203,21 +197,21 @@ async fn ahead(field: &mut Field, case: &Case, topic: &str, load: &Load) -> Resu
 
 /// Crashes the leader with entries that only it has flushed. The other nodes are paused and stay
 /// paused.
-async fn dies_alone(field: &mut Field, topic: &str, load: &Load) -> Result<u64> {
+async fn dies_alone(rig: &mut Rig, topic: &str, load: &Load) -> Result<u64> {
     for _ in 0..TRIES {
-        let leader = field.leader(Subject::Records, topic).await?;
-        for id in others(field, leader) {
-            field.cluster.node(id).pause()?;
+        let leader = rig.leader(Subject::Records, topic).await?;
+        for id in others(rig, leader) {
+            rig.cluster.node(id).pause()?;
         }
-        arm(field, leader, "journal.flush.after=1*off->crash").await?;
-        let has_died = field.dies_within(leader, TRY_WAIT).await?;
-        if has_died || disarm(field, leader, "journal.flush.after").await? {
+        arm(rig, leader, "journal.flush.after=1*off->crash").await?;
+        let has_died = rig.dies_within(leader, TRY_WAIT).await?;
+        if has_died || disarm(rig, leader, "journal.flush.after").await? {
             return Ok(leader);
         }
         // The leader did not crash, because all unacknowledged entries were already flushed before
         // the failpoint was armed.
-        for id in others(field, leader) {
-            field.cluster.node(id).resume()?;
+        for id in others(rig, leader) {
+            rig.cluster.node(id).resume()?;
         }
         load.goes_on(1).await?;
     }
@@ -225,31 +219,31 @@ async fn dies_alone(field: &mut Field, topic: &str, load: &Load) -> Result<u64> 
 }
 
 /// All nodes but one.
-fn others(field: &Field, id: u64) -> Vec<u64> {
-    let ids = field.cluster.nodes().iter().map(NodeProcess::id);
+fn others(rig: &Rig, id: u64) -> Vec<u64> {
+    let ids = rig.cluster.nodes().iter().map(NodeProcess::id);
     ids.filter(|other| *other != id).collect()
 }
 
 /// Keeps a node down until it needs a snapshot, and arms the failpoint on the snapshot's sender or
 /// receiver.
 async fn lag(
-    field: &mut Field,
+    rig: &mut Rig,
     target: u64,
     role: Role,
     topic: &str,
     load: &Load,
-    words: &str,
+    spec: &str,
 ) -> Result<()> {
     match role {
         Role::Follower => {
-            field.leave_behind(target, load).await?;
-            start_armed(field, target, words)
+            rig.leave_behind(target, load).await?;
+            start_armed(rig, target, spec)
         }
         Role::Leader => {
-            let away = field.pick(Subject::Records, Role::Follower, topic).await?;
-            field.leave_behind(away, load).await?;
-            arm(field, target, words).await?;
-            field.cluster.node(away).start()
+            let away = rig.pick(Subject::Records, Role::Follower, topic).await?;
+            rig.leave_behind(away, load).await?;
+            arm(rig, target, spec).await?;
+            rig.cluster.node(away).start()
         }
     }
 }

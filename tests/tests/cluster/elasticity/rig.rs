@@ -43,7 +43,7 @@ const SETTINGS: [&str; 6] = [
     "log.format=text",
 ];
 
-pub(crate) struct Field {
+pub(crate) struct Rig {
     pub(crate) cluster: Cluster,
     pub(crate) client: Client,
     ledger: Arc<Ledger>,
@@ -51,7 +51,7 @@ pub(crate) struct Field {
     load: JoinHandle<Result<()>>,
 }
 
-impl Field {
+impl Rig {
     pub(crate) async fn start(nodes: u64) -> Result<Self> {
         Self::start_with(nodes, &[]).await
     }
@@ -78,9 +78,9 @@ impl Field {
         let producer =
             client.producer().compression(Codec::None).delivery_timeout(DELIVERY_WAIT).build()?;
         let load = tokio::spawn(paced(producer, Arc::clone(&ledger), PACE, stopped));
-        let mut field = Self { cluster, client, ledger, stop, load };
-        field.goes_on().await?;
-        Ok(field)
+        let mut rig = Self { cluster, client, ledger, stop, load };
+        rig.goes_on().await?;
+        Ok(rig)
     }
 
     pub(crate) fn admin(&self) -> Admin {
@@ -151,19 +151,19 @@ impl Field {
         self.goes_on().await
     }
 
-    /// Arms the failpoint `words` on a node, runs a move, and restarts the node if it crashes.
+    /// Arms a failpoint on a node, runs a move, and restarts the node if it crashes.
     /// Returns whether the node crashed. It may not, because leadership can move back to the
     /// preferred leader in the meantime, and then another node performs the step.
     pub(crate) async fn dies(
         &mut self,
         node: u64,
-        words: &str,
+        spec: &str,
         moves: impl Future<Output = Result<()>>,
     ) -> Result<bool> {
-        let (point, _) = words.split_once('=').context("point=action")?;
+        let (point, _) = spec.split_once('=').context("point=action")?;
         let process = self.cluster.node(node);
         let address = process.metrics_address();
-        failpoints::arm(address, words).await?;
+        failpoints::arm(address, spec).await?;
         let status = tokio::select! {
             biased;
             status = process.wait_exit(MOVE_WAIT) => Some(status?),

@@ -15,7 +15,7 @@ const REQUESTS_MAX: usize = 4;
 
 /// A membership in a group, with the last epoch and assignment received.
 #[derive(Debug)]
-pub(crate) struct Seat {
+pub(crate) struct RawMember {
     requests: mpsc::Sender<v1::JoinRequest>,
     answers: Streaming<v1::JoinResponse>,
     pub(crate) epoch: u64,
@@ -42,7 +42,7 @@ pub(crate) fn subscribing(
     }
 }
 
-impl Seat {
+impl RawMember {
     /// Opens a stream with a first request and resolves with the first response.
     pub(crate) async fn take(channel: Channel, first: v1::JoinRequest) -> Reply<Self> {
         let (requests, mut receiver) = mpsc::channel(REQUESTS_MAX);
@@ -50,9 +50,9 @@ impl Seat {
         let _ = requests.send(first).await;
         let stream = futures::stream::poll_fn(move |context| receiver.poll_recv(context));
         let answers = GroupsClient::new(channel).join(stream).await?.into_inner();
-        let mut seat = Self { requests, answers, epoch: 0, assigned: Vec::new() };
-        seat.hear().await?;
-        Ok(seat)
+        let mut joined = Self { requests, answers, epoch: 0, assigned: Vec::new() };
+        joined.hear().await?;
+        Ok(joined)
     }
 
     /// Receives the next response.

@@ -1,4 +1,4 @@
-//! Tests: the largest possible offsets. Code that sums them must not overflow.
+//! The largest possible offsets. Code that sums them must not overflow.
 
 use anyhow::{Context, Result};
 
@@ -10,7 +10,7 @@ const GROUP: &str = "bad.far";
 const FARTHEST: u64 = u64::MAX >> 1;
 
 pub(crate) async fn run(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> {
-    catalogue.family("far");
+    catalogue.family("largest offsets");
     let offsets = (0..PARTITIONS).map(|partition| bench.position(partition, FARTHEST)).collect();
     let reply = call::reset(bench, GROUP, offsets, false).await;
     catalogue.case("the largest offset in every partition", Want::Accepted, &reply);

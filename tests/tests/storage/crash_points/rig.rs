@@ -34,7 +34,7 @@ const SETTINGS: [&str; 8] = [
 ];
 
 /// A cluster and the topic of the current case.
-pub(crate) struct Field {
+pub(crate) struct Rig {
     pub(crate) cluster: Cluster,
     pub(crate) client: Client,
     number: usize,
@@ -42,7 +42,7 @@ pub(crate) struct Field {
     kept: Vec<Load>,
 }
 
-impl Field {
+impl Rig {
     pub(crate) async fn start(entries_kept: u32) -> Result<Self> {
         let mut settings: Vec<String> = SETTINGS.map(str::to_owned).into();
         settings.push(format!("storage.journal-entries-kept={entries_kept}"));
