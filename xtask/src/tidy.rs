@@ -191,8 +191,8 @@ fn source(path: &Path, breaches: &mut Vec<String>) -> Result<()> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     if name == "lib.rs" {
         let is_sdk = shown.to_string().starts_with("crates/sdk/");
-        let start = if is_sdk { r#"#![doc = include_str!("../README.md")]"# } else { "//!" };
-        if !text.starts_with(start) {
+        let start = if is_sdk { r#"doc = include_str!("../README.md")"# } else { "//!" };
+        if !text.lines().take(2).any(|line| line.contains(start)) {
             breaches.push(format!("{shown}: a crate must start with its documentation: {start}"));
         }
     }

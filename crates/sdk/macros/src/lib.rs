@@ -1,4 +1,5 @@
-#![doc = include_str!("../README.md")]
+// The example needs `quipu-events`, so the doctests of that crate run it.
+#![cfg_attr(not(doctest), doc = include_str!("../README.md"))]
 //!
 //! # Design
 //!
