@@ -4,6 +4,7 @@ mod issuers;
 
 use anyhow::Context;
 use quipu_client::{AccessChange, Admin, NewToken, Role, TimestampMs, Token, User};
+use quipu_types::named;
 
 use crate::args::{AccessVerb, Deletion, Format, Global, RoleVerb, Roles, TokenVerb, UserVerb};
 use crate::confirm::confirm;
@@ -229,6 +230,7 @@ pub fn access(global: &Global, verb: AccessVerb) -> anyhow::Result<()> {
             denials
                 .sort_by(|a, b| (&a.principal, &a.permission).cmp(&(&b.principal, &b.permission)));
             warn_if_open(admin).await;
+            warn_of_missing_denials(admin).await;
             list(
                 global,
                 &denials,
@@ -297,6 +299,19 @@ async fn warn_if_open(admin: &Admin) {
         output::note(&format!(
             "note: rules are not enforced, because auth.client is {}",
             me.enforcement
+        ));
+    }
+}
+
+/// Each node remembers only its own denials, and only in memory.
+async fn warn_of_missing_denials(admin: &Admin) {
+    let Ok(cluster) = admin.describe_cluster().await else { return };
+    let down = Vec::from_iter(cluster.nodes.iter().filter(|it| !it.is_alive).map(|it| it.node_id));
+    if !down.is_empty() {
+        output::note(&format!(
+            "warning: the list is incomplete, because {} did not respond; \
+             `quipu audit tail --kind denial` also shows older denials",
+            named("node", down)
         ));
     }
 }

@@ -63,6 +63,18 @@ async fn an_operator_manages_access_with_files_and_commands() -> Result<()> {
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_list_of_denials_says_that_it_lacks_those_of_a_dead_node() -> Result<()> {
+    let mut site = Site::start(3, &[]).await?;
+    site.secured.cluster.node(2).kill()?;
+    until("the warning", WAIT, async || {
+        let notes = try_quipu(&site, "access denied").await?.good()?.stderr;
+        ensure!(notes.contains("incomplete, because node 2 did not respond"), "{notes}");
+        Ok(())
+    })
+    .await
+}
+
 async fn a_file_declares_roles_and_users(site: &Site) -> Result<()> {
     let (home, admin) = (site.secured.operator.home(), site.client.admin());
     let empty = admin.list_access().await?;
