@@ -123,6 +123,13 @@ fn show_ports(layout: &Layout) {
     }
     if !http.is_empty() {
         output::note(&format!("python QUIPU_URL={http}"));
+        if layout.is_secure {
+            let ca = Bundle::of_admin(&layout.certs()).ca();
+            output::note(&format!(
+                "  QUIPU_TLS_CA={} QUIPU_TOKEN=\"$(quipu token create --user admin)\"",
+                quoted(&ca.to_string_lossy())
+            ));
+        }
     }
     // Every node's console shows the whole cluster. `quipu local status` lists the others.
     if let Some(url) = layout.members().find_map(|node| ports::address(node, HTTP)) {
