@@ -7,7 +7,7 @@ use quipu_client::{Start, framework, stop_signal};
 use quipu_events::Bus;
 use quipu_insight::text::cut;
 use quipu_insight::{flows, queues};
-use quipu_workflow::{Definition, Filter, Flow, FlowState, Instance, StepState, Verb};
+use quipu_workflow::{Definition, Filter, Flow, FlowState, Instance, Verb};
 use serde_json::json;
 
 use crate::args::{FlowVerb, Format, Global, InstanceId, InstancesArgs, StartArgs};
@@ -173,10 +173,7 @@ fn show(global: &Global, instance: &Instance) -> anyhow::Result<()> {
         output::line(&format!("{name:<7}{text}"))?;
     }
     let steps = instance.steps.iter().map(|it| {
-        // If both a step and its compensation have succeeded, an error is from an earlier attempt.
-        let is_resolved = it.state == StepState::Compensated && it.output.is_some();
-        let error = it.error.clone().filter(|_| !is_resolved);
-        let result = error.or_else(|| it.output.as_ref().map(ToString::to_string));
+        let result = it.error.clone().or_else(|| it.output.as_ref().map(ToString::to_string));
         let result = cut(&optional(result), CELL_CHARS);
         let attempts = match it.undo_attempts {
             0 => it.attempts.to_string(),

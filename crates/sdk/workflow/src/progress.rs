@@ -63,7 +63,7 @@ pub struct StepStatus {
     pub undo_attempts: u32,
     /// The result of its action, or the data of its signal.
     pub output: Option<Value>,
-    /// The last error of the step or of its compensation.
+    /// The last error of the step or of its compensation, unless a later attempt has succeeded.
     pub error: Option<String>,
     /// When its first task was scheduled.
     pub started_at: Option<TimestampMs>,
@@ -235,6 +235,8 @@ impl Progress {
             // A late result of an earlier round says nothing about the effects since then.
             FlowEvent::StepCompensated { .. } if round == step.rounds.len() => {
                 step.undone_at = step.undone_at.max(step.rounds.last().copied().unwrap_or(0));
+                // A step without output has failed, and keeps its error.
+                step.status.error.take_if(|_| step.status.output.is_some());
                 step.end(StepState::Compensated, time);
             }
             FlowEvent::CompensationFailed { .. } => step.end(StepState::CompensationFailed, time),

@@ -161,6 +161,8 @@ async fn a_failed_compensation_is_reported_daily_until_an_operator_acts() -> Res
             test.flow.send("1", verb.clone(), Some("once")).await?;
         }
         test.ends(state, calls).await?;
+        let error = test.flow.get("1").await?.steps.remove(1).error;
+        assert_eq!(error.is_none(), matches!(verb, Verb::Retry), "{verb:?}: {error:?}");
     }
     Ok(())
 }
