@@ -3,7 +3,7 @@
 mod issuers;
 
 use anyhow::Context;
-use quipu_client::{AccessChange, Admin, NewToken, Role, TimestampMs, Token, User};
+use quipu_client::{AccessChange, Admin, Denials, NewToken, Role, TimestampMs, Token, User};
 use quipu_types::named;
 
 use crate::args::{AccessVerb, Deletion, Format, Global, RoleVerb, Roles, TokenVerb, UserVerb};
@@ -225,12 +225,18 @@ pub fn access(global: &Global, verb: AccessVerb) -> anyhow::Result<()> {
         AccessVerb::Denied { since } => {
             let now = TimestampMs::new(wall_ms());
             let since = start_point::since(since.as_deref().unwrap_or("all"), now)?;
-            let mut denials = admin.list_denials().await?;
+            let Denials { mut denials, down_nodes } = admin.list_denials().await?;
             denials.retain(|denial| since.is_none_or(|since| denial.last_ms >= since.get()));
             denials
                 .sort_by(|a, b| (&a.principal, &a.permission).cmp(&(&b.principal, &b.permission)));
             warn_if_open(admin).await;
-            warn_of_missing_denials(admin).await;
+            if !down_nodes.is_empty() {
+                output::note(&format!(
+                    "warning: the list is incomplete, because {} did not respond; \
+                     `quipu audit tail --kind denial` also shows older denials",
+                    named("node", down_nodes)
+                ));
+            }
             list(
                 global,
                 &denials,
@@ -299,19 +305,6 @@ async fn warn_if_open(admin: &Admin) {
         output::note(&format!(
             "note: rules are not enforced, because auth.client is {}",
             me.enforcement
-        ));
-    }
-}
-
-/// Each node remembers only its own denials, and only in memory.
-async fn warn_of_missing_denials(admin: &Admin) {
-    let Ok(cluster) = admin.describe_cluster().await else { return };
-    let down = Vec::from_iter(cluster.nodes.iter().filter(|it| !it.is_alive).map(|it| it.node_id));
-    if !down.is_empty() {
-        output::note(&format!(
-            "warning: the list is incomplete, because {} did not respond; \
-             `quipu audit tail --kind denial` also shows older denials",
-            named("node", down)
         ));
     }
 }

@@ -51,7 +51,7 @@ pub(crate) struct View {
     version_at: Option<Instant>,
     pub(crate) nodes: BTreeMap<NodeId, String>,
     /// Nodes that a majority of the cluster cannot reach.
-    lost: BTreeSet<NodeId>,
+    pub(crate) lost: BTreeSet<NodeId>,
     pub(crate) topics: HashMap<Arc<str>, Arc<Topic>>,
     /// The topics of each alias that this client has used. All other state is kept under the names
     /// of topics, so a change of an alias does not affect records that are already enqueued.

@@ -62,7 +62,7 @@ mod transactor;
 pub mod transport;
 
 pub use address::{Bootstrap, InvalidBootstrap};
-pub use admin::access::{Denial, Identity, NewToken, Token};
+pub use admin::access::{Denial, Denials, Identity, NewToken, Token};
 #[doc(hidden)]
 pub use admin::backup;
 pub use admin::erasure::{ErasedReplica, ErasingNode, ErasureReceipt, NewErasure};

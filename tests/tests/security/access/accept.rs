@@ -44,7 +44,7 @@ async fn plain(site: &Site, from: IpAddr) -> Result<Connection> {
 
 /// The permissions that a principal was found to lack.
 async fn lacking(site: &Site, principal: &str) -> Result<Vec<String>> {
-    let denials = site.client.admin().list_denials().await?.into_iter();
+    let denials = site.client.admin().list_denials().await?.denials.into_iter();
     Ok(denials.filter(|it| it.principal == principal).map(|it| it.permission).collect())
 }
 

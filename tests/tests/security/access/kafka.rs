@@ -304,7 +304,7 @@ async fn a_producer_id_works_only_for_the_principal_that_received_it(site: &Site
         let refused = produce(&mut other, produce_request("results", Some(forged))).await?;
         ensure!(refused.error_code == KafkaError::TopicAuthorizationFailed, "{refused:?}");
     }
-    let denials = site.client.admin().list_denials().await?;
+    let denials = site.client.admin().list_denials().await?.denials;
     ensure!(denials.iter().any(|it| it.principal == "other"), "{denials:?}");
     ensure!(append(&mut lab, "results", batch("lab-2", 0, 1)).await? == 2);
     let stored = read_all(&site.client, "results").await?.pop().and_then(|it| it.value);

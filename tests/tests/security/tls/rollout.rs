@@ -58,7 +58,7 @@ async fn two_rolling_restarts_close_an_open_cluster_under_load() -> Result<()> {
     let mut secure = secure_load(&secured).await?;
     open.progresses().await?;
     let admin = secured.admin_client().await?.admin();
-    let denials = admin.list_denials().await?;
+    let denials = admin.list_denials().await?.denials;
     ensure!(denials.iter().all(|denial| denial.principal == "anonymous"), "{denials:?}");
     mentions(&format!("{denials:?}"), &[&format!("publish:{OPEN_TOPIC}")])?;
     mentions(&format!("{:?}", admin.describe_cluster().await?.warnings), &["= accept"])?;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quipu_proto::v1;
-use quipu_types::Secret;
+use quipu_types::{NodeId, Secret};
 use serde::Serialize;
 
 use super::{AccessChange, Admin, AuditDescription, Issuer, Quota, Role, User, UserGroup, Verdict};
@@ -63,6 +63,15 @@ pub struct NewToken {
     pub scopes: Vec<String>,
     /// How long it is valid, or `None` if it does not expire.
     pub lasts: Option<Duration>,
+}
+
+/// The result of [`Admin::list_denials`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Denials {
+    /// The denials of the live nodes.
+    pub denials: Vec<Denial>,
+    /// The nodes that are down. Their denials are missing, because they are kept only in memory.
+    pub down_nodes: Vec<NodeId>,
 }
 
 /// What a node has denied, or with `auth.client = accept` would have denied.
@@ -246,11 +255,11 @@ impl Admin {
     ///
     /// # Errors
     /// `DENIED` without `govern`; an error if a live node does not respond.
-    pub async fn list_denials(&self) -> Result<Vec<Denial>> {
+    pub async fn list_denials(&self) -> Result<Denials> {
         refresh::refresh(&self.shared).await?;
-        let nodes: Vec<_> = self.shared.view.load().live_nodes().collect();
+        let view = self.shared.view.load();
         let mut denials = Vec::new();
-        for node in nodes {
+        for node in view.live_nodes() {
             let request = v1::ListDenialsRequest {};
             let (listed, _) =
                 self.shared.call_on(Target::Only(node), "list denials", request).await?;
@@ -264,7 +273,7 @@ impl Admin {
             };
             denials.extend(listed.denials.into_iter().map(denial));
         }
-        Ok(denials)
+        Ok(Denials { denials, down_nodes: view.lost.iter().copied().collect() })
     }
 
     /// All quotas: the default, then those of tenants, then those of users. To change them, use
