@@ -10,8 +10,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use quipu_client::{
-    Admin, Client, Codec, Delivery, End, Error, GroupOffset, NewRecord, OutOfRange, Producer,
-    Reader, Record, Result, Start, TopicPartition, framework,
+    Admin, Client, Codec, Delivery, End, Error, GroupOffset, NewRecord, NodeId, OutOfRange,
+    PartitionDescription, Producer, Reader, Record, Result, Start, TopicPartition, framework,
 };
 use quipu_types::ErrorCode;
 use quipu_types::dead_letters::{GROUP, Settled, TOPIC_SUFFIX};
@@ -125,7 +125,8 @@ impl DeadLetters {
     /// All topics that have or had dead letters.
     ///
     /// # Errors
-    /// Fails if no node responds.
+    /// If no node responds. `LEADER_UNKNOWN` if a count would be incomplete, because a partition has
+    /// no leader.
     pub async fn topics(&self) -> Result<Vec<DeadLetterTopic>> {
         let admin = self.client.admin();
         let mut topics: BTreeMap<Arc<str>, BTreeMap<u32, Settled>> = BTreeMap::new();
@@ -134,16 +135,14 @@ impl DeadLetters {
         }
         let mut found = Vec::new();
         for (topic, settled) in topics {
-            let described = match admin.describe_topic(&topic).await {
+            let partitions = match Box::pin(bounds(&admin, &topic)).await {
                 // The topic was just deleted.
                 Err(error) if error.is_not_found() => continue,
-                described => described?,
+                partitions => partitions?,
             };
             let (mut open, mut kept) = (0, 0);
-            for partition in &described.partitions {
-                let start = partition.log_start.unwrap_or_default();
-                let end = partition.high_watermark.unwrap_or_default();
-                let settled = settled.get(&partition.index).cloned().unwrap_or_default();
+            for (index, Range { start, end }) in partitions {
+                let settled = settled.get(&index).cloned().unwrap_or_default();
                 open += settled.count_open(start, end);
                 kept += end.saturating_sub(start);
             }
@@ -336,17 +335,15 @@ impl DeadLetters {
         let known: BTreeSet<_> = stored(&admin).await?.into_keys().map(|it| it.topic).collect();
         for topic in topics.iter().filter(|it| known.contains(it.as_str())) {
             let before = self.settled(topic).await?;
-            for partition in admin.describe_topic(topic).await?.partitions {
-                let place = TopicPartition::new(Arc::<str>::from(topic.as_str()), partition.index);
-                let first_open = before.get(&partition.index).map_or(0, Settled::first_open);
-                let from = first_open.max(partition.log_start.unwrap_or(0));
-                let end = partition.high_watermark.unwrap_or(0);
+            for (index, Range { start, end }) in Box::pin(bounds(&admin, topic)).await? {
+                let place = TopicPartition::new(Arc::<str>::from(topic.as_str()), index);
+                let from = before.get(&index).map_or(0, Settled::first_open).max(start);
                 let gaps =
                     if from < end { self.gaps(&place, from, end).await? } else { Vec::new() };
                 if gaps.is_empty() {
                     continue;
                 }
-                let settled = self.settled(topic).await?.remove(&partition.index);
+                let settled = self.settled(topic).await?.remove(&index);
                 let settled = with_gaps(&settled.unwrap_or_default(), &gaps);
                 Box::pin(self.store(BTreeMap::from([(place, settled)]))).await?;
             }
@@ -551,6 +548,28 @@ async fn stored(admin: &Admin) -> Result<BTreeMap<TopicPartition, GroupOffset>> 
         Err(error) if error.is_not_found() => Ok(BTreeMap::new()),
         stored => stored,
     }
+}
+
+/// The offsets that each partition of a topic retains. A node knows them only for its own replicas,
+/// so the others are requested from their leaders.
+async fn bounds(admin: &Admin, topic: &str) -> Result<BTreeMap<u32, Range<u64>>> {
+    let known = |it: &PartitionDescription| Some((it.index, it.log_start?..it.high_watermark?));
+    let partitions = admin.describe_topic(topic).await?.partitions;
+    let mut found: BTreeMap<_, _> = partitions.iter().filter_map(known).collect();
+    for PartitionDescription { index, leader, .. } in partitions {
+        if let Some(leader) = leader.filter(|_| !found.contains_key(&index)) {
+            let described = admin.describe_topic_at(NodeId::new(leader), topic).await?;
+            found.extend(described.partitions.iter().filter_map(known));
+        }
+        if !found.contains_key(&index) {
+            let text = format!(
+                "cannot count the dead letters of {topic}/{index}, because it has no leader: run \
+                 `quipu doctor`"
+            );
+            return Err(Error::local(ErrorCode::LeaderUnknown, text));
+        }
+    }
+    Ok(found)
 }
 
 /// Settles whole ranges, because the gap after a restore can have billions of offsets.
