@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use quipu_client::{NewRecord, NewTopic};
 use quipu_testkit::{Cluster, ClusterOptions, NodeProcess, until};
+use quipu_types::dead_letters;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
@@ -139,6 +140,10 @@ async fn descriptions_include_the_replicas_of_other_nodes_and_a_stop_logs_no_err
     for partition in 0..6 {
         client.publish(NewRecord::new("fees", "1").partition(partition)).await?;
     }
+    // A position of the reserved group marks a topic as one of dead letters.
+    for group in ["billing", dead_letters::GROUP] {
+        client.admin().commit_offsets(group, (0..6).map(|it| ("fees", it, 0))).await?;
+    }
     let all = |items: &Value, key: &str| -> Option<Vec<u64>> {
         items.as_array()?.iter().map(|item| item[key].as_u64()).collect()
     };
@@ -150,6 +155,8 @@ async fn descriptions_include_the_replicas_of_other_nodes_and_a_stop_logs_no_err
         ensure!(bytes > 0 && listed[0]["size_bytes"] == bytes, "{bytes} bytes, but {listed}");
         let info = run(&operator, "cluster info -o json").await?.good()?.json()?;
         ensure!(all(&info["shards"], "committed_index").is_some(), "{info}");
+        let letters = run(&operator, "dlq list -o json").await?.good()?.json()?;
+        ensure!(letters[0]["open"] == 6, "{letters}");
         Ok(())
     })
     .await?;
@@ -160,5 +167,18 @@ async fn descriptions_include_the_replicas_of_other_nodes_and_a_stop_logs_no_err
     let log = node.log();
     let (_, stop) = log.split_once("groups are stopping").context("the node's stop")?;
     ensure!(!stop.contains("ERROR"), "{stop}");
+
+    for (command, text) in [
+        ("dlq list", "cannot count the dead letters of fees/"),
+        ("group lag billing -o raw", "the lag is unknown in partition"),
+        ("group stuck", "the lag is unknown in partition"),
+    ] {
+        until("an error instead of a partial result", WAIT, async || {
+            let ended = run(&operator, command).await?;
+            ensure!(ended.code == Some(5) && ended.stderr.contains(text), "{command}: {ended:?}");
+            Ok(())
+        })
+        .await?;
+    }
     Ok(())
 }

@@ -1,18 +1,18 @@
 //! `quipu group`: shows the assignments and lag of consumer groups, and resets their positions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::ensure;
 use quipu_client::{Admin, Client, Group, GroupDescription};
 use quipu_insight::groups::{Stuck, in_full, name, positions, why};
 use quipu_insight::text::duration;
-use quipu_types::{TimestampMs, dead_letters};
+use quipu_types::{TimestampMs, dead_letters, named};
 use serde::Serialize;
 
 use crate::args::{Format, Global, GroupVerb, ResetArgs};
 use crate::confirm::confirm;
 use crate::escape::escaped;
-use crate::exit::{CONFLICT, Failure, NOT_FOUND};
+use crate::exit::{CONFLICT, Failure, NOT_FOUND, UNAVAILABLE};
 use crate::output::optional;
 use crate::{connect, output, start_point, top, transaction};
 
@@ -141,6 +141,7 @@ fn lag(global: &Global, group: &GroupDescription) -> anyhow::Result<()> {
         return output::json(&group.partitions);
     }
     if global.output == Format::Raw {
+        check_lags(std::slice::from_ref(group))?;
         let total: u64 = group.partitions.iter().filter_map(|partition| partition.lag).sum();
         return output::line(&total.to_string());
     }
@@ -163,6 +164,21 @@ fn lag(global: &Global, group: &GroupDescription) -> anyhow::Result<()> {
     output::table(&["partition", "owner", "committed", "end", "lag", "lag time"], rows)
 }
 
+/// Fails if the lag in a partition is unknown, because a total or a list without it looks complete.
+fn check_lags(groups: &[GroupDescription]) -> anyhow::Result<()> {
+    let partitions = groups.iter().flat_map(|group| &group.partitions);
+    let unknown: BTreeSet<String> =
+        partitions.filter(|it| it.lag.is_none() && !it.topic.is_empty()).map(name).collect();
+    if unknown.is_empty() {
+        return Ok(());
+    }
+    let message = format!(
+        "the lag is unknown in {}, because no leader responds: run `quipu doctor`",
+        named("partition", unknown)
+    );
+    Err(Failure::with_code(UNAVAILABLE, message))
+}
+
 /// Lists partitions with unread records, oldest first, and the reason why each is not being read.
 async fn stuck(global: &Global, admin: &Admin, group: Option<String>) -> anyhow::Result<()> {
     let names = match group {
@@ -181,6 +197,11 @@ async fn stuck(global: &Global, admin: &Admin, group: Option<String>) -> anyhow:
     }
     transaction::note_delays_of(admin, &groups).await;
     found.sort_by_key(|stuck| std::cmp::Reverse(stuck.lag_ms));
+    print_stuck(global, found)?;
+    check_lags(&groups)
+}
+
+fn print_stuck(global: &Global, found: Vec<Stuck>) -> anyhow::Result<()> {
     if global.output == Format::Json {
         return output::json(&found);
     }
