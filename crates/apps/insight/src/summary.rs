@@ -100,9 +100,11 @@ impl Summary {
         Self::query(client, SummaryRequest { all: false, topics, groups }).await
     }
 
-    /// Whether every partition and every group was reported.
+    /// Whether every partition, every group and every lag was reported.
     pub fn is_complete(&self) -> bool {
-        self.has_all_groups && self.topics.values().all(|it| it.is_complete)
+        self.has_all_groups
+            && self.topics.values().all(|it| it.is_complete)
+            && self.groups.values().all(|it| it.is_complete)
     }
 
     async fn query(client: &Client, request: SummaryRequest) -> Result<Self> {
@@ -192,7 +194,7 @@ fn add_series(sum: &mut Series, part: &[f32], ahead: usize) {
 
 #[cfg(test)]
 mod tests {
-    use quipu_client::summary::Rate;
+    use quipu_client::summary::{Rate, TopicLag};
 
     use super::*;
 
@@ -217,6 +219,16 @@ mod tests {
         assert_eq!(fees.rates[POINTS - 3..], [None, Some(22.0), Some(33.0)]);
         assert_eq!((fees.rate, summary.series_end_ms), (Some(4.0), 7 * SUMMARY_STEP_MS));
         assert!(fees.is_complete && summary.has_all_groups);
+    }
+
+    #[test]
+    fn a_summary_with_an_unknown_lag_is_incomplete() {
+        for records in [Some(0), None] {
+            let topics = vec![TopicLag { records, ..<_>::default() }];
+            let groups = vec![GroupLoad { topics, ..<_>::default() }];
+            let summary = Summary::merge(vec![SummaryResponse { groups, ..<_>::default() }]);
+            assert_eq!(summary.is_complete(), records.is_some());
+        }
     }
 
     #[test]

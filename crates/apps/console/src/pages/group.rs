@@ -26,11 +26,11 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         }
         group => group?,
     };
-    let mut summary = Summary::named(viewer.client(), &[], std::slice::from_ref(name)).await?;
+    let summary = Summary::named(viewer.client(), &[], std::slice::from_ref(name)).await?;
     let mut partitions = Vec::from_iter(group.partitions.iter().filter(|it| !it.topic.is_empty()));
     partitions.sort_by_key(|it| Reverse(it.lag_ms.filter(|_| is_behind(it))));
     // The totals come from the same response as the partitions, so that they add up.
-    let measured = summary.groups.remove(name).unwrap_or_default();
+    let measured = summary.groups.get(name).cloned().unwrap_or_default();
     let figures = GroupFigures {
         members: group.summary.members,
         is_complete: !partitions.is_empty() && partitions.iter().all(|it| it.lag.is_some()),

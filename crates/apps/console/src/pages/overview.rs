@@ -80,7 +80,7 @@ fn totals(summary: &Summary, cluster: Option<&ClusterDescription>) -> Markup {
         (figure("Records", complete(shown::number(topics().map(|it| it.records).sum::<u64>())), complete(text::bytes(topics().map(|it| it.bytes).sum()))))
         (figure("Written", rate.map_or_else(|| shown::known(None), |it| complete(shown::rate(it))), "records"))
         @if summary.has_all_groups {
-            (figure("Groups", html! { a href="/groups" { (shown::number(summary.groups.len())) } }, html! { @if behind > 0 { (Tone::Warning.status(format!("{behind} behind"))) } @else { "none behind" } }))
+            (figure("Groups", html! { a href="/groups" { (shown::number(summary.groups.len())) } }, html! { @if behind > 0 { (Tone::Warning.status(format!("{behind} behind"))) } @else if summary.is_complete() { "none behind" } }))
             (figure("Dead letters", html! { a href="/dead-letters" { (complete(shown::number(open))) } }, html! { @if open > 0 { (Tone::Broken.status("open")) } @else { "open" } }))
         } @else { (figure("Groups", shown::known(None), "")) (figure("Dead letters", shown::known(None), "")) }
         @if let Some(cluster) = cluster { (last_backup(cluster)) }
