@@ -32,8 +32,8 @@ pub(crate) struct Shared {
     own: Weak<Self>,
     /// The metadata refresh task. It ends with the runtime in which it was started.
     refresher: Mutex<Option<Task>>,
-    /// The most recent error from connecting to a node.
-    unreached: Mutex<Option<Error>>,
+    /// The address and the error of the most recent failure to connect, until it is reached again.
+    unreached: Mutex<Option<(String, Error)>>,
 }
 
 /// Plain settings; see [`crate::ClientBuilder`] for their meaning.
@@ -224,7 +224,10 @@ impl Shared {
         index: usize,
     ) -> Result<Channel> {
         let connected = self.channels.get(address, class, index).await;
-        let Err(error) = connected else { return connected };
+        let Err(error) = connected else {
+            self.unreached.lock().take_if(|(failed, _)| failed.as_str() == address);
+            return connected;
+        };
         self.view.failed(address);
         let is_advertised = |(_, known): &(&NodeId, &String)| *known == address;
         let view = self.view.load();
@@ -245,12 +248,12 @@ impl Shared {
             }),
             None => error,
         };
-        *self.unreached.lock() = Some(error.clone());
+        *self.unreached.lock() = Some((address.to_owned(), error.clone()));
         Err(error)
     }
 
-    /// The most recent error from connecting to a node, if any.
+    /// The most recent error from connecting to a node, unless that node has been reached since.
     pub(crate) fn last_connect_error(&self) -> Option<Error> {
-        self.unreached.lock().clone()
+        self.unreached.lock().as_ref().map(|(_, error)| error.clone())
     }
 }

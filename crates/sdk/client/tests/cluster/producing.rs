@@ -203,6 +203,12 @@ async fn a_delivery_timeout_reports_attempts_and_cause_and_later_events_get_thro
     cluster.script(|_| Act::Normal);
     producer.publish(NewRecord::new("fees", "1")).await.unwrap();
     assert_eq!(cluster.values(0), ["1"], "the sequence gap did not block the next event");
+
+    cluster.script(|_| Act::Silence);
+    let sent = producer.enqueue(NewRecord::new("fees", "2")).await.unwrap();
+    producer.close(Duration::from_millis(100)).await.unwrap_err();
+    let text = sent.await.unwrap_err().to_string();
+    assert!(!text.contains("last cause"), "an error before a success is no cause: {text}");
 }
 
 #[tokio::test]

@@ -108,6 +108,11 @@ impl Sender {
         let verdict = match result {
             Ok(stored) => {
                 partition.succeeded();
+                // The error is not the cause of a later stall. A transaction keeps it, because it
+                // fails with that error if an earlier batch has left a gap.
+                if self.config.transactional.is_none() {
+                    partition.last_error = None;
+                }
                 self.stored_at = now;
                 AttemptResult::Stored(stored)
             }
