@@ -11,6 +11,10 @@ use crate::parts::{self, Tone, row};
 use crate::viewer::{Reply, Viewer};
 use crate::{chart, shown};
 
+/// A steady lag varies by the records that arrive between two commits. This is Kafka's default
+/// interval.
+const COMMIT_INTERVAL_MS: f64 = 5_000.0;
+
 pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let summary = Summary::all(viewer.client()).await?;
     Reply::live(
@@ -98,16 +102,16 @@ pub(super) fn lag(records: u64, ms: u64) -> Markup {
     html! { span.lag.warning[records > 0 && ms >= STUCK_AFTER_MS] { (shown::number(records)) span.age { @if records > 0 { (shown::age(ms)) } } } }
 }
 
-/// By how many records per second the lag has shrunk in the last minute.
+/// By how many records per second the lag has shrunk in the last minute. Zero if it is steady.
 pub(super) fn pace(group: &GroupFigures) -> Option<f64> {
     let mut recent =
         group.lags.iter().rev().zip(0..5).skip(1).filter_map(|(lag, steps)| Some(((*lag)?, steps)));
     let now = group.lag as f64;
+    let (then, steps) = recent.next_back().filter(|_| group.is_complete)?;
+    let noise = 1.0 + COMMIT_INTERVAL_MS * now / group.lag_ms.max(1) as f64;
     // The newest point is on average half a step old.
-    let pace = recent
-        .next_back()
-        .map(|(then, steps)| (then - now) / ((f64::from(steps) + 0.5) * STEP.as_secs_f64()));
-    pace.filter(|_| group.is_complete)
+    let seconds = (f64::from(steps) + 0.5) * STEP.as_secs_f64();
+    Some(if (then - now).abs() > noise { (then - now) / seconds } else { 0.0 })
 }
 
 /// When the lag will be zero, at that pace.
@@ -116,7 +120,29 @@ pub(super) fn outlook(group: &GroupFigures) -> Markup {
         _ if state(group).0 == Tone::Good => span.muted { "–" },
         Some(pace) if pace > 0.0 => { "in " (shown::age(shown::whole(1e3 * group.lag as f64 / pace))) }
         Some(pace) if pace < 0.0 => "no, lag grows",
-        Some(_) => "no progress",
+        Some(_) => "no, lag steady",
         None => span.muted { "not known yet" },
     } }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lag_that_varies_only_between_commits_is_steady() {
+        // One record arrives per second.
+        for (then, lag, expected) in [
+            (60.0, 57, "no, lag steady"),
+            (60.0, 63, "no, lag steady"),
+            (60.0, 75, "no, lag grows"),
+            (86_340.0, 86_400, "no, lag grows"),
+            (120.0, 60, "in "),
+        ] {
+            let (lag_ms, lags) = (lag * 1_000, vec![Some(then); 5]);
+            let group = GroupFigures { is_complete: true, lag, lag_ms, lags, ..<_>::default() };
+            let shown = outlook(&group).into_string();
+            assert!(shown.starts_with(expected), "from {then} to {lag}: {shown}");
+        }
+    }
 }
