@@ -63,7 +63,7 @@ pub struct DeadLetter {
     pub service: Option<String>,
     /// The number of attempts.
     pub attempts: Option<u32>,
-    /// The type of the last error.
+    /// The type of the last error, or `failed` if the error was a string or was boxed.
     pub error_type: Option<String>,
     /// The last error, with its causes.
     pub error: Option<String>,

@@ -175,7 +175,10 @@ impl Failure {
             open = open.or_else(|| error.downcast_ref().map(|Wait(pause)| *pause));
             cause = error.source();
         }
-        (Self::new(type_name::<E>(), text), open)
+        // The names of these types would not describe the error.
+        let untyped = [type_name::<&str>(), type_name::<String>(), type_name::<BoxError>()];
+        let kind = type_name::<E>();
+        (Self::new(if untyped.contains(&kind) { "failed" } else { kind }, text), open)
     }
 }
 
@@ -196,7 +199,10 @@ mod tests {
             (NackAction::Retry(None), "send the text: no route".into())
         );
         assert!(nack.failure.kind.ends_with("::NotSent"), "{nack:?}");
-        assert_eq!(Nack::from("out of paper").to_string(), "out of paper");
+        let text = "out of paper";
+        for nack in [Nack::from(text), text.to_owned().into(), BoxError::from(text).into()] {
+            assert_eq!(nack.failure, Failure::new("failed", text));
+        }
     }
 
     #[test]

@@ -78,8 +78,8 @@ async fn each_result_of_a_handler_has_its_verdict() -> Result<()> {
     let letters = dead_letters(&bus, "failed").await;
     assert_eq!(letters.len(), 3);
     assert_failed(&letters[0], 3, "panic", "no judge");
-    assert_failed(&letters[1], 1, "&str", "no such case");
-    assert_failed(&letters[2], 3, "alloc::string::String", "did not finish within 1 s");
+    assert_failed(&letters[1], 1, "failed", "no such case");
+    assert_failed(&letters[2], 3, "failed", "did not finish within 1 s");
     Ok(())
 }
 
@@ -186,7 +186,7 @@ async fn a_dead_letter_that_cannot_be_stored_blocks_nothing_and_keeps_its_error(
     until_unsettled(&bus, 0).await;
     let letters = dead_letters(&bus, "large").await;
     assert_eq!(letters.len(), 19);
-    assert_failed(&letters[0], 1, "alloc::string::String", "long long");
+    assert_failed(&letters[0], 1, "failed", "long long");
     Ok(())
 }
 
@@ -209,7 +209,7 @@ async fn an_explicit_dead_letter_settles_its_event_and_is_redriven_to_its_reader
         sleep(60 * SECOND).await;
         let letters = dead_letters(&bus, "cases.dlq").await;
         assert_eq!(letters.len(), 1);
-        assert_failed(&letters[0], 1, "&str", "no such case");
+        assert_failed(&letters[0], 1, "failed", "no such case");
         assert_eq!(Vec::from_iter(letters[0].metadata()), [("clerk", "ana")]);
         Box::pin(DeadLetters::new(bus.client()).redrive(&letters, None)).await?;
         sleep(60 * SECOND).await;
