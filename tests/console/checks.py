@@ -143,6 +143,9 @@ def a_queue_is_purged_as_previewed_and_deleted(scene: Scene, tab: Tab) -> None:
     tab.type(tab.page.get_by_label("to confirm"), "printing\n")
     expect(tab.page.get_by_role("dialog")).to_contain_text("Deleted the queue")
     assert_equal(scene.query("queue", "list", "--topic=letters"), [])
+    tab.show("queues")
+    cut_off = "(cells) => cells.filter((it) => it.scrollWidth > it.clientWidth).map((it) => it.innerText)"
+    assert_equal(tab.page.locator("td").evaluate_all(cut_off), [])
 
 
 def a_replay_copies_what_it_has_previewed(scene: Scene, tab: Tab) -> None:

@@ -54,8 +54,11 @@ pub(super) async fn listed(viewer: &Viewer, topic: Option<&str>) -> Result<Marku
             known(wait(&it.total))
         ]
     });
-    let columns =
-        [&["Queue", "Topic", "State|m", "Unsettled|num s"], &COLUMNS[2..5], &COLUMNS[6..]];
+    let columns = [
+        &["Queue|whole", "Topic|whole", "State|m", "Unsettled|num s"],
+        &COLUMNS[2..5],
+        &COLUMNS[6..],
+    ];
     Ok(html! {
         div #tools .tools { (parts::name_filter(viewer, "Filter by name")) span.muted { (shown::counted(count, "queue")) ", most urgent first" } }
         @if count > 0 { (parts::table("Queues", &columns.concat(), rows)) (pager) }
