@@ -51,10 +51,10 @@ def test_an_operator_sees_a_stuck_event_with_its_holder_and_deliveries(cluster):
     cluster.quipu("queue", "create", "inspectors", "--topic=inspections", "--order=key")
     handler = "lambda it: 1 / 0 if it.deliveries == 1 else print('stuck') or time.sleep(600)"
     program = f"import quipu, time; quipu.subscribe('inspections', {handler}, queue='inspectors'); quipu.run()"
-    until("the second delivery", cluster.python("-c", program).lines)
+    until("the second delivery", cluster.python("-c", program, QUIPU_SERVICE="inspection").lines)
     (oldest,) = cluster.query("queue", "describe", "inspectors")["partitions"][0]["oldest"]
     assert (oldest["offset"], oldest["state"], oldest["deliveries"]) == (0, "locked", 2)
-    assert oldest["holder"] == "http 127.0.0.1"
+    assert oldest["holder"] == "inspection (127.0.0.1)"
 
 
 def test_a_dead_letter_has_the_event_the_error_the_retry_count_and_the_metadata(cluster):

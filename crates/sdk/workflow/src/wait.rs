@@ -170,7 +170,11 @@ fn with_worker(
     let (locked, waiting) = (queue.sum(|it| it.locked), queue.sum(|it| it.ready + it.retrying));
     Some(if is("locked", part.ready + part.retrying) {
         let holder = entry.and_then(|it| it.holder.as_deref()).unwrap_or("a worker");
-        (WaitReason::Locked, format!("{holder} runs {action}; if it has died, its lock expires"))
+        let text = format!(
+            "{holder} is running {action}; if that worker has stopped, the task is delivered again \
+             when its lock expires"
+        );
+        (WaitReason::Locked, text)
     } else if is("retrying", part.ready + part.locked) {
         (WaitReason::Deferred, format!("a worker has deferred {action}: see its log"))
     } else if part.is_full && !is_admitted {

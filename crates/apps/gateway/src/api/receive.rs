@@ -156,7 +156,9 @@ pub(super) async fn poll(
 
 fn receiver(call: &Call, queues: &[(String, String)]) -> Receiver {
     let receiver = call.session.client.queues().receiver(queues.iter().cloned());
-    receiver.named(&format!("http {}", call.exchange.peer.address)).max_bytes(RECEIVE_BYTES_MAX)
+    let agent = call.exchange.header("user-agent").and_then(|it| it.split_whitespace().next());
+    let holder = format!("{} ({})", agent.unwrap_or("HTTP client"), call.exchange.peer.address);
+    receiver.named(&holder).max_bytes(RECEIVE_BYTES_MAX)
 }
 
 async fn ready(call: &Call, receiver: &mut Receiver, wait: Duration) -> Result<bool> {
