@@ -8,7 +8,7 @@ from uuid import UUID
 import httpx
 import pytest
 from quipu import BatchError, BatchEventPublisher, EventConsumer, QuipuError, publish, publish_event, stream
-from quipu._http import nodes, route
+from quipu._http import Nodes, nodes, route
 
 EventType = Enum("EventType", {"PAID": "Fee paid, 100%"})
 
@@ -62,12 +62,20 @@ def test_permanent_errors_are_raised_without_a_retry(cluster, topic, monkeypatch
     for variable, value, message in [
         ("QUIPU_TOKEN", cluster.token("limited", "describe:*"), "DENIED"),
         ("QUIPU_TOKEN", "wrong", "UNAUTHENTICATED"),
-        ("QUIPU_TLS_CA", "", "CERTIFICATE_VERIFY_FAILED"),
+        ("QUIPU_TLS_CA", "", "CERTIFICATE_VERIFY_FAILED.*: QUIPU_TLS_CA must be"),
     ]:
         monkeypatch.setenv(variable, value)
         for call in (lambda: publish(topic, {}), lambda: next(stream(topic)), lambda: asyncio.run(consumer.start())):
             pytest.raises(QuipuError, call).match(message)
     assert "retrying" not in caplog.text
+
+
+def test_only_remote_nodes_are_reached_through_a_proxy(monkeypatch):
+    # httpx rejects this scheme when it reads the variable.
+    monkeypatch.setenv("http_proxy", "unknown://proxy")
+    monkeypatch.setenv("no_proxy", "")
+    Nodes("127.0.0.1:8080,localhost:8080,[::1]:8080", None)
+    pytest.raises(ValueError, Nodes, "quipu-1:8080", None).match("proxy")
 
 
 def test_each_event_of_a_batch_is_stored_or_reported(cluster, topic, caplog):

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import UTC, date, datetime, timedelta
 from functools import cache
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, TypeVar
 from urllib.parse import quote
@@ -56,7 +57,9 @@ class Nodes:
         self.current = 0
         # With a bounded pool, requests that wait for events could delay the renewal of locks.
         limits = httpx.Limits(max_connections=None)
-        self.client = httpx.Client(verify=ssl.create_default_context(cafile=ca), limits=limits)
+        # A proxy from the environment cannot reach this machine's loopback interface.
+        is_remote = not all(is_loopback(httpx.URL(it).host) for it in self.urls)
+        self.client = httpx.Client(verify=ssl.create_default_context(cafile=ca), limits=limits, trust_env=is_remote)
 
     @contextmanager
     def open(self, method: str, path: str, timeout: float = RESPONSE_WAIT, **options: Any) -> Iterator[httpx.Response]:
@@ -66,8 +69,11 @@ class Nodes:
             token = (os.environ.get("QUIPU_TOKEN") or (Path(file).read_text() if file else "")).strip()
         except OSError as cause:  # The file may be missing while it is replaced.
             raise QuipuError({"status": 503, "detail": f"QUIPU_TOKEN_FILE: {cause}", "effect": "none"}) from None
+        # A node shows the first word as the holder of a lock.
+        agent = f"{quote(service(), errors='replace')} quipu-python"
+        options["headers"] = {**options.get("headers", {}), "user-agent": agent}
         if token:
-            options["headers"] = {**options.get("headers", {}), "authorization": f"Bearer {token}"}
+            options["headers"]["authorization"] = f"Bearer {token}"
         timeouts = httpx.Timeout(timeout, connect=min(timeout, 5))
         try:
             with self.client.stream(method, self.urls[at] + path, timeout=timeouts, **options) as response:
@@ -85,8 +91,10 @@ class Nodes:
             raise ValueError("the token is invalid: it must be one line of text") from None
         except httpx.TransportError as failure:
             is_unsent = isinstance(failure, httpx.ConnectError | httpx.ConnectTimeout)
-            detail = f"{self.urls[at]}: {failure!r}: the node is down, or QUIPU_URL or QUIPU_TLS_CA is wrong"
-            status = 400 if is_untrusted(failure) else 503
+            status, advice = 503, "the node is down, or QUIPU_URL is wrong"
+            if is_untrusted(failure):
+                status, advice = 400, "QUIPU_TLS_CA must be the node's CA, and QUIPU_URL a host in its certificate"
+            detail = f"{self.urls[at]}: {failure!r}: {advice}"
             problem = {"status": status, "detail": detail, "effect": "none" if is_unsent else "unknown"}
         error = QuipuError(problem)
         if (error.is_transient or error.code == "UNREACHABLE") and self.current == at:
@@ -97,6 +105,13 @@ class Nodes:
         """Makes one attempt, and returns the JSON of the response."""
         with self.open(method, path, **options) as response:
             return response.json() if response.read() else None
+
+
+def is_loopback(host: str) -> bool:
+    try:
+        return ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"
 
 
 def is_untrusted(error: BaseException | None) -> bool:
