@@ -559,7 +559,7 @@ pub(crate) mod tests {
         }
     }
 
-    fn topic(name: &str, id: u8, shards: &[u32]) -> Arc<TopicRecord> {
+    pub(crate) fn topic(name: &str, id: u8, shards: &[u32]) -> Arc<TopicRecord> {
         Arc::new(TopicRecord {
             id: TopicId::from_bytes([id; 16]),
             name: TopicName::new(name).expect("valid"),

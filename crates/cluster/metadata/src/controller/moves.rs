@@ -41,7 +41,8 @@ pub(super) async fn step(controller: &Controller, image: &Image, liveness: &Live
             return;
         }
     }
-    raise_replication(controller, image, liveness).await;
+    raise_replication(image, |node| liveness.is_resolvable(node), |it| controller.propose(it))
+        .await;
     let voters = controller.group.members();
     for node in empty(image) {
         // The node remains a voter of the metadata group until another node has replaced it.
@@ -65,16 +66,20 @@ fn waits_for_dns(image: &Image, due: &ReplicaMove, liveness: &Liveness) -> bool 
 
 /// Raises the replication factor of one topic that lacked nodes. It waits for the shards of consumer
 /// groups to grow, because the partitions on those shards then need not move.
-async fn raise_replication(controller: &Controller, image: &Image, liveness: &Liveness) {
+async fn raise_replication<T, F: Future<Output = Result<T, MetadataError>>>(
+    image: &Image,
+    is_resolvable: impl Fn(NodeId) -> bool,
+    mut propose: impl FnMut(Command) -> F,
+) {
     let replication = image.default_replication();
-    let live = live_sites(image, |node| liveness.is_resolvable(node)).len();
+    let live = live_sites(image, is_resolvable).len();
     if live < replication.into() || !scale::growing_shards(image).is_empty() {
         return;
     }
     for topic in scale::growing_topics(image).filter(|topic| topic.restoring.is_none()) {
         let command =
             Command::SetReplication { topic: topic.id, replication, rule: Rule::LeastLoaded };
-        let Err(error) = controller.propose(command).await else {
+        let Err(error) = propose(command).await else {
             tracing::info!(topic = %topic.name, replication, "raised the replication");
             return;
         };
@@ -205,13 +210,15 @@ fn replication_increases(image: &Image, is_alive: impl Fn(NodeId) -> bool) -> Ve
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
     use std::time::Duration;
 
-    use quipu_types::ReplicaId;
+    use quipu_types::{ReplicaId, TopicId};
 
     use super::*;
     use crate::image::PlannedMoves;
-    use crate::image::tests::node_record;
+    use crate::image::tests::{node_record, topic};
+    use crate::refusal::Refusal;
 
     fn image(shards: &[[u64; 3]], nodes: u64, leaving: &[u64]) -> Image {
         let mut image = Image::default();
@@ -316,6 +323,31 @@ mod tests {
             [],
             "two replicas are no more available than one"
         );
+    }
+
+    #[tokio::test]
+    async fn the_replication_of_the_next_topic_is_raised_only_after_a_refusal() {
+        let mut image = image(&[[1, 2, 3]], 3, &[]);
+        for (name, id) in [("a", 1), ("b", 2), ("c", 3)] {
+            let mut record = Arc::unwrap_or_clone(topic(name, id, &[1]));
+            (record.replication, record.lacks_nodes) = (1, true);
+            image.insert_topic(Arc::new(record));
+        }
+        let [first, second] = [1, 2].map(|id| TopicId::from_bytes([id; 16]));
+        for (error, expected) in [
+            (MetadataError::Refused(Refusal::UnknownTopicId { id: first }), vec![first, second]),
+            (MetadataError::ControllerUnavailable, vec![first]),
+        ] {
+            let (mut error, mut proposed) = (Some(error), Vec::new());
+            let propose = |command: Command| {
+                if let Command::SetReplication { topic, .. } = command {
+                    proposed.push(topic);
+                }
+                std::future::ready(error.take().map_or(Ok(()), Err))
+            };
+            raise_replication(&image, |_| true, propose).await;
+            assert_eq!(proposed, expected);
+        }
     }
 
     #[test]
