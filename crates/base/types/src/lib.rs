@@ -45,7 +45,7 @@ pub use ids::{
     TopicId,
 };
 pub use level::{FormatLevel, LEVEL, LevelRange, MIN_LEVEL};
-pub use list::named;
+pub use list::{abridged, named};
 pub use name::{InvalidTopicName, TopicName};
 pub use offset::{Acks, LeaderEpoch, Offset, Progress};
 pub use operation_error::{OperationError, comma_separated};

@@ -5,12 +5,19 @@ const NAMED_MAX: usize = 8;
 
 /// Formats a list such as `node 1` or `nodes 1, 2`. Long lists are cut off.
 pub fn named(noun: &str, items: impl IntoIterator<Item: ToString>) -> String {
+    let items = Vec::from_iter(items);
+    let plural = if items.len() == 1 { "" } else { "s" };
+    format!("{noun}{plural} {}", abridged(items))
+}
+
+/// Formats a list such as `1, 2`. Long lists are cut off.
+pub fn abridged(items: impl IntoIterator<Item: ToString>) -> String {
     let mut items = items.into_iter();
     let shown: Vec<String> = items.by_ref().take(NAMED_MAX).map(|it| it.to_string()).collect();
-    let plural = if shown.len() == 1 { "" } else { "s" };
-    let rest = items.count();
-    let rest = if rest == 0 { String::new() } else { format!(" and {rest} more") };
-    format!("{noun}{plural} {}{rest}", shown.join(", "))
+    match items.count() {
+        0 => shown.join(", "),
+        rest => format!("{} and {rest} more", shown.join(", ")),
+    }
 }
 
 #[cfg(test)]

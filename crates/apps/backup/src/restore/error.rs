@@ -47,11 +47,3 @@ impl From<quipu_client::Error> for RestoreError {
         Self::Failed(error.into())
     }
 }
-
-/// Joins the first items of a list for a message.
-pub(super) fn abridged(items: &[String]) -> String {
-    match items.split_at(items.len().min(5)) {
-        (all, []) => all.join(", "),
-        (first, rest) => format!("{} and {} more", first.join(", "), rest.len()),
-    }
-}

@@ -6,9 +6,9 @@ use futures::{StreamExt, TryStreamExt, stream};
 use quipu_client::Client;
 use quipu_proto::v1;
 use quipu_types::erasure::Erasure;
-use quipu_types::{ErrorCode, TimestampMs, TopicName, print_duration};
+use quipu_types::{ErrorCode, TimestampMs, TopicName, abridged, print_duration};
 
-use super::error::{RestoreError, abridged};
+use super::error::RestoreError;
 use super::retention::{Retention, expired_percent};
 use super::steps::{CALLS_MAX, Steps};
 use crate::error::{Error, Observer, Result};
@@ -204,7 +204,7 @@ impl Plan {
 
     fn names(&self, is_listed: impl Fn(&&PlannedTopic) -> bool) -> Option<String> {
         let names = Vec::from_iter(self.topics.iter().filter(is_listed).map(|it| it.name.clone()));
-        (!names.is_empty()).then(|| abridged(&names))
+        (!names.is_empty()).then(|| abridged(names))
     }
 
     fn warn_about_topics(&mut self) {
@@ -243,7 +243,7 @@ impl Plan {
             self.warnings.push(format!(
                 "{} did not include this topic; if it was deleted or had another name then, erase \
                  those keys again after the restore",
-                abridged(&missed)
+                abridged(missed)
             ));
         }
         if !undone.is_empty() {
@@ -252,7 +252,7 @@ impl Plan {
             } else {
                 "erase those keys again after the restore"
             };
-            let undone = abridged(&undone);
+            let undone = abridged(undone);
             self.warnings.push(format!("this brings back the events of {undone}; {remedy}"));
         }
         Ok(())
@@ -322,9 +322,9 @@ impl Plan {
             return Ok(());
         }
         if !is_ignored {
-            return Err(RestoreError::Schemas(abridged(&ids)));
+            return Err(RestoreError::Schemas(abridged(ids)));
         }
-        let ids = abridged(&ids);
+        let ids = abridged(ids);
         self.warnings.push(format!("events with these schema ids cannot be decoded: {ids}"));
         Ok(())
     }

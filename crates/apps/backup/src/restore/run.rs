@@ -6,8 +6,9 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use quipu_proto::v1;
 use quipu_proto::v1::restore_request::Step;
+use quipu_types::abridged;
 
-use super::error::{RestoreError, abridged};
+use super::error::RestoreError;
 use super::partition::Transfer;
 use super::plan::{Plan, Scope};
 use super::steps::{CALLS_MAX, run_stage};
@@ -46,7 +47,7 @@ impl Plan {
         }
         if !kept.is_empty() {
             let warning =
-                format!("the cluster keeps its own {}; the backup differs", abridged(&kept));
+                format!("the cluster keeps its own {}; the backup differs", abridged(kept));
             observer.warn(&warning);
             self.warnings.push(warning);
         }
