@@ -1,5 +1,6 @@
 //! `quipu dev`: one node for development.
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -106,7 +107,18 @@ pub(crate) fn run(global: &Global, args: &DevArgs) -> anyhow::Result<()> {
     if let Some(Err(error)) = saved.get().map(|name| context::forget(name)) {
         output::note(&format!("the context was not removed: {error:#}"));
     }
-    ended
+    ended.map_err(with_port_advice)
+}
+
+/// Adds what to do to the error for a port that is in use.
+fn with_port_advice(error: anyhow::Error) -> anyhow::Error {
+    if error.downcast_ref::<std::io::Error>().is_some_and(|it| it.kind() == ErrorKind::AddrInUse) {
+        return anyhow::anyhow!(
+            "{error:#}; stop the program that uses the port, which may be another `quipu dev`, or \
+             choose another port with --set listeners.NAME=127.0.0.1:PORT"
+        );
+    }
+    error
 }
 
 /// The settings of a node with its data in `dir`, overridden by the environment and by `flags`.
@@ -232,6 +244,16 @@ mod tests {
         assert_eq!(ports("listeners.schema-registry=127.0.0.1:7"), [(7, false), (8080, true)]);
         assert_eq!(ports("listeners.http=127.0.0.1:8081"), [(0, true), (8081, false)]);
         assert_eq!(ports("listeners.http="), [(8081, true)]);
+    }
+
+    #[test]
+    fn only_the_error_for_a_port_in_use_suggests_another_port() {
+        let has_advice = |kind: ErrorKind| {
+            let error = anyhow::Error::new(std::io::Error::from(kind)).context("cannot listen");
+            with_port_advice(error).to_string().contains("--set listeners.")
+        };
+        assert!(has_advice(ErrorKind::AddrInUse));
+        assert!(!has_advice(ErrorKind::PermissionDenied));
     }
 
     #[test]
