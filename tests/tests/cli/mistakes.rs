@@ -74,6 +74,24 @@ async fn only_own_environment_variables_must_be_utf_8() -> Result<()> {
 }
 
 #[tokio::test]
+async fn only_saving_a_context_needs_a_home_directory() -> Result<()> {
+    let operator = Operator::new()?;
+    for (command, code) in [
+        ("context list", 0),
+        ("context add new 127.0.0.1:1", 1),
+        ("local up --nodes 1", 1),
+        // No node was started.
+        ("local kill 1", 1),
+        ("local down --purge", 0),
+    ] {
+        let args: Vec<&str> = command.split(' ').collect();
+        let ended = operator.run_with(&args, &[("XDG_CONFIG_HOME", ""), ("HOME", "")]).await?;
+        ensure!(ended.code == Some(code), "quipu {command}: expected {code}: {ended:?}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_closed_standard_error_does_not_change_the_exit_code() -> Result<()> {
     let home = tempfile::tempdir()?;
     let (reader, writer) = std::io::pipe()?;

@@ -182,7 +182,9 @@ pub fn is_in_use(name: &str) -> bool {
 /// Removes a context, if it exists.
 pub fn forget(name: &str) -> anyhow::Result<()> {
     let mut contexts = load()?;
-    contexts.contexts.remove(name);
+    if contexts.contexts.remove(name).is_none() {
+        return Ok(());
+    }
     contexts.current.take_if(|current| *current == name);
     save(&contexts)
 }
@@ -242,16 +244,16 @@ fn list(global: &Global) -> anyhow::Result<()> {
     output::table(&["current", "name", "servers"], rows)
 }
 
-fn path() -> anyhow::Result<PathBuf> {
-    let base = std::env::var_os("XDG_CONFIG_HOME")
-        .map(PathBuf::from)
-        .or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".config")))
-        .context("neither XDG_CONFIG_HOME nor HOME is set")?;
-    Ok(base.join("quipu/contexts.toml"))
+/// `None` without a home directory. An empty variable counts as unset, because it would select a
+/// file in the working directory, and a context can name a command to run.
+fn path() -> Option<PathBuf> {
+    let dir = |name: &str| std::env::var_os(name).filter(|it| !it.is_empty()).map(PathBuf::from);
+    let base = dir("XDG_CONFIG_HOME").or_else(|| Some(dir("HOME")?.join(".config")))?;
+    Some(base.join("quipu/contexts.toml"))
 }
 
 fn load() -> anyhow::Result<Contexts> {
-    let path = path()?;
+    let Some(path) = path() else { return Ok(Contexts::default()) };
     match std::fs::read_to_string(&path) {
         Ok(text) => toml::from_str(&text).with_context(|| format!("read {}", path.display())),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Contexts::default()),
@@ -260,9 +262,11 @@ fn load() -> anyhow::Result<Contexts> {
 }
 
 fn save(contexts: &Contexts) -> anyhow::Result<()> {
-    let path = path()?;
+    let path = path().context("neither XDG_CONFIG_HOME nor HOME is set")?;
     let dir = path.parent().context("the contexts file has no parent directory")?;
-    std::fs::create_dir_all(dir)?;
+    std::fs::create_dir_all(dir).with_context(|| {
+        format!("create {} (XDG_CONFIG_HOME selects another directory)", dir.display())
+    })?;
     let text = toml::to_string(contexts)?;
     quipu_disk::write_atomic(quipu_disk::real().as_ref(), &path, text.as_bytes())
         .with_context(|| format!("write {}", path.display()))

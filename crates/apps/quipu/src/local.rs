@@ -72,10 +72,11 @@ fn up(
         None => Layout::create(dir, nodes, port, is_secure, set)?,
     };
     connect::block_on(removed::record(&layout))?;
+    // This comes first, so that no node is left running if the context cannot be saved.
+    context::remember(&layout.context_name(), layout.context())?;
     for node in layout.members().filter(|node| process::find(node).is_none()) {
         process::start(node)?;
     }
-    context::remember(&layout.context_name(), layout.context())?;
     wait_ready(&layout)?;
     layout.members().for_each(show);
     if layout.is_secure {
@@ -199,7 +200,7 @@ fn wait_ready(layout: &Layout) -> anyhow::Result<()> {
                 node.log_tail()
             );
         }
-        match connect::block_on(connect::healthy(&layout.context().target(), &nodes)) {
+        match check_health(layout, &nodes) {
             Ok(()) => match layout.members().find(|node| ports::is_pending(node)) {
                 None => return Ok(()),
                 Some(node) => last = format!("node {} is still starting", node.id),
@@ -209,6 +210,24 @@ fn wait_ready(layout: &Layout) -> anyhow::Result<()> {
         process::poll_pause();
     }
     Err(anyhow::anyhow!("the cluster was not ready after {READY_WAIT:?}: {last}"))
+}
+
+/// Checks the cluster once. Returns early if a process exits, because the client would keep
+/// retrying its request to that node.
+fn check_health(layout: &Layout, nodes: &[u64]) -> anyhow::Result<()> {
+    let target = layout.context().target();
+    let exited = async {
+        while layout.members().all(|node| process::find(node).is_some()) {
+            tokio::time::sleep(process::POLL_INTERVAL).await;
+        }
+    };
+    connect::block_on(async {
+        tokio::select! {
+            biased;
+            () = exited => Err(anyhow::anyhow!("a node exited")),
+            health = connect::healthy(&target, nodes) => health,
+        }
+    })
 }
 
 fn down(dir: &Path, purge: bool) -> anyhow::Result<()> {
@@ -336,6 +355,13 @@ fn now() -> Instant {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_health_check_does_not_wait_for_a_node_without_a_process() {
+        let home = tempfile::tempdir().unwrap();
+        let layout = Layout::create(home.path(), 1, None, false, &[]).unwrap();
+        assert_eq!(check_health(&layout, &[1]).unwrap_err().to_string(), "a node exited");
+    }
 
     #[test]
     fn hints_name_the_directory_that_the_command_was_given() {

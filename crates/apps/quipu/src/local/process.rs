@@ -11,6 +11,9 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::layout::Node;
 
+/// The time between two polls of a process or a cluster.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
 /// Starts a node in its own process group, so that it outlives this command.
 pub(super) fn start(node: &Node) -> anyhow::Result<()> {
     if let Some(pid) = find(node) {
@@ -110,5 +113,5 @@ fn signal(node: &Node, signal: Signal) -> anyhow::Result<()> {
 /// Sleeps between two polls of a process or a cluster.
 #[expect(clippy::disallowed_methods, reason = "a pause between two polls of other processes")]
 pub(super) fn poll_pause() {
-    std::thread::sleep(Duration::from_millis(50));
+    std::thread::sleep(POLL_INTERVAL);
 }
