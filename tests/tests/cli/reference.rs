@@ -30,11 +30,15 @@ async fn the_reference_pages_are_those_of_this_release() -> Result<()> {
 /// `quipu errors | head -1` must not fail.
 #[tokio::test]
 async fn a_closed_output_pipe_is_not_an_error() -> Result<()> {
-    let (reader, writer) = std::io::pipe()?;
-    drop(reader);
-    let mut command = Command::new(quipu_testkit::quipu_binary()?);
-    let output = command.arg("errors").stdout(writer).stderr(Stdio::piped()).output().await?;
-    ensure!(output.status.success() && output.stderr.is_empty(), "{output:?}");
+    for args in [&["errors"][..], &["completion", "bash"][..]] {
+        let (reader, writer) = std::io::pipe()?;
+        drop(reader);
+        let mut command = Command::new(quipu_testkit::quipu_binary()?);
+        // `output` would replace the pipe with its own.
+        let child = command.args(args).stdout(writer).stderr(Stdio::piped()).spawn()?;
+        let output = child.wait_with_output().await?;
+        ensure!(output.status.success() && output.stderr.is_empty(), "{args:?}: {output:?}");
+    }
     Ok(())
 }
 

@@ -525,12 +525,6 @@ pub enum ContextVerb {
     },
 }
 
-/// Prints the completion script of a shell.
-pub fn completion(shell: clap_complete::Shell) -> anyhow::Result<()> {
-    clap_complete::generate(shell, &mut help::program(), "quipu", &mut std::io::stdout());
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,5 +1,5 @@
-//! `quipu manual`: the command reference, and a man page for each subcommand. Both are generated
-//! from the command line's definition, so they cannot differ from it.
+//! `quipu manual` and `quipu completion`: the command reference, the man pages and the completion
+//! scripts. All are generated from the command line's definition, so they cannot differ from it.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -23,6 +23,14 @@ pub fn run(pages: Option<&Path>) -> anyhow::Result<()> {
         Some(dir) => write_pages(&program, dir),
         None => output::lines(reference(&program).trim_end()),
     }
+}
+
+/// Prints the completion script of a shell.
+pub fn completion(shell: clap_complete::Shell) -> anyhow::Result<()> {
+    // The generator panics if a write fails, so it does not write to standard output itself.
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut help::program(), "quipu", &mut script);
+    output::lines(String::from_utf8(script)?.trim_end())
 }
 
 /// Each task with its commands.

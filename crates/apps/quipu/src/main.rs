@@ -24,7 +24,7 @@ mod version;
 use std::process::ExitCode;
 
 use clap::error::ErrorKind;
-use quipu_cli::args::{self, Command, Invocation};
+use quipu_cli::args::{Command, Invocation};
 use quipu_cli::{
     access, audit, bench, catalog, cluster, context, dlq, doctor, errors, exit, group, manual,
     node, output, partition, policy, publish, queue, quota, schema, shard, subscribe, top, topic,
@@ -116,7 +116,7 @@ fn run(invocation: Invocation) -> ExitCode {
         Command::Manual { pages } => manual::run(pages.as_deref()),
         Command::Metrics => metrics::run(),
         Command::KafkaReference => output::lines(quipu_server::kafka_reference().trim_end()),
-        Command::Completion { shell } => args::completion(shell),
+        Command::Completion { shell } => manual::completion(shell),
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
