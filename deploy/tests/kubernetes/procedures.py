@@ -195,7 +195,7 @@ def scenario_scheduled_backup(kube: Release) -> None:
     kube.helm("uninstall", "quipu")
     until("the pods to stop", lambda: not kube.pods())
     kube.kubectl("delete", "pvc", "data-quipu-1", "data-quipu-2", "data-quipu-3")
-    kube.reinstall(*location, "backup.suspend=true", "replicas=1")
+    kube.reinstall(*location, "backup.suspend=true", "topology=null", "replicas=1")
     kube.settled(1)
     readme = (CHART / "README.md").read_text().replace("-n events", f"-n {kube.namespace}")
     run("sh", "-c", re.search(r"kubectl .* create job restore [^`]*", readme)[0].replace("s3://acme/quipu", "/backup"))

@@ -56,8 +56,9 @@ pub(crate) fn run(global: &Global, verb: CertVerb) -> anyhow::Result<()> {
                 |_| String::new(),
             );
             output::note(&format!(
-                "wrote {}. Copy its three files to /etc/quipu/tls on the node, make them readable \
-                 by the node's user, and set:\n  [cluster]\n  name = \"{name}\"\n  [tls]\n  \
+                "wrote {}. For the Helm chart, create a Secret from this directory. Otherwise, \
+                 copy its three files to /etc/quipu/tls on the node, make them readable by the \
+                 node's user, and set:\n  [cluster]\n  name = \"{name}\"\n  [tls]\n  \
                  certificate = \"/etc/quipu/tls/tls.crt\"\n  key = \"/etc/quipu/tls/tls.key\"\n  \
                  ca = \"/etc/quipu/tls/ca.crt\"{shared}",
                 bundle.0.display()

@@ -44,7 +44,7 @@
 {{- if and .Values.service.nodePort (eq .Values.service.type "ClusterIP") -}}
 {{- fail "service.nodePort needs service.type NodePort or LoadBalancer" -}}
 {{- end -}}
-{{- range .Values.topology.topics -}}
+{{- range (.Values.topology).topics -}}
 {{- if gt (int (default 0 .replication)) $replicas -}}
 {{- fail (printf "topology.topics: topic %s needs %d replicas, but there are only %d nodes" .name (int .replication) $replicas) -}}
 {{- end -}}

@@ -1,4 +1,5 @@
-{{- if or .Values.topology.topics .Values.topology.policies .Values.topology.roles .Values.topology.users }}
+{{- /* The installation for a restore sets topology=null. */}}
+{{- if and .Values.topology (or .Values.topology.topics .Values.topology.policies .Values.topology.roles .Values.topology.users) }}
 {{- $topology := deepCopy .Values.topology }}
 {{- range $item := concat $topology.topics $topology.policies }}
 {{- range $key, $value := $item.config }}{{ $_ := set $item.config $key (include "quipu.text" $value) }}{{ end }}
