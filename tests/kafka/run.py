@@ -8,7 +8,7 @@ own nodes, started from QUIPU_BIN or ~/.cache/quipu/target/debug/quipu. kcat and
 python3-confluent-kafka must be installed; the other clients are installed into ~/.cache/quipu/kafka.
 
 `failover` checks response times and needs an otherwise idle machine, so it runs only when it is named.
-`cargo xtask test --all` runs it last.
+`cargo xtask test --all` runs it alone.
 
 Other suites also run only when they are named, and not in `cargo xtask test --all`. `librdkafka` and
 `rskafka` (together: `foreign`) are the tests of those projects, which take many minutes to build and

@@ -227,19 +227,9 @@ fn build_and_run(
     });
     if ran.iter().all(|suite| suite.name != COMPILATION) {
         ran.extend(alone.iter().map(Suite::run));
-        ran.extend(is_all.then(|| timed("Kafka clients, alone", kafka::check_timed)));
-        ran.extend(is_all.then(|| timed("console, alone", || console::check(&[]))));
-        ran.extend(is_all.then(|| timed("Python package, alone", || python::check(&[]))));
-        ran.extend(is_all.then(|| timed("scenarios, alone", || scenarios::check(&[]))));
-        let drill = || run::python_suite("tests/backup/run.py", &[], run::LONG_TIMEOUT);
-        ran.extend(is_all.then(|| timed("restore drill, alone", drill)));
-        let sinks = || run::python_suite("tests/sinks/run.py", &[], run::LONG_TIMEOUT);
-        ran.extend(is_all.then(|| timed("sinks, alone", sinks)));
-        match is_all.then(kubernetes::obstacle).flatten() {
-            Some(note) => figures.not_run += &note,
-            None => {
-                ran.extend(is_all.then(|| timed("Kubernetes, alone", || kubernetes::check(&[]))))
-            }
+        if is_all {
+            ran.push(timed("Kafka clients, alone", kafka::check_timed));
+            ran.extend(run_last_checks(figures));
         }
     }
     Ok(ran)
@@ -308,6 +298,25 @@ fn other_checks(choice: &Choice, has_passed: bool) -> Vec<Job<'static>> {
     ];
     let chosen = checks.into_iter().filter(|(is_chosen, ..)| *is_chosen);
     chosen.map(|(_, name, check)| Job::Other(name, check)).collect()
+}
+
+/// Runs the long checks that need a machine with little load. Kubernetes takes longer than the others
+/// together and mostly waits, so they run beside it, one after another.
+fn run_last_checks(figures: &mut Figures) -> Vec<SuiteFigures> {
+    let suite = |program: &'static str| -> Check {
+        Box::new(move || run::python_suite(program, &[], run::LONG_TIMEOUT))
+    };
+    let jobs = [
+        Job::Other("Kubernetes", Box::new(|| kubernetes::check(&[]))),
+        Job::Other("console", Box::new(|| console::check(&[]))),
+        Job::Other("Python package", Box::new(|| python::check(&[]))),
+        Job::Other("scenarios", Box::new(|| scenarios::check(&[]))),
+        Job::Other("restore drill", suite("tests/backup/run.py")),
+        Job::Other("sinks", suite("tests/sinks/run.py")),
+    ];
+    let Some(note) = kubernetes::obstacle() else { return run::in_parallel(&jobs, 2, Job::run) };
+    figures.not_run += &note;
+    jobs[1..].iter().map(Job::run).collect()
 }
 
 /// Removes the tests that must run alone from their suites, and returns each as a suite.
