@@ -140,9 +140,9 @@ impl RawClient {
         polled(place, from, answer)
     }
 
-    /// Returns the log start and end. The end is requested first because a quorum confirms that
-    /// response. The confirmation also guarantees that the log start, which is read afterwards, is
-    /// up to date.
+    /// Returns the log start and end. It requests the end first, because only that request makes
+    /// the node confirm its leadership with a quorum. The log start that it reads afterwards is
+    /// therefore up to date too.
     pub(super) async fn offsets(
         &self,
         node: u64,

@@ -17,7 +17,7 @@ pub(super) struct Events {
 }
 
 impl Events {
-    /// Returns once the stream has its position, at the end of the topic.
+    /// Opens a stream at the end of the topic, and waits for its `start` event.
     pub(super) async fn open(curl: &Curl, topic: &str) -> Result<Self> {
         let mut events = Self::resume(curl, topic, "")?;
         ensure!(events.next_with("id").await?["event"] == "start");
@@ -31,7 +31,8 @@ impl Events {
         Ok(Self { lines, last_id: id.to_owned(), _curl: child })
     }
 
-    /// The data of the next event, with its name as `event`. It is null at the end of the stream.
+    /// Returns the next event's JSON data, with the event's name added as the field `event`.
+    /// Returns null at the end of the stream.
     pub(super) async fn next(&mut self) -> Result<Value> {
         let fields = self.next_with("data").await?;
         let Some(data) = fields["data"].as_str() else { return Ok(Value::Null) };
@@ -111,7 +112,7 @@ pub(super) async fn a_stream_misses_nothing_when_its_node_or_a_leader_is_killed(
     resumed.expect(30..90).await?;
     kept.expect(0..90).await?;
 
-    // A backlog has ids between its events. Continue at each of them.
+    // While a stream catches up, it sends an `id` at least every 256 KiB. Reconnect at each `id`.
     let (mut id, mut numbers) = (cut.last_id, Vec::new());
     while numbers.len() < 60 {
         let (mut events, before) = (Events::resume(&other, "live", &id)?, numbers.len());

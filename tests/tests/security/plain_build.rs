@@ -1,5 +1,5 @@
-//! A `quipu` that is built without its feature `failpoints` cannot be made to fail, whatever else cargo
-//! builds together with it.
+//! Failpoints cannot be armed in a `quipu` binary that is built without the feature `failpoints`,
+//! even if cargo builds other packages together with it.
 
 use std::process::Command;
 
@@ -35,7 +35,8 @@ fn a_plain_build_contains_no_failpoints() -> Result<()> {
 
 #[test]
 fn a_build_of_the_whole_workspace_cannot_arm_failpoints() -> Result<()> {
-    // The simulator enables the feature of this package, so the server must not decide by it.
+    // The simulator enables `failpoints` in `quipu-failpoint` for the whole build. Other crates
+    // must therefore not use its `IS_BUILT_IN` to decide whether failpoints can be armed.
     assert_eq!(with_failpoints(&["--workspace"])?, ["quipu-failpoint"]);
     let search = ["-rlw", "--include=*.rs", "IS_BUILT_IN", "crates"];
     let files = printed(Command::new("grep").args(search))?;

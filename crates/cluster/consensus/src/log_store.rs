@@ -29,8 +29,9 @@ mod tests;
 
 pub(crate) use size::LogSize;
 
-/// Maximum size of one AppendEntries request and of one apply step. It is below
-/// `PEER_APPEND_BYTES_MAX` so that several requests can be in flight instead of one.
+/// Maximum size of one AppendEntries request and of one apply step. A session limits the bytes in
+/// flight, so requests that are smaller than `PEER_APPEND_BYTES_MAX` let it send more of them
+/// before it waits for a response.
 const READ_BYTES_MAX: usize = 1 << 20;
 
 const _: () = assert!(READ_BYTES_MAX <= limits::PEER_APPEND_BYTES_MAX);

@@ -1,5 +1,5 @@
-//! A shard's ownership of a partition. Partitions move between shards, so the ownership records
-//! which move placed the partition on this shard and whether the partition is moving.
+//! A shard's ownership of a partition. Partitions move between shards. For each of its partitions,
+//! a shard therefore stores which move placed it there and whether it is moving.
 //!
 //! The byte layout is in `docs/formats/bundle.md`.
 
@@ -10,11 +10,11 @@ use crate::row::InvalidRow;
 
 /// The number of directory generations reserved for one move. (A generation is a number that
 /// distinguishes successive directories of the same partition.) A move needs several generations,
-/// because the partition may be closed and received again before a checkpoint has released its
-/// first directory.
+/// because the partition may be closed and received again while the durable checkpoint still needs
+/// the old directory.
 const GENERATIONS_PER_MOVE: u32 = 1 << 4;
-/// The first generation number for partitions that moved here. Partitions that were opened here use
-/// lower numbers.
+/// The first generation number for partitions that moved here. Partitions that were created here
+/// use lower numbers.
 const MOVED: u32 = 1 << 31;
 
 /// Bits of the first byte. Persisted; never reuse.

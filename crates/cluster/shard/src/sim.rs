@@ -17,7 +17,7 @@ use crate::{GroupTable, Shard};
 
 /// The dependencies of a simulated shard.
 pub struct SimEnv {
-    /// Its rows.
+    /// The key-value store for its checkpoints.
     pub kv: Store,
     /// Its partitions' files.
     pub partitions: PartitionEnv,

@@ -111,9 +111,9 @@ impl JournalModel {
         let mut whole = self.base.clone();
         self.records.iter().for_each(|record| whole.apply(record));
         format!(
-            "the recovered journal does not match any prefix of the calls that includes the \
-             {acknowledged} acknowledged calls, of {} in total:\n  recovered: {}\n  at the \
-             previous start: {}\n  after all calls: {}",
+            "the recovered journal matches neither the state after the {acknowledged} \
+             acknowledged calls nor any later state ({} calls in total):\n  recovered: {}\n  at \
+             the previous start: {}\n  after all calls: {}",
             self.records.len(),
             found.describe(),
             self.base.describe(),

@@ -33,7 +33,7 @@ async fn frameworks_create_their_topics_with_the_names_and_settings_that_kafka_a
 -> Result<()> {
     let node = DevNode::start(&[]).await?;
     let mut kafka = KafkaConnection::connect(node.kafka_address()).await?;
-    // The changelog of a versioned store in Kafka Streams, with common settings of a template.
+    // The settings of a Kafka Streams changelog topic for a versioned store, and other common ones.
     let configs = [
         ("cleanup.policy", "compact"),
         ("min.compaction.lag.ms", "2678400000"),

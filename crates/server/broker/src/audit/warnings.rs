@@ -6,7 +6,7 @@ use quipu_types::FormatLevel;
 use crate::{Broker, NodeWarning};
 
 impl Broker {
-    /// What keeps this node's audit records from being stored.
+    /// Returns a warning if this node cannot store its audit records.
     #[must_use]
     pub fn audit_warnings(&self) -> Vec<NodeWarning> {
         let Some(recorder) = self.audit() else { return Vec::new() };
