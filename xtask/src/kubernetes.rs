@@ -16,7 +16,8 @@ pub(crate) fn kubernetes(args: &[String]) -> Result<()> {
 
 /// Runs the scenarios with the existing binary.
 pub(crate) fn check(args: &[String]) -> Result<()> {
-    run::python_suite("deploy/tests/kubernetes/run.py", args, run::LONG_TIMEOUT)
+    // On two busy cores, all scenarios together take an hour and a half.
+    run::python_suite("deploy/tests/kubernetes/run.py", args, 2 * run::LONG_TIMEOUT)
 }
 
 /// What this machine lacks, as a paragraph of the test report. If the probe itself fails, so does
