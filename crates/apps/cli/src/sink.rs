@@ -49,7 +49,7 @@ fn failure(error: Error) -> anyhow::Error {
     let sink = error.to_string();
     let cause = match error.cause {
         cause @ Cause::Setting { .. } => Failure::usage(cause.to_string()),
-        Cause::Cluster(cause) => cause.into(),
+        Cause::Cluster(cause) | Cause::TargetReplaced(cause) => cause.into(),
         Cause::Objects(cause) => cause.into(),
     };
     cause.context(sink)

@@ -17,6 +17,9 @@ pub enum Cause {
     Setting { key: String, why: String },
     #[error(transparent)]
     Cluster(#[from] quipu_client::Error),
+    /// Another cluster has replaced the one that receives the copies, and may lack earlier copies.
+    #[error(transparent)]
+    TargetReplaced(quipu_client::Error),
     #[error(transparent)]
     Objects(#[from] quipu_objects::Error),
 }
@@ -28,7 +31,7 @@ impl Cause {
 
     pub(crate) fn is_temporary(&self) -> bool {
         match self {
-            Self::Setting { .. } => false,
+            Self::Setting { .. } | Self::TargetReplaced(_) => false,
             Self::Cluster(error) => {
                 error.is_unavailable()
                     || error.retry() != quipu_client::Retry::Never

@@ -48,7 +48,7 @@ impl Sinks {
         }
     }
 
-    /// Delivers events until `stop` resolves, a sink cannot start, or the cluster is replaced. In
+    /// Delivers events until `stop` resolves, a sink cannot start, or a cluster is replaced. In
     /// each case all sinks finish their current deliveries and commit.
     pub async fn run(&self, stop: impl Future) -> Result<(), Error> {
         let all = join_all(self.sinks.iter().map(async |(source, kind)| {
@@ -75,13 +75,15 @@ impl Sinks {
     }
 }
 
-/// After an error, starts the sink again at its group's position. Only a permanent error before the
-/// first join is returned. A later one may be due to one event, which must not stop the other sinks.
+/// After an error, starts the sink again at its group's position. It returns only a permanent error
+/// before the first join, or a replaced target. Any other error may be due to one event, which must
+/// not stop the other sinks.
 async fn supervise(source: &Arc<Source>, kind: &Kind) -> Result<(), Cause> {
     let mut pause = PAUSE_MIN;
     while !source.stop.is_cancelled() {
         match Box::pin(deliver(source, kind)).await {
             Err(Cause::Cluster(quipu_client::Error::Closed)) if source.stop.is_cancelled() => {}
+            Err(cause @ Cause::TargetReplaced(_)) => return Err(cause),
             Err(cause) if cause.is_temporary() || source.is_member().is_some() => {
                 _ = source.back_off(&mut pause, cause).await;
             }
@@ -104,7 +106,8 @@ async fn deliver(source: &Arc<Source>, kind: &Kind) -> Result<(), Cause> {
         }
         Kind::Topic(config) => {
             let mut copier = unless_stopped(source, Copier::open(config, source)).await?;
-            in_group(source, async |consumer| copier.run(source, consumer).await).await
+            let ended = in_group(source, async |consumer| copier.run(source, consumer).await).await;
+            copier.check_target().and(ended)
         }
     }
 }

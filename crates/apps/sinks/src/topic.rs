@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use futures::FutureExt;
 use quipu_client::{
     Client, Consumer, Error, ErrorCode, Message, NewRecord, Producer, Record, Result, Security,
     TokenSource, framework, partition_for_key,
@@ -56,6 +57,12 @@ impl Copier {
             ended = Box::pin(self.copy_all(source, consumer)) => ended,
             error = framework::cluster_replaced(&target) => Err(error),
         }
+    }
+
+    /// Fails if another cluster has replaced the target.
+    pub(crate) fn check_target(&self) -> Result<(), Cause> {
+        let replaced = framework::cluster_replaced(&self.client).now_or_never();
+        replaced.map_or(Ok(()), |error| Err(Cause::TargetReplaced(error)))
     }
 
     async fn copy_all(&mut self, source: &Source, consumer: &mut Consumer) -> Result<()> {
