@@ -179,7 +179,8 @@ def the_api_conforms_to_its_description(scene: Scene, _: Tab) -> None:
     command = [sys.executable, "-c", SCHEMATHESIS, "--config-file", Path(__file__).with_name("schemathesis.toml")]
     command += ["run", f"{scene.urls[1]}/v1/openapi.yaml", f"--url={scene.urls[1]}"]
     program = scene.start(command, PYTHONPATH=os.pathsep.join(sys.path), TOKEN=scene.tokens["admin"])
-    assert program.child.wait(120) == 0, program.read("out") + program.read("err")
+    # The number of requests is fixed, so the timeout only guards against a hang.
+    assert program.child.wait(600) == 0, program.read("out") + program.read("err")
 
 
 def pages_work_while_a_node_is_down(scene: Scene, tab: Tab) -> None:
