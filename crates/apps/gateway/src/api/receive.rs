@@ -1,5 +1,6 @@
 //! Waits for the records of a queue, and locks them. The caller never sees an exhausted record.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use futures::future::{LocalBoxFuture, join_all};
 use quipu_client::queue::{Locked, Receipt, Receiver};
 use quipu_insight::document::Document;
 use quipu_runtime::OnExit;
+use quipu_types::limits::QUEUE_RECEIVER_BYTES_MAX;
 use quipu_worker::Failure;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -156,9 +158,16 @@ pub(super) async fn poll(
 
 fn receiver(call: &Call, queues: &[(String, String)]) -> Receiver {
     let receiver = call.session.client.queues().receiver(queues.iter().cloned());
-    let agent = call.exchange.header("user-agent").and_then(|it| it.split_whitespace().next());
-    let holder = format!("{} ({})", agent.unwrap_or("HTTP client"), call.exchange.peer.address);
+    let holder = holder(call.exchange.header("user-agent"), call.exchange.peer.address);
     receiver.named(&holder).max_bytes(RECEIVE_BYTES_MAX)
+}
+
+/// Names the holder of a lock. A long agent is cut, so that the caller cannot hide its address.
+fn holder(agent: Option<&str>, address: IpAddr) -> String {
+    let name = agent.and_then(|it| it.split_whitespace().next()).unwrap_or("HTTP client");
+    let address = format!(" ({address})");
+    let end = name.floor_char_boundary(QUEUE_RECEIVER_BYTES_MAX - address.len());
+    format!("{}{address}", &name[..end])
 }
 
 async fn ready(call: &Call, receiver: &mut Receiver, wait: Duration) -> Result<bool> {
@@ -190,4 +199,18 @@ async fn take(call: Arc<Call>, locked: Vec<Locked>) -> Result<Taken> {
     }));
     drop(Unsent::new(&call, held.receipts.split_off(lines.len())));
     held.respond("records", &lines, None).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_holder_keeps_its_address_however_long_the_agent_is() {
+        assert_eq!(holder(Some("billing/2 (Linux)"), [10, 0, 0, 7].into()), "billing/2 (10.0.0.7)");
+        let longest = IpAddr::from([0xabcd_u16; 8]);
+        let cut = holder(Some(&"é".repeat(100)), longest);
+        assert!(cut.len() <= QUEUE_RECEIVER_BYTES_MAX, "{cut}");
+        assert!(cut.ends_with(&format!("é ({longest})")), "{cut}");
+    }
 }
