@@ -98,16 +98,15 @@ async fn deliver(source: &Arc<Source>, kind: &Kind) -> Result<(), Cause> {
         Kind::Webhook(config) => Ok(Box::pin(Webhook::new(config)?.run(source)).await?),
         Kind::File(config) => {
             let files = unless_stopped(source, Files::open(config)).await?;
-            in_group(source, async |consumer| files.run(source, consumer).await).await
+            in_group(source, async |consumer| Ok(files.run(source, consumer).await?)).await
         }
         Kind::Elasticsearch(config) => {
             let index = Elasticsearch::new(config)?;
-            in_group(source, async |consumer| index.run(source, consumer).await).await
+            in_group(source, async |consumer| Ok(index.run(source, consumer).await?)).await
         }
         Kind::Topic(config) => {
             let mut copier = unless_stopped(source, Copier::open(config, source)).await?;
-            let ended = in_group(source, async |consumer| copier.run(source, consumer).await).await;
-            copier.check_target().and(ended)
+            in_group(source, async |consumer| copier.run(source, consumer).await).await
         }
     }
 }
@@ -121,10 +120,10 @@ async fn unless_stopped<T>(
 
 async fn in_group(
     source: &Source,
-    work: impl AsyncFnOnce(&mut Consumer) -> quipu_client::Result<()>,
+    work: impl AsyncFnOnce(&mut Consumer) -> Result<(), Cause>,
 ) -> Result<(), Cause> {
     let mut consumer = Box::pin(source.consumer().join()).await?;
     source.joined(consumer.state());
     let result = Box::pin(work(&mut consumer)).await;
-    Ok(result.and(consumer.shutdown(LEAVE_WAIT).await)?)
+    result.and(consumer.shutdown(LEAVE_WAIT).await.map_err(Cause::from))
 }

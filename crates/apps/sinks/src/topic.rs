@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use futures::FutureExt;
 use quipu_client::{
     Client, Consumer, Error, ErrorCode, Message, NewRecord, Producer, Record, Result, Security,
     TokenSource, framework, partition_for_key,
@@ -51,18 +50,18 @@ impl Copier {
         Ok(Self { client, producer, target: to.as_str().into(), partitions, sample: *sample })
     }
 
-    pub(crate) async fn run(&mut self, source: &Source, consumer: &mut Consumer) -> Result<()> {
+    pub(crate) async fn run(
+        &mut self,
+        source: &Source,
+        consumer: &mut Consumer,
+    ) -> Result<(), Cause> {
         let target = self.client.clone();
         tokio::select! {
-            ended = Box::pin(self.copy_all(source, consumer)) => ended,
-            error = framework::cluster_replaced(&target) => Err(error),
+            // Any other error would start the sink again, with the new cluster as its target.
+            biased;
+            error = framework::cluster_replaced(&target) => Err(Cause::TargetReplaced(error)),
+            ended = Box::pin(self.copy_all(source, consumer)) => Ok(ended?),
         }
-    }
-
-    /// Fails if another cluster has replaced the target.
-    pub(crate) fn check_target(&self) -> Result<(), Cause> {
-        let replaced = framework::cluster_replaced(&self.client).now_or_never();
-        replaced.map_or(Ok(()), |error| Err(Cause::TargetReplaced(error)))
     }
 
     async fn copy_all(&mut self, source: &Source, consumer: &mut Consumer) -> Result<()> {
