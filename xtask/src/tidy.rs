@@ -192,7 +192,9 @@ fn source(path: &Path, breaches: &mut Vec<String>) -> Result<()> {
     if name == "lib.rs" {
         let is_sdk = shown.to_string().starts_with("crates/sdk/");
         let start = if is_sdk { r#"doc = include_str!("../README.md")"# } else { "//!" };
-        if !text.lines().take(2).any(|line| line.contains(start)) {
+        let first = text.lines().find(|line| !line.starts_with("// ")).unwrap_or_default();
+        let opening = if is_sdk { "#![" } else { start };
+        if !(first.starts_with(opening) && first.contains(start)) {
             breaches.push(format!("{shown}: a crate must start with its documentation: {start}"));
         }
     }
