@@ -89,7 +89,7 @@ fn show_moves(global: &Global, moves: &[ReplicaMove]) -> anyhow::Result<()> {
 async fn info(global: &Global, admin: &Admin) -> anyhow::Result<()> {
     let mut cluster = admin.describe_cluster().await?;
     warn_if_isolated(&cluster);
-    quipu_insight::leaders::complete_shards(admin, &mut cluster).await;
+    quipu_client::framework::leaders::complete_shards(admin, &mut cluster).await;
     if global.output == Format::Raw {
         return output::line(&cluster.cluster_id);
     }

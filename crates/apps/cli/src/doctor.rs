@@ -6,6 +6,7 @@ use std::path::Path;
 
 use anyhow::Context;
 use quipu_client::Client;
+use quipu_client::framework::leaders::NODE_WAIT;
 use quipu_insight::doctor::cluster::{self, Sample};
 use quipu_insight::doctor::finding::{Finding, Severity};
 use quipu_insight::doctor::{kafka, nodes, views};
@@ -75,5 +76,5 @@ async fn examine(global: &Global, args: &DoctorArgs) -> anyhow::Result<Vec<Findi
 
 async fn connect(target: &connect::Target) -> quipu_client::Result<Client> {
     let client = target.builder("quipu-doctor");
-    client.connect_timeout(views::NODE_WAIT).request_timeout(views::CLUSTER_WAIT).connect().await
+    client.connect_timeout(NODE_WAIT).request_timeout(views::CLUSTER_WAIT).connect().await
 }

@@ -6,6 +6,7 @@ use std::sync::Once;
 use std::time::Duration;
 
 use futures::StreamExt as _;
+use quipu_client::framework::leaders;
 use quipu_client::{
     Client, Consumer, ConsumerEvent, End, Error, Record, Start, TopicPartition, stop_signal,
 };
@@ -208,8 +209,7 @@ fn print(
         }
         if let (true, Start::Offset(offset), End::Latest) = (is_empty, start, end) {
             let topic = quipu_client::framework::topic(&client, &args.topic).await?;
-            let ends =
-                quipu_insight::leaders::high_watermarks(&client.admin(), topic.name()).await?;
+            let ends = leaders::high_watermarks(&client.admin(), topic.name()).await?;
             let is_read =
                 |index: &u32| args.partitions.is_empty() || args.partitions.contains(index);
             let ends = ends.into_iter().filter(|(index, _)| is_read(index));

@@ -6,8 +6,9 @@ pub(crate) mod approval;
 use std::collections::BTreeMap;
 
 use indicatif::HumanBytes;
+use quipu_client::framework::leaders;
 use quipu_client::{Admin, Alias, GrownTopic, NewTopic, TopicChange, TopicDescription};
-use quipu_insight::{flows, leaders, queues};
+use quipu_insight::{flows, queues};
 use quipu_types::{ErrorCode, named, stream};
 use serde::Serialize;
 

@@ -1,11 +1,11 @@
 //! `quipu transaction`: lists unfinished transactions, and aborts one.
 
+use quipu_client::framework::leaders::high_watermarks;
 use quipu_client::{
     Admin, Client, ErrorCode, GroupDescription, Start, Transaction, TransactionTopic,
 };
 use quipu_insight::doctor::groups::STUCK_AFTER_MS;
 use quipu_insight::doctor::transactions::sample;
-use quipu_insight::leaders::high_watermarks;
 use quipu_insight::text::duration;
 
 use crate::args::{Global, TransactionVerb};

@@ -8,11 +8,10 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quipu_client::framework::leaders::high_watermarks;
 use quipu_client::{
     Client, End, Error, ErrorCode, OffsetAt, Record, Result, Start, TopicId, framework,
 };
-
-use crate::leaders::high_watermarks;
 
 /// Maximum number of partitions of an extent, so that a token fits into a URL or a header.
 pub const PARTITIONS_MAX: usize = 256;

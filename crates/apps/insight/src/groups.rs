@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::StreamExt;
+use quipu_client::framework::leaders;
 use quipu_client::{Admin, Client, GroupDescription, GroupPartition, Result, Start, TimestampMs};
 use serde::Serialize;
 
+use crate::document;
 use crate::text::duration;
-use crate::{document, leaders};
 
 /// Describes a group, including the partitions of its topics in which it has neither an owner nor a
 /// position. A consumer that crashed before it committed there has yet to read all their records.

@@ -10,7 +10,6 @@ pub mod filter;
 pub mod flows;
 pub mod groups;
 pub mod json;
-pub mod leaders;
 pub mod queues;
 pub mod replay;
 pub mod scan;

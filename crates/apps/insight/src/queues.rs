@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use quipu_client::framework::leaders;
 use quipu_client::queue::{Queue, QueueDescription, QueueEntry, QueuePartition, Queues};
 use quipu_client::{Client, Error, ErrorCode, Record, Result, Start, TimestampMs};
 use quipu_types::named;
@@ -301,7 +302,7 @@ impl Status {
     ) -> Result<Vec<Move>> {
         // The client may have cached fewer partitions, and a missing one would start at its first record.
         Box::pin(quipu_client::framework::current_topic(client, &self.topic)).await?;
-        let ends = Box::pin(crate::leaders::high_watermarks(&client.admin(), &self.topic)).await?;
+        let ends = Box::pin(leaders::high_watermarks(&client.admin(), &self.topic)).await?;
         let starts = Box::pin(positions(client, &self.topic, to, note)).await?;
         let before = |index| self.partitions.iter().find(|it| it.partition == index);
         let moves = starts.into_iter().map(|(partition, start)| Move {

@@ -1,6 +1,8 @@
 //! What Quipu's other crates need beyond the public API, together with the methods that are marked
 //! `#[doc(hidden)]`. Not for applications: it may change in any release.
 
+pub mod leaders;
+
 use std::sync::Arc;
 use std::time::Duration;
 

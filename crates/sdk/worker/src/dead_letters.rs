@@ -9,9 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
+use quipu_client::framework::leaders;
 use quipu_client::{
-    Admin, Client, Codec, Delivery, End, Error, GroupOffset, NewRecord, NodeId, OutOfRange,
-    PartitionDescription, Producer, Reader, Record, Result, Start, TopicPartition, framework,
+    Admin, Client, Codec, Delivery, End, Error, GroupOffset, NewRecord, OutOfRange, Producer,
+    Reader, Record, Result, Start, TopicPartition, framework,
 };
 use quipu_types::ErrorCode;
 use quipu_types::dead_letters::{GROUP, Settled, TOPIC_SUFFIX};
@@ -125,8 +126,8 @@ impl DeadLetters {
     /// All topics that have or had dead letters.
     ///
     /// # Errors
-    /// If no node responds. `LEADER_UNKNOWN` if a count would be incomplete, because a partition has
-    /// no leader.
+    /// If no node responds. `LEADER_UNKNOWN` if a count would be incomplete, because the leader
+    /// of a partition is unknown or does not respond.
     pub async fn topics(&self) -> Result<Vec<DeadLetterTopic>> {
         let admin = self.client.admin();
         let mut topics: BTreeMap<Arc<str>, BTreeMap<u32, Settled>> = BTreeMap::new();
@@ -550,26 +551,22 @@ async fn stored(admin: &Admin) -> Result<BTreeMap<TopicPartition, GroupOffset>> 
     }
 }
 
-/// The offsets that each partition of a topic retains. A node knows them only for its own replicas,
-/// so the others are requested from their leaders.
+/// The offsets that each partition of a topic retains.
 async fn bounds(admin: &Admin, topic: &str) -> Result<BTreeMap<u32, Range<u64>>> {
-    let known = |it: &PartitionDescription| Some((it.index, it.log_start?..it.high_watermark?));
-    let partitions = admin.describe_topic(topic).await?.partitions;
-    let mut found: BTreeMap<_, _> = partitions.iter().filter_map(known).collect();
-    for PartitionDescription { index, leader, .. } in partitions {
-        if let Some(leader) = leader.filter(|_| !found.contains_key(&index)) {
-            let described = admin.describe_topic_at(NodeId::new(leader), topic).await?;
-            found.extend(described.partitions.iter().filter_map(known));
-        }
-        if !found.contains_key(&index) {
+    let mut topics = [admin.describe_topic(topic).await?];
+    leaders::complete_topics(admin, &mut topics).await;
+    let bounds = topics[0].partitions.iter().map(|it| {
+        let (Some(start), Some(end)) = (it.log_start, it.high_watermark) else {
             let text = format!(
-                "cannot count the dead letters of {topic}/{index}, because it has no leader: run \
-                 `quipu doctor`"
+                "cannot count the dead letters of {topic}/{}, because no leader responds: run \
+                 `quipu doctor`",
+                it.index
             );
             return Err(Error::local(ErrorCode::LeaderUnknown, text));
-        }
-    }
-    Ok(found)
+        };
+        Ok((it.index, start..end))
+    });
+    bounds.collect()
 }
 
 /// Settles whole ranges, because the gap after a restore can have billions of offsets.

@@ -2,9 +2,10 @@
 
 use maud::{Markup, html};
 use quipu_client::TopicDescription;
+use quipu_client::framework::leaders;
 use quipu_gateway::Result;
 use quipu_insight::summary::Summary;
-use quipu_insight::{leaders, text};
+use quipu_insight::text;
 
 use crate::parts::{self, Tone, figure, row};
 use crate::url::Url;

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use quipu_client::framework::leaders::NODE_WAIT;
 use quipu_client::{Admin, NodeDescription, NodeId};
 use quipu_types::named;
-
-use crate::doctor::views::NODE_WAIT;
 
 /// The number of digits of a digest that tables and messages show.
 const SHOWN_DIGITS: usize = 16;

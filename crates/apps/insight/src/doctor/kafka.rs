@@ -1,9 +1,10 @@
 //! Finds advertised Kafka addresses to which this machine cannot connect.
 
+use quipu_client::framework::leaders::NODE_WAIT;
 use tokio::net::TcpStream;
 
 use super::finding::{Finding, Severity};
-use super::views::{NODE_WAIT, Views};
+use super::views::Views;
 
 /// The findings are notes, because each listener serves one network, which need not be this
 /// machine's. An address that does not work for its own node is a problem that the node reports.

@@ -1,10 +1,10 @@
 //! Finds transactions that have been unfinished for long. Readers wait at their first records.
 
+use quipu_client::framework::leaders::NODE_WAIT;
 use quipu_client::{Admin, Transaction};
 
 use super::finding::{Finding, Severity};
 use super::groups::STUCK_AFTER_MS;
-use super::views::NODE_WAIT;
 use crate::text::{duration, quoted};
 
 /// Flink keeps a transaction open from one checkpoint to the next, which can take minutes. A younger

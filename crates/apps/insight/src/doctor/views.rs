@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use quipu_client::framework::leaders::NODE_WAIT;
 use quipu_client::{Admin, ClusterDescription, NodeDescription, NodeId};
 use quipu_types::marker::problem;
 
-/// How long a node may take to respond.
-pub const NODE_WAIT: Duration = Duration::from_secs(4);
 /// How long to wait for the first response from any node.
 pub const CLUSTER_WAIT: Duration = Duration::from_secs(8);
 

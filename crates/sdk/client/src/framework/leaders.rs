@@ -2,11 +2,14 @@
 //! indexes only for its own replicas. If a leader does not respond, its figures stay unknown.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use futures::future::join_all;
-use quipu_client::{Admin, ClusterDescription, NodeId, TopicDescription};
 
-use crate::doctor::views::NODE_WAIT;
+use crate::{Admin, ClusterDescription, NodeId, Result, TopicDescription};
+
+/// How long a node may take to respond.
+pub const NODE_WAIT: Duration = Duration::from_secs(4);
 
 /// Adds the offsets and sizes of the partitions that the responding node has no replica of.
 pub async fn complete_topics(admin: &Admin, topics: &mut [TopicDescription]) {
@@ -35,10 +38,7 @@ pub async fn complete_topics(admin: &Admin, topics: &mut [TopicDescription]) {
 
 /// The high watermark of each partition of a topic. While a transaction is open, it is above the end
 /// that readers see, and the offsets in between are valid positions.
-pub async fn high_watermarks(
-    admin: &Admin,
-    topic: &str,
-) -> quipu_client::Result<BTreeMap<u32, u64>> {
+pub async fn high_watermarks(admin: &Admin, topic: &str) -> Result<BTreeMap<u32, u64>> {
     let mut topics = [admin.describe_topic(topic).await?];
     // A follower's figure may be too low, so all of them are requested from the leaders.
     topics[0].partitions.iter_mut().for_each(|it| it.size_bytes = None);
@@ -61,7 +61,7 @@ pub async fn complete_shards(admin: &Admin, cluster: &mut ClusterDescription) {
 }
 
 /// Queries the nodes concurrently, and returns the responses that arrive in time.
-async fn responses<T, F: Future<Output = quipu_client::Result<T>>>(
+async fn responses<T, F: Future<Output = Result<T>>>(
     nodes: BTreeSet<u64>,
     query: impl Fn(NodeId) -> F,
 ) -> BTreeMap<u64, T> {
