@@ -173,8 +173,10 @@ async fn a_compacted_log_is_repaired_and_no_deleted_key_reappears() -> Result<()
 async fn a_crash_while_a_compacted_log_is_repaired_loses_nothing() -> Result<()> {
     let (mut cluster, client, mut orders) = start().await?;
     until("compaction", WAIT, async || {
-        let first = segments(&cluster, 1)?.first().cloned().context("the node has no segment")?;
-        ensure!(std::fs::metadata(&first)?.len() < 200 << 10, "the segment has not shrunk");
+        let files = segments(&cluster, 1)?;
+        // The last segment is in the write buffer until the next checkpoint.
+        ensure!(files.len() > 3, "too few segments: {files:?}");
+        ensure!(std::fs::metadata(&files[0])?.len() < 200 << 10, "the segment has not shrunk");
         Ok(())
     })
     .await?;
