@@ -77,7 +77,8 @@ pub struct ShardStateMachine {
 
 /// A partition this shard hosts.
 struct PartitionEntry {
-    partition: Partition,
+    /// Boxed, because a B-tree that is filled in order leaves half of its slots empty.
+    partition: Box<Partition>,
     /// The log index of the entry that opened the partition. Reopening the partition changes it.
     opened: LogIndex,
     epoch_base: i32,
@@ -177,7 +178,7 @@ impl ShardStateMachine {
         let env = self.partition_env(row.generation, row.config);
         let partition = Partition::open(&env, id, checkpoint).map_err(|error| error.to_string())?;
         Ok(PartitionEntry {
-            partition,
+            partition: Box::new(partition),
             opened: row.opened,
             epoch_base: row.epoch_base,
             config: row.config,
@@ -202,7 +203,7 @@ impl ShardStateMachine {
         let checkpoint = Bytes::new();
         let row = PartitionRow { opened, epoch_base, config, generation, ownership, checkpoint };
         let hosted = self
-            .open_hosted(id, &row, PartitionCheckpoint::default())
+            .open_hosted(id, &row, PartitionCheckpoint::empty())
             .map_err(|reason| failed("open partition", id, reason))?;
         Ok(PartitionEntry { is_row_stale: true, ..hosted })
     }

@@ -1,7 +1,7 @@
 //! A partition's state as bytes. Byte tables: `docs/formats/partition-checkpoint.md`.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quipu_delivery::Queues;
@@ -89,6 +89,13 @@ impl PartitionCheckpoint {
         + Slots::BYTES_MAX
         + quipu_delivery::STATE_BYTES_MAX
         + CRC_BYTES;
+
+    /// The state of a new partition. All new partitions share its tables until they change them.
+    #[must_use]
+    pub fn empty() -> Self {
+        static EMPTY: LazyLock<PartitionCheckpoint> = LazyLock::new(PartitionCheckpoint::default);
+        EMPTY.clone()
+    }
 
     /// A state with no producers, queues or segment file. It describes a partition while its data
     /// is being copied from elsewhere.

@@ -78,7 +78,7 @@ impl ShardStateMachine {
         let taken = Partition::take_over(&env, partition, progress)
             .map_err(|error| failed("take over the files of", partition, error))?;
         let hosted = self.hosted.get_mut(&partition).expect("the partition was looked up above");
-        hosted.partition = taken;
+        *hosted.partition = taken;
         quipu_failpoint::hit("shard.move.take-over.after");
         Ok(Outcome::Imported(progress))
     }
