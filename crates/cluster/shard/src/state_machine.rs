@@ -203,7 +203,7 @@ impl ShardStateMachine {
         let checkpoint = Bytes::new();
         let row = PartitionRow { opened, epoch_base, config, generation, ownership, checkpoint };
         let hosted = self
-            .open_hosted(id, &row, PartitionCheckpoint::empty())
+            .open_hosted(id, &row, PartitionCheckpoint::default())
             .map_err(|reason| failed("open partition", id, reason))?;
         Ok(PartitionEntry { is_row_stale: true, ..hosted })
     }

@@ -35,7 +35,7 @@ const CRC_BYTES: usize = 4;
 
 /// A partition's state, from which the partition continues after a restart. A snapshot carries the
 /// same state without the log end. The default value describes a new partition.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionCheckpoint {
     pub(crate) progress: Progress,
     /// Where the log ends on this replica. Segment boundaries differ between replicas.
@@ -44,6 +44,21 @@ pub struct PartitionCheckpoint {
     pub(crate) queues: Arc<Queues>,
     pub(crate) slots: Slots,
     pub(crate) transactions: Arc<Transactions>,
+}
+
+impl Default for PartitionCheckpoint {
+    /// The state of a new partition. All new partitions share its tables until they change them.
+    fn default() -> Self {
+        static EMPTY: LazyLock<PartitionCheckpoint> = LazyLock::new(|| PartitionCheckpoint {
+            progress: Progress::default(),
+            end: LogEnd::default(),
+            producers: Arc::default(),
+            queues: Arc::default(),
+            slots: Slots::default(),
+            transactions: Arc::default(),
+        });
+        EMPTY.clone()
+    }
 }
 
 /// The bytes are not a valid checkpoint, or were written by a newer release.
@@ -89,13 +104,6 @@ impl PartitionCheckpoint {
         + Slots::BYTES_MAX
         + quipu_delivery::STATE_BYTES_MAX
         + CRC_BYTES;
-
-    /// The state of a new partition. All new partitions share its tables until they change them.
-    #[must_use]
-    pub fn empty() -> Self {
-        static EMPTY: LazyLock<PartitionCheckpoint> = LazyLock::new(PartitionCheckpoint::default);
-        EMPTY.clone()
-    }
 
     /// A state with no producers, queues or segment file. It describes a partition while its data
     /// is being copied from elsewhere.
