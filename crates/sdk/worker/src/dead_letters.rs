@@ -555,8 +555,12 @@ async fn stored(admin: &Admin) -> Result<BTreeMap<TopicPartition, GroupOffset>> 
 async fn bounds(admin: &Admin, topic: &str) -> Result<BTreeMap<u32, Range<u64>>> {
     let mut topics = [admin.describe_topic(topic).await?];
     leaders::complete_topics(admin, &mut topics).await;
-    let bounds = topics[0].partitions.iter().map(|it| {
+
+    let mut bounds = BTreeMap::new();
+    for it in &topics[0].partitions {
         let (Some(start), Some(end)) = (it.log_start, it.high_watermark) else {
+            // A leader has no figures for a topic that was deleted meanwhile. Report that instead.
+            admin.describe_topic(topic).await?;
             let text = format!(
                 "cannot count the dead letters of {topic}/{}, because no leader responds: run \
                  `quipu doctor`",
@@ -564,9 +568,9 @@ async fn bounds(admin: &Admin, topic: &str) -> Result<BTreeMap<u32, Range<u64>>>
             );
             return Err(Error::local(ErrorCode::LeaderUnknown, text));
         };
-        Ok((it.index, start..end))
-    });
-    bounds.collect()
+        bounds.insert(it.index, start..end);
+    }
+    Ok(bounds)
 }
 
 /// Settles whole ranges, because the gap after a restore can have billions of offsets.
