@@ -1,6 +1,7 @@
 //! Compiles `proto/*.proto` with protox, so that no protoc has to be installed, and implements `Rpc`
 //! for the request of each method.
 
+use std::collections::BTreeSet;
 use std::error::Error;
 use std::path::PathBuf;
 
@@ -33,12 +34,18 @@ fn main() -> Result<(), Box<dyn Error>> {
     let pool = compiler.descriptor_pool();
     let op = pool.get_extension_by_name("quipu.v1.op").ok_or("the option op is not defined")?;
     let mut code = String::new();
+    let mut messages = BTreeSet::new();
     for service in pool.services() {
         for method in service.methods() {
             let options = method.options();
             let operation = options.get_extension(&op);
             code += &rpc(&method, operation.as_message().ok_or("the option op is no message")?);
+            messages.insert(method.input().name().to_owned());
+            messages.insert(method.output().name().to_owned());
         }
+    }
+    for message in messages {
+        code += &format!("crate::codec::encoding!({message});\n");
     }
     std::fs::write(out.join("rpc.rs"), code)?;
 

@@ -50,6 +50,17 @@ impl Messages {
                     None => (trailers(&Status::ok("")), None),
                 })
             });
+        Self::of_frames(frames)
+    }
+
+    /// A single message that is already encoded. `reservation` is dropped as in [`Self::new`].
+    pub fn one(message: &[u8], reservation: impl Send + 'static) -> Self {
+        let mut bytes = prefix(message.len());
+        bytes.extend_from_slice(message);
+        Self::of_frames(stream::iter([frame(bytes, reservation), trailers(&Status::ok(""))]))
+    }
+
+    fn of_frames(frames: impl Stream<Item = Frame<Bytes>> + Send + 'static) -> Self {
         let body = Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>)));
         Self(Arc::new(Mutex::new(Some(body))))
     }
@@ -102,11 +113,20 @@ impl<R> AsRef<[u8]> for Encoded<R> {
 }
 
 fn data(message: &impl prost::Message, reservation: impl Send + 'static) -> Frame<Bytes> {
-    let length = message.encoded_len();
+    let mut bytes = prefix(message.encoded_len());
+    message.encode(&mut bytes).expect("a vector grows as needed");
+    frame(bytes, reservation)
+}
+
+/// The prefix of a message of this length, in a buffer with capacity for the message.
+fn prefix(length: usize) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);
     bytes.put_u8(0);
     bytes.put_u32(u32::try_from(length).expect("responses are limited to a few MiB"));
-    message.encode(&mut bytes).expect("a vector grows as needed");
+    bytes
+}
+
+fn frame(bytes: Vec<u8>, reservation: impl Send + 'static) -> Frame<Bytes> {
     Frame::data(Bytes::from_owner(Encoded { bytes, _reservation: reservation }))
 }
 

@@ -18,11 +18,13 @@
 )]
 
 mod announcement;
+mod codec;
 mod methods;
 mod queue;
 mod rpc;
 mod stream;
 
+pub use codec::{BytesCodec, Encoding};
 pub use rpc::Rpc;
 pub use tonic_prost::ProstCodec;
 

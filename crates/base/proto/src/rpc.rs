@@ -4,12 +4,13 @@ use std::fmt::Debug;
 
 use prost::Message;
 
+use crate::Encoding;
 use crate::v1::{Error, Operation};
 
 /// The request of a method.
-pub trait Rpc: Message + Clone + Default + 'static {
+pub trait Rpc: Message + Encoding + Clone + Default + 'static {
     /// The response of the method.
-    type Response: Message + Debug + Default + 'static;
+    type Response: Message + Encoding + Debug + Default + 'static;
     /// The gRPC path, such as `/quipu.v1.Admin/ApproveTopic`.
     const PATH: &'static str;
     /// The name in metrics and spans, such as `approve_topic`.

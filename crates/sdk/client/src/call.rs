@@ -1,9 +1,16 @@
 //! Unary calls: server selection, retries and timeouts.
+//!
+//! The generic functions only erase the type of the request, and restore that of the response. The
+//! functions behind them return boxed futures. They are therefore compiled once, and not for each
+//! method in each crate that calls it.
 
+use std::any::Any;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quipu_proto::Rpc;
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use quipu_proto::{Encoding, Rpc, v1};
 use quipu_types::{Effect, ErrorCode, NodeId, Retry};
 use tokio::time::Instant;
 use tonic::Status;
@@ -38,6 +45,60 @@ pub(crate) struct Call {
     pub(crate) is_repeatable: bool,
 }
 
+/// The request of any method.
+trait AnyRequest: Send + Sync {
+    fn path(&self) -> &'static str;
+
+    fn changes_nothing(&self) -> bool;
+
+    /// Encodes the request. With the client's timeout, it also sets the node's.
+    fn encoded(&self, timeout: Option<Duration>) -> Bytes;
+
+    /// Decodes the response, and returns it with the error that it carried.
+    fn response(&self, encoded: Bytes) -> Result<(AnyResponse, Option<v1::Error>), Status>;
+}
+
+/// The response to an [`AnyRequest`].
+type AnyResponse = Box<dyn Any + Send>;
+
+impl<Q: Rpc> AnyRequest for Q {
+    fn path(&self) -> &'static str {
+        Q::PATH
+    }
+
+    fn changes_nothing(&self) -> bool {
+        self.is_read_only()
+    }
+
+    fn encoded(&self, timeout: Option<Duration>) -> Bytes {
+        match timeout {
+            Some(timeout) => with_timeout(self.clone(), timeout).to_bytes(),
+            None => self.to_bytes(),
+        }
+    }
+
+    fn response(&self, encoded: Bytes) -> Result<(AnyResponse, Option<v1::Error>), Status> {
+        let mut response = Q::Response::from_bytes(encoded)?;
+        let error = Q::error(&mut response).and_then(Option::take);
+        Ok((Box::new(response), error))
+    }
+}
+
+fn typed<Q: Rpc>(response: AnyResponse) -> Q::Response {
+    *response.downcast().expect("the request decoded its own response")
+}
+
+/// One attempt on one connection.
+struct Attempt<'a> {
+    channel: Channel,
+    address: &'a str,
+    class: Class,
+    timeout: Duration,
+    request: &'a dyn AnyRequest,
+    /// The client's timeout, if the node is to know it.
+    stated_timeout: Option<Duration>,
+}
+
 impl Shared {
     /// Calls any node, as [`Self::retry`] does. `action` describes the call in error messages.
     pub(crate) async fn call<Q: Rpc>(
@@ -69,6 +130,23 @@ impl Shared {
         call: &Call,
         request: Q,
     ) -> Result<(Q::Response, String), Error> {
+        let (response, address) = self.retry_boxed(call, &request).await?;
+        Ok((typed::<Q>(response), address))
+    }
+
+    fn retry_boxed<'a>(
+        &'a self,
+        call: &'a Call,
+        request: &'a dyn AnyRequest,
+    ) -> BoxFuture<'a, Result<(AnyResponse, String), Error>> {
+        Box::pin(self.retry_any(call, request))
+    }
+
+    async fn retry_any(
+        &self,
+        call: &Call,
+        request: &dyn AnyRequest,
+    ) -> Result<(AnyResponse, String), Error> {
         let begun = Instant::now();
         let deadline = begun + self.settings.request_timeout;
         let mut target = call.target.clone();
@@ -83,11 +161,11 @@ impl Shared {
                 let address = called.insert(self.address_of(&target).await?).clone();
                 let timeout = self.attempt_timeout(call.is_repeatable);
                 let left = deadline.saturating_duration_since(Instant::now());
-                let request = with_timeout(request.clone(), timeout.min(left));
-                Ok::<_, Error>((self.at(&address, timeout, request).await?, address))
+                let response = self.at_any(&address, timeout, request, Some(timeout.min(left)));
+                Ok::<_, Error>((response.await?, address))
             };
             let Some(tried) = bounded(deadline, attempt).await else {
-                let effect = if request.is_read_only() && !is_unknown {
+                let effect = if request.changes_nothing() && !is_unknown {
                     Effect::None
                 } else {
                     Effect::Unknown
@@ -165,8 +243,21 @@ impl Shared {
         timeout: Duration,
         request: Q,
     ) -> Result<Q::Response, Error> {
-        let channel = self.channel(address, Class::Control, 0).await?;
-        self.send(channel, (address, Class::Control), timeout, request).await
+        self.at_any(address, timeout, &request, None).await.map(typed::<Q>)
+    }
+
+    fn at_any<'a>(
+        &'a self,
+        address: &'a str,
+        timeout: Duration,
+        request: &'a dyn AnyRequest,
+        stated_timeout: Option<Duration>,
+    ) -> BoxFuture<'a, Result<AnyResponse, Error>> {
+        Box::pin(async move {
+            let class = Class::Control;
+            let channel = self.channel(address, class, 0).await?;
+            self.send(Attempt { channel, address, class, timeout, request, stated_timeout }).await
+        })
     }
 
     /// Makes one attempt on the connection for a class of traffic.
@@ -178,7 +269,15 @@ impl Shared {
     ) -> Result<Q::Response, Error> {
         let (channel, address) = self.connect(node, class, 0).await?;
         let timeout = self.attempt_timeout(true);
-        self.send(channel, (&address, class), timeout, with_timeout(request, timeout)).await
+        let attempt = Attempt {
+            channel,
+            address: &address,
+            class,
+            timeout,
+            request: &request,
+            stated_timeout: Some(timeout),
+        };
+        self.send(attempt).await.map(typed::<Q>)
     }
 
     /// Makes one attempt of a call in which the node waits for up to `wait_ms`.
@@ -190,25 +289,29 @@ impl Shared {
     ) -> Result<Q::Response, Error> {
         let (channel, address, _slot) = self.reserve(node, Class::LongPoll).await?;
         let timeout = Duration::from_millis(wait_ms.into()) + self.attempt_timeout(true);
-        self.send(channel, (&address, Class::LongPoll), timeout, request).await
+        let attempt = Attempt {
+            channel,
+            address: &address,
+            class: Class::LongPoll,
+            timeout,
+            request: &request,
+            stated_timeout: None,
+        };
+        self.send(attempt).await.map(typed::<Q>)
     }
 
-    async fn send<Q: Rpc>(
-        &self,
-        channel: Channel,
-        (address, class): (&str, Class),
-        timeout: Duration,
-        request: Q,
-    ) -> Result<Q::Response, Error> {
-        let attempt = tokio::time::timeout(timeout, channels::send(channel, request)).await;
-        let answered =
-            attempt.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response received")));
-        match answered {
-            Ok(response) => {
+    async fn send(&self, attempt: Attempt<'_>) -> Result<AnyResponse, Error> {
+        let Attempt { channel, address, class, timeout, request, stated_timeout } = attempt;
+        let sent = channels::send_bytes(channel, request.path(), request.encoded(stated_timeout));
+        let answered = tokio::time::timeout(timeout, sent)
+            .await
+            .unwrap_or_else(|_| Err(Status::deadline_exceeded("no response received")));
+
+        match answered.and_then(|encoded| request.response(encoded)) {
+            Ok((response, error)) => {
                 self.view.answered(address);
-                let mut answer = response.into_inner();
-                match Q::error(&mut answer).and_then(Option::take) {
-                    None => Ok(answer),
+                match error {
+                    None => Ok(response),
                     Some(error) => Err(Error::from_proto(error, address)),
                 }
             }

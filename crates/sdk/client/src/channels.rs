@@ -7,18 +7,19 @@ use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quipu_proto::v1::groups_client::GroupsClient;
 use quipu_proto::v1::log_client::LogClient;
-use quipu_proto::{ProstCodec, Rpc, v1};
+use quipu_proto::{BytesCodec, Encoding, Rpc, v1};
 use quipu_types::limits::{GRPC_MESSAGE_BYTES_MAX, QUEUE_WAIT_MS_MAX};
 use quipu_types::{NodeId, TimestampMs};
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Request, Status};
 
 use crate::transport::{Channel, Transport};
 use crate::{Error, tasks};
@@ -162,7 +163,7 @@ impl Channels {
             }
             Ok(Err(_)) | Err(_) => return Ok(()),
         };
-        self.check_id(address, &response.into_inner().cluster_id)
+        self.check_id(address, &response.cluster_id)
     }
 
     /// Fails if the node at `address` has reported the id of another cluster.
@@ -220,11 +221,21 @@ pub(crate) fn groups_service(channel: Channel) -> GroupsClient<Channel> {
 }
 
 /// Makes one unary call.
-pub(crate) fn send<Q: Rpc>(
+pub(crate) async fn send<Q: Rpc>(channel: Channel, request: Q) -> Result<Q::Response, Status> {
+    Q::Response::from_bytes(send_bytes(channel, Q::PATH, request.to_bytes()).await?)
+}
+
+/// Makes one unary call with an encoded request, and returns the encoded response.
+pub(crate) fn send_bytes(
     channel: Channel,
-    request: Q,
-) -> BoxFuture<'static, Result<Response<Q::Response>, Status>> {
-    let (mut grpc, path) = (with_limits!(Grpc::new(channel)), PathAndQuery::from_static(Q::PATH));
+    path: &'static str,
+    request: Bytes,
+) -> BoxFuture<'static, Result<Bytes, Status>> {
+    let mut grpc = with_limits!(Grpc::new(channel));
+    let path = PathAndQuery::from_static(path);
     // A `Channel` is always ready.
-    Box::pin(async move { grpc.unary(Request::new(request), path, ProstCodec::default()).await })
+    Box::pin(async move {
+        let response = grpc.unary(Request::new(request), path, BytesCodec).await?;
+        Ok(response.into_inner())
+    })
 }

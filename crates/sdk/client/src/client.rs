@@ -341,8 +341,7 @@ impl ClientBuilder {
         let mut response = tokio::time::timeout(self.settings.request_timeout, calling)
             .await
             .unwrap_or_else(|_| Err(Status::deadline_exceeded("no response received")))
-            .map_err(|status| Error::from_status(&status, "call", address))?
-            .into_inner();
+            .map_err(|status| Error::from_status(&status, "call", address))?;
         match response.error.take() {
             Some(error) => Err(Error::from_proto(error, address)),
             None => browser_token(response),

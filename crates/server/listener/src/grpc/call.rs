@@ -5,11 +5,13 @@ use std::iter;
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, OnceLock};
 
-use futures::{FutureExt, stream};
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use quipu_broker::fetch::{FetchPermit, FetchQuota};
 use quipu_broker::{Caller, OperationError, RouteError, metrics};
 use quipu_connections::{ConnectionHandle, Messages};
-use quipu_proto::{Rpc, v1};
+use quipu_proto::{Encoding, Rpc, v1};
 use quipu_runtime::Deadline;
 use quipu_types::ErrorCode;
 use tonic::{Request, Response, Status};
@@ -77,52 +79,109 @@ impl Failure {
     }
 }
 
+/// A decoded request and its handler. Its type does not depend on the method, so [`answer`] is
+/// compiled only once.
+pub(super) struct Prepared {
+    api: &'static str,
+    operation: v1::Operation,
+    /// The size of the encoded request.
+    bytes: usize,
+    timeout_ms: u32,
+    handle: Box<dyn FnOnce(Call) -> BoxFuture<'static, Handled<Reply>> + Send>,
+    /// Responds to a failure that the handler did not return itself.
+    fail: fn(Failure) -> Handled<Reply>,
+}
+
+impl Prepared {
+    pub(super) fn new<Q, F>(encoded: Bytes, handler: fn(Call, Q) -> F) -> Result<Self, Status>
+    where
+        Q: Rpc,
+        F: Future<Output = Handled<Q::Response>> + Send + 'static,
+    {
+        let bytes = encoded.len();
+        let mut request = Q::from_bytes(encoded)?;
+        let timeout_ms = match request.timeout_ms() {
+            None | Some(0) => Q::OPERATION.timeout_ms,
+            Some(stated) => *stated,
+        };
+
+        Ok(Self {
+            api: Q::NAME,
+            operation: Q::OPERATION,
+            bytes,
+            timeout_ms,
+            handle: Box::new(move |call| {
+                Box::pin(async move { handler(call, request).await.map(Reply::new::<Q>) })
+            }),
+            fail: |failure| failure.into_response::<Q>().map(Reply::new::<Q>),
+        })
+    }
+}
+
+/// An encoded response.
+struct Reply {
+    message: Bytes,
+    /// The code of the first error in it.
+    code: Option<ErrorCode>,
+}
+
+impl Reply {
+    fn new<Q: Rpc>(response: Q::Response) -> Self {
+        let code = Q::first_error(&response).and_then(error_map::code_of);
+        Self { message: response.to_bytes(), code }
+    }
+}
+
 /// Handles one call: reserves memory, runs the handler and records metrics.
-pub(super) async fn answer<Q: Rpc, F: Future<Output = Handled<Q::Response>>>(
+pub(super) async fn answer(
     shared: Shared,
-    request: Request<Q>,
-    handler: fn(Call, Q) -> F,
-) -> Result<Response<Q::Response>, Status> {
-    let (api, mut context) = (Q::NAME, shared.of(&request)?);
+    request: Request<Prepared>,
+) -> Result<Response<Bytes>, Status> {
+    let mut context = shared.of(&request)?;
     let begun = context.caller.clock().monotonic();
     let traceparent = request.metadata().get("traceparent").cloned();
     if let Some(text) = traceparent.as_ref().and_then(|text| text.to_str().ok()) {
         context.caller.set_trace(text);
     }
+
     let connection = request.extensions().get::<ConnectionHandle>().cloned();
-    let client = request.remote_addr().filter(|_| Q::OPERATION.long_poll || is_fetch::<Q>());
+    let client = request.remote_addr();
+    let Prepared { api, operation, bytes, timeout_ms, handle, fail } = request.into_inner();
+    let is_fetch = operation.quota() == v1::operation::Usage::Fetch;
+    let client = client.filter(|_| operation.long_poll || is_fetch);
     let share = client.map(|client| context.caller.fetch_share(client));
-    let mut request = request.into_inner();
-    let bytes = request.encoded_len();
+
     let kept = connection.as_ref().map(|connection| connection.keep(bytes));
-    if let Err(throttled) = quotas::admit_call(&context.caller, Q::OPERATION.quota(), bytes).await {
+    if let Err(throttled) = quotas::admit_call(&context.caller, operation.quota(), bytes).await {
         let took = context.caller.clock().monotonic().saturating_sub(begun);
         metrics::request(api, Some(throttled.code()), took);
         return Err(error_map::status(&throttled));
     }
     // A change can wait for an election. It takes its turn only afterwards, so that it does not
     // delay the reads of its connection, such as `Metadata`.
-    let mut turn = connection.filter(|_| Q::OPERATION.large);
+    let mut turn = connection.filter(|_| operation.large);
     let mut response_permit = None;
-    if let Some(connection) = turn.take_if(|_| Q::OPERATION.read_only) {
+    if let Some(connection) = turn.take_if(|_| operation.read_only) {
         response_permit = Some(connection.turn().await);
     }
-    let polling = match share.as_ref().filter(|_| Q::OPERATION.long_poll) {
+    let polling = match share.as_ref().filter(|_| operation.long_poll) {
         Some(share) => Some(share.admit_request(bytes).await),
         None => None,
     };
     let permit = (polling, context.memory.take(bytes).await);
     drop(kept);
-    let stated = request.timeout_ms().map(|ms| *ms).filter(|ms| *ms != 0);
-    let deadline = context.deadline(stated.unwrap_or(Q::OPERATION.timeout_ms));
-    let (caller, reservation) = (context.caller.clone(), Arc::default());
-    let call = Call { caller, deadline, share, reservation: Arc::clone(&reservation) };
+
+    let reservation = Arc::default();
+    let call = Call {
+        caller: context.caller.clone(),
+        deadline: context.deadline(timeout_ms),
+        share,
+        reservation: Arc::clone(&reservation),
+    };
     let handled = tokio::select! {
         biased;
-        handled = guarded(api, handler(call, request)) => {
-            handled.unwrap_or_else(|it| Err(it.into()))
-        }
-        () = context.tasks.token().cancelled_owned(), if Q::OPERATION.long_poll => {
+        handled = guarded(api, handle(call)) => handled.unwrap_or_else(|it| Err(it.into())),
+        () = context.tasks.token().cancelled_owned(), if operation.long_poll => {
             Err(RouteError::Stopping.into())
         }
     };
@@ -130,24 +189,25 @@ pub(super) async fn answer<Q: Rpc, F: Future<Output = Handled<Q::Response>>>(
     if let Some(connection) = turn {
         response_permit = Some(connection.turn().await);
     }
-    let answered = handled.or_else(Failure::into_response::<Q>);
+
+    let answered = handled.or_else(fail);
     let code = match &answered {
-        Ok(answer) => Q::first_error(answer).and_then(error_map::code_of),
+        Ok(reply) => reply.code,
         Err(failure) => Some(failure.code),
     };
     let took = context.caller.clock().monotonic().saturating_sub(begun);
     let traceparent = traceparent.as_ref().and_then(|text| text.to_str().ok()).unwrap_or_default();
     context
         .answered(CompletedRequest { api, code, took, traceparent, records: None }, iter::empty());
+
     match answered {
-        Ok(answer) if const { is_fetch::<Q>() } && reservation.get().is_some() => {
-            let mut response = Response::new(Q::Response::default());
-            let messages = Messages::new(stream::iter([Ok((answer, reservation))]));
-            response.extensions_mut().insert(messages);
+        Ok(reply) if is_fetch && reservation.get().is_some() => {
+            let mut response = Response::new(Bytes::new());
+            response.extensions_mut().insert(Messages::one(&reply.message, reservation));
             Ok(response)
         }
-        Ok(answer) => {
-            let mut response = Response::new(answer);
+        Ok(reply) => {
+            let mut response = Response::new(reply.message);
             if let Some(permit) = response_permit {
                 response.extensions_mut().insert(permit);
             }
@@ -158,10 +218,6 @@ pub(super) async fn answer<Q: Rpc, F: Future<Output = Handled<Q::Response>>>(
             Err(error_map::status_of(code, &error))
         }
     }
-}
-
-const fn is_fetch<Q: Rpc>() -> bool {
-    Q::OPERATION.quota == v1::operation::Usage::Fetch as i32
 }
 
 #[cfg(test)]

@@ -7,17 +7,19 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use std::task::{self, Poll};
 
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{FutureExt, Stream};
 use prost::Message;
-use quipu_proto::{ProstCodec, Rpc, v1};
+use quipu_proto::{BytesCodec, ProstCodec, Rpc, v1};
 use quipu_types::limits::GRPC_MESSAGE_BYTES_MAX;
 use tonic::body::Body;
+use tonic::codec::Codec;
 use tonic::codegen::{Service, http};
 use tonic::server::{Grpc, NamedService};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::call::{self, Call, Handled};
+use super::call::{self, Call, Handled, Prepared};
 use super::context::{Context, Shared};
 use crate::config::ADMIN_MESSAGE_BYTES_MAX;
 
@@ -36,10 +38,8 @@ impl Methods {
         F: Future<Output = Handled<Q::Response>> + Send + 'static,
     {
         self.insert(Q::PATH, move |shared, request| {
-            let handler = Handler(Box::new(move |request: Request<Q>| {
-                call::answer(shared.clone(), request, handler).boxed()
-            }));
-            unary(Q::PATH, handler, request)
+            let prepare = Box::new(move |encoded| Prepared::new(encoded, handler));
+            unary(Q::PATH, shared, prepare, request)
         })
     }
 
@@ -70,12 +70,19 @@ impl Methods {
     }
 }
 
-fn unary<Q, A>(path: &str, handler: Handler<Q, A>, request: http::Request<Body>) -> Responding
-where
-    Q: Message + Default + 'static,
-    A: Message + 'static,
-{
-    let mut grpc = grpc::<Q, A>(path);
+fn unary(
+    path: &str,
+    shared: Shared,
+    prepare: Box<dyn Fn(Bytes) -> Result<Prepared, Status> + Send>,
+    request: http::Request<Body>,
+) -> Responding {
+    let handler = Handler(Box::new(move |request: Request<Bytes>| {
+        let (metadata, extensions, encoded) = request.into_parts();
+        let request = prepare(encoded).map(|it| Request::from_parts(metadata, extensions, it));
+        let shared = shared.clone();
+        Box::pin(async move { call::answer(shared, request?).await })
+    }));
+    let mut grpc = grpc(path, BytesCodec);
     Box::pin(async move { grpc.unary(handler, request).await })
 }
 
@@ -89,14 +96,13 @@ where
     A: Message + 'static,
     S: Stream<Item = Result<A, Status>> + Send + 'static,
 {
-    let mut grpc = grpc::<Q, A>(path);
+    let mut grpc = grpc(path, ProstCodec::<A, Q>::default());
     Box::pin(async move { grpc.streaming(handler, request).await })
 }
 
-fn grpc<Q: Message + Default + 'static, A: Message + 'static>(
-    path: &str,
-) -> Grpc<ProstCodec<A, Q>> {
-    let (grpc, limit) = (Grpc::new(ProstCodec::default()), GRPC_MESSAGE_BYTES_MAX);
+fn grpc<C: Codec>(path: &str, codec: C) -> Grpc<C> {
+    let grpc = Grpc::new(codec);
+    let limit = GRPC_MESSAGE_BYTES_MAX;
     if path.starts_with("/quipu.v1.Log/")
         || [v1::AppendStreamRequest::PATH, v1::RestoreRequest::PATH].contains(&path)
     {
