@@ -475,23 +475,26 @@ pub enum Outcome {
 )]
 pub struct UnknownCommand(String);
 
+// Each envelope lists its fields, because `#[serde(flatten)]` would compile a second deserializer
+// for every command.
 #[derive(Serialize, Deserialize)]
-struct Envelope<T> {
+struct CommandEnvelope<C> {
     v: u32,
-    #[serde(flatten)]
-    body: T,
+    command: C,
 }
 
 #[derive(Serialize, Deserialize)]
-struct CommandBody<C> {
-    command: C,
+struct ResponseEnvelope<R> {
+    v: u32,
+    version: MetadataVersion,
+    result: R,
 }
 
 impl Command {
     /// Encodes the command for replication.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        encode(CommandBody { command: self })
+        encode(&CommandEnvelope { v: VERSION, command: self })
     }
 
     /// Decodes a replicated command.
@@ -499,12 +502,14 @@ impl Command {
     /// # Errors
     /// [`UnknownCommand`]: the replica cannot continue.
     pub fn decode(bytes: &[u8]) -> Result<Self, UnknownCommand> {
-        decode::<CommandBody<Self>>(bytes).map(|body| body.command).map_err(UnknownCommand)
+        let CommandEnvelope { v, command } = decode(bytes).map_err(UnknownCommand)?;
+        check_version(v).map_err(UnknownCommand)?;
+        Ok(command)
     }
 }
 
 /// The response to the proposer, which may be on another node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CommandResponse {
     /// The version of the image that reflects the outcome.
     pub(crate) version: MetadataVersion,
@@ -514,28 +519,31 @@ pub(crate) struct CommandResponse {
 
 impl CommandResponse {
     pub(crate) fn encode(&self) -> Bytes {
-        encode(self)
+        encode(&ResponseEnvelope { v: VERSION, version: self.version, result: &self.result })
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, String> {
-        decode(bytes)
+        let ResponseEnvelope { v, version, result } = decode(bytes)?;
+        check_version(v)?;
+        Ok(Self { version, result })
     }
 }
 
-fn encode(body: impl Serialize) -> Bytes {
-    let envelope = Envelope { v: VERSION, body };
+fn encode(envelope: &impl Serialize) -> Bytes {
     Bytes::from(
-        serde_json::to_vec(&envelope).expect("strings, numbers and lists always serialize to JSON"),
+        serde_json::to_vec(envelope).expect("strings, numbers and lists always serialize to JSON"),
     )
 }
 
 fn decode<T: for<'a> Deserialize<'a>>(bytes: &[u8]) -> Result<T, String> {
-    let envelope: Envelope<T> = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
-    if envelope.v == VERSION {
-        Ok(envelope.body)
-    } else {
-        Err(format!("version {}, this release reads {VERSION}", envelope.v))
+    serde_json::from_slice(bytes).map_err(|error| error.to_string())
+}
+
+fn check_version(version: u32) -> Result<(), String> {
+    if version == VERSION {
+        return Ok(());
     }
+    Err(format!("version {version}, this release reads {VERSION}"))
 }
 
 #[cfg(test)]
