@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::sync::SemaphorePermit;
-use tokio::time::Instant;
+use tokio::time::{Instant, MissedTickBehavior};
 
 use super::Consumer;
 use super::message::{Handle, Message};
@@ -112,6 +112,8 @@ impl Consumer {
         // The deadline for the handlers that are still running.
         let mut until = None;
         let mut stop = std::pin::pin!(stop);
+        let mut prune = tokio::time::interval(PRUNE_INTERVAL);
+        prune.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             if end.is_some() {
                 is_ending();
@@ -135,6 +137,8 @@ impl Consumer {
             tokio::select! {
                 biased;
                 _ = &mut stop, if end.is_none() => end = Some(Ok(())),
+                // It precedes the branches that are always ready while there is a backlog.
+                _ = prune.tick(), if end.is_none() => waiting.forget_leaving(),
                 Some((key, result)) = running.next(), if !running.is_empty() => {
                     if let Err(error) = result {
                         end = Some(match end.take() {
@@ -160,9 +164,6 @@ impl Consumer {
                 },
                 // A permit became free: a handler finished, or its message is waiting for a retry.
                 turn = table.handler_permits.acquire(), if has_room && !takes => drop(turn),
-                () = tokio::time::sleep(PRUNE_INTERVAL), if end.is_none() => {
-                    waiting.forget_leaving();
-                }
                 () = is_late, if until.is_some() => {
                     tracing::warn!(handlers = running.len(), "dropping handlers that did not finish in time");
                     break;
@@ -262,8 +263,9 @@ impl Waiting {
         while let Some(message) = busy.get_mut().pop_front() {
             self.messages -= 1;
             self.bytes -= bytes_of(&message);
-            // Skip lost messages, which now belong to another member.
-            if !message.handle.is_lost() {
+            // The next owner of the partition handles it. The previous message of the key may have
+            // been left to that owner too, and this one must not overtake it.
+            if !message.handle.is_leaving() {
                 return Some(message);
             }
         }

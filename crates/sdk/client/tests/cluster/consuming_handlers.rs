@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quipu_client::{Client, Error, Message, NewRecord, RunError};
+use quipu_client::{Client, ConsumerState, Error, Message, NewRecord, RunError};
 
 use crate::consuming::member;
 use crate::fake::Cluster;
@@ -18,6 +18,11 @@ pub(crate) async fn publish_keyed(client: &Client, count: u32, keys: u32) {
         let _unawaited = producer.enqueue(record).await.unwrap();
     }
     producer.flush().await.unwrap();
+}
+
+async fn publish(client: &Client, partition: u32, key: &str) {
+    let record = NewRecord::new("fees", "0").key(key.to_owned()).partition(partition);
+    client.publish(record).await.unwrap();
 }
 
 fn number(message: &Message) -> u32 {
@@ -91,6 +96,76 @@ async fn a_blocked_key_does_not_block_other_keys() {
     tokio::time::timeout(Duration::from_secs(10), either)
         .await
         .expect("events with other keys are handled");
+}
+
+#[tokio::test]
+async fn messages_that_wait_for_their_key_are_left_to_the_next_owner_of_their_partition() {
+    let cluster = Cluster::start(1, 1).await;
+    let client = cluster.client().await;
+    publish_keyed(&client, 50, 1).await;
+    let mut consumer = member(&client).concurrency(2).join().await.unwrap();
+    let state = consumer.state();
+    let handled = RefCell::new(Vec::new());
+
+    let handler = |message: Message| {
+        handled.borrow_mut().push(message.offset);
+        let cluster = &cluster;
+        let mut state = state.clone();
+        async move {
+            if message.offset == 0 {
+                cluster.assign(&[], &[0]).await;
+                state.wait_for(|state| *state == ConsumerState::Revoking).await.unwrap();
+            }
+            Ok::<(), Error>(())
+        }
+    };
+    let released = cluster.until("the partition is released", |it| {
+        let has_advanced = it.groups.stored.get(&0).is_some_and(|position| *position > 0);
+        has_advanced && it.groups.held.is_empty()
+    });
+    consumer.run_until(handler, released).await.unwrap();
+
+    assert_eq!(*handled.borrow(), [0]);
+    assert_eq!(cluster.lock().groups.stored, BTreeMap::from([(0, 1)]));
+}
+
+/// The waiting message has the key of a message of another partition, whose handler never returns.
+#[tokio::test]
+async fn a_waiting_message_does_not_delay_a_handover_while_other_handlers_keep_finishing() {
+    let cluster = Cluster::start(1, 2).await;
+    let client = cluster.client().await;
+    cluster.lock().groups.assigned = vec![0, 1];
+    publish(&client, 0, "slow").await;
+    let mut consumer = member(&client).concurrency(2).join().await.unwrap();
+
+    let handler = |message: Message| {
+        let cluster = &cluster;
+        let client = &client;
+        async move {
+            match (message.partition, message.offset) {
+                (0, 0) => {
+                    publish(client, 1, "slow").await;
+                    publish(client, 1, "revoke").await;
+                    std::future::pending::<()>().await;
+                }
+                (1, 1) => cluster.assign(&[0], &[1]).await,
+                _ => {}
+            }
+            publish(client, 0, "busy").await;
+            Ok::<(), Error>(())
+        }
+    };
+    let released = cluster.until("partition 1 is released", |it| it.groups.held == [0]);
+    let either = async {
+        tokio::select! {
+            ended = consumer.run(handler) => panic!("{ended:?}"),
+            () = released => {}
+        }
+    };
+
+    tokio::time::timeout(Duration::from_secs(10), Box::pin(either))
+        .await
+        .expect("the partition is released before the deadline of the revocation");
 }
 
 #[tokio::test]
