@@ -99,9 +99,6 @@ async fn is_away(client: &Client, role: Role<'_>, fault: Fault<'_>) -> Result<()
     expected.extend(publish(client, topic, PART..2 * PART).await?);
     handles_all(&log, &expected).await?;
 
-    // A member that wakes up may handle the response to its last fetch before it learns of its
-    // removal. That could not be told from a member that rejoins at the wrong position.
-    away.halt().await?;
     let process = away.pid()?;
     fault.begin(process)?;
     let committed = committed(client, topic).await?;

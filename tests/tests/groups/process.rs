@@ -95,12 +95,6 @@ impl Process {
         self.answer("keeps").await.map(drop)
     }
 
-    /// Makes the member read no further record before [`Self::ack`] has an outcome.
-    pub(crate) async fn halt(&mut self) -> Result<()> {
-        self.command("halt").await?;
-        self.answer("halted").await.map(drop)
-    }
-
     /// Makes the member acknowledge the withheld records and resume normal acknowledgements.
     pub(crate) async fn ack(&mut self) -> Result<()> {
         self.command("ack").await
@@ -204,10 +198,10 @@ async fn serve(
     let mut consumer = join(settings).await?;
     tell(out, json!({ "joined": consumer.member_id() })).await?;
     let mut kept: Vec<Message> = Vec::new();
-    let (mut keeps, mut is_halted) = (false, false);
+    let mut keeps = false;
     loop {
         tokio::select! {
-            message = consumer.next(), if !is_halted => {
+            message = consumer.next() => {
                 let message = message.context("the consumer ended")??;
                 tell(out, handled(&message)).await?;
                 if keeps {
@@ -221,12 +215,8 @@ async fn serve(
                     keeps = true;
                     tell(out, json!({ "keeps": true })).await?;
                 }
-                Some("halt") => {
-                    is_halted = true;
-                    tell(out, json!({ "halted": true })).await?;
-                }
                 Some("ack") => {
-                    (keeps, is_halted) = (false, false);
+                    keeps = false;
                     let acks = futures::future::join_all(kept.iter().map(Message::ack)).await;
                     let outcomes: Vec<String> = acks.into_iter().map(outcome).collect();
                     kept.clear();

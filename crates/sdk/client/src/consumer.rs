@@ -29,6 +29,7 @@ use crate::{Error, Result, clock};
 mod builder;
 mod config;
 mod events;
+mod lease;
 mod member;
 mod message;
 mod pattern;
@@ -374,6 +375,7 @@ impl Stream for Consumer {
         if self.must_rejoin && self.commands.try_send(Command::Rejoin).is_ok() {
             self.must_rejoin = false;
         }
+        ready!(self.table.lease.poll_unexpired(context));
         // Buffered messages may keep this stream ready for a long time. Yield, so that heartbeats
         // and commits on this thread can run.
         let turn = ready!(tokio::task::coop::poll_proceed(context));

@@ -142,6 +142,7 @@ impl Member {
                 Ok(true) => break Ok(()),
                 Err(error) => break Err(error),
             }
+            self.table.lease.set_end(self.session.lease_end(self.config.session_timeout));
             self.show();
             let wake = self.wake(now);
             let table = self.table.clone();
@@ -357,6 +358,7 @@ impl Member {
             Err(error) => error.clone(),
         });
         let lost = self.table.lose_all(&why);
+        self.table.lease.set_end(None);
         if self.closing.is_none() {
             self.config.notify_rebalance(super::Rebalance::Lost(lost));
         }

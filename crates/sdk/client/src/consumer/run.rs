@@ -3,8 +3,10 @@
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
+use std::future::poll_fn;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
+use std::task::ready;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -134,12 +136,18 @@ impl Consumer {
             let takes = has_room
                 && (table.handler_permits.available_permits() > 0 || table.holds_nothing());
             let is_late = tokio::time::sleep_until(until.unwrap_or_else(Instant::now));
+            // After a pause of the process, no handler may start before the membership is confirmed.
+            let is_running = !running.is_empty();
+            let finished = poll_fn(|context| {
+                ready!(table.lease.poll_unexpired(context));
+                running.poll_next_unpin(context)
+            });
             tokio::select! {
                 biased;
                 _ = &mut stop, if end.is_none() => end = Some(Ok(())),
                 // It precedes the branches that are always ready while there is a backlog.
                 _ = prune.tick(), if end.is_none() => waiting.forget_leaving(),
-                Some((key, result)) = running.next(), if !running.is_empty() => {
+                Some((key, result)) = finished, if is_running => {
                     if let Err(error) = result {
                         end = Some(match end.take() {
                             Some(Err(earlier)) => Err(earlier),

@@ -11,6 +11,7 @@ use quipu_types::PartitionId;
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::Instant;
 
+use super::lease::Lease;
 use super::tracker::Tracker;
 use crate::error::AckError;
 use crate::metrics::Consuming;
@@ -44,6 +45,7 @@ pub(super) struct Table {
     state: Mutex<State>,
     pub(super) plan: Arc<Plan>,
     pub(super) output: Arc<Output>,
+    pub(super) lease: Lease,
     /// Wakes the membership task when a message was acknowledged or released.
     pub(super) touched: Notify,
     /// One permit for each handler that may run concurrently.
@@ -127,6 +129,7 @@ impl Table {
             state: Mutex::default(),
             plan: Arc::new(Plan::changing()),
             output: Arc::new(Output::new()),
+            lease: Lease::default(),
             touched: Notify::new(),
         }
     }

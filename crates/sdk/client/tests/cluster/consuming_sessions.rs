@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures::FutureExt;
 use quipu_client::{AckError, ConsumerState, Error, ErrorCode};
 use quipu_proto::v1;
 
@@ -92,6 +93,46 @@ async fn a_member_without_a_response_for_the_session_timeout_loses_its_membershi
     assert_eq!(next(&mut consumer).await.offset, 0, "delivered again");
     let firsts = cluster.lock().groups.firsts();
     assert_eq!(firsts.last().unwrap().1.epoch, 0);
+}
+
+/// Advances the clock while no task runs, as a suspension of the process does.
+fn suspend(duration: Duration) {
+    tokio::time::pause();
+    // The first poll advances the clock. A second one would follow a yield to the other tasks.
+    let _ = tokio::time::advance(duration).now_or_never();
+    tokio::time::resume();
+}
+
+#[tokio::test]
+async fn a_member_that_was_suspended_for_its_session_timeout_waits_for_the_coordinator() {
+    let session = Duration::from_secs(6);
+    let cluster = Cluster::start(1, 1).await;
+    let client = cluster.client().await;
+    fill(&client, 0, 10, 5).await;
+    let mut consumer = member(&client).session_timeout(session).join().await.unwrap();
+    next(&mut consumer).await.ack().await.unwrap();
+
+    suspend(session);
+    assert_nothing(&mut consumer);
+
+    assert_eq!(next(&mut consumer).await.offset, 1);
+    assert_eq!(cluster.lock().groups.joins(), 1, "the coordinator has kept the member");
+}
+
+#[tokio::test]
+async fn a_member_that_was_removed_while_suspended_delivers_nothing_of_its_old_assignment() {
+    let session = Duration::from_secs(6);
+    let cluster = Cluster::start(1, 1).await;
+    let client = cluster.client().await;
+    fill(&client, 0, 10, 5).await;
+    let mut consumer = member(&client).session_timeout(session).join().await.unwrap();
+    next(&mut consumer).await.ack().await.unwrap();
+
+    suspend(session);
+    cluster.lock().groups.refuse = Some(ErrorCode::UnknownMember);
+    cluster.lock().groups.stored.insert(0, 7);
+
+    assert_eq!(next(&mut consumer).await.offset, 7, "another member has handled the earlier ones");
 }
 
 #[tokio::test]

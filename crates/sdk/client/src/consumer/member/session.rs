@@ -143,6 +143,12 @@ impl Session {
         self.epoch != 0 && now >= self.expiry(timeout)
     }
 
+    /// The earliest time at which the coordinator can expire the session, if there is one. Unlike
+    /// [`Self::expiry`], it is not extended after a pause.
+    pub(super) fn lease_end(&self, timeout: Duration) -> Option<Instant> {
+        (self.epoch != 0).then(|| self.last_acked_heartbeat + timeout)
+    }
+
     fn expiry(&self, timeout: Duration) -> Instant {
         (self.last_acked_heartbeat + timeout).max(self.resumed_at + heartbeat_timeout(timeout))
     }

@@ -1,0 +1,39 @@
+//! The time until which the coordinator cannot have expired this member's session.
+//!
+//! A process that resumes after a suspension still holds its partitions, and its fetches still
+//! return events. Another member may own those partitions by then. The consumer checks the lease
+//! itself, because it may run before the membership task does.
+
+use std::task::{Context, Poll};
+
+use futures::task::AtomicWaker;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+#[derive(Debug, Default)]
+pub(super) struct Lease {
+    /// `None` while the consumer is not a member. It then has no partitions, and its stream must
+    /// still return errors and its end.
+    end: Mutex<Option<Instant>>,
+    consumer: AtomicWaker,
+}
+
+impl Lease {
+    pub(super) fn set_end(&self, end: Option<Instant>) {
+        let before = std::mem::replace(&mut *self.end.lock(), end);
+        if before != end {
+            self.consumer.wake();
+        }
+    }
+
+    /// Pending from the end of the lease until it is renewed or the membership ends.
+    pub(super) fn poll_unexpired(&self, context: &Context<'_>) -> Poll<()> {
+        let end = self.end.lock();
+        if end.is_none_or(|end| Instant::now() < end) {
+            return Poll::Ready(());
+        }
+        // The lock is still held, so a renewal cannot miss this waker.
+        self.consumer.register(context.waker());
+        Poll::Pending
+    }
+}
