@@ -219,7 +219,7 @@ impl Admin {
         // Deleting all records is not idempotent: a retry would also delete the records that were
         // written after the first attempt.
         let action = format!("delete records of {topic}/{partition}");
-        let call = Call { action, target: Target::Any, is_repeatable: before.is_some() };
+        let call = Call::new(action, Target::Any, before.is_some());
         let target =
             v1::DeleteRecordsTarget { topic: topic.to_owned(), partition, before_offset: before };
         let request = v1::DeleteRecordsRequest { targets: vec![target], ..<_>::default() };

@@ -36,13 +36,15 @@ pub(crate) enum Target {
 }
 
 /// The description of a call.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(crate) struct Call {
     /// Used in error messages: "create topic \"fees\"".
     pub(crate) action: String,
     pub(crate) target: Target,
     /// Whether the request may be sent again after an unknown outcome.
     pub(crate) is_repeatable: bool,
+    /// The node of the latest attempt. It differs from the target after a redirect.
+    node: parking_lot::Mutex<Option<NodeId>>,
 }
 
 /// The request of any method.
@@ -116,7 +118,7 @@ impl Shared {
         action: impl Into<String>,
         request: Q,
     ) -> Result<(Q::Response, String), Error> {
-        let call = Call { action: action.into(), target, is_repeatable: request.is_repeatable() };
+        let call = Call::new(action.into(), target, request.is_repeatable());
         self.retry(&call, request).await
     }
 
@@ -159,6 +161,7 @@ impl Shared {
             let mut called = None;
             let attempt = async {
                 let address = called.insert(self.address_of(&target).await?).clone();
+                *call.node.lock() = self.view.load().node_at(&address);
                 let timeout = self.attempt_timeout(call.is_repeatable);
                 let left = deadline.saturating_duration_since(Instant::now());
                 let response = self.at_any(&address, timeout, request, Some(timeout.min(left)));
@@ -368,6 +371,15 @@ impl Shared {
 }
 
 impl Call {
+    pub(crate) fn new(action: String, target: Target, is_repeatable: bool) -> Self {
+        Self { action, target, is_repeatable, node: <_>::default() }
+    }
+
+    /// The node of the latest attempt, if there was one.
+    pub(crate) fn node(&self) -> Option<NodeId> {
+        *self.node.lock()
+    }
+
     /// The error for a method that the nodes at these addresses do not have.
     fn unsupported(&self, addresses: &BTreeSet<String>) -> Error {
         let addresses = Vec::from_iter(addresses.iter().map(String::as_str)).join(", ");

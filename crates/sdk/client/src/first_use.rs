@@ -31,7 +31,7 @@ impl Shared {
             return Ok(topic);
         }
         let action = format!("create topic {name:?} on first use");
-        let call = Call { action, target: Target::Any, is_repeatable: true };
+        let call = Call::new(action, Target::Any, true);
         // The topic may exist after an error, but no event was sent.
         let effect = Effect::None;
         match self.retry(&call, request.clone()).await {

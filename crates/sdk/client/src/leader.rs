@@ -6,7 +6,7 @@ use quipu_proto::Rpc;
 use quipu_types::NodeId;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::call::Target;
+use crate::call::{Call, Target};
 use crate::shared::Shared;
 use crate::{Error, Result};
 
@@ -27,6 +27,7 @@ impl Shared {
             let leader = self.view.leader(topic, partition);
             let target = leader.map_or(Target::Any, Target::Node);
             let action = format!("{verb} {topic}/{partition}");
+            let call = Call::new(action, target, request.is_repeatable());
             let may_move = begun.elapsed() < self.settings.request_timeout;
             let moved = async {
                 // A call that was sent to any node finds the leader by itself, unless it hangs.
@@ -35,10 +36,17 @@ impl Shared {
                     self.want_refresh();
                 }
                 self.leader_changed(topic, partition, leader).await;
+                // The call may have reached that leader already. A repetition would then return the
+                // result of a second attempt, such as "already settled", although nothing failed.
+                while let Some(node) = call.node()
+                    && self.view.leader(topic, partition) == Some(node)
+                {
+                    self.leader_changed(topic, partition, Some(node)).await;
+                }
             };
             tokio::select! {
                 biased;
-                result = Box::pin(self.call_on(target, action, request.clone())) => {
+                result = Box::pin(self.retry(&call, request.clone())) => {
                     let unknown = |it: Error| if is_repeated { it.with_unknown_effect() } else { it };
                     let (response, address) = result.map_err(unknown)?;
                     if let Some(node) = self.view.load().node_at(&address) {

@@ -9,7 +9,7 @@ use anyhow::Result;
 use futures::future::BoxFuture;
 use futures::{FutureExt, TryFutureExt};
 use parking_lot::Mutex;
-use quipu_client::queue::{NewQueue, Receiver};
+use quipu_client::queue::{NewQueue, Receiver, SettleOutcome};
 use quipu_client::transport::{Channel, Transport};
 use quipu_client::{Client, NewRecord, NewTopic};
 use tokio::time::{Instant, sleep, timeout};
@@ -26,16 +26,22 @@ enum Fault {
     Lost,
 }
 
-/// Applies a fault to the response to the first `Receive`.
+/// Applies a fault to the response to the first call of a method.
 #[derive(Debug)]
-struct Faulty(Arc<dyn Transport>, Arc<Mutex<Option<Fault>>>);
+struct Faulty {
+    transport: Arc<dyn Transport>,
+    /// The end of the method's path.
+    method: &'static str,
+    fault: Arc<Mutex<Option<Fault>>>,
+}
 
 impl Transport for Faulty {
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Channel>> {
-        let fault = Arc::clone(&self.1);
-        let wrap = |channel: Channel| {
+        let method = self.method;
+        let fault = Arc::clone(&self.fault);
+        let wrap = move |channel: Channel| {
             Channel::new(move |request| {
-                let fault = fault.lock().take_if(|_| request.uri().path().ends_with("/Receive"));
+                let fault = fault.lock().take_if(|_| request.uri().path().ends_with(method));
                 let calling = channel.clone().call(request);
                 Box::pin(async move {
                     let response = calling.await;
@@ -48,18 +54,28 @@ impl Transport for Faulty {
                 })
             })
         };
-        self.0.connect(address).map_ok(wrap).boxed()
+        self.transport.connect(address).map_ok(wrap).boxed()
     }
 }
 
-/// A client of a queue whose partitions have `records` each.
+async fn faulty_client(
+    broker: &MemoryBroker,
+    method: &'static str,
+    fault: Fault,
+) -> Result<Client> {
+    let builder = broker.client_builder();
+    let (_, transport) = builder.prepare().await?;
+    let fault = Arc::new(Mutex::new(Some(fault)));
+    Ok(Box::pin(builder.transport(Faulty { transport, method, fault }).connect()).await?)
+}
+
+/// A client of a queue whose partitions have `records` each. The fault affects its first `Receive`.
 async fn client(partitions: u32, records: u32, fault: Option<Fault>) -> Result<Client> {
-    let mut builder = MemoryBroker::new().client_builder();
-    if fault.is_some() {
-        let (_, transport) = builder.prepare().await?;
-        builder = builder.transport(Faulty(transport, Arc::new(Mutex::new(fault))));
-    }
-    let client = Box::pin(builder.connect()).await?;
+    let broker = MemoryBroker::new();
+    let client = match fault {
+        Some(fault) => faulty_client(&broker, "/Receive", fault).await?,
+        None => Box::pin(broker.client_builder().connect()).await?,
+    };
     client.admin().create_topic(NewTopic::new("fees").partitions(partitions)).await?;
     client.queues().declare(NewQueue::new("fees", "q")).await?;
     for n in 0..partitions * records {
@@ -101,6 +117,24 @@ async fn a_lost_or_late_response_delays_only_its_own_records() -> Result<()> {
         assert!(begun.elapsed() < SECOND, "{fault:?}");
         assert_eq!(deliveries(&mut receiver, 1, Duration::MAX).await?, [2]);
     }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_settlement_is_not_repeated_when_its_node_becomes_known_as_the_leader() -> Result<()>
+{
+    let broker = MemoryBroker::new();
+    let settler = faulty_client(&broker, "/Settle", Fault::Late(2 * SECOND)).await?;
+    settler.admin().create_topic(NewTopic::new("fees").partitions(1)).await?;
+
+    // Another client adds the partition, so the first one does not know its leader.
+    let other = broker.client("other");
+    other.admin().add_partitions("fees", 2).await?;
+    other.queues().declare(NewQueue::new("fees", "q")).await?;
+    other.publish(NewRecord::new("fees", "").partition(1)).await?;
+    let locked = receiver(&other).receive(1, SECOND).await?.remove(0);
+
+    assert_eq!(settler.queues().settle_one(locked.receipt.ack()).await?, SettleOutcome::Done);
     Ok(())
 }
 
