@@ -49,7 +49,7 @@ async fn main() -> Result<()> {
     let kills = std::env::args().nth(1).map(|word| word.parse()).transpose()?;
     let kills: usize = kills.unwrap_or(KILLS_DEFAULT);
     ensure!(kills > 0, "the number of kills must be at least 1");
-    let mut cluster = Cluster::start().await?;
+    let mut cluster = Cluster::start_with_default_journal().await?;
     let client = cluster.client().await?;
     client.admin().create_topic(NewTopic::new(TOPIC)).await?;
     let acks = Arc::new(Acks::default());

@@ -29,7 +29,7 @@ async fn main() -> Result<()> {
     if let (Some("reader"), Some(url)) = (args.next().as_deref(), args.next()) {
         return read(&url).await;
     }
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::start_with_default_journal().await?;
     let client = cluster.client().await?;
     client.admin().create_topic(NewTopic::new(TOPIC).partitions(PARTITIONS)).await?;
     publish(&client, RECORDS).await?;

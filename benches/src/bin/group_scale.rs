@@ -73,7 +73,7 @@ async fn main() -> Result<()> {
     let count = std::env::args().nth(1).map(|word| word.parse()).transpose()?;
     let count: usize = count.unwrap_or(1_000);
     let partitions = u32::try_from(count)?;
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::start_with_default_journal().await?;
     let client = cluster.client().await?;
     client.admin().create_topic(NewTopic::new(TOPIC).partitions(partitions)).await?;
     client.admin().commit_offsets(GROUP, [(TOPIC, 0, 0)]).await?;

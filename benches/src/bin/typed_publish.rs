@@ -45,7 +45,7 @@ async fn main() -> Result<()> {
     let rounds = std::env::args().nth(1).map(|word| word.parse()).transpose()?;
     let rounds: usize = rounds.unwrap_or(ROUNDS_DEFAULT);
     ensure!(rounds > 0, "the number of rounds must be at least 1");
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::start_with_default_journal().await?;
     let client = cluster.client().await?;
     client.admin().create_topic(NewTopic::new(Order::TOPIC).partitions(PARTITIONS)).await?;
     let (producer, bus, orders) = (client.default_producer()?, Bus::new(client.clone()), orders()?);

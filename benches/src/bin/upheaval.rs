@@ -62,7 +62,7 @@ async fn main() -> Result<()> {
     let mut number = |default: u64| args.next().map_or(Ok(default), |word| word.parse());
     let (mib, pace, behind_mib) = (number(1024)?, number(4000)?, number(1024)?);
     ensure!(pace >= 200, "the rate must be at least 200 records per second");
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::start_with_default_journal().await?;
     let client = cluster.client().await?;
     client.admin().create_topic(NewTopic::new(TOPIC).partitions(PARTITIONS)).await?;
     let mut bench = Bench { cluster, client, times: Times::default(), calm_p99: None };

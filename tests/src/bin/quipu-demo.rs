@@ -55,7 +55,8 @@ async fn demo() -> Result<()> {
         }
     });
     say("starting three nodes (real processes, real disks, flushed before acknowledged)");
-    let options = ClusterOptions { dir: keep_dir(), ..ClusterOptions::default() };
+    let options =
+        ClusterOptions { dir: keep_dir(), has_small_journal: false, ..ClusterOptions::default() };
     let mut cluster = tokio::select! {
         biased;
         error = &mut stopped => return Err(error),

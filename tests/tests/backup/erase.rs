@@ -28,9 +28,7 @@ struct Bench {
 impl Bench {
     async fn start(nodes: u64, settings: &[&str]) -> Result<Self> {
         let mut options = ClusterOptions { nodes, ..<_>::default() };
-        options
-            .settings
-            .extend(settings.iter().chain(&["journal.file-bytes=4MiB"]).map(ToString::to_string));
+        options.settings.extend(settings.iter().map(ToString::to_string));
         let cluster = Cluster::start_with(options).await?;
         Ok(Self { operator: Operator::of(&cluster)?, client: cluster.client().await?, cluster })
     }

@@ -41,7 +41,11 @@ impl Drop for Local {
 impl Local {
     async fn up(nodes: &str) -> Result<Self> {
         let mut local = Self { operator: Operator::new()?, pids: Vec::new() };
-        let set = ["--set", "cluster.shards-per-node=1", "--set", "log.format=text"];
+        let set = [
+            "--set=cluster.shards-per-node=1",
+            "--set=journal.file-bytes=4MiB",
+            "--set=log.format=text",
+        ];
         let args = [&["local", "up", "--nodes", nodes, "--dir", "c"][..], &set].concat();
         local.operator.run(&args).await?.good()?;
         local.note_pids().await?;

@@ -16,6 +16,7 @@ fn dev(home: &Path) -> Result<Command> {
     let listeners = ["peer", "metrics", "kafka", "schema-registry", "http"];
     command
         .arg("dev")
+        .arg("--set=journal.file-bytes=4MiB")
         .arg(format!("--set=listeners.client={}", quipu_runtime::free_ports(1)?[0]))
         .args(listeners.map(|name| format!("--set=listeners.{name}=127.0.0.1:0")))
         .env("TMPDIR", home)

@@ -18,9 +18,8 @@ const RECORDS: usize = 600;
 const ALL_BYTES: f64 = (RECORD_BYTES * RECORDS) as f64;
 const WAIT: Duration = Duration::from_secs(120);
 
-const SETTINGS: [&str; 6] = [
+const SETTINGS: [&str; 5] = [
     "cluster.shards-per-node=1",
-    "journal.file-bytes=4MiB",
     "storage.checkpoint-interval=1s",
     "storage.journal-entries-kept=0",
     "limits.catch-up-rate=3MiB",

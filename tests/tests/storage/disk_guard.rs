@@ -48,12 +48,7 @@ impl SmallDisk {
 }
 
 fn settings() -> Vec<String> {
-    let settings = [
-        "cluster.shards-per-node=1",
-        "journal.file-bytes=4MiB",
-        "storage.min-free=1GiB",
-        "log.format=text",
-    ];
+    let settings = ["cluster.shards-per-node=1", "storage.min-free=1GiB", "log.format=text"];
     settings.map(str::to_owned).into()
 }
 
@@ -73,7 +68,8 @@ async fn a_full_disk_refuses_writes_alone_and_comes_back_by_itself_needs_root() 
     let dir = tempfile::tempdir()?;
     let disk = SmallDisk::create(dir.path())?;
     let root = disk.0.mounted().join("cluster");
-    let options = ClusterOptions { nodes: 1, settings: settings(), dir: Some(root) };
+    let options =
+        ClusterOptions { nodes: 1, settings: settings(), dir: Some(root), ..<_>::default() };
     let mut cluster = Cluster::start_with(options).await?;
     let pid = cluster.node(1).pid();
     let client = cluster.client().await?;
@@ -224,7 +220,7 @@ async fn load_fills_the_disk_again_and_again_and_nothing_acknowledged_is_lost_ne
     let root = disk.0.mounted().join("cluster");
     let mut settings = settings();
     settings.push("storage.checkpoint-interval=300ms".to_owned());
-    let options = ClusterOptions { nodes: 1, settings, dir: Some(root) };
+    let options = ClusterOptions { nodes: 1, settings, dir: Some(root), ..<_>::default() };
     let mut cluster = Cluster::start_with(options).await?;
     let pid = cluster.node(1).pid();
     let client = cluster.client().await?;

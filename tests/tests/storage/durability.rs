@@ -39,7 +39,8 @@ async fn leaders_killed_every_five_seconds_lose_nothing() -> Result<()> {
 
 /// Kills the leader of the most partitions every five seconds, while `records` are published.
 async fn kill_leaders(kills: usize, records: usize) -> Result<()> {
-    let mut cluster = Cluster::start().await?;
+    // Other tests use small journal files, so this one covers the size that users get.
+    let mut cluster = Cluster::start_with_default_journal().await?;
     let client = cluster.client().await?;
     topic(&client).await?;
     let ledger = Arc::new(Ledger::new(TOPIC, dataset::lines(records)?));

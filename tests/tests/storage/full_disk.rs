@@ -59,7 +59,6 @@ async fn a_full_disk_gets_free_by_keeping_less_though_nothing_can_be_written_nee
     let disk = Image::create(dir.path().join("image"), dir.path().join("disk"), DISK_BYTES)?;
     let settings = [
         "cluster.shards-per-node=1",
-        "journal.file-bytes=4MiB",
         "storage.journal-bytes-kept=16MiB",
         "storage.checkpoint-interval=500ms",
         "storage.retention-interval=500ms",
@@ -67,8 +66,8 @@ async fn a_full_disk_gets_free_by_keeping_less_though_nothing_can_be_written_nee
     ];
     let settings = settings.map(str::to_owned).into();
     let root = disk.mounted().join("cluster");
-    let mut cluster =
-        Cluster::start_with(ClusterOptions { nodes: 1, settings, dir: Some(root) }).await?;
+    let options = ClusterOptions { nodes: 1, settings, dir: Some(root), ..<_>::default() };
+    let mut cluster = Cluster::start_with(options).await?;
     let client = cluster.client().await?;
     // All data is in one active segment.
     let topic = NewTopic::new(TOPIC).partitions(1).set("segment-bytes", "1GiB");
@@ -105,12 +104,11 @@ async fn a_node_starts_on_a_disk_that_another_program_filled_and_deletes_topics_
 -> Result<()> {
     let dir = tempfile::tempdir()?;
     let disk = Image::create(dir.path().join("image"), dir.path().join("disk"), DISK_BYTES)?;
-    let settings =
-        ["cluster.shards-per-node=1", "journal.file-bytes=4MiB", "storage.checkpoint-interval=1s"];
+    let settings = ["cluster.shards-per-node=1", "storage.checkpoint-interval=1s"];
     let settings = settings.map(str::to_owned).into();
     let root = disk.mounted().join("cluster");
-    let mut cluster =
-        Cluster::start_with(ClusterOptions { nodes: 1, settings, dir: Some(root) }).await?;
+    let options = ClusterOptions { nodes: 1, settings, dir: Some(root), ..<_>::default() };
+    let mut cluster = Cluster::start_with(options).await?;
     let client = cluster.client().await?;
     client.admin().create_topic(NewTopic::new(TOPIC).partitions(1)).await?;
     for _ in 0..100 {

@@ -52,7 +52,8 @@ async fn publish(client: &Client, number: usize) -> Result<()> {
 #[ignore = "long: a minute"]
 async fn forty_short_lives_take_no_more_disk_and_descriptors_than_five() -> Result<()> {
     // Override as few settings as possible, because the defaults are what is being tested.
-    let options = ClusterOptions { nodes: 1, settings: Vec::new(), dir: None };
+    let options =
+        ClusterOptions { nodes: 1, settings: Vec::new(), dir: None, has_small_journal: false };
     let mut cluster = Cluster::start_with(options).await?;
     let client = cluster.client().await?;
     client.admin().create_topic(NewTopic::new(TOPIC).partitions(1)).await?;

@@ -305,11 +305,7 @@ fn files_with(cluster: &Cluster, folder: &str, text: &str) -> Result<String> {
 async fn events_leave_the_journal_in_time_though_nothing_more_is_written() -> Result<()> {
     const TEXT: &str = "the defendant lives in Elm Street";
     let mut options = ClusterOptions::default();
-    let settings = [
-        "storage.checkpoint-interval=1s",
-        "storage.journal-time-kept=2s",
-        "journal.file-bytes=4MiB",
-    ];
+    let settings = ["storage.checkpoint-interval=1s", "storage.journal-time-kept=2s"];
     options.settings.extend(settings.map(str::to_owned));
     let mut cluster = Cluster::start_with(options).await?;
     let client = cluster.client().await?;

@@ -14,6 +14,9 @@ use crate::{leaks, until};
 
 /// Timeout for every shard of a cluster to have a leader.
 const READY_WAIT: Duration = Duration::from_secs(180);
+/// The smallest journal files that a node accepts. A node fills two files with zeros when it
+/// starts, so with the default size three nodes write 384 MiB before a test begins.
+pub(crate) const SMALL_JOURNAL: &str = "journal.file-bytes=4MiB";
 
 fn lay_out(
     id: u64,
@@ -49,12 +52,15 @@ pub struct ClusterOptions {
     /// Directory for the nodes' data. `None` uses a temporary directory, which is removed unless
     /// the test panics.
     pub dir: Option<PathBuf>,
+    /// Whether journal files have 4 MiB instead of their default size. A size in `settings` takes
+    /// precedence.
+    pub has_small_journal: bool,
 }
 
 impl Default for ClusterOptions {
     fn default() -> Self {
         let settings = vec!["cluster.shards-per-node=2".to_owned(), "log.format=text".to_owned()];
-        Self { nodes: 3, settings, dir: None }
+        Self { nodes: 3, settings, dir: None, has_small_journal: true }
     }
 }
 
@@ -78,6 +84,16 @@ impl Cluster {
     /// time.
     pub async fn start() -> Result<Self> {
         Self::start_with(ClusterOptions::default()).await
+    }
+
+    /// Like [`Self::start`], but journal files have their default size, as in production.
+    /// Measurements need this, because small files roll over more often.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub async fn start_with_default_journal() -> Result<Self> {
+        let options = ClusterOptions { has_small_journal: false, ..ClusterOptions::default() };
+        Self::start_with(options).await
     }
 
     /// Starts a cluster and waits until it is ready to serve.
@@ -145,6 +161,11 @@ impl Cluster {
                 (Some(dir), root)
             }
         };
+        let mut settings = options.settings;
+        if options.has_small_journal {
+            // The last value of a setting wins, so the test's own settings must follow.
+            settings.insert(0, SMALL_JOURNAL.to_owned());
+        }
         let ports = free_ports(3 * usize::try_from(options.nodes)?)?;
         let peers: Vec<String> = (1..=options.nodes)
             .zip(ports.iter().skip(1).step_by(3))
@@ -152,9 +173,9 @@ impl Cluster {
             .collect();
         let nodes = (1..=options.nodes)
             .zip(ports.chunks(3))
-            .map(|(id, ports)| lay_out(id, &peers, ports, &options.settings, &root))
+            .map(|(id, ports)| lay_out(id, &peers, ports, &settings, &root))
             .collect();
-        Ok(Self { nodes, peers, settings: options.settings, root, dir })
+        Ok(Self { nodes, peers, settings, root, dir })
     }
 
     /// Starts another node, which joins through the initial nodes. Returns its id, the lowest that

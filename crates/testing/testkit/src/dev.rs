@@ -11,6 +11,7 @@ use quipu_client::Client;
 use quipu_runtime::free_ports;
 use tempfile::TempDir;
 
+use crate::cluster::SMALL_JOURNAL;
 use crate::{quipu_binary, signal, until};
 
 /// Timeout for the node to become ready.
@@ -51,10 +52,8 @@ impl DevNode {
         for (name, address) in ["client", "kafka", "metrics", "peer", "http"].iter().zip(&ports) {
             command.args(["--set", &format!("listeners.{name}={address}")]);
         }
-        // Smaller journal files are created faster. A test that needs the schema registry sets a port.
-        for setting in
-            ["journal.file-bytes=4MiB", "listeners.schema-registry="].iter().chain(settings)
-        {
+        // A test that needs the schema registry sets a port.
+        for setting in [SMALL_JOURNAL, "listeners.schema-registry="].iter().chain(settings) {
             command.args(["--set", setting]);
         }
         // The node must neither read the user's settings nor change the user's contexts.

@@ -142,9 +142,8 @@ async fn a_second_run_completes_after_the_command_and_leaders_were_killed() -> R
 async fn a_full_disk_stops_a_restore_until_it_has_space_needs_root() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let disk = Image::create(dir.path().join("image"), dir.path().join("disk"), 256 << 20)?;
-    let mut options =
+    let options =
         ClusterOptions { nodes: 1, dir: Some(disk.mounted().join("cluster")), ..<_>::default() };
-    options.settings.push("journal.file-bytes=4MiB".to_owned());
     let target = Cluster::start_with(options).await?;
     let (operator, filler) = (Operator::of(&target)?, disk.mounted().join("filler"));
     let source = large_backup(1, &operator.home().join("b")).await?;

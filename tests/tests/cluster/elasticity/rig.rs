@@ -34,9 +34,8 @@ const RECORD_BYTES: usize = 16 << 10;
 const PACE: Duration = Duration::from_millis(4);
 
 /// Small shards and journals, so that replicas need snapshots too.
-const SETTINGS: [&str; 6] = [
+const SETTINGS: [&str; 5] = [
     "cluster.shards-per-node=1",
-    "journal.file-bytes=4MiB",
     "storage.checkpoint-interval=500ms",
     "storage.journal-entries-kept=64",
     "raft.heartbeat=100ms",

@@ -32,6 +32,7 @@ impl Copy {
             format!("listeners.client={}", ports[0]),
             format!("listeners.peer={peer}"),
             format!("listeners.metrics={}", ports[2]),
+            "journal.file-bytes=4MiB".to_owned(),
             "storage.min-free=64MiB".to_owned(),
             "log.format=text".to_owned(),
         ];

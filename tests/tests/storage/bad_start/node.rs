@@ -61,6 +61,7 @@ pub(crate) async fn serve(id: u64, data: &Path) -> Result<Ended> {
         format!("listeners.client={}", quipu_runtime::free_ports(1)?[0]),
         "listeners.peer=127.0.0.1:0".to_owned(),
         "listeners.metrics=127.0.0.1:0".to_owned(),
+        "journal.file-bytes=4MiB".to_owned(),
         "log.format=text".to_owned(),
     ];
     let mut args = vec!["serve"];

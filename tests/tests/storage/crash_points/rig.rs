@@ -20,11 +20,9 @@ const RECORDS_MISSED: usize = 100;
 /// SIGKILL.
 const KILLED: i32 = 9;
 
-/// Small segments and journal files and immediate checkpoints, so that every operation occurs
-/// often.
-const SETTINGS: [&str; 8] = [
+/// Small segments and immediate checkpoints, so that every operation occurs often.
+const SETTINGS: [&str; 7] = [
     "cluster.shards-per-node=1",
-    "journal.file-bytes=4MiB",
     "storage.checkpoint-interval=300ms",
     "storage.checkpoint-bytes=1MiB",
     "raft.heartbeat=100ms",
