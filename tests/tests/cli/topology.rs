@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use quipu_client::{Admin, NewRecord, NewTopic, NodeId};
-use quipu_testkit::{Cluster, until};
+use quipu_testkit::{Cluster, ClusterOptions, until};
 
 use crate::cli::operator::{Ended, Operator};
 
@@ -36,8 +36,8 @@ struct Bench {
 }
 
 impl Bench {
-    async fn start() -> Result<Self> {
-        let cluster = Cluster::start().await?;
+    async fn start(nodes: u64) -> Result<Self> {
+        let cluster = Cluster::start_with(ClusterOptions { nodes, ..<_>::default() }).await?;
         let client = cluster.client().await?;
         let operator = Operator::of(&cluster)?;
         Ok(Self { _cluster: cluster, operator, admin: client.admin(), client })
@@ -90,7 +90,7 @@ fn results(ended: &Ended) -> Result<Vec<String>> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_file_is_applied_once_and_then_nothing_changes() -> Result<()> {
-    let bench = Bench::start().await?;
+    let bench = Bench::start(1).await?;
     let dry = bench.apply(FILE, &["--dry-run"]).await?.good()?;
     ensure!(bench.topics().await?.is_empty(), "{dry:?}");
     let unconfirmed = bench.apply(FILE, &[]).await?;
@@ -124,7 +124,7 @@ async fn a_file_is_applied_once_and_then_nothing_changes() -> Result<()> {
 /// and which node responds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_is_what_every_node_shows_from_then_on() -> Result<()> {
-    let bench = Bench::start().await?;
+    let bench = Bench::start(3).await?;
     let nodes = bench.admin.describe_cluster().await?.nodes;
     ensure!(nodes.len() == 3, "{nodes:?}");
     for round in 1..=20 {
@@ -153,7 +153,8 @@ fn policy(days: u32) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_declared_otherwise_is_changed_and_what_is_not_named_stays() -> Result<()> {
-    let bench = Bench::start().await?;
+    // Lowering the replication factor needs several nodes.
+    let bench = Bench::start(3).await?;
     bench.apply(FILE, &["--yes"]).await?.good()?;
     bench.admin.create_topic(NewTopic::new("other").set("retention-time", "1d")).await?;
     bench.client.publish(NewRecord::new("fees", "120")).await?;

@@ -3,10 +3,8 @@
 use anyhow::{Result, ensure};
 use quipu_client::{Codec, NewRecord};
 
-use crate::groups::harness::{WAIT, cluster, deliver, next, producer};
+use crate::groups::harness::{WAIT, deliver, next, producer, shared};
 
-const TOPIC: &str = "ledger";
-const GROUP: &str = "auditors";
 const VALUE_BYTES: usize = 1 << 10;
 /// The number of records in the partition with the backlog. It is much more than the buffer can
 /// hold.
@@ -22,15 +20,16 @@ const BEFORE_MAX: usize = 800;
 /// Records that arrive in the other partition meanwhile are delivered right after that half.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_partition_does_not_starve_another() -> Result<()> {
-    let (_cluster, client) = cluster(TOPIC, 2).await?;
+    let (cluster, client) = shared(2).await?;
+    let (topic, group) = (cluster.topic(), cluster.group());
     let bulk = client
         .producer()
         .compression(Codec::None)
         .delivery_timeout(WAIT)
         .batch_bytes(FETCH_BYTES / 4)
         .build()?;
-    deliver(&bulk, (0..MANY).map(|_| record(0))).await?;
-    let consumer = client.subscribe([TOPIC]).group(GROUP);
+    deliver(&bulk, (0..MANY).map(|_| record(topic, 0))).await?;
+    let consumer = client.subscribe([topic]).group(group);
     let consumer = consumer.buffer_bytes(BUFFER_BYTES).fetch_bytes(FETCH_BYTES);
     let mut consumer = consumer.join().await?;
     let first = next(&mut consumer).await?;
@@ -43,7 +42,7 @@ async fn a_full_partition_does_not_starve_another() -> Result<()> {
     // that the buffer fills meanwhile.
     let trickle = producer(&client)?;
     for _ in 0..FEW {
-        deliver(&trickle, [record(1)]).await?;
+        deliver(&trickle, [record(topic, 1)]).await?;
     }
     // Only half of these records are certain to have reached the consumer. The last ones may still
     // be in flight.
@@ -65,6 +64,6 @@ async fn a_full_partition_does_not_starve_another() -> Result<()> {
     Ok(())
 }
 
-fn record(partition: u32) -> NewRecord {
-    NewRecord::new(TOPIC, vec![b'x'; VALUE_BYTES]).partition(partition)
+fn record(topic: &str, partition: u32) -> NewRecord {
+    NewRecord::new(topic, vec![b'x'; VALUE_BYTES]).partition(partition)
 }

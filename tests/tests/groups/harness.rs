@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use quipu_client::{
     Client, Consumer, ConsumerBuilder, Message, NewRecord, NewTopic, Producer, TopicPartition,
 };
-use quipu_testkit::{Cluster, SharedCluster, until};
+use quipu_testkit::{Cluster, ClusterOptions, SharedCluster, until};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -118,6 +118,14 @@ impl Member {
 /// Three nodes and a topic.
 pub(crate) async fn cluster(topic: &str, partitions: u32) -> Result<(Cluster, Client)> {
     let cluster = Cluster::start().await?;
+    let client = cluster.client().await?;
+    client.admin().create_topic(NewTopic::new(topic).partitions(partitions)).await?;
+    Ok((cluster, client))
+}
+
+/// One node and a topic.
+pub(crate) async fn one_node(topic: &str, partitions: u32) -> Result<(Cluster, Client)> {
+    let cluster = Cluster::start_with(ClusterOptions { nodes: 1, ..<_>::default() }).await?;
     let client = cluster.client().await?;
     client.admin().create_topic(NewTopic::new(topic).partitions(partitions)).await?;
     Ok((cluster, client))

@@ -6,26 +6,24 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use quipu_client::Client;
-use quipu_testkit::until;
+use quipu_testkit::{SharedCluster, until};
 use quipu_types::ErrorCode;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 
-use crate::groups::harness::{
-    Log, Member, WAIT, cluster, handles_all, is_drained, owners, publish, shared,
-};
-
-const TOPIC: &str = "fees";
-const GROUP: &str = "sms-service";
+use crate::groups::harness::{Log, Member, WAIT, handles_all, is_drained, owners, publish, shared};
 
 /// The default session timeout, which is the same as in Kafka.
 const SESSION_DEFAULT: Duration = Duration::from_secs(45);
 
-/// `quipu sub --group`.
-fn command(servers: &str) -> Result<Command> {
+/// `quipu sub --group`, with the test's own topic and group.
+fn command(cluster: &SharedCluster) -> Result<Command> {
+    let url = cluster.url();
+    let servers = url.trim_start_matches("quipu://");
     let mut command = Command::new(quipu_testkit::quipu_binary()?);
     command
-        .args(["sub", TOPIC, "--group", GROUP, "-o", "json", "--servers", servers])
+        .args(["sub", cluster.topic(), "--group", cluster.group()])
+        .args(["-o", "json", "--servers", servers])
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .kill_on_drop(true);
@@ -33,8 +31,8 @@ fn command(servers: &str) -> Result<Command> {
 }
 
 /// Starts a member in its own process and waits until it has processed a record.
-async fn process(servers: &str) -> Result<Child> {
-    let mut child = command(servers)?.spawn().context("start quipu sub")?;
+async fn process(cluster: &SharedCluster) -> Result<Child> {
+    let mut child = command(cluster)?.spawn().context("start quipu sub")?;
     let out = child.stdout.take().context("stdout is not piped")?;
     let mut lines = BufReader::new(out).lines();
     let first = tokio::time::timeout(WAIT, lines.next_line()).await?;
@@ -44,8 +42,8 @@ async fn process(servers: &str) -> Result<Child> {
     Ok(child)
 }
 
-async fn members(client: &Client) -> Result<BTreeSet<String>> {
-    let group = client.admin().describe_group(GROUP).await?;
+async fn members(client: &Client, group: &str) -> Result<BTreeSet<String>> {
+    let group = client.admin().describe_group(group).await?;
     Ok(group.members.into_iter().map(|member| member.member_id).collect())
 }
 
@@ -78,31 +76,31 @@ async fn a_command_whose_reader_left_ends_without_another_event() -> Result<()> 
 /// timeout. Covers the Jepsen checker's anomaly G9.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn partitions_of_killed_members_move_before_their_sessions_expire() -> Result<()> {
-    let (cluster, client) = cluster(TOPIC, 4).await?;
+    let (cluster, client) = shared(4).await?;
+    let (topic, group) = (cluster.topic(), cluster.group());
     let log = Log::default();
-    let mut expected = publish(&client, TOPIC, 0..500).await?;
-    let servers = cluster.url().trim_start_matches("quipu://").to_owned();
-    let mut child = process(&servers).await?;
-    let survivor = Member::start("survivor", client.subscribe([TOPIC]).group(GROUP), &log).await?;
-    owners(&client, GROUP, 2).await?;
-    is_drained(&client, GROUP).await?;
+    let mut expected = publish(&client, topic, 0..500).await?;
+    let mut child = process(&cluster).await?;
+    let survivor = Member::start("survivor", client.subscribe([topic]).group(group), &log).await?;
+    owners(&client, group, 2).await?;
+    is_drained(&client, group).await?;
     child.kill().await?;
     let killed = Instant::now();
-    let known = members(&client).await?;
-    let mut second = command(&servers)?.spawn().context("start quipu sub")?;
+    let known = members(&client, group).await?;
+    let mut second = command(&cluster)?.spawn().context("start quipu sub")?;
     until("another member", WAIT, || async {
-        ensure!(!members(&client).await?.is_subset(&known), "the member has not joined");
+        ensure!(!members(&client, group).await?.is_subset(&known), "the member has not joined");
         Ok(())
     })
     .await?;
     second.kill().await?;
-    let more = publish(&client, TOPIC, 500..1_000).await?;
+    let more = publish(&client, topic, 500..1_000).await?;
     handles_all(&log, &more).await?;
     expected.extend(more);
-    let owners = owners(&client, GROUP, 1).await?;
+    let owners = owners(&client, group, 1).await?;
     ensure!(killed.elapsed() < SESSION_DEFAULT, "the takeover took {:?}", killed.elapsed());
     ensure!(owners.values().all(|owner| *owner == survivor.id), "{owners:?}");
-    is_drained(&client, GROUP).await?;
+    is_drained(&client, group).await?;
     survivor.leave().await
 }
 

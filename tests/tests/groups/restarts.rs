@@ -6,14 +6,12 @@ use anyhow::{Result, ensure};
 use quipu_client::Client;
 use quipu_testkit::until;
 
-use crate::groups::harness::{Log, WAIT, cluster, committed, handles_all, is_drained};
+use crate::groups::harness::{Log, WAIT, committed, handles_all, is_drained, shared};
 use crate::groups::load::Load;
 use crate::groups::process::{Process, Role};
 use crate::groups::watch::Watch;
 use crate::groups::windows::Windows;
 
-const TOPIC: &str = "meters";
-const GROUP: &str = "readings";
 const RESTARTS: usize = 3;
 /// Long enough that no member expires, however busy the machine is.
 const SESSION: Duration = Duration::from_secs(60);
@@ -22,16 +20,17 @@ const SESSION: Duration = Duration::from_secs(60);
 /// Covers the Jepsen checker's anomalies G6 and G7.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_consumer_that_is_restarted_under_load_continues_where_it_was() -> Result<()> {
-    let (cluster, client) = cluster(TOPIC, 4).await?;
+    let (cluster, client) = shared(4).await?;
+    let (topic, group) = (cluster.topic(), cluster.group());
     let servers = cluster.url();
     // Use static membership, so that the next process does not have to wait for the session of the
     // killed process to expire.
     let instance = "desk";
-    let role = Role { servers: &servers, topic: TOPIC, group: GROUP, session: SESSION, instance };
+    let role = Role { servers: &servers, topic, group, session: SESSION, instance };
     let log = Log::default();
     let mut windows = Windows::default();
-    let load = Load::start(&client, TOPIC, 0)?;
-    let watch = Watch::start(&client, GROUP);
+    let load = Load::start(&client, topic, 0)?;
+    let watch = Watch::start(&client, group);
     for number in 0..RESTARTS {
         let name = format!("process {number}");
         let process = Process::start(&name, role, &log).await?;
@@ -40,20 +39,20 @@ async fn a_consumer_that_is_restarted_under_load_continues_where_it_was() -> Res
             process.leave().await?;
         } else {
             process.kill().await?;
-            is_disconnected(&client).await?;
+            is_disconnected(&client, group).await?;
         }
         let handled = log.of(&name);
-        windows.note(&committed(&client, GROUP).await?, &handled);
+        windows.note(&committed(&client, group).await?, &handled);
     }
     let last = Process::start("last", role, &log).await?;
     works(&log, "last").await?;
     let expected = load.end().await?;
     handles_all(&log, &expected).await?;
-    is_drained(&client, GROUP).await?;
+    is_drained(&client, group).await?;
     last.leave().await?;
     watch.end().await?;
     windows.verify(&log.all())?;
-    let stored: u64 = committed(&client, GROUP).await?.values().sum();
+    let stored: u64 = committed(&client, group).await?.values().sum();
     ensure!(stored == u64::try_from(expected.len())?, "{stored} are committed");
     Ok(())
 }
@@ -69,9 +68,9 @@ async fn works(log: &Log, name: &str) -> Result<()> {
 }
 
 /// Waits until the coordinator has noticed that a member's stream has ended.
-async fn is_disconnected(client: &Client) -> Result<()> {
+async fn is_disconnected(client: &Client, group: &str) -> Result<()> {
     until("the stream to end", WAIT, || async {
-        let group = client.admin().describe_group(GROUP).await?;
+        let group = client.admin().describe_group(group).await?;
         let connected = group.members.iter().find(|member| member.is_connected);
         ensure!(connected.is_none(), "{connected:?}");
         Ok(())

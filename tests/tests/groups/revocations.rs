@@ -2,26 +2,23 @@
 //! took them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use futures::StreamExt;
 use futures::future::join_all;
-use quipu_client::{AckError, Message};
+use quipu_client::{AckError, Client, Message};
 use quipu_proto::v1;
 use quipu_proto::v1::groups_client::GroupsClient;
-use quipu_testkit::until;
+use quipu_testkit::{SharedCluster, until};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
 use crate::groups::harness::{
-    Log, Member, WAIT, cluster, committed, coordinator, handles_all, is_drained, next, owners,
-    publish, shared, spread, value,
+    Log, Member, WAIT, committed, coordinator, handles_all, is_drained, next, owners, publish,
+    shared, spread, value,
 };
 
-const TOPIC: &str = "permits";
-const GROUP: &str = "desk";
 const PARTITIONS: usize = 4;
 /// Records of each partition in each half.
 const EACH: usize = 10;
@@ -123,16 +120,14 @@ async fn a_fenced_member_loses_what_it_holds_and_takes_it_again() -> Result<()> 
 /// so it has no change to report. Its next heartbeat must still free the partitions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn partitions_that_a_member_never_took_are_given_on() -> Result<()> {
-    let (mut cluster, client) = cluster(TOPIC, u32::try_from(PARTITIONS)?).await?;
-    // Create the group first, so that its coordinator can be looked up.
-    client.admin().commit_offsets(GROUP, [(TOPIC, 0, 0)]).await?;
-    let node = coordinator(&client, GROUP).await?;
-    let idle = idle_member(cluster.node(node).client_address(), false).await?;
-    let before = owners(&client, GROUP, 1).await?;
+    let (cluster, client) = shared(u32::try_from(PARTITIONS)?).await?;
+    let (topic, group) = (cluster.topic(), cluster.group());
+    let idle = idle_member(&cluster, &client, false).await?;
+    let before = owners(&client, group, 1).await?;
     ensure!(before.len() == PARTITIONS, "{before:?}");
     let log = Log::default();
-    let worker = Member::start("worker", client.subscribe([TOPIC]).group(GROUP), &log).await?;
-    let owned = owners(&client, GROUP, 2).await?;
+    let worker = Member::start("worker", client.subscribe([topic]).group(group), &log).await?;
+    let owned = owners(&client, group, 2).await?;
     let share = owned.values().filter(|owner| **owner == worker.id).count();
     ensure!(share == PARTITIONS / 2, "{owned:?}");
     ensure!(!idle.is_finished(), "the idle member was removed from the group");
@@ -144,16 +139,15 @@ async fn partitions_that_a_member_never_took_are_given_on() -> Result<()> {
 /// members indefinitely. It is removed after its processing timeout.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_does_not_release_its_partitions_is_removed() -> Result<()> {
-    let (mut cluster, client) = cluster(TOPIC, u32::try_from(PARTITIONS)?).await?;
-    client.admin().commit_offsets(GROUP, [(TOPIC, 0, 0)]).await?;
-    let node = coordinator(&client, GROUP).await?;
-    let greedy = idle_member(cluster.node(node).client_address(), true).await?;
-    owners(&client, GROUP, 1).await?;
+    let (cluster, client) = shared(u32::try_from(PARTITIONS)?).await?;
+    let (topic, group) = (cluster.topic(), cluster.group());
+    let greedy = idle_member(&cluster, &client, true).await?;
+    owners(&client, group, 1).await?;
     let log = Log::default();
-    let worker = Member::start("worker", client.subscribe([TOPIC]).group(GROUP), &log).await?;
-    let expected = publish(&client, TOPIC, 0..100).await?;
+    let worker = Member::start("worker", client.subscribe([topic]).group(group), &log).await?;
+    let expected = publish(&client, topic, 0..100).await?;
     handles_all(&log, &expected).await?;
-    let owned = owners(&client, GROUP, 1).await?;
+    let owned = owners(&client, group, 1).await?;
     ensure!(owned.values().all(|owner| *owner == worker.id), "{owned:?}");
     // The member was notified that it has been removed.
     tokio::time::timeout(WAIT, greedy).await??;
@@ -163,18 +157,29 @@ async fn a_member_that_does_not_release_its_partitions_is_removed() -> Result<()
 /// Starts a member that sends heartbeats with the epochs that it receives. It either takes no
 /// partitions or keeps all of them permanently. Its session and processing timeouts are the minimum
 /// allowed.
-async fn idle_member(node: SocketAddr, takes_all: bool) -> Result<JoinHandle<()>> {
+async fn idle_member(
+    cluster: &SharedCluster,
+    client: &Client,
+    takes_all: bool,
+) -> Result<JoinHandle<()>> {
     const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
-    let mut groups = GroupsClient::connect(format!("http://{node}")).await?;
+    let (topic, group) = (cluster.topic(), cluster.group());
+    // Create the group first, so that its coordinator can be looked up.
+    client.admin().commit_offsets(group, [(topic, 0, 0)]).await?;
+    let id = coordinator(client, group).await?;
+    let node = cluster.nodes().iter().find(|node| node.id() == id);
+    let address = node.context("the coordinator is not in the cluster")?.client_address();
+
+    let mut groups = GroupsClient::connect(format!("http://{address}")).await?;
     let (requests, mut waiting) = mpsc::channel(4);
     let subscription = v1::Subscription {
-        topics: vec![TOPIC.to_owned()],
+        topics: vec![topic.to_owned()],
         session_timeout_ms: 6_000,
         processing_timeout_ms: 1_000,
         ..Default::default()
     };
     let first = v1::JoinRequest {
-        group: GROUP.to_owned(),
+        group: group.to_owned(),
         member_id: "idle".to_owned(),
         subscription: Some(subscription),
         ..v1::JoinRequest::default()

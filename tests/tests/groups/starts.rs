@@ -7,11 +7,10 @@ use anyhow::{Context, Result, bail, ensure};
 use quipu_client::{
     Client, ConsumerEvent, Error, NewRecord, OutOfRange, Start, TimestampMs, TopicPartition,
 };
-use quipu_testkit::until;
+use quipu_testkit::{SharedCluster, until};
 
-use crate::groups::harness::{WAIT, cluster, committed, deliver, next, producer, value};
+use crate::groups::harness::{WAIT, committed, deliver, next, producer, shared, value};
 
-const TOPIC: &str = "tides";
 const HOUR: Duration = Duration::from_secs(3_600);
 /// Number of records per hour.
 const EACH: usize = 10;
@@ -23,11 +22,12 @@ const NOWHERE: u64 = 1_000;
 /// resulting offset is stored.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_starts_at_an_age_or_a_time() -> Result<()> {
-    let (_cluster, client) = cluster(TOPIC, 1).await?;
+    let (cluster, client) = shared(1).await?;
+    let topic = cluster.topic();
     let now = now()?;
     let hours_ago = |hours: i64| TimestampMs::new(now - hours * 3_600_000);
     for hours in [3, 1, 0] {
-        write(&client, EACH, hours_ago(hours)).await?;
+        write(&client, topic, EACH, hours_ago(hours)).await?;
     }
     let cases = [
         ("two hours", Start::Ago(2 * HOUR), 10),
@@ -35,18 +35,19 @@ async fn a_group_starts_at_an_age_or_a_time() -> Result<()> {
         ("at a record", Start::Timestamp(hours_ago(1)), 10),
         ("behind it", Start::Timestamp(TimestampMs::new(hours_ago(1).get() + 1)), 20),
     ];
-    for (group, start, expected) in cases {
-        let mut consumer = client.subscribe([TOPIC]).group(group).start_at(start).join().await?;
+    for (case, start, expected) in cases {
+        let group = format!("{} {case}", cluster.group());
+        let mut consumer = client.subscribe([topic]).group(&group).start_at(start).join().await?;
         let message = next(&mut consumer).await?;
-        ensure!(message.offset == expected, "{group}: the consumer started at {}", message.offset);
-        is_stored(&client, group, expected).await?;
+        ensure!(message.offset == expected, "{case}: the consumer started at {}", message.offset);
+        is_stored(&client, &group, expected).await?;
         drop(message);
         consumer.shutdown(WAIT).await?;
     }
-    let future = client.subscribe([TOPIC]).group("future");
+    let future = client.subscribe([topic]).group(cluster.group());
     let mut consumer = future.start_at(Start::Timestamp(hours_ago(-1))).join().await?;
-    is_stored(&client, "future", 30).await?;
-    write(&client, 1, hours_ago(0)).await?;
+    is_stored(&client, cluster.group(), 30).await?;
+    write(&client, topic, 1, hours_ago(0)).await?;
     let message = next(&mut consumer).await?;
     ensure!(
         message.offset == 30,
@@ -62,48 +63,49 @@ async fn a_group_starts_at_an_age_or_a_time() -> Result<()> {
 /// subscription's policy.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_position_above_the_end_follows_its_policy() -> Result<()> {
-    let (_cluster, client) = cluster(TOPIC, 1).await?;
-    write(&client, EACH, TimestampMs::new(now()?)).await?;
-    for group in ["fails", "earliest", "latest"] {
-        client.admin().reset_offsets(group, [(TOPIC, 0, NOWHERE)], false).await?;
-    }
+    let (cluster, client) = shared(1).await?;
+    let topic = cluster.topic();
+    write(&client, topic, EACH, TimestampMs::new(now()?)).await?;
 
-    let fails = client.subscribe([TOPIC]).group("fails").on_above_end(OutOfRange::Fail);
+    let group = group_above_end(&cluster, &client, "fails").await?;
+    let fails = client.subscribe([topic]).group(&group).on_above_end(OutOfRange::Fail);
     let mut consumer = fails.join().await?;
     let item = tokio::time::timeout(WAIT, consumer.next()).await?.context("the consumer ended")?;
     let error = item.err().context("a record was delivered for an offset beyond the end")?;
     let Error::OffsetOutOfRange(found) = &error else { bail!("{error}") };
     ensure!((found.offset, found.high_watermark) == (NOWHERE, 10), "{found}");
     ensure!(
-        committed(&client, "fails").await?.get(&0) == Some(&NOWHERE),
+        committed(&client, &group).await?.get(&0) == Some(&NOWHERE),
         "the committed offset was changed"
     );
     consumer.shutdown(WAIT).await?;
 
     let events = Arc::new(Mutex::new(Vec::new()));
     let seen = events.clone();
-    let earliest = client.subscribe([TOPIC]).group("earliest").on_above_end(OutOfRange::Earliest);
+    let group = group_above_end(&cluster, &client, "earliest").await?;
+    let earliest = client.subscribe([topic]).group(&group).on_above_end(OutOfRange::Earliest);
     let noted = earliest.on_event(move |event| seen.lock().unwrap().push(event));
     let mut consumer = noted.join().await?;
     let message = next(&mut consumer).await?;
     ensure!(message.offset == 0, "the consumer resumed at {}", message.offset);
     message.ack().await?;
-    ensure!(*events.lock().unwrap() == [above_end()], "{events:?}");
-    let stored = committed(&client, "earliest").await?;
+    ensure!(*events.lock().unwrap() == [above_end(topic)], "{events:?}");
+    let stored = committed(&client, &group).await?;
     ensure!(stored.get(&0) == Some(&1), "{stored:?}, not 1");
     consumer.shutdown(WAIT).await?;
 
     let events = Arc::new(Mutex::new(Vec::new()));
     let seen = events.clone();
-    let latest = client.subscribe([TOPIC]).group("latest").on_above_end(OutOfRange::Latest);
+    let group = group_above_end(&cluster, &client, "latest").await?;
+    let latest = client.subscribe([topic]).group(&group).on_above_end(OutOfRange::Latest);
     let noted = latest.on_event(move |event| seen.lock().unwrap().push(event));
     let mut consumer = noted.join().await?;
     until("the event", WAIT, || async {
-        ensure!(*events.lock().unwrap() == [above_end()], "{events:?}");
+        ensure!(*events.lock().unwrap() == [above_end(topic)], "{events:?}");
         Ok(())
     })
     .await?;
-    write(&client, 1, TimestampMs::new(now()?)).await?;
+    write(&client, topic, 1, TimestampMs::new(now()?)).await?;
     let message = next(&mut consumer).await?;
     ensure!(message.offset == 10, "the consumer resumed at {}", message.offset);
     message.ack().await?;
@@ -111,8 +113,15 @@ async fn a_position_above_the_end_follows_its_policy() -> Result<()> {
     Ok(())
 }
 
-fn above_end() -> ConsumerEvent {
-    let partition = TopicPartition::new(TOPIC, 0);
+/// Creates a group whose position is beyond the log end, and returns its name.
+async fn group_above_end(cluster: &SharedCluster, client: &Client, case: &str) -> Result<String> {
+    let group = format!("{} {case}", cluster.group());
+    client.admin().reset_offsets(&group, [(cluster.topic(), 0, NOWHERE)], false).await?;
+    Ok(group)
+}
+
+fn above_end(topic: &str) -> ConsumerEvent {
+    let partition = TopicPartition::new(topic, 0);
     ConsumerEvent::AboveEnd { partition, position: NOWHERE, high_watermark: 10 }
 }
 
@@ -121,8 +130,8 @@ fn now() -> Result<i64> {
     Ok(i64::try_from(since.as_millis())?)
 }
 
-async fn write(client: &Client, count: usize, at: TimestampMs) -> Result<()> {
-    let record = |number| NewRecord::new(TOPIC, value(TOPIC, number)).timestamp(at);
+async fn write(client: &Client, topic: &str, count: usize, at: TimestampMs) -> Result<()> {
+    let record = |number| NewRecord::new(topic, value(topic, number)).timestamp(at);
     deliver(&producer(client)?, (0..count).map(record)).await
 }
 

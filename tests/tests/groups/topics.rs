@@ -3,14 +3,14 @@
 use anyhow::{Result, ensure};
 use quipu_client::NewTopic;
 
-use crate::groups::harness::{Log, Member, cluster, handles_all, is_drained, publish, shared};
+use crate::groups::harness::{Log, Member, handles_all, is_drained, one_node, publish, shared};
 
 const GROUP: &str = "auditors";
 
 /// A pattern picks up matching topics that are created later, and ignores all others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pattern_picks_up_new_topics() -> Result<()> {
-    let (_cluster, client) = cluster("court.filed", 2).await?;
+    let (_cluster, client) = one_node("court.filed", 2).await?;
     let log = Log::default();
     let consumer = client.subscribe_glob("court.*").group(GROUP);
     let member = Member::start("auditor", consumer, &log).await?;
