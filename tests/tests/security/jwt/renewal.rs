@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{Site, trusted};
 use crate::security::access::streams::LIFETIMES;
 use crate::security::connection::{EXPIRED, decoded, refused};
-use crate::security::issuer::{Issuer, now};
+use crate::security::issuer::Issuer;
 use crate::security::secured::WAIT;
 use crate::security::{requests, role, user};
 
@@ -52,18 +52,19 @@ async fn clients_continue_after_an_expiry_unless_their_jwt_is_fixed() -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long: 10 minutes"]
-async fn jwts_of_60_s_carry_a_worker_for_10_minutes() -> Result<()> {
+#[ignore = "long: over two minutes, because nodes limit how often they fetch keys"]
+async fn jwts_of_20_s_carry_a_worker_through_ten_renewals_and_three_new_keys() -> Result<()> {
+    // A node fetches unknown keys at most every 30 s, and a new key is first used at the next
+    // renewal, which is up to 10 s later.
+    const KEY_LIFETIME: Duration = Duration::from_secs(45);
     let site = Site::start(3, &[]).await?;
     let (issuer, _) = trusted(&site, "corp").await?;
-    let signer = issuer.clone();
-    let source = Source::new(move || signer.jwt(json!({"sub": "sms", "exp": now() + 60.0})));
+    let source = Source::lasting(&issuer, "sms", 20);
     let rotate_keys = async {
         for id in ["second", "third", "fourth"] {
-            sleep(Duration::from_secs(150)).await;
             issuer.withdraw(&issuer.rotate(id));
+            sleep(KEY_LIFETIME).await;
         }
-        sleep(Duration::from_secs(150)).await;
         Ok(())
     };
     let pause = Duration::from_millis(200);
