@@ -1,5 +1,6 @@
 //! One run: load, faults, healing, final reads, verdict.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -74,6 +75,8 @@ pub struct Outcome {
     pub deaths: Vec<String>,
     /// Descriptions of node exits and refusals that a fault explains.
     pub notes: Vec<String>,
+    /// What the options ask for and this machine cannot provide, each with the reason.
+    pub not_run: Vec<String>,
 }
 
 impl Outcome {
@@ -183,9 +186,9 @@ fn possible(options: &Options, state: &InitialState) -> Vec<Kind> {
     let can = |kind: &Kind| {
         let has = match kind.needs() {
             Needs::Nothing => true,
-            Needs::Lab => options.lab.is_some(),
-            Needs::Iptables => options.lab.is_some() && Lab::has_iptables(),
-            Needs::Layers => options.lab.is_some() && FaultEquipment::layers_obstacle().is_none(),
+            Needs::Lab | Needs::Iptables | Needs::Layers => {
+                machine_obstacle(kind.needs(), options).is_none()
+            }
             Needs::Clocks => clocks_obstacle.is_none(),
             Needs::Tls => options.tls,
             Needs::Services => state.has_services(),
@@ -203,6 +206,44 @@ fn possible(options: &Options, state: &InitialState) -> Vec<Kind> {
         say(&format!("SKIPPED, not supported in this run: {}", names.join(", ")));
     }
     possible
+}
+
+/// Returns the reason why this machine cannot provide what a fault needs, if any.
+fn machine_obstacle(needs: Needs, options: &Options) -> Option<String> {
+    match needs {
+        Needs::Nothing | Needs::Services | Needs::Tls => None,
+        Needs::Clocks => FaultEquipment::clocks_obstacle(),
+        Needs::Lab | Needs::Remote | Needs::Iptables | Needs::Layers if options.lab.is_none() => {
+            Some(Lab::unavailable_reason().unwrap_or("the nodes run on loopback").to_owned())
+        }
+        Needs::Lab | Needs::Remote => None,
+        Needs::Iptables => (!Lab::has_iptables()).then(|| "iptables is not installed".to_owned()),
+        Needs::Layers => FaultEquipment::layers_obstacle().map(str::to_owned),
+    }
+}
+
+/// Describes the faults and conditions that the options name and this machine cannot provide.
+fn not_run(options: &Options) -> Vec<String> {
+    let mut wanted: Vec<(&str, Needs)> = Vec::new();
+    for kind in options.kinds.iter().filter(|kind| kind.fits(options.nodes)) {
+        wanted.push((kind.name(), kind.needs()));
+    }
+    if let Conditions::Exactly(conditions) = &options.conditions {
+        if conditions.contains(&Condition::SmallDisks) {
+            wanted.push(("small-disks", Needs::Lab));
+        }
+        if conditions.contains(&Condition::WrongClocks) {
+            wanted.push(("wrong-clocks", Needs::Clocks));
+        }
+    }
+
+    let mut by_reason: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    for (name, needs) in wanted {
+        if let Some(why) = machine_obstacle(needs, options) {
+            by_reason.entry(why).or_default().push(name);
+        }
+    }
+    by_reason.iter().map(|(why, names)| format!("it omitted {}: {why}", names.join(", "))).collect()
 }
 
 /// The extra equipment that nodes need for the selected faults.
@@ -289,7 +330,9 @@ fn judge(
     if options.tls {
         deaths.extend(first_denial(history)?);
     }
-    let outcome = Outcome { dir, seed, seconds, initial_state, report, figures, deaths, notes };
+    let not_run = not_run(options);
+    let outcome =
+        Outcome { dir, seed, seconds, initial_state, report, figures, deaths, notes, not_run };
     let dir = &outcome.dir;
     std::fs::write(dir.join("results.json"), serde_json::to_vec_pretty(&outcome)?)?;
     let page = page::render(&page::Course::read(Reader::open(history)?)?, &outcome);
@@ -339,6 +382,16 @@ mod tests {
         assert!(possible.contains(&Kind::KillLeader) && possible.contains(&Kind::Rolling));
         let is_of_processes = |kind: &Kind| matches!(kind.needs(), Needs::Nothing | Needs::Clocks);
         assert!(possible.iter().all(is_of_processes), "{possible:?}");
+    }
+
+    #[test]
+    fn the_result_names_what_a_run_on_loopback_omits() {
+        assert!(not_run(&options("kill,pause", 60)).is_empty());
+
+        let conditions = Conditions::parse("small-disks").unwrap();
+        let omitted = not_run(&Options { conditions, ..options("kill,halves", 60) });
+        assert_eq!(omitted.len(), 1, "{omitted:?}");
+        assert!(omitted[0].starts_with("it omitted halves, small-disks: "), "{omitted:?}");
     }
 
     #[test]

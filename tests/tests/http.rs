@@ -42,6 +42,9 @@ struct Plain {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn any_node_serves_the_api_even_if_the_advertised_addresses_are_unreachable() -> Result<()> {
+    if quipu_testkit::skips_without("curl") {
+        return Ok(());
+    }
     let mut cluster = Cluster::prepare(ClusterOptions::default())?;
     let closed = Vec::from_iter(free_ports(3)?.iter().map(ToString::to_string));
     let open = cluster.nodes().iter().map(|it| it.client_address().to_string());
@@ -80,6 +83,9 @@ async fn any_node_serves_the_api_even_if_the_advertised_addresses_are_unreachabl
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_console_shows_and_changes_the_same_as_the_command() -> Result<()> {
+    if quipu_testkit::skips_without("curl") {
+        return Ok(());
+    }
     let mut options = ClusterOptions::default();
     options.settings.push("storage.retention-interval=300ms".to_owned());
     options.settings.push("storage.checkpoint-interval=1s".to_owned());
@@ -108,6 +114,9 @@ async fn the_console_shows_and_changes_the_same_as_the_command() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: waits for several failed connections, and for paused nodes"]
 async fn a_gateway_reports_the_nodes_that_it_cannot_reach() -> Result<()> {
+    if quipu_testkit::skips_without("curl") {
+        return Ok(());
+    }
     let mut cluster = Cluster::prepare(ClusterOptions::default())?;
     let (first, closed) = (cluster.node(1).client_address(), free_ports(2)?);
     let wrong = format!("{first}={},absent:9192={}", closed[0], closed[1]);

@@ -5,6 +5,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use quipu_jepsen::cluster::Lab;
+use quipu_testkit::not_run;
 
 /// A namespace whose owner cannot exist, because the highest possible pid is 2^22.
 const LEFT: &str = "quipu-chaos-4194305-1";
@@ -36,7 +37,7 @@ fn clean(lab: &Lab) -> Result<()> {
 #[ignore = "long: it tests the suite, not the product"]
 fn leftovers_of_a_dead_run_are_removed_and_an_active_run_is_spared() -> Result<()> {
     if let Some(why) = Lab::unavailable_reason() {
-        eprintln!("not run: {why}");
+        not_run(why);
         return Ok(());
     }
     let _turn = crate::lock_cluster();

@@ -77,7 +77,10 @@ fn allow_many_files() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: waits until idle connections are closed"]
 async fn a_node_keeps_serving_under_thousands_of_idle_connections_and_closes_them() -> Result<()> {
-    allow_many_files()?;
+    if let Err(error) = allow_many_files() {
+        quipu_testkit::not_run(&format!("{error:#}"));
+        return Ok(());
+    }
     let mut options = ClusterOptions { nodes: 1, ..ClusterOptions::default() };
     // A checkpoint needs files, too.
     options.settings.push("storage.checkpoint-interval=500ms".to_owned());

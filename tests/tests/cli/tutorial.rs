@@ -40,6 +40,8 @@ impl Reader {
         let line = line.replace("localhost:8080", &self.http.to_string());
         shell.args(["-c", &line]).current_dir(self.home.path()).env_clear();
         shell.env("PATH", format!("{}/bin:{path}", self.home.path().display()));
+        // Small journal files are created faster. A flag would change the documented commands.
+        shell.env("QUIPU_JOURNAL__FILE_BYTES", "4MiB");
         shell.env("HOME", self.home.path()).kill_on_drop(true).stdin(Stdio::null());
         Ok(shell)
     }
@@ -159,6 +161,9 @@ async fn the_page_on_queues_and_delays_does_what_it_says() -> Result<()> {
 
 #[tokio::test]
 async fn the_readme_does_what_it_says() -> Result<()> {
+    if quipu_testkit::skips_without("curl") {
+        return Ok(());
+    }
     let mut reader = Reader::new()?;
     for (section, least) in [("## Try it\n", 9), ("## From curl\n", 2)] {
         reader.follow_page("README.md", Some(section), least).await?;

@@ -133,6 +133,9 @@ async fn check_readers(cluster: &Cluster, client: &Client, expected: &[u64]) -> 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn readers_see_only_committed_records_and_an_operators_abort_releases_them() -> Result<()> {
+    if quipu_testkit::skips_without("curl") {
+        return Ok(());
+    }
     let cluster = Cluster::start_with_http(ClusterOptions { nodes: 1, ..<_>::default() }).await?;
     let (client, operator) = (cluster.client().await?, Operator::of(&cluster)?);
     let admin = client.admin();

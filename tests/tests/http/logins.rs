@@ -16,6 +16,9 @@ use crate::security::{Site, cases, quipu, recorded};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_request_has_the_rights_of_its_login() -> Result<()> {
+    if quipu_testkit::skips_without("curl") {
+        return Ok(());
+    }
     let settings = [
         "log.filter=info,openraft=error,quipu_gateway=trace,quipu_console=trace",
         "http.url=https://ops.example",
@@ -51,6 +54,9 @@ async fn every_request_has_the_rights_of_its_login() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_request_gets_the_rights_of_the_certificate_of_the_node() -> Result<()> {
+    if quipu_testkit::skips_without("curl") {
+        return Ok(());
+    }
     let mut secured =
         Secured::prepare(1, &["auth.client=accept", "auth.client-certificate=required"]).await?;
     secured.cluster.open_http()?;

@@ -34,6 +34,9 @@ const PAGES: &[(&str, &[&str])] = &[
 #[tokio::test]
 #[ignore = "long: waits for new orders, before and after a restart"]
 async fn the_sample_fills_every_page_and_continues_after_a_restart() -> Result<()> {
+    if quipu_testkit::skips_without("curl") {
+        return Ok(());
+    }
     let mut node = DevNode::start_with(&["--sample"], &[]).await?;
     let console = Curl::new(node.console_url());
     let shows = async |path: &str, words: &[&str]| {

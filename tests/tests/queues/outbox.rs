@@ -118,6 +118,9 @@ impl Drop for Program {
 #[tokio::test]
 async fn every_committed_row_arrives_despite_a_kill_a_late_commit_and_a_rejected_row() -> Result<()>
 {
+    if postgres::skips_without_server() {
+        return Ok(());
+    }
     let shop = Shop::start().await?;
     let (postgres, late) = (&shop.postgres, shop.postgres.session().await?);
     let hang_once = "CREATE SEQUENCE deletes;
@@ -168,6 +171,9 @@ async fn every_committed_row_arrives_despite_a_kill_a_late_commit_and_a_rejected
 
 #[tokio::test]
 async fn invalid_blocked_and_locked_rows_and_a_missing_topic_stop_no_other_row() -> Result<()> {
+    if postgres::skips_without_server() {
+        return Ok(());
+    }
     let shop = Shop::start().await?;
     let (postgres, operator) = (&shop.postgres, shop.postgres.session().await?);
     let rows = format!(
@@ -208,6 +214,9 @@ async fn invalid_blocked_and_locked_rows_and_a_missing_topic_stop_no_other_row()
 #[tokio::test]
 #[ignore = "long: waits for a refresh of the metadata; a quick test replaces a consumer's cluster"]
 async fn a_relay_and_a_sink_exit_when_another_cluster_replaces_their_target() -> Result<()> {
+    if postgres::skips_without_server() {
+        return Ok(());
+    }
     let (mut shop, source) = (Shop::start().await?, SharedCluster::join().await?);
     source.client().await?.admin().create_topic(NewTopic::new(source.topic())).await?;
     let (name, topic, target) = (source.group(), source.topic(), shop.cluster.url());
@@ -232,6 +241,9 @@ async fn a_relay_and_a_sink_exit_when_another_cluster_replaces_their_target() ->
 #[tokio::test]
 #[ignore = "long: waits for three timeouts"]
 async fn relaying_continues_after_a_frozen_relay_and_outages_of_both_servers() -> Result<()> {
+    if postgres::skips_without_server() {
+        return Ok(());
+    }
     let mut shop = Shop::start().await?;
     let frozen = shop.relay("")?;
     frozen.logs("is active").await?;
@@ -263,6 +275,9 @@ async fn relaying_continues_after_a_frozen_relay_and_outages_of_both_servers() -
 
 #[tokio::test]
 async fn the_relay_connects_only_as_sslmode_allows() -> Result<()> {
+    if postgres::skips_without_server() {
+        return Ok(());
+    }
     let mut shop = Shop::empty().await?;
     let connect = async |shop: &Shop, host: &str, parameters: &str, (code, text): (i32, &str)| {
         let url = shop.postgres.url.replace("127.0.0.1", host);
@@ -303,6 +318,9 @@ async fn the_relay_connects_only_as_sslmode_allows() -> Result<()> {
 
 #[tokio::test]
 async fn the_page_runs_and_its_handler_charges_a_repeated_event_once() -> Result<()> {
+    if postgres::skips_without_server() {
+        return Ok(());
+    }
     let page = fs::read_to_string(package_dir().join("../docs/how-to/outbox.md"))?;
     let example = fs::read_to_string(package_dir().join("../examples/rust/billing.rs"))?;
     let blocks = document::blocks(&page);
@@ -346,6 +364,9 @@ async fn the_page_runs_and_its_handler_charges_a_repeated_event_once() -> Result
 #[tokio::test]
 #[ignore = "long: a variant of the first test"]
 async fn a_store_gets_a_repeated_row_once() -> Result<()> {
+    if postgres::skips_without_server() {
+        return Ok(());
+    }
     let shop = Shop::start().await?;
     shop.client.admin().create_topic(NewTopic::store("ledger")).await?;
     let _relay = shop.relay("")?;

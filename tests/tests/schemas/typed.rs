@@ -214,10 +214,18 @@ async fn the_catalogue_lists_kinds_schemas_publishers_and_handlers() -> Result<(
 #[tokio::test]
 #[ignore = "long: installs @asyncapi/parser with npm"]
 async fn the_asyncapi_parser_accepts_the_catalogue() -> Result<()> {
+    if ["python3", "npm"].into_iter().any(quipu_testkit::skips_without) {
+        return Ok(());
+    }
     let operator = Box::pin(build_catalogue()).await?;
     let mut check = Command::new("python3");
     check.arg(package_dir().join("asyncapi/check.py"));
     let output = check.arg(operator.home().join("site/asyncapi.json")).output().await?;
+    // The script exits with 3 if it cannot install the parser.
+    if output.status.code() == Some(3) {
+        quipu_testkit::not_run("npm cannot install @asyncapi/parser");
+        return Ok(());
+    }
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let printed = String::from_utf8(output.stdout)?;
     for operation in ["send cases Filed.v2", "receive cases Filed.v2", "send orders Decide"] {

@@ -165,6 +165,9 @@ async fn positions_have_the_correct_time(client: &Client) -> Result<()> {
 }
 
 async fn the_http_api_uses_the_correct_time(cluster: &Cluster, client: &Client) -> Result<()> {
+    if quipu_testkit::skips_without("curl") {
+        return Ok(());
+    }
     client.admin().create_topic(NewTopic::new("posted").partitions(1)).await?;
     let url = format!("{}/v1/topics/posted/records", cluster.http_url(3));
     let mut curl = tokio::process::Command::new("curl");

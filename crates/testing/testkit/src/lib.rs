@@ -19,6 +19,7 @@ mod ledger;
 pub mod metrics;
 mod network;
 mod node;
+mod not_run;
 pub mod replicas;
 mod shared;
 pub mod signal;
@@ -32,6 +33,7 @@ pub use kafka::{KafkaConnection, TransactionRequest, TransactionalProducer};
 pub use ledger::{Ledger, Verdict, read_all};
 pub use network::Network;
 pub use node::{NodeProcess, failpoints_of, quipu_binary};
+pub use not_run::{not_run, skips_without};
 pub use shared::SharedCluster;
 pub use until::until;
 

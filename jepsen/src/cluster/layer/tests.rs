@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use quipu_runtime::Rng;
+use quipu_testkit::not_run;
 
 use super::*;
 
@@ -16,10 +17,10 @@ struct Scratch {
     layer: Layer,
 }
 
-/// Returns `None` and prints the reason if FUSE is unavailable.
+/// Returns `None` and reports the test as not run if FUSE is unavailable.
 fn scratch() -> Option<Scratch> {
     if let Some(why) = Layer::unavailable_reason() {
-        eprintln!("not run: {why}");
+        not_run(why);
         return None;
     }
     let home = tempfile::tempdir().unwrap();

@@ -4,6 +4,8 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::PathBuf;
 
+use quipu_testkit::not_run;
+
 use super::*;
 use crate::cluster::lab::{Lab, address};
 
@@ -57,10 +59,10 @@ fn talk(lab: &Lab) -> (Duration, usize) {
 /// All cases share one lab, because a lab's name is derived from the process id.
 #[test]
 fn packets_of_a_private_network_are_delayed_corrupted_and_released() -> Result<()> {
-    if let Some(why) =
-        Lab::unavailable_reason().or_else(|| (!Lab::has_iptables()).then_some("no iptables"))
+    if let Some(why) = Lab::unavailable_reason()
+        .or_else(|| (!Lab::has_iptables()).then_some("iptables is not installed"))
     {
-        eprintln!("not run: {why}");
+        not_run(why);
         return Ok(());
     }
     let lab = Lab::create(2)?;

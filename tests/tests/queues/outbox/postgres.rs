@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
 use anyhow::{Context, Result, ensure};
-use quipu_testkit::until;
+use quipu_testkit::{not_run, until};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 use tokio_postgres::{Client, NoTls};
 
@@ -15,6 +15,21 @@ use super::WAIT;
 pub(super) const PASSWORD: &str = "open-sesame";
 /// PostgreSQL refuses to run as root, so root runs it with this user and group id.
 const UNPRIVILEGED: u32 = 65_534;
+
+/// The directory of the newest installed server.
+fn programs() -> Option<PathBuf> {
+    let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
+    versions.map(|it| it.path().join("bin")).filter(|it| it.join("initdb").exists()).max()
+}
+
+/// Whether no server is installed. If so, the calling test is reported as not run.
+pub(super) fn skips_without_server() -> bool {
+    let is_missing = programs().is_none();
+    if is_missing {
+        not_run("PostgreSQL is not installed: run `apt-get install postgresql`");
+    }
+    is_missing
+}
 
 pub(super) struct Postgres {
     pub(super) url: String,
@@ -51,10 +66,7 @@ impl Postgres {
     }
 
     fn command(&self, script: &str) -> Result<Command> {
-        let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
-        let programs =
-            versions.map(|it| it.path().join("bin")).filter(|it| it.join("initdb").exists());
-        let programs: PathBuf = programs.max().context("run `apt-get install postgresql`")?;
+        let programs = programs().context("run `apt-get install postgresql`")?;
         let mut command = Command::new("/bin/sh");
         command.args(["-ec", script]).current_dir(&self.dir).env_clear();
         command.env("PATH", format!("{}:/usr/bin:/bin", programs.display()));

@@ -96,14 +96,13 @@ async fn a_kafka_client_without_a_login_is_anonymous(site: &Site) -> Result<()> 
 }
 
 /// The client uses this machine's network address, so the node takes it for a remote one.
-#[allow(clippy::print_stdout, reason = "a case that is skipped says so")]
 async fn a_token_from_another_machine_needs_tls(site: &Site) -> Result<()> {
     // Connecting a UDP socket only chooses a route. It sends nothing.
     let probe = UdpSocket::bind("0.0.0.0:0")?;
     if let Err(error) = probe.connect("192.0.2.1:9") {
-        println!(
-            "the remote token is not tested, because the machine has no network address: {error}"
-        );
+        quipu_testkit::not_run(&format!(
+            "a token from another machine needs a default route: {error}"
+        ));
         return Ok(());
     }
     let remote = plain(site, probe.local_addr()?.ip()).await?;

@@ -163,7 +163,7 @@ async fn streams_end_when_their_credential_expires() -> Result<()> {
     let clock = match FakeClock::unavailable_reason() {
         None => Some(FakeClock::create(secured.operator.home().join("clock"))?),
         Some(reason) => {
-            println!("the clock is not set back: {reason}");
+            quipu_testkit::not_run(&format!("the clock is not set back: {reason}"));
             None
         }
     };

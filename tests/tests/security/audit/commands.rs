@@ -23,6 +23,9 @@ use crate::security::secured::WAIT;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: 20 s"]
 async fn an_inspector_gets_a_file_that_shows_who_handled_a_complaint() -> Result<()> {
+    if quipu_testkit::skips_without("python3") {
+        return Ok(());
+    }
     let site = Site::start(3, &[]).await?;
     cases! {
         site;

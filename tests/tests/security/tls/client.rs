@@ -32,6 +32,10 @@ async fn error_with(secured: &Secured, openssl: &OpenSsl, bundle: &str) -> Resul
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: it needs a default route"]
 async fn a_client_rejects_a_wrong_server_certificate_and_explains_why() -> Result<()> {
+    if let Err(error) = own_address() {
+        quipu_testkit::not_run(&format!("{error:#}"));
+        return Ok(());
+    }
     let secured = Secured::prepare(1, &[]).await?;
     let openssl = OpenSsl::of(&secured)?;
     let host = own_address()?.to_string();

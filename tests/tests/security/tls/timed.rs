@@ -70,7 +70,10 @@ async fn a_client_logs_in_within_1_s_during_ten_thousand_unfinished_handshakes()
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
     let needed = u64::from(TO_CLIENT_PORT.iter().sum::<u32>() + TO_PEER_PORT + 1_000);
-    ensure!(maximum.is_none_or(|files| files >= needed), "this test needs {needed} open files");
+    if maximum.is_some_and(|files| files < needed) {
+        quipu_testkit::not_run(&format!("this test needs {needed} open files"));
+        return Ok(());
+    }
     let secured = Secured::start(1, &[]).await?;
     let node = &secured.cluster.nodes()[0];
     let connected = secured.admin_client().await?;
