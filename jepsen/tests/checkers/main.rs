@@ -1,7 +1,7 @@
 //! Tests of the checker: handwritten histories, corrupted histories, and a cross-check against an
 //! exhaustive search.
 //!
-//! `cargo xtask test --all` runs these: they test the suite, not the product.
+//! The long set runs these: they test the suite, not the product.
 
 mod agreement;
 mod command;

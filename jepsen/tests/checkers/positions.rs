@@ -7,7 +7,7 @@ use quipu_jepsen::history::{
 };
 use quipu_jepsen::search::register::{Register, RegisterCall};
 use quipu_jepsen::search::{Span, is_linearizable};
-use quipu_runtime::Rng;
+use quipu_runtime::{Rng, seeds};
 
 const HISTORIES: u64 = 20_000;
 const GROUP: &str = "g";
@@ -87,20 +87,22 @@ fn is_found(spans: &[Span<RegisterCall>]) -> bool {
 
 #[test]
 fn with_every_position_committed_once_checker_and_search_agree() {
+    let is_covered = |refused: u64| refused > HISTORIES / 20;
     let mut refused = 0;
-    for seed in 0..HISTORIES {
+    let mut seeds = seeds(0..HISTORIES);
+    while let Some(seed) = seeds.next_until(is_covered(refused)) {
         let spans = draw(&mut Rng::seeded(seed), true);
         let is_valid = is_linearizable(&Register, &spans);
         assert_eq!(is_found(&spans), !is_valid, "seed {seed}: {spans:#?}");
         refused += u64::from(!is_valid);
     }
-    assert!(refused > HISTORIES / 20, "{refused}");
+    assert!(is_covered(refused), "{refused}");
 }
 
 #[test]
 fn with_repeated_positions_the_checker_has_no_false_positives() {
     let (mut refused, mut found) = (0, 0);
-    for seed in 0..HISTORIES {
+    for seed in seeds(0..HISTORIES) {
         let spans = draw(&mut Rng::seeded(seed), false);
         let is_valid = is_linearizable(&Register, &spans);
         let is_found = is_found(&spans);

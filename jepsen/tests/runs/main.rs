@@ -3,15 +3,15 @@
 
 mod clean;
 mod families;
-mod planted;
 mod smoke;
 mod tls;
 
-use std::process::{Command, Output};
+use std::process::Command;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use anyhow::Result;
-use quipu_failpoint_names::Plant;
+use anyhow::{Context, Result};
+use quipu_runtime::first_seed;
+use quipu_testkit::not_run;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -22,29 +22,32 @@ fn lock_cluster() -> MutexGuard<'static, ()> {
     ONE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Performs one run, optionally with a bug planted in every node. Returns what the suite printed,
-/// and its output directory.
-fn start(args: &[&str], plant: Option<&Plant>) -> Result<(Output, TempDir)> {
-    let out = tempfile::tempdir()?;
-    let _turn = lock_cluster();
-    let done = Command::new(env!("CARGO_BIN_EXE_quipu-chaos"))
-        .args(args)
-        .args(["--format", "json", "--out"])
-        .arg(out.path())
-        .envs(plant.map(|plant| ("QUIPU_NODE_FAILPOINTS", format!("{}=return", plant.name))))
-        .output()?;
-    Ok((done, out))
+/// The argument of `--seed`. Each test has its own offset, so that the tests get different plans.
+fn seed(offset: u64) -> String {
+    (first_seed() + offset).to_string()
 }
 
 /// Runs for `minutes` minutes and expects no anomaly. Returns the suite's result and its output
 /// directory. After a failure, the directory is kept, because a run cannot be repeated exactly.
 fn run(minutes: u64, args: &[&str]) -> Result<(Value, TempDir)> {
     let seconds = (60 * minutes).to_string();
-    let (done, out) = start(&[&["--time", &seconds], args].concat(), None)?;
-    let (said, told) =
-        (String::from_utf8_lossy(&done.stdout), String::from_utf8_lossy(&done.stderr));
+    let out = tempfile::tempdir()?;
+    let _turn = lock_cluster();
+    let done = Command::new(env!("CARGO_BIN_EXE_quipu-chaos"))
+        .args(args)
+        .args(["--time", &seconds, "--format", "json", "--out"])
+        .arg(out.path())
+        .output()?;
+
+    let stdout = String::from_utf8_lossy(&done.stdout);
     if !done.status.success() {
-        panic!("{}; history and logs: {}\n{said}\n{told}", done.status, out.keep().display());
+        let stderr = String::from_utf8_lossy(&done.stderr);
+        panic!("{}; history and logs: {}\n{stdout}\n{stderr}", done.status, out.keep().display());
     }
-    Ok((serde_json::from_str(&said)?, out))
+
+    let result: Value = serde_json::from_str(&stdout)?;
+    for why in result["not_run"].as_array().context("the result has no list `not_run`")? {
+        not_run(why.as_str().context("a reason is not a string")?);
+    }
+    Ok((result, out))
 }

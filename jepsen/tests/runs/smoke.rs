@@ -7,6 +7,9 @@ use anyhow::Result;
 use quipu_jepsen::checker::{Checker, Report, Verdict};
 use quipu_jepsen::cluster::Lab;
 use quipu_jepsen::history::{Event, Reader, Stage};
+use quipu_testkit::not_run;
+
+use super::seed;
 
 /// Minimum number of records that a cluster acknowledges per minute under the faults of these runs.
 const RECORDS_A_MINUTE: u64 = 7_500;
@@ -51,25 +54,26 @@ const ALL_FAULTS: &str = "kill,pause,partition,net,power,rolling";
 #[test]
 fn a_minute_of_all_faults_breaks_no_promise() -> Result<()> {
     if let Some(why) = Lab::unavailable_reason() {
-        eprintln!("on loopback, with fewer faults: {why}");
-        let args = ["--loopback", "--faults", "kill,pause", "--begin", "usual", "--seed", "303"];
+        not_run(&format!("the nodes were only killed and paused: {why}"));
+        let args =
+            ["--loopback", "--faults", "kill,pause", "--begin", "usual", "--seed", &seed(303)];
         return judge(1, &args);
     }
-    judge(1, &["--faults", ALL_FAULTS, "--begin", "usual", "--seed", "303"])
+    judge(1, &["--faults", ALL_FAULTS, "--begin", "usual", "--seed", &seed(303)])
 }
 
 #[test]
 #[ignore = "long: two minutes"]
 fn killed_and_paused_nodes_on_loopback_break_no_promise() -> Result<()> {
-    judge(2, &["--loopback", "--faults", "kill,pause", "--seed", "101"])
+    judge(2, &["--loopback", "--faults", "kill,pause", "--seed", &seed(101)])
 }
 
 #[test]
 #[ignore = "long: two minutes"]
 fn networks_disks_and_processes_that_fail_in_turn_break_no_promise() -> Result<()> {
     if let Some(why) = Lab::unavailable_reason() {
-        eprintln!("not run: {why}");
+        not_run(why);
         return Ok(());
     }
-    judge(2, &["--faults", ALL_FAULTS, "--seed", "202"])
+    judge(2, &["--faults", ALL_FAULTS, "--seed", &seed(202)])
 }

@@ -17,6 +17,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Result, ensure};
 use quipu_failpoint_names::POINTS;
+use quipu_runtime::first_seed;
 use quipu_testkit::quipu_binary;
 
 use crate::storage::crash_points::cases::{
@@ -28,11 +29,12 @@ use crate::storage::crash_points::rig::Rig;
 /// because nearly all bugs that lose data at one failpoint also lose it at other failpoints.
 const QUICK_STEP: usize = 7;
 
-/// Runs every `step`th case of a part, one after another, on one cluster.
+/// Runs every `step`th case of a part, one after another, on one cluster. The seed chooses which.
 async fn run(part: &Part, step: usize) -> Result<()> {
+    let first = usize::try_from(first_seed())? % step;
     let mut rig = Rig::start(part.entries_kept).await?;
     let pairs = part.cases.iter().flat_map(|case| case.roles.iter().map(move |role| (case, *role)));
-    for (case, role) in pairs.step_by(step) {
+    for (case, role) in pairs.skip(first).step_by(step) {
         rig.run(case, role).await?;
     }
     rig.end().await

@@ -24,5 +24,5 @@ pub use fatal::{Fatal, FatalReceiver};
 pub use log_limiter::LogLimiter;
 pub use ports::free_ports;
 pub use rng::Rng;
-pub use seeds::{for_seeds, seeds};
+pub use seeds::{Seeds, first_seed, seeds};
 pub use task_group::{OnExit, TaskGroup, panic_message};

@@ -40,6 +40,8 @@ fn temporary_name(path: &Path) -> PathBuf {
 mod tests {
     use std::sync::Arc;
 
+    use quipu_runtime::seeds;
+
     use super::*;
     use crate::{Faults, FaultyDisk};
 
@@ -53,7 +55,7 @@ mod tests {
     #[test]
     fn a_power_cut_leaves_the_old_file_or_the_new_one() {
         let (mut old, mut new) = (0, 0);
-        for seed in 0..400 {
+        for seed in seeds(0..400) {
             let disk = FaultyDisk::new(seed, Faults::default());
             disk.create_dir_all(Path::new("/d")).expect("create the directory");
             let path = Path::new("/d/identity");

@@ -3,9 +3,7 @@
 use std::path::Path;
 
 use quipu_fuzz::{Mutator, TARGETS, Target, caught, find, load};
-
-/// A fixed seed, so that every run uses the same inputs.
-const SEED: u64 = 20_261_121;
+use quipu_runtime::first_seed;
 
 macro_rules! mutations {
     ($($name:ident: $count:literal,)+) => {
@@ -87,7 +85,7 @@ fn mutate(name: &str, count: usize) {
     let target = find(name).unwrap_or_else(|| panic!("there is no target {name}"));
     let corpus = load(target).unwrap_or_else(|error| panic!("corpus of {name}: {error}"));
     let corpus: Vec<Vec<u8>> = corpus.into_iter().map(|(_, input)| input).collect();
-    let mut mutator = Mutator::seeded(SEED);
+    let mut mutator = Mutator::seeded(first_seed());
     for _ in 0..count {
         let input = mutator.next(&corpus).expect("a corpus has inputs");
         if let Err(message) = caught(|| (target.run)(&input)) {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use quipu_objects::Objects;
-use quipu_runtime::{Clock, Rng};
+use quipu_runtime::{Clock, Rng, first_seed, seeds};
 use quipu_types::{ClusterId, Offset, TimestampMs};
 
 use super::{Created, Run, plan};
@@ -84,7 +84,6 @@ impl Bench {
 }
 
 async fn run_seed(seed: u64) {
-    println!("seed {seed}");
     let (bench, mut rng) = (Bench::new().await, Rng::seeded(seed));
     let (mut paused, mut planned) = (Vec::new(), Vec::new());
     for _ in 0..25 {
@@ -139,7 +138,7 @@ async fn run_seed(seed: u64) {
 
 #[tokio::test]
 async fn every_listed_backup_is_right_after_any_order_of_create_interruption_and_prune() {
-    for seed in 0..8 {
+    for seed in seeds(0..8) {
         Box::pin(run_seed(seed)).await;
     }
 }
@@ -147,7 +146,7 @@ async fn every_listed_backup_is_right_after_any_order_of_create_interruption_and
 #[tokio::test]
 #[ignore = "long: more seeds of the same model"]
 async fn every_listed_backup_is_right_for_many_seeds() {
-    for seed in 8..80 {
+    for seed in seeds(8..80) {
         Box::pin(run_seed(seed)).await;
     }
 }
@@ -255,7 +254,8 @@ async fn a_damaged_manifest_stops_a_prune_but_not_the_next_backup() {
     repository.save(Folder::Backups, &name, &good).await.unwrap();
     let file = repository.url(Folder::Backups, &name);
     let stored = std::fs::read(&file).unwrap();
-    for at in (0..stored.len()).step_by(7).rev() {
+    let first = usize::try_from(first_seed() % 7).unwrap();
+    for at in (first..stored.len()).step_by(7).rev() {
         let mut flipped = stored.clone();
         flipped[at] ^= 1;
         std::fs::write(&file, flipped).unwrap();

@@ -260,6 +260,7 @@ mod tests {
     use std::sync::Arc;
 
     use quipu_disk::{Faults, FaultyDisk, OpenMode};
+    use quipu_runtime::seeds;
 
     use super::*;
 
@@ -351,7 +352,7 @@ mod tests {
             identity.end_rebuild().ok().map(|()| identity)
         };
         let aside = Path::new(DIR).join("quarantine/removed");
-        for seed in 0..240 {
+        for seed in seeds(0..240) {
             let disk = member(seed);
             let old = open(&disk).unwrap().directory();
             put(&disk, "quarantine/removed/journal/earlier", "of an earlier removal");
@@ -370,7 +371,7 @@ mod tests {
     #[test]
     fn a_rebuild_resumes_after_a_power_cut_at_any_step() {
         let mut cuts = 0;
-        for seed in 0..600 {
+        for seed in seeds(0..600) {
             let mut disk = member(seed);
             disk.set_faults(Faults { power_cut_at: Some(1 + seed % 60), ..Faults::default() });
             let mut starts = 0;

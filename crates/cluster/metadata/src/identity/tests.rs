@@ -1,4 +1,5 @@
 use quipu_disk::{Faults, FaultyDisk, OpenMode};
+use quipu_runtime::seeds;
 use quipu_types::ReplicaId;
 
 use super::*;
@@ -281,7 +282,7 @@ fn a_refused_start_is_not_counted() {
 /// An incarnation that peers have seen must not be reused after a power cut.
 #[test]
 fn an_incarnation_is_durable_before_it_is_used() {
-    for seed in 0..200 {
+    for seed in seeds(0..200) {
         let mut disk = FaultyDisk::new(seed, Faults::default());
         let mut used = Incarnation::new(0);
         for start in 0..6 {

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use quipu_consensus::SnapshotCursor;
 use quipu_disk::{DirEntry, Disk, DiskFile, Faults, FaultyDisk, LockGuard, OpenMode, Space};
 use quipu_partition::{AppendRefused, CompactionRule};
-use quipu_runtime::Rng;
+use quipu_runtime::{Rng, seeds};
 use quipu_types::record::{BatchBuilder, Record};
 use quipu_types::{LogIndex, Offset, Progress, Term};
 
@@ -248,7 +248,7 @@ fn a_retry_gets_its_first_offset_and_a_gap_its_reason() {
 /// bytes.
 #[test]
 fn the_same_entries_give_the_same_outcomes_and_bytes_whatever_happens_to_a_replica() {
-    for seed in 0..24 {
+    for seed in seeds(0..24) {
         let mut rng = Rng::seeded(seed);
         let (mut steady, mut shaken) = (Replica::new(), Replica::new());
         let mut log: Vec<Vec<Command>> = Vec::new();
@@ -875,8 +875,8 @@ fn a_power_cut_at_any_write_is_recovered_by_replaying_the_log() {
     assert!(changes > 100, "only {changes} disk mutations");
 
     let mut died_in_between = 0;
-    for seed in 0..60 {
-        let cut = 1 + seed * changes / 60;
+    for seed in seeds(0..60) {
+        let cut = 1 + (seed % 60) * changes / 60;
         let faults = Faults { power_cut_at: Some(cut), ..Faults::default() };
         let disk = FaultyDisk::new(seed, faults);
         let mut follower = Replica::on(Arc::new(disk.clone()));

@@ -2,6 +2,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use quipu_runtime::seeds;
 use quipu_types::{PartitionId, PartitionIndex, TopicId};
 
 use super::*;
@@ -136,7 +137,7 @@ fn plainly(members: &Members, topics: &Topics, previous: &Target) -> Target {
 /// that other replicas applied with an earlier release.
 #[test]
 fn the_assignment_is_the_one_of_single_moves() {
-    for seed in 0..600 {
+    for seed in seeds(0..600) {
         let random = &mut Random::new(seed);
         let mut target = Target::new();
         for _ in 0..4 {
@@ -153,7 +154,7 @@ fn the_assignment_is_the_one_of_single_moves() {
 
 #[test]
 fn members_that_read_the_same_differ_by_one_at_most() {
-    for seed in 0..3_000 {
+    for seed in seeds(0..3_000) {
         let random = &mut Random::new(seed);
         let (topics, count) = (topics(random), 1 + random.below(8));
         let members = alike(count, &topics);
@@ -167,7 +168,7 @@ fn members_that_read_the_same_differ_by_one_at_most() {
 
 #[test]
 fn no_move_makes_it_more_even_whatever_members_read() {
-    for seed in 0..20_000 {
+    for seed in seeds(0..20_000) {
         let random = &mut Random::new(seed);
         let mut target = Target::new();
         // Each round starts from the previous round's assignment.
@@ -185,7 +186,7 @@ fn no_move_makes_it_more_even_whatever_members_read() {
 
 #[test]
 fn one_member_more_moves_its_share_only() {
-    for seed in 0..3_000 {
+    for seed in seeds(0..3_000) {
         let random = &mut Random::new(seed);
         let (topics, count) = (topics(random), 1 + random.below(8));
         let before = assign(Assignor::Uniform, &alike(count, &topics), &topics, &Target::new());
@@ -201,7 +202,7 @@ fn one_member_more_moves_its_share_only() {
 
 #[test]
 fn one_member_less_moves_its_own_only() {
-    for seed in 0..3_000 {
+    for seed in seeds(0..3_000) {
         let random = &mut Random::new(seed);
         let (topics, count) = (topics(random), 2 + random.below(8));
         let mut members = alike(count, &topics);
@@ -216,7 +217,7 @@ fn one_member_less_moves_its_own_only() {
 
 #[test]
 fn range_gives_contiguous_blocks_in_order_of_instance() {
-    for seed in 0..3_000 {
+    for seed in seeds(0..3_000) {
         let random = &mut Random::new(seed);
         let (topics, count) = (topics(random), 1 + random.below(8));
         let reads: Vec<TopicId> = topics.keys().copied().collect();

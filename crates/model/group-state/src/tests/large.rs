@@ -1,7 +1,6 @@
 //! The time that large groups take to compute every member's assignment.
 
 use std::collections::BTreeSet;
-use std::time::Instant;
 
 use quipu_types::{MetadataVersion, PartitionId, TimestampMs, TopicId, TopicName, limits};
 
@@ -82,25 +81,33 @@ fn members_that_join_one_after_the_other_share_all_partitions_of_a_cluster() {
     }
 }
 
-#[test]
-#[ignore = "measures elapsed time: run it alone"]
-#[expect(clippy::disallowed_methods, reason = "the test measures elapsed time")]
-fn a_large_group_computes_its_assignments_quickly() {
-    for per_topic in [100, 1_000] {
-        let mut groups = Groups::default();
-        update(&mut groups, (0..MEMBERS).map(reader).collect(), Vec::new(), per_topic);
-        let mut timed = |what: &str, joins, leaves| {
-            let start = Instant::now();
-            update(&mut groups, joins, leaves, per_topic);
-            let applied = start.elapsed();
-            all_ask(groups.group(&group("billing")).unwrap());
-            let asked = start.elapsed() - applied;
-            let partitions = u32::from(TOPICS) * per_topic;
-            println!("{MEMBERS} members, {partitions} partitions, {what}: {applied:?}, {asked:?}");
-        };
-        let reason = LeaveReason::Asked;
-        let leave = Leave { member: member(7), reason, temporary: false, joined: None };
-        timed("one member leaves", Vec::new(), vec![leave]);
-        timed("one member rejoins", vec![reader(8)], Vec::new());
+mod timed {
+    use std::time::Instant;
+
+    use super::*;
+
+    #[test]
+    #[ignore = "long: it measures elapsed time, so it needs an idle machine"]
+    #[expect(clippy::disallowed_methods, reason = "the test measures elapsed time")]
+    fn a_large_group_computes_its_assignments_quickly() {
+        for per_topic in [100, 1_000] {
+            let mut groups = Groups::default();
+            update(&mut groups, (0..MEMBERS).map(reader).collect(), Vec::new(), per_topic);
+            let mut timed = |what: &str, joins, leaves| {
+                let start = Instant::now();
+                update(&mut groups, joins, leaves, per_topic);
+                let applied = start.elapsed();
+                all_ask(groups.group(&group("billing")).unwrap());
+                let asked = start.elapsed() - applied;
+                let partitions = u32::from(TOPICS) * per_topic;
+                println!(
+                    "{MEMBERS} members, {partitions} partitions, {what}: {applied:?}, {asked:?}"
+                );
+            };
+            let reason = LeaveReason::Asked;
+            let leave = Leave { member: member(7), reason, temporary: false, joined: None };
+            timed("one member leaves", Vec::new(), vec![leave]);
+            timed("one member rejoins", vec![reader(8)], Vec::new());
+        }
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use quipu_runtime::seeds;
 use quipu_types::TimestampMs;
 
 use super::clients::{Clients, confirmation};
@@ -38,8 +39,8 @@ fn groups_do_what_the_model_foretells_in_a_wide_range_of_seeds() {
     run_seeds(SEQUENCES_QUICK..SEQUENCES);
 }
 
-fn run_seeds(seeds: std::ops::Range<u64>) {
-    for seed in seeds {
+fn run_seeds(offsets: std::ops::Range<u64>) {
+    for seed in seeds(offsets) {
         // Many short sequences and a few long ones.
         let length = if seed.is_multiple_of(16) { 48 } else { 6 };
         if run(seed, length, false).is_err() {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use quipu_client::NewTopic;
+use quipu_runtime::seeds;
 
 use super::*;
 use crate::history::History;
@@ -76,7 +77,7 @@ impl World {
 }
 
 /// Runs one instance until no task is left, and returns its state.
-async fn run(flow: &Flow, seed: u32) -> Result<FlowState> {
+async fn run(flow: &Flow, seed: u64) -> Result<FlowState> {
     let (mut world, mut workers) = (World::default(), Vec::new());
     seed.hash(&mut world.random);
     let id = flow.start(&()).await?;
@@ -126,10 +127,18 @@ async fn every_instance_ends_and_an_undo_follows_every_effect() -> Result<()> {
     let flow = Flow::new(&Bus::memory("test"), "f");
     flow.client().admin().create_topic(NewTopic::store(flow.store()).partitions(1)).await?;
     flow.apply(FLOW).await?;
+
+    let is_covered = |completed: u32, compensated: u32| completed >= 20 && compensated > 50;
     let mut completed = 0;
-    for seed in 0..200 {
-        completed += u32::from(Box::pin(run(&flow, seed)).await? == Completed);
+    let mut compensated = 0;
+    let mut seeds = seeds(0..200);
+    while let Some(seed) = seeds.next_until(is_covered(completed, compensated)) {
+        if Box::pin(run(&flow, seed)).await? == Completed {
+            completed += 1;
+        } else {
+            compensated += 1;
+        }
     }
-    assert!((20..150).contains(&completed), "{completed} of 200 completed");
+    assert!(is_covered(completed, compensated), "{completed} completed, {compensated} compensated");
     Ok(())
 }

@@ -6,11 +6,11 @@ use quipu_disk::{Disk, Faults, FaultyDisk, OpenMode};
 use quipu_journal::{
     Ambiguity, Config, DumpLine, Journal, JournalFileId, OpenError, ReadError, dump, inspect,
 };
-use quipu_runtime::Rng;
+use quipu_runtime::{Rng, seeds};
 use quipu_types::{LogIndex, ShardId};
 
 use crate::model::{id, observe};
-use crate::rig::{dir, entry, for_each_seed, ignore_result, open_stepped, small};
+use crate::rig::{dir, entry, ignore_result, open_stepped, small};
 
 const HEADER: u64 = 64;
 
@@ -42,7 +42,7 @@ fn filled(seed: u64) -> (FaultyDisk, Journal) {
 
 #[test]
 fn a_flipped_bit_anywhere_is_damage_and_nothing_is_cut() {
-    for_each_seed(400, "a_flipped_bit", |seed| {
+    for seed in seeds(0..400) {
         let (disk, journal) = filled(seed);
         // The journal is killed and not closed, so its last frame is an unflushed mark.
         let before = observe(&journal);
@@ -80,14 +80,14 @@ fn a_flipped_bit_anywhere_is_damage_and_nothing_is_cut() {
         disk.flip_bit(&path(position.file), byte, bit);
         let (journal, report) = open_stepped(&disk, small()).expect("open");
         assert_eq!((observe(&journal), report.torn), (before, None));
-    });
+    }
 }
 
 /// For each Raft group, `quipu recover` salvages the entries from the checkpoint up to that Raft
 /// group's first damaged entry.
 #[test]
 fn a_damaged_entry_costs_only_its_own_group_its_later_entries() {
-    for_each_seed(300, "a_damaged_entry_costs", |seed| {
+    for seed in seeds(0..300) {
         let (disk, journal) = filled(seed);
         let before = observe(&journal);
         let disk = disk.restart();
@@ -149,7 +149,7 @@ fn a_damaged_entry_costs_only_its_own_group_its_later_entries() {
         let next = group.state().last.expect("the Raft group is not empty").index.next();
         group.append(vec![entry(1, next.get(), "goes on")], ignore_result());
         journal.flush().expect("the replacement journal is writable");
-    });
+    }
 }
 
 #[test]
@@ -257,7 +257,7 @@ fn an_unknown_format_is_named() {
 /// `inspect` reported.
 #[test]
 fn inspection_matches_recovery_and_changes_nothing() {
-    for_each_seed(60, "inspection_matches", |seed| {
+    for seed in seeds(0..60) {
         let (disk, journal) = filled(seed);
         let disk = disk.restart();
         drop(journal);
@@ -266,7 +266,7 @@ fn inspection_matches_recovery_and_changes_nothing() {
             names.retain(|file| file.name != "NEWEST");
             let victim =
                 dir().join(&names[usize::try_from(seed).expect("small") % names.len()].name);
-            disk.flip_bit(&victim, HEADER + seed, 1);
+            disk.flip_bit(&victim, HEADER + seed % 60, 1);
         }
         let content = |disk: &FaultyDisk| {
             let names = disk.read_dir(&dir()).expect("list");
@@ -293,5 +293,5 @@ fn inspection_matches_recovery_and_changes_nothing() {
             }
             (inspected, started) => panic!("seed {seed}: {inspected:?}, {started:?}"),
         }
-    });
+    }
 }

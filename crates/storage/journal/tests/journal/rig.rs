@@ -10,7 +10,6 @@ use quipu_disk::{Disk, FaultyDisk};
 use quipu_journal::{
     Config, FlushCallback, FlushFailed, Journal, JournalEntry, OnFatal, OpenError, RecoveryReport,
 };
-use quipu_runtime::seeds;
 
 use crate::model::id;
 
@@ -66,34 +65,4 @@ pub(crate) fn awaited() -> (FlushCallback, mpsc::Receiver<Result<(), FlushFailed
         let _ = sender.send(result);
     });
     (callback, receiver)
-}
-
-/// Runs a test for each seed on all cores. A failing seed is printed with instructions for
-/// replaying it.
-#[expect(clippy::print_stderr, reason = "a failing seed is printed in the test output")]
-pub(crate) fn for_each_seed(count: u64, test: &str, run: impl Fn(u64) + Sync) {
-    let next = std::sync::atomic::AtomicU64::new(0);
-    let range = seeds(count);
-    let workers = std::thread::available_parallelism().map_or(2, std::num::NonZero::get);
-    std::thread::scope(|scope| {
-        for _ in 0..workers {
-            scope.spawn(|| {
-                loop {
-                    let offset = next.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-                    let seed = range.start + offset;
-                    if seed >= range.end {
-                        return;
-                    }
-                    let ran = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run(seed)));
-                    if let Err(panic) = ran {
-                        eprintln!(
-                            "seed {seed} failed; replay with: QUIPU_SEED={seed} cargo test -p \
-                             quipu-journal --test journal {test}"
-                        );
-                        std::panic::resume_unwind(panic);
-                    }
-                }
-            });
-        }
-    });
 }

@@ -3,6 +3,7 @@
 //! and data that one start recovered is also recovered by later starts.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -12,13 +13,13 @@ use quipu_journal::{
     Config, FlushCallback, FlushPolicy, Journal, JournalEntry, OpenError, RaftGroupJournal,
     ReadError,
 };
-use quipu_runtime::Rng;
+use quipu_runtime::{Rng, seeds};
 use quipu_types::{LogIndex, ShardId};
 
 use crate::model::{
     Model, ModelGroup, Record, describe, describe_records, id, matching_prefix, observe,
 };
-use crate::rig::{entry, for_each_seed, ignore_result, open_stepped};
+use crate::rig::{entry, ignore_result, open_stepped};
 
 const SEEDS_QUICK: u64 = 2_000;
 const SEEDS: u64 = 10_000;
@@ -357,22 +358,22 @@ impl World {
 /// full disk, including during recovery.
 #[test]
 fn what_was_acknowledged_is_recovered_and_nothing_else() {
-    run_seeds(SEEDS_QUICK);
+    run_seeds(0..SEEDS_QUICK);
 }
 
 #[test]
 #[ignore = "long: a wide range of seeds"]
 fn what_was_acknowledged_is_recovered_in_a_wide_range_of_seeds() {
-    run_seeds(SEEDS);
+    run_seeds(SEEDS_QUICK..SEEDS);
 }
 
-fn run_seeds(count: u64) {
-    for_each_seed(count, "what_was_acknowledged", |seed| {
+fn run_seeds(offsets: Range<u64>) {
+    for seed in seeds(offsets) {
         let mut world = World::new(seed);
         for _ in 0..4 {
             world.life();
         }
-    });
+    }
 }
 
 #[test]
@@ -389,8 +390,8 @@ fn one_seed_gives_one_disk() {
 /// the disk does not.
 #[test]
 fn what_a_start_has_shown_survives_a_power_cut_even_after_a_failed_flush() {
-    let unacknowledged = std::sync::atomic::AtomicU64::new(0);
-    for_each_seed(300, "what_a_start_has_shown", |seed| {
+    let mut unacknowledged = 0;
+    for seed in seeds(0..300) {
         let disk = FaultyDisk::new(seed, Faults::default());
         let config = Config { file_bytes: 32 << 10, ..Config::default() };
         let (journal, _) = open_stepped(&disk, config).expect("open");
@@ -402,12 +403,11 @@ fn what_a_start_has_shown_survives_a_power_cut_even_after_a_failed_flush() {
         let (journal, _) = open_stepped(&disk, config).expect("open after the kill");
         let shown = observe(&journal);
         if !shown.is_empty() {
-            unacknowledged.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+            unacknowledged += 1;
         }
         let disk = disk.power_cut();
         let (journal, _) = open_stepped(&disk, config).expect("open after the power cut");
         assert_eq!(observe(&journal), shown);
-    });
-    let unacknowledged = unacknowledged.into_inner();
+    }
     assert!(unacknowledged > 0, "some starts recover data that is only in the page cache");
 }

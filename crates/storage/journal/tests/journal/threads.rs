@@ -4,11 +4,11 @@ use std::sync::{Arc, Mutex};
 
 use quipu_disk::{Faults, FaultyDisk};
 use quipu_journal::{Config, Journal, RaftGroupJournal};
-use quipu_runtime::Rng;
+use quipu_runtime::{Rng, seeds};
 use quipu_types::{LogIndex, ShardId};
 
 use crate::model::{Model, Record, id, matching_prefix, observe};
-use crate::rig::{WAIT, awaited, dir, entry, for_each_seed, ignore, small};
+use crate::rig::{WAIT, awaited, dir, entry, ignore, small};
 
 /// The records that one Raft group enqueued, and how many of them were acknowledged.
 #[derive(Default)]
@@ -76,7 +76,7 @@ fn work(group: &RaftGroupJournal, seed: u64, submitted: &Arc<Mutex<Submitted>>) 
 
 #[test]
 fn several_callers_keep_their_order_through_a_power_cut() {
-    for_each_seed(300, "several_callers", |seed| {
+    for seed in seeds(0..300) {
         let mut rng = Rng::seeded(seed);
         let disk = FaultyDisk::new(seed, Faults::default());
         let config = Config { tail_bytes_max: 4_000, ..small() };
@@ -110,5 +110,5 @@ fn several_callers_keep_their_order_through_a_power_cut() {
             );
             assert!(prefix.is_some(), "shard {shard}: {} acknowledged", submitted.acknowledged);
         }
-    });
+    }
 }

@@ -114,7 +114,7 @@ fn rows_without_a_format_are_refused() {
     assert!(matches!(refused, KvError::Corruption { .. }), "{refused}");
 }
 
-/// Damages each byte of the table file in turn. Reading must return either intact rows or an error.
+/// Damages every 101st byte of the table file in turn. Reading must return intact rows or an error.
 #[test]
 fn a_flipped_bit_in_a_table_is_an_error_and_never_another_value() {
     let dir = tempfile::tempdir().unwrap();
@@ -132,23 +132,27 @@ fn a_flipped_bit_in_a_table_is_an_error_and_never_another_value() {
         .filter(|path| path.extension().is_some_and(|ending| ending == "sst"))
         .collect();
     let mut reported = 0;
-    for table in &tables {
-        let whole = std::fs::read(table).unwrap();
-        for byte in (0..whole.len()).step_by(101) {
-            let mut damaged = whole.clone();
-            damaged[byte] ^= 0x10;
-            std::fs::write(table, &damaged).unwrap();
-            match read_all(dir.path()) {
-                Ok(rows) => {
-                    assert_eq!(rows.len(), 40, "byte {byte}");
-                    for (index, (_, value)) in rows.iter().enumerate() {
-                        assert_eq!(value.as_ref(), vec![u8::try_from(index).unwrap(); 100]);
+    let mut seeds = quipu_runtime::seeds(0..1);
+    while let Some(seed) = seeds.next_until(reported > 10) {
+        let first = usize::try_from(seed % 101).unwrap();
+        for table in &tables {
+            let whole = std::fs::read(table).unwrap();
+            for byte in (first..whole.len()).step_by(101) {
+                let mut damaged = whole.clone();
+                damaged[byte] ^= 0x10;
+                std::fs::write(table, &damaged).unwrap();
+                match read_all(dir.path()) {
+                    Ok(rows) => {
+                        assert_eq!(rows.len(), 40, "byte {byte}");
+                        for (index, (_, value)) in rows.iter().enumerate() {
+                            assert_eq!(value.as_ref(), vec![u8::try_from(index).unwrap(); 100]);
+                        }
                     }
+                    Err(KvError::Corruption { .. } | KvError::Io { .. }) => reported += 1,
+                    Err(other) => panic!("byte {byte}: {other}"),
                 }
-                Err(KvError::Corruption { .. } | KvError::Io { .. }) => reported += 1,
-                Err(other) => panic!("byte {byte}: {other}"),
+                std::fs::write(table, &whole).unwrap();
             }
-            std::fs::write(table, &whole).unwrap();
         }
     }
     assert!(reported > 10, "damage to rows is noticed: {reported}");

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quipu_runtime::{Rng, for_seeds};
+use quipu_runtime::{Rng, seeds};
 use quipu_types::record::{BatchBuilder, Codec, Record, ValidatedBatch};
 
 use super::NONE_ABORTED;
@@ -220,13 +220,17 @@ fn run(seed: u64) {
 
 #[test]
 fn of_each_key_the_newest_record_stays_whatever_happens() {
-    for_seeds(400, run);
+    for seed in seeds(0..400) {
+        run(seed);
+    }
 }
 
 #[test]
 #[ignore = "long: a wide range of seeds"]
 fn the_newest_records_stay_in_a_wide_range_of_seeds() {
-    for_seeds(2_000, run);
+    for seed in seeds(400..2_000) {
+        run(seed);
+    }
 }
 
 /// A log of sealed segments, everything durable.

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use quipu_runtime::Rng;
+use quipu_runtime::{Rng, first_seed};
 
 use super::*;
 use crate::test_batch::random_batch;
@@ -10,7 +10,8 @@ use crate::test_batch::random_batch;
 #[test]
 fn readers_see_every_published_batch_while_the_log_rolls_flushes_and_is_trimmed() {
     let scratch = tempfile::tempdir().unwrap();
-    let mut rng = Rng::seeded(7);
+    let seed = first_seed();
+    let mut rng = Rng::seeded(seed + 7);
     let mut model = Model::default();
     for n in 0..3000 {
         model.push(random_batch(&mut rng, n), i32::try_from(n / 500).unwrap());
@@ -26,7 +27,7 @@ fn readers_see_every_published_batch_while_the_log_rolls_flushes_and_is_trimmed(
             let log = log.reader();
             let (start, published, model, is_over) = (&start, &published, &model, &is_over);
             scope.spawn(move || {
-                let mut rng = Rng::seeded(reader);
+                let mut rng = Rng::seeded(seed + reader);
                 let mut reads = 0_u64;
                 while !is_over.load(Ordering::Acquire) || reads == 0 {
                     let (low, high) =

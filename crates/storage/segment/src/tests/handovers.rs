@@ -1,6 +1,6 @@
 //! Handing files over from one log to another on the same disk.
 
-use quipu_runtime::for_seeds;
+use quipu_runtime::seeds;
 
 use super::*;
 use crate::{HandoverError, OpenError};
@@ -134,7 +134,7 @@ fn files_that_are_gone_are_damage() {
 /// empty and can still take them over. The source log loses nothing.
 #[test]
 fn a_power_cut_leaves_the_files_with_one_or_both() {
-    for_seeds(600, |seed| {
+    for seed in seeds(0..600) {
         let disk = faulty(seed);
         let (log, mut model, config) = cut(&disk, 9);
         let giver = (Offset::ZERO, log.end());
@@ -168,5 +168,5 @@ fn a_power_cut_leaves_the_files_with_one_or_both() {
             let target = take_over(&disk, &config, 0, 9).unwrap();
             assert_holds(&target, &whole, Offset::ZERO);
         }
-    });
+    }
 }

@@ -1,6 +1,6 @@
 //! Appends that bypass the page cache, and the part of them that stays in memory.
 
-use quipu_runtime::{Rng, for_seeds};
+use quipu_runtime::{Rng, seeds};
 
 use super::*;
 
@@ -21,7 +21,7 @@ fn pages_are_written_concurrently_with_appends() {
 }
 
 fn write_and_reopen() {
-    for_seeds(6, |seed| {
+    for seed in seeds(0..6) {
         let mut rng = Rng::seeded(seed);
         let folder = tempfile::tempdir().unwrap();
         let (disk, dir) = (quipu_disk::real(), folder.path().join("p-0"));
@@ -65,7 +65,7 @@ fn write_and_reopen() {
             end.bytes,
             "the file has no bytes beyond the log end"
         );
-    });
+    }
 }
 
 #[test]

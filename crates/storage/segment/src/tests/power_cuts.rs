@@ -1,7 +1,7 @@
 //! Seeded power cuts and kills at any step. Everything that a checkpoint covers survives bit for
 //! bit, and applying the rest again gives the same log.
 
-use quipu_runtime::{Rng, for_seeds};
+use quipu_runtime::{Rng, seeds};
 
 use super::*;
 use crate::WriteError;
@@ -166,5 +166,7 @@ fn run(seed: u64) {
 
 #[test]
 fn a_log_is_what_its_checkpoint_says_after_any_crash() {
-    for_seeds(10_000, run);
+    for seed in seeds(0..10_000) {
+        run(seed);
+    }
 }

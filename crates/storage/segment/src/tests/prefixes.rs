@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quipu_runtime::{Rng, for_seeds};
+use quipu_runtime::{Rng, seeds};
 use quipu_types::record::{BatchBuilder, BatchHeader, Record, ValidatedBatch};
 
 use super::NONE_ABORTED;
@@ -132,13 +132,17 @@ fn run(seed: u64) {
 
 #[test]
 fn no_key_reappears_or_is_lost_however_both_replicas_were_compacted() {
-    for_seeds(50, run);
+    for seed in seeds(0..50) {
+        run(seed);
+    }
 }
 
 #[test]
 #[ignore = "long: a wide range of seeds"]
 fn no_key_reappears_or_is_lost_in_a_wide_range_of_seeds() {
-    for_seeds(250, run);
+    for seed in seeds(50..250) {
+        run(seed);
+    }
 }
 
 /// A crash at any disk mutation leaves either the whole old log or the whole copy.
@@ -190,12 +194,14 @@ fn crash_everywhere(seed: u64) -> [u32; 2] {
 
 #[test]
 fn a_crash_at_any_step_leaves_the_old_log_or_the_copy_and_never_some_of_each() {
+    let is_covered = |all: [u32; 2]| all.iter().all(|count| *count > 9);
     let mut all = [0, 0];
-    for seed in 0..4 {
+    let mut seeds = seeds(0..4);
+    while let Some(seed) = seeds.next_until(is_covered(all)) {
         let outcomes = crash_everywhere(seed);
         all = [all[0] + outcomes[0], all[1] + outcomes[1]];
     }
-    assert!(all.iter().all(|count| *count > 9), "{all:?}");
+    assert!(is_covered(all), "{all:?}");
 }
 
 /// Each batch is its own segment. The last one is never sealed.

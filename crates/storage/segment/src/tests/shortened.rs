@@ -1,5 +1,7 @@
 //! Reclaiming disk space while the rest of a segment is retained.
 
+use quipu_runtime::seeds;
+
 use super::*;
 
 /// One large segment, sealed, with everything below `start` trimmed, all of it durable.
@@ -55,7 +57,7 @@ fn a_crash_while_shortening_loses_no_retained_data() {
     log.reader().shorten(100).unwrap();
     let steps = disk.mutations();
     let mut done = 0;
-    for seed in 0..600 {
+    for seed in seeds(0..600) {
         let disk = faulty(seed);
         let (log, model, config, end) = trimmed(&disk, 151);
         disk.set_faults(Faults { power_cut_at: Some(1 + seed % (steps * 2)), ..Faults::default() });

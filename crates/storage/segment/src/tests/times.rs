@@ -1,6 +1,6 @@
 //! Lookup by timestamp.
 
-use quipu_runtime::{Rng, for_seeds};
+use quipu_runtime::{Rng, seeds};
 use quipu_types::record::Codec;
 
 use super::*;
@@ -8,7 +8,7 @@ use crate::test_batch::{builder, random_batch};
 
 #[test]
 fn the_first_record_that_is_not_older_is_found_whatever_the_order_of_times() {
-    for_seeds(500, |seed| {
+    for seed in seeds(0..500) {
         let mut rng = Rng::seeded(seed);
         let disk = faulty(seed);
         let interval = u32::try_from(rng.below(600)).unwrap();
@@ -42,7 +42,7 @@ fn the_first_record_that_is_not_older_is_found_whatever_the_order_of_times() {
                 assert_eq!(log.reader().offset_of_max_timestamp(from, until).unwrap(), newest);
             }
         }
-    });
+    }
 }
 
 #[test]

@@ -1,5 +1,8 @@
 //! The storage of one node under faults: no violation occurs, and planted bugs are detected.
 
+use std::ops::Range;
+
+use quipu_runtime::seeds;
 use quipu_sim::{Plant, Trace, run_seed, run_seeds};
 
 const SEEDS_QUICK: u64 = 800;
@@ -7,19 +10,23 @@ const SEEDS: u64 = 10_000;
 /// A planted bug must be detected within this many seeds.
 const SEEDS_TO_FIND: u64 = 2_000;
 
+fn run(offsets: Range<u64>, plant: Option<Plant>) {
+    for seed in seeds(offsets) {
+        if let Err(failure) = run_seeds(seed..seed + 1, 1, plant, &|| {}) {
+            panic!("{failure}");
+        }
+    }
+}
+
 #[test]
 fn nothing_that_was_promised_is_lost_and_nothing_is_invented() {
-    if let Err(failure) = run_seeds(0..SEEDS_QUICK, 1, None, &|| {}) {
-        panic!("{failure}");
-    }
+    run(0..SEEDS_QUICK, None);
 }
 
 #[test]
 #[ignore = "long: a wide range of seeds"]
 fn nothing_is_lost_in_a_wide_range_of_seeds() {
-    if let Err(failure) = run_seeds(SEEDS_QUICK..SEEDS, 1, None, &|| {}) {
-        panic!("{failure}");
-    }
+    run(SEEDS_QUICK..SEEDS, None);
 }
 
 #[test]
@@ -91,7 +98,5 @@ fn each_planted_fault_is_found() {
 /// Indexes are derived data and are rebuilt at startup.
 #[test]
 fn indexes_that_never_reach_the_disk_do_no_harm() {
-    if let Err(failure) = run_seeds(0..500, 1, Some(Plant::IndexFlushLies), &|| {}) {
-        panic!("{failure}");
-    }
+    run(0..500, Some(Plant::IndexFlushLies));
 }

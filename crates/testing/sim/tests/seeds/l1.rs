@@ -2,33 +2,28 @@
 
 use std::process::Command;
 
-use crate::{check_found, check_traces, program};
-use quipu_sim::l1::{Event, Plant, run_seeds};
+use crate::{check_found, check_seeds, check_traces, program};
+use quipu_sim::Failure;
+use quipu_sim::l1::{Census, Event, Plant, run_seeds};
 
 const SEEDS_QUICK: u64 = 20;
 const SEEDS: u64 = 300;
 /// A planted bug must be detected within this many seeds.
 const SEEDS_TO_FIND: u64 = 1_000;
 
-#[test]
-fn nothing_that_was_promised_is_lost() {
-    let census = run_seeds(program(), 0..SEEDS_QUICK, 1, None, &|| {});
-    let census = census.unwrap_or_else(|failure| panic!("{failure}"));
-    assert!(
-        census.of(Event::Applied) >= 100 * SEEDS_QUICK,
-        "the runs applied too few entries to detect a bug"
-    );
+fn run(seed: u64) -> Result<Census, Failure> {
+    run_seeds(program(), seed..seed + 1, 1, None, &|| {})
 }
 
-/// One pass over all seeds checks two things: that no violation occurs, and that every kind of
-/// event happens often enough for the runs to be able to detect a bug.
+#[test]
+fn nothing_that_was_promised_is_lost() {
+    check_seeds(0..SEEDS_QUICK, &[(Event::Applied, 100 * SEEDS_QUICK)], run);
+}
+
 #[test]
 #[ignore = "long: a wide range of seeds"]
 fn nothing_that_was_promised_is_lost_while_everything_happens_often() {
-    let census = run_seeds(program(), 0..SEEDS, 1, None, &|| {});
-    let census = census.unwrap_or_else(|failure| panic!("{failure}"));
-    println!("{census}");
-    for (event, least) in [
+    let coverage = [
         (Event::Applied, 20_000),
         (Event::Acknowledged, 5_000),
         (Event::Unknown, 200),
@@ -61,10 +56,8 @@ fn nothing_that_was_promised_is_lost_while_everything_happens_often() {
         (Event::FreshFed, 50),
         (Event::FeedCutShort, 3),
         (Event::Evicted, 100),
-    ] {
-        let found = census.of(event);
-        assert!(found >= least, "{event:?} happened {found} times, expected at least {least}");
-    }
+    ];
+    check_seeds(SEEDS_QUICK..SEEDS_QUICK + SEEDS, &coverage, run);
 }
 
 #[test]

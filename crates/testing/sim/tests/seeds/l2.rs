@@ -1,6 +1,9 @@
 //! Clients of a cluster under faults: no violation occurs, and planted bugs are detected.
 
-use crate::{check_found, check_traces, program};
+use std::ops::Range;
+
+use crate::{check_found, check_seeds, check_traces, program};
+use quipu_sim::Failure;
 use quipu_sim::l2::{Census, Event, Plant, run_seeds};
 
 const SEEDS_QUICK: u64 = 3;
@@ -11,34 +14,29 @@ const SEEDS_TO_FIND: u64 = 200;
 /// Number of seeds that are run twice.
 const SEEDS_TWICE: u64 = 4;
 
+fn run(seed: u64) -> Result<Census, Failure> {
+    run_seeds(program(), seed..seed + 1, 1, None, &|| {})
+}
+
 #[test]
 fn clients_are_given_what_they_are_promised() {
-    let census = run_seeds(program(), 0..SEEDS_QUICK, 1, None, &|| {});
-    let census = census.unwrap_or_else(|failure| panic!("{failure}"));
-    assert!(
-        census.of(Event::Applied) >= 100 * SEEDS_QUICK,
-        "the runs applied too few entries to detect a bug"
-    );
+    check_seeds(0..SEEDS_QUICK, &[(Event::Applied, 100 * SEEDS_QUICK)], run);
 }
 
-/// Runs the first `seeds` of a series, in which each event must have its frequency per seed.
-fn run_series(seeds: u64, nth: fn(u64) -> u64, frequencies: &[(Event, u64)]) {
-    let mut census = Census::default();
-    for seed in (0..seeds).map(nth) {
-        let run = run_seeds(program(), seed..seed + 1, 1, None, &|| {});
-        census.merge(&run.unwrap_or_else(|failure| panic!("{failure}")));
-    }
-    for &(event, least) in frequencies {
-        assert!(census.of(event) >= least * seeds, "{event:?} is too rare: {census}");
-    }
+/// Runs a series of seeds that have the same features. `nth` maps a number to the simulator's seed.
+/// Each event must have its frequency per seed.
+fn run_series(offsets: Range<u64>, nth: fn(u64) -> u64, frequencies: &[(Event, u64)]) {
+    let count = offsets.end - offsets.start;
+    let coverage = Vec::from_iter(frequencies.iter().map(|&(event, least)| (event, least * count)));
+    check_seeds(offsets, &coverage, |at| run(nth(at)));
 }
 
-fn run_with_queues(seeds: u64) {
+fn run_with_queues(offsets: Range<u64>) {
     let frequencies = [(Event::Settled, 100), (Event::SettledLate, 3), (Event::Adopted, 1)];
-    run_series(seeds, |at| 4 * at + 3, &frequencies);
+    run_series(offsets, |at| 4 * at + 3, &frequencies);
 }
 
-fn run_with_store(seeds: u64, nth: fn(u64) -> u64) {
+fn run_with_store(offsets: Range<u64>) {
     let frequencies = [
         (Event::StreamAppended, 30),
         (Event::StreamDuplicate, 5),
@@ -47,46 +45,40 @@ fn run_with_store(seeds: u64, nth: fn(u64) -> u64) {
         (Event::SlotChanged, 1),
         (Event::Adopted, 1),
     ];
-    run_series(seeds, nth, &frequencies);
+    run_series(offsets, |at| 8 * at + 6, &frequencies);
 }
 
 #[test]
 fn records_that_leaders_compress_are_stored_once_and_in_order() {
-    run_series(2, |at| 8 * at + 5, &[(Event::Compressed, 5)]);
+    run_series(0..2, |at| 8 * at + 5, &[(Event::Compressed, 5)]);
 }
 
 #[test]
 fn streams_are_linearizable() {
-    // These two seeds detect all planted defects of streams.
-    run_with_store(2, |at| 24 * at + 6);
+    run_with_store(0..2);
 }
 
 #[test]
 #[ignore = "long: a wide range of seeds"]
 fn streams_are_linearizable_in_many_seeds() {
-    run_with_store(SEEDS, |at| 8 * at + 6);
+    run_with_store(2..2 + SEEDS);
 }
 
 #[test]
 fn queues_settle_every_record_once() {
-    run_with_queues(SEEDS_QUICK);
+    run_with_queues(0..SEEDS_QUICK);
 }
 
 #[test]
 #[ignore = "long: a wide range of seeds"]
 fn queues_settle_every_record_once_in_many_seeds() {
-    run_with_queues(SEEDS);
+    run_with_queues(SEEDS_QUICK..SEEDS_QUICK + SEEDS);
 }
 
-/// One pass over all seeds checks two things: that no violation occurs, and that every kind of
-/// event happens often enough for the runs to be able to detect a bug.
 #[test]
 #[ignore = "long: a wide range of seeds"]
 fn clients_are_given_what_they_are_promised_while_everything_happens_often() {
-    let census = run_seeds(program(), 0..SEEDS, 1, None, &|| {});
-    let census = census.unwrap_or_else(|failure| panic!("{failure}"));
-    println!("{census}");
-    for (event, least) in [
+    let coverage = [
         (Event::Applied, 10_000),
         (Event::Elected, 120),
         (Event::HandedOver, 15),
@@ -119,10 +111,8 @@ fn clients_are_given_what_they_are_promised_while_everything_happens_often() {
         (Event::Deleted, 35),
         (Event::Skipped, 80),
         (Event::Jumped, 70),
-    ] {
-        let found = census.of(event);
-        assert!(found >= least, "{event:?} happened {found} times, expected at least {least}");
-    }
+    ];
+    check_seeds(SEEDS_QUICK..SEEDS_QUICK + SEEDS, &coverage, run);
 }
 
 #[test]

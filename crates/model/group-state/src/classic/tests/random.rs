@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use quipu_runtime::seeds;
+
 use super::*;
 use crate::tests::random::Random;
 
@@ -181,8 +183,10 @@ impl Client {
 
 #[test]
 fn a_generation_has_one_assignment_and_no_request_waits_longer_than_the_rebalance_timeout() {
+    let is_covered = |assigned: usize| assigned > 1_500;
     let mut assigned = 0;
-    for seed in 0..300 {
+    let mut seeds = seeds(0..300);
+    while let Some(seed) = seeds.next_until(is_covered(assigned)) {
         let mut run = Run::new(seed);
         for _ in 0..1_000 {
             let at = usize::try_from(run.random.below(CLIENTS as u64)).unwrap();
@@ -206,5 +210,5 @@ fn a_generation_has_one_assignment_and_no_request_waits_longer_than_the_rebalanc
         (0..SESSION.as_secs()).for_each(|_| run.tick());
         assert_eq!((run.group.phase(), run.group.bytes()), (Phase::Empty, 0), "seed {seed}");
     }
-    assert!(assigned > 1_500, "only {assigned} rebalances completed while clients misbehaved");
+    assert!(is_covered(assigned), "only {assigned} rebalances completed while clients misbehaved");
 }

@@ -1,6 +1,9 @@
 //! Checks validation and comparison on generated schemas and values. The judge is the library, applied
 //! to the original text, so it shares neither the graph nor the comparison with the code under test.
 
+use std::ops::Range;
+
+use quipu_runtime::seeds;
 use serde_json::{Map, Value, json};
 
 use super::parse;
@@ -229,15 +232,23 @@ fn check_family(seed: u64) -> usize {
     checked
 }
 
+/// Checks one family for each seed. They must contain more than `pairs` compatible pairs.
+fn check_families(offsets: Range<u64>, pairs: usize) {
+    let mut checked = 0;
+    let mut seeds = seeds(offsets);
+    while let Some(seed) = seeds.next_until(checked > pairs) {
+        checked += check_family(seed);
+    }
+    assert!(checked > pairs, "only {checked} compatible pairs were checked");
+}
+
 #[test]
 fn values_of_the_old_schema_are_valid_for_the_new_one_whenever_strict_finds_nothing() {
-    let checked: usize = (0..40).map(check_family).sum();
-    assert!(checked > 200, "only {checked} compatible pairs were checked");
+    check_families(0..40, 200);
 }
 
 #[test]
 #[ignore = "long: 500 families of schemas"]
 fn the_same_holds_for_a_wide_range_of_seeds() {
-    let checked: usize = (40..540).map(check_family).sum();
-    assert!(checked > 2_500, "only {checked} compatible pairs were checked");
+    check_families(40..540, 2_500);
 }

@@ -1,4 +1,5 @@
 use quipu_disk::{Faults, FaultyDisk};
+use quipu_runtime::seeds;
 use quipu_types::NodeId;
 
 use super::*;
@@ -33,7 +34,7 @@ fn ship(spool: &mut Spool) -> Vec<Line> {
 
 #[test]
 fn a_power_cut_loses_no_flushed_record_and_never_forks_a_chain() {
-    for seed in 0..150 {
+    for seed in seeds(0..150) {
         let disk = FaultyDisk::new(seed, Faults::default());
         let mut spool = spool(&disk, ROOMY);
         disk.set_faults(Faults { power_cut_at: Some(1 + seed % 50), ..Faults::default() });

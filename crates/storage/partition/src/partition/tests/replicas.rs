@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use quipu_runtime::{Rng, for_seeds};
+use quipu_runtime::{Rng, seeds};
 use quipu_types::{ProducerEpoch, Sequence};
 
 use super::*;
@@ -376,5 +376,7 @@ fn check_snapshot(
 
 #[test]
 fn replicas_agree_after_any_crash_and_snapshot() {
-    for_seeds(10_000, run);
+    for seed in seeds(0..10_000) {
+        run(seed);
+    }
 }
