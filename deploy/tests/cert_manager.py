@@ -11,7 +11,9 @@ from pathlib import Path
 import jsonschema
 import yaml
 
-from runner import Skipped, ensure
+import install
+from runner import ensure
+from suite_outcome import CannotRun
 
 MODULE = "github.com/cert-manager/cert-manager@v1.21.3"
 MODULE_SUM = "h1:s5xNJPfWSiBWLAxMmXw8runfcXMVVWM4kcMpZ1OODbY="
@@ -23,10 +25,8 @@ EXTENDED_USAGES = {"server auth": "serverAuth", "client auth": "clientAuth"}
 def schema(kind: str) -> dict:
     """The schema in cert-manager's own CRD. Go downloads the module once, into its cache."""
     if not shutil.which("go"):
-        raise Skipped("needs go, to download cert-manager's CRDs")
-    answer = subprocess.run(["go", "mod", "download", "-json", MODULE], cwd="/", capture_output=True, text=True)
-    ensure(answer.returncode == 0, f"go mod download {MODULE}: {answer.stdout}{answer.stderr}")
-    module = json.loads(answer.stdout)
+        raise CannotRun("it needs go, to download cert-manager's CRDs")
+    module = json.loads(install.require("go", "mod", "download", "-json", MODULE, cwd="/"))
     ensure(module["Sum"] == MODULE_SUM, f"{MODULE} has the checksum {module['Sum']}")
     text = (Path(module["Dir"]) / f"deploy/crds/cert-manager.io_{kind.lower()}s.yaml").read_text()
     crd = yaml.load(text, Loader=getattr(yaml, "CSafeLoader", yaml.SafeLoader))["spec"]
@@ -55,6 +55,8 @@ def problems(document: dict) -> list[str]:
 
 def openssl(*words: object) -> None:
     """Runs openssl without the machine's configuration, which would add extensions."""
+    if not shutil.which("openssl"):
+        raise CannotRun("it needs openssl")
     env = {**os.environ, "OPENSSL_CONF": os.devnull}
     done = subprocess.run(["openssl", *map(str, words)], env=env, capture_output=True, text=True)
     ensure(done.returncode == 0, done.stderr)

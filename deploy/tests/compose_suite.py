@@ -17,7 +17,8 @@ import jsonschema
 import yaml
 
 import live_node
-from runner import DEPLOY, ROOT, Context, Skipped, ensure
+from runner import DEPLOY, ROOT, Context, ensure
+from suite_outcome import CannotRun
 
 HERE = DEPLOY / "compose"
 SCHEMA = Path(check_jsonschema.__file__).parent / "builtin_schemas/vendor/compose-spec.json"
@@ -252,21 +253,11 @@ def check_same_in_both(context: Context) -> None:
     targets = dict(mount(text)[::-1] for text in services["grafana"]["volumes"])
     folder = yaml.safe_load((HERE / "grafana/dashboards.yaml").read_text())["providers"][0]["options"]["path"]
     ensure(targets.get(folder) == "../grafana", f"dashboards are read from {folder}, which is {targets.get(folder)}")
-    for name, program, check in (("prometheus.yml", "promtool", ["check", "config"]), ("alertmanager.yml", "amtool", ["check-config"])):
-        path = DEPLOY / "prometheus" / name
-        if not path.is_file():
-            ensure("deploy/prometheus" in context.product.pending["files"], f"{path} is not there")
-            continue
-        if shutil.which(program):
-            found = subprocess.run([program, *check, path], capture_output=True, text=True)
-            ensure(found.returncode == 0, found.stdout + found.stderr)
-    scrape = DEPLOY / "prometheus/prometheus.yml"
-    if scrape.is_file():
-        jobs = yaml.safe_load(scrape.read_text())["scrape_configs"]
-        found = {target for job in jobs if job["job_name"] == "quipu" for it in job["static_configs"] for target in it["targets"]}
-        port = context.product.default_port("listeners.metrics")
-        wanted = {f"{name}:{port}" for name in services if re.fullmatch(r"quipu-\d+", name)}
-        ensure(found == wanted, f"Prometheus scrapes {sorted(found)}, the nodes are {sorted(wanted)}")
+    jobs = yaml.safe_load((DEPLOY / "prometheus/prometheus.yml").read_text())["scrape_configs"]
+    found = {target for job in jobs if job["job_name"] == "quipu" for it in job["static_configs"] for target in it["targets"]}
+    port = context.product.default_port("listeners.metrics")
+    wanted = {f"{name}:{port}" for name in services if re.fullmatch(r"quipu-\d+", name)}
+    ensure(found == wanted, f"Prometheus scrapes {sorted(found)}, the nodes are {sorted(wanted)}")
 
 
 def check_dev_serves(context: Context) -> None:
@@ -339,7 +330,7 @@ def check_cluster_serves(context: Context) -> None:
                 status = connection.getresponse().status
             ensure(status == 401, f"HTTP without a login: {status}")
         if not shutil.which("kcat"):
-            raise Skipped("kcat is not installed, so the Kafka ports were not checked")
+            raise CannotRun("kcat is not installed, so the Kafka ports were not checked")
         brokers = [f"127.0.0.1:{ports[port]}" for port in ("9094", "9095", "9096")]
         files = {"ca": env["QUIPU_TLS_CA"], "certificate": env["QUIPU_TLS_CERT"], "key": env["QUIPU_TLS_KEY"]}
         kcat = ["kcat", "-L", "-b", brokers[0], "-Xsecurity.protocol=SSL", *(f"-Xssl.{key}.location={path}" for key, path in files.items())]

@@ -9,28 +9,29 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from runner import DEPLOY, Skipped
+from runner import DEPLOY
+from suite_outcome import CannotRun
 
 USER = 10001
 TOOLS = ("unshare", "chroot", "mount", "setpriv")
 
 
 def need_root(*tools: str) -> None:
-    """Skips the check if it needs root or a missing tool."""
+    """Reports the check as not run if this machine lacks root or a tool."""
     if os.geteuid() != 0:
-        raise Skipped("needs root")
+        raise CannotRun("it needs root")
     missing = [tool for tool in (*TOOLS, *tools) if not shutil.which(tool)]
     if missing:
-        raise Skipped(f"needs {', '.join(missing)}")
+        raise CannotRun(f"it needs {', '.join(missing)}")
     if subprocess.run(["unshare", "--mount", "true"], capture_output=True).returncode != 0:
-        raise Skipped("this machine allows no mount namespaces")
+        raise CannotRun("this machine allows no mount namespaces")
 
 
 @contextmanager
 def rootfs(binary: Path):
     """The image's root, made by the script that the Dockerfile runs."""
     if os.geteuid() != 0:
-        raise Skipped("needs root")
+        raise CannotRun("it needs root")
     with tempfile.TemporaryDirectory(prefix="quipu-rootfs-") as directory:
         root = Path(directory) / "root"
         subprocess.run([DEPLOY / "rootfs.sh", binary, root], check=True)

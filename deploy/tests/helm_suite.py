@@ -20,7 +20,7 @@ import settings_schema
 from chart import CHART, TESTS, Refused, cases
 # The runner finds checks by their names in this module.
 from helm_live import check_cert_manager, check_certificates_fit, check_own_secrets
-from runner import DEPLOY, ROOT, Context, Skipped, compare, ensure
+from runner import DEPLOY, ROOT, Context, compare, ensure
 
 FIXTURES = DEPLOY / "tests/fixtures"
 JOURNAL = {"storage": {"journal": {"size": "10Gi"}}}
@@ -70,6 +70,7 @@ def check_golden(context: Context) -> None:
 def check_kubernetes(context: Context) -> None:
     """every object is valid in Kubernetes 1.28, 1.33 and 1.37, with unknown fields rejected"""
     count = 0
+    valid = set()
     for name, values in cases().items():
         for document in chart.documents(rendered(values)):
             if document["kind"] in cert_manager.KINDS:
@@ -81,11 +82,16 @@ def check_kubernetes(context: Context) -> None:
             for version in KUBERNETES:
                 if tuple(map(int, version.split("."))) < tuple(map(int, SINCE.get(document["kind"], "1.0").split("."))):
                     continue
+                count += 1
+                # Many objects are the same in several cases, and each validation loads the schemas again.
+                key = (version, json.dumps(document, sort_keys=True))
+                if key in valid:
+                    continue
                 try:
                     kubernetes_validate.validate(document, version, strict=True)
                 except kubernetes_validate.ValidationError as error:
                     raise AssertionError(f"{name}, Kubernetes {version}, {invariants.name_of(document)}: {error.message} at {list(error.path)}") from error
-                count += 1
+                valid.add(key)
     ensure(count > 100, f"only {count} objects were looked at")
 
 

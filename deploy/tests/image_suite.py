@@ -15,7 +15,7 @@ import yaml
 
 import container
 import live_node
-from runner import DEPLOY, ROOT, Context, Skipped, ensure
+from runner import DEPLOY, ROOT, Context, ensure
 
 DOCKERFILE = DEPLOY / "Dockerfile"
 #: Files in the root other than the binary and its libraries.

@@ -11,8 +11,9 @@ from functools import cache
 from pathlib import Path
 
 import live_node
-from runner import DEPLOY, ROOT, Context, Skipped, ensure
+from runner import DEPLOY, ROOT, Context, ensure
 from scratch_system import System, system
+from suite_outcome import CannotRun
 
 #: Two versions; dpkg orders the second after the first.
 OLD, NEW = "0.0.1~test1", "0.0.1~test2"
@@ -36,7 +37,7 @@ def key(name: str) -> Path:
 def artifacts(binary: Path, version: str, name: str) -> Path:
     """Builds the release packages from the existing binary."""
     if not all(map(shutil.which, ("cargo", "dpkg-deb", "ssh-keygen"))):
-        raise Skipped("needs cargo, dpkg-deb and ssh-keygen")
+        raise CannotRun("it needs cargo, dpkg-deb and ssh-keygen")
     out = Path(SCRATCH.name) / name
     words = ["cargo", "xtask", "release", "--test", "--binary", binary, "--version", version, "--out", out]
     made = subprocess.run([*words, "--key", key("release")], cwd=ROOT, capture_output=True, text=True)
@@ -109,7 +110,7 @@ def check_signature(context: Context) -> None:
 def check_refuses_mistakes(context: Context) -> None:
     """a file that is not a key, and an output directory with other files, are refused before anything is deleted"""
     if not shutil.which("cargo"):
-        raise Skipped("needs cargo")
+        raise CannotRun("it needs cargo")
     notes = Path(SCRATCH.name) / "home/notes"
     notes.parent.mkdir()
     notes.write_text("not a key")
@@ -123,9 +124,9 @@ def check_refuses_failpoints(context: Context) -> None:
     """a binary with failpoints is packaged only for tests"""
     said = context.product.run("--version").stdout
     if "failpoints" not in said:
-        raise Skipped("this binary has none")
+        raise CannotRun("it needs a binary with failpoints")
     if not shutil.which("cargo"):
-        raise Skipped("needs cargo")
+        raise CannotRun("it needs cargo")
     words = ["cargo", "xtask", "release", "--binary", context.product.binary, "--out", Path(SCRATCH.name) / "bent"]
     made = subprocess.run(words, cwd=ROOT, capture_output=True, text=True)
     ensure(made.returncode != 0 and "not a release build" in made.stderr, made.stderr)
@@ -196,7 +197,7 @@ def check_bill(context: Context) -> None:
 def check_lintian(context: Context) -> None:
     """lintian finds nothing in the deb"""
     if not shutil.which("lintian"):
-        raise Skipped("needs lintian")
+        raise CannotRun("it needs lintian")
     deb = deb_of(artifacts(context.product.binary, OLD, "old"))
     # A test package is not compressed, and this package has never been uploaded to Debian.
     known = ("uses-no-compression-for-control-tarball", "uses-no-compression-for-data-tarball", "initial-upload-closes-no-bugs")

@@ -4,18 +4,15 @@ import importlib
 import inspect
 import os
 import sys
-import time
-import traceback
 from dataclasses import dataclass
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 DEPLOY = ROOT / "deploy"
 BINARY = Path(os.environ.get("QUIPU_BIN", Path.home() / ".cache/quipu/target/debug/quipu")).absolute()
+sys.path.append(str(ROOT / "tests/kafka"))
 
-
-class Skipped(Exception):
-    """The machine lacks something that the check needs."""
+from suite_outcome import Outcome
 
 
 class Failed(Exception):
@@ -54,32 +51,16 @@ def compare(path: Path, text: str, update: bool) -> None:
     raise Failed(f"{path.relative_to(ROOT)} is stale: run again with --update and look at the change\n{shown}")
 
 
-def run(suites: list[str], update: bool, only: str, skip: str | None) -> int:
-    """Runs the suites; 0 when nothing failed."""
+def run(outcome: Outcome, suites: list[str], update: bool, only: str, skip: str | None) -> None:
+    """Runs the checks whose names contain `only`, and do not contain `skip`."""
     import product
 
     context = Context(product.Product(ROOT, BINARY), update)
-    passed, failed, skipped = 0, 0, 0
     for suite in suites:
         module = importlib.import_module(f"{suite}_suite")
         checks = [(name, it) for name, it in vars(module).items() if inspect.isfunction(it) and name.startswith("check_") and only in name]
         for name, check in checks:
             if skip and skip in name:
                 continue
-            begun = time.monotonic()
-            try:
+            with outcome.test(f"{suite}/{name}", about=check.__doc__.strip()):
                 check(context)
-            except Skipped as reason:
-                skipped += 1
-                print(f"SKIP  {suite}: {check.__doc__.strip()} ({reason})")
-                continue
-            except Exception as error:
-                failed += 1
-                words = str(error) if isinstance(error, Failed) else traceback.format_exc()
-                print(f"FAIL  {suite}: {check.__doc__.strip()} [{name}]\n" + "\n".join(f"      {line}" for line in words.splitlines()))
-                continue
-            passed += 1
-            print(f"ok    {suite}: {check.__doc__.strip()} ({time.monotonic() - begun:.1f} s)")
-            sys.stdout.flush()
-    print(f"\n{passed} passed, {failed} failed" + (f", {skipped} skipped" if skipped else ""))
-    return 1 if failed or not passed else 0

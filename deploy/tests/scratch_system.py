@@ -1,14 +1,13 @@
 """A disposable copy of this machine's file system in a mount namespace. Changes are discarded."""
 
 import shlex
-import shutil
 import subprocess
 import tempfile
 from contextlib import contextmanager
 from pathlib import Path
 
 from container import need_root
-from runner import Skipped
+from suite_outcome import CannotRun
 
 #: Everything below it is written to memory; `/mnt` is the directory of packages.
 ENTER = r"""
@@ -64,8 +63,6 @@ class System:
 def system(packages: Path):
     """Creates the copy, with a directory of packages in /mnt."""
     need_root("dpkg")
-    if not shutil.which("dpkg"):
-        raise Skipped("needs dpkg")
     with tempfile.TemporaryDirectory(prefix="quipu-system-") as work:
         shell = subprocess.Popen(
             # PID 1 of a new namespace, so that all started processes exit with it.
@@ -78,7 +75,7 @@ def system(packages: Path):
         )
         try:
             if shell.stdout.readline() != "ready\n":
-                raise Skipped(f"no copy of the system: {shell.stderr.read().strip()}")
+                raise CannotRun(f"this machine cannot mount a copy of its file system: {shell.stderr.read().strip()}")
             yield System(shell)
         finally:
             shell.kill()

@@ -4,9 +4,11 @@ import re
 import shutil
 import subprocess
 import tempfile
+from functools import cache
 from pathlib import Path
 
-from runner import DEPLOY, ROOT, Context, Skipped, ensure
+from runner import DEPLOY, ROOT, Context, ensure
+from suite_outcome import CannotRun
 
 UNIT = DEPLOY / "systemd/quipu.service"
 SYSUSERS = DEPLOY / "systemd/quipu.sysusers"
@@ -23,9 +25,9 @@ def settings(text: str) -> dict[str, list[str]]:
 
 
 def need_systemd() -> None:
-    """Skips the check if systemd's tools are missing."""
+    """Reports the check as not run if systemd's tools are missing."""
     if not shutil.which("systemd-analyze"):
-        raise Skipped("needs systemd-analyze")
+        raise CannotRun("it needs systemd-analyze")
 
 
 def analyze(text: str, context: Context, *words: str) -> subprocess.CompletedProcess:
@@ -36,6 +38,7 @@ def analyze(text: str, context: Context, *words: str) -> subprocess.CompletedPro
         return subprocess.run(["systemd-analyze", *words, unit], capture_output=True, text=True)
 
 
+@cache
 def notifies() -> bool:
     """Whether the server notifies systemd that it is ready."""
     return any("sd_notify" in source.read_text() or "NOTIFY_SOCKET" in source.read_text() for source in (ROOT / "crates/server/server").rglob("*.rs"))
@@ -123,7 +126,7 @@ def check_exposure(context: Context) -> None:
 def check_sysusers(context: Context) -> None:
     """systemd creates the user"""
     if not shutil.which("systemd-sysusers"):
-        raise Skipped("needs systemd-sysusers")
+        raise CannotRun("it needs systemd-sysusers")
     with tempfile.TemporaryDirectory(prefix="quipu-sysusers-") as root:
         (Path(root) / "etc").mkdir()
         made = subprocess.run(["systemd-sysusers", f"--root={root}", SYSUSERS], capture_output=True, text=True)

@@ -10,8 +10,6 @@ import re
 import shutil
 import signal
 import sys
-import time
-import traceback
 from contextlib import suppress
 from pathlib import Path
 
@@ -25,8 +23,8 @@ import seaweed
 from cluster import NODES, Cluster
 from failover import Counter, stop_counters
 from node import ROOT, Process, assert_equal, until
+from suite_outcome import Outcome
 
-NOT_CHECKED = 3
 TOPIC, PARTITIONS = "numbers", 2
 # The topic of the producers that outlive the restore.
 COUNTED = "counted"
@@ -320,34 +318,31 @@ DRILLS = [
 ]
 
 
+def install_tools() -> dict:
+    install.require("curl", "--version")
+    seaweed.executable()
+    kafka = {"confluent": clients.confluent(), "kafka-python": clients.kafka_python()}
+    kafka |= {"java-3": clients.java("3.9.1"), "java-4": clients.java("4.3.0")}
+    kafka |= {"franz-go": clients.franz_go(), "kafkajs": clients.kafkajs()}
+    return {"kafka": kafka, "python": install.python(ROOT / "clients/python/tests/requirements.txt")}
+
+
 def main() -> int:
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     chosen = [it for it in DRILLS if all(word in it[0].__name__ for word in sys.argv[1:])]
     if not chosen:
         sys.exit("\n".join([__doc__, *(it[0].__name__ for it in DRILLS)]))
-    try:
-        seaweed.executable()
-        kafka = {"confluent": clients.confluent(), "kafka-python": clients.kafka_python()}
-        kafka |= {"java-3": clients.java("3.9.1"), "java-4": clients.java("4.3.0")}
-        kafka |= {"franz-go": clients.franz_go(), "kafkajs": clients.kafkajs()}
-        tools = {"kafka": kafka, "python": install.python(ROOT / "clients/python/tests/requirements.txt")}
-    except install.NotInstalled as error:
-        print(f"SKIP  {error}")
-        return NOT_CHECKED
-    status = 0
-    for test, size, secure, gap in chosen:
-        begun = time.monotonic()
-        with seaweed.Seaweed() as s3, Drill(tools, s3, size, secure, gap) as drill:
-            try:
-                drill.start_clients()
-                drill.back_up_under_load()
-                test(drill)
-                drill.assert_acknowledged_events_are_stored()
-                print(f"ok    {test.__name__} ({time.monotonic() - begun:.0f} s)", flush=True)
-            except Exception:
-                print(f"{drill.output()}\nFAIL  {test.__name__}\n{traceback.format_exc()}", flush=True)
-                status = 1
-    return status
+    outcome = Outcome("the restore drill")
+    with outcome.attempt():
+        tools = install_tools()
+        for test, size, secure, gap in chosen:
+            with outcome.attempt(test.__name__), seaweed.Seaweed() as s3, Drill(tools, s3, size, secure, gap) as drill:
+                with outcome.test(test.__name__, drill.output):
+                    drill.start_clients()
+                    drill.back_up_under_load()
+                    test(drill)
+                    drill.assert_acknowledged_events_are_stored()
+    return outcome.close()
 
 
 if __name__ == "__main__":

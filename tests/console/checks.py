@@ -10,6 +10,7 @@ from playwright.sync_api import expect
 from browser import DIALOGS, PAGES, SECTIONS, VIEWS, Tab
 from node import assert_equal, until
 from scene import Scene
+from suite_outcome import seed
 
 PICTURES = Path.home() / ".cache/quipu/console/pictures"
 ROWS = "#results tbody tr"
@@ -177,7 +178,7 @@ def the_api_conforms_to_its_description(scene: Scene, _: Tab) -> None:
     scene.quipu("flow", "apply", "-", stdin="{flow: trip, steps: [{id: hotel, action: book_hotel}]}")
     scene.quipu("flow", "start", "trip", "--key=T-1")
     command = [sys.executable, "-c", SCHEMATHESIS, "--config-file", Path(__file__).with_name("schemathesis.toml")]
-    command += ["run", f"{scene.urls[1]}/v1/openapi.yaml", f"--url={scene.urls[1]}"]
+    command += ["run", f"{scene.urls[1]}/v1/openapi.yaml", f"--url={scene.urls[1]}", f"--seed={seed()}"]
     program = scene.start(command, PYTHONPATH=os.pathsep.join(sys.path), TOKEN=scene.tokens["admin"])
     # The number of requests is fixed, so the timeout only guards against a hang.
     assert program.child.wait(600) == 0, program.read("out") + program.read("err")

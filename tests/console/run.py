@@ -7,6 +7,7 @@ the folder `examples` next to it. `chromium` must be on the PATH. The other tool
 """
 
 import argparse
+import random
 import signal
 import sys
 import time
@@ -17,9 +18,9 @@ from scene import Scene  # also puts tests/kafka on the path
 
 import install
 from node import ROOT
+from suite_outcome import Outcome, seed
 
 HERE = Path(__file__).resolve().parent
-NOT_CHECKED = 3
 
 
 def install_tools() -> str:
@@ -31,15 +32,40 @@ def install_tools() -> str:
     return Path(modules, "axe-core/axe.min.js").read_text(encoding="utf-8")
 
 
-def passes(test, scene: Scene, tab) -> bool:
-    began, tab.faults = time.monotonic(), []
+def run_test(outcome: Outcome, test, scene: Scene, tab) -> None:
+    began = time.monotonic()
+    tab.faults = []
     try:
         test(scene, tab)
     except Exception:
         tab.faults += [traceback.format_exc(), f"at {tab.page.url}", *(it.output() for it in scene.nodes.values())]
-    verdict = f"{'FAIL' if tab.faults else 'ok  '}  {test.__name__} ({time.monotonic() - began:.1f} s)"
-    print(*tab.faults, verdict, sep="\n", flush=True)
-    return not tab.faults
+    for fault in tab.faults:
+        print(fault)
+    outcome.record(f"{test.__name__} ({time.monotonic() - began:.1f} s)", not tab.faults)
+
+
+def run_all(outcome: Outcome, args: argparse.Namespace) -> None:
+    axe = install_tools()
+    import browser
+    import checks
+
+    empty = [it for it in [checks.empty_pages_are_accessible] if args.only in it.__name__]
+    populated = [it for it in checks.POPULATED if args.only in it.__name__]
+    if not empty and not populated:
+        return
+    with Scene() as scene, browser.open_tab(scene.urls[1], axe) as tab:
+        tab.log_in(scene.tokens["admin"])
+        if args.pictures is not None:
+            scene.populate()
+            time.sleep(60 * args.pictures)
+            tab.illustrate(ROOT / "docs/img")
+            sys.exit("\n".join(tab.faults) or 0)
+        for test in empty:
+            run_test(outcome, test, scene, tab)
+        scene.populate()
+        for test in populated:
+            run_test(outcome, test, scene, tab)
+    print(f"the pictures are in {checks.PICTURES}")
 
 
 def main() -> int:
@@ -51,32 +77,17 @@ def main() -> int:
     args = parser.parse_args()
     # Exit by exception, so that the nodes and the services are stopped.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+    random.seed(seed())
     if args.serve:
         with Scene() as scene:
             scene.populate()
             print(scene.describe(), flush=True)
             signal.signal(signal.SIGINT, lambda *_: sys.exit(0))
             signal.pause()
-    try:
-        axe = install_tools()
-    except install.NotInstalled as error:
-        print(f"SKIP  {error}")
-        return NOT_CHECKED
-    import browser
-    import checks
-
-    with Scene() as scene, browser.open_tab(scene.urls[1], axe) as tab:
-        tab.log_in(scene.tokens["admin"])
-        if args.pictures is not None:
-            scene.populate()
-            time.sleep(60 * args.pictures)
-            tab.illustrate(ROOT / "docs/img")
-            sys.exit("\n".join(tab.faults) or 0)
-        results = [passes(it, scene, tab) for it in [checks.empty_pages_are_accessible] if args.only in it.__name__]
-        scene.populate()
-        results += [passes(it, scene, tab) for it in checks.POPULATED if args.only in it.__name__]
-    print(f"{results.count(True)} tests passed, {results.count(False)} failed; the pictures are in {checks.PICTURES}")
-    return 0 if results and all(results) else 1
+    outcome = Outcome("the console suite")
+    with outcome.attempt():
+        run_all(outcome, args)
+    return outcome.close()
 
 
 if __name__ == "__main__":

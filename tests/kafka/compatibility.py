@@ -10,6 +10,7 @@ from typing import NamedTuple
 import install
 from clients import HERE
 from node import Node
+from suite_outcome import seed
 
 PROGRAMS = HERE / "readers"
 
@@ -23,19 +24,19 @@ def readers() -> Readers:
     return Readers(install.python(PROGRAMS / "requirements.txt"), install.java(PROGRAMS / "java", "avro"))
 
 
-def check(node: Node, command: list) -> None:
+def check(node: Node, command: list, **variables: str) -> None:
     url = re.search(r"schemas (http\S+)", node.nodes[1].read("err"))[1]
-    *faults, summary = node.run(command, SCHEMA_REGISTRY=url)
+    *faults, summary = node.run(command, SCHEMA_REGISTRY=url, **variables)
     print(f"      {summary}")
     assert not faults, "\n".join(faults)
 
 
 def fastavro_and_java_read_every_value_of_a_compatible_avro_schema(node: Node, readers: Readers) -> None:
-    check(node, [*readers.python, PROGRAMS / "avro_pairs.py", *readers.java, "Main"])
+    check(node, [*readers.python, PROGRAMS / "avro_pairs.py", *readers.java, "Main"], QUIPU_SEED=str(seed()))
 
 
 def python_reads_every_value_of_a_compatible_protobuf_schema(node: Node, readers: Readers) -> None:
-    check(node, [*readers.python, PROGRAMS / "protobuf_pairs.py"])
+    check(node, [*readers.python, PROGRAMS / "protobuf_pairs.py"], QUIPU_SEED=str(seed()))
 
 
 TESTS = [

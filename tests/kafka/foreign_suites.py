@@ -83,7 +83,8 @@ def run_all(suite: str, keys: list[str], run: Callable[[str], list[Result]]) -> 
     for label, is_part in ((suite, False), ("parts of its tests", True)):
         if counts := Counter(it.state for it in results if ("/" in it.name) == is_part):
             print(f"      {label}: " + ", ".join(f"{counts[it]} {it.lower()}" for it in ("PASSED", "FAILED", "SKIPPED")))
-    assert results, "no test ran"
+    # A test skips itself because of our fixed settings and build options, so it runs on no machine.
+    assert any(it.state != "SKIPPED" for it in results), "no test ran"
     return results
 
 

@@ -1,31 +1,48 @@
-"""Installs the clients into ~/.cache/quipu/kafka, from the registries that the machine is set up for."""
+"""Installs clients and tools into ~/.cache/quipu, from the registries that the machine is set up for."""
 
 import fcntl
 import hashlib
 import os
+import shlex
 import shutil
 import subprocess
 import sys
 from pathlib import Path
 from typing import Callable
 
+from suite_outcome import CannotRun
+
 CACHE = Path.home() / ".cache/quipu/kafka"
 # A JVM that runs for seconds starts faster without the optimizing compiler and parallel collection.
 JVM = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
 
 
-class NotInstalled(Exception):
-    """A tool is missing, or a package cannot be downloaded."""
-
-
-def require(*command: object, **options) -> None:
-    """Runs a command that finds or downloads a tool."""
+def require(*command: object, **options) -> str:
+    """Runs a command that finds or downloads a tool, and returns its output."""
     try:
-        subprocess.run(command, check=True, capture_output=True, text=True, **options)
+        done = subprocess.run(command, capture_output=True, text=True, **options)
     except OSError as error:
-        raise NotInstalled(error) from error
-    except subprocess.CalledProcessError as error:
-        raise NotInstalled(f"{error}\n{error.stdout[-1000:]}{error.stderr[-1000:]}") from error
+        raise CannotRun(f"{command[0]} is not installed") from error
+    if done.returncode != 0:
+        output = (done.stdout[-1000:] + done.stderr[-1000:]).strip()
+        last_line = output.rpartition("\n")[2]
+        raise CannotRun(f"`{shlex.join(map(str, command)):.100}` failed: {last_line:.200}\n{output}")
+    return done.stdout
+
+
+def debian(*packages: str) -> None:
+    """Installs Debian's packages, which only root can do."""
+    if os.geteuid() != 0:
+        raise CannotRun(f"a package is missing; run `apt-get install {' '.join(packages)}` as root")
+    print(f"installing {', '.join(packages)} (once)", flush=True)
+    # Another suite may be installing its packages at the same time.
+    apt = ["env", "DEBIAN_FRONTEND=noninteractive", "apt-get", "-o", "DPkg::Lock::Timeout=300"]
+    require(*apt, "update", "-qq")
+    require(*apt, "install", "-y", "-qq", "--no-install-recommends", *packages)
+    # The packages start servers of the same names, which the tests do not use.
+    if shutil.which("service"):
+        for package in packages:
+            subprocess.run(["service", package, "stop"], capture_output=True, check=False)
 
 
 def cached(name: str, sources: list[Path], install: Callable[[Path], None]) -> Path:
@@ -52,6 +69,18 @@ def python(requirements: Path) -> list:
 
     directory = cached(f"python{sys.version_info.major}.{sys.version_info.minor}", [requirements], install)
     return ["env", f"PYTHONPATH={directory}", sys.executable]
+
+
+def enter_venv(name: str, requirements: Path) -> None:
+    """Starts this program again in a virtual environment with the required packages, unless it runs there."""
+
+    def install(directory: Path) -> None:
+        require(sys.executable, "-m", "venv", directory)
+        require(directory / "bin/python", "-m", "pip", "install", "--no-deps", "-r", requirements)
+
+    venv = cached(f"venv{sys.version_info.major}.{sys.version_info.minor}-{name}", [requirements], install)
+    if Path(sys.prefix).resolve() != venv.resolve():
+        os.execv(venv / "bin/python", [venv / "bin/python", *sys.argv])
 
 
 def node(manifest: Path) -> list:
@@ -92,6 +121,7 @@ def java(project: Path, version: str) -> list:
     libraries = jars(pom, version)
 
     def build(directory: Path) -> None:
+        require("javac", "-version")
         flags = [f"-J{flag}" for flag in JVM]
         subprocess.run(["javac", *flags, "-encoding", "UTF-8", "-cp", libraries, "-d", directory, *sources], check=True)
 

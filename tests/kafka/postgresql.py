@@ -9,8 +9,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Callable, Iterator
 
+import install
 from cluster import Cluster
-from install import NotInstalled, require
 from node import WAIT, until
 
 
@@ -21,14 +21,7 @@ def programs() -> Path:
         return max((it.parent for it in Path("/usr/lib/postgresql").glob("*/bin/initdb")), default=None)
 
     if not find():
-        if os.geteuid() != 0:
-            raise NotInstalled("run `apt-get install postgresql` as root")
-        # Another suite may be installing its packages at the same time.
-        apt = ["env", "DEBIAN_FRONTEND=noninteractive", "apt-get", "-o", "DPkg::Lock::Timeout=300"]
-        require(*apt, "update", "-qq")
-        require(*apt, "install", "-y", "-qq", "--no-install-recommends", "postgresql")
-        # The package starts a server that the test does not use.
-        subprocess.run(["service", "postgresql", "stop"], capture_output=True, check=False)
+        install.debian("postgresql")
     return find()
 
 

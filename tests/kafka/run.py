@@ -1,29 +1,27 @@
 #!/usr/bin/env python3
 """Runs unmodified Kafka clients against three nodes and against `quipu dev`.
 
-    python3 tests/kafka/run.py [suite …] [--only TEXT]
+    python3 tests/kafka/run.py [suite … | --part PART] [--only TEXT]
 
-Without arguments, most suites run. `quick` is the part that the merge gate runs. Each suite gets its
-own nodes, started from QUIPU_BIN or ~/.cache/quipu/target/debug/quipu. kcat and Debian's
-python3-confluent-kafka must be installed; the other clients are installed into ~/.cache/quipu/kafka.
+Each suite gets its own nodes, started from QUIPU_BIN or ~/.cache/quipu/target/debug/quipu. kcat and
+Debian's python3-confluent-kafka must be installed; the other clients are installed into
+~/.cache/quipu/kafka.
 
-`failover` checks response times and needs an otherwise idle machine, so it runs only when it is named.
-`cargo xtask test --all` runs it alone.
+The merge gate runs the part `quick`, and the long set runs the other parts. Without arguments,
+`quick`, `frameworks` and `clients` run. `timed` is the suite `failover`, which checks response times
+and needs an otherwise idle machine. `foreign` is the tests of librdkafka and rskafka, which take many
+minutes to build and run, and need CMake, zlib and OpenSSL; TESTS=0030,0081 selects some by the start
+of their names.
 
-Other suites also run only when they are named, and not in `cargo xtask test --all`. `librdkafka` and
-`rskafka` (together: `foreign`) are the tests of those projects, which take many minutes to build and
-run, and need CMake, zlib and OpenSSL; TESTS=0030,0081 selects some by the start of their names.
-`kafka-exporter` needs the program kafka_exporter on the PATH. `apache` runs the tests in
-known-failures/ against three nodes of Apache Kafka, and prints which of them pass there; for other
-tests, set TESTS and name `apache-librdkafka` or `apache-rskafka`. `apache-transactions` runs the
-suites of `transactions` there.
+Some suites are in no part, and run only when they are named. `kafka-exporter` needs the program
+kafka_exporter on the PATH. `apache` runs the tests in known-failures/ against three nodes of Apache
+Kafka, and prints which of them pass there; for other tests, set TESTS and name `apache-librdkafka` or
+`apache-rskafka`. `apache-transactions` runs the suites of `transactions` there.
 """
 
 import argparse
 import signal
 import sys
-import time
-import traceback
 from typing import Callable, NamedTuple
 
 import admin_tools
@@ -45,11 +43,8 @@ import serializers
 import streams
 import transactions
 from cluster import Cluster
-from install import NotInstalled
 from node import Fixture, Node
-
-# Exit code if a client cannot be installed.
-NOT_CHECKED = 3
+from suite_outcome import Outcome
 
 EXCHANGE = [scenarios.quipu_reads_what_the_client_wrote, scenarios.the_client_reads_what_quipu_wrote]
 COMMON = [
@@ -170,12 +165,20 @@ SUITES = {
         foreign_build.rskafka, [foreign_apache.rskafka_reports_its_results], foreign_apache.without_topic_creation
     ),
 }
-# These suites run only when they are named.
-ON_REQUEST = ["failover", "librdkafka", "rskafka", "kafka-exporter", "apache-librdkafka", "apache-rskafka", *CONTROLS]
-ALIASES = {
-    "foreign": ["librdkafka", "rskafka"],
-    "apache": [f"apache-{it}" for it in ("librdkafka", "rskafka") if foreign_suites.known_failures(it)],
+# The controls test Apache Kafka and not Quipu, and no registry has kafka_exporter.
+IN_NO_PART = ["apache-librdkafka", "apache-rskafka", *CONTROLS, "kafka-exporter"]
+PARTS = {
     "quick": ["quick-kcat", "quick-python", "quick-cluster"],
+    "timed": ["failover"],
+    "foreign": ["librdkafka", "rskafka"],
+    "frameworks": ["streams", *TRANSACTIONS, "connect", "debezium"],
+}
+# The last part takes all other suites, so that a new suite cannot be forgotten.
+PARTS["clients"] = [name for name in SUITES if not any(name in it for it in [IN_NO_PART, *PARTS.values()])]
+ALIASES = {
+    "foreign": PARTS["foreign"],
+    "apache": [f"apache-{it}" for it in ("librdkafka", "rskafka") if foreign_suites.known_failures(it)],
+    "quick": PARTS["quick"],
     "java": ["java-3", "java-4"],
     "secure": [name for name in SUITES if name.startswith("secure-")],
     "serializers": [name for name in SUITES if name.startswith("serializers-")],
@@ -185,49 +188,41 @@ ALIASES = {
 }
 
 
-def run_suite(name: str, only: str) -> list[bool]:
-    """Runs the tests whose names contain `only`, and returns whether each passed."""
+def run_suite(outcome: Outcome, name: str, only: str) -> None:
+    """Runs the tests whose names contain `only`."""
     install, tests, fixture = SUITES[name]
+    chosen = [test for test in tests if only in test.__name__]
+    if not chosen:
+        return
     client = install()
-    results = []
     with fixture() as node:
-        for test in (test for test in tests if only in test.__name__):
-            began = time.monotonic()
-            try:
+        for test in chosen:
+            with outcome.test(f"{name}/{test.__name__}", node.output):
                 test(node, client)
-                results.append(True)
-            except Exception:
-                print(traceback.format_exc(), node.output(), sep="\n")
-                results.append(False)
             node.kill_programs()
-            verdict = "ok  " if results[-1] else "FAIL"
-            print(f"{verdict}  {name}: {test.__name__} ({time.monotonic() - began:.1f} s)", flush=True)
-    return results
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("suites", nargs="*", help=", ".join([*ALIASES, *SUITES]))
+    parser.add_argument("--part", choices=PARTS, help="run the suites of this part")
     parser.add_argument("--only", default="", metavar="TEXT", help="run only tests with TEXT in their name")
     args = parser.parse_args()
-    default = [name for name in SUITES if name not in ON_REQUEST]
-    names = [name for word in args.suites or default for name in ALIASES.get(word, [word])]
+    if args.part and (args.suites or foreign_suites.named_tests()):
+        parser.error("--part runs a whole part: name no suite, and unset TESTS")
+    parts = [args.part] if args.part else ["quick", "frameworks", "clients"]
+    words = args.suites or [name for part in parts for name in PARTS[part]]
+    names = [name for word in words for name in ALIASES.get(word, [word])]
     if unknown := [name for name in names if name not in SUITES]:
         parser.error(f"there is no suite {unknown[0]}; choose from {', '.join([*ALIASES, *SUITES])}")
     # Exit by exception, so that the node and the clients are stopped.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
 
-    results, skipped = [], []
+    outcome = Outcome("the Kafka suite")
     for name in names:
-        try:
-            results += run_suite(name, args.only)
-        except NotInstalled as error:
-            print(f"SKIP  {name}: {error}", flush=True)
-            skipped.append(name)
-    print(f"{results.count(True)} tests passed, {results.count(False)} failed, {len(skipped)} suites skipped")
-    if not all(results) or not (results or skipped):
-        return 1
-    return NOT_CHECKED if skipped else 0
+        with outcome.attempt(name):
+            run_suite(outcome, name, args.only)
+    return outcome.close()
 
 
 if __name__ == "__main__":

@@ -9,6 +9,7 @@ import httpx
 import pytest
 from node import QUIPU, WAIT, Process, until
 from scene import WebCluster
+from suite_outcome import CannotRun
 
 
 class Site(WebCluster):
@@ -43,6 +44,15 @@ class Site(WebCluster):
         headers = {"authorization": f"Bearer {self.tokens[role]}"} if role else {}
         tls = ssl.create_default_context(cafile=self.environment["QUIPU_TLS_CA"])
         return httpx.request(method, self.urls[1] + path, headers=headers, verify=tls, timeout=WAIT, **options)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call():
+    """Skips a step whose counterpart cannot be installed. run.py reports it as not run."""
+    try:
+        return (yield)
+    except CannotRun as reason:
+        pytest.skip(str(reason))
 
 
 @pytest.fixture(scope="session")

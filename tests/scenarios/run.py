@@ -10,38 +10,22 @@ import sys
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
-NOT_CHECKED = 3
 sys.dont_write_bytecode = True
 sys.path += [str(HERE.with_name(it)) for it in ("kafka", "console", "sinks")]
 
 import install
 from node import ROOT
-
-try:
-    for folder in ("clients/python/tests", "tests/sinks"):
-        sys.path.insert(1, install.python(ROOT / folder / "requirements.txt")[1].removeprefix("PYTHONPATH="))
-except install.NotInstalled as error:
-    print(f"SKIP  {error}")
-    sys.exit(NOT_CHECKED)
-sys.path.insert(1, str(ROOT / "clients/python/src"))
-
-import pytest
-
-
-class Skips(list):
-    """Skips the steps whose counterpart cannot be installed, and remembers them."""
-
-    @pytest.hookimpl(wrapper=True)
-    def pytest_runtest_call(self, item):
-        try:
-            return (yield)
-        except install.NotInstalled as error:
-            self.append(item)
-            pytest.skip(str(error))
-
+from suite_outcome import Outcome
 
 # Exit by exception, so that the nodes and the services are stopped.
 signal.signal(signal.SIGTERM, signal.default_int_handler)
-options = ["--verbose", "-rsfE", "--tb=short", "--durations=5", "-p", "no:cacheprovider"]
-has_failed = pytest.main([str(HERE), *options, *sys.argv[1:]], plugins=[skips := Skips()])
-sys.exit(1 if has_failed else NOT_CHECKED if skips else 0)
+outcome = Outcome("the scenario suite")
+with outcome.attempt():
+    for folder in ("clients/python/tests", "tests/sinks"):
+        sys.path.insert(1, install.python(ROOT / folder / "requirements.txt")[1].removeprefix("PYTHONPATH="))
+    sys.path.insert(1, str(ROOT / "clients/python/src"))
+    import pytest
+
+    options = ["--verbose", "-rsfE", "--tb=short", "--durations=5", "-p", "no:cacheprovider"]
+    outcome.run_pytest(lambda report: pytest.main([str(HERE), *options, report, *sys.argv[1:]]))
+sys.exit(outcome.close())

@@ -8,8 +8,6 @@ whose names contain one of them.
 import json
 import signal
 import sys
-import time
-import traceback
 from pathlib import Path
 from xml.etree import ElementTree
 
@@ -21,9 +19,9 @@ import install
 from cluster import Cluster
 from node import Node, Process, assert_equal, until
 from seaweed import KEY, SECRET, Seaweed
+from suite_outcome import Outcome
 from targets import OpenSearch, receiver
 
-NOT_CHECKED = 3
 CURL = ["curl", "--fail", "--silent", "--noproxy", "*"]
 
 
@@ -195,24 +193,24 @@ TESTS = [
 ]
 
 
-def run(test) -> str:
-    began, verdict = time.monotonic(), "ok  "
-    with Cluster(secure=True) as cluster:
-        try:
-            sys.path.insert(1, install.python(HERE / "requirements.txt")[1].removeprefix("PYTHONPATH="))
-            test(cluster)
-        except install.NotInstalled as error:
-            verdict = "SKIP"
-            print(error)
-        except Exception:
-            verdict = "FAIL"
-            print(*(it.output() for it in cluster.programs), traceback.format_exc(), sep="\n")
-    print(f"{verdict}  {test.__name__} ({time.monotonic() - began:.1f} s)", flush=True)
-    return verdict
+def main() -> int:
+    # Exit by exception, so that the servers are stopped.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+    words = sys.argv[1:] or [""]
+    for word in words:
+        if not any(word in it.__name__ for it in TESTS):
+            sys.exit("\n".join([__doc__, *(it.__name__ for it in TESTS)]))
+    chosen = [it for it in TESTS if any(word in it.__name__ for word in words)]
+    outcome = Outcome("the sink suite")
+    with outcome.attempt():
+        install.require("curl", "--version")
+        sys.path.insert(1, install.python(HERE / "requirements.txt")[1].removeprefix("PYTHONPATH="))
+        for test in chosen:
+            with outcome.attempt(test.__name__), Cluster(secure=True) as cluster:
+                with outcome.test(test.__name__, cluster.output):
+                    test(cluster)
+    return outcome.close()
 
 
 if __name__ == "__main__":
-    # Exit by exception, so that the servers are stopped.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-    verdicts = [run(it) for it in TESTS if any(word in it.__name__ for word in sys.argv[1:] or [""])]
-    sys.exit(__doc__ if not verdicts else 1 if "FAIL" in verdicts else NOT_CHECKED if "SKIP" in verdicts else 0)
+    sys.exit(main())

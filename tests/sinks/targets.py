@@ -14,6 +14,7 @@ from pathlib import Path
 
 import install
 from node import Fixture, until
+from suite_outcome import CannotRun
 
 OPENSEARCH = "3.2.0"
 
@@ -53,7 +54,7 @@ def java_home() -> str:
         with suppress(OSError):
             if int(re.search(r'JAVA_VERSION="(\d+)', (home / "release").read_text())[1]) >= 21:
                 return str(home)
-    raise install.NotInstalled("OpenSearch needs JDK 21 or later: set JAVA_HOME")
+    raise CannotRun("OpenSearch needs JDK 21 or later; set JAVA_HOME")
 
 
 def download_opensearch(directory: Path) -> None:

@@ -11,34 +11,31 @@ import tempfile
 from pathlib import Path
 
 PACKAGE = Path(__file__).resolve().parents[1]
-NOT_CHECKED = 3
 sys.path.append(str(PACKAGE.parents[1] / "tests/kafka"))
 
 import install
 from node import QUIPU
+from suite_outcome import Outcome
 
 install.CACHE = install.CACHE.with_name("python")
 REQUIREMENTS = PACKAGE / "tests/requirements.txt"
-try:
-    tools = install.python(REQUIREMENTS)[1].removeprefix("PYTHONPATH=")
-except install.NotInstalled as error:
-    print(f"SKIP  {error}")
-    sys.exit(NOT_CHECKED)
 
 
-def run(python: object, *arguments: object, path: str = tools) -> None:
+def run(python: object, *arguments: object, path: str) -> int:
     environment = os.environ | {"PYTHONPATH": path, "QUIPU_BIN": str(QUIPU)}
-    if subprocess.run([python, "-m", *arguments], cwd=PACKAGE, env=environment).returncode:
-        sys.exit(1)
+    return subprocess.run([python, "-m", *arguments], cwd=PACKAGE, env=environment).returncode
 
 
-with tempfile.TemporaryDirectory() as scratch:
-    # This builds the sdist, and the wheel from the sdist.
-    run(sys.executable, "build", "--quiet", "--no-isolation", f"--outdir={scratch}")
-    (wheel,) = Path(scratch).glob("*.whl")
-    run(sys.executable, "venv", f"{scratch}/venv", path="")
+outcome = Outcome("the suite of the Python package")
+with outcome.attempt(), tempfile.TemporaryDirectory() as scratch:
+    tools = install.python(REQUIREMENTS)[1].removeprefix("PYTHONPATH=")
+    install.require(sys.executable, "-m", "venv", f"{scratch}/venv", env=os.environ | {"PYTHONPATH": ""})
     python = f"{scratch}/venv/bin/python"
-    run(python, "pip", "install", "--quiet", f"--constraint={REQUIREMENTS}", wheel, path="")
-    run(python, "ruff", "format", "--check", "--no-cache")
-    run(python, "mypy", "--strict", f"--cache-dir={install.CACHE}/mypy", "src")
-    run(python, "pytest", *sys.argv[1:])
+    # This builds the sdist, and the wheel from the sdist.
+    assert run(sys.executable, "build", "--quiet", "--no-isolation", f"--outdir={scratch}", path=tools) == 0
+    (wheel,) = Path(scratch).glob("*.whl")
+    assert run(python, "pip", "install", "--quiet", f"--constraint={REQUIREMENTS}", wheel, path="") == 0
+    assert run(python, "ruff", "format", "--check", "--no-cache", path=tools) == 0
+    assert run(python, "mypy", "--strict", f"--cache-dir={install.CACHE}/mypy", "src", path=tools) == 0
+    outcome.run_pytest(lambda report: run(python, "pytest", report, *sys.argv[1:], path=tools))
+sys.exit(outcome.close())

@@ -32,7 +32,8 @@ def check(lab, report, lacks):
     report.check("queries of runbooks are queries", bad_queries(lab))
     report.check("lag in Grafana is the lag that quipu group lag shows", settled(lag, lab))
     report.check("ends in Grafana grow as those that quipu topic describe shows", settled(throughput, lab))
-    report.check("series of a deleted topic vanish", [] if lacks else vanished(lab))
+    if not lacks:
+        report.check("series of a deleted topic vanish", vanished(lab))
     report.check("while a node is dead, Grafana and quipu say the same of lag and throughput", while_dead(lab))
 
 
@@ -53,6 +54,8 @@ def types(text):
 def unclean(pages):
     for number, text in enumerate(pages, 1):
         done = subprocess.run(["promtool", "check", "metrics"], input=text, capture_output=True, text=True, check=False)
+        if done.returncode:
+            yield f"node {number}: promtool exited with {done.returncode}"
         yield from (f"node {number}: {line}" for line in (done.stdout + done.stderr).strip().splitlines())
 
 

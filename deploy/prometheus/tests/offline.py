@@ -2,6 +2,7 @@
 
 import json
 import re
+import shutil
 import subprocess
 import sys
 from functools import cache
@@ -10,6 +11,7 @@ from pathlib import Path
 import yaml
 
 import promql
+from suite_outcome import CannotRun
 
 HERE = Path(__file__).resolve().parent
 DEPLOY = HERE.parent
@@ -49,6 +51,7 @@ def expected():
     return yaml.safe_load((HERE / "expected.yaml").read_text())
 
 
+@cache
 def in_source():
     """Every name in the node and client code that looks like a metric name, excluding tests."""
     names = set()
@@ -89,9 +92,14 @@ def check(report):
 
 
 def tool(*words, cwd=DEPLOY):
+    """The output of a program, if it fails."""
+    if not shutil.which(words[0]):
+        raise CannotRun(f"{words[0]} is not installed")
     done = subprocess.run([str(word) for word in words], cwd=cwd, capture_output=True, text=True, check=False,
                           timeout=300)
-    return (done.stdout + done.stderr).strip().splitlines() if done.returncode else []
+    if done.returncode:
+        yield f"it exited with {done.returncode}"
+        yield from (done.stdout + done.stderr).strip().splitlines()
 
 
 def unlabelled():

@@ -7,16 +7,14 @@ cluster of three nodes under load.
     deploy/prometheus/tests/run.py --drill             and break things: alerts fire, and clear
     deploy/prometheus/tests/run.py --pictures DIR      and draw the dashboards' key panels
 
-Installs what it needs: Debian's prometheus and prometheus-alertmanager, and pinned Python packages
-in ~/.cache/quipu/venv/prometheus. Starts nothing that outlives it, and listens on loopback alone.
+Installs what it needs: pinned Python packages in ~/.cache/quipu, and as root Debian's prometheus and
+prometheus-alertmanager. Starts nothing that outlives it, and listens on loopback alone.
 """
 
 import argparse
-import hashlib
 import os
 import shutil
 import socket
-import subprocess
 import sys
 from pathlib import Path
 
@@ -24,56 +22,28 @@ sys.dont_write_bytecode = True
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[2]
-VENV = Path.home() / ".cache/quipu/venv/prometheus"
-# Exit code if the required tools cannot be installed.
-NOT_CHECKED = 3
+sys.path.append(str(ROOT / "tests/kafka"))
+
+import install
+from report import Report
+from suite_outcome import CannotRun
+
+# The programs of each Debian package.
 PACKAGES = {
-    "prometheus": ["/usr/bin/promtool", "/usr/bin/prometheus"],
-    "prometheus-alertmanager": ["/usr/bin/amtool", "/usr/bin/prometheus-alertmanager"],
-    "python3-venv": ["/usr/lib/python3*/ensurepip", "/usr/lib/python3*/venv"],
+    "prometheus": ["promtool", "prometheus"],
+    "prometheus-alertmanager": ["amtool", "prometheus-alertmanager"],
 }
 
 
 def install_packages():
-    missing = [
-        package for package, files in PACKAGES.items()
-        if not all(any(Path("/").glob(file[1:])) for file in files)
-    ]
+    """A failure is only printed. Each check that lacks its program reports that it did not run."""
+    missing = [package for package, programs in PACKAGES.items() if not all(map(shutil.which, programs))]
     if not missing:
         return
-    print(f"installing {', '.join(missing)} (once)", flush=True)
-    environment = os.environ | {"DEBIAN_FRONTEND": "noninteractive"}
-    services = ["prometheus", "prometheus-alertmanager"]
-    before = {service for service in services if is_running(service)}
-    # Another suite may be installing its packages at the same time.
-    apt = ["apt-get", "-o", "DPkg::Lock::Timeout=300"]
-    subprocess.run([*apt, "update", "-qq"], env=environment, check=True)
-    subprocess.run([*apt, "install", "-y", "-qq", "--no-install-recommends", *missing], env=environment,
-                   check=True, stdout=subprocess.DEVNULL)
-    # Prevent the packages from starting their services.
-    for service in services:
-        if service not in before and is_running(service):
-            subprocess.run(["service", service, "stop"], check=False)
-
-
-def is_running(service):
-    if not shutil.which("service"):
-        return False
-    return subprocess.run(["service", service, "status"], capture_output=True, check=False).returncode == 0
-
-
-def enter_venv():
-    """Re-executes in the virtual environment, which is recreated if its packages are not the pinned ones."""
-    wanted = HERE / "requirements.txt"
-    mark, digest = VENV / "requirements.sha256", hashlib.sha256(wanted.read_bytes()).hexdigest()
-    if not mark.exists() or mark.read_text() != digest:
-        print(f"installing Python packages into {VENV} (once)", flush=True)
-        subprocess.run([sys.executable, "-m", "venv", VENV], check=True)
-        subprocess.run([VENV / "bin/pip", "install", "-q", "--disable-pip-version-check", "-r", wanted], check=True)
-        mark.write_text(digest)
-    if Path(sys.prefix) != VENV:
-        python = VENV / "bin/python"
-        os.execv(python, [python, Path(__file__).resolve(), *sys.argv[1:]])
+    try:
+        install.debian(*missing)
+    except CannotRun as reason:
+        print(reason, flush=True)
 
 
 def quipu_binary(given):
@@ -115,38 +85,46 @@ def arguments():
     parser.add_argument("--lacks", default="", metavar="NAMES",
                         help="metrics of the source that an older binary lacks, with commas between: what needs them "
                              "is not judged")
-    return parser.parse_args()
+    given = parser.parse_args()
+    if given.offline and (given.drill or given.pictures):
+        parser.error("--drill and --pictures need a cluster: omit --offline")
+    return given
+
+
+def check_cluster(given, report):
+    import live
+    from lab import Lab
+
+    install.require("prometheus", "--version")
+    lacks = {name for name in given.lacks.split(",") if name}
+    with Lab(quipu_binary(given.quipu), given.port or free_ports()) as lab:
+        live.check(lab, report, lacks)
+        if given.pictures:
+            import pictures
+
+            pictures.draw(lab, given.pictures, lacks)
+        if given.drill:
+            import drill
+
+            with report.attempt("the drill"):
+                install.require("prometheus-alertmanager", "--version")
+                drill.check(lab, report, lacks)
 
 
 def main():
     given = arguments()
-    try:
+    report = Report("the alert suite")
+    with report.attempt():
+        # Only the pictures need the large packages for drawing.
+        requirements = "requirements-pictures.txt" if given.pictures else "requirements.txt"
+        install.enter_venv("prometheus", HERE / requirements)
         install_packages()
-        enter_venv()
-    except subprocess.CalledProcessError as error:
-        print(f"NOT checked: what the checks need cannot be installed ({error})")
-        return NOT_CHECKED
-    from report import Report
+        import offline
 
-    report = Report()
-    import offline
-
-    offline.check(report)
-    if not given.offline:
-        import live
-        from lab import Lab
-
-        lacks = {name for name in given.lacks.split(",") if name}
-        with Lab(quipu_binary(given.quipu), given.port or free_ports()) as lab:
-            live.check(lab, report, lacks)
-            if given.pictures:
-                import pictures
-
-                pictures.draw(lab, given.pictures, lacks)
-            if given.drill:
-                import drill
-
-                drill.check(lab, report, lacks)
+        offline.check(report)
+        if not given.offline:
+            with report.attempt("the checks on a cluster"):
+                check_cluster(given, report)
     return report.close()
 
 

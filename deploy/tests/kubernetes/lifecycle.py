@@ -1,4 +1,4 @@
-"""Scenarios for the life of a release. Each change takes one command, with Helm 3 and with Helm 4."""
+"""Scenarios for the life of a release. Each change takes one command. `--helm 3` runs all of them with Helm 3."""
 
 import json
 import time

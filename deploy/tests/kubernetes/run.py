@@ -24,17 +24,43 @@ HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parent))
 sys.dont_write_bytecode = True
 
-from run import CACHE, enter_venv
-from runner import BINARY, Failed
+from runner import BINARY, Failed  # also puts tests/kafka on the path
+
+import install
+from suite_outcome import CannotRun, Outcome
 
 CLUSTER = HERE / "cluster.sh"
-HOME = CACHE / "kubernetes"
+HOME = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache")) / "quipu/kubernetes"
 #: Exists while a cluster that `--up` started is running.
 KEPT = HOME / "state/kept"
-#: The modules with scenarios, and the versions of Helm that they use by default.
-MODULES = {"lifecycle": (3, 4), "nodes": (4,), "procedures": (4,)}
 #: The module of each scenario. Read as text, so that `--help` installs nothing.
-SCENARIOS = {name: it for it in MODULES for name in re.findall(r"^def scenario_(\w+)", (HERE / f"{it}.py").read_text(), re.MULTILINE)}
+SCENARIOS = {name: it.stem for it in sorted(HERE.glob("*.py")) for name in re.findall(r"^def scenario_(\w+)", it.read_text(), re.MULTILINE)}
+#: Every scenario runs with Helm 4. These also run with Helm 3, because they cover install, upgrade and rollback.
+WITH_HELM_3 = ("install", "setting", "rollback")
+PARTS = (1, 2, 3, 4)
+PART_3 = ("canary", "eviction", "update_in_trouble", "forced_stop", "grow_volumes", "back_up", "journal_volume", "journal_procedures")
+assert {*WITH_HELM_3, *PART_3} <= set(SCENARIOS), "a listed scenario does not exist"
+
+
+def part_of(name: str, helm_version: int) -> int:
+    """The part of the long set. The last takes all other scenarios, so that a new one cannot be forgotten."""
+    if helm_version == 3 or SCENARIOS[name] == "nodes":
+        return 2
+    if SCENARIOS[name] == "lifecycle":
+        return 1
+    return 3 if name in PART_3 else 4
+
+
+def chosen(options: argparse.Namespace, helm_version: int) -> list[str]:
+    """The scenarios to run with this version of Helm."""
+    names = options.scenarios or ([] if options.up else list(SCENARIOS))
+    if options.helm:
+        return names if options.helm == helm_version else []
+    if helm_version == 3:
+        names = [it for it in names if it in WITH_HELM_3]
+    if options.part:
+        names = [it for it in names if part_of(it, helm_version) == options.part]
+    return names
 
 
 def parse() -> argparse.Namespace:
@@ -42,6 +68,7 @@ def parse() -> argparse.Namespace:
     parser.add_argument("scenarios", nargs="*", metavar="scenario", help=f"all by default: {', '.join(SCENARIOS)}")
     parser.add_argument("--helm", type=int, choices=(3, 4), help="use only this version of Helm")
     mode = parser.add_mutually_exclusive_group()
+    mode.add_argument("--part", type=int, choices=PARTS, help="run this part of the long set")
     mode.add_argument("--up", action="store_true", help="run only the named scenarios, and keep the cluster for manual use and later runs")
     mode.add_argument("--down", action="store_true", help="stop that cluster and delete its data")
     parser.add_argument("--inside", action="store_true", help=argparse.SUPPRESS)
@@ -50,6 +77,8 @@ def parse() -> argparse.Namespace:
         parser.error(f"unknown scenario {', '.join(sorted(unknown))}; choose from {', '.join(SCENARIOS)}")
     if options.down and options.scenarios:
         parser.error("--down takes no scenario")
+    if options.part and (options.scenarios or options.helm):
+        parser.error("--part takes no scenario and no version of Helm")
     return options
 
 
@@ -75,14 +104,15 @@ def inside(options: argparse.Namespace) -> int:
 
     machine.import_images()
     machine.provide_volumes()
-    names = options.scenarios or ([] if options.up else SCENARIOS)
     results = []
-    for version in [options.helm] if options.helm else (3, 4):
+    for version in (3, 4):
         kube = Release(version)
-        results += [run_scenario(kube, it) for it in names if options.helm or version in MODULES[SCENARIOS[it]]]
+        results += [run_scenario(kube, it) for it in chosen(options, version)]
     if results:
         print(f"\n{'scenario':28}Helm  result  duration  native pause   Kafka pause", *(row for _, row in results), sep="\n")
         print("A pause is the longest time from sending an event until it was read (native) or acknowledged (Kafka).")
+    elif not options.up:
+        sys.exit("the selection matches no scenario")
     return 0 if all(has_passed for has_passed, _ in results) else 1
 
 
@@ -104,7 +134,9 @@ def with_cluster(is_kept: bool) -> int:
         signal.signal(number, signal.default_int_handler)
     try:
         is_up = KEPT.exists() and call("is-up") == 0
-        if not is_up and (call("install") != 0 or call("up") != 0):
+        if not is_up and call("install") != 0:
+            raise CannotRun("the packages of Kubernetes cannot be installed")
+        if not is_up and call("up") != 0:
             return 1
         if is_kept:
             KEPT.touch()
@@ -120,15 +152,13 @@ def with_cluster(is_kept: bool) -> int:
             call("down")
 
 
-def main() -> int:
-    options = parse()
-    if options.inside:
-        return inside(options)
-    if missing := subprocess.check_output([CLUSTER, "probe"], text=True).splitlines():
-        sys.exit(f"NOT run: Kubernetes needs {', '.join(missing)}")
+def outside(options: argparse.Namespace) -> int:
+    """Checks this machine, and waits until no other run uses Kubernetes."""
+    if missing := subprocess.check_output(["bash", CLUSTER, "probe"], text=True).splitlines():
+        raise CannotRun(f"it needs {', '.join(missing)}")
     if not options.down and not BINARY.is_file():
         sys.exit(f"{BINARY} does not exist: run `cargo xtask kubernetes`, or set QUIPU_BIN")
-    enter_venv("kubernetes", HERE / "requirements.txt", 1)
+    install.enter_venv("kubernetes", HERE / "requirements.txt")
     HOME.mkdir(parents=True, exist_ok=True)
     with open(HOME / "lock", "w") as lock:
         try:
@@ -137,6 +167,16 @@ def main() -> int:
             print("waiting for another run that uses Kubernetes", flush=True)
             fcntl.flock(lock, fcntl.LOCK_EX)
         return call("down") if options.down else with_cluster(options.up)
+
+
+def main() -> int:
+    options = parse()
+    if options.inside:
+        return inside(options)
+    outcome = Outcome("the Kubernetes suite")
+    with outcome.attempt(f"part {options.part}" if options.part else ""):
+        outcome.record("Kubernetes", outside(options) == 0)
+    return outcome.close()
 
 
 if __name__ == "__main__":

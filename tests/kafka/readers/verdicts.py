@@ -1,6 +1,6 @@
 """Compares the verdicts of the registry at SCHEMA_REGISTRY with what readers do.
 
-It prints one line for each wrong verdict, and then a summary. SEEDS=FIRST-LAST selects other
+It prints one line for each wrong verdict, and then a summary. QUIPU_SEED is the first seed of the
 generated pairs.
 """
 
@@ -13,7 +13,8 @@ from collections import Counter
 from typing import Callable
 from urllib.parse import urlsplit
 
-FIRST, LAST = map(int, os.environ.get("SEEDS", "1-150").split("-"))
+FIRST_SEED = int(os.environ.get("QUIPU_SEED", "1"))
+SEEDS = 150
 MUTANTS_PER_SEED = 5
 
 
@@ -44,7 +45,7 @@ class Registry:
 def generated(generate: Callable, mutate: Callable, text: Callable) -> list[tuple[str, str]]:
     """Random schemas, each paired with mutants in both orders. `text` is None for an invalid schema."""
     pairs = []
-    for seed in range(FIRST, LAST + 1):
+    for seed in range(FIRST_SEED, FIRST_SEED + SEEDS):
         rng = random.Random(seed)
         schema = generate(rng)
         original = text(schema)
