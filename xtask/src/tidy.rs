@@ -38,8 +38,18 @@ const EXCLUSIVE_DEPENDENCIES: &[(&str, &str)] =
 /// External packages that only tests may use, each with the crate to use instead.
 const TEST_DEPENDENCIES: &[(&str, &str)] = &[("kafka-protocol", "kafka-wire")];
 
+/// The code of the replicated state machines, as the starts of its paths.
+const STATE_MACHINES: &[&str] = &[
+    "crates/cluster/metadata/src/state_machine",
+    "crates/cluster/shard/src/state_machine",
+    "crates/model/delivery/src",
+    "crates/model/group-state/src",
+    "crates/storage/partition/src",
+];
+
 /// Words that replicated state machines must not contain.
-const NOT_IN_STATE_MACHINES: &[&str] = &["HashMap", "SystemTime", "Instant::", "Clock", "Rng"];
+const NOT_IN_STATE_MACHINES: &[&str] =
+    &["HashMap", "HashSet", "SystemTime", "Instant::", "Clock", "Rng"];
 
 /// Checks all rules and reports every violation.
 pub(crate) fn tidy() -> Result<()> {
@@ -56,6 +66,9 @@ pub(crate) fn tidy() -> Result<()> {
     }
     for (name, folder) in &folders {
         structure::check(&format!("{folder}/{name}"), &mut breaches)?;
+    }
+    for start in STATE_MACHINES.iter().filter(|start| !run::root().join(start).exists()) {
+        breaches.push(format!("{start} has moved: correct STATE_MACHINES in xtask/src/tidy.rs"));
     }
     adr_index(&mut breaches)?;
     links::check(&mut breaches)?;
@@ -188,15 +201,9 @@ fn sources(dir: &Path) -> Result<Vec<PathBuf>> {
 fn source(path: &Path, breaches: &mut Vec<String>) -> Result<()> {
     let text = std::fs::read_to_string(path)?;
     let shown = path.strip_prefix(run::root()).unwrap_or(path).display();
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
-    if name == "lib.rs" {
-        let is_sdk = shown.to_string().starts_with("crates/sdk/");
-        let start = if is_sdk { r#"doc = include_str!("../README.md")"# } else { "//!" };
-        let first = text.lines().find(|line| !line.starts_with("// ")).unwrap_or_default();
-        let opening = if is_sdk { "#![" } else { start };
-        if !(first.starts_with(opening) && first.contains(start)) {
-            breaches.push(format!("{shown}: a crate must start with its documentation: {start}"));
-        }
+    let name = shown.to_string();
+    if let Some(start) = missing_documentation(&name, &text) {
+        breaches.push(format!("{shown}: a crate must start with its documentation: {start}"));
     }
     // A program compiled in one checkout also runs for other checkouts that share its target
     // directory.
@@ -207,18 +214,42 @@ fn source(path: &Path, breaches: &mut Vec<String>) -> Result<()> {
     if let Some(at) = todo {
         breaches.push(format!("{shown}:{}: write TODO(#issue), or do it", at + 1));
     }
-    if name.starts_with("state_machine") && !shown.to_string().contains("consensus") {
-        let code = text.split("#[cfg(test)]").next().unwrap_or_default();
-        for word in NOT_IN_STATE_MACHINES {
-            if code.lines().any(|line| line.contains(word) && !line.trim().starts_with("//")) {
-                breaches.push(format!(
-                    "{shown}: {word} in a state machine would make replicas diverge; pass the \
-                     value in with the command"
-                ));
-            }
-        }
+    for word in nondeterminism(&name, &text) {
+        breaches.push(format!(
+            "{shown}: {word} in a state machine would make replicas diverge; pass the value in with \
+             the command"
+        ));
     }
     Ok(())
+}
+
+/// If the file is the root of a crate that does not start with its documentation, how it should.
+fn missing_documentation(path: &str, text: &str) -> Option<&'static str> {
+    if !path.ends_with("/lib.rs") {
+        return None;
+    }
+    let first = text.lines().find(|line| !line.starts_with("// ")).unwrap_or_default();
+
+    if path.starts_with("crates/sdk/") {
+        let readme = r#"doc = include_str!("../README.md")"#;
+        let is_documented = first.starts_with("#![") && first.contains(readme);
+        return (!is_documented).then_some(readme);
+    }
+    (!first.starts_with("//!")).then_some("//!")
+}
+
+/// The words of [`NOT_IN_STATE_MACHINES`] in a file, if it is part of a replicated state machine.
+fn nondeterminism(path: &str, text: &str) -> Vec<&'static str> {
+    let is_replicated = STATE_MACHINES.iter().any(|start| path.starts_with(start));
+    let is_test = path.contains("/tests/") || path.ends_with("/tests.rs");
+    if !is_replicated || is_test {
+        return Vec::new();
+    }
+
+    let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+    let lines = Vec::from_iter(code.lines().filter(|line| !line.trim().starts_with("//")));
+    let is_used = |word: &&str| lines.iter().any(|line| line.contains(word));
+    NOT_IN_STATE_MACHINES.iter().copied().filter(is_used).collect()
 }
 
 /// Checks that docs/adr/README.md lists every decision record.
@@ -237,6 +268,26 @@ fn adr_index(breaches: &mut Vec<String>) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_crate_starts_with_its_documentation() {
+        let is_documented = |path, text| missing_documentation(path, text).is_none();
+        let readme = "#![doc = include_str!(\"../README.md\")]";
+        assert!(is_documented("crates/base/types/src/lib.rs", "//! Types."));
+        assert!(!is_documented("crates/base/types/src/lib.rs", "mod a;\n//! Types."));
+        assert!(is_documented("crates/sdk/client/src/lib.rs", readme));
+        assert!(!is_documented("crates/sdk/client/src/lib.rs", "//! A client."));
+    }
+
+    #[test]
+    fn every_file_of_a_state_machine_is_checked_up_to_its_tests() {
+        let text = "#[cfg(test)]\nmod fixtures;\nHashMap\n// Rng\n#[cfg(test)]\nmod tests {\nClock";
+        for start in STATE_MACHINES {
+            assert_eq!(nondeterminism(&format!("{start}/deep/file.rs"), text), ["HashMap"]);
+            assert_eq!(nondeterminism(&format!("{start}/tests/file.rs"), text), [""; 0]);
+        }
+        assert_eq!(nondeterminism("crates/sdk/client/src/call.rs", text), [""; 0]);
+    }
 
     #[test]
     fn a_server_crate_may_not_depend_on_the_sdk() {
