@@ -20,7 +20,7 @@ COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \
     --mount=type=cache,target=/root/.cache/quipu \
-    cargo xtask setup \
+    cargo xtask setup --release \
     && cargo build --release --locked --package quipu --features otel --bin quipu \
     && strip --output-file=/quipu target/release/quipu \
     && deploy/rootfs.sh /quipu /rootfs

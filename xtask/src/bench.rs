@@ -10,15 +10,15 @@ use crate::{packages, run};
 const MANIFEST: &str = "benches/load/Cargo.toml";
 
 /// Builds in release mode and runs the comparison tool, which has its own `--help`.
-pub(crate) fn bench(rest: &[String]) -> Result<()> {
-    if rest.first().is_some_and(|word| word == "micro") {
+pub(crate) fn bench(rest: &[&str]) -> Result<()> {
+    if rest.first() == Some(&"micro") {
         return micro(&rest[1..]);
     }
-    packages::install()?;
+    packages::install_for_release()?;
     run::say("building (the clients of other systems take several minutes the first time)");
     run::cargo(&["build", "--release", "--locked", "--manifest-path", MANIFEST])?;
     let bin = run::target_dir().join("release");
-    let needs_server = !rest.iter().any(|word| matches!(word.as_str(), "--help" | "-h" | "list"));
+    let needs_server = !rest.iter().any(|word| matches!(*word, "--help" | "-h" | "list"));
     if needs_server && std::env::var_os("QUIPU_BIN").is_none() {
         run::cargo(&["build", "--release", "--package", "quipu", "--bin", "quipu"])?;
     }
@@ -33,12 +33,12 @@ pub(crate) fn bench(rest: &[String]) -> Result<()> {
 }
 
 /// Runs microbenchmarks of a node's internals: codec, checksum, journal, segments and apply.
-fn micro(rest: &[String]) -> Result<()> {
-    packages::install()?;
+fn micro(rest: &[&str]) -> Result<()> {
+    packages::install_for_release()?;
     let mut args = vec!["bench", "--manifest-path", MANIFEST, "--package", "quipu-micro"];
     if !rest.is_empty() {
         args.push("--");
-        args.extend(rest.iter().map(String::as_str));
+        args.extend(rest);
     }
     run::cargo(&args)
 }

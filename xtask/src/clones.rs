@@ -11,15 +11,13 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs::{self, File};
-use std::io::Write as _;
-use std::path::PathBuf;
-use std::process::Stdio;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 
-use crate::run;
+use crate::inputs;
+use crate::run::{self, in_target_dir};
 
 /// The record of the last build: the path of its checkout, then one line for each file.
 const NOTES: &str = "last-build.txt";
@@ -126,10 +124,6 @@ fn checkout() -> String {
     run::root().display().to_string()
 }
 
-fn in_target_dir(name: &str) -> PathBuf {
-    run::root().join(run::target_dir()).join(name)
-}
-
 fn parse(text: &str) -> BTreeMap<String, Noted> {
     let line = |line: &str| {
         let mut words = line.splitn(3, ' ');
@@ -143,13 +137,13 @@ fn parse(text: &str) -> BTreeMap<String, Noted> {
 /// Whether a compiled unit belongs to the product. `cargo xtask` compiles this program and its
 /// dependencies before it can record anything, so those must not count.
 fn is_product(unit: &str) -> bool {
-    unit.starts_with("quipu-") && !unit.starts_with("quipu-failpoint-")
+    unit.starts_with("quipu-") && !unit.starts_with("quipu-failpoint-names-")
 }
 
 /// The last time at which cargo compiled any part of the product.
 fn newest_build() -> Result<SystemTime> {
     let mut newest = UNIX_EPOCH;
-    for profile in ["debug", "demo", "release"] {
+    for profile in ["debug", "release"] {
         let units = in_target_dir(profile).join(".fingerprint");
         let Ok(units) = fs::read_dir(units) else { continue };
         for unit in units {
@@ -168,32 +162,11 @@ fn newest_build() -> Result<SystemTime> {
 
 /// All files of the checkout that git does not ignore.
 fn files() -> Result<BTreeMap<String, Noted>> {
-    let paths = run::files()?;
-    let hashes = hashes(&paths)?;
-    let note = |(path, hash): (String, &str)| {
+    let note = |(path, hash): (String, String)| {
         let changed = fs::metadata(run::root().join(&path))?.modified()?;
-        Ok((path, Noted { hash: hash.to_owned(), changed }))
+        Ok((path, Noted { hash, changed }))
     };
-    paths.into_iter().zip(hashes.lines()).map(note).collect()
-}
-
-fn hashes(paths: &[String]) -> Result<String> {
-    let mut git = run::command("git")
-        .args(["hash-object", "--no-filters", "--stdin-paths"])
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn()
-        .context("start git")?;
-    let mut input = git.stdin.take().context("open the standard input of git")?;
-    // Git would resolve relative paths from the top of a repository that contains this checkout.
-    let root = std::path::absolute(run::root().join("."))?;
-    let text = Vec::from_iter(paths.iter().map(|it| root.join(it).display().to_string()));
-    let text = text.join("\n") + "\n";
-    let writer = std::thread::spawn(move || input.write_all(text.as_bytes()));
-    let output = git.wait_with_output()?;
-    ensure!(output.status.success(), "git hash-object failed: {}", output.status);
-    writer.join().expect("the writer thread does not panic")?;
-    Ok(String::from_utf8(output.stdout)?)
+    inputs::file_hashes()?.into_iter().map(note).collect()
 }
 
 #[cfg(test)]
@@ -210,7 +183,8 @@ mod tests {
 
     #[test]
     fn this_program_is_no_part_of_the_product() {
-        let of_product = ["quipu-broker-1a2b", "quipu-failpoint-1a2b", "xtask-1a2b", "anyhow-1a2b"];
+        let of_product =
+            ["quipu-broker-1a2b", "quipu-failpoint-names-1", "xtask-1a2b", "anyhow-1a2b"];
         assert_eq!(of_product.map(is_product), [true, false, false, false]);
     }
 

@@ -1,6 +1,6 @@
 //! `cargo xtask gate`: runs the CI checks on a fresh clone of the last commit.
 
-use std::path::PathBuf;
+use std::process::{Command, ExitStatus};
 
 use anyhow::{Context, Result, ensure};
 
@@ -13,44 +13,48 @@ use crate::{rocksdb, run};
 ///
 /// If `.ci/run` fails.
 pub(crate) fn gate() -> Result<()> {
-    let commit = run::output("git", &["rev-parse", "HEAD"])?;
-    let _lock = run::lock(&run::cache_dir().join("gate.lock"), "another run of the gate")?;
-    let passed = passed_dir().join(&commit);
-    if passed.exists() {
-        run::say(&format!("{commit} has passed: {}", passed.display()));
+    let commit = head()?;
+    if has_passed(&commit) {
+        run::say(&format!("{commit} has passed the gate on this machine"));
         return Ok(());
     }
-    let clone = run::cache_dir().join("gate-clone");
+    let status = in_clone(&commit, "bash", &[".ci/run"])?;
+    ensure!(status.success(), "the gate did not pass: {status}");
+    Ok(())
+}
+
+/// Whether the commit has passed the gate on this machine, with nothing skipped.
+pub(crate) fn has_passed(commit: &str) -> bool {
+    run::cache_dir().join("gate").join(commit).exists()
+}
+
+/// The last commit of this checkout.
+pub(crate) fn head() -> Result<String> {
+    run::output("git", &["rev-parse", "HEAD"])
+}
+
+/// Runs a program in a fresh clone of a commit. Only one such clone exists at a time.
+pub(crate) fn in_clone(commit: &str, program: &str, args: &[&str]) -> Result<ExitStatus> {
+    let lock = run::cache_dir().join("clone.lock");
+    let _lock = run::lock(&lock, "another run of the gate or the long set")?;
+    let clone = run::cache_dir().join("clone");
     // An interrupted run leaves its clone behind.
-    if clone.exists() {
-        std::fs::remove_dir_all(&clone).context("remove the clone of an earlier run")?;
-    }
+    run::remove_dir(&clone)?;
+
     let dir = clone.to_str().context("the path is not valid UTF-8")?;
     run::output("git", &["clone", "--quiet", ".", dir])?;
     // HEAD may have moved while this task waited for the lock.
-    run::output("git", &["-C", dir, "checkout", "--quiet", &commit])?;
-    run::say(&format!("running .ci/run of {commit} in {dir}"));
-    let mut command = std::process::Command::new("bash");
-    command.arg(".ci/run").current_dir(&clone).env("CI", "true");
+    run::output("git", &["-C", dir, "checkout", "--quiet", commit])?;
+    run::say(&format!("testing {commit} in {dir}"));
+
+    let mut command = Command::new(program);
+    command.args(args).current_dir(&clone).env("CI", "true");
     // The variables that cargo set for this program refer to this checkout, not to the clone.
     command.env_remove("CARGO_MANIFEST_DIR");
     if !rocksdb::is_chosen() {
         command.env_remove("ROCKSDB_LIB_DIR").env_remove("ROCKSDB_STATIC");
     }
-    let status = command.status().context("start .ci/run");
-    std::fs::remove_dir_all(&clone)?;
-    let status = status?;
-    ensure!(status.success(), "the gate did not pass: {status}");
-    Ok(())
-}
-
-/// Whether the checkout is a commit for which `.ci/run` passed on this machine.
-pub(crate) fn has_passed() -> Result<bool> {
-    let commit = run::output("git", &["rev-parse", "HEAD"])?;
-    let changes = run::output("git", &["status", "--porcelain"])?;
-    Ok(changes.is_empty() && passed_dir().join(commit).exists())
-}
-
-fn passed_dir() -> PathBuf {
-    run::cache_dir().join("gate")
+    let status = command.status().with_context(|| format!("start {program}"));
+    run::remove_dir(&clone)?;
+    status
 }

@@ -2,14 +2,14 @@
 
 use anyhow::Result;
 
-use crate::run::{self, DEBUG_FEATURES};
+use crate::{debug, run};
 
 /// The code to lint.
 #[derive(Clone, Copy)]
 pub(crate) enum Targets {
     All,
     /// Linting the tests takes longer than linting everything else, and finds no defect of the
-    /// product. The gate leaves it to `cargo xtask test --all`.
+    /// product. The gate leaves it to the long set.
     WithoutTests,
 }
 
@@ -31,5 +31,17 @@ pub(crate) fn arguments(targets: Targets) -> Vec<&'static str> {
         Targets::WithoutTests => &["--lib", "--bins", "--examples"],
     };
     let deny: &[&str] = &["--", "-D", "warnings"];
-    [&["clippy", "--workspace"], targets, DEBUG_FEATURES, deny].concat()
+    debug::arguments("clippy", &[targets, deny].concat())
+}
+
+/// The arguments with which cargo lints `quipu` without the features of the debug build. No other
+/// task but a release compiles the code that replaces them.
+pub(crate) fn plain_arguments() -> Vec<&'static str> {
+    vec!["clippy", "--package=quipu", "--", "-D", "warnings"]
+}
+
+/// The arguments with which cargo checks the documentation, including that of private items.
+pub(crate) fn rustdoc_arguments() -> Vec<&'static str> {
+    let deny = r#"--config=build.rustdocflags="-D warnings -A rustdoc::private-intra-doc-links""#;
+    debug::arguments("doc", &["--no-deps", "--document-private-items", deny])
 }

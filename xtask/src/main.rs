@@ -7,49 +7,61 @@ mod bench;
 mod book;
 mod chaos;
 mod clones;
-mod console;
+mod debug;
 mod demo;
-mod deploy;
 mod failures;
 mod fuzz;
 mod gate;
-mod kafka;
-mod kubernetes;
+mod inputs;
+mod jobs;
 mod links;
 mod lints;
+mod long;
+mod not_run;
 mod packages;
+mod parts;
 mod planted;
 mod progress;
 mod python;
+mod quick;
 mod reach;
 mod release;
+mod report;
+mod results;
 mod rocksdb;
 mod run;
-mod scenarios;
+mod status;
 mod suites;
 mod tidy;
-mod times;
+mod watch;
 mod wording;
 
+use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Result;
 
-use crate::run::DEBUG_FEATURES;
-use crate::suites::Choice;
+use crate::not_run::Incomplete;
 
 const USAGE: &str = "\
 Usage: cargo xtask <verb>
 
   demo    build, start three nodes, publish, kill the leader, verify, and undo a saga
           while a node is killed. --keep DIR: keep the nodes' data and logs in DIR
-  test    run the quick tests, which every change must pass. --all: the long tests too;
-          --changed: only tests that your change can affect; other arguments go to `cargo test`
+  test    run the quick set, which every change must pass
+            --changed             only tests that your change can affect
+            --long [--minutes N]  parts of the long set on the last commit, as many as fit into
+                                  N minutes (default: 40): failed ones first, then the oldest
+            --long PART…          these parts
+            --all                 the gate, and every part that has not passed on its inputs;
+                                  continues where it was interrupted
+            other arguments go to `cargo test`: cargo xtask test --test processes groups::
+  status  list the parts of the long set, and when each last passed; --json for scripts
   check   check formatting, lints and project rules; changes nothing. --quick: without the lints
           of test code, as the gate does
   gate    run .ci/run on a fresh clone of the last commit, unless that commit already passed
-  ci      run check --quick and test together, as .ci/run does
-  setup   install the build dependencies and compile RocksDB, so that plain cargo works
+  setup   install the build dependencies and compile RocksDB, so that plain cargo works.
+          --release: also for `cargo build --release`
   fix     format the code and apply the fixes that the lints suggest
   docs    write the generated reference pages and build the book
   tidy    check only the project rules
@@ -65,116 +77,95 @@ Usage: cargo xtask <verb>
   bench   build and benchmark against other systems. micro: benchmarks inside a node.
           --help builds the benchmark, then lists its options
   planted enable each planted defect in turn and check that the suites detect it; --only NAME
-  deploy  check charts, Compose files, units, images and packages
+  deploy  check charts, Compose files, units, images and packages; see --help
+  alerts  check the alerts and dashboards, also on three nodes; see --help
   kubernetes
           build, then run the chart on a real Kubernetes under load; see --help
   release build a tarball, a deb, the SDK's packages, checksums and a bill of materials; see --help
+
+QUIPU_SEED=N repeats the random inputs of an earlier run. A suite exits with 3 if nothing failed but
+this machine could not run everything. The quick set lists what it skipped, and exits with 0.
 ";
 
 fn main() -> ExitCode {
-    let mut args = std::env::args().skip(1);
-    let verb = args.next().unwrap_or_default();
-    let rest: Vec<String> = args.collect();
-    match dispatch(&verb, &rest) {
+    let words: Vec<String> = std::env::args().skip(1).collect();
+    let words: Vec<&str> = words.iter().map(String::as_str).collect();
+    let Some((verb, rest)) = words.split_first() else {
+        run::say(USAGE);
+        return ExitCode::from(2);
+    };
+
+    match dispatch(verb, rest) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => {
-            if !verb.is_empty() {
-                let line = [&[verb], &rest[..]].concat().join(" ");
-                run::say(&format!("Unknown command: cargo xtask {line}\n"));
-            }
-            run::say(USAGE);
+            run::say(&format!("Unknown command: cargo xtask {}\n\n{USAGE}", words.join(" ")));
             ExitCode::from(2)
         }
         Err(error) => {
             run::say(&format!("xtask {verb}: {error:#}"));
-            ExitCode::FAILURE
+            if error.is::<Incomplete>() { not_run::EXIT_CODE.into() } else { ExitCode::FAILURE }
         }
     }
 }
 
-fn dispatch(verb: &str, rest: &[String]) -> Result<bool> {
+/// Returns whether the command exists.
+fn dispatch(verb: &str, rest: &[&str]) -> Result<bool> {
+    if let Some(suite) = python::of_verb(verb) {
+        suite.run(rest)?;
+        return Ok(true);
+    }
+
     let is_help = |word: &str| matches!(word, "--help" | "-h");
     let wants_help = verb == "help" || is_help(verb) || rest.iter().any(|word| is_help(word));
-    match verb {
-        "kafka" if wants_help => run::python_suite("tests/kafka/run.py", rest, run::QUICK_TIMEOUT)?,
-        "console" if wants_help => console::check(rest)?,
-        "kubernetes" if wants_help || rest == ["--down"] => kubernetes::check(rest)?,
-        "deploy" if wants_help => {
-            run::python_suite("deploy/tests/run.py", rest, run::QUICK_TIMEOUT)?
-        }
-        _ if wants_help && !["chaos", "bench", "release"].contains(&verb) => run::say(USAGE),
-        "demo" => demo::demo(rest)?,
-        "chaos" => chaos::chaos(rest)?,
-        "kafka" => kafka::kafka(rest)?,
-        "console" => console::console(rest)?,
-        "python" => python::python(rest)?,
-        "scenarios" => scenarios::scenarios(rest)?,
-        "fuzz" => fuzz::fuzz(rest)?,
-        "bench" => bench::bench(rest)?,
-        "planted" => planted::planted(rest)?,
-        "release" => release::release(rest)?,
-        "deploy" => deploy::deploy(rest)?,
-        "kubernetes" => kubernetes::kubernetes(rest)?,
-        "test" => test(rest)?,
-        "check" if rest == ["--quick"] => check(lints::Targets::WithoutTests)?,
-        // The remaining verbs take no arguments.
-        _ if !rest.is_empty() => return Ok(false),
-        "check" => check(lints::Targets::All)?,
-        "ci" => check_text().and_then(|()| suites::run_all(&Choice::Gate))?,
-        "gate" => gate::gate()?,
-        "setup" => packages::install()?,
-        "fix" => fix()?,
-        "tidy" => tidy::tidy()?,
-        "docs" => docs()?,
+    match (verb, rest) {
+        ("chaos", _) => chaos::chaos(rest)?,
+        ("bench", _) => bench::bench(rest)?,
+        ("release", _) => release::release(rest)?,
+        _ if wants_help => run::say(USAGE),
+        ("demo", _) => demo::demo(rest)?,
+        ("fuzz", _) => fuzz::fuzz(rest)?,
+        ("planted", _) => planted::planted(rest)?,
+        ("test", []) => quick::test(&quick::Choice::All)?,
+        ("test", ["--changed"]) => quick::test(&reach::changed()?)?,
+        ("test", ["--long" | "--all", ..]) => long::test(rest)?,
+        ("test", _) => quick::cargo_test(rest)?,
+        ("status", []) => status::print_table()?,
+        ("status", ["--json"]) => status::print_json()?,
+        ("check", []) => check(lints::Targets::All)?,
+        ("check", ["--quick"]) => check(lints::Targets::WithoutTests)?,
+        ("gate", []) => gate::gate()?,
+        ("setup", []) => packages::install()?,
+        ("setup", ["--release"]) => packages::install_for_release()?,
+        ("fix", []) => fix()?,
+        ("tidy", []) => tidy::tidy()?,
+        ("docs", []) => docs()?,
+        // The long set starts this program with these two.
+        (long::IN_CLONE, [results, args @ ..]) => long::test_here(Path::new(results), args)?,
+        ("verify-crates", []) => release::verify_crates()?,
         _ => return Ok(false),
     }
     Ok(true)
 }
 
-fn test(args: &[String]) -> Result<()> {
-    let args: Vec<&str> = args.iter().map(String::as_str).collect();
-    match args[..] {
-        [] => suites::run_all(&Choice::Quick),
-        ["--all"] => suites::run_all(&Choice::All),
-        ["--changed"] => suites::run_all(&reach::changed()?),
-        _ => {
-            // Let cargo reject a mistyped flag now, and not after the build.
-            let flags = args.split(|word| *word == "--").next().unwrap_or_default();
-            run::output("cargo", &[&["test"], flags, &["--help"]].concat())?;
-            packages::install()?;
-            run::cargo(&[suites::BUILD, DEBUG_FEATURES].concat())?;
-            run::cargo(
-                &[&["test", "--workspace", "--no-fail-fast"], DEBUG_FEATURES, &args].concat(),
-            )
-        }
-    }
-}
-
 fn check(targets: lints::Targets) -> Result<()> {
-    check_text()?;
+    run::cargo(&["fmt", "--all", "--check"])?;
+    tidy::tidy()?;
     packages::install()?;
     lints::check(targets)
 }
 
-/// The checks that compile nothing.
-fn check_text() -> Result<()> {
-    run::cargo(&["fmt", "--all", "--check"])?;
-    tidy::tidy()
-}
-
 fn fix() -> Result<()> {
     packages::install()?;
-    run::cargo(&["clippy", "--workspace", "--all-targets", "--fix", "--allow-dirty"])?;
+    run::cargo(&debug::arguments("clippy", &["--all-targets", "--fix", "--allow-dirty"]))?;
     run::cargo(&["fmt", "--all"])
 }
 
 fn docs() -> Result<()> {
-    packages::install()?;
+    debug::build(&[])?;
+    let quipu = debug::program("quipu");
     for (page, args) in tidy::GENERATED {
-        let program: &[&str] = &["run", "--quiet", "--package", "quipu", "--bin", "quipu"];
-        let mut line = [program, DEBUG_FEATURES, &["--"]].concat();
-        line.extend(args.iter().copied());
-        std::fs::write(run::root().join(page), run::cargo_output(&line)?)?;
+        let text = run::output(&quipu.to_string_lossy(), args)?;
+        std::fs::write(run::root().join(page), text + "\n")?;
         run::say(&format!("wrote {page}"));
     }
     book::build()

@@ -11,7 +11,10 @@ use crate::rocksdb;
 use crate::run::{command, output, say};
 
 /// Debian packages, each with files that indicate that it is installed.
-const PACKAGES: &[(&str, &[&str])] = &[
+pub(crate) type Packages = &'static [(&'static str, &'static [&'static str])];
+
+/// The packages of every build.
+const PACKAGES: Packages = &[
     ("libclang-dev", &["/usr/lib/llvm-*/lib/libclang.so", "/usr/lib/llvm-*/lib/libclang.so.1"]),
     ("g++", &["/usr/bin/g++"]),
     ("make", &["/usr/bin/make"]),
@@ -19,14 +22,17 @@ const PACKAGES: &[(&str, &[&str])] = &[
 ];
 
 /// The packages that the chaos suite uses to create networks and inject faults.
-const NETWORK: &[(&str, &[&str])] = &[
+const NETWORK: Packages = &[
     ("iproute2", &["/usr/sbin/ip", "/sbin/ip"]),
     ("iptables", &["/usr/sbin/iptables", "/sbin/iptables"]),
     ("e2fsprogs", &["/usr/sbin/mkfs.ext4", "/sbin/mkfs.ext4"]),
 ];
 
+/// The compiler of the debug build's RocksDB.
+const DEBUG_COMPILER: Packages = &[("clang", &["/usr/bin/clang++"])];
+
 /// The packages needed to package a release.
-const PACKING: &[(&str, &[&str])] = &[
+const PACKING: Packages = &[
     ("binutils", &["/usr/bin/strip"]),
     ("dpkg-dev", &["/usr/bin/dpkg-shlibdeps"]),
     ("openssh-client", &["/usr/bin/ssh-keygen"]),
@@ -36,7 +42,7 @@ const PACKING: &[(&str, &[&str])] = &[
 
 /// The packages that the tests need on every machine. They start their own PostgreSQL, so the
 /// service of its package may be disabled.
-const TESTING: &[(&str, &[&str])] = &[
+const TESTING: Packages = &[
     ("curl", &["/usr/bin/curl"]),
     ("postgresql", &["/usr/lib/postgresql/*/bin/initdb"]),
     ("procps", &["/usr/bin/ps", "/bin/ps"]),
@@ -44,38 +50,32 @@ const TESTING: &[(&str, &[&str])] = &[
 ];
 
 /// The Kafka clients of the quick tests.
-const KAFKA_CLIENTS: &[(&str, &[&str])] = &[
+const KAFKA_CLIENTS: Packages = &[
     ("kcat", &["/usr/bin/kcat"]),
     ("python3-confluent-kafka", &["/usr/lib/python3/dist-packages/confluent_kafka"]),
 ];
 
 /// The browser that tests the console, and the monospace font of its pictures.
-const BROWSER: &[(&str, &[&str])] = &[
+pub(crate) const BROWSER: Packages = &[
     ("chromium", &["/usr/bin/chromium"]),
     ("fonts-jetbrains-mono", &["/usr/share/fonts/truetype/jetbrains-mono"]),
 ];
 
-/// Installs the browser if it is missing. Without it, its suite is skipped and reports that.
-pub(crate) fn install_browser() {
-    if let Err(error) = install_all(BROWSER) {
-        say(&format!("the console may not be tested: {error:#}"));
-    }
-}
+/// The checker of Debian packages.
+pub(crate) const LINTIAN: Packages = &[("lintian", &["/usr/bin/lintian"])];
 
-/// Installs any missing Kafka clients. Without them, their suites are skipped and report that.
-pub(crate) fn install_kafka_clients() {
-    if let Err(error) = install_all(KAFKA_CLIENTS) {
-        say(&format!("some Kafka clients will not be tested: {error:#}"));
+/// Installs any missing packages, if it can. The tests that need them report if they are missing.
+pub(crate) fn install_optional(packages: Packages) {
+    if let Err(error) = install_all(packages) {
+        say(&format!("some tests will be skipped: {error:#}"));
     }
 }
 
 /// Installs any missing packages of the tests. This must happen before the first test starts,
 /// because `sudo` may ask for a password.
 pub(crate) fn install_for_tests() -> Result<()> {
-    if let Err(error) = install_all(TESTING) {
-        say(&format!("some tests may fail: {error:#}"));
-    }
-    install_kafka_clients();
+    install_optional(TESTING);
+    install_optional(KAFKA_CLIENTS);
     install_for_chaos()
 }
 
@@ -89,22 +89,22 @@ pub(crate) fn install_packing() -> Result<()> {
     install_all(PACKING)
 }
 
-/// Installs any missing build dependencies. Does nothing on a machine that is already set up.
+/// Installs any missing dependencies of the debug build. Does nothing on a machine that is already
+/// set up.
 pub(crate) fn install() -> Result<()> {
+    if !has_own_llvm() {
+        // One run of `apt-get` is faster than two. Without clang, RocksDB is compiled with g++.
+        install_all(&[PACKAGES, DEBUG_COMPILER].concat()).or_else(|_| install_all(PACKAGES))?;
+    }
+    rocksdb::DEBUG.set_up()
+}
+
+/// The same for a release build.
+pub(crate) fn install_for_release() -> Result<()> {
     if !has_own_llvm() {
         install_all(PACKAGES)?;
     }
-    rocksdb::set_up()
-}
-
-/// Installs any missing build dependencies of the demonstration, and returns its RocksDB.
-pub(crate) fn install_for_demo() -> Result<&'static rocksdb::Library> {
-    if has_own_llvm() {
-        // It may not include `clang++`.
-        return install().map(|()| &rocksdb::OPTIMISED);
-    }
-    install_all(&[PACKAGES, &[("clang", &["/usr/bin/clang++"])]].concat())?;
-    rocksdb::DEMO.compile().map(|()| &rocksdb::DEMO)
+    rocksdb::RELEASE.set_up()
 }
 
 /// Whether the user has named a libclang, and so installs the compilers without this program.
@@ -116,13 +116,10 @@ fn has_own_llvm() -> bool {
 /// suite skips some faults and reports that.
 pub(crate) fn install_for_chaos() -> Result<()> {
     install()?;
-    if !is_root() {
-        return Ok(());
+    if is_root() {
+        install_optional(NETWORK);
     }
-    install_all(NETWORK).or_else(|error| {
-        say(&format!("the suite will skip some faults: {error:#}"));
-        Ok(())
-    })
+    Ok(())
 }
 
 fn install_all(packages: &[(&str, &[&str])]) -> Result<()> {

@@ -6,7 +6,6 @@ use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::rocksdb::Library;
 use crate::run;
 
 /// The status words that cargo prints during a normal build.
@@ -21,20 +20,19 @@ const ROUTINE: &[&str] = &[
     "Fresh",
 ];
 
-/// Runs a build with this RocksDB and prints its progress, as well as all non-routine output such
+/// Runs cargo with these arguments and prints its progress, as well as all non-routine output such
 /// as warnings and errors.
 ///
 /// # Errors
 ///
 /// When the build fails.
-pub(crate) fn build(args: &[&str], library: &Library) -> Result<()> {
-    let args = [&["build"], args].concat();
-    run::building(&args, || run_cargo(&args, library))
+pub(crate) fn cargo(args: &[&str]) -> Result<()> {
+    run::building(args, || run_cargo(args))
 }
 
-fn run_cargo(args: &[&str], library: &Library) -> Result<()> {
+fn run_cargo(args: &[&str]) -> Result<()> {
     let mut command = run::cargo_command(args);
-    command.envs(library.environment()).stderr(Stdio::piped());
+    command.stderr(Stdio::piped());
     command.env("CARGO_TERM_PROGRESS_WHEN", "always").env("CARGO_TERM_PROGRESS_WIDTH", "100");
     let mut cargo = command.spawn().context("start cargo")?;
     show(BufReader::new(cargo.stderr.take().context("open the standard error of cargo")?))?;

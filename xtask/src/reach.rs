@@ -4,13 +4,18 @@ use std::collections::BTreeSet;
 
 use anyhow::Result;
 
+use crate::quick::Choice;
 use crate::run;
-use crate::suites::Choice;
 use crate::tidy::{self, Folders, Manifests};
 
 /// Packages outside `crates/` that run the `quipu` command and therefore depend on all of its
 /// crates.
 const RUN_QUIPU: &[&str] = &["tests", "jepsen", "deploy"];
+
+/// Packages whose tests run the commands in documents, compile their examples, or compare the
+/// generated pages.
+const READ_DOCUMENTS: &[&str] =
+    &["tests", "crates/apps/cli", "crates/apps/quipu", "crates/sdk/client"];
 
 /// The branches to compare with. The first that exists is used.
 const BASES: [&str; 3] = ["@{upstream}", "origin/main", "main"];
@@ -21,7 +26,7 @@ pub(crate) fn changed() -> Result<Choice> {
     let diverged = |name| Some((name, run::output("git", &["merge-base", "HEAD", name]).ok()?));
     let Some((branch, base)) = BASES.into_iter().find_map(diverged) else {
         run::say("there is no branch to compare with, so all quick tests run");
-        return Ok(Choice::Quick);
+        return Ok(Choice::All);
     };
     // A file that was moved affects the package that it left, too.
     let tracked = run::git_paths(&["diff", "--name-only", "--no-renames", &base])?;
@@ -42,10 +47,8 @@ fn reached(files: &[&str], layers: &Manifests, folders: &Folders) -> BTreeSet<St
         let mut parts = file.split('/');
         match (parts.next().unwrap_or_default(), parts.next()) {
             ("crates", Some(_folder)) => crates.extend(parts.next()),
-            // Tests run the commands and examples in documents, and compare the generated pages.
             ("docs", _) | ("README.md", None) => {
-                packages
-                    .extend(["tests", "crates/apps/cli", "crates/apps/quipu"].map(str::to_owned));
+                packages.extend(READ_DOCUMENTS.iter().map(|&name| name.to_owned()));
             }
             ("examples", _) => {
                 packages.insert("tests".to_owned());
@@ -115,7 +118,7 @@ mod tests {
         assert_eq!(reached(&["xtask/src/main.rs", "LICENSE"]), ["xtask"]);
         assert_eq!(
             reached(&["docs/tutorial.md"]),
-            ["crates/apps/cli", "crates/apps/quipu", "tests"]
+            ["crates/apps/cli", "crates/apps/quipu", "crates/sdk/client", "tests"]
         );
         assert_eq!(reached(&["Cargo.lock"]).len(), 7);
         assert_eq!(reached(&[".cargo/config.toml"]).len(), 7);

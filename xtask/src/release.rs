@@ -16,6 +16,7 @@ use anyhow::{Context, Result, bail, ensure};
 
 pub(crate) use crate::release::sdk::verify_crates;
 use crate::release::stage::Stage;
+use crate::status::Status;
 use crate::{packages, run};
 
 const USAGE: &str = "\
@@ -25,7 +26,8 @@ Writes quipu-VERSION-MACHINE.tar.gz, quipu_VERSION-1_ARCHITECTURE.deb, the binar
 quipu-VERSION-MACHINE, quipu-VERSION.cdx.json, the SDK's crates, the Python wheel and SHA256SUMS
 into target-dir/release-artifacts.
 
-  --key FILE         sign SHA256SUMS with this SSH key; see docs/how-to/install.md#verify-a-release
+  --key FILE         sign SHA256SUMS with this SSH key; see docs/how-to/install.md#verify-a-release.
+                     Every part of the long set must have passed; see cargo xtask status
   --binary FILE      package this binary instead of building a release
   --version VERSION  give the binary's packages this version instead of the workspace's
   --out DIR          write to this directory instead of release-artifacts
@@ -50,8 +52,8 @@ struct Release {
 }
 
 /// Builds all release artifacts.
-pub(crate) fn release(words: &[String]) -> Result<()> {
-    if words.iter().any(|word| word == "--help" || word == "-h") {
+pub(crate) fn release(words: &[&str]) -> Result<()> {
+    if words.contains(&"--help") || words.contains(&"-h") {
         run::say(USAGE);
         return Ok(());
     }
@@ -59,8 +61,9 @@ pub(crate) fn release(words: &[String]) -> Result<()> {
     packages::install_packing()?;
     release.key.as_deref().map(signature::check_key).transpose()?;
     release.check_out()?;
+    release.check_proof()?;
     if release.binary.as_os_str().is_empty() {
-        packages::install()?;
+        packages::install_for_release()?;
         let quipu = ["--package=quipu", "--bin=quipu", FEATURES];
         run::cargo(&[&["build", "--release", "--locked"], &quipu[..]].concat())?;
         release.binary = run::target_dir().join("release/quipu");
@@ -88,7 +91,7 @@ pub(crate) fn release(words: &[String]) -> Result<()> {
 }
 
 impl Release {
-    fn asked_for(words: &[String]) -> Result<Self> {
+    fn asked_for(words: &[&str]) -> Result<Self> {
         let mut release = Self {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             architecture: output(Command::new("dpkg").arg("--print-architecture"))?,
@@ -98,10 +101,10 @@ impl Release {
             key: None,
             is_test: false,
         };
-        let mut words = words.iter();
+        let mut words = words.iter().copied();
         while let Some(word) = words.next() {
             let mut value = || words.next().with_context(|| format!("{word} requires a value"));
-            match word.as_str() {
+            match word {
                 "--binary" => release.binary = std::path::absolute(value()?)?,
                 "--version" => value()?.clone_into(&mut release.version),
                 "--out" => release.out = std::path::absolute(value()?)?,
@@ -129,6 +132,22 @@ impl Release {
             "{} is {said}, which is not a release build; build one without the feature, or \
              package it with --test",
             self.binary.display()
+        );
+        Ok(())
+    }
+
+    /// A signature says that the release is sound, so it requires the whole long set.
+    fn check_proof(&self) -> Result<()> {
+        if self.key.is_none() || self.is_test {
+            return Ok(());
+        }
+        let status = Status::of_checkout()?;
+        let open = Vec::from_iter(status.open().iter().map(|(part, _)| part.name));
+        ensure!(
+            open.is_empty(),
+            "these parts of the long set have not passed on this checkout: {}; run `cargo xtask \
+             test --all`, or build without --key",
+            open.join(", ")
         );
         Ok(())
     }

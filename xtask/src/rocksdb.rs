@@ -2,8 +2,8 @@
 //!
 //! Nearly all of the compile time goes into parsing the same headers for each file. Parsing them
 //! only four times builds the library in a fifth of the time. `librocksdb-sys` links this library
-//! instead of compiling its own, in both debug and release builds. `.cargo/rocksdb.toml` points
-//! plain `cargo` and editors to it. With `ROCKSDB_COMPILE=1`, `librocksdb-sys` compiles the library
+//! instead of compiling its own. There is one for debug builds and one for releases.
+//! `.cargo/rocksdb.toml` points plain `cargo` and editors to the best that exists. With `ROCKSDB_COMPILE=1`, `librocksdb-sys` compiles the library
 //! itself, and `ROCKSDB_LIB_DIR` selects a different library.
 
 use std::fmt::Write as _;
@@ -81,17 +81,18 @@ pub(crate) struct Library {
     optimisation: &'static str,
 }
 
-/// The library of all debug and release builds.
-pub(crate) const OPTIMISED: Library =
+/// The library of release builds and benchmarks.
+pub(crate) const RELEASE: Library =
     Library { name: "rocksdb", compiler: "g++", optimisation: "-O1" };
 
-/// The library of the demonstration, which compiles in half the time. g++ gains little from `-O0`.
-pub(crate) const DEMO: Library =
-    Library { name: "demo-rocksdb", compiler: "clang++", optimisation: "-O0" };
+/// The library of all debug builds, which compiles in less than half the time. g++ gains little from
+/// `-O0`. The build script of `quipu-kv` knows its name, and keeps it out of releases.
+pub(crate) const DEBUG: Library =
+    Library { name: "debug-rocksdb", compiler: "clang++", optimisation: "-O0" };
 
 impl Library {
-    /// The environment variables that point cargo to this library. They must have the same values
-    /// as when plain cargo runs, because a different value would recompile the bindings.
+    /// The environment variables that point cargo to this library. A different value would recompile
+    /// the bindings.
     pub(crate) fn environment(&self) -> Vec<(&'static str, PathBuf)> {
         if is_chosen() {
             return Vec::new();
@@ -99,20 +100,40 @@ impl Library {
         vec![("ROCKSDB_LIB_DIR", self.dir()), ("ROCKSDB_STATIC", "1".into())]
     }
 
-    /// Compiles the library if it is needed and missing, which takes minutes once per version.
+    /// Compiles the library if it is missing, and configures plain cargo in this checkout.
     ///
     /// # Errors
     ///
     /// When the compiler or the archiver fails.
-    pub(crate) fn compile(&self) -> Result<()> {
+    pub(crate) fn set_up(&self) -> Result<()> {
+        if !is_needed() {
+            return Ok(());
+        }
+        self.compile()?;
+
+        // The optimised library serves both profiles.
+        let best = if RELEASE.is_compiled() { &RELEASE } else { &DEBUG };
+        let settings = run::root().join(SETTINGS);
+        let text = settings_for(&best.dir());
+        if fs::read_to_string(&settings).ok().as_ref() != Some(&text) {
+            fs::write(&settings, text).with_context(|| format!("write {}", settings.display()))?;
+        }
+        Ok(())
+    }
+
+    fn is_compiled(&self) -> bool {
+        self.dir().join("librocksdb.a").exists()
+    }
+
+    /// Takes minutes, once per version.
+    fn compile(&self) -> Result<()> {
         let dir = self.dir();
-        let is_compiled = || dir.join("librocksdb.a").exists();
-        if !is_needed() || is_compiled() {
+        if self.is_compiled() {
             return Ok(());
         }
         let _lock =
             run::lock(&dir.join("compile.lock"), "another task, which is compiling RocksDB")?;
-        if is_compiled() {
+        if self.is_compiled() {
             return Ok(());
         }
         let sources = Sources::find()?;
@@ -141,7 +162,8 @@ pub(crate) fn is_chosen() -> bool {
     static IS_CHOSEN: LazyLock<bool> = LazyLock::new(|| {
         let settings = fs::read_to_string(run::root().join(SETTINGS)).unwrap_or_default();
         let is_ours = |dir: &Path| {
-            dir == Path::new(NOT_SET_UP) || dir == OPTIMISED.dir() || settings_for(dir) == settings
+            let is_library = dir == DEBUG.dir() || dir == RELEASE.dir();
+            is_library || dir == Path::new(NOT_SET_UP) || settings_for(dir) == settings
         };
         std::env::var_os("ROCKSDB_COMPILE").is_some()
             || std::env::var_os("ROCKSDB_LIB_DIR").is_some_and(|dir| !is_ours(Path::new(&dir)))
@@ -157,21 +179,6 @@ fn settings_for(dir: &Path) -> String {
 /// Whether builds link a library that is compiled here.
 fn is_needed() -> bool {
     cfg!(target_os = "linux") && !is_chosen()
-}
-
-/// Compiles the optimised library, and configures plain cargo in this checkout to use it.
-///
-/// # Errors
-///
-/// As [`Library::compile`].
-pub(crate) fn set_up() -> Result<()> {
-    OPTIMISED.compile()?;
-    let settings = run::root().join(SETTINGS);
-    let text = settings_for(&OPTIMISED.dir());
-    if is_needed() && fs::read_to_string(&settings).ok().as_ref() != Some(&text) {
-        fs::write(&settings, text).with_context(|| format!("write {}", settings.display()))?;
-    }
-    Ok(())
 }
 
 /// Writes the library atomically, so that an interrupted build leaves no partial library.
@@ -234,7 +241,9 @@ impl Sources {
 
     fn compile(&self, library: &Library, part: &Path) -> Result<PathBuf> {
         let object = part.with_extension("o");
-        let mut compiler = Command::new(library.compiler);
+        // A user who installs the compilers without this program may have no `clang++`.
+        let is_installed = run::output(library.compiler, &["--version"]).is_ok();
+        let mut compiler = Command::new(if is_installed { library.compiler } else { "c++" });
         compiler.current_dir(self.rocksdb.join("rocksdb")).args(FLAGS).arg(library.optimisation);
         compiler.args(["-include", "cstdint", "-I", "include", "-I", ".", "-I", "..", "-I"]);
         compiler.arg(self.lz4.join("liblz4/lib")).args(DEFINES.iter().map(|it| format!("-D{it}")));

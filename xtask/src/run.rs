@@ -1,34 +1,20 @@
 //! Starts cargo with the project's target directory, outside the clone.
 
 use std::fs::File;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
-use std::time::Duration;
+use std::time::Instant;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 
 use crate::{clones, rocksdb};
 
-/// The features of all debug builds. Using the same set everywhere avoids compiling anything twice.
-/// Releases have no failpoints.
-pub(crate) const DEBUG_FEATURES: &[&str] = &["--features", "quipu/failpoints,quipu/otel"];
-
 /// The cargo subcommands that compile.
 const COMPILING: &[&str] = &["bench", "build", "clippy", "doc", "fuzz", "run", "test"];
-
-/// The exit code with which a Python suite reports that it could not install its tools.
-const NOT_CHECKED: i32 = 3;
-
-/// The exit code of `timeout` for a program that it had to stop.
-const TIMED_OUT: i32 = 124;
-
-/// The time after which a quick test is taken to hang. The slowest needs about two minutes.
-pub(crate) const QUICK_TIMEOUT: Duration = Duration::from_secs(10 * 60);
-/// The same for a long test. The slowest needs about half an hour.
-pub(crate) const LONG_TIMEOUT: Duration = Duration::from_secs(90 * 60);
 
 /// The root of the checkout. It is read from cargo's environment at run time, because clones that
 /// share a target directory also share this program.
@@ -41,6 +27,27 @@ pub(crate) fn root() -> PathBuf {
 /// The target directory. It is shared between clones, because RocksDB takes minutes to compile.
 pub(crate) fn target_dir() -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| cache_dir().join("target"), PathBuf::from)
+}
+
+/// The absolute path of a file or directory in the target directory.
+pub(crate) fn in_target_dir(name: &str) -> PathBuf {
+    root().join(target_dir()).join(name)
+}
+
+/// Creates a directory in the target directory, or empties it.
+pub(crate) fn empty_dir(name: &str) -> Result<PathBuf> {
+    let dir = in_target_dir(name);
+    remove_dir(&dir)?;
+    std::fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
+    Ok(dir)
+}
+
+/// Removes a directory and its contents, if it exists.
+pub(crate) fn remove_dir(dir: &Path) -> Result<()> {
+    if dir.exists() {
+        std::fs::remove_dir_all(dir).with_context(|| format!("remove {}", dir.display()))?;
+    }
+    Ok(())
 }
 
 /// The directory for everything that the clones of one user share.
@@ -100,6 +107,20 @@ pub(crate) fn output(program: &str, args: &[&str]) -> Result<String> {
     Ok(String::from_utf8(output.stdout)?.trim_end().to_owned())
 }
 
+/// Like [`output`], with this text as the program's standard input.
+pub(crate) fn output_for(program: &str, args: &[&str], input: String) -> Result<String> {
+    let mut command = command(program);
+    command.args(args).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut child = command.spawn().with_context(|| format!("start {program}"))?;
+
+    let mut stdin = child.stdin.take().expect("the standard input is a pipe");
+    let writer = thread::spawn(move || stdin.write_all(input.as_bytes()));
+    let output = child.wait_with_output()?;
+    ensure!(output.status.success(), "{program} {} failed: {}", args.join(" "), output.status);
+    writer.join().expect("the writer thread does not panic")?;
+    Ok(String::from_utf8(output.stdout)?.trim_end().to_owned())
+}
+
 /// Runs a git command that lists paths, and returns the paths without git's quoting.
 pub(crate) fn git_paths(args: &[&str]) -> Result<Vec<String>> {
     let list = output("git", &[args, &["-z"]].concat())?;
@@ -140,39 +161,24 @@ pub(crate) fn lock(path: &Path, holder: &str) -> Result<File> {
     Ok(lock)
 }
 
-/// Runs a test suite written in Python against the debug build of `quipu`.
-pub(crate) fn python_suite(program: &str, args: &[String], timeout: Duration) -> Result<()> {
-    say(&format!("python3 {program} {}", args.join(" ")));
-    let binary = target_dir().join("debug/quipu");
-    let mut suite = command("timeout");
-    // An interrupt lets the suite stop the nodes that it started.
-    suite.args(["--foreground", "--signal=INT", "--kill-after=60", &timeout.as_secs().to_string()]);
-    suite.args(["python3", program]).args(args).env("QUIPU_BIN", binary);
-    let status = suite.status().context("start python3")?;
-    match status.code() {
-        Some(0) => Ok(()),
-        Some(NOT_CHECKED) => {
-            say(&format!(
-                "{program} has NOT run all its checks: it cannot install the tools that it needs"
-            ));
-            Ok(())
-        }
-        Some(TIMED_OUT) => bail!("{program} was stopped after {timeout:?}"),
-        _ => bail!("{program} failed: {status}"),
-    }
-}
-
 /// Cargo with these arguments.
 pub(crate) fn cargo_command(args: &[&str]) -> Command {
     // Tests with deadlines may be running at the same time, and get the processors first.
     let only_compiles = args.first().is_some_and(|verb| ["build", "clippy", "doc"].contains(verb));
     let mut command = command("nice");
     command.args(["-n", if only_compiles { "19" } else { "0" }, "cargo"]).args(args);
-    let release = args.iter().any(|word| ["-r", "--release", "--profile=release"].contains(word))
+
+    let is_release = args.first() == Some(&"bench")
+        || args.iter().any(|word| ["-r", "--release", "--profile=release"].contains(word))
         || args.windows(2).any(|pair| pair == ["--profile", "release"]);
-    if !release {
+    if is_release {
+        command.envs(rocksdb::RELEASE.environment());
+    } else {
         // jemalloc's makefile ignores the profile, and would use `-O3 -g3`.
         command.env("EXTRA_CFLAGS", "-O1 -g0");
+        // Random numbers come only from the kernel. Measuring the processor's jitter as a second
+        // source is slow, and the tests start thousands of processes.
+        command.env("AWS_LC_SYS_NO_JITTER_ENTROPY", "1");
     }
     command
 }
@@ -181,7 +187,7 @@ pub(crate) fn cargo_command(args: &[&str]) -> Command {
 pub(crate) fn command(program: &str) -> Command {
     let mut command = Command::new(program);
     command.current_dir(root()).env("CARGO_TARGET_DIR", target_dir());
-    command.envs(rocksdb::OPTIMISED.environment());
+    command.envs(rocksdb::DEBUG.environment());
     command
 }
 
@@ -205,6 +211,12 @@ pub(crate) fn in_parallel<T: Sync, R: Send + Sync>(
         }
     });
     slots.into_iter().map(|(_, result)| result.into_inner().expect("every item has run")).collect()
+}
+
+/// The time of the monotonic clock.
+#[expect(clippy::disallowed_methods, reason = "xtask times real programs, and is never simulated")]
+pub(crate) fn now() -> Instant {
+    Instant::now()
 }
 
 /// Prints a progress line for the user.

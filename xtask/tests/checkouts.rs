@@ -56,6 +56,7 @@ impl Home {
             (LIBRARY, &library),
             (BINARY, "fn main() {}"),
             ("crates/apps/cli/src/bin/orders-service.rs", "fn main() {}"),
+            ("crates/apps/cli/examples/dev_features.rs", "fn main() {}"),
             ("crates/apps/cli/tests/name.rs", TEST),
         ] {
             checkout.write(path, text)?;
@@ -196,7 +197,7 @@ fn setup_replaces_its_own_earlier_setting_but_not_the_choice_of_the_user() -> Re
     let checkout = home.repository("first")?;
     let earlier = "[env]\nROCKSDB_LIB_DIR = \"/earlier\"\n";
     checkout.write(".cargo/rocksdb.toml", earlier)?;
-    let library = checkout.target().join("rocksdb-none");
+    let library = checkout.target().join("debug-rocksdb-none");
     fs::create_dir_all(&library)?;
     fs::write(library.join("librocksdb.a"), "")?;
     let settings_after_setup = |dir| {
@@ -213,7 +214,7 @@ fn setup_replaces_its_own_earlier_setting_but_not_the_choice_of_the_user() -> Re
 fn help_and_mistyped_flags_build_nothing() -> Result<()> {
     let home = Home::new()?;
     let checkout = home.repository("first")?;
-    for verb in ["demo", "test", "check", "gate", "setup", "planted"] {
+    for verb in ["demo", "test", "check", "gate", "setup", "planted", "status"] {
         let (succeeded, printed) = run(&mut checkout.xtask(&[verb, "--help"]))?;
         assert!(succeeded && printed.starts_with("Usage:"), "{verb}: {printed}");
         assert!(!run(&mut checkout.xtask(&[verb, "--mistyped"]))?.0, "{verb}");
@@ -237,6 +238,7 @@ fn a_pass_is_recorded_only_for_the_commit_that_was_tested() -> Result<()> {
     };
     assert!(!is_recorded("true", "git commit -q --allow-empty -m later")?);
     assert!(!is_recorded(&format!("echo >> {LIBRARY}"), "git stash -q")?);
+    assert!(!is_recorded("true", "echo 'a test: it needs root' >> $QUIPU_NOT_RUN")?);
     assert!(is_recorded("true", "true")?);
     Ok(())
 }

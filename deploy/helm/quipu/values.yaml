@@ -1,4 +1,4 @@
-# Chart values. `deploy/helm/tests/run.py --update` generates the table in README.md from the comments
+# Chart values. `cargo xtask deploy helm --update` generates the table in README.md from the comments
 # in this file. values.schema.json rejects values that are not listed here.
 
 # -- Overrides the chart name in object names. Cannot be changed after installation.

@@ -18,6 +18,10 @@ pub struct Plant {
 pub enum Finder {
     /// The chaos suite, with its faults chosen from this comma-separated list.
     Chaos(&'static str),
+    /// The ordinary reads of the shortest chaos run, while no node exits.
+    Reads,
+    /// The chaos suite, with its workload of transactions.
+    Transactions,
     /// Tests, given by their target (`lib` for unit tests) and a substring of their names.
     Test(&'static str, &'static str),
 }
@@ -32,7 +36,6 @@ pub enum Nodes {
 }
 
 const KILL: Finder = Finder::Chaos("kill");
-const CALM: Finder = Finder::Chaos("pause-one");
 const ISOLATED_LEADER: Finder = Finder::Chaos("isolate-leader,pause-leader");
 const SEGMENTS: Finder = Finder::Test("processes", "crash_points::segments_and_tables");
 const SHARDS: Finder = Finder::Test("processes", "crash_points::shards_survive");
@@ -53,7 +56,6 @@ const MEMBERS: Finder = Finder::Test("seeds", "l1::nothing_that_was_promised_is_
 const CLIENTS: Finder = Finder::Test("seeds", "l2::clients_are_given_what_they_are_promised");
 const QUEUES: Finder = Finder::Test("seeds", "l2::queues_settle_every_record_once");
 const STREAMS: Finder = Finder::Test("seeds", "l2::streams_are_linearizable");
-const TRANSACTIONS: Finder = Finder::Test("runs", "families::transactions_are_atomic");
 
 /// Every defect, in order of name.
 pub const PLANTS: &[Plant] = &[
@@ -156,13 +158,13 @@ pub const PLANTS: &[Plant] = &[
     Plant {
         name: "plant.end.beyond-high-watermark",
         does: "the latest offset is one too high",
-        finder: CALM,
+        finder: Finder::Reads,
         nodes: Nodes::Every,
     },
     Plant {
         name: "plant.fetch.one-late",
         does: "a fetch begins one record late",
-        finder: CALM,
+        finder: Finder::Reads,
         nodes: Nodes::Every,
     },
     Plant {
@@ -312,25 +314,25 @@ pub const PLANTS: &[Plant] = &[
     Plant {
         name: "plant.transaction.connection-unchecked",
         does: "a request on an abandoned connection acts on the next transaction",
-        finder: TRANSACTIONS,
+        finder: Finder::Transactions,
         nodes: Nodes::Every,
     },
     Plant {
         name: "plant.transaction.entry-unchecked",
         does: "a transactional batch is stored although its transaction is not open there",
-        finder: TRANSACTIONS,
+        finder: Finder::Transactions,
         nodes: Nodes::Every,
     },
     Plant {
         name: "plant.transaction.ranges-not-installed",
         does: "a snapshot or a move does not carry the aborted ranges",
-        finder: TRANSACTIONS,
+        finder: Finder::Transactions,
         nodes: Nodes::Every,
     },
     Plant {
         name: "plant.transaction.read-too-far",
         does: "a committed read includes the batch at the last stable offset",
-        finder: TRANSACTIONS,
+        finder: Finder::Transactions,
         nodes: Nodes::Every,
     },
     Plant {

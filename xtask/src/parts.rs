@@ -1,0 +1,326 @@
+//! The long set, in parts that each take at most [`TIME_MAX`] on two cores.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use quipu_failpoint_names::{Finder, PLANTS};
+
+use crate::inputs::{Inputs, Key};
+use crate::jobs::Job;
+use crate::lints::{self, Targets};
+use crate::python::{self, PythonSuite};
+use crate::suites::{self, PROCESSES, Tests};
+use crate::{debug, fuzz, packages};
+
+/// A part that takes longer fails, and must be split. The time of its preparation does not count.
+pub(crate) const TIME_MAX: Duration = Duration::from_secs(40 * 60);
+
+/// A share of the long set that runs alone, and has one row in the results for each run.
+pub(crate) struct Part {
+    pub(crate) name: &'static str,
+    pub(crate) about: &'static str,
+    /// What it reads besides the product. In doubt, list too much: after a change of a forgotten
+    /// input, the part would still count as passed.
+    inputs: &'static [&'static str],
+    steps: &'static [Step],
+}
+
+/// A source of jobs.
+enum Step {
+    /// The tests marked as long that [`part_of_test`] assigns to this part.
+    LongTests,
+    /// The test binaries with these names, which the quick set does not compile.
+    Binaries(&'static [&'static str]),
+    /// The unit tests of the libraries that the quick set does not compile.
+    Libraries,
+    /// The lints of all code, the documentation of private items, and the packaged crates.
+    Compilers,
+    Python(&'static PythonSuite, &'static [&'static str]),
+    /// The defects that [`part_of_plant`] assigns to this part.
+    Plants,
+    Fuzzers,
+}
+
+const EVERYTHING: &[&str] = &["."];
+/// The tests on real processes also run the commands of the documents.
+const OF_PROCESSES: &[&str] = &["tests", "docs", "examples", "deploy", "README.md"];
+const OF_KAFKA: &[&str] = &["tests/kafka", "docs", "examples", "README.md"];
+const OF_APPS: &[&str] = &["tests", "clients", "docs", "examples", "README.md"];
+const OF_DEPLOY: &[&str] = &["deploy", "docs", "tests/kafka"];
+const OF_PLANTS: &[&str] = &["tests", "jepsen"];
+
+/// Parts that have never run start in this order.
+pub(crate) const PARTS: &[Part] = &[
+    Part {
+        name: "static",
+        about: "lints of tests, rustdoc, packaged crates, tests of the test tools",
+        inputs: EVERYTHING,
+        steps: &[
+            Step::Compilers,
+            Step::LongTests,
+            Step::Libraries,
+            Step::Binaries(&["--test=checkers", "--test=checkouts"]),
+            Step::Python(&python::OUTCOMES, &[]),
+        ],
+    },
+    Part {
+        name: "seeds",
+        about: "wide ranges of seeds for the simulators and models",
+        inputs: &[],
+        steps: &[Step::LongTests],
+    },
+    Part {
+        name: "processes-1",
+        about: "long tests on real nodes: clusters, groups and storage",
+        inputs: OF_PROCESSES,
+        steps: &[Step::LongTests],
+    },
+    Part {
+        name: "processes-2",
+        about: "the other long tests on real nodes",
+        inputs: OF_PROCESSES,
+        steps: &[Step::LongTests],
+    },
+    Part {
+        name: "timed",
+        about: "tests of response times, one at a time",
+        inputs: &["tests", "jepsen"],
+        steps: &[Step::LongTests, Step::Python(&python::KAFKA, &["--part", "timed"])],
+    },
+    Part {
+        name: "chaos-1",
+        about: "chaos runs: restarts, clocks, growth, copied directories",
+        inputs: &["jepsen"],
+        steps: &[Step::LongTests],
+    },
+    Part {
+        name: "chaos-2",
+        about: "the other chaos runs",
+        inputs: &["jepsen"],
+        steps: &[Step::LongTests],
+    },
+    Part {
+        name: "kafka-clients",
+        about: "Kafka clients, serializers and tools",
+        inputs: OF_KAFKA,
+        steps: &[Step::Python(&python::KAFKA, &["--part", "clients"])],
+    },
+    Part {
+        name: "kafka-frameworks",
+        about: "Streams, Flink, Spring, Connect, Debezium, and transactions",
+        inputs: OF_KAFKA,
+        steps: &[Step::Python(&python::KAFKA, &["--part", "frameworks"])],
+    },
+    Part {
+        name: "kafka-foreign",
+        about: "the tests of librdkafka and rskafka",
+        inputs: OF_KAFKA,
+        steps: &[Step::Python(&python::KAFKA, &["--part", "foreign"])],
+    },
+    Part {
+        name: "apps-1",
+        about: "the console, the Python package and the Rust examples",
+        inputs: OF_APPS,
+        steps: &[
+            Step::Python(&python::CONSOLE, &[]),
+            Step::Python(&python::PACKAGE, &[]),
+            Step::Binaries(&["--test=programs", "--examples"]),
+        ],
+    },
+    Part {
+        name: "apps-2",
+        about: "the scenarios, sinks and the restore drill",
+        inputs: OF_APPS,
+        steps: &[
+            Step::Python(&python::SCENARIOS, &[]),
+            Step::Python(&python::SINKS, &[]),
+            Step::Python(&python::RESTORE_DRILL, &[]),
+        ],
+    },
+    Part {
+        name: "packages",
+        about: "the chart, Compose, the unit, the deb and the image",
+        inputs: EVERYTHING,
+        steps: &[Step::Python(&python::DEPLOY, &[])],
+    },
+    Part {
+        name: "alerts",
+        about: "dashboards and alerts on a cluster with injected failures",
+        inputs: OF_DEPLOY,
+        steps: &[Step::Python(&python::ALERTS, &["--drill"])],
+    },
+    kubernetes("kubernetes-1", &[Step::Python(&python::KUBERNETES, &["--part", "1"])]),
+    kubernetes("kubernetes-2", &[Step::Python(&python::KUBERNETES, &["--part", "2"])]),
+    kubernetes("kubernetes-3", &[Step::Python(&python::KUBERNETES, &["--part", "3"])]),
+    kubernetes("kubernetes-4", &[Step::Python(&python::KUBERNETES, &["--part", "4"])]),
+    planted("planted-1", "planted defects that simulators and unit tests must detect"),
+    planted("planted-2", "planted defects that tests on real nodes must detect"),
+    planted("planted-3", "planted defects that chaos runs must detect"),
+    planted("planted-4", "planted defects that chaos runs with transactions must detect"),
+    Part { name: "fuzz", about: "every fuzz target", inputs: &[], steps: &[Step::Fuzzers] },
+];
+
+const fn kubernetes(name: &'static str, steps: &'static [Step]) -> Part {
+    Part { name, about: "scenarios of the chart on a real Kubernetes", inputs: OF_DEPLOY, steps }
+}
+
+const fn planted(name: &'static str, about: &'static str) -> Part {
+    Part { name, about, inputs: OF_PLANTS, steps: &[Step::Plants] }
+}
+
+/// The suite of the chaos runs.
+const CHAOS: &str = "jepsen: runs";
+
+/// The part of a test that is marked as long. Every test has one, so none can be forgotten.
+fn part_of_test(suite: &str, test: &str) -> &'static str {
+    let starts_with_any = |prefixes: &[&str]| prefixes.iter().any(|it| test.starts_with(it));
+    let chaos_1 = [
+        "families::hundreds_of_restarts",
+        "families::clocks",
+        "families::a_cluster_grown",
+        "families::copies",
+    ];
+
+    match suite {
+        _ if test.split("::").any(|module| module == "timed") => "timed",
+        CHAOS if test.starts_with("families::clients_that_do_not_read") => "timed",
+        CHAOS if starts_with_any(&chaos_1) => "chaos-1",
+        CHAOS => "chaos-2",
+        PROCESSES if starts_with_any(&["cluster::", "groups::", "storage::"]) => "processes-1",
+        PROCESSES => "processes-2",
+        // It compiles programs, and compares the compiler's messages.
+        _ if test.starts_with("signatures::") => "static",
+        _ => "seeds",
+    }
+}
+
+fn part_of_plant(finder: Finder) -> &'static str {
+    match finder {
+        Finder::Test("processes", _) => "planted-2",
+        Finder::Chaos(_) | Finder::Reads => "planted-3",
+        Finder::Transactions => "planted-4",
+        Finder::Test(..) => "planted-1",
+    }
+}
+
+impl Part {
+    pub(crate) fn key(&self, inputs: &Inputs) -> Result<Key> {
+        // This program decides what a part contains, and how it is built.
+        inputs.key(&[self.inputs, &["xtask"]].concat())
+    }
+
+    /// Installs and builds what the part needs, and returns its jobs.
+    pub(crate) fn prepare(&self) -> Result<Vec<Job>> {
+        packages::install()?;
+        packages::install_for_tests()?;
+        let mut jobs = Vec::new();
+        for step in self.steps {
+            jobs.extend(step.prepare(self.name)?);
+        }
+        assert!(!jobs.is_empty(), "the part {} would pass without checking anything", self.name);
+        Ok(jobs)
+    }
+}
+
+impl Step {
+    fn prepare(&self, part: &str) -> Result<Vec<Job>> {
+        match self {
+            Self::LongTests => long_tests(part),
+            Self::Binaries(targets) => {
+                Ok(suites::build(targets, Tests::All)?.into_iter().map(Job::Tests).collect())
+            }
+            Self::Libraries => {
+                let quick = suites::build(&["--tests"], Tests::All)?;
+                let mut suites = suites::build_libraries(Tests::All)?;
+                suites.retain(|it| !it.tests.is_empty());
+                suites.retain(|it| quick.iter().all(|known| known.name != it.name));
+                Ok(suites.into_iter().map(Job::Tests).collect())
+            }
+            Self::Compilers => Ok(vec![
+                Job::Cargo("lints of all code", lints::arguments(Targets::All)),
+                Job::Cargo("lints without failpoints", lints::plain_arguments()),
+                Job::Cargo("documentation of private items", lints::rustdoc_arguments()),
+                Job::Xtask(vec!["verify-crates"]),
+            ]),
+            Self::Python(suite, args) => {
+                suite.prepare()?;
+                Ok(vec![suite.job(args)])
+            }
+            Self::Plants => {
+                debug::build(&["--tests"])?;
+                let plants = PLANTS.iter().filter(|plant| part_of_plant(plant.finder) == part);
+                Ok(plants.map(|plant| Job::Xtask(vec!["planted", "--only", plant.name])).collect())
+            }
+            Self::Fuzzers => {
+                fuzz::build()?;
+                Ok(vec![Job::Xtask(vec!["fuzz", "--seconds", "40"])])
+            }
+        }
+    }
+}
+
+fn long_tests(part: &str) -> Result<Vec<Job>> {
+    let mut suites = suites::build(&["--tests"], Tests::Long)?;
+    for suite in &mut suites {
+        suite.tests.retain(|test| part_of_test(&suite.name, test) == part);
+        if part == "timed" || suite.name == CHAOS {
+            suite.threads = Some(1);
+        }
+    }
+    suites.retain(|suite| !suite.tests.is_empty());
+    Ok(suites.into_iter().map(Job::Tests).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::run;
+
+    fn steps_of(name: &str) -> &'static [Step] {
+        PARTS.iter().find(|part| part.name == name).expect("the part exists").steps
+    }
+
+    #[test]
+    fn every_kind_of_long_test_is_in_a_part_that_runs_long_tests() {
+        let cases = [
+            (PROCESSES, "security::tls::timed::a", "timed"),
+            ("crates/model/group-state: lib", "tests::large::timed::a", "timed"),
+            (CHAOS, "families::clients_that_do_not_read", "timed"),
+            (CHAOS, "families::clocks_are_wrong", "chaos-1"),
+            (CHAOS, "a_new_run", "chaos-2"),
+            (PROCESSES, "cluster::a", "processes-1"),
+            (PROCESSES, "a_new_folder::a", "processes-2"),
+            ("crates/sdk/events: events", "signatures::a", "static"),
+            ("crates/a/new: crate", "a", "seeds"),
+        ];
+        for (suite, test, part) in cases {
+            assert_eq!(part_of_test(suite, test), part, "{suite}: {test}");
+            assert!(steps_of(part).iter().any(|step| matches!(step, Step::LongTests)), "{part}");
+        }
+    }
+
+    #[test]
+    fn every_defect_is_in_a_part_that_plants_defects() {
+        for plant in PLANTS {
+            let steps = steps_of(part_of_plant(plant.finder));
+            assert!(steps.iter().any(|step| matches!(step, Step::Plants)), "{}", plant.name);
+        }
+    }
+
+    #[test]
+    fn every_suite_in_python_is_in_a_part() {
+        let steps = Vec::from_iter(PARTS.iter().flat_map(|part| part.steps));
+        let files = run::files().expect("the tests run in a git checkout");
+        for path in files.iter().filter(|it| it.contains("tests/") && it.ends_with("/run.py")) {
+            let runs_it = |step: &&Step| matches!(step, Step::Python(it, _) if it.path == path);
+            assert!(steps.iter().any(runs_it), "{path} is in no part");
+        }
+    }
+
+    #[test]
+    fn every_input_exists() {
+        for input in PARTS.iter().flat_map(|part| part.inputs) {
+            assert!(run::root().join(input).exists(), "{input}");
+        }
+    }
+}
