@@ -177,7 +177,6 @@ mod tests {
         // The Helm chart's values are checked by the chart's own test suite.
         for (place, block) in found.iter().filter(|(place, _)| !place.starts_with("deploy/helm/")) {
             let text = &block.text;
-            #[cfg(feature = "objects")]
             if text.starts_with("sinks:") {
                 assert_eq!(quipu_sinks::Config::parse(text).err(), None, "{place}");
             }

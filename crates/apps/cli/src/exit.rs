@@ -36,12 +36,6 @@ impl Failure {
         Self { code: USAGE, message: message.into() }.into()
     }
 
-    /// The failure of a command that needs the feature `objects`, in a build without it.
-    pub fn without_objects() -> anyhow::Error {
-        let why = "this build has no backups and sinks; use a release, or `cargo build --release`";
-        Self::with_code(FAILED, why)
-    }
-
     /// A failure with a specific exit code.
     pub fn with_code(code: u8, message: impl Into<String>) -> anyhow::Error {
         Self { code, message: message.into() }.into()
@@ -78,11 +72,9 @@ fn known_code(cause: &(dyn std::error::Error + 'static)) -> Option<u8> {
     if let Some(failure) = cause.downcast_ref::<Failure>() {
         return Some(failure.code);
     }
-    #[cfg(feature = "objects")]
     if let Some(error) = cause.downcast_ref() {
         return Some(of_objects(error));
     }
-    #[cfg(feature = "objects")]
     if let Some(error) = cause.downcast_ref::<quipu_backup::Error>() {
         use quipu_backup::Error;
         #[expect(
@@ -118,7 +110,6 @@ fn known_code(cause: &(dyn std::error::Error + 'static)) -> Option<u8> {
 }
 
 /// The exit code for a failure of a directory or a bucket.
-#[cfg(feature = "objects")]
 pub(crate) fn of_objects(error: &quipu_objects::Error) -> u8 {
     use quipu_objects::ErrorKind;
     match error.kind() {

@@ -1,6 +1,5 @@
 //! `quipu export`: writes the records of a topic to a file, from a cluster or from a backup.
 
-#[cfg(feature = "objects")]
 mod backup;
 pub mod file;
 mod writer;
@@ -26,10 +25,7 @@ pub fn run(global: &Global, args: &TopicExportArgs) -> anyhow::Result<()> {
     ensure!(until != End::Never, Failure::usage("--until never: an export needs an end"));
     let write = async |out: &mut dyn Write| match &args.backup {
         None => Box::pin(from_cluster(global, &args.topic, from, until, out)).await,
-        #[cfg(feature = "objects")]
         Some(location) => Box::pin(backup::export(location, args, from, until, out)).await,
-        #[cfg(not(feature = "objects"))]
-        Some(_) => Err(Failure::without_objects()),
     };
     let path = args.file.as_deref().filter(|path| *path != Path::new("-"));
     let Counts { records, undecodable } = if let Some(path) = path {

@@ -11,7 +11,6 @@
 pub mod access;
 pub mod args;
 pub mod audit;
-#[cfg(feature = "objects")]
 pub mod backup;
 pub mod bench;
 pub mod catalog;
@@ -43,7 +42,6 @@ pub mod replay;
 pub mod rules;
 pub mod schema;
 pub mod shard;
-#[cfg(feature = "objects")]
 pub mod sink;
 pub mod start_point;
 pub mod stream;

@@ -4,7 +4,6 @@
 //! computed from two samples and contains everything that is displayed.
 
 mod sample;
-#[cfg(feature = "full-screen")]
 mod screen;
 mod view;
 
@@ -26,7 +25,6 @@ pub fn run(global: &Global, args: &TopArgs) -> anyhow::Result<()> {
     let every = every(&args.interval)?;
     connect::block_on(async {
         let client = connect::client(global).await?;
-        #[cfg(feature = "full-screen")]
         if screen::is_available() && global.output == Format::Table && !args.once {
             return screen::watch(&client, every).await;
         }

@@ -33,7 +33,6 @@ use quipu_cli::{
 
 /// jemalloc handles large batches and RocksDB better than the system allocator. It saves about 5%
 /// of the time.
-#[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
@@ -73,17 +72,11 @@ fn run(invocation: Invocation) -> ExitCode {
         Command::Flow(verb) => quipu_cli::flow::run(&global, verb),
         Command::Group(verb) => group::run(&global, verb),
         Command::Transaction(verb) => transaction::run(&global, verb),
-        #[cfg(feature = "objects")]
         Command::Backup(verb) => quipu_cli::backup::run(&global, verb),
-        #[cfg(not(feature = "objects"))]
-        Command::Backup(_) => Err(exit::Failure::without_objects()),
         Command::Dlq(verb) => dlq::run(&global, verb),
         Command::Outbox(verb) => quipu_cli::outbox::run(&global, verb),
         Command::Rules(verb) => quipu_cli::rules::run(&global, verb),
-        #[cfg(feature = "objects")]
         Command::Sink(verb) => quipu_cli::sink::run(&global, verb),
-        #[cfg(not(feature = "objects"))]
-        Command::Sink(_) => Err(exit::Failure::without_objects()),
         Command::Cluster(verb) => {
             cluster::run(&global, verb, |it| Box::pin(local::rolling_restart(it)))
         }

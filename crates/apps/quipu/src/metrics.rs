@@ -37,7 +37,6 @@ pub(crate) fn run() -> anyhow::Result<()> {
         quipu_worker::describe_metrics();
         quipu_workflow::describe_metrics();
         quipu_workflow::rules::describe_metrics();
-        #[cfg(feature = "objects")]
         quipu_cli::sink::describe_metrics();
     })
 }
