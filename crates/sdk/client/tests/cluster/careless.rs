@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quipu_client::{AckError, Client, Error, Message, NewRecord};
 use quipu_worker::{Attempt, Nack, Retries, Worker};
-use tokio::runtime::Runtime;
+use tokio::runtime::{Builder, Runtime};
 
 use crate::consuming::{member, next};
 use crate::consuming_handlers::publish_keyed;
@@ -55,7 +55,7 @@ fn heartbeats_continue_while_a_handler_blocks_the_only_thread() {
         });
         async move { if has_heartbeat { Ok(()) } else { Err(Nack::dead_letter("no heartbeat")) } }
     };
-    let application = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let application = Builder::new_current_thread().enable_all().build().unwrap();
     application.block_on(async {
         let client = cluster.client().await;
         fill(&client, 0, 1, 1).await;
@@ -184,8 +184,10 @@ fn attempts_at_events_that_end_their_process_are_counted_over_restarts() {
     servers.block_on(async { publish_keyed(&cluster.client().await, 10, 10).await });
     let mut last = Vec::new();
     for _ in 0..6 {
-        let (begun, fatal) = std::sync::mpsc::channel();
-        let process = Runtime::new().unwrap();
+        let (begun, mut fatal) = tokio::sync::mpsc::channel(10);
+        // Its tasks run only on this thread, so none of them can react to the end of another, as
+        // none could in a killed process.
+        let process = Builder::new_current_thread().enable_all().build().unwrap();
         let address = cluster.address(1);
         process.spawn(async move {
             let client = Client::connect(&address).await.unwrap();
@@ -195,7 +197,7 @@ fn attempts_at_events_that_end_their_process_are_counted_over_restarts() {
                     match event.offset {
                         0 => return Err(Nack::defer(Duration::from_secs(3_600), "not yet")),
                         3 | 7 if event.number() < 3 => {
-                            begun.send((event.offset, event.number())).unwrap();
+                            begun.try_send((event.offset, event.number())).unwrap();
                             std::future::pending::<()>().await;
                         }
                         _ => {}
@@ -206,7 +208,8 @@ fn attempts_at_events_that_end_their_process_are_counted_over_restarts() {
             let worker = Worker::new(member(&client).concurrency(4)).retries(Retries::new(9));
             worker.run_until(handler, std::future::pending::<()>()).await.unwrap();
         });
-        last.push(fatal.recv_timeout(Duration::from_secs(20)).unwrap());
+        let killed = async { tokio::time::timeout(Duration::from_secs(20), fatal.recv()).await };
+        last.push(process.block_on(killed).unwrap().unwrap());
         process.shutdown_background();
     }
     assert!(
