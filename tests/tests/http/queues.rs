@@ -5,7 +5,7 @@ use futures::future::select_all;
 use quipu_client::NewRecord;
 use quipu_testkit::until;
 use serde_json::{Value, json};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
 use super::{Plain, WAIT, bare, items};
@@ -113,6 +113,24 @@ pub(super) async fn only_the_holder_of_a_lock_causes_a_dead_letter(plain: &Plain
     Ok(())
 }
 
+/// A connection that has had a response. Before its first, a busy node may close it in favour of
+/// others from the same address.
+async fn admitted_connection(host: &str, path: &str) -> Result<BufReader<TcpStream>> {
+    let mut connection = BufReader::new(TcpStream::connect(host).await?);
+    let request = format!("GET {path} HTTP/1.1\r\nhost: {host}\r\n\r\n");
+    connection.write_all(request.as_bytes()).await?;
+
+    let mut length = 0;
+    let mut lines = (&mut connection).lines();
+    while let Some(line) = lines.next_line().await?.filter(|line| !line.is_empty()) {
+        if let Some(value) = line.strip_prefix("content-length: ") {
+            length = value.parse()?;
+        }
+    }
+    connection.read_exact(&mut vec![0; length]).await?;
+    Ok(connection)
+}
+
 pub(super) async fn waiting_callers_block_no_verdict_and_may_leave(plain: &Plain) -> Result<()> {
     plain.topic("polled", 1, [0]).await?;
     let queue = Queue::new(plain, "polled", "q", r#"{"lock":"1h"}"#).await?;
@@ -120,7 +138,7 @@ pub(super) async fn waiting_callers_block_no_verdict_and_may_leave(plain: &Plain
     let host = plain.cluster.http_url(3).replace("http://", "");
     let head = format!("POST {}/receive HTTP/1.1\r\nhost: {host}\r\ncontent-length: 14", queue.1);
     for _ in 0..=200 {
-        let mut caller = TcpStream::connect(&host).await?;
+        let mut caller = admitted_connection(&host, &queue.1).await?;
         caller.write_all(format!("{head}\r\n\r\n{}", json!({"wait": "30s"})).as_bytes()).await?;
         callers.push(caller);
     }
