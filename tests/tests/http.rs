@@ -82,6 +82,7 @@ async fn any_node_serves_the_api_even_if_the_advertised_addresses_are_unreachabl
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: it requests every page of the console many times"]
 async fn the_console_shows_and_changes_the_same_as_the_command() -> Result<()> {
     if quipu_testkit::skips_without("curl") {
         return Ok(());

@@ -14,6 +14,9 @@ fn places(call: &str) -> BTreeMap<String, usize> {
     let mut found = BTreeMap::new();
     for file in sources(&crates).into_iter().filter(|file| !file.ends_with("tests/names.rs")) {
         let text = std::fs::read_to_string(&file).expect("a source file is UTF-8");
+        if !text.contains("quipu_failpoint") {
+            continue;
+        }
         // Calls may be broken over lines.
         let text: String = text.split_whitespace().collect();
         for rest in text.split(call).skip(1) {
