@@ -56,7 +56,7 @@ pub async fn create(
     stop: impl Future<Output = ()>,
 ) -> Result<Created> {
     let cluster = source::cluster_id(&client.cluster_id().unwrap_or_default())?;
-    Box::pin(Run::new(&Repository { objects, cluster }, exclude, observer).run(client, stop)).await
+    Run::new(&Repository { objects, cluster }, exclude, observer).run(client, stop).await
 }
 
 struct Run<'a> {

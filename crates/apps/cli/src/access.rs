@@ -275,7 +275,7 @@ fn with_admin(
     global: &Global,
     run: impl AsyncFnOnce(&Admin) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    connect::block_on(async { Box::pin(run(&connect::client(global).await?.admin())).await })
+    connect::block_on(async { run(&connect::client(global).await?.admin()).await })
 }
 
 async fn change(admin: &Admin, change: AccessChange, done: &str) -> anyhow::Result<()> {

@@ -25,9 +25,9 @@ pub fn run(global: &Global, verb: BackupVerb) -> Result<()> {
     connect::block_on(Box::pin(async {
         match verb {
             BackupVerb::Create { location, exclude, keep } => {
-                Box::pin(create(global, &location, &exclude, rule(&keep)?)).await
+                create(global, &location, &exclude, rule(&keep)?).await
             }
-            BackupVerb::Restore(args) => Box::pin(restore::run(global, args)).await,
+            BackupVerb::Restore(args) => restore::run(global, args).await,
             BackupVerb::List(source) => list(global, &source).await,
             BackupVerb::Verify { source, at: time, thorough } => {
                 verify(global, &source, at(time.as_deref())?, thorough).await

@@ -101,7 +101,7 @@ async fn measure(
         }
         None => None,
     };
-    Box::pin(load::run(load, clients, reading, topic, at_boundaries)).await
+    load::run(load, clients, reading, topic, at_boundaries).await
 }
 
 fn report(

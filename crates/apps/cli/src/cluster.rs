@@ -41,11 +41,9 @@ pub fn run(global: &Global, verb: ClusterVerb, restart: RollingRestart) -> anyho
             ClusterVerb::Rebalance { concurrency, no_wait, yes, .. } => {
                 rebalance(global, &admin().await?, concurrency, no_wait, yes).await
             }
-            ClusterVerb::Scale(args) => Box::pin(scale::run(global, args)).await,
+            ClusterVerb::Scale(args) => scale::run(global, args).await,
             ClusterVerb::Export(args) => apply::export(global, &admin().await?, &args).await,
-            ClusterVerb::Apply(args) => {
-                Box::pin(apply::apply(global, &admin().await?, &args)).await
-            }
+            ClusterVerb::Apply(args) => apply::apply(global, &admin().await?, &args).await,
             ClusterVerb::TopicNameRule(verb) => name_rule::run(global, &admin().await?, verb).await,
             ClusterVerb::Upgrade(verb) => upgrade::run(global, &admin().await?, verb).await,
             ClusterVerb::RollingRestart(args) => restart(&args).await,

@@ -66,7 +66,7 @@ pub fn run(global: &Global, verb: DlqVerb) -> anyhow::Result<()> {
                 let count = each_chunk(global, &dead, &chosen, CHUNK, discard).await?;
                 if count == 0 {
                     // Offsets without a record are otherwise settled only with their neighbours.
-                    Box::pin(dead.settle_erased(std::slice::from_ref(&chosen.topic))).await?;
+                    dead.settle_erased(std::slice::from_ref(&chosen.topic)).await?;
                 }
                 print_count(global, count, "discarded", &BTreeSet::new())
             }

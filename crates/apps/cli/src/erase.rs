@@ -37,7 +37,7 @@ async fn start(global: &Global, client: &Client, args: EraseArgs) -> anyhow::Res
     let ErasureReceipt { keys, topics, .. } = admin.start_erasure(request.clone()).await?;
     let mut keys = counted(keys, "key");
     if !args.hex {
-        let encoded = Box::pin(encoded_keys(client, &topics, &request.keys)).await?;
+        let encoded = encoded_keys(client, &topics, &request.keys).await?;
         if !encoded.is_empty() {
             keys = format!("{keys} and {}", counted(encoded.len(), "encoded form"));
             request.keys.extend(encoded);
@@ -126,7 +126,7 @@ async fn show(global: &Global, client: &Client, id: u64, wait: bool) -> anyhow::
             .filter(|topic| receipt.replicas.iter().any(|it| it.topic == **topic))
             .cloned()
             .collect();
-        if let Err(error) = Box::pin(DeadLetters::new(client).settle_erased(&changed)).await {
+        if let Err(error) = DeadLetters::new(client).settle_erased(&changed).await {
             output::note(&global.hint(&format!(
                 "warning: erased dead letters may still count as open ({error}); to settle them: \
                  quipu erase show {id} --wait"

@@ -24,8 +24,8 @@ pub fn run(global: &Global, args: &TopicExportArgs) -> anyhow::Result<()> {
     let (from, until) = (start_point::start(&args.from)?, start_point::end(&args.until)?);
     ensure!(until != End::Never, Failure::usage("--until never: an export needs an end"));
     let write = async |out: &mut dyn Write| match &args.backup {
-        None => Box::pin(from_cluster(global, &args.topic, from, until, out)).await,
-        Some(location) => Box::pin(backup::export(location, args, from, until, out)).await,
+        None => from_cluster(global, &args.topic, from, until, out).await,
+        Some(location) => backup::export(location, args, from, until, out).await,
     };
     let path = args.file.as_deref().filter(|path| *path != Path::new("-"));
     let Counts { records, undecodable } = if let Some(path) = path {

@@ -58,16 +58,16 @@ pub fn run(global: &Global, args: PubArgs) -> anyhow::Result<()> {
         // If the lookup fails for another reason, the producer repeats it and reports the error.
         let topic = framework::topic(&client, &args.topic).await;
         if topic.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::Denied)) {
-            Box::pin(check_permission(&client, &args.topic)).await?;
+            check_permission(&client, &args.topic).await?;
         }
         template.is_store = topic.as_ref().is_ok_and(|it| it.is_store);
         if template.is_store {
-            client = Box::pin(store_client(global, &args)).await?;
+            client = store_client(global, &args).await?;
         }
         if !args.no_encode {
             template.choose_schemas(&client).await?;
         }
-        if let Some(delay) = Box::pin(Delay::of(&client, &args)).await? {
+        if let Some(delay) = Delay::of(&client, &args).await? {
             template.topic.clone_from(&delay.topic);
             template.delay = Some(delay);
         }
@@ -80,7 +80,7 @@ pub fn run(global: &Global, args: PubArgs) -> anyhow::Result<()> {
         let published = match (one, &args.handled_by) {
             (Some(record), Some(queue)) => {
                 let wait = crate::start_point::duration(&args.wait)?;
-                Box::pin(until_handled(global, &client, &producer, record, queue, wait)).await
+                until_handled(global, &client, &producer, record, queue, wait).await
             }
             (Some(record), None) => match producer.publish(record).await {
                 Ok(stored) => {

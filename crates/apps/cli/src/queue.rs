@@ -89,7 +89,7 @@ async fn ticket_of(client: &Client, text: &str) -> anyhow::Result<Ticket> {
     let (topic, partition, offset) = position.ok_or_else(|| {
         Failure::usage(format!("{text:?}: expected a ticket, or a position such as fees/0@42"))
     })?;
-    let topic_id = Box::pin(framework::current_topic(client, topic)).await?.id;
+    let topic_id = framework::current_topic(client, topic).await?.id;
     Ok(Ticket { topic: topic.into(), topic_id, partition, offset })
 }
 

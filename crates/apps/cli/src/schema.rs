@@ -63,7 +63,7 @@ async fn dispatch(global: &Global, verb: SchemaVerb) -> anyhow::Result<()> {
 }
 
 async fn registry(global: &Global) -> anyhow::Result<Schemas> {
-    Ok(Box::pin(connect::client(global)).await?.schemas())
+    Ok(connect::client(global).await?.schemas())
 }
 
 async fn list(global: &Global, prefix: &str, deleted: bool) -> anyhow::Result<()> {

@@ -60,7 +60,7 @@ fn consume_as_group(global: &Global, args: RangeArgs, group: &str) -> anyhow::Re
         if end != End::Never {
             note_hidden(&client, &args.topic).await;
         }
-        let end = Box::pin(GroupEnd::find(&client, &args.topic, end)).await?;
+        let end = GroupEnd::find(&client, &args.topic, end).await?;
         let consumer = if args.topic.contains('*') {
             client.subscribe_glob(&args.topic)
         } else {
@@ -85,7 +85,7 @@ fn consume_as_group(global: &Global, args: RangeArgs, group: &str) -> anyhow::Re
         });
         let mut consumer = consumer.join().await?;
         let printer = Printer::new(global.output, (!args.no_decode).then(|| Decoder::new(&client)));
-        let printed = Box::pin(take(&printer, &mut consumer, args.count, end)).await;
+        let printed = take(&printer, &mut consumer, args.count, end).await;
         // Always leave cleanly, so that printed events are not delivered again and other members
         // need not wait for this member's session to time out.
         let left = consumer.shutdown(SHUTDOWN_WAIT).await;

@@ -32,7 +32,7 @@ fn search_and_show(global: &Global, key: SearchKey, args: SearchArgs) -> anyhow:
     let builder = context::target(global)?.builder(connect::SERVICE).request_timeout(timeout);
     let findings = RefCell::new(Findings::default());
     connect::block_on(async {
-        let admin = Box::pin(builder.connect()).await?.admin();
+        let admin = builder.connect().await?.admin();
         tokio::select! {
             searched = with_progress(&findings, trace::run(&admin, &query, &findings)) => searched,
             () = stop_signal() => {

@@ -47,7 +47,7 @@ pub fn run(global: &Global, verb: TransactionVerb) -> anyhow::Result<()> {
 /// Names on stderr the old transactions that include one of these topics or groups, because their
 /// readers wait for them.
 pub(crate) async fn note_delays(admin: &Admin, topics: &[&str], groups: &[&str]) {
-    for it in Box::pin(sample(admin)).await.iter().filter(|it| it.age_ms >= STUCK_AFTER_MS) {
+    for it in sample(admin).await.iter().filter(|it| it.age_ms >= STUCK_AFTER_MS) {
         let topics = it.topics.iter().filter(|it| topics.contains(&it.topic.as_str()));
         let groups = it.groups.iter().filter(|it| groups.contains(&it.as_str()));
         let groups = groups.map(|group| format!("group {}", escaped(group)));
@@ -77,9 +77,9 @@ pub(crate) async fn note_delays_of(admin: &Admin, groups: &[GroupDescription]) {
 /// [`note_delays`], it needs no permission on the transaction.
 pub(crate) async fn note_hidden(client: &Client, topic: &str) {
     // These are read first, so that a later append is not mistaken for a hidden record.
-    let Ok(highs) = Box::pin(high_watermarks(&client.admin(), topic)).await else { return };
+    let Ok(highs) = high_watermarks(&client.admin(), topic).await else { return };
     let reader = client.reader(topic).from(Start::Latest);
-    let Ok(ends) = Box::pin(reader.find_starts()).await else { return };
+    let Ok(ends) = reader.find_starts().await else { return };
     let hidden = ends.iter().filter_map(|(index, end)| highs.get(index)?.checked_sub(*end));
     if let hidden @ 1.. = hidden.sum::<u64>() {
         output::note(&format!(

@@ -57,7 +57,7 @@ impl<'v> Change<'v> {
         let step = self.viewer.text("step");
         let is_submitted = self.fields.is_none() || ["preview", "apply"].contains(&step.as_str());
         let outcome = if is_submitted {
-            Box::pin(act(self.viewer.is_post && step == "apply")).await.map(Some)
+            act(self.viewer.is_post && step == "apply").await.map(Some)
         } else {
             Ok(None)
         };

@@ -120,7 +120,7 @@ pub(crate) async fn page(viewer: &Viewer, page: &Page) -> Markup {
             @if viewer.is_read_only { (Tone::Note.status("Read-only")) }
             button #zone .button type="button" data-tip="Show times in UTC or in the browser's zone" { (icon("clock")) span { "UTC" } }
         }
-        main #main data-every=[page.every] { (Box::pin(without_roles(viewer)).await) (page.body) }
+        main #main data-every=[page.every] { (without_roles(viewer).await) (page.body) }
         aside #panel aria-label="Record" hidden { button.close type="button" aria-label="Close" data-close { (icon("close")) } div {} }
         dialog aria-label="Change" { button.close type="button" aria-label="Close" data-close { (icon("close")) } div {} }
         div #tip popover="manual" aria-hidden="true" {}

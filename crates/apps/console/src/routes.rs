@@ -96,15 +96,11 @@ pub(crate) async fn respond(
     let result = match (&exchange.head.method, exchange.path.as_str()) {
         (&Method::GET, path) if path.starts_with("/assets/") => Ok(assets::respond(path)),
         (&Method::GET, "/login") => Ok(login::form(&console, &exchange, "/", None)),
-        (&Method::POST, "/login") => Box::pin(login::with_token(&console, &exchange, body)).await,
-        (&Method::GET, "/login/provider") => {
-            Box::pin(login::to_provider(&console, &exchange)).await
-        }
-        (&Method::GET, "/login/callback") => {
-            Box::pin(login::from_provider(&console, &exchange)).await
-        }
-        (&Method::POST, "/logout") => Box::pin(login::log_out(&console, &exchange)).await,
-        _ => Box::pin(page(&console, &exchange, body)).await,
+        (&Method::POST, "/login") => login::with_token(&console, &exchange, body).await,
+        (&Method::GET, "/login/provider") => login::to_provider(&console, &exchange).await,
+        (&Method::GET, "/login/callback") => login::from_provider(&console, &exchange).await,
+        (&Method::POST, "/logout") => login::log_out(&console, &exchange).await,
+        _ => page(&console, &exchange, body).await,
     };
     result.unwrap_or_else(|problem| {
         if exchange.path.starts_with("/login") {

@@ -104,7 +104,7 @@ pub(crate) fn partitions(viewer: &Viewer) -> Result<Vec<u32>> {
 async fn whole(viewer: &Viewer) -> Result<Extent> {
     let mut partitions = partitions(viewer)?;
     if partitions.is_empty()
-        && Box::pin(framework::topic(viewer.client(), &viewer.name)).await?.partitions() as usize
+        && framework::topic(viewer.client(), &viewer.name).await?.partitions() as usize
             > PARTITIONS_MAX
     {
         partitions.extend((0..).take(PARTITIONS_MAX));

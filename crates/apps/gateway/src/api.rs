@@ -166,7 +166,7 @@ impl Call {
             return Ok(());
         }
         // The rule may be newer than the remembered verdict.
-        let verdict = Box::pin(self.session.client.admin().test_access(None, permission)).await?;
+        let verdict = self.session.client.admin().test_access(None, permission).await?;
         let detail = format!(
             "{} lacks the permission {permission}: {}",
             self.session.identity.principal, verdict.reason
@@ -207,14 +207,14 @@ impl Call {
     async fn create(&self, topic: NewTopic) -> Result<()> {
         let client = &self.session.client;
         if self.creates()?
-            && let Err(error) = Box::pin(framework::topic(client, &self.name)).await
+            && let Err(error) = framework::topic(client, &self.name).await
         {
             if error.code() != Some(ErrorCode::UnknownTopic)
                 || framework::auto_create(&error) == Some(false)
             {
                 return Err(error.into());
             }
-            Box::pin(framework::create_missing(client, topic)).await?;
+            framework::create_missing(client, topic).await?;
         }
         Ok(())
     }

@@ -56,8 +56,7 @@ impl Exchange {
 
     /// Authenticates the caller by this token, or else by the header `Authorization`.
     pub async fn authenticate(&self, token: Option<&str>) -> Result<Arc<Session>> {
-        let session =
-            Box::pin(self.sessions.get(self.authorization(token)?, self.peer.address)).await?;
+        let session = self.sessions.get(self.authorization(token)?, self.peer.address).await?;
         self.peer.handle.mark_valid();
         Ok(Arc::clone(self.session.get_or_init(|| session)))
     }
@@ -65,11 +64,9 @@ impl Exchange {
     /// Exchanges an API token, a JWT or an ID token for a browser token.
     pub async fn browser_token(&self, token: &str) -> Result<Secret> {
         let missing = || Problem::invalid("token", "this cluster has no logins");
-        Box::pin(
-            self.sessions
-                .log_in(self.authorization(Some(token))?.ok_or_else(missing)?, self.peer.address),
-        )
-        .await
+        self.sessions
+            .log_in(self.authorization(Some(token))?.ok_or_else(missing)?, self.peer.address)
+            .await
     }
 
     /// Limits the work that is done for one address before it has logged in.

@@ -51,7 +51,7 @@ impl Node {
             request.headers_mut().insert(CLAIMED_ADDRESS, from.clone());
             shared.clone().call(request)
         });
-        Ok(Box::pin(self.builder.clone().transport(OneNode(channel)).connect()).await?)
+        Ok(self.builder.clone().transport(OneNode(channel)).connect().await?)
     }
 
     async fn connect(&self) -> Result<Channel, ApiError> {

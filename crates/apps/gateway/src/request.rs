@@ -78,7 +78,7 @@ impl Service {
             peer.is_private() || self.is_insecure,
             Schemes::BearerOrBasic,
         )?;
-        let client = Box::pin(self.node.log_in(token, peer.address, head.uri.path())).await?;
+        let client = self.node.log_in(token, peer.address, head.uri.path()).await?;
         peer.handle.mark_valid();
         let body = self
             .memory

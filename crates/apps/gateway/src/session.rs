@@ -58,9 +58,9 @@ impl Session {
 
     /// Publishes to the topic that has the name now, even if the session remembers a deleted one.
     pub async fn publish(&self, record: NewRecord) -> Result<Receipt> {
-        match Box::pin(self.producer.publish(record.clone())).await.map_err(Problem::from) {
+        match self.producer.publish(record.clone()).await.map_err(Problem::from) {
             Err(problem) if is_for_deleted_topic(&problem) => {
-                Ok(Box::pin(self.producer.publish(record)).await?)
+                Ok(self.producer.publish(record).await?)
             }
             result => result,
         }
@@ -75,7 +75,7 @@ impl Session {
         if let Some(known) = self.verdicts.lock().get(permission) {
             return *known;
         }
-        let Ok(verdict) = Box::pin(self.client.admin().test_access(None, permission)).await else {
+        let Ok(verdict) = self.client.admin().test_access(None, permission).await else {
             return true;
         };
         let mut verdicts = self.verdicts.lock();
@@ -178,8 +178,8 @@ impl Sessions {
             Ok(session) => return Ok(session),
             Err(key) => key,
         };
-        let client = Box::pin(self.builder_for(token, key.1).await?.connect()).await?;
-        let identity = Box::pin(client.admin().who_am_i()).await?;
+        let client = self.builder_for(token, key.1).await?.connect().await?;
+        let identity = client.admin().who_am_i().await?;
         self.insert(key, client, identity)
     }
 
@@ -232,7 +232,7 @@ impl Sessions {
     /// Exchanges a token for a browser token.
     pub(crate) async fn log_in(&self, token: HeaderValue, address: IpAddr) -> Result<Secret> {
         let _turn = self.login_turn(address).await?;
-        Ok(Box::pin(self.builder_for(Some(token), Some(address)).await?.log_in()).await?.1)
+        Ok(self.builder_for(Some(token), Some(address)).await?.log_in().await?.1)
     }
 
     pub(crate) async fn login_turn(&self, address: IpAddr) -> Result<OwnedSemaphorePermit> {

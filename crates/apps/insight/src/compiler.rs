@@ -50,7 +50,7 @@ impl Compiler {
     pub(crate) async fn get(&self, key: SchemaKey) -> Result<Arc<Compiled>, Error> {
         match self.cached(key) {
             Some(compiled) => Ok(compiled),
-            None => Box::pin(self.load(key)).await,
+            None => self.load(key).await,
         }
     }
 

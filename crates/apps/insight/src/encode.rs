@@ -41,8 +41,7 @@ impl Encoder {
         wait: Duration,
     ) -> Result<Self, EncodeError> {
         let named = Named::value(headers, &[]).map(|it| it.schema);
-        let choice =
-            Box::pin(decoder.subjects.choose(topic, headers, named.is_some(), wait)).await?;
+        let choice = decoder.subjects.choose(topic, headers, named.is_some(), wait).await?;
         let key = match choice.key {
             Some(id) => Some(decoder.compiler.get(SchemaKey::Id(id)).await?),
             None => None,

@@ -66,7 +66,7 @@ pub struct Extent {
 impl Extent {
     /// What these partitions hold now. An empty list means all of them.
     pub async fn of(client: &Client, topic: &str, partitions: &[u32]) -> Result<Self> {
-        let known = Box::pin(framework::current_topic(client, topic)).await?;
+        let known = framework::current_topic(client, topic).await?;
         let count =
             if partitions.is_empty() { known.partitions() as usize } else { partitions.len() };
         if count > PARTITIONS_MAX {
@@ -118,8 +118,7 @@ impl Extent {
             let (admin, partitions) =
                 (self.client.admin(), Vec::from_iter(self.ranges.keys().copied()));
             let found =
-                Box::pin(admin.list_offsets(&self.topic, &partitions, OffsetAt::Timestamp(time)))
-                    .await?;
+                admin.list_offsets(&self.topic, &partitions, OffsetAt::Timestamp(time)).await?;
             let found = |index| Some(found.get(&index)?.as_ref()?.offset);
             return Ok(self.cursor(|index, range| {
                 found(index).unwrap_or(range.end).clamp(range.start, range.end)
@@ -163,7 +162,7 @@ impl Extent {
     pub async fn pass_open_transactions(&mut self, cursor: &Cursor) -> Result<()> {
         let above = |index: &u32, end| cursor.offsets.get(index).copied().filter(|it| *it > end);
         if self.ranges.iter().any(|(index, range)| above(index, range.end).is_some()) {
-            let ends = Box::pin(high_watermarks(&self.client.admin(), &self.topic)).await?;
+            let ends = high_watermarks(&self.client.admin(), &self.topic).await?;
             for (index, range) in &mut self.ranges {
                 if let Some(offset) =
                     above(index, range.end).filter(|it| Some(it) <= ends.get(index))
@@ -225,7 +224,7 @@ impl Extent {
         let reader = reader.from(Start::Offset(range.start)).until(End::Offset(range.end));
         let wanted = usize::try_from(range.end - range.start).unwrap_or(count).min(count);
         let reader = reader.buffer_bytes(1).fetch_bytes(wanted.clamp(1, 1 << 10) << 10);
-        let mut reader = Box::pin(reader.open()).await?;
+        let mut reader = reader.open().await?;
         framework::check_topic(&self.client, &self.topic, self.id).await?;
         let (mut records, mut bytes) = (Vec::new(), 0);
         while let Some(record) = reader.next().await {

@@ -61,7 +61,7 @@ pub fn queue_warning(topic: &str, queue: &str, reset_to: Option<Start>) -> Optio
 
 /// All flows that the caller may see, by name.
 pub async fn list(client: &Client, queues: &[queues::Status]) -> Result<Vec<Status>> {
-    let names = Box::pin(Flow::names(&Bus::new(client.clone()))).await?;
+    let names = Flow::names(&Bus::new(client.clone())).await?;
     let mut by_flow = BTreeMap::new();
     for it in queues {
         by_flow.entry(of_queue(&it.topic, &it.queue)).or_insert_with(Vec::new).push(it);

@@ -113,7 +113,7 @@ pub async fn positions(
     // until the partition reaches that position.
     let (firsts, mut ends) = (found(Start::Earliest).await?, found(Start::Latest).await?);
     if ends.values().any(|end| offset > *end) {
-        for (index, high) in Box::pin(leaders::high_watermarks(&client.admin(), topic)).await? {
+        for (index, high) in leaders::high_watermarks(&client.admin(), topic).await? {
             ends.entry(index).and_modify(|end| *end = high.max(*end));
         }
     }

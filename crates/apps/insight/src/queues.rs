@@ -108,18 +108,18 @@ pub enum State {
 
 /// The queues of a topic, or all that the caller may see.
 pub async fn list(queues: &Queues, topic: Option<&str>) -> Result<Vec<Status>> {
-    let described = Box::pin(queues.describe(topic, None)).await.or_else(none_if_unsupported)?;
+    let described = queues.describe(topic, None).await.or_else(none_if_unsupported)?;
     Ok(described.into_iter().map(Status::from).collect())
 }
 
 /// As [`list`], without figures and with only one request.
 pub async fn declared(queues: &Queues, topic: Option<&str>) -> Result<Vec<Queue>> {
-    Box::pin(queues.list(topic, None)).await.or_else(none_if_unsupported)
+    queues.list(topic, None).await.or_else(none_if_unsupported)
 }
 
 /// One queue, with its oldest entries. For an alias, that of the topic that is written.
 pub async fn get(queues: &Queues, topic: &str, name: &str) -> Result<Status> {
-    let described = Box::pin(queues.describe(Some(topic), Some(name))).await?.pop();
+    let described = queues.describe(Some(topic), Some(name)).await?.pop();
     Ok(described.expect("describing a missing queue is an error").into())
 }
 
@@ -301,9 +301,9 @@ impl Status {
         note: impl FnMut(&str),
     ) -> Result<Vec<Move>> {
         // The client may have cached fewer partitions, and a missing one would start at its first record.
-        Box::pin(quipu_client::framework::current_topic(client, &self.topic)).await?;
-        let ends = Box::pin(leaders::high_watermarks(&client.admin(), &self.topic)).await?;
-        let starts = Box::pin(positions(client, &self.topic, to, note)).await?;
+        quipu_client::framework::current_topic(client, &self.topic).await?;
+        let ends = leaders::high_watermarks(&client.admin(), &self.topic).await?;
+        let starts = positions(client, &self.topic, to, note).await?;
         let before = |index| self.partitions.iter().find(|it| it.partition == index);
         let moves = starts.into_iter().map(|(partition, start)| Move {
             partition,

@@ -35,7 +35,7 @@ impl Replay {
         filter: Filter,
         target: &str,
     ) -> Result<Self> {
-        let target = Box::pin(framework::current_topic(client, target)).await?;
+        let target = framework::current_topic(client, target).await?;
         if target.name == extent.topic {
             return Err(Error::invalid(format!(
                 "topic {:?} is both source and target: choose another target, or reset a group to make it read the events again",
@@ -68,7 +68,7 @@ impl Replay {
             && begun.elapsed() < STEP_TIME
         {
             for record in self.matches(STEP_RECORDS - deliveries.len(), begun).await? {
-                deliveries.push(Box::pin(producer.enqueue(self.copy_of(record))).await?);
+                deliveries.push(producer.enqueue(self.copy_of(record)).await?);
             }
         }
         Ok(futures::future::try_join_all(deliveries).await?.len() as u64)
@@ -79,7 +79,7 @@ impl Replay {
             return self.extent.take(count).await;
         }
         let records = self.extent.take(count.saturating_add(4 * STEP_RECORDS)).await?;
-        let (schemas, mut matches) = (Box::pin(self.decoder.resolve(&records)).await, Vec::new());
+        let (schemas, mut matches) = (self.decoder.resolve(&records).await, Vec::new());
         for record in records {
             let (partition, next) = (record.partition, record.offset + 1);
             if self.filter.selects(&Content::new(&record, &schemas))? {

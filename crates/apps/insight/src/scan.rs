@@ -82,7 +82,7 @@ pub async fn newest<R>(
             window = (records.len() as u64 / 4).max(1);
             continue;
         }
-        let schemas = Box::pin(decoder.resolve(&records)).await;
+        let schemas = decoder.resolve(&records).await;
         let wanted = count - step.rows.len();
         tail.low = range.start;
         for record in records.iter().rev() {

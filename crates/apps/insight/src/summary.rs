@@ -108,7 +108,7 @@ impl Summary {
     }
 
     async fn query(client: &Client, request: SummaryRequest) -> Result<Self> {
-        let (responses, silent) = Box::pin(client.admin().summaries(request, WAIT)).await?;
+        let (responses, silent) = client.admin().summaries(request, WAIT).await?;
         Ok(Self { silent, ..Self::merge(responses) })
     }
 

@@ -59,7 +59,7 @@ pub(crate) fn start(node: Target, tasks: &TaskGroup) {
 /// Restarts the shop after an error, such as a topic that the user has deleted.
 async fn supervise(node: &Target, tasks: &TaskGroup) {
     let stop = tasks.token();
-    while let Err(error) = Box::pin(run(node, tasks)).await {
+    while let Err(error) = run(node, tasks).await {
         tracing::warn!(error = format!("{error:#}"), "the sample has failed, and restarts");
         if tokio::time::timeout(RESTART_PAUSE, stop.cancelled()).await.is_ok() {
             return;
@@ -68,7 +68,7 @@ async fn supervise(node: &Target, tasks: &TaskGroup) {
 }
 
 async fn run(node: &Target, tasks: &TaskGroup) -> Result<()> {
-    let bus = async |name| anyhow::Ok(Bus::new(Box::pin(node.builder(name).connect()).await?));
+    let bus = async |name| anyhow::Ok(Bus::new(node.builder(name).connect().await?));
     let stop = || tasks.token().cancelled_owned();
     let storefront = bus("storefront").await?;
     create_topics(&storefront).await?;

@@ -81,7 +81,7 @@ impl Sinks {
 async fn supervise(source: &Arc<Source>, kind: &Kind) -> Result<(), Cause> {
     let mut pause = PAUSE_MIN;
     while !source.stop.is_cancelled() {
-        match Box::pin(deliver(source, kind)).await {
+        match deliver(source, kind).await {
             Err(Cause::Cluster(quipu_client::Error::Closed)) if source.stop.is_cancelled() => {}
             Err(cause @ Cause::TargetReplaced(_)) => return Err(cause),
             Err(cause) if cause.is_temporary() || source.is_member().is_some() => {
@@ -95,7 +95,7 @@ async fn supervise(source: &Arc<Source>, kind: &Kind) -> Result<(), Cause> {
 
 async fn deliver(source: &Arc<Source>, kind: &Kind) -> Result<(), Cause> {
     match kind {
-        Kind::Webhook(config) => Ok(Box::pin(Webhook::new(config)?.run(source)).await?),
+        Kind::Webhook(config) => Ok(Webhook::new(config)?.run(source).await?),
         Kind::File(config) => {
             let files = unless_stopped(source, Files::open(config)).await?;
             in_group(source, async |consumer| Ok(files.run(source, consumer).await?)).await
@@ -122,8 +122,8 @@ async fn in_group(
     source: &Source,
     work: impl AsyncFnOnce(&mut Consumer) -> Result<(), Cause>,
 ) -> Result<(), Cause> {
-    let mut consumer = Box::pin(source.consumer().join()).await?;
+    let mut consumer = source.consumer().join().await?;
     source.joined(consumer.state());
-    let result = Box::pin(work(&mut consumer)).await;
+    let result = work(&mut consumer).await;
     result.and(consumer.shutdown(LEAVE_WAIT).await.map_err(Cause::from))
 }

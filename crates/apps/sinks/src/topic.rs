@@ -33,7 +33,7 @@ impl Copier {
     pub(crate) async fn open(config: &TopicConfig, source: &Source) -> Result<Self, Cause> {
         let TopicConfig { to, sample, cluster } = config;
         let client = match cluster {
-            Some(cluster) => Box::pin(connect(cluster, source.client.service())).await?,
+            Some(cluster) => connect(cluster, source.client.service()).await?,
             None => source.client.clone(),
         };
         let unfit = |why| Cause::setting("to", format!("{to:?} is {why}; choose another topic"));
@@ -43,8 +43,8 @@ impl Copier {
             return Err(unfit("also a source of the sink"));
         }
         let producer = client.producer().build()?;
-        let partitions = Box::pin(producer.prepare(to)).await?;
-        if Box::pin(framework::topic(&client, to)).await?.is_store {
+        let partitions = producer.prepare(to).await?;
+        if framework::topic(&client, to).await?.is_store {
             return Err(unfit("a store, whose streams must not get copies"));
         }
         Ok(Self { client, producer, target: to.as_str().into(), partitions, sample: *sample })
@@ -71,7 +71,7 @@ impl Copier {
                 batch.into_iter().partition(|it| source.selects(it) && self.selects(it));
             others.iter().for_each(Message::ack_later);
             while !rest.is_empty()
-                && let Err(error) = Box::pin(self.copy(source, &mut rest)).await
+                && let Err(error) = self.copy(source, &mut rest).await
             {
                 let why = format!("cannot copy to {}: {error}", self.target);
                 source.back_off(&mut pause, why).await?;

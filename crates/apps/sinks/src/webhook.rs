@@ -61,7 +61,7 @@ impl Webhook {
             let shared = Arc::clone(&shared);
             async move {
                 let (webhook, source) = &*shared;
-                Box::pin(webhook.handle(source, &event)).await
+                webhook.handle(source, &event).await
             }
         };
         let (stop, stopping) = (source.stop.cancelled(), watch::Sender::new(false));

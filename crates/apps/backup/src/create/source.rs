@@ -54,7 +54,7 @@ impl Source for Client {
 
     async fn begin(&self, observer: &dyn Observer) -> Result<(Point, ClusterView)> {
         let retry = |error: &quipu_client::Error| observer.warn(&format!("retrying: {error}"));
-        let mut point = Box::pin(self.admin().begin_backup(retry)).await?;
+        let mut point = self.admin().begin_backup(retry).await?;
         for it in point.topics.extract_if(.., |it| it.record.is_empty()) {
             observer.warn(&format!("this backup omits topic {}, which is being restored", it.name));
         }
@@ -152,11 +152,11 @@ impl View for ClusterView {
     }
 
     async fn finish(&self) -> Result<()> {
-        Ok(Box::pin(self.point.finish()).await?)
+        Ok(self.point.finish().await?)
     }
 
     async fn abandon(&self) {
-        Box::pin(self.point.abandon()).await;
+        self.point.abandon().await;
     }
 }
 

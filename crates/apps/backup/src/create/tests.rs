@@ -46,7 +46,7 @@ impl Bench {
     }
 
     async fn run(&self, connection: Rc<Connection>) -> Result<Created> {
-        Box::pin(Run::new(&self.repository, &[], &Silent).run(&connection, pending())).await
+        Run::new(&self.repository, &[], &Silent).run(&connection, pending()).await
     }
 
     async fn create(&self) -> Created {
@@ -139,7 +139,7 @@ async fn run_seed(seed: u64) {
 #[tokio::test]
 async fn every_listed_backup_is_right_after_any_order_of_create_interruption_and_prune() {
     for seed in seeds(0..8) {
-        Box::pin(run_seed(seed)).await;
+        run_seed(seed).await;
     }
 }
 
@@ -147,7 +147,7 @@ async fn every_listed_backup_is_right_after_any_order_of_create_interruption_and
 #[ignore = "long: more seeds of the same model"]
 async fn every_listed_backup_is_right_for_many_seeds() {
     for seed in seeds(8..80) {
-        Box::pin(run_seed(seed)).await;
+        run_seed(seed).await;
     }
 }
 
@@ -157,7 +157,7 @@ async fn an_interrupted_run_is_continued_even_after_a_prune() {
     bench.append(PLAIN, 0..60);
     let connection = Connection::new(&bench.cluster, 20);
     let run = Run::new(&bench.repository, &[], &Silent);
-    let outcome = Box::pin(run.run(&connection, connection.blocked.notified())).await;
+    let outcome = run.run(&connection, connection.blocked.notified()).await;
     assert!(matches!(outcome, Err(Error::Interrupted)));
     assert_eq!(bench.repository.backups().await.unwrap(), []);
     bench.prune(1).await.unwrap().run(&Silent).await.unwrap();

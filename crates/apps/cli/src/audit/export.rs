@@ -37,13 +37,13 @@ pub(super) fn run(global: &Global, args: &AuditExportArgs) -> anyhow::Result<()>
         return Err(Failure::with_code(CONFLICT, text));
     }
     connect::block_on(async {
-        let client = Box::pin(connect::client(global)).await?;
+        let client = connect::client(global).await?;
         let mut export =
             Export { period, is_filtered: args.correlation.is_some(), ..Export::default() };
-        Box::pin(export.find_events(&client, args)).await?;
+        export.find_events(&client, args).await?;
         let mut spans = Spans::default();
         let select = |line: &Line| spans.add(line, export.selects(&line.record));
-        let verified = Box::pin(log::verify(&client, [], select)).await?;
+        let verified = log::verify(&client, [], select).await?;
         export.remarks.extend(verified.remarks());
         if let Some(finding) = verified.report.findings.first() {
             export.remarks.push(format!("the audit log fails verification: {finding}"));
@@ -57,7 +57,7 @@ pub(super) fn run(global: &Global, args: &AuditExportArgs) -> anyhow::Result<()>
             remarks: export.remarks.clone(),
         };
         let writer = Writer::new(header, &export.events, spans.into_ranges());
-        let checksum = Box::pin(export.save(&verified.log, writer, args.file.as_deref())).await?;
+        let checksum = export.save(&verified.log, writer, args.file.as_deref()).await?;
         export.report(args.file.is_some().then_some(global.output), checksum)?;
         if verified.report.findings.is_empty() {
             return Ok(());
@@ -87,7 +87,7 @@ impl Export {
         let key = SearchKey::CorrelationId(trace::checked(id.clone())?);
         let query = Query { key, since: None, topics: args.topics.clone(), limit: EVENTS_MAX };
         let admin = client.admin();
-        let found = Box::pin(trace::find_events(&admin, &query)).await?;
+        let found = trace::find_events(&admin, &query).await?;
         let denied = found.denied.len();
         let failure = if let Some(problem) = found.problems.first() {
             Some((UNAVAILABLE, format!("cannot search {}: {}", problem.subject, problem.error)))
@@ -117,7 +117,7 @@ impl Export {
             let count = args.topics.len();
             self.remarks.push(format!("only {count} chosen topic(s) were searched for events"));
         }
-        let topics = Box::pin(admin.list_topics()).await?;
+        let topics = admin.list_topics().await?;
         let ids: BTreeMap<_, _> = topics.into_iter().map(|it| (it.name, it.topic_id)).collect();
         for event in found.events {
             let topic = event.record.topic.to_string();
@@ -175,7 +175,7 @@ impl Export {
             }
             Ok(out.write_all(&writer.take_output())?)
         });
-        Box::pin(copy).await?;
+        copy.await?;
         let (rest, checksum) = writer.finish();
         out.write_all(&rest)?;
         out.flush()?;

@@ -63,7 +63,7 @@ impl Log {
         for (index, range) in ranges() {
             let reader = self.client.reader(TopicName::AUDIT).partitions([*index]);
             let reader = reader.from(Start::Offset(range.start)).until(End::Offset(range.end));
-            let mut reader = Box::pin(reader.open()).await?;
+            let mut reader = reader.open().await?;
             let partition = format!("{}/{index}", TopicName::AUDIT);
             while let Some(record) = reader.next().await {
                 match record {
@@ -84,7 +84,7 @@ impl Log {
         if self.offsets.values().all(|range| range.start == 0) {
             return Ok(None);
         }
-        let topic = Box::pin(self.client.admin().describe_topic(TopicName::AUDIT)).await?;
+        let topic = self.client.admin().describe_topic(TopicName::AUDIT).await?;
         let retention = topic.config.iter().find(|entry| entry.key == "retention-time");
         let retention = retention.and_then(|entry| start_point::duration(&entry.value).ok());
         let retention_ms = retention.and_then(|it| i64::try_from(it.as_millis()).ok());
@@ -100,8 +100,8 @@ pub(super) async fn verify(
     mut visit: impl FnMut(&Line),
 ) -> anyhow::Result<Verified> {
     // The heads are read first: a node reports a head only after the topic has that record.
-    let described = Box::pin(client.admin().describe_audit(true)).await?;
-    let log = match Box::pin(Log::open(client, Start::Earliest)).await? {
+    let described = client.admin().describe_audit(true).await?;
+    let log = match Log::open(client, Start::Earliest).await? {
         Some(log) => log,
         None if described.heads.is_empty() => return Err(not_found()),
         None => Log { client: client.clone(), offsets: BTreeMap::new() },
@@ -121,7 +121,7 @@ pub(super) async fn verify(
         }
         Ok(())
     };
-    Box::pin(log.scan("verifying", check)).await?;
+    log.scan("verifying", check).await?;
     let (unflushed_nodes, is_enabled) = (described.unflushed_nodes, described.is_enabled);
     Ok(Verified { log, report: verifier.finish(), deletable_before, unflushed_nodes, is_enabled })
 }

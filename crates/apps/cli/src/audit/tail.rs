@@ -42,8 +42,8 @@ pub(super) fn run(global: &Global, args: &AuditTailArgs) -> anyhow::Result<()> {
         tail.print_recent()?;
     } else {
         connect::block_on(async {
-            let client = Box::pin(connect::client(global)).await?;
-            Box::pin(tail.read_cluster(&client)).await
+            let client = connect::client(global).await?;
+            tail.read_cluster(&client).await
         })?;
     }
     if tail.unreadable > 0 {
@@ -73,16 +73,16 @@ impl Tail<'_> {
             None if self.has_filter() && self.args.count > 0 => Start::Earliest,
             None => Start::Last(self.args.count.into()),
         };
-        let log = Box::pin(Log::open(client, start)).await?.ok_or_else(log::not_found)?;
-        Box::pin(log.scan("reading", |stored, position| self.keep(stored, position))).await?;
+        let log = Log::open(client, start).await?.ok_or_else(log::not_found)?;
+        log.scan("reading", |stored, position| self.keep(stored, position)).await?;
         self.print_recent()?;
-        if self.args.follow { Box::pin(self.follow(client, &log)).await } else { Ok(()) }
+        if self.args.follow { self.follow(client, &log).await } else { Ok(()) }
     }
 
     async fn follow(&mut self, client: &Client, log: &Log) -> anyhow::Result<()> {
         let ends = log.offsets.iter().map(|(index, range)| (*index, range.end));
         let reader = client.reader(TopicName::AUDIT).start_offsets(ends);
-        let mut reader = Box::pin(reader.on_out_of_range(OutOfRange::Earliest).open()).await?;
+        let mut reader = reader.on_out_of_range(OutOfRange::Earliest).open().await?;
         let (mut stop, mut gone) = (pin!(stop_signal()), pin!(output::reader_gone()));
         loop {
             let record = tokio::select! {

@@ -75,8 +75,8 @@ pub(super) fn run(global: &Global, args: &AuditVerifyArgs) -> anyhow::Result<()>
 
 fn read_cluster(global: &Global, heads: BTreeSet<Anchor>) -> anyhow::Result<Verified> {
     connect::block_on(async {
-        let client = Box::pin(connect::client(global)).await?;
-        Box::pin(log::verify(&client, heads, |_| {})).await
+        let client = connect::client(global).await?;
+        log::verify(&client, heads, |_| {}).await
     })
 }
 

@@ -90,7 +90,7 @@ async fn settle_gaps(client: &Client, plan: &Plan) {
         return;
     }
     let letters = DeadLetters::new(client);
-    if let Err(error) = Box::pin(letters.settle_erased(&topics)).await {
+    if let Err(error) = letters.settle_erased(&topics).await {
         output::note(&format!("warning: unused offsets may count as open dead letters: {error}"));
     }
 }

@@ -223,7 +223,7 @@ async fn take(admin: &Admin, step: &Step) -> quipu_client::Result<()> {
                 None => Ok(()),
             }
         }
-        Step::CreateQueue(it) => Box::pin(admin.queues().declare(it.clone())).await.map(drop),
+        Step::CreateQueue(it) => admin.queues().declare(it.clone()).await.map(drop),
         Step::ChangeQueue(it) => {
             admin.queues().alter(&it.topic, &it.name, it.settings.clone()).await.map(drop)
         }

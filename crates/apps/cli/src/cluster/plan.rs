@@ -121,7 +121,7 @@ pub(super) async fn plan(
     is_pruned: bool,
 ) -> quipu_client::Result<Plan> {
     let mut plan = Plan::default();
-    let new_rule = Box::pin(plan.compare_name_rule(admin, topology)).await?;
+    let new_rule = plan.compare_name_rule(admin, topology).await?;
     let policies = admin.list_policies().await?;
     let policies: BTreeMap<&str, &Policy> =
         policies.iter().map(|policy| (policy.pattern.as_str(), policy)).collect();
@@ -157,12 +157,12 @@ pub(super) async fn plan(
             }
             Some(present) => plan.compare_topic(admin, spec, present, is_pruned).await?,
         }
-        queues.extend(Box::pin(plan.compare_queues(admin, spec, is_compacted, is_pruned)).await?);
+        queues.extend(plan.compare_queues(admin, spec, is_compacted, is_pruned).await?);
     }
     let existing = topics.keys().copied().collect();
-    Box::pin(plan.compare_aliases(admin, topology, existing, is_pruned)).await?;
-    Box::pin(plan.compare_access(admin, topology, is_pruned)).await?;
-    Box::pin(plan.compare_quotas(admin, topology, is_pruned)).await?;
+    plan.compare_aliases(admin, topology, existing, is_pruned).await?;
+    plan.compare_access(admin, topology, is_pruned).await?;
+    plan.compare_quotas(admin, topology, is_pruned).await?;
     let declared: BTreeSet<&str> = topology.topics.iter().map(|it| it.name.as_str()).collect();
     let kept: BTreeSet<&str> = topology.policies.iter().map(|it| it.pattern.as_str()).collect();
     let topics = topics.values().filter(|topic| !declared.contains(topic.name.as_str()));

@@ -64,7 +64,7 @@ impl<'a> Writer<'a> {
             if self.written.contains(&key) || self.unknown.contains(&key) {
                 continue;
             }
-            if let Some(schema) = Box::pin(find(key)).await? {
+            if let Some(schema) = find(key).await? {
                 let id = schema.id.filter(|_| matches!(key, SchemaKey::Id(_)));
                 self.line(&Control::Schema(Schema { id, ..schema }))?;
                 self.written.insert(key);

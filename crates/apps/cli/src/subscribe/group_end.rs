@@ -78,7 +78,7 @@ impl GroupEnd {
         let own = consumer.positions();
         if !self.is_reached_with(&own) && Instant::now() >= self.next_request {
             let is_shared = self.ends.keys().any(|at| !own.contains_key(at));
-            match Box::pin(self.refresh(is_shared.then(|| consumer.group()))).await {
+            match self.refresh(is_shared.then(|| consumer.group())).await {
                 Err(error) if !error.is_unavailable() => return Err(error.into()),
                 _ => self.next_request = Instant::now() + REQUEST_INTERVAL,
             }
@@ -115,7 +115,7 @@ async fn offsets(
 ) -> quipu_client::Result<BTreeMap<TopicPartition, u64>> {
     let mut offsets = BTreeMap::new();
     for (topic, _) in topics {
-        for (index, found) in Box::pin(client.reader(topic).from(at).find_starts()).await? {
+        for (index, found) in client.reader(topic).from(at).find_starts().await? {
             offsets.insert(TopicPartition::new(topic.clone(), index), found);
         }
     }

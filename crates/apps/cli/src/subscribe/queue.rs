@@ -137,7 +137,7 @@ impl Subscription {
             }
             // The backlog includes the records behind an open transaction, which is the end here.
             let reader = self.client.reader(&queue.queue.topic).from(Start::Latest);
-            let ends = Box::pin(reader.find_starts()).await?;
+            let ends = reader.find_starts().await?;
             if cursors.iter().any(|(index, cursor)| ends.get(index).is_none_or(|end| cursor < end))
             {
                 return Ok(false);
@@ -149,7 +149,7 @@ impl Subscription {
     /// Returns whether the dead letter is stored.
     async fn dead_letter(&self, locked: &Locked) -> bool {
         let failure = quipu_worker::Failure::lock_expired();
-        let stored = Box::pin(self.dead_letters.settle(locked, failure)).await;
+        let stored = self.dead_letters.settle(locked, failure).await;
         let result = match &stored {
             Ok(_) => "is now a dead letter".to_owned(),
             Err(error) => format!("its dead letter cannot be stored: {error}"),

@@ -116,7 +116,7 @@ type NodeReport = (ClusterDescription, Vec<TopicDescription>);
 async fn ask(admin: &Admin, node: NodeId) -> Result<NodeReport, String> {
     let both =
         async { tokio::try_join!(admin.describe_cluster_at(node), admin.list_topics_at(node)) };
-    Box::pin(within(both)).await
+    within(both).await
 }
 
 async fn groups(admin: &Admin) -> Vec<Result<GroupDescription, String>> {
@@ -133,7 +133,7 @@ async fn groups(admin: &Admin) -> Vec<Result<GroupDescription, String>> {
 }
 
 async fn within<T>(answer: impl Future<Output = quipu_client::Result<T>>) -> Result<T, String> {
-    Box::pin(within_time(RESPONSE_TIMEOUT, answer)).await
+    within_time(RESPONSE_TIMEOUT, answer).await
 }
 
 async fn within_time<T>(

@@ -113,9 +113,7 @@ impl Selected {
             problem
         };
         while let Some(next) = self.next().await.map_err(|problem| after(count, problem))? {
-            Box::pin(settle(&next))
-                .await
-                .map_err(|(more, error)| after(count + more, error.into()))?;
+            settle(&next).await.map_err(|(more, error)| after(count + more, error.into()))?;
             count += next.len();
             for DeadLetter { record, .. } in next.iter().take(TRACES_MAX - traces.len()) {
                 let Some(envelope) = Content::new(record, &<_>::default()).envelope() else {
@@ -175,9 +173,8 @@ pub(crate) async fn redrive(viewer: &Viewer) -> Result<Reply> {
         let (mut readers, mut obstacles) = (dead.readers(audience), BTreeMap::new());
         while let Some(next) = selected.next().await? {
             for letter in &next {
-                let has_event = Box::pin(dead.finds_event(letter)).await?;
-                let unread =
-                    if has_event { Box::pin(readers.why_unread(letter)).await? } else { None };
+                let has_event = dead.finds_event(letter).await?;
+                let unread = if has_event { readers.why_unread(letter).await? } else { None };
                 if has_event && matches!(unread, None | Some(Unread::NoMembers { .. })) {
                     selected.include(letter);
                 }

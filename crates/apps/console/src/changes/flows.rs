@@ -25,7 +25,7 @@ pub(crate) async fn send(viewer: &Viewer) -> Result<Reply> {
     };
     let target = viewer.hidden(&["key", "verb"]);
     let act = async |is_confirmed: bool| {
-        let (verb, instance) = (verb(viewer)?, Box::pin(flow.get_even_if_undefined(&key)).await?);
+        let (verb, instance) = (verb(viewer)?, flow.get_even_if_undefined(&key).await?);
         // An instance may run further steps after the preview, but the verb must mean the same.
         let seen =
             format!("{} {}", instance.state, instance.failed_step.as_deref().unwrap_or_default());
@@ -35,7 +35,7 @@ pub(crate) async fn send(viewer: &Viewer) -> Result<Reply> {
             return Err(Problem::invalid("seen", why).status(StatusCode::CONFLICT));
         }
         if is_confirmed {
-            let state = Box::pin(flow.send(&key, verb, None)).await?;
+            let state = flow.send(&key, verb, None).await?;
             let text = html! { "The state is now " (status(state)) };
             return Ok(Outcome::done(text, Some(Url::instance(flow.name(), &key))));
         }

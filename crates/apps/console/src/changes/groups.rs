@@ -15,8 +15,7 @@ use crate::url::Url;
 use crate::viewer::{Reply, Viewer};
 
 pub(crate) async fn reset(viewer: &Viewer) -> Result<Reply> {
-    let (group, chosen) =
-        (Box::pin(in_full(&viewer.admin, &viewer.name)).await?, viewer.text("topic"));
+    let (group, chosen) = (in_full(&viewer.admin, &viewer.name).await?, viewer.text("topic"));
     let mut topics = BTreeSet::from_iter(
         group.partitions.iter().map(|it| it.topic.as_str()).filter(|it| !it.is_empty()),
     );
@@ -59,7 +58,7 @@ pub(crate) async fn reset(viewer: &Viewer) -> Result<Reply> {
 async fn ids(viewer: &Viewer, topics: BTreeSet<&str>) -> Result<String> {
     let mut ids = String::new();
     for topic in topics {
-        ids += &Box::pin(framework::current_topic(viewer.client(), topic)).await?.id.to_string();
+        ids += &framework::current_topic(viewer.client(), topic).await?.id.to_string();
     }
     Ok(ids)
 }
@@ -73,8 +72,8 @@ async fn preview(
         (selection::position(viewer, "to")?.unwrap_or_default(), selection::partitions(viewer)?);
     let (mut moves, mut again, mut skipped) = (Vec::new(), 0, 0);
     for topic in topics {
-        Box::pin(framework::current_topic(viewer.client(), topic)).await?;
-        let after = Box::pin(positions(viewer.client(), topic, to, |_| {})).await?;
+        framework::current_topic(viewer.client(), topic).await?;
+        let after = positions(viewer.client(), topic, to, |_| {}).await?;
         for it in group.partitions.iter().filter(|it| {
             it.topic == *topic && (partitions.is_empty() || partitions.contains(&it.partition))
         }) {

@@ -73,10 +73,8 @@ pub(crate) async fn publish(viewer: &Viewer) -> Result<Reply> {
 /// The fields for an event like a stored one.
 async fn similar(viewer: &Viewer) -> Result<[String; 4]> {
     let record = selection::record(viewer).await?;
-    let content = Content::new(
-        &record,
-        &Box::pin(viewer.session.decoder.resolve(std::slice::from_ref(&record))).await,
-    );
+    let content =
+        Content::new(&record, &viewer.session.decoder.resolve(std::slice::from_ref(&record)).await);
     if content.key.iter().chain(&content.value).any(|it| matches!(it.form, Form::Hex)) {
         return Err(Problem::invalid(
             "at",
@@ -125,10 +123,8 @@ async fn preview(
         value,
         headers,
     };
-    let content = Content::new(
-        &record,
-        &Box::pin(viewer.session.decoder.resolve(std::slice::from_ref(&record))).await,
-    );
+    let content =
+        Content::new(&record, &viewer.session.decoder.resolve(std::slice::from_ref(&record)).await);
     let preview = html! {
         dl {
             dt { "Key" } dd.mono { (content.key.as_ref().map_or("none", |it| &it.text)) }

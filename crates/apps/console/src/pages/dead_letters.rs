@@ -63,7 +63,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
             (parts::header(None, "Dead letters", &line, "")) (parts::silent(&summary))
             @if name.is_empty() { @if summary.is_complete() { (none()) } } @else {
                 (parts::tabs("Dead-letter topics", tabs))
-                @if viewer.session.may(&permission).await { (Box::pin(causes(viewer, name)).await?) }
+                @if viewer.session.may(&permission).await { (causes(viewer, name).await?) }
                 @else { (parts::empty("lock", "You may not read these dead letters", &format!("Reading them needs the permission {permission}."), "")) }
             }
         },
@@ -90,7 +90,7 @@ async fn causes(viewer: &Viewer, topic: &str) -> Result<Markup> {
     let (url, selected) = (Url::dead_letters(topic), viewer.text("cause"));
     while let Some(next) = letters.next().await? {
         let records = Vec::from_iter(next.iter().map(|it| it.record.clone()));
-        let schemas = Box::pin(viewer.session.decoder.resolve(&records)).await;
+        let schemas = viewer.session.decoder.resolve(&records).await;
         for letter in &next {
             let cause = Cause::of(letter);
             let (is_selected, needs) = (cause.id() == selected, to_redrive(&cause.topic));

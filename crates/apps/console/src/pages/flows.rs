@@ -49,7 +49,7 @@ pub(crate) async fn list(viewer: &Viewer) -> Result<Reply> {
 
 pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let (name, flow) = (&viewer.name, viewer.session.flow(&viewer.name)?);
-    let ((version, definition), url) = (Box::pin(flow.definition()).await?, Url::flow(name));
+    let ((version, definition), url) = (flow.definition().await?, Url::flow(name));
     let is_unfinished = viewer.text("state") == "unfinished";
     let wanted: Option<FlowState> = if is_unfinished { None } else { viewer.get("state")? };
     let (since, flags) = match wanted {
@@ -69,7 +69,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         a.button.on[viewer.text("from") == from] href=(viewer.url(&["state"]).with("from", from)) { (parts::sentence(label)) }
     });
     let queues = html! { a.button href=(Url::topic(flow.store()).join("queues")) { "Queues" } };
-    let instances = Box::pin(instances(viewer, &flow, filter)).await?;
+    let instances = instances(viewer, &flow, filter).await?;
     Reply::page(
         name,
         Some(5),

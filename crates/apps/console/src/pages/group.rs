@@ -19,7 +19,7 @@ const MEMBERS_MAX: usize = 200;
 
 pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let (name, url) = (&viewer.name, Url::group(&viewer.name));
-    let group = match Box::pin(in_full(&viewer.admin, name)).await {
+    let group = match in_full(&viewer.admin, name).await {
         // A dead letter does not record whether its reader was a group or a queue.
         Err(error) if error.is_not_found() => {
             return Ok(Reply::Redirect(super::queues::by_name(viewer).await.ok_or(error)?));
@@ -62,7 +62,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
             (parts::header(Some(("Groups", "/groups")), name, &format!("quipu group describe {}", shown::quoted(name)), buttons))
             (parts::silent(&summary))
             @if let Some(worst) = worst {
-                @if let Some(delay) = Box::pin(transactions::as_cause(viewer, worst)).await { (Tone::Warning.notice(delay)) }
+                @if let Some(delay) = transactions::as_cause(viewer, worst).await { (Tone::Warning.notice(delay)) }
                 (Tone::Warning.notice(cause(&group, worst, groups::pace(&figures))))
             }
             div.figures {

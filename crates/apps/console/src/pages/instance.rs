@@ -33,7 +33,7 @@ pub(crate) fn label(verb: &str) -> &'static str {
 
 pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let flow = viewer.session.flow(&viewer.name)?;
-    let instance = Box::pin(flow.get_even_if_undefined(&viewer.text("key"))).await?;
+    let instance = flow.get_even_if_undefined(&viewer.text("key")).await?;
     let Instance { id, key, state, started_at, .. } = &instance;
     let (parent, needs) = (Url::flow(flow.name()), [format!("publish:{}", flow.store())]);
     let buttons = html! { @for verb in instance.verbs.iter().rev() {

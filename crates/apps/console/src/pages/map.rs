@@ -221,7 +221,7 @@ impl Graph {
 }
 
 pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
-    let (graph, centre) = (Box::pin(Graph::load(viewer)).await?, viewer.text("service"));
+    let (graph, centre) = (Graph::load(viewer).await?, viewer.text("service"));
     let mut columns = graph.columns(&centre);
     columns.retain(|column| !column.names.is_empty());
     let rows = columns.iter().map(|column| column.names.len()).max().unwrap_or(0);

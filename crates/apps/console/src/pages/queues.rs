@@ -75,7 +75,7 @@ pub(crate) async fn named(viewer: &Viewer) -> Result<Status> {
 
 /// The page of the queues with the name in the path, if there are any.
 pub(super) async fn by_name(viewer: &Viewer) -> Option<Url> {
-    match &Box::pin(viewer.client().queues().list(None, Some(&viewer.name))).await.ok()?[..] {
+    match &viewer.client().queues().list(None, Some(&viewer.name)).await.ok()?[..] {
         [] => None,
         [queue] => Some(Url::queue(&queue.topic, &queue.name)),
         _ => Some(Url::new("/queues").with("q", &viewer.name)),

@@ -30,7 +30,7 @@ const HEADERS_MAX: usize = 100;
 
 pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let record = selection::record(viewer).await?;
-    let schemas = Box::pin(viewer.session.decoder.resolve(std::slice::from_ref(&record))).await;
+    let schemas = viewer.session.decoder.resolve(std::slice::from_ref(&record)).await;
     let (content, at, topic) =
         (Content::new(&record, &schemas), viewer.text("at"), Url::topic(&record.topic));
     let (envelope, letter) = (content.envelope(), DeadLetter::read(record.clone()));
@@ -128,7 +128,7 @@ async fn groups(viewer: &Viewer, record: &Record) -> Result<Markup> {
     let groups = Summary::named(viewer.client(), &[record.topic.to_string()], &[]).await?.groups;
     let positions =
         join_all(groups.keys().take(GROUPS_MAX).map(|name| viewer.admin.fetch_offsets(name))).await;
-    let failed = Box::pin(failed_groups(viewer, record)).await?;
+    let failed = failed_groups(viewer, record).await?;
     let partition = TopicPartition::new(&*record.topic, record.partition);
     Ok(html! { @if !groups.is_empty() {
         h2 { "Groups" @if groups.len() > GROUPS_MAX { a href=(Url::topic(&record.topic).join("groups")) { "All " (groups.len()) } } }

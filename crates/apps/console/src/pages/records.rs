@@ -151,13 +151,13 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         html! {
             (head) (tools(viewer, topic.partitions.len()))
             div #volume data-src=(volume) data-every=[viewer.has("live").then_some(15)] data-lazy {}
-            (Box::pin(step(viewer)).await.unwrap_or_else(|problem| parts::problem(&problem)))
+            (step(viewer).await.unwrap_or_else(|problem| parts::problem(&problem)))
         },
     )
 }
 
 pub(crate) async fn rows(viewer: &Viewer) -> Result<Reply> {
-    Box::pin(step(viewer)).await.map(Reply::Part)
+    step(viewer).await.map(Reply::Part)
 }
 
 /// The parameters of the view, except some.

@@ -34,7 +34,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
             Reply::Redirect(url)
         });
     }
-    let mut hits = Vec::from_iter(Box::pin(names(viewer)).await?);
+    let mut hits = Vec::from_iter(names(viewer).await?);
     hits.sort_by_key(|((name, _), _)| (*name != text, name.len()));
     let mut exact = hits.iter().filter(|((name, _), _)| *name == text);
     match (exact.next(), exact.next()) {

@@ -121,7 +121,7 @@ pub(crate) async fn stream(viewer: &Viewer) -> Result<Reply> {
     }
     let (events, url) = (page?.events, Url::stream(store, &name));
     let last = events.last().and_then(Record::revision).unwrap_or(head);
-    let schemas = Box::pin(viewer.session.decoder.resolve(&events)).await;
+    let schemas = viewer.session.decoder.resolve(&events).await;
     let line = format!("quipu stream read {store} {}", shown::quoted(&name));
     Reply::page(
         &name,
@@ -138,7 +138,7 @@ pub(crate) async fn stream(viewer: &Viewer) -> Result<Reply> {
                         @else if from > 1 { a.button href=(url.with("from", from.saturating_sub(count).max(1))) { "Older events" } a.button href=(url.with("from", 1)) { "First events" } }
                     }
                 }
-                section { (Box::pin(snapshot(viewer, &name, head)).await) }
+                section { (snapshot(viewer, &name, head).await) }
             }
         },
     )

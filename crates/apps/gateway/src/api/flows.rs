@@ -30,15 +30,15 @@ struct Arguments {
 pub(super) async fn apply(call: Call) -> Result<Response> {
     let text = str::from_utf8(&call.body)
         .map_err(|_| Problem::invalid("body", "send the definition as YAML or JSON, in UTF-8"))?;
-    let applied = Box::pin(call.flow()?.apply(text)).await?;
+    let applied = call.flow()?.apply(text).await?;
     let status = if applied.is_new { StatusCode::CREATED } else { StatusCode::OK };
     Ok((status, document(&json!(applied))).into_response())
 }
 
 pub(super) async fn describe(call: Call) -> Result<Response> {
     let flow = call.flow()?;
-    let (version, definition) = Box::pin(flow.definition()).await?;
-    let actions = Box::pin(flow.actions()).await?;
+    let (version, definition) = flow.definition().await?;
+    let actions = flow.actions().await?;
     Ok(document(&json!({ "version": version, "definition": *definition, "actions": actions })))
 }
 
@@ -87,7 +87,7 @@ pub(super) async fn list(call: Call) -> Result<Response> {
 }
 
 pub(super) async fn get(call: Call) -> Result<Response> {
-    Ok(document(&json!(Box::pin(call.flow()?.get(&id(&call))).await?)))
+    Ok(document(&json!(call.flow()?.get(&id(&call)).await?)))
 }
 
 pub(super) async fn send(call: Call) -> Result<Response> {
@@ -102,7 +102,7 @@ pub(super) async fn send(call: Call) -> Result<Response> {
         ("skip", None, None, None) => Verb::Skip,
         _ => return Err(Problem::invalid("verb", format_args!("send {example}"))),
     };
-    let state = Box::pin(call.flow()?.send(&id(&call), verb, call.idempotency_key()?)).await?;
+    let state = call.flow()?.send(&id(&call), verb, call.idempotency_key()?).await?;
     Ok(document(&json!({ "state": state })))
 }
 

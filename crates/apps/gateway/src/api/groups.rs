@@ -26,7 +26,7 @@ pub(super) async fn receive(call: Call) -> Result<Response> {
     let wait = wait_time(query.one::<String>("wait")?.as_deref())?;
     let (deadline, stopping) = (Instant::now() + wait, call.tasks.token());
     let (lines, extent, skipped) = loop {
-        let (mut extent, skipped) = Box::pin(unread(&call, &topic)).await?;
+        let (mut extent, skipped) = unread(&call, &topic).await?;
         let had_lag = skipped > 0 || !extent.is_empty();
         let lines = page::take(&call.session, &mut extent, limit, Vec::new()).await?;
         if lines.is_empty() && had_lag {
@@ -84,7 +84,7 @@ async fn unread(call: &Call, topic: &str) -> Result<(Extent, u64)> {
         // This fixes `from`, also for the callers that read other partitions, and makes the group and
         // its lag visible before the first ack.
         page::resume(&mut extent.clone(), &extent.find(from).await?).await?;
-        offsets = Box::pin(positions(client, topic, from, |_| {})).await?;
+        offsets = positions(client, topic, from, |_| {}).await?;
         advance(call, &Cursor { topic: extent.id, offsets: offsets.clone() }).await?;
         extent = Extent::of(client, topic, &partitions).await?;
     }

@@ -63,7 +63,7 @@ pub(super) async fn take(
                 } else {
                     std::mem::take(&mut fetched)
                 };
-                let schemas = Box::pin(decoder.resolve(&records)).await;
+                let schemas = decoder.resolve(&records).await;
                 for record in &records {
                     let json = serde_json::to_string(&Document::decoded(record, &schemas))
                         .expect("a document is JSON");
@@ -103,5 +103,5 @@ pub(super) fn fitting(documents: impl Iterator<Item = impl Serialize>) -> Vec<St
 pub(super) async fn tail(session: &Session, extent: &Extent) -> Result<Reader> {
     let reader = session.client.reader(&extent.topic).partitions(extent.ranges.keys().copied());
     let reader = reader.start_offsets(extent.ends().offsets).buffer_bytes(1).fetch_bytes(64 << 10);
-    Ok(Box::pin(reader.max_wait(Duration::from_secs(2)).give_up_after(CLUSTER_WAIT).open()).await?)
+    Ok(reader.max_wait(Duration::from_secs(2)).give_up_after(CLUSTER_WAIT).open().await?)
 }

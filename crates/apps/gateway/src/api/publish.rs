@@ -56,13 +56,13 @@ pub(super) async fn event(call: Call) -> Result<Response> {
     }
     let (mut record, queues) = (draft.into_record(name.as_str()), session.client.queues());
     if let Some(due) = due {
-        record = Box::pin(queues.delay(record, due)).await?;
+        record = queues.delay(record, due).await?;
     }
     let mut awaited = None;
     if let Some((queue, wait)) = handled_by {
         let event_type =
             exchange.header("ce-type").map(|it| percent_decode(it.as_bytes()).decode_utf8_lossy());
-        let handler = Box::pin(queues.handler(name, &queue, event_type.as_deref())).await?;
+        let handler = queues.handler(name, &queue, event_type.as_deref()).await?;
         let permit = if wait.is_zero() { None } else { Some(session.stream()?) };
         awaited = Some((handler, wait, permit));
         record = record.header(quipu_events::HANDLED_BY, queue);
@@ -71,7 +71,7 @@ pub(super) async fn event(call: Call) -> Result<Response> {
     // The event is stored, so nothing below may fail.
     let mut stored = position(&receipt, is_store);
     if due.is_some() {
-        stored["ticket"] = json!(Box::pin(queues.ticket(&receipt)).await.ok());
+        stored["ticket"] = json!(queues.ticket(&receipt).await.ok());
     }
     if let Some((queue, wait, _permit)) = awaited {
         let waiting = Box::pin(queues.wait_settled(&queue, &receipt, wait));
@@ -119,7 +119,7 @@ async fn create(call: &Call) -> Result<()> {
 /// Fails if the request needs a store, and the topic is none.
 async fn is_store(call: &Call) -> Result<bool> {
     let has_key = call.idempotency_key()?.is_some();
-    match Box::pin(framework::topic(&call.session.client, &call.name)).await {
+    match framework::topic(&call.session.client, &call.name).await {
         Ok(topic) if has_key && !topic.is_store => {
             let why = "only a store (streams=on) recognises a repeated request: omit the header, \
                        and give the event a ce-id by which its consumers can";

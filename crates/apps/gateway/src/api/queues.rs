@@ -40,7 +40,7 @@ pub(super) async fn declare(call: Call) -> Result<Response> {
     }
     let topic = if is_store { NewTopic::store } else { NewTopic::new };
     call.create(topic(&call.name)).await?;
-    let Declared { queue, is_new } = Box::pin(call.session.client.queues().declare(new)).await?;
+    let Declared { queue, is_new } = call.session.client.queues().declare(new).await?;
     let shown = json!({ "queue": queue.name, "topic": queue.topic, "settings": queue.settings });
     let status = if is_new { StatusCode::CREATED } else { StatusCode::OK };
     Ok((status, document(&shown)).into_response())
@@ -59,7 +59,7 @@ fn setting(value: &Value) -> Option<String> {
 }
 
 pub(super) async fn delete(call: Call) -> Result<Response> {
-    Box::pin(call.session.client.queues().delete(&call.name, &call.item)).await?;
+    call.session.client.queues().delete(&call.name, &call.item).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
@@ -70,7 +70,7 @@ pub(super) async fn handling(call: Call) -> Result<Response> {
     let offset: u64 = query.one("offset")?.ok_or_else(|| missing("offset"))?;
     let wait = wait_time(query.one::<String>("wait")?.as_deref())?;
     let (_permit, queues) = (call.session.stream()?, client.queues());
-    let queue = Box::pin(queues.get(&call.name, &call.item)).await?;
+    let queue = queues.get(&call.name, &call.item).await?;
     let receipt = Receipt {
         topic: queue.topic.as_str().into(),
         partition,
@@ -85,6 +85,6 @@ pub(super) async fn handling(call: Call) -> Result<Response> {
 
 pub(super) async fn cancel(call: Call) -> Result<Response> {
     let ticket: Ticket = call.name.parse()?;
-    Box::pin(call.session.client.queues().cancel(&ticket)).await?;
+    call.session.client.queues().cancel(&ticket).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }

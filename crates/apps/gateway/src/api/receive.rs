@@ -141,9 +141,7 @@ pub(super) async fn poll(
         }
         // Waiting uses no job of the principal, and nothing is locked before a job is free.
         let taking = call.session.run(move || {
-            Box::pin(async move {
-                take(own, Box::pin(receiver.receive(max, Duration::ZERO)).await?).await
-            })
+            Box::pin(async move { take(own, receiver.receive(max, Duration::ZERO).await?).await })
         });
         if let Some((body, mut unsent)) = taking.await? {
             unsent.receipts.clear();
@@ -189,7 +187,7 @@ async fn take(call: Arc<Call>, locked: Vec<Locked>) -> Result<Taken> {
         return Unsent::new(&call, []).respond("records", &[], error).await;
     }
     let records = Vec::from_iter(locked.iter().map(|it| it.record.clone()));
-    let schemas = Box::pin(call.session.decoder.resolve(&records)).await;
+    let schemas = call.session.decoder.resolve(&records).await;
     let lines = page::fitting(locked.iter().map(|it| Delivery {
         record: Document::decoded(&it.record, &schemas),
         receipt: settle::print_receipt(it),

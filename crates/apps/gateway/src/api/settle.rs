@@ -56,11 +56,10 @@ pub(super) async fn settle(call: Call) -> Result<Response> {
         let why = format!("send at most {RECORDS_MAX} verdicts");
         return Err(Problem::invalid("body", why).with("limit", RECORDS_MAX));
     }
-    let topics = Box::pin(framework::topics_of(&call.session.client, &call.name)).await?;
+    let topics = framework::topics_of(&call.session.client, &call.name).await?;
     let items = Vec::from_iter(items.iter().map(|it| check(it, &call.item, &topics, &mut seen)));
     let settlements = Vec::from_iter(items.iter().flatten().map(|it| it.settlement.clone()));
-    let mut outcomes =
-        Box::pin(call.session.client.queues().settle(&settlements)).await.into_iter();
+    let mut outcomes = call.session.client.queues().settle(&settlements).await.into_iter();
     let finishing = Vec::from_iter(items.into_iter().map(|item| {
         let applied = item.and_then(|it| Ok((it, outcomes.next().expect("one for each")?)));
         finish(Arc::clone(&call), applied)
@@ -165,7 +164,7 @@ async fn dead_letter(call: Arc<Call>, item: Checked) -> Result<()> {
             dead_letters: settings.dead_letters.into(),
         })
     };
-    match Box::pin(reading).await {
+    match reading.await {
         Ok(locked) => Ok(call.session.dead_letters.settle(&locked, failure).await.map(drop)?),
         Err(problem) => {
             // Otherwise the caller could ack a record that has no dead letter.

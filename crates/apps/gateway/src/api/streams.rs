@@ -41,7 +41,7 @@ pub(super) async fn append(call: Call) -> Result<Response> {
         call.session.run(move || Box::pin(async move { parse(&own, encodes).await }))
     };
     // Encoding would look a missing store up for each event.
-    match Box::pin(framework::topic(&call.session.client, &call.name)).await {
+    match framework::topic(&call.session.client, &call.name).await {
         Ok(_) => {}
         Err(error) if error.is_not_found() && call.creates()? => {
             // An invalid body must not create it.
@@ -52,7 +52,7 @@ pub(super) async fn append(call: Call) -> Result<Response> {
     }
     let (expected, events) = parsed(encodes).await?;
     let streams = call.session.client.streams();
-    let appended = Box::pin(streams.append(&call.name, &call.item, expected, events)).await?;
+    let appended = streams.append(&call.name, &call.item, expected, events).await?;
     let mut stored = publish::position(&appended.receipt, true);
     stored["first_revision"] = json!(appended.first_revision);
     stored["last_revision"] = json!(appended.last_revision);
@@ -93,10 +93,10 @@ pub(super) async fn read(call: Call) -> Result<Response> {
     let Call { session, name, item, .. } = call;
     let streams = session.client.streams();
     let page = match from {
-        Some(from) => Box::pin(streams.read(&name, &item, from, max)).await?,
-        None => Box::pin(streams.last(&name, &item)).await?,
+        Some(from) => streams.read(&name, &item, from, max).await?,
+        None => streams.last(&name, &item).await?,
     };
-    let schemas = Box::pin(session.decoder.resolve(&page.events)).await;
+    let schemas = session.decoder.resolve(&page.events).await;
     let lines = page::fitting(page.events.iter().map(|it| Document::decoded(it, &schemas)));
     let (last, head) = (page.events[..lines.len()].last(), page.head);
     let (events, has_more) = (lines.join(","), last.is_some_and(|it| it.revision() < Some(head)));
@@ -109,6 +109,6 @@ pub(super) async fn delete(call: Call) -> Result<Response> {
         return Err(Problem::invalid("body", "send none, and pass the condition as ?expected="));
     }
     let expected = call.exchange.query.one("expected")?.unwrap_or(Expected::Exists);
-    Box::pin(call.session.client.streams().delete(&call.name, &call.item, expected)).await?;
+    call.session.client.streams().delete(&call.name, &call.item, expected).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }

@@ -77,7 +77,7 @@ pub(super) async fn receive(call: Call) -> Result<Response> {
 async fn queues(call: &Call) -> Result<(Poll, Vec<(String, String)>)> {
     let poll: Poll = call.object(r#"{"actions":["assign_bed"],"wait":"20s"}"#)?;
     let flow = call.flow()?;
-    let queues = Box::pin(flow.queues(&poll.actions)).await?;
+    let queues = flow.queues(&poll.actions).await?;
     // Otherwise the caller would run actions whose results it cannot store.
     call.require(&format!("publish:{}", flow.store())).await?;
     Ok((poll, queues))
@@ -147,7 +147,7 @@ pub(super) async fn report(call: Call) -> Result<Response> {
     let flow = call.flow()?;
     let (lock, key, task) = parse_receipt(&receipt, flow.store())?;
     call.run(|_| async move {
-        Box::pin(flow.report(&key, &task, &lock, outcome)).await?;
+        flow.report(&key, &task, &lock, outcome).await?;
         Ok(StatusCode::NO_CONTENT.into_response())
     })
     .await
@@ -157,7 +157,7 @@ pub(super) async fn report(call: Call) -> Result<Response> {
 async fn keep(call: &Call, receipt: &str, pause: Option<Duration>) -> Result<Response> {
     let (lock, ..) = parse_receipt(receipt, call.flow()?.store())?;
     let settlement = pause.map_or_else(|| lock.renew(), |pause| lock.defer(pause));
-    match Box::pin(call.session.client.queues().settle_one(settlement)).await? {
+    match call.session.client.queues().settle_one(settlement).await? {
         SettleOutcome::Done | SettleOutcome::Exhausted => {
             Ok(StatusCode::NO_CONTENT.into_response())
         }

@@ -24,11 +24,11 @@ const STEPS: u64 = 1_000;
 /// # Errors
 /// If the topics cannot be listed, or a topic that the query names is missing or may not be read.
 pub async fn run(admin: &Admin, query: &Query, findings: &RefCell<Findings>) -> Result<(), Error> {
-    let search = Box::pin(Search::start(admin, query, findings)).await?;
-    Box::pin(search.read_groups()).await;
-    Box::pin(search.read_dead_letter_topics()).await;
-    Box::pin(search.search_partitions()).await?;
-    Box::pin(search.read_queues()).await;
+    let search = Search::start(admin, query, findings).await?;
+    search.read_groups().await;
+    search.read_dead_letter_topics().await;
+    search.search_partitions().await?;
+    search.read_queues().await;
     Ok(())
 }
 
@@ -38,8 +38,8 @@ pub async fn find_events(
     query: &Query,
     findings: &RefCell<Findings>,
 ) -> Result<(), Error> {
-    let search = Box::pin(Search::start(admin, query, findings)).await?;
-    Box::pin(search.search_partitions()).await
+    let search = Search::start(admin, query, findings).await?;
+    search.search_partitions().await
 }
 
 struct Search<'a> {
@@ -57,13 +57,13 @@ impl<'a> Search<'a> {
         findings: &'a RefCell<Findings>,
     ) -> Result<Self, Error> {
         for topic in &query.topics {
-            Box::pin(admin.describe_topic(topic)).await?;
+            admin.describe_topic(topic).await?;
         }
         Ok(Self { admin, query, findings, unavailable: RefCell::default() })
     }
 
     async fn search_partitions(&self) -> Result<(), Error> {
-        let partitions = Box::pin(self.partitions()).await?;
+        let partitions = self.partitions().await?;
         self.findings.borrow_mut().steps = STEPS * partitions.len() as u64;
         let searches = stream::iter(partitions)
             .map(|(partition, shard)| Box::pin(self.search(partition, shard)))
@@ -78,7 +78,7 @@ impl<'a> Search<'a> {
         };
         let names = groups.into_iter().map(|it| it.group).filter(|name| name != GROUP);
         let read = |name: String| async move {
-            match Box::pin(self.admin.describe_group(&name)).await {
+            match self.admin.describe_group(&name).await {
                 Ok(group) => self.add_group(&name, group),
                 // The group was just deleted.
                 Err(error) if error.is_not_found() => {}
@@ -102,7 +102,7 @@ impl<'a> Search<'a> {
                 self.findings.borrow().events.iter().filter(delivered).map(position),
             );
             for (partition, offset) in positions {
-                match Box::pin(client.handling(queue, partition, offset)).await {
+                match client.handling(queue, partition, offset).await {
                     Ok(handling) => {
                         let known = &mut self.findings.borrow_mut().queues;
                         let known = known.entry((queue.topic.clone(), partition, offset));
@@ -183,7 +183,7 @@ impl<'a> Search<'a> {
         let mut search = self.admin.search(partition.clone(), key.clone(), *since);
         let (mut offsets, mut undecodable) = (0_u64, 0_u64);
         while self.is_wanted(&partition.topic) {
-            let page = match Box::pin(search.next_page()).await {
+            let page = match search.next_page().await {
                 // The searches of other partitions used the quota until this call timed out.
                 Err(error) if waited_for_fetch_quota(&error) => continue,
                 page => page?,
