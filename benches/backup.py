@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures backup and restore on three nodes with default settings, with a directory as the target.
 
-    cargo build --release
+    cargo xtask setup --release && cargo build --release
     QUIPU_BIN=… python3 benches/backup.py [pause] [speed]
 
 A backup is compared with a flushed copy of its files, and a restore with three such copies, one for

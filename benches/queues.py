@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures queues on three nodes with default settings. RabbitMQ needs Go and Debian's rabbitmq-server.
 
-    cargo build --release && cargo build --release -p quipu-benches --bin queue_pace
+    cargo xtask setup --release && cargo build --release && cargo build --release -p quipu-benches --bin queue_pace
     python3 benches/queues.py --baseline OLDER_QUIPU [receive] [publish] [memory]
 
 The rounds of the contenders alternate. Each figure is a median, followed by the lowest and the highest.

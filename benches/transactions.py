@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures Kafka transactions on three nodes of Quipu and of Apache Kafka, with the Java client.
 
-    cargo build --release && python3 benches/transactions.py [--quipu BINARY]
+    cargo xtask setup --release && cargo build --release && python3 benches/transactions.py [--quipu BINARY]
 
 Each producer writes records of 100 bytes to three partitions and commits, one transaction at a time.
 Quipu flushes before it acknowledges, and Apache Kafka does not. Each system is first run until it stops

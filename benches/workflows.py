@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures streams, aggregates and flows on three nodes with default settings.
 
-    cargo build --release && cargo build --release -p quipu-benches --bin workflow_pace
+    cargo xtask setup --release && cargo build --release && cargo build --release -p quipu-benches --bin workflow_pace
     python3 benches/workflows.py --baseline OLDER_QUIPU [append] [steps] [load] [publish]
 
 Each figure is the median of the rounds, followed by the lowest and the highest.
