@@ -4,6 +4,9 @@ use anyhow::Result;
 
 use crate::{debug, run};
 
+/// A warning fails the run, but does not hide those of other crates.
+const DENY: &[&str] = &["--keep-going", "--", "-D", "warnings"];
+
 /// The code to lint.
 #[derive(Clone, Copy)]
 pub(crate) enum Targets {
@@ -30,18 +33,17 @@ pub(crate) fn arguments(targets: Targets) -> Vec<&'static str> {
         // choices therefore share their results.
         Targets::WithoutTests => &["--lib", "--bins", "--examples"],
     };
-    let deny: &[&str] = &["--", "-D", "warnings"];
-    debug::arguments("clippy", &[targets, deny].concat())
+    debug::arguments("clippy", &[targets, DENY].concat())
 }
 
 /// The arguments with which cargo lints `quipu` without the features of the debug build. No other
 /// task but a release compiles the code that replaces them.
 pub(crate) fn plain_arguments() -> Vec<&'static str> {
-    vec!["clippy", "--package=quipu", "--", "-D", "warnings"]
+    [&["clippy", "--package=quipu"], DENY].concat()
 }
 
 /// The arguments with which cargo checks the documentation, including that of private items.
 pub(crate) fn rustdoc_arguments() -> Vec<&'static str> {
     let deny = r#"--config=build.rustdocflags="-D warnings -A rustdoc::private-intra-doc-links""#;
-    debug::arguments("doc", &["--no-deps", "--document-private-items", deny])
+    debug::arguments("doc", &["--no-deps", "--document-private-items", "--keep-going", deny])
 }

@@ -3,8 +3,9 @@
 //! Nearly all of the compile time goes into parsing the same headers for each file. Parsing them
 //! only four times builds the library in a fifth of the time. `librocksdb-sys` links this library
 //! instead of compiling its own. There is one for debug builds and one for releases.
-//! `.cargo/rocksdb.toml` points plain `cargo` and editors to the best that exists. With `ROCKSDB_COMPILE=1`, `librocksdb-sys` compiles the library
-//! itself, and `ROCKSDB_LIB_DIR` selects a different library.
+//! `.cargo/rocksdb.toml` points plain `cargo` and editors to the best that exists. With
+//! `ROCKSDB_COMPILE=1`, `librocksdb-sys` compiles the library itself, and `ROCKSDB_LIB_DIR` selects
+//! a different library.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -68,7 +69,7 @@ const UNUSED: &[&str] = &[
 
 const FLAGS: &[&str] = &["-std=c++20", "-fPIC", "-ffunction-sections", "-fdata-sections", "-w"];
 
-/// Written by [`set_up`], included by `.cargo/config.toml`.
+/// Written by [`Library::set_up`], included by `.cargo/config.toml`.
 const SETTINGS: &str = ".cargo/rocksdb.toml";
 /// The placeholder value in `.cargo/no-rocksdb.toml`, which applies until setup has run.
 const NOT_SET_UP: &str = "run cargo xtask setup";
