@@ -15,6 +15,10 @@ use crate::{debug, fuzz, packages};
 /// A part that takes longer fails, and must be split. The time of its preparation does not count.
 pub(crate) const TIME_MAX: Duration = Duration::from_secs(40 * 60);
 
+/// How many long tests on real processes run concurrently. They put more load on their nodes than
+/// the quick ones.
+const PROCESSES_THREADS: usize = 3;
+
 /// A share of the long set that runs alone, and has one row in the results for each run.
 pub(crate) struct Part {
     pub(crate) name: &'static str,
@@ -265,6 +269,8 @@ fn long_tests(part: &str) -> Result<Vec<Job>> {
         suite.tests.retain(|test| part_of_test(&suite.name, test) == part);
         if part == "timed" || suite.name == CHAOS {
             suite.threads = Some(1);
+        } else if suite.name == PROCESSES {
+            suite.threads = Some(PROCESSES_THREADS);
         }
     }
     suites.retain(|suite| !suite.tests.is_empty());
