@@ -24,7 +24,7 @@ fn clients_are_given_what_they_are_promised() {
 }
 
 /// Runs a series of seeds that have the same features. `nth` maps a number to the simulator's seed.
-/// Each event must have its frequency per seed.
+/// Each event must happen as often as its frequency times the number of offsets.
 fn run_series(offsets: Range<u64>, nth: fn(u64) -> u64, frequencies: &[(Event, u64)]) {
     let count = offsets.end - offsets.start;
     let coverage = Vec::from_iter(frequencies.iter().map(|&(event, least)| (event, least * count)));
@@ -36,7 +36,7 @@ fn run_with_queues(offsets: Range<u64>) {
     run_series(offsets, |at| 4 * at + 3, &frequencies);
 }
 
-fn run_with_store(offsets: Range<u64>) {
+fn run_with_store(offsets: Range<u64>, nth: fn(u64) -> u64) {
     let frequencies = [
         (Event::StreamAppended, 30),
         (Event::StreamDuplicate, 5),
@@ -45,7 +45,7 @@ fn run_with_store(offsets: Range<u64>) {
         (Event::SlotChanged, 1),
         (Event::Adopted, 1),
     ];
-    run_series(offsets, |at| 8 * at + 6, &frequencies);
+    run_series(offsets, nth, &frequencies);
 }
 
 #[test]
@@ -55,13 +55,14 @@ fn records_that_leaders_compress_are_stored_once_and_in_order() {
 
 #[test]
 fn streams_are_linearizable() {
-    run_with_store(0..2);
+    // `cargo xtask planted` starts at 0, and those two seeds detect all its defects of streams.
+    run_with_store(0..2, |at| 24 * at + 6);
 }
 
 #[test]
 #[ignore = "long: a wide range of seeds"]
 fn streams_are_linearizable_in_many_seeds() {
-    run_with_store(2..2 + SEEDS);
+    run_with_store(0..SEEDS, |at| 8 * at + 6);
 }
 
 #[test]
