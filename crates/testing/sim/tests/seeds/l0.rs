@@ -5,6 +5,8 @@ use std::ops::Range;
 use quipu_runtime::seeds;
 use quipu_sim::{Plant, Trace, run_seed, run_seeds};
 
+use crate::check_found;
+
 const SEEDS_QUICK: u64 = 800;
 const SEEDS: u64 = 10_000;
 /// A planted bug must be detected within this many seeds.
@@ -80,19 +82,10 @@ fn every_kind_of_event_happens_often() {
 
 #[test]
 #[ignore = "long: it tests the simulator, not the product"]
-fn each_planted_fault_is_found() {
-    let missed: Vec<Plant> = Plant::HARMFUL
-        .into_iter()
-        .filter(|plant| {
-            let found = run_seeds(0..SEEDS_TO_FIND, 1, Some(*plant), &|| {});
-            match &found {
-                Err(failure) => println!("{plant}: {failure}\n"),
-                Ok(()) => println!("{plant}: missed"),
-            }
-            found.is_ok()
-        })
-        .collect();
-    assert!(missed.is_empty(), "not found within {SEEDS_TO_FIND} seeds: {missed:?}");
+fn planted_faults_are_found() {
+    check_found(&Plant::HARMFUL, SEEDS_TO_FIND, |seeds, threads, plant| {
+        run_seeds(seeds, threads, plant, &|| {})
+    });
 }
 
 /// Indexes are derived data and are rebuilt at startup.

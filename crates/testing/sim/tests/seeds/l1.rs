@@ -70,8 +70,8 @@ fn one_seed_gives_one_trace() {
 #[test]
 #[ignore = "long: it tests the simulator, not the product"]
 fn planted_faults_are_found() {
-    check_found(&Plant::QUICK, |plant| {
-        run_seeds(program(), 0..SEEDS_TO_FIND, 1, Some(plant), &|| {})
+    check_found(&Plant::QUICK, SEEDS_TO_FIND, |seeds, threads, plant| {
+        run_seeds(program(), seeds, threads, plant, &|| {})
     });
 }
 

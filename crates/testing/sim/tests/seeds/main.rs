@@ -7,14 +7,15 @@ mod l0;
 mod l1;
 mod l2;
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::ops::Range;
 use std::path::Path;
 use std::process::Command;
 
 use quipu_runtime::seeds;
-use quipu_sim::Failure;
 use quipu_sim::l1::{Census, Event};
+use quipu_sim::{Failure, Layer};
 
 fn program() -> &'static Path {
     Path::new(env!("CARGO_BIN_EXE_quipu-sim"))
@@ -63,15 +64,38 @@ fn check_traces(layer: &str, count: u64) {
     assert_eq!(u64::try_from(traces.len()), Ok(count), "different seeds produce different traces");
 }
 
-/// Checks that `run` fails with each of the planted bugs.
+/// Checks that each planted bug fails one of the first `count` seeds, and that the same seed passes
+/// without it. `run` takes the seeds, the number of threads, and the bug.
 #[expect(clippy::print_stdout, reason = "the test output shows how each bug was found")]
-fn check_found<P: Copy + Display, T, E: Display>(plants: &[P], run: impl Fn(P) -> Result<T, E>) {
+fn check_found<P: Copy + Display, T>(
+    plants: &[P],
+    count: u64,
+    run: impl Fn(Range<u64>, usize, Option<P>) -> Result<T, Failure>,
+) {
+    let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let mut missed = Vec::new();
+    let mut finders = BTreeSet::new();
     for &plant in plants {
-        match run(plant) {
-            Err(failure) => println!("{plant}: {failure}\n"),
+        match run(0..count, threads, Some(plant)) {
+            Err(failure) => {
+                println!("{plant}: {failure}\n");
+                finders.insert(failure.seed);
+            }
             Ok(_) => missed.push(plant.to_string()),
         }
     }
-    assert!(missed.is_empty(), "no seed found {missed:?}");
+    assert!(missed.is_empty(), "not found within {count} seeds: {missed:?}");
+
+    for seed in finders {
+        if let Err(failure) = run(seed..seed + 1, 1, None) {
+            panic!("without a planted bug, {failure}");
+        }
+    }
+}
+
+#[test]
+#[should_panic(expected = "without a planted bug, seed 0 failed")]
+fn a_seed_that_always_fails_detects_no_planted_bug() {
+    let failure = Failure { layer: Layer::L0, seed: 0, plant: None, reason: String::new() };
+    check_found(&["a bug"], 1, |_, _, _| Err::<(), _>(failure.clone()));
 }
