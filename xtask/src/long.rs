@@ -204,11 +204,11 @@ mod tests {
     use super::*;
     use crate::results::tests::row;
 
-    /// The first five parts, of which `timed` has never run.
+    /// The first five parts, of which `seeds-2` has never run.
     fn order(choice: &Choice, interrupted: &str) -> Vec<&'static str> {
         let results = Results::new(vec![
             row("static", "now", 1, Outcome::Passed),
-            row("seeds", "other", 3, Outcome::Passed),
+            row("seeds-1", "other", 3, Outcome::Passed),
             row("processes-1", "now", 4, Outcome::Failed),
             row("processes-2", "now", 2, Outcome::Skipped),
         ]);
@@ -221,12 +221,15 @@ mod tests {
     #[test]
     fn failed_parts_run_first_and_then_the_oldest() {
         let order = order(&Choice::Fitting(TIME_MAX), "none");
-        assert_eq!(order, ["processes-1", "timed", "processes-2", "seeds"]);
+        assert_eq!(order, ["processes-1", "seeds-2", "processes-2", "seeds-1"]);
     }
 
     #[test]
     fn a_run_of_all_parts_continues_where_it_was_interrupted() {
-        assert_eq!(order(&Choice::Open, "seeds"), ["seeds", "timed", "processes-2", "processes-1"]);
+        assert_eq!(
+            order(&Choice::Open, "seeds-1"),
+            ["seeds-1", "seeds-2", "processes-2", "processes-1"]
+        );
     }
 
     #[test]
@@ -239,9 +242,9 @@ mod tests {
         let cases: [&[&str]; 5] = [
             &["--long", "--minutes"],
             &["--long", "--minutes", "0"],
-            &["--long", "--minutes", "40", "seeds"],
+            &["--long", "--minutes", "40", "seeds-1"],
             &["--long", "no-such-part"],
-            &["--all", "seeds"],
+            &["--all", "seeds-1"],
         ];
         for args in cases {
             assert!(Choice::parse(args).is_err(), "{args:?}");

@@ -67,12 +67,8 @@ pub(crate) const PARTS: &[Part] = &[
             Step::Python(&python::OUTCOMES, &[]),
         ],
     },
-    Part {
-        name: "seeds",
-        about: "wide ranges of seeds for the simulators and models",
-        inputs: &[],
-        steps: &[Step::LongTests],
-    },
+    seeded("seeds-1", "wide ranges of seeds for storage and the models"),
+    seeded("seeds-2", "wide ranges of seeds for simulated clusters"),
     Part {
         name: "processes-1",
         about: "long tests on real nodes: clusters, groups and storage",
@@ -157,12 +153,18 @@ pub(crate) const PARTS: &[Part] = &[
     kubernetes("kubernetes-2", &[Step::Python(&python::KUBERNETES, &["--part", "2"])]),
     kubernetes("kubernetes-3", &[Step::Python(&python::KUBERNETES, &["--part", "3"])]),
     kubernetes("kubernetes-4", &[Step::Python(&python::KUBERNETES, &["--part", "4"])]),
-    planted("planted-1", "planted defects that simulators and unit tests must detect"),
+    planted("planted-1", "planted defects that tests without real nodes must detect"),
     planted("planted-2", "planted defects that tests on real nodes must detect"),
     planted("planted-3", "planted defects that chaos runs must detect"),
     planted("planted-4", "planted defects that chaos runs with transactions must detect"),
+    seeded("planted-5", "planted defects that the simulator must detect without clients"),
+    seeded("planted-6", "planted defects that the simulator must detect with clients"),
     Part { name: "fuzz", about: "every fuzz target", inputs: &[], steps: &[Step::Fuzzers] },
 ];
+
+const fn seeded(name: &'static str, about: &'static str) -> Part {
+    Part { name, about, inputs: &[], steps: &[Step::LongTests] }
+}
 
 const fn kubernetes(name: &'static str, steps: &'static [Step]) -> Part {
     Part { name, about: "scenarios of the chart on a real Kubernetes", inputs: OF_DEPLOY, steps }
@@ -174,6 +176,8 @@ const fn planted(name: &'static str, about: &'static str) -> Part {
 
 /// The suite of the chaos runs.
 const CHAOS: &str = "jepsen: runs";
+/// The suite of the simulator.
+const SIMULATOR: &str = "crates/testing/sim: seeds";
 
 /// The part of a test that is marked as long. Every test has one, so none can be forgotten.
 fn part_of_test(suite: &str, test: &str) -> &'static str {
@@ -192,18 +196,24 @@ fn part_of_test(suite: &str, test: &str) -> &'static str {
         CHAOS => "chaos-2",
         PROCESSES if starts_with_any(&["cluster::", "groups::", "storage::"]) => "processes-1",
         PROCESSES => "processes-2",
+        SIMULATOR if starts_with_any(&["l0::planted", "l1::planted"]) => "planted-5",
+        SIMULATOR if test.starts_with("l2::planted") => "planted-6",
+        SIMULATOR if starts_with_any(&["l1::", "l2::"]) => "seeds-2",
         // It compiles programs, and compares the compiler's messages.
         _ if test.starts_with("signatures::") => "static",
-        _ => "seeds",
+        _ => "seeds-1",
     }
 }
 
-fn part_of_plant(finder: Finder) -> &'static str {
+/// The part that runs `cargo xtask planted` for a defect, unless a long test plants it.
+fn part_of_plant(finder: Finder) -> Option<&'static str> {
     match finder {
-        Finder::Test("processes", _) => "planted-2",
-        Finder::Chaos(_) | Finder::Reads => "planted-3",
-        Finder::Transactions => "planted-4",
-        Finder::Test(..) => "planted-1",
+        // The simulator's own test repeats only one seed without the defect, and not all of them.
+        Finder::Test("seeds", test) if test.starts_with("l2::") => None,
+        Finder::Test("processes", _) => Some("planted-2"),
+        Finder::Chaos(_) | Finder::Reads => Some("planted-3"),
+        Finder::Transactions => Some("planted-4"),
+        Finder::Test(..) => Some("planted-1"),
     }
 }
 
@@ -252,7 +262,7 @@ impl Step {
             }
             Self::Plants => {
                 debug::build(&["--tests"])?;
-                let plants = PLANTS.iter().filter(|plant| part_of_plant(plant.finder) == part);
+                let plants = PLANTS.iter().filter(|it| part_of_plant(it.finder) == Some(part));
                 Ok(plants.map(|plant| Job::Xtask(vec!["planted", "--only", plant.name])).collect())
             }
             Self::Fuzzers => {
@@ -297,7 +307,11 @@ mod tests {
             (PROCESSES, "cluster::a", "processes-1"),
             (PROCESSES, "a_new_folder::a", "processes-2"),
             ("crates/sdk/events: events", "signatures::a", "static"),
-            ("crates/a/new: crate", "a", "seeds"),
+            (SIMULATOR, "l0::a", "seeds-1"),
+            (SIMULATOR, "l2::a", "seeds-2"),
+            (SIMULATOR, "l1::planted_faults_are_found", "planted-5"),
+            (SIMULATOR, "l2::planted_faults_are_found", "planted-6"),
+            ("crates/a/new: crate", "a", "seeds-1"),
         ];
         for (suite, test, part) in cases {
             assert_eq!(part_of_test(suite, test), part, "{suite}: {test}");
@@ -307,9 +321,13 @@ mod tests {
 
     #[test]
     fn every_defect_is_in_a_part_that_plants_defects() {
+        let of_simulator = include_str!("../../crates/testing/sim/src/l2/plant.rs");
         for plant in PLANTS {
-            let steps = steps_of(part_of_plant(plant.finder));
-            assert!(steps.iter().any(|step| matches!(step, Step::Plants)), "{}", plant.name);
+            let is_planted = match part_of_plant(plant.finder) {
+                Some(part) => steps_of(part).iter().any(|step| matches!(step, Step::Plants)),
+                None => of_simulator.contains(&format!("{:?}", plant.name)),
+            };
+            assert!(is_planted, "{}", plant.name);
         }
     }
 
