@@ -115,9 +115,10 @@ pub(super) async fn only_the_holder_of_a_lock_causes_a_dead_letter(plain: &Plain
 
 /// A connection that has had a response. Before its first, a busy node may close it in favour of
 /// others from the same address.
-async fn admitted_connection(host: &str, path: &str) -> Result<BufReader<TcpStream>> {
+async fn admitted_connection(host: &str) -> Result<BufReader<TcpStream>> {
     let mut connection = BufReader::new(TcpStream::connect(host).await?);
-    let request = format!("GET {path} HTTP/1.1\r\nhost: {host}\r\n\r\n");
+    // The node rejects this path without a call to the cluster, so the response is prompt.
+    let request = format!("GET /v1/unknown HTTP/1.1\r\nhost: {host}\r\n\r\n");
     connection.write_all(request.as_bytes()).await?;
 
     let mut length = 0;
@@ -134,16 +135,23 @@ async fn admitted_connection(host: &str, path: &str) -> Result<BufReader<TcpStre
 pub(super) async fn waiting_callers_block_no_verdict_and_may_leave(plain: &Plain) -> Result<()> {
     plain.topic("polled", 1, [0]).await?;
     let queue = Queue::new(plain, "polled", "q", r#"{"lock":"1h"}"#).await?;
-    let (record, mut callers) = (queue.receive("30s").await?, Vec::new());
+    let record = queue.receive("30s").await?;
+
+    // All callers connect before the first one waits, or its wait could end before the last starts.
     let host = plain.cluster.http_url(3).replace("http://", "");
-    let head = format!("POST {}/receive HTTP/1.1\r\nhost: {host}\r\ncontent-length: 14", queue.1);
+    let mut callers = Vec::new();
     for _ in 0..=200 {
-        let mut caller = admitted_connection(&host, &queue.1).await?;
-        caller.write_all(format!("{head}\r\n\r\n{}", json!({"wait": "30s"})).as_bytes()).await?;
-        callers.push(caller);
+        callers.push(admitted_connection(&host).await?);
     }
-    let statuses = callers.iter_mut().map(|it| Box::pin(it.read_u128()));
-    ensure!(select_all(statuses).await.0?.to_be_bytes().starts_with(b"HTTP/1.1 429"));
+    let head = format!("POST {}/receive HTTP/1.1\r\nhost: {host}\r\ncontent-length: 14", queue.1);
+    for caller in &mut callers {
+        caller.write_all(format!("{head}\r\n\r\n{}", json!({"wait": "30s"})).as_bytes()).await?;
+    }
+
+    let responses = callers.iter_mut().map(|it| Box::pin(it.read_u128()));
+    let first_bytes = select_all(responses).await.0?.to_be_bytes();
+    let status = String::from_utf8_lossy(&first_bytes);
+    ensure!(status.starts_with("HTTP/1.1 429"), "the first response is {status:?}");
     ensure!(queue.settle(json!([verdict(&record, "renew")])).await? == "done");
     drop(callers);
     ensure!(queue.settle(json!([verdict(&record, "defer")])).await? == "done");
