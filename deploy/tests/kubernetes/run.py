@@ -154,7 +154,7 @@ def with_cluster(is_kept: bool) -> int:
 
 def outside(options: argparse.Namespace) -> int:
     """Checks this machine, and waits until no other run uses Kubernetes."""
-    if missing := subprocess.check_output(["bash", CLUSTER, "probe"], text=True).splitlines():
+    if missing := install.require("bash", CLUSTER, "probe").splitlines():
         raise CannotRun(f"it needs {', '.join(missing)}")
     if not options.down and not BINARY.is_file():
         sys.exit(f"{BINARY} does not exist: run `cargo xtask kubernetes`, or set QUIPU_BIN")
