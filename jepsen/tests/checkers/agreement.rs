@@ -8,7 +8,7 @@ use quipu_jepsen::history::{
 };
 use quipu_jepsen::search::append_log::{AppendLog, LogCall};
 use quipu_jepsen::search::{Span, is_linearizable};
-use quipu_runtime::{Rng, seeds};
+use quipu_runtime::{Rng, Seeds, seeds};
 
 const HISTORIES: u64 = 20_000;
 
@@ -163,10 +163,12 @@ fn answered(short: &Short, id: u64) -> Event {
 
 #[test]
 fn checker_and_search_agree_on_short_histories_valid_and_damaged() {
-    let is_covered = |verdicts: [u64; 2]| verdicts.iter().all(|count| *count > HISTORIES / 5);
+    let is_covered = |verdicts: [u64; 2], seeds: &Seeds| {
+        verdicts.iter().all(|count| *count > seeds.scaled(HISTORIES / 5))
+    };
     let mut verdicts = [0_u64; 2];
     let mut seeds = seeds(0..HISTORIES);
-    while let Some(seed) = seeds.next_until(is_covered(verdicts)) {
+    while let Some(seed) = seeds.next_until(is_covered(verdicts, &seeds)) {
         let mut rng = Rng::seeded(seed);
         let mut all = valid(&mut rng);
         let is_damaged = seed % 4 != 0;
@@ -196,5 +198,5 @@ fn checker_and_search_agree_on_short_histories_valid_and_damaged() {
         );
         verdicts[usize::from(by_search)] += 1;
     }
-    assert!(is_covered(verdicts), "{verdicts:?}");
+    assert!(is_covered(verdicts, &seeds), "{verdicts:?}");
 }

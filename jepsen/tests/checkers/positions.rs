@@ -7,7 +7,7 @@ use quipu_jepsen::history::{
 };
 use quipu_jepsen::search::register::{Register, RegisterCall};
 use quipu_jepsen::search::{Span, is_linearizable};
-use quipu_runtime::{Rng, seeds};
+use quipu_runtime::{Rng, Seeds, seeds};
 
 const HISTORIES: u64 = 20_000;
 const GROUP: &str = "g";
@@ -87,16 +87,16 @@ fn is_found(spans: &[Span<RegisterCall>]) -> bool {
 
 #[test]
 fn with_every_position_committed_once_checker_and_search_agree() {
-    let is_covered = |refused: u64| refused > HISTORIES / 20;
+    let is_covered = |refused: u64, seeds: &Seeds| refused > seeds.scaled(HISTORIES / 20);
     let mut refused = 0;
     let mut seeds = seeds(0..HISTORIES);
-    while let Some(seed) = seeds.next_until(is_covered(refused)) {
+    while let Some(seed) = seeds.next_until(is_covered(refused, &seeds)) {
         let spans = draw(&mut Rng::seeded(seed), true);
         let is_valid = is_linearizable(&Register, &spans);
         assert_eq!(is_found(&spans), !is_valid, "seed {seed}: {spans:#?}");
         refused += u64::from(!is_valid);
     }
-    assert!(is_covered(refused), "{refused}");
+    assert!(is_covered(refused, &seeds), "{refused}");
 }
 
 #[test]

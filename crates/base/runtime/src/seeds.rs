@@ -41,6 +41,7 @@ pub fn seeds(offsets: Range<u64>) -> Seeds {
 pub struct Seeds {
     usual: Range<u64>,
     extra: Range<u64>,
+    usual_count: u64,
     first_offset: u64,
     running: Option<u64>,
 }
@@ -48,19 +49,29 @@ pub struct Seeds {
 impl Seeds {
     fn new(first: u64, offsets: Range<u64>) -> Self {
         let usual = first + offsets.start..first + offsets.end;
-        let extra = usual.end..usual.end + EXTRA_FACTOR * (usual.end - usual.start);
-        Self { usual, extra, first_offset: offsets.start, running: None }
+        let usual_count = usual.end - usual.start;
+        let extra = usual.end..usual.end + EXTRA_FACTOR * usual_count;
+        Self { usual, extra, usual_count, first_offset: offsets.start, running: None }
     }
 
     /// Returns each usual seed, and then further ones until the test `is_covered`. A test that
     /// counts what its seeds exercised uses this, so that unlucky seeds do not fail it. The further
-    /// seeds are bounded, so the test must still assert its coverage after the loop.
+    /// seeds are bounded, so the test must still assert its coverage after the loop. Its
+    /// thresholds must be [`Self::scaled`].
     pub fn next_until(&mut self, is_covered: bool) -> Option<u64> {
         self.running = self.usual.next();
         if self.running.is_none() && !is_covered {
             self.running = self.extra.next();
         }
         self.running
+    }
+
+    /// A threshold for the usual number of seeds, raised in proportion to the further seeds so far.
+    /// Further seeds thus make up for bad luck, but not for an event that has become rarer.
+    #[must_use]
+    pub const fn scaled(&self, threshold: u64) -> u64 {
+        let further = self.extra.start - self.usual.end;
+        threshold * (self.usual_count + further) / self.usual_count
     }
 }
 
@@ -96,6 +107,16 @@ mod tests {
         assert_eq!(seeds.next_until(true), Some(100));
         assert_eq!(seeds.next_until(false), Some(101));
         assert_eq!(seeds.next_until(true), None);
+    }
+
+    #[test]
+    fn a_threshold_grows_with_the_further_seeds() {
+        let mut seeds = Seeds::new(100, 0..2);
+        let thresholds = [(); 4].map(|()| {
+            seeds.next_until(false);
+            seeds.scaled(10)
+        });
+        assert_eq!(thresholds, [10, 10, 15, 20]);
     }
 
     #[test]

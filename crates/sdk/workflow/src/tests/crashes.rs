@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use quipu_client::NewTopic;
-use quipu_runtime::seeds;
+use quipu_runtime::{Seeds, seeds};
 
 use super::*;
 use crate::history::History;
@@ -128,17 +128,22 @@ async fn every_instance_ends_and_an_undo_follows_every_effect() -> Result<()> {
     flow.client().admin().create_topic(NewTopic::store(flow.store()).partitions(1)).await?;
     flow.apply(FLOW).await?;
 
-    let is_covered = |completed: u32, compensated: u32| completed >= 20 && compensated > 50;
+    let is_covered = |completed: u64, compensated: u64, seeds: &Seeds| {
+        completed >= seeds.scaled(20) && compensated > seeds.scaled(50)
+    };
     let mut completed = 0;
     let mut compensated = 0;
     let mut seeds = seeds(0..200);
-    while let Some(seed) = seeds.next_until(is_covered(completed, compensated)) {
+    while let Some(seed) = seeds.next_until(is_covered(completed, compensated, &seeds)) {
         if Box::pin(run(&flow, seed)).await? == Completed {
             completed += 1;
         } else {
             compensated += 1;
         }
     }
-    assert!(is_covered(completed, compensated), "{completed} completed, {compensated} compensated");
+    assert!(
+        is_covered(completed, compensated, &seeds),
+        "{completed} completed, {compensated} compensated"
+    );
     Ok(())
 }

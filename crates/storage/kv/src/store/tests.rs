@@ -133,7 +133,7 @@ fn a_flipped_bit_in_a_table_is_an_error_and_never_another_value() {
         .collect();
     let mut reported = 0;
     let mut seeds = quipu_runtime::seeds(0..1);
-    while let Some(seed) = seeds.next_until(reported > 10) {
+    while let Some(seed) = seeds.next_until(reported > seeds.scaled(10)) {
         let first = usize::try_from(seed % 101).unwrap();
         for table in &tables {
             let whole = std::fs::read(table).unwrap();
@@ -155,7 +155,7 @@ fn a_flipped_bit_in_a_table_is_an_error_and_never_another_value() {
             }
         }
     }
-    assert!(reported > 10, "damage to rows is noticed: {reported}");
+    assert!(reported > seeds.scaled(10), "damage to rows is noticed: {reported}");
 }
 
 fn read_all(dir: &Path) -> Result<Vec<(Key, Bytes)>, KvError> {

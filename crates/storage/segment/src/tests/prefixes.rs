@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quipu_runtime::{Rng, seeds};
+use quipu_runtime::{Rng, Seeds, seeds};
 use quipu_types::record::{BatchBuilder, BatchHeader, Record, ValidatedBatch};
 
 use super::NONE_ABORTED;
@@ -146,7 +146,7 @@ fn no_key_reappears_or_is_lost_in_a_wide_range_of_seeds() {
 }
 
 /// A crash at any disk mutation leaves either the whole old log or the whole copy.
-fn crash_everywhere(seed: u64) -> [u32; 2] {
+fn crash_everywhere(seed: u64) -> [u64; 2] {
     let mut outcomes = [0, 0];
     for step in 1.. {
         let mut mine = replica(seed * 2, None);
@@ -194,14 +194,15 @@ fn crash_everywhere(seed: u64) -> [u32; 2] {
 
 #[test]
 fn a_crash_at_any_step_leaves_the_old_log_or_the_copy_and_never_some_of_each() {
-    let is_covered = |all: [u32; 2]| all.iter().all(|count| *count > 9);
+    let is_covered =
+        |all: [u64; 2], seeds: &Seeds| all.iter().all(|count| *count > seeds.scaled(9));
     let mut all = [0, 0];
     let mut seeds = seeds(0..4);
-    while let Some(seed) = seeds.next_until(is_covered(all)) {
+    while let Some(seed) = seeds.next_until(is_covered(all, &seeds)) {
         let outcomes = crash_everywhere(seed);
         all = [all[0] + outcomes[0], all[1] + outcomes[1]];
     }
-    assert!(is_covered(all), "{all:?}");
+    assert!(is_covered(all, &seeds), "{all:?}");
 }
 
 /// Each batch is its own segment. The last one is never sealed.

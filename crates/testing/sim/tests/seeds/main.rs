@@ -13,7 +13,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::process::Command;
 
-use quipu_runtime::seeds;
+use quipu_runtime::{Seeds, seeds};
 use quipu_sim::l1::{Census, Event};
 use quipu_sim::{Failure, Layer};
 
@@ -29,17 +29,19 @@ fn check_seeds(
     coverage: &[(Event, u64)],
     run: impl Fn(u64) -> Result<Census, Failure>,
 ) {
-    let is_covered =
-        |census: &Census| coverage.iter().all(|&(event, least)| census.of(event) >= least);
+    let is_covered = |census: &Census, seeds: &Seeds| {
+        coverage.iter().all(|&(event, least)| census.of(event) >= seeds.scaled(least))
+    };
     let mut census = Census::default();
     let mut seeds = seeds(offsets);
-    while let Some(seed) = seeds.next_until(is_covered(&census)) {
+    while let Some(seed) = seeds.next_until(is_covered(&census, &seeds)) {
         census.merge(&run(seed).unwrap_or_else(|failure| panic!("{failure}")));
     }
 
     println!("{census}");
     for &(event, least) in coverage {
         let found = census.of(event);
+        let least = seeds.scaled(least);
         assert!(found >= least, "{event:?} happened {found} times, expected at least {least}");
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quipu_runtime::seeds;
+use quipu_runtime::{Seeds, seeds};
 
 use super::*;
 use crate::tests::random::Random;
@@ -183,10 +183,10 @@ impl Client {
 
 #[test]
 fn a_generation_has_one_assignment_and_no_request_waits_longer_than_the_rebalance_timeout() {
-    let is_covered = |assigned: usize| assigned > 1_500;
+    let is_covered = |assigned: u64, seeds: &Seeds| assigned > seeds.scaled(1_500);
     let mut assigned = 0;
     let mut seeds = seeds(0..300);
-    while let Some(seed) = seeds.next_until(is_covered(assigned)) {
+    while let Some(seed) = seeds.next_until(is_covered(assigned, &seeds)) {
         let mut run = Run::new(seed);
         for _ in 0..1_000 {
             let at = usize::try_from(run.random.below(CLIENTS as u64)).unwrap();
@@ -196,7 +196,7 @@ fn a_generation_has_one_assignment_and_no_request_waits_longer_than_the_rebalanc
                 _ => run.act(at),
             }
         }
-        assigned += run.assignments.len();
+        assigned += run.assignments.len() as u64;
 
         // Once all clients follow the protocol, the group becomes stable with exactly them.
         for _ in 0..3 * REBALANCE.as_secs() {
@@ -210,5 +210,8 @@ fn a_generation_has_one_assignment_and_no_request_waits_longer_than_the_rebalanc
         (0..SESSION.as_secs()).for_each(|_| run.tick());
         assert_eq!((run.group.phase(), run.group.bytes()), (Phase::Empty, 0), "seed {seed}");
     }
-    assert!(is_covered(assigned), "only {assigned} rebalances completed while clients misbehaved");
+    assert!(
+        is_covered(assigned, &seeds),
+        "only {assigned} rebalances completed while clients misbehaved"
+    );
 }

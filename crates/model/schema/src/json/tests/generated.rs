@@ -233,13 +233,13 @@ fn check_family(seed: u64) -> usize {
 }
 
 /// Checks one family for each seed. They must contain more than `pairs` compatible pairs.
-fn check_families(offsets: Range<u64>, pairs: usize) {
+fn check_families(offsets: Range<u64>, pairs: u64) {
     let mut checked = 0;
     let mut seeds = seeds(offsets);
-    while let Some(seed) = seeds.next_until(checked > pairs) {
-        checked += check_family(seed);
+    while let Some(seed) = seeds.next_until(checked > seeds.scaled(pairs)) {
+        checked += check_family(seed) as u64;
     }
-    assert!(checked > pairs, "only {checked} compatible pairs were checked");
+    assert!(checked > seeds.scaled(pairs), "only {checked} compatible pairs were checked");
 }
 
 #[test]
