@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use quipu_proto::{Encoding, Rpc, v1};
 use quipu_types::{Effect, ErrorCode, NodeId, Retry};
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -44,7 +45,7 @@ pub(crate) struct Call {
     /// Whether the request may be sent again after an unknown outcome.
     pub(crate) is_repeatable: bool,
     /// The node of the latest attempt. It differs from the target after a redirect.
-    node: parking_lot::Mutex<Option<NodeId>>,
+    node: watch::Sender<Option<NodeId>>,
 }
 
 /// The request of any method.
@@ -161,7 +162,7 @@ impl Shared {
             let mut called = None;
             let attempt = async {
                 let address = called.insert(self.address_of(&target).await?).clone();
-                *call.node.lock() = self.view.load().node_at(&address);
+                call.node.send_replace(self.view.load().node_at(&address));
                 let timeout = self.attempt_timeout(call.is_repeatable);
                 let left = deadline.saturating_duration_since(Instant::now());
                 let response = self.at_any(&address, timeout, request, Some(timeout.min(left)));
@@ -377,7 +378,13 @@ impl Call {
 
     /// The node of the latest attempt, if there was one.
     pub(crate) fn node(&self) -> Option<NodeId> {
-        *self.node.lock()
+        *self.node.borrow()
+    }
+
+    /// Resolves when an attempt goes to another node than this one.
+    pub(crate) async fn left(&self, node: NodeId) {
+        let mut latest = self.node.subscribe();
+        latest.wait_for(|it| *it != Some(node)).await.expect("the call has the sender");
     }
 
     /// The error for a method that the nodes at these addresses do not have.

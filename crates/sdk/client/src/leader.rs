@@ -41,7 +41,10 @@ impl Shared {
                 while let Some(node) = call.node()
                     && self.view.leader(topic, partition) == Some(node)
                 {
-                    self.leader_changed(topic, partition, Some(node)).await;
+                    tokio::select! {
+                        () = self.leader_changed(topic, partition, Some(node)) => {}
+                        () = call.left(node) => {}
+                    }
                 }
             };
             tokio::select! {

@@ -1,6 +1,6 @@
 //! A cluster of fake nodes: any number of gRPC servers that share one model of the topics.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -85,6 +85,8 @@ pub(crate) struct State {
     pub(crate) unknown_changes: u32,
     /// The `timeout_ms` of each change of a topic.
     pub(crate) timeouts_ms: Vec<u32>,
+    /// The nodes that have received a request to cancel a record.
+    pub(crate) cancelling_nodes: BTreeSet<u64>,
     pub(crate) groups: Groups,
     script: Script,
 }
@@ -186,6 +188,7 @@ impl Cluster {
             break_fetches: 0,
             unknown_changes: 0,
             timeouts_ms: Vec::new(),
+            cancelling_nodes: BTreeSet::new(),
             groups: Groups::new(),
             script: Box::new(|_| Act::Normal),
         };
@@ -210,6 +213,7 @@ impl Cluster {
             .max_concurrent_streams(256)
             .add_service(v1::log_server::LogServer::new(node.clone()))
             .add_service(v1::groups_server::GroupsServer::new(node.clone()))
+            .add_service(v1::queues_server::QueuesServer::new(node.clone()))
             .add_service(v1::cluster_server::ClusterServer::new(node.clone()))
             .add_service(v1::admin_server::AdminServer::new(node))
             .serve_with_incoming(TcpListenerStream::new(listener));

@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
+mod calling_leaders;
 mod careless;
 mod connecting;
 mod consuming;
