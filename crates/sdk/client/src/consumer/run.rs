@@ -191,6 +191,11 @@ where
     let (topic, partition) = (message.topic.clone(), message.partition);
     let context = message.trace_context();
     let _turn = handle.turn(false).await;
+    // The next owner of the partition may have handled this message and later ones of its key.
+    if handle.is_lost() {
+        return Ok(());
+    }
+
     // The processing timeout starts when the handler is called.
     handle.set_since(Some(Instant::now()));
     match handle.measure(context.scope(async { handler(message).await })).await {

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quipu_client::{Client, ConsumerState, Error, Message, NewRecord, RunError};
+use quipu_client::{Client, ConsumerState, Error, ErrorCode, Message, NewRecord, RunError};
 
 use crate::consuming::member;
 use crate::fake::Cluster;
@@ -127,6 +127,33 @@ async fn messages_that_wait_for_their_key_are_left_to_the_next_owner_of_their_pa
 
     assert_eq!(*handled.borrow(), [0]);
     assert_eq!(cluster.lock().groups.stored, BTreeMap::from([(0, 1)]));
+}
+
+#[tokio::test]
+async fn a_message_that_waits_for_its_turn_is_not_handled_after_the_member_was_removed() {
+    let cluster = Cluster::start(1, 1).await;
+    let client = cluster.client().await;
+    publish_keyed(&client, 3, 3).await;
+    let mut consumer = member(&client).concurrency(1).join().await.unwrap();
+    let handled = RefCell::new(Vec::new());
+
+    let handler = |message: Message| {
+        handled.borrow_mut().push(message.offset);
+        let cluster = &cluster;
+        async move {
+            if message.offset == 0 {
+                // The member first commits where it starts, and the fake accepts any commit.
+                cluster.until_stored(0, 0).await;
+                cluster.lock().groups.stored.insert(0, 2);
+                cluster.lock().groups.refuse = Some(ErrorCode::UnknownMember);
+                cluster.until("the member has rejoined", |it| it.groups.joins() == 2).await;
+            }
+            Ok::<(), Error>(())
+        }
+    };
+    consumer.run_until(handler, cluster.until_stored(0, 3)).await.unwrap();
+
+    assert_eq!(*handled.borrow(), [0, 2], "another member has handled offset 1");
 }
 
 /// The waiting message has the key of a message of another partition, whose handler never returns.
