@@ -50,16 +50,19 @@ fn judge_again(dir: &Path) -> Result<Report> {
 
 /// The faults for runs with a separate network and disk per node.
 const ALL_FAULTS: &str = "kill,pause,partition,net,power,rolling";
+/// A minute has time for half of the kinds of faults. The plan of this seed includes a kill, and a
+/// power loss of one node and of all nodes.
+const QUICK_SEED: &str = "303";
 
 #[test]
 fn a_minute_of_all_faults_breaks_no_promise() -> Result<()> {
     if let Some(why) = Lab::unavailable_reason() {
         not_run(&format!("the nodes were only killed and paused: {why}"));
         let args =
-            ["--loopback", "--faults", "kill,pause", "--begin", "usual", "--seed", &seed(303)];
+            ["--loopback", "--faults", "kill,pause", "--begin", "usual", "--seed", QUICK_SEED];
         return judge(1, &args);
     }
-    judge(1, &["--faults", ALL_FAULTS, "--begin", "usual", "--seed", &seed(303)])
+    judge(1, &["--faults", ALL_FAULTS, "--begin", "usual", "--seed", QUICK_SEED])
 }
 
 #[test]

@@ -55,8 +55,8 @@ fn records_that_leaders_compress_are_stored_once_and_in_order() {
 
 #[test]
 fn streams_are_linearizable() {
-    // `cargo xtask planted` starts at 0, and those two seeds detect all its defects of streams.
-    run_with_store(0..2, |at| 24 * at + 6);
+    // These two seeds detect all planted defects of streams. The long test has varying ones.
+    run_with_store(0..2, |at| if at % 2 == 0 { 6 } else { 30 });
 }
 
 #[test]
