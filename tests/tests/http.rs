@@ -82,6 +82,24 @@ async fn any_node_serves_the_api_even_if_the_advertised_addresses_are_unreachabl
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_console_deletes_only_what_it_has_previewed() -> Result<()> {
+    if quipu_testkit::skips_without("curl") {
+        return Ok(());
+    }
+    let plain = Plain::start(Cluster::prepare(ClusterOptions::default())?, Vec::new()).await?;
+    plain.topic("cases", 1, []).await?;
+    cases! {
+        plain;
+        a_topic_is_changed_as_previewed
+        a_group_is_changed_as_previewed
+        only_the_previewed_transaction_is_aborted
+        only_the_previewed_dead_letters_are_settled
+    }
+    plain.cluster.end();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: it requests every page of the console many times"]
 async fn the_console_shows_and_changes_the_same_as_the_command() -> Result<()> {
     if quipu_testkit::skips_without("curl") {
@@ -100,10 +118,6 @@ async fn the_console_shows_and_changes_the_same_as_the_command() -> Result<()> {
         figures_equal_those_of_the_command
         paging_and_searching_yield_each_record_once
         every_route_checks_host_and_origin_and_follows_the_settings
-        a_topic_is_changed_as_previewed
-        a_group_is_changed_as_previewed
-        only_the_previewed_transaction_is_aborted
-        only_the_previewed_dead_letters_are_settled
         a_replay_copies_the_previewed_records
         a_stream_is_the_same_in_the_command_and_in_the_timeline
         a_saga_opens_at_its_failed_step
