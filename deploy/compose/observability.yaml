@@ -22,7 +22,8 @@ services:
       - --storage.tsdb.retention.time=15d
     ports: [127.0.0.1:9090:9090]
     volumes:
-      - ../prometheus:/etc/prometheus:ro
+      - ../prometheus/prometheus.yml:/etc/prometheus/prometheus.yml:ro
+      - ../helm/quipu/files/rules.yaml:/etc/prometheus/rules.yaml:ro
       - prometheus:/prometheus
 
   alertmanager:
@@ -50,7 +51,7 @@ services:
     volumes:
       - ./grafana/datasources.yaml:/etc/grafana/provisioning/datasources/quipu.yaml:ro
       - ./grafana/dashboards.yaml:/etc/grafana/provisioning/dashboards/quipu.yaml:ro
-      - ../grafana:/etc/grafana/dashboards:ro
+      - ../helm/quipu/files/dashboards:/etc/grafana/dashboards:ro
       - grafana:/var/lib/grafana
 
 volumes:

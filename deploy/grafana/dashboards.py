@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
-"""Generates the dashboards: `dashboards.py` writes the JSON files in this directory, and
-`dashboards.py --check` checks that they are up to date. Needs only Python 3.11.
+"""Generates the dashboards: `dashboards.py` writes the JSON files in deploy/helm/quipu/files/dashboards,
+and `dashboards.py --check` checks that they are up to date. Needs only Python 3.11.
 
 Cluster-wide values, which every node reports, are aggregated with max. Per-node values are summed.
 Consumer group values are summed over nodes, because only a group's coordinator reports them.
@@ -15,7 +15,8 @@ sys.dont_write_bytecode = True
 
 from panels import GREEN, RED, YELLOW, Dashboard, Panel, Query, Row, Variable, dashboard_json
 
-HERE = Path(__file__).resolve().parent
+# A chart can read only files in its own directory.
+OUTPUT = Path(__file__).resolve().parents[1] / "helm/quipu/files/dashboards"
 RUNBOOKS = "https://quipu.example/docs/runbooks"
 
 # Selectors. A node is known to Prometheus as an instance.
@@ -663,7 +664,7 @@ def files():
     everything = list(DASHBOARDS.values())
     for name, dashboard in DASHBOARDS.items():
         drawn = dashboard_json(dashboard, everything, RUNBOOKS)
-        yield HERE / f"{name}.json", json.dumps(drawn, indent=1, ensure_ascii=False) + "\n"
+        yield OUTPUT / f"{name}.json", json.dumps(drawn, indent=1, ensure_ascii=False) + "\n"
 
 
 def main():
@@ -678,7 +679,7 @@ def main():
         if not check:
             path.write_text(wanted)
     known = {path for path, _ in files()}
-    strays = [path.name for path in HERE.glob("*.json") if path not in known]
+    strays = [path.name for path in OUTPUT.glob("*.json") if path not in known]
     if check and (stale or strays):
         sys.exit(f"not what dashboards.py writes: {', '.join(stale + strays)}; run deploy/grafana/dashboards.py")
     print(f"{len(DASHBOARDS)} dashboards, " + ("current" if check else f"{len(stale)} written"))

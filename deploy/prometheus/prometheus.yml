@@ -1,5 +1,6 @@
 # Prometheus for a cluster of three nodes and the services that use it.
-# Check it: promtool check config prometheus.yml
+# Copy it and deploy/helm/quipu/files/rules.yaml to one directory.
+# Check it there: promtool check config prometheus.yml
 
 global:
   scrape_interval: 15s

@@ -245,16 +245,19 @@ def check_fits_notices(context: Context) -> None:
 
 
 def check_same_in_both(context: Context) -> None:
-    """grafana finds Prometheus and the dashboards where they are"""
+    """Grafana finds Prometheus and the dashboards, and Prometheus finds the rules and the nodes"""
     services = stack(STACKS["observability"])["services"]
     sources = yaml.safe_load((HERE / "grafana/datasources.yaml").read_text())["datasources"]
     host, port = sources[0]["url"].removeprefix("http://").split(":")
     ensure(any(published(it)[2] == port for it in services[host]["ports"]), f"{sources[0]['url']} is no service")
     targets = dict(mount(text)[::-1] for text in services["grafana"]["volumes"])
     folder = yaml.safe_load((HERE / "grafana/dashboards.yaml").read_text())["providers"][0]["options"]["path"]
-    ensure(targets.get(folder) == "../grafana", f"dashboards are read from {folder}, which is {targets.get(folder)}")
-    jobs = yaml.safe_load((DEPLOY / "prometheus/prometheus.yml").read_text())["scrape_configs"]
-    found = {target for job in jobs if job["job_name"] == "quipu" for it in job["static_configs"] for target in it["targets"]}
+    ensure(targets.get(folder) == "../helm/quipu/files/dashboards", f"dashboards are read from {folder}, which is {targets.get(folder)}")
+    config = yaml.safe_load((DEPLOY / "prometheus/prometheus.yml").read_text())
+    targets = dict(mount(text)[::-1] for text in services["prometheus"]["volumes"])
+    rules = [targets.get(f"/etc/prometheus/{name}") for name in config["rule_files"]]
+    ensure(rules == ["../helm/quipu/files/rules.yaml"], f"rules are read from {config['rule_files']}, which are {rules}")
+    found = {target for job in config["scrape_configs"] if job["job_name"] == "quipu" for it in job["static_configs"] for target in it["targets"]}
     port = context.product.default_port("listeners.metrics")
     wanted = {f"{name}:{port}" for name in services if re.fullmatch(r"quipu-\d+", name)}
     ensure(found == wanted, f"Prometheus scrapes {sorted(found)}, the nodes are {sorted(wanted)}")

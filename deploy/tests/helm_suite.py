@@ -375,15 +375,7 @@ def check_scaling_restarts_nothing(context: Context) -> None:
 
 
 def check_monitoring_files(context: Context) -> None:
-    """rules and dashboards are in the chart as they are in deploy/, and nothing is rendered where they are absent"""
-    sources = {CHART / "files/rules.yaml": DEPLOY / "prometheus/rules.yaml"}
-    for dashboard in sorted((DEPLOY / "grafana").glob("*.json")):
-        sources[CHART / "files/dashboards" / dashboard.name] = dashboard
-    for copied, source in sources.items():
-        if source.is_file():
-            compare(copied, source.read_text(), context.update)
-    extra = [path.name for path in (CHART / "files").rglob("*.*") if path not in sources or not sources[path].is_file()]
-    ensure(not extra, f"files/ has {extra}, deploy/ has not")
+    """rules and dashboards are rendered unchanged, and nothing is rendered where they are absent"""
     on = {"monitoring": {"prometheusRule": {"enabled": True}, "dashboards": {"enabled": True}}}
     with chart.with_files(None, {}) as path:
         made = chart.render(on, path)

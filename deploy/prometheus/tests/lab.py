@@ -27,6 +27,7 @@ import yaml
 SCRAPE_SECONDS = 1
 HERE = Path(__file__).resolve().parent
 DEPLOY = HERE.parent
+RULES = DEPLOY.parent / "helm/quipu/files/rules.yaml"
 
 
 class Lab:
@@ -172,7 +173,7 @@ class Lab:
         """The example configuration with the test cluster's targets and shorter intervals."""
         config = yaml.safe_load((DEPLOY / "prometheus.yml").read_text())
         config["global"] = {"scrape_interval": f"{SCRAPE_SECONDS}s", "evaluation_interval": f"{SCRAPE_SECONDS}s"}
-        config["rule_files"] = [str(DEPLOY / "rules.yaml")]
+        config["rule_files"] = [str(RULES)]
         config["alerting"]["alertmanagers"][0]["static_configs"][0]["targets"] = [self.alertmanager[7:]]
         nodes, services, own = config["scrape_configs"]
         nodes["static_configs"][0]["targets"] = self.nodes()

@@ -5,18 +5,20 @@ import re
 import shutil
 import subprocess
 import sys
+import tempfile
 from functools import cache
 from pathlib import Path
 
 import yaml
 
 import promql
+from lab import DEPLOY, RULES
 from suite_outcome import CannotRun
 
 HERE = Path(__file__).resolve().parent
-DEPLOY = HERE.parent
 ROOT = HERE.parents[2]
 GRAFANA = ROOT / "deploy/grafana"
+DASHBOARDS = ROOT / "deploy/helm/quipu/files/dashboards"
 RUNBOOKS = ROOT / "docs/runbooks"
 # Every runbook must have these sections.
 SECTIONS = ["## Meaning", "## Impact", "## Diagnosis", "## Resolution", "## Escalation"]
@@ -25,7 +27,7 @@ METRIC = re.compile(r"\b(?:quipu|process|event|events|consumer|circuit_breaker|d
 
 @cache
 def rules():
-    groups = yaml.safe_load((DEPLOY / "rules.yaml").read_text())["groups"]
+    groups = yaml.safe_load(RULES.read_text())["groups"]
     return [rule for group in groups for rule in group["rules"]]
 
 
@@ -39,7 +41,7 @@ def recorded():
 
 def panels():
     """Every panel of every dashboard, with its title prefixed by the dashboard's title."""
-    for path in sorted(GRAFANA.glob("*.json")):
+    for path in sorted(DASHBOARDS.glob("*.json")):
         dashboard = json.loads(path.read_text())
         for panel in dashboard["panels"]:
             for inner in [panel, *panel.get("panels", [])]:
@@ -76,10 +78,10 @@ def named():
 
 
 def check(report):
-    report.check("promtool check rules", tool("promtool", "check", "rules", "rules.yaml"))
+    report.check("promtool check rules", tool("promtool", "check", "rules", RULES))
     tests = sorted(path.name for path in HERE.glob("*.yaml") if path.name != "expected.yaml")
     report.check("promtool test rules", tool("promtool", "test", "rules", *tests, cwd=HERE))
-    report.check("promtool check config prometheus.yml", tool("promtool", "check", "config", "prometheus.yml"))
+    report.check("promtool check config prometheus.yml", invalid_config())
     report.check("amtool check-config alertmanager.yml", tool("amtool", "check-config", "alertmanager.yml"))
     report.check("every alert has its labels and annotations", unlabelled())
     report.check("every alert is tested firing and not firing", untested(tests))
@@ -100,6 +102,14 @@ def tool(*words, cwd=DEPLOY):
     if done.returncode:
         yield f"it exited with {done.returncode}"
         yield from (done.stdout + done.stderr).strip().splitlines()
+
+
+def invalid_config():
+    """The example configuration expects the rules in its own directory."""
+    with tempfile.TemporaryDirectory(prefix="quipu-prometheus-") as directory:
+        for path in (DEPLOY / "prometheus.yml", RULES):
+            shutil.copy(path, directory)
+        yield from tool("promtool", "check", "config", "prometheus.yml", cwd=directory)
 
 
 def unlabelled():

@@ -1,7 +1,7 @@
 # promtool test rules workflows.yaml: cases in which each alert must and must not fire.
 
 rule_files:
-  - ../rules.yaml
+  - ../../helm/quipu/files/rules.yaml
 
 evaluation_interval: 1m
 

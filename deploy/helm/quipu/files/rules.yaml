@@ -1,4 +1,4 @@
-# Alerts for Quipu. Load this file with `rule_files`; prometheus.yml in this directory is an example.
+# Alerts for Quipu. Load this file with `rule_files`; deploy/prometheus/prometheus.yml is an example.
 #
 # - Every alert has a runbook in docs/runbooks/. In `runbook_url`, replace https://quipu.example with
 #   the address at which you publish that directory.
