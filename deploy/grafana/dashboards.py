@@ -74,10 +74,10 @@ def mean(metric, where, by=""):
     return f"{rate(metric + '_sum', where, by)} / {rate(metric + '_count', where, by)}"
 
 
-def stat(title, expr, about, unit="short", thresholds=(), runbooks=(), mappings=None, is_key=False):
+def stat(title, expr, about, unit="short", thresholds=(), runbooks=(), mappings=None):
     return Panel(
         title, "stat", [Query(expr)], unit, about, width=4, height=4, thresholds=list(thresholds),
-        runbooks=list(runbooks), mappings=mappings or {}, is_key=is_key,
+        runbooks=list(runbooks), mappings=mappings or {},
     )
 
 
@@ -100,32 +100,32 @@ OVERVIEW = Dashboard(
     [
         Row("Health", [
             stat("Nodes up", f"sum(up{{{CLUSTER}}})", "Nodes that Prometheus can scrape.",
-                 runbooks=["NodeDown", "CrashLoop"], is_key=True),
+                 runbooks=["NodeDown", "CrashLoop"]),
             stat("Controllers", f"sum(quipu_controller_is_leader{{{CLUSTER}}}) > 0 or "
                  f"clamp_max(max(quipu_controller_node{{{CLUSTER}}}), 1)",
                  "Nodes that lead the metadata group. Must be exactly one.",
-                 thresholds=[(None, RED), (1, GREEN), (2, RED)], runbooks=["NoController"], is_key=True),
+                 thresholds=[(None, RED), (1, GREEN), (2, RED)], runbooks=["NoController"]),
             stat("Leaderless partitions", f"max(quipu_cluster_leaderless_partitions{{{CLUSTER}}})",
                  "Partitions that currently cannot be written or read.",
-                 thresholds=NONE_IS_WELL, runbooks=["LeaderlessPartitions"], is_key=True),
+                 thresholds=NONE_IS_WELL, runbooks=["LeaderlessPartitions"]),
             stat("Under-replicated partitions", f"max(quipu_cluster_under_replicated_partitions{{{CLUSTER}}})",
                  "Partitions with a replica that is not responding.",
-                 thresholds=[(None, GREEN), (1, YELLOW)], runbooks=["UnderReplicated"], is_key=True),
+                 thresholds=[(None, GREEN), (1, YELLOW)], runbooks=["UnderReplicated"]),
             stat("Partitions at risk", f"max(quipu_cluster_at_risk_partitions{{{CLUSTER}}})",
-                 "Partitions that one more failure would make unavailable.", thresholds=NONE_IS_WELL, runbooks=["AtRisk"], is_key=True),
+                 "Partitions that one more failure would make unavailable.", thresholds=NONE_IS_WELL, runbooks=["AtRisk"]),
             stat("Leadership changes, 5 m", f"sum(increase(quipu_raft_leadership_changes_total{{{CLUSTER}}}[5m]))",
                  "Leader changes in the last five minutes, summed over replicas. One change in a "
                  "shard with three replicas counts as three.", runbooks=["LeadershipChurn"]),
             stat("Fullest disk",
                  f"max(1 - quipu_disk_free_bytes{{{CLUSTER}}} / quipu_disk_total_bytes{{{CLUSTER}}})",
                  "Disk usage of the fullest node.", "percentunit",
-                 [(None, GREEN), (0.85, YELLOW), (0.95, RED)], ["DiskLow", "DiskFillsSoon"], is_key=True),
+                 [(None, GREEN), (0.85, YELLOW), (0.95, RED)], ["DiskLow", "DiskFillsSoon"]),
             stat("Nodes rejecting writes", f"sum(quipu_node_storage_full{{{CLUSTER}}})",
                  "Nodes with less than storage.min-free of free disk space.",
                  thresholds=NONE_IS_WELL, runbooks=["WritesRefused"]),
-            stat("Bytes in, now", rate("quipu_topic_in_bytes_total", CLUSTER), "Bytes of batches acknowledged.", "Bps", is_key=True),
+            stat("Bytes in, now", rate("quipu_topic_in_bytes_total", CLUSTER), "Bytes of batches acknowledged.", "Bps"),
             stat("Bytes out, now", rate("quipu_topic_out_bytes_total", CLUSTER), "Bytes of batches read.", "Bps"),
-            stat("Records in, now", rate("quipu_topic_records_in_total", CLUSTER), "Records acknowledged.", "cps", is_key=True),
+            stat("Records in, now", rate("quipu_topic_records_in_total", CLUSTER), "Records acknowledged.", "cps"),
             stat("Firing alerts",
                  'count(ALERTS{alertstate="firing",component="quipu",cluster=~"$cluster"}) or vector(0)',
                  "Alerts from rules.yaml that are firing.", thresholds=[(None, GREEN), (1, YELLOW)]),
@@ -134,14 +134,14 @@ OVERVIEW = Dashboard(
             graph("Bytes in and out", [
                 Query(rate("quipu_topic_in_bytes_total", NODE), "in"),
                 Query(rate("quipu_topic_out_bytes_total", NODE), "out"),
-            ], "Bytes of batches, as clients send and read them; replication is not counted.", "Bps", is_key=True),
+            ], "Bytes of batches, as clients send and read them; replication is not counted.", "Bps"),
             graph("Records in", [Query(rate("quipu_topic_records_in_total", NODE, "instance"), "{{instance}}")],
-                  "Records acknowledged, by the node that leads their partition.", "cps", stack=True, is_key=True),
+                  "Records acknowledged, by the node that leads their partition.", "cps", stack=True),
             graph("Requests by API", [Query(rate("quipu_requests_total", NODE, "api"), "{{api}}")],
                   "Completed requests.", "reqps"),
             graph("Produce latency",
                   quantiles("quipu_request_duration_seconds", f'{NODE},api="produce"', 0.5, 0.95, 0.99),
-                  "From a produce request to its acknowledgement.", "s", runbooks=["FlushSlow"], is_key=True),
+                  "From a produce request to its acknowledgement.", "s", runbooks=["FlushSlow"]),
             graph("Fetch latency", quantiles("quipu_request_duration_seconds", f'{NODE},api="fetch"', 0.5, 0.99),
                   "From a fetch request to its response. Includes the time that a fetch at the end of a "
                   "log waits for new records.", "s"),
@@ -173,9 +173,9 @@ OVERVIEW = Dashboard(
         ]),
         Row("Nodes", [
             graph("CPU", [Query(f"rate(process_cpu_seconds_total{{{NODE}}}{RATE})", "{{instance}}")],
-                  "Cores in use.", "short", runbooks=["CrashLoop"], is_key=True),
+                  "Cores in use.", "short", runbooks=["CrashLoop"]),
             graph("Memory", [Query(f"process_resident_memory_bytes{{{NODE}}}", "{{instance}}")],
-                  "Resident memory.", "bytes", is_key=True),
+                  "Resident memory.", "bytes"),
             graph("Memory for requests", [Query(f"quipu_memory_permits_used_ratio{{{NODE}}}", "{{instance}}")],
                   "Share of limits.request-memory in use. At 1, the node stops reading from connections.",
                   "percentunit", thresholds=[(None, GREEN), (0.9, RED)], line=True, maximum=1,
@@ -220,11 +220,11 @@ TOPICS_BOARD = Dashboard(
         ]),
         Row("Traffic", [
             graph("Bytes in by topic", [Query(rate("quipu_topic_in_bytes_total", TOPIC, "topic"), "{{topic}}")],
-                  "Bytes of batches acknowledged, excluding duplicates.", "Bps", width=12, stack=True, is_key=True),
+                  "Bytes of batches acknowledged, excluding duplicates.", "Bps", width=12, stack=True),
             graph("Bytes out by topic", [Query(rate("quipu_topic_out_bytes_total", TOPIC, "topic"), "{{topic}}")],
-                  "Bytes of batches read.", "Bps", width=12, stack=True, is_key=True),
+                  "Bytes of batches read.", "Bps", width=12, stack=True),
             graph("Records in by topic", [Query(rate("quipu_topic_records_in_total", TOPIC, "topic"), "{{topic}}")],
-                  "Records acknowledged, excluding duplicates.", "cps", width=12, is_key=True),
+                  "Records acknowledged, excluding duplicates.", "cps", width=12),
             Panel("Top 15 by bytes in", "bargauge", [
                 Query(f"topk(15, {rate('quipu_topic_in_bytes_total', TOPIC, 'topic')})", "{{topic}}", instant=True),
             ], "Bps", "The topics with the highest current write rate.", width=12),
@@ -241,7 +241,7 @@ TOPICS_BOARD = Dashboard(
         ]),
         Row("Size", [
             graph("Size by topic", [Query(f"sum by (topic) (quipu_topic_size_bytes{{{TOPIC}}})", "{{topic}}")],
-                  "Size of one replica of the topic.", "bytes", width=8, stack=True, is_key=True),
+                  "Size of one replica of the topic.", "bytes", width=8, stack=True),
             graph("Growth in an hour", [
                 Query(f"sum by (topic) (deriv(quipu_topic_size_bytes{{{TOPIC}}}[15m])) * 3600", "{{topic}}"),
             ], "Extrapolated from the last fifteen minutes.", "bytes", width=8),
@@ -282,15 +282,15 @@ CONSUMERS = Dashboard(
             graph("Lag by group and topic", [Query(LAG_BY_GROUP, "{{group}} {{topic}}")],
                   "Records that a group has not read, as reported by its coordinator. The line is the alert "
                   "threshold.", width=12, thresholds=[(None, GREEN), (1000, RED)], line=True,
-                  runbooks=["ConsumerLagHigh", "ConsumerLagGrowing"], is_key=True),
+                  runbooks=["ConsumerLagHigh", "ConsumerLagGrowing"]),
             graph("Lag in time", [
                 Query(LAG_SECONDS, "{{group}} {{topic}}"),
             ], "Age of the oldest record that a group has not read.", "s", width=12,
-                  runbooks=["ConsumerWillLoseData"], is_key=True),
+                  runbooks=["ConsumerWillLoseData"]),
             graph("Time to catch up", [Query(TIME_TO_CATCH_UP, "{{group}} {{topic}}")],
                   "Lag divided by (read rate minus write rate). 0 means less than ten seconds behind. No "
                   "line means that the group is not catching up.", "s", width=12,
-                  runbooks=["ConsumerLagGrowing", "ConsumerStalled"], is_key=True),
+                  runbooks=["ConsumerLagGrowing", "ConsumerStalled"]),
             graph("Lag by service", [Query("sum(consumer_lag_messages) by (service)", "{{service}}")],
                   "Lag as reported by the consumers of each service.", width=12, runbooks=["ConsumerLagHigh"],
                   thresholds=[(None, GREEN), (1000, RED)], line=True),
@@ -298,12 +298,12 @@ CONSUMERS = Dashboard(
         Row("Throughput", [
             graph("Write rate", [
                 Query(rate("quipu_topic_records_in_total", TOPIC, "topic"), "{{topic}}"),
-            ], "Records written per second: the rate that a group must sustain.", "cps", width=12, is_key=True),
+            ], "Records written per second: the rate that a group must sustain.", "cps", width=12),
             graph("Read and acknowledged", [
                 Query(f"sum by (group, topic) (clamp_min(deriv(quipu_group_committed_offset{{{GROUP}}}[5m]), 0))",
                       "{{group}} {{topic}}"),
             ], "Rate at which committed offsets advance, over five minutes.", "cps", width=12,
-                  runbooks=["ConsumerStalled"], is_key=True),
+                  runbooks=["ConsumerStalled"]),
         ]),
         Row("Groups", [
             table("Groups", {
@@ -371,17 +371,17 @@ STORAGE = Dashboard(
         Row("Acknowledgement latency", [
             graph("Commit", quantiles("quipu_raft_commit_seconds", NODE, 0.5, 0.95, 0.99),
                   "From a proposal on a leader to its reply: replicated, flushed by a quorum, applied.", "s",
-                  runbooks=["FlushSlow"], is_key=True),
+                  runbooks=["FlushSlow"]),
             graph("Flush, p99 by node", [
                 Query(quantile(0.99, "quipu_journal_flush_seconds", NODE, "instance"), "{{instance}}"),
             ], "Duration of one fdatasync of the journal. A quorum waits for its second fastest node.", "s",
-                  thresholds=[(None, GREEN), (0.25, RED)], line=True, runbooks=["FlushSlow"], is_key=True),
+                  thresholds=[(None, GREEN), (0.25, RED)], line=True, runbooks=["FlushSlow"]),
             graph("Where a produce request spends its time, p99", [
                 Query(quantile(0.99, "quipu_request_duration_seconds", f'{NODE},api="produce"'), "whole request"),
                 *(Query(quantile(0.99, "quipu_request_phase_seconds", f'{NODE},api="produce",phase="{phase}"'), phase)
                   for phase in ("queue", "append", "replicate", "respond")),
             ], "queue: until it was admitted and proposed; append: until it was on the leader's disk; replicate: "
-               "until it was on a quorum; respond: until the client read the response.", "s", is_key=True),
+               "until it was on a quorum; respond: until the client read the response.", "s"),
             graph("Frames in one flush", [Query(mean("quipu_journal_batch_records", NODE, "instance"), "{{instance}}")],
                   "Average number of frames, from all shards, per flush. Rises under load."),
             graph("Commands in one bundle", [Query(mean("quipu_shard_bundle_commands", NODE, "instance"),
@@ -403,7 +403,7 @@ STORAGE = Dashboard(
                 Query(f"max by (instance, peer) (quipu_raft_follower_lag_entries{{{NODE}}})",
                       "{{instance}} to node {{peer}}"),
             ], "Entries that a follower has not yet stored: the maximum over the shards of each leader.",
-                  runbooks=["UnderReplicated"], is_key=True),
+                  runbooks=["UnderReplicated"]),
             graph("Connections between nodes", [
                 Query(f"min by (instance, peer) (quipu_peer_connected{{{NODE}}})", "{{instance}} to node {{peer}}"),
             ], "1 if connected.", maximum=1, runbooks=["PeerDisconnected"]),
@@ -420,7 +420,7 @@ STORAGE = Dashboard(
             graph("Disk free", [
                 Query(f"min by (instance) (quipu_disk_free_bytes{{{NODE}}})", "{{instance}}"),
                 Query(f"max(quipu_disk_required_bytes{{{NODE}}})", "minimum for writes"),
-            ], "On the disk of the data directory.", "bytes", runbooks=["DiskLow", "WritesRefused"], is_key=True),
+            ], "On the disk of the data directory.", "bytes", runbooks=["DiskLow", "WritesRefused"]),
             graph("Disk free in a day", [
                 Query(f"clamp_min(min by (instance) (predict_linear(quipu_disk_free_bytes{{{NODE}}}[1h], 86400)), 0)",
                       "{{instance}}"),
@@ -428,7 +428,7 @@ STORAGE = Dashboard(
             graph("Written", [
                 Query(rate("quipu_journal_bytes_total", NODE), "journal"),
                 Query(rate("quipu_segment_written_bytes_total", NODE), "segments"),
-            ], "Bytes written by all nodes together.", "Bps", is_key=True),
+            ], "Bytes written by all nodes together.", "Bps"),
             graph("Flushes", [Query(rate("quipu_journal_flushes_total", NODE, "instance"), "{{instance}}")],
                   "Journal flushes per second.", "ops"),
             graph("Journal files", [Query(f"max by (instance) (quipu_journal_files{{{NODE}}})", "{{instance}}")],
@@ -468,11 +468,11 @@ APPLICATIONS = Dashboard(
         Row("Publish", [
             graph("Published", [
                 Query(f"sum by (service, topic) (rate(event_published_total{{{SERVICE}}}[5m]))", "{{service}} {{topic}}"),
-            ], "Events per second that were acknowledged.", "cps", is_key=True),
+            ], "Events per second that were acknowledged.", "cps"),
             graph("Publish error rate", [
                 Query(error_ratio("event_publish_errors_total", "event_published_total"), "{{service}}"),
             ], "Events that failed after all retries, divided by acknowledged events. The line is the alert threshold.", "percentunit",
-                  thresholds=[(None, GREEN), (0.01, RED)], line=True, runbooks=["PublishErrorRate"], is_key=True),
+                  thresholds=[(None, GREEN), (0.01, RED)], line=True, runbooks=["PublishErrorRate"]),
             graph("Publish errors", [
                 Query(f"sum by (service, error) (rate(event_publish_errors_total{{{SERVICE}}}[5m]))",
                       "{{service}} {{error}}"),
@@ -481,8 +481,7 @@ APPLICATIONS = Dashboard(
                 Query(f"sum by (le) (increase(event_publish_duration_seconds_bucket{{{SERVICE}}}{RATE}))", "{{le}}"),
             ], "s", "From submitting the first event of a batch to the batch's acknowledgement.", width=12),
             graph("Publish latency, p50 and p99",
-                  quantiles("event_publish_duration_seconds", SERVICE, 0.5, 0.99), "Percentiles of the heatmap.", "s", width=12,
-                  is_key=True),
+                  quantiles("event_publish_duration_seconds", SERVICE, 0.5, 0.99), "Percentiles of the heatmap.", "s", width=12),
         ]),
         Row("Process", [
             graph("Processed", [
@@ -499,14 +498,13 @@ APPLICATIONS = Dashboard(
                 Query(f"sum by (le) (increase(event_processing_duration_seconds_bucket{{{SERVICE}}}{RATE}))", "{{le}}"),
             ], "s", "Duration of a handler call.", width=12),
             graph("Processing time, p50 and p99",
-                  quantiles("event_processing_duration_seconds", SERVICE, 0.5, 0.99), "Percentiles of the heatmap.", "s", width=12,
-                  is_key=True),
+                  quantiles("event_processing_duration_seconds", SERVICE, 0.5, 0.99), "Percentiles of the heatmap.", "s", width=12),
         ]),
         Row("Circuit breakers", [
             Panel("State", "state-timeline", [
                 Query(f"max by (service, breaker) (circuit_breaker_state{{{SERVICE}}} == 1)"
                       f" or max by (service, breaker) (circuit_breaker_state{{{SERVICE}}})", "{{service}} {{breaker}}"),
-            ], about="OPEN as soon as one instance's breaker is.", width=12, is_key=True,
+            ], about="OPEN as soon as one instance's breaker is.", width=12,
                   mappings={0: ("CLOSED", GREEN), 1: ("OPEN", RED), 2: ("HALF OPEN", YELLOW)}, runbooks=["CircuitOpen"]),
             graph("Calls", [
                 Query(f"sum by (service, breaker) (rate(circuit_breaker_failures_total{{{SERVICE}}}[5m]))",
@@ -518,7 +516,7 @@ APPLICATIONS = Dashboard(
         Row("Dead letters", [
             graph("Open dead letters", [Query("sum by (topic) (quipu_dlq_messages)", "{{topic}}")],
                   "Dead letters that have not been redriven or discarded. The line is the alert threshold.",
-                  thresholds=[(None, GREEN), (100, RED)], line=True, runbooks=["DlqTooLarge"], is_key=True),
+                  thresholds=[(None, GREEN), (100, RED)], line=True, runbooks=["DlqTooLarge"]),
             graph("Dead-lettered", [
                 Query(f"sum by (service) (increase(dlq_messages_total{{{SERVICE}}}{RATE}))", "{{service}}"),
             ], "Events that went to a dead-letter topic.", runbooks=["DlqGrowing"]),

@@ -41,8 +41,6 @@ class Panel:
     columns: dict = field(default_factory=dict)
     sort: str = ""
     text: str = ""
-    # Whether it is drawn as a picture for the documentation.
-    is_key: bool = False
 
 
 @dataclass

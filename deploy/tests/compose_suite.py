@@ -92,8 +92,7 @@ def problems(project: dict, context: Context) -> list[str]:
             source, _ = mount(text)
             if source.startswith("."):
                 path = (HERE / source).resolve().relative_to(ROOT)
-                awaited = any(str(path) == it or str(path).startswith(it + "/") for it in product.pending["files"])
-                if not (ROOT / path).exists() and not awaited:
+                if not (ROOT / path).exists():
                     wrong.append(f"{name}: {path} is not there")
             elif source not in project["volumes"]:
                 wrong.append(f"{name}: there is no volume {source}")

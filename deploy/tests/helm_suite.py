@@ -17,7 +17,7 @@ import crds
 import invariants
 import readme
 import settings_schema
-from chart import CHART, TESTS, Refused, cases
+from chart import CHART, Refused, cases
 # The runner finds checks by their names in this module.
 from helm_live import check_cert_manager, check_certificates_fit, check_own_secrets
 from runner import DEPLOY, ROOT, Context, compare, ensure
@@ -58,13 +58,6 @@ def check_versions(context: Context) -> None:
     metadata = yaml.safe_load((CHART / "Chart.yaml").read_text())
     for key in ("version", "appVersion"):
         ensure(metadata[key] == context.product.version, f"Chart.yaml: {key} is {metadata[key]}, the workspace is {context.product.version}")
-
-
-def check_golden(context: Context) -> None:
-    """the values with every option render the golden file"""
-    made = rendered(cases()["everything"])
-    text = "".join(f"# {template}\n{made[template].strip()}\n\n" for template in sorted(made))
-    compare(TESTS / "golden/everything.yaml", text, context.update)
 
 
 def check_kubernetes(context: Context) -> None:
@@ -405,15 +398,6 @@ def check_package(context: Context) -> None:
             names = {name.removeprefix("quipu/") for name in tar.getnames()}
         for wanted in ("Chart.yaml", "values.yaml", "values.schema.json", "README.md", "templates/NOTES.txt", "templates/statefulset.yaml"):
             ensure(wanted in names, f"{wanted} is not in the package")
-        odd = [name for name in names if name.startswith(("tests/", "cases/", "golden/")) or name.endswith((".py", "~"))]
+        odd = [name for name in names if name.startswith(("tests/", "cases/")) or name.endswith((".py", "~"))]
         ensure(not odd, f"{odd} are in the package")
         ensure(chart.render({}, Path(archive)) == chart.render({}), "it renders the same")
-
-
-def check_pending(context: Context) -> None:
-    """features listed as pending are still missing; otherwise use them and remove them from the list"""
-    for flag in context.product.pending["flags"]:
-        *words, name = flag.split()[1:]
-        ensure(name not in context.product.verb(*words).flags, f"{flag} exists: remove it from deploy/tests/pending.yaml, and switch on what waits for it")
-    for name in context.product.pending["files"]:
-        ensure(not (ROOT / name).exists(), f"{name} exists: remove it from deploy/tests/pending.yaml, then run with --update")

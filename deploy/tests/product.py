@@ -10,8 +10,6 @@ from dataclasses import dataclass, field
 from functools import cache, cached_property
 from pathlib import Path
 
-import yaml
-
 #: A flag in a help text: `-o, --output <FORMAT>`, `    --yes`.
 FLAG = re.compile(r"^  (?:-(?P<short>\w), |    )--(?P<long>[a-z][a-z-]*)(?P<value>[ =]<[^>]+>)?", re.MULTILINE)
 POSITIONAL = re.compile(r"^  (?:<(?P<required>[A-Z_]+)>|\[(?P<optional>[A-Z_]+)\])", re.MULTILINE)
@@ -100,11 +98,7 @@ class Product:
                 continue
             flag, _, value = word.partition("=")
             if flag not in verb.flags:
-                if f"{shown} {flag}" in self.pending["flags"]:
-                    # A placeholder: neither its argument nor its value is known yet.
-                    arguments = max(arguments, verb.required)
-                else:
-                    wrong.append(f"{shown} has no flag {flag}")
+                wrong.append(f"{shown} has no flag {flag}")
             elif verb.flags[flag] and not value:
                 if not rest:
                     wrong.append(f"{shown} {flag} wants a value")
@@ -145,11 +139,6 @@ class Product:
         """The workspace's version."""
         text = (self.root / "Cargo.toml").read_text()
         return re.search(r'^version = "([^"]+)"', text, re.MULTILINE)[1]
-
-    @cached_property
-    def pending(self) -> dict[str, list[str]]:
-        """Features that deploy/ refers to but that do not exist yet."""
-        return yaml.safe_load((self.root / "deploy/tests/pending.yaml").read_text())
 
     def settings(self, env: dict[str, str], words: list[str]) -> tuple[dict[str, str] | None, str]:
         """The settings a node would run with, or why it would not start."""

@@ -17,7 +17,6 @@ from suite_outcome import CannotRun
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[2]
-GRAFANA = ROOT / "deploy/grafana"
 DASHBOARDS = ROOT / "deploy/helm/quipu/files/dashboards"
 RUNBOOKS = ROOT / "docs/runbooks"
 # Every runbook must have these sections.
@@ -88,7 +87,7 @@ def check(report):
     report.check("every alert has a runbook, and every runbook an alert", runbooks())
     report.check("runbooks name verbs that the quipu command has, and metrics that there are", runbook_words())
     report.check("dashboards are what dashboards.py writes",
-                 tool(sys.executable, GRAFANA / "dashboards.py", "--check"))
+                 tool(sys.executable, ROOT / "deploy/grafana/dashboards.py", "--check"))
     report.check("dashboards are well formed", malformed())
     report.check("every metric that is named is in the code", unknown())
 

@@ -5,7 +5,6 @@ cluster of three nodes under load.
     deploy/prometheus/tests/run.py                     everything, in about two minutes
     deploy/prometheus/tests/run.py --offline           what needs no cluster
     deploy/prometheus/tests/run.py --drill             and break things: alerts fire, and clear
-    deploy/prometheus/tests/run.py --pictures DIR      and draw the dashboards' key panels
 
 Installs what it needs: pinned Python packages in ~/.cache/quipu, and as root Debian's prometheus and
 prometheus-alertmanager. Starts nothing that outlives it, and listens on loopback alone.
@@ -81,13 +80,12 @@ def arguments():
     parser.add_argument("--port", type=int, help="the first of a hundred ports; default: free ones")
     parser.add_argument("--offline", action="store_true", help="only what needs no cluster")
     parser.add_argument("--drill", action="store_true", help="break things and wait for alerts: 14 minutes more")
-    parser.add_argument("--pictures", type=Path, metavar="DIR", help="draw the key panels: six minutes more")
     parser.add_argument("--lacks", default="", metavar="NAMES",
                         help="metrics of the source that an older binary lacks, with commas between: what needs them "
                              "is not judged")
     given = parser.parse_args()
-    if given.offline and (given.drill or given.pictures):
-        parser.error("--drill and --pictures need a cluster: omit --offline")
+    if given.offline and given.drill:
+        parser.error("--drill needs a cluster: omit --offline")
     return given
 
 
@@ -99,10 +97,6 @@ def check_cluster(given, report):
     lacks = {name for name in given.lacks.split(",") if name}
     with Lab(quipu_binary(given.quipu), given.port or free_ports()) as lab:
         live.check(lab, report, lacks)
-        if given.pictures:
-            import pictures
-
-            pictures.draw(lab, given.pictures, lacks)
         if given.drill:
             import drill
 
@@ -115,9 +109,7 @@ def main():
     given = arguments()
     report = Report("the alert suite")
     with report.attempt():
-        # Only the pictures need the large packages for drawing.
-        requirements = "requirements-pictures.txt" if given.pictures else "requirements.txt"
-        install.enter_venv("prometheus", HERE / requirements)
+        install.enter_venv("prometheus", HERE / "requirements.txt")
         install_packages()
         import offline
 

@@ -20,6 +20,7 @@ use tokio::time::MissedTickBehavior;
 
 const TOPIC: &str = "orders";
 const BURST_INTERVAL: Duration = Duration::from_millis(250);
+const ORDERS_PER_BURST: f64 = 20.0;
 const BUCKETS: &[f64] =
     &[0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
@@ -30,8 +31,6 @@ struct Knobs(Arc<Mutex<BTreeMap<String, f64>>>);
 impl Knobs {
     fn new() -> Self {
         let values = [
-            // Number of events per burst.
-            ("burst", 20.0),
             // Fraction of bursts that are sent to a nonexistent topic.
             ("failing", 0.0),
             // Number of orders without an address to publish next. Sending email for them always
@@ -90,7 +89,7 @@ async fn publish(client: &Client, knobs: &Knobs) -> Result<()> {
         let topic = if is_lost { "no-such-topic" } else { TOPIC };
         let faulty = knobs.get("faulty");
         knobs.set("faulty 0")?;
-        let orders = knobs.get("burst") + faulty;
+        let orders = ORDERS_PER_BURST + faulty;
         let mut events = Vec::new();
         for order in 0..1_000_000 {
             if f64::from(order) >= orders {
